@@ -4,10 +4,10 @@
 use crate::Edge;
 use crate::own_request::{Reply, Target};
 use parking_lot::Mutex;
-use rollout::cases::TOKENS_MAX;
+use rollout::cases::{Expect, TOKENS_MAX};
 use rollout::vectors;
 use routing::RoutingTable;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -105,8 +105,9 @@ async fn is_missed(
     let messages = [json!({"role": "user", "content": prompt})];
     let limit = if expect.is_empty() { 8 } else { TOKENS_MAX };
     let body = json!({"model": model, "messages": messages, "temperature": 0, "max_tokens": limit});
+    let expect = Expect::Text(expect.clone());
     let is_met_by =
-        |response: &[u8]| contains(response, expect) || daemon::sabotage::is_off("golden-prompts");
+        |response: &[u8]| expect.is_met_by(response) || daemon::sabotage::is_off("golden-prompts");
     target.chat(body.to_string()).await.is_missed(is_met_by)
 }
 
@@ -128,12 +129,6 @@ async fn agree_on(request: String, old: &Target<'_>, new: &Target<'_>) -> Option
         (Reply::Complete(_), Reply::Rejected) => Some(false),
         _ => None,
     }
-}
-
-fn contains(response: &[u8], expect: &str) -> bool {
-    let response: Value = serde_json::from_slice(response).unwrap_or_default();
-    let content = response["choices"][0]["message"]["content"].as_str().unwrap_or_default();
-    content.to_lowercase().contains(&expect.to_lowercase())
 }
 
 const EVERY: Duration = Duration::from_secs(30);

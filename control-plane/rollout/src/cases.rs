@@ -17,13 +17,14 @@ pub struct Case {
     expect: Expect,
 }
 
+/// What the response to a chat must have. A golden prompt expects a text.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(
     untagged,
     deny_unknown_fields,
     expecting = r#"`expect` must be a text, {"pattern": …} or {"tool": …}"#
 )]
-enum Expect {
+pub enum Expect {
     Text(String),
     Pattern { pattern: String },
     Tool { tool: String },
@@ -81,16 +82,20 @@ impl Case {
     }
 
     pub fn is_met_by(&self, response: &[u8]) -> bool {
+        self.expect.is_met_by(response)
+    }
+}
+
+impl Expect {
+    pub fn is_met_by(&self, response: &[u8]) -> bool {
         let response: Value = serde_json::from_slice(response).unwrap_or_default();
         let message = &response["choices"][0]["message"];
         let (content, calls) =
             (message["content"].as_str().unwrap_or_default(), message["tool_calls"].as_array());
-        match &self.expect {
-            Expect::Text(text) => content.to_lowercase().contains(&text.to_lowercase()),
-            Expect::Pattern { pattern } => compile(pattern).is_ok_and(|pattern| pattern.is_match(content)),
-            Expect::Tool { tool } => {
-                calls.into_iter().flatten().any(|call| call["function"]["name"] == **tool)
-            }
+        match self {
+            Self::Text(text) => content.to_lowercase().contains(&text.to_lowercase()),
+            Self::Pattern { pattern } => compile(pattern).is_ok_and(|pattern| pattern.is_match(content)),
+            Self::Tool { tool } => calls.into_iter().flatten().any(|call| call["function"]["name"] == **tool),
         }
     }
 }

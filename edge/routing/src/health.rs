@@ -107,10 +107,7 @@ impl Health {
         now: Monotonic,
     ) -> bool {
         self.catch_up(version, now);
-        let mut pools = self.index.regions.iter().zip(self.index.pools(version));
-        pools.any(|(region, pool)| {
-            pool.is_ready() && regions.is_none_or(|regions| regions.contains(&region.name))
-        })
+        self.pools_in(version, regions).any(Pool::is_ready)
     }
 
     /// Whether the version has replicas in these regions, but none that is well or may get a trial.
@@ -121,14 +118,21 @@ impl Health {
         now: Monotonic,
     ) -> bool {
         self.catch_up(version, now);
-        let pools = || {
-            let all = self.index.regions.iter().zip(self.index.pools(version));
-            all.filter(|(region, _)| regions.is_none_or(|all| all.contains(&region.name)))
-                .map(|(_, pool)| pool)
-        };
+        let pools = || self.pools_in(version, regions);
         let nodes = || pools().flat_map(|pool| &pool.members).filter_map(|member| self.slot(member.slot));
         let may_try = |node: &NodeHealth| !node.is_down() && node.would_admit(now).is_ok();
         !pools().any(Pool::is_well) && nodes().next().is_some() && !nodes().any(may_try)
+    }
+
+    /// The pools of a version in these regions; `None` stands for all. They are as new as the last `catch_up`.
+    pub(crate) fn pools_in(
+        &self,
+        version: ModelVersion,
+        regions: Option<&[RegionName]>,
+    ) -> impl Iterator<Item = &Pool> {
+        let all = self.index.regions.iter().zip(self.index.pools(version));
+        all.filter(move |(region, _)| regions.is_none_or(|regions| regions.contains(&region.name)))
+            .map(|(_, pool)| pool)
     }
 
     /// Prompt tokens per second of all nodes together, from recent load reports. Work that the nodes already have is
@@ -227,8 +231,7 @@ impl Health {
             return;
         }
         self.catch_up(version, now);
-        let mut pools = self.index.regions.iter().zip(self.index.pools(version));
-        if pools.any(|(region, pool)| region.name == key.region && pool.sums.proven > 0) {
+        if self.pools_in(version, Some(std::slice::from_ref(&key.region))).any(|pool| pool.sums.proven > 0) {
             self.change(key, now, |node| {
                 node.await_test(now);
                 Changed::Node

@@ -42,7 +42,12 @@ struct Streak {
     count: u32,
     first_tenant: u64,
     has_other_tenant: bool,
-    is_confirmed: bool,
+}
+
+impl Streak {
+    fn is_confirmed(self) -> bool {
+        self.has_other_tenant && self.count >= FAILURES_MIN && self.last.since(self.began) >= STREAK_MIN
+    }
 }
 
 impl Proof {
@@ -92,19 +97,10 @@ impl Proof {
     pub(crate) fn failed(&mut self, tenant: u64, now: Monotonic) {
         self.note_error(now);
         self.forget_streak(now);
-        let first = Streak {
-            began: now,
-            last: now,
-            count: 0,
-            first_tenant: tenant,
-            has_other_tenant: false,
-            is_confirmed: false,
-        };
+        let first = Streak { began: now, last: now, count: 0, first_tenant: tenant, has_other_tenant: false };
         let streak = self.streak.get_or_insert(first);
         (streak.count, streak.last) = (streak.count.saturating_add(1), now);
         streak.has_other_tenant |= tenant != streak.first_tenant;
-        streak.is_confirmed =
-            streak.has_other_tenant && streak.count >= FAILURES_MIN && now.since(streak.began) >= STREAK_MIN;
     }
 
     pub(crate) fn tested(&mut self, test: Test, now: Monotonic) {
@@ -133,7 +129,7 @@ impl Proof {
 
     fn fault(&self) -> Option<Verdict> {
         let by_tests = self.failed_tests.filter(|_| self.fails_tests()).map(|(_, verdict)| verdict);
-        by_tests.or(self.streak.is_some_and(|streak| streak.is_confirmed).then_some(Verdict::Failing))
+        by_tests.or(self.streak.is_some_and(Streak::is_confirmed).then_some(Verdict::Failing))
     }
 }
 

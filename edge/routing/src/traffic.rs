@@ -40,8 +40,7 @@ pub enum Drawn {
     Rollout {
         region: RegionName,
         percent: u8,
-        /// From 0 to 99. The conversation gets the new version if this is below `percent`.
-        rank: u8,
+        is_new: bool,
     },
 }
 
@@ -67,8 +66,8 @@ impl Traffic {
             0 => Drawn::Deployed,
             // Each rollout begins with other conversations.
             percent => {
-                let rank = percentile(request.conversation, rollout.started_unix_ms.0);
-                Drawn::Rollout { region, percent, rank }
+                let is_new = percentile(request.conversation, rollout.started_unix_ms.0) < percent;
+                Drawn::Rollout { region, percent, is_new }
             }
         }
     }
@@ -163,7 +162,7 @@ mod tests {
         let is_new = |conversation: &u64| {
             let (conversation, regions) = (*conversation, regions.as_ref().map(|it| &it[..]));
             let request = Drawer { tenant: &tenant, conversation, regions, here: &here };
-            matches!(table.traffic["m"].draw(&mut health, request, now), Drawn::Rollout { rank, percent, .. } if rank < percent)
+            matches!(table.traffic["m"].draw(&mut health, request, now), Drawn::Rollout { is_new: true, .. })
         };
         (0..10_000).filter(is_new).collect()
     }

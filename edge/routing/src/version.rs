@@ -19,11 +19,8 @@ pub fn version(
     let Some(former) = model.former else { return model.version };
     let mut serving = |version| {
         health.catch_up(version, now);
-        let there = health.index.regions.iter().zip(health.index.pools(version));
-        let allowed =
-            there.filter(|(region, _)| regions.is_none_or(|regions| regions.contains(&region.name)));
-        allowed
-            .fold((0, 0), |(proven, ready), (_, pool)| (proven + pool.sums.proven, ready + pool.sums.ready))
+        let pools = health.pools_in(version, regions);
+        pools.fold((0, 0), |(proven, ready), pool| (proven + pool.sums.proven, ready + pool.sums.ready))
     };
     let (old, new) = (serving(former), serving(model.version));
     let stays = if new.0 == 0 { old.1 > 0 } else { old.0 > new.0 && !model.is_former_kept };

@@ -45,8 +45,8 @@ impl Plan {
             (admitted.version, self.stand_in) = match (drawn, rollout) {
                 (Drawn::Pinned(version), _) => (version, None),
                 (Drawn::Share(version), _) if version != deployed => (version, Some(deployed)),
-                (Drawn::Rollout { region, percent, rank }, Some(rollout)) => {
-                    let arm = if rank < percent { Arm::New } else { Arm::Old };
+                (Drawn::Rollout { region, percent, is_new }, Some(rollout)) => {
+                    let arm = if is_new { Arm::New } else { Arm::Old };
                     let planned = Draw { region, percent, arm, conversation, is_trial: false };
                     let draw = edge.tally.lock().draw(rollout, planned, now, fastrand::u64(..));
                     let is_new = draw.as_ref().is_some_and(|draw| draw.arm == Arm::New);

@@ -184,7 +184,7 @@ fn is_given_up(member: &Member) -> bool {
     member.health == Health::Lost && member.age > GIVEN_UP_AFTER
 }
 
-/// Long enough for a client's request that no test resembles, such as a transcription.
+/// Long enough for a client's request that no test resembles, such as one for speech.
 const UNPROVEN_KEPT: Duration = Duration::from_secs(60);
 /// A host that reboots is back sooner.
 pub(super) const GIVEN_UP_AFTER: Duration = Duration::from_secs(600);

@@ -154,8 +154,8 @@ impl Edge {
         let drawer = Drawer { tenant: &tenant, conversation, regions: None, here: &self.key.region };
         let (mut versions, mut trial) = (vec![deployed], None);
         match table.traffic.get(MODEL).map(|it| (it.draw(&mut self.health, drawer, now), &it.rollout)) {
-            Some((Drawn::Rollout { region, percent, rank }, Some(rollout))) => {
-                let arm = if rank < percent { Arm::New } else { Arm::Old };
+            Some((Drawn::Rollout { region, percent, is_new }, Some(rollout))) => {
+                let arm = if is_new { Arm::New } else { Arm::Old };
                 let planned = Draw { region: region.clone(), percent, arm, conversation, is_trial: false };
                 let draw = self.tally.draw(rollout, planned, now, world.rng.u64(..));
                 let is_new = draw.as_ref().is_some_and(|draw| draw.arm == Arm::New);
