@@ -86,10 +86,11 @@ def test_the_old_version_takes_over_from_one_that_hangs_or_is_full(cluster: Clus
     def bad(measure: str) -> int:
         return sum(row["new_bad"] for row in rollout(cluster)["evidence"] if row["measure"] == measure)
 
-    for fault, measure in [({"hangs": True}, "failed"), ({"hangs": False, "request_error": (429, "busy")}, "no-room")]:
+    # After three failures in a row, the version gets only single trials.
+    for fault, measure, count in [({"request_error": (429, "busy")}, "no-room", 5), ({"request_error": None, "hangs": True}, "failed", 3)]:
         new.control(**fault)
         with Clients(cluster, 3, lambda: chat(stream=False)):
-            eventually(f"it counts as {measure}", lambda measure=measure: bad(measure) >= 5)
+            eventually(f"it counts as {measure}", lambda measure=measure, count=count: bad(measure) >= count)
 
 
 @pytest.mark.short

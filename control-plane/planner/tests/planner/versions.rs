@@ -180,7 +180,7 @@ fn a_lost_region_is_no_lack_of_room_for_which_others_give_way() {
 }
 
 #[test]
-fn an_undo_needs_no_room_and_a_pause_gives_the_room_back() {
+fn a_pause_takes_no_more_old_replicas_and_the_rollout_ends_after_it() {
     let mut world = world(", budget_per_hour = '6'");
     roll(&mut world, "running", 4);
     world.until(100, |world| serving(world) == [5, 0]);
