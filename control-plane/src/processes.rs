@@ -215,11 +215,13 @@ impl v1::processes_server::Processes for Processes {
 
     async fn test_server(&self, request: Request<v1::TestServerRequest>) -> Answered {
         let (caller, test) = (caller(&request)?, request.into_inner());
-        let (Ok(node), Ok(model)) = (test.node.parse::<NodeKey>(), test.model.parse::<ModelName>()) else {
-            return Err(Status::invalid_argument("node or model: is malformed"));
+        let action = match (test.node.parse::<NodeKey>(), test.model.parse::<ModelName>()) {
+            (Ok(node), _) if test.forget => format!("forget the lessons of node/{node}"),
+            (Ok(node), Ok(model)) => format!("test model {model} of node/{node}"),
+            _ => return Err(Status::invalid_argument("node or model: is malformed")),
         };
-        if test.id == 0 {
-            self.cluster.guard.record(&caller, format!("test model {model} of node/{node}")).await?;
+        if test.id == 0 || test.forget {
+            self.cluster.guard.record(&caller, action).await?;
         }
         self.ask(test.run, to_process::Message::TestServer(test)).await
     }

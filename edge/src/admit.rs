@@ -78,7 +78,7 @@ pub(crate) async fn admit(
         admitted.plan = Some(Box::default());
     }
     record.version_chosen(&admitted, table.names.get(&admitted.version));
-    let tokens = edge.estimates.expected(admitted.version, size, max_tokens, choices);
+    let tokens = edge.estimates.expected((admitted.version, &caller.tenant), size, max_tokens, choices);
     admitted.usual_prompt = tokens.usual_prompt;
     let model = admitted.model.as_str();
     let reservation = edge.reserve(caller, ExpectedUse { model, tokens, price: admitted.price }).await?;
@@ -118,6 +118,7 @@ fn prepare(
         hold: table.scaled.get(&name).map(|scaled| scaled.hold),
         is_own: false,
         counted: None,
+        is_at_engine: false.into(),
         losses: Losses::default(),
         plan: None,
         model: name,

@@ -14,6 +14,7 @@ use rollout::tally::Draw;
 use routing::{Model, Prefix, RoutingTable, Waits};
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use types::intent::{EnginePriority, NearAction, PromptCache, Resume, Rollout};
 use types::{ModelName, ModelVersion, Price, Priority, RegionName, RequestId, TenantName, UnixMs};
@@ -67,6 +68,8 @@ pub(crate) struct Admitted {
     pub(crate) is_own: bool,
     /// Set once it is within its tenant's limits.
     pub(crate) counted: Option<Counted>,
+    /// An engine has its prompt, and has neither rejected nor failed it.
+    pub(crate) is_at_engine: AtomicBool,
     /// At all versions and models that it has tried.
     pub(crate) losses: Losses,
     /// `None` unless its model has fallbacks, or versions that are named or several.
@@ -135,6 +138,7 @@ impl Admitted {
             hold: None,
             is_own: true,
             counted: None,
+            is_at_engine: AtomicBool::new(false),
             losses: Losses::default(),
             plan: Some(Box::new(plan)),
         }
@@ -152,6 +156,7 @@ impl Admitted {
             traceparent: None,
             is_own: true,
             counted: None,
+            is_at_engine: AtomicBool::new(false),
             losses: Losses::default(),
             plan: None,
             ..*self

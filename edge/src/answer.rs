@@ -29,11 +29,13 @@ use crate::{models, parse, translate};
 use bytes::Bytes;
 use openai::messages::Purpose;
 use openai::pass_through::Summary;
+use openai::reply::Measures;
 use openai::view::Shape;
-use openai::{Endpoint, RequestView, pass_through};
+use openai::{Endpoint, RequestView, multipart, pass_through};
 use std::mem::take;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use stock::media::Work;
 use types::admin::dns::READY_PATH;
 
 /// Who sends a request that has no connection.
@@ -115,6 +117,7 @@ impl Edge {
                     path,
                     content_type: JSON.to_owned(),
                     model: admitted.model.to_string(),
+                    work: None,
                 };
                 let relayed = relay_pass_through(
                     self,
@@ -151,6 +154,22 @@ impl Edge {
         let decision = record.authenticated(caller.tenant.clone(), traceparent.as_deref());
         let kind = match target {
             Target::Post(kind) => kind,
+            Target::ListVoices => {
+                let body = serde_json::json!({ "model": receive::model_in_query(client)? }).to_string();
+                let (kind, held) =
+                    (Kind::PassThrough(pass_through::VOICES), BodyBytes::none(caller.entry.clone())?);
+                let (content_type, session) = (None, None);
+                return Ok(Some(Request {
+                    caller,
+                    decision,
+                    kind,
+                    body: body.into(),
+                    held,
+                    content_type,
+                    session,
+                    traceparent,
+                }));
+            }
             Target::ListModels => {
                 return Box::pin(models::list(self, client, &caller, record)).await.map(|()| None);
             }
@@ -201,6 +220,7 @@ impl Edge {
         let (mut body, mut view, session) = match *kind {
             Kind::Generate(_) => {
                 let view = parse::read(body, RequestView::parse).await?;
+                caller.check_field(view.outline.engine_field.clone())?;
                 (take(body), view, None)
             }
             Kind::Respond => {
@@ -262,10 +282,20 @@ impl Edge {
     ) -> Result<(), Stop> {
         let Request { caller, decision, body, content_type, traceparent, .. } = request;
         let content_type = content_type.take().unwrap_or_else(|| JSON.to_owned());
-        let Summary { model, file_bytes } = {
+        // The edge reads such a body as JSON, and a server must not find other fields in it.
+        let is_misread = content_type.to_ascii_lowercase().contains("x-www-form-urlencoded")
+            && !multipart::is_form(&content_type);
+        let content_type = if is_misread { JSON.to_owned() } else { content_type };
+        let (Summary { model, file_bytes, engine_field }, work) = {
             let content_type = content_type.clone();
-            parse::read(body, move |body| pass_through::read(&content_type, body)).await?
+            let read = move |body: &[u8]| {
+                let summary = pass_through::read(&content_type, body)?;
+                Work::read(path, &content_type, body, summary.file_bytes).map(|work| (summary, work))
+            };
+            parse::read(body, read).await?
         };
+        caller.check_field(engine_field)?;
+        let measured = work.map(|work| work.tokens(&Measures::default()));
         let parameters = Parameters {
             // Has no effect, because the response is not parsed.
             endpoint: Endpoint::Chat,
@@ -273,8 +303,9 @@ impl Edge {
             stream: false,
             include_usage: false,
             choices: 1,
-            max_tokens: Some(0),
-            size: Size::measure(body, file_bytes),
+            max_tokens: Some(measured.map_or(0, |(_, output)| output)),
+            size: measured
+                .map_or_else(|| Size::measure(body, file_bytes), |(input, _)| Size::from_tokens(input)),
             shape: Shape::default(),
             fields: None,
             is_translated: false,
@@ -286,7 +317,7 @@ impl Edge {
             traceparent: traceparent.take(),
         };
         let mut admitted = admit(self, recipient, caller, parameters, record).await?;
-        let request = PassThroughRequest { path, content_type, model };
+        let request = PassThroughRequest { path, content_type, model, work };
         while let Err(stop) =
             relay_pass_through(self, recipient, &admitted, &request, decision, body.clone(), record).await
         {

@@ -34,11 +34,12 @@ use crate::tenant_table::Residency;
 use bytes::Bytes;
 use daemon::sabotage;
 use openai::ErrorObject;
-use openai::reply::ServerError;
+use openai::reply::{Cause, ServerError};
 use resume::Resumed;
 use routing::round::{ATTEMPTS_MAX, GaveUp, RESTARTS_MAX, Round, Stage};
 use routing::{Family, NoRoute, Node, Outcome, Purpose, RouteRequest, RoutingTable, is_elsewhere, route};
 use std::borrow::Cow;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 use types::intent::NodeKind;
 use types::{NodeKey, RegionName, header};
@@ -50,6 +51,7 @@ pub(crate) struct Attempts<'a> {
     pub(crate) decision: &'a Decision,
     /// Kept as long as another attempt may need it.
     body: Bytes,
+    pub(crate) path: &'static str,
     round: Round,
     /// Attempts in all rounds.
     count: u32,
@@ -82,6 +84,7 @@ impl<'a> Attempts<'a> {
             admitted,
             decision,
             body,
+            path: admitted.endpoint.path(),
             round: Round::first(admitted.prompt_tokens, admitted.waits, now),
             count: 0,
             last: None,
@@ -102,6 +105,12 @@ impl<'a> Attempts<'a> {
 
     pub(crate) fn count(&self) -> u32 {
         self.count
+    }
+
+    /// Whether an engine is working on the prompt. One that hangs has failed its client.
+    pub(crate) fn is_worked_on(&self) -> bool {
+        let hangs = |key| self.edge.health().node(key).is_some_and(|node| node.is_stuck());
+        self.admitted.is_at_engine.load(Relaxed) && !self.node().is_some_and(hangs)
     }
 
     /// The node of the latest attempt. If that was a hedge, the response may come from the one before.
@@ -128,7 +137,14 @@ impl<'a> Attempts<'a> {
                     return Ok(answering);
                 }
                 Err(Failed::Request { body, .. }) if is_agent && self.drop_limit(&body) => {}
-                Err(Failed::Request { status, body }) => {
+                Err(Failed::Request { status, body, suspect }) => {
+                    if let Some((attempt, suspect)) = self.second_opinion(suspect)
+                        && let Ok(answering) = Box::pin(self.open(attempt, None)).await
+                    {
+                        suspect.disprove(self.edge, self.admitted, self.path);
+                        self.answered();
+                        return Ok(answering);
+                    }
                     return Err(Stop::Engine { status, body: body.into() });
                 }
                 Err(Failed::Node(failed)) => match self.failed(*failed) {
@@ -138,7 +154,7 @@ impl<'a> Attempts<'a> {
             }
         };
         // Boxed, because the future is large and rarely needed.
-        Err(Box::pin(self.give_up(stop, self.admitted.endpoint.path())).await)
+        Err(Box::pin(self.give_up(stop)).await)
     }
 
     /// Leaves the token limit out of a translation, if the built-in engine says that its context has no room for it.
@@ -154,30 +170,44 @@ impl<'a> Attempts<'a> {
         true
     }
 
+    /// An attempt at another node, after a server has called the request invalid. Its cost is a second rejection.
+    fn second_opinion(&mut self, suspect: Option<Box<Suspect>>) -> Option<(Box<Attempt<'a>>, Box<Suspect>)> {
+        let (suspect, tried) = (suspect?, self.round.tried().to_vec());
+        suspect.note_rejection(self.admitted, self.path, false);
+        let is_elsewhere = self.is_elsewhere_than(tried.clone(), Purpose::Retry, self.round.family());
+        // The built-in engine ignores much of what servers check.
+        let may_ask = self.edge.servers.has_several(&self.admitted.model)
+            && !self.admitted.is_tentative()
+            && self.round.is_in_time(self.edge.clock.now())
+            && is_elsewhere();
+        Some((may_ask.then(|| self.choose(&tried, Purpose::Retry, None))?.ok()?, suspect))
+    }
+
     /// Records that a node has begun or continued the response.
     pub(crate) fn answered(&mut self) {
-        self.suspects.answered_elsewhere(self.edge);
+        self.suspects.answered_elsewhere(self.edge, self.admitted, self.path);
         self.admitted.counted.iter().for_each(Counted::served);
     }
 
     /// Ends a lease without blame if it is not settled whose fault the error is.
     pub(crate) fn suspect(&mut self, lease: &mut Lease<'_>, error: &ServerError) {
-        if let Some(suspect) = Suspect::from_error(lease, error) {
+        if let Some(suspect) = Suspect::from_error(lease, error).filter(|_| error.cause != Cause::Request) {
             self.suspects.add(suspect);
             lease.give_back(Outcome::Unknown);
         }
     }
 
     /// Settles the blame after the last attempt. Returns the error of a request that is at fault itself.
-    pub(crate) async fn fault_of_request(&mut self, path: &'static str) -> Option<Box<ServerError>> {
-        let error = self.suspects.unanswered(self.edge, self.admitted, path).await?;
+    pub(crate) async fn fault_of_request(&mut self) -> Option<Box<ServerError>> {
+        let error = self.suspects.unanswered(self.edge, self.admitted, self.path).await?;
         self.decision
             .add(Event::Refused { why: "the request fails at servers that serve others".to_owned() });
         Some(error)
     }
 
     /// What the client gets after the last attempt.
-    async fn give_up(&mut self, stop: Stop, path: &'static str) -> Stop {
+    async fn give_up(&mut self, stop: Stop) -> Stop {
+        self.admitted.is_at_engine.store(false, Relaxed);
         if matches!(stop, Stop::Refused(Refusal::CrashesEngines)) || self.check_crashes().await.is_err() {
             self.decision.add(Event::Refused { why: "the request crashes engines".to_owned() });
             return Refusal::CrashesEngines.into();
@@ -195,7 +225,7 @@ impl<'a> Attempts<'a> {
         if !has_fallbacks {
             self.remember_crash().await;
         }
-        match self.fault_of_request(path).await.filter(|_| !has_fallbacks) {
+        match self.fault_of_request().await.filter(|_| !has_fallbacks) {
             Some(error) => Stop::Engine {
                 status: refusal::rejected_with(&error),
                 body: refusal::request_error_body(&error).into(),
@@ -270,7 +300,7 @@ impl<'a> Attempts<'a> {
         if all(&[Rejection::NoModel, Rejection::NoPath]) && !self.has_unasked_server() {
             match all(&[Rejection::NoModel]) {
                 true => Refusal::UnknownModel { model },
-                false => Refusal::NotServed { path: self.admitted.endpoint.path(), model },
+                false => Refusal::NotServed { path: self.path, model },
             }
         } else if all(&[Rejection::RateLimit]) {
             Refusal::ServersLimited {
@@ -299,6 +329,7 @@ impl<'a> Attempts<'a> {
 
     /// Prepares the next attempt of this round.
     pub(crate) async fn next_attempt(&mut self) -> Result<Box<Attempt<'a>>, Refusal> {
+        self.admitted.is_at_engine.store(false, Relaxed);
         self.check_crashes().await?;
         // Listed twice, so that a node which only failed is preferred.
         let rejected = self.rejected.iter().map(|rejected| &rejected.node);

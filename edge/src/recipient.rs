@@ -66,6 +66,15 @@ impl<'a> Recipient<'a> {
         }
     }
 
+    /// Adds to what a server's dialect has adjusted the tools that the translation has left out. `None` if there is neither.
+    pub(crate) fn with_left_out(&self, adjusted: &str) -> Option<String> {
+        let tools =
+            self.translation.iter().flat_map(|it| it.left_out()).map(|kind| format!("tools.{kind}=omitted"));
+        let all: Vec<_> =
+            (!adjusted.is_empty()).then(|| adjusted.to_owned()).into_iter().chain(tools).collect();
+        (!all.is_empty()).then(|| all.join(", "))
+    }
+
     /// Whether a client has the head of the response, so that its status can no longer change.
     pub(crate) fn has_begun(&self) -> bool {
         matches!(&self.destination, Destination::Client(client) if client.has_begun())

@@ -210,7 +210,7 @@ fn last_error(said: Option<&str>) -> String {
 /// The status for an error that is the request's fault. With the server's own, the client might suspect its key or its
 /// model, or try again.
 pub(crate) fn rejected_with(error: &ServerError) -> u16 {
-    if matches!(error.status, 403 | 404 | 408 | 409 | 424 | 425 | 429 | 500..) { 400 } else { error.status }
+    if matches!(error.status, 402..=404 | 408 | 409 | 424 | 425 | 429 | 500..) { 400 } else { error.status }
 }
 
 /// The body of an error that is the request's fault, even if the server has called it its own.

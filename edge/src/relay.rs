@@ -35,6 +35,9 @@ pub(crate) async fn relay(
         if recipient.has_begun() {
             record.kept_alive();
         }
+        if begun.is_err() && attempts.is_worked_on() {
+            record.left_at_engine(attempts.admitted.usual_prompt, attempts.node());
+        }
         let answering = begun??;
         // If the last attempt was a hedge that lost, the response comes from another node.
         record.attempted(attempts.count(), Some(&answering.lease.node));
@@ -44,8 +47,8 @@ pub(crate) async fn relay(
         );
         record.served_by(&answering.lease.node.region);
         recipient.expect_prompt(answering.prompt_tokens);
-        if !answering.adjusted.is_empty() {
-            Box::pin(recipient.tell(ADJUSTED, &answering.adjusted)).await?;
+        if let Some(adjusted) = recipient.with_left_out(&answering.adjusted) {
+            Box::pin(recipient.tell(ADJUSTED, &adjusted)).await?;
         }
         if attempts.admitted.stream {
             return relay_events(recipient, attempts, keep_alive, answering, record).await;
@@ -183,5 +186,5 @@ async fn relay_whole<'a>(
     Ok(Ok(()))
 }
 
-/// Names the hints and limits of the request that were lowered or left out.
+/// Names what of the request was lowered or left out.
 const ADJUSTED: &str = "rhumb-adjusted";

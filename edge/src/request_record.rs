@@ -223,6 +223,14 @@ impl<'a> Record<'a> {
         self.prompt_tokens = prompt_tokens;
     }
 
+    /// Notes that the client has left before the first token, while an engine was working on its prompt.
+    pub(crate) fn left_at_engine(&mut self, prompt_tokens: u64, node: Option<&NodeKey>) {
+        if !self.edge.is_cutting_off.load(Relaxed) {
+            (self.prompt_tokens, self.delivered.is_prompt_estimated) = (prompt_tokens, true);
+            self.served_by = node.map(|node| node.region.clone());
+        }
+    }
+
     /// Notes that the client has received status 200, before there was a response.
     pub(crate) fn kept_alive(&mut self) {
         self.status = Some(200);
@@ -289,10 +297,10 @@ impl Record<'_> {
         let is_our_fault = self.all_failed || self.status.is_none_or(|status| status >= 500);
         let requests = u64::from(is_served || !is_our_fault);
         reservation.settle(Used { requests, tokens, cost: cost.unwrap_or_default() });
-        if let (Ended::Complete, Some(version)) = (self.ended, self.version) {
+        if let (Ended::Complete, Some(version), Some(tenant)) = (self.ended, self.version, &self.tenant) {
             let output = is_unbounded.then_some(output_tokens);
             let prompt = if self.delivered.is_prompt_estimated { 0 } else { self.prompt_tokens };
-            self.edge.estimates.learn(version, size, prompt, output);
+            self.edge.estimates.learn((version, tenant), size, prompt, output);
         }
         cost
     }

@@ -34,8 +34,8 @@ pub(crate) struct Server {
     uses: AtomicU8,
     /// The number of [`Pausing`] streams.
     pausing: AtomicU32,
-    /// Failed requests wait here for one trial, so that many do not cause many.
-    pub(crate) trial_turn: Semaphore,
+    /// Failed requests wait here for their probes, so that many do not cause many.
+    pub(crate) probe_turn: Semaphore,
     facts: Mutex<Facts>,
 }
 
@@ -62,6 +62,21 @@ pub(crate) struct Facts {
     pub(crate) dead_since: Option<Instant>,
     /// Why the edge's last request of its own has failed.
     pub(crate) failed_test: Option<String>,
+    pub(crate) rejections: Option<Rejections>,
+    /// When it last responded to a request of the edge's own that such rejections have caused.
+    pub(crate) cleared_at: Option<Instant>,
+}
+
+/// The requests that a server has rejected since it last began a response. Each may be its client's fault, so they are only
+/// a reason to test it.
+#[derive(Debug, Clone)]
+pub(crate) struct Rejections {
+    pub(crate) model: ModelName,
+    pub(crate) used: Use,
+    pub(crate) count: u32,
+    /// Another server has accepted one of them.
+    pub(crate) is_disputed: bool,
+    pub(crate) since: Instant,
 }
 
 /// A request that shows whether the server works: one that it has answered, or a plain one that it has failed.
@@ -77,7 +92,7 @@ pub(crate) struct Trial {
 pub(crate) struct Run {
     pub(crate) listing: Listing,
     pub(crate) self_test: OnceLock<SelfTest>,
-    lessons: Arc<Mutex<Lessons>>,
+    pub(crate) lessons: Arc<Lessons>,
 }
 
 #[derive(Debug, Clone)]
@@ -97,6 +112,10 @@ impl Servers {
 
     pub(crate) fn all(&self) -> Arc<BTreeMap<NodeKey, Arc<Server>>> {
         self.by_key.load_full()
+    }
+
+    pub(crate) fn has_several(&self, model: &ModelName) -> bool {
+        self.by_key.load().values().filter(|server| server.config.models.contains(model)).nth(1).is_some()
     }
 
     /// How many other servers could continue a stream of this one exactly.
@@ -122,7 +141,7 @@ impl Servers {
                 has_output: AtomicBool::new(false),
                 uses: AtomicU8::new(0),
                 pausing: AtomicU32::new(0),
-                trial_turn: Semaphore::new(1),
+                probe_turn: Semaphore::new(1),
                 facts: Mutex::default(),
             })
         }))
@@ -167,7 +186,11 @@ impl Server {
 
     /// What the edge has learned to write differently for it.
     pub(crate) fn dialects(&self, now: Monotonic) -> Vec<Lesson> {
-        self.run().map(|run| run.lessons().list(now)).unwrap_or_default()
+        let mut lessons = self.run().map(|run| run.lessons.list(now)).unwrap_or_default();
+        // One change may have been tested with several values.
+        lessons.sort_by_cached_key(|it| (it.model.clone(), it.change.name()));
+        lessons.dedup_by_key(|it| (it.model.clone(), it.change.name()));
+        lessons
     }
 
     /// Records an error in the response to a request, and returns what it says about the server.
@@ -179,7 +202,9 @@ impl Server {
     }
 
     pub(crate) fn status(&self, key: &NodeKey, health: &NodeHealth, now: Monotonic) -> ServerStatus {
-        let facts = self.facts();
+        let losses = self.dialects(now).into_iter().filter(|it| it.change.loses());
+        let losses = losses.map(|it| format!("{}: {} ({})", it.model, it.change.effect(), it.change.name()));
+        let (losses, facts) = (losses.take(ServerStatus::LOSSES_MAX).collect(), self.facts());
         let (state, detail) = match self.fault(&facts, health, now) {
             Some(Fault { condition, detail }) => (condition, detail),
             None if facts.run.is_some() => (Condition::Serving, String::new()),
@@ -189,6 +214,7 @@ impl Server {
         ServerStatus {
             state,
             detail,
+            losses,
             engine: facts.run.as_ref().and_then(|run| Some(run.listing.engine?.to_string())),
             running: facts.gauges.running,
             queued: facts.gauges.waiting,
@@ -216,7 +242,7 @@ impl Server {
             _ if health.hangs() => fault(Condition::Hung, "it has requests but generates no tokens"),
             _ if health.proof.is_failing() => fault(
                 Condition::Failing,
-                facts.failed_test.as_deref().unwrap_or("it fails the requests of several tenants"),
+                facts.failed_test.as_deref().unwrap_or("it fails requests that others serve"),
             ),
             _ if health.breaker.would_admit(now).is_err() => {
                 fault(Condition::Failing, "its circuit breaker is open")
@@ -293,10 +319,6 @@ impl Facts {
 impl Run {
     pub(crate) fn new(listing: Listing) -> Arc<Self> {
         Arc::new(Self { listing, self_test: OnceLock::new(), lessons: Arc::default() })
-    }
-
-    pub(crate) fn lessons(&self) -> MutexGuard<'_, Lessons> {
-        self.lessons.lock()
     }
 
     /// The engine, if requests may use its extensions.

@@ -299,6 +299,12 @@ impl Caller {
         self.policy().map_or(PromptCache::default(), |policy| policy.prompt_cache)
     }
 
+    /// Rejects a field that is meant for routers, unless the tenant is trusted with those.
+    pub(crate) fn check_field(&self, engine_field: Option<String>) -> Result<(), openai::BadRequest> {
+        let forbidden = engine_field.filter(|_| !self.policy().is_some_and(|policy| policy.engine_fields));
+        forbidden.map_or(Ok(()), |name| Err(openai::engine_fields::rejection(name)))
+    }
+
     pub(crate) fn takes_fallbacks(&self) -> bool {
         self.policy().is_some_and(|policy| policy.fallbacks)
     }

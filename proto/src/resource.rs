@@ -56,6 +56,7 @@ impl From<&Resource> for v1::Resource {
                 aliases: aliases_wire(&policy.aliases),
                 keep_responses_seconds: policy.keep_responses_seconds,
                 fallbacks: policy.fallbacks,
+                engine_fields: policy.engine_fields,
             }),
             Resource::Tenant(tenant) => Wire::Tenant(v1::Tenant {
                 name: tenant.name.to_string(),
@@ -159,6 +160,7 @@ impl TryFrom<v1::Resource> for Resource {
                 aliases: aliases("aliases", &policy.aliases)?.into(),
                 keep_responses_seconds: policy.keep_responses_seconds,
                 fallbacks: policy.fallbacks,
+                engine_fields: policy.engine_fields,
             })),
             Wire::Tenant(tenant) => Ok(Self::Tenant(Tenant {
                 name: parse("name", &tenant.name)?,

@@ -16,6 +16,7 @@ impl From<Vec<ServerStatus>> for v1::ServerStatuses {
             queued: status.queued,
             kv_used_percent: status.kv_used_percent,
             prefix_hit_percent: status.prefix_hit_percent,
+            losses: status.losses,
         };
         Self { servers: servers.into_iter().map(wire).collect() }
     }
@@ -37,6 +38,7 @@ impl From<v1::ServerStatuses> for Vec<ServerStatus> {
                 queued: wire.queued,
                 kv_used_percent: wire.kv_used_percent,
                 prefix_hit_percent: wire.prefix_hit_percent,
+                losses: wire.losses,
             })
         };
         wire.servers.into_iter().filter_map(status).collect()

@@ -161,6 +161,9 @@ pub struct Policy {
     /// Cluster version 8 or later.
     #[prost(bool, tag = "11")]
     pub fallbacks: bool,
+    /// Cluster version 12 or later.
+    #[prost(bool, tag = "12")]
+    pub engine_fields: bool,
 }
 /// An absent field means no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2103,6 +2106,8 @@ pub struct ServerStatus {
     pub kv_used_percent: ::core::option::Option<u32>,
     #[prost(uint32, optional, tag = "9")]
     pub prefix_hit_percent: ::core::option::Option<u32>,
+    #[prost(string, repeated, tag = "10")]
+    pub losses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ServerStatuses {
@@ -8352,6 +8357,10 @@ pub struct TestServerRequest {
     /// 0 starts the test, and `next` of the response is its id. The status is 202 until the test has ended.
     #[prost(uint64, tag = "4")]
     pub id: u64,
+    /// In place of a test, the edge forgets what it has learned of the server's dialect. The model is empty, so that earlier
+    /// releases reject the request.
+    #[prost(bool, tag = "5")]
+    pub forget: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FaultRequest {

@@ -22,6 +22,15 @@ pub enum Node {
     /// An edge sends about ten requests for at most 2,000 tokens in all, and names the flag or setting that fixes what
     /// does not work. The exit code is 1 if a check fails; what the server only lacks does not count.
     Test(test::Test),
+    /// Make edges forget what they have learned to change in the requests for a server
+    ///
+    /// They learn it again if the server still rejects it. `rhumb node add URL --quirk no-learning` prevents that.
+    Forget {
+        /// REGION/NODE
+        name: NodeKey,
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
     /// Remove a node; running requests finish
     Remove {
         /// REGION/NODE
@@ -55,11 +64,24 @@ impl Node {
         match self {
             Self::Add(add) => add.run().await,
             Self::Test(test) => test.run().await,
+            Self::Forget { name, at } => forget(&name, &at).await,
             Self::Remove { name, yes, at } => remove(name, yes, &at).await,
             Self::Drain { name, how, at } => drain::begin(DrainScope::Node(name), how, &at).await,
             Self::Undrain { name, at } => drain::lift(DrainScope::Node(name), &at).await,
         }
     }
+}
+
+async fn forget(name: &NodeKey, at: &ClusterOptions) -> anyhow::Result<()> {
+    let forgotten = operator::node::forget::forget(&at.connect().await?, name).await?;
+    say!("edges that have forgotten the lessons of node/{name}: {}", forgotten.edges.len());
+    at.output.print(&forgotten, String::new)?;
+    anyhow::ensure!(
+        forgotten.failed.is_empty(),
+        "these edges do not respond, or run an earlier release: {}",
+        forgotten.failed.join(", ")
+    );
+    Ok(())
 }
 
 async fn remove(name: NodeKey, yes: bool, at: &ClusterOptions) -> anyhow::Result<()> {

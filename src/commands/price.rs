@@ -3,23 +3,32 @@
 use crate::commands::{ClusterOptions, change};
 use clap::Args;
 use terminal::say;
-use types::{ModelName, PerMillion, Price as Intent};
+use types::{ModelName, Money, PerMillion, Price as Intent};
 
 #[derive(Debug, Args)]
 pub struct Price {
     /// Name of the model in the API
     name: ModelName,
     /// Price of a million prompt tokens, such as 0.15
-    #[arg(long, value_name = "AMOUNT", allow_negative_numbers = true, required_unless_present = "no_price")]
+    #[arg(long, value_name = "AMOUNT", allow_negative_numbers = true, required_unless_present_any = INSTEAD)]
     input: Option<PerMillion>,
     /// Price of a million prompt tokens that were in a cache [default: as --input]
     #[arg(long, value_name = "AMOUNT", allow_negative_numbers = true)]
     cached_input: Option<PerMillion>,
     /// Price of a million output tokens, such as 0.60
-    #[arg(long, value_name = "AMOUNT", allow_negative_numbers = true, required_unless_present = "no_price")]
+    #[arg(long, value_name = "AMOUNT", allow_negative_numbers = true, required_unless_present_any = INSTEAD)]
     output: Option<PerMillion>,
+    /// Price of a minute of audio that is transcribed, in place of --input
+    #[arg(long, value_name = "AMOUNT", allow_negative_numbers = true, conflicts_with_all = ["input", "per_million_characters"])]
+    per_minute: Option<Money>,
+    /// Price of a million characters that are spoken, in place of --input
+    #[arg(long, value_name = "AMOUNT", allow_negative_numbers = true, conflicts_with = "input")]
+    per_million_characters: Option<PerMillion>,
+    /// Price of an image or a frame of 1024x1024 pixels, in place of --output
+    #[arg(long, value_name = "AMOUNT", allow_negative_numbers = true, conflicts_with = "output")]
+    per_image: Option<Money>,
     /// Make the model free
-    #[arg(long, conflicts_with_all = ["input", "cached_input", "output"])]
+    #[arg(long, conflicts_with_all = ["input", "cached_input", "output", "per_minute", "per_million_characters", "per_image"])]
     no_price: bool,
     /// Name or digest of the version [default: the deployed one, or the only one]
     #[arg(long)]
@@ -44,11 +53,16 @@ impl Price {
     }
 
     fn price(&self) -> Option<Intent> {
-        // clap requires both or neither.
-        let (input, output) = self.input.zip(self.output)?;
-        Some(Intent { input, cached_input: self.cached_input.unwrap_or(input), output })
+        let input =
+            self.input.or(self.per_million_characters).or(self.per_minute.map(PerMillion::per_minute));
+        let output = self.output.or(self.per_image.map(PerMillion::per_image));
+        let (input, output) = (input.unwrap_or_default(), output.unwrap_or_default());
+        (!self.no_price).then(|| Intent { input, cached_input: self.cached_input.unwrap_or(input), output })
     }
 }
+
+/// With one of these, a price that is not given is zero.
+const INSTEAD: [&str; 4] = ["no_price", "per_minute", "per_million_characters", "per_image"];
 
 /// Prices per million tokens: prompt, cached prompt, output.
 pub fn render(price: Option<&Intent>) -> String {
@@ -71,6 +85,12 @@ mod tests {
         assert_eq!(render(price.as_ref()), "0.15 / 0.15 / 0.6");
         let price = line("--input 0.15 --cached-input 0.075 --output 0.60").unwrap().price();
         assert_eq!(render(price.as_ref()), "0.15 / 0.075 / 0.6");
+        let cost =
+            |words, input, output| line(words).unwrap().price().unwrap().cost(input, 0, output).to_string();
+        assert_eq!(
+            [cost("--per-minute 0.006", 3_000, 9), cost("--per-image 0.04", 9, 4_096)],
+            ["0.006", "0.04"]
+        );
         assert_eq!(line("--no-price").unwrap().price(), None);
         for wrong in ["", "--input 0.15", "--cached-input 1", "--input 1 --output 1 --no-price"] {
             assert_eq!(line(wrong).unwrap_err().exit_code(), 2, "{wrong}");

@@ -114,6 +114,10 @@ pub struct PolicyOptions {
     /// Whether a model's fallbacks may respond in its place, at their own prices [default: false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     fallbacks: Option<bool>,
+    /// Whether requests may have the fields that engines accept from routers, such as kv_transfer_params and lora_path. They
+    /// can stop an engine, and reach the data of other tenants [default: false]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    engine_fields: Option<bool>,
 }
 
 /// `None` for `off`.
@@ -231,6 +235,7 @@ impl From<PolicyOptions> for TenantChange {
             prompt_cache: options.prompt_cache,
             keep_responses_seconds: options.keep_responses.map(Some),
             fallbacks: options.fallbacks,
+            engine_fields: options.engine_fields,
             ..Self::default()
         }
     }
@@ -307,6 +312,7 @@ fn render(row: &Row) -> String {
         line("prompt cache", &row.prompt_cache),
         line("keeps responses", &or_none(row.keep_responses_seconds.map(|seconds| format!("{seconds} s")))),
         line("fallbacks", &if row.fallbacks { "yes" } else { "no" }),
+        line("engine fields", &if row.engine_fields { "yes" } else { "no" }),
         line("created", &moment::shown(row.created_unix_ms)),
         line("revision", &row.revision),
     ]

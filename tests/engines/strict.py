@@ -218,16 +218,18 @@ class Strict(Server):
         if exchange.path != "/v1/chat/completions":
             return self.send(exchange, 404, "404 page not found")
         chat, is_stream = Chat(body), body.get("stream")
-        # The edge tests a server after each error. That is no turn of a client.
-        if "x-request-id" not in exchange.headers and "max_tokens" in body and not is_stream:
-            return self.send(exchange, 200, self.whole(self.turn(chat)))
+        # The edge's probes meet the same rules, but are no turns of a client.
+        is_probe = "x-request-id" not in exchange.headers and any(text in exchange.body for text in (b"Say OK.", b'"Hello"'))
         for rule in dialect.rules:
             if found := rule.finds(chat):
-                self.rejections.append(words := rule.words.format(found, chat))
+                (self.probes if is_probe else self.rejections).append(words := rule.words.format(found, chat))
                 error = (rule.form or dialect.error)(words, rule.status)
                 if is_stream and dialect.rejects_in_stream and not rule.form:
                     return self.stream(exchange, [as_event(error), "[DONE]"])
                 return self.send(exchange, rule.status, error)
+        if is_probe:
+            turn = Turn(chat, "", "OK", [], None, [("text", "OK")], "stop")
+            return self.stream(exchange, [*self.chunks(turn), "[DONE]"]) if is_stream else self.send(exchange, 200, self.whole(turn))
         self.turns.append(turn := self.turn(chat))
         how, words, status = next(self.give_ups, GiveUp(""))
         if how:

@@ -115,7 +115,7 @@ def test_a_rejection_quotes_the_prompt(cell: Cell, sandbox: Sandbox) -> None:
     [DIALECTS["OpenAI o3"], replace(DIALECTS["Kimi"], rules=[])]], ids=["Mistral and OpenAI", "OpenAI and Kimi"])
 def test_a_conversation_moves_between_dialects(cell: Cell) -> None:
     for position, server in enumerate(cell.servers):
-        busy = Rule(lambda chat, position=position: len(chat.calling) % 2 == position, "Slow down", 429)
+        busy = Rule(lambda chat, position=position: says(SECOND)(chat) and len(chat.calling) % 2 == position, "Slow down", 429)
         server.dialect = replace(server.dialect, rules=[busy, *server.dialect.rules])
     for _ in range(2):
         for server in cell.servers:

@@ -51,12 +51,12 @@ class Response:
 
 
 @contextlib.contextmanager
-def request(address: str, path: str, body: Json | None = None, headers: dict[str, str] = {}, key: str | None = None,
+def request(address: str, path: str, body: Json | bytes | None = None, headers: dict[str, str] = {}, key: str | None = None,
             timeout: float = 120) -> Iterator[http.client.HTTPResponse]:
     """A POST if it has a body."""
     headers = {"content-type": "application/json"} | ({"authorization": f"Bearer {key}"} if key else {}) | headers
     with contextlib.closing(http.client.HTTPConnection(address, timeout=timeout)) as connection:
-        connection.request("GET" if body is None else "POST", path, None if body is None else json.dumps(body), headers)
+        connection.request("GET" if body is None else "POST", path, json.dumps(body) if isinstance(body, dict) else body, headers)
         yield connection.getresponse()
 
 

@@ -1,6 +1,7 @@
 //! Nodes. [`add`] makes a running server a node, and [`test`] tries what works through it.
 
 pub mod add;
+pub mod forget;
 pub mod test;
 
 use crate::{Cluster, Error, Plan, Result};

@@ -68,6 +68,9 @@ pub struct TenantChange {
     /// Whether a model's fallbacks may respond in its place, at their own prices.
     #[serde(deserialize_with = "or_default")]
     pub fallbacks: Option<bool>,
+    /// Whether requests may have the fields that engines accept from routers, such as `kv_transfer_params`.
+    #[serde(deserialize_with = "or_default")]
+    pub engine_fields: Option<bool>,
 }
 
 /// A tenant, with its policy and the defaults filled in.
@@ -97,6 +100,8 @@ pub struct Row {
     pub keep_responses_seconds: Option<u32>,
     /// Whether a model's fallbacks may respond in its place, at their own prices.
     pub fallbacks: bool,
+    /// Whether requests may have the fields that engines accept from routers, such as `kv_transfer_params`.
+    pub engine_fields: bool,
     /// For all regions, models and keys together.
     pub limits: Limits,
     /// Additional limits for single models.
@@ -212,6 +217,7 @@ impl TenantChange {
             prompt_cache: self.prompt_cache.unwrap_or(policy.prompt_cache),
             keep_responses_seconds: keep_responses_seconds.filter(|seconds| *seconds > 0),
             fallbacks: self.fallbacks.unwrap_or(policy.fallbacks),
+            engine_fields: self.engine_fields.unwrap_or(policy.engine_fields),
         }
     }
 }
@@ -236,6 +242,7 @@ impl Row {
             prompt_cache: policy.prompt_cache,
             keep_responses_seconds: policy.keep_responses_seconds,
             fallbacks: policy.fallbacks,
+            engine_fields: policy.engine_fields,
             limits: *tenant.limits,
             model_limits: BTreeMap::clone(&tenant.model_limits),
             created_unix_ms: stored.created_unix_ms,

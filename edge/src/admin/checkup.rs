@@ -4,10 +4,15 @@
 //! tenant, limit or circuit breaker.
 
 use crate::attempts::ask::{Asked, Question, Unanswered};
+use crate::attempts::attempt::pass_through::JSON;
 use crate::network::upstream::UpstreamError;
 use crate::probe::server::ServerProbe;
+use crate::probe::server::proof::Reply;
 use crate::response::stream::StreamError;
-use crate::servers::Run;
+use crate::servers::{Run, Use};
+use futures_util::future::join_all;
+use openai::reply::Cause;
+use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 use stock::Transcript;
@@ -64,8 +69,43 @@ impl<'a> Examiner<'a> {
                 findings.extend([images, checkup.reasoning(&reasoning), checkup.resume(&resumed)]);
             }
         }
-        let untried = Check::ALL.into_iter().skip(findings.len());
+        let lacks_chats =
+            matches!(&stream, Err(Failure::Server(it)) if it.is_rejection() || it.cause == Cause::NotHere);
+        if lacks_chats && findings.iter().all(|it| it.result != Verdict::Works) {
+            let others = timeout_at(self.deadline, self.other_endpoints()).await.unwrap_or_default();
+            if !others.is_empty() {
+                return Check::for_chats().map(|check| checkup.not_for_chats(check)).chain(others).collect();
+            }
+        }
+        let untried = Check::for_chats().skip(findings.len());
         findings.into_iter().chain(untried.map(|check| checkup.skipped(check))).collect()
+    }
+
+    /// A finding for each that works.
+    async fn other_endpoints(self) -> Vec<Finding> {
+        let model = self.served_name();
+        let used = |it: Use| (it.path(), it.request(model, 16));
+        let json = |path, body: serde_json::Value| (path, (JSON, body.to_string().into_bytes()));
+        let requests = [
+            (Check::Completions, used(Use::Completions)),
+            (Check::Embeddings, used(Use::Embeddings)),
+            (Check::Rerank, used(Use::Rerank)),
+            (Check::Classify, json("/classify", json!({ "model": model, "input": "Hello" }))),
+            (Check::Transcriptions, used(Use::Transcription)),
+            (
+                Check::Speech,
+                json("/v1/audio/speech", json!({ "model": model, "input": "Hello", "voice": "alloy" })),
+            ),
+            (
+                Check::ImageGeneration,
+                json("/v1/images/generations", json!({ "model": model, "prompt": "A boat" })),
+            ),
+        ];
+        let tried = requests.map(|(check, (path, (content_type, body)))| async move {
+            let reply = self.to.try_request(path, content_type, body).await;
+            matches!(reply, Reply::Completed).then(|| self.checkup.works(check, ""))
+        });
+        join_all(tried).await.into_iter().flatten().collect()
     }
 
     /// A call of a tool and its result, or without tools another question.
@@ -113,7 +153,8 @@ impl<'a> Examiner<'a> {
         };
         let long = self.question(counting_chat(self.served_name(), 2 * CUT_AFTER_TOKENS))?;
         let long = Question { replayed: Some(transcript.clone()), ..long };
-        let (dialect, post) = (long.dialect(Some(self.run)), |path, body| self.to.post(path, body));
+        let (dialect, post) =
+            (long.negotiation(Some(self.run)).await.dialect(), |path, body| self.to.post(path, body));
         let call =
             timeout_at(self.deadline, long.terms.by_ids(&long.body, &dialect, &transcript, post)).await;
         let by_ids = match call.map_err(|_| Failure::Late)? {
@@ -133,10 +174,9 @@ impl<'a> Examiner<'a> {
     }
 
     fn question(self, chat: String) -> Result<Question<'a>, Failure> {
-        let tenant = TENANT.parse().expect("a valid name");
         // Longer than the test, so that only `receive` decides what is late.
         let within = 2 * self.deadline.saturating_duration_since(Instant::now()) + AFTER_FIRST;
-        Question::own(self.to, self.model, tenant, chat, within).map_err(Failure::broken)
+        Question::own(self.to, self.model, chat, within).map_err(Failure::broken)
     }
 
     async fn receive(
@@ -178,8 +218,6 @@ fn failure(unanswered: Unanswered) -> Failure {
     }
 }
 
-/// What the server teaches the edge during a test holds for this name, unless it holds for all.
-const TENANT: &str = "rhumb-node-test";
 /// The time that the first request must leave for the others.
 const AFTER_FIRST: Duration = Duration::from_secs(15);
 const CUT_AFTER_TOKENS: u64 = 12;

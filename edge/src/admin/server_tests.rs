@@ -68,6 +68,13 @@ impl ServerTests {
     }
 
     pub(crate) fn answer(&self, request: &TestServerRequest) -> ProcessAnswer {
+        if request.forget {
+            let server =
+                request.node.parse().ok().and_then(|key: NodeKey| self.edge.servers.all().get(&key).cloned());
+            let status = if server.is_some() { StatusCode::OK } else { StatusCode::GONE };
+            server.and_then(|server| server.run()).iter().for_each(|run| run.lessons.forget());
+            return ProcessAnswer { status: status.as_u16().into(), ..ProcessAnswer::default() };
+        }
         let mut tests = self.tests.lock();
         let id = if request.id == 0 { self.start(&mut tests, request) } else { Ok(request.id) };
         let next = id.clone().unwrap_or_default();

@@ -133,7 +133,8 @@ pub(crate) async fn change(
         plan.draw(edge, &table, caller, admitted);
         // The other model has its own limits and its own price.
         record.release();
-        let tokens = edge.estimates.expected(admitted.version, size, max_tokens, admitted.choices);
+        let tokens =
+            edge.estimates.expected((admitted.version, &caller.tenant), size, max_tokens, admitted.choices);
         let expected = ExpectedUse { model: admitted.model.as_str(), tokens, price: admitted.price };
         if let Ok(reservation) = edge.reserve(caller, expected).await {
             admitted.usual_prompt = tokens.usual_prompt;

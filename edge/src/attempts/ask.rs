@@ -10,15 +10,14 @@ use crate::probe::server::ServerProbe;
 use crate::response::stream::{Stream, StreamError};
 use crate::servers::{Run, Server};
 use bytes::Bytes;
+use futures_util::future::{BoxFuture, FutureExt};
 use openai::reply::{Cause, ServerError};
-use openai::{Endpoint, RequestView};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use stock::adapt::{Adapter, Uneditable};
-use stock::dialect::{Adjusted, Dialect, Negotiation};
+use stock::adapt::Uneditable;
+use stock::dialect::{Adjusted, Dialect, Lessons, Negotiation, Probe, Prober, Reply};
 use stock::{Call, Listing, Obstacle, Terms, Transcript};
-use types::intent::{EnginePriority, PromptCache};
-use types::{ModelName, Priority, TenantName};
+use types::ModelName;
 
 pub(crate) struct Question<'a> {
     pub(crate) to: ServerProbe<'a>,
@@ -61,36 +60,18 @@ pub(crate) enum Unanswered {
 }
 
 impl<'a> Question<'a> {
-    /// A chat of the edge's own, which names the model as the server does. Nobody is billed for it.
+    /// A request of the edge's own, which names the model as the server does. Nobody is billed for it.
     pub(crate) fn own(
         to: ServerProbe<'a>,
         model: &'a ModelName,
-        tenant: TenantName,
-        chat: String,
+        body: String,
         within: Duration,
     ) -> Result<Self, Uneditable> {
-        let view = RequestView::parse(chat.as_bytes()).map_err(|_| Uneditable)?;
-        let (engine_priority, prompt_cache) = (EnginePriority::Omit, PromptCache::Tenant);
-        let terms = Terms {
-            endpoint: Endpoint::Chat,
-            stream: view.stream,
-            include_usage: view.include_usage,
-            choices: view.n,
-            shape: view.shape,
-            body_bytes: chat.len(),
-            fields: None,
-            is_translated: true,
-            has_policy_fields: false,
-            policy: Adapter { model: None, tenant, class: Priority::Standard, engine_priority, prompt_cache },
-            shown_model: None,
-            prompt_tokens: 0,
-            completion_tokens: 0,
-        };
         Ok(Self {
             to,
             model,
-            terms: Arc::new(terms),
-            body: chat.into(),
+            terms: Arc::new(Terms::own(&body)?),
+            body: body.into(),
             headers: &[],
             deadline: Instant::now() + within,
             stall: within,
@@ -102,22 +83,19 @@ impl<'a> Question<'a> {
 
     pub(crate) async fn ask(&self) -> Result<Asked, Unanswered> {
         let run = self.to.server.run();
-        let mut negotiation = Negotiation::new(self.dialect(run.as_deref()));
+        let mut negotiation = self.negotiation(run.as_deref()).await;
         loop {
             let (terms, dialect, replayed) =
                 (self.terms.clone(), negotiation.dialect(), self.replayed.clone());
             let call = parse::read(&self.body, move |body| terms.call(body, &dialect, replayed.as_deref()));
             match self.send(call.await?).await {
                 Ok(asked) => {
-                    if let Some(run) = run.as_ref().filter(|_| self.terms.stream || negotiation.has_changed())
-                    {
-                        run.lessons().learn(&negotiation, self.model, &self.terms, self.to.edge.clock.now());
-                    }
+                    run.iter().for_each(|run| run.lessons.accepted(self.model, &negotiation));
                     return Ok(Asked { run, ..asked });
                 }
                 Err(Unanswered::Error { error, has_head, retry_after }) => {
                     // Boxed, because it is rare.
-                    let again = Box::pin(self.after_rejection(negotiation, *error)).await;
+                    let again = Box::pin(self.after_rejection(negotiation, error, run.as_deref())).await;
                     negotiation =
                         again.map_err(|error| Unanswered::Error { error, has_head, retry_after })?;
                 }
@@ -126,15 +104,28 @@ impl<'a> Question<'a> {
         }
     }
 
-    /// What is known of the server, with what it has taught the edge.
-    pub(crate) fn dialect(&self, run: Option<&Run>) -> Dialect {
-        let (config, pinned) = (&self.to.server.config, self.to.server.pinned);
+    /// Begins with what is known of the server, and what its probes have shown.
+    pub(crate) async fn negotiation(&self, run: Option<&Run>) -> Negotiation {
+        let negotiation = Negotiation::new(self.known(run));
+        match run.filter(|run| run.lessons.has_any(self.model)) {
+            // Boxed, because most servers need no lesson.
+            Some(run) => Box::pin(self.taught(negotiation, &run.lessons)).await,
+            None => negotiation,
+        }
+    }
+
+    fn known(&self, run: Option<&Run>) -> Dialect {
+        let config = &self.to.server.config;
         let name = config.served_name(self.model);
-        let Some(run) = run else {
-            return pinned.apply(Dialect::from_listing(&Listing::empty(config.dialect), None, name));
-        };
-        let known = pinned.apply(Dialect::from_listing(&run.listing, run.engine(), name));
-        run.lessons().apply(known, self.model, &self.terms, self.to.edge.clock.now())
+        self.to.server.pinned.apply(match run {
+            Some(run) => Dialect::from_listing(&run.listing, run.engine(), name),
+            None => Dialect::from_listing(&Listing::empty(config.dialect), None, name),
+        })
+    }
+
+    async fn taught(&self, negotiation: Negotiation, lessons: &Lessons) -> Negotiation {
+        let (lessons, terms) = (self.prober(lessons).checked().await, self.terms.clone());
+        parse::read(&self.body, move |body| negotiation.taught(&lessons, &terms, body)).await
     }
 
     /// Sends one call.
@@ -169,20 +160,44 @@ impl<'a> Question<'a> {
 
     async fn after_rejection(
         &self,
-        mut negotiation: Negotiation,
-        error: ServerError,
+        negotiation: Negotiation,
+        error: Box<ServerError>,
+        run: Option<&Run>,
     ) -> Result<Negotiation, Box<ServerError>> {
         let (status, terms) = (error.status, self.terms.clone());
         let is_repeated = self.earlier.is_some_and(|earlier| earlier.is_like(&error));
-        let next = move |body: &[u8]| {
-            negotiation.rejected(error, is_repeated, &terms, body).map(|change| (negotiation, change))
+        let read =
+            move |body: &[u8]| (negotiation.options(&error, is_repeated, &terms, body), negotiation, error);
+        let (options, mut negotiation, error) = parse::read(&self.body, read).await;
+        let _turn = match options.may_probe() {
+            true => Some(self.to.server.probe_turn.acquire().await),
+            false => None,
         };
-        let (negotiation, change) = parse::read(&self.body, next).await?;
+        let lessons = run.map(|run| run.lessons.clone()).unwrap_or_default();
+        let change = negotiation.rejected(error, options, &self.prober(&lessons)).await?;
         self.to.edge.metrics.asked_again.inc();
         if let Some(decision) = self.decision {
             decision.add(Event::AskedAgain { status, change });
         }
         Ok(negotiation)
+    }
+
+    fn prober<'s>(&'s self, lessons: &'s Lessons) -> Prober<'s, impl Fn(Probe) -> BoxFuture<'s, Reply>> {
+        let (server, run) = (self.to.server, self.to.server.run());
+        let name = server.config.served_name(self.model);
+        let served_name = run.map_or(name.to_owned(), |run| run.listing.request_name(name).to_owned());
+        let send = move |probe| self.probe(probe).boxed();
+        Prober { lessons, model: self.model, served_name, now: self.to.edge.clock.now(), send }
+    }
+
+    async fn probe(&self, Probe { body, dialect }: Probe) -> Reply {
+        let Ok(own) = Self::own(self.to, self.model, body, PROBE_MAX) else { return Reply::Unclear };
+        let Ok(call) = own.terms.call(&own.body, &dialect, None) else { return Reply::Unclear };
+        match own.send(call).await {
+            Ok(_) => Reply::Accepted,
+            Err(Unanswered::Error { error, .. }) if error.is_rejection() => Reply::Rejected(error),
+            Err(_) => Reply::Unclear,
+        }
     }
 
     fn left(&self) -> Duration {
@@ -205,6 +220,8 @@ pub(crate) async fn error_of(mut sent: Upstream, server: &Server) -> (Box<Server
     (Box::new(ServerError::new(status, body)), retry_after)
 }
 
+/// The client is waiting. A rejection needs no slot, so it comes sooner.
+const PROBE_MAX: Duration = Duration::from_secs(3);
 const ERROR_BYTES_MAX: usize = 256 << 10;
 const REJECTION_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The body of such an error only serves operators, and the client is waiting for the next attempt.

@@ -22,6 +22,7 @@ use routing::round::{ATTEMPT_TIME_MIN, Stage};
 use routing::{Outcome, Pause, Purpose};
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 use types::intent::{NodeKind, Resume};
 use types::{Condition, Failure, LoadFrame, NodeKey, PrefixHash, ReplicaId, StreamPosition, header};
@@ -120,6 +121,8 @@ pub(crate) enum Failed {
     Request {
         status: u16,
         body: Vec<u8>,
+        /// Set if a broken server might say the same.
+        suspect: Option<Box<Suspect>>,
     },
 }
 
@@ -228,14 +231,14 @@ impl<'a> Attempt<'a> {
                 self.lease.begun();
                 Ok((self.lease, opened))
             }
-            Err(Failed::Request { status, body }) => {
+            Err(Failed::Request { status, body, suspect }) => {
                 self.decision.add(Event::Failed {
                     attempt: self.number,
                     why: format!("the engine rejected the request with status {status}"),
                 });
                 self.lease.judge(End::Rejected);
-                self.lease.end(Outcome::Served);
-                Err(Failed::Request { status, body })
+                self.lease.end(if suspect.is_some() { Outcome::Unknown } else { Outcome::Served });
+                Err(Failed::Request { status, body, suspect })
             }
             Err(Failed::Node(failed)) => {
                 tracing::debug!(node = %self.lease.node, reason = %failed.reason, "attempt failed");
@@ -265,9 +268,12 @@ impl<'a> Attempt<'a> {
                 (false, true) => self.deadline + PAUSE_MAX,
                 (false, false) => self.deadline,
             };
+            self.admitted.is_at_engine.store(true, Relaxed);
             return self.ask_server(server, deadline).await;
         }
         let (sent, head) = self.check_head(self.post().await?).await?;
+        // Until now it may have waited in the agent's queue.
+        self.admitted.is_at_engine.store(true, Relaxed);
         let mut stream = Stream::from_agent(sent, head.start);
         let left = self.deadline.saturating_duration_since(Instant::now());
         let advanced = alarm::timeout(left, stream.advance()).await;
@@ -380,7 +386,11 @@ impl<'a> Attempt<'a> {
         }
         if (400..500).contains(&status) {
             let body = sent.read_all(REFUSAL_BYTES_MAX, REFUSAL_DEADLINE).await?;
-            return Err(Failed::Request { status, body: body.ok_or_else(|| Failed::too_long(replica))? });
+            return Err(Failed::Request {
+                status,
+                body: body.ok_or_else(|| Failed::too_long(replica))?,
+                suspect: None,
+            });
         }
         let hash = sent.header(header::PREFIX_HASH).and_then(|hash| hash.parse().ok());
         let prompt_tokens = sent.header(header::PROMPT_TOKENS).and_then(|tokens| tokens.parse().ok());

@@ -1,20 +1,19 @@
 //! Decides whose fault an error is. Servers answer 5xx when they are broken, but also to requests that their template,
-//! model or memory cannot take; firewalls answer 403 to some prompts.
+//! model or memory cannot take; firewalls answer 403 to some prompts, and providers 402 to expensive ones. And a server that has
+//! lost its model may call every request invalid.
 //!
 //! So such an error counts against its server only when that is settled: another server has answered the request, or this
 //! one fails a plain request too. A request that fails the same way on servers that serve others is at fault itself.
 
 use crate::Edge;
 use crate::admitted::Admitted;
-use crate::attempts::ask::{Question, Unanswered};
 use crate::attempts::lease::Lease;
 use crate::probe::server::ServerProbe;
-use crate::servers::Server;
+use crate::servers::{Rejections, Server, Use};
 use futures_util::future::join_all;
 use openai::Endpoint;
 use openai::reply::{Cause, ServerError};
 use routing::Node;
-use serde_json::json;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use types::{NodeKey, TenantName};
@@ -38,8 +37,9 @@ impl Suspect {
         let is_open = match error.cause {
             Cause::Unclear | Cause::Unsupported => true,
             Cause::Server => !error.is_finish_reason(),
-            Cause::Account => error.status == 403,
-            Cause::Request | Cause::NoRoom | Cause::NotHere => false,
+            Cause::Account => matches!(error.status, 402 | 403),
+            Cause::Request => error.is_rejection() && !error.error.is_context_exceeded(),
+            Cause::NoRoom | Cause::NotHere => false,
         };
         let (server, at) = (lease.server.clone().filter(|_| is_open)?, Instant::now());
         Some(Self {
@@ -59,7 +59,7 @@ impl Suspect {
         if (self.error.status < 500 || self.error.status == 501) && self.error.cause == Cause::Unsupported {
             return true;
         }
-        let _turn = self.server.trial_turn.acquire().await;
+        let _turn = self.server.probe_turn.acquire().await;
         let known = self.server.facts().last_trial.filter(|trial| trial.version == admitted.version);
         if let Some(trial) = known.filter(|trial| trial.sent > self.at) {
             return trial.is_served;
@@ -75,27 +75,28 @@ impl Suspect {
 
     async fn trial(&self, edge: &Edge, admitted: &Admitted, path: &'static str) -> bool {
         let to = ServerProbe { edge, key: &self.key, node: &self.node, server: &self.server };
-        let model = self.server.config.served_name(&admitted.model);
-        let body = match path {
-            "/v1/chat/completions" => {
-                let messages = [json!({ "role": "user", "content": "Hello" })];
-                let chat =
-                    json!({ "model": model, "messages": messages, "max_completion_tokens": TRIAL_TOKENS });
-                let question =
-                    Question::own(to, &admitted.model, admitted.tenant.clone(), chat.to_string(), TRIAL_MAX);
-                let Ok(question) = question else { return false };
-                return match question.ask().await {
-                    Err(Unanswered::Error { error, .. }) => error.cause == Cause::Request,
-                    asked => asked.is_ok(),
-                };
-            }
-            "/v1/completions" => json!({ "model": model, "prompt": "Hello", "max_tokens": TRIAL_TOKENS }),
-            "/v1/embeddings" | "/v1/moderations" => json!({ "model": model, "input": "Hello" }),
-            "/v1/rerank" => json!({ "model": model, "query": "Hello", "documents": ["Hello"] }),
+        match Use::from_path(path) {
+            Some(tried) => to.responds_to(tried, &admitted.model).await,
             // An image or speech costs too much for a trial, so the server's words have to do.
-            _ => return self.error.cause == Cause::Unsupported,
-        };
-        to.post(path, body.to_string()).await.is_some()
+            None => self.error.cause == Cause::Unsupported,
+        }
+    }
+
+    /// Has the edge test the server if it goes on rejecting requests. Returns false if no test resembles this one.
+    pub(crate) fn note_rejection(&self, admitted: &Admitted, path: &str, is_disputed: bool) -> bool {
+        let Some(used) = Use::from_path(path) else { return false };
+        let first = Rejections { model: admitted.model.clone(), used, count: 0, is_disputed, since: self.at };
+        let mut facts = self.server.facts();
+        let rejections = facts.rejections.get_or_insert(first);
+        rejections.count = rejections.count.saturating_add(1);
+        rejections.is_disputed |= is_disputed;
+        true
+    }
+
+    /// Another server has accepted the request that this one has called invalid.
+    pub(crate) fn disprove(&self, edge: &Edge, admitted: &Admitted, path: &str) {
+        self.note_rejection(admitted, path, true);
+        edge.health().rejected_wrongly(&self.key, edge.clock.now());
     }
 
     fn blame(&self, edge: &Edge) {
@@ -116,8 +117,14 @@ impl Suspects {
     }
 
     /// Another server has answered the request. One that has said that it cannot is only different.
-    pub(crate) fn answered_elsewhere(&mut self, edge: &Edge) {
-        self.0.drain(..).filter(|one| one.error.cause != Cause::Unsupported).for_each(|one| one.blame(edge));
+    pub(crate) fn answered_elsewhere(&mut self, edge: &Edge, admitted: &Admitted, path: &str) {
+        for one in self.0.drain(..) {
+            match one.error.cause {
+                Cause::Unsupported => {}
+                Cause::Account if one.note_rejection(admitted, path, true) => {}
+                _ => one.blame(edge),
+            }
+        }
     }
 
     /// No server has answered the request. Returns the error if it is the request's fault.
@@ -129,7 +136,7 @@ impl Suspects {
     ) -> Option<Box<ServerError>> {
         let all = std::mem::take(&mut self.0);
         let is_explained = |one: &Suspect| {
-            one.error.cause == Cause::Unsupported
+            matches!(one.error.cause, Cause::Unsupported | Cause::Account)
                 || all.iter().filter(|other| other.error.is_like(&one.error)).count() > 1
         };
         let is_innocent = async |one: &Suspect| {
@@ -155,7 +162,5 @@ impl Suspects {
     }
 }
 
-/// The least that all providers accept.
-const TRIAL_TOKENS: u32 = 16;
 /// The client is waiting for its error.
 const TRIAL_MAX: Duration = Duration::from_secs(5);

@@ -118,7 +118,7 @@ impl<'a> Lease<'a> {
         }
         if let Some(server) = &self.server {
             let mut facts = server.facts();
-            (facts.request_fault, facts.dead_since) = (None, None);
+            (facts.request_fault, facts.dead_since, facts.rejections) = (None, None, None);
             facts.note_trial(self.version, self.sent, true);
         }
         if let Some(held) = &mut self.held {

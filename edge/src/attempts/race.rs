@@ -154,12 +154,10 @@ impl<'a> Attempts<'a> {
             if self.is_elsewhere_than(tried.clone(), self.round.purpose(), self.round.family())() {
                 if self.pay_for_second(paid_by) {
                     // Only a retry takes a doubtful node, which is better than one that hangs.
-                    let purpose = if hung.is_some() { self.round.purpose() } else { paid_by.purpose() };
-                    let chosen = self.choose(&tried, paid_by.purpose(), resumed);
-                    return chosen
-                        .or_else(|_| self.choose(&tried, purpose, resumed))
-                        .ok()
-                        .map(Second::Beside);
+                    let retry =
+                        Some(self.round.purpose()).filter(|it| hung.is_some() && *it != paid_by.purpose());
+                    let mut purposes = [paid_by.purpose()].into_iter().chain(retry);
+                    return purposes.find_map(|it| self.choose(&tried, it, resumed).ok()).map(Second::Beside);
                 }
                 late = None;
             }

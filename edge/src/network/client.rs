@@ -144,6 +144,10 @@ impl Client {
         self.session.req_header().uri.path()
     }
 
+    pub(crate) fn query(&self) -> &str {
+        self.session.req_header().uri.query().unwrap_or_default()
+    }
+
     pub(crate) fn header(&self, name: impl AsHeaderName) -> Option<&[u8]> {
         self.session.req_header().headers.get(name).map(HeaderValue::as_bytes)
     }

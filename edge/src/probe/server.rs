@@ -3,7 +3,7 @@
 //! or wakes a model.
 
 mod load;
-mod proof;
+pub(crate) mod proof;
 
 use super::{Frames, INTERVAL, RESPONSE_TIMEOUT};
 use crate::Edge;
@@ -104,7 +104,12 @@ impl ServerProbe<'_> {
                 && (run.self_test.get().is_none() || self.hangs())
                 && !self.is_asleep(&run).await
             {
-                self.test(&run).await;
+                tokio::select! {
+                    biased;
+                    // A test that hangs would hold the drain up.
+                    () = self.until_leaving() => {}
+                    () = self.test(&run) => {}
+                }
             }
             sleep(INTERVAL).await;
         }

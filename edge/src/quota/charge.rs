@@ -109,7 +109,8 @@ mod tests {
 
     #[test]
     fn an_estimate_alone_is_never_too_large() {
-        let (estimates, version) = (Estimates::default(), ModelVersion::from_digest([1; 32]));
+        let (estimates, version) =
+            (Estimates::default(), (ModelVersion::from_digest([1; 32]), &"acme".parse().unwrap()));
         let size = |bytes| Size::measure(&vec![b' '; bytes], 0);
         estimates.learn(version, size(1_024), 256, Some(16_000));
         let spec = LimitSpec::new(Limit::TokensPerMinute, 2_000, 60);

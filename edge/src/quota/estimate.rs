@@ -2,22 +2,26 @@
 
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use types::ModelVersion;
+use types::{ModelVersion, TenantName};
 
 /// One for all requests of an edge, with an entry for each version.
 #[derive(Debug, Default)]
 pub(crate) struct Estimates(Mutex<BTreeMap<ModelVersion, Estimate>>);
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 struct Estimate {
     /// Tokens of the prompt per 1,024 bytes of the body. Nine of ten requests have fewer.
     prompt_per_kib: u64,
     /// Tokens of a response whose client set no maximum. Nine of ten responses have fewer.
     output: u64,
-    /// Tokens of a usual prompt per MiB of the body, for each magnitude of its size; 0 if unknown. A short body is mostly
-    /// JSON, a long one mostly text.
-    usual_prompt_per_mib: [u64; MAGNITUDES],
+    /// Bills go by these where no server counts, so one tenant's prompts must not change those of another.
+    usual: BTreeMap<TenantName, Usual>,
 }
+
+/// Tokens of a usual prompt per MiB of the body, for each magnitude of its size; 0 if unknown. A short body is mostly JSON,
+/// a long one mostly text.
+#[derive(Debug, Default)]
+struct Usual([u64; MAGNITUDES]);
 
 /// The size of a request's body in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -25,16 +29,24 @@ pub(crate) struct Size {
     text: usize,
     /// Audio and images.
     files: usize,
+    /// In place of both, for work that is measured in another unit.
+    tokens: u64,
 }
 
 impl Size {
     pub(crate) fn measure(body: &[u8], file_bytes: usize) -> Self {
-        Self { text: body.len() - file_bytes, files: file_bytes }
+        Self { text: body.len() - file_bytes, files: file_bytes, tokens: 0 }
+    }
+
+    pub(crate) fn from_tokens(tokens: u64) -> Self {
+        Self { tokens, ..Self::default() }
     }
 
     /// A rough estimate for when the model version is unknown.
     pub(crate) fn tokens(self) -> u64 {
-        (self.text / BYTES_PER_TOKEN) as u64 + (self.files as u64 * FILE_TOKENS_PER_KIB).div_ceil(1024)
+        (self.text / BYTES_PER_TOKEN) as u64
+            + (self.files as u64 * FILE_TOKENS_PER_KIB).div_ceil(1024)
+            + self.tokens
     }
 }
 
@@ -64,34 +76,40 @@ impl Tokens {
 
 impl Default for Estimate {
     fn default() -> Self {
-        Self { prompt_per_kib: 256, output: 256, usual_prompt_per_mib: [0; MAGNITUDES] }
+        Self { prompt_per_kib: 256, output: 256, usual: BTreeMap::new() }
     }
 }
 
 impl Estimates {
     pub(crate) fn expected(
         &self,
-        version: ModelVersion,
+        (version, tenant): (ModelVersion, &TenantName),
         size: Size,
         max_tokens: Option<u64>,
         choices: u64,
     ) -> Expected {
-        let estimate = self.all().get(&version).copied().unwrap_or_default();
+        let (all, unknown) = (self.all(), Estimate::default());
+        let estimate = all.get(&version).unwrap_or(&unknown);
         let per_kib = |bytes: usize, tokens: u64| (bytes as u64).saturating_mul(tokens).div_ceil(1024);
-        let tokens =
-            |prompt: u64, output: u64| Tokens { prompt, output: output.saturating_mul(choices.max(1)) };
+        let tokens = |prompt: u64, output: u64| Tokens {
+            prompt: prompt + size.tokens,
+            output: output.saturating_mul(choices.max(1)),
+        };
         let prompt = per_kib(size.text, estimate.prompt_per_kib) + per_kib(size.files, FILE_TOKENS_PER_KIB);
         Expected {
             likely: tokens(prompt, max_tokens.unwrap_or(estimate.output)),
             least: tokens(per_kib(size.text, PROMPT_PER_KIB_MIN), max_tokens.unwrap_or(0)),
-            usual_prompt: estimate.usual_prompt(size),
+            usual_prompt: estimate
+                .usual
+                .get(tenant)
+                .map_or_else(|| size.tokens(), |usual| usual.prompt(size)),
         }
     }
 
     /// Learns from what a request has used. `prompt_tokens` is 0 if no server has counted them.
     pub(crate) fn learn(
         &self,
-        version: ModelVersion,
+        (version, tenant): (ModelVersion, &TenantName),
         size: Size,
         prompt_tokens: u64,
         output_tokens: Option<u64>,
@@ -107,7 +125,10 @@ impl Estimates {
             estimate.prompt_per_kib =
                 approach_90th_percentile(estimate.prompt_per_kib, seen).clamp(PROMPT_PER_KIB_MIN, 2048);
             let per_mib = prompt_tokens.saturating_mul(MIB) / size.text as u64;
-            let usual = &mut estimate.usual_prompt_per_mib[magnitude(size.text)];
+            if estimate.usual.len() >= TENANTS_MAX && !estimate.usual.contains_key(tenant) {
+                estimate.usual.pop_first();
+            }
+            let usual = &mut estimate.usual.entry(tenant.clone()).or_default().0[magnitude(size.text)];
             *usual = if *usual == 0 { per_mib } else { (*usual * 7).saturating_add(per_mib) / 8 };
         }
         if let Some(seen) = output_tokens {
@@ -120,12 +141,12 @@ impl Estimates {
     }
 }
 
-impl Estimate {
+impl Usual {
     /// Without a prompt of this magnitude, one of the next counts.
-    fn usual_prompt(&self, size: Size) -> u64 {
+    fn prompt(&self, size: Size) -> u64 {
         let at = magnitude(size.text);
         let near = [Some(at), at.checked_sub(1), Some(at + 1)].into_iter().flatten();
-        let known = near.filter_map(|at| self.usual_prompt_per_mib.get(at)).find(|per_mib| **per_mib > 0);
+        let known = near.filter_map(|at| self.0.get(at)).find(|per_mib| **per_mib > 0);
         match known {
             Some(per_mib) => {
                 let text = (size.text as u64).saturating_mul(*per_mib).saturating_add(MIB / 2) / MIB;
@@ -160,6 +181,8 @@ const MIB: u64 = 1 << 20;
 const MAGNITUDES: usize = 27;
 /// More versions than are served at once.
 const VERSIONS_MAX: usize = 4_096;
+/// For each version. A tenant that is forgotten begins again with a token for four bytes.
+const TENANTS_MAX: usize = 4_096;
 
 #[cfg(test)]
 mod tests {
@@ -167,9 +190,10 @@ mod tests {
 
     #[test]
     fn an_estimate_rises_above_most_values() {
-        let (estimates, version) = (Estimates::default(), ModelVersion::from_digest([1; 32]));
+        let (estimates, version) =
+            (Estimates::default(), (ModelVersion::from_digest([1; 32]), &"acme".parse().unwrap()));
         let mut rng = fastrand::Rng::with_seed(7);
-        let size = |text| Size { text, files: 0 };
+        let size = |text| Size { text, ..Size::default() };
         for _ in 0..3_000 {
             estimates.learn(version, size(1_024), 300, Some(rng.u64(0..1_000)));
         }
@@ -184,18 +208,22 @@ mod tests {
 
     #[test]
     fn a_prompt_is_estimated_from_what_servers_counted_for_such_prompts() {
-        let (estimates, version) = (Estimates::default(), ModelVersion::from_digest([1; 32]));
-        let usual = |text| estimates.expected(version, Size { text, files: 0 }, None, 1).usual_prompt;
+        let (estimates, version) =
+            (Estimates::default(), (ModelVersion::from_digest([1; 32]), &"acme".parse().unwrap()));
+        let usual =
+            |text| estimates.expected(version, Size { text, ..Size::default() }, None, 1).usual_prompt;
         assert_eq!(usual(84), 21);
         for text in [80, 84, 90, 84] {
-            estimates.learn(version, Size { text, files: 0 }, 10, None);
-            estimates.learn(version, Size { text: 1_000 * text, files: 0 }, 25_000, None);
+            estimates.learn(version, Size { text, ..Size::default() }, 10, None);
+            estimates.learn(version, Size { text: 1_000 * text, ..Size::default() }, 25_000, None);
         }
         assert_eq!([usual(84), usual(70)], [10, 9]);
         assert!((24_000..26_000).contains(&usual(84_000)), "{}", usual(84_000));
         assert_eq!(usual(4_000), 1_000, "nothing is known about such a length");
-        estimates.learn(version, Size { text: 84, files: 0 }, 0, None);
+        estimates.learn(version, Size { text: 84, ..Size::default() }, 0, None);
         assert_eq!(usual(84), 10, "nobody has counted it");
+        let (size, other) = (Size { text: 84, ..Size::default() }, "other".parse().unwrap());
+        assert_eq!(estimates.expected((version.0, &other), size, None, 1).usual_prompt, 21);
     }
 
     #[test]
@@ -217,7 +245,8 @@ mod tests {
         assert_eq!(size_of(&escaped).text, size.text);
         let foreign = format!(r#"{{"content":"{}"}}"#, r"\u4f60\u597d".repeat(1_000));
         assert_eq!(size_of(&foreign).files, 0);
-        let (estimates, version) = (Estimates::default(), ModelVersion::from_digest([1; 32]));
+        let (estimates, version) =
+            (Estimates::default(), (ModelVersion::from_digest([1; 32]), &"acme".parse().unwrap()));
         let tokens = estimates.expected(version, size, Some(0), 1);
         assert!((8_000..9_000).contains(&tokens.likely.total()), "{tokens:?}");
         assert!(tokens.least.total() < 400, "{tokens:?}");

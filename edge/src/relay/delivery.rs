@@ -297,7 +297,7 @@ impl<'a, 'b> Delivery<'a, 'b> {
             self.attempts.edge.metrics.resumes.with_label_values(&["failed"]).inc();
         }
         self.attempts.decision.add(Event::Lost { why: unsaved.to_string() });
-        let request_error = self.attempts.fault_of_request(self.attempts.admitted.endpoint.path()).await;
+        let request_error = self.attempts.fault_of_request().await;
         Err(request_error.map_or(Lost::Unsaved { broke, unsaved }, Lost::Rejected))
     }
 

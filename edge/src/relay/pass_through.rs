@@ -17,8 +17,7 @@ use crate::relay::keep_alive::KeepAlive;
 use crate::request_record::Record;
 use crate::response::progress::Delivered;
 use bytes::Bytes;
-use openai::reply::{Billed, Meter, Reader, UsageSearch};
-use openai::sse::Event;
+use openai::reply::{Billed, Meter, UsageSearch};
 use rollout::tally::End;
 use routing::Outcome;
 use std::pin::pin;
@@ -37,32 +36,31 @@ pub(crate) async fn relay_pass_through(
     let mut attempts = Attempts::new(edge, admitted, decision, body).within(RESPONSE_TIMEOUT);
     // No comments can be sent before a response of unknown format.
     let mut keep_alive = KeepAlive::for_whole();
-    let begun = keep_alive.during(recipient, Box::pin(attempts.begin_pass_through(request))).await?;
+    let begun = keep_alive.during(recipient, Box::pin(attempts.begin_pass_through(request))).await;
     record.attempted(attempts.count(), attempts.node());
-    let PassThroughResponse { mut lease, mut upstream, first } = begun?;
+    if begun.is_err() && attempts.is_worked_on() {
+        record.left_at_engine(admitted.usual_prompt, attempts.node());
+    }
+    let PassThroughResponse { mut lease, mut upstream, first } = begun??;
     let First { mut part, mut has_ended } = first;
     let (status, content_type) = (upstream.status(), upstream.header("content-type").map(str::to_owned));
     let mut length = upstream.header("content-length").and_then(|length| length.parse().ok());
     let (is_events, is_json) = (has_type(&upstream, "text/event-stream"), has_type(&upstream, JSON));
-    let mut is_refusal = status >= 400;
+    let is_refusal = status >= 400;
     let mut usage = UsageSearch::new(Meter::new(admitted.usual_prompt, 0));
+    // Engines count the tokens of audio only in some formats, among which the client could choose its bill.
+    let is_engine = lease.server.as_ref().and_then(|server| server.run()?.listing.engine).is_some();
     let mut read = |part: &[u8]| {
         if is_events || is_json {
             usage.read(part);
         }
-        usage.meter.clone()
+        let work = request.work.filter(|_| is_engine || usage.meter.is_prompt_estimated());
+        work.map_or_else(|| counted(&usage.meter), |work| measured(work.tokens(&usage.measures)))
     };
 
-    let mut meter = read(&part);
-    // Some servers send their errors with status 200.
-    is_refusal |= has_ended && meter.is_prompt_estimated() && is_error(&part);
-    if let Some(server) = lease.server.as_ref().filter(|_| is_refusal) {
-        let mut error = Vec::from(part);
-        server.redact(&mut error);
-        part = error.into();
-    }
-    if !is_refusal && meter.is_prompt_estimated() && (has_ended || !is_json && !is_events) {
-        let tokens = meter.billed().prompt;
+    let mut delivered = read(&part);
+    if !is_refusal && delivered.is_prompt_estimated && (has_ended || !is_json && !is_events) {
+        let tokens = delivered.prompt_tokens + delivered.completion_tokens;
         recipient.tell("rhumb-estimated-tokens", &tokens.to_string()).await?;
         if is_json && WITH_PROMPT_TOKENS.contains(&request.path) {
             let told = parse::read(&part, move |json| with_prompt_tokens(json, tokens)).await;
@@ -71,7 +69,6 @@ pub(crate) async fn relay_pass_through(
         }
     }
 
-    let is_empty = lease.observed.is_some() && has_ended && has_no_results(&part);
     if admitted.plan.as_ref().is_some_and(|plan| plan.has_turned) && is_json && has_ended {
         let model = admitted.model.to_string();
         part = parse::read(&part, move |json| with_model(json, model)).await.map_or(part, Bytes::from);
@@ -88,7 +85,7 @@ pub(crate) async fn relay_pass_through(
     loop {
         // Recorded before the write, so that a client that never reads the last byte still pays for the response.
         if !is_refusal {
-            record.delivered(delivered(&meter), Ended::ClientGone);
+            record.delivered(delivered, Ended::ClientGone);
         }
         recipient.write(part, has_ended).await?;
         if has_ended {
@@ -99,7 +96,7 @@ pub(crate) async fn relay_pass_through(
             Err(error) => {
                 tracing::warn!(node = %lease.node, request = record.request_id(), %error, "response cut off");
                 lease.end(Outcome::Failed);
-                record.delivered(delivered(&meter), Ended::Broken);
+                record.delivered(delivered, Ended::Broken);
                 if is_events {
                     // The blank line ends an incomplete event.
                     recipient.end_events(b"\n\n".to_vec(), &cut_off().to_json()).await?;
@@ -109,33 +106,22 @@ pub(crate) async fn relay_pass_through(
                 return Ok(());
             }
         }
-        meter = read(&part);
+        delivered = read(&part);
     }
     if !is_refusal {
-        record.delivered(delivered(&meter), Ended::Complete);
+        record.delivered(delivered, Ended::Complete);
         lease.completed(request.path);
     }
-    lease.judge(match is_refusal {
-        true => End::Rejected,
-        false if is_empty => End::Empty,
-        false => End::Good,
-    });
+    lease.judge(if is_refusal { End::Rejected } else { End::Good });
     lease.served(upstream, None);
     Ok(())
 }
 
-fn is_error(json: &[u8]) -> bool {
-    let event = Event { stray: Some(json).filter(|json| json.len() <= ERROR_BYTES_MAX), ..Event::default() };
-    Reader::check(&event).is_err()
+fn measured((prompt_tokens, completion_tokens): (u64, u64)) -> Delivered {
+    Delivered { prompt_tokens, is_prompt_estimated: true, completion_tokens, ..Delivered::default() }
 }
 
-fn has_no_results(body: &[u8]) -> bool {
-    let json: serde_json::Value =
-        serde_json::from_slice(if body.len() <= ERROR_BYTES_MAX { body } else { &[] }).unwrap_or_default();
-    body.is_empty() || ["data", "results"].iter().any(|name| json[name].as_array().is_some_and(Vec::is_empty))
-}
-
-fn delivered(meter: &Meter) -> Delivered {
+fn counted(meter: &Meter) -> Delivered {
     let Billed { prompt, cached, completion, .. } = meter.billed();
     Delivered {
         prompt_tokens: prompt,
@@ -146,7 +132,6 @@ fn delivered(meter: &Meter) -> Delivered {
     }
 }
 
-/// A longer response is no error, and is not parsed.
-const ERROR_BYTES_MAX: usize = 16 << 10;
 /// The endpoints whose responses have a `usage` with `prompt_tokens`.
-const WITH_PROMPT_TOKENS: [&str; 2] = ["/v1/embeddings", "/v1/rerank"];
+const WITH_PROMPT_TOKENS: [&str; 7] =
+    ["/v1/embeddings", "/v1/rerank", "/v2/rerank", "/v1/score", "/v1/classify", "/classify", "/pooling"];

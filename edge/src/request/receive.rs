@@ -16,6 +16,7 @@ use std::time::Duration;
 pub(crate) enum Target {
     Post(Kind),
     ListModels,
+    ListVoices,
     ShowModel(String),
 }
 
@@ -63,6 +64,7 @@ pub(crate) fn target(method: &str, path: &str) -> Result<Target, Refusal> {
         "/v1/messages" => post(Kind::Message),
         "/v1/messages/count_tokens" => post(Kind::CountTokens),
         "/v1/models" => get(Target::ListModels),
+        openai::pass_through::VOICES => get(Target::ListVoices),
         _ if let Some(path) = openai::pass_through::path(path) => post(Kind::PassThrough(path)),
         _ => match path.strip_prefix("/v1/models/").and_then(percent_decoded) {
             Some(model) if !model.is_empty() => get(Target::ShowModel(model)),
@@ -87,6 +89,11 @@ pub(crate) fn percent_decoded(text: &str) -> Option<String> {
         }
     }
     String::from_utf8(bytes).ok()
+}
+
+pub(crate) fn model_in_query(client: &Client) -> Result<String, Refusal> {
+    let named = client.query().split('&').find_map(|pair| pair.strip_prefix("model="));
+    Ok(named.and_then(percent_decoded).ok_or(openai::BadRequest::NoModel)?)
 }
 
 pub(crate) fn content_type(client: &Client) -> Result<Option<String>, Refusal> {

@@ -37,6 +37,8 @@ enum Kind {
     Proven,
     /// A stream from a server without an agent.
     Events(Box<Response>),
+    /// The same if the server calls it JSON, with what has arrived. Some ignore `stream`, and some send the wrong type.
+    Mislabelled(Box<Response>, Vec<u8>),
     /// A whole response from such a server, as far as it has arrived.
     Json(Box<Response>, Vec<u8>),
 }
@@ -167,8 +169,14 @@ impl Stream {
         is_stream: bool,
         server: Arc<Server>,
     ) -> Box<Self> {
+        let is_json =
+            upstream.header("content-type").is_some_and(|kind| kind.starts_with("application/json"));
         let mut stream = Self::from_agent(upstream, counted_position(response.meter()));
-        stream.kind = if is_stream { Kind::Events(response) } else { Kind::Json(response, Vec::new()) };
+        stream.kind = match (is_stream, is_json) {
+            (true, false) => Kind::Events(response),
+            (true, true) => Kind::Mislabelled(response, Vec::new()),
+            (false, _) => Kind::Json(response, Vec::new()),
+        };
         stream.server = Some(server);
         stream
     }
@@ -188,10 +196,19 @@ impl Stream {
         if let Kind::Json(..) = self.kind {
             return self.take_up_json().await.map_err(|error| self.redacted(error));
         }
+        if let Kind::Mislabelled(..) = self.kind
+            // Boxed, because it is rare.
+            && Box::pin(self.take_up_mislabelled()).await.map_err(|error| self.redacted(error))?
+        {
+            return Ok(());
+        }
         while !self.take_up_events().map_err(|error| self.redacted(error))? {
             if !self.upstream.read_events().await? {
                 return self.end_of_body().map_err(|error| self.redacted(error));
             }
+        }
+        if self.is_done && matches!(&self.kind, Kind::Events(response) if response.is_cut()) {
+            self.close().await;
         }
         Ok(())
     }
@@ -260,6 +277,9 @@ impl Stream {
                     if let (Some(server), true) = (&self.server, has_advanced || response.is_replaying()) {
                         server.note_output();
                     }
+                    if response.is_cut() {
+                        return self.end(true).map(|()| true);
+                    }
                     advanced |= has_advanced;
                 }
             }
@@ -287,6 +307,30 @@ impl Stream {
         self.batch.count(response.meter());
         self.is_done = true;
         Ok(())
+    }
+
+    /// Returns true after a whole response, and false as soon as it turns out to be a stream.
+    async fn take_up_mislabelled(&mut self) -> Result<bool, StreamError> {
+        let Kind::Mislabelled(_, json) = &mut self.kind else { return Ok(false) };
+        let may_be_whole = |json: &[u8]| json.trim_ascii_start().first().is_none_or(|first| *first == b'{');
+        while may_be_whole(json) && self.upstream.read_more(json).await? {
+            if json.len() > JSON_BYTES_MAX {
+                return Err(StreamError::TooLong);
+            }
+        }
+        let Kind::Mislabelled(mut response, json) = std::mem::replace(&mut self.kind, Kind::Proven) else {
+            return Ok(false);
+        };
+        let is_whole = may_be_whole(&json);
+        if is_whole {
+            response.whole_as_event(&json, &mut |chunk, finishes| self.batch.add(chunk, finishes))?;
+        }
+        self.kind = Kind::Events(response);
+        match is_whole {
+            true => self.end(true)?,
+            false => self.upstream.events().push(&json).map_err(UpstreamError::from)?,
+        }
+        Ok(is_whole)
     }
 
     async fn take_up_json(&mut self) -> Result<(), StreamError> {

@@ -23,6 +23,10 @@ impl Use {
     pub(crate) const ALL: [Self; 5] =
         [Self::Chat, Self::Completions, Self::Embeddings, Self::Rerank, Self::Transcription];
 
+    pub(crate) fn from_path(path: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|it| it.path() == path)
+    }
+
     pub(crate) fn path(self) -> &'static str {
         match self {
             Self::Chat => "/v1/chat/completions",
@@ -80,7 +84,7 @@ fn silence(model: &str) -> Vec<u8> {
 impl Server {
     /// Records that it has completed a request for this path.
     pub(crate) fn note_use(&self, path: &str) {
-        let bit = Use::ALL.into_iter().find(|it| it.path() == path).map_or(0, Use::bit);
+        let bit = Use::from_path(path).map_or(0, Use::bit);
         // Only a write makes the threads of its requests contend.
         if self.uses.load(Relaxed) & bit != bit {
             self.uses.fetch_or(bit, Relaxed);

@@ -25,6 +25,14 @@ pub enum Check {
     Images,
     Reasoning,
     Resume,
+    /// This and the rest are for servers that do not chat.
+    Completions,
+    Embeddings,
+    Rerank,
+    Classify,
+    Transcriptions,
+    Speech,
+    ImageGeneration,
 }
 
 types::text_enum! { Check {
@@ -36,7 +44,20 @@ types::text_enum! { Check {
     Images: "images",
     Reasoning: "reasoning",
     Resume: "resume",
+    Completions: "completions",
+    Embeddings: "embeddings",
+    Rerank: "rerank",
+    Classify: "classify",
+    Transcriptions: "transcriptions",
+    Speech: "speech",
+    ImageGeneration: "image-generation",
 } or UnknownCheck }
+
+impl Check {
+    pub fn for_chats() -> impl Iterator<Item = Self> {
+        Self::ALL.into_iter().take_while(|check| *check != Self::Completions)
+    }
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the checks are {}", Check::ALL.map(Check::as_str).join(", "))]
@@ -95,6 +116,11 @@ impl Checkup {
 
     pub fn skipped(self, check: Check) -> Finding {
         self.finding(check, Verdict::Unproven, "not tried, because no chat request succeeds", None)
+    }
+
+    /// In place of the findings about chats, if the server does something else.
+    pub fn not_for_chats(self, check: Check) -> Finding {
+        self.finding(check, Verdict::Unsupported, "the model does not chat", None)
     }
 
     pub fn usage(self, stream: &Outcome, whole: &Outcome) -> Finding {
@@ -239,7 +265,7 @@ impl Checkup {
         }
     }
 
-    fn works(self, check: Check, detail: &str) -> Finding {
+    pub fn works(self, check: Check, detail: &str) -> Finding {
         self.finding(check, Verdict::Works, detail, None)
     }
 

@@ -5,7 +5,7 @@ use types::Condition;
 /// What an error says about the server; `None` if it is only busy, or the request is at fault. The body is never
 /// shown, because it may quote a prompt or a key.
 pub fn from_error(status: u16, body: &[u8]) -> Option<Condition> {
-    let text = String::from_utf8_lossy(&body[..body.len().min(READ_BYTES_MAX)]).to_lowercase();
+    let text = words(body);
     let says = |phrases: &[&str]| phrases.iter().any(|phrase| text.contains(phrase));
     Some(match status {
         401 | 403 | 407 => Condition::WrongKey,
@@ -24,13 +24,17 @@ pub fn from_error(status: u16, body: &[u8]) -> Option<Condition> {
 
 /// Whether an error says that the engine has died. vLLM tells its clients so, some seconds before it exits.
 pub fn tells_of_death(body: &[u8]) -> bool {
-    let text = String::from_utf8_lossy(&body[..body.len().min(READ_BYTES_MAX)]).to_lowercase();
+    let text = words(body);
     ["enginecore encountered", "enginedeaderror", "engine is dead"].iter().any(|words| text.contains(words))
 }
 
 /// Whether a key is valid, and only may not make this call. OpenAI's keys can be restricted to chats.
 pub fn lacks_permission(body: &[u8]) -> bool {
     openai::ErrorObject::from_engine(body).message.contains("Missing scopes")
+}
+
+fn words(body: &[u8]) -> String {
+    String::from_utf8_lossy(&body[..body.len().min(READ_BYTES_MAX)]).to_lowercase()
 }
 
 /// Errors name their cause first.

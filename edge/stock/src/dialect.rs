@@ -1,17 +1,24 @@
 //! What one server accepts and needs for one model, as data.
 //!
-//! A dialect begins as what is known of the server's [`Kind`]. If the server rejects a request, a [`Negotiation`] looks
-//! for one of the [`quirks`] that explains it, and [`Lessons`] keep those that did. [`Pinned`] quirks need no rejection.
+//! A dialect begins as what is known of the server's [`Kind`], with its [`Pinned`] quirks. If the server rejects a request,
+//! a [`Negotiation`] looks for a [`Change`] that explains it, mostly one of the [`quirks`]. [`Lessons`] keep the changes that
+//! a [`Probe`] has shown to be needed. [`edits`] applies quirks, with the help of [`turns`] and [`schemas`].
 
+mod change;
+mod edits;
 mod lessons;
 mod negotiation;
 mod pinned;
+mod probe;
 mod quirks;
+mod schemas;
 mod turns;
 
-pub use lessons::{Lesson, Lessons};
+pub use change::Change;
+pub use lessons::{Lesson, Lessons, Prober, Reply};
 pub use negotiation::Negotiation;
 pub use pinned::Pinned;
+pub use probe::Probe;
 
 use crate::Listing;
 use crate::json::Object;
@@ -28,8 +35,10 @@ pub struct Dialect {
     pub(crate) kind: Kind,
     pub(crate) context: Option<u64>,
     quirks: Quirks,
-    /// Quirks that the server has just shown not to have.
-    disproved: Quirks,
+    /// Its operator has turned learning off.
+    is_fixed: bool,
+    /// Its context, if it rejects a token limit that this has no room for.
+    room: Option<u64>,
     /// The most tokens that it generates for one request.
     limit_max: Option<u64>,
     /// This request's token limit is more than the context has room for.
@@ -73,7 +82,7 @@ const LLAMA_CPP: Kind =
     Kind { tool_choice: ToolChoice::OnlyWords, repeats_prefill: true, counts_one_choice: true, ..ENGINE };
 const OLLAMA: Kind = Kind { tool_choice: ToolChoice::Ignored, ..ENGINE };
 
-/// Hints and upper limits of the client that a dialect has lowered or left out, as `field=value, field=omitted`.
+/// What a dialect has lowered or left out of the client's request, as `field=value, field=omitted`.
 pub type Adjusted = String;
 
 impl Dialect {
@@ -87,7 +96,7 @@ impl Dialect {
             None => Kind::default(),
         };
         let context = listing.engine.and_then(|_| listing.model(served_name)?.context);
-        Self { engine, kind, context, ..Self::default() }
+        Self { engine, kind, context, room: context.filter(|_| kind.checks_room), ..Self::default() }
     }
 
     pub(crate) fn accepts_usage(&self) -> bool {
@@ -104,7 +113,8 @@ impl Dialect {
         let is_chat = terms.endpoint == Endpoint::Chat;
         !self.quirks.is_empty()
             || self.limit_max.is_some()
-            || is_chat && (terms.shape.has_completion_limit || self.omits_limit(terms))
+            || is_chat && terms.shape.has_completion_limit
+            || self.omits_limit(terms)
             || terms.shape.demand != Demand::Nothing
                 && matches!(self.kind.tool_choice, ToolChoice::OnlyWords | ToolChoice::Ignored)
     }
@@ -119,28 +129,35 @@ impl Dialect {
         let before = hints(body);
         self.write_limit(body, terms);
         self.write_tool_choice(body, terms);
-        self.quirks.apply(body, terms);
+        let losses = edits::apply(self, body, terms);
         let changed = before.into_iter().zip(hints(body)).filter(|(before, after)| before != after);
         let told =
             changed.map(|(_, (name, value))| format!("{name}={}", value.as_deref().unwrap_or("omitted")));
-        told.collect::<Vec<_>>().join(", ")
+        told.chain(losses.into_iter().map(str::to_owned)).collect::<Vec<_>>().join(", ")
     }
 
-    /// Without a limit, a chat ends where the context does. That is before the client's limit, so the limit still holds,
-    /// and the edge need not know how many tokens the prompt has.
-    fn omits_limit(&self, terms: &Terms) -> bool {
-        let least =
-            terms.shape.limit.map(|limit| limit.saturating_add(terms.prompt_tokens / ESTIMATE_OFF_BY));
-        self.lacks_room || self.kind.checks_room && self.context.is_some_and(|context| least > Some(context))
+    /// The token limit that a response is held to.
+    pub(crate) fn limit(&self, terms: &Terms) -> Option<u64> {
+        terms.shape.limit.map(|limit| limit.min(self.limit_max.unwrap_or(limit)))
+    }
+
+    /// Without a limit, a chat ends where the context does, so the edge need not know how many tokens the prompt has. It
+    /// enforces the limit itself in case it was wrong. A completion without one would have 16 tokens.
+    pub(crate) fn omits_limit(&self, terms: &Terms) -> bool {
+        let Some(limit) = self.limit(terms).filter(|_| terms.endpoint == Endpoint::Chat) else {
+            return false;
+        };
+        // Agents send a large limit in each turn, and would be rejected in each.
+        let prompt = terms.prompt_tokens / if limit > change::LIMIT_USUAL { 1 } else { ESTIMATE_OFF_BY };
+        self.lacks_room || self.room.is_some_and(|room| limit.saturating_add(prompt) > room)
     }
 
     fn write_limit(&self, body: &mut Object<'_>, terms: &Terms) {
-        let Some(limit) = terms.shape.limit else { return };
+        let (Some(limit), Some(lowered)) = (terms.shape.limit, self.limit(terms)) else { return };
         let is_chat = terms.endpoint == Endpoint::Chat;
-        if is_chat && self.omits_limit(terms) {
+        if self.omits_limit(terms) {
             return LIMITS.into_iter().for_each(|name| body.remove(name));
         }
-        let lowered = limit.min(self.limit_max.unwrap_or(limit));
         // Many servers ignore the newer name.
         let has_both = is_chat && terms.shape.has_completion_limit;
         for name in LIMITS {
@@ -156,7 +173,7 @@ impl Dialect {
                 ["tools", "tool_choice"].into_iter().for_each(|name| body.remove(name));
             }
             (ToolChoice::Ignored | ToolChoice::OnlyWords, Demand::Call) => {
-                quirks::offer_only_chosen(body, terms);
+                edits::offer_only_chosen(body, terms);
             }
             _ => {}
         }
@@ -185,5 +202,7 @@ const LIMITS: [&str; 2] = ["max_completion_tokens", "max_tokens"];
 /// A prompt has at least this share of its estimate, unless its client has padded it.
 const ESTIMATE_OFF_BY: u64 = 4;
 
+#[cfg(test)]
+mod isolation_tests;
 #[cfg(test)]
 pub(crate) mod tests;

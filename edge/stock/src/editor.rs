@@ -9,6 +9,7 @@ use crate::request::Added;
 use crate::transcript::{Channel, Mark, Transcript};
 use openai::reply::as_text;
 use openai::sse::Memory;
+use std::borrow::Cow;
 use types::Engine;
 
 #[derive(Debug)]
@@ -78,12 +79,12 @@ impl Editor {
     }
 
     /// Reads a chunk if it differs from the last one that was emitted only in its text and its ids. Returns the chunk for
-    /// the client, and the length of its text.
-    pub(crate) fn read_alike(&mut self, data: &[u8]) -> Option<(&[u8], usize)> {
+    /// the client, and its text.
+    pub(crate) fn read_alike<'d>(&mut self, data: &'d [u8]) -> Option<(&[u8], &Channel, Cow<'d, str>)> {
         let (pattern, ids_before) = (self.pattern.as_ref()?, self.part.ids.len());
         let text = pattern.apply(data, &mut self.edited, &mut self.part.ids)?;
         self.add_text(pattern.channel.clone(), &text, self.part.ids.len() == ids_before + 1);
-        Some((&self.edited, text.len()))
+        Some((&self.edited, &self.pattern.as_ref()?.channel, text))
     }
 
     /// Reads the data of any event, and calls `emit` for each chunk that results. Errors and other data that is not a

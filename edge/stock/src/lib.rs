@@ -16,6 +16,7 @@
 //! - [`terms`] writes the request, with the fields that clients must not choose ([`adapt`]), in the server's [`dialect`].
 //!   The result is [`Edited`], not copied.
 //! - [`response`] turns the server's response into the client's.
+//! - [`media`] measures the work that is not counted in tokens.
 //!
 //! How a stream survives its server:
 //!
@@ -35,6 +36,7 @@ mod edited;
 mod editor;
 mod json;
 pub mod listing;
+pub mod media;
 pub mod metrics;
 mod pattern;
 mod prompt_ids;

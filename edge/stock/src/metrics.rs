@@ -38,10 +38,11 @@ struct Names {
     prefix_hits: fn(&Page<'_>) -> Option<f64>,
 }
 
-/// Recorded from vLLM 0.32. The names with `gpu_` are those of older versions.
+/// Recorded from vLLM 0.32. The names with `gpu_` are those of older versions. vLLM-Omni counts the requests of all
+/// its stages; those names are from the source of 0.30.
 const VLLM: Names = Names {
-    running: &["vllm:num_requests_running"],
-    waiting: &["vllm:num_requests_waiting"],
+    running: &["vllm_omni:num_requests_running", "vllm:num_requests_running"],
+    waiting: &["vllm_omni:num_requests_waiting", "vllm:num_requests_waiting"],
     total: |page, names| page.sum(names),
     kv_used: &["vllm:kv_cache_usage_perc", "vllm:gpu_cache_usage_perc"],
     steps: &["vllm:generation_tokens_total"],
@@ -95,6 +96,8 @@ impl Gauges {
         let text = String::from_utf8_lossy(page);
         let page = Page(text.lines().filter_map(Sample::parse).collect());
         let count = |metric| (names.total)(&page, metric).map(|count| count.min(REQUESTS_MAX) as u32);
+        // vLLM-Omni draws and speaks without counting a token.
+        let counts_work = !page.0.iter().any(|sample| sample.name.starts_with("vllm_omni:"));
         let is_part = |part: &f64| (0.0..=1.0).contains(part);
         Self {
             running: count(names.running),
@@ -108,8 +111,8 @@ impl Gauges {
             // It has no series before the first request, but is announced in a comment.
             takes_adapters: count(names.running).map(|_| text.contains("vllm:lora_requests_info")),
             kv_tokens: (names.kv_tokens)(&page).filter(|tokens| *tokens >= 1.0),
-            steps: page.sum(names.steps),
-            work: page.sum(names.work),
+            steps: page.sum(names.steps).filter(|_| counts_work),
+            work: page.sum(names.work).filter(|_| counts_work),
             started: page.sum(&["process_start_time_seconds"]),
         }
     }

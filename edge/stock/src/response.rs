@@ -1,12 +1,16 @@
 //! Turns a server's response into the client's. [`openai::reply`] reads it; this takes out what the edge has asked for,
 //! and puts in the client's name for the model and the usage that is billed.
 
+mod mend;
+
 use crate::editor::Editor;
 use crate::json::{Object, list_to_json};
 use crate::replay::Differs;
-use crate::transcript::Transcript;
-use openai::reply::{Billed, Incomplete, Meter, Reader};
+use crate::transcript::{Channel, Transcript};
+use openai::reply::{Billed, Incomplete, Meter, Read, Reader, as_text};
 use openai::sse::Memory;
+use serde_json::json;
+use std::borrow::Cow;
 
 #[derive(Debug)]
 pub struct Response {
@@ -16,12 +20,14 @@ pub struct Response {
 }
 
 /// What the client must see.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Shown {
     pub(crate) model: Option<String>,
     pub(crate) usage: bool,
     /// A beginning of the text that the client already has.
     pub(crate) prefill: Option<String>,
+    /// The token limit of all choices together, if the server was not given it.
+    pub(crate) limit: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -43,20 +49,58 @@ struct Relay {
     sample: Vec<u8>,
     /// The last usage that the client was sent, if it was right at that time.
     told: Option<Billed>,
+    /// The edge has ended the response at the token limit.
+    is_cut: bool,
 }
 
 impl Response {
     pub(crate) fn new(reader: Reader, editor: Option<Box<Editor>>, shown: Shown) -> Box<Self> {
-        Box::new(Self { relay: Relay { reader, shown, sample: Vec::new(), told: None }, editor })
+        Box::new(Self {
+            relay: Relay { reader, shown, sample: Vec::new(), told: None, is_cut: false },
+            editor,
+        })
     }
 
     /// Reads the data of an event other than `[DONE]`. Returns whether the response has advanced for the client.
     pub fn event(&mut self, data: &[u8], memory: Option<&Memory>, emit: Emit<'_>) -> Result<bool, Broken> {
+        let mut read = self.read(data, memory, emit);
+        if let Err(Broken::Incomplete(Incomplete::Malformed)) = read
+            && let Some(data) = mend::with_finite_numbers(data)
+        {
+            read = self.read(&data, memory, emit);
+        }
+        if let Some(limit) = self.relay.shown.limit.filter(|_| read.is_ok()) {
+            self.relay.stop_at(limit, emit);
+        }
+        read
+    }
+
+    /// Whether the edge has ended the response, and the server should stop. Call [`Self::end`] then.
+    pub fn is_cut(&self) -> bool {
+        self.relay.is_cut
+    }
+
+    /// Reads a whole response of a server that was asked for a stream, as if it were the only event. Call [`Self::end`] then.
+    pub fn whole_as_event(&mut self, body: &[u8], emit: Emit<'_>) -> Result<(), Broken> {
+        if self.is_replaying() {
+            return Err(Differs.into());
+        }
+        self.relay.shown.model =
+            self.editor.take().map_or(self.relay.shown.model.take(), |editor| editor.model);
+        let body = mend::with_finite_numbers(body).unwrap_or_else(|| body.to_vec());
+        let chunk = mend::as_chunk(as_text(&body).as_bytes()).ok_or(Incomplete::Malformed)?;
+        self.event(&chunk, None, emit).map(drop)
+    }
+
+    fn read(&mut self, data: &[u8], memory: Option<&Memory>, emit: Emit<'_>) -> Result<bool, Broken> {
         let Self { relay, editor } = self;
-        let Some(editor) = editor else { return relay.chunk(data, emit) };
+        let Some(editor) = editor else { return relay.chunk(as_text(data).as_bytes(), emit) };
         let (before, mut has_advanced) = (editor.completion_tokens(), false);
-        if let Some((chunk, text_bytes)) = editor.read_alike(data) {
-            relay.reader.more_text(text_bytes);
+        if let Some((chunk, channel, text)) = editor.read_alike(data) {
+            relay.reader.more_text(text.len());
+            if let Channel::ToolArguments(call) = channel {
+                relay.reader.more_arguments(*call, &text);
+            }
             emit(chunk, false);
             has_advanced = true;
         } else {
@@ -71,11 +115,16 @@ impl Response {
     /// Reads `[DONE]`, or the proper end of a body without it. Fails unless the response is complete.
     pub fn end(&mut self, has_done: bool, emit: Emit<'_>) -> Result<(), Broken> {
         let Self { relay, editor } = self;
+        if relay.is_cut {
+            relay.tell_usage(emit);
+            return Ok(());
+        }
         if let Some(editor) = editor {
             editor.flush(|chunk| relay.chunk(chunk.as_bytes(), emit).map(drop))?;
             relay.reader.meter.ids(editor.prompt_tokens(), editor.completion_tokens());
         }
         relay.reader.end(has_done)?;
+        relay.shown.limit.into_iter().for_each(|limit| relay.reader.meter.cap(limit));
         if self.is_replaying() {
             return Err(Differs.into());
         }
@@ -84,16 +133,27 @@ impl Response {
     }
 
     /// Reads a response that is not streamed, and returns it for the client.
-    pub fn whole(&mut self, body: Vec<u8>) -> Result<Vec<u8>, Broken> {
-        let Relay { reader, shown, .. } = &mut self.relay;
-        let lacks_usage = reader.whole(&body)?.has_choices && !reader.meter.is_told();
+    pub fn whole(&mut self, mut body: Vec<u8>) -> Result<Vec<u8>, Broken> {
+        if let Cow::Owned(valid) = as_text(&body) {
+            body = valid.into_bytes();
+        }
+        let read = match self.relay.reader.whole(&body) {
+            Err(Incomplete::Malformed) if let Some(finite) = mend::with_finite_numbers(&body) => {
+                body = finite;
+                self.relay.reader.whole(&body)
+            }
+            read => read,
+        };
+        let body = self.relay.mended(&body, read?, 0).unwrap_or(body);
+        let Relay { reader, shown, .. } = &self.relay;
+        let lacks_usage = !reader.meter.is_told();
         if !lacks_usage && shown.model.is_none() && shown.prefill.is_none() {
             return Ok(body);
         }
         let edited = edited(&body, |response| {
             rename(response, shown);
             if let Some(prefill) = &shown.prefill {
-                remove_prefill(response, prefill);
+                mend::remove_prefill(response, prefill);
             }
             if lacks_usage {
                 set_usage(response, reader.meter.billed());
@@ -121,9 +181,16 @@ impl Response {
 
 impl Relay {
     fn chunk(&mut self, data: &[u8], emit: Emit<'_>) -> Result<bool, Broken> {
+        let before = self.shown.limit.map_or(0, |_| self.reader.meter.billed().completion);
         let read = self.reader.chunk(data)?;
-        let Self { reader, shown, sample, told } = self;
-        if shown.usage && sample.is_empty() && read.has_choices && data.len() <= SAMPLE_BYTES_MAX {
+        let mended = self.mended(data, read, before);
+        let (data, Self { reader, shown, sample, told, .. }) =
+            (mended.as_deref().unwrap_or(data), &mut *self);
+        if (shown.usage || shown.limit.is_some())
+            && sample.is_empty()
+            && read.has_choices
+            && data.len() <= SAMPLE_BYTES_MAX
+        {
             sample.extend_from_slice(data);
         }
         let hides_usage = read.has_usage && !shown.usage;
@@ -148,12 +215,47 @@ impl Relay {
         Ok(read.has_content || read.finishes)
     }
 
+    /// The chunk or response without what is beyond the token limit, and with the true reason for its end. `before` counts the
+    /// tokens of earlier chunks.
+    fn mended(&mut self, data: &[u8], read: Read, before: u64) -> Option<Vec<u8>> {
+        if let Some(limit) = self.shown.limit {
+            let all = self.reader.meter.billed().completion;
+            self.reader.meter.cap(limit);
+            if all > limit && read.has_content {
+                self.is_cut = true;
+                return mend::shorten(data, limit.saturating_sub(before), all - before);
+            }
+        }
+        let is_cut = |index: u64| read.cut_calls >> index.min(127) & 1 == 1;
+        if read.cut_calls == 0 { None } else { mend::end_by_length(data, is_cut) }
+    }
+
+    /// Ends the choices that go on, if the response has reached its limit.
+    fn stop_at(&mut self, limit: u64, emit: Emit<'_>) {
+        self.reader.meter.cap(limit);
+        if !self.is_cut && !self.reader.has_finished() && self.reader.meter.billed().completion == limit {
+            self.is_cut = true;
+            let end = |index| json!({ "index": index, "delta": {}, "finish_reason": "length" });
+            let mut chunk = self.bare_chunk();
+            chunk.set("choices", self.reader.unfinished().map(end).collect::<Vec<_>>());
+            emit(chunk.to_json().as_bytes(), true);
+        }
+    }
+
     /// Adds a chunk with the usage, if the client has asked for one and does not have the right one.
     fn tell_usage(&self, emit: Emit<'_>) {
         let billed = self.reader.meter.billed();
         if !self.shown.usage || self.told == Some(billed) {
             return;
         }
+        let mut chunk = self.bare_chunk();
+        chunk.set_json("choices", list_to_json(&[]));
+        set_usage(&mut chunk, billed);
+        emit(chunk.to_json().as_bytes(), false);
+    }
+
+    /// A chunk with only the fields that name the response.
+    fn bare_chunk(&self) -> Object<'static> {
         let sample: Object<'_> = serde_json::from_slice(&self.sample).unwrap_or_default();
         let mut chunk = Object::default();
         for (name, json) in
@@ -162,9 +264,7 @@ impl Relay {
             chunk.set_json(name, json.to_owned());
         }
         rename(&mut chunk, &self.shown);
-        chunk.set_json("choices", list_to_json(&[]));
-        set_usage(&mut chunk, billed);
-        emit(chunk.to_json().as_bytes(), false);
+        chunk
     }
 }
 
@@ -179,7 +279,7 @@ pub fn with_prompt_tokens(json: &[u8], tokens: u64) -> Option<Vec<u8>> {
 
 /// The same with this in `model`, if it has that field.
 pub fn with_model(json: &[u8], model: String) -> Option<Vec<u8>> {
-    edited(json, |response| rename(response, &Shown { model: Some(model), usage: false, prefill: None }))
+    edited(json, |response| rename(response, &Shown { model: Some(model), ..Shown::default() }))
 }
 
 fn edited(json: &[u8], edit: impl FnOnce(&mut Object<'_>)) -> Option<Vec<u8>> {
@@ -219,21 +319,6 @@ fn set_usage(response: &mut Object<'_>, billed: Billed) {
             });
         }
     });
-}
-
-fn remove_prefill(response: &mut Object<'_>, prefill: &str) {
-    let Some(mut choices) = response.get::<Vec<Object<'_>>>("choices") else { return };
-    for choice in &mut choices {
-        edit_inside(choice, "message", |message| {
-            if let Some(rest) =
-                message.get::<String>("content").as_ref().and_then(|text| text.strip_prefix(prefill))
-            {
-                message.set("content", rest);
-            }
-        });
-    }
-    let choices = list_to_json(&choices);
-    response.set_json("choices", choices);
 }
 
 /// A chunk of a few tokens. Models that draw send megabytes in one.

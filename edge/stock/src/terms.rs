@@ -8,11 +8,13 @@ use crate::json::Object;
 use crate::request::{EngineCall, Obstacle, Request};
 use crate::response::{Response, Shown};
 use crate::transcript::Transcript;
-use openai::Endpoint;
 use openai::outline::Field;
 use openai::reply::{Expected, Meter, Reader};
 use openai::view::{Demand, Shape};
+use openai::{Endpoint, RequestView};
 use std::sync::Arc;
+use types::Priority;
+use types::intent::{EnginePriority, PromptCache};
 
 /// What the edge knows of a request without reading its body again.
 #[derive(Debug, Clone)]
@@ -22,7 +24,6 @@ pub struct Terms {
     pub include_usage: bool,
     pub choices: u64,
     pub shape: Shape,
-    pub body_bytes: usize,
     /// Where the body has its fields, if that is known.
     pub fields: Option<Arc<Vec<Field>>>,
     /// The edge has written the chat for a client of another API.
@@ -50,6 +51,34 @@ pub struct Call {
 }
 
 impl Terms {
+    /// For a request of the edge's own, which names the model as the server does.
+    pub fn own(body: &str) -> Result<Self, Uneditable> {
+        let view = RequestView::parse(body.as_bytes()).map_err(|_| Uneditable)?;
+        let engine_priority =
+            if view.has_policy_fields { EnginePriority::Class } else { EnginePriority::Omit };
+        let (tenant, class) = ("rhumb-probe".parse().map_err(|_| Uneditable)?, Priority::Interactive);
+        Ok(Self {
+            endpoint: if view.outline.is_chat { Endpoint::Chat } else { Endpoint::Completions },
+            stream: view.stream,
+            include_usage: view.include_usage,
+            choices: view.n,
+            shape: view.shape,
+            fields: None,
+            is_translated: true,
+            has_policy_fields: view.has_policy_fields,
+            policy: Adapter {
+                model: None,
+                tenant,
+                class,
+                engine_priority,
+                prompt_cache: PromptCache::Tenant,
+            },
+            shown_model: None,
+            prompt_tokens: 0,
+            completion_tokens: 0,
+        })
+    }
+
     /// The call that begins the response. With a transcript, its reader checks and skips what the client already has.
     pub fn call(
         &self,
@@ -89,7 +118,7 @@ impl Terms {
             };
             return Ok(Call { adjusted, obstacle, ..self.engine_call(call, body, dialect) });
         }
-        let shown = Shown { prefill: self.repeated_prefill(&edited, dialect), ..self.shown() };
+        let shown = Shown { prefill: self.repeated_prefill(&edited, dialect), ..self.shown(dialect) };
         let response = Response::new(self.reader(dialect), None, shown);
         Ok(Call { adjusted, response, ..self.plain(Some(edited.to_edited(body)), dialect) })
     }
@@ -108,15 +137,19 @@ impl Terms {
         Some(self.engine_call(request.by_ids(transcript, dialect.context, post).await?, body, dialect))
     }
 
+    pub(crate) fn read<'a>(&self, body: &'a [u8]) -> Result<Object<'a>, Uneditable> {
+        match &self.fields {
+            Some(fields) => Object::outlined(body, fields).ok_or(Uneditable),
+            None => serde_json::from_slice(body).map_err(|_| Uneditable),
+        }
+    }
+
     pub(crate) fn edit<'a>(
         &self,
         body: &'a [u8],
         dialect: &Dialect,
     ) -> Result<(Object<'a>, Adjusted), Uneditable> {
-        let mut body = match &self.fields {
-            Some(fields) => Object::outlined(body, fields).ok_or(Uneditable)?,
-            None => serde_json::from_slice(body).map_err(|_| Uneditable)?,
-        };
+        let mut body = self.read(body)?;
         self.policy.edit(&mut body, dialect.engine);
         if self.stream && !self.include_usage && dialect.accepts_usage() {
             // The client's other options had no effect without this one.
@@ -127,7 +160,7 @@ impl Terms {
     }
 
     fn plain(&self, body: Option<Edited>, dialect: &Dialect) -> Call {
-        let response = Response::new(self.reader(dialect), None, self.shown());
+        let response = Response::new(self.reader(dialect), None, self.shown(dialect));
         Call {
             endpoint: self.endpoint,
             body,
@@ -141,7 +174,7 @@ impl Terms {
         let EngineCall { endpoint, body, mut editor } = call;
         // It writes each chunk again anyway.
         editor.model.clone_from(&self.shown_model);
-        let shown = Shown { model: None, ..self.shown() };
+        let shown = Shown { model: None, ..self.shown(dialect) };
         let response = Response::new(self.reader(dialect), Some(editor), shown);
         Call {
             endpoint,
@@ -157,12 +190,25 @@ impl Terms {
         let demand =
             if self.completion_tokens > 0 { Demand::Nothing } else { dialect.unenforced(self.shape.demand) };
         let Kind { ends_strictly: is_strict, counts_one_choice, .. } = dialect.kind;
-        let expected = Expected { choices: self.choices, is_strict, counts_one_choice, demand };
+        let expected = Expected {
+            choices: self.choices,
+            is_strict,
+            counts_one_choice,
+            demand,
+            limit: dialect.limit(self),
+        };
         Reader::new(expected, Meter::new(self.prompt_tokens, self.completion_tokens))
     }
 
-    fn shown(&self) -> Shown {
-        Shown { model: self.shown_model.clone(), usage: self.include_usage || !self.stream, prefill: None }
+    fn shown(&self, dialect: &Dialect) -> Shown {
+        let limit =
+            self.shape.limit.filter(|_| dialect.omits_limit(self)).map(|it| it.saturating_mul(self.choices));
+        Shown {
+            model: self.shown_model.clone(),
+            usage: self.include_usage || !self.stream,
+            prefill: None,
+            limit,
+        }
     }
 
     /// Clients of other APIs expect only the rest of a text that they have begun.

@@ -190,7 +190,7 @@ async fn an_image_is_not_counted_as_text() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unusable_response_costs_nothing() {
     let (world, server) = world().await;
-    server.will([Reply::json(200, "", r#"{"choices":[],"usage":{"completion_tokens":2}}"#)]);
+    server.will([Reply::json(200, "", r#"{"choices":[{}],"usage":{"completion_tokens":2}}"#)]);
     let asked = r#"{"model":"m","input":"hi"}"#;
     let got = world.post("/v1/responses", "application/json", asked).await;
     assert!(got.status == 503 && got.body.contains("upstream_failed"), "{got:?}");

@@ -122,7 +122,7 @@ impl BadRequest {
 }
 
 /// Parses a body. Only if that fails, it is parsed again with a slower parser that finds the wrong field.
-pub(crate) fn parse<'a, T: Deserialize<'a>>(json: &'a [u8]) -> Result<T, BadRequest> {
+pub fn parse<'a, T: Deserialize<'a>>(json: &'a [u8]) -> Result<T, BadRequest> {
     parse_scanned(json, scan::check(json).err())
 }
 
@@ -140,11 +140,17 @@ pub(crate) fn parse_scanned<'a, T: Deserialize<'a>>(
         return Err(BadRequest::TooDeep);
     }
     // serde_json would check each string by itself, and more slowly.
-    let parsed = match (simdutf8::basic::from_utf8(json), flaw) {
-        (Ok(text), None) => scan::from_checked(text),
-        _ => serde_json::from_slice(json),
-    };
+    let text = check_utf8(json)?;
+    let parsed = if flaw.is_none() { scan::from_checked(text) } else { serde_json::from_str(text) };
     parsed.map_err(|error| traced::<T>(json, "", &error))
+}
+
+/// Servers would reject, replace or drop such bytes, each in its own way.
+pub(crate) fn check_utf8(json: &[u8]) -> Result<&str, BadRequest> {
+    simdutf8::basic::from_utf8(json).map_err(|_| {
+        let at = str::from_utf8(json).map_or_else(|error| error.valid_up_to(), str::len);
+        BadRequest::NotJson { reason: format!("it is not valid UTF-8 at byte {at}") }
+    })
 }
 
 /// Parses a part of a body, whose depth has been checked as a whole. `root` is its path in the body, for errors.

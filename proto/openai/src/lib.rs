@@ -3,6 +3,7 @@
 //! | Module | Content |
 //! |---|---|
 //! | [`view`], [`outline`] | the few fields of a request that the edge reads, and where its turns end |
+//! | [`engine_fields`] | the fields that clients must not set |
 //! | [`request`] | all fields that the engine reads |
 //! | [`chunk`], [`logprobs`] | streamed responses |
 //! | [`assemble`] | whole responses, assembled from chunks |
@@ -15,6 +16,7 @@
 
 pub mod assemble;
 pub mod chunk;
+pub mod engine_fields;
 pub mod error;
 pub mod logprobs;
 pub mod messages;

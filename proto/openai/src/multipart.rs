@@ -1,4 +1,4 @@
-//! Finds one field of a multipart form without copying or parsing the rest.
+//! Finds the fields of a multipart form without copying them.
 //!
 //! Forms that lenient parsers read in different ways are rejected, because the server behind the edge must find the
 //! same value.
@@ -14,40 +14,56 @@ pub fn is_form(content_type: &str) -> bool {
 
 /// The value of a field. `None` if the form does not have it.
 pub fn field<'a>(content_type: &str, body: &'a [u8], name: &str) -> Result<Option<&'a str>, BadRequest> {
-    let delimiter = format!(
-        "\r\n--{}",
-        boundary(content_type).ok_or_else(|| broken("its content-type has no valid boundary"))?
-    );
-    let delimiter = delimiter.as_bytes();
-    // The first delimiter has no line break before it.
-    let mut rest =
-        body.strip_prefix(&delimiter[2..]).ok_or_else(|| broken("it does not begin with its boundary"))?;
-    let (mut found, mut parts) = (None, 0);
-    let end = memmem::Finder::new(delimiter);
-    loop {
-        if rest.starts_with(b"--") {
-            return Ok(found);
+    Form::parse(content_type, body)?.text(name)
+}
+
+/// The names and the contents of its parts.
+pub struct Form<'a>(pub Vec<(&'a str, &'a [u8])>);
+
+impl<'a> Form<'a> {
+    pub fn bytes(&self, name: &str) -> Result<Option<&'a [u8]>, BadRequest> {
+        let mut values = self.0.iter().filter(|(known, _)| *known == name).map(|(_, value)| *value);
+        match (values.next(), values.next()) {
+            (first, None) => Ok(first),
+            _ => Err(broken("a field appears twice")),
         }
-        parts += 1;
-        if parts > PARTS_MAX {
-            return Err(broken("it has too many parts"));
-        }
-        let part = rest.strip_prefix(b"\r\n").ok_or_else(|| broken("the line of a boundary does not end"))?;
-        let content_end = end.find(part).ok_or_else(|| broken("a part does not end"))?;
-        rest = &part[content_end + delimiter.len()..];
-        let part = &part[..content_end];
-        let head = &part[..part.len().min(PART_HEAD_BYTES_MAX)];
-        let head_end = memmem::find(head, b"\r\n\r\n").ok_or_else(|| broken("a part has no headers"))?;
-        if name_of(&head[..head_end])? != Some(name) {
-            continue;
-        }
-        let value = &part[head_end + 4..];
-        if value.len() > VALUE_BYTES_MAX {
-            return Err(broken("a field is too long"));
-        }
-        let value = std::str::from_utf8(value).map_err(|_| broken("a field is not valid UTF-8"))?;
-        if found.replace(value).is_some() {
-            return Err(broken("a field appears twice"));
+    }
+
+    pub fn text(&self, name: &str) -> Result<Option<&'a str>, BadRequest> {
+        let text = |value: &'a [u8]| match value.len() > VALUE_BYTES_MAX {
+            true => Err(broken("a field is too long")),
+            false => std::str::from_utf8(value).map_err(|_| broken("a field is not valid UTF-8")),
+        };
+        self.bytes(name)?.map(text).transpose()
+    }
+
+    pub fn parse(content_type: &str, body: &'a [u8]) -> Result<Self, BadRequest> {
+        let delimiter = format!(
+            "\r\n--{}",
+            boundary(content_type).ok_or_else(|| broken("its content-type has no valid boundary"))?
+        );
+        let delimiter = delimiter.as_bytes();
+        // The first delimiter has no line break before it.
+        let mut rest = body
+            .strip_prefix(&delimiter[2..])
+            .ok_or_else(|| broken("it does not begin with its boundary"))?;
+        let mut found = Vec::new();
+        let end = memmem::Finder::new(delimiter);
+        loop {
+            if rest.starts_with(b"--") {
+                return Ok(Self(found));
+            }
+            if found.len() == PARTS_MAX {
+                return Err(broken("it has too many parts"));
+            }
+            let part =
+                rest.strip_prefix(b"\r\n").ok_or_else(|| broken("the line of a boundary does not end"))?;
+            let content_end = end.find(part).ok_or_else(|| broken("a part does not end"))?;
+            rest = &part[content_end + delimiter.len()..];
+            let part = &part[..content_end];
+            let head = &part[..part.len().min(PART_HEAD_BYTES_MAX)];
+            let head_end = memmem::find(head, b"\r\n\r\n").ok_or_else(|| broken("a part has no headers"))?;
+            found.push((name_of(&head[..head_end])?.unwrap_or_default(), &part[head_end + 4..]));
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Finds in one pass all that the edge needs of the large parts of a request: where its turns end, for routing to a
 //! cache; how much of it is files, for limits; and where its fields are, for edits.
 
+use crate::engine_fields;
 use crate::error::BadRequest;
 use crate::scan::{self, Flaw, Strings, Token};
 use std::borrow::Cow;
@@ -23,6 +24,8 @@ pub struct Outline {
     pub fields: Vec<Field>,
     /// The size of long strings of Base64, which are audio and images.
     pub file_bytes: usize,
+    /// A field that is [meant for routers](engine_fields), and is not null.
+    pub engine_field: Option<String>,
     /// Some message has a part that is not text.
     pub(crate) has_media: bool,
     pub(crate) flaw: Option<Flaw>,
@@ -66,6 +69,9 @@ enum Within {
     Metadata,
     /// The highest rank counts.
     Session(u8),
+    Reserved,
+    /// An object with more fields for the engine.
+    Extras,
     #[default]
     Other,
 }
@@ -140,6 +146,7 @@ impl Reader<'_> {
             (2, Token::Open(at)) => self.value_begin = at,
             (2, Token::Close(at)) => self.end_field(self.value_begin..at + 1),
             (_, token) if self.within == Within::Messages => self.read_message(depth, token),
+            (_, Token::Name(name)) if self.within == Within::Extras => self.check_name(name),
             (2, Token::Name(name)) => self.names[0] = &self.body[name],
             (2, Token::Text(text)) if self.within == Within::Metadata => match self.names[0] {
                 b"\"session_id\"" => self.name_session(2, text),
@@ -161,6 +168,8 @@ impl Reader<'_> {
                 self.outline.other_model = Some(String::from_utf8_lossy(other).into_owned());
                 Within::Other
             }
+            other if engine_fields::is_reserved(other) => Within::Reserved,
+            other if engine_fields::holds_fields(other) => Within::Extras,
             _ => Within::Other,
         };
         self.name = name;
@@ -179,7 +188,15 @@ impl Reader<'_> {
             (Within::Prompt, b'[' | b'{') if !*is_chat => *prompt = value.start..value.end - 1,
             (Within::Prompt, b'"') if !*is_chat => *prompt = value,
             (Within::Session(rank), b'"') => self.name_session(rank, value),
+            (Within::Reserved, first) if first != b'n' => self.check_name(self.name.clone()),
             _ => {}
+        }
+    }
+
+    fn check_name(&mut self, quoted: Range<usize>) {
+        let name = scan::string(&self.body[quoted]);
+        if engine_fields::is_reserved(&name) {
+            self.outline.engine_field = Some(String::from_utf8_lossy(&name).into_owned());
         }
     }
 

@@ -1,12 +1,14 @@
 //! Pass-through endpoints. The edge reads only the model's name from the request and the usage from the response.
 
+use crate::engine_fields;
 use crate::error::{BadRequest, parse_outlined};
-use crate::multipart;
+use crate::multipart::{self, Form};
 use serde::Deserialize;
+use serde_json::Value;
 use std::borrow::Cow;
 
 /// Their paths. An engine refuses those that its model does not support.
-pub const PATHS: [&str; 9] = [
+pub const PATHS: [&str; 18] = [
     "/v1/embeddings",
     "/v1/images/generations",
     "/v1/images/edits",
@@ -16,7 +18,18 @@ pub const PATHS: [&str; 9] = [
     "/v1/audio/translations",
     "/v1/moderations",
     "/v1/rerank",
+    "/v2/rerank",
+    "/v1/score",
+    "/v1/decisions",
+    "/v1/classify",
+    "/classify",
+    "/pooling",
+    "/tokenize",
+    "/v1/videos/sync",
+    VOICES,
 ];
+/// The only one whose method is GET.
+pub const VOICES: &str = "/v1/audio/voices";
 
 /// Returns the path if it is one of [`PATHS`].
 pub fn path(text: &str) -> Option<&'static str> {
@@ -29,6 +42,8 @@ pub struct Summary {
     pub model: String,
     /// All of a form counts as files.
     pub file_bytes: usize,
+    /// A field that is [meant for routers](engine_fields).
+    pub engine_field: Option<String>,
 }
 
 /// Reads a body, which is JSON or a form.
@@ -39,16 +54,38 @@ pub fn read(content_type: &str, body: &[u8]) -> Result<Summary, BadRequest> {
         #[serde(borrow)]
         model: Option<Cow<'a, str>>,
     }
-    let (model, file_bytes) = match multipart::is_form(content_type) {
-        true => (multipart::field(content_type, body, "model")?.map(Cow::Borrowed), body.len()),
+    let (model, file_bytes, engine_field) = match multipart::is_form(content_type) {
+        true => {
+            let form = Form::parse(content_type, body)?;
+            // Some parsers trim a name, and read `a[b]` and `a.b` as fields of `a`.
+            let mut names = form
+                .0
+                .iter()
+                .flat_map(|(name, _)| name.split(['[', ']', '.']))
+                .map(|name| name.trim().replace('\\', ""));
+            let is_reserved = |name: &String| {
+                engine_fields::is_reserved(name.as_bytes()) || engine_fields::holds_fields(name.as_bytes())
+            };
+            (form.text("model")?.map(Cow::Borrowed), body.len(), names.find(is_reserved))
+        }
         false => {
             let (view, outline) = parse_outlined::<View<'_>>(body)?;
             outline.check_spelling()?;
-            (view.model, outline.file_bytes)
+            (view.model, outline.file_bytes, outline.engine_field)
         }
     };
-    Ok(Summary { model: model.ok_or(BadRequest::NoModel)?.into_owned(), file_bytes })
+    Ok(Summary { model: model.ok_or(BadRequest::NoModel)?.into_owned(), file_bytes, engine_field })
 }
+
+/// Whether a response has no entry in the list of its results.
+pub fn has_empty_list(body: &[u8]) -> bool {
+    let json: Value =
+        serde_json::from_slice(if body.len() <= EMPTY_BYTES_MAX { body } else { &[] }).unwrap_or_default();
+    ["data", "results", "choices"].iter().any(|name| json[name].as_array().is_some_and(Vec::is_empty))
+}
+
+/// A longer response has a result, and is not parsed.
+const EMPTY_BYTES_MAX: usize = 1 << 10;
 
 #[cfg(test)]
 mod tests {

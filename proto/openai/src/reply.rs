@@ -9,6 +9,7 @@
 //! | given up | an error that is the server's, a finish reason such as `abort`, or an early end |
 //! | the request's fault | an error whose [`Cause`] says so |
 
+mod calls;
 pub(crate) mod chunk;
 mod error;
 mod finish;
@@ -20,11 +21,12 @@ mod usage;
 pub use chunk::as_text;
 pub use error::{Cause, ServerError};
 pub use finish::Finish;
-pub use search::UsageSearch;
+pub use search::{Measures, UsageSearch};
 pub use usage::{Billed, Meter};
 
 use crate::sse::Event;
 use crate::view::Demand;
+use calls::Calls;
 use chunk::{Choice, Chunk};
 use pattern::Pattern;
 
@@ -39,6 +41,9 @@ pub struct Reader {
     has_content: bool,
     /// It has a tool call, or a good reason for having none.
     meets_call: bool,
+    calls: Calls,
+    /// It continues what the client has from another stream.
+    is_resumed: bool,
     pattern: Pattern,
 }
 
@@ -52,6 +57,8 @@ pub struct Expected {
     pub counts_one_choice: bool,
     /// Set if the server is not known to enforce it.
     pub demand: Demand,
+    /// The most tokens of a choice.
+    pub limit: Option<u64>,
 }
 
 /// What a chunk has.
@@ -63,6 +70,8 @@ pub struct Read {
     pub has_usage: bool,
     /// It has a finish reason.
     pub finishes: bool,
+    /// A bit for each choice that claims a regular end in the middle of a tool call.
+    pub cut_calls: u128,
 }
 
 /// Why a response is not complete. The text never quotes the server, which may quote the prompt.
@@ -78,8 +87,19 @@ pub enum Incomplete {
 
 impl Reader {
     pub fn new(expected: Expected, meter: Meter) -> Self {
-        let pattern = Pattern::default();
-        Self { expected, meter, begun: 0, finished: 0, has_content: false, meets_call: false, pattern }
+        let (pattern, calls, is_resumed) =
+            (Pattern::default(), Calls::default(), meter.billed().completion > 0);
+        Self {
+            expected,
+            meter,
+            begun: 0,
+            finished: 0,
+            has_content: false,
+            meets_call: false,
+            calls,
+            is_resumed,
+            pattern,
+        }
     }
 
     /// Reads the data of one event other than `[DONE]`.
@@ -104,6 +124,16 @@ impl Reader {
         self.meter.piece(bytes);
     }
 
+    /// Goes with [`Self::more_text`] if the text belongs to the arguments of a call of the first choice.
+    pub fn more_arguments(&mut self, call: u32, text: &str) {
+        self.calls.add(0, call.into(), text);
+    }
+
+    /// The choices that have begun and have no finish reason.
+    pub fn unfinished(&self) -> impl Iterator<Item = u32> {
+        (0..u128::BITS).filter(|index| (self.begun & !self.finished) >> index & 1 == 1)
+    }
+
     /// Fails if an event has an error beside its data. SDKs skip those, and would call the response complete.
     pub fn check(event: &Event<'_>) -> Result<(), Incomplete> {
         if let Some(error) = event.error {
@@ -119,6 +149,9 @@ impl Reader {
     /// Reads a response that is not streamed. Its form shows that it is complete, so it needs no finish reason.
     pub fn whole(&mut self, body: &[u8]) -> Result<Read, Incomplete> {
         let read = self.read(&Chunk::parse(&chunk::as_text(body))?, true)?;
+        if !read.has_choices {
+            return Err(Box::new(ServerError::no_result()).into());
+        }
         self.check_call().map(|()| read)
     }
 
@@ -153,6 +186,12 @@ impl Reader {
                 if self.expected.demand == Demand::NoCall && !turn.tool_calls.is_empty() {
                     return Err(Box::new(ServerError::ignored_tool_choice()).into());
                 }
+                for (place, call) in (0..).zip(&turn.tool_calls) {
+                    let arguments =
+                        call.function.arguments.map(|json| chunk::text(json).unwrap_or(json.get().into()));
+                    let index = call.index.filter(|_| !is_whole).unwrap_or(place);
+                    self.calls.add(choice.index(), index, &arguments.unwrap_or_default());
+                }
                 let is_older_call = turn.other.iter().any(|(name, _)| name == "function_call");
                 self.meets_call |= !turn.tool_calls.is_empty() || is_older_call || turn.refusal.is_some();
             }
@@ -170,12 +209,24 @@ impl Reader {
                 self.meter.count_all(choices.div_ceil(self.expected.choices.max(1)));
             }
         }
+        if read.finishes || is_whole {
+            let cut = chunk.choices().iter().filter(|choice| self.cuts_call(choice, is_whole));
+            read.cut_calls = cut.fold(0, |bits, choice| bits | bit(choice));
+        }
         Ok(read)
+    }
+
+    fn cuts_call(&self, choice: &Choice<'_>, is_whole: bool) -> bool {
+        let is_regular =
+            choice.finish_reason().map_or(is_whole, |it| Finish::from_reason(&it) == Some(Finish::Stop));
+        let limit = self.expected.limit.map(|limit| limit.saturating_mul(self.expected.choices.max(1)));
+        let is_at_limit = limit == Some(self.meter.billed().completion);
+        is_regular && self.calls.is_cut(choice.index(), self.is_resumed, is_at_limit)
     }
 
     /// Returns whether the choice has finished.
     fn finish(&mut self, choice: &Choice<'_>) -> Result<bool, Incomplete> {
-        let bit = 1 << choice.index().min((u128::BITS - 1).into());
+        let bit = bit(choice);
         self.begun |= bit;
         let Some(reason) = choice.finish_reason() else { return Ok(false) };
         let finish = Finish::from_reason(&reason);
@@ -193,6 +244,10 @@ impl Reader {
             false => Ok(()),
         }
     }
+}
+
+fn bit(choice: &Choice<'_>) -> u128 {
+    1 << choice.index().min((u128::BITS - 1).into())
 }
 
 #[cfg(test)]

@@ -70,6 +70,11 @@ impl Translation {
         self.reader.prompt_tokens = tokens;
     }
 
+    /// The types of the tools that the model is not offered.
+    pub fn left_out(&self) -> &[String] {
+        self.reader.left_out()
+    }
+
     /// Translates the next bytes of the chat's stream. Comments stay as they are.
     pub fn events(&mut self, chat: &[u8]) -> Vec<u8> {
         let (mut out, mut events) = (Vec::with_capacity(chat.len()), std::mem::take(&mut self.events));

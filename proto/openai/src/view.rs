@@ -2,7 +2,7 @@
 //!
 //! The engine validates all other fields.
 
-use crate::error::{BadRequest, parse_scanned};
+use crate::error::{BadRequest, check_utf8, parse_scanned};
 use crate::outline::Outline;
 use crate::reply::lenient::Field;
 use crate::request::StreamOptions;
@@ -67,6 +67,7 @@ impl Demand {
 
 impl RequestView {
     pub fn parse(body: &[u8]) -> Result<Self, BadRequest> {
+        check_utf8(body)?;
         Self::with_outline(body, Outline::from_body(body))
     }
 

@@ -133,6 +133,7 @@ fn resource() -> impl Strategy<Value = Resource> {
                 )| {
                     Resource::Policy(Policy {
                         fallbacks: near_limit.is_some(),
+                        engine_fields: near_limit.is_none(),
                         keep_responses_seconds: near_limit.map(|near| near.from_percent.into()),
                         name,
                         regions,

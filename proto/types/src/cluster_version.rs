@@ -19,6 +19,7 @@ use std::fmt;
 /// | 9 | 9dbe3eb | public addresses of hosts, agents that dial out, hosts that move or expire, reusable tokens, endorsements of CAs |
 /// | 10 | 49cf4e8 | domains with their frontends, DNSSEC keys and certificates; the role `dns` |
 /// | 11 | db84f22 | evaluations and `mix_vectors` of rollouts |
+/// | 12 | COMMIT12 | `engine_fields` of policies |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
@@ -56,8 +57,10 @@ impl ClusterVersion {
     pub const SERVES_DNS: Self = Self(10);
     /// A rollout can compare the quality and the vectors of its versions.
     pub const EVALUATES: Self = Self(11);
+    /// A tenant can be allowed the fields that engines accept from routers.
+    pub const TRUSTS_ROUTERS: Self = Self(12);
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self(11);
+    pub const NEWEST: Self = Self(12);
     /// The first version in which members can be added and removed.
     pub const CHANGES_MEMBERS: Self = Self(2);
 

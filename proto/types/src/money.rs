@@ -7,6 +7,11 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::fmt;
 use std::str::FromStr;
 
+/// The rates at which audio and images are billed as tokens.
+pub const TOKENS_PER_SECOND: u64 = 50;
+pub const PIXELS_PER_TOKEN: u64 = 256;
+pub const USUAL_IMAGE_PIXELS: u64 = 1024 * 1024;
+
 /// An amount in billionths (nanos) of the currency, written `250` or `0.15`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Money(pub u64);
@@ -60,6 +65,20 @@ impl PerMillion {
 
     pub const fn from_nanos(nanos: u64) -> Self {
         Self::from_parts(nanos, 0)
+    }
+
+    /// The price of the tokens that a minute of audio is billed as.
+    pub fn per_minute(price: Money) -> Self {
+        Self::shared_by(price, 60 * TOKENS_PER_SECOND)
+    }
+
+    /// The price of the tokens that an image of the usual size is billed as.
+    pub fn per_image(price: Money) -> Self {
+        Self::shared_by(price, USUAL_IMAGE_PIXELS / PIXELS_PER_TOKEN)
+    }
+
+    fn shared_by(Money(nanos): Money, tokens: u64) -> Self {
+        Self(nanos.saturating_mul(PICOS_PER_NANO).saturating_add(tokens / 2) / tokens)
     }
 
     /// Prices are stored as whole nanos, which is all that the first release had, and the picos beyond them.

@@ -3,7 +3,7 @@
 use crate::intent::NodeKey;
 use schemars::JsonSchema;
 use serde::Serialize;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Numbers are `None` if the server does not report them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
@@ -20,6 +20,8 @@ pub struct ServerStatus {
     pub queued: Option<u32>,
     pub kv_used_percent: Option<u32>,
     pub prefix_hit_percent: Option<u32>,
+    /// What edges have learned to leave out of requests or to lower, because it rejects that.
+    pub losses: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
@@ -67,6 +69,9 @@ crate::text_enum! { Condition {
 pub struct UnknownCondition;
 
 impl ServerStatus {
+    /// A provider may have hundreds of models.
+    pub const LOSSES_MAX: usize = 16;
+
     pub fn unknown(node: NodeKey) -> Self {
         Self {
             node,
@@ -78,6 +83,7 @@ impl ServerStatus {
             queued: None,
             kv_used_percent: None,
             prefix_hit_percent: None,
+            losses: Vec::new(),
         }
     }
 
@@ -90,12 +96,17 @@ impl ServerStatus {
         };
         let mut merged = BTreeMap::new();
         for report in reports {
-            let kept = merged.entry(&report.node).or_insert(report);
+            let (kept, losses) = merged.entry(&report.node).or_insert((report, BTreeSet::new()));
+            losses.extend(&report.losses);
             if rank(report) > rank(kept) {
                 *kept = report;
             }
         }
-        merged.into_values().cloned().collect()
+        let with_all_losses = |(kept, losses): (&Self, BTreeSet<&String>)| Self {
+            losses: losses.into_iter().take(Self::LOSSES_MAX).cloned().collect(),
+            ..kept.clone()
+        };
+        merged.into_values().map(with_all_losses).collect()
     }
 
     /// What is wrong and what to do about it, in one line.

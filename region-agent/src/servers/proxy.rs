@@ -12,6 +12,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use openai::pass_through::VOICES;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::net::TcpStream;
@@ -41,11 +42,11 @@ pub(crate) async fn pass_on(node: &Node, request: Request<Incoming>) -> Response
 /// What edges need. Engines have further paths, which load adapters, pause the engine or write files.
 fn is_allowed(method: &Method, path: &str) -> bool {
     match (method, path) {
-        (&Method::GET, "/v1/models" | "/metrics" | "/props" | "/api/version") => true,
+        (&Method::GET, "/v1/models" | "/metrics" | "/props" | "/api/version" | VOICES) => true,
         (&Method::POST, "/v1/chat/completions" | "/v1/completions" | "/detokenize" | "/apply-template") => {
             true
         }
-        (&Method::POST, path) => openai::pass_through::path(path).is_some(),
+        (&Method::POST, path) => openai::pass_through::path(path).is_some_and(|path| path != VOICES),
         _ => false,
     }
 }

@@ -173,7 +173,13 @@ fn servers(servers: &[Server]) -> Option<String> {
     let line = |status: &ServerStatus| {
         Some(format!("{}, seen from edge {}: {}.\n", status.node, status.edge, status.problem()?))
     };
-    let faults: String = servers.iter().filter(|it| !it.drained).filter_map(|it| line(&it.status)).collect();
+    let mut faults: String =
+        servers.iter().filter(|it| !it.drained).filter_map(|it| line(&it.status)).collect();
+    for ServerStatus { node, losses, .. } in servers.iter().map(|it| &it.status) {
+        faults.extend(losses.iter().map(|loss| {
+            format!("{node} rejects some requests, so the edge changes those for {}.\n", printable(loss))
+        }));
+    }
     Some(if faults.is_empty() { table } else { format!("{table}\n{faults}") })
 }
 

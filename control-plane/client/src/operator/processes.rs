@@ -93,13 +93,20 @@ impl Process {
         id: u64,
     ) -> Result<ProcessAnswer, OperatorError> {
         let (node, model) = (node.to_string(), model.to_string());
-        let request = v1::TestServerRequest { run: self.status.run, node, model, id };
+        let request = v1::TestServerRequest { run: self.status.run, node, model, id, forget: false };
         match answered(self.client.clone().test_server(request)).await {
             Err(OperatorError::NoVoter(status)) if status.code() == Code::Unimplemented => {
                 Ok(ProcessAnswer { status: 404, ..ProcessAnswer::default() })
             }
             answered => answered,
         }
+    }
+
+    /// Asks an edge to forget what it has learned of a server's dialect.
+    pub async fn forget_lessons(&self, node: &NodeKey) -> Result<ProcessAnswer, OperatorError> {
+        let (run, node) = (self.status.run, node.to_string());
+        let request = v1::TestServerRequest { run, node, forget: true, ..Default::default() };
+        answered(self.client.clone().test_server(request)).await
     }
 
     /// Asks its host to install a version. The outcome appears in its status, with this id.

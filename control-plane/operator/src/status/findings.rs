@@ -72,6 +72,16 @@ pub(super) fn all(status: &Status, explained: &BTreeSet<NodeKey>, now: UnixMs) -
     let faulty =
         status.nodes.iter().flatten().filter(|node| node.state.is_fault() && !explained.contains(&node.name));
     found.extend(faulty.map(|node| node_finding(status, node).in_region(&node.name.region)));
+    for server in status.servers.iter().map(|it| &it.status).filter(|it| !it.losses.is_empty()) {
+        let (node, losses) = (&server.node, server.losses.join("; "));
+        let next = format!(
+            "`rhumb node test {node}` names what it lacks; then run `rhumb node forget {node}`, or pin the quirks to accept them"
+        );
+        found.push(Finding::warning(
+            format!("server {node} rejects some requests, so edges change those for {losses}"),
+            next,
+        ));
+    }
     found.extend(status.plans.iter().flat_map(planned::findings));
     let failed: Vec<_> = status.fetches.iter().filter(|it| it.fetch.state == FetchState::Failed).collect();
     found.extend(failed.first().map(|NodeFetch { node, fetch }| {

@@ -13,12 +13,17 @@ use crate::network::upstream::{Upstream, UpstreamError, retry_after};
 use crate::parse;
 use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
+use crate::servers::Server;
 use bytes::Bytes;
 use openai::ErrorObject;
-use openai::reply::{Cause, ServerError};
+use openai::pass_through::{VOICES, has_empty_list};
+use openai::reply::{Cause, Incomplete, Reader, ServerError};
+use openai::sse::Event;
 use routing::Outcome;
 use routing::round::Stage;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
+use stock::media::Work;
 use types::intent::NodeKind;
 use types::{Failure, header};
 
@@ -28,6 +33,7 @@ pub(crate) struct PassThroughRequest {
     pub(crate) content_type: String,
     /// The name that the client used.
     pub(crate) model: String,
+    pub(crate) work: Option<Work>,
 }
 
 /// A pass-through response whose first part has arrived.
@@ -50,27 +56,35 @@ impl<'a> Attempts<'a> {
         &mut self,
         request: &PassThroughRequest,
     ) -> Result<PassThroughResponse<'a>, Stop> {
+        self.path = request.path;
         loop {
             let attempt = match self.next_attempt().await {
                 Ok(attempt) => attempt,
-                Err(refusal) => return Err(self.give_up(refusal.into(), request.path).await),
+                Err(refusal) => return Err(self.give_up(refusal.into()).await),
             };
             match attempt.open_pass_through(request, self.is_elsewhere()).await {
                 Ok(response) => {
                     self.answered();
                     return Ok(response);
                 }
-                Err(Failed::Request { status: 404 | 405, body }) if is_unknown_path(&body) => {
+                Err(Failed::Request { status: 404 | 405, body, .. }) if is_unknown_path(&body) => {
                     return Err(
                         Refusal::NotServed { path: request.path, model: request.model.clone() }.into()
                     );
                 }
-                Err(Failed::Request { status, body }) => {
+                Err(Failed::Request { status, body, suspect }) => {
+                    if let Some((attempt, suspect)) = self.second_opinion(suspect)
+                        && let Ok(response) = attempt.open_pass_through(request, self.is_elsewhere()).await
+                    {
+                        suspect.disprove(self.edge, self.admitted, self.path);
+                        self.answered();
+                        return Ok(response);
+                    }
                     return Err(Stop::Engine { status, body: body.into() });
                 }
                 Err(Failed::Node(failed)) => {
                     if let Err(stop) = self.failed(*failed) {
-                        return Err(self.give_up(stop, request.path).await);
+                        return Err(self.give_up(stop).await);
                     }
                 }
             }
@@ -111,7 +125,10 @@ impl<'a> Attempt<'a> {
             }
             None => self.body.clone(),
         };
-        let sent = edge.upstreams.send(entry, "POST", request.path, &headers, &[body], left).await;
+        let is_list = request.path == VOICES && self.lease.server.is_some();
+        let (method, body) = if is_list { ("GET", Bytes::new()) } else { ("POST", body) };
+        self.admitted.is_at_engine.store(self.lease.server.is_some(), Relaxed);
+        let sent = edge.upstreams.send(entry, method, request.path, &headers, &[body], left).await;
         let sent = sent.map_err(Failed::after_sending)?;
         if let NodeKind::Agent(_) = entry.kind {
             edge.update_load(&self.lease.node, self.admitted.version, load_of(&sent));
@@ -122,12 +139,16 @@ impl<'a> Attempt<'a> {
         let first = first.unwrap_or(Err(UpstreamError::Stalled(left))).map_err(Failed::after_sending)?;
         let mut has_ended = first.is_none();
         let mut part = Vec::from(first.unwrap_or_default());
-        // An error may quote the server's key, which is only found in one piece.
-        let is_held = if sent.status() < 400 { has_type(&sent, JSON) } else { self.lease.server.is_some() };
+        let is_held = sent.status() < 400 && has_type(&sent, JSON);
         while is_held && !has_ended && part.len() <= HELD_BYTES_MAX {
             let more = next_part(&mut sent).await.map_err(Failed::after_sending)?;
             has_ended = more.is_none();
             part.extend_from_slice(&more.unwrap_or_default());
+        }
+        if let Some(server) = self.lease.server.as_ref().filter(|_| has_ended && sent.status() == 200)
+            && let Some(error) = lack_of_result(request, &mut part, server)
+        {
+            return Err(self.failure_by_error(server, error.into(), Stage::Head, None));
         }
         Ok((sent, First { part: part.into(), has_ended }))
     }
@@ -138,11 +159,11 @@ impl<'a> Attempt<'a> {
         // Clients cannot follow a redirect inside the network. It does not count as a failure: otherwise requests for a
         // missing path could open the server's circuit breaker for all clients.
         let is_redirect = (300..400).contains(&status);
-        let is_passed_on =
-            || matches!(ServerError::new(status, Vec::new()).cause, Cause::Request | Cause::NotHere);
+        let is_passed_on = || ServerError::new(status, Vec::new()).cause == Cause::NotHere;
         if let Some(server) = self.lease.server.as_ref().filter(|_| status >= 400 && !is_passed_on()) {
             let (error, retry_after) = error_of(sent, server).await;
-            let did_nothing = matches!(error.cause, Cause::NoRoom | Cause::Account);
+            let did_nothing =
+                matches!(error.cause, Cause::NoRoom | Cause::Account | Cause::Request | Cause::Unsupported);
             let stage = if did_nothing { Stage::NoHead } else { Stage::Head };
             return Err(self.failure_by_error(server, error, stage, retry_after));
         }
@@ -165,10 +186,24 @@ impl<'a> Attempt<'a> {
             if let Some(server) = &self.lease.server {
                 server.redact(&mut body);
             }
-            return Err(Failed::Request { status, body });
+            return Err(Failed::Request { status, body, suspect: None });
         }
         Ok(sent)
     }
+}
+
+/// The error that a complete response with status 200 is, or stands for.
+fn lack_of_result(request: &PassThroughRequest, body: &mut [u8], server: &Server) -> Option<ServerError> {
+    let json = Some(&*body).filter(|json| json.len() <= ERROR_BYTES_MAX)?;
+    if let Err(Incomplete::Error(_)) = Reader::check(&Event { stray: Some(json), ..Event::default() }) {
+        server.redact(body);
+        return Some(ServerError::in_band(body));
+    }
+    // Silence has no transcript, and a model need have no voices.
+    let may_be_empty = matches!(request.work, Some(Work::Audio { .. } | Work::Nothing));
+    let is_empty = matches!(json.trim_ascii(), b"{}" | b"null")
+        || !may_be_empty && (json.is_empty() || has_empty_list(json));
+    is_empty.then(ServerError::no_result)
 }
 
 pub(crate) async fn next_part(upstream: &mut Upstream) -> Result<Option<Bytes>, UpstreamError> {
@@ -196,4 +231,6 @@ pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
 const STALL_MAX: Duration = Duration::from_secs(60);
 /// Enough for some hundred embeddings. The rest of a longer response is passed on as it arrives.
 const HELD_BYTES_MAX: usize = 8 << 20;
+/// A longer response is no error, and is not parsed.
+const ERROR_BYTES_MAX: usize = 16 << 10;
 pub(crate) const JSON: &str = "application/json";

@@ -84,7 +84,6 @@ impl Attempt<'_> {
             include_usage: admitted.include_usage,
             choices: admitted.choices,
             shape: admitted.shape,
-            body_bytes: self.body.len(),
             fields: admitted.fields.clone().filter(|_| self.is_original),
             is_translated: admitted.is_translated,
             has_policy_fields: admitted.has_policy_fields,
@@ -120,7 +119,8 @@ impl Attempt<'_> {
         interrupted: &Interrupted,
     ) -> Result<(Box<Stream>, Head), Failed> {
         let (run, exactness) = self.check_alike(question.to, interrupted).await?;
-        let (dialect, post) = (question.dialect(Some(&run)), |path, body| question.to.post(path, body));
+        let dialect = question.negotiation(Some(&run)).await.dialect();
+        let post = |path, body| question.to.post(path, body);
         let by_ids = match question.terms.by_ids(&self.body, &dialect, &interrupted.transcript, post).await {
             Some(call) => Some(question.send(call).await),
             None => None,
@@ -191,13 +191,14 @@ impl Attempt<'_> {
         stage: Stage,
         retry_after: Option<Duration>,
     ) -> Failed {
+        let suspect = Suspect::from_error(&self.lease, &error);
         if error.cause == Cause::Request {
             return Failed::Request {
                 status: refusal::rejected_with(&error),
                 body: refusal::request_error_body(&error),
+                suspect: suspect.filter(|_| stage == Stage::NoHead).map(Box::new),
             };
         }
-        let suspect = Suspect::from_error(&self.lease, &error);
         // Many healthy servers have no completions.
         let is_chat = self.admitted.endpoint == Endpoint::Chat && !self.admitted.is_passed_through;
         let is_telling = suspect.is_none() && (error.cause != Cause::NotHere || is_chat);
@@ -240,7 +241,7 @@ impl Attempt<'_> {
 
 pub(super) fn uneditable(error: stock::adapt::Uneditable) -> Failed {
     let error = ErrorObject::new(error.to_string(), "invalid_request_error", "invalid_json");
-    Failed::Request { status: 400, body: error.to_json().into() }
+    Failed::Request { status: 400, body: error.to_json().into(), suspect: None }
 }
 
 /// A server that cannot continue this response, and has done no work for it.

@@ -1,178 +1,197 @@
-//! Remembers what one server has rejected, so that later requests are right the first time.
+//! Finds out by probes what a server rejects, and remembers that, so that later requests are right the first time.
 //!
-//! A client chooses most of its request, and with that what the server says. So a lesson holds only for the tenant that
-//! taught it, or for all once another has confirmed it. Lessons expire, because servers change.
+//! A client chooses most of its request, and with that what the server says. So its rejection is only a reason to probe.
+//! A lesson says: the server keeps rejecting the edge's own request with these fields and values, and this change helps.
 
-use super::negotiation::Change;
-use super::quirks::{self, QUIRKS, Quirks, Scope};
-use super::{Dialect, Negotiation};
-use crate::terms::Terms;
+use super::change::Change;
+use super::probe::Probe;
+use super::{Dialect, Negotiation, quirks};
+use openai::reply::ServerError;
 use std::collections::BTreeMap;
-use std::mem::discriminant;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use types::{ModelName, Monotonic, TenantName};
+use types::{ModelName, Monotonic};
 
-/// Its size is bounded by the server's models.
+/// What the probes of one server have shown.
 #[derive(Debug, Default)]
-pub struct Lessons(BTreeMap<ModelName, OfModel>);
+pub struct Lessons(Mutex<BTreeMap<ModelName, Vec<Finding>>>);
 
-/// One thing that the edge does differently for a model of the server.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub struct Lesson {
     pub model: ModelName,
-    pub name: String,
-    pub effect: String,
-    /// For how many tenants it holds; `None` for all.
-    pub tenants: Option<u32>,
+    pub change: Change,
     pub expires_in: Duration,
+    pub(super) sample: Arc<str>,
 }
 
-#[derive(Debug, Default)]
-struct OfModel {
-    for_all: Learned,
-    by_tenant: BTreeMap<TenantName, Learned>,
-    /// What the server has recently accepted in a stream, and until when that counts. It is not guessed then, so a bad
-    /// request is sent only once.
-    accepted: (Quirks, Monotonic),
+/// Sends probes for one model of a server.
+pub struct Prober<'a, Send> {
+    pub lessons: &'a Lessons,
+    pub model: &'a ModelName,
+    pub served_name: String,
+    pub now: Monotonic,
+    pub send: Send,
 }
 
-/// In the order of learning, each with the time at which it expires.
-type Learned = Vec<(Fact, Monotonic)>;
+#[derive(Debug)]
+pub enum Reply {
+    Accepted,
+    Rejected(Box<ServerError>),
+    /// It was late, or the server has failed.
+    Unclear,
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Fact {
-    Quirk(usize),
-    LimitMax(u64),
-    /// A request of this size had no room for this limit, so the next turns have none either.
-    NoRoom {
-        limit: u64,
-        body_bytes: usize,
-    },
+pub(super) enum Verdict {
+    /// With the change that is remembered.
+    Needed(Change),
+    Needless,
+    Unknown,
+}
+
+#[derive(Debug, Clone)]
+struct Finding {
+    tested: Change,
+    sample: Arc<str>,
+    dialect: Dialect,
+    verdict: Verdict,
+    found_at: Monotonic,
+    /// When its probe is due again.
+    until: Monotonic,
 }
 
 impl Lessons {
-    /// The dialect with all that holds for this tenant now.
-    pub fn apply(&self, mut dialect: Dialect, model: &ModelName, terms: &Terms, now: Monotonic) -> Dialect {
-        let Some(known) = self.0.get(model) else { return dialect };
-        let learned =
-            known.for_all.iter().chain(known.by_tenant.get(&terms.policy.tenant).into_iter().flatten());
-        for (fact, _) in learned.filter(|(_, until)| now < *until) {
-            match *fact {
-                Fact::Quirk(at) => dialect.quirks = dialect.quirks.with(at),
-                Fact::LimitMax(most) => dialect.limit_max = Some(most),
-                Fact::NoRoom { limit, body_bytes } => {
-                    // Other sessions of an agent begin a little shorter.
-                    dialect.lacks_room =
-                        terms.shape.limit >= Some(limit) && terms.body_bytes >= body_bytes - body_bytes / 8;
-                }
-            }
-        }
-        Dialect {
-            disproved: if now < known.accepted.1 { known.accepted.0 } else { Quirks::default() },
-            ..dialect
-        }
+    pub fn has_any(&self, model: &ModelName) -> bool {
+        self.all().get(model).is_some_and(|all| all.iter().any(|it| matches!(it.verdict, Verdict::Needed(_))))
     }
 
-    /// Records that the server has answered a request.
-    pub fn learn(&mut self, negotiation: &Negotiation, model: &ModelName, terms: &Terms, now: Monotonic) {
-        let Negotiation { dialect, steps, .. } = negotiation;
-        if !self.0.contains_key(model) {
-            self.0.insert(model.clone(), OfModel::default());
-        }
-        let Some(known) = self.0.get_mut(model) else { return };
-        if terms.stream {
-            let asked = [quirks::USAGE, quirks::IDS].into_iter().filter(|at| !dialect.quirks.has(*at));
-            known.accepted = (asked.fold(Quirks::default(), Quirks::with), now + BRIEFLY);
-        }
-        for step in steps {
-            let until = now + if step.is_doubtful { BRIEFLY } else { REMEMBERED };
-            let limit_change = match (&step.change, terms.shape.limit) {
-                (Change::LimitMax(most), _) => Some(Fact::LimitMax(*most)),
-                (Change::NoLimit, Some(limit)) => Some(Fact::NoRoom { limit, body_bytes: terms.body_bytes }),
-                _ => None,
-            };
-            for fact in step.change.quirks().iter().map(|at| Fact::Quirk(*at)).chain(limit_change) {
-                known.add(fact, &terms.policy.tenant, until, now);
-            }
-        }
-    }
-
-    /// All that holds now.
     pub fn list(&self, now: Monotonic) -> Vec<Lesson> {
-        let mut all = BTreeMap::new();
-        for (model, known) in &self.0 {
-            let for_all = known.for_all.iter().map(|learned| (learned, true));
-            let by_tenant = known.by_tenant.values().flatten().map(|learned| (learned, false));
-            for ((fact, until), is_for_all) in for_all.chain(by_tenant).filter(|((_, until), _)| now < *until)
-            {
-                let (name, effect) = fact.text();
-                let new = Lesson {
-                    model: model.clone(),
-                    name,
-                    effect,
-                    tenants: Some(0),
-                    expires_in: Duration::ZERO,
-                };
-                let lesson = all.entry((model, new.name.clone())).or_insert(new);
-                lesson.tenants = lesson.tenants.filter(|_| !is_for_all).map(|count| count + 1);
-                lesson.expires_in = lesson.expires_in.max(until.since(now));
-            }
+        self.all()
+            .iter()
+            .flat_map(|(model, all)| all.iter().filter_map(move |it| it.lesson(model, now)))
+            .collect()
+    }
+
+    /// Records that the server has accepted a request.
+    pub fn accepted(&self, model: &ModelName, negotiation: &Negotiation) {
+        for change in negotiation.disproved() {
+            self.all().entry(model.clone()).or_default().retain(|it| it.verdict != Verdict::Needed(change));
         }
-        all.into_values().collect()
+    }
+
+    pub fn forget(&self) {
+        self.all().clear();
+    }
+
+    fn all(&self) -> MutexGuard<'_, BTreeMap<ModelName, Vec<Finding>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl OfModel {
-    fn add(&mut self, fact: Fact, tenant: &TenantName, until: Monotonic, now: Monotonic) {
-        let add = |learned: &mut Learned| {
-            learned.retain(|(other, until)| now < *until && !fact.replaces(*other));
-            learned.push((fact, until));
+impl<Sent: Future<Output = Reply>, Send: Fn(Probe) -> Sent> Prober<'_, Send> {
+    /// The lessons that hold. One that is due ends, unless the server still rejects its probe.
+    pub async fn checked(&self) -> Vec<Lesson> {
+        let now = self.now;
+        let claim = |all: &mut Vec<Finding>| {
+            let due = all.iter_mut().find(|it| it.until <= now)?;
+            due.until = now + now.since(due.found_at).clamp(CHECKED_AFTER, CHECKED_EVERY);
+            Some(due.clone())
         };
-        add(self.tenant_entry(tenant));
-        let is_sure = |(other, until): &&(Fact, Monotonic)| *other == fact && now + BRIEFLY < *until;
-        let may_spread = matches!(fact, Fact::Quirk(at) if QUIRKS[at].scope == Scope::Server);
-        if may_spread && self.by_tenant.values().flatten().filter(is_sure).count() > 1 {
-            add(&mut self.for_all);
-        }
-    }
-
-    /// Makes room by forgetting the tenant whose lessons expire first.
-    fn tenant_entry(&mut self, tenant: &TenantName) -> &mut Learned {
-        if self.by_tenant.len() >= TENANTS_MAX && !self.by_tenant.contains_key(tenant) {
-            let last = |learned: &Learned| learned.iter().map(|(_, until)| *until).max();
-            if let Some((oldest, _)) = self.by_tenant.iter().min_by_key(|(_, learned)| last(learned)) {
-                self.by_tenant.remove(&oldest.clone());
+        while let Some(due) = self.edit(claim) {
+            if !matches!(self.ask(&due.sample, due.dialect).await, Reply::Rejected(_)) {
+                self.edit(|all| all.retain(|it| !it.is_about(due.tested, &due.sample)));
             }
         }
-        self.by_tenant.entry(tenant.clone()).or_default()
+        self.edit(|all| all.iter().filter_map(|it| it.lesson(self.model, now)).collect())
+    }
+
+    pub(super) async fn verdict(&self, tested: Change, sample: Option<&str>, dialect: Dialect) -> Verdict {
+        let Some(sample) = sample.filter(|_| tested != Change::NoLimit || dialect.room.is_none()) else {
+            return Verdict::Needless;
+        };
+        let known = self.edit(|all| {
+            let is_full = all.iter().filter(|it| !it.tested.is_guessed()).count() >= FINDINGS_MAX;
+            let known = all.iter().find(|it| it.is_about(tested, sample)).map(|it| it.verdict);
+            known.or((is_full && !tested.is_guessed()).then_some(Verdict::Needless))
+        });
+        if let Some(known) = known {
+            return known;
+        }
+        let verdict = self.examine(tested, sample, dialect).await;
+        let until = self.now + if verdict == Verdict::Needless { CHECKED_EVERY } else { CHECKED_AFTER };
+        self.edit(|all| {
+            // A probe may have been rejected for what the edge has just learned.
+            all.retain(|it| it.verdict != Verdict::Unknown || !matches!(verdict, Verdict::Needed(_)));
+            all.push(Finding { tested, sample: sample.into(), dialect, verdict, found_at: self.now, until });
+        });
+        verdict
+    }
+
+    /// The server accepts at most two of these probes, and rejections cost nothing.
+    async fn examine(&self, change: Change, sample: &str, dialect: Dialect) -> Verdict {
+        let error = match self.ask(sample, dialect).await {
+            Reply::Rejected(error) => error,
+            Reply::Accepted => return Verdict::Needless,
+            Reply::Unclear => return Verdict::Unknown,
+        };
+        let named = change.shown_by(&error, Probe::new(&self.served_name, sample, dialect).limit());
+        let repeats = match (named, change) {
+            // Without its limit, the probe might generate for long.
+            (Some(_), Change::NoLimit) => 1,
+            (None, _) if !change.is_guessed() => return Verdict::Unknown,
+            _ => match (named, self.ask(sample, change.applied_to(dialect)).await) {
+                (Some(_), Reply::Rejected(other)) if other.is_like(&error) => return Verdict::Unknown,
+                (Some(_), _) => 1,
+                (None, Reply::Accepted) if change.loses() || change == quirks::RENAMES_LIMIT => {
+                    REPEATS_FOR_LOSS
+                }
+                (None, Reply::Accepted) => 2,
+                (None, _) => return Verdict::Unknown,
+            },
+        };
+        for _ in 0..repeats {
+            if !matches!(self.ask(sample, dialect).await, Reply::Rejected(again) if again.is_like(&error)) {
+                return Verdict::Needless;
+            }
+        }
+        Verdict::Needed(named.unwrap_or(change))
+    }
+
+    fn ask(&self, sample: &str, dialect: Dialect) -> Sent {
+        (self.send)(Probe::new(&self.served_name, sample, dialect))
+    }
+
+    /// Runs `edit` on the findings that have not expired.
+    fn edit<T>(&self, edit: impl FnOnce(&mut Vec<Finding>) -> T) -> T {
+        let mut all = self.lessons.all();
+        let findings = all.entry(self.model.clone()).or_default();
+        findings.retain(|it| self.now < it.until || it.lesson(self.model, self.now).is_some());
+        edit(findings)
     }
 }
 
-impl Fact {
-    fn replaces(self, other: Self) -> bool {
-        match (self, other) {
-            (Self::Quirk(at), Self::Quirk(other)) => at == other || quirks::opposite(at) == Some(other),
-            _ => discriminant(&self) == discriminant(&other),
-        }
+impl Finding {
+    fn is_about(&self, tested: Change, sample: &str) -> bool {
+        self.tested == tested && *self.sample == *sample
     }
 
-    /// Its name and its effect.
-    pub(super) fn text(self) -> (String, String) {
-        match self {
-            Self::Quirk(at) => (QUIRKS[at].name.to_owned(), QUIRKS[at].effect.to_owned()),
-            Self::LimitMax(most) => {
-                (format!("at-most-{most}-tokens"), format!("lowers token limits to {most}"))
-            }
-            Self::NoRoom { .. } => {
-                (NO_ROOM.to_owned(), "leaves out a token limit that the context has no room for".to_owned())
-            }
-        }
+    fn lesson(&self, model: &ModelName, now: Monotonic) -> Option<Lesson> {
+        let Verdict::Needed(change) = self.verdict else { return None };
+        let expires_in = (self.found_at + REMEMBERED).since(now);
+        (!expires_in.is_zero()).then(|| Lesson {
+            model: model.clone(),
+            change,
+            expires_in,
+            sample: self.sample.clone(),
+        })
     }
 }
 
-pub(super) const NO_ROOM: &str = "no-room-for-limit";
-/// After that, one request of a tenant pays a round trip to find out whether the lesson still holds.
-const REMEMBERED: Duration = Duration::from_secs(3600);
-const BRIEFLY: Duration = Duration::from_secs(60);
-/// For each model. A tenant that is forgotten only learns again.
-pub(super) const TENANTS_MAX: usize = 1024;
+/// A server that rejects a quarter of all requests at random passes for a strict one less than once in a million times.
+const REPEATS_FOR_LOSS: u32 = 9;
+/// A lesson is checked when it has doubled its age, but within these times.
+const CHECKED_AFTER: Duration = Duration::from_secs(60);
+const CHECKED_EVERY: Duration = Duration::from_secs(600);
+const REMEMBERED: Duration = Duration::from_secs(24 * 3600);
+/// For each model, since clients choose values such as the temperature. Beyond it, requests are sent twice.
+const FINDINGS_MAX: usize = 32;

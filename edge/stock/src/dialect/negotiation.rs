@@ -1,208 +1,151 @@
 //! Decides how one request is sent again after its server has rejected it.
 //!
-//! If the rejection names something that the edge added or chose, that changes. Otherwise the edge guesses, a group of
-//! quirks at a time. A change is tried only if it alters the body, and is learned only if the server then answers.
+//! A change is made if the edge's own probe shows that the server needs it, or else if the rejection names it. Nothing
+//! is guessed, so a server that rejects at random costs no request its meaning.
 
 use super::Dialect;
-use super::quirks::{self, Guess, QUIRKS, Quirks};
+use super::change::Change;
+use super::lessons::{Lesson, Prober, Reply, Verdict};
+use super::probe::Probe;
 use crate::terms::Terms;
-use openai::Endpoint;
 use openai::reply::{Cause, ServerError};
 
 #[derive(Debug, Default)]
 pub struct Negotiation {
-    pub(super) dialect: Dialect,
-    pub(super) steps: Vec<Step>,
-    /// The rejection that the last step is a response to.
-    rejection: Option<Box<ServerError>>,
-    /// The one for the client, if nothing helps.
-    reason: Option<Box<ServerError>>,
+    /// The dialect without lessons.
+    known: Dialect,
+    dialect: Dialect,
+    /// The lessons with which the request was first sent.
+    taught: Vec<Change>,
+    steps: Vec<Change>,
+    has_started_over: bool,
+    /// The error for the client, if nothing helps, and whether later ones may be the fault of a change.
+    reason: Option<(Box<ServerError>, bool)>,
 }
 
-#[derive(Debug)]
-pub(super) struct Step {
-    pub(super) change: Change,
-    /// The server said the same after it, so it may have been needless.
-    pub(super) is_doubtful: bool,
+/// What may be done about one rejection.
+#[derive(Debug, Default)]
+pub struct Options {
+    /// Each with the fields of the probe that tests it.
+    changes: Vec<(Change, Option<String>)>,
+    is_named: bool,
+    may_start_over: bool,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Change {
-    Named(usize),
-    Guessed(Guess, Vec<usize>),
-    LimitMax(u64),
-    NoLimit,
+impl Options {
+    pub fn may_probe(&self) -> bool {
+        !self.changes.is_empty()
+    }
 }
 
 impl Negotiation {
-    pub fn new(dialect: Dialect) -> Self {
-        Self { dialect, ..Self::default() }
+    pub fn new(known: Dialect) -> Self {
+        Self { known, dialect: known, ..Self::default() }
+    }
+
+    /// Applies the lessons whose probes had the same fields and values as this request.
+    #[must_use]
+    pub fn taught(mut self, lessons: &[Lesson], terms: &Terms, body: &[u8]) -> Self {
+        let Ok(body) = terms.read(body) else { return self };
+        let is_alike = |it: &&Lesson| it.change.sample(&body, terms).as_deref() == Some(&it.sample);
+        self.taught = lessons.iter().filter(is_alike).map(|lesson| lesson.change).collect();
+        self.dialect = self.taught.iter().fold(self.known, |dialect, change| change.applied_to(dialect));
+        self
     }
 
     pub fn dialect(&self) -> Dialect {
         self.dialect
     }
 
-    pub fn has_changed(&self) -> bool {
-        !self.steps.is_empty()
+    /// The lessons that have caused a rejection, once the server has accepted the request.
+    pub fn disproved(&self) -> impl Iterator<Item = Change> {
+        self.taught.iter().copied().filter(|change| self.has_started_over && !self.steps.contains(change))
     }
 
-    /// Changes the dialect and returns what has changed, or returns the error that stands. `is_repeated` says that an
-    /// earlier attempt of the request has met the same error, so that it is no accident.
-    pub fn rejected(
-        &mut self,
-        error: ServerError,
-        is_repeated: bool,
-        terms: &Terms,
-        body: &[u8],
-    ) -> Result<String, Box<ServerError>> {
-        let is_about_request = matches!(error.cause, Cause::Request | Cause::Unsupported | Cause::Unclear);
-        if !is_about_request || error.is_finish_reason() || error.is_filtered() {
-            return Err(error.into());
-        }
-        if let (Some(step), Some(before)) = (self.steps.last_mut(), &self.rejection) {
-            step.is_doubtful = before.is_like(&error);
-        }
-        // What a guess has caused is not the reason why the request failed.
-        let has_guessed = self.steps.iter().any(|step| matches!(step.change, Change::Guessed(..)));
-        if !has_guessed || error.error.is_context_exceeded() {
-            self.reason = Some(error.clone().into());
-        }
-        let has_tries = self.steps.len() < STEPS_MAX;
-        let Some(change) = has_tries.then(|| self.next(&error, is_repeated, terms, body)).flatten() else {
-            return Err(self.reason.take().unwrap_or(error.into()));
+    /// `is_repeated` says that an earlier attempt of the request has met the same error, so that it is no accident.
+    pub fn options(&self, error: &ServerError, is_repeated: bool, terms: &Terms, body: &[u8]) -> Options {
+        let (true, Ok(original)) = (error.is_rejection() && !self.known.is_fixed, terms.read(body)) else {
+            return Options::default();
         };
-        self.dialect = change.applied_to(self.dialect);
-        let name = change.name();
-        self.steps.push(Step { change, is_doubtful: false });
-        self.rejection = Some(error.into());
-        Ok(name)
-    }
-
-    fn next(&self, error: &ServerError, is_repeated: bool, terms: &Terms, body: &[u8]) -> Option<Change> {
         let written = |dialect: &Dialect| {
             let asks_for_ids = terms.stream && dialect.engine_with_ids().is_some();
             terms.edit(body, dialect).ok().map(|(edited, _)| (edited, asks_for_ids))
         };
         let sent = written(&self.dialect);
-        let is_new = |change: &Change| {
-            self.steps.iter().all(|step| step.change != *change)
-                && written(&change.applied_to(self.dialect)) != sent
+        let useful = |changes: Vec<Change>| -> Vec<_> {
+            let is_new =
+                |it: &Change| !self.steps.contains(it) && written(&it.applied_to(self.dialect)) != sent;
+            let changes = changes.into_iter().filter(|it| self.steps.len() < STEPS_MAX && is_new(it));
+            changes.map(|change| (change, change.sample(&original, terms))).collect()
         };
-        let words = error.words();
-        let names_limit = LIMIT_NAMES.iter().any(|name| words.contains(name));
-        let limit = terms.shape.limit.map(|limit| limit.min(self.dialect.limit_max.unwrap_or(limit)));
-        if error.error.is_context_exceeded() {
-            // Without a limit, a completion has 16 tokens.
-            let may_help = terms.endpoint == Endpoint::Chat && (names_limit || limit >= Some(LIMIT_LARGE));
-            return may_help.then_some(Change::NoLimit).filter(is_new);
+        let is_lasting = error.cause != Cause::Unclear || is_repeated;
+        let is_open = is_lasting && !is_clear(error);
+        let may_start_over = is_open && !self.has_started_over && self.taught_changes(&written);
+        match useful(Change::named_in(error, terms.shape.limit, &self.dialect)) {
+            named if named.is_empty() && is_open => {
+                Options { changes: useful(Change::guessed(terms)), is_named: false, may_start_over }
+            }
+            changes => Options { changes, is_named: is_lasting, may_start_over },
         }
-        let stated = limit.filter(|_| names_limit).and_then(|limit| largest_below(limit, &words));
-        let usual = (limit > Some(LIMIT_USUAL)).then_some(Change::LimitMax(LIMIT_USUAL));
-        let mut named =
-            stated.map(Change::LimitMax).into_iter().chain(quirks::named_in(&words).map(Change::Named));
-        if let Some(named) = named.find(is_new).or(usual.clone().filter(|_| names_limit)) {
-            return Some(named);
-        }
-
-        let is_about_more = error.error.param.as_deref().is_some_and(|param| !is_written_by_edge(param));
-        let is_clear = is_about_more || CLEAR.iter().any(|word| words.contains(word));
-        if is_clear || error.cause == Cause::Unclear && !is_repeated {
-            return None;
-        }
-        let is_tried = |guess: Guess| {
-            self.steps.iter().any(|step| matches!(step.change, Change::Guessed(tried, _) if tried == guess))
-        };
-        let group = |guess: Guess, is_due: bool| {
-            let may_have = |at: &usize| {
-                QUIRKS[*at].guess == Some(guess)
-                    && !self.dialect.disproved.has(*at)
-                    && is_new(&Change::Named(*at))
-            };
-            let quirks: Vec<_> =
-                (0..QUIRKS.len()).filter(|at| is_due && !is_tried(guess) && may_have(at)).collect();
-            (!quirks.is_empty()).then_some(Change::Guessed(guess, quirks))
-        };
-        // The client of a chat has chosen its turns and its limit itself.
-        group(Guess::Fields, true)
-            .or_else(|| group(Guess::Hints, true))
-            .or_else(|| group(Guess::Turns, terms.is_translated))
-            .or_else(|| group(Guess::Ids, true))
-            .or_else(|| group(Guess::Usage, true))
-            .or(usual.filter(|_| terms.is_translated))
-            .or_else(|| group(Guess::OtherLimit, terms.shape.has_completion_limit))
     }
-}
 
-/// The largest limit that an error allows, if it states one below `limit`.
-fn largest_below(limit: u64, words: &str) -> Option<u64> {
-    let mut numbers: Vec<String> = Vec::new();
-    for run in words.split(|one: char| !one.is_ascii_digit() && one != ',') {
-        for (at, digits) in run.split(',').enumerate() {
-            match numbers.last_mut() {
-                // `8,192` is one number, `1,8192` are two.
-                Some(last) if at > 0 && digits.len() == 3 => *last += digits,
-                _ => numbers.push(digits.to_owned()),
+    /// Changes the dialect and returns what has changed, or returns the error that stands.
+    pub async fn rejected<Sent: Future<Output = Reply>>(
+        &mut self,
+        error: Box<ServerError>,
+        options: Options,
+        prober: &Prober<'_, impl Fn(Probe) -> Sent>,
+    ) -> Result<String, Box<ServerError>> {
+        let reason = match self.reason.take() {
+            Some((earlier, true)) if error.is_rejection() && !error.error.is_context_exceeded() => earlier,
+            _ => error,
+        };
+        let (mut confirmed, mut unknown) = (None, 0);
+        for (change, sample) in &options.changes {
+            match prober.verdict(*change, sample.as_deref(), self.dialect).await {
+                Verdict::Needed(_) => confirmed = Some(*change),
+                Verdict::Unknown => unknown += 1,
+                Verdict::Needless => {}
+            }
+            if confirmed.is_some() || unknown == UNKNOWN_MAX {
+                break;
             }
         }
-    }
-    let numbers = numbers.iter().filter_map(|digits| digits.parse::<u64>().ok());
-    let most = numbers.filter(|most| (LIMIT_LARGE..limit).contains(most)).max()?;
-    Some(most - u64::from(words.contains("exclusive")))
-}
-
-impl Change {
-    fn applied_to(&self, dialect: Dialect) -> Dialect {
-        match self {
-            Self::LimitMax(most) => Dialect { limit_max: Some(*most), ..dialect },
-            Self::NoLimit => Dialect { lacks_room: true, ..dialect },
-            Self::Named(_) | Self::Guessed(..) => Dialect {
-                quirks: self.quirks().iter().copied().fold(dialect.quirks, Quirks::with),
-                ..dialect
-            },
-        }
-    }
-
-    pub(super) fn quirks(&self) -> &[usize] {
-        match self {
-            Self::Named(at) => std::slice::from_ref(at),
-            Self::Guessed(_, quirks) => quirks,
-            Self::LimitMax(_) | Self::NoLimit => &[],
-        }
-    }
-
-    fn name(&self) -> String {
-        match self {
-            Self::LimitMax(most) => format!("at-most-{most}-tokens"),
-            Self::NoLimit => super::lessons::NO_ROOM.to_owned(),
-            Self::Named(_) | Self::Guessed(..) => {
-                self.quirks().iter().map(|at| QUIRKS[*at].name).collect::<Vec<_>>().join(", ")
+        let named = options.changes.first().filter(|_| options.is_named).map(|(change, _)| *change);
+        let name = match confirmed.or(named) {
+            Some(change) => {
+                self.dialect = change.applied_to(self.dialect);
+                self.steps.push(change);
+                change.name()
             }
-        }
+            None if options.may_start_over => {
+                (self.dialect, self.steps, self.has_started_over) = (self.known, Vec::new(), true);
+                "as-written".to_owned()
+            }
+            None => return Err(reason),
+        };
+        self.reason = Some((reason, confirmed.is_none() || self.has_started_over));
+        Ok(name)
+    }
+
+    fn taught_changes<T: PartialEq>(&self, written: &impl Fn(&Dialect) -> T) -> bool {
+        let taught = self.taught.iter().fold(self.known, |dialect, change| change.applied_to(dialect));
+        !self.taught.is_empty() && written(&taught) != written(&self.known)
     }
 }
 
-fn is_written_by_edge(param: &str) -> bool {
-    param.is_empty() || ["messages", "tools", "body"].iter().any(|field| param.starts_with(field))
+/// Whether the error names something that no quirk changes.
+fn is_clear(error: &ServerError) -> bool {
+    let is_changed = |param: &str| ["messages", "tools", "body"].iter().any(|field| param.starts_with(field));
+    let words = error.words();
+    error.error.is_context_exceeded()
+        || error.error.param.as_deref().is_some_and(|param| !is_changed(param))
+        || CLEAR.iter().any(|word| words.contains(word))
 }
 
 /// Enough for a server that names one unknown field at a time.
 const STEPS_MAX: usize = 8;
-const LIMIT_NAMES: [&str; 9] = [
-    "max_tokens",
-    "max_completion_tokens",
-    "max_new_tokens",
-    "maximum tokens",
-    "max tokens",
-    "tokens per min",
-    "maxoutputtokens",
-    "output tokens",
-    "completion",
-];
-/// A smaller number in an error is a status or a version, and a smaller limit rarely fills a context.
-const LIMIT_LARGE: u64 = 512;
-/// Nearly every model can generate this many tokens.
-const LIMIT_USUAL: u64 = 4096;
-/// No quirk helps against a rejection with these words.
+/// A server whose probes show nothing is broken or busy, and the client is waiting.
+const UNKNOWN_MAX: u32 = 2;
 const CLEAR: [&str; 7] =
     ["image", "audio", "too long", "too large", "support tools", "tool choice", "tool_choice"];

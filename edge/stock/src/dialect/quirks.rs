@@ -2,10 +2,11 @@
 //!
 //! No quirk drops a requirement of the client, such as `response_format`, `tool_choice` or `strict: true`.
 
-use super::turns;
-use crate::json::{Object, list_to_json};
-use crate::terms::Terms;
-use serde_json::Value;
+use super::change::Change;
+use super::edits::{self, Edit};
+use super::probe::{schema, tool, turns};
+use super::{schemas, turns};
+use crate::json::Object;
 
 pub(super) struct Quirk {
     pub(super) name: &'static str,
@@ -13,45 +14,30 @@ pub(super) struct Quirk {
     pub(super) effect: &'static str,
     /// A rejection names the quirk if it has all words of one of these lists.
     says: &'static [&'static [&'static str]],
-    /// When it is tried for a rejection that names nothing.
-    pub(super) guess: Option<Guess>,
-    pub(super) scope: Scope,
-    edit: Edit,
-}
-
-/// The order in which quirks are guessed: what loses least comes first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Guess {
-    Fields,
-    Hints,
-    Turns,
-    Ids,
-    Usage,
-    /// Last, because it takes back a guess of `Fields`.
-    OtherLimit,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Scope {
-    /// The edge writes the field in the same way for all, so what two tenants have met holds for all.
-    Server,
-    Tenant,
+    /// Probes also look for it when a rejection names nothing.
+    pub(super) is_guessed: bool,
     /// In a chat, the client has written the field itself, and gets the error.
-    Translations,
+    pub(super) is_for_translations: bool,
+    pub(super) loss: Loss,
+    sample: Sample,
+    pub(super) edit: Edit,
 }
 
-enum Edit {
-    /// The field is not added in the first place.
-    None,
-    Remove(&'static [&'static str]),
-    Rename(&'static str, &'static str),
-    /// Replaces these values of `reasoning_effort`, or removes the field.
-    Effort(&'static [&'static str], Option<&'static str>),
-    Body(fn(&mut Object<'_>, &Terms)),
-    Functions(fn(&mut Object<'_>)),
-    /// Edits each message in its place.
-    Each(fn(&mut [Value])),
-    Messages(fn(&mut Vec<Value>)),
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Loss {
+    Nothing,
+    /// The client is told the new value of the field.
+    Value,
+    /// The client is told this.
+    Told(&'static str),
+}
+
+/// The fields of a probe that a server with the quirk rejects.
+enum Sample {
+    Json(&'static str),
+    /// These fields of the request, with their values.
+    Values(&'static [&'static str]),
+    Constraints,
 }
 
 /// A set of quirks, by their places in [`QUIRKS`].
@@ -62,6 +48,8 @@ pub(super) const USAGE: usize = 0;
 pub(super) const IDS: usize = 1;
 const OLD_LIMIT: usize = 2;
 const NEW_LIMIT: usize = 3;
+/// It loses the limit at a server that ignores the newer name.
+pub(super) const RENAMES_LIMIT: Change = Change::Quirk(NEW_LIMIT);
 
 /// The server lists the efforts that it knows, or speaks of the value.
 const OTHER_EFFORT: &[&[&str]] =
@@ -74,41 +62,49 @@ const fn effort(
     from: &'static [&str],
     to: Option<&'static str>,
 ) -> Quirk {
-    Quirk {
-        name,
-        effect,
-        says: OTHER_EFFORT,
-        guess: None,
-        scope: Scope::Tenant,
-        edit: Edit::Effort(from, to),
-    }
+    let (loss, sample, edit) = (Loss::Value, Sample::Values(&[EFFORT]), Edit::Effort(from, to));
+    Quirk { name, effect, says: OTHER_EFFORT, loss, sample, edit, ..NAMED }
 }
 
+const NAMED: Quirk = Quirk {
+    name: "",
+    effect: "",
+    says: &[],
+    is_guessed: false,
+    is_for_translations: false,
+    loss: Loss::Nothing,
+    sample: Sample::Json("{}"),
+    edit: Edit::None,
+};
+const GUESSED: Quirk = Quirk { is_guessed: true, ..NAMED };
+
 /// They are applied in this order, and the first that a rejection names is tried first.
-pub(super) static QUIRKS: [Quirk; 34] = [
+pub(super) static QUIRKS: [Quirk; 40] = [
     Quirk {
         name: "no-stream-options",
         effect: "does not ask for usage in streams",
         says: &[&["stream_options"], &["include_usage"]],
-        guess: Some(Guess::Usage),
-        scope: Scope::Server,
-        edit: Edit::Body(drop_plain_stream_options),
+        loss: Loss::Told("stream_options=omitted"),
+        sample: Sample::Json(r#"{"stream":true}"#),
+        edit: Edit::Body(edits::drop_plain_stream_options),
+        ..GUESSED
     },
     Quirk {
         name: "no-token-ids",
         effect: "does not ask for token ids, so streams are not resumed",
         says: &[&["return_token_ids"], &["n_probs"], &["post_sampling_probs"]],
-        guess: Some(Guess::Ids),
-        scope: Scope::Tenant,
+        loss: Loss::Told("token_ids=omitted"),
+        sample: Sample::Json(r#"{"stream":true}"#),
         edit: Edit::None,
+        ..GUESSED
     },
     Quirk {
         name: "only-max-tokens",
         effect: "sends the token limit as `max_tokens` alone",
         says: &[&["max_completion_tokens"]],
-        guess: Some(Guess::Fields),
-        scope: Scope::Server,
+        sample: Sample::Json(r#"{"max_completion_tokens":16}"#),
         edit: Edit::Rename("max_completion_tokens", "max_tokens"),
+        ..GUESSED
     },
     Quirk {
         name: "only-max-completion-tokens",
@@ -118,17 +114,17 @@ pub(super) static QUIRKS: [Quirk; 34] = [
             &["max_tokens", "unsupported_parameter"],
             &["max_tokens", "deprecated"],
         ],
-        guess: Some(Guess::OtherLimit),
-        scope: Scope::Server,
         edit: Edit::Rename("max_tokens", "max_completion_tokens"),
+        ..GUESSED
     },
     Quirk {
         name: "no-priority",
         effect: "leaves out the `priority` of the tenant's class",
         says: &[&["priority"]],
-        guess: None,
-        scope: Scope::Tenant,
-        edit: Edit::Body(drop_priority_of_class),
+        loss: Loss::Told("priority=omitted"),
+        sample: Sample::Json(r#"{"priority":1}"#),
+        edit: Edit::Body(edits::drop_priority_of_class),
+        ..NAMED
     },
     effort(
         "no-effort-max",
@@ -149,29 +145,33 @@ pub(super) static QUIRKS: [Quirk; 34] = [
         name: "no-effort-with-tools",
         effect: "sends the effort `none` if the request has tools",
         says: &[&["tools", "effort to 'none'"]],
-        guess: None,
-        scope: Scope::Tenant,
+        loss: Loss::Value,
+        sample: Sample::Values(&["reasoning_effort"]),
         edit: Edit::Body(|body, _| {
             if body.is_set("tools") {
                 body.set(EFFORT, "none");
             }
         }),
+        ..NAMED
     },
     Quirk {
         name: "no-effort",
         effect: "leaves out `reasoning_effort`",
         says: &[&["effort"], &["support", "thinking"], &["support", "reasoning "]],
-        guess: Some(Guess::Hints),
-        scope: Scope::Tenant,
+        loss: Loss::Value,
+        sample: Sample::Values(&["reasoning_effort"]),
         edit: Edit::Effort(EFFORTS, None),
+        ..GUESSED
     },
     Quirk {
         name: "no-verbosity",
         effect: "leaves out `verbosity`",
         says: &[&["verbosity"]],
-        guess: Some(Guess::Hints),
-        scope: Scope::Translations,
+        is_for_translations: true,
+        loss: Loss::Value,
+        sample: Sample::Values(&["verbosity"]),
         edit: Edit::Remove(&["verbosity"]),
+        ..GUESSED
     },
     Quirk {
         name: "default-sampling",
@@ -182,9 +182,11 @@ pub(super) static QUIRKS: [Quirk; 34] = [
             &["top_p", "support"],
             &["top_p", "both"],
         ],
-        guess: None,
-        scope: Scope::Translations,
+        is_for_translations: true,
+        loss: Loss::Value,
+        sample: Sample::Values(&["temperature", "top_p"]),
         edit: Edit::Remove(&["temperature", "top_p"]),
+        ..NAMED
     },
     Quirk {
         name: "no-top-k",
@@ -195,93 +197,159 @@ pub(super) static QUIRKS: [Quirk; 34] = [
             &["top_k", "support"],
             &["top_k", "extra"],
         ],
-        guess: None,
-        scope: Scope::Translations,
+        is_for_translations: true,
+        loss: Loss::Value,
+        sample: Sample::Values(&["top_k"]),
         edit: Edit::Remove(&["top_k"]),
+        ..NAMED
     },
     Quirk {
         name: "no-parallel-tool-calls",
         effect: "leaves out `parallel_tool_calls`",
         says: &[&["parallel_tool_calls"], &["parallel tool"]],
-        guess: Some(Guess::Hints),
-        scope: Scope::Translations,
+        is_for_translations: true,
+        loss: Loss::Value,
+        sample: Sample::Values(&["parallel_tool_calls"]),
         edit: Edit::Remove(&["parallel_tool_calls"]),
+        ..GUESSED
     },
     Quirk {
         name: "no-prefill-flags",
         effect: "leaves out `continue_final_message` and `add_generation_prompt`",
         says: &[&["continue_final_message"], &["add_generation_prompt"]],
-        guess: Some(Guess::Hints),
-        scope: Scope::Translations,
+        is_for_translations: true,
+        loss: Loss::Value,
+        sample: Sample::Json(r#"{"continue_final_message":false,"add_generation_prompt":true}"#),
         edit: Edit::Remove(&["continue_final_message", "add_generation_prompt"]),
+        ..GUESSED
     },
     Quirk {
         name: "no-user",
         effect: "leaves out `user` and `prompt_cache_key`",
         says: &[&["user", "extra"], &["user", "unknown"], &["user", "unrecognized"], &["prompt_cache_key"]],
-        guess: Some(Guess::Fields),
-        scope: Scope::Translations,
+        is_for_translations: true,
+        sample: Sample::Json(r#"{"user":"rhumb"}"#),
         edit: Edit::Remove(&["user", "prompt_cache_key"]),
+        ..GUESSED
     },
     Quirk {
         name: "plain-functions",
         effect: "leaves `strict: false` and `$schema` out of tools",
         says: &[&["strict"], &["$schema"]],
-        guess: Some(Guess::Fields),
-        scope: Scope::Translations,
-        edit: Edit::Functions(make_plain),
+        is_for_translations: true,
+        sample: Sample::Json(concat!(
+            r#"{"tools":"#,
+            tool!(
+                r#""description":"Tells the time","strict":false,"parameters":"#,
+                r##"{"$schema":"http://json-schema.org/draft-07/schema#","type":"object","properties":{}}"##
+            ),
+            "}"
+        )),
+        edit: Edit::Functions(edits::make_plain),
+        ..GUESSED
     },
     Quirk {
         name: "needs-descriptions",
         effect: "gives each function a `description`",
         says: &[&["description"]],
-        guess: None,
-        scope: Scope::Translations,
+        is_for_translations: true,
+        sample: Sample::Json(concat!(
+            r#"{"tools":"#,
+            tool!(r#""parameters":{"type":"object","properties":{}}"#),
+            "}"
+        )),
         edit: Edit::Functions(|function| {
             if !function.is_set("description") {
                 function.set_json("description", function.json("name").unwrap_or("null").to_owned());
             }
         }),
+        ..NAMED
+    },
+    Quirk {
+        name: "no-unanchored-patterns",
+        effect: "leaves a `pattern` without `^` and `$` out of tools",
+        says: &[&["pattern", "start with"], &["pattern", "anchor"]],
+        loss: Loss::Told("tools.pattern=omitted"),
+        sample: Sample::Json(schema!(r#"{"type":"string","pattern":"a"}"#)),
+        edit: Edit::Keywords(schemas::is_unanchored),
+        ..GUESSED
+    },
+    Quirk {
+        name: "no-large-bounds",
+        effect: "leaves bounds of 2,000 characters or items and more out of tools",
+        says: &[&["grammar"], &["repetition", "exceed"]],
+        loss: Loss::Told("tools.bounds=omitted"),
+        sample: Sample::Json(schema!(
+            r#"{"type":"object","properties":{"zone":{"type":"string","maxLength":2000}}}"#
+        )),
+        edit: Edit::Keywords(schemas::is_large_bound),
+        ..GUESSED
+    },
+    Quirk {
+        name: "plain-schemas",
+        effect: "leaves all keywords that only narrow values out of tools",
+        says: &[
+            &["grammar"],
+            &["schema", "conversion"],
+            &["schema", "support"],
+            &["schema", "invalid"],
+            &["parameters", "unknown"],
+            &["parameters", "support"],
+        ],
+        loss: Loss::Told("tools.constraints=omitted"),
+        sample: Sample::Constraints,
+        edit: Edit::Keywords(schemas::is_constraint),
+        ..NAMED
     },
     Quirk {
         name: "no-named-tool-choice",
         effect: "offers only the chosen function, with `required`",
         says: &[&["tool_choice", "support"], &["tool_choice", "object"]],
-        guess: None,
-        scope: Scope::Tenant,
-        edit: Edit::Body(offer_only_chosen),
+        sample: Sample::Json(r#"{"tool_choice":{"type":"function","function":{"name":"now"}}}"#),
+        edit: Edit::Body(edits::offer_only_chosen),
+        ..NAMED
     },
     Quirk {
         name: "needs-reasoning-content",
         effect: "gives each turn with tool calls a `reasoning_content`",
         says: &[&["reasoning_content", "missing"], &["reasoning_content", "must be passed"]],
-        guess: None,
-        scope: Scope::Tenant,
+        sample: Sample::Json(turns!(user, call, result)),
         edit: Edit::Each(turns::add_reasoning_content),
+        ..NAMED
     },
     Quirk {
         name: "needs-thought-signature",
         effect: "marks tool calls of other models as Gemini asks",
         says: &[&["thought_signature", "missing"]],
-        guess: None,
-        scope: Scope::Tenant,
+        sample: Sample::Json(turns!(user, call, result)),
         edit: Edit::Each(turns::add_thought_signature),
+        ..NAMED
     },
     Quirk {
         name: "no-reasoning-content",
         effect: "leaves `reasoning_content` out of earlier turns",
         says: &[&["reasoning_content"]],
-        guess: Some(Guess::Hints),
-        scope: Scope::Tenant,
+        loss: Loss::Told("messages.reasoning_content=omitted"),
+        sample: Sample::Json(turns!(
+            user,
+            r#"{"role":"assistant","content":"OK","reasoning_content":"Easy."}"#,
+            user
+        )),
         edit: Edit::Each(|messages| turns::remove(messages, "reasoning_content")),
+        ..GUESSED
     },
     Quirk {
         name: "no-reasoning",
         effect: "leaves `reasoning` out of earlier turns",
         says: &[&["messages", "reasoning"], &["reasoning", "unknown"], &["reasoning", "extra"]],
-        guess: Some(Guess::Hints),
-        scope: Scope::Tenant,
+        loss: Loss::Told("messages.reasoning=omitted"),
+        sample: Sample::Json(turns!(
+            user,
+            r#"{"role":"assistant","content":"OK","reasoning":"Easy."}"#,
+            user
+        )),
         edit: Edit::Each(|messages| turns::remove(messages, "reasoning")),
+        ..GUESSED
     },
     Quirk {
         name: "no-attachments",
@@ -292,9 +360,14 @@ pub(super) static QUIRKS: [Quirk; 34] = [
             &["messages", "unsupported"],
             &["extra_content"],
         ],
-        guess: Some(Guess::Hints),
-        scope: Scope::Tenant,
+        loss: Loss::Told("messages.attachments=omitted"),
+        sample: Sample::Json(turns!(
+            user,
+            r#"{"role":"assistant","content":"OK","extra_content":{"google":{}}}"#,
+            user
+        )),
         edit: Edit::Each(turns::remove_attachments),
+        ..GUESSED
     },
     Quirk {
         name: "no-null-content",
@@ -305,33 +378,42 @@ pub(super) static QUIRKS: [Quirk; 34] = [
             &["content", "required"],
             &["content", "missing"],
         ],
-        guess: Some(Guess::Turns),
-        scope: Scope::Tenant,
+        sample: Sample::Json(turns!(user, [r#""content":null"#, r#""id":"call00001""#], result)),
         edit: Edit::Each(turns::fill_content),
+        ..GUESSED
     },
     Quirk {
         name: "no-empty-results",
         effect: "puts an empty result of a tool in words",
         says: &[&["content", "empty"]],
-        guess: Some(Guess::Turns),
-        scope: Scope::Tenant,
+        sample: Sample::Json(turns!(
+            user,
+            call,
+            r#"{"role":"tool","tool_call_id":"call00001","content":""}"#
+        )),
         edit: Edit::Each(turns::fill_results),
+        ..GUESSED
     },
     Quirk {
         name: "one-call-per-turn",
         effect: "gives each earlier tool call a turn of its own",
         says: &[&["single tool"], &["one tool call"]],
-        guess: None,
-        scope: Scope::Tenant,
+        sample: Sample::Json(turns!(
+            user,
+            [r#""content":"OK""#, r#""id":"call00001""#, r#"},{"id":"call00002""#],
+            result,
+            r#"{"role":"tool","tool_call_id":"call00002","content":"noon"}"#
+        )),
         edit: Edit::Messages(turns::split_calls),
+        ..NAMED
     },
     Quirk {
         name: "needs-result-names",
         effect: "gives each result the `name` of its tool",
         says: &[&["function_response", "name"], &["tool", "name", "required"], &["tool", "name", "missing"]],
-        guess: None,
-        scope: Scope::Tenant,
+        sample: Sample::Json(turns!(user, call, result)),
         edit: Edit::Each(turns::name_results),
+        ..NAMED
     },
     Quirk {
         name: "short-call-ids",
@@ -346,31 +428,64 @@ pub(super) static QUIRKS: [Quirk; 34] = [
             &["call_id", "length"],
             &["tool_calls", ".id"],
         ],
-        guess: Some(Guess::Turns),
-        scope: Scope::Tenant,
+        sample: Sample::Json(turns!(
+            user,
+            call,
+            result,
+            call,
+            result,
+            [r#""content":"OK""#, r#""id":"functions.now:0123456789012345678901234567890""#],
+            r#"{"role":"tool","tool_call_id":"functions.now:0123456789012345678901234567890","content":"noon"}"#
+        )),
         edit: Edit::Each(turns::shorten_call_ids),
+        ..GUESSED
+    },
+    Quirk {
+        name: "no-developer-role",
+        effect: "sends turns of the developer as those of the system",
+        says: &[&["role", "developer"], &["alternate"], &["unexpected", "role"]],
+        sample: Sample::Json(turns!(r#"{"role":"developer","content":"Be brief."}"#, user)),
+        edit: Edit::Each(turns::developer_as_system),
+        ..GUESSED
+    },
+    Quirk {
+        name: "no-user-after-tool",
+        effect: "puts a turn of the assistant between a tool and the user",
+        says: &[&["alternate"], &["role", "after"]],
+        sample: Sample::Json(turns!(user, call, result, user)),
+        edit: Edit::Messages(turns::answer_results),
+        ..GUESSED
+    },
+    Quirk {
+        name: "system-role-first",
+        effect: "sends later turns of the system as those of the user",
+        says: &[&["alternate"], &["role", "after"], &["system", "beginning"]],
+        loss: Loss::Told("messages.system=user"),
+        sample: Sample::Json(turns!(user, assistant, r#"{"role":"system","content":"Be brief."}"#, user)),
+        edit: Edit::Messages(turns::late_system_as_user),
+        ..GUESSED
     },
     Quirk {
         name: "alternating-roles",
-        effect: "joins turns of one role, and puts one of the assistant between a tool and the user",
-        says: &[
-            &["alternate"],
-            &["role", "after"],
-            &["role", "developer"],
-            &["system", "beginning"],
-            &["successive"],
-        ],
-        guess: Some(Guess::Turns),
-        scope: Scope::Tenant,
-        edit: Edit::Messages(turns::alternate),
+        effect: "joins turns of one role",
+        says: &[&["alternate"], &["role", "after"], &["successive"], &["system", "beginning"]],
+        sample: Sample::Json(turns!(
+            r#"{"role":"system","content":"Be brief."}"#,
+            r#"{"role":"system","content":"Be brief."}"#,
+            user,
+            user
+        )),
+        edit: Edit::Messages(turns::join),
+        ..GUESSED
     },
     Quirk {
         name: "no-tool-role",
         effect: "sends the results of tools as turns of the user",
         says: &[&["alternate"], &["role", "tool"], &["only user", "roles"]],
-        guess: None,
-        scope: Scope::Tenant,
+        loss: Loss::Told("messages.tool=user"),
+        sample: Sample::Json(turns!(user, call, result)),
         edit: Edit::Messages(|messages| turns::as_user(messages, "tool")),
+        ..NAMED
     },
     Quirk {
         name: "no-system-role",
@@ -382,15 +497,38 @@ pub(super) static QUIRKS: [Quirk; 34] = [
             &["only user", "roles"],
             &["developer instruction"],
         ],
-        guess: Some(Guess::Turns),
-        scope: Scope::Tenant,
+        loss: Loss::Told("messages.system=user"),
+        sample: Sample::Json(turns!(r#"{"role":"system","content":"Be brief."}"#, user)),
         edit: Edit::Messages(|messages| turns::as_user(messages, "system")),
+        ..GUESSED
     },
 ];
 
 impl Quirk {
     pub(super) fn is_named_in(&self, words: &str) -> bool {
         self.says.iter().any(|all| all.iter().all(|word| words.contains(word)))
+    }
+
+    /// `None` if the request has a value that may be a client's text.
+    pub(super) fn sample(&self, request: &Object<'_>) -> Option<String> {
+        let is_plain = |json: &str| {
+            json.len() <= 24 && json.parse::<f64>().is_ok()
+                || matches!(json, "true" | "false")
+                || EFFORTS.contains(&json.trim_matches('"'))
+        };
+        match self.sample {
+            Sample::Json(json) => Some(json.to_owned()),
+            Sample::Constraints => schemas::sample(request),
+            Sample::Values(names) => {
+                let mut sample = Object::default();
+                for (name, json) in names.iter().filter_map(|name| Some((name, request.json(name)?))) {
+                    // Numbers are many, and only changes that a rejection names have a limit on their probes.
+                    let is_listed = !self.is_guessed || json.parse::<f64>().is_err();
+                    sample.set_json(name, (is_plain(json) && is_listed).then(|| json.to_owned())?);
+                }
+                Some(sample.to_json())
+            }
+        }
     }
 }
 
@@ -400,7 +538,12 @@ pub(super) fn named_in(words: &str) -> impl Iterator<Item = usize> {
     (0..QUIRKS.len()).filter(move |at| is_named(*at) && !(*at == OLD_LIMIT && is_named(NEW_LIMIT)))
 }
 
-pub(super) fn opposite(at: usize) -> Option<usize> {
+/// The name of the limit comes first, because each other probe has one.
+pub(super) fn guessed() -> impl Iterator<Item = usize> {
+    [NEW_LIMIT].into_iter().chain((0..QUIRKS.len()).filter(|at| QUIRKS[*at].is_guessed && *at != NEW_LIMIT))
+}
+
+fn opposite(at: usize) -> Option<usize> {
     match at {
         OLD_LIMIT => Some(NEW_LIMIT),
         NEW_LIMIT => Some(OLD_LIMIT),
@@ -417,101 +560,15 @@ impl Quirks {
         self.0 & 1 << at != 0
     }
 
+    pub(super) fn places(self) -> impl Iterator<Item = usize> {
+        (0..(u64::BITS - self.0.leading_zeros()) as usize).filter(move |at| self.has(*at))
+    }
+
     /// If two quirks contradict each other, the one that is added last counts.
     #[must_use]
     pub(super) fn with(self, at: usize) -> Self {
         Self(self.0 & !opposite(at).map_or(0, |other| 1 << other) | 1 << at)
     }
-
-    pub(super) fn apply(self, body: &mut Object<'_>, terms: &Terms) {
-        // Parsed once for all quirks, beside a copy that shows whether they have changed anything.
-        let mut messages: Option<(Vec<Value>, Vec<Value>)> = None;
-        let quirks = QUIRKS.iter().enumerate().filter(|(at, _)| self.has(*at)).map(|(_, quirk)| quirk);
-        for quirk in quirks.filter(|quirk| quirk.scope != Scope::Translations || terms.is_translated) {
-            match quirk.edit {
-                Edit::None => {}
-                Edit::Remove(names) => names.iter().for_each(|name| body.remove(name)),
-                Edit::Rename(..) if terms.endpoint != openai::Endpoint::Chat => {}
-                Edit::Rename(from, to) if body.json(to).is_some() => body.remove(from),
-                Edit::Rename(from, to) => {
-                    body.remove(to);
-                    body.rename(from, to);
-                }
-                Edit::Effort(from, _) if !body.get(EFFORT).is_some_and(|effort| from.contains(&effort)) => {}
-                Edit::Effort(_, Some(to)) => body.set(EFFORT, to),
-                Edit::Effort(_, None) => body.remove(EFFORT),
-                Edit::Body(edit) => edit(body, terms),
-                Edit::Functions(edit) => edit_functions(body, edit),
-                Edit::Each(edit) => edit(&mut messages.get_or_insert_with(|| messages_twice(body)).0),
-                Edit::Messages(edit) => edit(&mut messages.get_or_insert_with(|| messages_twice(body)).0),
-            }
-        }
-        if let Some((edited, _)) = messages.filter(|(edited, before)| edited != before) {
-            body.set("messages", edited);
-        }
-    }
 }
 
-/// Options of the client's own stay. Otherwise it could provoke the rejection, and so choose an estimate as its bill.
-fn drop_plain_stream_options(body: &mut Object<'_>, terms: &Terms) {
-    let options = body.get::<Object<'_>>("stream_options");
-    if terms.stream && options.is_some_and(|options| options.to_json() == crate::terms::WITH_USAGE) {
-        body.remove("stream_options");
-    }
-}
-
-fn drop_priority_of_class(body: &mut Object<'_>, terms: &Terms) {
-    if terms.policy.engine_priority == types::intent::EnginePriority::Class {
-        body.remove("priority");
-    }
-}
-
-pub(super) fn offer_only_chosen(body: &mut Object<'_>, _: &Terms) {
-    let name = |tool: &Object<'_>| tool.get::<Object<'_>>("function")?.get::<String>("name");
-    let Some(chosen) = body.get("tool_choice").as_ref().and_then(name) else { return };
-    let mut tools: Vec<Object<'_>> = body.get("tools").unwrap_or_default();
-    tools.retain(|tool| name(tool).as_ref() == Some(&chosen));
-    if !tools.is_empty() {
-        let tools = list_to_json(&tools);
-        body.set_json("tools", tools);
-        body.set("tool_choice", "required");
-    }
-}
-
-fn messages_twice(body: &Object<'_>) -> (Vec<Value>, Vec<Value>) {
-    let messages =
-        body.get("messages").filter(|all: &Vec<Value>| all.iter().all(Value::is_object)).unwrap_or_default();
-    (messages.clone(), messages)
-}
-
-fn edit_functions(body: &mut Object<'_>, edit: fn(&mut Object<'_>)) {
-    let Some(before) = body.get::<Vec<Object<'_>>>("tools") else { return };
-    let mut tools = before.clone();
-    for (tool, before) in tools.iter_mut().zip(&before) {
-        let Some(function) = before.get::<Object<'_>>("function") else { continue };
-        let mut edited = function.clone();
-        edit(&mut edited);
-        if edited != function {
-            tool.set_json("function", edited.to_json());
-        }
-    }
-    if tools != before {
-        let tools = list_to_json(&tools);
-        body.set_json("tools", tools);
-    }
-}
-
-fn make_plain(function: &mut Object<'_>) {
-    if !function.is_set("strict") {
-        function.remove("strict");
-    }
-    if let Some(mut schema) =
-        function.get::<Object<'_>>("parameters").filter(|schema| schema.is_set("$schema"))
-    {
-        schema.remove("$schema");
-        let schema = schema.to_json();
-        function.set_json("parameters", schema);
-    }
-}
-
-const EFFORT: &str = "reasoning_effort";
+pub(super) const EFFORT: &str = "reasoning_effort";

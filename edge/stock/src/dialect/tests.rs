@@ -5,6 +5,10 @@ use crate::adapt::Adapter;
 use openai::RequestView;
 use openai::reply::ServerError;
 use serde_json::{Value, json};
+use std::cell::RefCell;
+use std::future::ready;
+use std::pin::pin;
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use types::intent::{EnginePriority, PromptCache};
 use types::{Monotonic, Priority};
@@ -20,7 +24,6 @@ pub(crate) fn terms(body: &str) -> Terms {
         include_usage: view.include_usage,
         choices: view.n,
         shape: view.shape,
-        body_bytes: body.len(),
         fields: Some(view.outline.fields.into()),
         is_translated: true,
         has_policy_fields: view.has_policy_fields,
@@ -38,48 +41,87 @@ pub(crate) fn dialect_of(owner: &str) -> Dialect {
 }
 
 /// One server with its lessons. It returns the status and the message of a rejection.
-struct Server<F> {
+pub(super) struct Server<F> {
     dialect: Dialect,
-    rejects: F,
+    rejects: RefCell<F>,
     lessons: Lessons,
-    now: Monotonic,
+    pub(super) now: Monotonic,
+    /// Each with whether it was accepted.
+    pub(super) probes: RefCell<Vec<(Value, bool)>>,
+    /// Reads the response to the last request that was accepted.
+    pub(super) response: Option<Box<crate::Response>>,
 }
 
 /// The bodies that were sent, and what the client is told: its adjustments, or the error.
-type Asked = (Vec<Value>, Result<Adjusted, String>);
+pub(super) type Asked = (Vec<Value>, Result<Adjusted, String>);
 
 impl<F: FnMut(&Value) -> Option<(u16, String)>> Server<F> {
-    fn new(owner: &str, rejects: F) -> Self {
-        Self { dialect: dialect_of(owner), rejects, lessons: Lessons::default(), now: Monotonic::default() }
+    pub(super) fn new(owner: &str, rejects: F) -> Self {
+        let (lessons, now, probes, response) = Default::default();
+        Self { dialect: dialect_of(owner), rejects: rejects.into(), lessons, now, probes, response }
     }
 
-    fn ask(&mut self, tenant: &str, fields: &Value) -> Asked {
+    pub(super) fn ask(&mut self, tenant: &str, fields: &Value) -> Asked {
         let mut body =
             json!({ "model": "m", "stream": true, "messages": [{ "role": "user", "content": "hi" }] });
         body.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
         let (body, model) = (format!("{body:#}"), "m".parse().unwrap());
         let mut terms = terms(&body);
         terms.policy.tenant = tenant.parse().unwrap();
-        let mut negotiation = Negotiation::new(self.lessons.apply(self.dialect, &model, &terms, self.now));
-        let mut sent = Vec::new();
+        let send = |Probe { body, dialect }| {
+            let (sent, _, error) = self.send(&Terms::own(&body).unwrap(), &body, &dialect);
+            self.probes.borrow_mut().push((sent, error.is_none()));
+            ready(error.map_or(Reply::Accepted, Reply::Rejected))
+        };
+        let prober =
+            Prober { lessons: &self.lessons, model: &model, served_name: "m".into(), now: self.now, send };
+        let mut negotiation =
+            Negotiation::new(self.dialect).taught(&run(prober.checked()), &terms, body.as_bytes());
+        let mut all = Vec::new();
         loop {
-            let call = terms.call(body.as_bytes(), &negotiation.dialect(), None).unwrap();
-            let edited = call.body.map(|edited| edited.slices(&body.clone().into()).concat());
-            sent.push(serde_json::from_slice(edited.as_deref().unwrap_or(body.as_bytes())).unwrap());
-            let Some((status, message)) = (self.rejects)(sent.last().unwrap()) else {
-                self.lessons.learn(&negotiation, &model, &terms, self.now);
-                return (sent, Ok(call.adjusted));
+            let (sent, call, error) = self.send(&terms, &body, &negotiation.dialect());
+            all.push(sent);
+            let Some(error) = error else {
+                self.lessons.accepted(&model, &negotiation);
+                self.response = Some(call.response);
+                return (all, Ok(call.adjusted));
             };
-            let error =
-                ServerError::new(status, json!({ "error": { "message": message } }).to_string().into());
-            if let Err(stands) = negotiation.rejected(error, false, &terms, body.as_bytes()) {
-                return (sent, Err(stands.error.message));
+            let options = negotiation.options(&error, false, &terms, body.as_bytes());
+            if let Err(stands) = run(negotiation.rejected(error, options, &prober)) {
+                return (all, Err(stands.error.message));
             }
         }
     }
+
+    fn send(
+        &self,
+        terms: &Terms,
+        body: &str,
+        dialect: &Dialect,
+    ) -> (Value, crate::Call, Option<Box<ServerError>>) {
+        let mut call = terms.call(body.as_bytes(), dialect, None).unwrap();
+        let edited = call.body.take().map(|edited| edited.slices(&body.to_owned().into()).concat());
+        let sent = serde_json::from_slice(edited.as_deref().unwrap_or(body.as_bytes())).unwrap();
+        let error = |(status, message)| {
+            ServerError::new(status, json!({ "error": { "message": message } }).to_string().into())
+        };
+        let error = self.rejects.borrow_mut()(&sent).map(error).map(Box::new);
+        (sent, call, error)
+    }
+
+    fn learned(&self) -> Vec<String> {
+        self.lessons.list(self.now).iter().map(|lesson| lesson.change.name()).collect()
+    }
 }
 
-fn history() -> Value {
+fn run<T>(future: impl Future<Output = T>) -> T {
+    let Poll::Ready(result) = pin!(future).poll(&mut Context::from_waker(Waker::noop())) else {
+        panic!("it waits")
+    };
+    result
+}
+
+pub(super) fn history() -> Value {
     let call =
         json!({ "id": "toolu_01", "function": { "name": "f", "arguments": "{}" }, "extra_content": 1 });
     json!([
@@ -92,47 +134,111 @@ fn history() -> Value {
 }
 
 #[test]
-fn what_a_server_rejects_is_changed_once_and_remembered() {
+fn what_a_server_rejects_is_changed_once_and_remembered_for_all() {
     let request = json!({ "messages": history(), "max_completion_tokens": 32000, "reasoning_effort": "high", "user": "u" });
-    for (rejected, status, message, told) in [
-        (r#""stream_options""#, 400, "Unknown name \"stream_options\": Cannot find field.", ""),
-        (r#""max_tokens""#, 400, "'max_tokens' is not supported. Use 'max_completion_tokens' instead.", ""),
-        (r#""max_completion_tokens""#, 400, "max_tokens and max_completion_tokens cannot both be set", ""),
-        ("32000", 400, "the valid range of max_tokens is [1, 8192]", "max_tokens=8192"),
-        ("32000", 400, "max_tokens [1,8192]", "max_tokens=8192"),
-        ("32000", 400, "at most 16,384 completion tokens", "max_tokens=16384"),
-        ("32000", 400, "maxOutputTokens is from 1 (inclusive) to 8193 (exclusive)", "max_tokens=8192"),
-        ("32000", 400, "max_tokens is too large", "max_tokens=4096"),
-        ("32000", 400, "no", "max_tokens=4096, reasoning_effort=omitted"),
-        (r#""dark","role""#, 400, "function_response.name: Name cannot be empty", ""),
-        ("reasoning_effort", 400, "\"qwen3-coder\" does not support thinking", "reasoning_effort=omitted"),
+    let has = |text: &'static str| {
+        Box::new(move |body: &Value| body.to_string().contains(text)) as Box<dyn Fn(&Value) -> bool>
+    };
+    let above = |most| {
+        Box::new(move |body: &Value| body["max_tokens"].as_u64() > Some(most)) as Box<dyn Fn(&Value) -> bool>
+    };
+    let messages = |is_bad: fn(&[Value]) -> bool| {
+        Box::new(move |body: &Value| is_bad(body["messages"].as_array().unwrap()))
+            as Box<dyn Fn(&Value) -> bool>
+    };
+    let has_odd_id =
+        |all: &[Value]| all.iter().any(|one| one["tool_call_id"].as_str().is_some_and(|id| id.len() != 9));
+    for (is_rejected, status, message, told) in [
         (
-            r#""high""#,
+            has(r#""stream_options""#),
+            400,
+            "Unknown name \"stream_options\": Cannot find field.",
+            "stream_options=omitted",
+        ),
+        (
+            has(r#""max_tokens""#),
+            400,
+            "'max_tokens' is not supported. Use 'max_completion_tokens' instead.",
+            "",
+        ),
+        (has(r#""max_tokens""#), 400, "no", ""),
+        (
+            has(r#""max_completion_tokens""#),
+            400,
+            "max_tokens and max_completion_tokens cannot both be set",
+            "",
+        ),
+        (above(8192), 400, "the valid range of max_tokens is [1, 8192]", "max_tokens=8192"),
+        (above(8192), 400, "max_tokens [1,8192]", "max_tokens=8192"),
+        (above(16384), 400, "at most 16,384 completion tokens", "max_tokens=16384"),
+        (above(8192), 400, "maxOutputTokens is from 1 (inclusive) to 8193 (exclusive)", "max_tokens=8192"),
+        (above(8192), 400, "max_tokens is too large", "max_tokens=4096"),
+        (above(8192), 400, "no", "max_tokens=4096"),
+        (above(8192), 422, "`inputs` tokens + `max_new_tokens` must be <= 8192", "max_tokens=omitted"),
+        (
+            messages(|all| all.iter().any(|one| one["role"] == "tool" && one["name"].is_null())),
+            400,
+            "function_response.name: Name cannot be empty",
+            "",
+        ),
+        (
+            has("reasoning_effort"),
+            400,
+            "\"qwen3-coder\" does not support thinking",
+            "reasoning_effort=omitted",
+        ),
+        (
+            has(r#""high""#),
             500,
             "Unexpected reasoning effort. Supported: xhigh, medium, low.",
             "reasoning_effort=medium",
         ),
-        ("reasoning_content", 400, "'messages.2': property 'reasoning_content' is unsupported", ""),
-        ("extra_content", 400, "Unknown parameter: 'messages[2].tool_calls[0].extra_content'.", ""),
-        ("toolu_01", 400, "Tool call id was toolu_01 but must be a-z, A-Z, 0-9, with a length of 9.", ""),
-        (r#""toolu_01"},{"content":"Well"#, 400, "Unexpected role 'user' after role 'tool'", ""),
-        ("toolu_01", 400, "duplicate ids", ""),
-        (r#""system""#, 500, "System role not supported", ""),
-        (r#""tool""#, 500, "Jinja Exception: Conversation roles must alternate user/assistant", ""),
-        (r#""user":"#, 422, "no", ""),
-        (r#""stream_options""#, 400, "no", "reasoning_effort=omitted"),
+        (
+            has("reasoning_content"),
+            400,
+            "'messages.2': property 'reasoning_content' is unsupported",
+            "messages.reasoning_content=omitted",
+        ),
+        (
+            has("extra_content"),
+            400,
+            "Unknown parameter: 'messages[2].tool_calls[0].extra_content'.",
+            "messages.attachments=omitted",
+        ),
+        (
+            messages(has_odd_id),
+            400,
+            "Tool call id was toolu_01 but must be a-z, A-Z, 0-9, with a length of 9.",
+            "",
+        ),
+        (
+            messages(|all| all.windows(2).any(|two| two[0]["role"] == "tool" && two[1]["role"] == "user")),
+            400,
+            "Unexpected role 'user' after role 'tool'",
+            "",
+        ),
+        (has(r#""system""#), 500, "System role not supported", "messages.system=user"),
+        (
+            has(r#""tool""#),
+            500,
+            "Jinja Exception: Conversation roles must alternate user/assistant",
+            "messages.tool=user",
+        ),
+        (has(r#""user":"#), 422, "no", ""),
+        (has(r#""stream_options""#), 400, "no", "stream_options=omitted"),
     ] {
-        let mut server =
-            Server::new("any", |body| body.to_string().contains(rejected).then(|| (status, message.into())));
-        let (first, second) = (server.ask("acme", &request), server.ask("acme", &request));
+        let mut server = Server::new("any", |body| is_rejected(body).then(|| (status, message.into())));
+        let (first, second) = (server.ask("acme", &request), server.ask("other", &request));
         assert_eq!((&first.1, &second.1), (&Ok(told.into()), &Ok(told.into())), "{message}");
         assert!(first.0.len() > 1 && second.0.len() == 1, "{message}: {first:?}, {second:?}");
         assert!(["Be brief.", "dark", "Well?"].iter().all(|text| second.0[0].to_string().contains(text)));
-        server.now = server.now + Duration::from_secs(3600);
+        let probes = json!(server.probes.take()).to_string();
         assert!(
-            server.lessons.list(server.now).is_empty() && server.ask("acme", &request).0.len() > 1,
-            "{message}"
+            !["Look.", "dark", "Well?", "toolu", "\"u\""].iter().any(|text| probes.contains(text)),
+            "{probes}"
         );
+        server.now = server.now + Duration::from_secs(24 * 3600);
+        assert!(server.learned().is_empty() && server.ask("acme", &request).0.len() > 1, "{message}");
     }
 }
 
@@ -169,25 +275,56 @@ fn a_later_rejection_takes_back_the_name_of_the_limit() {
         });
     let asks = ["one", "two", "one", "three"]
         .map(|tenant| server.ask(tenant, &json!({ "max_completion_tokens": 9 })).0.len());
-    assert_eq!(asks, [3, 3, 1, 1]);
+    assert_eq!(asks, [3, 1, 1, 1]);
 }
 
 #[test]
-fn an_error_that_a_guess_has_caused_does_not_reach_the_client() {
+fn what_only_one_request_needs_is_done_only_to_it() {
+    let mut server = Server::new("any", |body| match &body["messages"] {
+        all if all[0]["role"] == "tool" => {
+            Some((400, "Messages with role 'tool' must follow 'tool_calls'".into()))
+        }
+        all if all[2]["tool_calls"].is_array() && all[3]["role"] != "tool" => {
+            Some((400, "unanswered".into()))
+        }
+        _ => None,
+    });
+    let orphan = json!({ "role": "tool", "tool_call_id": "a", "content": "south" });
+    for _ in 0..3 {
+        assert_eq!(server.ask("acme", &json!({ "messages": [orphan] })).1, Ok("messages.tool=user".into()));
+    }
+    let (sent, told) = server.ask("acme", &json!({ "messages": history() }));
+    assert_eq!((sent.len(), &sent[0]["messages"], told), (1, &history(), Ok(String::new())));
+    assert_eq!(server.probes.borrow().len(), 1);
+
+    let mut both = history();
+    both[0] = orphan;
+    both[1]["role"] = "assistant".into();
+    let told = server.ask("acme", &json!({ "messages": both })).1;
+    assert!(told.unwrap_err().contains("must follow"), "not the error that the change has caused");
+}
+
+#[test]
+fn a_lesson_ends_when_the_server_changes() {
+    let rejected = RefCell::new(Some(true));
     let mut server =
-        Server::new("any", |body| Some((400, if body.get("user").is_some() { "no" } else { "who?" }.into())));
-    let (sent, told) = server.ask("acme", &json!({ "user": "u" }));
-    assert_eq!((sent.len() > 1, told), (true, Err("no".into())));
-}
-
-#[test]
-fn a_guess_that_was_needless_is_soon_taken_back() {
-    let mut server = Server::new("any", |body| body.get("stream_options").map(|_| (400, "no".into())));
-    let request = json!({ "reasoning_effort": "high" });
-    assert_eq!(server.ask("acme", &request).1, Ok("reasoning_effort=omitted".into()));
-    server.now = server.now + Duration::from_secs(60);
-    let (sent, told) = server.ask("acme", &request);
-    assert_eq!((sent.len(), told), (1, Ok(String::new())));
+        Server::new("any", |body| match (*rejected.borrow(), body["reasoning_effort"].is_null()) {
+            (Some(true), false) => Some((400, "reasoning_effort is unknown".into())),
+            (Some(false), true) => Some((400, "no".into())),
+            _ => None,
+        });
+    let thinks = json!({ "reasoning_effort": "high" });
+    // It causes a rejection, or it has only become needless.
+    for (next, seconds, sends) in [(Some(false), 0, 2), (None, 60, 1)] {
+        rejected.replace(Some(true));
+        assert_eq!(server.ask("acme", &thinks).1, Ok("reasoning_effort=omitted".into()));
+        server.now = server.now + Duration::from_secs(60);
+        assert_eq!(server.ask("acme", &thinks).0.len(), 1, "it is checked by a probe");
+        rejected.replace(next);
+        server.now = server.now + Duration::from_secs(seconds);
+        let (sent, told) = server.ask("acme", &thinks);
+        assert_eq!((sent.len(), told, server.learned()), (sends, Ok(String::new()), vec![]));
+    }
 }
 
 #[test]
@@ -197,14 +334,51 @@ fn a_limit_is_left_out_only_if_the_context_has_no_room_for_it() {
     let mut server = Server::new("vllm", |body| {
         (body["max_tokens"].as_u64() > Some(1000)).then(|| (400, too_long.into()))
     });
-    for (limit, asks, told) in [
-        (2000, 2, "max_tokens=omitted"),
-        (2000, 1, "max_tokens=omitted"),
-        (32000, 1, "max_tokens=omitted"),
-        (1000, 1, ""),
-    ] {
+    for (limit, asks, told) in
+        [(2000, 2, "max_tokens=omitted"), (32000, 1, "max_tokens=omitted"), (1000, 1, "")]
+    {
         let (sent, got) = server.ask("acme", &json!({ "max_tokens": limit }));
         assert_eq!((sent.len(), got), (asks, Ok(told.into())), "{limit}");
+    }
+}
+
+#[test]
+fn a_tool_keeps_all_that_the_server_can_compile() {
+    let schema = r#"{"properties":{"z":{"pattern":"\\S","maxLength":9},"pattern":{"items":[{"pattern":"^a$","maxItems":65536}]}}}"#;
+    let tool = |strict| format!(r#"{{"function":{{"name":"f","parameters":{schema},"strict":{strict}}}}}"#);
+    let body = format!(r#"{{"model":"m","tools":[{},{}]}}"#, tool(false), tool(true));
+    for (quirk, told, left) in [
+        ("no-unanchored-patterns", "tools.pattern=omitted", schema.replace(r#""pattern":"\\S","#, "")),
+        ("no-large-bounds", "tools.bounds=omitted", schema.replace(r#","maxItems":65536"#, "")),
+        (
+            "plain-schemas",
+            "tools.constraints=omitted",
+            r#"{"properties":{"z":{},"pattern":{"items":[{}]}}}"#.to_owned(),
+        ),
+    ] {
+        let dialect = Pinned::new(&[quirk.to_owned()]).apply(Dialect::default());
+        let (edited, adjusted) = terms(&body).edit(body.as_bytes(), &dialect).unwrap();
+        assert_eq!((edited.to_json(), &*adjusted), (body.replacen(schema, &left, 1), told));
+    }
+}
+
+#[test]
+fn each_quirk_changes_its_own_probe() {
+    let request = r#"{"model":"m","tools":[{"function":{"parameters":{"format":"uri"}}}],"reasoning_effort":"EFFORT","verbosity":"low",
+        "temperature":0,"top_k":1,"parallel_tool_calls":false}"#;
+    for (at, quirk) in quirks::QUIRKS.iter().enumerate() {
+        let changes = |effort| {
+            let request = request.replace("EFFORT", effort);
+            let sample =
+                Change::Quirk(at).sample(&Object::parse(&request).unwrap(), &terms(&request)).unwrap();
+            let Probe { body, dialect } = Probe::new("m", &sample, dialect_of("vllm"));
+            let written = |dialect| {
+                let edited = Terms::own(&body).unwrap().call(body.as_bytes(), &dialect, None).unwrap().body;
+                edited.unwrap().slices(&body.clone().into()).concat()
+            };
+            written(dialect) != written(Change::Quirk(at).applied_to(dialect))
+        };
+        assert!(["none", "low", "medium", "high", "max"].into_iter().any(changes), "{}", quirk.name);
     }
 }
 
@@ -229,7 +403,7 @@ fn requirements_are_never_dropped_and_asking_again_ends() {
             assert!(sent.iter().all(|body| body[name] == *value), "{name}");
         }
     }
-    assert!(changing.lessons.list(changing.now).is_empty() && quoting.lessons.list(quoting.now).is_empty());
+    assert!(changing.learned().is_empty() && quoting.learned().is_empty());
 }
 
 #[test]
@@ -253,21 +427,12 @@ fn a_bad_request_is_sent_once_and_teaches_other_tenants_nothing() {
     assert!(server.ask("bad", &json!({ "reasoning_effort": "high", "tools": [] })).1.is_ok());
     assert_eq!(server.ask("good", &thinks), plain);
 
-    for tenant in 0..2 * lessons::TENANTS_MAX {
-        server.ask(&format!("t{tenant}"), &json!({ "reasoning_effort": "high", "tools": [] })).1.unwrap();
+    for limit in 1..1_000 {
+        let bad = json!({ "temperature": 9, "max_tokens": limit * 7, "reasoning_effort": format!("effort {limit}") });
+        assert_eq!(server.ask("bad", &bad).0.len(), 1);
     }
-    let [lesson] = &server.lessons.list(server.now)[..] else { panic!("one lesson") };
-    assert_eq!((&*lesson.name, lesson.tenants), ("no-effort", Some(lessons::TENANTS_MAX as u32)));
-}
-
-#[test]
-fn what_two_tenants_have_met_in_a_field_of_the_edge_holds_for_all() {
-    let mut server =
-        Server::new("any", |body| body.get("stream_options").map(|_| (400, "no stream_options".into())));
-    assert_eq!(
-        ["one", "one", "two", "three"].map(|tenant| server.ask(tenant, &json!({})).0.len()),
-        [2, 1, 2, 1]
-    );
+    let paid = server.probes.borrow().iter().filter(|(_, is_accepted)| *is_accepted).count();
+    assert!(paid <= 8, "{paid} probes");
 }
 
 #[test]
@@ -317,4 +482,9 @@ fn pinned_quirks_hold_from_the_first_request_and_more_are_learned() {
     let (sent, adjusted) = server.ask("acme", &fields);
     assert_eq!((sent.len(), sent[0].get("reasoning_effort"), &sent[0]["max_tokens"]), (2, None, &json!(100)));
     assert_eq!(adjusted.unwrap(), "max_tokens=100, reasoning_effort=omitted, verbosity=omitted");
+
+    let mut server = Server::new("other", rejects);
+    server.dialect = Pinned::new(&["no-learning".to_owned()]).apply(server.dialect);
+    let (sent, told) = server.ask("acme", &fields);
+    assert_eq!((sent.len(), told.is_err(), server.probes.take()), (1, true, vec![]));
 }

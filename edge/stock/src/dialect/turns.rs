@@ -101,25 +101,47 @@ pub(super) fn split_calls(messages: &mut Vec<Value>) {
     }
 }
 
-pub(super) fn alternate(messages: &mut Vec<Value>) {
-    for mut message in std::mem::take(messages) {
-        if message["role"] == "system" || message["role"] == "developer" {
-            let is_first = messages.iter().all(|earlier| earlier["role"] == "system");
-            message["role"] = if is_first { "system" } else { "user" }.into();
-        }
-        if message["role"] == "user" && messages.last().is_some_and(|last| last["role"] == "tool") {
-            messages.push(json!({ "role": "assistant", "content": "Done." }));
-        }
-        push_joined(messages, message);
+pub(super) fn developer_as_system(messages: &mut [Value]) {
+    for message in messages.iter_mut().filter(|message| message["role"] == "developer") {
+        message["role"] = "system".into();
     }
 }
 
+pub(super) fn answer_results(messages: &mut Vec<Value>) {
+    for message in std::mem::take(messages) {
+        let is_input = message["role"] == "user" || message["role"] == "system";
+        if is_input && messages.last().is_some_and(|last| last["role"] == "tool") {
+            messages.push(json!({ "role": "assistant", "content": "Done." }));
+        }
+        messages.push(message);
+    }
+}
+
+pub(super) fn late_system_as_user(messages: &mut Vec<Value>) {
+    let first = messages.iter().take_while(|message| message["role"] == "system").count();
+    let mut later = messages.split_off(first);
+    as_user(&mut later, "system");
+    messages.append(&mut later);
+}
+
+pub(super) fn join(messages: &mut Vec<Value>) {
+    std::mem::take(messages).into_iter().for_each(|message| push_joined(messages, message));
+}
+
+/// Only these turns are joined with their neighbours.
 pub(super) fn as_user(messages: &mut Vec<Value>, role: &str) {
+    let mut follows_one = false;
     for mut message in std::mem::take(messages) {
-        if message["role"] == role {
+        let is_one = message["role"] == role;
+        if is_one {
             message = json!({ "role": "user", "content": message["content"].take() });
         }
-        push_joined(messages, message);
+        if is_one || follows_one {
+            push_joined(messages, message)
+        } else {
+            messages.push(message)
+        }
+        follows_one = is_one;
     }
 }
 

@@ -11,7 +11,7 @@ fn request(engine: Engine) -> Request<'static> {
 }
 
 fn read(editor: &mut Editor, chunk: &str) -> Result<String, Differs> {
-    if let Some((shown, _)) = editor.read_alike(chunk.as_bytes()) {
+    if let Some((shown, ..)) = editor.read_alike(chunk.as_bytes()) {
         return Ok(String::from_utf8(shown.to_vec()).unwrap());
     }
     let mut shown = String::new();

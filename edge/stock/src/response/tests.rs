@@ -1,6 +1,7 @@
 use crate::Terms;
-use crate::dialect::Dialect;
 use crate::dialect::tests::{dialect_of, terms};
+use crate::dialect::{Change, Dialect};
+use serde_json::{Value, json};
 
 /// The chunks that the client gets of a stream, one on each line.
 fn relayed(terms: &Terms, dialect: &Dialect, body: &str, chunks: &[&str]) -> String {
@@ -8,6 +9,9 @@ fn relayed(terms: &Terms, dialect: &Dialect, body: &str, chunks: &[&str]) -> Str
     let mut emit = |chunk: &[u8], _| out.push(String::from_utf8_lossy(chunk).into_owned());
     for chunk in chunks {
         response.event(chunk.as_bytes(), None, &mut emit).unwrap();
+        if response.is_cut() {
+            break;
+        }
     }
     response.end(true, &mut emit).unwrap();
     out.join("\n")
@@ -82,4 +86,63 @@ fn a_text_that_the_client_has_begun_is_not_repeated() {
         let got = response.whole(br#"{"choices":[{"message":{"content":"It is north"}}]}"#.to_vec()).unwrap();
         assert!(String::from_utf8(got).unwrap().contains(expected), "{owner}");
     }
+}
+
+#[test]
+fn a_call_that_was_cut_off_is_never_complete() {
+    let piece = |arguments: &str, id: u32| {
+        let call = json!({ "index": 0, "function": { "arguments": arguments } });
+        format!(r#"{{"choices":[{{"delta":{{"tool_calls":[{call}]}},"token_ids":[{id}]}}]}}"#)
+    };
+    let (end, body) = (
+        r#"{"choices":[{"delta":{},"finish_reason":"tool_calls"}]}"#,
+        r#"{"model":"m","stream":true,"max_tokens":4}"#,
+    );
+    for (pieces, reason) in [
+        (&["{", r#""a":""#, "}", "x"][..], "length"),
+        (&["{", r#""a":"\"#, r#""{""#, "}"], "tool_calls"),
+        (&["{", r#""a":{}"#], "length"),
+        (&["not JSON {"], "tool_calls"),
+    ] {
+        let chunks: Vec<_> = pieces
+            .iter()
+            .zip(1..)
+            .map(|(arguments, id)| piece(arguments, id))
+            .chain([end.to_owned()])
+            .collect();
+        for owner in ["vllm", "any"] {
+            let got = relayed(
+                &terms(body),
+                &dialect_of(owner),
+                body,
+                &chunks.iter().map(String::as_str).collect::<Vec<_>>(),
+            );
+            assert!(got.contains(&format!(r#""finish_reason":"{reason}""#)), "{owner}: {got}");
+        }
+        let call = json!({ "function": { "arguments": pieces.concat() } });
+        let whole =
+            json!({ "choices": [{ "message": { "tool_calls": [call] }, "finish_reason": "tool_calls" }] });
+        let mut response = terms(r#"{"model":"m"}"#).call(b"{}", &Dialect::default(), None).unwrap().response;
+        let got: Value = serde_json::from_slice(&response.whole(whole.to_string().into()).unwrap()).unwrap();
+        assert_eq!(got["choices"][0]["finish_reason"], reason);
+    }
+}
+
+#[test]
+fn a_limit_that_was_left_out_still_holds() {
+    let dialect = Change::NoLimit.applied_to(Dialect::default());
+    let body = r#"{"model":"m","stream":true,"stream_options":{"include_usage":true},"max_tokens":10}"#;
+    for words in [1, 7, 500] {
+        let chunk = json!({ "choices": [{ "delta": { "content": "sea ".repeat(words) } }] }).to_string();
+        let got = relayed(&terms(body), &dialect, body, &[&*chunk; 20]);
+        assert_eq!((got.matches("sea").count(), got.matches("length").count()), (10, 1), "{got}");
+        assert!(got.contains(r#""completion_tokens":10,"#), "{got}");
+    }
+    let body = r#"{"model":"m","max_tokens":10}"#;
+    let mut response = terms(body).call(body.as_bytes(), &dialect, None).unwrap().response;
+    let message = json!({ "reasoning": "hm, ".repeat(4), "content": "sea ".repeat(96) });
+    let whole = json!({ "choices": [{ "message": message, "finish_reason": "stop" }], "usage": { "completion_tokens": 100 } });
+    let got: Value = serde_json::from_slice(&response.whole(whole.to_string().into()).unwrap()).unwrap();
+    let expected = json!({ "message": { "reasoning": "hm, ".repeat(4), "content": "sea ".repeat(6) }, "finish_reason": "length" });
+    assert_eq!((&got["choices"][0], &got["usage"]["completion_tokens"]), (&expected, &json!(10)));
 }

@@ -74,7 +74,10 @@ pub(super) fn define<'a>(
                 "send its tools, each with an `input_schema`",
             ));
         }
-        _ => return Ok(()),
+        _ => {
+            functions.leave_out(kind.trim_end_matches('_'));
+            return Ok(());
+        }
     };
     let name = tool.name.ok_or_else(|| missing("name"))?;
     let schema = schema.ok_or_else(|| missing("input_schema"))?;

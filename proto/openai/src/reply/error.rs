@@ -39,7 +39,7 @@ impl ServerError {
     }
 
     /// An error in a response with status 200. Servers write the real status into it.
-    pub(super) fn in_band(data: &[u8]) -> Self {
+    pub fn in_band(data: &[u8]) -> Self {
         let body = serde_json::from_slice(data).unwrap_or_default();
         let error = error_in(&body);
         let number = |value: &Value| value.as_u64().or_else(|| value.as_str()?.parse().ok());
@@ -59,6 +59,19 @@ impl ServerError {
         Self { status: 500, cause, error, body, finish_reason }
     }
 
+    /// Stands for a response with status 200 that has nothing in it.
+    pub fn no_result() -> Self {
+        let error =
+            ErrorObject::new("the server's response has no result", "server_error", "upstream_failed");
+        Self {
+            status: 500,
+            cause: Cause::Unclear,
+            body: error.to_json().into(),
+            error,
+            finish_reason: Some(String::new()),
+        }
+    }
+
     pub(super) fn ignored_tool_choice() -> Self {
         let message = "the model did not follow `tool_choice`, which its server does not support";
         let error = ErrorObject::new(message, "invalid_request_error", "unsupported_parameter");
@@ -68,6 +81,13 @@ impl ServerError {
     /// Whether it came as a finish reason, so that the server had accepted the request.
     pub fn is_finish_reason(&self) -> bool {
         self.finish_reason.is_some()
+    }
+
+    /// Whether the server might accept the request in another form.
+    pub fn is_rejection(&self) -> bool {
+        matches!(self.cause, Cause::Request | Cause::Unsupported | Cause::Unclear)
+            && !self.is_finish_reason()
+            && !self.is_filtered()
     }
 
     /// What it is about, in lower case: its field, its code and the start of its message. Quotes of the request come later.

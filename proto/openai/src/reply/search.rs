@@ -1,6 +1,7 @@
 //! Finds the token usage in a response while it is forwarded.
 
 use super::Meter;
+use serde_json::Value;
 
 /// Searches for `usage` in a response that arrives in parts. The response is not kept, since embeddings can have
 /// megabytes.
@@ -15,12 +16,33 @@ pub struct UsageSearch {
     depth: u32,
     /// Inside of a string; true after a backslash.
     string: Option<bool>,
-    /// The beginning of the last string, long enough to compare it with `usage`.
+    /// The beginning of the last string, long enough to compare it with the names of [`Field`].
     name: Vec<u8>,
-    is_usage: bool,
-    /// The part of the `usage` object that has arrived.
-    object: Vec<u8>,
+    field: Option<Field>,
+    /// The part of its value that has arrived.
+    value: Vec<u8>,
+    results: u64,
     pub meter: Meter,
+    pub measures: Measures,
+}
+
+/// What a response says about audio and images.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Measures {
+    /// From its `usage`, where they may be rounded.
+    pub seconds: Option<f64>,
+    pub duration: Option<f64>,
+    pub size: Option<String>,
+    /// The length of its longest complete `data`.
+    pub results: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Field {
+    Usage,
+    Duration,
+    Size,
+    Data,
 }
 
 impl UsageSearch {
@@ -32,7 +54,7 @@ impl UsageSearch {
         let mut rest = part;
         while let Some((&byte, after)) = rest.split_first() {
             // Skips long strings quickly, such as images.
-            if self.string == Some(false) && self.object.is_empty() && self.name.len() > USAGE.len() {
+            if self.string == Some(false) && !self.keeps_value() && self.name.len() > NAME_BYTES_MAX {
                 let Some(at) = memchr::memchr2(b'"', b'\\', rest) else { return };
                 if at > 0 {
                     rest = &rest[at..];
@@ -45,8 +67,10 @@ impl UsageSearch {
     }
 
     fn step(&mut self, byte: u8) {
-        if !self.object.is_empty() && self.object.len() < OBJECT_BYTES_MAX {
-            self.object.push(byte);
+        if self.string.is_none() && self.depth == 1 && matches!(byte, b',' | b'}') {
+            self.end_field();
+        } else if self.keeps_value() {
+            self.value.push(byte);
         }
         match (self.string, byte) {
             (Some(true), _) => self.string = Some(false),
@@ -60,37 +84,57 @@ impl UsageSearch {
                 self.string = Some(false);
                 self.name.clear();
             }
-            (None, b':') if self.depth == 1 => self.is_usage = self.name == USAGE,
-            (None, b',') if self.depth == 1 => self.is_usage = false,
+            (None, b':') if self.depth == 1 => {
+                self.field = match &self.name[..] {
+                    b"usage" => Some(Field::Usage),
+                    b"duration" => Some(Field::Duration),
+                    b"size" => Some(Field::Size),
+                    b"data" => Some(Field::Data),
+                    _ => None,
+                };
+            }
             (None, b'{' | b'[') => {
+                self.results += u64::from(self.depth == 2 && self.field == Some(Field::Data));
                 self.depth = self.depth.saturating_add(1);
-                if self.depth == 2 && self.is_usage && byte == b'{' {
-                    self.object = vec![byte];
-                }
             }
-            (None, b'}' | b']') => {
-                self.depth = self.depth.saturating_sub(1);
-                if self.depth == 1
-                    && !self.object.is_empty()
-                    && let Ok(usage) = serde_json::from_slice(&std::mem::take(&mut self.object))
-                {
-                    self.meter.report((&usage, true), false);
-                }
-            }
+            (None, b'}' | b']') => self.depth = self.depth.saturating_sub(1),
             _ => {}
         }
     }
 
+    fn keeps_value(&self) -> bool {
+        !matches!(self.field, None | Some(Field::Data)) && self.value.len() < VALUE_BYTES_MAX
+    }
+
+    fn end_field(&mut self) {
+        let (json, measures) = (std::mem::take(&mut self.value), &mut self.measures);
+        let Some(field) = self.field.take() else { return };
+        let value: Value = serde_json::from_slice(&json).unwrap_or_default();
+        let number =
+            |it: &Value| it.as_f64().or_else(|| it.as_str()?.parse().ok()).filter(|it: &f64| *it > 0.0);
+        match field {
+            Field::Usage => {
+                measures.seconds = number(&value["seconds"]).or(measures.seconds);
+                if let (true, Ok(usage)) = (value.is_object(), serde_json::from_slice(&json)) {
+                    self.meter.report((&usage, true), false);
+                }
+            }
+            Field::Duration => measures.duration = number(&value),
+            Field::Size => measures.size = value.as_str().map(str::to_owned),
+            Field::Data => measures.results = measures.results.max(std::mem::take(&mut self.results)),
+        }
+    }
+
     fn note(&mut self, byte: u8) {
-        if self.name.len() <= USAGE.len() {
+        if self.name.len() <= NAME_BYTES_MAX {
             self.name.push(byte);
         }
     }
 }
 
-const USAGE: &[u8] = b"usage";
+const NAME_BYTES_MAX: usize = "duration".len();
 /// Enough for a few numbers.
-const OBJECT_BYTES_MAX: usize = 4 << 10;
+const VALUE_BYTES_MAX: usize = 4 << 10;
 
 #[cfg(test)]
 mod tests {

@@ -49,6 +49,7 @@ pub(crate) struct Reported {
     num_cached_tokens: Field,
     cache_read_input_tokens: Field,
     cache_creation_input_tokens: Field,
+    cache_write_input_tokens: Field,
     // SGLang's place for it.
     reasoning_tokens: Field,
 }
@@ -57,6 +58,7 @@ pub(crate) struct Reported {
 #[serde(default)]
 struct Details {
     cached_tokens: Field,
+    cache_write_tokens: Field,
     reasoning_tokens: Field,
 }
 
@@ -94,6 +96,13 @@ impl Meter {
             (self.has_ids, self.uncounted) = (true, 0);
             self.counted.completion = completion.max(self.counted.completion);
         }
+    }
+
+    /// Bills no more of the completion than the client has allowed and received.
+    pub fn cap(&mut self, limit: u64) {
+        self.counted.completion = self.counted.completion.min(limit);
+        self.counted.reasoning = self.counted.reasoning.min(limit);
+        self.uncounted = self.uncounted.min(limit - self.counted.completion);
     }
 
     /// Adds a piece of the completion with this much text.
@@ -153,12 +162,22 @@ impl Reported {
         ]);
         let (total, completion) =
             (first(&[self.total_tokens]), first(&[self.completion_tokens, self.output_tokens]));
-        let beside_input =
-            first(&[self.cache_read_input_tokens]) + first(&[self.cache_creation_input_tokens]);
+        let written = first(&[
+            self.cache_creation_input_tokens,
+            self.cache_write_input_tokens,
+            prompt_details.cache_write_tokens,
+        ]);
+        let beside_input = first(&[self.cache_read_input_tokens]) + written;
         let prompt = match (first(&[self.prompt_tokens]), first(&[self.input_tokens])) {
             // Some servers send only the sum.
             (0, 0) => total.saturating_sub(completion),
             (0, input) => input + beside_input,
+            (prompt, _) if beside_input > 0 && total == prompt + beside_input + completion => {
+                prompt + beside_input
+            }
+            // Writes of the cache are in the prompt only if it is large enough for them.
+            (prompt, _) if written > prompt => prompt + written + cached,
+            (prompt, _) if written > 0 && total == prompt + written + completion => prompt + written,
             (prompt, _) if cached > prompt || total == prompt + cached + completion => prompt + cached,
             (prompt, _) => prompt,
         };

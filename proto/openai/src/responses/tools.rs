@@ -152,10 +152,20 @@ fn define<'a>(
         "computer" | "computer_use_preview" => {
             return Err(BadRequest::not_offered(field("type"), "describe its actions as functions"));
         }
+        // Its client would take the response for one that is based on its documents.
+        "file_search" => {
+            return Err(BadRequest::not_offered(
+                field("type"),
+                "search the files in the client, with a function",
+            ));
+        }
         "tool_search" => wire.execution.as_deref() != Some("client"),
         _ => matches!(&wire.environment, Some(Environment::Typed { r#type }) if r#type != "local"),
     };
-    let Some(tool) = wire.tool(namespace).filter(|_| !is_hosted) else { return Ok(Vec::new()) };
+    let Some(tool) = wire.tool(namespace).filter(|_| !is_hosted) else {
+        functions.leave_out(&wire.kind);
+        return Ok(Vec::new());
+    };
     let Wire { mut description, mut parameters, strict, format, .. } = wire;
     if let Some(built_in) = BuiltIn::named(&tool.name).filter(|_| tool.kind == ToolKind::BuiltIn) {
         description.get_or_insert(built_in.description.into());

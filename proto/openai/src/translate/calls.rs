@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) struct Calls {
     /// The request's id.
     request: String,
-    names: ToolNames,
+    pub(super) names: ToolNames,
     ids: CallIds,
     /// In the order of their first pieces. All other fields have indexes into this list.
     all: Vec<Call>,

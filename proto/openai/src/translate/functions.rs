@@ -49,6 +49,8 @@ struct Defined<'a> {
 pub(crate) struct ToolNames {
     tools: BTreeMap<String, ClientTool>,
     functions: BTreeMap<ClientTool, String>,
+    /// The types of the tools that only a provider could run.
+    pub(super) left_out: Vec<String>,
 }
 
 impl<'a> Functions<'a> {
@@ -72,6 +74,15 @@ impl<'a> Functions<'a> {
             None => return Err(BadRequest::OutOfRange { param: "tools", expected: "fewer" }),
         }
         Ok(())
+    }
+
+    /// Records the type of a tool that is not offered, in a form that fits into a header.
+    pub(crate) fn leave_out(&mut self, kind: &str) {
+        let kind = if (1..=NAME_BYTES_MAX).contains(&kind.len()) && is_plain(kind) { kind } else { "other" };
+        let left_out = &mut self.names.left_out;
+        if left_out.len() < LEFT_OUT_MAX && !left_out.iter().any(|known| known == kind) {
+            left_out.push(kind.to_owned());
+        }
     }
 
     /// Offers some of the defined tools again, or withdraws them.
@@ -192,6 +203,8 @@ pub(crate) fn constant(json: &'static str) -> &'static RawValue {
 
 /// OpenAI's limit for chats, which other providers have adopted.
 const NAME_BYTES_MAX: usize = 64;
+/// More types than either API has.
+const LEFT_OUT_MAX: usize = 16;
 /// Each tool of a namespace has a copy of its name.
 const NAMESPACE_BYTES_MAX: usize = 512;
 /// Each change looks at all tools: this allows a thousand changes among a thousand tools.

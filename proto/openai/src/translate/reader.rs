@@ -84,6 +84,10 @@ impl Reader {
         }
     }
 
+    pub(super) fn left_out(&self) -> &[String] {
+        &self.calls.names.left_out
+    }
+
     pub(super) fn chunk(&mut self, data: &[u8], sink: Sink<'_>) -> Result<(), BrokenResponse> {
         match self.pattern.text(data) {
             Some(text) => self.say(&text, &[], sink),

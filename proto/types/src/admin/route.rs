@@ -97,7 +97,7 @@ pub struct Veto {
     pub problem: Option<String>,
 }
 
-/// Something that the edge writes differently for a server, because the server has rejected it.
+/// Something that the edge writes differently for a server, because the server has rejected its probes.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct Learned {
     pub node: NodeKey,
@@ -105,7 +105,7 @@ pub struct Learned {
     pub name: String,
     /// What the edge does about it.
     pub effect: String,
-    /// For how many tenants; null for all.
+    /// Null for all. Edges of earlier releases count the tenants for which it holds.
     pub tenants: Option<u32>,
     pub expires_in_seconds: u64,
 }

@@ -35,7 +35,7 @@ pub struct UnknownDialect;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BadQuirks {
-    #[error("{0:?} is not a quirk; the quirks are {all} and at-most-N-tokens", all = QUIRKS.join(", "))]
+    #[error("{0:?} is not a quirk; the quirks are {all}, at-most-N-tokens and {NO_LEARNING}", all = QUIRKS.join(", "))]
     Unknown(String),
     #[error("{0} is listed twice")]
     Twice(String),
@@ -59,7 +59,7 @@ pub fn check_quirks(quirks: &[String]) -> Result<(), BadQuirks> {
     let exclusive_groups: [fn(&str) -> bool; 2] =
         [|name| name.starts_with("only-max-"), |name| token_limit(name).is_some()];
     for (at, name) in quirks.iter().enumerate() {
-        if !QUIRKS.contains(&name.as_str()) && token_limit(name).is_none() {
+        if !QUIRKS.contains(&name.as_str()) && token_limit(name).is_none() && name != NO_LEARNING {
             return Err(BadQuirks::Unknown(name.chars().take(NAME_QUOTED_MAX).collect()));
         }
         for earlier in &quirks[..at] {
@@ -81,7 +81,7 @@ pub fn token_limit(quirk: &str) -> Option<u64> {
 }
 
 /// The names in the table of `stock::dialect`, in its order. A test there compares them.
-pub const QUIRKS: [&str; 34] = [
+pub const QUIRKS: [&str; 40] = [
     "no-stream-options",
     "no-token-ids",
     "only-max-tokens",
@@ -102,6 +102,9 @@ pub const QUIRKS: [&str; 34] = [
     "no-user",
     "plain-functions",
     "needs-descriptions",
+    "no-unanchored-patterns",
+    "no-large-bounds",
+    "plain-schemas",
     "no-named-tool-choice",
     "needs-reasoning-content",
     "needs-thought-signature",
@@ -113,8 +116,13 @@ pub const QUIRKS: [&str; 34] = [
     "one-call-per-turn",
     "needs-result-names",
     "short-call-ids",
+    "no-developer-role",
+    "no-user-after-tool",
+    "system-role-first",
     "alternating-roles",
     "no-tool-role",
     "no-system-role",
 ];
+/// Pinned like a quirk, it keeps edges from changing a request that the server has rejected.
+pub const NO_LEARNING: &str = "no-learning";
 const NAME_QUOTED_MAX: usize = 64;

@@ -79,6 +79,9 @@ pub struct Policy {
     /// A model's `fallbacks` and `long_context` may respond in its place, at their own prices.
     #[serde(default, skip_serializing_if = "is_default")]
     pub fallbacks: bool,
+    /// Requests may have the fields that engines accept from routers, such as `kv_transfer_params`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub engine_fields: bool,
 }
 
 /// How a stream may continue after its engine failed.
@@ -258,6 +261,7 @@ impl Policy {
             aliases: Rare::default(),
             keep_responses_seconds: None,
             fallbacks: false,
+            engine_fields: false,
         }
     }
 

@@ -117,12 +117,14 @@ impl Since {
             aliases,
             keep_responses_seconds,
             fallbacks,
+            engine_fields,
         } = policy;
         self.or(!aliases.is_empty(), "aliases", ClusterVersion::ADAPTS_REQUESTS)
             .or(*priority != EnginePriority::Omit, "engine_priority", ClusterVersion::ADAPTS_REQUESTS)
             .or(*cache != PromptCache::Tenant, "prompt_cache", ClusterVersion::ADAPTS_REQUESTS)
             .or(keep_responses_seconds.is_some(), "keep_responses_seconds", ClusterVersion::KEEPS_RESPONSES)
             .or(*fallbacks, "fallbacks", ClusterVersion::ROLLS_OUT)
+            .or(*engine_fields, "engine_fields", ClusterVersion::TRUSTS_ROUTERS)
     }
 
     fn version(self, version: &Version) -> Self {

@@ -1,0 +1,60 @@
+//! Finds out how long an audio file is, without decoding it. Its header is only a claim, so its size bounds that.
+
+use lofty::config::ParseOptions;
+use lofty::file::AudioFile;
+use lofty::probe::Probe;
+use memchr::memmem;
+use std::io::Cursor;
+
+pub(super) fn seconds(file: &[u8]) -> f64 {
+    let bytes = file.len() as f64;
+    // Programs that write to a pipe cannot fill in the sizes.
+    if let Some(rate) = wav_bytes_per_second(file) {
+        return bytes / rate;
+    }
+    // A parser of many formats must not take the request down with it.
+    let header = matroska(file).or_else(|| std::panic::catch_unwind(|| header(file)).ok()?);
+    match header.filter(|(seconds, _)| *seconds > 0.0) {
+        Some((seconds, rate_max)) => seconds.max(bytes / rate_max).min(bytes / BYTES_PER_SECOND_MIN),
+        None => bytes / BYTES_PER_SECOND_USUAL,
+    }
+}
+
+/// The seconds, and the most bytes that a second can have.
+fn header(file: &[u8]) -> Option<(f64, f64)> {
+    let options = ParseOptions::new().read_tags(false).read_cover_art(false);
+    let read = Probe::new(Cursor::new(file)).options(options).guess_file_type().ok()?.read().ok()?;
+    let it = read.properties();
+    let uncompressed = it.bit_depth().zip(it.channels()).zip(it.sample_rate());
+    let uncompressed = uncompressed
+        .map(|((bits, channels), rate)| f64::from(bits) * f64::from(channels) * f64::from(rate) / 8.0);
+    Some((it.duration().as_secs_f64(), uncompressed.unwrap_or(0.0).max(LOSSY_BYTES_PER_SECOND_MAX)))
+}
+
+/// Decoders go by the samples of a second and their size, not by the header's own product of them.
+fn wav_bytes_per_second(file: &[u8]) -> Option<f64> {
+    let format = file.strip_prefix(b"RIFF")?.get(4..)?.strip_prefix(b"WAVE")?;
+    let format = format.get(memmem::find(format, b"fmt ")? + 8..)?.first_chunk::<16>()?;
+    let number = |bytes: &[u8]| bytes.iter().rfold(0.0, |number, byte| number * 256.0 + f64::from(*byte));
+    let (channels, samples, bits) = (number(&format[2..4]), number(&format[4..8]), number(&format[14..]));
+    Some(channels * samples * bits / 8.0).filter(|rate| *rate > 0.0)
+}
+
+/// Browsers record WebM, which lofty does not read. Its element `Duration` has milliseconds.
+fn matroska(file: &[u8]) -> Option<(f64, f64)> {
+    let head = file[..file.len().min(MATROSKA_HEAD_BYTES)].strip_prefix(b"\x1a\x45\xdf\xa3")?;
+    let milliseconds = match head.get(memmem::find(head, b"\x44\x89")? + 2..)?.split_first()? {
+        (0x84, value) => f32::from_be_bytes(*value.first_chunk()?).into(),
+        (0x88, value) => f64::from_be_bytes(*value.first_chunk()?),
+        _ => return None,
+    };
+    Some((milliseconds / 1000.0, LOSSY_BYTES_PER_SECOND_MAX))
+}
+
+const MATROSKA_HEAD_BYTES: usize = 8 << 10;
+/// MP3 ends at 320 kbit/s, and Opus at 510.
+const LOSSY_BYTES_PER_SECOND_MAX: f64 = 64_000.0;
+/// 128 kbit/s, as browsers record.
+const BYTES_PER_SECOND_USUAL: f64 = 16_000.0;
+/// Even silence in FLAC has more.
+const BYTES_PER_SECOND_MIN: f64 = 30.0;
