@@ -19,7 +19,7 @@ use std::fmt;
 /// | 9 | 9dbe3eb | public addresses of hosts, agents that dial out, hosts that move or expire, reusable tokens, endorsements of CAs |
 /// | 10 | 49cf4e8 | domains with their frontends, DNSSEC keys and certificates; the role `dns` |
 /// | 11 | db84f22 | evaluations and `mix_vectors` of rollouts |
-/// | 12 | COMMIT12 | `engine_fields` of policies |
+/// | 12 | 9b860da | `engine_fields` of policies |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
