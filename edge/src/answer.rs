@@ -247,7 +247,7 @@ impl Edge {
             include_usage: view.include_usage,
             choices: view.n,
             max_tokens: view.max_tokens,
-            size: Size::measure(&body, view.outline.file_bytes),
+            size: Size::measure(&body, view.file_bytes()),
             shape: view.shape,
             fields: Some(take(&mut view.outline.fields).into()),
             is_translated: matches!(kind, Kind::Respond | Kind::Message),

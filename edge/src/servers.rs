@@ -188,7 +188,7 @@ impl Server {
     pub(crate) fn dialects(&self, now: Monotonic) -> Vec<Lesson> {
         let mut lessons = self.run().map(|run| run.lessons.list(now)).unwrap_or_default();
         // One change may have been tested with several values.
-        lessons.sort_by_cached_key(|it| (it.model.clone(), it.change.name()));
+        lessons.sort_by_cached_key(|it| (it.model.clone(), it.change.name(), usize::MAX - it.tenants));
         lessons.dedup_by_key(|it| (it.model.clone(), it.change.name()));
         lessons
     }
@@ -242,7 +242,7 @@ impl Server {
             _ if health.hangs() => fault(Condition::Hung, "it has requests but generates no tokens"),
             _ if health.proof.is_failing() => fault(
                 Condition::Failing,
-                facts.failed_test.as_deref().unwrap_or("it fails requests that others serve"),
+                facts.failed_test.as_deref().unwrap_or("it fails the requests of several tenants"),
             ),
             _ if health.breaker.would_admit(now).is_err() => {
                 fault(Condition::Failing, "its circuit breaker is open")

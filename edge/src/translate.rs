@@ -92,7 +92,7 @@ pub(crate) async fn count_tokens(
 ) -> Result<(), Stop> {
     let (chat, view, _) = message(recipient, record.id, body, held, Purpose::Count).await?;
     let (_, model) = admit::model(&*edge.routing_table()?, caller, &view.model)?;
-    let size = Size::measure(&chat, view.outline.file_bytes);
+    let size = Size::measure(&chat, view.file_bytes());
     let tokens = edge.estimates.expected((model.version, &caller.tenant), size, None, 1).usual_prompt;
     recipient
         .write_json(200, record.request_id(), &[], format!(r#"{{"input_tokens":{tokens}}}"#).into())

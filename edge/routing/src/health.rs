@@ -224,14 +224,6 @@ impl Health {
         });
     }
 
-    /// Records that a server has rejected a request which another one of its version has accepted.
-    pub fn rejected_wrongly(&mut self, key: &NodeKey, now: Monotonic) {
-        self.change(key, now, |node| {
-            node.proof.rejected_wrongly(now);
-            Changed::Node
-        });
-    }
-
     /// Keeps clients away from a replica that has just come up until it is tested, if its region has one that works. They
     /// would get its rejections as their own fault.
     pub fn await_test(&mut self, key: &NodeKey, version: ModelVersion, now: Monotonic) {

@@ -41,13 +41,12 @@ struct Streak {
     last: Monotonic,
     count: u32,
     first_tenant: u64,
-    /// More than one tenant, or another server, shows that the requests are not at fault.
-    is_shared: bool,
+    has_other_tenant: bool,
 }
 
 impl Streak {
     fn is_confirmed(self) -> bool {
-        self.is_shared && self.count >= FAILURES_MIN && self.last.since(self.began) >= STREAK_MIN
+        self.has_other_tenant && self.count >= FAILURES_MIN && self.last.since(self.began) >= STREAK_MIN
     }
 }
 
@@ -98,16 +97,10 @@ impl Proof {
     pub(crate) fn failed(&mut self, tenant: u64, now: Monotonic) {
         self.note_error(now);
         self.forget_streak(now);
-        let first = Streak { began: now, last: now, count: 0, first_tenant: tenant, is_shared: false };
+        let first = Streak { began: now, last: now, count: 0, first_tenant: tenant, has_other_tenant: false };
         let streak = self.streak.get_or_insert(first);
         (streak.count, streak.last) = (streak.count.saturating_add(1), now);
-        streak.is_shared |= tenant != streak.first_tenant;
-    }
-
-    /// It has rejected a request that another server has accepted, which needs no second tenant to confirm it.
-    pub(crate) fn rejected_wrongly(&mut self, now: Monotonic) {
-        self.failed(0, now);
-        self.streak.iter_mut().for_each(|streak| streak.is_shared = true);
+        streak.has_other_tenant |= tenant != streak.first_tenant;
     }
 
     pub(crate) fn tested(&mut self, test: Test, now: Monotonic) {

@@ -124,11 +124,11 @@ pub(super) fn learned(
     model: &ModelName,
 ) -> impl Iterator<Item = Learned> {
     let lessons = server.dialects(edge.clock.now()).into_iter().filter(move |lesson| lesson.model == *model);
-    lessons.map(|Lesson { change, expires_in, .. }| Learned {
+    lessons.map(|Lesson { change, tenants, expires_in, .. }| Learned {
         node: node.clone(),
         name: change.name(),
         effect: change.effect(),
-        tenants: None,
+        tenants: Some(tenants as u32),
         expires_in_seconds: expires_in.as_secs(),
     })
 }

@@ -13,9 +13,10 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
 use openai::reply::{Cause, ServerError};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use stock::adapt::Uneditable;
-use stock::dialect::{Adjusted, Dialect, Lessons, Negotiation, Probe, Prober, Reply};
+use stock::dialect::{Adjusted, Dialect, Lessons, Negotiation, Probe, Prober, Reply, Trial};
 use stock::{Call, Listing, Obstacle, Terms, Transcript};
 use types::ModelName;
 
@@ -34,6 +35,8 @@ pub(crate) struct Question<'a> {
     /// What the client already has.
     pub(crate) replayed: Option<Arc<Transcript>>,
     pub(crate) decision: Option<&'a Decision>,
+    /// Cleared while the server has rejected the request.
+    pub(crate) is_at_engine: Option<&'a AtomicBool>,
 }
 
 /// A stream with its first event, or a whole response.
@@ -78,6 +81,7 @@ impl<'a> Question<'a> {
             earlier: None,
             replayed: None,
             decision: None,
+            is_at_engine: None,
         })
     }
 
@@ -90,7 +94,9 @@ impl<'a> Question<'a> {
             let call = parse::read(&self.body, move |body| terms.call(body, &dialect, replayed.as_deref()));
             match self.send(call.await?).await {
                 Ok(asked) => {
-                    run.iter().for_each(|run| run.lessons.accepted(self.model, &negotiation));
+                    run.iter().for_each(|run| {
+                        run.lessons.accepted(self.model, &self.terms.policy.tenant, &negotiation)
+                    });
                     return Ok(Asked { run, ..asked });
                 }
                 Err(Unanswered::Error { error, has_head, retry_after }) => {
@@ -106,12 +112,13 @@ impl<'a> Question<'a> {
 
     /// Begins with what is known of the server, and what its probes have shown.
     pub(crate) async fn negotiation(&self, run: Option<&Run>) -> Negotiation {
-        let negotiation = Negotiation::new(self.known(run));
-        match run.filter(|run| run.lessons.has_any(self.model)) {
+        let mut negotiation = Negotiation::new(self.known(run));
+        let lessons = run.map(|run| (run, run.lessons.for_tenant(self.model, &self.terms.policy.tenant)));
+        if let Some((run, lessons)) = lessons.filter(|(_, lessons)| !lessons.is_empty()) {
             // Boxed, because most servers need no lesson.
-            Some(run) => Box::pin(self.taught(negotiation, &run.lessons)).await,
-            None => negotiation,
+            Box::pin(self.teach(&mut negotiation, run, lessons)).await;
         }
+        negotiation
     }
 
     fn known(&self, run: Option<&Run>) -> Dialect {
@@ -123,9 +130,10 @@ impl<'a> Question<'a> {
         })
     }
 
-    async fn taught(&self, negotiation: Negotiation, lessons: &Lessons) -> Negotiation {
-        let (lessons, terms) = (self.prober(lessons).checked().await, self.terms.clone());
-        parse::read(&self.body, move |body| negotiation.taught(&lessons, &terms, body)).await
+    async fn teach(&self, negotiation: &mut Negotiation, run: &Run, lessons: Vec<Trial>) {
+        let terms = self.terms.clone();
+        let lessons = parse::read(&self.body, move |body| Trial::for_request(lessons, &terms, body)).await;
+        negotiation.teach(lessons, &self.prober(&run.lessons, PROBE_MAX)).await;
     }
 
     /// Sends one call.
@@ -134,6 +142,7 @@ impl<'a> Question<'a> {
         let Call { endpoint, body, response, adjusted, obstacle } = call;
         let edited = body.map(|edited| edited.slices(&self.body));
         let body = edited.as_deref().unwrap_or(std::slice::from_ref(&self.body));
+        self.is_at_engine.inspect(|it| it.store(true, Relaxed));
         let sent =
             edge.upstreams.send(node, "POST", endpoint.path(), self.headers, body, self.left()).await?;
         drop(edited);
@@ -164,17 +173,21 @@ impl<'a> Question<'a> {
         error: Box<ServerError>,
         run: Option<&Run>,
     ) -> Result<Negotiation, Box<ServerError>> {
+        self.is_at_engine.inspect(|it| it.store(false, Relaxed));
         let (status, terms) = (error.status, self.terms.clone());
         let is_repeated = self.earlier.is_some_and(|earlier| earlier.is_like(&error));
         let read =
             move |body: &[u8]| (negotiation.options(&error, is_repeated, &terms, body), negotiation, error);
         let (options, mut negotiation, error) = parse::read(&self.body, read).await;
-        let _turn = match options.may_probe() {
-            true => Some(self.to.server.probe_turn.acquire().await),
-            false => None,
+        // A request that depends on probes waits for those of others, and longer for its own.
+        let (_turn, within) = match options.needs_probes() {
+            true => {
+                (timeout(NEEDED_PROBE_MAX, self.to.server.probe_turn.acquire()).await.ok(), NEEDED_PROBE_MAX)
+            }
+            false => (None, PROBE_MAX),
         };
         let lessons = run.map(|run| run.lessons.clone()).unwrap_or_default();
-        let change = negotiation.rejected(error, options, &self.prober(&lessons)).await?;
+        let change = negotiation.rejected(error, options, &self.prober(&lessons, within)).await?;
         self.to.edge.metrics.asked_again.inc();
         if let Some(decision) = self.decision {
             decision.add(Event::AskedAgain { status, change });
@@ -182,21 +195,33 @@ impl<'a> Question<'a> {
         Ok(negotiation)
     }
 
-    fn prober<'s>(&'s self, lessons: &'s Lessons) -> Prober<'s, impl Fn(Probe) -> BoxFuture<'s, Reply>> {
+    fn prober<'s>(
+        &'s self,
+        lessons: &'s Lessons,
+        within: Duration,
+    ) -> Prober<'s, impl Fn(Probe) -> BoxFuture<'s, Reply>> {
         let (server, run) = (self.to.server, self.to.server.run());
         let name = server.config.served_name(self.model);
         let served_name = run.map_or(name.to_owned(), |run| run.listing.request_name(name).to_owned());
-        let send = move |probe| self.probe(probe).boxed();
+        let last_at = Instant::now() + 2 * within;
+        let send = move |probe| match Instant::now() < last_at {
+            true => self.probe(probe, within).boxed(),
+            false => std::future::ready(Reply::Failed).boxed(),
+        };
         Prober { lessons, model: self.model, served_name, now: self.to.edge.clock.now(), send }
     }
 
-    async fn probe(&self, Probe { body, dialect }: Probe) -> Reply {
-        let Ok(own) = Self::own(self.to, self.model, body, PROBE_MAX) else { return Reply::Unclear };
-        let Ok(call) = own.terms.call(&own.body, &dialect, None) else { return Reply::Unclear };
+    async fn probe(&self, Probe { body, dialect }: Probe, within: Duration) -> Reply {
+        let Ok(own) = Self::own(self.to, self.model, body, within) else { return Reply::Failed };
+        let Ok(call) = own.terms.call(&own.body, &dialect, None) else { return Reply::Failed };
         match own.send(call).await {
-            Ok(_) => Reply::Accepted,
+            Ok(_)
+            | Err(
+                Unanswered::Upstream(UpstreamError::Stalled(_))
+                | Unanswered::Broken(StreamError::Upstream(UpstreamError::Stalled(_))),
+            ) => Reply::Accepted,
             Err(Unanswered::Error { error, .. }) if error.is_rejection() => Reply::Rejected(error),
-            Err(_) => Reply::Unclear,
+            Err(_) => Reply::Failed,
         }
     }
 
@@ -222,6 +247,7 @@ pub(crate) async fn error_of(mut sent: Upstream, server: &Server) -> (Box<Server
 
 /// The client is waiting. A rejection needs no slot, so it comes sooner.
 const PROBE_MAX: Duration = Duration::from_secs(3);
+const NEEDED_PROBE_MAX: Duration = Duration::from_secs(10);
 const ERROR_BYTES_MAX: usize = 256 << 10;
 const REJECTION_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The body of such an error only serves operators, and the client is waiting for the next attempt.

@@ -268,7 +268,6 @@ impl<'a> Attempt<'a> {
                 (false, true) => self.deadline + PAUSE_MAX,
                 (false, false) => self.deadline,
             };
-            self.admitted.is_at_engine.store(true, Relaxed);
             return self.ask_server(server, deadline).await;
         }
         let (sent, head) = self.check_head(self.post().await?).await?;

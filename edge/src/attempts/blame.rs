@@ -96,7 +96,7 @@ impl Suspect {
     /// Another server has accepted the request that this one has called invalid.
     pub(crate) fn disprove(&self, edge: &Edge, admitted: &Admitted, path: &str) {
         self.note_rejection(admitted, path, true);
-        edge.health().rejected_wrongly(&self.key, edge.clock.now());
+        edge.health().note_error(&self.key, Some(&self.tenant), edge.clock.now());
     }
 
     fn blame(&self, edge: &Edge) {

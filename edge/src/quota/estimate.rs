@@ -125,6 +125,9 @@ impl Estimates {
             estimate.prompt_per_kib =
                 approach_90th_percentile(estimate.prompt_per_kib, seen).clamp(PROMPT_PER_KIB_MIN, 2048);
             let per_mib = prompt_tokens.saturating_mul(MIB) / size.text as u64;
+            // Otherwise a tenant could teach with white space that its prompts cost nothing.
+            let per_mib =
+                if size.text < 1024 { per_mib } else { per_mib.max(MIB / (2 * BYTES_PER_TOKEN as u64)) };
             if estimate.usual.len() >= TENANTS_MAX && !estimate.usual.contains_key(tenant) {
                 estimate.usual.pop_first();
             }

@@ -84,11 +84,17 @@ fn silence(model: &str) -> Vec<u8> {
 impl Server {
     /// Records that it has completed a request for this path.
     pub(crate) fn note_use(&self, path: &str) {
-        let bit = Use::from_path(path).map_or(0, Use::bit);
+        let bit = Use::from_path(path).map_or(OTHER_USE, Use::bit);
         // Only a write makes the threads of its requests contend.
         if self.uses.load(Relaxed) & bit != bit {
             self.uses.fetch_or(bit, Relaxed);
         }
+    }
+
+    /// Whether it has completed requests, but none of this kind.
+    pub(crate) fn is_only_for_others(&self, used: Use) -> bool {
+        let bits = self.uses.load(Relaxed);
+        bits != 0 && bits & used.bit() == 0
     }
 }
 
@@ -120,7 +126,7 @@ impl Uses {
 
     /// Adds what a replica was used for since the last call.
     pub(crate) fn collect(&self, model: &ModelName, replica: &Server, now: Monotonic) {
-        let bits = replica.uses.swap(0, Relaxed);
+        let bits = replica.uses.fetch_and(OTHER_USE, Relaxed);
         for used in Use::ALL.into_iter().filter(|it| bits & it.bit() != 0) {
             self.0.lock().entry(model.clone()).or_default()[used as usize].used_at = Some(now);
         }
@@ -145,5 +151,7 @@ impl Uses {
     }
 }
 
+/// The bit for speech, images and all else.
+const OTHER_USE: u8 = 1 << 7;
 /// After this, an operator may give the name to a model of another kind.
 const REMEMBERED: Duration = Duration::from_secs(600);

@@ -14,7 +14,7 @@ mod quirks;
 mod schemas;
 mod turns;
 
-pub use change::Change;
+pub use change::{Change, Trial};
 pub use lessons::{Lesson, Lessons, Prober, Reply};
 pub use negotiation::Negotiation;
 pub use pinned::Pinned;

@@ -22,7 +22,7 @@ pub enum Work {
         characters: u64,
     },
     /// Images, or the frames of a video.
-    Pictures {
+    Images {
         prompt_tokens: u64,
         count: u64,
         pixels: u64,
@@ -72,7 +72,7 @@ impl Work {
                 let files = form
                     .as_ref()
                     .map_or(usize::from(file_bytes > 0), |it| it.0.iter().filter(is_file).count());
-                Fields::read(form, body)?.pictures(path.starts_with("/v1/videos/"), files as u64)
+                Fields::read(form, body)?.images(path.starts_with("/v1/videos/"), files as u64)
             }
             _ => return Ok(None),
         }))
@@ -91,7 +91,8 @@ impl Work {
                 (((seconds * TOKENS_PER_SECOND as f64).round() as u64).clamp(1, TOKENS_MAX), 0)
             }
             Self::Speech { characters } => (characters, 0),
-            Self::Pictures { prompt_tokens, count, pixels } => {
+            Self::Images { .. } if said.has_error && said.results == 0 => (0, 0),
+            Self::Images { prompt_tokens, count, pixels } => {
                 let count = if said.results > 0 { said.results } else { count };
                 let pixels = said.size.as_deref().and_then(area).unwrap_or(pixels);
                 (prompt_tokens, count.saturating_mul(pixels.div_ceil(PIXELS_PER_TOKEN)).min(TOKENS_MAX))
@@ -119,7 +120,7 @@ impl Fields {
         })
     }
 
-    fn pictures(&self, is_video: bool, files: u64) -> Work {
+    fn images(&self, is_video: bool, files: u64) -> Work {
         let sides =
             number(&self.width).zip(number(&self.height)).map(|(width, height)| (width * height) as u64);
         let pixels =
@@ -135,12 +136,15 @@ impl Fields {
         let prompt_tokens = TEMPLATE_TOKENS
             + characters(&self.prompt).div_ceil(CHARACTERS_PER_TOKEN)
             + files * TOKENS_PER_FILE;
-        Work::Pictures { prompt_tokens, count: count.ceil() as u64, pixels }
+        Work::Images { prompt_tokens, count: count.ceil() as u64, pixels }
     }
 }
 
 fn number(value: &Value) -> Option<f64> {
-    value.as_f64().or_else(|| value.as_str()?.trim().parse().ok()).filter(|number| *number > 0.0)
+    value
+        .as_f64()
+        .or_else(|| value.as_str()?.trim().replace('_', "").parse().ok())
+        .filter(|number| *number > 0.0)
 }
 
 fn characters(text: &Value) -> u64 {

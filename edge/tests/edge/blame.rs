@@ -115,9 +115,8 @@ async fn only_a_request_with_tools_outlasts_the_timeouts() {
 async fn a_hint_that_the_server_rejects_is_left_out_and_the_client_is_told() {
     let (world, server) = world().await;
     let rejection = Reply::json(400, "", r#"{"error":{"message":"\"m\" does not support thinking"}}"#);
-    // The request, its probe with and without the change, the probe again, and the changed request.
-    let first = vec![rejection.clone(), rejection.clone(), Reply::json(200, "", WHOLE), rejection];
-    for (replies, asks) in [(first, 5), (vec![], 1)] {
+    // The request, two probes, and the changed request.
+    for (replies, asks) in [(vec![rejection; 3], 4), (vec![], 1)] {
         server.will(replies);
         let got = world.ask(&format!(r#"{STREAM}, "reasoning_effort":"high""#)).await;
         assert_eq!(

@@ -181,7 +181,9 @@ async fn an_image_is_not_counted_as_text() {
     let (world, server) = world().await;
     server.will([Reply::events(&[OPENING, ONE, TWO, DONE])]);
     let image = "iVBORw0KGgo/".repeat(10_000);
-    let got = world.ask(&format!(r#"{STREAM}, "image_url":"data:image/png;base64,{image}""#)).await;
+    let content = format!(r#"[{{"image_url":"data:image/png;base64,{image}"}}]"#);
+    let chat = format!(r#"{{"model":"m","stream":true,"messages":[{{"content":{content}}}]}}"#);
+    let got = world.post("/v1/chat/completions", "application/json", &chat).await;
     assert_eq!(got.status, 200);
     let prompt: u64 = tokens(&world).await.0.parse().unwrap();
     assert!((100..300).contains(&prompt), "{prompt}");
@@ -190,7 +192,7 @@ async fn an_image_is_not_counted_as_text() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unusable_response_costs_nothing() {
     let (world, server) = world().await;
-    server.will([Reply::json(200, "", r#"{"choices":[{}],"usage":{"completion_tokens":2}}"#)]);
+    server.will([Reply::json(200, "", r#"{"choices":[{"message":{}}],"usage":{"completion_tokens":2}}"#)]);
     let asked = r#"{"model":"m","input":"hi"}"#;
     let got = world.post("/v1/responses", "application/json", asked).await;
     assert!(got.status == 503 && got.body.contains("upstream_failed"), "{got:?}");

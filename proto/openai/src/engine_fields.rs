@@ -14,7 +14,8 @@ pub(crate) fn is_reserved(name: &[u8]) -> bool {
 
 /// Whether engines read reserved fields inside of this one too.
 pub(crate) fn holds_fields(name: &[u8]) -> bool {
-    matches!(name, b"vllm_xargs" | b"extra_body" | b"extra_params" | b"extra_args")
+    name.len() >= "extra_body".len()
+        && HOLDERS.iter().any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
 }
 
 /// The error for a request with this field.
@@ -25,7 +26,17 @@ pub fn rejection(name: String) -> BadRequest {
     )
 }
 
-const RESERVED: [&str; 30] = [
+const HOLDERS: [&str; 7] = [
+    "vllm_xargs",
+    "extra_body",
+    "extra_params",
+    "extra_args",
+    "chat_template_kwargs",
+    // vLLM-Omni reads these without declaring them.
+    "sampling_params_list",
+    "additional_information",
+];
+const RESERVED: [&str; 31] = [
     // Transfers of the KV cache between servers
     "kv_transfer_params",
     "ec_transfer_params",
@@ -49,6 +60,7 @@ const RESERVED: [&str; 30] = [
     "lora",
     "lora_path",
     "lora_id",
+    "lora_request",
     "frame_interpolation_model_path",
     // Code, and prompts that the edge does not see
     "custom_logit_processor",

@@ -4,7 +4,7 @@ use crate::engine_fields;
 use crate::error::{BadRequest, parse_outlined};
 use crate::multipart::{self, Form};
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::borrow::Cow;
 
 /// Their paths. An engine refuses those that its model does not support.
@@ -81,7 +81,9 @@ pub fn read(content_type: &str, body: &[u8]) -> Result<Summary, BadRequest> {
 pub fn has_empty_list(body: &[u8]) -> bool {
     let json: Value =
         serde_json::from_slice(if body.len() <= EMPTY_BYTES_MAX { body } else { &[] }).unwrap_or_default();
-    ["data", "results", "choices"].iter().any(|name| json[name].as_array().is_some_and(Vec::is_empty))
+    ["data", "results", "choices"]
+        .iter()
+        .any(|name| json.get(name).is_some_and(|list| list.is_null() || *list == json!([])))
 }
 
 /// A longer response has a result, and is not parsed.

@@ -148,8 +148,10 @@ impl Reader {
 
     /// Reads a response that is not streamed. Its form shows that it is complete, so it needs no finish reason.
     pub fn whole(&mut self, body: &[u8]) -> Result<Read, Incomplete> {
-        let read = self.read(&Chunk::parse(&chunk::as_text(body))?, true)?;
-        if !read.has_choices {
+        let json = chunk::as_text(body);
+        let chunk = Chunk::parse(&json)?;
+        let read = self.read(&chunk, true)?;
+        if !read.has_content && !read.finishes && chunk.choices().iter().all(|it| it.turn(true).is_none()) {
             return Err(Box::new(ServerError::no_result()).into());
         }
         self.check_call().map(|()| read)

@@ -26,6 +26,7 @@ pub struct RequestView {
     pub seed: Option<i64>,
     /// Whether it has `priority` or `cache_salt`, which are subject to the tenant's policy.
     pub has_policy_fields: bool,
+    has_embeds: bool,
     pub outline: Outline,
     pub shape: Shape,
 }
@@ -69,6 +70,11 @@ impl RequestView {
     pub fn parse(body: &[u8]) -> Result<Self, BadRequest> {
         check_utf8(body)?;
         Self::with_outline(body, Outline::from_body(body))
+    }
+
+    /// The size of its audio and images. A text without spaces only looks like a file.
+    pub fn file_bytes(&self) -> usize {
+        if self.shape.has_media || self.has_embeds { self.outline.file_bytes } else { 0 }
     }
 
     /// The same for a body whose outline is known, like that of a translation.
@@ -116,6 +122,7 @@ impl RequestView {
             n,
             seed: wire.seed,
             has_policy_fields: wire.priority.is_some() || wire.cache_salt.is_some(),
+            has_embeds: wire.prompt_embeds.is_some(),
             outline,
         })
     }
@@ -136,6 +143,7 @@ struct Wire<'a> {
     priority: Option<IgnoredAny>,
     cache_salt: Option<IgnoredAny>,
     moderation: Option<IgnoredAny>,
+    prompt_embeds: Option<IgnoredAny>,
     #[serde(default)]
     tools: Field,
     #[serde(default)]

@@ -43,6 +43,7 @@ impl Attempt<'_> {
             earlier: self.earlier.as_deref(),
             replayed: self.interrupted.as_ref().map(|interrupted| interrupted.transcript.clone()),
             decision: Some(self.decision),
+            is_at_engine: Some(&admitted.is_at_engine),
         };
         if let Some(interrupted) = &self.interrupted {
             let left = deadline.saturating_duration_since(Instant::now());

@@ -75,7 +75,7 @@ impl ServerProbe<'_> {
 
     /// Finds out whether the server rejects the edge's own request too.
     async fn check(self, Rejections { model, used, is_disputed, .. }: Rejections) -> (Test, Option<String>) {
-        let failed = match self.try_plainly(used, &model).await {
+        let mut failed = match self.try_plainly(used, &model).await {
             Reply::Busy => return (Test::Busy, None),
             Reply::Failed(test, why) => Some((test, why)),
             // A model that only speaks rejects a chat too, but not in the same words as an embedding.
@@ -83,11 +83,22 @@ impl ServerProbe<'_> {
                 let other = if let Use::Embeddings = used { Use::Chat } else { Use::Embeddings };
                 let is_broken = is_disputed
                     || self.edge.servers.uses.is_testable(&model, used)
-                    || matches!(self.try_plainly(other, &model).await, Reply::Rejected(_, same) if same.is_like(&error));
+                    || !self.server.is_only_for_others(used)
+                        && matches!(self.try_plainly(other, &model).await, Reply::Rejected(_, same) if same.is_like(&error));
                 is_broken.then_some((Test::Failed, why))
             }
             Reply::Completed | Reply::Unsupported(_) => None,
         };
+        // It may have lost only one of its models.
+        if let Some(other) =
+            self.server.config.models.iter().find(|other| **other != model && failed.is_some())
+        {
+            let is_alike = |why: &str| failed.as_ref().is_some_and(|(_, first)| first == why);
+            let reply = self.try_plainly(used, other).await;
+            if !matches!(reply, Reply::Failed(_, why) | Reply::Rejected(why, _) if is_alike(&why)) {
+                failed = None;
+            }
+        }
         failed.map(|(test, why)| (test, Some(why))).unwrap_or_else(|| {
             let mut facts = self.server.facts();
             (facts.rejections, facts.request_fault, facts.cleared_at) = (None, None, Some(Instant::now()));

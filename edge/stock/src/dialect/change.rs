@@ -17,6 +17,23 @@ pub enum Change {
     Context(u64),
 }
 
+/// A change, with the fields and values for which it is tried.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Trial {
+    pub(super) change: Change,
+    /// The fields of its probe; `None` if it can have none.
+    pub(super) sample: Option<String>,
+}
+
+impl Trial {
+    /// Keeps the ones whose probes have the same fields and values as this request.
+    pub fn for_request(mut trials: Vec<Self>, terms: &Terms, body: &[u8]) -> Vec<Self> {
+        let Ok(body) = terms.read(body) else { return Vec::new() };
+        trials.retain(|it| it.change.sample(&body, terms, &Dialect::default()) == it.sample);
+        trials
+    }
+}
+
 impl Change {
     /// The changes that the rejection of a request with this token limit names.
     pub(super) fn named_in(error: &ServerError, limit: Option<u64>, dialect: &Dialect) -> Vec<Self> {
@@ -38,16 +55,21 @@ impl Change {
         quirks::guessed().map(Self::Quirk).chain(usual).collect()
     }
 
-    /// The probes of such changes have few forms, whatever clients send.
+    /// Whether its probes have few forms, whatever clients send.
+    pub(super) fn has_few_probes(self) -> bool {
+        self.is_guessed() && !matches!(self, Self::Quirk(at) if QUIRKS[at].copies_keywords())
+    }
+
     pub(super) fn is_guessed(self) -> bool {
         self == Self::LimitMax(LIMIT_USUAL) || matches!(self, Self::Quirk(at) if QUIRKS[at].is_guessed)
     }
 
     /// What a probe needs in order to be rejected like this request, as a JSON object.
-    pub(super) fn sample(self, body: &Object<'_>, terms: &Terms) -> Option<String> {
+    pub(super) fn sample(self, body: &Object<'_>, terms: &Terms, known: &Dialect) -> Option<String> {
         let fields = match self {
             Self::Quirk(at) => QUIRKS[at].sample(body)?,
             Self::LimitMax(_) => format!(r#"{{"max_tokens":{}}}"#, rounded_down(terms.shape.limit?)),
+            Self::NoLimit if known.room.is_some() => return None,
             Self::NoLimit | Self::Context(_) => {
                 return Some(format!(r#"{{"max_tokens":{BEYOND_ANY_CONTEXT}}}"#));
             }

@@ -4,8 +4,8 @@
 //! is guessed, so a server that rejects at random costs no request its meaning.
 
 use super::Dialect;
-use super::change::Change;
-use super::lessons::{Lesson, Prober, Reply, Verdict};
+use super::change::{Change, Trial};
+use super::lessons::{Prober, Reply, Verdict};
 use super::probe::Probe;
 use crate::terms::Terms;
 use openai::reply::{Cause, ServerError};
@@ -16,9 +16,10 @@ pub struct Negotiation {
     known: Dialect,
     dialect: Dialect,
     /// The lessons with which the request was first sent.
-    taught: Vec<Change>,
-    steps: Vec<Change>,
-    has_started_over: bool,
+    taught: Vec<Trial>,
+    first: Dialect,
+    pub(super) steps: Vec<Trial>,
+    pub(super) has_started_over: bool,
     /// The error for the client, if nothing helps, and whether later ones may be the fault of a change.
     reason: Option<(Box<ServerError>, bool)>,
 }
@@ -26,40 +27,46 @@ pub struct Negotiation {
 /// What may be done about one rejection.
 #[derive(Debug, Default)]
 pub struct Options {
-    /// Each with the fields of the probe that tests it.
-    changes: Vec<(Change, Option<String>)>,
+    trials: Vec<Trial>,
+    /// The first of them is made even if no probe confirms it.
     is_named: bool,
     may_start_over: bool,
 }
 
 impl Options {
-    pub fn may_probe(&self) -> bool {
-        !self.changes.is_empty()
+    /// Whether only probes can help the request.
+    pub fn needs_probes(&self) -> bool {
+        !self.trials.is_empty() && !self.is_named
     }
 }
 
 impl Negotiation {
     pub fn new(known: Dialect) -> Self {
-        Self { known, dialect: known, ..Self::default() }
+        Self { known, first: known, dialect: known, ..Self::default() }
     }
 
-    /// Applies the lessons whose probes had the same fields and values as this request.
-    #[must_use]
-    pub fn taught(mut self, lessons: &[Lesson], terms: &Terms, body: &[u8]) -> Self {
-        let Ok(body) = terms.read(body) else { return self };
-        let is_alike = |it: &&Lesson| it.change.sample(&body, terms).as_deref() == Some(&it.sample);
-        self.taught = lessons.iter().filter(is_alike).map(|lesson| lesson.change).collect();
-        self.dialect = self.taught.iter().fold(self.known, |dialect, change| change.applied_to(dialect));
-        self
+    /// Applies those lessons that still hold.
+    pub async fn teach<Sent: Future<Output = Reply>>(
+        &mut self,
+        lessons: Vec<Trial>,
+        prober: &Prober<'_, impl Fn(Probe) -> Sent>,
+    ) {
+        for lesson in lessons {
+            if let Some(Verdict::Needed(change)) = prober.known(&lesson).await {
+                self.dialect = change.applied_to(self.dialect);
+                self.taught.push(lesson);
+            }
+        }
+        self.first = self.dialect;
     }
 
     pub fn dialect(&self) -> Dialect {
         self.dialect
     }
 
-    /// The lessons that have caused a rejection, once the server has accepted the request.
-    pub fn disproved(&self) -> impl Iterator<Item = Change> {
-        self.taught.iter().copied().filter(|change| self.has_started_over && !self.steps.contains(change))
+    /// Whether the lesson has caused a rejection, once the server has accepted the request.
+    pub(super) fn has_disproved(&self, lesson: &Trial) -> bool {
+        self.has_started_over && self.taught.contains(lesson) && !self.steps.contains(lesson)
     }
 
     /// `is_repeated` says that an earlier attempt of the request has met the same error, so that it is no accident.
@@ -73,19 +80,26 @@ impl Negotiation {
         };
         let sent = written(&self.dialect);
         let useful = |changes: Vec<Change>| -> Vec<_> {
-            let is_new =
-                |it: &Change| !self.steps.contains(it) && written(&it.applied_to(self.dialect)) != sent;
+            let is_new = |it: &Change| {
+                self.steps.iter().all(|step| step.change != *it)
+                    && written(&it.applied_to(self.dialect)) != sent
+            };
             let changes = changes.into_iter().filter(|it| self.steps.len() < STEPS_MAX && is_new(it));
-            changes.map(|change| (change, change.sample(&original, terms))).collect()
+            changes
+                .map(|change| Trial { change, sample: change.sample(&original, terms, &self.known) })
+                .collect()
         };
         let is_lasting = error.cause != Cause::Unclear || is_repeated;
         let is_open = is_lasting && !is_clear(error);
-        let may_start_over = is_open && !self.has_started_over && self.taught_changes(&written);
+        let may_start_over = is_open
+            && !self.has_started_over
+            && !self.taught.is_empty()
+            && written(&self.first) != written(&self.known);
         match useful(Change::named_in(error, terms.shape.limit, &self.dialect)) {
             named if named.is_empty() && is_open => {
-                Options { changes: useful(Change::guessed(terms)), is_named: false, may_start_over }
+                Options { trials: useful(Change::guessed(terms)), is_named: false, may_start_over }
             }
-            changes => Options { changes, is_named: is_lasting, may_start_over },
+            trials => Options { trials, is_named: is_lasting, may_start_over },
         }
     }
 
@@ -100,23 +114,12 @@ impl Negotiation {
             Some((earlier, true)) if error.is_rejection() && !error.error.is_context_exceeded() => earlier,
             _ => error,
         };
-        let (mut confirmed, mut unknown) = (None, 0);
-        for (change, sample) in &options.changes {
-            match prober.verdict(*change, sample.as_deref(), self.dialect).await {
-                Verdict::Needed(_) => confirmed = Some(*change),
-                Verdict::Unknown => unknown += 1,
-                Verdict::Needless => {}
-            }
-            if confirmed.is_some() || unknown == UNKNOWN_MAX {
-                break;
-            }
-        }
-        let named = options.changes.first().filter(|_| options.is_named).map(|(change, _)| *change);
-        let name = match confirmed.or(named) {
-            Some(change) => {
-                self.dialect = change.applied_to(self.dialect);
-                self.steps.push(change);
-                change.name()
+        let confirmed = self.confirmed(&options, prober).await;
+        let name = match confirmed.or(options.trials.first().filter(|_| options.is_named)) {
+            Some(trial) => {
+                self.dialect = trial.change.applied_to(self.dialect);
+                self.steps.push(trial.clone());
+                trial.change.name()
             }
             None if options.may_start_over => {
                 (self.dialect, self.steps, self.has_started_over) = (self.known, Vec::new(), true);
@@ -128,9 +131,30 @@ impl Negotiation {
         Ok(name)
     }
 
-    fn taught_changes<T: PartialEq>(&self, written: &impl Fn(&Dialect) -> T) -> bool {
-        let taught = self.taught.iter().fold(self.known, |dialect, change| change.applied_to(dialect));
-        !self.taught.is_empty() && written(&taught) != written(&self.known)
+    /// The first option that a probe confirms.
+    async fn confirmed<'a, Sent: Future<Output = Reply>>(
+        &self,
+        options: &'a Options,
+        prober: &Prober<'_, impl Fn(Probe) -> Sent>,
+    ) -> Option<&'a Trial> {
+        let (mut untested, mut unknown) = (Vec::new(), 0);
+        for trial in options.trials.iter().filter(|_| !options.is_named) {
+            match prober.known(trial).await {
+                Some(Verdict::Needed(_)) => return Some(trial),
+                Some(_) => {}
+                None => untested.push(trial),
+            }
+        }
+        prober.rule_out(&untested, self.dialect).await;
+        for trial in &options.trials {
+            match prober.verdict(trial, self.dialect).await {
+                Verdict::Needed(_) => return Some(trial),
+                Verdict::Unknown if unknown + 1 == UNKNOWN_MAX => break,
+                Verdict::Unknown => unknown += 1,
+                Verdict::Needless => {}
+            }
+        }
+        None
     }
 }
 

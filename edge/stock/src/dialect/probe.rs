@@ -4,7 +4,7 @@ use super::Dialect;
 use crate::json::Object;
 use crate::terms::Terms;
 use openai::Endpoint;
-use serde_json::json;
+use serde_json::{Map, Value, json};
 
 /// A body, and the dialect in which to send it.
 #[derive(Debug, Clone)]
@@ -47,6 +47,32 @@ pub(super) fn like(fields: &str, request: &Object<'_>, terms: &Terms) -> Option<
     Some(sample.to_json())
 }
 
+/// The fields of one probe that has all of these samples. Its tools get different names.
+pub(super) fn merged(samples: &[&str]) -> String {
+    let (mut all, mut tools, mut messages) = (Map::new(), Vec::new(), Vec::new());
+    for (name, value) in
+        samples.iter().flat_map(|sample| serde_json::from_str::<Map<_, _>>(sample).unwrap_or_default())
+    {
+        match (&*name, value) {
+            ("tools", Value::Array(more)) if more.iter().all(|tool| tools.contains(tool)) => {}
+            ("tools", Value::Array(more)) => tools.extend(more),
+            ("messages", Value::Array(more)) => messages.extend(more),
+            (_, value) => drop(all.insert(name, value)),
+        }
+    }
+    // The newer name would hide the value of the older one.
+    if let (Some(limit), Some(newer)) = (all.get("max_tokens").cloned(), all.get_mut("max_completion_tokens"))
+    {
+        *newer = limit;
+    }
+    for (at, tool) in tools.iter_mut().enumerate().skip(1) {
+        tool["function"]["name"] = format!("now{at}").into();
+    }
+    let lists = [("tools", tools), ("messages", messages)].into_iter().filter(|(_, list)| !list.is_empty());
+    all.extend(lists.map(|(name, list)| (name.to_owned(), list.into())));
+    Value::Object(all).to_string()
+}
+
 /// A list of one tool, with these further fields of its function.
 macro_rules! tool {
     ($($fields:literal),+) => {
@@ -54,15 +80,15 @@ macro_rules! tool {
     };
 }
 
-/// The fields of a probe whose tool has one parameter with this schema.
+/// The fields of a probe whose tool has one value with this schema. With some templates, llama.cpp compiles only nested ones.
 macro_rules! schema {
     ($schema:literal) => {
         concat!(
             r#"{"tools":"#,
             tool!(
-                r#""description":"Tells the time","parameters":{"type":"object","properties":{"at":"#,
+                r#""description":"Tells the time","parameters":{"type":"object","properties":{"at":{"type":"object","properties":{"zone":"#,
                 $schema,
-                "}}"
+                "}}}}"
             ),
             "}"
         )

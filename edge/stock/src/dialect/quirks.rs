@@ -184,7 +184,7 @@ pub(super) static QUIRKS: [Quirk; 40] = [
         ],
         is_for_translations: true,
         loss: Loss::Value,
-        sample: Sample::Values(&["temperature", "top_p"]),
+        sample: Sample::Values(&["temperature", "top_p", EFFORT]),
         edit: Edit::Remove(&["temperature", "top_p"]),
         ..NAMED
     },
@@ -279,9 +279,7 @@ pub(super) static QUIRKS: [Quirk; 40] = [
         effect: "leaves bounds of 2,000 characters or items and more out of tools",
         says: &[&["grammar"], &["repetition", "exceed"]],
         loss: Loss::Told("tools.bounds=omitted"),
-        sample: Sample::Json(schema!(
-            r#"{"type":"object","properties":{"zone":{"type":"string","maxLength":2000}}}"#
-        )),
+        sample: Sample::Json(schema!(r#"{"type":"string","maxLength":2000}"#)),
         edit: Edit::Keywords(schemas::is_large_bound),
         ..GUESSED
     },
@@ -295,11 +293,13 @@ pub(super) static QUIRKS: [Quirk; 40] = [
             &["schema", "invalid"],
             &["parameters", "unknown"],
             &["parameters", "support"],
+            &["tools[", "unknown name"],
+            &["keyword", "support"],
         ],
         loss: Loss::Told("tools.constraints=omitted"),
         sample: Sample::Constraints,
         edit: Edit::Keywords(schemas::is_constraint),
-        ..NAMED
+        ..GUESSED
     },
     Quirk {
         name: "no-named-tool-choice",
@@ -507,6 +507,10 @@ pub(super) static QUIRKS: [Quirk; 40] = [
 impl Quirk {
     pub(super) fn is_named_in(&self, words: &str) -> bool {
         self.says.iter().any(|all| all.iter().all(|word| words.contains(word)))
+    }
+
+    pub(super) fn copies_keywords(&self) -> bool {
+        matches!(self.sample, Sample::Constraints)
     }
 
     /// `None` if the request has a value that may be a client's text.

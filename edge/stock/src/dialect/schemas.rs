@@ -42,7 +42,10 @@ pub(super) fn sample(request: &Object<'_>) -> Option<String> {
         format!(r#""{name}Of":{{"type":"{kind}","{name}":{json}}}"#)
     };
     let properties: Vec<_> = found.into_iter().map(property).collect();
-    let schema = format!(r#"{{"type":"object","properties":{{{}}}}}"#, properties.join(","));
+    let schema = format!(
+        r#"{{"type":"object","properties":{{"at":{{"type":"object","properties":{{{}}}}}}}}}"#,
+        properties.join(",")
+    );
     Some(format!(
         r#"{{"tools":[{{"type":"function","function":{{"name":"now","description":"Tells the time","parameters":{schema}}}}}]}}"#
     ))
@@ -59,6 +62,10 @@ fn pruned(json: &str, drops: Drops<'_>, depth: u32) -> Option<String> {
     }
     edit_fields(json, |schema, name, json| {
         let new = match name {
+            "const" if drops(name, json) => {
+                schema.remove(name);
+                return schema.set_json("enum", format!("[{json}]"));
+            }
             _ if drops(name, json) => return schema.remove(name),
             "properties" | "patternProperties" | "$defs" | "definitions" => {
                 edit_fields(json, |all, name, json| {
@@ -79,10 +86,23 @@ fn edit_fields(json: &str, mut edit: impl FnMut(&mut Object<'_>, &str, &str)) ->
     (after != before).then(|| after.to_json())
 }
 
-const HOLDS_SCHEMAS: [&str; 7] =
-    ["items", "prefixItems", "additionalProperties", "propertyNames", "anyOf", "oneOf", "allOf"];
+const HOLDS_SCHEMAS: [&str; 12] = [
+    "items",
+    "prefixItems",
+    "additionalProperties",
+    "propertyNames",
+    "anyOf",
+    "oneOf",
+    "allOf",
+    "not",
+    "contains",
+    "if",
+    "then",
+    "else",
+];
 /// Each with a type that it applies to, and a value. They narrow values; the form of the arguments does not need them.
-static CONSTRAINTS: [(&str, &str, &str); 17] = [
+static CONSTRAINTS: [(&str, &str, &str); 18] = [
+    ("const", "string", r#""a""#),
     ("pattern", "string", r#""^a$""#),
     ("format", "string", r#""date-time""#),
     ("minLength", "string", "1"),

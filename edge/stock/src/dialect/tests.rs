@@ -75,14 +75,15 @@ impl<F: FnMut(&Value) -> Option<(u16, String)>> Server<F> {
         };
         let prober =
             Prober { lessons: &self.lessons, model: &model, served_name: "m".into(), now: self.now, send };
-        let mut negotiation =
-            Negotiation::new(self.dialect).taught(&run(prober.checked()), &terms, body.as_bytes());
+        let (mut negotiation, lessons) =
+            (Negotiation::new(self.dialect), self.lessons.for_tenant(&model, &terms.policy.tenant));
+        run(negotiation.teach(Trial::for_request(lessons, &terms, body.as_bytes()), &prober));
         let mut all = Vec::new();
         loop {
             let (sent, call, error) = self.send(&terms, &body, &negotiation.dialect());
             all.push(sent);
             let Some(error) = error else {
-                self.lessons.accepted(&model, &negotiation);
+                self.lessons.accepted(&model, &terms.policy.tenant, &negotiation);
                 self.response = Some(call.response);
                 return (all, Ok(call.adjusted));
             };
@@ -134,7 +135,7 @@ pub(super) fn history() -> Value {
 }
 
 #[test]
-fn what_a_server_rejects_is_changed_once_and_remembered_for_all() {
+fn what_a_server_rejects_is_changed_once_and_remembered() {
     let request = json!({ "messages": history(), "max_completion_tokens": 32000, "reasoning_effort": "high", "user": "u" });
     let has = |text: &'static str| {
         Box::new(move |body: &Value| body.to_string().contains(text)) as Box<dyn Fn(&Value) -> bool>
@@ -228,11 +229,12 @@ fn what_a_server_rejects_is_changed_once_and_remembered_for_all() {
         (has(r#""stream_options""#), 400, "no", "stream_options=omitted"),
     ] {
         let mut server = Server::new("any", |body| is_rejected(body).then(|| (status, message.into())));
-        let (first, second) = (server.ask("acme", &request), server.ask("other", &request));
+        let (first, second) = (server.ask("acme", &request), server.ask("acme", &request));
         assert_eq!((&first.1, &second.1), (&Ok(told.into()), &Ok(told.into())), "{message}");
         assert!(first.0.len() > 1 && second.0.len() == 1, "{message}: {first:?}, {second:?}");
         assert!(["Be brief.", "dark", "Well?"].iter().all(|text| second.0[0].to_string().contains(text)));
         let probes = json!(server.probes.take()).to_string();
+        assert!(server.ask("other", &request) == first && server.probes.take().is_empty(), "{message}");
         assert!(
             !["Look.", "dark", "Well?", "toolu", "\"u\""].iter().any(|text| probes.contains(text)),
             "{probes}"
@@ -275,7 +277,7 @@ fn a_later_rejection_takes_back_the_name_of_the_limit() {
         });
     let asks = ["one", "two", "one", "three"]
         .map(|tenant| server.ask(tenant, &json!({ "max_completion_tokens": 9 })).0.len());
-    assert_eq!(asks, [3, 1, 1, 1]);
+    assert_eq!(asks, [3, 3, 1, 3]);
 }
 
 #[test]
@@ -369,8 +371,9 @@ fn each_quirk_changes_its_own_probe() {
     for (at, quirk) in quirks::QUIRKS.iter().enumerate() {
         let changes = |effort| {
             let request = request.replace("EFFORT", effort);
-            let sample =
-                Change::Quirk(at).sample(&Object::parse(&request).unwrap(), &terms(&request)).unwrap();
+            let sample = Change::Quirk(at)
+                .sample(&Object::parse(&request).unwrap(), &terms(&request), &Dialect::default())
+                .unwrap();
             let Probe { body, dialect } = Probe::new("m", &sample, dialect_of("vllm"));
             let written = |dialect| {
                 let edited = Terms::own(&body).unwrap().call(body.as_bytes(), &dialect, None).unwrap().body;
@@ -432,7 +435,7 @@ fn a_bad_request_is_sent_once_and_teaches_other_tenants_nothing() {
         assert_eq!(server.ask("bad", &bad).0.len(), 1);
     }
     let paid = server.probes.borrow().iter().filter(|(_, is_accepted)| *is_accepted).count();
-    assert!(paid <= 8, "{paid} probes");
+    assert!(paid <= 6, "{paid} probes");
 }
 
 #[test]

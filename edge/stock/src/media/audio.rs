@@ -8,9 +8,8 @@ use std::io::Cursor;
 
 pub(super) fn seconds(file: &[u8]) -> f64 {
     let bytes = file.len() as f64;
-    // Programs that write to a pipe cannot fill in the sizes.
-    if let Some(rate) = wav_bytes_per_second(file) {
-        return bytes / rate;
+    if let Some(seconds) = wav(file) {
+        return seconds;
     }
     // A parser of many formats must not take the request down with it.
     let header = matroska(file).or_else(|| std::panic::catch_unwind(|| header(file)).ok()?);
@@ -31,13 +30,30 @@ fn header(file: &[u8]) -> Option<(f64, f64)> {
     Some((it.duration().as_secs_f64(), uncompressed.unwrap_or(0.0).max(LOSSY_BYTES_PER_SECOND_MAX)))
 }
 
-/// Decoders go by the samples of a second and their size, not by the header's own product of them.
-fn wav_bytes_per_second(file: &[u8]) -> Option<f64> {
-    let format = file.strip_prefix(b"RIFF")?.get(4..)?.strip_prefix(b"WAVE")?;
-    let format = format.get(memmem::find(format, b"fmt ")? + 8..)?.first_chunk::<16>()?;
-    let number = |bytes: &[u8]| bytes.iter().rfold(0.0, |number, byte| number * 256.0 + f64::from(*byte));
-    let (channels, samples, bits) = (number(&format[2..4]), number(&format[4..8]), number(&format[14..]));
-    Some(channels * samples * bits / 8.0).filter(|rate| *rate > 0.0)
+/// Programs that write to a pipe cannot fill in the size of the samples, so it counts only if a chunk follows them.
+fn wav(file: &[u8]) -> Option<f64> {
+    let number = |bytes: &[u8]| bytes.iter().rfold(0, |number, byte| number << 8 | usize::from(*byte));
+    let (mut rest, mut bits_per_second) = (file.strip_prefix(b"RIFF")?.get(4..)?.strip_prefix(b"WAVE")?, 0);
+    loop {
+        let (head, body) = rest.split_first_chunk::<8>()?;
+        let (size, after) = (number(&head[4..]), body.get(number(&head[4..]).next_multiple_of(2)..));
+        match &head[..4] {
+            // Decoders go by channels, samples and bits, not by the header's own product of them.
+            b"fmt " if bits_per_second == 0 => {
+                bits_per_second =
+                    number(body.get(2..4)?) * number(body.get(4..8)?) * number(body.get(14..16)?);
+            }
+            b"data" => {
+                let is_chunk = |next: &[u8]| {
+                    size > 0 && [b"LIST", b"id3 ", b"ID3 "].iter().any(|id| next.starts_with(*id))
+                };
+                let bytes = if after.is_some_and(is_chunk) { size } else { body.len() };
+                return (bits_per_second > 0).then(|| 8.0 * bytes as f64 / bits_per_second as f64);
+            }
+            _ => {}
+        }
+        rest = after?;
+    }
 }
 
 /// Browsers record WebM, which lofty does not read. Its element `Duration` has milliseconds.

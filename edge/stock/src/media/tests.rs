@@ -34,6 +34,13 @@ fn audio_is_billed_by_its_length_whatever_its_header_claims() {
         (wav(15, 8_000, 240_000), "{}", 750),
         (wav(15, 48_000, 2), "{}", 750),
         (wav(15, 8_000, u32::MAX), "{}", 750),
+        ([&wav(15, 8_000, 240_000)[..], b"LIST\0\0\x01\0", &[0; 1 << 16]].concat(), "{}", 750),
+        (
+            [&b"RIFF\0\0\0\0WAVEJUNK\x18\0\0\0fmt "[..], &[0x7f; 20], &wav(15, 8_000, 240_000)[12..]]
+                .concat(),
+            "{}",
+            750,
+        ),
         (webm(15_020.0, 30_000), r#"{"usage":{"type":"duration","seconds":16}}"#, 751),
         (webm(1_000.0, 30_000), r#"{"usage":{"type":"duration","seconds":15}}"#, 750),
         (webm(9e9, 30_000), r#"{"duration":"15.0","text":"\"duration\":1"}"#, 750),
@@ -52,7 +59,7 @@ fn audio_is_billed_by_its_length_whatever_its_header_claims() {
 }
 
 #[test]
-fn speech_is_billed_by_characters_and_pictures_by_pixels() {
+fn speech_is_billed_by_characters_and_images_by_pixels() {
     let (json, draw) = ("application/json", "/v1/images/generations");
     assert_eq!(billed("/v1/audio/speech", json, r#"{"input":"é\u00e9 a"}"#.as_bytes(), ""), (4, 0));
     for (request, response, tokens) in [
@@ -67,6 +74,7 @@ fn speech_is_billed_by_characters_and_pictures_by_pixels() {
     ] {
         assert_eq!(billed(draw, json, request.as_bytes(), response), (8, tokens), "{request}");
     }
+    assert_eq!(billed(draw, json, b"{}", "data: {\"error\":{}}\n\n"), (0, 0));
     let video =
         form(&[("prompt", b"a boat"), ("seconds", b"2"), ("size", b"512x512"), ("input_reference", b"png")]);
     assert_eq!(billed("/v1/videos/sync", FORM, &video, ""), (8 + 2 + 1024, 48 * 1024));

@@ -70,11 +70,11 @@ fn a_client_is_told_what_it_is_billed_if_it_asks() {
 
     let mut whole = terms(r#"{"model":"m"}"#).call(b"{}", &Dialect::default(), None).unwrap().response;
     let beside =
-        br#"{"choices":[{}],"usage":{"prompt_tokens":5,"completion_tokens":2,"total_tokens":9,"cost":1}}"#;
+        br#"{"choices":[{"message":{}}],"usage":{"prompt_tokens":5,"completion_tokens":2,"total_tokens":9,"cost":1}}"#;
     let told = r#"{"prompt_tokens":5,"completion_tokens":4,"total_tokens":9,"cost":1,"completion_tokens_details":{"reasoning_tokens":2}}"#;
     assert_eq!(
         whole.whole(beside.to_vec()).unwrap(),
-        format!(r#"{{"choices":[{{}}],"usage":{told}}}"#).as_bytes()
+        format!(r#"{{"choices":[{{"message":{{}}}}],"usage":{told}}}"#).as_bytes()
     );
 }
 

@@ -11,6 +11,8 @@ struct Call {
     index: u64,
     /// The first byte of its arguments.
     first: Option<u8>,
+    /// It has more than braces. vLLM writes an empty object for a call that was cut after its name.
+    has_content: bool,
     depth: u32,
     /// Inside of a string; true after a backslash.
     string: Option<bool>,
@@ -32,7 +34,8 @@ impl Calls {
     /// `is_at_limit` decides for calls that show nothing, because they have no arguments yet or began in another stream.
     pub(super) fn is_cut(&self, choice: u64, is_resumed: bool, is_at_limit: bool) -> bool {
         self.0.iter().filter(|call| call.choice == choice).any(|call| match call.first {
-            Some(first) if !is_resumed => first == b'{' && call.depth > 0,
+            Some(b'{') if !is_resumed && call.depth > 0 => true,
+            Some(_) if !is_resumed && call.has_content => false,
             _ => is_at_limit,
         })
     }
@@ -41,6 +44,7 @@ impl Calls {
 impl Call {
     fn step(&mut self, byte: u8) {
         self.first = self.first.or(Some(byte).filter(|byte| !byte.is_ascii_whitespace()));
+        self.has_content |= !matches!(byte, b'{' | b'}') && !byte.is_ascii_whitespace();
         match (self.string, byte) {
             (Some(false), b'\\') => self.string = Some(true),
             (Some(false), b'"') => self.string = None,

@@ -35,6 +35,7 @@ pub struct Measures {
     pub size: Option<String>,
     /// The length of its longest complete `data`.
     pub results: u64,
+    pub has_error: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,6 +44,7 @@ enum Field {
     Duration,
     Size,
     Data,
+    Error,
 }
 
 impl UsageSearch {
@@ -90,6 +92,7 @@ impl UsageSearch {
                     b"duration" => Some(Field::Duration),
                     b"size" => Some(Field::Size),
                     b"data" => Some(Field::Data),
+                    b"error" => Some(Field::Error),
                     _ => None,
                 };
             }
@@ -120,6 +123,7 @@ impl UsageSearch {
                 }
             }
             Field::Duration => measures.duration = number(&value),
+            Field::Error => measures.has_error |= json.trim_ascii() != b"null",
             Field::Size => measures.size = value.as_str().map(str::to_owned),
             Field::Data => measures.results = measures.results.max(std::mem::take(&mut self.results)),
         }

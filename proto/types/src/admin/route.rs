@@ -105,7 +105,7 @@ pub struct Learned {
     pub name: String,
     /// What the edge does about it.
     pub effect: String,
-    /// Null for all. Edges of earlier releases count the tenants for which it holds.
+    /// For how many tenants. Edges of earlier releases have null for all.
     pub tenants: Option<u32>,
     pub expires_in_seconds: u64,
 }
