@@ -109,7 +109,7 @@ impl<'a> Attempts<'a> {
 
     /// Whether an engine is working on the prompt. One that hangs has failed its client.
     pub(crate) fn is_worked_on(&self) -> bool {
-        let hangs = |key| self.edge.health().node(key).is_some_and(|node| node.is_stuck());
+        let hangs = |key| self.edge.health().node(key).is_some_and(routing::NodeHealth::is_stuck);
         self.admitted.is_at_engine.load(Relaxed) && !self.node().is_some_and(hangs)
     }
 

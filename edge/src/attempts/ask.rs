@@ -95,7 +95,7 @@ impl<'a> Question<'a> {
             match self.send(call.await?).await {
                 Ok(asked) => {
                     run.iter().for_each(|run| {
-                        run.lessons.accepted(self.model, &self.terms.policy.tenant, &negotiation)
+                        run.lessons.accepted(self.model, &self.terms.policy.tenant, &negotiation);
                     });
                     return Ok(Asked { run, ..asked });
                 }

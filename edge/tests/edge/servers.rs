@@ -183,7 +183,7 @@ async fn an_image_is_not_counted_as_text() {
     let image = "iVBORw0KGgo/".repeat(10_000);
     let content = format!(r#"[{{"image_url":"data:image/png;base64,{image}"}}]"#);
     let chat = format!(r#"{{"model":"m","stream":true,"messages":[{{"content":{content}}}]}}"#);
-    let got = world.post("/v1/chat/completions", "application/json", &chat).await;
+    let got = world.post("/v1/chat/completions", "application/json", chat).await;
     assert_eq!(got.status, 200);
     let prompt: u64 = tokens(&world).await.0.parse().unwrap();
     assert!((100..300).contains(&prompt), "{prompt}");

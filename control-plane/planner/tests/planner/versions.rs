@@ -148,18 +148,23 @@ fn without_room_for_both_the_old_replicas_give_way_one_by_one_after_the_last_ste
 }
 
 #[test]
-fn old_pods_give_way_to_those_that_are_pending() {
+fn old_replicas_give_way_where_the_scaler_has_no_room() {
+    // Pods are pending, and instances are not created at all.
+    [PODS, crate::scalers::AWS].into_iter().for_each(gives_way_at);
+}
+
+fn gives_way_at(scaler: &str) {
     let mut world = World::new();
     world.cloud("us");
     world.deploy(&format!(
-        "placements = [{{ region = 'us', min = 3, scaler = {PODS} }}]\nscaling = {{ max = 8 }}"
+        "placements = [{{ region = 'us', min = 3, scaler = {scaler} }}]\nscaling = {{ max = 8 }}"
     ));
     let engine = "engine = { kind = 'vllm', target = 'green' }";
     world.put("version", &format!("version = '{NEW}'\nmodel = 'chat'\n{engine}"));
     world.run(400);
     roll(&mut world, "running", 4);
-    for _ in 0..1_200 {
-        // Both Deployments share four GPUs.
+    for _ in 0..2_400 {
+        // Both versions share four GPUs.
         let taken = world.cloud("us").machines.len();
         world.clouds.entry("us/chat~1".parse().unwrap()).or_default().capacity = Some(4 - taken);
         world.always(1, |world| serving(world).iter().sum::<u32>() >= 2);

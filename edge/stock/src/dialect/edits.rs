@@ -71,7 +71,7 @@ impl Edit {
             Self::Body(edit) => edit(body, terms),
             Self::Functions(edit) => edit_functions(body, edit),
             Self::Keywords(drops) => {
-                edit_functions(body, |it| schemas::prune(it, &mut |name, json| drops(name, json)))
+                edit_functions(body, |it| schemas::prune(it, &mut |name, json| drops(name, json)));
             }
             Self::Each(edit) => messages.iter_mut().for_each(|(messages, _)| edit(messages)),
             Self::Messages(edit) => messages.iter_mut().for_each(|(messages, _)| edit(messages)),

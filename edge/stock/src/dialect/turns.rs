@@ -137,9 +137,9 @@ pub(super) fn as_user(messages: &mut Vec<Value>, role: &str) {
             message = json!({ "role": "user", "content": message["content"].take() });
         }
         if is_one || follows_one {
-            push_joined(messages, message)
+            push_joined(messages, message);
         } else {
-            messages.push(message)
+            messages.push(message);
         }
         follows_one = is_one;
     }

@@ -39,7 +39,7 @@ pub(super) fn as_chunk(json: &[u8]) -> Option<Vec<u8>> {
             choice.rename("message", "delta");
             let mut indexes = 0..;
             edit_inside(choice, "delta", |delta| {
-                edit_list(delta, "tool_calls", |call| call.set("index", indexes.next()))
+                edit_list(delta, "tool_calls", |call| call.set("index", indexes.next()));
             });
         }
     })?;
@@ -93,7 +93,7 @@ fn edit_texts(choice: &mut Object<'_>, edit: &mut impl FnMut(&mut String)) {
         edit_inside(choice, turn, |turn| {
             ["reasoning", "reasoning_content", "content"].into_iter().for_each(|name| edit_field(turn, name));
             edit_list(turn, "tool_calls", |call| {
-                edit_inside(call, "function", |it| edit_field(it, "arguments"))
+                edit_inside(call, "function", |it| edit_field(it, "arguments"));
             });
         });
     }
