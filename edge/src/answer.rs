@@ -31,7 +31,7 @@ use openai::messages::Purpose;
 use openai::pass_through::Summary;
 use openai::reply::Measures;
 use openai::view::Shape;
-use openai::{Endpoint, RequestView, multipart, pass_through};
+use openai::{Endpoint, Outline, RequestView, multipart, pass_through};
 use std::mem::take;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -219,7 +219,10 @@ impl Edge {
         let Request { caller, decision, kind, body, held, .. } = request;
         let (mut body, mut view, session) = match *kind {
             Kind::Generate(_) => {
-                let view = parse::read(body, RequestView::parse).await?;
+                // Its texts are checked for valid UTF-8 later, by whatever has to read them anyway.
+                let view =
+                    parse::read(body, |body| RequestView::with_outline(body, Outline::from_body(body)))
+                        .await?;
                 caller.check_field(view.outline.engine_field.clone())?;
                 (take(body), view, None)
             }

@@ -75,7 +75,7 @@ def test_a_test_tells_the_faults_of_a_server_from_those_of_its_model(sandbox: Sa
         result, checks = report(sandbox, node)
         assert (result, other_than_works(checks)) == (code, expected | {"resume": "unsupported"}), (faults, checks)
         assert words in json.dumps(checks), (faults, checks)
-        assert sum(body["max_completion_tokens"] for body in server.bodies if server.generate(body)[0] == 200) <= 2000
+        assert sum(body.get("max_completion_tokens") or body["max_tokens"] for body in server.bodies if server.generate(body)[0] == 200) <= 2000
         if "thinking" in str(faults):
             route = sandbox.run("route", "explain", "--model", model, "--from", "us-east", "--json")
             assert [(lesson["node"], lesson["tenants"]) for lesson in json.loads(route)["learned"]] == [(node, 1)]

@@ -38,7 +38,9 @@ impl Suspect {
             Cause::Unclear | Cause::Unsupported => true,
             Cause::Server => !error.is_finish_reason(),
             Cause::Account => matches!(error.status, 402 | 403),
-            Cause::Request => error.is_rejection() && !error.error.is_context_exceeded(),
+            Cause::Request => {
+                error.is_rejection() && error.status != 413 && !error.error.is_context_exceeded()
+            }
             Cause::NoRoom | Cause::NotHere => false,
         };
         let (server, at) = (lease.server.clone().filter(|_| is_open)?, Instant::now());

@@ -169,8 +169,8 @@ impl Stream {
         is_stream: bool,
         server: Arc<Server>,
     ) -> Box<Self> {
-        let is_json =
-            upstream.header("content-type").is_some_and(|kind| kind.starts_with("application/json"));
+        let is_json = is_stream
+            && upstream.header("content-type").is_some_and(|kind| kind.starts_with("application/json"));
         let mut stream = Self::from_agent(upstream, counted_position(response.meter()));
         stream.kind = match (is_stream, is_json) {
             (true, false) => Kind::Events(response),

@@ -10,7 +10,6 @@ use crate::transcript::{Channel, Transcript};
 use openai::reply::{Billed, Incomplete, Meter, Read, Reader, as_text};
 use openai::sse::Memory;
 use serde_json::json;
-use std::borrow::Cow;
 
 #[derive(Debug)]
 pub struct Response {
@@ -134,8 +133,8 @@ impl Response {
 
     /// Reads a response that is not streamed, and returns it for the client.
     pub fn whole(&mut self, mut body: Vec<u8>) -> Result<Vec<u8>, Broken> {
-        if let Cow::Owned(valid) = as_text(&body) {
-            body = valid.into_bytes();
+        if !body.is_ascii() {
+            body = as_text(&body).into_owned().into_bytes();
         }
         let read = match self.relay.reader.whole(&body) {
             Err(Incomplete::Malformed) if let Some(finite) = mend::with_finite_numbers(&body) => {

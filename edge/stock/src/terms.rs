@@ -92,7 +92,8 @@ impl Terms {
         }
         let has_policy = self.has_policy_fields || self.policy.adds_anything(dialect.engine);
         let lacks_usage = self.stream && !self.include_usage;
-        if engine.is_none() && !has_policy && !dialect.may_change(self) {
+        let is_text = || simdutf8::basic::from_utf8(body).is_ok();
+        if engine.is_none() && !has_policy && !dialect.may_change(self) && (self.is_translated || is_text()) {
             match body.trim_ascii_end().strip_suffix(b"}") {
                 _ if !lacks_usage => return Ok(self.plain(None, dialect)),
                 Some(open) if !self.shape.has_stream_options => {
@@ -104,7 +105,7 @@ impl Terms {
             }
         }
         let (edited, adjusted) = match self.edit(body, dialect) {
-            Err(Uneditable) if !has_policy && !lacks_usage && replayed.is_none() => {
+            Err(Uneditable) if !has_policy && !lacks_usage && replayed.is_none() && is_text() => {
                 return Ok(self.plain(None, dialect));
             }
             edited => edited?,
