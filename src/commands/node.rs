@@ -24,7 +24,7 @@ pub enum Node {
     Test(test::Test),
     /// Make edges forget what they have learned to change in the requests for a server
     ///
-    /// They learn it again if the server still rejects it. `rhumb node add URL --quirk no-learning` prevents that.
+    /// They learn it again if the server still rejects it. The quirk `no-learning` of `rhumb node add` prevents that.
     Forget {
         /// REGION/NODE
         name: NodeKey,

@@ -163,6 +163,8 @@ fn gives_way_at(scaler: &str) {
     world.put("version", &format!("version = '{NEW}'\nmodel = 'chat'\n{engine}"));
     world.run(400);
     roll(&mut world, "running", 4);
+    // Hosts are named after their instances, so those of two groups must differ.
+    world.clouds.entry("us/chat~1".parse().unwrap()).or_default().created = 100;
     for _ in 0..2_400 {
         // Both versions share four GPUs.
         let taken = world.cloud("us").machines.len();
