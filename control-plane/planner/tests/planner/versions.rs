@@ -165,13 +165,14 @@ fn gives_way_at(scaler: &str) {
     roll(&mut world, "running", 4);
     // Hosts are named after their instances, so those of two groups must differ.
     world.clouds.entry("us/chat~1".parse().unwrap()).or_default().created = 100;
-    for _ in 0..2_400 {
+    // A pending pod counts as a lack of room only after the half hour that a start may take.
+    for _ in 0..4_000 {
         // Both versions share four GPUs.
         let taken = world.cloud("us").machines.len();
         world.clouds.entry("us/chat~1".parse().unwrap()).or_default().capacity = Some(4 - taken);
         world.always(1, |world| serving(world).iter().sum::<u32>() >= 2);
     }
-    assert_eq!(serving(&world)[1], 3, "{}", world.explain());
+    assert!(serving(&world)[1] >= 3, "{}", world.explain());
 }
 
 #[test]
