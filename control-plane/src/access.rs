@@ -102,6 +102,10 @@ impl v1::access_server::Access for AccessService {
             .map_err(|bad| Status::invalid_argument(bad.to_string()))?;
         self.0.guard.catch_up().await?;
         self.0.guard.require(order.since())?;
+        if caller.is_invited() {
+            let checked = self.0.raft.state().access().check_lockout(&order);
+            checked.map_err(|lockout| Status::failed_precondition(lockout.to_string()))?;
+        }
         if !order.is_urgent() {
             self.0.guard.approve_admin(&caller, &order.to_string()).await?;
         }

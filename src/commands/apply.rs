@@ -28,7 +28,7 @@ pub struct Apply {
     /// Also remove resources that are missing in the file, if it has a section for their kind
     #[arg(long)]
     prune: bool,
-    /// Allow removing a large part of a kind
+    /// Allow removing more than 30 % of a kind
     #[arg(long)]
     expect_shrink: bool,
     /// Also bring back keys, tenants and policies that were removed after the file was written
@@ -62,6 +62,8 @@ impl Apply {
             _ if self.at.output.json => say!("{plan}"),
             _ => drop(stdout::print(&format!("{plan}\n"))?),
         }
+        let stranded = change::review(&cluster, &plan).await;
+        apply::check_losses(&wanted, &plan)?;
         if count > 0 && self.dry_run {
             cluster.check(&plan).await?;
             say!("dry run: the control plane would accept this; nothing was changed");
@@ -72,7 +74,8 @@ impl Apply {
             revision = Some(write(&cluster, &plan).await?);
         }
         let unconfirmed_edges = change::unconfirmed(&cluster, &plan, revision).await;
-        self.at.output.print(&Applied { changes: plan.differences, revision, unconfirmed_edges }, String::new)
+        let applied = Applied { changes: plan.differences, revision, unconfirmed_edges, stranded };
+        self.at.output.print(&applied, String::new)
     }
 }
 

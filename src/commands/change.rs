@@ -1,12 +1,15 @@
-//! The steps of a change: waits for a second operator, writes, and names the edges that do not use it yet.
+//! The steps of a change: says whom it hurts, waits for a second operator, writes, and names the edges that do not use it yet.
 
 use crate::commands::ClusterOptions;
 use operator::difference::Action;
+use operator::places::Stranded;
 use operator::plan::Unconfirmed;
 use operator::{Cluster, Error, Plan, Result};
 use serde::Serialize;
 use std::fmt::Display;
+use std::io::IsTerminal;
 use std::time::{Duration, Instant};
+use terminal::confirm::confirm;
 use terminal::say;
 use types::access::Order;
 use types::intent::{Kind, ResourceId, Revision};
@@ -25,6 +28,29 @@ pub struct Removed {
     pub id: ResourceId,
     /// Null if there was nothing to remove.
     pub revision: Option<Revision>,
+}
+
+/// What `--json` prints of a change that can take a last place away.
+#[derive(Debug, Serialize)]
+pub struct Reviewed<T> {
+    #[serde(flatten)]
+    pub change: T,
+    #[serde(skip_serializing_if = "Stranded::is_empty")]
+    pub stranded: Stranded,
+}
+
+/// Names the models and tenants that would lose their last place.
+pub async fn review(cluster: &Cluster, plan: &Plan) -> Stranded {
+    let stranded = cluster.review(plan).await;
+    let stranded =
+        stranded.inspect_err(|why| say!("note: cannot tell whom this affects: {why}")).unwrap_or_default();
+    stranded.warnings().iter().for_each(|warning| say!("warning: {warning}"));
+    stranded
+}
+
+/// For commands that otherwise ask nothing: a person must confirm the harm, and a script goes on with the warning.
+pub fn accepts(stranded: &Stranded, yes: bool) -> anyhow::Result<bool> {
+    confirm("Do it anyway?", yes || stranded.is_empty() || !std::io::stdin().is_terminal())
 }
 
 /// Repeats a call until a second operator has approved it, if it needs that.

@@ -3,7 +3,7 @@
 mod options;
 
 use crate::commands::ClusterOptions;
-use crate::commands::change::{self, Removed};
+use crate::commands::change::{self, Removed, Reviewed};
 use crate::commands::status::render::cell;
 use clap::{Args, Subcommand};
 use operator::deployment::{self, Control, DeploymentChange, Planned, Row};
@@ -127,6 +127,7 @@ impl Target {
     async fn remove(self, yes: bool) -> anyhow::Result<()> {
         let (Self { model, at }, cluster) = (&self, self.at.connect().await?);
         let plan = deployment::plan_remove(&cluster, model).await?;
+        let stranded = change::review(&cluster, &plan).await;
         if !confirm(
             &format!("This removes all replicas of {model}. Continue?"),
             yes || daemon::sabotage::is_off("confirmations"),
@@ -135,10 +136,8 @@ impl Target {
         }
         let revision = change::write(&cluster, &plan).await?;
         say!("removed deployment/{model} at revision {revision}; its replicas drain");
-        at.output.print(
-            &Removed { id: ResourceId::Deployment(model.clone()), revision: Some(revision) },
-            String::new,
-        )
+        let change = Removed { id: ResourceId::Deployment(model.clone()), revision: Some(revision) };
+        at.output.print(&Reviewed { change, stranded }, String::new)
     }
 }
 
@@ -149,6 +148,7 @@ async fn write(cluster: &Cluster, planned: Planned, yes: bool, at: &ClusterOptio
         say!("nothing to do: deployment/{model} is up to date");
     } else {
         say!("{plan}");
+        change::review(cluster, &plan).await;
         let regions = emptied.iter().map(RegionName::as_str).collect::<Vec<_>>().join(", ");
         let question = format!("This removes all replicas of {model} in {regions}. Continue?");
         if !emptied.is_empty() && !confirm(&question, yes || daemon::sabotage::is_off("confirmations"))? {

@@ -1,7 +1,7 @@
 //! `drain` and `undrain` of regions and nodes.
 
 use crate::commands::ClusterOptions;
-use crate::commands::change::{self, Confirmed, Removed};
+use crate::commands::change::{self, Confirmed, Removed, Reviewed};
 use clap::Args;
 use operator::Cluster;
 use operator::drain::{self, DEFAULT_DURATION, Load, Row};
@@ -25,6 +25,9 @@ pub struct DrainOptions {
     /// Return when no requests run there any more
     #[arg(long)]
     wait: bool,
+    /// Do not ask for confirmation if a model or a tenant loses its last place
+    #[arg(long)]
+    yes: bool,
 }
 
 pub async fn begin(scope: DrainScope, how: DrainOptions, at: &ClusterOptions) -> anyhow::Result<()> {
@@ -32,16 +35,18 @@ pub async fn begin(scope: DrainScope, how: DrainOptions, at: &ClusterOptions) ->
     let until_unix_ms = (!how.until_lifted).then(|| moment::from_now(how.lasts.unwrap_or(DEFAULT_DURATION)));
     let drain = Drain { scope: scope.clone(), reason: how.reason, until_unix_ms };
     let plan = drain::plan_begin(drain.clone());
+    let stranded = change::review(&cluster, &plan).await;
+    if !change::accepts(&stranded, how.yes)? {
+        return Ok(());
+    }
     let revision = change::write(&cluster, &plan).await?;
     say!("drained {scope} {}, at revision {revision}", render_until(until_unix_ms));
     let unconfirmed_edges = change::unconfirmed(&cluster, &plan, Some(revision)).await;
-    if matches!(scope, DrainScope::Region(_)) && drain::are_all_regions_drained(&cluster).await? {
-        say!("note: all regions are drained; no requests are served until you undrain one");
-    }
     if how.wait {
         wait(&cluster, &scope).await?;
     }
-    at.output.print(&Confirmed { change: Row::new(drain, revision), unconfirmed_edges }, String::new)
+    let change = Confirmed { change: Row::new(drain, revision), unconfirmed_edges };
+    at.output.print(&Reviewed { change, stranded }, String::new)
 }
 
 pub async fn lift(scope: DrainScope, at: &ClusterOptions) -> anyhow::Result<()> {

@@ -69,6 +69,9 @@ async fn remove(names: &[NodeKey], yes: bool, at: &ClusterOptions) -> anyhow::Re
     }
     let listed = Vec::from_iter(present.iter().map(|(name, ..)| name.to_string())).join(", ");
     let question = format!("Take {listed} out permanently? Requests that run there are resumed elsewhere.");
+    if let Ok(plan) = operator::node::removed_with(&cluster, names).await {
+        change::review(&cluster, &plan).await;
+    }
     if !present.is_empty() && !confirm(&question, yes)? {
         return Ok(());
     }

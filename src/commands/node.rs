@@ -6,7 +6,7 @@ mod offers;
 mod test;
 
 use crate::commands::ClusterOptions;
-use crate::commands::change::{self, Removed};
+use crate::commands::change::{self, Removed, Reviewed};
 use crate::commands::drain::{self, DrainOptions};
 use clap::Subcommand;
 use terminal::confirm::confirm;
@@ -93,10 +93,11 @@ async fn remove(name: NodeKey, yes: bool, at: &ClusterOptions) -> anyhow::Result
         plan => plan?,
     };
     say!("{plan}");
+    let stranded = change::review(&cluster, &plan).await;
     if !confirm("Remove it?", yes)? {
         return Ok(());
     }
     let (id, revision) = (ResourceId::Node(name), change::write(&cluster, &plan).await?);
     say!("removed {id} at revision {revision}");
-    at.output.print(&Removed { id, revision: Some(revision) }, String::new)
+    at.output.print(&Reviewed { change: Removed { id, revision: Some(revision) }, stranded }, String::new)
 }

@@ -1,6 +1,6 @@
 //! `rhumb tenant`: tenants, their limits and their policies.
 
-use crate::commands::change::{self, Confirmed, Removed};
+use crate::commands::change::{self, Confirmed, Removed, Reviewed};
 use crate::commands::limits::{self, RemovedLimits};
 use crate::commands::{ClusterOptions, key};
 use clap::{Args, Subcommand};
@@ -72,6 +72,9 @@ pub struct Set {
     lifted: RemovedLimits,
     #[command(flatten)]
     policy_options: PolicyOptions,
+    /// Do not ask for confirmation if the tenant loses the last place of a model
+    #[arg(long)]
+    yes: bool,
     #[command(flatten)]
     at: ClusterOptions,
 }
@@ -205,7 +208,7 @@ impl Create {
 
 impl Set {
     async fn run(self) -> anyhow::Result<()> {
-        let Self { name, model, limits, lifted, policy_options, at } = self;
+        let Self { name, model, limits, lifted, policy_options, yes, at } = self;
         let mut wanted = TenantChange::from(policy_options);
         match model {
             None => wanted.limits = limits.change(&lifted),
@@ -213,10 +216,15 @@ impl Set {
         }
         let cluster = at.connect().await?;
         let plan = tenant::plan_change(&cluster, &name, &wanted, None).await?;
+        let stranded = change::review(&cluster, &plan).await;
+        if !change::accepts(&stranded, yes)? {
+            return Ok(());
+        }
         let revision = change::set(&cluster, &plan, format!("tenant/{name}")).await?;
         let unconfirmed_edges = change::unconfirmed(&cluster, &plan, revision).await;
         if at.output.json {
-            stdout::print_json(&Confirmed { change: get(&cluster, &name).await?, unconfirmed_edges })?;
+            let change = Confirmed { change: get(&cluster, &name).await?, unconfirmed_edges };
+            stdout::print_json(&Reviewed { change, stranded })?;
         }
         Ok(())
     }

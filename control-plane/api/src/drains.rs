@@ -95,7 +95,7 @@ pub(super) async fn begin(
     let written = Row::new(drain.clone(), applied.revision.unwrap_or_default());
     // A drain that stays the same keeps its revision.
     let result = before.filter(|before| *before == Row::new(drain, before.revision)).unwrap_or(written);
-    Ok(Versioned(result.revision, Changed { result, unconfirmed_edges: applied.unconfirmed_edges }))
+    Ok(Versioned(result.revision, Changed::new(result, applied)))
 }
 
 pub(super) async fn end(

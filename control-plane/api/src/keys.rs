@@ -106,7 +106,7 @@ pub(super) async fn change(
     let plan = |known: &Resources| change.plan(known, id, expected);
     let (after, applied) = caller.change(|state| known(&caller, state, id), plan).await?;
     let result = row(&after, id)?;
-    Ok(Versioned(result.revision, Changed { result, unconfirmed_edges: applied.unconfirmed_edges }))
+    Ok(Versioned(result.revision, Changed::new(result, applied)))
 }
 
 pub(super) async fn revoke(

@@ -193,6 +193,7 @@ fn routes() -> ApiRouter<Arc<Api>> {
             delete_with "/v1/resources/{*id}" resources::delete, "deleteResource", "Delete a resource";
             post_with "/v1/writes" resources::write, "write", "Change several resources atomically";
             post_with "/v1/writes/check" resources::check, "checkWrite", "Fail as a write would, and change nothing";
+            post_with "/v1/writes/review" resources::review, "reviewWrite", "Get who would lose the last place by a write";
         }
         "drains" {
             get_with "/v1/drains" drains::list, "listDrains", "List drains";

@@ -13,6 +13,7 @@ use aide::generate::GenContext;
 use aide::openapi::Operation;
 use aide::operation::ParamLocation;
 use axum::extract::{FromRequest, Request};
+use operator::places::Stranded;
 use operator::{Applied, Plan, Resources};
 use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
@@ -33,6 +34,8 @@ pub(super) struct Once {
 pub(super) struct Written {
     pub(super) receipt: Receipt,
     is_replayed: bool,
+    /// Empty in a repetition, when the places are gone already.
+    stranded: Stranded,
 }
 
 impl Written {
@@ -48,9 +51,8 @@ impl Written {
         plan: &Plan,
         result: T,
     ) -> Created<Changed<T>> {
-        let Applied { unconfirmed_edges, .. } =
-            caller.cluster().confirmed(plan, Some(self.receipt.revision)).await;
-        self.created(Changed { result, unconfirmed_edges })
+        let applied = caller.cluster().confirmed(plan, Some(self.receipt.revision)).await;
+        self.created(Changed::new(result, Applied { stranded: self.stranded.clone(), ..applied }))
     }
 
     pub(super) fn created<T>(&self, result: T) -> Created<T> {
@@ -67,7 +69,7 @@ impl Once {
         let of = Idempotency { id: self.id(caller), request: self.request };
         let find = |state: &State| state.access().receipt(&of.id, raft::now()).copied();
         let repeated = |receipt: Receipt| match receipt.of == of {
-            true => Ok(Written { receipt, is_replayed: true }),
+            true => Ok(Written { receipt, is_replayed: true, stranded: Stranded::default() }),
             false => {
                 Err(Code::IdempotencyKeyReused.because("this Idempotency-Key was used for another request"))
             }
@@ -75,16 +77,19 @@ impl Once {
         if let Some(receipt) = caller.read(find) {
             return repeated(receipt);
         }
+        let stranded = caller.cluster().review(plan).await.unwrap_or_default();
         let written = caller.cluster_with(Some(of)).write(plan.changes(), plan.expects_shrink).await;
         match (written, caller.read_again(find).await.flatten()) {
-            (Ok(_), Some(receipt)) => Ok(Written { receipt, is_replayed: false }),
+            (Ok(_), Some(receipt)) => Ok(Written { receipt, is_replayed: false, stranded }),
             // A repetition that ran at the same time was faster, or only the reply was lost.
             (Err(_), Some(receipt)) => repeated(receipt),
             (Err(error), None) => Err(error.into()),
             // The majority was lost just now. The caller must still get its key.
-            (Ok(revision), None) => {
-                Ok(Written { receipt: Receipt { of, revision, unix_ms: raft::now() }, is_replayed: false })
-            }
+            (Ok(revision), None) => Ok(Written {
+                receipt: Receipt { of, revision, unix_ms: raft::now() },
+                is_replayed: false,
+                stranded,
+            }),
         }
     }
 

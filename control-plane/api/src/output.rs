@@ -7,6 +7,8 @@ use axum::Json;
 use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use http::header::ETAG;
+use operator::Applied;
+use operator::places::Stranded;
 use operator::plan::Unconfirmed;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -26,9 +28,12 @@ pub(super) struct Created<T> {
 #[schemars(rename = "Changed{T}")]
 pub(super) struct Changed<T> {
     #[serde(flatten)]
-    pub(super) result: T,
+    result: T,
     /// Edges that do not use the change yet.
-    pub(super) unconfirmed_edges: Vec<Unconfirmed>,
+    unconfirmed_edges: Vec<Unconfirmed>,
+    /// Who has lost the last place by it; absent if nobody is known to.
+    #[serde(default, skip_serializing_if = "Stranded::is_empty")]
+    stranded: Stranded,
 }
 
 /// A part of a list.
@@ -45,6 +50,12 @@ pub(super) struct Page<T> {
 #[serde(try_from = "u64")]
 #[schemars(inline, extend("minimum" = 1, "maximum" = PageSize::MAX, "default" = PageSize::default().0))]
 pub(super) struct PageSize(usize);
+
+impl<T> Changed<T> {
+    pub(super) fn new(result: T, Applied { unconfirmed_edges, stranded, .. }: Applied) -> Self {
+        Self { result, unconfirmed_edges, stranded }
+    }
+}
 
 impl<T> Page<T> {
     /// `items` come with their cursors, in order.

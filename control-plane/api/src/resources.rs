@@ -7,6 +7,7 @@ use super::once::Create;
 use super::output::{Changed, Created, Page, PageSize, Versioned};
 use axum::Json;
 use axum::response::NoContent;
+use operator::places::Stranded;
 use operator::{Applied, Plan};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -125,11 +126,11 @@ pub(super) async fn replace(
     let revision =
         revision.ok_or_else(|| Code::RevisionRequired.because("send the resource's ETag as If-Match"))?;
     let plan = plan(vec![Edit::Replace(Replacement { resource: resource.clone(), revision })], false);
-    let Applied { revision: written, unconfirmed_edges, .. } = caller.cluster().apply(&plan).await?;
+    let applied = caller.cluster().apply(&plan).await?;
     // A resource that stays the same keeps its revision.
-    let revision = written.filter(|_| resource != before.stored.resource).unwrap_or(revision);
+    let revision = applied.revision.filter(|_| resource != before.stored.resource).unwrap_or(revision);
     let result = Item { stored: Stored { resource, revision, ..before.stored }, ..before };
-    Ok(Versioned(revision, Changed { result, unconfirmed_edges }))
+    Ok(Versioned(revision, Changed::new(result, applied)))
 }
 
 pub(super) async fn delete(
@@ -154,6 +155,10 @@ pub(super) async fn check(caller: Caller<ReadCluster>, Body(write): Body<Write>)
     let (cluster, changes) = (caller.cluster(), write.changes.into_iter().map(Change::from).collect());
     operator::cluster::call(cluster.operator().check(changes, write.expect_shrink)).await?;
     Ok(NoContent)
+}
+
+pub(super) async fn review(caller: Caller<ReadCluster>, Body(write): Body<Write>) -> Result<Json<Stranded>> {
+    Ok(Json(caller.cluster().review(&plan(write.changes, write.expect_shrink)).await?))
 }
 
 fn find<P>(caller: &Caller<P>, id: ResourceId) -> Result<Item> {

@@ -83,7 +83,7 @@ pub(super) async fn change(
     let read = |state: &State| known(state, &name).into_iter().chain(chosen_policy(state, &change)).collect();
     let (after, applied) = caller.change(read, |known| change.plan(known, &name, expected)).await?;
     let result = row(&after, &name)?;
-    Ok(Versioned(result.revision, Changed { result, unconfirmed_edges: applied.unconfirmed_edges }))
+    Ok(Versioned(result.revision, Changed::new(result, applied)))
 }
 
 pub(super) async fn delete(

@@ -2,8 +2,6 @@
 //! state that the operator saw. The write is that of the command line, in the person's name, so voters apply levels and
 //! approvals, and record it.
 
-mod stranded;
-
 use crate::Console;
 use crate::login::Visitor;
 use crate::pages::with_status;
@@ -65,14 +63,9 @@ pub(crate) async fn review(
         return console.missing(&visitor, "this address names no region, node, rollout or key".to_owned());
     };
     let cluster = console.site.cluster(visitor.person.as_ref());
-    let stranded = async {
-        let Change::Drain(scope) = &change else { return None };
-        let known = timeout(READ_MAX, cluster.read_without_leader(&stranded::KINDS)).await.ok()?.ok()?;
-        Some(Value::from(Serde(stranded::by(scope, &known))))
-    };
-    let (known, stranded) = match tokio::join!(change.read(&cluster), stranded) {
-        (Ok(known), stranded) => (known, stranded),
-        (Err(error), _) => return failed(&console, &visitor, &change, None, &error),
+    let known = match change.read(&cluster).await {
+        Ok(known) => known,
+        Err(error) => return failed(&console, &visitor, &change, None, &error),
     };
     let form = Confirmation {
         seen: change.mark(&known),
@@ -80,9 +73,13 @@ pub(crate) async fn review(
         reason: String::new(),
     };
     let is_needless = form.seen == 0 && !matches!(change, Change::Drain(_));
+    let warnings = match cluster.review(&change.plan(&known, &form).unwrap_or_default()).await {
+        Ok(stranded) => stranded.warnings(),
+        Err(why) => vec![format!("it is unknown whom this affects: {why}")],
+    };
     let more = context! {
         stage => if is_needless { "needless" } else { "review" },
-        stranded,
+        warnings,
         tenant => find::<Key>(&known, &change.id()).map(|key| key.tenant.as_str()),
     };
     page(&console, &visitor, &change, Some(&form), more)

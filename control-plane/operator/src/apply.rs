@@ -1,13 +1,13 @@
 //! Gets and applies resources of any kind.
 
-use crate::difference::{self, inner};
+use crate::difference::{self, Action, inner};
 use crate::document::Document;
-use crate::error::{Conflict, Invalid, Result, Unknown};
+use crate::error::{Conflict, Error, Invalid, Result, Unknown};
 use crate::{Cluster, Plan, Resources};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use types::UnixMs;
-use types::intent::{Kind, ResourceId, Revision, Stored};
+use types::intent::{Fault, Kind, Reason, ResourceId, Revision, Stored, is_large_loss};
 
 /// Kinds and single resources; if it is empty, all kinds that operators write.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -87,4 +87,50 @@ pub async fn plan(cluster: &Cluster, wanted: &Document, options: Options) -> Res
         return Err(Conflict::Outdated { changed, removed }.into());
     }
     Ok(Plan { differences, expects_shrink: options.expect_shrink })
+}
+
+/// Fails if a plan prunes so much of a kind that its document was probably cut short. Voters check that too, but only
+/// for each write by itself, and not for a kind that has few resources.
+pub fn check_losses(wanted: &Document, plan: &Plan) -> Result<()> {
+    let count = |kind, action| {
+        plan.differences.iter().filter(|it| it.id.kind() == kind && it.action == action).count()
+    };
+    let fault = |kind: Kind| {
+        let listed = wanted.resources.keys().filter(|id| id.kind() == kind).count();
+        let lost = count(kind, Action::Remove);
+        let of = lost + listed.saturating_sub(count(kind, Action::Add));
+        // One removal is how a small cluster loses a node, and the end of a drain takes nothing away.
+        (lost > 1 && kind != Kind::Drain && is_large_loss(lost * SCALE, of * SCALE)).then(|| Fault {
+            subject: "write".to_owned(),
+            field: "expects_shrink".to_owned(),
+            reason: Reason::Shrink { kind: kind.to_string(), lost: lost as u64, of: of as u64 },
+        })
+    };
+    let faults = Vec::from_iter(wanted.kinds.iter().copied().filter_map(fault));
+    if plan.expects_shrink || faults.is_empty() { Ok(()) } else { Err(Error::Rejected(faults)) }
+}
+
+/// Lets a small kind be judged by the same share as a large one.
+const SCALE: usize = 100;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::document::tests::known;
+    use std::ops::Range;
+
+    #[test]
+    fn a_prune_is_judged_as_a_whole_at_any_size() {
+        let tenants =
+            |all: Range<u32>| String::from_iter(all.map(|at| format!("[[tenant]]\nname = 't{at}'\n")));
+        let is_accepted = |before, after, expects_shrink| {
+            let wanted = Document::parse(&tenants(after)).unwrap();
+            let differences = difference::between(&known(&tenants(before)), &wanted, true);
+            check_losses(&wanted, &Plan { differences, expects_shrink }).is_ok()
+        };
+        assert!(!is_accepted(0..9, 0..1, false) && is_accepted(0..9, 0..1, true));
+        assert!(!is_accepted(0..4_000, 0..2_700, false), "no part of 1,000 removes 30 %");
+        assert!(!is_accepted(0..3, 2..50, false), "additions make up for nothing");
+        assert!(is_accepted(0..2, 0..1, false) && is_accepted(0..10, 0..7, false));
+    }
 }

@@ -1,9 +1,10 @@
 //! Calls to the control plane, each with a timeout.
 
 use crate::error::{Changed, Error, Result};
+use crate::places::Stranded;
 use crate::plan::{Applied, Plan, Unconfirmed};
 use crate::resources::Resources;
-use crate::status;
+use crate::{review, status};
 use client::{Operator, OperatorError};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -70,13 +71,21 @@ impl Cluster {
         self.write(plan.changes(), plan.expects_shrink).await.map(Some)
     }
 
-    /// Writes a plan, and waits briefly until all connected edges use it.
+    /// Writes a plan, and waits briefly until all connected edges use it. The result says whom it has hurt.
     pub async fn apply(&self, plan: &Plan) -> Result<Applied> {
+        let stranded = self.review(plan).await.unwrap_or_default();
         let revision = self.commit(plan).await?;
-        Ok(self.confirmed(plan, revision).await)
+        Ok(Applied { stranded, ..self.confirmed(plan, revision).await })
     }
 
-    /// The second half of [`Self::apply`], for a plan that is written already.
+    /// Whom a plan would hurt. It gives up early, because a change must not depend on its review.
+    pub async fn review(&self, plan: &Plan) -> Result<Stranded> {
+        let slow =
+            |_| Error::unavailable(format!("no response from the control plane within {REVIEW_TIMEOUT:?}"));
+        tokio::time::timeout(REVIEW_TIMEOUT, Box::pin(review::stranded_by(self, plan))).await.map_err(slow)?
+    }
+
+    /// The last step of [`Self::apply`], for a plan that is written already.
     pub async fn confirmed(&self, plan: &Plan, revision: Option<Revision>) -> Applied {
         let mut kinds = BTreeSet::from_iter(plan.differences.iter().map(|difference| difference.id.kind()));
         // Edges do not follow these.
@@ -86,7 +95,12 @@ impl Cluster {
             None => Vec::new(),
         };
         let unconfirmed_edges = edges.iter().map(Unconfirmed::from).collect();
-        Applied { changes: plan.differences.clone(), revision, unconfirmed_edges }
+        Applied {
+            changes: plan.differences.clone(),
+            revision,
+            unconfirmed_edges,
+            stranded: Stranded::default(),
+        }
     }
 
     /// Hosts, operators, tokens and requests for approval.
@@ -119,5 +133,7 @@ pub(crate) async fn change<T>(
 
 /// Electing a leader takes two or three seconds; a write waits for that and tries again.
 const TIMEOUT: Duration = Duration::from_secs(20);
+/// Long enough for an election.
+const REVIEW_TIMEOUT: Duration = Duration::from_secs(5);
 /// Edges confirm a change within the round trip to their voter.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,7 +1,7 @@
 //! Drains regions and nodes: new requests go elsewhere, running ones finish.
 
 use crate::error::{Error, Result};
-use crate::resources::{Resources, all};
+use crate::resources::all;
 use crate::{Cluster, Plan};
 use futures_util::future::join_all;
 use identity::Role;
@@ -12,10 +12,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+use types::UnixMs;
 use types::intent::{
     Deployment, Drain, DrainScope, Expect, Node, NodeKey, Operation, Pool, Resource, ResourceId, Revision,
 };
-use types::{RegionName, UnixMs};
 
 /// A drain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
@@ -69,17 +69,6 @@ pub async fn plan_lift(cluster: &Cluster, scope: &DrainScope) -> Result<Plan> {
         None if known.contains_key(&place) => Ok(Plan::default()),
         None => Err(Error::NotFound(place)),
     }
-}
-
-/// True if no region is left to serve requests.
-pub async fn are_all_regions_drained(cluster: &Cluster) -> Result<bool> {
-    Ok(is_last(&cluster.read(&["region", "drain"]).await?))
-}
-
-fn is_last(known: &Resources) -> bool {
-    let is_drained =
-        |region: &RegionName| known.contains_key(&ResourceId::Drain(DrainScope::Region(region.clone())));
-    known.keys().all(|id| !matches!(id, ResourceId::Region(region) if !is_drained(region)))
 }
 
 /// Waits until nothing runs there, according to edges and to the reports of agents. It has no timeout; drop the future
@@ -202,7 +191,6 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::document::tests::known;
     use types::{LoadFrame, ModelVersion};
 
     fn node(name: &str) -> NodeKey {
@@ -223,16 +211,6 @@ mod tests {
         let nodes = [node("n1"), node("n2")];
         let load = Load::new(&nodes, &[report("n1", 2, 0), report("n2", 9, 6), report("n3", 9, 0)]);
         assert_eq!((load.running, &load.silent[..]), (2, &[node("n2")][..]));
-    }
-
-    #[test]
-    fn the_last_region_is_drained_once_no_other_is_open() {
-        let regions = "[[region]]\nname = 'a'\nlatitude_e6 = 0\nlongitude_e6 = 0\n\
-                       [[region]]\nname = 'b'\nlatitude_e6 = 0\nlongitude_e6 = 0\n\
-                       [[drain]]\nscope = 'a'\nreason = ''\n";
-        assert!(!is_last(&known(regions)));
-        assert!(!is_last(&known(&format!("{regions}[[drain]]\nscope = 'b/n1'\nreason = ''\n"))));
-        assert!(is_last(&known(&format!("{regions}[[drain]]\nscope = 'b'\nreason = ''\n"))));
     }
 
     #[test]

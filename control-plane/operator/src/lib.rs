@@ -6,6 +6,7 @@
 //! In reading order:
 //! - [`context`]: connects with a context file; [`cluster`]: reads and writes; [`error`]: how calls fail
 //! - [`resources`], [`difference`], [`plan`]: what exists, and what would change; [`document`]: resources as TOML
+//! - [`places`], with `review`: whom a plan would hurt
 //! - [`apply`]: gets and applies resources of any kind
 //! - [`tenant`], [`key`], with [`limits`] and [`patch`]; [`usage`]
 //! - [`model`], [`price`], [`deployment`]; [`region`]; [`node`], [`drain`]
@@ -40,10 +41,12 @@ pub mod model;
 pub mod moment;
 pub mod node;
 pub mod patch;
+pub mod places;
 pub mod plan;
 pub mod price;
 pub mod region;
 pub mod resources;
+mod review;
 pub mod rollout;
 pub mod seed;
 pub mod split;

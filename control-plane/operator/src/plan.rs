@@ -1,6 +1,7 @@
 //! Changes that are written together, and their result. Pure.
 
 use crate::difference::Difference;
+use crate::places::Stranded;
 use crate::resources::Resources;
 use client::operator::EdgeStatus;
 use schemars::JsonSchema;
@@ -27,6 +28,9 @@ pub struct Applied {
     pub revision: Option<Revision>,
     /// Edges that do not use the change yet. They may still accept a revoked key, for example.
     pub unconfirmed_edges: Vec<Unconfirmed>,
+    /// Who has lost the last place by it; absent if nobody is known to.
+    #[serde(default, skip_serializing_if = "Stranded::is_empty")]
+    pub stranded: Stranded,
 }
 
 /// An edge that does not use a change yet.

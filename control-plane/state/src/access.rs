@@ -3,9 +3,11 @@
 
 mod api_tokens;
 pub mod decide;
+mod lockout;
 
 pub use api_tokens::NotAuthenticated;
 pub use decide::Denied;
+pub use lockout::Lockout;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,0 +1,321 @@
+//! Where models can be served, for whom, and who loses the last such place by a change. Pure.
+//!
+//! A place is a region in which a server has the model, or in which its deployment has replicas or can get some.
+//! Whether the places that remain have enough room is another question, which [`crate::fleet::headroom`] answers.
+
+#[cfg(test)]
+mod tests;
+
+use crate::Resources;
+use crate::status::{State, Status};
+use schemars::JsonSchema;
+use serde::Serialize;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use types::intent::{Deployment, DrainScope, Kind, Node, Operation, Policy, Resource, ResourceId, Tenant};
+use types::{ModelName, NodeKey, PolicyName, RegionName, TenantName};
+
+/// What decides where requests can go. It borrows from resources that were read before.
+#[derive(Debug, Clone, Default)]
+pub struct Places<'a> {
+    nodes: BTreeMap<&'a NodeKey, &'a Node>,
+    deployments: BTreeMap<&'a ModelName, &'a Deployment>,
+    drained: BTreeSet<&'a DrainScope>,
+    down: BTreeSet<&'a NodeKey>,
+    policies: BTreeMap<&'a PolicyName, &'a Policy>,
+    tenants: BTreeMap<&'a TenantName, &'a Tenant>,
+}
+
+/// The models and tenants that have no place left, so that their requests fail.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, JsonSchema)]
+pub struct Stranded {
+    /// Models that are served nowhere, for any tenant.
+    pub models: Vec<ModelName>,
+    /// Tenants that may not use the places that are left for others. At most 100.
+    pub tenants: Vec<StrandedTenant>,
+    /// How many more such tenants there are.
+    pub more_tenants: usize,
+}
+
+/// A tenant whose residency, or a reservation for others, keeps it from the places that are left.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+pub struct StrandedTenant {
+    pub name: TenantName,
+    /// The models for which it has no place.
+    pub models: Vec<ModelName>,
+    /// The regions that may serve it; null if all may.
+    pub regions: Option<Vec<RegionName>>,
+}
+
+/// The places of each model that has any.
+#[derive(PartialEq)]
+struct Offers<'a>(BTreeMap<&'a ModelName, BTreeSet<Offer<'a>>>);
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Offer<'a> {
+    region: &'a RegionName,
+    /// Empty: for all tenants.
+    reserved_for: &'a [TenantName],
+}
+
+/// All about a tenant that decides which offers it can take. Most tenants share it with many others.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Reach<'a> {
+    regions: Option<&'a [RegionName]>,
+    /// Its name, if a reservation has that.
+    holder: Option<&'a TenantName>,
+}
+
+/// A tenant's reach before and after a change.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Moved<'a> {
+    from: Reach<'a>,
+    to: Reach<'a>,
+}
+
+impl<'a> Places<'a> {
+    /// These kinds say where models are served.
+    pub const LAYOUT: [Kind; 3] = [Kind::Node, Kind::Deployment, Kind::Drain];
+    /// Without these, only models are named.
+    pub const CUSTOMERS: [Kind; 2] = [Kind::Policy, Kind::Tenant];
+
+    /// Resources of other kinds are ignored.
+    pub fn new(resources: impl IntoIterator<Item = &'a Resource>) -> Self {
+        let mut places = Self::default();
+        resources.into_iter().for_each(|resource| places.put(resource));
+        places
+    }
+
+    pub fn from_known(known: &'a Resources) -> Self {
+        Self::new(known.values().map(|stored| &stored.resource))
+    }
+
+    /// Takes into account that the nodes which are down serve nobody.
+    #[must_use]
+    pub fn with_status(self, status: &'a Status) -> Self {
+        let down = status.nodes.iter().flatten().filter(|node| node.state == State::Down);
+        self.with_down(down.map(|node| &node.name))
+    }
+
+    #[must_use]
+    pub fn with_down(mut self, nodes: impl IntoIterator<Item = &'a NodeKey>) -> Self {
+        self.down.extend(nodes);
+        self
+    }
+
+    /// Who has a place now, and none after this drain.
+    pub fn stranded_by_drain(&self, scope: &DrainScope) -> Stranded {
+        let is_open = |it: &DrainScope| it != scope && !self.drained.contains(it);
+        compare((self, &self.offers()), (self, &self.offers_within(is_open, &self.down)))
+    }
+
+    /// Who has a place now, and none after all of these operations.
+    pub fn stranded_by(&self, operations: impl IntoIterator<Item = &'a Operation>) -> Stranded {
+        let after = self.after(operations);
+        compare((self, &self.offers()), (&after, &after.offers()))
+    }
+
+    /// Who has no place now, because of drains and nodes that are down. Also tenants in whose regions nothing runs
+    /// at all. A model that nothing is meant to serve is not among them.
+    pub fn stranded_now(&self) -> Stranded {
+        let (meant, offers) = (self.offers_within(|_| true, &BTreeSet::new()), self.offers());
+        let holders = BTreeSet::from_iter(meant.holders());
+        let reaches = self.tenants.values().map(|tenant| {
+            let reach = self.reach(tenant, &holders);
+            (*tenant, Moved { from: reach, to: reach })
+        });
+        Stranded::new(&meant, &offers, reaches, |moved| match meant.within(moved.from).next() {
+            Some(_) => meant.lost(&offers, moved),
+            None => offers.0.keys().copied().collect(),
+        })
+    }
+
+    /// Whether these operations change any place or any residency. If not, tenants need not be read.
+    pub(crate) fn is_moved_by(&self, operations: impl IntoIterator<Item = &'a Operation>) -> bool {
+        let after = self.after(operations);
+        let has_other_regions =
+            |old: &&Policy| after.policies.get(&old.name).is_some_and(|new| new.regions != old.regions);
+        let has_other_policy =
+            |old: &&Tenant| after.tenants.get(&old.name).is_some_and(|new| new.policy != old.policy);
+        self.offers() != after.offers()
+            || self.policies.values().any(has_other_regions)
+            || self.tenants.values().any(has_other_policy)
+    }
+
+    fn after(&self, operations: impl IntoIterator<Item = &'a Operation>) -> Self {
+        let mut after = self.clone();
+        for operation in operations {
+            match operation {
+                Operation::Put(resource) => after.put(resource),
+                Operation::Delete(id) => after.delete(id),
+            }
+        }
+        after
+    }
+
+    fn put(&mut self, resource: &'a Resource) {
+        match resource {
+            Resource::Node(node) => drop(self.nodes.insert(&node.key, node)),
+            Resource::Deployment(it) => drop(self.deployments.insert(&it.model, it)),
+            Resource::Drain(drain) => drop(self.drained.insert(&drain.scope)),
+            Resource::Policy(policy) => drop(self.policies.insert(&policy.name, policy)),
+            Resource::Tenant(tenant) => drop(self.tenants.insert(&tenant.name, tenant)),
+            _ => {}
+        }
+    }
+
+    /// A region or a model can only go together with the nodes and deployments that name it.
+    fn delete(&mut self, id: &ResourceId) {
+        match id {
+            ResourceId::Node(key) => drop(self.nodes.remove(key)),
+            ResourceId::Deployment(model) => drop(self.deployments.remove(model)),
+            ResourceId::Drain(scope) => drop(self.drained.remove(scope)),
+            ResourceId::Policy(name) => drop(self.policies.remove(name)),
+            ResourceId::Tenant(name) => drop(self.tenants.remove(name)),
+            _ => {}
+        }
+    }
+
+    fn offers(&self) -> Offers<'a> {
+        self.offers_within(|scope| !self.drained.contains(scope), &self.down)
+    }
+
+    fn offers_within(&self, is_open: impl Fn(&DrainScope) -> bool, down: &BTreeSet<&NodeKey>) -> Offers<'a> {
+        let is_up = |key: &NodeKey| self.nodes.contains_key(key) && !down.contains(key);
+        let serves = |node: &&Node| {
+            is_up(&node.key)
+                && node.host().is_none_or(|host| is_up(&host))
+                && node.drain_scopes().all(|it| is_open(&it))
+        };
+        let (mut offers, mut with_agent) = (BTreeMap::<_, BTreeSet<_>>::new(), BTreeSet::new());
+        let mut offer = |model: &'a ModelName, region: &'a RegionName| {
+            // A reservation holds for the whole region, so also for servers that were added there.
+            let scaled = self.deployments.get(model).copied().filter(|it| it.scaling.is_some());
+            let reserved_for = scaled.and_then(|it| it.placement(region)).map_or(&[][..], |it| &it.tenants);
+            offers.entry(model).or_default().insert(Offer { region, reserved_for });
+        };
+        for node in self.nodes.values().copied().filter(serves) {
+            match node.server() {
+                Some(server) => server.models.iter().for_each(|model| offer(model, &node.key.region)),
+                None => drop(with_agent.insert(&node.key.region)),
+            }
+        }
+        for deployment in self.deployments.values().copied() {
+            let can_run =
+                |region: &&RegionName| match deployment.placement(region).and_then(|it| it.scaler.as_ref()) {
+                    Some(_) => is_open(&DrainScope::Region((*region).clone())),
+                    None => with_agent.contains(region),
+                };
+            deployment.regions().filter(can_run).for_each(|region| offer(&deployment.model, region));
+        }
+        Offers(offers)
+    }
+
+    fn reach(&self, tenant: &'a Tenant, holders: &BTreeSet<&TenantName>) -> Reach<'a> {
+        let policy = tenant.policy.as_ref().and_then(|name| self.policies.get(name).copied());
+        Reach {
+            regions: policy.and_then(|policy| policy.regions.as_deref()),
+            holder: holders.contains(&tenant.name).then_some(&tenant.name),
+        }
+    }
+}
+
+/// A tenant that is added or removed loses nothing.
+fn compare<'a>(
+    (before, had): (&Places<'a>, &Offers<'a>),
+    (after, has): (&Places<'a>, &Offers<'a>),
+) -> Stranded {
+    let holders = BTreeSet::from_iter(had.holders().chain(has.holders()));
+    let reaches = after.tenants.values().filter_map(|tenant| {
+        let earlier = before.reach(before.tenants.get(&tenant.name)?, &holders);
+        Some((*tenant, Moved { from: earlier, to: after.reach(tenant, &holders) }))
+    });
+    Stranded::new(had, has, reaches, |moved| had.lost(has, moved))
+}
+
+impl<'a> Offers<'a> {
+    fn holders(&self) -> impl Iterator<Item = &'a TenantName> {
+        self.0.values().flatten().flat_map(|offer| offer.reserved_for)
+    }
+
+    /// The models that have a place within this reach.
+    fn within(&self, reach: Reach<'_>) -> impl Iterator<Item = &'a ModelName> {
+        let fits = move |offer: &Offer<'_>| {
+            reach.regions.is_none_or(|regions| regions.contains(offer.region))
+                && (offer.reserved_for.is_empty()
+                    || reach.holder.is_some_and(|it| offer.reserved_for.contains(it)))
+        };
+        self.0.iter().filter(move |(_, offers)| offers.iter().any(fits)).map(|(model, _)| *model)
+    }
+
+    /// The models that a tenant loses. Empty if it is no worse off than all others, since the models are named anyway.
+    fn lost(&self, after: &Self, Moved { from, to }: Moved<'_>) -> Vec<&'a ModelName> {
+        let kept = BTreeSet::from_iter(after.within(to));
+        let lost = Vec::from_iter(self.within(from).filter(|model| !kept.contains(model)));
+        let is_worse_off =
+            lost.iter().any(|model| after.0.contains_key(model)) || kept.is_empty() && to.regions.is_some();
+        if is_worse_off { lost } else { Vec::new() }
+    }
+}
+
+impl Stranded {
+    /// `lost` is called once for each distinct `Moved`, because a million tenants have only a few.
+    fn new<'a>(
+        before: &Offers<'a>,
+        after: &Offers<'a>,
+        tenants: impl Iterator<Item = (&'a Tenant, Moved<'a>)>,
+        lost: impl Fn(Moved<'a>) -> Vec<&'a ModelName>,
+    ) -> Self {
+        let models = before.0.keys().copied().filter(|model| !after.0.contains_key(model)).cloned().collect();
+        let (mut stranded, mut judged) = (Self { models, ..Self::default() }, BTreeMap::new());
+        for (tenant, moved) in tenants {
+            let models = judged.entry(moved).or_insert_with(|| lost(moved));
+            if models.is_empty() {
+                continue;
+            }
+            if stranded.tenants.len() == TENANTS_MAX {
+                stranded.more_tenants += 1;
+                continue;
+            }
+            stranded.tenants.push(StrandedTenant {
+                name: tenant.name.clone(),
+                models: models.iter().copied().cloned().collect(),
+                regions: moved.to.regions.map(<[_]>::to_vec),
+            });
+        }
+        stranded
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.models.is_empty() && self.tenants.is_empty()
+    }
+
+    /// What a change would do, in a few sentences without a full stop.
+    pub fn warnings(&self) -> Vec<String> {
+        let models = (!self.models.is_empty())
+            .then(|| format!("nothing else serves {}, so those requests will fail", listed(&self.models)));
+        let tenants = self.tenants.iter().take(NAMED_MAX).map(|StrandedTenant { name, models, regions }| {
+            let why = match regions {
+                Some(regions) => format!("may only use {}", listed(regions)),
+                None => "may not use what is reserved for others".to_owned(),
+            };
+            format!("tenant {name} {why}, so its requests for {} will fail", listed(models))
+        });
+        let more = self.tenants.len().saturating_sub(NAMED_MAX) + self.more_tenants;
+        let more = (more > 0).then(|| format!("the same holds for {more} more tenants"));
+        models.into_iter().chain(tenants).chain(more).collect()
+    }
+}
+
+fn listed(names: &[impl Display]) -> String {
+    let named = Vec::from_iter(names.iter().take(NAMED_MAX).map(ToString::to_string)).join(", ");
+    match names.len().saturating_sub(NAMED_MAX) {
+        0 => named,
+        more => format!("{named} and {more} more"),
+    }
+}
+
+/// Keeps a response small although a million tenants may share one residency.
+const TENANTS_MAX: usize = 100;
+/// As many as a person reads before a confirmation.
+const NAMED_MAX: usize = 10;

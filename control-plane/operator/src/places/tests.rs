@@ -1,0 +1,107 @@
+use super::*;
+use crate::difference::between;
+use crate::document::Document;
+use crate::document::tests::known;
+
+fn server(node: &str, models: &str) -> String {
+    format!(
+        "[[node]]\nnode = '{node}'\nzone = 'a'\nkind = 'openai'\nbase_url = 'http://10.0.0.1/v1'\nmodels = {models}\n"
+    )
+}
+
+fn agent(node: &str) -> String {
+    format!("[[node]]\nnode = '{node}'\nzone = 'a'\ningress = '10.0.0.1:7000'\nserver_name = 'n'\n")
+}
+
+fn resident(name: &str, regions: &str) -> String {
+    format!(
+        "[[policy]]\nname = '{name}'\nregions = {regions}\n[[tenant]]\nname = '{name}'\npolicy = '{name}'\n"
+    )
+}
+
+/// `chat` runs in both regions, and `embed` only in `us`. Of two tenants, `globex` may only use `eu`.
+fn two_regions() -> String {
+    server("us/s", "['chat', 'embed']") + &server("eu/s", "['chat']") + &resident("globex", "['eu']") + ACME
+}
+
+fn names(stranded: &Stranded) -> String {
+    let tenants = stranded.tenants.iter().map(|it| format!("{}:{}", it.name, listed(&it.models)));
+    Vec::from_iter(stranded.models.iter().map(ToString::to_string).chain(tenants)).join(" ")
+}
+
+fn by_drain(text: &str, scope: &str) -> String {
+    names(&Places::from_known(&known(text)).stranded_by_drain(&scope.parse().unwrap()))
+}
+
+fn by_pruning(text: &str, wanted: &str) -> String {
+    let known = known(text);
+    let differences = between(&known, &Document::parse(wanted).unwrap(), true);
+    let (places, operations) =
+        (Places::from_known(&known), differences.iter().map(|it| &it.change.operation));
+    let stranded = places.stranded_by(operations.clone());
+    assert!(stranded.is_empty() || places.is_moved_by(operations));
+    names(&stranded)
+}
+
+#[test]
+fn a_drain_names_who_loses_the_last_place_and_nobody_else() {
+    assert_eq!(by_drain(&two_regions(), "eu"), "globex:chat");
+    assert_eq!(by_drain(&two_regions(), "eu/s"), "globex:chat");
+    assert_eq!(by_drain(&two_regions(), "us"), "embed");
+    assert_eq!(by_drain(&(two_regions() + &server("eu/t", "['chat']")), "eu/s"), "");
+    assert_eq!(by_drain(&(two_regions() + "[[drain]]\nscope = 'us'\n"), "eu"), "chat globex:chat");
+}
+
+#[test]
+fn a_node_that_is_down_is_no_place() {
+    let (known, down) = (known(&two_regions()), "eu/s".parse().unwrap());
+    let places = Places::from_known(&known).with_down([&down]);
+    assert_eq!(names(&places.stranded_by_drain(&"us".parse().unwrap())), "chat embed");
+    assert_eq!(names(&places.stranded_by_drain(&"eu".parse().unwrap())), "");
+    assert_eq!(names(&places.stranded_now()), "globex:chat");
+}
+
+#[test]
+fn a_change_is_judged_as_a_whole() {
+    let us = server("us/s", "['chat', 'embed']");
+    assert_eq!(by_pruning(&two_regions(), &us), "globex:chat");
+    assert_eq!(by_pruning(&two_regions(), &(us + &server("eu/new", "['chat']"))), "");
+    assert_eq!(by_pruning(&two_regions(), &resident("acme", "['eu']")), "acme:embed");
+    assert_eq!(by_pruning(&two_regions(), &(resident("globex", "['ap']") + ACME)), "globex:chat");
+    assert_eq!(by_pruning(&two_regions(), &(resident("globex", "['us']") + ACME)), "");
+}
+
+#[test]
+fn a_deployment_needs_an_agent_and_a_reserved_region_is_no_place_for_others() {
+    let text = agent("us/n")
+        + &agent("eu/n")
+        + ACME
+        + "[[tenant]]\nname = 'vip'\n"
+        + "[[deployment]]\nmodel = 'm'\nscaling = { max = 2 }\n\
+           placements = [{ region = 'us' }, { region = 'eu', tenants = ['vip'] }, { region = 'ap' }]\n";
+    assert_eq!(by_drain(&text, "us/n"), "acme:m");
+    assert_eq!(by_drain(&text, "eu"), "");
+    assert_eq!(by_pruning(&text, "deployment = []"), "m");
+}
+
+#[test]
+fn a_tenant_in_whose_regions_nothing_runs_is_stranded_now() {
+    let now = |text: &str| names(&Places::from_known(&known(text)).stranded_now());
+    assert_eq!(now(&two_regions()), "");
+    assert_eq!(now(&(two_regions() + &resident("far", "['ap']"))), "far:chat, embed");
+    assert_eq!(now(&(two_regions() + "[[drain]]\nscope = 'us'\n")), "embed");
+}
+
+#[test]
+fn many_tenants_are_counted() {
+    let tenants =
+        String::from_iter((0..150).map(|at| format!("[[tenant]]\nname = 't{at}'\npolicy = 'globex'\n")));
+    let known = known(&(two_regions() + &tenants));
+    let stranded = Places::from_known(&known).stranded_by_drain(&"eu".parse().unwrap());
+    assert_eq!((stranded.tenants.len(), stranded.more_tenants), (TENANTS_MAX, 51));
+    let warnings = stranded.warnings();
+    assert_eq!(warnings[0], "tenant globex may only use eu, so its requests for chat will fail");
+    assert_eq!(warnings[NAMED_MAX..], ["the same holds for 141 more tenants"]);
+}
+
+const ACME: &str = "[[tenant]]\nname = 'acme'\n";

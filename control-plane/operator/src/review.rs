@@ -1,0 +1,54 @@
+//! Finds out whom a plan would hurt, before it is written. [`Places`] decides; this reads no more than that needs.
+
+use crate::places::{Places, Stranded};
+use crate::{Cluster, Plan, Result, status};
+use std::time::Duration;
+use tokio::time::timeout;
+use types::intent::{Change, Expect, Kind, Operation};
+
+/// The models and tenants that lose their last place by the whole plan, also if it takes several writes.
+pub async fn stranded_by(cluster: &Cluster, plan: &Plan) -> Result<Stranded> {
+    let changes = || plan.differences.iter().map(|difference| &difference.change);
+    if !changes().any(may_strand) {
+        return Ok(Stranded::default());
+    }
+    let operations = Vec::from_iter(changes().map(|change| &change.operation));
+    let ids = operations.iter().map(|operation| operation.id());
+    let (layout, customers): (Vec<_>, Vec<_>) = ids.partition(|id| Places::LAYOUT.contains(&id.kind()));
+    let named = customers.iter().filter(|id| Places::CUSTOMERS.contains(&id.kind()));
+    let named = Vec::from_iter(named.map(ToString::to_string));
+    let all = Vec::from_iter(Places::LAYOUT.into_iter().chain(Places::CUSTOMERS).map(Kind::as_str));
+    // There may be a million tenants, and most changes move nobody.
+    let first = match named.len() <= NAMED_MAX {
+        true => {
+            Places::LAYOUT.map(Kind::as_str).into_iter().chain(named.iter().map(String::as_str)).collect()
+        }
+        false => all.clone(),
+    };
+    let health = async {
+        if layout.is_empty() { None } else { timeout(STATUS_TIMEOUT, status::read(cluster)).await.ok() }
+    };
+    let (known, status) = tokio::join!(cluster.read(&first), health);
+    let (known, status) = (known?, status.unwrap_or_default());
+    if !Places::from_known(&known).with_status(&status).is_moved_by(operations.iter().copied()) {
+        return Ok(Stranded::default());
+    }
+    let known = if first == all { known } else { cluster.read(&all).await? };
+    Ok(Places::from_known(&known).with_status(&status).stranded_by(operations))
+}
+
+fn may_strand(Change { expect, operation }: &Change) -> bool {
+    let is_new = matches!(expect, Expect::Absent | Expect::AbsentOrRemoved);
+    match (operation, operation.id().kind()) {
+        // A new deployment may reserve a region in which servers have the model already.
+        (Operation::Put(_), Kind::Drain | Kind::Deployment) => true,
+        (Operation::Put(_), Kind::Node | Kind::Policy | Kind::Tenant) => !is_new,
+        (Operation::Delete(_), Kind::Node | Kind::Deployment) => true,
+        _ => false,
+    }
+}
+
+/// Well below what one read may name.
+const NAMED_MAX: usize = 500;
+/// A drain may be urgent. Without the status, all nodes count as up.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
