@@ -30,6 +30,7 @@ pub mod login;
 pub mod logs;
 pub mod member;
 pub mod model;
+pub mod names;
 pub mod node;
 pub mod operators;
 pub mod pending;

@@ -121,7 +121,9 @@ const TABLE: &[Rule] = &[
     rule("Identity/Renew", ALL, Some(Viewer)),
     // Only for the edge in the certificate.
     rule("Metering/RollUp", EDGES, None),
-    rule("Metering/Usage", VOTERS, Some(Viewer)),
+    // Edges only for one tenant at a time.
+    rule("Metering/Usage", &[Role::Edge, Role::ControlPlane], Some(Viewer)),
+    rule("Metering/Keys", NONE, Some(Viewer)),
     rule("Metering/Erase", NONE, Some(Admin)),
 ];
 

@@ -10,6 +10,7 @@ use proto::edges::EdgeStatus;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use types::ClusterVersion;
 use types::intent::{Kind, Revision};
 use types::roll_up::EdgeId;
 
@@ -42,13 +43,20 @@ struct Seen {
     is_connected: bool,
     has_rejected: bool,
     heard: Instant,
+    newest_version: ClusterVersion,
 }
 
 impl Edges {
     /// Begins a subscription of an edge that already uses `revision`.
-    pub(crate) fn subscribed(&self, edge: EdgeId, kinds: BTreeSet<Kind>, revision: Revision) -> Subscription {
+    pub(crate) fn subscribed(
+        &self,
+        edge: EdgeId,
+        kinds: BTreeSet<Kind>,
+        revision: Revision,
+        newest_version: ClusterVersion,
+    ) -> Subscription {
         let id = (edge, kinds);
-        let number = self.known().begin(id.clone(), revision, Instant::now());
+        let number = self.known().begin(id.clone(), revision, newest_version, Instant::now());
         Subscription { edges: self.clone(), id, number, acknowledged: revision }
     }
 
@@ -102,10 +110,17 @@ fn in_use(acknowledged: Revision, sent: Revision, checked: Revision) -> Revision
 }
 
 impl Known {
-    fn begin(&mut self, id: SubscriptionId, revision: Revision, now: Instant) -> u64 {
+    fn begin(
+        &mut self,
+        id: SubscriptionId,
+        revision: Revision,
+        newest_version: ClusterVersion,
+        now: Instant,
+    ) -> u64 {
         self.count += 1;
         let number = self.count;
-        let seen = Seen { number, revision, is_connected: true, has_rejected: false, heard: now };
+        let seen =
+            Seen { number, revision, is_connected: true, has_rejected: false, heard: now, newest_version };
         self.newest.insert(id, seen);
         self.forget_gone(SUBSCRIPTIONS_MAX, now);
         number
@@ -129,6 +144,7 @@ impl Known {
             is_connected: seen.is_connected,
             has_rejected: seen.has_rejected,
             silent: now.duration_since(seen.heard),
+            newest_version: seen.newest_version,
         };
         self.newest.iter().map(status).collect()
     }
@@ -150,6 +166,7 @@ fn from_usage<'a>(logs: impl Iterator<Item = &'a Log>, hour: u32) -> impl Iterat
         is_connected: false,
         has_rejected: false,
         silent: Duration::from_secs(3_600) * hours,
+        newest_version: ClusterVersion::from_subscriber(0),
     })
 }
 
@@ -188,7 +205,9 @@ mod tests {
     fn only_the_newest_subscription_of_an_edge_counts() {
         let edges = Edges::default();
         let (edge, kinds) = id("ap-south/e1");
-        let subscribe = |revision| edges.subscribed(edge.clone(), kinds.clone(), Revision(revision));
+        let subscribe = |revision| {
+            edges.subscribed(edge.clone(), kinds.clone(), Revision(revision), ClusterVersion::NEWEST)
+        };
         let mut cut = subscribe(3);
         let mut next = subscribe(3);
         next.acknowledged(Revision(7));
@@ -209,7 +228,7 @@ mod tests {
         let (mut known, began) = (Known::default(), Instant::now());
         let after = |seconds| began + Duration::from_secs(seconds);
         for (edge, seconds) in [("a/stays", 0), ("a/first", 10), ("a/second", 60), ("a/third", 70)] {
-            known.begin(id(edge), Revision(1), after(seconds));
+            known.begin(id(edge), Revision(1), ClusterVersion::NEWEST, after(seconds));
             known.newest.get_mut(&id(edge)).unwrap().is_connected = edge == "a/stays";
         }
         let left = |known: &Known| status(known, after(0)).into_iter().map(|row| row.0).collect::<Vec<_>>();

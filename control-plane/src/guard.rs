@@ -14,9 +14,11 @@ use std::time::Instant;
 use tokio::task::JoinHandle;
 use tonic::{Code, Status};
 use tracing::warn;
-use types::ClusterVersion;
 use types::access::{Act, Action, Bearer, Digest, Holder, Level};
-use types::intent::{Change, ClientId, Kind, Operation, Reason, Resource, RolloutState, Write};
+use types::intent::{
+    Change, ClientId, Expect, Kind, Operation, Reason, Resource, RolloutState, Tenant, Write,
+};
+use types::{ClusterVersion, UnixMs};
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -168,6 +170,11 @@ impl Guard {
         tokio::spawn(async move { guard.record_done(&caller, what).await })
     }
 
+    /// Ends a session of the console at every voter. `session` is when it would expire.
+    pub async fn sign_out(&self, person: &Name, session: UnixMs) -> Result<(), Status> {
+        self.commit(person.holder(), Action::SignOut(session), Vec::new(), None).await
+    }
+
     /// Succeeds if something that only admins may do needs no approval, or has it. `what` must say all about it.
     pub(crate) async fn approve_admin(&self, caller: &Name, what: &str) -> Result<(), Status> {
         if self.raft.state().access().approval_policy().is_none() {
@@ -178,8 +185,13 @@ impl Guard {
 
     /// The same for changes of resources.
     pub(crate) async fn approve_write(&self, caller: &Name, changes: &[Change]) -> Result<(), Status> {
-        let mut kinds = changes.iter().flat_map(|change| guarded_as(&change.operation));
-        let is_guarded = kinds.any(|kind| self.raft.state().access().needs_approval(kind));
+        let is_guarded = {
+            let state = self.raft.state();
+            let others = changes.iter().filter(|change| !only_suspends(&state, change));
+            others
+                .flat_map(|change| guarded_as(&change.operation))
+                .any(|kind| state.access().needs_approval(kind))
+        };
         if !is_guarded {
             return Ok(());
         }
@@ -243,6 +255,16 @@ fn guarded_as(operation: &Operation) -> Vec<Kind> {
         (_, Kind::DnsKey | Kind::Certificate | Kind::Frontend | Kind::Acme) => vec![Kind::Domain],
         (_, kind) => vec![kind],
     }
+}
+
+/// A suspension is as urgent as a revocation. The expected revision proves that nothing else changes with it.
+fn only_suspends(state: &State, Change { expect, operation }: &Change) -> bool {
+    let (Operation::Put(Resource::Tenant(new)), Some(stored)) = (operation, state.get(&operation.id()))
+    else {
+        return false;
+    };
+    let is_suspended = matches!(&stored.resource, Resource::Tenant(old) if *new == Tenant { suspended: true, ..old.clone() });
+    is_suspended && *expect == Expect::Revision(stored.revision)
 }
 
 fn new_session() -> Result<(ClientId, u64), Status> {

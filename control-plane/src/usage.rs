@@ -1,37 +1,69 @@
-//! Receives usage from edges and answers queries of operators. Any voter answers.
+//! Receives usage from edges and answers queries of operators and tenants. Any voter answers.
 
 use crate::authorise::caller;
 use crate::guard::Guard;
 use crate::intent::unavailable;
 use crate::metrics::{Metrics, RollUpOutcome};
+use client::operator::metering::KEYS_MAX;
 use futures_util::stream::{self, BoxStream, StreamExt};
+use identity::Role;
 use metering::{Command, Group, Ledger, Question, Reply};
 use proto::{BadMessage, v1};
 use raft::{Raft, Unavailable};
 use state::State;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Instant;
-use tokio::sync::Semaphore;
+use std::time::{Duration, Instant};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
 use tonic::{Request, Response, Status};
-use types::TenantName;
-use types::intent::ResourceId;
+use types::intent::{Resource, ResourceId};
 use types::roll_up::{Dimension, RollUp, RollUpRefusal, RolledUp, Sums};
+use types::{KeyId, TenantName};
 
 pub(crate) struct UsageService {
     intent: Raft<State>,
     raft: Raft<Ledger>,
     guard: Guard,
     metrics: Arc<Metrics>,
-    queries: Semaphore,
+    queries: Arc<Semaphore>,
+    /// For the queries that edges make for tenants, which must not keep operators waiting.
+    queries_of_tenants: Arc<Semaphore>,
 }
 
 impl UsageService {
     pub(crate) fn new(intent: Raft<State>, raft: Raft<Ledger>, guard: Guard, metrics: Arc<Metrics>) -> Self {
-        Self { intent, raft, guard, metrics, queries: Semaphore::new(QUERIES_MAX) }
+        Self {
+            intent,
+            raft,
+            guard,
+            metrics,
+            queries: Semaphore::new(QUERIES_MAX).into(),
+            queries_of_tenants: Semaphore::new(TENANT_QUERIES_MAX).into(),
+        }
     }
 
     pub(crate) fn service(self) -> v1::metering_server::MeteringServer<Self> {
         v1::metering_server::MeteringServer::new(self).max_decoding_message_size(ROLL_UP_BYTES_MAX)
+    }
+
+    async fn last_hours(&self, keys: &[KeyId]) -> Result<BTreeMap<KeyId, u32>, Status> {
+        let permit = turn(&self.queries).await?;
+        let mut by_tenant: BTreeMap<TenantName, BTreeSet<KeyId>> = BTreeMap::new();
+        for key in keys {
+            if let Some(Resource::Key(key)) =
+                self.intent.state().get(&ResourceId::Key(*key)).map(|it| &it.resource)
+            {
+                by_tenant.entry(key.tenant.clone()).or_default().insert(key.id);
+            }
+        }
+        let snapshot = |(tenant, keys)| (self.raft.state().snapshot(Some(&tenant)), keys);
+        let snapshots = Vec::from_iter(by_tenant.into_iter().map(snapshot));
+        let search = move || {
+            let _permit = permit;
+            snapshots.iter().flat_map(|(snapshot, keys)| snapshot.last_hours(keys)).collect()
+        };
+        tokio::task::spawn_blocking(search).await.map_err(|error| Status::internal(error.to_string()))
     }
 
     async fn count(&self, roll_up: RollUp) -> Result<RolledUp, Unavailable> {
@@ -77,14 +109,20 @@ impl v1::metering_server::Metering for UsageService {
     }
 
     async fn usage(&self, request: Request<v1::UsageRequest>) -> Result<Response<Self::UsageStream>, Status> {
+        let is_for_tenant = caller(&request)?.role == Role::Edge;
         let query = query(&request.into_inner()).map_err(|bad| Status::invalid_argument(bad.to_string()))?;
-        let Ok(_permit) = self.queries.try_acquire() else {
-            return Err(Status::resource_exhausted("too many concurrent usage queries; retry in a moment"));
-        };
+        if is_for_tenant && query.tenant.is_none() {
+            return Err(Status::permission_denied("tenant: an edge must name one"));
+        }
         self.raft.catch_up().await.map_err(|error| unavailable(&error))?;
+        let permit = turn(if is_for_tenant { &self.queries_of_tenants } else { &self.queries }).await?;
         let snapshot = self.raft.state().snapshot(query.tenant.as_ref());
         // Takes a second if the ledger is large.
-        let usage = tokio::task::spawn_blocking(move || snapshot.usage(&query)).await;
+        let usage = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            snapshot.usage(&query)
+        })
+        .await;
         let usage = usage.map_err(|error| Status::internal(error.to_string()))?;
         let usage = usage.map_err(|error| Status::out_of_range(error.to_string()))?;
         let first = v1::UsageReply {
@@ -96,6 +134,24 @@ impl v1::metering_server::Metering for UsageService {
             groups: Vec::new(),
         };
         Ok(Response::new(stream::iter(parts(first, usage.groups).map(Ok)).boxed()))
+    }
+
+    async fn keys(&self, request: Request<v1::KeysRequest>) -> Result<Response<v1::KeysReply>, Status> {
+        let keys = request.into_inner().keys;
+        if keys.len() > KEYS_MAX {
+            return Err(Status::invalid_argument(format!("keys: must have at most {KEYS_MAX} entries")));
+        }
+        let keys: Result<Vec<KeyId>, _> = keys.iter().map(|key| key.parse()).collect();
+        let keys = keys.map_err(|error| Status::invalid_argument(format!("keys: {error}")))?;
+        // Without a leader, what this voter knows is better than nothing.
+        let _ = timeout(WAIT_MAX, async { tokio::join!(self.intent.catch_up(), self.raft.catch_up()) }).await;
+        let hours = self.last_hours(&keys).await?;
+        let state = self.intent.state();
+        let history = |key: &KeyId| v1::KeyHistory {
+            created_by: state.access().key_origin(*key).map(|origin| origin.created_by.to_string()),
+            last_used_hour: hours.get(key).copied(),
+        };
+        Ok(Response::new(v1::KeysReply { keys: keys.iter().map(history).collect() }))
     }
 
     async fn erase(&self, request: Request<v1::EraseRequest>) -> Result<Response<v1::EraseReply>, Status> {
@@ -115,6 +171,12 @@ impl v1::metering_server::Metering for UsageService {
             _ => Err(unavailable(&unexpected_reply())),
         }
     }
+}
+
+/// The permit goes with the work, which continues if the caller leaves.
+async fn turn(queries: &Arc<Semaphore>) -> Result<OwnedSemaphorePermit, Status> {
+    let permit = timeout(WAIT_MAX, queries.clone().acquire_owned()).await.ok().and_then(Result::ok);
+    permit.ok_or_else(|| Status::resource_exhausted("too many concurrent usage queries; retry in a moment"))
 }
 
 fn unexpected_reply() -> Unavailable {
@@ -164,6 +226,9 @@ fn group((group, sums): (Group, Sums)) -> v1::UsageGroup {
 
 /// Each query may take a core for some tenths of a second.
 const QUERIES_MAX: usize = 4;
+/// So all tenants together take at most one core.
+const TENANT_QUERIES_MAX: usize = 1;
+const WAIT_MAX: Duration = Duration::from_secs(1);
 /// Enough for a thousand lines with the longest names.
 const ROLL_UP_BYTES_MAX: usize = 1 << 20;
 /// One message has some tens of kilobytes.

@@ -23,6 +23,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::{Request, Response, Status, Streaming};
+use types::ClusterVersion;
 use types::intent::{Incarnation, Kind, Position, Revision};
 use types::roll_up::EdgeId;
 
@@ -41,6 +42,7 @@ pub(crate) struct Watch {
 struct Subscription {
     interest: Interest,
     resume: Option<Position>,
+    newest_version: ClusterVersion,
 }
 
 impl Watch {
@@ -66,7 +68,12 @@ impl Watch {
         let incarnation = self.raft.state().position().incarnation;
         let has = subscription.resume.filter(|position| position.incarnation == incarnation);
         let revision = has.map(|position| position.revision).unwrap_or_default();
-        Some(self.edges.subscribed(edge, subscription.interest.kinds.clone(), revision))
+        Some(self.edges.subscribed(
+            edge,
+            subscription.interest.kinds.clone(),
+            revision,
+            subscription.newest_version,
+        ))
     }
 
     pub(crate) fn service(self) -> v1::watch_server::WatchServer<Self> {
@@ -93,7 +100,7 @@ impl v1::watch_server::Watch for Watch {
         let subscription = parse(&self.cluster, first_message(&mut inbound).await?)?;
         authorise(&name, &subscription.interest)?;
         let edge = self.edge(&name, &subscription);
-        let Subscription { interest, resume } = subscription;
+        let Subscription { interest, resume, .. } = subscription;
         let interest = Interest { reader: name.role, ..interest };
         // One update is being sent and one waits. A slow subscriber gets larger updates, not more of them.
         let (sender, updates) = mpsc::channel(1);
@@ -132,7 +139,7 @@ async fn first_message(inbound: &mut Streaming<v1::SubscriberMessage>) -> Result
 }
 
 fn parse(cluster: &str, subscribe: v1::Subscribe) -> Result<Subscription, Status> {
-    let v1::Subscribe { cluster: wanted, resume, kinds, region, newer_kinds } = subscribe;
+    let v1::Subscribe { cluster: wanted, resume, kinds, region, newer_kinds, newest_version } = subscribe;
     if wanted != cluster {
         return Err(Status::failed_precondition(format!(
             "cluster: this is {cluster}, not {}",
@@ -153,7 +160,8 @@ fn parse(cluster: &str, subscribe: v1::Subscribe) -> Result<Subscription, Status
         incarnation: Incarnation(position.incarnation),
         revision: Revision(position.revision),
     });
-    Ok(Subscription { interest: Interest { kinds, region, reader: Role::Operator }, resume })
+    let newest_version = ClusterVersion::from_subscriber(newest_version);
+    Ok(Subscription { interest: Interest { kinds, region, reader: Role::Operator }, resume, newest_version })
 }
 
 /// Agents run on many hosts, so they may read only what their own region runs. Neither they nor name servers may read
@@ -214,10 +222,9 @@ mod tests {
     fn refused(cluster: &str, kinds: &[&str], region: Option<&str>) -> Option<(Code, String)> {
         let subscribe = v1::Subscribe {
             cluster: cluster.to_owned(),
-            resume: None,
             kinds: kinds.iter().map(ToString::to_string).collect(),
             region: region.map(ToOwned::to_owned),
-            newer_kinds: Vec::new(),
+            ..v1::Subscribe::default()
         };
         parse("c1", subscribe).err().map(|status| (status.code(), status.message().to_owned()))
     }

@@ -22,6 +22,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 use types::admin::dns::ROUND_TRIPS_PATH;
+use types::admin::limits::LIMITS_PATH;
 use types::admin::request::TROUBLED_PATH;
 use types::admin::route::RouteQuery;
 use types::admin::traffic::TRAFFIC_PATH;
@@ -54,6 +55,7 @@ pub(crate) fn routes(pages: Pages) -> Router {
         .route(TRAFFIC_PATH, get(traffic))
         .route(TROUBLED_PATH, get(troubled))
         .route("/requests/{id}", get(request))
+        .route(LIMITS_PATH, get(limits))
         .route("/route", get(route))
         .route("/running", get(running))
         .route("/unreachable", get(unreachable))
@@ -80,6 +82,10 @@ async fn traffic(State(pages): State<Arc<Pages>>) -> Response {
 
 async fn troubled(State(pages): State<Arc<Pages>>) -> Response {
     json(StatusCode::OK, proto::json::text(&pages.edge.decisions.troubled(&pages.name)))
+}
+
+async fn limits(State(pages): State<Arc<Pages>>) -> Response {
+    json(StatusCode::OK, proto::json::text(&pages.edge.limits_met.list(pages.edge.clock.now())))
 }
 
 /// The agents that do not respond to this edge's probes, and why.

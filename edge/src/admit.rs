@@ -166,7 +166,7 @@ fn degrade(edge: &Edge, caller: &Caller, admitted: &mut Admitted, reservation: &
 }
 
 /// Looks up a model by name or alias, if the API key may use it. Tenants do not learn what exists outside of their
-/// regions: the response is the same as for a model that does not exist.
+/// regions, or only for others: the response is the same as for a model that does not exist.
 pub(crate) fn model(
     table: &RoutingTable,
     caller: &Caller,
@@ -188,7 +188,7 @@ fn placed(table: &RoutingTable, caller: &Caller, name: &str) -> Option<(ModelNam
     let regions = table.regions_for(name, &caller.tenant, caller.regions());
     let model =
         table.models.get_key_value(name).filter(|(_, model)| table.is_placed(model, regions.as_deref()));
-    model.map(|(name, model)| (name.clone(), *model))
+    model.filter(|_| caller.may_know(name, &table.private)).map(|(name, model)| (name.clone(), *model))
 }
 
 /// Shortens a model's name for error messages.

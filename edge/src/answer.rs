@@ -18,14 +18,14 @@ use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
 use crate::relay::pass_through::relay_pass_through;
 use crate::relay::relay;
-use crate::request::authenticate::authenticate;
+use crate::request::authenticate::{authenticate, check_suspension};
 use crate::request::body_bytes::BodyBytes;
 use crate::request::receive::{self, Target};
 use crate::request::{Kind, cors, prefix};
 use crate::request_record::Record;
 use crate::shadow::Shadow;
 use crate::tenant_table::Caller;
-use crate::{models, parse, translate};
+use crate::{models, own_usage, parse, translate};
 use bytes::Bytes;
 use openai::messages::Purpose;
 use openai::pass_through::Summary;
@@ -71,6 +71,9 @@ impl Answer for Arc<Edge> {
         if client.path() == READY_PATH && matches!(client.method(), "GET" | "HEAD") {
             let (Ok(()) | Err(ClientGone)) = Box::pin(self.answer_health_check(client)).await;
             return;
+        }
+        if matches!(client.path(), own_usage::PATH | own_usage::PAGE_PATH) {
+            return Box::pin(self.answer_about_usage(client)).await;
         }
         let mut record = Record::begin(self, client.address());
         let mut received = self.receive(client, &mut record).await;
@@ -152,6 +155,7 @@ impl Edge {
         let caller = authenticate(&self.tenants, client, self.clock.wall())?;
         let traceparent = receive::traceparent(client);
         let decision = record.authenticated(caller.tenant.clone(), traceparent.as_deref());
+        check_suspension(&caller)?;
         let kind = match target {
             Target::Post(kind) => kind,
             Target::ListVoices => {
@@ -185,6 +189,28 @@ impl Edge {
         Ok(Some(Request { caller, decision, kind, body, held, content_type, session, traceparent }))
     }
 
+    /// This depends on the control plane, so it counts in no objective.
+    async fn answer_about_usage(&self, client: &mut Client) {
+        let mut record = Record::own(self);
+        let steps = async {
+            let id = record.request_id();
+            if !self.cors_origins.is_empty() && cors::allow(&self.cors_origins, client, id).await? {
+                return Ok(());
+            }
+            receive::head_of_read(client)?;
+            if client.path() == own_usage::PAGE_PATH {
+                return own_usage::page(client, id).await;
+            }
+            self.check_certificate()?;
+            let caller = authenticate(&self.tenants, client, self.clock.wall())?;
+            check_suspension(&caller)?;
+            own_usage::show(self, client, &caller, id).await
+        };
+        if let Err(stop) = steps.await {
+            reject(&stop, &mut Recipient::new(Destination::Client(client)), &mut record).await;
+        }
+    }
+
     /// Like [`Self::receive`], for a body that is in memory.
     fn accept(
         &self,
@@ -196,6 +222,7 @@ impl Edge {
         record.operation = kind.operation();
         self.check_certificate()?;
         let decision = record.authenticated(caller.tenant.clone(), None);
+        check_suspension(&caller)?;
         let held = BodyBytes::whole(caller.entry.clone(), body.len())?;
         Ok(Request {
             caller,

@@ -6,6 +6,8 @@ use crate::config::Config;
 use crate::decision_log::DecisionLog;
 use crate::demand::Flows;
 use crate::held::Held;
+use crate::ledger::Ledger;
+use crate::limits_met::LimitsMet;
 use crate::metrics::Metrics;
 use crate::network::upstream::Upstreams;
 use crate::network::workers::Workers;
@@ -24,8 +26,8 @@ use crate::traces::Traces;
 use crate::usage_log::Recorder;
 use crate::waking::Wakes;
 use arc_swap::ArcSwapOption;
-use client::Dialer;
 use client::responses::remote::Remote;
+use client::{Dialer, Operator, VoterList};
 use identity::Live;
 use identity::files::Paths;
 use parking_lot::{Mutex, MutexGuard};
@@ -69,6 +71,8 @@ pub(crate) struct Edge {
     pub(crate) resume_buffer: Arc<ResumeBuffer>,
     pub(crate) kept_responses: Mutex<client::responses::store::Store>,
     pub(crate) kept_at_voters: Remote,
+    pub(crate) ledger: Ledger,
+    pub(crate) limits_met: LimitsMet,
     pub(crate) decisions: DecisionLog,
     pub(crate) upstreams: Upstreams,
     pub(crate) workers: Workers,
@@ -98,7 +102,7 @@ impl Edge {
         workers: Workers,
         metrics: Arc<Metrics>,
         usage_recorder: Arc<Recorder>,
-        kept_at_voters: Remote,
+        voters: &VoterList,
     ) -> Self {
         let identity = dialer.identity();
         Self {
@@ -123,7 +127,9 @@ impl Edge {
             shadow_room: Arc::new(Semaphore::new(SHADOW_KIB_MAX)),
             resume_buffer: ResumeBuffer::new(RESUME_BYTES_MAX),
             kept_responses: Mutex::default(),
-            kept_at_voters,
+            kept_at_voters: Remote::new(dialer.clone(), voters.clone()),
+            ledger: Ledger::new(Operator::new(dialer.clone(), voters.clone())),
+            limits_met: LimitsMet::default(),
             decisions: DecisionLog::default(),
             upstreams: Upstreams::new(
                 &Paths::in_dir(&config.identity).authority,

@@ -1,7 +1,8 @@
 //! Receives the intent, which is what operators configured: first from disk, then live from the control plane.
 //!
 //! The routing table and the tenant table are updated separately. So a new key does not wait for a routing table, and a
-//! rejected routing table does not keep a revoked key valid.
+//! rejected routing table does not keep a revoked key valid. Both know which models are private, so that a model is
+//! private whichever of them is behind.
 
 use crate::Edge;
 use crate::config::Config;
@@ -59,7 +60,10 @@ pub(crate) fn open(
             interest(ROUTING, &[&from_intent::KINDS[..], &Certificates::KINDS].concat()),
             routing,
         )?,
-        tenants: Follower::open(interest(TENANTS, &[Kind::Policy, Kind::Tenant, Kind::Key]), tenants)?,
+        tenants: Follower::open(
+            interest(TENANTS, &[Kind::Policy, Kind::Tenant, Kind::Key, Kind::Model]),
+            tenants,
+        )?,
     };
     if sabotage::is_off("static-stability") {
         let (edge, mut state) = (edge.clone(), followers.routing.state());

@@ -57,6 +57,7 @@ pub(crate) enum Cause {
     ClientGone,
     InvalidRequest,
     InvalidKey,
+    TenantSuspended,
     ModelNotFound,
     ModelNotAllowed,
     NoAllowedRegion,
@@ -90,6 +91,7 @@ types::text_enum! { Cause {
     ClientGone: "client_gone",
     InvalidRequest: "invalid_request",
     InvalidKey: "invalid_api_key",
+    TenantSuspended: "tenant_suspended",
     ModelNotFound: "model_not_found",
     ModelNotAllowed: "model_not_allowed",
     NoAllowedRegion: "no_allowed_region",
@@ -128,6 +130,7 @@ impl Cause {
             Self::ClientGone
             | Self::InvalidRequest
             | Self::InvalidKey
+            | Self::TenantSuspended
             | Self::ModelNotFound
             | Self::ModelNotAllowed
             | Self::NoAllowedRegion

@@ -35,6 +35,14 @@ pub(crate) enum Refusal {
     BadKey,
     #[error("the API key has expired; use a new one")]
     ExpiredKey,
+    #[error("this tenant is suspended; contact the operator of this service")]
+    Suspended,
+    #[error(
+        "usage cannot be read now, because this edge cannot reach the control plane; other requests are not affected"
+    )]
+    UsageUnreachable,
+    #[error("usage is read too often; try again in a few seconds")]
+    UsageReadTooOften { retry_after: Duration },
     #[error("this API key may not use the model {model:?}")]
     ModelNotAllowed { model: String },
     #[error("this edge has not received its {missing} from the control plane yet; try again later")]
@@ -98,6 +106,8 @@ impl Refusal {
             Self::WrongMethod { .. } => (405, REQUEST, "method_not_allowed"),
             Self::WebSocket => (426, REQUEST, "websocket_not_supported"),
             Self::NoKey | Self::BadKey | Self::ExpiredKey => (401, REQUEST, "invalid_api_key"),
+            Self::Suspended => (403, REQUEST, "tenant_suspended"),
+            Self::UsageUnreachable => (503, SERVER, "usage_unavailable"),
             Self::ModelNotAllowed { .. } => (403, REQUEST, "model_not_allowed"),
             Self::NotReady { .. } | Self::KeptResponsesUnreachable => (503, SERVER, "not_ready"),
             Self::Encoded { .. } => (415, REQUEST, "unsupported_content_encoding"),
@@ -107,6 +117,7 @@ impl Refusal {
             Self::BodyMalformed => (400, REQUEST, "invalid_body"),
             Self::TooManyRequests
             | Self::TooManyBytes
+            | Self::UsageReadTooOften { .. }
             | Self::ServersLimited { .. }
             | Self::NoRoute(NoRoute::RateLimited { .. }) => (429, "requests", "rate_limit_exceeded"),
             Self::OverLimit(over) => match over.limit {
@@ -139,6 +150,7 @@ impl Refusal {
     pub(crate) fn cause(&self, status: u16) -> Cause {
         match (self, status) {
             (Self::UnknownModel { .. }, _) => Cause::ModelNotFound,
+            (Self::Suspended, _) => Cause::TenantSuspended,
             (Self::ModelNotAllowed { .. }, _) => Cause::ModelNotAllowed,
             (Self::NoRoute(NoRoute::Residency), _) => Cause::NoAllowedRegion,
             (Self::ServersLimited { .. } | Self::NoRoute(NoRoute::RateLimited { .. }), _) => {
@@ -168,13 +180,16 @@ impl Refusal {
                 guessed(wait)
             }
             Self::NoRoute(NoRoute::RateLimited { wait }) => *wait,
-            Self::Starting { retry_after } => Duration::from_secs(1).max(*retry_after),
+            Self::Starting { retry_after } | Self::UsageReadTooOften { retry_after } => {
+                Duration::from_secs(1).max(*retry_after)
+            }
             Self::OverLimit(over) => over.wait?,
             Self::ServersLimited { retry_after } => retry_after.unwrap_or(Duration::from_secs(1)),
             Self::NoRoute(NoRoute::Residency) => return None,
             Self::NoRoute(_)
             | Self::NotReady { .. }
             | Self::KeptResponsesUnreachable
+            | Self::UsageUnreachable
             | Self::UsageLogFull => Duration::from_secs(2),
             Self::AttemptsFailed { retry_after, .. } => {
                 retry_after.as_ref().map_or(Duration::from_secs(1), guessed)

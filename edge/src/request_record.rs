@@ -18,8 +18,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use types::{
-    ModelName, ModelVersion, Money, Monotonic, NodeKey, Price, Priority, RegionName, RequestId, TenantName,
-    UnixMs, VersionName,
+    LimitId, ModelName, ModelVersion, Money, Monotonic, NodeKey, Price, Priority, RegionName, RequestId,
+    TenantName, UnixMs, VersionName,
 };
 use usage::{Closed, Opened, Outcome, Served};
 
@@ -268,6 +268,10 @@ impl<'a> Record<'a> {
         self.all_failed = matches!(refusal, Refusal::AttemptsFailed { .. } | Refusal::ServersLimited { .. });
         if let Refusal::OverLimit(over) = refusal {
             self.edge.metrics.over_limit.with_label_values(&[over.limit.as_str()]).inc();
+            if let Some(tenant) = self.tenant.clone() {
+                let limit = LimitId { tenant, subject: over.subject.clone(), limit: over.limit };
+                self.edge.limits_met.note(limit, self.edge.clock.now());
+            }
         }
     }
 

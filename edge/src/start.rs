@@ -20,7 +20,6 @@ use crate::usage_log::ship::keep_shipping;
 use crate::usage_log::spool::{Spool, SpoolError};
 use crate::{Edge, fleet_report, intent, probe};
 use client::process_stream::Process;
-use client::responses::remote::Remote;
 use client::{Dialer, VoterList};
 use daemon::handover::{HandoverError, ListeningSockets, READY_MAX, SocketKind};
 use daemon::sabotage;
@@ -70,9 +69,8 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
     let store = quota_store(&config, &cluster, &metrics)?;
     let dialer = Dialer::new(identity.clone()).through(config.dial_map.clone());
     let voters = VoterList::open(config.control_plane.clone(), &config.data);
-    let kept = Remote::new(dialer.clone(), voters.clone());
     let edge =
-        Edge::new(&config, &dialer, store, workers.clone(), metrics.clone(), usage_recorder.clone(), kept);
+        Edge::new(&config, &dialer, store, workers.clone(), metrics.clone(), usage_recorder.clone(), &voters);
     let emptied = CancellationToken::new();
     let tracing = collector.zip(config.traces.as_ref()).map(|(collector, settings)| {
         Traces::new(

@@ -12,7 +12,7 @@ use client::responses::Owner;
 use client::{Changed, Event, Snapshot};
 use parking_lot::RwLock;
 use row::{KeyRow, PolicyRow, TenantRow};
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::mem;
 use std::ops::Deref;
 use std::sync::atomic::AtomicUsize;
@@ -20,7 +20,7 @@ use std::sync::{Arc, OnceLock};
 use subtle::ConstantTimeEq;
 use types::intent::{
     EnginePriority, Key, Kind, Limits, NearLimit, OnStale, Policy, PromptCache, Resource, ResourceId, Resume,
-    Stored,
+    Stored, Tenant,
 };
 use types::{ApiKey, KeyId, ModelName, Priority, RegionName, TenantName, UnixMs};
 
@@ -35,9 +35,13 @@ struct Rows {
     keys: HashSet<KeyRow>,
     tenants: HashSet<TenantRow>,
     policies: HashSet<PolicyRow>,
+    private_models: PrivateModels,
     /// Only tenants that have sent requests to this edge have an entry. With a million tenants, most never do.
     entries: HashMap<TenantName, Arc<TenantEntry>>,
 }
+
+/// `None` in most clusters, so that requests have no count of references to share.
+type PrivateModels = Option<Arc<BTreeSet<ModelName>>>;
 
 /// What a tenant uses of this edge now. It stays the same when the tenant's configuration changes.
 #[derive(Debug, Default)]
@@ -61,6 +65,7 @@ pub(crate) struct Caller {
     row: TenantRow,
     policy: Option<PolicyRow>,
     key: KeyRow,
+    private_models: PrivateModels,
 }
 
 /// Where requests of a tenant may go at one moment. Each attempt of a request looks again. `None` if the tenant was
@@ -95,23 +100,23 @@ impl TenantTable {
     /// response does not reveal which ids exist.
     pub(crate) fn owner(&self, shown: &ApiKey, now: UnixMs) -> Result<Caller, KeyRefused> {
         let hash = shown.hash();
-        let (key, tenant) = {
+        let (key, tenant, private_models) = {
             let rows = self.rows.read();
             let rows = rows.as_ref().ok_or(KeyRefused::NoTable)?;
             let key = rows.keys.get(&shown.id()).cloned();
             let tenant = key.as_ref().and_then(|key| rows.tenant_of(key));
-            (key, tenant)
+            (key, tenant, rows.private_models.clone())
         };
         let kept = key.as_ref().map_or(&[0; 32], |key| key.hash.as_bytes());
         let proven: bool = hash.as_bytes().ct_eq(kept).into();
         let key = key.filter(|_| proven).ok_or(KeyRefused::Unknown)?;
-        if key.expires_unix_ms.is_some_and(|expires| expires <= now) {
+        if key.expires_unix_ms.has_passed(now) {
             return Err(KeyRefused::Expired);
         }
         let (row, policy, entry) = tenant.ok_or(KeyRefused::Unknown)?;
         let tenant = row.name.clone();
         let entry = entry.unwrap_or_else(|| self.add_entry(&tenant));
-        Ok(Caller { tenant, entry, row, policy, key })
+        Ok(Caller { tenant, entry, row, policy, key, private_models })
     }
 
     fn add_entry(&self, tenant: &TenantName) -> Arc<TenantEntry> {
@@ -187,6 +192,10 @@ impl TenantTable {
         rows.policy_of(rows.tenants.get(&owner.tenant).filter(|tenant| tenant.owner() == *owner)?)?
     }
 
+    pub(crate) fn has_key(&self, tenant: &TenantName, id: KeyId) -> bool {
+        self.rows.read().as_ref().and_then(|rows| rows.keys.get(&id)).is_some_and(|key| key.tenant == *tenant)
+    }
+
     pub(crate) fn is_loaded(&self) -> bool {
         self.rows.read().is_some()
     }
@@ -209,6 +218,7 @@ impl Rows {
                     self.entries.remove(name);
                 }
                 Event::Delete(ResourceId::Policy(name)) => drop(self.policies.remove(name)),
+                Event::Delete(ResourceId::Model(name)) => self.set_private(name, false),
                 Event::Delete(_) => {}
             }
         }
@@ -219,6 +229,17 @@ impl Rows {
         KeyRow::from_stored(stored).map(|row| self.keys.replace(row));
         TenantRow::from_stored(stored).map(|row| self.tenants.replace(row));
         PolicyRow::from_stored(stored).map(|row| self.policies.replace(row));
+        if let Resource::Model(model) = &stored.resource {
+            self.set_private(&model.name, model.private);
+        }
+    }
+
+    fn set_private(&mut self, model: &ModelName, is_private: bool) {
+        if is_private {
+            Arc::make_mut(self.private_models.get_or_insert_default()).insert(model.clone());
+        } else if let Some(private) = &mut self.private_models {
+            Arc::make_mut(private).remove(model);
+        }
     }
 
     fn has(&self, id: &ResourceId) -> bool {
@@ -329,15 +350,39 @@ impl Caller {
         self.key.id
     }
 
-    /// Whether the key may use the model.
+    pub(crate) fn key(&self) -> &Key {
+        &self.key
+    }
+
+    pub(crate) fn settings(&self) -> &Tenant {
+        &self.row
+    }
+
+    /// It tells this tenant from an earlier one of the same name.
+    pub(crate) fn created(&self) -> UnixMs {
+        self.row.owner().created
+    }
+
+    /// Whether the lists of the key and of its tenant allow the model.
     pub(crate) fn may_use(&self, model: &str) -> bool {
-        let models = self.key.models.as_ref();
-        models.is_none_or(|models| models.iter().any(|name| name.as_str() == model))
+        let allows = |list: Option<&[ModelName]>| list.is_none_or(|list| is_among(list, model));
+        allows(self.key.models.as_deref()) && allows(self.row.models.as_deref())
+    }
+
+    /// False for a private model of others. `routed` has the private models of the routing table.
+    pub(crate) fn may_know(&self, model: &str, routed: &BTreeSet<ModelName>) -> bool {
+        let is_private =
+            routed.contains(model) || self.private_models.as_ref().is_some_and(|it| it.contains(model));
+        !is_private || is_among(&self.row.private_models, model)
     }
 
     fn policy(&self) -> Option<&Policy> {
         self.policy.as_deref()
     }
+}
+
+fn is_among(models: &[ModelName], model: &str) -> bool {
+    models.iter().any(|name| name.as_str() == model)
 }
 
 /// Finds references to missing resources after a change. Checks only what changed, unless a tenant or policy was

@@ -4,6 +4,7 @@ use crate::bad::{BadMessage, parse};
 use crate::v1;
 use std::collections::BTreeSet;
 use std::time::Duration;
+use types::ClusterVersion;
 use types::intent::{Kind, Revision};
 use types::roll_up::EdgeId;
 
@@ -20,6 +21,8 @@ pub struct EdgeStatus {
     pub has_rejected: bool,
     /// Since the edge was last heard.
     pub silent: Duration,
+    /// It ignores the fields of newer versions.
+    pub newest_version: ClusterVersion,
 }
 
 impl From<&EdgeStatus> for v1::EdgeStatus {
@@ -32,6 +35,7 @@ impl From<&EdgeStatus> for v1::EdgeStatus {
             connected: status.is_connected,
             rejected: status.has_rejected,
             silent_ms: u64::try_from(status.silent.as_millis()).unwrap_or(u64::MAX),
+            newest_version: status.newest_version.number(),
         }
     }
 }
@@ -49,6 +53,7 @@ impl TryFrom<v1::EdgeStatus> for EdgeStatus {
             is_connected: wire.connected,
             has_rejected: wire.rejected,
             silent: Duration::from_millis(wire.silent_ms),
+            newest_version: ClusterVersion::from_subscriber(wire.newest_version),
         })
     }
 }

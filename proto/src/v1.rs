@@ -201,6 +201,15 @@ pub struct Tenant {
     /// At most one per model.
     #[prost(message, repeated, tag = "6")]
     pub model_limits: ::prost::alloc::vec::Vec<ModelLimits>,
+    /// Cluster version 13 or later, like the fields below. Absent: all models.
+    #[prost(message, optional, tag = "8")]
+    pub models: ::core::option::Option<Names>,
+    #[prost(string, repeated, tag = "9")]
+    pub private_models: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "10")]
+    pub suspended: bool,
+    #[prost(bool, tag = "11")]
+    pub share_usage: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Key {
@@ -219,6 +228,9 @@ pub struct Key {
     /// In addition to the tenant's limits. Absent: none.
     #[prost(message, optional, tag = "6")]
     pub limits: ::core::option::Option<Limits>,
+    /// Cluster version 13 or later.
+    #[prost(string, optional, tag = "7")]
+    pub name: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Model {
@@ -234,6 +246,9 @@ pub struct Model {
     pub fallbacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, optional, tag = "5")]
     pub long_context: ::core::option::Option<::prost::alloc::string::String>,
+    /// Cluster version 13 or later.
+    #[prost(bool, tag = "6")]
+    pub private: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Version {
@@ -1647,6 +1662,9 @@ pub struct Subscribe {
     /// Kinds that were added after cluster version 1. A voter skips those that it does not know.
     #[prost(string, repeated, tag = "5")]
     pub newer_kinds: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The newest cluster version whose fields the subscriber knows. Absent: 12 or older.
+    #[prost(uint32, tag = "6")]
+    pub newest_version: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Position {
@@ -4248,6 +4266,27 @@ pub struct UsageGroup {
     #[prost(message, optional, tag = "8")]
     pub sums: ::core::option::Option<UsageSums>,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeysRequest {
+    /// At most 10,000 ids of API keys.
+    #[prost(string, repeated, tag = "1")]
+    pub keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct KeysReply {
+    /// In the order of the request.
+    #[prost(message, repeated, tag = "1")]
+    pub keys: ::prost::alloc::vec::Vec<KeyHistory>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyHistory {
+    /// "operator/<name>". Absent for a key from before cluster version 13.
+    #[prost(string, optional, tag = "1")]
+    pub created_by: ::core::option::Option<::prost::alloc::string::String>,
+    /// Hours since 1970. Absent: the ledger has no usage of it.
+    #[prost(uint32, optional, tag = "2")]
+    pub last_used_hour: ::core::option::Option<u32>,
+}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum UsageDimension {
@@ -4392,7 +4431,7 @@ pub mod metering_client {
             req.extensions_mut().insert(GrpcMethod::new("rhumb.v1.Metering", "RollUp"));
             self.inner.unary(req, path, codec).await
         }
-        /// Linearizable: includes all roll-ups that were acknowledged before the call.
+        /// Linearizable: includes all roll-ups that were acknowledged before the call. Edges must name a tenant.
         pub async fn usage(
             &mut self,
             request: impl tonic::IntoRequest<super::UsageRequest>,
@@ -4413,6 +4452,25 @@ pub mod metering_client {
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("rhumb.v1.Metering", "Usage"));
             self.inner.server_streaming(req, path, codec).await
+        }
+        /// Who has created keys, and when they were last used. Without a leader, as far as this voter knows.
+        pub async fn keys(
+            &mut self,
+            request: impl tonic::IntoRequest<super::KeysRequest>,
+        ) -> std::result::Result<tonic::Response<super::KeysReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/rhumb.v1.Metering/Keys");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("rhumb.v1.Metering", "Keys"));
+            self.inner.unary(req, path, codec).await
         }
         pub async fn erase(
             &mut self,
@@ -4459,11 +4517,16 @@ pub mod metering_server {
             >
             + std::marker::Send
             + 'static;
-        /// Linearizable: includes all roll-ups that were acknowledged before the call.
+        /// Linearizable: includes all roll-ups that were acknowledged before the call. Edges must name a tenant.
         async fn usage(
             &self,
             request: tonic::Request<super::UsageRequest>,
         ) -> std::result::Result<tonic::Response<Self::UsageStream>, tonic::Status>;
+        /// Who has created keys, and when they were last used. Without a leader, as far as this voter knows.
+        async fn keys(
+            &self,
+            request: tonic::Request<super::KeysRequest>,
+        ) -> std::result::Result<tonic::Response<super::KeysReply>, tonic::Status>;
         async fn erase(
             &self,
             request: tonic::Request<super::EraseRequest>,
@@ -4630,6 +4693,49 @@ pub mod metering_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/rhumb.v1.Metering/Keys" => {
+                    #[allow(non_camel_case_types)]
+                    struct KeysSvc<T: Metering>(pub Arc<T>);
+                    impl<T: Metering> tonic::server::UnaryService<super::KeysRequest>
+                    for KeysSvc<T> {
+                        type Response = super::KeysReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::KeysRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Metering>::keys(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = KeysSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -6040,6 +6146,9 @@ pub struct EdgeStatus {
     /// Time since the edge was last heard. For one that is only known from its usage, rounded up to hours.
     #[prost(uint64, tag = "7")]
     pub silent_ms: u64,
+    /// As in Subscribe.
+    #[prost(uint32, tag = "8")]
+    pub newest_version: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VotersRequest {}

@@ -144,7 +144,12 @@ pub async fn unconfirmed(cluster: &Cluster, plan: &Plan, revision: Option<Revisi
     edges
 }
 
-fn render(Unconfirmed { edge, rejected, silent_seconds, .. }: &Unconfirmed, later: &str) -> String {
+fn render(Unconfirmed { edge, rejected, outdated, silent_seconds, .. }: &Unconfirmed, later: &str) -> String {
+    if *outdated {
+        return format!(
+            "{edge} runs an older release, which ignores suspensions, the models of tenants and private models; upgrade it"
+        );
+    }
     if *rejected {
         return format!("{edge} has rejected it and keeps its previous state; the log of the edge says why");
     }
@@ -172,6 +177,7 @@ mod tests {
             edge: "ap-south/e1".parse().unwrap(),
             connected: false,
             rejected,
+            outdated: false,
             silent_seconds,
         };
         let expected = "ap-south/e1 has not confirmed it; last heard 40 s ago; \

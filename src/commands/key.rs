@@ -2,18 +2,18 @@
 
 use crate::commands::change::{self, Confirmed, Removed};
 use crate::commands::limits::{self, RemovedLimits};
-use crate::commands::{ClusterOptions, pending};
+use crate::commands::{ClusterOptions, names, pending};
 use clap::{Args, Subcommand};
 use operator::key::{self, KeyChange, NewKey, Row};
 use operator::seed::Seed;
-use operator::{Error, moment};
+use operator::{Cluster, Error, moment};
 use serde::Serialize;
 use std::time::Duration;
 use terminal::table::table;
 use terminal::{duration, say, stdout};
 use types::id::BadId;
 use types::intent::{Limits, ResourceId};
-use types::{KeyId, ModelName, TenantName};
+use types::{KeyId, KeyName, ModelName, TenantName};
 
 #[derive(Debug, Subcommand)]
 pub enum Key {
@@ -21,9 +21,9 @@ pub enum Key {
     ///
     /// The key's limits apply in addition to the tenant's and cannot be higher.
     Create(Box<Create>),
-    /// Change a key's limits; options that are not given keep their value
+    /// Change a key's name, lifetime, models and limits; options that are not given keep their value
     Set(Box<Set>),
-    /// List keys, without their secrets
+    /// List keys with their creators and last use, without their secrets
     List {
         /// Only keys of this tenant
         #[arg(long, value_name = "NAME")]
@@ -46,6 +46,9 @@ pub struct Create {
     /// Tenant to create the key for
     #[arg(long, value_name = "NAME")]
     tenant: TenantName,
+    /// What people call the key
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    name: Option<KeyName>,
     /// Lifetime, such as 30d [default: unlimited]
     #[arg(long, value_name = "TIME", value_parser = duration::parse_some)]
     expires_in: Option<Duration>,
@@ -63,6 +66,15 @@ pub struct Set {
     /// Key ID: the 16 characters after `rk_`
     #[arg(value_parser = parse_id)]
     id: KeyId,
+    /// What people call the key; an empty text removes the name
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    name: Option<String>,
+    /// Lifetime from now on, such as 30d, or never
+    #[arg(long, value_name = "TIME", value_parser = lifetime)]
+    expires_in: Option<Lifetime>,
+    /// Models that the key can use, separated by commas, or all
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    models: Option<Vec<ModelName>>,
     #[command(flatten)]
     limits: limits::LimitOptions,
     #[command(flatten)]
@@ -70,6 +82,10 @@ pub struct Set {
     #[command(flatten)]
     at: ClusterOptions,
 }
+
+/// `None` for `never`.
+#[derive(Debug, Clone, Copy)]
+struct Lifetime(Option<Duration>);
 
 /// What `key create --json` prints.
 #[derive(Debug, Serialize)]
@@ -107,20 +123,17 @@ impl Key {
 impl Create {
     async fn run(self) -> anyhow::Result<()> {
         let cluster = self.at.connect().await?;
-        // The model may be created later, but more often its name is misspelled.
-        if let Some(models) = &self.models {
-            let known = cluster.read(&["model"]).await?;
-            for model in
-                models.iter().filter(|model| !known.contains_key(&ResourceId::Model((*model).clone())))
-            {
-                say!("note: model/{model} does not exist; the key can use it once it is created");
-            }
-        }
+        note_unknown_models(&cluster, self.models.iter().flatten()).await?;
         let limits = self.limits.change(&RemovedLimits::default()).apply_to(Limits::NONE);
         let create = async |seed: &Seed| {
             let (tenant, models, key) = (self.tenant.clone(), self.models.clone(), key::from_seed(seed));
-            let new =
-                NewKey { tenant, expires_unix_ms: self.expires_in.map(|it| seed.now + it), models, limits };
+            let new = NewKey {
+                tenant,
+                name: self.name.clone(),
+                expires_unix_ms: self.expires_in.map(|it| seed.now + it),
+                models,
+                limits,
+            };
             cluster.commit(&new.plan(&key)).await.map(|_| key)
         };
         let key = pending::approved_with(&self.at, create).await?;
@@ -134,7 +147,13 @@ impl Create {
 impl Set {
     async fn run(self) -> anyhow::Result<()> {
         let cluster = self.at.connect().await?;
-        let wanted = KeyChange { limits: self.limits.change(&self.lifted), ..KeyChange::default() };
+        let name = self.name.map(|name| (!name.is_empty()).then(|| name.parse()).transpose()).transpose()?;
+        let wanted = KeyChange {
+            name,
+            expires_unix_ms: self.expires_in.map(|Lifetime(lasts)| lasts.map(moment::from_now)),
+            models: self.models.map(|models| names::unless("all", models)),
+            limits: self.limits.change(&self.lifted),
+        };
         let plan = key::plan_change(&cluster, self.id, &wanted, None).await?;
         let revision = change::set(&cluster, &plan, ResourceId::Key(self.id)).await?;
         let unconfirmed_edges = change::unconfirmed(&cluster, &plan, revision).await;
@@ -145,6 +164,25 @@ impl Set {
     }
 }
 
+/// A model may be created later, but more often its name is misspelled.
+pub async fn note_unknown_models(
+    cluster: &Cluster,
+    models: impl Iterator<Item = &ModelName>,
+) -> operator::Result<()> {
+    let ids = Vec::from_iter(models.cloned().map(ResourceId::Model));
+    if !ids.is_empty() {
+        let known = cluster.read(&["model"]).await?;
+        for id in ids.iter().filter(|id| !known.contains_key(id)) {
+            say!("note: {id} does not exist; the key can use it once it is created");
+        }
+    }
+    Ok(())
+}
+
+fn lifetime(text: &str) -> Result<Lifetime, &'static str> {
+    (text != "never").then(|| duration::parse_some(text)).transpose().map(Lifetime)
+}
+
 /// Reads the id of a key, also out of the whole key: people copy what they have.
 pub fn parse_id(text: &str) -> Result<KeyId, BadId> {
     let id = text.strip_prefix("rk_").unwrap_or(text);
@@ -152,13 +190,9 @@ pub fn parse_id(text: &str) -> Result<KeyId, BadId> {
 }
 
 pub fn render(rows: &[Row]) -> String {
-    let head = ["KEY", "TENANT", "MODELS", "EXPIRES", "CREATED", "LIMITS"];
+    let head = ["KEY", "TENANT", "NAME", "MODELS", "EXPIRES", "CREATED", "BY", "LAST USED", "LIMITS"];
     let now = moment::now();
     let cells = |row: &Row| {
-        let models = row
-            .models
-            .as_ref()
-            .map(|models| models.iter().map(ModelName::as_str).collect::<Vec<_>>().join(","));
         let expires = match row.expires_unix_ms {
             None => "never".to_owned(),
             Some(at) if at <= now => "expired".to_owned(),
@@ -167,9 +201,12 @@ pub fn render(rows: &[Row]) -> String {
         [
             row.id.to_string(),
             row.tenant.to_string(),
-            models.unwrap_or("all".to_owned()),
+            row.name.as_ref().map_or("-".to_owned(), ToString::to_string),
+            names::render("all", row.models.as_deref()),
             expires,
             moment::shown(row.created_unix_ms),
+            row.created_by.as_ref().map_or("-".to_owned(), ToString::to_string),
+            row.last_used_unix_ms.map_or("-".to_owned(), moment::shown),
             limits::render(&row.limits),
         ]
     };

@@ -6,14 +6,14 @@ mod prefetch;
 
 use crate::commands::context::{self, ContextOptions};
 use crate::commands::price::{self, Price};
-use crate::commands::{ClusterOptions, change};
+use crate::commands::{ClusterOptions, change, names};
 use clap::{Args, Subcommand};
-use operator::model::{self, Row, Timeouts, VersionRow};
-use operator::moment;
+use operator::model::{self, Row, Timeouts, VersionRow, audience};
+use operator::{Applied, moment};
 use terminal::table::printable;
 use terminal::table::table;
-use types::ModelName;
 use types::intent::VersionEngine;
+use types::{ModelName, TenantName};
 
 #[derive(Debug, Subcommand)]
 pub enum Model {
@@ -41,6 +41,23 @@ pub enum Model {
         timeouts: TimeoutOptions,
         #[command(flatten)]
         at: ContextOptions,
+    },
+    /// Make a model exist only for some tenants; to others it looks like an unknown one
+    Restrict {
+        /// Name of the model in the API
+        name: ModelName,
+        /// All tenants that may use it, separated by commas, or none
+        #[arg(long, value_name = "NAMES", value_delimiter = ',', required = true)]
+        tenants: Vec<TenantName>,
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
+    /// Make a private model exist for all tenants
+    Publish {
+        /// Name of the model in the API
+        name: ModelName,
+        #[command(flatten)]
+        at: ClusterOptions,
     },
     /// Set the price of a model's tokens, per million
     ///
@@ -87,14 +104,24 @@ impl Model {
                 change::set(&cluster, &plan, format!("model/{name}")).await?;
                 Ok(())
             }
+            Self::Restrict { name, tenants, at } => {
+                set_audience(&name, Some(&names::unless("none", tenants).unwrap_or_default()), &at).await
+            }
+            Self::Publish { name, at } => set_audience(&name, None, &at).await,
             Self::Price(price) => price.run().await,
             Self::List { at } => {
                 let rows = model::list(&at.connect().await?).await?;
                 at.output.print(&rows, || render_list(&rows))
             }
             Self::Show { name, at } => {
-                let row = model::get(&at.connect().await?, &name).await?;
-                at.output.print(&row, || render(&row))
+                let cluster = at.connect().await?;
+                let row = model::get(&cluster, &name).await?;
+                let mut text = render(&row);
+                if row.private && !at.output.json {
+                    let tenants = audience::tenants(&cluster, &name).await?;
+                    text += &format!("private to: {}\n", names::render("none", Some(&tenants)));
+                }
+                at.output.print(&row, || text)
             }
         }
     }
@@ -104,6 +131,20 @@ impl From<TimeoutOptions> for Timeouts {
     fn from(TimeoutOptions { first_token_seconds, stall_seconds }: TimeoutOptions) -> Self {
         Self { first_token_seconds, stall_seconds }
     }
+}
+
+async fn set_audience(
+    name: &ModelName,
+    tenants: Option<&[TenantName]>,
+    at: &ClusterOptions,
+) -> anyhow::Result<()> {
+    let cluster = at.connect().await?;
+    let plan = audience::plan_change(&cluster, name, tenants).await?;
+    let revision = change::set(&cluster, &plan, format!("model/{name}")).await?;
+    let unconfirmed_edges = change::unconfirmed(&cluster, &plan, revision).await;
+    let applied =
+        Applied { changes: plan.differences, revision, unconfirmed_edges, stranded: Default::default() };
+    at.output.print(&applied, String::new)
 }
 
 /// The environment and the arguments of an engine, much as a shell would have them.

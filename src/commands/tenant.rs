@@ -2,40 +2,54 @@
 
 use crate::commands::change::{self, Confirmed, Removed, Reviewed};
 use crate::commands::limits::{self, RemovedLimits};
-use crate::commands::{ClusterOptions, key};
+use crate::commands::{ClusterOptions, key, names};
 use clap::{Args, Subcommand};
-use operator::Cluster;
-use operator::moment;
 use operator::tenant::history::{History, Inherited};
-use operator::tenant::{self, NewTenant, Row, TenantChange};
+use operator::tenant::{self, NewTenant, Row, TenantChange, limits_met};
+use operator::{Cluster, api_token, moment};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::str::FromStr;
 use terminal::confirm::confirm;
 use terminal::table::table;
 use terminal::{say, stdout};
+use types::admin::limits::LimitMet;
 use types::intent::{BadNearLimit, EnginePriority, NearLimit, OnStale, PromptCache, ResourceId, Resume};
-use types::{ModelName, Priority, RegionName, TenantName};
+use types::{ClusterVersion, ModelName, Priority, RegionName, TenantName};
 
 #[derive(Debug, Subcommand)]
 pub enum Tenant {
     /// Create a tenant; options for its policy create a policy of the same name
     Create(Box<Create>),
-    /// Change a tenant's limits and policy; options that are not given keep their value
+    /// Change a tenant's limits, models and policy; options that are not given keep their value
     Set(Box<Set>),
+    /// Reject all requests of a tenant, whichever key they have; running ones finish
+    Suspend {
+        /// Name of the tenant
+        name: TenantName,
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
+    /// End a suspension
+    Unsuspend {
+        /// Name of the tenant
+        name: TenantName,
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
     /// List tenants
     List {
         #[command(flatten)]
         at: ClusterOptions,
     },
-    /// Show a tenant, its policy and its keys
+    /// Show a tenant, its policy, its keys, and the limits that it meets now
     Show {
         /// Name of the tenant
         name: TenantName,
         #[command(flatten)]
         at: ClusterOptions,
     },
-    /// Remove a tenant; revoke its keys first
+    /// Remove a tenant, and end its API tokens; revoke its keys first
     Delete {
         /// Name of the tenant
         name: TenantName,
@@ -54,6 +68,8 @@ pub struct Create {
     #[command(flatten)]
     limits: limits::LimitOptions,
     #[command(flatten)]
+    access: AccessOptions,
+    #[command(flatten)]
     policy_options: PolicyOptions,
     #[command(flatten)]
     at: ClusterOptions,
@@ -71,6 +87,8 @@ pub struct Set {
     #[command(flatten)]
     lifted: RemovedLimits,
     #[command(flatten)]
+    access: AccessOptions,
+    #[command(flatten)]
     policy_options: PolicyOptions,
     /// Do not ask for confirmation if the tenant loses the last place of a model
     #[arg(long)]
@@ -79,10 +97,24 @@ pub struct Set {
     at: ClusterOptions,
 }
 
+/// What the keys of a tenant may use and see.
+#[derive(Debug, Args)]
+struct AccessOptions {
+    /// The only models that its keys may use, separated by commas, or all [default: all]
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    models: Option<Vec<ModelName>>,
+    /// The private models that exist for it, separated by commas, or none [default: none]
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    private_models: Option<Vec<ModelName>>,
+    /// Whether each of its keys may read the usage and limits of the whole tenant, at /v1/usage [default: false]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    share_usage: Option<bool>,
+}
+
 /// Options that go into the tenant's policy.
 #[derive(Debug, Args)]
 pub struct PolicyOptions {
-    /// Regions that may serve the tenant, separated by commas [default: all]
+    /// Regions that may serve the tenant, separated by commas, or all [default: all]
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     regions: Option<Vec<RegionName>>,
     /// Priority when capacity is short: interactive, standard or batch, which is preempted first
@@ -135,6 +167,14 @@ struct WithKeys {
     keys: Vec<operator::key::Row>,
 }
 
+/// What `show --json` prints.
+#[derive(Debug, Serialize)]
+struct Shown {
+    #[serde(flatten)]
+    tenant: WithKeys,
+    limits_met: Vec<LimitMet>,
+}
+
 /// What `create --json` prints.
 #[derive(Debug, Serialize)]
 struct Created {
@@ -149,19 +189,30 @@ impl Tenant {
         match self {
             Self::Create(create) => create.run().await,
             Self::Set(set) => set.run().await,
+            Self::Suspend { name, at } => set(&name, &suspension(true), true, &at).await,
+            Self::Unsuspend { name, at } => set(&name, &suspension(false), true, &at).await,
             Self::List { at } => {
-                let known = at.connect().await?.read(&["tenant", "policy", "key"]).await?;
+                let cluster = at.connect().await?;
+                let known = cluster.read(&["tenant", "policy", "key"]).await?;
+                let mut all_keys = Vec::from_iter(operator::key::rows(&known));
+                // The table only counts them.
+                if at.output.json {
+                    operator::key::add_histories(&cluster, &mut all_keys).await?;
+                }
                 let mut keys: BTreeMap<_, Vec<_>> = BTreeMap::new();
-                operator::key::rows(&known)
-                    .for_each(|key| keys.entry(key.tenant.clone()).or_default().push(key));
+                all_keys.into_iter().for_each(|key| keys.entry(key.tenant.clone()).or_default().push(key));
                 let with_keys =
                     |tenant: Row| WithKeys { keys: keys.remove(&tenant.name).unwrap_or_default(), tenant };
                 let rows: Vec<_> = tenant::rows(&known).into_iter().map(with_keys).collect();
                 at.output.print(&rows, || render_list(&rows))
             }
             Self::Show { name, at } => {
-                let row = get(&at.connect().await?, &name).await?;
-                at.output.print(&row, || format!("{}\n{}", render(&row.tenant), key::render(&row.keys)))
+                let cluster = at.connect().await?;
+                let (tenant, limits_met) =
+                    tokio::join!(get(&cluster, &name), limits_met::read(&cluster, &name));
+                let shown = Shown { tenant: tenant?, limits_met };
+                let Shown { tenant: WithKeys { tenant, keys }, limits_met } = &shown;
+                at.output.print(&shown, || format!("{}\n{}", render(tenant, limits_met), key::render(keys)))
             }
             Self::Delete { name, yes, at } => {
                 let cluster = at.connect().await?;
@@ -172,6 +223,7 @@ impl Tenant {
                     plan => plan?,
                 };
                 say!("{plan}");
+                announce_tokens(&cluster, &name).await?;
                 if !confirm("Remove it?", yes)? {
                     return Ok(());
                 }
@@ -187,11 +239,12 @@ impl Tenant {
 
 impl Create {
     async fn run(self) -> anyhow::Result<()> {
-        let Self { name, limits, policy_options, at } = self;
+        let Self { name, limits, access, policy_options, at } = self;
         let cluster = at.connect().await?;
         let history = History::read(&cluster, &name).await?;
         let settings =
-            TenantChange { limits: limits.change(&RemovedLimits::default()), ..policy_options.into() };
+            TenantChange { limits: limits.change(&RemovedLimits::default()), ..access.with(policy_options) };
+        key::note_unknown_models(&cluster, settings.models.iter().flatten().flatten()).await?;
         let new = NewTenant { name: name.clone(), settings };
         if new.exists(&cluster).await? {
             say!("nothing to do: tenant/{name} exists with these settings");
@@ -208,32 +261,71 @@ impl Create {
 
 impl Set {
     async fn run(self) -> anyhow::Result<()> {
-        let Self { name, model, limits, lifted, policy_options, yes, at } = self;
-        let mut wanted = TenantChange::from(policy_options);
+        let Self { name, model, limits, lifted, access, policy_options, yes, at } = self;
+        let mut wanted = access.with(policy_options);
         match model {
             None => wanted.limits = limits.change(&lifted),
             Some(model) => wanted.model_limits = Some(Some([(model, Some(limits.change(&lifted)))].into())),
         }
-        let cluster = at.connect().await?;
-        let plan = tenant::plan_change(&cluster, &name, &wanted, None).await?;
-        let stranded = change::review(&cluster, &plan).await;
-        if !change::accepts(&stranded, yes)? {
-            return Ok(());
-        }
-        let revision = change::set(&cluster, &plan, format!("tenant/{name}")).await?;
-        let unconfirmed_edges = change::unconfirmed(&cluster, &plan, revision).await;
-        if at.output.json {
-            let change = Confirmed { change: get(&cluster, &name).await?, unconfirmed_edges };
-            stdout::print_json(&Reviewed { change, stranded })?;
-        }
-        Ok(())
+        set(&name, &wanted, yes, &at).await
     }
+}
+
+impl AccessOptions {
+    fn with(self, policy: PolicyOptions) -> TenantChange {
+        TenantChange {
+            models: self.models.map(|models| names::unless("all", models)),
+            private_models: self
+                .private_models
+                .map(|models| names::unless("none", models).unwrap_or_default()),
+            share_usage: self.share_usage,
+            ..policy.into()
+        }
+    }
+}
+
+fn suspension(is_suspended: bool) -> TenantChange {
+    TenantChange { suspended: Some(is_suspended), ..TenantChange::default() }
+}
+
+async fn set(name: &TenantName, wanted: &TenantChange, yes: bool, at: &ClusterOptions) -> anyhow::Result<()> {
+    let cluster = at.connect().await?;
+    let plan = tenant::plan_change(&cluster, name, wanted, None).await?;
+    key::note_unknown_models(&cluster, wanted.models.iter().flatten().flatten()).await?;
+    let stranded = change::review(&cluster, &plan).await;
+    if !change::accepts(&stranded, yes)? {
+        return Ok(());
+    }
+    let revision = change::set(&cluster, &plan, format!("tenant/{name}")).await?;
+    let unconfirmed_edges = change::unconfirmed(&cluster, &plan, revision).await;
+    if at.output.json {
+        let change = Confirmed { change: get(&cluster, name).await?, unconfirmed_edges };
+        stdout::print_json(&Reviewed { change, stranded })?;
+    }
+    Ok(())
+}
+
+/// Says what the removal of a tenant does to its API tokens.
+async fn announce_tokens(cluster: &Cluster, name: &TenantName) -> operator::Result<()> {
+    let version = operator::model::cluster_version(cluster).await?;
+    if version < ClusterVersion::ISSUES_API_TOKENS {
+        return Ok(());
+    }
+    for api_token::Row { name: token, .. } in api_token::for_tenant(cluster, name).await? {
+        match version.require(ClusterVersion::GOVERNS_TENANTS) {
+            Ok(()) => say!("- API token {token} ends for this tenant"),
+            Err(_) => say!(
+                "note: API token {token} stays valid for this name; run `rhumb api-token revoke {token}`"
+            ),
+        }
+    }
+    Ok(())
 }
 
 impl From<PolicyOptions> for TenantChange {
     fn from(options: PolicyOptions) -> Self {
         Self {
-            regions: options.regions.map(Some),
+            regions: options.regions.map(|regions| names::unless("all", regions)),
             priority: options.priority,
             resume: options.resume,
             on_stale: options.on_stale,
@@ -274,7 +366,7 @@ async fn get(cluster: &Cluster, name: &TenantName) -> operator::Result<WithKeys>
 }
 
 fn render_list(rows: &[WithKeys]) -> String {
-    let head = ["TENANT", "REGIONS", "PRIORITY", "RESUME", "KEYS", "LIMITS"];
+    let head = ["TENANT", "STATE", "REGIONS", "PRIORITY", "RESUME", "KEYS", "LIMITS"];
     let cells = |WithKeys { tenant: row, keys }: &WithKeys| {
         let models = match row.model_limits.len() {
             0 => String::new(),
@@ -282,7 +374,8 @@ fn render_list(rows: &[WithKeys]) -> String {
         };
         [
             row.name.to_string(),
-            render_regions(row),
+            state(row).to_owned(),
+            names::render("all", row.regions.as_deref()),
             row.priority.to_string(),
             row.resume.to_string(),
             keys.len().to_string(),
@@ -292,14 +385,12 @@ fn render_list(rows: &[WithKeys]) -> String {
     table(head, rows.iter().map(cells))
 }
 
-fn render_regions(row: &Row) -> String {
-    match &row.regions {
-        None => "all".to_owned(),
-        Some(regions) => regions.iter().map(RegionName::as_str).collect::<Vec<_>>().join(","),
-    }
+fn state(row: &Row) -> &'static str {
+    if row.suspended { "suspended" } else { "active" }
 }
 
-fn render(row: &Row) -> String {
+fn render(row: &Row, limits_met: &[LimitMet]) -> String {
+    let met = |met: &LimitMet| format!("{}, {} s ago", limits_met::in_words(met), met.ago_seconds);
     let or_none = |text: Option<String>| text.unwrap_or("none".to_owned());
     let line = |name: &str, value: &dyn std::fmt::Display| format!("{name:20} {value}\n");
     let per_model = row.model_limits.iter();
@@ -307,8 +398,12 @@ fn render(row: &Row) -> String {
         per_model.map(|(model, limits)| line(&format!("limits for {model}"), &limits::render(limits)));
     [
         line("tenant", &row.name),
+        line("state", &state(row)),
+        limits_met.iter().map(|it| line("meets limit", &met(it))).collect(),
+        line("models", &names::render("all", row.models.as_deref())),
+        line("private models", &names::render("none", Some(&row.private_models))),
         line("policy", &or_none(row.policy.as_ref().map(ToString::to_string))),
-        line("regions", &render_regions(row)),
+        line("regions", &names::render("all", row.regions.as_deref())),
         line("priority", &row.priority),
         line("resume", &row.resume),
         line("limits", &limits::render(&row.limits)),
@@ -321,6 +416,7 @@ fn render(row: &Row) -> String {
         line("keeps responses", &or_none(row.keep_responses_seconds.map(|seconds| format!("{seconds} s")))),
         line("fallbacks", &if row.fallbacks { "yes" } else { "no" }),
         line("engine fields", &if row.engine_fields { "yes" } else { "no" }),
+        line("shares usage", &if row.share_usage { "yes" } else { "no" }),
         line("created", &moment::shown(row.created_unix_ms)),
         line("revision", &row.revision),
     ]

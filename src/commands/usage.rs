@@ -66,6 +66,9 @@ struct Show {
     /// Group by these, separated by commas
     #[arg(long, value_name = "WHAT", value_delimiter = ',', default_value = "model", value_parser = dimension())]
     by: Vec<Dimension>,
+    /// Print CSV, for a spreadsheet
+    #[arg(long, conflicts_with = "json")]
+    csv: bool,
     #[command(flatten)]
     at: ClusterOptions,
 }
@@ -123,7 +126,7 @@ impl Reconcile {
 
 impl Show {
     async fn run(self) -> anyhow::Result<()> {
-        let Self { tenant, key, model, region, during: During { from, to }, by, at } = self;
+        let Self { tenant, key, model, region, during: During { from, to }, by, csv, at } = self;
         // Wrong usage is reported also without a cluster.
         operator::usage::period(from, to, Hour::now())?;
         let mut query = Query { tenant, key, model, region, from, to, by };
@@ -138,7 +141,7 @@ impl Show {
             stdout::print_json(&report)?;
             return Ok(());
         }
-        stdout::print(&render(&report, &query.by))?;
+        stdout::print(&if csv { report.to_csv(&query.by) } else { render(&report, &query.by) })?;
         say!("{} to {} (UTC), ledger revision {}", report.from, report.to, report.revision);
         let unpriced = report.totals.unpriced_requests;
         if unpriced > 0 {
@@ -156,8 +159,9 @@ fn render(report: &Report, by: &[Dimension]) -> String {
     let numbers = ["REQUESTS", "PROMPT", "CACHED", "COMPLETION", "COST"].map(str::to_owned);
     let head = heads.chain(numbers).collect();
     let rows = report.by.iter().map(|row| {
-        let values = row.group.iter().map(|(by, value)| match &row.version_name {
-            Some(name) if *by == Dimension::Version => name.clone(),
+        let values = row.group.iter().map(|(by, value)| match (by, &row.version_name, &row.key_name) {
+            (Dimension::Version, Some(name), _) => name.clone(),
+            (Dimension::Key, _, Some(name)) => format!("{value} ({name})"),
             _ => value.clone(),
         });
         values.chain(cells(&row.amounts)).collect()
@@ -225,8 +229,10 @@ mod tests {
         };
         let by = parse::<Usage>("--by region,model").unwrap().show.by;
         let group = by.iter().copied().zip(["eu-west", "large"].map(str::to_owned)).collect();
-        let (totals, rows) =
-            (sums.into(), vec![operator::usage::Row { version_name: None, group, amounts: sums.into() }]);
+        let (totals, rows) = (
+            sums.into(),
+            vec![operator::usage::Row { version_name: None, key_name: None, group, amounts: sums.into() }],
+        );
         let report =
             Report { totals, by: rows, from: String::new(), to: String::new(), revision: 1, notes: vec![] };
         assert_eq!(

@@ -23,7 +23,7 @@ use terminal::options::Output;
 use terminal::say;
 use types::access::join::port;
 use types::access::{Grant, Level};
-use types::intent::{Deployment, Key, Model, Placement, Rare, Resource, Tenant, Version};
+use types::intent::{Deployment, Key, Model, Placement, Resource, Tenant, Version};
 use types::{ApiKey, HostPort, ModelName, NodeKey, NodeName, RegionName, TenantName, ZoneName};
 
 #[derive(Debug, Args)]
@@ -244,14 +244,7 @@ impl Init {
         let placements = self.regions.iter().map(|region| Placement::per_node(region.clone(), 1)).collect();
         Ok([
             Resource::Tenant(Tenant::named(tenant.clone())),
-            Resource::Key(Key {
-                id: key.id(),
-                tenant,
-                hash: key.hash(),
-                expires_unix_ms: None,
-                models: Rare::default(),
-                limits: Rare::default(),
-            }),
+            Resource::Key(Key::new(key, tenant)),
             Resource::Model(Model::named(model.clone())),
             Resource::Version(Box::new(Version::new(
                 version,

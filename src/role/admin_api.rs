@@ -7,6 +7,7 @@ use futures_util::future::BoxFuture;
 use identity::Name;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
+use types::UnixMs;
 use types::access::Level;
 
 pub const API: Api = Api { serve, link: admin_api::link };
@@ -45,5 +46,11 @@ impl Guard for VoterGuard {
 
     fn record(&self, caller: Name, what: String) -> JoinHandle<()> {
         self.0.record_in_background(caller, what)
+    }
+
+    fn sign_out(&self, person: Name, session: UnixMs) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            self.0.sign_out(&person, session).await.map_err(|status| status.message().to_owned())
+        })
     }
 }

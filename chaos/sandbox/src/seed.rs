@@ -11,7 +11,7 @@ use operator::resources::all;
 use std::collections::BTreeMap;
 use types::intent::{
     Agent, Change, Deployment, DrainScope, Expect, Key, Kind, Model, Node, NodeKey, NodeKind, Operation,
-    Rare, Region, Resource, ResourceId, Stored, Tenant, Version, Zone,
+    Region, Resource, ResourceId, Stored, Tenant, Version, Zone,
 };
 use types::{ApiKey, ModelName, RegionName, TenantName, places};
 
@@ -75,14 +75,7 @@ impl Seed {
         };
         Self {
             regions: layout.hosts().map(region).collect(),
-            key: Key {
-                id: key.id(),
-                tenant: tenant(),
-                hash: key.hash(),
-                expires_unix_ms: None,
-                models: Rare::default(),
-                limits: Rare::default(),
-            },
+            key: Key::new(key, tenant()),
             key_is_new,
             version: Version::new(
                 served.version,

@@ -15,6 +15,7 @@ use http::HeaderValue;
 use http::header::AUTHORIZATION;
 use http::request::Parts;
 use identity::Name;
+use operator::resources::Fields;
 use operator::{Applied, Cluster, Plan, Resources};
 use state::State;
 use state::access::NotAuthenticated;
@@ -24,7 +25,7 @@ use types::TenantName;
 use types::access::api_token::BadBearer;
 use types::access::{ApiToken, Bearer, Idempotency, Level, Scope};
 use types::error::chain;
-use types::intent::{Fault, Reason};
+use types::intent::{Fault, Reason, ResourceId, Tenant};
 
 pub(super) struct Caller<P> {
     api: Arc<Api>,
@@ -88,7 +89,7 @@ impl<P> Caller<P> {
     pub(super) async fn change(
         &self,
         read: impl Fn(&State) -> Resources,
-        plan: impl Fn(&Resources) -> operator::Result<Plan>,
+        plan: impl Fn(&Resources) -> Result<Plan>,
     ) -> Result<(Resources, Applied)> {
         let is_stale = |fault: &Fault| matches!(fault.reason, Reason::Stale { .. });
         let mut known = self.read(&read);
@@ -115,6 +116,24 @@ impl<P> Caller<P> {
         match self.may_see(tenant) {
             true => Ok(()),
             false => Err(self.deny(&format!("this token is limited to other tenants than tenant/{tenant}"))),
+        }
+    }
+
+    /// Whether the token is limited to some tenants, and so may be in their hands.
+    pub(super) fn is_tenants(&self) -> bool {
+        self.token.permissions.tenants.is_some()
+    }
+
+    /// Like [`Self::check_tenant`], for a change. A suspended tenant can only read, and revoke its keys.
+    pub(super) fn check_change(&self, tenant: &TenantName) -> Result<()> {
+        self.check_tenant(tenant)?;
+        let id = ResourceId::Tenant(tenant.clone());
+        let is_suspended = |state: &State| {
+            state.get(&id).and_then(|it| Tenant::from_resource(&it.resource)).is_some_and(|it| it.suspended)
+        };
+        match self.is_tenants() && self.read(is_suspended) {
+            true => Err(self.deny(&format!("{id} is suspended; its tokens can only read, and revoke keys"))),
+            false => Ok(()),
         }
     }
 

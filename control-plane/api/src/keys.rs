@@ -12,9 +12,11 @@ use operator::{Applied, Resources};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use state::State;
+use std::slice::from_mut;
 use std::sync::Arc;
+use types::access::Holder;
 use types::intent::{Key, Kind, ResourceId, Stored};
-use types::{KeyId, TenantName};
+use types::{ClusterVersion, KeyId, TenantName};
 
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct Id {
@@ -55,7 +57,7 @@ pub(super) async fn list(
     let row = |stored: &Arc<Stored>| {
         Key::from_resource(&stored.resource).map(|key| (key.id, Row::new((key, stored))))
     };
-    Ok(Json(caller.read(|state| match tenants {
+    let mut page = caller.read(|state| match tenants {
         None => Page::new(
             state.by_kind_after(Kind::Key, after.map(ResourceId::Key).as_ref()).filter_map(row),
             limit,
@@ -69,11 +71,14 @@ pub(super) async fn list(
             rows.sort_by_key(|(id, _)| *id);
             Page::new(rows.into_iter(), limit)
         }
-    })))
+    });
+    key::add_histories(&caller.cluster(), page.items_mut()).await?;
+    Ok(Json(page))
 }
 
 pub(super) async fn get(caller: Caller<ReadTenants>, Path(Id { id }): Path<Id>) -> Result<Versioned<Row>> {
-    let row = row(&caller.read(|state| known(&caller, state, id)), id)?;
+    let mut row = row(&caller.read(|state| known(&caller, state, id)), id)?;
+    key::add_histories(&caller.cluster(), from_mut(&mut row)).await?;
     Ok(Versioned(row.revision, row))
 }
 
@@ -81,7 +86,7 @@ pub(super) async fn create(
     caller: Caller<ChangeKeys>,
     Create(new, once): Create<NewKey>,
 ) -> Result<Created<Changed<KeyWithSecret>>> {
-    caller.check_tenant(&new.tenant)?;
+    caller.check_change(&new.tenant)?;
     if !once.is_repeatable && caller.read(|state| state.access().needs_approval(Kind::Key)) {
         let why = "keys need approval, which is for one exact key; send an Idempotency-Key, and repeat it afterwards";
         return Err(Code::InvalidRequest.because(why));
@@ -92,7 +97,9 @@ pub(super) async fn create(
     let key = once.api_key(&caller);
     let plan = new.plan(&key);
     let written = once.write(&caller, &plan).await?;
-    let row = row(&written.resources(&plan), key.id())?;
+    let has_origin = caller.read(|state| state.version() >= ClusterVersion::GOVERNS_TENANTS);
+    let created_by = has_origin.then(|| Holder::Operator(caller.token.name.operator().clone()));
+    let row = Row { created_by, ..row(&written.resources(&plan), key.id())? };
     Ok(written.confirmed(&caller, &plan, KeyWithSecret { key: key.reveal(), row }).await)
 }
 
@@ -103,9 +110,14 @@ pub(super) async fn change(
     Body(change): Body<KeyChange>,
 ) -> Result<Versioned<Changed<Row>>> {
     in_future("expires_unix_ms", change.expires_unix_ms.flatten())?;
-    let plan = |known: &Resources| change.plan(known, id, expected);
+    let plan = |known: &Resources| {
+        check_change(&caller, require(known, &ResourceId::Key(id))?.0, &change)?;
+        Ok(change.plan(known, id, expected)?)
+    };
     let (after, applied) = caller.change(|state| known(&caller, state, id), plan).await?;
-    let result = row(&after, id)?;
+    let mut result = row(&after, id)?;
+    // The change is made, so this must not fail the request.
+    let _ = key::add_histories(&caller.cluster(), from_mut(&mut result)).await;
     Ok(Versioned(result.revision, Changed::new(result, applied)))
 }
 
@@ -116,6 +128,23 @@ pub(super) async fn revoke(
 ) -> Result<Json<Applied>> {
     row(&caller.read(|state| known(&caller, state, id)), id)?;
     Ok(Json(caller.cluster().apply(&key::plan_revoke(id, expected)).await?))
+}
+
+/// What an operator has set on a key, the token of a tenant can only tighten.
+fn check_change<P>(caller: &Caller<P>, key: &Key, change: &KeyChange) -> Result<()> {
+    caller.check_change(&key.tenant)?;
+    // Older clusters do not know whose key it is.
+    let is_operators = |state: &State| {
+        state.version() >= ClusterVersion::GOVERNS_TENANTS
+            && !state.access().key_origin(key.id).is_some_and(|it| it.is_self_managed)
+    };
+    match change.loosens(key).filter(|_| caller.is_tenants() && caller.read(is_operators)) {
+        Some(field) => Err(caller.deny(&format!(
+            "{field}: an operator has set the terms of key/{}; a token that is limited to some tenants can only tighten them",
+            key.id
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Keys of other tenants than the token's do not exist for it.

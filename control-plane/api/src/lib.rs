@@ -53,8 +53,8 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
-use types::HostPort;
 use types::access::{Idempotency, Level};
+use types::{HostPort, UnixMs};
 
 struct Api {
     raft: Raft<State>,
@@ -105,6 +105,8 @@ pub trait Guard: Send + Sync {
     fn refused(&self, caller: &Name, why: &str);
     /// Adds to the audit log, in a task of its own.
     fn record(&self, caller: Name, what: String) -> JoinHandle<()>;
+    /// Ends a session of the console at every voter, or says why not.
+    fn sign_out(&self, person: Name, session: UnixMs) -> BoxFuture<'_, Result<(), String>>;
 }
 
 type CurrentAuthority = watch::Receiver<Option<Arc<Authority>>>;
@@ -171,18 +173,19 @@ fn routes() -> ApiRouter<Arc<Api>> {
             get_with "/v1/tenants" tenants::list, "listTenants", "List tenants";
             post_with "/v1/tenants" tenants::create, "createTenant", "Create a tenant";
             get_with "/v1/tenants/{name}" tenants::get, "getTenant", "Get a tenant";
-            patch_with "/v1/tenants/{name}" tenants::change, "changeTenant", "Change a tenant's limits and policy";
-            delete_with "/v1/tenants/{name}" tenants::delete, "deleteTenant", "Delete a tenant that has no keys";
+            patch_with "/v1/tenants/{name}" tenants::change, "changeTenant", "Change a tenant's limits, models and policy, or suspend it";
+            delete_with "/v1/tenants/{name}" tenants::delete, "deleteTenant", "Delete a tenant that has no keys, and end its tokens";
         }
         "keys" {
             get_with "/v1/keys" keys::list, "listKeys", "List keys, without their secrets";
             post_with "/v1/keys" keys::create, "createKey", "Create a key";
             get_with "/v1/keys/{id}" keys::get, "getKey", "Get a key, without its secret";
-            patch_with "/v1/keys/{id}" keys::change, "changeKey", "Change a key's limits";
+            patch_with "/v1/keys/{id}" keys::change, "changeKey", "Change a key's name, expiry, models and limits";
             delete_with "/v1/keys/{id}" keys::revoke, "revokeKey", "Revoke a key";
         }
         "usage" {
             get_with "/v1/usage" usage::get, "getUsage", "Get requests, tokens and cost";
+            get_with "/v1/usage.csv" usage::export, "exportUsage", "Get the same as CSV, for a spreadsheet";
             delete_with "/v1/tenants/{name}/usage" usage::erase, "eraseUsage", "Erase a tenant's usage permanently";
         }
         "resources" {

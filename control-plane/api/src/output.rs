@@ -66,6 +66,10 @@ impl<T> Page<T> {
         let (cursors, page): (Vec<C>, _) = items.by_ref().take(size).unzip();
         Self { items: page, next: items.next().and(cursors.last()).map(ToString::to_string) }
     }
+
+    pub(super) fn items_mut(&mut self) -> &mut [T] {
+        &mut self.items
+    }
 }
 
 impl PageSize {

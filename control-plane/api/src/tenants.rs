@@ -6,15 +6,15 @@ use super::input::{Body, IfMatch, Path, Query};
 use super::once::Create;
 use super::output::{Changed, Created, Page, PageSize, Versioned};
 use axum::Json;
-use operator::resources::require;
+use operator::resources::{Fields, require};
 use operator::tenant::{self, NewTenant, Row, TenantChange};
 use operator::{Applied, Resources};
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, de};
 use serde_json::{Map, Value};
 use state::State;
-use types::TenantName;
-use types::intent::{Kind, Resource, ResourceId, Stored};
+use types::intent::{Fault, Kind, Model, Reason, Resource, ResourceId, Stored, Tenant};
+use types::{ModelName, TenantName};
 
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct Name {
@@ -81,7 +81,7 @@ pub(super) async fn change(
 ) -> Result<Versioned<Changed<Row>>> {
     check(&caller, &name, &change)?;
     let read = |state: &State| known(state, &name).into_iter().chain(chosen_policy(state, &change)).collect();
-    let (after, applied) = caller.change(read, |known| change.plan(known, &name, expected)).await?;
+    let (after, applied) = caller.change(read, |known| Ok(change.plan(known, &name, expected)?)).await?;
     let result = row(&after, &name)?;
     Ok(Versioned(result.revision, Changed::new(result, applied)))
 }
@@ -91,18 +91,59 @@ pub(super) async fn delete(
     Path(Name { name }): Path<Name>,
     IfMatch(expected): IfMatch,
 ) -> Result<Json<Applied>> {
-    caller.check_tenant(&name)?;
-    let plan = |known: &Resources| tenant::removal(known, &name, expected);
+    caller.check_change(&name)?;
+    let plan = |known: &Resources| Ok(tenant::removal(known, &name, expected)?);
     Ok(Json(caller.change(|state| known(state, &name), plan).await?.1))
 }
 
 fn check<P>(caller: &Caller<P>, name: &TenantName, change: &TenantChange) -> Result<()> {
-    caller.check_tenant(name)?;
-    // It could name the policy of another tenant.
-    if change.policy.is_some() && caller.token.permissions.tenants.is_some() {
-        return Err(caller.deny("a token that is limited to some tenants cannot choose their policy"));
+    caller.check_change(name)?;
+    if caller.is_tenants() {
+        if let Some(field) = operators_field(change) {
+            return Err(
+                caller.deny(&format!("a token that is limited to some tenants cannot choose their {field}"))
+            );
+        }
+        if let Some(fault) = caller.read(|state| unknown_model(state, name, change)) {
+            return Err(operator::Error::Rejected(vec![fault]).into());
+        }
     }
     Ok(change.check()?)
+}
+
+/// The first field with which a tenant could give itself what its operator has kept from it.
+fn operators_field(change: &TenantChange) -> Option<&'static str> {
+    let fields = [
+        // It could name the policy of another tenant.
+        ("policy", change.policy.is_some()),
+        ("models", change.models.is_some()),
+        ("private_models", change.private_models.is_some()),
+        ("suspended", change.suspended.is_some()),
+        ("share_usage", change.share_usage.is_some()),
+        // `lora_path` reaches any adapter of a server, private or not.
+        ("engine_fields", change.engine_fields == Some(true)),
+    ];
+    fields.into_iter().find_map(|(field, is_set)| is_set.then_some(field))
+}
+
+/// Rejects a missing model and a private one of others alike, so that the difference reveals nothing.
+fn unknown_model(state: &State, name: &TenantName, change: &TenantChange) -> Option<Fault> {
+    let id = ResourceId::Tenant(name.clone());
+    let tenant = state.get(&id).and_then(|stored| Tenant::from_resource(&stored.resource));
+    let is_known = |model: &ModelName| {
+        let found =
+            state.get(&ResourceId::Model(model.clone())).and_then(|it| Model::from_resource(&it.resource));
+        found.is_some_and(|it| {
+            !it.private || tenant.is_some_and(|tenant| tenant.private_models.contains(model))
+        })
+    };
+    let aliases = change.aliases.iter().flatten().flatten();
+    let aliases = aliases.filter_map(|(alias, model)| Some((format!("aliases.{alias}"), model.as_ref()?)));
+    let limited = change.model_limits.iter().flatten().flatten().filter(|(_, limits)| limits.is_some());
+    let limited = limited.map(|(model, _)| (format!("model_limits.{model}"), model));
+    let (field, model) = aliases.chain(limited).find(|(_, model)| !is_known(model))?;
+    let reason = Reason::Unknown { id: ResourceId::Model(model.clone()).to_string() };
+    Some(Fault { subject: id.to_string(), field, reason })
 }
 
 fn chosen_policy(state: &State, change: &TenantChange) -> Option<(ResourceId, Stored)> {

@@ -4,7 +4,12 @@ use super::caller::{Caller, EraseUsage, ReadTenants};
 use super::error::{Code, Result};
 use super::input::{Path, Query};
 use super::tenants::Name;
+use aide::OperationOutput;
+use aide::generate::GenContext;
+use aide::openapi::{self, Operation};
 use axum::Json;
+use axum::response::{IntoResponse, Response};
+use http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use operator::usage::{self, Report};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -25,10 +30,26 @@ pub(super) struct Erased {
     rows: u64,
 }
 
+/// A file for a spreadsheet.
+pub(super) struct Csv {
+    name: String,
+    text: String,
+}
+
 pub(super) async fn get(
     caller: Caller<ReadTenants>,
-    Query(mut query): Query<usage::Query>,
+    Query(query): Query<usage::Query>,
 ) -> Result<Json<Usage>> {
+    let report = report(&caller, query).await?;
+    Ok(Json(Usage { notes: report.notes.clone(), report }))
+}
+
+pub(super) async fn export(caller: Caller<ReadTenants>, Query(query): Query<usage::Query>) -> Result<Csv> {
+    let report = report(&caller, query.clone()).await?;
+    Ok(Csv { name: report.file_name(), text: report.to_csv(&query.by) })
+}
+
+async fn report(caller: &Caller<ReadTenants>, mut query: usage::Query) -> Result<Report> {
     let only = caller.token.permissions.tenants.as_ref().filter(|tenants| tenants.len() == 1);
     query.tenant = query.tenant.or_else(|| only?.first().cloned());
     match &query.tenant {
@@ -39,14 +60,37 @@ pub(super) async fn get(
                 .because("this token is limited to some tenants; name one with ?tenant="));
         }
     }
-    let report = usage::report(&caller.cluster(), &query).await?;
-    Ok(Json(Usage { notes: report.notes.clone(), report }))
+    Ok(usage::report(&caller.cluster(), &query).await?)
 }
 
 pub(super) async fn erase(
     caller: Caller<EraseUsage>,
     Path(Name { name }): Path<Name>,
 ) -> Result<Json<Erased>> {
-    caller.check_tenant(&name)?;
+    caller.check_change(&name)?;
     Ok(Json(Erased { rows: usage::erase(&caller.cluster(), &name, drop).await? }))
+}
+
+impl IntoResponse for Csv {
+    fn into_response(self) -> Response {
+        let disposition = format!("attachment; filename=\"{}\"", self.name);
+        ([(CONTENT_TYPE, "text/csv; charset=utf-8"), (CONTENT_DISPOSITION, &disposition)], self.text)
+            .into_response()
+    }
+}
+
+impl OperationOutput for Csv {
+    type Inner = String;
+
+    fn inferred_responses(
+        _: &mut GenContext,
+        _: &mut Operation,
+    ) -> Vec<(Option<openapi::StatusCode>, openapi::Response)> {
+        let response = openapi::Response {
+            description: "A line of headings, and one for each group.".to_owned(),
+            content: [("text/csv".to_owned(), openapi::MediaType::default())].into(),
+            ..openapi::Response::default()
+        };
+        vec![(Some(openapi::StatusCode::Code(200)), response)]
+    }
 }

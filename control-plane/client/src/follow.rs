@@ -327,6 +327,7 @@ where
             }),
             kinds,
             newer_kinds,
+            newest_version: types::ClusterVersion::NEWEST.number(),
             region: self.interest.region.as_ref().map(ToString::to_string),
         }))
     }

@@ -62,6 +62,13 @@ pub enum OperatorError {
     BadResponse(#[from] proto::BadMessage),
 }
 
+impl OperatorError {
+    /// Whether all voters run a release that does not know the call.
+    pub fn is_unimplemented(&self) -> bool {
+        matches!(self, Self::Denied(status) if status.code() == tonic::Code::Unimplemented)
+    }
+}
+
 impl Operator {
     pub fn new(dialer: Dialer, voters: impl Into<VoterList>) -> Self {
         let mut client = [0; 16];

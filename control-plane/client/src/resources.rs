@@ -37,6 +37,7 @@ impl Resources {
             Resource::Tenant(tenant) => {
                 self.limits.remember(&tenant.limits);
                 self.model_limits.remember(&tenant.model_limits);
+                self.scopes.remember(&tenant.models);
             }
             Resource::Key(key) => {
                 self.limits.remember(&key.limits);
@@ -107,7 +108,8 @@ impl Resources {
                 self.limits.share(&mut key.limits);
                 self.scopes.share(&mut key.models);
             }
-            Resource::Tenant(Tenant { name, policy, limits, model_limits, .. }) => {
+            Resource::Tenant(Tenant { name, policy, limits, model_limits, models, .. }) => {
+                self.scopes.share(models);
                 tenant(name);
                 self.limits.share(limits);
                 self.model_limits.share(model_limits);

@@ -1,15 +1,16 @@
 //! What a subscriber does when its cluster was restored from a backup, and an operator has confirmed that.
 //!
 //! It replaces its state by the older one. Only rights never go back: a key that was revoked after the backup stays
-//! revoked, and a tenant stays where it was kept, until an operator changes them in the restored cluster. Revisions tell
-//! what is older, because those of a restored cluster are higher than all earlier ones.
+//! revoked, a tenant stays suspended or where it was kept, and a model private, until an operator changes them in the
+//! restored cluster. Revisions tell what is older, because those of a restored cluster are higher than all earlier
+//! ones.
 
-use crate::rights::is_right;
+use crate::rights::{is_private_model, is_right};
 use crate::snapshot::Snapshot;
 use proto::v1;
 use proto::v1::update::Content;
 use std::sync::Arc;
-use types::intent::{Resource, ResourceId, Restore, Stored};
+use types::intent::{Model, Resource, ResourceId, Restore, Stored};
 
 /// Rights that differ from those of the restored cluster.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -45,6 +46,16 @@ pub(crate) fn keep_rights(has: &Snapshot, new: &mut Snapshot, restore: &Restore)
             // Whatever existed at this revision, the subscriber has.
             None if stored.revision <= has.position.revision => kept.removed.push(id),
             Some(_) | None => {}
+        }
+    }
+    for held in has.resources().filter(|held| is_private_model(&held.resource)) {
+        let id = held.resource.id();
+        let older = new.get(&id).filter(|it| it.revision <= restore.revision && it.revision < held.revision);
+        // Its other fields go back, because they may refer to models that the restored cluster lacks.
+        if let Some(Resource::Model(model @ Model { private: false, .. })) = older.map(|it| &it.resource) {
+            let resource = Resource::Model(Model { private: true, ..model.clone() });
+            newer.push(Arc::new(Stored { resource, ..**held }));
+            kept.newer.push(id);
         }
     }
     for id in &kept.removed {
@@ -89,7 +100,7 @@ const SHOWN_MAX: usize = 20;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use types::intent::{Incarnation, Limits, Policy, Position, Revision, Tenant};
+    use types::intent::{Incarnation, Policy, Position, Revision, Tenant};
     use types::{ApiKey, UnixMs};
 
     fn stored(resource: Resource, revision: u64) -> Stored {
@@ -107,17 +118,7 @@ mod tests {
 
     fn key(number: u8, revision: u64) -> Stored {
         let key = ApiKey::from_random([number; 10], [0; 32]);
-        let (models, limits) = (Default::default(), Limits::default().into());
-        let tenant = "acme".parse().unwrap();
-        let key = types::intent::Key {
-            id: key.id(),
-            tenant,
-            hash: key.hash(),
-            expires_unix_ms: None,
-            models,
-            limits,
-        };
-        stored(Resource::Key(key), revision)
+        stored(Resource::Key(types::intent::Key::new(&key, "acme".parse().unwrap())), revision)
     }
 
     fn snapshot(incarnation: u64, revision: u64, resources: Vec<Stored>) -> Snapshot {
@@ -144,6 +145,21 @@ mod tests {
         let mut later = snapshot(2, 1_010, restored());
         assert_eq!(keep_rights(&new, &mut later, &restore), expected);
         assert_eq!(later, snapshot(2, 1_010, after.to_vec()));
+    }
+
+    #[test]
+    fn a_suspension_and_a_private_model_outlast_a_restore() {
+        let rights = |is_restricted, revision| {
+            let tenant = Tenant { suspended: is_restricted, ..Tenant::named("acme".parse().unwrap()) };
+            let model = Model { private: is_restricted, ..Model::named("m".parse().unwrap()) };
+            vec![stored(Resource::Tenant(tenant), revision), stored(Resource::Model(model), revision)]
+        };
+        let restore = Restore::new(Incarnation(1), None, Revision(1_000));
+        let (has, mut new) = (snapshot(1, 20, rights(true, 15)), snapshot(2, 1_000, rights(false, 5)));
+        assert_eq!(keep_rights(&has, &mut new, &restore).newer.len(), 2);
+        assert_eq!(new, snapshot(2, 1_000, rights(true, 15)));
+        let mut lifted = snapshot(2, 1_001, rights(false, 1_001));
+        assert_eq!(keep_rights(&new, &mut lifted, &restore), Kept::default());
     }
 
     #[test]

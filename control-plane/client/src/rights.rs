@@ -4,19 +4,32 @@
 //! decided since: a revoked key would open again, and a tenant could leave its regions. So older rights are only a
 //! measure of what may be the cause: whatever has changed since is left out of the newest ones, and what depends on it
 //! too. The rest allows nothing that the newest rights forbid.
+//!
+//! That a model is private only forbids, so it is never left out.
 
 use crate::resources::Resources;
-use types::intent::{Kind, Resource, ResourceId, Stored};
+use types::intent::{Kind, Resource, ResourceId, Stored, Tenant};
 
 pub(crate) fn is_right(kind: Kind) -> bool {
     matches!(kind, Kind::Policy | Kind::Tenant | Kind::Key)
+}
+
+pub(crate) fn is_private_model(resource: &Resource) -> bool {
+    matches!(resource, Resource::Model(model) if model.private)
 }
 
 /// Whether a change can take a right back. A new key or tenant and other limits cannot; `None` is an absent resource.
 pub(crate) fn may_restrict(before: Option<&Resource>, after: Option<&Resource>) -> bool {
     match (before, after) {
         (None, Some(new)) => !is_right(new.id().kind()),
-        (Some(Resource::Tenant(before)), Some(Resource::Tenant(after))) => before.policy != after.policy,
+        (Some(Resource::Tenant(before)), Some(Resource::Tenant(after))) => {
+            *before
+                != Tenant {
+                    limits: before.limits.clone(),
+                    model_limits: before.model_limits.clone(),
+                    ..after.clone()
+                }
+        }
         _ => true,
     }
 }
@@ -30,9 +43,12 @@ pub(crate) fn unchanged_since<E>(
 ) -> Result<Resources, E> {
     let mut unchanged = Resources::default();
     for stored in newest {
-        let right = stored?.resource;
-        if let Some(same) = older.get(&right.id()).filter(|older| older.resource == right)
-            && refers_to(&right).is_none_or(|id| unchanged.get(&id).is_some())
+        let stored = stored?;
+        let right = &stored.resource;
+        if is_private_model(right) {
+            unchanged.insert(stored.into());
+        } else if let Some(same) = older.get(&right.id()).filter(|older| older.resource == *right)
+            && refers_to(right).is_none_or(|id| unchanged.get(&id).is_some())
         {
             unchanged.insert(same.clone());
         }

@@ -190,6 +190,8 @@ mod tests {
             (vec![put(tenant(20_000))], 20),
             (vec![put(Tenant { limits, ..tenant(1) })], 20),
             (vec![put(Tenant { policy: Some("eu-only".parse().unwrap()), ..tenant(1) })], 0),
+            (vec![put(Tenant { suspended: true, ..tenant(3) })], 0),
+            (vec![put(Tenant { models: Some(vec!["small".parse().unwrap()]).into(), ..tenant(4) })], 0),
             (vec![put(tenant(20_001)), delete], 0),
         ] {
             let changes = Changes { revision: Revision(2), events, expects_shrink: false };

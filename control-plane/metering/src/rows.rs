@@ -6,10 +6,11 @@
 
 use crate::detail::{Detail, Grain, HOURS_A_DAY};
 use crate::series::Series;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use types::roll_up::Sums;
-use types::{Subject, TenantName};
+use types::{KeyId, Subject, TenantName};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Rows {
@@ -145,6 +146,22 @@ impl Rows {
         let rows = self.during(since_hour..u32::MAX).filter(|(_, _, of, _)| counts(of));
         rows.for_each(|(_, _, _, more)| sums.add(more));
         sums
+    }
+
+    /// The last hour in which each of these keys has usage. A day or month counts as its first hour.
+    pub fn last_hours(&self, mut keys: BTreeSet<KeyId>) -> BTreeMap<KeyId, u32> {
+        let mut found = BTreeMap::new();
+        for grain in FINEST_FIRST {
+            for row in self.list(grain).iter().rev() {
+                if keys.is_empty() {
+                    return found;
+                }
+                if keys.remove(&row.of.key) {
+                    found.insert(row.of.key, if grain == Grain::Hour { row.at } else { first_hour(row.at) });
+                }
+            }
+        }
+        found
     }
 
     fn list(&self, grain: Grain) -> &[Row] {

@@ -5,9 +5,9 @@ use crate::rows::{RowId, Rows};
 use crate::series::Series;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use types::TenantName;
 use types::roll_up::{Dimension, Sums};
 use types::usage::{Group, Question, Usage};
+use types::{KeyId, TenantName};
 
 /// The usage of some tenants at one moment.
 #[derive(Debug, Clone)]
@@ -46,6 +46,11 @@ impl Snapshot {
             kept_from: kept_from.saturating_mul(HOURS_A_DAY),
             groups: groups.into_iter().collect(),
         })
+    }
+
+    /// The last hour with usage of those of these keys that have any.
+    pub fn last_hours(&self, keys: &BTreeSet<KeyId>) -> BTreeMap<KeyId, u32> {
+        self.tenants.iter().flat_map(|(_, rows)| rows.last_hours(keys.clone())).collect()
     }
 
     pub(crate) fn into_rows(self) -> impl Iterator<Item = (RowId, Sums)> + Send {

@@ -5,8 +5,8 @@ use crate::{Cluster, Result};
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::time::Duration;
-use types::UnixMs;
 use types::access::{ApiToken, Bearer, Digest, Holder, Order, Permissions, Record, Secret, TokenName};
+use types::{TenantName, UnixMs};
 
 /// A token that is not stored yet.
 pub struct NewToken {
@@ -56,6 +56,13 @@ pub async fn list(cluster: &Cluster) -> Result<Vec<Row>> {
         _ => None,
     };
     Ok(cluster.access().await?.into_iter().filter_map(row).collect())
+}
+
+/// The tokens that are limited to tenants, and have this one.
+pub async fn for_tenant(cluster: &Cluster, tenant: &TenantName) -> Result<Vec<Row>> {
+    let mut all = list(cluster).await?;
+    all.retain(|row| row.permissions.tenants.as_ref().is_some_and(|tenants| tenants.contains(tenant)));
+    Ok(all)
 }
 
 /// As voters allow it.

@@ -90,11 +90,12 @@ impl Cluster {
         let mut kinds = BTreeSet::from_iter(plan.differences.iter().map(|difference| difference.id.kind()));
         // Edges do not follow these.
         kinds.retain(|kind| !matches!(kind, Kind::Domain | Kind::Frontend | Kind::DnsKey | Kind::Freeze));
+        let needs = plan.needs_of_edges();
         let edges = match revision.filter(|_| !kinds.is_empty()) {
-            Some(revision) => self.0.unconfirmed(revision, &kinds, CONFIRM_TIMEOUT).await,
+            Some(revision) => self.0.unconfirmed(revision, &kinds, needs, CONFIRM_TIMEOUT).await,
             None => Vec::new(),
         };
-        let unconfirmed_edges = edges.iter().map(Unconfirmed::from).collect();
+        let unconfirmed_edges = edges.iter().map(|edge| Unconfirmed::new(edge, needs)).collect();
         Applied {
             changes: plan.differences.clone(),
             revision,

@@ -1,5 +1,6 @@
 //! Models and their versions.
 
+pub mod audience;
 pub mod prefetch;
 pub mod upload;
 
@@ -57,6 +58,8 @@ pub struct Row {
     pub stall_seconds: u32,
     pub fallbacks: Vec<ModelName>,
     pub long_context: Option<ModelName>,
+    /// It exists only for the tenants that have it in `private_models`.
+    pub private: bool,
     pub created_unix_ms: UnixMs,
     pub revision: Revision,
 }
@@ -130,6 +133,7 @@ impl Row {
             stall_seconds: model.stall_seconds.unwrap_or(Model::STALL_SECONDS),
             fallbacks: model.fallbacks.to_vec(),
             long_context: model.long_context.clone(),
+            private: model.private,
             created_unix_ms: stored.created_unix_ms,
             revision: stored.revision,
         }

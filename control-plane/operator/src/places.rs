@@ -24,6 +24,7 @@ pub struct Places<'a> {
     down: BTreeSet<&'a NodeKey>,
     policies: BTreeMap<&'a PolicyName, &'a Policy>,
     tenants: BTreeMap<&'a TenantName, &'a Tenant>,
+    private: BTreeSet<&'a ModelName>,
 }
 
 /// The models and tenants that have no place left, so that their requests fail.
@@ -77,7 +78,7 @@ impl<'a> Places<'a> {
     /// These kinds say where models are served.
     pub const LAYOUT: [Kind; 3] = [Kind::Node, Kind::Deployment, Kind::Drain];
     /// Without these, only models are named.
-    pub const CUSTOMERS: [Kind; 2] = [Kind::Policy, Kind::Tenant];
+    pub const CUSTOMERS: [Kind; 3] = [Kind::Policy, Kind::Tenant, Kind::Model];
 
     /// Resources of other kinds are ignored.
     pub fn new(resources: impl IntoIterator<Item = &'a Resource>) -> Self {
@@ -124,9 +125,11 @@ impl<'a> Places<'a> {
             let reach = self.reach(tenant, &holders);
             (*tenant, Moved { from: reach, to: reach })
         });
-        Stranded::new(&meant, &offers, reaches, |moved| match meant.within(moved.from).next() {
-            Some(_) => meant.lost(&offers, moved),
-            None => offers.0.keys().copied().collect(),
+        Stranded::new(&meant, &offers, &self.private, reaches, |moved| {
+            match meant.within(moved.from).next() {
+                Some(_) => meant.lost(&offers, moved),
+                None => offers.0.keys().copied().collect(),
+            }
         })
     }
 
@@ -160,6 +163,7 @@ impl<'a> Places<'a> {
             Resource::Drain(drain) => drop(self.drained.insert(&drain.scope)),
             Resource::Policy(policy) => drop(self.policies.insert(&policy.name, policy)),
             Resource::Tenant(tenant) => drop(self.tenants.insert(&tenant.name, tenant)),
+            Resource::Model(model) if model.private => drop(self.private.insert(&model.name)),
             _ => {}
         }
     }
@@ -230,7 +234,7 @@ fn compare<'a>(
         let earlier = before.reach(before.tenants.get(&tenant.name)?, &holders);
         Some((*tenant, Moved { from: earlier, to: after.reach(tenant, &holders) }))
     });
-    Stranded::new(had, has, reaches, |moved| had.lost(has, moved))
+    Stranded::new(had, has, &after.private, reaches, |moved| had.lost(has, moved))
 }
 
 impl<'a> Offers<'a> {
@@ -263,14 +267,21 @@ impl Stranded {
     fn new<'a>(
         before: &Offers<'a>,
         after: &Offers<'a>,
+        private: &BTreeSet<&ModelName>,
         tenants: impl Iterator<Item = (&'a Tenant, Moved<'a>)>,
         lost: impl Fn(Moved<'a>) -> Vec<&'a ModelName>,
     ) -> Self {
         let models = before.0.keys().copied().filter(|model| !after.0.contains_key(model)).cloned().collect();
         let (mut stranded, mut judged) = (Self { models, ..Self::default() }, BTreeMap::new());
         for (tenant, moved) in tenants {
-            let models = judged.entry(moved).or_insert_with(|| lost(moved));
-            if models.is_empty() {
+            // A tenant's own token may get this, so it must not name the private models of others.
+            let may_use = |model: &&ModelName| {
+                let is_known = !private.contains(model) || tenant.private_models.contains(model);
+                is_known && tenant.models.as_ref().is_none_or(|models| models.contains(model))
+            };
+            let mut models =
+                judged.entry(moved).or_insert_with(|| lost(moved)).iter().copied().filter(may_use).peekable();
+            if tenant.suspended || models.peek().is_none() {
                 continue;
             }
             if stranded.tenants.len() == TENANTS_MAX {
@@ -279,7 +290,7 @@ impl Stranded {
             }
             stranded.tenants.push(StrandedTenant {
                 name: tenant.name.clone(),
-                models: models.iter().copied().cloned().collect(),
+                models: models.cloned().collect(),
                 regions: moved.to.regions.map(<[_]>::to_vec),
             });
         }

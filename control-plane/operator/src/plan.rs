@@ -7,9 +7,9 @@ use client::operator::EdgeStatus;
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::fmt;
-use types::UnixMs;
 use types::intent::{CHANGES_MAX, Change, Expect, Kind, Operation, Resource, Revision, Stored};
 use types::roll_up::EdgeId;
+use types::{ClusterVersion, UnixMs};
 
 /// One write. It fails if another write has changed the same resources since they were read.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -42,6 +42,8 @@ pub struct Unconfirmed {
     pub connected: bool,
     /// Whether it has rejected the change and keeps its previous state.
     pub rejected: bool,
+    /// Whether its release is too old for the change. It then ignores a suspension, a tenant's models and that a model is private.
+    pub outdated: bool,
     /// Time since the control plane last heard from it.
     pub silent_seconds: u64,
 }
@@ -105,6 +107,13 @@ impl Plan {
         known
     }
 
+    /// The version that an edge must know, or else it allows what the plan's tenants and models forbid.
+    pub(crate) fn needs_of_edges(&self) -> ClusterVersion {
+        let restricting =
+            self.differences.iter().filter(|it| matches!(it.id.kind(), Kind::Tenant | Kind::Model));
+        restricting.map(|it| it.change.operation.since().version).max().unwrap_or_default()
+    }
+
     pub fn changes(&self) -> Vec<Change> {
         self.differences.iter().map(|difference| difference.change.clone()).collect()
     }
@@ -116,12 +125,13 @@ impl fmt::Display for Plan {
     }
 }
 
-impl From<&EdgeStatus> for Unconfirmed {
-    fn from(status: &EdgeStatus) -> Self {
+impl Unconfirmed {
+    pub(crate) fn new(status: &EdgeStatus, needs: ClusterVersion) -> Self {
         Self {
             edge: status.edge.clone(),
             connected: status.is_connected,
             rejected: status.has_rejected,
+            outdated: status.is_connected && status.newest_version < needs,
             silent_seconds: status.silent.as_secs(),
         }
     }

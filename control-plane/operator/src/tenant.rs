@@ -1,6 +1,7 @@
 //! Tenants. A tenant and a policy of its own look like one object here; [`history`] is what a new tenant inherits.
 
 pub mod history;
+pub mod limits_met;
 
 use crate::error::{Conflict, Error, Invalid, Result};
 use crate::limits::LimitsChange;
@@ -35,6 +36,18 @@ pub struct TenantChange {
     /// Additional limits for single models; null removes all limits of a model.
     #[serde(deserialize_with = "given")]
     pub model_limits: MapPatch<ModelName, LimitsChange>,
+    /// The only models that its keys may use; null for all.
+    #[serde(deserialize_with = "given")]
+    pub models: Patch<Vec<ModelName>>,
+    /// The private models that exist for it.
+    #[serde(deserialize_with = "or_default")]
+    pub private_models: Option<Vec<ModelName>>,
+    /// Whether edges reject all of its requests.
+    #[serde(deserialize_with = "or_default")]
+    pub suspended: Option<bool>,
+    /// Whether each of its keys may read the usage and limits of the whole tenant.
+    #[serde(deserialize_with = "or_default")]
+    pub share_usage: Option<bool>,
     /// An existing policy, such as that of a plan, in place of the following fields; null for none.
     #[serde(deserialize_with = "given")]
     pub policy: Patch<PolicyName>,
@@ -106,6 +119,14 @@ pub struct Row {
     pub limits: Limits,
     /// Additional limits for single models.
     pub model_limits: BTreeMap<ModelName, Limits>,
+    /// The only models that its keys may use; null for all.
+    pub models: Option<Vec<ModelName>>,
+    /// The private models that exist for it.
+    pub private_models: Vec<ModelName>,
+    /// Whether edges reject all of its requests.
+    pub suspended: bool,
+    /// Whether each of its keys may read the usage and limits of the whole tenant.
+    pub share_usage: bool,
     pub created_unix_ms: UnixMs,
     /// The write that last changed the tenant; in the admin API, the tenant or its policy.
     pub revision: Revision,
@@ -167,6 +188,10 @@ impl TenantChange {
             != Self {
                 limits: self.limits,
                 model_limits: self.model_limits.clone(),
+                models: self.models.clone(),
+                private_models: self.private_models.clone(),
+                suspended: self.suspended,
+                share_usage: self.share_usage,
                 policy: self.policy.clone(),
                 ..Self::default()
             }
@@ -190,6 +215,10 @@ impl TenantChange {
                 .or(self.policy.clone().unwrap_or(tenant.policy)),
             limits: self.limits.apply_to(*tenant.limits).into(),
             model_limits: model_limits.into(),
+            models: self.models.clone().map_or(tenant.models, Into::into),
+            private_models: self.private_models.clone().map_or(tenant.private_models, Into::into),
+            suspended: self.suspended.unwrap_or(tenant.suspended),
+            share_usage: self.share_usage.unwrap_or(tenant.share_usage),
         };
         let policy = policy.map(|policy| Resource::Policy(self.apply_to_policy(policy)));
         policy.into_iter().chain([Resource::Tenant(tenant)]).collect()
@@ -245,6 +274,10 @@ impl Row {
             engine_fields: policy.engine_fields,
             limits: *tenant.limits,
             model_limits: BTreeMap::clone(&tenant.model_limits),
+            models: (*tenant.models).clone(),
+            private_models: tenant.private_models.to_vec(),
+            suspended: tenant.suspended,
+            share_usage: tenant.share_usage,
             created_unix_ms: stored.created_unix_ms,
             revision: stored.revision,
             last_revision: kept.map_or(stored.revision, |(_, policy)| policy.revision.max(stored.revision)),

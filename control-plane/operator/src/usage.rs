@@ -1,14 +1,17 @@
 //! Usage and costs from the control plane's ledger.
 
+mod spreadsheet;
+
 use crate::cluster::{Cluster, call};
 use crate::error::{Invalid, Result, Unknown};
 use crate::moment::{self, HOURS_A_DAY, Hour};
 use crate::resources::find;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use types::intent::{ResourceId, Version};
+use std::str::FromStr;
+use types::intent::{Key, ResourceId, Version};
 use types::roll_up::{Dimension, Sums};
 use types::usage::{Group, Question, Usage};
 use types::{KeyId, ModelName, Money, RegionName, TenantName};
@@ -61,6 +64,9 @@ pub struct Row {
     /// If the rows are by version, and this one has a name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version_name: Option<String>,
+    /// If the rows are by key, and this one has a name and is not revoked.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key_name: Option<String>,
     #[serde(flatten)]
     pub amounts: Amounts,
 }
@@ -87,15 +93,12 @@ pub async fn report(cluster: &Cluster, query: &Query) -> Result<Report> {
     if query.by.contains(&Dimension::Version) {
         let known = cluster.read(&["version"]).await?;
         for row in &mut report.by {
-            let version = row
-                .group
-                .iter()
-                .find(|(by, _)| *by == Dimension::Version)
-                .and_then(|(_, it)| it.parse().ok());
+            let version = row.value(Dimension::Version);
             let version = version.and_then(|version| find::<Version>(&known, &ResourceId::Version(version)));
             row.version_name = version.and_then(|version| version.name.as_ref()).map(ToString::to_string);
         }
     }
+    add_key_names(cluster, &mut report.by).await?;
     let Some(tenant) = query.tenant.clone() else { return Ok(report) };
     let id = ResourceId::Tenant(tenant.clone());
     if cluster.read(&[&id.to_string()]).await?.is_empty() {
@@ -106,6 +109,20 @@ pub async fn report(cluster: &Cluster, query: &Query) -> Result<Report> {
         report.notes.insert(0, format!("{id} was removed; this is its past usage"));
     }
     Ok(report)
+}
+
+async fn add_key_names(cluster: &Cluster, rows: &mut [Row]) -> Result<()> {
+    let id = |row: &Row| row.value(Dimension::Key).map(ResourceId::Key);
+    let ids = BTreeSet::from_iter(rows.iter().filter_map(id).map(|id| id.to_string()));
+    let known = match ids.len() {
+        0 => return Ok(()),
+        1..=NAMED_MAX => cluster.read(&Vec::from_iter(ids.iter().map(String::as_str))).await?,
+        _ => cluster.read(&["key"]).await?,
+    };
+    for row in rows {
+        row.key_name = id(row).and_then(|id| Some(find::<Key>(&known, &id)?.name.as_ref()?.to_string()));
+    }
+    Ok(())
 }
 
 /// All usage that the ledger has of a tenant.
@@ -173,10 +190,16 @@ impl Query {
             revision: usage.revision,
             by: rows
                 .into_iter()
-                .map(|(group, sums)| Row { version_name: None, group, amounts: sums.into() })
+                .map(|(group, sums)| Row { version_name: None, key_name: None, group, amounts: sums.into() })
                 .collect(),
             notes: notes(&hours, &self.by, usage),
         }
+    }
+}
+
+impl Row {
+    fn value<T: FromStr>(&self, dimension: Dimension) -> Option<T> {
+        self.group.iter().find(|(by, _)| *by == dimension)?.1.parse().ok()
     }
 }
 
@@ -230,6 +253,9 @@ fn notes(hours: &Range<u32>, by: &[Dimension], usage: &Usage) -> Vec<String> {
     let notes = notes.into_iter().filter(|(before, matters, _)| *matters && hours.start < *before);
     notes.map(|(before, _, how)| format!("usage before {} is {how}", moment::hour(before))).collect()
 }
+
+/// Voters read at most this many resources by name at once.
+const NAMED_MAX: usize = 1_000;
 
 #[cfg(test)]
 mod tests {

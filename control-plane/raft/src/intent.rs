@@ -160,7 +160,9 @@ impl Tables for State {
         let sessions = sessions.into_iter().map(Record::Session);
         let audit = self.access().audit_after(0).cloned().map(access::Record::Audit);
         let receipts = self.access().receipts().copied().map(access::Record::Receipt);
-        let access: Vec<_> = self.access().records().cloned().chain(audit).chain(receipts).collect();
+        let origins = self.access().key_origins().cloned().map(access::Record::KeyOrigin);
+        let access: Vec<_> =
+            self.access().records().cloned().chain(audit).chain(receipts).chain(origins).collect();
         let removals = removals.into_iter().map(Record::Removal);
         Box::new(resources.chain(sessions).chain(removals).chain(access.into_iter().map(Record::Access)))
     }

@@ -38,7 +38,6 @@ pub(crate) fn resources() -> Vec<Resource> {
             ..Policy::named("gold".parse().unwrap())
         }),
         Resource::Tenant(Tenant {
-            name: "acme".parse().unwrap(),
             policy: Some("gold".parse().unwrap()),
             limits: Limits {
                 requests_per_minute: Some(600),
@@ -49,13 +48,14 @@ pub(crate) fn resources() -> Vec<Resource> {
                 burst_seconds: Some(10),
             }
             .into(),
-            model_limits: Rare::default(),
+            ..Tenant::named("acme".parse().unwrap())
         }),
         Resource::Key(Key {
             id: "aaaaaaaaaaaaaaaa".parse().unwrap(),
             tenant: "acme".parse().unwrap(),
             hash: types::KeyHash::from_bytes([7; 32]),
-            expires_unix_ms: Some(UnixMs(1_900_000_000_000)),
+            name: Rare::default(),
+            expires_unix_ms: Some(UnixMs(1_900_000_000_000)).into(),
             models: Some(vec!["llama".parse().unwrap()]).into(),
             limits: Limits { concurrent_requests: Some(4), ..Limits::default() }.into(),
         }),

@@ -4,6 +4,7 @@
 mod api_tokens;
 pub mod decide;
 mod lockout;
+mod tenants;
 
 pub use api_tokens::NotAuthenticated;
 pub use decide::Denied;
@@ -11,16 +12,19 @@ pub use lockout::Lockout;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use types::access::{Act, ApprovalRequest, AuditEntry, Digest, Host, Invitation, Operator, Record, Trust};
-use types::intent::{Change, Kind, Operation};
-use types::{NodeKey, NodeName, UnixMs};
+use types::access::{
+    Act, ApprovalRequest, AuditEntry, Digest, Host, Invitation, KeyOrigin, Operator, Record, SignOuts, Trust,
+};
+use types::intent::{Change, Kind, Operation, Write};
+use types::{KeyId, NodeKey, NodeName, UnixMs};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Access {
-    /// By [`Record::key`], without the audit log and the receipts.
+    /// By [`Record::key`], without the audit log, the receipts and the origins of keys.
     records: BTreeMap<String, Record>,
     audit: BTreeMap<u64, Arc<AuditEntry>>,
     receipts: api_tokens::Receipts,
+    key_origins: BTreeMap<KeyId, KeyOrigin>,
 }
 
 /// A change of one row.
@@ -31,25 +35,22 @@ pub enum Edit {
 }
 
 impl Access {
-    /// Applies what an act was decided to do, and adds it to the audit log together with the changes of its write.
-    pub(crate) fn apply(
-        &mut self,
-        decided: decide::Decided,
-        act: &Act,
-        changes: &[Change],
-        at: UnixMs,
-    ) -> Vec<Edit> {
+    /// Applies what a write was decided to do. If it has an act, adds that to the audit log together with its changes.
+    pub(crate) fn apply(&mut self, decided: decide::Decided, write: &Write, at: UnixMs) -> Vec<Edit> {
         let decide::Decided { mut edits, what } = decided;
-        let what = what.into_iter().chain(summary(changes)).collect::<Vec<_>>().join("; ");
-        let last = self.audit.values().next_back().map(AsRef::as_ref);
-        edits.push(Edit::Put(Record::Audit(Arc::new(AuditEntry::after(last, at, act.by.clone(), what)))));
-        let oldest = self.audit.values().next().filter(|_| self.audit.len() >= AUDIT_MAX);
-        edits.extend(oldest.map(|oldest| Edit::Delete(Record::Audit(oldest.clone()))));
+        if let Some(Act { by, .. }) = &write.act {
+            let what = what.into_iter().chain(summary(&write.changes)).collect::<Vec<_>>().join("; ");
+            let last = self.audit.values().next_back().map(AsRef::as_ref);
+            edits.push(Edit::Put(Record::Audit(Arc::new(AuditEntry::after(last, at, by.clone(), what)))));
+            let oldest = self.audit.values().next().filter(|_| self.audit.len() >= AUDIT_MAX);
+            edits.extend(oldest.map(|oldest| Edit::Delete(Record::Audit(oldest.clone()))));
+        }
         for edit in &edits {
             match edit {
                 Edit::Put(record) => self.insert(record.clone()),
                 Edit::Delete(Record::Audit(entry)) => drop(self.audit.remove(&entry.number)),
                 Edit::Delete(Record::Receipt(receipt)) => self.receipts.remove(receipt),
+                Edit::Delete(Record::KeyOrigin(origin)) => drop(self.key_origins.remove(&origin.key)),
                 Edit::Delete(record) => drop(self.records.remove(&record.key())),
             }
         }
@@ -60,11 +61,12 @@ impl Access {
         match record {
             Record::Audit(entry) => drop(self.audit.insert(entry.number, entry)),
             Record::Receipt(receipt) => self.receipts.insert(receipt),
+            Record::KeyOrigin(origin) => drop(self.key_origins.insert(origin.key, origin)),
             record => drop(self.records.insert(record.key(), record)),
         }
     }
 
-    /// All but the audit log and the receipts.
+    /// All but the audit log, the receipts and the origins of keys.
     pub fn records(&self) -> impl Iterator<Item = &Record> {
         self.records.values()
     }
@@ -93,6 +95,11 @@ impl Access {
 
     pub fn operator(&self, name: &NodeName) -> Option<&Operator> {
         let Record::Operator(found) = self.records.get(&format!("operator/{name}"))? else { return None };
+        Some(found)
+    }
+
+    pub fn sign_outs(&self, name: &NodeName) -> Option<&SignOuts> {
+        let Record::SignOuts(found) = self.records.get(&format!("sign-outs/{name}"))? else { return None };
         Some(found)
     }
 

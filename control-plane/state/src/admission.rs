@@ -4,6 +4,7 @@
 mod after;
 mod domains;
 mod scaling;
+mod tenants;
 mod versions;
 
 use crate::check::{FAULTS_MAX, Faults};
@@ -34,6 +35,9 @@ pub fn check(state: &State, write: &Write, client: ClusterVersion) -> Vec<Fault>
     for (id, resource) in &after.written {
         if let Some(Resource::Deployment(deployment)) = resource {
             scaling::check(&mut others, &id.to_string(), deployment, &after);
+        }
+        if let Some(Resource::Tenant(tenant)) = resource {
+            tenants::check(&mut others, &id.to_string(), tenant);
         }
         versions::check(&mut others, &after, id);
         domains::check(&mut others, &after, id);
@@ -92,12 +96,12 @@ fn free_text(resource: &Resource) -> Option<(&'static str, &str)> {
         Resource::Drain(drain) => Some(("reason", &drain.reason)),
         Resource::Version(version) => Some(("source", &version.source)),
         Resource::Freeze(freeze) => Some(("reason", &freeze.reason)),
+        Resource::Key(key) => Some(("name", key.name.as_ref()?.as_str())),
         Resource::Region(_)
         | Resource::Zone(_)
         | Resource::Node(_)
         | Resource::Policy(_)
         | Resource::Tenant(_)
-        | Resource::Key(_)
         | Resource::Model(_)
         | Resource::Deployment(_)
         | Resource::Split(_)

@@ -269,7 +269,7 @@ fn key_fields(faults: &mut Faults, subject: &str, key: &Key) {
         let text = "is all zeros, which is not the hash of any key".to_owned();
         faults.add(subject, "hash", Reason::Malformed { text });
     }
-    if key.expires_unix_ms.is_some_and(|at| at.0 == 0) {
+    if key.expires_unix_ms.at().is_some_and(|at| at.0 == 0) {
         let text = "is 0; leave it out for a key that never expires".to_owned();
         faults.add(subject, "expires_unix_ms", Reason::Malformed { text });
     }
@@ -344,7 +344,12 @@ fn drain_fields(faults: &mut Faults, subject: &str, drain: &Drain) {
     }
 }
 
-fn duplicates<T: Ord>(faults: &mut Faults, subject: &str, field: &str, values: impl Iterator<Item = T>) {
+pub(crate) fn duplicates<T: Ord>(
+    faults: &mut Faults,
+    subject: &str,
+    field: &str,
+    values: impl Iterator<Item = T>,
+) {
     let mut seen = BTreeSet::new();
     for (at, value) in values.enumerate() {
         if !seen.insert(value) {

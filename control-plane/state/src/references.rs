@@ -75,7 +75,12 @@ pub fn from_resource(resource: &Resource) -> Vec<Reference> {
             let models = tenant.model_limits.keys();
             let models =
                 models.map(|name| named(&format!("model_limits.{name}"), ResourceId::Model(name.clone())));
-            policy.chain(models).collect()
+            // Otherwise a later model of the same name would be open to it.
+            let private = tenant
+                .private_models
+                .iter()
+                .map(|name| named("private_models", ResourceId::Model(name.clone())));
+            policy.chain(models).chain(private).collect()
         }
         // The models of a key only restrict it, so they need not exist yet.
         Resource::Key(key) => one("tenant", ResourceId::Tenant(key.tenant.clone())),

@@ -123,19 +123,20 @@ impl State {
             Known::Old { last } => return (self.reply(Faults::old_sequence(last)), None),
             Known::New => {}
         }
-        let decided = match write.act.as_ref().map(|act| self.access.decide(act, revision, at)).transpose() {
-            Ok(decided) => decided,
-            Err(denied) => {
-                let reason = Reason::Denied { text: denied.to_string() };
-                let fault = Fault { subject: "access".to_owned(), field: String::new(), reason };
-                return (self.reply(vec![fault]), None);
-            }
-        };
+        let mut decided =
+            match write.act.as_ref().map(|act| self.access.decide(act, revision, at)).transpose() {
+                Ok(decided) => decided.unwrap_or_default(),
+                Err(denied) => {
+                    let reason = Reason::Denied { text: denied.to_string() };
+                    let fault = Fault { subject: "access".to_owned(), field: String::new(), reason };
+                    return (self.reply(vec![fault]), None);
+                }
+            };
         if let Err(faults) = self.check(write) {
             return (self.reply(faults), None);
         }
-        let acted = decided.zip(write.act.as_ref());
-        let access = acted.map(|(decided, act)| self.access.apply(decided, act, &write.changes, at));
+        self.access.follow(self, write, &mut decided);
+        let access = self.access.apply(decided, write, at);
         let mut is_large_loss = write.expects_shrink;
         let (mut events, mut removals) = (Vec::new(), BTreeMap::new());
         for change in &write.changes {
@@ -162,7 +163,7 @@ impl State {
         }
         let session = Session { client: write.client, sequence: write.sequence, revision };
         let forgotten = self.sessions.remember(session);
-        let (expects_shrink, access) = (write.expects_shrink, access.unwrap_or_default());
+        let expects_shrink = write.expects_shrink;
         let written = Written { revision, events, expects_shrink, session, forgotten, removals, access };
         (self.reply(Vec::new()), Some(written))
     }
@@ -223,7 +224,7 @@ impl State {
             return;
         }
         let expires_unix_ms = match gone {
-            Resource::Key(key) => key.expires_unix_ms,
+            Resource::Key(key) => key.expires_unix_ms.at(),
             _ => None,
         };
         let removal = Removal { id: id.clone(), revision, removed_unix_ms: at, expires_unix_ms };

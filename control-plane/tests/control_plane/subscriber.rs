@@ -53,7 +53,7 @@ pub fn subscribe(options: &Options) -> v1::SubscriberMessage {
         resume,
         kinds: options.kinds.iter().map(ToString::to_string).collect(),
         region: options.region.map(ToOwned::to_owned),
-        newer_kinds: Vec::new(),
+        ..v1::Subscribe::default()
     }))
 }
 

@@ -292,7 +292,9 @@ async fn edges_that_have_not_confirmed_a_change_are_named() {
     let operator = client::Operator::new(world.dialer(&operator()), vec![world.address(0)]);
     let unconfirmed = async |revision| {
         let kinds = BTreeSet::from([Kind::Tenant]);
-        let edges = operator.unconfirmed(Revision(revision), &kinds, Duration::from_secs(20)).await;
+        let edges = operator
+            .unconfirmed(Revision(revision), &kinds, types::ClusterVersion::FIRST, Duration::from_secs(20))
+            .await;
         edges.iter().map(|status| (status.edge.to_string(), status.is_connected)).collect::<Vec<_>>()
     };
     assert_eq!(unconfirmed(first).await, []);

@@ -132,6 +132,8 @@ impl<'a> Builder<'a> {
                 }
             }
         }
+        let private = self.models.values().filter(|(model, _)| model.private);
+        self.table.private.extend(private.map(|(model, _)| model.name.clone()));
         // A pool outlives its model for a moment, and may then only finish its requests.
         self.pools.retain(|pool| self.models.contains_key(&ResourceId::Model(pool.key.model.clone())));
         self.hosted.extend(pools::add(&mut self.table, &self.deployments, &self.pools));

@@ -10,7 +10,7 @@ use types::intent::Limit;
 #[error("{}", self.message())]
 pub(crate) struct OverLimit {
     pub(crate) limit: Limit,
-    pub(super) subject: Subject,
+    pub(crate) subject: Subject,
     pub(super) amount: u64,
     pub(super) requested: u64,
     /// When to try again; `None` if waiting does not help.

@@ -28,4 +28,9 @@ pub(crate) fn authenticate(tenants: &TenantTable, client: &Client, now: UnixMs) 
     })
 }
 
+/// A step of its own, so that the rejection is recorded with its tenant.
+pub(crate) fn check_suspension(caller: &Caller) -> Result<(), Refusal> {
+    if caller.settings().suspended { Err(Refusal::Suspended) } else { Ok(()) }
+}
+
 const X_API_KEY: HeaderName = HeaderName::from_static("x-api-key");

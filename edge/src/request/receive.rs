@@ -43,6 +43,15 @@ pub(crate) fn head(client: &mut Client) -> Result<Target, Refusal> {
     })
 }
 
+/// Checks the head of a request for a path that can only be read.
+pub(crate) fn head_of_read(client: &Client) -> Result<(), Refusal> {
+    match client.method() {
+        _ if !client.names_its_host() => Err(Refusal::NoHost),
+        "GET" | "HEAD" => Ok(()),
+        _ => Err(Refusal::WrongMethod { allowed: "GET, HEAD" }),
+    }
+}
+
 fn asks_for_websocket(client: &Client) -> bool {
     let mut protocols = client.header("upgrade").unwrap_or_default().split(|byte| *byte == b',');
     client.method() == "GET" && protocols.any(|name| name.trim_ascii().eq_ignore_ascii_case(b"websocket"))

@@ -2,7 +2,7 @@ use super::*;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
-use types::intent::{Incarnation, Key, Position, Rare, Revision, Tenant};
+use types::intent::{Incarnation, Key, Position, Revision, Tenant};
 
 const NOW: UnixMs = UnixMs(1_000);
 
@@ -17,15 +17,7 @@ fn api_key(number: u8) -> ApiKey {
 }
 
 fn key(number: u8, tenant: &str) -> Key {
-    let (id, hash) = (api_key(number).id(), api_key(number).hash());
-    Key {
-        id,
-        tenant: tenant.parse().unwrap(),
-        hash,
-        expires_unix_ms: None,
-        models: Rare::default(),
-        limits: Rare::default(),
-    }
+    Key::new(&api_key(number), tenant.parse().unwrap())
 }
 
 fn tenant(name: &str, policy: Option<&str>) -> Arc<Stored> {
@@ -75,7 +67,7 @@ fn key_needs_its_secret() {
 
 #[test]
 fn expired_keys_are_refused_as_expired_only_with_their_secret() {
-    let expiring = Key { expires_unix_ms: Some(UnixMs(1_001)), ..key(1, "acme") };
+    let expiring = Key { expires_unix_ms: Some(UnixMs(1_001)).into(), ..key(1, "acme") };
     let (table, _) = table([tenant("acme", None), stored(Resource::Key(expiring))]);
     assert!(table.owner(&api_key(1), NOW).is_ok());
     assert_eq!(table.owner(&api_key(1), UnixMs(1_001)).unwrap_err(), KeyRefused::Expired);

@@ -95,7 +95,7 @@ async fn keys_expire_and_keep_their_scope_without_a_control_plane() {
     let scene = Scene::set().await;
     let mut resources = scene.resources();
     let anyones_key = |name: &str| Key { tenant: "anyone".parse().unwrap(), ..key_of(name) };
-    let expired = Key { expires_unix_ms: Some(UnixMs(1_000)), ..anyones_key("short") };
+    let expired = Key { expires_unix_ms: Some(UnixMs(1_000)).into(), ..anyones_key("short") };
     let scoped = Key { models: Some(vec!["another".parse().unwrap()]).into(), ..anyones_key("scoped-key") };
     resources.extend([expired, scoped].map(Resource::Key));
     let world = scene.start_from(&resources).await;

@@ -3,9 +3,7 @@
 use crate::node::Node;
 use client::Snapshot;
 use kit::intent::{deployment, model, node, position, stored, version};
-use types::intent::{
-    self, Drain, Kind, Model, Policy, Rare, Region, Resource, Resume, Revision, Tenant, Zone,
-};
+use types::intent::{self, Drain, Kind, Model, Policy, Region, Resource, Resume, Revision, Tenant, Zone};
 use types::{ApiKey, Place, Priority};
 
 pub const VERSION: &str = "sha256:0000000000000000000000000000000000000000000000000000000000000001";
@@ -24,14 +22,7 @@ pub fn key(tenant: &str) -> ApiKey {
 
 /// The key as a resource of the control plane.
 pub fn key_of(tenant: &str) -> intent::Key {
-    intent::Key {
-        id: key(tenant).id(),
-        tenant: tenant.parse().unwrap(),
-        hash: key(tenant).hash(),
-        expires_unix_ms: None,
-        models: Rare::default(),
-        limits: Rare::default(),
-    }
+    intent::Key::new(&key(tenant), tenant.parse().unwrap())
 }
 
 pub fn tenant(name: &str, policy: &str) -> Resource {
@@ -99,4 +90,4 @@ pub fn snapshot(resources: &[Resource], kinds: &[Kind]) -> Snapshot {
 
 pub const ROUTING: [Kind; 7] =
     [Kind::Region, Kind::Zone, Kind::Node, Kind::Model, Kind::Version, Kind::Deployment, Kind::Drain];
-pub const TENANTS: [Kind; 3] = [Kind::Policy, Kind::Tenant, Kind::Key];
+pub const TENANTS: [Kind; 4] = [Kind::Policy, Kind::Tenant, Kind::Key, Kind::Model];

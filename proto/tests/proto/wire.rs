@@ -147,32 +147,50 @@ fn resource() -> impl Strategy<Value = Resource> {
                     })
                 }
             ),
-        (name(), prop::option::of(name()), limits(), prop::collection::btree_map(name(), limits(), 0..3))
-            .prop_map(|(name, policy, limits, model_limits)| {
-                let (limits, model_limits) = (limits.into(), model_limits.into());
-                Resource::Tenant(Tenant { name, policy, limits, model_limits })
-            }),
+        (
+            (name(), prop::option::of(name()), limits(), prop::collection::btree_map(name(), limits(), 0..3)),
+            (prop::option::of(prop::collection::vec(name(), 0..3)), prop::collection::vec(name(), 0..3)),
+            any::<[bool; 2]>()
+        )
+            .prop_map(
+                |((name, policy, limits, model_limits), (models, private), [suspended, share_usage])| {
+                    let (limits, model_limits) = (limits.into(), model_limits.into());
+                    let (models, private_models) = (models.into(), private.into());
+                    Resource::Tenant(Tenant {
+                        name,
+                        policy,
+                        limits,
+                        model_limits,
+                        models,
+                        private_models,
+                        suspended,
+                        share_usage,
+                    })
+                }
+            ),
         (
             any::<[u8; 10]>(),
             name(),
             any::<[u8; 32]>(),
             any::<Option<u64>>(),
             prop::option::of(prop::collection::vec(name(), 0..3)),
-            limits()
+            limits(),
+            prop::option::of(name())
         )
-            .prop_map(|(id, tenant, hash, expires, models, limits)| {
+            .prop_map(|(id, tenant, hash, expires, models, limits, name)| {
                 Resource::Key(Key {
                     id: KeyId::from_random(id),
                     tenant,
                     hash: KeyHash::from_bytes(hash),
-                    expires_unix_ms: expires.map(UnixMs),
+                    expires_unix_ms: expires.map(UnixMs).into(),
+                    name: name.into(),
                     models: models.into(),
                     limits: limits.into(),
                 })
             }),
-        (name(), any::<Option<u32>>(), any::<Option<u32>>()).prop_map(
-            |(name, first_token_seconds, stall_seconds)| {
-                Resource::Model(Model { first_token_seconds, stall_seconds, ..Model::named(name) })
+        (name(), any::<Option<u32>>(), any::<Option<u32>>(), any::<bool>()).prop_map(
+            |(name, first_token_seconds, stall_seconds, private)| {
+                Resource::Model(Model { first_token_seconds, stall_seconds, private, ..Model::named(name) })
             }
         ),
         (version(), name(), any::<String>(), prop::option::of(price())).prop_map(

@@ -10,7 +10,7 @@
 //! | [`token`], [`join`] | how a host or an operator gets a first certificate |
 //! | `since` | the cluster version that each change and record needs |
 //! | [`api_token`] | how programs call the admin API |
-//! | [`person`] | who is signed in to the console |
+//! | [`person`] | who is signed in to the console, and who has signed out |
 //! | [`digest`] | hashes |
 //!
 //! Logs, snapshots and calls hold these types as JSON. So names of fields and variants never change, and a new field
@@ -33,7 +33,7 @@ pub use api_token::{ApiToken, Bearer, Idempotency, Permissions, Receipt, Scope, 
 pub use audit::{AuditEntry, BrokenChain};
 pub use digest::Digest;
 pub use holder::{BadHolder, Holder, Level, Role};
-pub use person::Person;
-pub use record::{ApprovalRequest, Grant, Host, Invitation, Operator, Record, Standing, Use};
+pub use person::{Person, SignOuts};
+pub use record::{ApprovalRequest, Grant, Host, Invitation, KeyOrigin, Operator, Record, Standing, Use};
 pub use token::{BadToken, Secret, Token};
 pub use trust::Trust;

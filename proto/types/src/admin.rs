@@ -5,6 +5,7 @@
 
 pub mod dns;
 pub mod fleet;
+pub mod limits;
 pub mod replicas;
 pub mod request;
 pub mod rollouts;

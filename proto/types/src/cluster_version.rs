@@ -20,6 +20,7 @@ use std::fmt;
 /// | 10 | 49cf4e8 | domains with their frontends, DNSSEC keys and certificates; the role `dns` |
 /// | 11 | db84f22 | evaluations and `mix_vectors` of rollouts |
 /// | 12 | 9b860da | `engine_fields` of policies |
+/// | 13 | | `models`, `private_models`, `suspended` and `share_usage` of tenants; private models; names and creators of keys; API tokens end with their tenants; sign-outs |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
@@ -59,8 +60,12 @@ impl ClusterVersion {
     pub const EVALUATES: Self = Self(11);
     /// A tenant can be allowed the fields that engines accept from routers.
     pub const TRUSTS_ROUTERS: Self = Self(12);
+    /// Tenants can be kept from models and suspended, their API tokens end with them, and keys have names and creators.
+    pub const GOVERNS_TENANTS: Self = Self(13);
+    /// Signing out of the console ends the session at every voter.
+    pub const ENDS_SESSIONS: Self = Self(13);
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self(12);
+    pub const NEWEST: Self = Self(13);
     /// The first version in which members can be added and removed.
     pub const CHANGES_MEMBERS: Self = Self(2);
 
@@ -72,6 +77,11 @@ impl ClusterVersion {
     /// The newest version that a client supports, from the number in its request. Releases up to version 5 send none.
     pub fn from_client(number: u32) -> Self {
         Self(number.clamp(Self::CONTROLS_ACCESS.0, Self::NEWEST.0))
+    }
+
+    /// The same for a subscriber. Releases up to version 12 send none, and all count as that.
+    pub fn from_subscriber(number: u32) -> Self {
+        Self(number.clamp(Self::TRUSTS_ROUTERS.0, Self::NEWEST.0))
     }
 
     pub fn require(self, needed: Self) -> Result<(), NeedsVersion> {

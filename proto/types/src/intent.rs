@@ -10,7 +10,7 @@
 //! | [`resource_id`] | how a resource is named, for example `tenant/acme` |
 //! | [`limits`], [`treatment`] | limits, and the choices of a policy |
 //! | [`since`] | the cluster version that each kind and field needs |
-//! | [`rare`] | memory-saving wrapper for fields that few resources set |
+//! | [`rare`], [`expiry`] | memory-saving forms of the fields of tenants and keys |
 //! | [`write`] | changes, and why they are rejected |
 //! | [`removal`] | what the control plane remembers of removed resources |
 //! | [`revision`], [`restore`] | versions of the whole configuration, and how they go on after a restore |
@@ -20,6 +20,7 @@ pub mod dialect;
 pub mod dns_record;
 pub mod domain;
 pub mod domain_keys;
+pub mod expiry;
 pub mod hosted;
 pub mod limits;
 pub mod node;
@@ -44,6 +45,7 @@ pub use dialect::Dialect;
 pub use dns_record::{DnsRecord, RecordKind, RecordValue};
 pub use domain::{Acme, Challenge, Domain, Frontend};
 pub use domain_keys::{AcmeState, Certificate, DnsKey, Proof};
+pub use expiry::Expiry;
 pub use hosted::{Hosted, Launch, Supervision};
 pub use limits::{BadLimit, Limit, Limits};
 pub use node::{Agent, Location, Node, NodeKind, OpenAiServer};

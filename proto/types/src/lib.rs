@@ -76,7 +76,7 @@ pub use load::{LoadFrame, LoadState};
 pub use majority::{VOTERS_RTT_MAX, loss_of_voters};
 pub use money::{BadAmount, Money, PerMillion, Price};
 pub use name::{
-    BadName, EngineRelease, ModelName, NodeName, PolicyName, RegionName, ResidencyName, SecretName,
+    BadName, EngineRelease, KeyName, ModelName, NodeName, PolicyName, RegionName, ResidencyName, SecretName,
     ServedName, TenantName, VersionName, ZoneName,
 };
 pub use network::{BadNetwork, Network};

@@ -83,6 +83,8 @@ names! {
     EngineRelease, "release", "[A-Za-z0-9][A-Za-z0-9._-]{0,63}", is_account;
     /// What a server without an agent calls a model, such as the path of its weights.
     ServedName, "served", "[^[:cntrl:]]{1,512}", is_served;
+    /// What people call an API key. It is any text, and need not be unique.
+    KeyName, "key", "[^[:cntrl:]]{1,64}", is_caption;
     /// An environment variable of an edge. The prefix ensures that no other variable can be sent to a server.
     SecretName, "secret", "RHUMB_SECRET_[A-Z0-9_]{1,64}", is_secret;
 }
@@ -109,6 +111,10 @@ fn is_model(name: &str) -> bool {
 
 fn is_served(name: &str) -> bool {
     (1..=512).contains(&name.len()) && !name.contains(char::is_control)
+}
+
+fn is_caption(name: &str) -> bool {
+    (1..=64).contains(&name.chars().count()) && !name.contains(char::is_control)
 }
 
 fn is_secret(name: &str) -> bool {

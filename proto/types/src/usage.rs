@@ -1,5 +1,6 @@
 //! Queries of operators to the usage ledger, and their results.
 
+use crate::access::Holder;
 use crate::id::KeyId;
 use crate::name::{ModelName, RegionName, TenantName};
 use crate::roll_up::{Dimension, Sums};
@@ -54,4 +55,13 @@ pub struct Group {
     pub model: Option<ModelName>,
     pub version: Option<ModelVersion>,
     pub region: Option<RegionName>,
+}
+
+/// What voters know of an API key besides its fields.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct KeyHistory {
+    /// `None` for a key from before cluster version 13.
+    pub created_by: Option<Holder>,
+    /// The last hour with usage, since 1970. For usage that is kept by day or month, the first hour of that.
+    pub last_used_hour: Option<u32>,
 }

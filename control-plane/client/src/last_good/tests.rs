@@ -2,7 +2,7 @@ use super::*;
 use kit::intent::{model, position, stored};
 use tempfile::TempDir;
 use types::ApiKey;
-use types::intent::{Key, Kind, Rare, Resource, Tenant};
+use types::intent::{Key, Kind, Resource, Tenant};
 
 fn interest(dir: &TempDir) -> Interest {
     Interest {
@@ -142,9 +142,7 @@ fn a_snapshot_is_skipped_after_two_crashes() {
 fn rights(revision: u64, keys: &[u8]) -> Snapshot {
     let key = |number: &u8| {
         let key = ApiKey::from_random([*number; 10], [0; 32]);
-        let (models, limits) = (Rare::default(), Rare::default());
-        let tenant = "acme".parse().unwrap();
-        Resource::Key(Key { id: key.id(), tenant, hash: key.hash(), expires_unix_ms: None, models, limits })
+        Resource::Key(Key::new(&key, "acme".parse().unwrap()))
     };
     let tenant = Resource::Tenant(Tenant::named("acme".parse().unwrap()));
     let resources = keys.iter().map(key).chain([tenant]);

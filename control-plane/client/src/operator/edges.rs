@@ -9,18 +9,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Code, Status};
+use types::ClusterVersion;
 use types::intent::{Kind, Revision};
 use types::roll_up::EdgeId;
 
 impl Operator {
     /// Waits until all connected edges use a change of these kinds, but not longer than `most`. Returns the newest news
-    /// of each edge that does not use it, connected or not.
+    /// of each edge that does not use it, connected or not. Edges that are too old for the version that it `needs` count too.
     ///
     /// If a voter runs a release that cannot tell, nothing is known, and no edge is returned.
     pub async fn unconfirmed(
         &self,
         revision: Revision,
         kinds: &BTreeSet<Kind>,
+        needs: ClusterVersion,
         most: Duration,
     ) -> Vec<EdgeStatus> {
         let deadline = Instant::now() + most;
@@ -40,7 +42,7 @@ impl Operator {
                 Err(_) => {}
             }
         }
-        behind(known, revision, kinds)
+        behind(known, revision, kinds, needs)
     }
 }
 
@@ -77,7 +79,12 @@ async fn once_confirmed(
 /// The edges that do not use a change of these kinds, each with its most silent subscription to one of them.
 ///
 /// An edge that has moved to another voter is still known to the first one, so the voter that heard it last counts.
-fn behind(known: Vec<EdgeStatus>, revision: Revision, kinds: &BTreeSet<Kind>) -> Vec<EdgeStatus> {
+fn behind(
+    known: Vec<EdgeStatus>,
+    revision: Revision,
+    kinds: &BTreeSet<Kind>,
+    needs: ClusterVersion,
+) -> Vec<EdgeStatus> {
     let mut edges: BTreeMap<EdgeId, Vec<EdgeStatus>> = BTreeMap::new();
     for status in known {
         edges.entry(status.edge.clone()).or_default().push(status);
@@ -89,8 +96,19 @@ fn behind(known: Vec<EdgeStatus>, revision: Revision, kinds: &BTreeSet<Kind>) ->
             let any = || statuses.iter().min_by_key(|status| status.silent);
             subscribed.min_by_key(|status| status.silent).or_else(any)
         };
-        let is_behind = |status: &&EdgeStatus| status.revision < revision || status.kinds.is_disjoint(kinds);
-        kinds.iter().filter_map(newest).filter(is_behind).max_by_key(|status| status.silent).cloned()
+        // Both subscriptions of an edge have models, and each must use the change.
+        let is_current = |status: &&EdgeStatus| {
+            let is_replaced = statuses.iter().any(|it| it.kinds == status.kinds && it.silent < status.silent);
+            status.is_connected
+                && !is_replaced
+                && status.kinds.contains(&Kind::Model)
+                && kinds.contains(&Kind::Model)
+        };
+        let is_behind = |status: &&EdgeStatus| {
+            status.revision < revision || status.kinds.is_disjoint(kinds) || status.newest_version < needs
+        };
+        let counted = kinds.iter().filter_map(newest).chain(statuses.iter().filter(is_current));
+        counted.filter(is_behind).max_by_key(|status| status.silent).cloned()
     };
     edges.into_values().filter_map(behind).collect()
 }
@@ -114,11 +132,13 @@ mod tests {
             is_connected: silent_s < 10,
             has_rejected: false,
             silent: Duration::from_secs(silent_s),
+            newest_version: ClusterVersion::NEWEST,
         }
     }
 
     fn behind_at_7(known: &[EdgeStatus], kinds: &[Kind]) -> Vec<(String, u64)> {
-        let behind = behind(known.to_vec(), Revision(7), &kinds.iter().copied().collect());
+        let behind =
+            behind(known.to_vec(), Revision(7), &kinds.iter().copied().collect(), ClusterVersion::NEWEST);
         behind.into_iter().map(|status| (status.edge.to_string(), status.silent.as_secs())).collect()
     }
 
@@ -141,6 +161,15 @@ mod tests {
         let known = [status("a/e1", TENANTS, 9, 1), status("a/e1", ROUTING, 5, 3)];
         assert_eq!(behind_at_7(&known, &[Kind::Key]), []);
         assert_eq!(behind_at_7(&known, &[Kind::Key, Kind::Drain]), [("a/e1".to_owned(), 3)]);
+    }
+
+    #[test]
+    fn an_edge_that_ignores_the_new_fields_has_confirmed_nothing() {
+        let older = EdgeStatus {
+            newest_version: ClusterVersion::from_subscriber(0),
+            ..status("a/e1", TENANTS, 7, 1)
+        };
+        assert_eq!(behind_at_7(&[older], &[Kind::Tenant]), [("a/e1".to_owned(), 1)]);
     }
 
     #[test]

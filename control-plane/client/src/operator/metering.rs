@@ -1,15 +1,15 @@
 //! Reads and erases usage, for operators.
 
 use super::hedge::ASK_MAX;
-use super::{MESSAGE_BYTES_MAX, Operator, OperatorError, all};
+use super::{HEDGE_AFTER, MESSAGE_BYTES_MAX, Operator, OperatorError, all};
 use proto::v1::metering_client::MeteringClient;
 use proto::{BadMessage, v1};
 use std::str::FromStr;
 use std::time::Duration;
-use types::TenantName;
 use types::roll_up::Sums;
+use types::{KeyId, TenantName};
 
-pub use types::usage::{Group, Question, Usage};
+pub use types::usage::{Group, KeyHistory, Question, Usage};
 
 impl Operator {
     /// Includes every roll-up that was acknowledged before this call.
@@ -29,6 +29,24 @@ impl Operator {
             })
             .await?;
         Ok(join_replies(replies)?)
+    }
+
+    /// In the order of `keys`. Voters answer fastest if the keys of each tenant are together.
+    pub async fn key_histories(&self, keys: &[KeyId]) -> Result<Vec<KeyHistory>, OperatorError> {
+        let mut histories = Vec::new();
+        for keys in keys.chunks(KEYS_MAX) {
+            let request = v1::KeysRequest { keys: keys.iter().map(ToString::to_string).collect() };
+            let ask = |channel| {
+                let request = request.clone();
+                async move { MeteringClient::new(channel).keys(request).await }
+            };
+            for v1::KeyHistory { created_by, last_used_hour } in
+                self.ask(HEDGE_AFTER, ask).await?.into_inner().keys
+            {
+                histories.push(KeyHistory { created_by: parsed("created_by", created_by)?, last_used_hour });
+            }
+        }
+        Ok(histories)
     }
 
     /// Deletes part of a tenant's usage and returns how many rows that were. Call it again until it returns 0. A call
@@ -81,3 +99,5 @@ fn parsed<T: FromStr<Err: std::fmt::Display>>(
 
 /// A large ledger takes a second or two to sum up; the rest of the time is for another voter.
 const SUMMING_MAX: Duration = ASK_MAX.saturating_sub(Duration::from_secs(3));
+/// For one call.
+pub const KEYS_MAX: usize = 10_000;

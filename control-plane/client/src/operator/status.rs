@@ -49,7 +49,7 @@ impl AskedVoter {
     pub async fn resources(&self, kinds: &[Kind]) -> Result<Vec<Stored>, Status> {
         let cluster = self.reply.as_ref().map(|reply| reply.cluster.clone()).unwrap_or_default();
         let (kinds, newer_kinds) = crate::versions::split(kinds);
-        let subscribe = v1::Subscribe { cluster, resume: None, kinds, region: None, newer_kinds };
+        let subscribe = v1::Subscribe { cluster, kinds, newer_kinds, ..v1::Subscribe::default() };
         let message = v1::SubscriberMessage { message: Some(Message::Subscribe(subscribe)) };
         let mut client = WatchClient::new(self.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let snapshot = async {

@@ -14,7 +14,8 @@ fn key(number: u8, tenant: &str) -> Resource {
         id: KeyId::from_random([number; 10]),
         tenant: tenant.parse().unwrap(),
         hash: KeyHash::from_bytes([number; 32]),
-        expires_unix_ms: None,
+        name: Rare::default(),
+        expires_unix_ms: None.into(),
         models: Rare::default(),
         limits: Rare::default(),
     })

@@ -1,7 +1,7 @@
 use super::*;
 use proptest::prelude::*;
 use std::convert::Infallible;
-use types::intent::{Key, Limits, Policy, Revision, Tenant};
+use types::intent::{Key, Limits, Model, Policy, Revision, Tenant};
 use types::{ApiKey, ModelName, RegionName, UnixMs};
 
 const REGIONS: [&str; 2] = ["eu-west", "us-east"];
@@ -46,7 +46,8 @@ fn key(number: u8) -> impl Strategy<Value = Resource> {
                 id: api_key(number, secret).id(),
                 tenant: tenant.parse().unwrap(),
                 hash: api_key(number, secret).hash(),
-                expires_unix_ms,
+                name: None.into(),
+                expires_unix_ms: expires_unix_ms.into(),
                 models: models.into(),
                 limits: limits.into(),
             })
@@ -103,7 +104,7 @@ fn allowed(table: &Resources) -> Vec<(u8, u8, &'static str, &'static str, u64, u
             for (time, rate) in (0..3).flat_map(|time| (1..4).map(move |rate| (time, rate))) {
                 let limits = [&key.limits, &tenant.limits];
                 if key.hash == shown.hash()
-                    && key.expires_unix_ms.is_none_or(|expires| expires.0 > time)
+                    && !key.expires_unix_ms.has_passed(UnixMs(time))
                     && may(
                         key.models.as_ref().map(|all| all.iter().map(ToString::to_string).collect()),
                         model,
@@ -141,4 +142,15 @@ proptest! {
         prop_assert!(left.iter().all(|stored| is_whole(stored)), "an edge would reject {left:?}");
         prop_assert_eq!(unchanged(&newest, &newest), newest, "what has not changed stays");
     }
+}
+
+#[test]
+fn older_rights_neither_lift_a_suspension_nor_publish_a_private_model() {
+    let rights = |is_restricted| {
+        let tenant = Tenant { suspended: is_restricted, ..Tenant::named("a".parse().unwrap()) };
+        let model = Model { private: is_restricted, ..Model::named("large".parse().unwrap()) };
+        table(vec![Some(Resource::Tenant(tenant)), Some(Resource::Model(model))])
+    };
+    let left = unchanged(&rights(false), &rights(true));
+    assert_eq!(Vec::from_iter(left.iter().map(|stored| is_private_model(&stored.resource))), [true]);
 }

@@ -44,6 +44,19 @@ fn by_pruning(text: &str, wanted: &str) -> String {
 }
 
 #[test]
+fn a_tenant_loses_only_the_models_that_it_may_use() {
+    let both = server("us/s", "['a', 'b', 'c']") + &server("eu/s", "['a', 'b', 'c']");
+    let lost = |fields: &str| {
+        by_drain(
+            &format!("{both}[[model]]\nname = 'c'\nprivate = true\n{}{fields}", resident("t", "['eu']")),
+            "eu",
+        )
+    };
+    let fields = ["", "private_models = ['c']", "models = ['b']", "suspended = true"];
+    assert_eq!(fields.map(lost), ["t:a, b", "t:a, b, c", "t:b", ""]);
+}
+
+#[test]
 fn a_drain_names_who_loses_the_last_place_and_nobody_else() {
     assert_eq!(by_drain(&two_regions(), "eu"), "globex:chat");
     assert_eq!(by_drain(&two_regions(), "eu/s"), "globex:chat");

@@ -212,14 +212,7 @@ fn large_cluster_is_restored() {
     };
     let rights = (0..TENANTS).flat_map(|tenant| {
         let key = ApiKey::from_random(random(tenant), [1; 32]);
-        let key = Key {
-            id: key.id(),
-            tenant: name(tenant),
-            hash: key.hash(),
-            expires_unix_ms: None,
-            models: Default::default(),
-            limits: Default::default(),
-        };
+        let key = Key::new(&key, name(tenant));
         [Resource::Tenant(Tenant::named(name(tenant))), Resource::Key(key)].map(stored)
     });
     let head = state::Head { cluster: "c1".to_owned(), incarnation: Incarnation(1), ..Default::default() };

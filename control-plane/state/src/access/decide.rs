@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use types::access::{
     Act, Action, ApiToken, ApprovalRequest, Digest, Enrolment, Grant, Holder, Host, Invitation, Level,
-    Operator, Order, Record, Role, TokenName, Trust, Use,
+    Operator, Order, Record, Role, SignOuts, TokenName, Trust, Use,
 };
 use types::intent::Revision;
 use types::{NodeKey, NodeName, UnixMs};
@@ -17,7 +17,7 @@ use types::{NodeKey, NodeName, UnixMs};
 pub(crate) struct Decided {
     pub(crate) edits: Vec<Edit>,
     /// For the audit log.
-    pub(crate) what: Option<String>,
+    pub(crate) what: Vec<String>,
 }
 
 /// Why nothing changes, and what to do about it.
@@ -133,14 +133,17 @@ impl Access {
             Action::Recall(known) => {
                 (self.recall(known), "take over what hosts know to be revoked".to_owned())
             }
+            Action::SignOut(session) => {
+                (self.sign_out(by, *session, at)?, "sign out of the console".to_owned())
+            }
             Action::Note(text) => (Vec::new(), text.clone()),
             Action::Once(of) => {
-                return Ok(Decided { edits: self.issue_receipt(*of, revision, at)?, what: None });
+                return Ok(Decided { edits: self.issue_receipt(*of, revision, at)?, what: Vec::new() });
             }
         };
         // Ended records go with the next action, so that no timer is needed.
         let ended = self.records().filter(|record| is_over(record, at)).cloned().map(Edit::Delete);
-        Ok(Decided { edits: ended.chain(edits).collect(), what: Some(what) })
+        Ok(Decided { edits: ended.chain(edits).collect(), what: vec![what] })
     }
 
     /// The invitation of a token, if the caller with this claim may use it now.
@@ -389,6 +392,14 @@ impl Access {
         }))])
     }
 
+    fn sign_out(&self, by: &Holder, session: UnixMs, at: UnixMs) -> Result<Vec<Edit>, Denied> {
+        let Holder::Operator(name) = by else { return Ok(Vec::new()) };
+        let is_of_another = |record: &Record| matches!(record, Record::SignOuts(it) if it.name != *name);
+        self.has_room("sessions that were ended", SIGNED_OUT_MAX, at, is_of_another)?;
+        let known = self.sign_outs(name).cloned().unwrap_or_else(|| SignOuts::new(name.clone()));
+        Ok(vec![Edit::Put(Record::SignOuts(known.with(session)))])
+    }
+
     /// Revokes certificates, and withdraws the tokens with which their holders would get new ones.
     fn shut_out(&self, holders: &[Holder], at: UnixMs) -> Vec<Edit> {
         let is_for = |grant: &Grant, holder: &Holder| match (grant, holder) {
@@ -465,6 +476,7 @@ fn is_over(record: &Record, now: UnixMs) -> bool {
         Record::ApiToken(token) => token.expires_unix_ms + EXPIRED_KEPT <= now,
         Record::Readmission { until_unix_ms, .. } => *until_unix_ms <= now,
         Record::ApprovalRequest(request) => request.expires_unix_ms <= now,
+        Record::SignOuts(ended) => ended.is_over(UnixMs(now.0.saturating_sub(CLOCKS_DIFFER_MS))),
         _ => false,
     }
 }
@@ -485,6 +497,10 @@ const STARTS_WITHIN: Duration = Duration::from_secs(30);
 const INVITATIONS_MAX: usize = 10_000;
 /// As many as nodes.
 const HOSTS_MAX: usize = 50_000;
+/// People who have signed out of the console within the life of a session.
+const SIGNED_OUT_MAX: usize = 10_000;
+/// A voter whose clock is behind accepts a session for longer, so its end is remembered for longer too.
+const CLOCKS_DIFFER_MS: u64 = 3_600_000;
 const REQUESTS_MAX: usize = 50;
 const READMISSION_LASTS: Duration = Duration::from_secs(3_600);
 /// Long enough for a rolling upgrade, which makes the same call for each host.

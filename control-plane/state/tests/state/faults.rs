@@ -78,7 +78,7 @@ fn every_invalid_field_is_reported() {
         (key(2, "nobody"), &["tenant"]),
         (key(0, "acme"), &["hash"]),
         (with!(Key, key(2, "acme"), models = Some(vec![]).into()), &["models"]),
-        (with!(Key, key(2, "acme"), expires_unix_ms = Some(types::UnixMs(0))), &["expires_unix_ms"]),
+        (with!(Key, key(2, "acme"), expires_unix_ms = Some(types::UnixMs(0)).into()), &["expires_unix_ms"]),
         (with!(Key, key(1, "acme"), tenant = none()), &["id", "tenant"]),
         (with!(Key, key(1, "acme"), hash = types::KeyHash::from_bytes([3; 32])), &["hash"]),
         (version(2, "nothing"), &["model"]),

@@ -7,6 +7,7 @@ mod api_tokens;
 mod faults;
 mod invariants;
 mod limits;
+mod tenants;
 mod versions;
 mod world;
 mod writes;

@@ -3,6 +3,7 @@
 use super::{Digest, Grant, Holder, Idempotency, Level, Permissions, Standing, TokenName, Trust};
 use crate::intent::{Kind, NodeKey};
 use crate::name::NodeName;
+use crate::time::UnixMs;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
@@ -46,6 +47,8 @@ pub enum Action {
     Endorse(Vec<String>),
     /// Adds what hosts remember and a restored cluster does not.
     Recall(Trust),
+    /// Ends the actor's session of the console that would expire at this time.
+    SignOut(UnixMs),
 }
 
 /// What an admin asks for.

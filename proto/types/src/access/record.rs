@@ -1,6 +1,7 @@
 //! What voters store about access.
 
-use super::{ApiToken, AuditEntry, Digest, Holder, Level, Receipt, Role, Trust};
+use super::{ApiToken, AuditEntry, Digest, Holder, Level, Receipt, Role, SignOuts, Trust};
+use crate::id::KeyId;
 use crate::intent::{Kind, NodeKey};
 use crate::name::{NodeName, RegionName, ZoneName};
 use crate::time::UnixMs;
@@ -29,6 +30,17 @@ pub enum Record {
     Audit(Arc<AuditEntry>),
     ApiToken(ApiToken),
     Receipt(Receipt),
+    KeyOrigin(KeyOrigin),
+    SignOuts(SignOuts),
+}
+
+/// Who has created an API key. It is no field of the key, so that no writer can choose it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyOrigin {
+    pub key: KeyId,
+    pub created_by: Holder,
+    /// Only API tokens that are limited to tenants have set its models, limits and expiry, so they may lift them too.
+    pub is_self_managed: bool,
 }
 
 /// What the holder of a token may become.
@@ -143,6 +155,8 @@ impl Record {
             Self::Audit(entry) => format!("audit/{:020}", entry.number),
             Self::ApiToken(token) => format!("api-token/{}", token.name.operator()),
             Self::Receipt(receipt) => format!("receipt/{}", receipt.of.id),
+            Self::KeyOrigin(origin) => format!("key-origin/{}", origin.key),
+            Self::SignOuts(ended) => format!("sign-outs/{}", ended.name),
         }
     }
 }

@@ -23,6 +23,7 @@ impl Action {
             | Self::Trust(_)
             | Self::Note(_) => ClusterVersion::CONTROLS_ACCESS,
             Self::Once(Idempotency { id: _, request: _ }) => ClusterVersion::ISSUES_API_TOKENS,
+            Self::SignOut(_) => ClusterVersion::ENDS_SESSIONS,
         }
     }
 }
@@ -82,7 +83,7 @@ impl Record {
                     ClusterVersion::ISSUES_API_TOKENS,
                     Self::ApiToken(ApiToken { salt: Digest::default(), ..token }),
                 ),
-                Self::Receipt(_) => return None,
+                Self::Receipt(_) | Self::KeyOrigin(_) | Self::SignOuts(_) => return None,
             };
         (since <= client).then_some(record)
     }

@@ -3,6 +3,7 @@
 use super::deployment::Deployment;
 use super::domain::{Domain, Frontend};
 use super::domain_keys::{AcmeState, Certificate, DnsKey};
+use super::expiry::Expiry;
 use super::is_default;
 use super::limits::Limits;
 use super::node::Node;
@@ -15,9 +16,9 @@ use super::split::Split;
 use super::treatment::{EnginePriority, NearLimit, OnStale, PromptCache};
 use super::version::Version;
 use crate::access::Role;
-use crate::api_key::KeyHash;
+use crate::api_key::{ApiKey, KeyHash};
 use crate::id::KeyId;
-use crate::name::{ModelName, PolicyName, RegionName, TenantName, ZoneName};
+use crate::name::{KeyName, ModelName, PolicyName, RegionName, TenantName, ZoneName};
 use crate::server_key::ServerKey;
 use crate::time::UnixMs;
 use crate::units::{Place, Priority};
@@ -111,6 +112,18 @@ pub struct Tenant {
     /// Additional limits for single models.
     #[serde(default, skip_serializing_if = "Rare::is_nothing")]
     pub model_limits: Rare<BTreeMap<ModelName, Limits>>,
+    /// The only models that its keys may use. Absent: all.
+    #[serde(default, skip_serializing_if = "Rare::is_nothing")]
+    pub models: Rare<Option<Vec<ModelName>>>,
+    /// The private models that exist for it.
+    #[serde(default, skip_serializing_if = "Rare::is_nothing")]
+    pub private_models: Rare<Vec<ModelName>>,
+    /// Edges reject all of its requests.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub suspended: bool,
+    /// Each of its keys may read the usage and limits of the whole tenant, besides its own.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub share_usage: bool,
 }
 
 /// An API key of a tenant. Only a hash of its secret is stored.
@@ -119,11 +132,14 @@ pub struct Tenant {
 pub struct Key {
     pub id: KeyId,
     pub tenant: TenantName,
+    /// What people call the key.
+    #[serde(default, skip_serializing_if = "Rare::is_nothing")]
+    pub name: Rare<Option<KeyName>>,
     pub hash: KeyHash,
     /// When the key stops working. Absent: never.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub expires_unix_ms: Option<UnixMs>,
-    /// The models that the key may use. Absent: all.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub expires_unix_ms: Expiry,
+    /// The models that the key may use. Absent: all that its tenant may use.
     #[serde(default, skip_serializing_if = "Rare::is_nothing")]
     pub models: Rare<Option<Vec<ModelName>>>,
     /// In addition to the tenant's limits.
@@ -150,6 +166,9 @@ pub struct Model {
     /// The model for their prompts that exceed its context.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub long_context: Option<ModelName>,
+    /// It exists only for the tenants that have it in `private_models`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub private: bool,
 }
 
 /// Stops new requests to a region or node; running ones finish.
@@ -274,7 +293,31 @@ impl Policy {
 
 impl Tenant {
     pub fn named(name: TenantName) -> Self {
-        Self { name, policy: None, limits: Rare::default(), model_limits: Rare::default() }
+        Self {
+            name,
+            policy: None,
+            limits: Rare::default(),
+            model_limits: Rare::default(),
+            models: Rare::default(),
+            private_models: Rare::default(),
+            suspended: false,
+            share_usage: false,
+        }
+    }
+}
+
+impl Key {
+    /// Without a name, and restricted only by its tenant.
+    pub fn new(key: &ApiKey, tenant: TenantName) -> Self {
+        Self {
+            id: key.id(),
+            tenant,
+            name: Rare::default(),
+            hash: key.hash(),
+            expires_unix_ms: Expiry::NEVER,
+            models: Rare::default(),
+            limits: Rare::default(),
+        }
     }
 }
 
@@ -291,6 +334,7 @@ impl Model {
             stall_seconds: None,
             fallbacks: Rare::default(),
             long_context: None,
+            private: false,
         }
     }
 }

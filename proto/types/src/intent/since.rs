@@ -127,6 +127,26 @@ impl Since {
             .or(*engine_fields, "engine_fields", ClusterVersion::TRUSTS_ROUTERS)
     }
 
+    fn tenant(self, tenant: &Tenant) -> Self {
+        let Tenant { name: _, policy, limits, model_limits, models, private_models, suspended, share_usage } =
+            tenant;
+        let since = policy.as_ref().map_or(self, |policy| self.name("policy", policy.as_str()));
+        let since = model_limits.values().fold(since.limits(limits), Self::limits);
+        since
+            .or(*suspended, "suspended", ClusterVersion::GOVERNS_TENANTS)
+            .or(models.is_some(), "models", ClusterVersion::GOVERNS_TENANTS)
+            .or(!private_models.is_empty(), "private_models", ClusterVersion::GOVERNS_TENANTS)
+            .or(*share_usage, "share_usage", ClusterVersion::GOVERNS_TENANTS)
+    }
+
+    fn model(self, model: &Model) -> Self {
+        let Model { name: _, first_token_seconds: _, stall_seconds: _, fallbacks, long_context, private } =
+            model;
+        self.or(!fallbacks.is_empty(), "fallbacks", ClusterVersion::ROLLS_OUT)
+            .or(long_context.is_some(), "long_context", ClusterVersion::ROLLS_OUT)
+            .or(*private, "private", ClusterVersion::GOVERNS_TENANTS)
+    }
+
     fn version(self, version: &Version) -> Self {
         let Version { version: _, model: _, name, source: _, origin, prefetch, price, engine, files } =
             version;
@@ -432,27 +452,15 @@ impl Resource {
             | Self::Zone(Zone { region: _, name: _ })
             | Self::Freeze(Freeze { reason: _, until_unix_ms: _ })
             | Self::Drain(Drain { scope: _, reason: _, until_unix_ms: _ }) => since,
-            Self::Model(Model {
-                name: _,
-                first_token_seconds: _,
-                stall_seconds: _,
-                fallbacks,
-                long_context,
-            }) => since.or(!fallbacks.is_empty(), "fallbacks", ClusterVersion::ROLLS_OUT).or(
-                long_context.is_some(),
-                "long_context",
-                ClusterVersion::ROLLS_OUT,
-            ),
+            Self::Model(model) => since.model(model),
             Self::Split(split) => since.split(split),
             Self::Rollout(rollout) => since.rollout(rollout),
             Self::Node(node) => since.node(node),
             Self::Policy(policy) => since.policy(policy),
-            Self::Tenant(Tenant { name: _, policy, limits, model_limits }) => {
-                let since = policy.as_ref().map_or(since, |policy| since.name("policy", policy.as_str()));
-                model_limits.values().fold(since.limits(limits), Since::limits)
-            }
-            Self::Key(Key { id: _, tenant, hash: _, expires_unix_ms: _, models: _, limits }) => {
-                since.name("tenant", tenant.as_str()).limits(limits)
+            Self::Tenant(tenant) => since.tenant(tenant),
+            Self::Key(Key { id: _, tenant, name, hash: _, expires_unix_ms: _, models: _, limits }) => {
+                let since = since.name("tenant", tenant.as_str()).limits(limits);
+                since.or(name.is_some(), "name", ClusterVersion::GOVERNS_TENANTS)
             }
             Self::Version(version) => since.version(version),
             Self::Deployment(deployment) => since.deployment(deployment),

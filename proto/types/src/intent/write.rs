@@ -107,7 +107,9 @@ pub enum Reason {
     Shrink { kind: String, lost: u64, of: u64 },
     #[error("too many; the maximum is {most}")]
     TooMany { most: u64 },
-    #[error("is 0; to refuse all requests, revoke the keys; for no limit, leave the field out")]
+    #[error(
+        "is 0; to refuse all requests, suspend the tenant or revoke the key; for no limit, leave the field out"
+    )]
     Zero,
     /// Each of the two values is valid by itself.
     #[error("contradicts {other}: {why}")]

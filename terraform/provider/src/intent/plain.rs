@@ -2,6 +2,7 @@
 
 use super::{Kind, fields};
 use crate::protocol::{Result, Schema, Value};
+use operator::resources::{Fields, find};
 use operator::{Plan, Resources};
 use types::ModelVersion;
 use types::intent::{self, Model, Policy, Resource, ResourceId, Tenant};
@@ -10,11 +11,24 @@ impl Kind for Tenant {
     const KIND: intent::Kind = intent::Kind::Tenant;
 
     fn schema() -> Schema {
-        fields::schema_for::<Self>().replaced_by(&["name"])
+        fields::schema_for::<Self>().replaced_by(&["name"]).adopting(&[SUSPENDED])
     }
 
+    /// An apply that says nothing about a suspension must not lift it.
     fn changes(value: &Value, known: &Resources) -> Result<Plan> {
-        Ok(Plan::put(known, [Resource::Tenant(fields::parse(value.to_json())?)]))
+        let mut tenant: Self = fields::parse(fields::without(value, &[SUSPENDED]))?;
+        let stored = find::<Self>(known, &ResourceId::Tenant(tenant.name.clone()));
+        tenant.suspended = match value[SUSPENDED] {
+            Value::Bool(is_suspended) => is_suspended,
+            _ => stored.is_some_and(|stored| stored.suspended),
+        };
+        Ok(Plan::put(known, [Resource::Tenant(tenant)]))
+    }
+
+    fn attributes(resource: &Resource, _: &Resources) -> Value {
+        let mut value = Value::from(operator::difference::inner(resource));
+        value.set(SUSPENDED, Value::Bool(Self::from_resource(resource).is_some_and(|it| it.suspended)));
+        value
     }
 }
 
@@ -49,3 +63,5 @@ impl Kind for Model {
         Plan::remove(known.get(&unnamed).into_iter().chain(known.get(id)))
     }
 }
+
+const SUSPENDED: &str = "suspended";

@@ -1,0 +1,69 @@
+//! Which tenants a model exists for.
+//!
+//! The model only says that it is private, and each tenant lists the private models that it has. So that right ends with
+//! the tenant, and a model does not grow with their number.
+
+use crate::resources::{Resources, all, require};
+use crate::{Cluster, Plan, Result};
+use types::intent::{Model, Resource, ResourceId, Tenant};
+use types::{ModelName, TenantName};
+
+/// Makes a model private to exactly these tenants; with `None`, public.
+pub async fn plan_change(
+    cluster: &Cluster,
+    model: &ModelName,
+    tenants: Option<&[TenantName]>,
+) -> Result<Plan> {
+    plan(&read(cluster, model).await?, model, tenants)
+}
+
+/// The tenants that have a private model.
+pub async fn tenants(cluster: &Cluster, model: &ModelName) -> Result<Vec<TenantName>> {
+    let known = read(cluster, model).await?;
+    let having = all::<Tenant>(&known).filter(|(tenant, _)| tenant.private_models.contains(model));
+    Ok(having.map(|(tenant, _)| tenant.name.clone()).collect())
+}
+
+async fn read(cluster: &Cluster, model: &ModelName) -> Result<Resources> {
+    cluster.read(&[&ResourceId::Model(model.clone()).to_string(), "tenant"]).await
+}
+
+fn plan(known: &Resources, name: &ModelName, tenants: Option<&[TenantName]>) -> Result<Plan> {
+    let (model, _) = require::<Model>(known, &ResourceId::Model(name.clone()))?;
+    let model = Resource::Model(Model { private: tenants.is_some(), ..model.clone() });
+    let tenants = tenants.unwrap_or_default();
+    for tenant in tenants {
+        require::<Tenant>(known, &ResourceId::Tenant(tenant.clone()))?;
+    }
+    let changed = all::<Tenant>(known).filter_map(|(tenant, _)| {
+        let mut models = tenant.private_models.to_vec();
+        match (models.contains(name), tenants.contains(&tenant.name)) {
+            (false, true) => models.push(name.clone()),
+            (true, false) => models.retain(|model| model != name),
+            _ => return None,
+        }
+        Some(Resource::Tenant(Tenant { private_models: models.into(), ..tenant.clone() }))
+    });
+    Ok(Plan::put(known, [model].into_iter().chain(changed)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::document::tests::known;
+
+    #[test]
+    fn exactly_the_named_tenants_have_the_model() {
+        let known = known(
+            "[[model]]\nname = 'm'\n[[tenant]]\nname = 'a'\nprivate_models = ['m', 'n']\n[[tenant]]\nname = 'b'\n",
+        );
+        let only = |tenant: &str| plan(&known, &"m".parse().unwrap(), Some(&[tenant.parse().unwrap()]));
+        assert_eq!(
+            only("b").unwrap().to_string(),
+            "~ model/m  private: (none) -> true\n\
+             ~ tenant/a  private_models: [\"m\",\"n\"] -> [\"n\"]\n\
+             ~ tenant/b  private_models: (none) -> [\"m\"]"
+        );
+        assert_eq!(only("c").unwrap_err().to_string(), "tenant/c: not found");
+    }
+}

@@ -1,0 +1,74 @@
+//! What changes of tenants and keys do to API tokens and to the origins of keys.
+
+use crate::world::{World, delete, key, put, tenant};
+use state::Command;
+use types::access::{Act, Action, Level, Order, Permissions, Record, Scope};
+use types::intent::{Change, ClientId, Expect, Key, Resource, Write};
+use types::{ClusterVersion, KeyId, UnixMs};
+
+fn write(world: &mut World, by: &str, action: Option<Action>, changes: Vec<Change>) {
+    let act = Some(Act { by: format!("operator/{by}").parse().unwrap(), action });
+    let write =
+        Write { client: ClientId([1; 16]), sequence: world.index, changes, expects_shrink: false, act };
+    assert_eq!(world.apply(Command::Write(write)).0.faults, []);
+}
+
+/// The tenant `beta`, and tokens that are named after their tenants.
+fn world(version: ClusterVersion) -> World {
+    let mut world = World::new();
+    assert_eq!(world.apply(Command::RaiseVersion(version)).0.faults, []);
+    world.put(vec![tenant("beta")]).unwrap();
+    for name in ["beta", "acme-beta", "all"] {
+        let tenants = (name != "all").then(|| name.split('-').map(|it| it.parse().unwrap()).collect());
+        let permissions = Permissions { level: Level::Operator, scope: Scope::Keys, tenants };
+        let (name, (digest, salt)) = (name.parse().unwrap(), Default::default());
+        let order = Order::CreateApiToken { name, digest, salt, permissions, seconds: 60 };
+        write(&mut world, "ada", Some(Action::Order(order)), Vec::new());
+    }
+    world
+}
+
+#[test]
+fn tokens_end_with_their_tenant_but_not_in_older_logs() {
+    let tokens_for_the_next_beta = |version| {
+        let mut world = world(version);
+        world.delete("tenant/beta").unwrap();
+        world.write(vec![put(Expect::AbsentOrRemoved, tenant("beta"))]).unwrap();
+        let token = |record: &Record| match record {
+            Record::ApiToken(it) => {
+                Some((it.name.to_string(), it.permissions.includes(&"beta".parse().unwrap())))
+            }
+            _ => None,
+        };
+        Vec::from_iter(world.state.access().records().filter_map(token))
+    };
+    assert_eq!(
+        tokens_for_the_next_beta(ClusterVersion::GOVERNS_TENANTS),
+        [("acme-beta".into(), false), ("all".into(), true)]
+    );
+    assert_eq!(tokens_for_the_next_beta(ClusterVersion::TRUSTS_ROUTERS).iter().filter(|it| it.1).count(), 3);
+}
+
+#[test]
+fn a_key_is_its_tenants_own_until_an_operator_restricts_it() {
+    let mut world = world(ClusterVersion::GOVERNS_TENANTS);
+    let Resource::Key(plain) = key(2, "beta") else { unreachable!() };
+    let named = Key { name: Some("ci".parse().unwrap()).into(), ..plain.clone() };
+    let expiring = Key { expires_unix_ms: Some(UnixMs(5)).into(), ..named.clone() };
+    let id = KeyId::from_random([2; 10]);
+    for (by, key, is_self_managed) in [
+        ("api-beta", &plain, true),
+        ("ada", &named, true),
+        ("api-all", &expiring, false),
+        ("api-beta", &plain, false),
+    ] {
+        write(&mut world, by, None, vec![put(Expect::Anything, Resource::Key(key.clone()))]);
+        let origin = world.state.access().key_origin(id).unwrap();
+        assert_eq!(
+            (origin.created_by.to_string().as_str(), origin.is_self_managed),
+            ("operator/api-beta", is_self_managed)
+        );
+    }
+    write(&mut world, "ada", None, vec![delete(Expect::Anything, &format!("key/{id}"))]);
+    assert_eq!(world.state.access().key_origins().count(), 0);
+}
