@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 use types::access::Level;
-use types::{ClusterVersion, NodeKey};
+use types::{ClusterVersion, NodeKey, UnixMs};
 
 struct Voter {
     api: Arc<Api>,
@@ -90,6 +90,14 @@ impl Accounts for Voter {
             return Ok(person.level);
         }
         self.api.guard.level(&name).map(|level| level.unwrap_or(Level::Viewer))
+    }
+
+    fn has_signed_out(&self, person: &Person, session: UnixMs) -> bool {
+        self.api.raft.state().access().sign_outs(&person.name).is_some_and(|ended| ended.includes(session))
+    }
+
+    async fn sign_out(&self, person: &Person, session: UnixMs) -> Result<(), String> {
+        self.api.guard.sign_out(self.name_of(person), session).await
     }
 
     async fn record(&self, person: &Person, what: String) {

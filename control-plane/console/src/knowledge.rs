@@ -6,6 +6,7 @@ use crate::rates::{Meter, Rates};
 use crate::{Firsthand, Site};
 use operator::access::{self, Approvals};
 use operator::status::{self, Status};
+use operator::tenant::limits_met;
 use operator::usage::{self, Report};
 use operator::{Cluster, Error, Resources, audit, explain, fleet, moment, rollout, traffic};
 use parking_lot::Mutex;
@@ -14,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use types::access::AuditEntry;
 use types::admin::fleet::{Capacity, Headroom};
+use types::admin::limits::{LIMITS_PATH, LimitMet};
 use types::admin::request::{RequestTrace, TROUBLED_PATH};
 use types::admin::traffic::TRAFFIC_PATH;
 use types::intent::Kind;
@@ -30,6 +32,7 @@ pub(crate) struct Knowledge {
     layout: Latest<Resources>,
     customers: Latest<Resources>,
     usage: Latest<Report>,
+    limits_met: Latest<Vec<LimitMet>>,
     capacity: Latest<Capacity>,
     headroom: Latest<Vec<Headroom>>,
     rollouts: Latest<Vec<rollout::Row>>,
@@ -50,6 +53,7 @@ impl Knowledge {
             layout: Latest::new(SOMETIMES),
             customers: Latest::new(RARELY),
             usage: Latest::new(RARELY),
+            limits_met: Latest::new(SOMETIMES),
             capacity: Latest::new(SOMETIMES),
             headroom: Latest::new(SOMETIMES),
             rollouts: Latest::new(SOMETIMES),
@@ -123,6 +127,13 @@ impl Knowledge {
         let (cluster, query) =
             (self.cluster(), usage::Query { by: vec![Dimension::Tenant], ..Default::default() });
         self.usage.get(read_timeout, async move { usage::report(&cluster, &query).await }).await
+    }
+
+    /// The limits by which edges have just rejected requests.
+    pub(crate) async fn limits_met(&self, read_timeout: Duration) -> Seen<Vec<LimitMet>> {
+        let site = self.site.clone();
+        let read = async move { Ok(limits_met::from_pages(&site.ask_edges(LIMITS_PATH).await)) };
+        self.limits_met.get(read_timeout, read).await
     }
 
     pub(crate) async fn capacity(&self, read_timeout: Duration) -> Seen<Capacity> {

@@ -8,9 +8,11 @@
 //! - [`knowledge`]: the [`latest`] state of the cluster, shared by all visitors
 //! - [`rates`], [`problems`], [`map`]: what the first page makes of it. Pure
 //! - [`pages`] and [`render`] show it; [`change`] drains, aborts and revokes; [`chat`] tries a model
+//! - [`edit`] creates and changes tenants and keys
 
 mod change;
 mod chat;
+mod edit;
 mod knowledge;
 mod latest;
 mod login;
@@ -59,6 +61,8 @@ pub fn routes(site: Arc<dyn Site>, login: Option<Login>, drills: Drills) -> Rout
         .route("/console/rollouts", get(pages::models::rollouts))
         .route("/console/tenants", get(pages::tenants::list))
         .route("/console/tenants/{name}", get(pages::tenants::show))
+        .route("/console/usage.csv", get(pages::tenants::export))
+        .route("/console/edit", get(edit::open).post(edit::submit))
         .route("/console/requests", get(pages::requests::show))
         .route("/console/drills", get(pages::history::drills))
         .route("/console/audit", get(pages::history::audit))

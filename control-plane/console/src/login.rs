@@ -1,9 +1,10 @@
 //! Who is looking. People sign in with a link from `rhumb console`, or through [`oidc`]. Either gives a cookie under a
-//! [`seal`], and each request asks again what its person may do.
+//! [`seal`], and each request asks again what its person may do, and whether they have [signed out](sign_out).
 
 mod id_token;
 mod oidc;
 mod seal;
+mod sign_out;
 
 use crate::{Console, HOME};
 use async_trait::async_trait;
@@ -20,6 +21,7 @@ use operator::moment;
 use parking_lot::Mutex;
 use seal::{Purpose, Seal};
 use serde::Deserialize;
+use sign_out::Ended;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +36,10 @@ pub trait Accounts: Send + Sync {
     fn secret(&self) -> Result<String, String>;
     /// What the person may do now, or why nothing.
     fn level(&self, person: &Person) -> Result<Level, String>;
+    /// Whether the person has ended the session that would expire at this time, as far as this voter knows.
+    fn has_signed_out(&self, person: &Person, session: UnixMs) -> bool;
+    /// Ends it at every voter, or says why not.
+    async fn sign_out(&self, person: &Person, session: UnixMs) -> Result<(), String>;
     /// Adds to the audit log, if there is a majority.
     async fn record(&self, person: &Person, what: String);
 }
@@ -43,6 +49,7 @@ pub struct Login {
     settings: ConsoleFile,
     /// The tickets that were used here, until they expire.
     used: Mutex<BTreeMap<String, UnixMs>>,
+    ended: Arc<Ended>,
     /// Unauthenticated clients can make the voter call the provider.
     calls: Semaphore,
 }
@@ -78,7 +85,8 @@ pub fn link(url: &str, secret: &str, person: &Person) -> String {
 
 impl Login {
     pub fn new(accounts: Arc<dyn Accounts>, settings: ConsoleFile) -> Self {
-        Self { accounts, settings, used: Mutex::default(), calls: Semaphore::new(CALLS_MAX) }
+        let ended = Ended::new(accounts.clone()).into();
+        Self { accounts, settings, used: Mutex::default(), ended, calls: Semaphore::new(CALLS_MAX) }
     }
 
     fn seal(&self, purpose: Purpose) -> Result<Seal, String> {
@@ -91,16 +99,32 @@ impl Login {
 
     /// Fails with an empty text if there has never been a session.
     fn session(&self, headers: &HeaderMap) -> Result<Person, String> {
-        let (seal, sealed) = (self.seal(Purpose::Session)?, cookie(headers, SESSION).unwrap_or_default());
-        let ended = if sealed.is_empty() { "" } else { "your session has ended" };
-        self.current(seal.open(sealed, moment::now()).ok_or(ended)?)
+        self.current(self.open_session(headers)?.1)
     }
 
-    /// Its id, and its person.
-    fn ticket(&self, sealed: &str) -> Result<(String, Person), String> {
-        let opened = self.seal(Purpose::Ticket)?.open::<(String, Person)>(sealed, moment::now());
-        let (id, person) = opened.filter(|(id, _)| !self.used.lock().contains_key(id)).ok_or(SPENT)?;
-        Ok((id, self.current(person)?))
+    /// When it expires, and its person as of the sign-in.
+    fn open_session(&self, headers: &HeaderMap) -> Result<(UnixMs, Person), String> {
+        let (seal, sealed) = (self.seal(Purpose::Session)?, cookie(headers, SESSION).unwrap_or_default());
+        let ended = if sealed.is_empty() { "" } else { "your session has ended" };
+        let opened = seal.open_with_expiry(sealed, moment::now());
+        Ok(opened.filter(|(session, person)| !self.ended.includes(person, *session)).ok_or(ended)?)
+    }
+
+    /// Its id, its person, and when its session expires. That follows from the ticket, so a link that is used again at
+    /// another voter gives the same session, and none after signing out.
+    fn ticket(&self, sealed: &str) -> Result<(String, Person, UnixMs), String> {
+        let opened = self.seal(Purpose::Ticket)?.open_with_expiry::<(String, Person)>(sealed, moment::now());
+        let (expires, (id, person)) = opened.ok_or(SPENT)?;
+        let session = expires + LINK_SESSION.saturating_sub(TICKET_LASTS);
+        if self.used.lock().contains_key(&id) || self.ended.includes(&person, session) {
+            return Err(SPENT.to_owned());
+        }
+        Ok((id, self.current(person)?, session))
+    }
+
+    /// The same at all voters, and known only to them.
+    pub(crate) fn secret(&self) -> Result<String, String> {
+        self.accounts.secret()
     }
 
     fn spend(&self, id: String) -> Result<(), String> {
@@ -123,10 +147,11 @@ impl Login {
         &self,
         person: Person,
         how: &str,
-        lasts: Duration,
+        expires: UnixMs,
         headers: &HeaderMap,
     ) -> Result<Response, String> {
-        let session = self.seal(Purpose::Session)?.close(&person, moment::from_now(lasts));
+        let session = self.seal(Purpose::Session)?.close(&person, expires);
+        let lasts = Duration::from_millis(expires.0.saturating_sub(moment::now().0));
         let what = format!("sign in to the console {how} as {:?}, level {}", person.title, person.level);
         self.accounts.record(&person, what).await;
         let back = cookie(headers, BACK)
@@ -189,8 +214,9 @@ pub(crate) async fn offer(
     if ticket.is_empty() {
         return console.login_page(StatusCode::OK, "", None);
     }
-    let offer =
-        |(_, person): (_, Person)| console.login_page(StatusCode::OK, "", Some((&ticket, &person.title)));
+    let offer = |(_, person, _): (_, Person, _)| {
+        console.login_page(StatusCode::OK, "", Some((&ticket, &person.title)))
+    };
     console.or_login(login.ticket(&ticket).map(offer))
 }
 
@@ -201,9 +227,9 @@ pub(crate) async fn by_ticket(
 ) -> Response {
     let signed_in = async {
         let login = console.login()?;
-        let (id, person) = login.ticket(&ticket)?;
+        let (id, person, expires) = login.ticket(&ticket)?;
         login.spend(id)?;
-        login.begin(person, "by a link", LINK_SESSION, &headers).await
+        login.begin(person, "by a link", expires, &headers).await
     };
     console.or_login(signed_in.await)
 }
@@ -243,13 +269,25 @@ pub(crate) async fn from_issuer(
         let person = id_token::person(&claims, provider.settings, moment::now());
         let person =
             person.map_err(|who| format!("{who} is neither among the viewers nor among the operators"))?;
-        login.begin(login.current(person)?, "by OIDC", OIDC_SESSION, &headers).await
+        login.begin(login.current(person)?, "by OIDC", moment::from_now(OIDC_SESSION), &headers).await
     };
     console.or_login(signed_in.await.inspect_err(|problem| tracing::debug!(problem, "sign-in failed")))
 }
 
-pub(crate) async fn end() -> Response {
-    ([set(SESSION, "", Duration::ZERO)], Redirect::to("/console/login")).into_response()
+pub(crate) async fn end(State(console): State<Arc<Console>>, headers: HeaderMap) -> Response {
+    let forgotten = [set(SESSION, "", Duration::ZERO)];
+    if let Some(login) = &console.login
+        && let Ok((session, person)) = login.open_session(&headers)
+        && let Err(why) = login.ended.add(person, session).await
+    {
+        let problem = format!(
+            "you are signed out at this voter, which cannot tell the others yet ({why}). It keeps trying while it runs. \
+             Until it succeeds, they accept a copy of your cookie, at most until {}",
+            moment::shown(session)
+        );
+        return (forgotten, console.login_page(StatusCode::ACCEPTED, &problem, None)).into_response();
+    }
+    (forgotten, Redirect::to("/console/login")).into_response()
 }
 
 fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
@@ -268,7 +306,7 @@ fn set(name: &str, value: &str, lasts: Duration) -> (HeaderName, String) {
     )
 }
 
-fn random() -> String {
+pub(crate) fn random() -> String {
     let mut bytes = [0; 32];
     getrandom::fill(&mut bytes).expect("the operating system provides random numbers");
     BASE64URL_NOPAD.encode(&bytes)

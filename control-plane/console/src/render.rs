@@ -145,7 +145,7 @@ macro_rules! templates {
 /// Only the extension `.html` switches escaping on.
 const TEMPLATES: &[(&str, &str)] = templates! {
     "frame" "page" "parts" "map" "overview" "region" "models" "rollouts" "tenants" "tenant" "requests" "drills" "audit"
-    "change" "try" "login" "missing"
+    "change" "edit" "tenant_parts" "try" "login" "missing"
 };
 
 #[cfg(test)]

@@ -34,12 +34,20 @@ impl Seal {
 
     /// `None` if it was changed or has expired.
     pub(super) fn open<T: DeserializeOwned>(&self, sealed: &str, now: UnixMs) -> Option<T> {
+        self.open_with_expiry(sealed, now).map(|(_, value)| value)
+    }
+
+    pub(super) fn open_with_expiry<T: DeserializeOwned>(
+        &self,
+        sealed: &str,
+        now: UnixMs,
+    ) -> Option<(UnixMs, T)> {
         let sealed = BASE64URL_NOPAD.decode(sealed.as_bytes()).ok()?;
         let (json, signature) = sealed.split_last_chunk::<{ blake3::OUT_LEN }>()?;
         // A `Hash` compares in constant time.
         let json = (blake3::keyed_hash(&self.0, json) == *signature).then_some(json)?;
         let (expires, value): (UnixMs, T) = serde_json::from_slice(json).ok()?;
-        (now < expires).then_some(value)
+        (now < expires).then_some((expires, value))
     }
 }
 

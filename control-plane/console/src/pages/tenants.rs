@@ -1,32 +1,41 @@
 //! Tenants, with their limits, keys, usage and cost.
 
-use super::{READ_TIMEOUT, Search};
+use super::{READ_TIMEOUT, Search, with_status};
 use crate::Console;
+use crate::edit::status_of;
 use crate::login::Visitor;
 use axum::extract::{Path, Query, State};
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
+use http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use minijinja::value::Serde;
 use minijinja::{Value, context};
+use operator::error::Invalid;
 use operator::resources::{all, require};
+use operator::tenant::limits_met;
 use operator::usage::{self, Amounts};
-use operator::{Resources, key, tenant};
+use operator::{Error, Resources, key, tenant};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 use types::TenantName;
+use types::admin::limits::LimitMet;
 use types::intent::{Key, ResourceId, Stored, Tenant};
 use types::roll_up::Dimension;
 
-/// Tenants that cost most come first. The id of a key finds its tenant.
+/// Tenants that meet a limit come first, then those that cost most. The id of a key finds its tenant.
 pub(crate) async fn list(
     State(console): State<Arc<Console>>,
     visitor: Visitor,
     Query(search): Query<Search>,
 ) -> Response {
-    let (customers, usage) =
-        tokio::join!(console.knowledge.customers(READ_TIMEOUT), console.knowledge.usage(READ_TIMEOUT));
+    let knowledge = &console.knowledge;
+    let (customers, usage, met) = tokio::join!(
+        knowledge.customers(READ_TIMEOUT),
+        knowledge.usage(READ_TIMEOUT),
+        knowledge.limits_met(READ_TIMEOUT)
+    );
     let nothing = Resources::new();
     let known = customers.value().unwrap_or(&nothing);
     let rows = usage.value().into_iter().flat_map(|report| &report.by);
@@ -37,10 +46,11 @@ pub(crate) async fn list(
         |name: &TenantName| search.matches(name.as_str()) || key.is_some_and(|(key, _)| key.tenant == *name);
     let mut tenants = Vec::from_iter(all::<Tenant>(known).filter(|(tenant, _)| is_meant(&tenant.name)));
     tenants.sort_by_cached_key(|(tenant, _)| {
-        Reverse(used.get(tenant.name.as_str()).map(|it| (it.cost, it.requests)))
+        let amount = used.get(tenant.name.as_str()).map(|it| (it.cost, it.requests));
+        (met_by(met.rows(), &tenant.name).is_empty(), Reverse(amount))
     });
     let row = |(tenant, stored): (&Tenant, &Stored)| {
-        context! { used => Serde(used.get(tenant.name.as_str())), ..Value::from(Serde(tenant::Row::new(known, (tenant, stored)))) }
+        context! { used => Serde(used.get(tenant.name.as_str())), met => met_by(met.rows(), &tenant.name), ..Value::from(Serde(tenant::Row::new(known, (tenant, stored)))) }
     };
     let content = context! { tenants => Serde(search.paged(tenants, row)), totals => Serde(usage.value().map(|it| it.totals)) };
     console.page("tenants.html", &visitor, &[&customers.staleness, &usage.staleness], content)
@@ -60,8 +70,13 @@ pub(crate) async fn show(
         );
         async move { timeout(USAGE_TIMEOUT, usage::report(cluster, &query)).await.ok()?.ok() }
     };
-    let (customers, models, days) =
-        tokio::join!(console.knowledge.customers(USAGE_TIMEOUT), by(Dimension::Model), by(Dimension::Day));
+    let (customers, met, models, days, by_key) = tokio::join!(
+        console.knowledge.customers(USAGE_TIMEOUT),
+        console.knowledge.limits_met(READ_TIMEOUT),
+        by(Dimension::Model),
+        by(Dimension::Day),
+        by(Dimension::Key)
+    );
     let found = customers
         .value()
         .and_then(|known| Some((known, require(known, &ResourceId::Tenant(name.clone())).ok()?)));
@@ -76,15 +91,56 @@ pub(crate) async fn show(
             ),
         };
     };
-    let keys = all::<Key>(known).filter(|(key, _)| key.tenant == name && search.matches(&key.id.to_string()));
+    let is_meant = |key: &Key| {
+        search.matches(&key.id.to_string()) || key.name.as_ref().is_some_and(|it| search.matches(it.as_str()))
+    };
+    let mut keys = Vec::from_iter(all::<Key>(known).filter(|(key, _)| key.tenant == name && is_meant(key)));
+    keys.sort_by_key(|(_, stored)| Reverse(stored.created_unix_ms));
+    let mut keys = search.paged(keys, key::Row::new);
+    let histories = timeout(USAGE_TIMEOUT, key::add_histories(&cluster, &mut keys.rows)).await;
+    let rows = by_key.iter().flat_map(|report| &report.by);
+    let used: BTreeMap<&str, Amounts> =
+        rows.filter_map(|row| Some((row.group.first()?.1.as_str(), row.amounts))).collect();
     let content = context! {
         name => name.as_str(),
         tenant => Serde(tenant::Row::new(known, tenant)),
-        keys => Serde(search.paged(keys.collect(), key::Row::new)),
+        met => met_by(met.rows(), &name),
+        keys => Serde(keys),
+        has_histories => matches!(histories, Ok(Ok(()))),
+        used_by_key => Serde(used),
         models => Serde(models),
         days => Serde(days),
     };
     console.page("tenant.html", &visitor, &[&customers.staleness], content)
+}
+
+/// Takes the parameters of `GET /v1/usage`. A form also sends those that were left empty.
+pub(crate) async fn export(
+    State(console): State<Arc<Console>>,
+    visitor: Visitor,
+    Query(mut given): Query<serde_json::Map<String, serde_json::Value>>,
+) -> Response {
+    given.retain(|_, value| value != "");
+    let exported = async {
+        let query: usage::Query =
+            serde_json::from_value(given.into()).map_err(|bad| Invalid::Request(bad.to_string()))?;
+        let report = usage::report(&console.site.cluster(visitor.person.as_ref()), &query).await?;
+        let disposition = format!("attachment; filename=\"{}\"", report.file_name());
+        let headers =
+            [(CONTENT_TYPE, "text/csv; charset=utf-8".to_owned()), (CONTENT_DISPOSITION, disposition)];
+        Ok((headers, report.to_csv(&query.by)).into_response())
+    };
+    exported.await.unwrap_or_else(|error: Error| {
+        let page = console.page("missing.html", &visitor, &[], context! { problem => error.to_string() });
+        with_status(status_of(&error), page)
+    })
+}
+
+/// `all` is in the order of tenants.
+fn met_by(all: &[LimitMet], tenant: &TenantName) -> Vec<Value> {
+    let own =
+        all[all.partition_point(|met| met.tenant < *tenant)..].iter().take_while(|met| met.tenant == *tenant);
+    own.map(|met| context! { words => limits_met::in_words(met), ..Value::from(Serde(met)) }).collect()
 }
 
 /// The ledger's leader may be on another continent.
