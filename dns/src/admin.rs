@@ -1,6 +1,7 @@
 //! The pages for operators: health, metrics, the edges as this name server sees them, and where it sends a client.
 
 use crate::inputs::Inputs;
+use crate::intent::Intent;
 use crate::metrics;
 use crate::steer::Plans;
 use arc_swap::ArcSwap;
@@ -15,7 +16,7 @@ use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use steering::{Check, Edge, Family, Situation};
+use steering::{Check, Edge, Family, Health, Levels, Situation};
 use tokio::sync::watch;
 use types::Network;
 use types::admin::dns::{DomainLookup, EdgeSeen, Lookup, OnMap};
@@ -68,19 +69,23 @@ impl Pages {
         let Inputs { intent, health, map_problem, .. } = self.inputs.borrow().clone();
         let mut down =
             Vec::from_iter(health.lasting_problems().map(|(at, why)| format!("edge {at} is down: {why}")));
-        if intent.is_some_and(|intent| (1..=down.len()).contains(&intent.fleet.edges.len())) {
+        if intent.as_ref().is_some_and(|intent| (1..=down.len()).contains(&intent.fleet.edges.len())) {
             down = vec![format!("it reaches no edge, so it answers as if all were up; {}", down[0])];
         }
         let zones = Vec::from_iter(self.plans.load().values().filter_map(|plan| plan.problem.clone()));
-        zones.into_iter().chain(map_problem).chain(down).collect()
+        let left_out = intent.iter().flat_map(|intent| left_out(intent, &health));
+        let left_out = left_out.map(|(at, why)| format!("edge {at} is left out: {why}"));
+        zones.into_iter().chain(map_problem).chain(down).chain(left_out).collect()
     }
 
     pub(crate) fn edges(&self) -> Vec<EdgeSeen> {
         let (Inputs { intent, health, .. }, plans) = (self.inputs.borrow().clone(), self.plans.load());
         let Some(intent) = intent else { return Vec::new() };
+        let left_out = left_out(&intent, &health);
         let seen = |(address, edge): (&SocketAddr, &Edge)| {
             let check = health.get(*address);
             let state = match check {
+                _ if left_out.contains_key(address) => "bad-certificate",
                 Some(Check::Serving | Check::Isolated) if edge.is_drained => "drained",
                 Some(Check::Serving) => "serving",
                 Some(Check::Isolated) => "isolated",
@@ -90,7 +95,10 @@ impl Pages {
             let percent = plans
                 .iter()
                 .map(|(name, it)| (name.clone(), (it.levels.get(*address) * 100.0).round() as u8));
-            let (hosts, problem) = (edge.hosts.clone(), check.and_then(Check::problem));
+            let flaw = || health.flaws(*address).next().map(|(name, flaw)| flaw.describe(name));
+            let problem =
+                check.and_then(Check::problem).or_else(|| left_out.get(address).cloned()).or_else(flaw);
+            let hosts = edge.hosts.clone();
             EdgeSeen { address: *address, hosts, state: state.into(), problem, percent: percent.collect() }
         };
         intent.fleet.edges.iter().map(seen).collect()
@@ -103,10 +111,11 @@ impl Pages {
         for (intent, domain) in intent.iter().flat_map(|it| it.domains.iter().map(move |domain| (it, domain)))
         {
             let Some(plan) = plans.get(&domain.name) else { continue };
-            let situation = Situation { domain, fleet: &intent.fleet, health: &health, levels: &plan.levels };
+            let (fleet, levels) = (&intent.fleet, &plan.levels);
             let (area, scope) = plan.locator.table.locate(address);
             let nearest = plan.locator.areas.get(usize::from(area)).cloned().unwrap_or_default();
             let answers = domain.names().map(|(name, allowed)| {
+                let situation = Situation { domain, name: &name, fleet, health: &health, levels };
                 let shares =
                     [Family::V4, Family::V6].map(|family| situation.shares(allowed, &nearest, family));
                 (
@@ -126,6 +135,21 @@ impl Pages {
             measured.map(|(region, us)| (region, f64::from(us) / 1e3)).collect();
         Lookup { round_trips_ms, domains, ..on_map(&atlas, address) }
     }
+}
+
+/// The edges that some name avoids because of their certificates, each with its first reason.
+fn left_out(Intent { fleet, domains, .. }: &Intent, health: &Health) -> BTreeMap<SocketAddr, String> {
+    let (mut found, levels) = (BTreeMap::new(), &Levels::default());
+    for domain in domains {
+        for (name, allowed) in domain.names() {
+            for address in (Situation { domain, name: &name, fleet, health, levels }).left_out(allowed) {
+                if let Some((_, flaw)) = health.flaws(address).find(|(flawed, _)| **flawed == name) {
+                    found.entry(address).or_insert_with(|| flaw.describe(&name));
+                }
+            }
+        }
+    }
+    found
 }
 
 /// What the map alone says about an address.

@@ -12,6 +12,7 @@ use types::DialMap;
 
 /// Never returns. `file` gets the addresses that are down.
 pub(crate) async fn keep_checking(inputs: Shared, dial_map: DialMap, file: PathBuf) {
+    let mut checker = publish::Checker::new(dial_map);
     let mut rounds = interval(CHECK_EVERY);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -19,7 +20,7 @@ pub(crate) async fn keep_checking(inputs: Shared, dial_map: DialMap, file: PathB
         let current = inputs.borrow().clone();
         let Some(intent) = current.intent else { continue };
         let mut health = Health::clone(&current.health);
-        health.record(publish::check_edges(&intent.fleet, &dial_map).await);
+        checker.check_all(&intent.fleet, &intent.domains, &mut health).await;
         if health == *current.health {
             continue;
         }
@@ -29,6 +30,13 @@ pub(crate) async fn keep_checking(inputs: Shared, dial_map: DialMap, file: PathB
                 Some(Some(why)) => warn!(%address, why, "edge is down"),
                 Some(None) => info!(%address, "edge is up"),
                 None => {}
+            }
+        }
+        for address in intent.fleet.edges.keys() {
+            for (name, flaw) in
+                health.flaws(*address).filter(|(name, _)| !current.health.has_flaw(*address, name))
+            {
+                warn!(%address, why = flaw.describe(name), "clients reject an edge");
             }
         }
         inputs.send_modify(|inputs| inputs.health = Arc::new(health));

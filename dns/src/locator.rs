@@ -47,9 +47,11 @@ impl Locator {
         let corrected = inputs.measured.by_network().into_iter().filter_map(correction).filter(is_free);
         let corrected = BTreeMap::from_iter(corrected.take(CORRECTED_MAX));
 
+        // Area 0 has only the addresses that nothing is known about, so that a query can tell them from others.
         let mut areas = vec![vec![own.clone()]];
         let mut number = |nearest: Vec<RegionName>| {
-            let at = areas.iter().position(|area| *area == nearest).unwrap_or_else(|| {
+            let known = areas.iter().zip(0..).skip(1).find(|(area, _)| **area == nearest);
+            let at = known.map(|(_, at)| at).unwrap_or_else(|| {
                 areas.push(nearest);
                 areas.len() - 1
             });

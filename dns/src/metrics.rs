@@ -40,7 +40,7 @@ pub(crate) fn text(pages: &Pages) -> String {
     );
 
     let edges = pages.edges();
-    let states = ["serving", "isolated", "drained", "down", "misplaced"];
+    let states = ["serving", "isolated", "drained", "bad-certificate", "down", "misplaced"];
     let states = states.map(|state| (state, edges.iter().filter(|edge| edge.state == state).count() as u64));
     page.gauge("edges", "Addresses of edges by the result of their health checks.", "state", &states);
     let plans = pages.plans.load();

@@ -83,7 +83,7 @@ impl Steering {
         let locator = before.map(|it| it.locator.clone()).filter(|it| it.fits(domain, fleet, inputs));
         let locator = locator.unwrap_or_else(|| Arc::new(Locator::new(domain, fleet, inputs, &self.region)));
         let (levels, elapsed) = before.map_or((&none, Duration::MAX), |it| (&it.levels, elapsed));
-        let situation = Situation { domain, fleet, health: &inputs.health, levels };
+        let situation = Situation { domain, name: &domain.name, fleet, health: &inputs.health, levels };
         let levels = situation.levels_after(elapsed);
         let situation = Situation { levels: &levels, ..situation };
         self.is_shifting |= situation.levels_after(STEP) != levels;

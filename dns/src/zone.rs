@@ -13,6 +13,7 @@ pub(crate) fn data(situation: Situation<'_>, areas: &[Vec<RegionName>], intent: 
     let Situation { domain, .. } = situation;
     let (mut records, mut steered) = (name_servers(domain, intent), Vec::new());
     for (name, allowed) in domain.names() {
+        let situation = Situation { name: &name, ..situation };
         let [v4, v6] = [Family::V4, Family::V6].map(|family| {
             let for_area = |nearest: &Vec<RegionName>| {
                 let sets = situation.variants(allowed, nearest, family);

@@ -20,7 +20,8 @@ impl Edge {
     /// For name servers and load balancers. It needs no key, so it gives no reasons.
     pub(crate) async fn answer_health_check(&self, client: &mut Client) -> Result<(), ClientGone> {
         let (ready, region) = (self.waits_for().is_empty(), self.region.clone());
-        let body = proto::json::text(&Readiness { ready, region, reaches_nodes: self.reaches_a_node() });
+        let (reaches_nodes, unix_ms) = (self.reaches_a_node(), Some(self.clock.wall()));
+        let body = proto::json::text(&Readiness { ready, region, reaches_nodes, unix_ms });
         let headers = [("content-type", "application/json"), ("cache-control", "no-store")];
         client.answer(if ready { 200 } else { 503 }, &headers, body.into()).await
     }

@@ -81,7 +81,7 @@ impl Target {
         Ok(Self {
             region,
             path: format!("{}/chat/completions", uri.path().trim_end_matches('/')),
-            server: Server { authority: authority.to_string(), host, port, tls },
+            server: Server { authority: authority.to_string(), host, port, tls, server_name: None },
             idle_max: usize::MAX,
             idle: Mutex::default(),
             reasons: Mutex::default(),

@@ -2,14 +2,14 @@
 
 use crate::jobs::{Done, Job, JobError};
 use futures_util::future::join_all;
-use publish::{Route53, Snapshot};
+use publish::{Checker, Route53, Snapshot};
 use raft::Raft;
 use state::State;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use steering::{Check, Edge, Fleet, Health};
+use steering::{Check, Edge, Fleet, Health, Levels, Situation};
 use types::error::chain;
 use types::intent::Domain;
 use types::{DialMap, DomainName};
@@ -17,7 +17,7 @@ use types::{DialMap, DomainName};
 #[derive(Clone)]
 pub(crate) struct Publishing {
     raft: Raft<State>,
-    dial_map: DialMap,
+    checker: Checker,
     health: Health,
     /// Checks since this voter leads, as far as `ROUNDS_MIN`.
     rounds: u8,
@@ -60,7 +60,7 @@ impl Job for Publishing {
                 Fleet::KINDS.into_iter().flat_map(|kind| state.by_kind(kind)).map(|it| &it.resource),
             )
         };
-        self.health.record(publish::check_edges(&fleet, &self.dial_map).await);
+        self.checker.check_all(&fleet, &domains, &mut self.health).await;
         self.rounds = if fleet.edges.is_empty() { 0 } else { ROUNDS_MIN.min(self.rounds + 1) };
         if self.rounds < ROUNDS_MIN {
             return Ok(Done::default());
@@ -89,7 +89,8 @@ impl Job for Publishing {
 
 impl Publishing {
     pub(crate) fn new(raft: Raft<State>, dial_map: DialMap) -> Self {
-        Self { raft, dial_map, health: Health::default(), rounds: 0, route53: None, sent: BTreeMap::new() }
+        let checker = Checker::new(dial_map);
+        Self { raft, checker, health: Health::default(), rounds: 0, route53: None, sent: BTreeMap::new() }
     }
 
     /// Records that nothing keeps current would one day lead to addresses that belong to others.
@@ -144,6 +145,9 @@ fn snapshot(domain: &Domain, fleet: &Fleet, health: &Health) -> Snapshot {
             .cloned()
             .collect(),
     };
+    // An edge has one state for all names there, so the domain's own name decides.
+    let left_out =
+        Situation { domain, name: &domain.name, fleet, health, levels: &Levels::default() }.left_out(None);
     let is_placed =
         |(address, _): &(&SocketAddr, &Edge)| !matches!(health.get(**address), Some(Check::Misplaced(_)));
     let edge = |(address, edge): (&SocketAddr, &Edge)| publish::Edge {
@@ -152,7 +156,7 @@ fn snapshot(domain: &Domain, fleet: &Fleet, health: &Health) -> Snapshot {
         port: address.port(),
         is_tls: edge.is_tls,
         weight: if edge.is_drained { 0 } else { (edge.weight(domain) * 100.0).ceil() as u32 },
-        is_healthy: health.get(*address).is_some_and(Check::is_up),
+        is_healthy: health.get(*address).is_some_and(Check::is_up) && !left_out.contains(address),
     };
     Snapshot {
         domain: domain.name.to_string(),

@@ -9,6 +9,7 @@ use crate::zone::Zone;
 /// The area of a client, and the length of the prefix around it that has the same area.
 ///
 /// It runs for each query of a steered name, so it must be quick and must not block.
+/// Area 0 is for addresses that nothing is known about.
 pub type Locate = Arc<dyn Fn(IpAddr) -> (u16, u8) + Send + Sync>;
 
 /// A name belongs to the zone with the longest origin that matches. Queries for other names are refused.

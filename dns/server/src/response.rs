@@ -122,7 +122,12 @@ fn choose<'a>(
         Answer::Weighted(draw) => (draw.pick(random), 0),
         Answer::ByArea(areas) => {
             let subnet = query.subnet.and_then(|subnet| subnet.address);
-            let (area, scope_bits) = locate(subnet.unwrap_or(client.to_canonical()));
+            let (area, scope_bits) = match subnet.map(&**locate) {
+                None => locate(client.to_canonical()),
+                // The resolver is the best guess for a subnet that is nowhere, such as a private one (RFC 7871, 10).
+                Some((0, scope_bits)) => (locate(client.to_canonical()).0, scope_bits),
+                Some(located) => located,
+            };
             // The resolver's own address says nothing about a subnet (RFC 7871, 7.2.1).
             let scope_bits_max = subnet.map_or(0, |address| if address.is_ipv4() { 32 } else { 128 });
             let draw = areas.get(usize::from(area)).unwrap_or(&areas[0]);

@@ -1,9 +1,11 @@
 //! Judges the health checks of edges. They go to the address that clients use, so they fail when clients would.
 
+use crate::certificate::Flaw;
 use crate::fleet::{Edge, Fleet};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
+use types::DomainName;
 use types::admin::dns::Readiness;
 
 /// The result of one health check.
@@ -30,6 +32,8 @@ struct Seen {
     is_doubted: bool,
     /// Checks since it was last up, as far as [`LASTING`].
     rounds_down: u8,
+    /// The names for which clients reject its certificate.
+    flaws: BTreeMap<DomainName, Flaw>,
 }
 
 /// Between the starts of two rounds of checks.
@@ -90,6 +94,28 @@ impl Health {
         }
     }
 
+    /// Takes the verdict on the certificate for one name, and forgets those of names that no longer lead there.
+    pub fn record_certificate(
+        &mut self,
+        address: SocketAddr,
+        name: &DomainName,
+        flaw: Option<Flaw>,
+        names: &[DomainName],
+    ) {
+        let Some(Seen { flaws, .. }) = self.0.get_mut(&address) else { return };
+        flaws.retain(|known, _| known != name && names.contains(known));
+        flaws.extend(flaw.map(|flaw| (name.clone(), flaw)));
+    }
+
+    /// The names for which clients reject the certificate at this address.
+    pub fn flaws(&self, address: SocketAddr) -> impl Iterator<Item = (&DomainName, Flaw)> {
+        self.0.get(&address).into_iter().flat_map(|seen| &seen.flaws).map(|(name, flaw)| (name, *flaw))
+    }
+
+    pub fn has_flaw(&self, address: SocketAddr, name: &DomainName) -> bool {
+        self.0.get(&address).is_some_and(|seen| seen.flaws.contains_key(name))
+    }
+
     pub fn get(&self, address: SocketAddr) -> Option<&Check> {
         self.0.get(&address).map(|seen| &seen.check)
     }
@@ -107,7 +133,7 @@ impl Health {
 
 impl Seen {
     fn new(check: Check) -> Self {
-        Self { check, is_doubted: false, rounds_down: 0 }
+        Self { check, is_doubted: false, rounds_down: 0, flaws: BTreeMap::new() }
     }
 
     /// One lost packet must not move a region's clients, nor one lucky check bring them back. So a change needs two
@@ -121,6 +147,6 @@ impl Seen {
         let stays_misplaced = matches!((&self.check, &check), (Check::Misplaced(_), Check::Failed(_)));
         let check = if is_doubted || stays_misplaced { self.check } else { check };
         let rounds_down = if check.is_up() { 0 } else { LASTING.min(self.rounds_down + 1) };
-        Self { check, is_doubted, rounds_down }
+        Self { check, is_doubted, rounds_down, flaws: self.flaws }
     }
 }

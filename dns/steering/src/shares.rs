@@ -7,11 +7,11 @@ use crate::fleet::{Edge, Fleet};
 use crate::health::{Check, Health};
 use crate::nearness::tiers;
 use crate::variants::variants;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
-use types::RegionName;
 use types::intent::Domain;
+use types::{DomainName, RegionName};
 
 /// A name only leads to the edges with the best standing among those that it may lead to. So it fails open: when all
 /// look dead, the fault is more likely at the name server, and it answers as if none were.
@@ -25,6 +25,15 @@ pub enum Standing {
     DownAndDrained,
     /// No name leads there.
     Misplaced,
+}
+
+/// An edge whose certificate clients reject comes after all others that are up. If all certificates have a flaw, as
+/// before the first one for the name is issued, the standing decides as if none had.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    is_down: bool,
+    has_flaw: bool,
+    standing: Standing,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,6 +51,8 @@ pub struct Levels(BTreeMap<SocketAddr, f64>);
 #[derive(Debug, Clone, Copy)]
 pub struct Situation<'a> {
     pub domain: &'a Domain,
+    /// The domain's own name, or one of its residency names.
+    pub name: &'a DomainName,
     pub fleet: &'a Fleet,
     pub health: &'a Health,
     pub levels: &'a Levels,
@@ -60,18 +71,34 @@ impl Situation<'_> {
             0 => 1.0,
             seconds => elapsed.as_secs_f64() / f64::from(seconds),
         };
-        let best = self.fleet.edges.iter().map(|(address, edge)| self.standing(*address, edge)).min();
+        let best = self.fleet.edges.iter().map(|(address, edge)| self.rank(*address, edge)).min();
         let level = |(address, edge): (&SocketAddr, &Edge)| {
-            let (now, standing) = (self.levels.get(*address), self.standing(*address, edge));
-            let level = match standing {
-                _ if Some(standing) == best => edge.weight(self.domain).clamp(now - step, now + step),
+            let (now, rank) = (self.levels.get(*address), self.rank(*address, edge));
+            let level = match rank.standing {
+                _ if Some(rank) == best => edge.weight(self.domain).clamp(now - step, now + step),
                 // When the first node of a cluster comes up, one edge finds it a moment before the others.
-                Standing::Isolated => (now - step).max(0.0),
+                // So it is with a new certificate.
+                Standing::Serving | Standing::Isolated => (now - step).max(0.0),
                 _ => 0.0,
             };
             (*address, level)
         };
         Levels(self.fleet.edges.iter().map(level).collect())
+    }
+
+    /// The addresses that the name does not lead to because of their certificates.
+    pub fn left_out(&self, allowed: Option<&[RegionName]>) -> BTreeSet<SocketAddr> {
+        let edges = self.fleet.edges.iter().filter(|(_, edge)| edge.is_within(allowed));
+        let up =
+            edges.map(|(address, edge)| (*address, self.rank(*address, edge))).filter(|(_, it)| !it.is_down);
+        let (flawed, sound): (Vec<_>, Vec<_>) = up.partition(|(_, rank)| rank.has_flaw);
+        flawed.into_iter().filter(|_| !sound.is_empty()).map(|(address, _)| address).collect()
+    }
+
+    fn rank(&self, address: SocketAddr, edge: &Edge) -> Rank {
+        let standing = self.standing(address, edge);
+        let is_down = standing >= Standing::Down;
+        Rank { is_down, has_flaw: !is_down && self.health.has_flaw(address, self.name), standing }
     }
 
     pub fn standing(&self, address: SocketAddr, edge: &Edge) -> Standing {
@@ -147,14 +174,14 @@ impl Situation<'_> {
         family: Family,
     ) -> BTreeMap<RegionName, BTreeMap<SocketAddr, f64>> {
         let edges = self.fleet.edges.iter().filter(|(_, edge)| edge.is_within(allowed));
-        let edges = edges.map(|(address, edge)| (*address, edge, self.standing(*address, edge)));
+        let edges = edges.map(|(address, edge)| (*address, edge, self.rank(*address, edge)));
         // IPv6 does not fail open while IPv4 works: the name has no AAAA record then.
         let candidates = edges.filter(|(address, ..)| family == Family::V6 || address.is_ipv4());
         let best =
-            candidates.clone().map(|(.., standing)| standing).min().filter(|it| *it != Standing::Misplaced);
+            candidates.clone().map(|(.., rank)| rank).min().filter(|it| it.standing != Standing::Misplaced);
         let mut regions = BTreeMap::<_, BTreeMap<_, _>>::new();
-        for (address, edge, standing) in candidates {
-            if Some(standing) == best && address.is_ipv6() == (family == Family::V6) {
+        for (address, edge, rank) in candidates {
+            if Some(rank) == best && address.is_ipv6() == (family == Family::V6) {
                 // Without levels, as when only a residency name fails open, the weights decide.
                 let level = self.levels.get(address).max(edge.weight(self.domain).max(LEAST) * LEAST);
                 regions.entry(edge.region.clone()).or_default().insert(address, level);

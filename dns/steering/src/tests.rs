@@ -1,6 +1,6 @@
 use crate::nearness::{by_map, by_round_trips};
 use crate::variants::variants;
-use crate::{Check, Family, Fleet, Health, Levels, Situation};
+use crate::{Check, Family, Flaw, Fleet, Health, Levels, Situation};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -59,7 +59,8 @@ impl World {
     }
 
     fn situation(&self) -> Situation<'_> {
-        Situation { domain: &self.domain, fleet: &self.fleet, health: &self.health, levels: &self.levels }
+        let Self { domain, fleet, health, levels } = self;
+        Situation { domain, name: &domain.name, fleet, health, levels }
     }
 
     fn wait(&mut self, seconds: u64) {
@@ -94,6 +95,26 @@ fn far_edges_get_clients_only_when_no_near_one_is_left() {
         world.fail(dead);
         assert_eq!(world.shares(None, "eu-west"), shares);
     }
+}
+
+#[test]
+fn a_flawed_certificate_costs_an_edge_the_clients_of_that_name_while_another_is_sound() {
+    let mut world = World::new();
+    let names = [world.domain.name.clone(), "eu.api.example.com".parse().unwrap()];
+    let judge = |world: &mut World, name: usize, flaw, numbers: &[u8]| {
+        for number in numbers {
+            world.health.record_certificate(address(*number), &names[name], flaw, &names);
+        }
+        world.wait(0);
+        (world.shares(None, "eu-west"), world.situation().left_out(None).len())
+    };
+    let expired = Some(Flaw::Expired);
+    assert_eq!(judge(&mut world, 1, expired, &[3, 4]), ("3:50 4:50".to_owned(), 0));
+    assert_eq!(judge(&mut world, 0, expired, &[3, 4]), ("5:100".to_owned(), 2));
+    assert_eq!(judge(&mut world, 0, expired, &[1, 2, 5, 9]), ("3:50 4:50".to_owned(), 0), "it fails open");
+    world.fail(&[3]);
+    assert_eq!(world.shares(None, "eu-west"), "4:100", "and still avoids what is down");
+    assert_eq!(judge(&mut world, 0, None, &[5]), ("5:100".to_owned(), 4));
 }
 
 #[test]

@@ -30,3 +30,4 @@ pub use client::{BadProxy, Proxies, client};
 pub use destination::{BadDestination, Destination};
 pub use server::{ConnectError, Server};
 pub use trust::{Trust, TrustError};
+pub use unverified::{Shown, Witness};

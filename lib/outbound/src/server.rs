@@ -1,5 +1,6 @@
 //! Direct HTTP/1.1 connections: no proxy, no pool, no retry.
 
+use crate::Witness;
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::client::conn::http1::{self, SendRequest};
@@ -22,6 +23,8 @@ pub struct Server {
     pub host: String,
     pub port: u16,
     pub tls: Option<Arc<ClientConfig>>,
+    /// The name that TLS asks for, if not `host`.
+    pub server_name: Option<String>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -46,16 +49,17 @@ impl From<SocketAddr> for Server {
             host: address.ip().to_string(),
             port: address.port(),
             tls: None,
+            server_name: None,
         }
     }
 }
 
 impl Server {
-    /// With TLS, but without verifying the server. Only for health checks, which send no secret, and ask by address for
-    /// a certificate that has names.
-    #[must_use]
-    pub fn with_any_certificate(self) -> Self {
-        Self { tls: Some(crate::unverified::config()), ..self }
+    /// With TLS, but without verifying the server. Only for health checks, which send no secret. The witness has the
+    /// certificate afterwards, so that the caller can judge it.
+    pub fn with_any_certificate(self, server_name: Option<String>) -> (Self, Arc<Witness>) {
+        let witness = Arc::<Witness>::default();
+        (Self { tls: Some(witness.clone().config()), server_name, ..self }, witness)
     }
 
     pub async fn connect(&self) -> Result<Connection, ConnectError> {
@@ -64,7 +68,7 @@ impl Server {
         let stream = TcpStream::connect(addresses.as_slice()).await.map_err(ConnectError::Tcp)?;
         stream.set_nodelay(true).map_err(ConnectError::Tcp)?;
         let Some(tls) = self.tls.clone() else { return handshake(stream).await };
-        let name = ServerName::try_from(self.host.clone());
+        let name = ServerName::try_from(self.server_name.as_ref().unwrap_or(&self.host).clone());
         let name = name.map_err(|error| ConnectError::Tls(io::Error::other(error)))?;
         handshake(TlsConnector::from(tls).connect(name, stream).await.map_err(ConnectError::Tls)?).await
     }

@@ -43,8 +43,13 @@ impl Inspector<'_> {
             return Err(Error::Unencrypted(url.clone()));
         }
         let tls = url.is_tls().then(|| self.trust.load()).transpose()?.map(Arc::new);
-        let server =
-            Server { authority: url.authority().into(), host: url.host().into(), port: url.port(), tls };
+        let server = Server {
+            authority: url.authority().into(),
+            host: url.host().into(),
+            port: url.port(),
+            tls,
+            server_name: None,
+        };
         for url in candidates(url) {
             let body = self.ask(&server, &url, &format!("{}/models", url.path()), None).await?;
             let Some(listing) = Listing::parse(&body, types::intent::Dialect::Auto) else { continue };

@@ -166,8 +166,13 @@ async fn call(method: Method, path: &str, body: &Value) -> anyhow::Result<Status
         )
         .method(method)
         .body(body.to_string().into())?;
-    let server =
-        Server { authority, host, port, tls: Some(Arc::new(Trust::Only(&account.join("ca.crt")).load()?)) };
+    let server = Server {
+        authority,
+        host,
+        port,
+        tls: Some(Arc::new(Trust::Only(&account.join("ca.crt")).load()?)),
+        server_name: None,
+    };
     let send = async { anyhow::Ok(server.connect().await?.0.send_request(request).await?.status()) };
     let sent = tokio::time::timeout(CALL_MAX, send).await.map_err(anyhow::Error::from).flatten();
     sent.with_context(|| format!("cannot reach Kubernetes at {}", server.authority))

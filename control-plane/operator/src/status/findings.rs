@@ -192,7 +192,7 @@ fn check_hosts(hosts: &Hosts, now: UnixMs) -> Vec<Finding> {
     }
     if let Some(end) = hosts.authority_ends().filter(|end| *end < now + AUTHORITY_AHEAD) {
         found.push(Finding::warning(
-            format!("the CA expires on {}", shown(end)),
+            format!("the CA {}", expiry(end, now)),
             "run `rhumb certificate rotate-authority`",
         ));
     }
@@ -257,19 +257,23 @@ fn check_host(Row { name, missing, processes, .. }: &Row, now: UnixMs) -> Vec<Fi
         let problem = |text| Finding::warning(format!("the {role} on {name} reports: {text}"), &logs);
         found.extend(process.problems.iter().map(problem));
         if process.certificate_end_unix_ms < now + RENEWAL_AHEAD {
-            let end = shown(process.certificate_end_unix_ms);
+            let expiry = expiry(process.certificate_end_unix_ms, now);
             found.push(Finding::warning(
-                format!("the certificate of the {role} on {name} expires on {end}, and is not renewed"),
+                format!("the certificate of the {role} on {name} {expiry}, and is not renewed"),
                 &logs,
             ));
         }
         if let Some(end) = process.public_certificate_end_unix_ms.filter(|end| *end < now + PUBLIC_AHEAD) {
-            let problem = format!("the certificate that clients see at {name} expires on {}", shown(end));
+            let problem = format!("the certificate that clients see at {name} {}", expiry(end, now));
             let next = "replace the files that `[tls]` in its edge.toml names; the edge needs no restart";
             found.push(Finding { is_fault: end <= now, ..Finding::warning(problem, next) });
         }
     }
     found.into_iter().map(|finding| finding.in_region(&name.region)).collect()
+}
+
+fn expiry(end: UnixMs, now: UnixMs) -> String {
+    format!("{} on {}", if end <= now { "expired" } else { "expires" }, shown(end))
 }
 
 /// An edge may keep this much usage on its disk.
@@ -313,6 +317,7 @@ mod tests {
             (ProcessStatus { free_bytes: Some(5_000_000), ..well() }, "has 5 MB left"),
             (ProcessStatus { certificate_end_unix_ms: days(2), ..well() }, "is not renewed"),
             (ProcessStatus { public_certificate_end_unix_ms: Some(days(20)), ..well() }, "that clients see"),
+            (ProcessStatus { public_certificate_end_unix_ms: Some(1), ..well() }, "expired on 1970"),
             (ProcessStatus { authority_end_unix_ms: days(80), ..well() }, "CA expires on"),
             (
                 ProcessStatus { trusted: vec![String::new(); 2], ..well() },

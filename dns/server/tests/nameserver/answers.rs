@@ -71,6 +71,14 @@ fn longest_origin_wins() {
 }
 
 #[test]
+fn the_resolver_decides_for_a_subnet_that_is_nowhere() {
+    let (world, mut out) = (World::new(0), Vec::new());
+    let query = Query::new("api.test", A).subnet(&[0, 1, 16, 0, 10, 0]);
+    nameserver::respond(&world.catalog, &query.0, [10, 1, 0, 53].into(), Transport::Udp, 0, &mut out);
+    assert!(out.windows(4).any(|bytes| bytes == [198, 51, 100, 3]));
+}
+
+#[test]
 fn subnet_chooses_the_area_and_gets_its_scope() {
     let world = World::new(0);
     let cases: &[(&str, &[u8], &[&str], u8)] = &[

@@ -1,7 +1,7 @@
 //! What edges and name servers tell each other and operators about the global name.
 
 use super::Word;
-use crate::{DomainName, Network, NodeKey, Place, RegionName};
+use crate::{DomainName, Network, NodeKey, Place, RegionName, UnixMs};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -18,6 +18,9 @@ pub struct Readiness {
     pub region: RegionName,
     /// Whether any node responds to this edge.
     pub reaches_nodes: bool,
+    /// The edge's clock. Earlier releases do not tell it.
+    #[serde(default)]
+    pub unix_ms: Option<UnixMs>,
 }
 
 /// The shortest recent round trip between an edge and each network of clients, in microseconds.
@@ -29,7 +32,7 @@ pub struct EdgeSeen {
     pub address: SocketAddr,
     pub hosts: Vec<NodeKey>,
     pub state: Word,
-    /// Why its health check fails.
+    /// Why its health check fails, or why clients reject its certificate.
     pub problem: Option<String>,
     /// For each domain, the weight that it has now, which follows the configured one gradually.
     pub percent: BTreeMap<DomainName, u8>,
