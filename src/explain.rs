@@ -1,12 +1,15 @@
-//! `rhumb route explain` and `rhumb request explain`: why an edge chooses a node, and what happened to a request.
+//! `rhumb route` and `rhumb request`: why an edge chooses a node, and what happened to requests.
 //!
 //! Both ask edges: through the voters of a cluster, or at the admin addresses of the sandbox or of `--edge`.
+
+mod list;
 
 use crate::commands::context::{self, ContextOptions};
 use crate::commands::status::render::{cell, section};
 use clap::{Args, Subcommand};
 use futures_util::future::join_all;
-use operator::explain::{self, Question, millis};
+use operator::Cluster;
+use operator::explain::{self, Question, Response, millis};
 use outbound::probe;
 use sandbox::{kept_layout, known_region};
 use serde::de::DeserializeOwned;
@@ -45,6 +48,10 @@ pub enum Route {
 
 #[derive(Debug, Subcommand)]
 pub enum Request {
+    /// List the latest requests, newest first
+    ///
+    /// If more match than fit, each tenant and error code gets an equal share of the list.
+    List(Box<list::List>),
     /// Show how a request was routed and how it ended
     ///
     /// Each edge remembers its last ten thousand requests and also asks the other edges in its configuration.
@@ -68,6 +75,12 @@ pub struct Edges {
     context: ContextOptions,
 }
 
+/// How edges are reached.
+enum Way {
+    Voters(Cluster),
+    Direct(Vec<SocketAddr>),
+}
+
 impl Edges {
     /// Asks the edges of one region, or of all regions.
     async fn ask<T: DeserializeOwned>(
@@ -75,26 +88,39 @@ impl Edges {
         question: Question<T>,
         from: Option<RegionName>,
     ) -> anyhow::Result<T> {
-        let mut addresses = self.edge;
-        if addresses.is_empty() {
-            if let Some(file) = self.context.named() {
-                return Ok(question.ask(&context::connect(&file).await?, from.as_ref()).await?);
+        match self.way(from.clone()).await? {
+            Way::Voters(cluster) => Ok(question.ask(&cluster, from.as_ref()).await?),
+            Way::Direct(addresses) => {
+                let responses = ask_directly(addresses, question.path()).await;
+                // As text, since hints about voters do not apply here.
+                question
+                    .first(responses.into_iter().map(|(_, it)| it))
+                    .map_err(|error| anyhow::anyhow!("{error}"))
             }
-            let paths = self.context.sandbox()?;
-            let from = from.map(|from| known_region(&paths, from)).transpose()?;
-            let layout = kept_layout(&paths)?;
-            let hosts = layout.hosts().filter(|host| from.as_ref().is_none_or(|from| host.region == *from));
-            addresses.extend(hosts.map(|host| host.edge_admin()));
         }
-        let get = async |edge| match probe::get(edge, question.path()).await {
-            Ok((status, body)) => Ok((status.as_u16().into(), body.into())),
-            Err(error) => Err(error.to_string()),
-        };
-        // As text, since hints about voters do not apply here.
-        question
-            .first(join_all(addresses.into_iter().map(get)).await)
-            .map_err(|error| anyhow::anyhow!("{error}"))
     }
+
+    async fn way(self, from: Option<RegionName>) -> anyhow::Result<Way> {
+        if !self.edge.is_empty() {
+            return Ok(Way::Direct(self.edge));
+        }
+        if let Some(file) = self.context.named() {
+            return Ok(Way::Voters(context::connect(&file).await?));
+        }
+        let paths = self.context.sandbox()?;
+        let from = from.map(|from| known_region(&paths, from)).transpose()?;
+        let layout = kept_layout(&paths)?;
+        let hosts = layout.hosts().filter(|host| from.as_ref().is_none_or(|from| host.region == *from));
+        Ok(Way::Direct(hosts.map(|host| host.edge_admin()).collect()))
+    }
+}
+
+async fn ask_directly(addresses: Vec<SocketAddr>, path: &str) -> Vec<(SocketAddr, Response)> {
+    let get = async |edge| match probe::get(edge, path).await {
+        Ok((status, body)) => (edge, Ok((status.as_u16().into(), body.into()))),
+        Err(error) => (edge, Err(error.to_string())),
+    };
+    join_all(addresses.into_iter().map(get)).await
 }
 
 impl Route {
@@ -108,9 +134,13 @@ impl Route {
 
 impl Request {
     pub async fn run(self) -> anyhow::Result<()> {
-        let Self::Explain { id, edges, output } = self;
-        let request = edges.ask(explain::request(&id)?, None).await?;
-        output.print(&request, || render_request(&request))
+        match self {
+            Self::List(list) => list.run().await,
+            Self::Explain { id, edges, output } => {
+                let request = edges.ask(explain::request(&id)?, None).await?;
+                output.print(&request, || render_request(&request))
+            }
+        }
     }
 }
 
@@ -188,7 +218,8 @@ pub fn render_dialects(pinned: &[Pinned], lessons: &[Learned]) -> String {
 
 fn render_request(request: &RequestTrace) -> String {
     let RequestTrace { id, tenant, edge, steps, steps_left_out, .. } = request;
-    let mut text = format!("request {id} of tenant {tenant}, reported by edge {edge}\n");
+    let whose = tenant.as_ref().map_or("without a known key".to_owned(), |it| format!("of tenant {it}"));
+    let mut text = format!("request {id} {whose}, reported by edge {edge}\n");
     let name = request.version_name.as_ref().map(|name| format!("{name}, ")).unwrap_or_default();
     text.extend(request.version.as_ref().map(|version| format!("version {name}{version}\n")));
     text.extend(request.trace_id.as_ref().map(|trace| format!("trace {trace}\n")));

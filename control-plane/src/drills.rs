@@ -32,15 +32,16 @@ impl Drills {
         Self { held: Arc::default(), cluster }
     }
 
-    /// Only a new drill or a new fault needs a leader, so faults can be ended without one.
+    /// Only what is recorded needs a leader, so faults can be ended without one.
     pub(crate) async fn hold(&self, caller: &Name, lease: Lease) -> Result<Vec<Heard>, Status> {
         check(&lease)?;
         let (by, voters, name) = (caller.holder(), self.voters(), format!("drill {:08x}", lease.drill));
         let known = admit(&mut self.held.lock(), &by, &lease, &voters)?;
         if known.is_none() && !lease.is_over {
             let text = lease.plan.to_string();
+            let file = lease.name.as_ref().map(|file| format!(", name {file:?}")).unwrap_or_default();
             let note = format!(
-                "{name}: start {:?}, plan {}",
+                "{name}: start {:?}, plan {}{file}",
                 lease.plan.title,
                 Digest::from_content(text.as_bytes())
             );
@@ -51,6 +52,11 @@ impl Drills {
             let lasts = Duration::from_millis(step.lasts_ms);
             let note = format!("{name}: fault {} for {lasts:?}: {} {hits}", fault.id, step.fault);
             self.record_once(caller, note.trim_end().to_owned(), None).await?;
+        }
+        if let Some(verdict) = lease.verdict.as_ref().filter(|_| lease.is_over) {
+            let note =
+                format!("{name}: end {:?}: {verdict}", lease.name.as_ref().unwrap_or(&lease.plan.title));
+            self.record_once(caller, note, None).await?;
         }
         let mut held = self.held.lock();
         // Another call may have come between.
@@ -157,7 +163,7 @@ impl Held {
 }
 
 /// Checks that a lease agrees with its own plan.
-fn check(Lease { plan, faults, .. }: &Lease) -> Result<(), Status> {
+fn check(Lease { plan, faults, name, verdict, .. }: &Lease) -> Result<(), Status> {
     let is_planned = |fault: &Fault| {
         plan.steps.get(fault.step).is_some_and(|step| fault.hits.is_subset(&step.possible_hits))
     };
@@ -165,8 +171,10 @@ fn check(Lease { plan, faults, .. }: &Lease) -> Result<(), Status> {
         return Err(Status::failed_precondition("a fault is not in the plan of its drill"));
     }
     // They would let a plan look like another one to the operator who approves it.
-    let mut texts = plan.steps.iter().flat_map(|step| [&step.fault, &step.when]).chain(&plan.notes);
-    if texts.any(|text| text.contains(char::is_control)) || plan.title.len() > TITLE_BYTES_MAX {
+    let mut texts =
+        plan.steps.iter().flat_map(|step| [&step.fault, &step.when]).chain(&plan.notes).chain(verdict);
+    let is_long = name.iter().chain(verdict).chain([&plan.title]).any(|text| text.len() > TITLE_BYTES_MAX);
+    if texts.any(|text| text.contains(char::is_control)) || is_long {
         return Err(Status::failed_precondition("the drill has control characters, or too long a title"));
     }
     Ok(())
@@ -219,7 +227,7 @@ mod tests {
         let step = Step { fault: "{}".to_owned(), when: "at 1s".to_owned(), lasts_ms: 1, possible_hits };
         let plan = Plan { title: "t".to_owned(), is_wide: false, steps: vec![step], notes: Vec::new() };
         let fault = |(host, id)| Fault { id, step: 0, hits: [hit(host)].into(), phase: Phase::Make };
-        Lease { drill, plan, faults: hosts.iter().zip(1..).map(fault).collect(), is_over: false }
+        Lease { faults: hosts.iter().zip(1..).map(fault).collect(), ..Lease::new(drill, "n", plan) }
     }
 
     /// With a fault that its host is making.

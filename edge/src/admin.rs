@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::Instant;
 use types::admin::dns::ROUND_TRIPS_PATH;
 use types::admin::limits::LIMITS_PATH;
-use types::admin::request::TROUBLED_PATH;
+use types::admin::request::{Filter, Only, REQUESTS_PATH};
 use types::admin::route::RouteQuery;
 use types::admin::traffic::TRAFFIC_PATH;
 
@@ -53,7 +53,7 @@ pub(crate) fn routes(pages: Pages) -> Router {
         .route("/readyz", get(ready))
         .route("/metrics", get(metrics))
         .route(TRAFFIC_PATH, get(traffic))
-        .route(TROUBLED_PATH, get(troubled))
+        .route(REQUESTS_PATH, get(requests))
         .route("/requests/{id}", get(request))
         .route(LIMITS_PATH, get(limits))
         .route("/route", get(route))
@@ -80,8 +80,28 @@ async fn traffic(State(pages): State<Arc<Pages>>) -> Response {
     json(StatusCode::OK, proto::json::text(&pages.edge.metrics.traffic()))
 }
 
-async fn troubled(State(pages): State<Arc<Pages>>) -> Response {
-    json(StatusCode::OK, proto::json::text(&pages.edge.decisions.troubled(&pages.name)))
+async fn requests(
+    State(pages): State<Arc<Pages>>,
+    filter: Result<Query<Filter>, QueryRejection>,
+) -> Response {
+    let Query(filter) = match filter {
+        Ok(filter) => filter,
+        Err(unreadable) => return refused(StatusCode::BAD_REQUEST, unreadable.body_text(), "invalid_query"),
+    };
+    let list = move || {
+        if filter != Filter::default() {
+            return pages.edge.decisions.list(&filter, &pages.name);
+        }
+        // Voters of earlier releases send no query, and cannot read a request without a tenant.
+        let mut troubled =
+            pages.edge.decisions.list(&Filter { only: Some(Only::Troubled), ..filter }, &pages.name);
+        troubled.retain(|request| request.tenant.is_some());
+        troubled
+    };
+    match tokio::task::spawn_blocking(move || proto::json::text(&list())).await {
+        Ok(page) => json(StatusCode::OK, page),
+        Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
+    }
 }
 
 async fn limits(State(pages): State<Arc<Pages>>) -> Response {

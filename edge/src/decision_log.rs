@@ -1,7 +1,10 @@
-//! Keeps the routing decisions of the latest requests and their results, for `rhumb request explain`.
+//! Keeps the routing decisions of the latest requests and their results, for `rhumb request`.
 //!
 //! Steps are kept as values; they are turned into JSON only when an operator asks for a request.
 
+mod troubled;
+
+use crate::outcome::Cause;
 use crate::trace_context::Context;
 use parking_lot::Mutex;
 use routing::Prediction;
@@ -10,18 +13,18 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
+use troubled::Troubled;
 pub(crate) use types::admin::request::{Ending, Event};
-use types::admin::request::{RequestTrace, Step};
+use types::admin::request::{Filter, RequestTrace, Step};
 use types::admin::route::Predicted;
-use types::{ModelName, ModelVersion, RequestId, TenantName, UnixMs, VersionName};
+use types::{ModelName, ModelVersion, NodeKey, RequestId, TenantName, UnixMs, VersionName};
 
-/// The latest requests of one edge. Requests without a valid key are left out: unauthenticated clients must not push
-/// others out.
+/// The latest requests of one edge. Those without a valid key are only among the troubled ones: unauthenticated clients
+/// must not push others out.
 #[derive(Debug, Default)]
 pub(crate) struct DecisionLog {
     ring: Mutex<VecDeque<Arc<Decision>>>,
-    /// On a busy edge, the ring loses these before an operator has seen the alert.
-    troubled: Mutex<VecDeque<Arc<Decision>>>,
+    troubled: Mutex<Troubled>,
     /// How many steps are held, by requests in the ring and by those that left it but are still running.
     steps: Arc<AtomicUsize>,
 }
@@ -32,7 +35,8 @@ pub(crate) struct Decision {
     id: RequestId,
     began: Instant,
     pub(crate) began_unix_ms: UnixMs,
-    pub(crate) tenant: TenantName,
+    /// `None` if its key belongs to no tenant.
+    pub(crate) tenant: Option<TenantName>,
     /// `None` unless this edge exports traces.
     pub(crate) context: Option<Context>,
     progress: Mutex<Progress>,
@@ -59,7 +63,7 @@ impl DecisionLog {
         began_unix_ms: UnixMs,
         context: Option<Context>,
     ) -> Arc<Decision> {
-        let (progress, steps) = (Mutex::default(), self.steps.clone());
+        let (tenant, progress, steps) = (Some(tenant), Mutex::default(), self.steps.clone());
         let decision =
             Arc::new(Decision { id, began: Instant::now(), began_unix_ms, tenant, context, progress, steps });
         let mut ring = self.ring.lock();
@@ -80,25 +84,37 @@ impl DecisionLog {
 
     /// JSON of one request; `edge` is the name of this edge.
     pub(crate) fn explain(&self, id: RequestId, edge: &str) -> Option<String> {
-        let find =
-            |list: &Mutex<VecDeque<Arc<Decision>>>| list.lock().iter().rfind(|it| it.id == id).cloned();
-        let found = find(&self.ring).or_else(|| find(&self.troubled));
+        let found = self.ring.lock().iter().rfind(|it| it.id == id).cloned();
+        let found = found.or_else(|| self.troubled.lock().all().find(|it| it.id == id).cloned());
         found.map(|decision| proto::json::text(&decision.explained(edge)))
     }
 
-    /// Keeps a request that has failed, was slow or needed a second attempt.
-    pub(crate) fn keep_troubled(&self, decision: Arc<Decision>) {
-        let mut troubled = self.troubled.lock();
-        if troubled.len() == TROUBLED_MAX {
-            troubled.pop_front();
-        }
-        troubled.push_back(decision);
+    /// An entry for a request that has ended before its key was accepted. It is in no list until it is kept as troubled.
+    pub(crate) fn unauthenticated(
+        &self,
+        id: RequestId,
+        tenant: Option<TenantName>,
+        began_unix_ms: UnixMs,
+    ) -> Arc<Decision> {
+        let (began, progress, steps) = (Instant::now(), Mutex::default(), self.steps.clone());
+        Arc::new(Decision { id, began, began_unix_ms, tenant, context: None, progress, steps })
     }
 
-    /// The latest of those, newest first and without their steps.
-    pub(crate) fn troubled(&self, edge: &str) -> Vec<RequestTrace> {
-        let latest = Vec::from_iter(self.troubled.lock().iter().rev().take(TROUBLED_LISTED).cloned());
-        latest.iter().map(|it| RequestTrace { steps: Vec::new(), ..it.explained(edge) }).collect()
+    /// Keeps a request that has failed, was slow or needed a second attempt.
+    pub(crate) fn keep_troubled(&self, decision: Arc<Decision>, cause: Option<Cause>) {
+        self.troubled.lock().keep(decision, cause);
+    }
+
+    /// The latest that match, without their steps. It takes milliseconds.
+    pub(crate) fn list(&self, filter: &Filter, edge: &str) -> Vec<RequestTrace> {
+        let mut all = Vec::from_iter(self.troubled.lock().all().cloned());
+        if filter.only.is_none() {
+            all.extend(self.ring.lock().iter().cloned());
+            all.sort_unstable_by_key(Arc::as_ptr);
+            all.dedup_by_key(|decision| Arc::as_ptr(decision));
+        }
+        all.sort_unstable_by_key(|decision| std::cmp::Reverse(decision.began));
+        filter.select(all.iter().map(|decision| decision.without_steps(&decision.progress.lock(), edge)))
     }
 }
 
@@ -107,7 +123,15 @@ impl Decision {
     pub(crate) fn unlisted(tenant: TenantName) -> Self {
         let id = RequestId::from_random([0; 16]);
         let (progress, steps) = Default::default();
-        Self { id, began: Instant::now(), began_unix_ms: UnixMs(0), tenant, context: None, progress, steps }
+        Self {
+            id,
+            began: Instant::now(),
+            began_unix_ms: UnixMs(0),
+            tenant: Some(tenant),
+            context: None,
+            progress,
+            steps,
+        }
     }
 
     pub(crate) fn add(&self, event: Event) {
@@ -144,6 +168,10 @@ impl Decision {
 
     pub(crate) fn explained(&self, edge: &str) -> RequestTrace {
         let progress = self.progress.lock();
+        RequestTrace { steps: progress.steps.clone(), ..self.without_steps(&progress, edge) }
+    }
+
+    fn without_steps(&self, progress: &Progress, edge: &str) -> RequestTrace {
         RequestTrace {
             id: self.id.to_string(),
             edge: edge.to_owned(),
@@ -153,11 +181,26 @@ impl Decision {
             version: progress.version.map(|version| version.to_string()),
             version_name: progress.version_name.clone(),
             began_unix_ms: self.began_unix_ms,
-            steps: progress.steps.clone(),
+            nodes: nodes(&progress.steps),
+            steps: Vec::new(),
             steps_left_out: progress.steps_left_out,
             ended: progress.ended.clone(),
         }
     }
+}
+
+/// The nodes that got an attempt, with the one that responded last at the end.
+fn nodes(steps: &[Step]) -> Vec<NodeKey> {
+    let responded = steps.iter().rev().find_map(|step| match step.event {
+        Event::Began { attempt, .. } => Some(attempt),
+        _ => None,
+    });
+    let mut sent = Vec::from_iter(steps.iter().filter_map(|step| match &step.event {
+        Event::Sent { attempt, node, .. } => Some((Some(*attempt) == responded, node)),
+        _ => None,
+    }));
+    sent.sort_by_key(|(has_responded, _)| *has_responded);
+    sent.into_iter().map(|(_, node)| node.clone()).collect()
 }
 
 pub(crate) fn predicted(prediction: Prediction) -> Predicted {
@@ -175,9 +218,6 @@ impl Drop for Decision {
 
 /// A few minutes' worth on a busy edge.
 const REQUESTS_MAX: usize = 10_000;
-/// With the most steps, they hold a third of [`STEPS_MAX`].
-const TROUBLED_MAX: usize = 500;
-const TROUBLED_LISTED: usize = 25;
 /// About 20 MiB, at 200 bytes or so each. A request without failures has two steps.
 const STEPS_MAX: usize = 100_000;
 /// Three attempts and two resumes take a dozen.
@@ -236,6 +276,27 @@ mod tests {
         (0..=REQUESTS_MAX as u64).for_each(|number| drop(begin(&log, number)));
         assert_eq!(log.explain(id(0), EDGE), None);
         assert!(log.explain(id(1), EDGE).is_some() && log.explain(id(REQUESTS_MAX as u64), EDGE).is_some());
+    }
+
+    #[test]
+    fn floods_of_failures_push_out_only_their_own_kind() {
+        let log = DecisionLog::default();
+        let fail = |number: u64, tenant: Option<&str>, cause| {
+            let decision =
+                log.unauthenticated(id(number), tenant.map(|it| it.parse().unwrap()), UnixMs(number));
+            log.keep_troubled(decision, Some(cause));
+        };
+        fail(0, Some("acme"), Cause::NoCapacity);
+        fail(1, Some("globex"), Cause::RateLimit);
+        let flood = 2..3 * troubled::TROUBLED_MAX as u64;
+        flood.clone().step_by(2).for_each(|number| fail(number, None, Cause::InvalidKey));
+        flood.clone().skip(1).step_by(2).for_each(|number| fail(number, Some("acme"), Cause::RateLimit));
+        let is_kept = |number| log.explain(id(number), EDGE).is_some();
+        assert_eq!(
+            [0, 1, 2, 3, flood.end - 2, flood.end - 1].map(is_kept),
+            [true, true, false, false, true, true]
+        );
+        assert_eq!(log.troubled.lock().all().count(), troubled::TROUBLED_MAX);
     }
 
     #[test]

@@ -33,7 +33,7 @@ pub(crate) struct Record<'a> {
     /// The wall-clock time from which the request's durations count.
     pub(crate) started: UnixMs,
     tenant: Option<TenantName>,
-    /// Set once the client's key is known.
+    /// Set once the client's key is known, or the request is refused.
     decision: Option<Arc<Decision>>,
     pub(crate) operation: Option<Operation>,
     model: Option<ModelName>,
@@ -262,6 +262,11 @@ impl<'a> Record<'a> {
             Stop::Engine { status, .. } => return self.refused_by_engine(*status),
             Stop::ClientGone => return,
         };
+        if self.decision.is_none() && !self.is_own {
+            let decision = self.edge.decisions.unauthenticated(self.id, self.tenant.clone(), self.started);
+            decision.add(Event::Refused { why: refusal.to_string() });
+            self.decision = Some(decision);
+        }
         let (status, _) = refusal.to_client();
         self.status.get_or_insert(status);
         (self.ended, self.cause) = (Ended::Refused, Some(refusal.cause(status)));
@@ -456,8 +461,8 @@ impl Drop for Record<'_> {
             is_slow,
         });
         let is_troubled = is_slow || attempts > 1 || finished.fault().is_operators();
-        if is_troubled {
-            self.edge.decisions.keep_troubled(decision.clone());
+        if is_troubled || finished.cause.is_some_and(|cause| cause != Cause::ClientGone) {
+            self.edge.decisions.keep_troubled(decision.clone(), finished.cause);
         }
         if let Some(traces) = &self.edge.traces {
             traces.offer(decision, is_troubled, finished);

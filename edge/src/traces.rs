@@ -78,8 +78,8 @@ impl Traces {
 
     /// Keeps the trace of a request that has ended, or not. It never waits.
     pub(crate) fn offer(&self, decision: Arc<Decision>, is_notable: bool, request: Finished) {
-        let Some(context) = decision.context else { return };
-        let is_allowed = || self.allowances.take(&decision.tenant, decision.began_unix_ms);
+        let (Some(context), Some(tenant)) = (decision.context, &decision.tenant) else { return };
+        let is_allowed = || self.allowances.take(tenant, decision.began_unix_ms);
         if !(is_notable || context.is_sampled || request.cause.is_some() && is_allowed()) {
             return;
         }

@@ -31,6 +31,7 @@ fn report(text: &str, seconds: usize, faults: u64) -> Report {
         hypothesis: text(),
         incident: Some(Incident { company: text(), date: text(), source: text(), mechanism: text() }),
         stage: Stage::Sandbox,
+        date: Some(text()),
         seed: u64::MAX,
         verdict: Verdict::Failed,
         reason: Some(text()),
@@ -38,6 +39,7 @@ fn report(text: &str, seconds: usize, faults: u64) -> Report {
         checks: results.map(|result| Check { name: text(), result, detail: text() }).into(),
         faults: (0..faults).map(fault).collect(),
         requests,
+        resumed: Some(12),
         causes: [(text(), 5)].into(),
         seconds: vec![second; seconds],
     }

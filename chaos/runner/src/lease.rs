@@ -4,6 +4,7 @@ use client::drill::{Fault, Hit, LEASE, Lease, Phase, Plan, Progress, Voter};
 use client::operator::processes::Process;
 use client::{Operator, OperatorError};
 use futures_util::future::join_all;
+use scenario::Verdict;
 use scenario::observation::Outcome;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,6 +24,12 @@ pub struct Holder {
     adding: Mutex<()>,
 }
 
+/// The entries of a drill in the audit log of a sandbox. Its faults need no permits, so nothing renews its lease.
+pub struct Trace {
+    lease: Lease,
+    voters: Vec<Voter>,
+}
+
 /// What the voters have said.
 #[derive(Default)]
 struct Board {
@@ -39,12 +46,8 @@ pub struct Permit<'a> {
 
 impl Holder {
     /// Waits for the approval, if the drill needs one.
-    pub async fn take(operator: &Operator, plan: Plan) -> anyhow::Result<Self> {
-        let mut addresses = operator.voters().now().to_vec();
-        // If two runners compete, the one that gets the first voter gets all.
-        addresses.sort_by(|a, b| a.server_name.cmp(&b.server_name));
-        let voters = Vec::from_iter(addresses.iter().map(|it| Voter::new(operator.dialer(), it)));
-        let lease = Lease { drill: fastrand::u32(..), plan, faults: Vec::new(), is_over: false };
+    pub async fn take(operator: &Operator, name: &str, plan: Plan) -> anyhow::Result<Self> {
+        let (voters, lease) = (voters(operator), Lease::new(fastrand::u32(..), name, plan));
         let mut is_told = false;
         while let Err(error) = hold_at_any(&voters, &lease).await {
             let Some(operator::Error::AwaitsApproval { id }) = error.downcast_ref() else {
@@ -96,11 +99,26 @@ impl Holder {
         Ok(Permit { holder: self, id, hosts })
     }
 
-    pub async fn give_back(mut self) {
+    pub async fn give_back(mut self, verdict: Verdict) {
         self.renewing.shutdown().await;
-        let over = Lease { is_over: true, ..self.lease.borrow().clone() };
+        let lease = self.lease.borrow().clone();
+        record_end(&self.voters, lease.clone(), verdict).await;
+        let over = Lease { is_over: true, ..lease };
         // Otherwise it expires.
         join_all(self.voters.iter().map(|voter| timeout(IDLE_RENEWAL, voter.hold(&over)))).await;
+    }
+}
+
+impl Trace {
+    /// `None` if the voters do not record it, which keeps no drill in a sandbox from running.
+    pub async fn begin(operator: &Operator, name: &str, title: &str) -> Option<Self> {
+        let plan = Plan { title: title.to_owned(), is_wide: true, steps: Vec::new(), notes: Vec::new() };
+        let (voters, lease) = (voters(operator), Lease::new(fastrand::u32(..), name, plan));
+        record(&voters, &lease, "start").await.then_some(Self { lease, voters })
+    }
+
+    pub async fn end(self, verdict: Verdict) {
+        record_end(&self.voters, self.lease, verdict).await;
     }
 }
 
@@ -195,6 +213,23 @@ impl Drop for Permit<'_> {
     fn drop(&mut self) {
         self.holder.lease.send_modify(|lease| lease.faults.retain(|it| it.id != self.id));
     }
+}
+
+fn voters(operator: &Operator) -> Vec<Voter> {
+    let mut addresses = operator.voters().now().to_vec();
+    // If two runners compete, the one that gets the first voter gets all.
+    addresses.sort_by(|a, b| a.server_name.cmp(&b.server_name));
+    addresses.iter().map(|it| Voter::new(operator.dialer(), it)).collect()
+}
+
+async fn record_end(voters: &[Voter], lease: Lease, verdict: Verdict) {
+    record(voters, &Lease { is_over: true, verdict: Some(verdict.to_string()), ..lease }, "end").await;
+}
+
+/// Only one voter is told, or the audit log would get an entry from each.
+async fn record(voters: &[Voter], lease: &Lease, what: &str) -> bool {
+    let held = timeout(LEASE, hold_at_any(voters, lease)).await.unwrap_or_else(|late| Err(late.into()));
+    held.inspect_err(|why| say!("note: the {what} of the drill is not in the audit log: {why}")).is_ok()
 }
 
 /// The first voter that responds decides.

@@ -93,6 +93,11 @@ fn text(report: &Report) -> String {
     for (cause, count) in &report.causes {
         text += &format!("  {count} × {}\n", printable(cause));
     }
-    let detail = report.reason.as_deref().map_or_else(|| counts(&report.requests), printable);
+    let resumed = report
+        .resumed
+        .filter(|count| *count > 0)
+        .map(|count| format!("; {count} resumed"))
+        .unwrap_or_default();
+    let detail = report.reason.as_deref().map_or_else(|| counts(&report.requests) + &resumed, printable);
     format!("{text}{} {}: {detail} (seed {})\n\n", printable(&report.name), report.verdict, report.seed)
 }

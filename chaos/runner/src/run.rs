@@ -8,6 +8,7 @@ use crate::running::Running;
 use crate::stage::{Stage, Unable};
 use crate::{cpu, timeline, traffic, watch};
 use futures_util::future::join_all;
+use operator::moment;
 use scenario::report::Run;
 use scenario::validate::LASTS_MAX;
 use scenario::{Drill, Observation, Report, Verdict};
@@ -42,13 +43,17 @@ pub async fn all(mut drills: Vec<Named>, options: &Options) -> anyhow::Result<Ex
             continue;
         }
         say!("{}: {}", printable(name), printable(&drill.title));
-        let mut report = one(name, drill, seed, options, &interrupted).await?;
+        let dated = async || {
+            let date = Some(moment::shown(moment::now()));
+            anyhow::Ok(Report { date, ..one(name, drill, seed, options, &interrupted).await? })
+        };
+        let mut report = dated().await?;
         for attempt in 2..=options.attempts {
             if report.verdict != Verdict::Invalid || interrupted.is_cancelled() {
                 break;
             }
             say!("  attempt {attempt}, because {}", printable(report.reason.as_deref().unwrap_or_default()));
-            report = one(name, drill, seed, options, &interrupted).await?;
+            report = dated().await?;
         }
         options.results.print_one(&report)?;
         let is_last =
@@ -82,7 +87,7 @@ async fn one(
     let run = Run { name, drill: file, stage: Stage::kind(options), seed };
     let never_began = || run.unrun(Verdict::Aborted, INTERRUPTED.to_owned());
     let (is_new, opening) =
-        (options.site()?.is_none(), interrupted.run_until_cancelled(Stage::open(file, options)));
+        (options.site()?.is_none(), interrupted.run_until_cancelled(Stage::open(name, file, options)));
     let (opened, cpu) = cpu::during(is_new.then(std::process::id), opening).await;
     let (stage, drill) = match opened {
         Some(Ok(opened)) => opened,
@@ -114,7 +119,7 @@ async fn one(
         true => report.verdict != Verdict::Failed,
         false => report.verdict != Verdict::Passed,
     };
-    stage.close(is_surprise && !interrupted.is_cancelled()).await;
+    stage.close(report.verdict, is_surprise && !interrupted.is_cancelled()).await;
     Ok(report)
 }
 
@@ -132,10 +137,11 @@ async fn observe(running: Running<'_>) -> Observation {
         let (more_checks, timed_checks) = history.flatten().unwrap_or_default();
         (healthy_at.flatten(), more_checks, [timed_checks, expectations].concat())
     };
-    let (((healthy_at, more_checks, timed_checks), cpu), (), work, lookups, ()) = tokio::join!(
+    let (((healthy_at, more_checks, timed_checks), cpu), (), work, resumed, lookups, ()) = tokio::join!(
         cpu::during(running.stage.sandbox_pid(), run_timeline),
         traffic::send_load(&running),
         watch::work(&running),
+        watch::resumes(&running),
         watch::lookups(&running),
         watch::guard(&running),
     );
@@ -162,6 +168,7 @@ async fn observe(running: Running<'_>) -> Observation {
         lookups,
         healthy_at,
         work,
+        resumed,
         more_checks,
         timed_checks,
         cpu,

@@ -11,7 +11,7 @@ pub use cast::Unable;
 pub use equipment::{OTHER_WEIGHTS, copy_weights};
 
 use crate::injector::Injector;
-use crate::lease::Permit;
+use crate::lease::{Permit, Trace};
 use crate::options::Options;
 use crate::order::Order;
 use crate::site::Site;
@@ -20,10 +20,11 @@ use in_cluster::InCluster;
 use in_sandbox::InSandbox;
 use load::target::Target;
 use operator::Cluster;
+use sandbox::layout::Role;
 use scenario::drill::{Command, Load};
 use scenario::observation::Known;
 use scenario::target::{Inventory, Victim};
-use scenario::{Drill, Step};
+use scenario::{Drill, Step, Verdict};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -54,14 +55,19 @@ impl Stage {
     }
 
     /// Also returns the drill with the regions of this stage.
-    pub async fn open(file: &Drill, options: &Options) -> anyhow::Result<(Self, Drill)> {
-        let (stage, drill) = match &options.context {
-            Some(context) => Self::new(InCluster::open(context, file, options).await?, Place::Cluster),
+    pub async fn open(name: &str, file: &Drill, options: &Options) -> anyhow::Result<(Self, Drill)> {
+        let (mut stage, drill) = match &options.context {
+            Some(context) => Self::new(InCluster::open(context, name, file, options).await?, Place::Cluster),
             None => Self::new(InSandbox::open(file, options).await?, Place::Sandbox),
         };
         if !stage.is_new() && !stage.is_healthy().await {
-            stage.close(false).await;
+            stage.close(Verdict::Aborted, false).await;
             anyhow::bail!("a drill needs a healthy start; `rhumb status` shows what is wrong");
+        }
+        if let Place::Sandbox(sandbox) = &mut stage.place
+            && sandbox.new.is_none()
+        {
+            sandbox.trace = Trace::begin(stage.cluster.operator(), name, &drill.title).await;
         }
         Ok((stage, drill))
     }
@@ -165,9 +171,18 @@ impl Stage {
 
     /// The requests that each agent has finished since its start.
     pub async fn work(&self) -> BTreeMap<NodeKey, u64> {
+        self.metric(Role::RegionAgent, "rhumb_agent_requests_total").await
+    }
+
+    /// The streams that each edge has resumed since its start.
+    pub async fn resumes(&self) -> BTreeMap<NodeKey, u64> {
+        self.metric(Role::Edge, "rhumb_edge_resume_gap_seconds_count").await
+    }
+
+    async fn metric(&self, role: Role, name: &str) -> BTreeMap<NodeKey, u64> {
         match &self.place {
-            Place::Sandbox(sandbox) => sandbox.work().await,
-            Place::Cluster(cluster) => cluster.work().await,
+            Place::Sandbox(sandbox) => sandbox.metric(role, name).await,
+            Place::Cluster(cluster) => cluster.metric(role.identity(), name).await,
         }
     }
 
@@ -179,10 +194,10 @@ impl Stage {
         }
     }
 
-    pub async fn close(self, keeps_files: bool) {
+    pub async fn close(self, verdict: Verdict, keeps_files: bool) {
         match self.place {
-            Place::Sandbox(sandbox) => sandbox.close(keeps_files).await,
-            Place::Cluster(cluster) => cluster.close().await,
+            Place::Sandbox(sandbox) => sandbox.close(verdict, keeps_files).await,
+            Place::Cluster(cluster) => cluster.close(verdict).await,
         }
     }
 }

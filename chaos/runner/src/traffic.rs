@@ -63,6 +63,7 @@ async fn request(
         *at += gap;
         Some(*at)
     });
+    let (pause, pause_ended) = gaps().zip(times.clone().skip(1)).max().unwrap_or_default();
     let durable = times.filter(|at| *at + UNWRITTEN <= ended).count() as u64;
     let all = undisturbed.output_tokens.max(running.drill.load.tokens.into());
     let without_text = if running.clients.is_deterministic {
@@ -81,7 +82,8 @@ async fn request(
         sent: at,
         first_token: seen.first_token,
         ended,
-        pause: gaps().max().unwrap_or_default(),
+        pause,
+        pause_ended,
         end: end(&outcome),
         differs: outcome == Outcome::Served
             && running.clients.is_deterministic

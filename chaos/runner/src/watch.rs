@@ -104,6 +104,20 @@ pub async fn work(running: &Running<'_>) -> Vec<BTreeMap<RegionName, u64>> {
     seconds
 }
 
+/// The streams that all edges have resumed meanwhile. `None` if no edge tells.
+pub async fn resumes(running: &Running<'_>) -> Option<u64> {
+    let (mut resumed, mut before, mut is_last) = (0, running.stage.resumes().await, false);
+    // Again and again, because an edge that is killed takes its count with it.
+    while !is_last {
+        is_last = running.over.run_until_cancelled(sleep(Duration::from_secs(1))).await.is_none();
+        for (edge, total) in running.stage.resumes().await {
+            resumed +=
+                before.insert(edge, total).map_or(0, |known| total.checked_sub(known).unwrap_or(total));
+        }
+    }
+    (!before.is_empty()).then_some(resumed)
+}
+
 /// Asks for the global name, as a resolver would.
 pub async fn lookups(running: &Running<'_>) -> Known<Lookups> {
     let (name, server) = running.stage.name_server()?;

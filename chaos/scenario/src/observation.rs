@@ -26,6 +26,8 @@ pub struct Observation {
     pub healthy_at: Option<Duration>,
     /// For each second, the requests that each region's nodes got.
     pub work: Vec<BTreeMap<RegionName, u64>>,
+    /// The streams that edges have resumed; `None` if no edge tells.
+    pub resumed: Option<u64>,
     /// Checks that only the runner can make, and that no lack of CPU time excuses.
     pub more_checks: Vec<Check>,
     /// The drill's expectations, and the runner's other checks that have a deadline.
@@ -46,6 +48,8 @@ pub struct Request {
     pub ended: Duration,
     /// The longest time between two events.
     pub pause: Duration,
+    /// When the second of these two came.
+    pub pause_ended: Duration,
     pub end: End,
     /// It was served, with other text or usage than without faults.
     pub differs: bool,

@@ -19,6 +19,8 @@ pub struct Report {
     pub hypothesis: String,
     pub incident: Option<Incident>,
     pub stage: Stage,
+    /// When it began, as `2026-11-20 15:04 UTC`. Null in a simulation, whose report depends only on its seed.
+    pub date: Option<String>,
     pub seed: u64,
     pub verdict: Verdict,
     /// Null if it passed.
@@ -28,6 +30,8 @@ pub struct Report {
     pub checks: Vec<Check>,
     pub faults: Vec<FaultReport>,
     pub requests: Counts,
+    /// How often edges have resumed a stream meanwhile, in a cluster also those of other clients. Null if unknown.
+    pub resumed: Option<u64>,
     /// The causes of all requests that were neither served nor limited.
     pub causes: BTreeMap<String, u64>,
     pub seconds: Vec<Second>,
@@ -103,7 +107,7 @@ pub struct Second {
     pub requests: Counts,
     pub first_token_ms_median: Option<u64>,
     pub first_token_ms_max: Option<u64>,
-    /// The longest pause in any of their streams.
+    /// The longest pause of any stream in this second, whenever its request was sent.
     pub pause_ms_max: Option<u64>,
     /// Requests that the nodes of each region got in this second.
     pub work: BTreeMap<RegionName, u64>,
@@ -186,6 +190,7 @@ impl Run<'_> {
             hypothesis,
             incident,
             stage: self.stage,
+            date: None,
             seed: self.seed,
             verdict,
             reason: Some(reason),
@@ -193,6 +198,7 @@ impl Run<'_> {
             checks: Vec::new(),
             faults: Vec::new(),
             requests: Counts::default(),
+            resumed: None,
             causes: BTreeMap::new(),
             seconds: Vec::new(),
         }
@@ -209,7 +215,13 @@ impl Run<'_> {
         let checks = checks::all(self.drill, seen);
         let (verdict, reason) = verdict(self.drill, seen, &checks);
         let starvation = starvation::find(&seen.cpu);
-        let mut report = Report { reason, starvation, checks, ..self.unrun(verdict, String::new()) };
+        let mut report = Report {
+            reason,
+            starvation,
+            checks,
+            resumed: seen.resumed,
+            ..self.unrun(verdict, String::new())
+        };
         let second_of = |time: Duration| usize::try_from(time.as_secs()).unwrap_or(usize::MAX);
         let count = seen.requests.iter().map(|it| second_of(it.sent) + 1).max().unwrap_or(0);
         let mut waits = vec![Vec::new(); count];
@@ -224,8 +236,14 @@ impl Run<'_> {
             }
             if let Some(first) = request.first_token {
                 waits[at].push(first.saturating_sub(request.sent));
-                let longest = &mut report.seconds[at].pause_ms_max;
-                *longest = (*longest).max(Some(millis(request.pause)));
+                // The last event before a fault may be in the second before it, which then had no pause to speak of.
+                let last = second_of(request.pause_ended.max(first)).min(count - 1);
+                let from = second_of(request.pause_ended.saturating_sub(request.pause).max(first))
+                    .saturating_add(1)
+                    .min(last);
+                for Second { pause_ms_max, .. } in &mut report.seconds[from..=last] {
+                    *pause_ms_max = (*pause_ms_max).max(Some(millis(request.pause)));
+                }
             }
         }
         for (at, (second, mut waits)) in report.seconds.iter_mut().zip(waits).enumerate() {

@@ -6,11 +6,11 @@ use super::error::Result;
 use super::input::{Path, Query};
 use axum::Json;
 use operator::status::Status;
-use operator::{api_token, explain, fleet, rollout};
+use operator::{api_token, explain, fleet, requests, rollout};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use types::admin::fleet::{Capacity, Headroom, ModelPlan};
-use types::admin::request::RequestTrace;
+use types::admin::request::{Filter, RequestTrace};
 use types::admin::route::{Route, RouteQuery};
 use types::{ModelName, RegionName};
 
@@ -51,6 +51,13 @@ pub(super) async fn request(
     Path(Request { id }): Path<Request>,
 ) -> Result<Json<RequestTrace>> {
     Ok(Json(explain::request(&id)?.ask(&caller.cluster(), None).await?))
+}
+
+pub(super) async fn requests(
+    caller: Caller<Diagnose>,
+    Query(filter): Query<Filter>,
+) -> Result<Json<requests::List>> {
+    Ok(Json(requests::list(&caller.cluster(), &filter).await?))
 }
 
 pub(super) async fn capacity(caller: Caller<Diagnose>) -> Result<Json<Capacity>> {

@@ -65,6 +65,12 @@ pub struct Lease {
     pub faults: Vec<Fault>,
     /// Makes room for the next drill immediately.
     pub is_over: bool,
+    /// That of the drill's file, for the audit log.
+    #[serde(default)]
+    pub name: Option<String>,
+    /// Asks this voter to record the end of the drill.
+    #[serde(default)]
+    pub verdict: Option<String>,
 }
 
 /// One occurrence of a step.
@@ -164,6 +170,12 @@ pub fn radius<'a>(hits: impl IntoIterator<Item = &'a Hit>, voters: &[NodeKey]) -
 /// Such as `edge/us-east/us1, us-east/us1 -> eu-west`.
 pub fn list<'a>(hits: impl IntoIterator<Item = &'a Hit>) -> String {
     Vec::from_iter(hits.into_iter().map(Hit::to_string)).join(", ")
+}
+
+impl Lease {
+    pub fn new(drill: u32, name: &str, plan: Plan) -> Self {
+        Self { drill, plan, faults: Vec::new(), is_over: false, name: Some(name.to_owned()), verdict: None }
+    }
 }
 
 impl Voter {

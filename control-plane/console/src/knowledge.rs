@@ -8,15 +8,14 @@ use operator::access::{self, Approvals};
 use operator::status::{self, Status};
 use operator::tenant::limits_met;
 use operator::usage::{self, Report};
-use operator::{Cluster, Error, Resources, audit, explain, fleet, moment, rollout, traffic};
+use operator::{Cluster, Error, Resources, audit, drills, fleet, moment, requests, rollout, traffic};
 use parking_lot::Mutex;
-use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 use types::access::AuditEntry;
 use types::admin::fleet::{Capacity, Headroom};
 use types::admin::limits::{LIMITS_PATH, LimitMet};
-use types::admin::request::{RequestTrace, TROUBLED_PATH};
+use types::admin::request::{Filter, Only};
 use types::admin::traffic::TRAFFIC_PATH;
 use types::intent::Kind;
 use types::roll_up::Dimension;
@@ -28,7 +27,7 @@ pub(crate) struct Knowledge {
     status: Latest<Status>,
     firsthand: Latest<Firsthand>,
     rates: Latest<Rates>,
-    troubled: Latest<Vec<RequestTrace>>,
+    troubled: Latest<requests::List>,
     layout: Latest<Resources>,
     customers: Latest<Resources>,
     usage: Latest<Report>,
@@ -37,6 +36,7 @@ pub(crate) struct Knowledge {
     headroom: Latest<Vec<Headroom>>,
     rollouts: Latest<Vec<rollout::Row>>,
     audit: Latest<Vec<AuditEntry>>,
+    drills: Latest<Vec<drills::Run>>,
     approvals: Latest<Approvals>,
 }
 
@@ -58,6 +58,7 @@ impl Knowledge {
             headroom: Latest::new(SOMETIMES),
             rollouts: Latest::new(SOMETIMES),
             audit: Latest::new(SOMETIMES),
+            drills: Latest::new(SOMETIMES),
             approvals: Latest::new(SOMETIMES),
         }
     }
@@ -96,18 +97,16 @@ impl Knowledge {
         self.rates.get(read_timeout, read).await
     }
 
-    /// Requests that failed, were slow or needed a second attempt, newest first.
-    pub(crate) async fn troubled(&self, read_timeout: Duration) -> Seen<Vec<RequestTrace>> {
+    /// Visitors share the list of all requests in trouble. Any other is read for the one who asks.
+    pub(crate) async fn requests(&self, filter: Filter, read_timeout: Duration) -> Seen<requests::List> {
+        let is_shared = filter == Filter { only: Some(Only::Troubled), ..Filter::default() };
         let site = self.site.clone();
-        let read = async move {
-            let pages = site.ask_edges(TROUBLED_PATH).await;
-            let lists = pages.iter().filter_map(|(_, page)| explain::page::<Vec<RequestTrace>>(page));
-            let mut all = Vec::from_iter(lists.flatten());
-            all.sort_by_key(|request| Reverse(request.began_unix_ms));
-            all.truncate(TROUBLED_MAX);
-            Ok(all)
-        };
-        self.troubled.get(read_timeout, read).await
+        let read =
+            async move { Ok(requests::List::new(&filter, site.ask_edges(&requests::path(&filter)?).await)) };
+        match is_shared {
+            true => self.troubled.get(read_timeout, read).await,
+            false => Latest::new(FILTERED_TIMEOUT).get(FILTERED_TIMEOUT, read).await,
+        }
     }
 
     /// Regions, models and their deployments.
@@ -157,6 +156,11 @@ impl Knowledge {
         self.audit.get(read_timeout, async move { audit::read(&cluster, 0, AUDITED_MAX).await }).await
     }
 
+    pub(crate) async fn drills(&self, read_timeout: Duration) -> Seen<Vec<drills::Run>> {
+        let cluster = self.cluster();
+        self.drills.get(read_timeout, async move { drills::list(&cluster).await }).await
+    }
+
     pub(crate) async fn approvals(&self, read_timeout: Duration) -> Seen<Approvals> {
         let cluster = self.cluster();
         self.approvals.get(read_timeout, async move { access::approvals(&cluster).await }).await
@@ -172,5 +176,6 @@ const LIVE: Duration = Duration::from_millis(800);
 const SOMETIMES: Duration = Duration::from_secs(2);
 /// These can have a million rows.
 const RARELY: Duration = Duration::from_secs(5);
-const TROUBLED_MAX: usize = 50;
+/// No later refresh gets the result of such a read, so it must outlast an edge that hangs.
+const FILTERED_TIMEOUT: Duration = Duration::from_secs(7);
 pub(crate) const AUDITED_MAX: u64 = 500;

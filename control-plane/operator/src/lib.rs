@@ -11,8 +11,8 @@
 //! - [`tenant`], [`key`], with [`limits`] and [`patch`]; [`usage`]
 //! - [`model`], [`price`], [`deployment`]; [`region`]; [`node`], [`drain`]
 //! - [`domain`]: the global name, with its keys and certificates
-//! - [`member`], [`cluster_version`], [`upgrade`]; [`access`], [`invitation`], [`join_token`], [`api_token`], [`audit`]
-//! - [`status`], with [`hosts`]; [`explain`]; [`fleet`]; [`traffic`]
+//! - [`member`], [`cluster_version`], [`upgrade`]; [`access`], [`invitation`], [`join_token`], [`api_token`], [`audit`], [`drills`]
+//! - [`status`], with [`hosts`]; [`explain`], [`requests`]; [`fleet`]; [`traffic`]
 //! - [`moment`]: the clock, and times as text
 
 pub mod access;
@@ -27,6 +27,7 @@ pub mod difference;
 pub mod document;
 pub mod domain;
 pub mod drain;
+pub mod drills;
 pub mod error;
 pub mod explain;
 pub mod fleet;
@@ -45,6 +46,7 @@ pub mod places;
 pub mod plan;
 pub mod price;
 pub mod region;
+pub mod requests;
 pub mod resources;
 mod review;
 pub mod rollout;

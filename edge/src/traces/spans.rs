@@ -52,9 +52,9 @@ impl Trace<'_> {
             number("gen_ai.usage.cache_read.input_tokens", request.cached_tokens),
             number("gen_ai.usage.output_tokens", request.completion_tokens),
             text("rhumb.request.id", &record.id),
-            text("rhumb.tenant", &record.tenant),
         ];
         let if_known = [
+            record.tenant.as_ref().map(|it| text("rhumb.tenant", it)),
             request.operation.map(|it| text("gen_ai.operation.name", it)),
             request.model.as_ref().map(|it| text("gen_ai.request.model", it)),
             record.version.as_ref().map(|it| text("rhumb.model.version", it)),

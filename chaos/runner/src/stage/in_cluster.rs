@@ -19,7 +19,7 @@ use scenario::drill::Entrance;
 use scenario::fault::Flood;
 use scenario::observation::Known;
 use scenario::target::{Process, Role, Victim};
-use scenario::{Drill, Fault, Step};
+use scenario::{Drill, Fault, Step, Verdict};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -63,7 +63,12 @@ struct Cast {
 }
 
 impl InCluster {
-    pub async fn open(context: &Path, file: &Drill, options: &Options) -> anyhow::Result<Opened<Self>> {
+    pub async fn open(
+        context: &Path,
+        drill_name: &str,
+        file: &Drill,
+        options: &Options,
+    ) -> anyhow::Result<Opened<Self>> {
         let Cast { cluster, model, drill, hosts, running, roster, name_server, plan, too_wide, refusals } =
             cast(context, file, options).await?;
         if let Some(why) = too_wide {
@@ -84,7 +89,7 @@ impl InCluster {
         if !answered.await?? {
             return Err(Unable("it was not confirmed".to_owned()).into());
         }
-        let holder = Holder::take(cluster.operator(), plan).await?;
+        let holder = Holder::take(cluster.operator(), drill_name, plan).await?;
         let ((list, running), listed) = (watch::channel(running), cluster.clone());
         tokio::spawn(async move {
             while list.send(listed.operator().processes().await).is_ok() {
@@ -123,16 +128,15 @@ impl InCluster {
         Ok(permit)
     }
 
-    pub async fn work(&self) -> BTreeMap<NodeKey, u64> {
-        let agents = Vec::from_iter(
-            self.running.borrow().iter().filter(|it| it.role == Attends::RegionAgent).cloned(),
-        );
-        let read = async |agent: &Running| {
-            let page = timeout(METRICS_WITHIN, agent.page("/metrics")).await.ok()?.ok()?;
-            let total = metrics::total(&String::from_utf8_lossy(&page.body), "rhumb_agent_requests_total");
-            Some((agent.host.clone(), total.unwrap_or(0)))
+    /// The metric of each process of a role that responds.
+    pub async fn metric(&self, role: Attends, name: &str) -> BTreeMap<NodeKey, u64> {
+        let all = Vec::from_iter(self.running.borrow().iter().filter(|it| it.role == role).cloned());
+        let read = async |process: &Running| {
+            let page = timeout(METRICS_WITHIN, process.page("/metrics")).await.ok()?.ok()?;
+            let total = metrics::total(&String::from_utf8_lossy(&page.body), name);
+            Some((process.host.clone(), total.unwrap_or(0)))
         };
-        join_all(agents.iter().filter(|_| agents.len() <= AGENTS_MAX).map(read))
+        join_all(all.iter().filter(|_| all.len() <= PROCESSES_MAX).map(read))
             .await
             .into_iter()
             .flatten()
@@ -156,8 +160,8 @@ impl InCluster {
         searched.into_iter().find_map(Result::err).filter(|_| found.is_empty()).map_or(Ok(found), Err)
     }
 
-    pub async fn close(self) {
-        self.holder.give_back().await;
+    pub async fn close(self, verdict: Verdict) {
+        self.holder.give_back(verdict).await;
     }
 }
 
@@ -247,5 +251,5 @@ async fn name_server(cluster: &Cluster, hosts: &Hosts) -> Known<(String, SocketA
 const LIST_EVERY: Duration = Duration::from_secs(1);
 /// Before the next second's turn.
 const METRICS_WITHIN: Duration = Duration::from_millis(900);
-/// With more, their pages would be a flood at the voters, and the report shows no work per region.
-const AGENTS_MAX: usize = 200;
+/// With more of one role, their pages would be a flood at the voters, and the report does without their numbers.
+const PROCESSES_MAX: usize = 200;

@@ -3,6 +3,7 @@
 use super::cast::{Opened, choose, possible_victims, processes};
 use super::equipment;
 use super::new_sandbox::NewSandbox;
+use crate::lease::Trace;
 use crate::options::Options;
 use crate::order::names;
 use crate::site::Site;
@@ -15,9 +16,9 @@ use sandbox::control::{self, Question};
 use sandbox::layout::{Host, Instance, Layout, Role as Started};
 use sandbox::paths::Paths;
 use sandbox::view::metrics;
-use scenario::Drill;
 use scenario::drill::{Entrance, Load};
 use scenario::observation::Known;
+use scenario::{Drill, Verdict};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::net::SocketAddr;
@@ -31,6 +32,8 @@ pub struct InSandbox {
     paths: Paths,
     /// If this drill has started it.
     pub new: Option<NewSandbox>,
+    /// Otherwise, if its voters have recorded the start.
+    pub trace: Option<Trace>,
     _lock: File,
 }
 
@@ -51,7 +54,14 @@ impl InSandbox {
         let _lock = site.lock_for_drill()?;
         let model = options.model.clone().map_or_else(|| sandbox::served_model::name(&paths), Ok)?;
         let (cluster, layout) = (operator::context::open(&paths.context())?, sandbox::kept_layout(&paths)?);
-        Ok(Opened { place: Self { layout, paths, new, _lock }, site, regions, model, cluster, drill })
+        Ok(Opened {
+            place: Self { layout, paths, new, trace: None, _lock },
+            site,
+            regions,
+            model,
+            cluster,
+            drill,
+        })
     }
 
     pub fn rehearse(file: &Drill, options: &Options) -> anyhow::Result<String> {
@@ -89,12 +99,8 @@ impl InSandbox {
         }
     }
 
-    pub async fn work(&self) -> BTreeMap<NodeKey, u64> {
-        self.metric(Started::RegionAgent, "rhumb_agent_requests_total").await
-    }
-
     /// The metric of each process of a role that responds.
-    async fn metric(&self, role: Started, name: &str) -> BTreeMap<NodeKey, u64> {
+    pub async fn metric(&self, role: Started, name: &str) -> BTreeMap<NodeKey, u64> {
         let read = async |host: Host| {
             let page = Probe { timeout: METRIC_WITHIN, ..Probe::new("/metrics") }
                 .send(host.admin(role))
@@ -127,7 +133,10 @@ impl InSandbox {
         Ok(found)
     }
 
-    pub async fn close(self, keeps_files: bool) {
+    pub async fn close(self, verdict: Verdict, keeps_files: bool) {
+        if let Some(trace) = self.trace {
+            trace.end(verdict).await;
+        }
         if let Some(new) = self.new {
             new.end(keeps_files).await;
         }

@@ -176,6 +176,7 @@ impl<'p> Play<'p> {
             work: seconds
                 .map(|second| names().zip(second.sent.iter().map(|it| u64::from(*it))).collect())
                 .collect(),
+            resumed: Some(world.tally.resumes),
             more_checks: drill.expectations.iter().map(unasked).chain(history).collect(),
             timed_checks: Vec::new(),
             cpu: Vec::new(),
@@ -201,6 +202,7 @@ fn seen(plan: &Plan, number: usize, request: &world::Request, start: Duration) -
         first_token: request.first_token.map(|at| at - start),
         ended: request.last_event - start,
         pause: request.pause,
+        pause_ended: request.pause_ended.saturating_sub(start),
         end: request.end.clone().unwrap_or_else(|| End::Lost("no response".to_owned())),
         differs: false,
         id: request.first_token.map(|_| number.to_string()),

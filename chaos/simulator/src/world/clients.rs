@@ -19,6 +19,7 @@ pub(crate) struct Request {
     /// When the client last got something.
     pub(crate) last_event: Duration,
     pub(crate) pause: Duration,
+    pub(crate) pause_ended: Duration,
     pub(crate) end: Option<End>,
     pub(crate) prompt_tokens: u64,
     /// Tokens of the response that the client has received.
@@ -81,6 +82,7 @@ impl World<'_> {
             first_token: None,
             last_event: self.now,
             pause: Duration::ZERO,
+            pause_ended: Duration::ZERO,
             end: None,
             prompt_tokens,
             produced: 0,

@@ -17,7 +17,9 @@ impl World<'_> {
         if request.first_token.is_some() {
             // The tokens of one chunk would have come one by one.
             let spread = self.nodes[node].step() * (position - request.produced - 1) as u32;
-            request.pause = request.pause.max((self.now - request.last_event).saturating_sub(spread));
+            let pause = (self.now - request.last_event).saturating_sub(spread);
+            (request.pause, request.pause_ended) =
+                (request.pause, request.pause_ended).max((pause, request.last_event + pause));
         }
         (request.produced, request.last_event) = (position, self.now);
         if request.stream != Some(attempt) {

@@ -24,11 +24,7 @@ pub(crate) async fn audit(
 }
 
 pub(crate) async fn drills(State(console): State<Arc<Console>>, visitor: Visitor) -> Response {
-    let audit = console.knowledge.audit(READ_TIMEOUT).await;
-    let runs = audit.rows().iter().rev().filter(|entry| entry.what.starts_with("drill ")).take(RUNS_MAX);
-    let content =
-        context! { library => Serde(console.drills.as_slice()), runs => Serde(Vec::from_iter(runs)) };
-    console.page("drills.html", &visitor, &[&audit.staleness], content)
+    let runs = console.knowledge.drills(READ_TIMEOUT).await;
+    let content = context! { library => Serde(console.drills.as_slice()), runs => Serde(runs.rows()) };
+    console.page("drills.html", &visitor, &[&runs.staleness], content)
 }
-
-const RUNS_MAX: usize = 30;

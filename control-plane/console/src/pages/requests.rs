@@ -1,4 +1,4 @@
-//! The latest requests that were in trouble, and one request explained.
+//! The latest requests with filters, and one request explained.
 
 use super::{READ_TIMEOUT, with_status};
 use crate::Console;
@@ -9,30 +9,37 @@ use http::StatusCode;
 use minijinja::value::Serde;
 use minijinja::{Value, context};
 use operator::explain;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
+use std::fmt::Display;
+use std::str::FromStr;
 use std::sync::Arc;
-use types::admin::request::{RequestTrace, Step};
+use terminal::text::quoted;
+use types::admin::request::{Filter, Only, RequestTrace, Step};
 
-#[derive(Deserialize)]
+/// The fields of both forms, as they were typed. An empty one chooses nothing.
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default)]
 pub(crate) struct Chosen {
-    #[serde(default)]
+    #[serde(skip_serializing)]
     id: String,
+    tenant: String,
+    model: String,
+    region: String,
+    node: String,
+    /// A status or an error code.
+    outcome: String,
+    /// `all`, or a kind of trouble; any trouble if it is empty.
+    only: String,
 }
 
 pub(crate) async fn show(
     State(console): State<Arc<Console>>,
     visitor: Visitor,
-    Query(Chosen { id }): Query<Chosen>,
+    Query(chosen): Query<Chosen>,
 ) -> Response {
-    let id = id.trim();
+    let id = chosen.id.trim();
     if id.is_empty() {
-        let troubled = console.knowledge.troubled(READ_TIMEOUT).await;
-        return console.page(
-            "requests.html",
-            &visitor,
-            &[&troubled.staleness],
-            context! { id, troubled => Serde(troubled.rows()) },
-        );
+        return list(&console, &visitor, &chosen).await;
     }
     match explained(&console, id).await {
         Ok(request) => {
@@ -46,6 +53,65 @@ pub(crate) async fn show(
             console.page("requests.html", &visitor, &[], context! { id => "", problem }),
         ),
     }
+}
+
+async fn list(console: &Console, visitor: &Visitor, chosen: &Chosen) -> Response {
+    match chosen.filter() {
+        Ok(filter) => {
+            let command = command(&filter);
+            let list = console.knowledge.requests(filter, READ_TIMEOUT).await;
+            let content =
+                context! { id => "", chosen => Serde(chosen), command, list => Serde(list.value()) };
+            console.page("requests.html", visitor, &[&list.staleness], content)
+        }
+        Err(problem) => {
+            let content = context! { id => "", chosen => Serde(Chosen::default()), problem };
+            with_status(StatusCode::BAD_REQUEST, console.page("requests.html", visitor, &[], content))
+        }
+    }
+}
+
+impl Chosen {
+    fn filter(&self) -> Result<Filter, String> {
+        let Self { id: _, tenant, model, region, node, outcome, only } = self;
+        if [tenant, model, region, node, outcome].iter().any(|text| text.contains("rk_")) {
+            return Err("requests cannot be found by their API key; give the name of its tenant".to_owned());
+        }
+        let status = outcome.trim().parse().ok();
+        Ok(Filter {
+            tenant: parsed("tenant", tenant)?,
+            model: parsed("model", model)?,
+            region: parsed("region", region)?,
+            node: parsed("node", node)?,
+            status,
+            code: parsed("outcome", outcome)?.filter(|_| status.is_none()),
+            only: if only == "all" { None } else { parsed("only", only)?.or(Some(Only::Troubled)) },
+            limit: None,
+        })
+    }
+}
+
+fn parsed<T: FromStr<Err: Display>>(field: &str, text: &str) -> Result<Option<T>, String> {
+    let given = Some(text.trim()).filter(|text| !text.is_empty());
+    given.map(str::parse).transpose().map_err(|bad| format!("the filter `{field}` is not valid: {bad}"))
+}
+
+/// The command that lists the same.
+fn command(Filter { tenant, model, region, node, status, code, only, limit: _ }: &Filter) -> String {
+    fn option(name: &str, value: Option<impl ToString>) -> String {
+        value.map(|value| format!(" --{name} {}", quoted(&value.to_string()))).unwrap_or_default()
+    }
+    [
+        "rhumb request list".to_owned(),
+        option("tenant", tenant.as_ref()),
+        option("model", model.as_ref()),
+        option("region", region.as_ref()),
+        option("node", node.as_ref()),
+        option("status", *status),
+        option("code", code.as_ref()),
+        option("only", *only),
+    ]
+    .concat()
 }
 
 async fn explained(console: &Console, id: &str) -> Result<RequestTrace, String> {

@@ -1,4 +1,8 @@
-//! `GET /requests/{id}` of an edge.
+//! `GET /requests/{id}` of an edge, and `GET /requests` with a [`Filter`].
+
+mod filter;
+
+pub use filter::{BadOnly, Filter, Only};
 
 use super::Word;
 use super::route::Predicted;
@@ -12,7 +16,8 @@ pub struct RequestTrace {
     pub id: String,
     /// The edge that served it, as `region/name`.
     pub edge: String,
-    pub tenant: TenantName,
+    /// Null if the request had no key that belongs to a tenant.
+    pub tenant: Option<TenantName>,
     /// The model that was tried last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub model: Option<ModelName>,
@@ -25,7 +30,10 @@ pub struct RequestTrace {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version_name: Option<VersionName>,
     pub began_unix_ms: UnixMs,
-    /// The first 64 steps.
+    /// The nodes that got an attempt. The last one has responded, if any has.
+    #[serde(default)]
+    pub nodes: Vec<NodeKey>,
+    /// The first 64 steps. Lists leave them out.
     pub steps: Vec<Step>,
     pub steps_left_out: u32,
     /// Null while the request is running.
@@ -105,5 +113,6 @@ pub struct Ending {
     pub is_slow: bool,
 }
 
-/// Lists the latest requests that failed, were slow or needed a second attempt, without their steps.
-pub const TROUBLED_PATH: &str = "/requests";
+/// Lists the latest requests that match a [`Filter`] in the query. Earlier releases ignore that, and list some that
+/// were in trouble.
+pub const REQUESTS_PATH: &str = "/requests";

@@ -1,0 +1,85 @@
+//! `rhumb request list`: the latest requests of all edges, with filters.
+
+use super::{Edges, Way, ask_directly};
+use crate::commands::status::render::cell;
+use clap::Args;
+use operator::{moment, requests};
+use terminal::options::Output;
+use terminal::say;
+use terminal::table::table;
+use types::admin::request::{Filter, Only, RequestTrace};
+use types::{ModelName, NodeKey, RegionName, TenantName};
+
+#[derive(Debug, Args)]
+pub struct List {
+    /// Only those of this tenant
+    #[arg(long, value_name = "NAME")]
+    tenant: Option<TenantName>,
+    /// Only those for this model
+    #[arg(long, value_name = "NAME")]
+    model: Option<ModelName>,
+    /// Only those that entered this region, or were sent there
+    #[arg(long, value_name = "NAME")]
+    region: Option<RegionName>,
+    /// Only those that were sent to this node
+    #[arg(long, value_name = "REGION/NODE")]
+    node: Option<NodeKey>,
+    /// Only those with this HTTP status
+    #[arg(long, value_parser = clap::value_parser!(u16).range(100..600))]
+    status: Option<u16>,
+    /// Only those with this error code, such as no_capacity
+    #[arg(long)]
+    code: Option<String>,
+    /// failed, slow, or troubled, which is either of these or more than one attempt
+    #[arg(long, value_name = "KIND")]
+    only: Option<Only>,
+    /// Number of requests
+    #[arg(long, value_name = "N", default_value_t = Filter::LIMIT)]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=i64::from(Filter::LIMIT_MAX)))]
+    last: u16,
+    #[command(flatten)]
+    edges: Edges,
+    #[command(flatten)]
+    output: Output,
+}
+
+impl List {
+    pub async fn run(self) -> anyhow::Result<()> {
+        let Self { tenant, model, region, node, status, code, only, last, edges, output } = self;
+        let filter = Filter { tenant, model, region, node, status, code, only, limit: Some(last) };
+        let list = match edges.way(None).await? {
+            Way::Voters(cluster) => requests::list(&cluster, &filter).await?,
+            Way::Direct(addresses) => {
+                let responses = ask_directly(addresses, &requests::path(&filter)?).await;
+                anyhow::ensure!(responses.iter().any(|(_, response)| response.is_ok()), "no edge responds");
+                requests::List::new(&filter, responses)
+            }
+        };
+        if !list.silent_edges.is_empty() {
+            say!("note: these edges have not sent their requests: {}", list.silent_edges.join(", "));
+        }
+        let head =
+            ["TIME (UTC)", "ID", "TENANT", "MODEL", "EDGE", "NODE", "STATUS", "OUTCOME", "FIRST TOKEN"];
+        output.print(&list, || table(head, list.items.iter().map(row)))
+    }
+}
+
+fn row(request: &RequestTrace) -> [String; 9] {
+    let end = request.ended.as_ref();
+    let outcome = end.map_or("running".to_owned(), |end| {
+        let slow = if end.is_slow { ", slow" } else { "" };
+        let attempts = if end.attempts > 1 { format!(", {} attempts", end.attempts) } else { String::new() };
+        format!("{}{slow}{attempts}", end.code.as_ref().unwrap_or(&end.ended))
+    });
+    [
+        moment::time_of_day(request.began_unix_ms),
+        request.id.clone(),
+        cell(request.tenant.as_ref(), ""),
+        cell(request.model.as_ref(), ""),
+        request.edge.clone(),
+        cell(request.nodes.last(), ""),
+        cell(end.and_then(|end| end.status), ""),
+        outcome,
+        cell(end.and_then(|end| end.first_token_ms), " ms"),
+    ]
+}
