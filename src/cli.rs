@@ -190,7 +190,7 @@ enum Command {
     /// Writes the files of the new voters. The cluster keeps its name and certificates. Edges and agents follow it
     /// after `rhumb cluster confirm-restore`.
     Restore(Box<commands::restore::Restore>),
-    /// Add a server such as vLLM; remove, drain and undrain nodes
+    /// Add a server such as vLLM; list, remove and drain nodes
     #[command(subcommand)]
     Node(commands::node::Node),
     /// Show usage and costs
@@ -205,7 +205,7 @@ enum Command {
     /// Explain where an edge would send a request
     #[command(subcommand)]
     Route(explain::Route),
-    /// Explain what happened to a request
+    /// List requests, and explain what happened to one
     #[command(subcommand)]
     Request(explain::Request),
     /// Run a voter of the control plane
@@ -347,8 +347,10 @@ struct Engine {
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum RoleName {
+    #[value(alias = "voter")]
     ControlPlane,
     Edge,
+    #[value(alias = "agent")]
     RegionAgent,
     Dns,
     Engine,
@@ -574,6 +576,15 @@ mod tests {
     #[test]
     fn the_command_line_is_well_formed() {
         Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn whatever_can_be_removed_can_be_deleted() {
+        for noun in Cli::command().get_subcommands() {
+            let has = |verb| noun.find_subcommand(verb).is_some();
+            let takes_away = ["remove", "delete", "revoke", "withdraw"].into_iter().any(has);
+            assert_eq!([has("remove"), has("delete")], [takes_away; 2], "{}", noun.get_name());
+        }
     }
 
     #[test]

@@ -28,10 +28,32 @@ pub(crate) fn authorise(role: Role, level: Option<Level>, path: &str) -> Result<
         Some((level, needed)) if level >= needed => Ok(()),
         Some((level, needed)) => Err(Status::permission_denied(format!(
             "{} needs level {needed}, and yours is {level}; ask an admin",
-            call()
+            purpose(rule.call)
         ))),
         None if rule.processes.contains(&role) => Ok(()),
         None => Err(Status::permission_denied(format!("role {role} may not call {}", call()))),
+    }
+}
+
+/// What an operator means by a call that needs more than the lowest level.
+fn purpose(call: &str) -> &'static str {
+    match call {
+        "Intent/Write" => "changing resources",
+        "Cluster/RaiseVersion" => "raising the cluster version",
+        "Cluster/ChangeMembers" => "changing the voters",
+        "Cluster/Issue" => "issuing a certificate",
+        "Cluster/ConfirmRestore" => "confirming a restore",
+        "Cluster/Backup" => "taking a backup",
+        "Access/Order" => "managing hosts, operators, tokens and approvals",
+        "Access/Approve" => "giving an approval",
+        "Access/Rotate" => "rotating the CA",
+        "Processes/Log" => "reading logs",
+        "Processes/TestServer" => "testing a server",
+        "Processes/Upgrade" => "upgrading hosts",
+        "Processes/HoldDrill" | "Processes/Fault" => "running a drill",
+        "Uploads/Append" => "uploading files",
+        "Metering/Erase" => "erasing usage",
+        _ => "this",
     }
 }
 
@@ -169,6 +191,13 @@ mod tests {
         }
         let page = std::fs::read_to_string(root.join("proto/rights.md")).unwrap_or_default();
         assert!(page.ends_with(&table), "proto/rights.md must end with:\n{table}");
+    }
+
+    #[test]
+    fn a_denial_says_what_the_operator_has_tried() {
+        for rule in TABLE.iter().filter(|rule| rule.operators > Some(Viewer)) {
+            assert_ne!(purpose(rule.call), "this", "{}", rule.call);
+        }
     }
 
     #[test]

@@ -48,6 +48,7 @@ pub enum ApiToken {
         at: ClusterOptions,
     },
     /// Revoke a token immediately; the keys that it has created stay
+    #[command(aliases = ["remove", "delete"])]
     Revoke {
         /// Name of the token, or the token itself
         #[arg(value_parser = parse_name)]

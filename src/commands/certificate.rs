@@ -25,6 +25,7 @@ use types::access::{Holder, Invitation, Order, Record};
 #[derive(Debug, Subcommand)]
 pub enum Certificate {
     /// Revoke a lost certificate, with all its renewals; connections that it has opened end within a second
+    #[command(aliases = ["remove", "delete"])]
     Revoke {
         /// ROLE/REGION/HOST or operator/NAME
         holder: Holder,

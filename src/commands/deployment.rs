@@ -59,6 +59,7 @@ pub enum Deployment {
     /// Resume autoscaling, after `pause` or `scale`
     Resume(Target),
     /// Drain and remove all replicas of a model
+    #[command(alias = "delete")]
     Remove {
         #[command(flatten)]
         target: Target,

@@ -68,6 +68,7 @@ pub enum Domain {
         at: ClusterOptions,
     },
     /// Stop answering for a name, and delete its keys
+    #[command(alias = "delete")]
     Remove {
         /// Such as api.example.com
         name: DomainName,

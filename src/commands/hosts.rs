@@ -21,6 +21,7 @@ pub enum Host {
         at: ClusterOptions,
     },
     /// Take hosts out permanently: remove their voters and nodes, and revoke their certificates
+    #[command(alias = "delete")]
     Remove {
         /// Region and name of each host
         #[arg(value_name = "REGION/NAME", required = true)]

@@ -62,6 +62,7 @@ pub enum Tokens {
         at: ClusterOptions,
     },
     /// Invalidate a token; hosts that have used it stay
+    #[command(aliases = ["remove", "delete"])]
     Withdraw {
         /// From `rhumb token list`
         id: String,

@@ -32,6 +32,7 @@ pub enum Key {
         at: ClusterOptions,
     },
     /// Revoke a key; connected edges reject it within two seconds, and others are named
+    #[command(aliases = ["remove", "delete"])]
     Revoke {
         /// Key ID: the 16 characters after `rk_`
         #[arg(value_parser = parse_id)]

@@ -38,6 +38,7 @@ pub enum Member {
     /// Remove a voter or a learner
     ///
     /// While a voter is being replaced under the same name, this removes the new member.
+    #[command(alias = "delete")]
     Remove {
         #[command(flatten)]
         of: Named,

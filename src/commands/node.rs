@@ -1,4 +1,4 @@
-//! `rhumb node`: adds and tests servers, and removes and drains nodes.
+//! `rhumb node`: adds and tests servers, and lists, removes and drains nodes.
 
 mod add;
 pub mod inspect;
@@ -9,12 +9,19 @@ use crate::commands::ClusterOptions;
 use crate::commands::change::{self, Removed, Reviewed};
 use crate::commands::drain::{self, DrainOptions};
 use clap::Subcommand;
+use operator::node::list::{Row, list};
 use terminal::confirm::confirm;
 use terminal::say;
+use terminal::table::table;
 use types::intent::{DrainScope, NodeKey, ResourceId};
 
 #[derive(Debug, Subcommand)]
 pub enum Node {
+    /// List agents and servers, with their state
+    List {
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
     /// Put a running OpenAI-compatible server, such as vLLM, behind Rhumb; run it again to change its key or add models
     Add(Box<add::Add>),
     /// Try what works through a server: streams, tools, a second turn, images, reasoning, usage and resumes
@@ -32,6 +39,7 @@ pub enum Node {
         at: ClusterOptions,
     },
     /// Remove a node; running requests finish
+    #[command(alias = "delete")]
     Remove {
         /// REGION/NODE
         name: NodeKey,
@@ -62,6 +70,10 @@ pub enum Node {
 impl Node {
     pub async fn run(self) -> anyhow::Result<()> {
         match self {
+            Self::List { at } => {
+                let rows = list(&at.connect().await?).await?;
+                at.output.print(&rows, || render(&rows))
+            }
             Self::Add(add) => add.run().await,
             Self::Test(test) => test.run().await,
             Self::Forget { name, at } => forget(&name, &at).await,
@@ -70,6 +82,14 @@ impl Node {
             Self::Undrain { name, at } => drain::lift(DrainScope::Node(name), &at).await,
         }
     }
+}
+
+fn render(rows: &[Row]) -> String {
+    let cells = |Row { name, kind, zone, state, address, models, .. }: &Row| {
+        let models = Vec::from_iter(models.iter().map(ToString::to_string)).join(", ");
+        [name.to_string(), (*kind).to_owned(), zone.to_string(), state.to_string(), address.clone(), models]
+    };
+    table(["NODE", "KIND", "ZONE", "STATE", "ADDRESS", "MODELS"], rows.iter().map(cells))
 }
 
 async fn forget(name: &NodeKey, at: &ClusterOptions) -> anyhow::Result<()> {

@@ -52,6 +52,7 @@ pub enum Operators {
         at: ClusterOptions,
     },
     /// Revoke all credentials of an operator, immediately
+    #[command(alias = "delete")]
     Remove {
         /// Name of the operator
         name: NodeName,

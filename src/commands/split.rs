@@ -47,6 +47,7 @@ pub enum Split {
         tenant: TenantName,
     },
     /// Remove the shares, the shadow and the pins of a model
+    #[command(alias = "delete")]
     Remove(Target),
     /// List all shares, shadows and pins
     List(ClusterOptions),

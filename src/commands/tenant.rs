@@ -50,6 +50,7 @@ pub enum Tenant {
         at: ClusterOptions,
     },
     /// Remove a tenant, and end its API tokens; revoke its keys first
+    #[command(alias = "remove")]
     Delete {
         /// Name of the tenant
         name: TenantName,

@@ -33,6 +33,7 @@ pub enum Tls {
     /// List the certificates, and orders that have failed
     List(ClusterOptions),
     /// Remove a certificate; one from ACME is ordered again
+    #[command(alias = "delete")]
     Remove {
         /// As `rhumb tls list` shows it
         name: DomainName,

@@ -2,6 +2,7 @@
 
 pub mod add;
 pub mod forget;
+pub mod list;
 pub mod test;
 
 use crate::resources::all;
