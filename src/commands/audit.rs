@@ -45,7 +45,7 @@ impl Audit {
             Self::List { last, at } => {
                 let entries = read(&at.context, 0, last).await?;
                 let row = |it: &AuditEntry| {
-                    [it.number.to_string(), moment::shown(it.unix_ms), it.by.to_string(), it.what.clone()]
+                    [it.number.to_string(), moment::shown(it.unix_ms), it.by.to_string(), audit::in_words(it)]
                 };
                 at.output.print(&entries, || table(["NUMBER", "TIME", "BY", "WHAT"], entries.iter().map(row)))
             }

@@ -1,7 +1,8 @@
 //! Who changed what.
 
 use crate::cluster::{Cluster, call};
-use types::access::{AuditEntry, BrokenChain};
+use std::collections::BTreeMap;
+use types::access::{AuditEntry, BrokenChain, Effect, Touched};
 
 #[derive(Debug, thiserror::Error)]
 pub enum NotIntact {
@@ -32,6 +33,38 @@ pub async fn find(cluster: &Cluster, is_meant: impl Fn(&str) -> bool) -> Option<
     entries.into_iter().rfind(|entry| entry.what.split([';', ',']).map(str::trim).any(&is_meant))
 }
 
+/// `what` for people: `revoked key ID of tenant acme` instead of `delete key/ID`, as far as the entry knows.
+pub fn in_words(entry: &AuditEntry) -> String {
+    let in_words = |part: &str| {
+        let text = part.trim_end_matches([',', ';', ' ']);
+        let id = text.strip_prefix("put ").or_else(|| text.strip_prefix("delete "));
+        match entry.changes.iter().find(|touched| Some(touched.id.as_str()) == id) {
+            Some(touched) => sentence(touched) + &part[text.len()..],
+            None => part.to_owned(),
+        }
+    };
+    entry.what.split_inclusive("; ").flat_map(|part| part.split_inclusive(", ")).map(in_words).collect()
+}
+
+fn sentence(Touched { id, effect, tenant, fields }: &Touched) -> String {
+    let (kind, name) = id.split_once('/').unwrap_or((id, ""));
+    let owner = tenant.as_ref().map(|tenant| format!(" of tenant {tenant}")).unwrap_or_default();
+    let subject = format!("{kind} {name}{owner}");
+    match (effect, kind) {
+        (Effect::Added, "drain") => format!("drained {name}"),
+        (Effect::Removed, "drain") => format!("undrained {name}"),
+        (Effect::Added, "freeze") => "froze rollouts".to_owned(),
+        (Effect::Removed, "freeze") => "ended the freeze".to_owned(),
+        (Effect::Added, "rollout") => format!("started a rollout of {name}"),
+        (Effect::Removed, "key") => format!("revoked {subject}"),
+        (Effect::Added, _) => format!("added {subject}"),
+        (Effect::Removed, _) => format!("removed {subject}"),
+        (Effect::Unchanged, _) => format!("left {subject} as it was"),
+        (Effect::Changed, _) if fields.is_empty() => format!("replaced the secret of {subject}"),
+        (Effect::Changed, _) => format!("changed {subject} ({})", fields.join(", ")),
+    }
+}
+
 /// Checks an earlier export and the cluster's log, and joins them to one chain.
 pub fn verify(mut export: Vec<AuditEntry>, log: Vec<AuditEntry>) -> Result<Vec<AuditEntry>, NotIntact> {
     AuditEntry::verify(&export).map_err(NotIntact::Export)?;
@@ -41,8 +74,17 @@ pub fn verify(mut export: Vec<AuditEntry>, log: Vec<AuditEntry>) -> Result<Vec<A
     if newest < last.number {
         return Err(NotIntact::Shorter { export: last.number, log: newest });
     }
-    if log.iter().any(|entry| entry.number == last.number && *entry != last) {
+    if log.iter().any(|entry| entry.number == last.number && entry.hash != last.hash) {
         return Err(NotIntact::Differs(last.number));
+    }
+    // No hash covers them, and an export by an earlier release has none.
+    let described = BTreeMap::from_iter(
+        export.iter().filter(|it| !it.changes.is_empty()).map(|it| (it.number, &it.changes)),
+    );
+    if let Some(other) =
+        log.iter().find(|it| described.get(&it.number).is_some_and(|known| **known != it.changes))
+    {
+        return Err(NotIntact::Differs(other.number));
     }
     export.extend(log.into_iter().filter(|entry| entry.number > last.number));
     AuditEntry::verify(&export).map_err(NotIntact::Gap)?;
@@ -59,6 +101,40 @@ mod tests {
             log.push(AuditEntry::after(log.last(), UnixMs(1), "operator/ada".parse().unwrap(), what.into()));
             log
         })
+    }
+
+    fn described(what: &str, changes: serde_json::Value) -> AuditEntry {
+        let entry = AuditEntry::after(None, UnixMs(1), "operator/ada".parse().unwrap(), what.to_owned());
+        AuditEntry { changes: serde_json::from_value(changes).unwrap(), ..entry }
+    }
+
+    #[test]
+    fn changes_are_put_in_words_as_far_as_they_are_described() {
+        let entry = described(
+            "remove host eu/a; delete key/k, put tenant/acme, put tenant/acme2, and 3 more",
+            serde_json::json!([
+                {"id": "key/k", "effect": "removed", "tenant": "acme"},
+                {"id": "tenant/acme", "effect": "changed", "fields": ["limits", "policy"]},
+            ]),
+        );
+        let expected = "remove host eu/a; revoked key k of tenant acme, changed tenant acme (limits, policy), \
+                        put tenant/acme2, and 3 more";
+        assert_eq!(in_words(&entry), expected);
+    }
+
+    #[test]
+    fn an_export_also_vouches_for_the_descriptions_that_it_has() {
+        let owned_by = |tenant| {
+            described("put key/k", serde_json::json!([{"id": "key/k", "effect": "added", "tenant": tenant}]))
+        };
+        assert!(matches!(
+            verify(vec![owned_by("acme")], vec![owned_by("globex")]),
+            Err(NotIntact::Differs(1))
+        ));
+        assert!(
+            verify(vec![AuditEntry { changes: Vec::new(), ..owned_by("acme") }], vec![owned_by("acme")])
+                .is_ok()
+        );
     }
 
     #[test]

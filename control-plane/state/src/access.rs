@@ -10,13 +10,15 @@ pub use api_tokens::NotAuthenticated;
 pub use decide::Denied;
 pub use lockout::Lockout;
 
+use crate::State;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use types::access::{
-    Act, ApprovalRequest, AuditEntry, Digest, Host, Invitation, KeyOrigin, Operator, Record, SignOuts, Trust,
+    Act, ApprovalRequest, AuditEntry, Digest, Host, Invitation, KeyOrigin, Operator, Record, SignOuts,
+    Touched, Trust,
 };
 use types::intent::{Change, Kind, Operation, Write};
-use types::{KeyId, NodeKey, NodeName, UnixMs};
+use types::{ClusterVersion, KeyId, NodeKey, NodeName, UnixMs};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Access {
@@ -36,12 +38,19 @@ pub enum Edit {
 
 impl Access {
     /// Applies what a write was decided to do. If it has an act, adds that to the audit log together with its changes.
-    pub(crate) fn apply(&mut self, decided: decide::Decided, write: &Write, at: UnixMs) -> Vec<Edit> {
+    pub(crate) fn apply(
+        &mut self,
+        decided: decide::Decided,
+        write: &Write,
+        changes: Vec<Touched>,
+        at: UnixMs,
+    ) -> Vec<Edit> {
         let decide::Decided { mut edits, what } = decided;
         if let Some(Act { by, .. }) = &write.act {
             let what = what.into_iter().chain(summary(&write.changes)).collect::<Vec<_>>().join("; ");
             let last = self.audit.values().next_back().map(AsRef::as_ref);
-            edits.push(Edit::Put(Record::Audit(Arc::new(AuditEntry::after(last, at, by.clone(), what)))));
+            let entry = AuditEntry { changes, ..AuditEntry::after(last, at, by.clone(), what) };
+            edits.push(Edit::Put(Record::Audit(Arc::new(entry))));
             let oldest = self.audit.values().next().filter(|_| self.audit.len() >= AUDIT_MAX);
             edits.extend(oldest.map(|oldest| Edit::Delete(Record::Audit(oldest.clone()))));
         }
@@ -132,6 +141,21 @@ impl Access {
     }
 }
 
+/// What a write that `state` is about to apply does to its first resources, for the audit log.
+pub(crate) fn touched_by(write: &Write, state: &State) -> Vec<Touched> {
+    if write.act.is_none() || state.version() < ClusterVersion::DESCRIBES_CHANGES {
+        return Vec::new();
+    }
+    let touched = |change: &Change| {
+        let before = state.get(&change.operation.id()).map(|stored| &stored.resource);
+        match &change.operation {
+            Operation::Put(resource) => Touched::new(before, Some(&*state.with_stored_key(resource)?)),
+            Operation::Delete(_) => Touched::new(before, None),
+        }
+    };
+    write.changes.iter().take(CHANGES_DESCRIBED).filter_map(touched).collect()
+}
+
 /// The ids of the first changes. Values are left out, since they may be secret.
 fn summary(changes: &[Change]) -> Option<String> {
     let named = changes.iter().take(CHANGES_NAMED).map(|change| match &change.operation {
@@ -146,3 +170,5 @@ fn summary(changes: &[Change]) -> Option<String> {
 /// Some 15 MB of usual entries in the memory of each voter.
 pub const AUDIT_MAX: usize = 50_000;
 const CHANGES_NAMED: usize = 20;
+/// Each takes some 200 bytes. Longer writes come from files, which say the rest.
+const CHANGES_DESCRIBED: usize = 10;

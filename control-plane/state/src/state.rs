@@ -136,7 +136,8 @@ impl State {
             return (self.reply(faults), None);
         }
         self.access.follow(self, write, &mut decided);
-        let access = self.access.apply(decided, write, at);
+        let touched = crate::access::touched_by(write, self);
+        let access = self.access.apply(decided, write, touched, at);
         let mut is_large_loss = write.expects_shrink;
         let (mut events, mut removals) = (Vec::new(), BTreeMap::new());
         for change in &write.changes {

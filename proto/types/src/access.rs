@@ -30,7 +30,7 @@ pub mod trust;
 
 pub use action::{Act, Action, Enrolment, Order};
 pub use api_token::{ApiToken, Bearer, Idempotency, Permissions, Receipt, Scope, TokenName};
-pub use audit::{AuditEntry, BrokenChain};
+pub use audit::{AuditEntry, BrokenChain, Effect, Touched};
 pub use digest::Digest;
 pub use holder::{BadHolder, Holder, Level, Role};
 pub use person::{Person, SignOuts};

@@ -20,7 +20,7 @@ use std::fmt;
 /// | 10 | 49cf4e8 | domains with their frontends, DNSSEC keys and certificates; the role `dns` |
 /// | 11 | db84f22 | evaluations and `mix_vectors` of rollouts |
 /// | 12 | 9b860da | `engine_fields` of policies |
-/// | 13 | | `models`, `private_models`, `suspended` and `share_usage` of tenants; private models; names and creators of keys; API tokens end with their tenants; sign-outs |
+/// | 13 | | `models`, `private_models`, `suspended` and `share_usage` of tenants; private models; names and creators of keys; API tokens end with their tenants; sign-outs; tenants and fields in the audit log |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
@@ -64,6 +64,8 @@ impl ClusterVersion {
     pub const GOVERNS_TENANTS: Self = Self(13);
     /// Signing out of the console ends the session at every voter.
     pub const ENDS_SESSIONS: Self = Self(13);
+    /// Entries of the audit log say which tenants and fields a write has touched.
+    pub const DESCRIBES_CHANGES: Self = Self(13);
     /// The newest version that this release supports.
     pub const NEWEST: Self = Self(13);
     /// The first version in which members can be added and removed.

@@ -8,7 +8,9 @@ use axum::extract::{Query, State};
 use axum::response::Response;
 use minijinja::context;
 use minijinja::value::Serde;
+use operator::audit::in_words;
 use std::sync::Arc;
+use types::access::AuditEntry;
 
 pub(crate) async fn audit(
     State(console): State<Arc<Console>>,
@@ -16,10 +18,11 @@ pub(crate) async fn audit(
     Query(search): Query<Search>,
 ) -> Response {
     let audit = console.knowledge.audit(READ_TIMEOUT).await;
+    let entries = audit.rows().iter().rev().map(|entry| (entry, in_words(entry)));
     let entries =
-        audit.rows().iter().rev().filter(|entry| search.matches(&format!("{} {}", entry.by, entry.what)));
-    let content =
-        context! { entries => Serde(search.paged(entries.collect(), |entry| entry)), kept => AUDITED_MAX };
+        entries.filter(|(entry, words)| search.matches(&format!("{} {words} {}", entry.by, entry.what)));
+    let row = |(entry, what): (&AuditEntry, String)| context! { unix_ms => entry.unix_ms.0, by => entry.by.to_string(), what };
+    let content = context! { entries => Serde(search.paged(entries.collect(), row)), kept => AUDITED_MAX };
     console.page("audit.html", &visitor, &[&audit.staleness], content)
 }
 

@@ -72,3 +72,33 @@ fn a_key_is_its_tenants_own_until_an_operator_restricts_it() {
     write(&mut world, "ada", None, vec![delete(Expect::Anything, &format!("key/{id}"))]);
     assert_eq!(world.state.access().key_origins().count(), 0);
 }
+
+#[test]
+fn the_audit_log_names_tenants_and_fields_but_not_in_older_logs() {
+    let last_entries = |version| {
+        let mut world = world(version);
+        let Resource::Key(new) = key(9, "beta") else { unreachable!() };
+        let expiring = Key { expires_unix_ms: Some(UnixMs(7)).into(), ..new.clone() };
+        let removal = delete(Expect::Anything, &format!("key/{}", new.id));
+        let puts = [new, expiring.clone(), expiring].map(|key| put(Expect::Anything, Resource::Key(key)));
+        puts.into_iter().chain([removal]).for_each(|change| write(&mut world, "ada", None, vec![change]));
+        Vec::from_iter(world.state.access().audit_after(3).map(|entry| serde_json::json!(entry)))
+    };
+    let (new, old) =
+        (last_entries(ClusterVersion::DESCRIBES_CHANGES), last_entries(ClusterVersion::TRUSTS_ROUTERS));
+    let said = |entry: &serde_json::Value| {
+        ["effect", "tenant", "fields"].map(|it| entry["changes"][0][it].to_string()).join(" ")
+    };
+    assert_eq!(
+        Vec::from_iter(new.iter().map(said)),
+        [
+            r#""added" "beta" null"#,
+            r#""changed" "beta" ["expires_unix_ms"]"#,
+            r#""unchanged" "beta" null"#,
+            r#""removed" "beta" null"#
+        ]
+    );
+    assert!(
+        old.iter().zip(&new).all(|(old, new)| old.get("changes").is_none() && old["hash"] == new["hash"])
+    );
+}

@@ -2,8 +2,12 @@
 //! removed is noticed by anybody who has kept a later one.
 
 use super::{Digest, Holder};
+use crate::intent::Resource;
+use crate::name::TenantName;
 use crate::time::UnixMs;
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use std::collections::BTreeSet;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditEntry {
@@ -13,8 +17,35 @@ pub struct AuditEntry {
     pub by: Holder,
     pub what: String,
     pub previous: Digest,
-    /// BLAKE3 of the other fields in this order, each as text and followed by a line feed.
+    /// BLAKE3 of the fields above in this order, each as text and followed by a line feed.
     pub hash: Digest,
+    /// More about the first resources in `what`, from cluster version 13 on. The hash leaves it out, because earlier
+    /// releases must be able to verify the log.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub changes: Vec<Touched>,
+}
+
+/// What a write did to one resource. It has no values, since they may be secret.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Touched {
+    /// `KIND/NAME`, as text because the reader may not know the kind.
+    pub id: String,
+    pub effect: Effect,
+    /// The owner of a key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<TenantName>,
+    /// Those that a change has given other values. A secret that was replaced is not among them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub fields: Vec<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Effect {
+    Added,
+    Changed,
+    Unchanged,
+    Removed,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -30,7 +61,8 @@ pub enum BrokenChain {
 impl AuditEntry {
     pub fn after(last: Option<&Self>, unix_ms: UnixMs, by: Holder, what: String) -> Self {
         let (number, previous) = last.map_or((1, Digest::default()), |last| (last.number + 1, last.hash));
-        let entry = Self { number, unix_ms, by, what, previous, hash: Digest::default() };
+        let entry =
+            Self { number, unix_ms, by, what, previous, hash: Digest::default(), changes: Vec::new() };
         Self { hash: entry.due_hash(), ..entry }
     }
 
@@ -51,9 +83,36 @@ impl AuditEntry {
     }
 
     fn due_hash(&self) -> Digest {
-        let Self { number, unix_ms: UnixMs(unix_ms), by, what, previous, hash: _ } = self;
+        let Self { number, unix_ms: UnixMs(unix_ms), by, what, previous, hash: _, changes: _ } = self;
         Digest::from_content(format!("{number}\n{unix_ms}\n{by}\n{what}\n{previous}\n").as_bytes())
     }
+}
+
+impl Touched {
+    /// `None` if there is neither. Voters replicate the result, so it must never change for the same resources. That
+    /// is why it names only the outermost fields: a later release may write more within them.
+    pub fn new(before: Option<&Resource>, after: Option<&Resource>) -> Option<Self> {
+        let (effect, fields) = match (before, after) {
+            (None, _) => (Effect::Added, Vec::new()),
+            (_, None) => (Effect::Removed, Vec::new()),
+            _ if before == after => (Effect::Unchanged, Vec::new()),
+            (Some(before), Some(after)) => {
+                let (before, after) = (fields(before), fields(after));
+                let differing =
+                    before.keys().chain(after.keys()).filter(|name| before.get(*name) != after.get(*name));
+                (Effect::Changed, BTreeSet::from_iter(differing.cloned()).into_iter().collect())
+            }
+        };
+        let resource = after.or(before)?;
+        let tenant = if let Resource::Key(key) = resource { Some(key.tenant.clone()) } else { None };
+        Some(Self { id: resource.id().to_string(), effect, tenant, fields })
+    }
+}
+
+fn fields(resource: &Resource) -> Map<String, Value> {
+    let Ok(Value::Object(by_kind)) = serde_json::to_value(resource) else { return Map::new() };
+    let Some((_, Value::Object(fields))) = by_kind.into_iter().next() else { return Map::new() };
+    fields
 }
 
 #[cfg(test)]
