@@ -17,7 +17,7 @@ use troubled::Troubled;
 pub(crate) use types::admin::request::{Ending, Event};
 use types::admin::request::{Filter, RequestTrace, Step};
 use types::admin::route::Predicted;
-use types::{ModelName, ModelVersion, NodeKey, RequestId, TenantName, UnixMs, VersionName};
+use types::{ApiKey, ModelName, ModelVersion, NodeKey, RequestId, TenantName, UnixMs, VersionName};
 
 /// The latest requests of one edge. Those without a valid key are only among the troubled ones: unauthenticated clients
 /// must not push others out.
@@ -149,6 +149,11 @@ impl Decision {
     pub(crate) fn version_chosen(&self, model: ModelName, version: ModelVersion, name: Option<VersionName>) {
         let mut progress = self.progress.lock();
         (progress.model, progress.version, progress.version_name) = (Some(model), Some(version), name);
+    }
+
+    /// Notes the model of a request that gets no version. A client may have sent its key in that place.
+    pub(crate) fn model_refused(&self, model: &str) {
+        self.progress.lock().model = model.parse().ok().filter(|_| ApiKey::parse(model).is_err());
     }
 
     /// Returns the number of attempts, for all models that were tried.

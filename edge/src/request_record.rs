@@ -267,6 +267,9 @@ impl<'a> Record<'a> {
             decision.add(Event::Refused { why: refusal.to_string() });
             self.decision = Some(decision);
         }
+        if let Refusal::UnknownModel { model } | Refusal::ModelNotAllowed { model } = refusal {
+            self.decision.iter().for_each(|decision| decision.model_refused(model));
+        }
         let (status, _) = refusal.to_client();
         self.status.get_or_insert(status);
         (self.ended, self.cause) = (Ended::Refused, Some(refusal.cause(status)));

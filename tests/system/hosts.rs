@@ -168,7 +168,7 @@ fn operators_do_what_their_level_and_a_second_operator_allow() {
     let log = text(&assert_succeeds(hosts.command("root", "audit list")));
     let has = |by: &str, what: &str| log.lines().any(|line| line.contains(by) && line.contains(what));
     assert!(
-        has("operator/olga", "put tenant/globex") && has("operator/vic", "refused: changing resources"),
+        has("operator/olga", "added tenant globex") && has("operator/vic", "refused: changing resources"),
         "{log}"
     );
     assert!(
