@@ -112,6 +112,36 @@ def a_token_sees_only_its_tenants(sandbox):
     portal.ok("DELETE", f"/keys/{keys['mine'][0]}")
 
 
+def a_tenants_token_cannot_overrule_the_operator(sandbox):
+    shop = Api(sandbox, "landlord", "--level", "operator", "--scope", "cluster")
+    own = Api(sandbox, "lodger", "--level", "admin", "--scope", "tenants", "--tenant", "lodger")
+    shop.ok("POST", "/tenants", {"name": "lodger"})
+    given = shop.ok("POST", "/keys", {"tenant": "lodger", "limits": {"requests_per_minute": 9}})
+    made = own.ok("POST", "/keys", {"tenant": "lodger", "name": "=1+1", "limits": {"requests_per_minute": 9}})
+    assert made["created_by"] == shop.ok("GET", f"/keys/{made['id']}", voter=1)["created_by"] == "operator/api-lodger"
+    own.ok("PATCH", f"/keys/{made['id']}", {"limits": None})
+    own.ok("PATCH", f"/keys/{given['id']}", {"name": "renamed", "limits": {"requests_per_minute": 8}})
+    own.fails(403, "permission_denied", "PATCH", f"/keys/{given['id']}", {"limits": None})
+    for change in [{"models": None}, {"private_models": ["a"]}, {"suspended": False}, {"share_usage": True}, {"engine_fields": True}]:
+        own.fails(403, "permission_denied", "PATCH", "/tenants/lodger", change)
+
+    probes = [{"aliases": {"a": "secret"}}, {"model_limits": {"secret": {"tokens_per_day": 5}}}]
+    replies = lambda: [own.fails(422, "invalid_value", "PATCH", "/tenants/lodger", it) for it in probes]
+    unknown = replies()
+    shop.ok("POST", "/resources", {"model": {"name": "secret", "private": True}})
+    assert replies() == unknown
+
+    shop.ok("PATCH", "/tenants/lodger", {"suspended": True})
+    eventually("the edge rejects the tenant", 10, lambda: chat_status(sandbox.edge, made["key"]) == 403)
+    for request in [("POST", "/keys", {"tenant": "lodger"}), ("PATCH", f"/keys/{made['id']}", {}), ("DELETE", "/tenants/lodger")]:
+        own.fails(403, "permission_denied", *request)
+    for key in (given, made):
+        own.ok("DELETE", f"/keys/{key['id']}")
+    shop.ok("DELETE", "/resources/tenant/lodger")
+    shop.ok("POST", "/tenants", {"name": "lodger"})
+    own.fails(401, "invalid_token", "GET", "/token")
+
+
 def a_repeated_create_gets_the_first_result(sandbox):
     api = Api(sandbox, "repeats", "--level", "operator")
     tenant = {"name": "repeated", "priority": "batch"}
@@ -326,6 +356,7 @@ def a_voter_without_a_majority_changes_nothing(sandbox):
     assert first_result(api.ok(*create, voter=2, idempotency_key="before")) == first_result(key)
 
 
-ALL = [tokens_are_checked, a_token_sees_only_its_tenants, a_repeated_create_gets_the_first_result, revisions_guard_changes,
+ALL = [tokens_are_checked, a_token_sees_only_its_tenants, a_tenants_token_cannot_overrule_the_operator,
+       a_repeated_create_gets_the_first_result, revisions_guard_changes,
        null_restores_each_default, bad_bodies_get_typed_errors, join_tokens_are_created_renewed_and_withdrawn,
        only_admins_manage_hosts, approvals_apply_to_tokens, a_voter_without_a_majority_changes_nothing]

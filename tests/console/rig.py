@@ -42,7 +42,7 @@ class Rig:
         """In a browser of its own, which knows no cookie."""
         page = self.browser.new_context(ignore_https_errors=True, viewport={"width": 1360, "height": 860}, **options).new_page()
         # Chromium also logs each status above 399, and some pages have one on purpose.
-        is_expected = lambda it: re.search(r"status of (40[1349]|503)", it.text) and "/assets/" not in it.location["url"] or "/console/" not in page.url
+        is_expected = lambda it: re.search(r"status of (40[1349]|422|503)", it.text) and "/assets/" not in it.location["url"] or "/console/" not in page.url
         page.on("console", lambda it: it.type in ("error", "warning") and not is_expected(it) and self.errors.append(it.text))
         page.on("pageerror", lambda it: self.errors.append(str(it)))
         page.on("dialog", lambda it: self.errors.append(f"a script ran: {it.message}"))

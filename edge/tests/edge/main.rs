@@ -31,6 +31,7 @@ mod resume;
 mod server;
 mod servers;
 mod takeover;
+mod tenants;
 mod usage;
 mod waits;
 mod without_client;

@@ -20,7 +20,7 @@ use std::fmt;
 /// | 10 | 49cf4e8 | domains with their frontends, DNSSEC keys and certificates; the role `dns` |
 /// | 11 | db84f22 | evaluations and `mix_vectors` of rollouts |
 /// | 12 | 9b860da | `engine_fields` of policies |
-/// | 13 | | `models`, `private_models`, `suspended` and `share_usage` of tenants; private models; names and creators of keys; API tokens end with their tenants; sign-outs; tenants and fields in the audit log |
+/// | 13 | fae3508 | `models`, `private_models`, `suspended` and `share_usage` of tenants; private models; names and creators of keys; API tokens end with their tenants; sign-outs; tenants and fields in the audit log |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
