@@ -113,6 +113,7 @@ monitoring: program ## Test alerts, dashboards and traces with Prometheus, Alert
 console: program ## Test the console in Chromium, with axe-core and an OIDC provider
 	@scripts/prepare chromium
 	RHUMB=$(RHUMB) tests/console/run
+	RHUMB=$(RHUMB) tests/console/drills
 
 api: program ## Test the admin API with schemathesis and curl
 	@scripts/prepare curl jq

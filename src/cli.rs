@@ -58,6 +58,8 @@ enum Command {
     /// A terminal shows a table that updates in place; a pipe gets lines of text. FAILED counts requests that were
     /// rejected or cut off since the command started.
     Top(commands::live_view::Top),
+    /// Show what clients got, what was wrong and what was changed, in the last hour or another period
+    History(commands::history::History),
     /// Create a cluster, with this host as its first
     ///
     /// Prints the commands for the next hosts.
@@ -395,6 +397,7 @@ impl Cli {
             Command::Status(status) => return block_on(status.run()),
             Command::Console(console) => block_on(console.run())?,
             Command::Top(top) => top.run()?,
+            Command::History(history) => block_on(history.run())?,
             Command::Init(init) => init.run()?,
             Command::Invite(invite) => block_on(invite.run())?,
             Command::Join(join) => join.run()?,

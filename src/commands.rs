@@ -21,6 +21,7 @@ pub mod freeze;
 pub mod geo;
 pub mod get;
 pub mod hints;
+pub mod history;
 pub mod hosts;
 pub mod invite;
 pub mod key;

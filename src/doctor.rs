@@ -3,13 +3,13 @@
 mod gpus;
 mod host;
 
+use crate::commands::status::render;
 use crate::commands::{ClusterOptions, context};
 use crate::host::layout::Layout;
 use crate::runtime::block_on;
 use clap::Args;
 use operator::status::Finding;
 use serde::Serialize;
-use std::path::Path;
 use std::process::ExitCode;
 use terminal::{failure, say};
 
@@ -40,7 +40,7 @@ impl Doctor {
         let context = self.at.context.file()?;
         if !is_host || context.exists() {
             found.looked_at.push("the cluster");
-            match block_on(cluster_findings(&context)) {
+            match block_on(cluster_findings(&self.at)) {
                 Ok(findings) => found.findings.extend(findings),
                 Err(error) if is_host => {
                     found.findings.push(fault(&error, "`rhumb login` gets new credentials"));
@@ -60,29 +60,18 @@ impl Doctor {
 
 impl Diagnosis {
     fn text(&self) -> String {
-        let line = |it: &Finding| {
-            format!(
-                "{}: {}\n  next: {}\n",
-                if it.is_fault { "fault" } else { "warning" },
-                it.problem,
-                it.next
-            )
-        };
-        match self.findings.is_empty() {
-            true => format!("nothing is wrong with {}\n", self.looked_at.join(" or ")),
-            false => self.findings.iter().map(line).collect(),
-        }
+        render::findings(&self.findings)
+            .unwrap_or_else(|| format!("nothing is wrong with {}\n", self.looked_at.join(" or ")))
     }
 }
 
-async fn cluster_findings(context: &Path) -> anyhow::Result<Vec<Finding>> {
-    let cluster = context::connect(context).await?;
-    let mut status = operator::status::read(&cluster).await;
+async fn cluster_findings(at: &ClusterOptions) -> anyhow::Result<Vec<Finding>> {
+    let status = match at.context.named() {
+        Some(file) => operator::status::read(&context::connect(&file).await?).await,
+        None => sandbox::status::read(&at.context.sandbox()?).await?.cluster,
+    };
     for error in &status.errors {
         say!("{error}");
-    }
-    if status.cluster.is_some() {
-        status.findings.extend(operator::fleet::gpu_findings(&cluster).await);
     }
     Ok(status.findings)
 }

@@ -22,6 +22,8 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     ("stock", "edge/stock", true, &["types", "openai"]),
     ("quota", "control-plane/quota", true, &["types"]),
     ("rollout", "control-plane/rollout", true, &["types"]),
+    ("telemetry", "control-plane/telemetry", true, &["types"]),
+    ("series", "control-plane/series", false, &["types", "telemetry"]),
     ("disk", "lib/disk", false, &[]),
     ("outbound", "lib/outbound", false, &[]),
     ("daemon", "lib/daemon", false, &[]),
@@ -46,7 +48,12 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     // Only edges and voters use it, so that an edit to `quota` does not recompile every user of `client`.
     ("quota-client", "control-plane/quota/client", false, &["types", "proto", "client", "quota"]),
     // It reads files as roles do. It makes the keys that name servers sign with.
-    ("operator", "control-plane/operator", false, &["types", "proto", "identity", "client", "delegation"]),
+    (
+        "operator",
+        "control-plane/operator",
+        false,
+        &["types", "proto", "identity", "client", "delegation", "telemetry"],
+    ),
     ("state", "control-plane/state", true, &["types"]),
     ("metering", "control-plane/metering", true, &["types"]),
     ("planner", "control-plane/planner", true, &["types"]),
@@ -67,6 +74,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         &[
             "types", "proto", "identity", "client", "quota", "state", "metering", "raft", "daemon", "planner",
             "scalers", "rollout", "weights", "acme", "publish", "steering", "configuration", "quota-client",
+            "telemetry", "series",
         ],
     ),
     // It calls what the command line calls, and reads the voter's state. The root connects the two, so that an edit to
@@ -90,7 +98,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         false,
         &[
             "types", "openai", "proto", "identity", "routing", "stock", "quota", "client", "usage", "daemon",
-            "rollout", "configuration", "quota-client",
+            "rollout", "configuration", "quota-client", "telemetry",
         ],
     ),
     // It reads the metrics of stock engines as edges do, to restart those that hang.

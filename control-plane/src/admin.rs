@@ -1,7 +1,8 @@
-//! Health checks, metrics and their discovery over plain HTTP, read only.
+//! Health checks, findings, metrics and their discovery over plain HTTP, read only.
 
 use crate::discovery::{Discovery, Group};
 use crate::fleet::Fleet;
+use crate::history::History;
 use crate::metrics::Metrics;
 use axum::extract;
 use axum::response::IntoResponse;
@@ -22,6 +23,7 @@ pub(crate) struct Pages {
     pub(crate) identity: Arc<Live>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) fleet: Fleet,
+    pub(crate) history: History,
     pub(crate) discovery: Arc<Discovery>,
 }
 
@@ -31,6 +33,7 @@ impl Pages {
             .route("/livez", get(async || "ok\n"))
             .route("/readyz", get(readyz))
             .route("/metrics", get(metrics))
+            .route("/findings", get(async |pages: extract::State<Self>| Json(pages.history.findings())))
             .route("/discovery", get(discovery))
             .with_state(self)
     }

@@ -22,14 +22,18 @@ use tonic::{Request, Status};
 use types::access::Person;
 use types::{ClusterVersion, HostPort};
 
-/// The admin API and the console.
+/// The admin API, the console, and the findings that they show.
 #[derive(Clone, Copy)]
 pub struct Api {
     /// Serves until the token is cancelled.
     pub serve: fn(ApiHost, CancellationToken) -> BoxFuture<'static, ()>,
     /// Returns a link that signs a person in.
     pub link: fn(url: &str, secret: &str, &Person) -> String,
+    /// Returns the findings that `rhumb status` would have.
+    pub observe: Observe,
 }
+
+pub type Observe = fn(client::Operator) -> BoxFuture<'static, Vec<telemetry::Finding>>;
 
 /// The parts of a running voter that its [`Api`] uses.
 pub struct ApiHost {

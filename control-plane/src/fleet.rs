@@ -11,6 +11,7 @@ pub(crate) mod keda;
 mod metrics;
 mod service;
 
+use crate::history::History;
 use board::Boards;
 use parking_lot::Mutex;
 use planner::{Facts, Intent, Planner, Round};
@@ -35,6 +36,7 @@ pub(crate) struct Fleet(Arc<Shared>);
 struct Shared {
     raft: Raft<State>,
     boards: Arc<Boards>,
+    history: History,
     /// Empty unless this voter leads.
     scalers: Mutex<BTreeMap<PoolKey, Result<ScalerReport, String>>>,
     intent: Mutex<Arc<Intent>>,
@@ -55,11 +57,12 @@ struct Latest {
 }
 
 impl Fleet {
-    pub(crate) fn new(raft: Raft<State>, boards: Arc<Boards>) -> Self {
+    pub(crate) fn new(raft: Raft<State>, boards: Arc<Boards>, history: History) -> Self {
         let (scalers, intent, planner, rollouts, latest) = Default::default();
         Self(Arc::new(Shared {
             raft,
             boards,
+            history,
             scalers,
             intent,
             planner,
@@ -130,7 +133,7 @@ impl Fleet {
     }
 
     /// Off the runtime's threads: with thousands of nodes it takes long enough to delay Raft's heartbeats.
-    async fn with_facts<T: Send + 'static>(
+    pub(crate) async fn with_facts<T: Send + 'static>(
         &self,
         decide: impl FnOnce(&Facts<'_>) -> T + Send + 'static,
     ) -> Result<T, JoinError> {

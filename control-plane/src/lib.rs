@@ -7,6 +7,7 @@
 //!   [`watch::updates`] makes from the changes, as far as [`watch::interest`] includes them
 //! - [`signal`]: current load of the nodes; [`servers`]: the state of those without an agent
 //! - [`fleet`]: reports for the planner, and what it decides
+//! - [`history`]: what clients get, and what was wrong when
 //! - [`quota`](mod@quota): credit for limits
 //! - [`usage`]: roll-ups from edges, queries from operators
 //! - [`uploads`]: files of models, from operators for agents
@@ -39,6 +40,7 @@ mod drills;
 mod edges;
 mod fleet;
 mod guard;
+mod history;
 mod hosts;
 mod intent;
 mod jobs;
@@ -81,6 +83,7 @@ use fleet::Fleet;
 use fleet::board::Boards;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use history::History;
 use identity::public::{PublicCertificate, TlsError};
 use identity::{Authority, AuthorityError, Identity, Live, LoadError, Name, Role};
 use intent::IntentService;
@@ -242,7 +245,8 @@ async fn serve(prepared: Prepared, api: Option<Api>, shutdown: CancellationToken
 
     let guard = Guard::new(raft.clone());
     let boards = Arc::new(Boards::default());
-    let fleet = Fleet::new(raft.clone(), boards.clone());
+    let history = History::open(raft.clone(), boards.clone(), &config.data).await;
+    let fleet = Fleet::new(raft.clone(), boards.clone(), history.clone());
     let signal = Signal::new(guard.clone(), boards, metrics.clone(), stop.clone());
     let edges = Edges::default();
     let watch = Watch::new(
@@ -326,6 +330,7 @@ async fn serve(prepared: Prepared, api: Option<Api>, shutdown: CancellationToken
         identity: identity.clone(),
         metrics: metrics.clone(),
         fleet: fleet.clone(),
+        history: history.clone(),
         discovery: Arc::new(discovery::Discovery::new(
             Operator::new(dialer.clone(), attended.now().to_vec()),
             raft.clone(),
@@ -351,15 +356,22 @@ async fn serve(prepared: Prepared, api: Option<Api>, shutdown: CancellationToken
         fleet.clone().follow().boxed(),
     ];
     let keda = keda.map(|listener| fleet::keda::serve(listener, raft.clone()).boxed());
-    for task in
-        loops.into_iter().chain(keda).chain(leader::tasks(&jobs, &cluster_calls, &fleet, &config, &metrics))
-    {
+    let observer =
+        api.map(|api| history.clone().keep_observing(api.observe, dialer.clone(), attended.clone()).boxed());
+    for task in loops.into_iter().chain(keda).chain(observer).chain(leader::tasks(
+        &jobs,
+        &cluster_calls,
+        &fleet,
+        &config,
+        &metrics,
+    )) {
         tasks.spawn(stop.clone().run_until_cancelled_owned(task));
     }
     // These watch `stop` themselves.
     tasks.spawn(listener::serve(listener, identity.clone(), cluster_calls, routes, metrics, stop.clone()));
     tasks.spawn(serve_pages(pages, endpoints, stop.clone()));
     tasks.spawn(process.attend(dialer.clone(), attended, stop.clone()));
+    tasks.spawn(history.keep_recording(fleet, signal.clone(), stop.clone()));
     tasks.spawn(signal.publish());
     tasks.spawn(quota.run(dialer.clone()));
     tasks.spawn(keep_renewed(signer, identity, config.identity.clone(), stop.clone()));

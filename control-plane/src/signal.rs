@@ -60,6 +60,11 @@ impl Signal {
         v1::signal_server::SignalServer::new(self.clone()).max_decoding_message_size(REPORT_BYTES_MAX)
     }
 
+    /// The newest report of each node.
+    pub(crate) fn loads(&self) -> Vec<NodeReport> {
+        self.shared.reports.all(Instant::now()).into_iter().filter_map(|it| it.try_into().ok()).collect()
+    }
+
     /// Publishes the reports each second, until `stop`.
     pub(crate) async fn publish(self) {
         let Shared { reports, boards, own, all, metrics, stop, .. } = &*self.shared;
@@ -71,7 +76,8 @@ impl Signal {
             metrics.nodes_heard.set(i64::try_from(reports.count()).unwrap_or(i64::MAX));
             if own.receiver_count() > 0 {
                 let (inventories, demands) = (boards.inventories.own(now), boards.demands.own(now));
-                own.send_replace(Arc::new(v1::Picture { reports: reports.own(now), inventories, demands }));
+                let (reports, traffic) = (reports.own(now), boards.traffic.own(now));
+                own.send_replace(Arc::new(v1::Picture { reports, inventories, demands, traffic }));
             }
             if all.receiver_count() > 0 {
                 all.send_replace(Arc::new(v1::Picture { reports: reports.all(now), ..Default::default() }));

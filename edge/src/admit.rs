@@ -63,7 +63,10 @@ pub(crate) async fn admit(
     let Parameters { choices, max_tokens, size, is_for_vectors, .. } = parameters;
     let table = edge.routing_table()?;
     let first_turn = parameters.first_turn;
-    let mut admitted = prepare(edge, &table, caller, parameters, record)?;
+    let name = parameters.model;
+    let prepared = prepare(edge, &table, caller, parameters, record);
+    let mut admitted =
+        prepared.inspect_err(|refusal| record.found_no_model(refusal, &table, caller.resolve(name)))?;
     if table.traffic.contains_key(&admitted.model) {
         let conversation = prefix::conversation(&caller.tenant, &admitted.prefix, first_turn);
         let mut plan = Box::new(Plan { conversation, size, is_for_vectors, max_tokens, ..Plan::default() });

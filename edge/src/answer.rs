@@ -154,7 +154,7 @@ impl Edge {
         self.check_certificate()?;
         let caller = authenticate(&self.tenants, client, self.clock.wall())?;
         let traceparent = receive::traceparent(client);
-        let decision = record.authenticated(caller.tenant.clone(), traceparent.as_deref());
+        let decision = record.authenticated(&caller, traceparent.as_deref());
         check_suspension(&caller)?;
         let kind = match target {
             Target::Post(kind) => kind,
@@ -221,7 +221,7 @@ impl Edge {
     ) -> Result<Request, Refusal> {
         record.operation = kind.operation();
         self.check_certificate()?;
-        let decision = record.authenticated(caller.tenant.clone(), None);
+        let decision = record.authenticated(&caller, None);
         check_suspension(&caller)?;
         let held = BodyBytes::whole(caller.entry.clone(), body.len())?;
         Ok(Request {

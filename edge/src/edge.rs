@@ -63,6 +63,8 @@ pub(crate) struct Edge {
     pub(crate) quarantine: Mutex<Quarantine>,
     pub(crate) held: Held,
     pub(crate) flows: Flows,
+    /// What clients have got since the last report to a voter.
+    pub(crate) telemetry: Mutex<telemetry::tally::Tally>,
     pub(crate) wakes: Wakes,
     /// The evidence for rollouts that is yet to be reported.
     pub(crate) tally: Mutex<Tally>,
@@ -122,6 +124,7 @@ impl Edge {
             quarantine: Mutex::default(),
             held: Held::default(),
             flows: Flows::new(random::seed()),
+            telemetry: Mutex::new(telemetry::tally::Tally::new(random::seed(), types::Monotonic::default())),
             wakes: Wakes::default(),
             tally: Mutex::default(),
             shadow_room: Arc::new(Semaphore::new(SHADOW_KIB_MAX)),

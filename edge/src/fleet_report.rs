@@ -1,18 +1,33 @@
-//! What an edge reports to the voters each second: its demand, what its requests have experienced at each server, and
-//! its evidence for rollouts.
+//! What an edge reports to the voters each second: its demand, what its requests have experienced at each server, its
+//! evidence for rollouts, and what its clients have got.
 
 use crate::Edge;
 use crate::evaluation::Evaluations;
 use crate::golden::Schedule;
 use crate::servers::Server;
+use proto::{json, v1};
 use routing::RoutingTable;
 use std::sync::Arc;
 use types::fleet::{Demand, ServerView, Verdict};
 use types::{Condition, NodeKey, ServerStatus};
 
+/// `has_arrived` is about the report before.
+pub(crate) fn next(
+    edge: &Arc<Edge>,
+    golden: &Arc<Schedule>,
+    evaluations: &Evaluations,
+    has_arrived: bool,
+) -> Option<v1::FleetReport> {
+    let json = json::text(&demand(edge, golden, evaluations)?).into();
+    let traffic = edge.telemetry.lock().report(has_arrived, edge.clock.now());
+    // Voters would reject the demand along with it.
+    let traffic = Some(json::text(&traffic)).filter(|it| it.len() <= TRAFFIC_BYTES_MAX).unwrap_or_default();
+    Some(v1::FleetReport { json, traffic: traffic.into(), ..Default::default() })
+}
+
 /// `None` without a routing table, when it would seem that there is no demand. Without reports nobody would read the
 /// responses to golden prompts and evaluations, so this also starts those that are due.
-pub(crate) fn next(edge: &Arc<Edge>, golden: &Arc<Schedule>, evaluations: &Evaluations) -> Option<Demand> {
+fn demand(edge: &Arc<Edge>, golden: &Arc<Schedule>, evaluations: &Evaluations) -> Option<Demand> {
     let (table, servers, uptime) = (edge.routing_table.load_full()?, edge.servers.all(), edge.clock.uptime());
     let is_partial = servers.len() > SERVERS_MAX;
     let is_of_interest = |view: &ServerView| match view.verdict {
@@ -68,3 +83,5 @@ fn problem(status: ServerStatus) -> Option<String> {
 
 /// With more servers, an edge reports only those in its region, those that it uses, and those that fail.
 const SERVERS_MAX: usize = 1_000;
+/// Half of what voters accept.
+const TRAFFIC_BYTES_MAX: usize = 1 << 20;

@@ -117,14 +117,6 @@ impl Fault {
 }
 
 impl Cause {
-    /// For an engine's error that is passed on.
-    pub(crate) fn from_engine_status(status: u16) -> Self {
-        match status {
-            400..500 => Self::RejectedByServer,
-            _ => Self::UpstreamFailed,
-        }
-    }
-
     pub(crate) fn fault(self) -> Fault {
         match self {
             Self::ClientGone

@@ -13,6 +13,7 @@ use routing::fatal::Quarantine;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use types::intent::Limit;
+use types::{KeyId, TenantName};
 
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub(crate) enum Refusal {
@@ -34,7 +35,9 @@ pub(crate) enum Refusal {
     #[error("the API key is not valid")]
     BadKey,
     #[error("the API key has expired; use a new one")]
-    ExpiredKey,
+    ExpiredKey(TenantName, KeyId),
+    #[error("the API key is not valid")]
+    RevokedKey(TenantName, KeyId),
     #[error("this tenant is suspended; contact the operator of this service")]
     Suspended,
     #[error(
@@ -105,7 +108,9 @@ impl Refusal {
             Self::UnknownPath { .. } => (404, REQUEST, "unknown_url"),
             Self::WrongMethod { .. } => (405, REQUEST, "method_not_allowed"),
             Self::WebSocket => (426, REQUEST, "websocket_not_supported"),
-            Self::NoKey | Self::BadKey | Self::ExpiredKey => (401, REQUEST, "invalid_api_key"),
+            Self::NoKey | Self::BadKey | Self::ExpiredKey(..) | Self::RevokedKey(..) => {
+                (401, REQUEST, "invalid_api_key")
+            }
             Self::Suspended => (403, REQUEST, "tenant_suspended"),
             Self::UsageUnreachable => (503, SERVER, "usage_unavailable"),
             Self::ModelNotAllowed { .. } => (403, REQUEST, "model_not_allowed"),
@@ -276,7 +281,8 @@ mod tests {
             (status, error.code.unwrap())
         };
         assert_eq!(seen(Refusal::BadKey), (401, "invalid_api_key".into()));
-        assert_eq!(seen(Refusal::ExpiredKey), (401, "invalid_api_key".into()));
+        let expired = Refusal::ExpiredKey("t".parse().unwrap(), "a".repeat(16).parse().unwrap());
+        assert_eq!(seen(expired), (401, "invalid_api_key".into()));
         assert_eq!(seen(Refusal::ModelNotAllowed { model: "x".into() }), (403, "model_not_allowed".into()));
         assert_eq!(seen(Refusal::UnknownModel { model: "x".into() }), (404, "model_not_found".into()));
         assert_eq!(seen(Refusal::BodyTooLarge { max: 1 }), (413, "request_too_large".into()));

@@ -1,5 +1,7 @@
 //! Collects the facts of one request, and acts on them when it ends: it settles the reserved quota, closes the usage
-//! record, updates the metrics, completes the entry in the decision log, offers its trace and writes the access log.
+//! record, updates the metrics and the [`tally`], completes the entry in the decision log, offers its trace and writes the access log.
+
+mod tally;
 
 use crate::Edge;
 use crate::admitted::Admitted;
@@ -13,6 +15,7 @@ use crate::random;
 use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
 use crate::response::progress::{Delivered, Exactness};
+use crate::tenant_table::Caller;
 use crate::usage_log::OpenRecord;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -33,6 +36,7 @@ pub(crate) struct Record<'a> {
     /// The wall-clock time from which the request's durations count.
     pub(crate) started: UnixMs,
     tenant: Option<TenantName>,
+    origin: tally::Origin,
     /// Set once the client's key is known, or the request is refused.
     decision: Option<Arc<Decision>>,
     pub(crate) operation: Option<Operation>,
@@ -81,6 +85,7 @@ impl<'a> Record<'a> {
             began: edge.clock.now(),
             started: edge.clock.wall(),
             tenant: None,
+            origin: tally::Origin::default(),
             decision: None,
             operation: None,
             model: None,
@@ -125,7 +130,9 @@ impl<'a> Record<'a> {
     }
 
     /// Notes the tenant, and begins an entry in the decision log.
-    pub(crate) fn authenticated(&mut self, tenant: TenantName, traceparent: Option<&str>) -> Arc<Decision> {
+    pub(crate) fn authenticated(&mut self, caller: &Caller, traceparent: Option<&str>) -> Arc<Decision> {
+        let tenant = caller.tenant.clone();
+        self.origin.authenticated(caller);
         let context =
             self.edge.traces.as_ref().map(|it| it.context(self.id, traceparent, &tenant, self.started));
         let decision = self.edge.decisions.begin(self.id, tenant.clone(), self.started, context);
@@ -272,7 +279,16 @@ impl<'a> Record<'a> {
         }
         let (status, _) = refusal.to_client();
         self.status.get_or_insert(status);
-        (self.ended, self.cause) = (Ended::Refused, Some(refusal.cause(status)));
+        let cause = match refusal {
+            // The client has named a model that its servers should have.
+            Refusal::UnknownModel { .. } if self.attempts > 0 => Cause::UpstreamFailed,
+            _ => refusal.cause(status),
+        };
+        (self.ended, self.cause) = (Ended::Refused, Some(cause));
+        self.origin.refused(refusal);
+        if let Refusal::ExpiredKey(tenant, _) | Refusal::RevokedKey(tenant, _) = refusal {
+            self.tenant = Some(tenant.clone());
+        }
         self.all_failed = matches!(refusal, Refusal::AttemptsFailed { .. } | Refusal::ServersLimited { .. });
         if let Refusal::OverLimit(over) = refusal {
             self.edge.metrics.over_limit.with_label_values(&[over.limit.as_str()]).inc();
@@ -283,10 +299,13 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// The same for an engine's error that is passed on.
+    /// The same for an engine's error that is passed on. A server with a known fault cannot blame its clients.
     pub(crate) fn refused_by_engine(&mut self, status: u16) {
         self.status.get_or_insert(status);
-        (self.ended, self.cause) = (Ended::Refused, Some(Cause::from_engine_status(status)));
+        let server = self.node.as_ref().and_then(|node| self.edge.server_status(node));
+        let is_believed = (400..500).contains(&status) && server.is_none_or(|it| !it.state.is_fault());
+        let cause = if is_believed { Cause::RejectedByServer } else { Cause::UpstreamFailed };
+        (self.ended, self.cause) = (Ended::Refused, Some(cause));
     }
 
     /// Notes a complete response without tokens, such as the list of models.
@@ -410,6 +429,7 @@ impl Drop for Record<'_> {
         self.close();
         let (finished, metrics) = (self.finished(cost), &self.edge.metrics);
         metrics.breakdown.count(&finished);
+        self.add_to_tally(&finished);
         let Delivered { completion_tokens, joins, .. } = self.delivered;
         metrics.requests[self.ended as usize].inc();
         metrics.prompt_tokens.inc_by(self.prompt_tokens);

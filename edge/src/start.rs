@@ -156,8 +156,7 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
     let (reporter, golden) = (edge.clone(), Arc::default());
     let own_name = identity.current().name().host();
     let evaluations = Evaluations::new(own_name, voters.clone());
-    let demand =
-        move || fleet_report::next(&reporter, &golden, &evaluations).map(|demand| proto::json::text(&demand));
+    let demand = move |has_arrived| fleet_report::next(&reporter, &golden, &evaluations, has_arrived);
     background.spawn(client::signal::report_fleet(dialer.clone(), voters.clone(), demand, stop.clone()));
     let signer = client::renew::Signer::Voters { dialer, voters };
     background.spawn(client::renew::keep_renewed(signer, identity, config.identity, stop.clone()));

@@ -15,7 +15,8 @@ use row::{KeyRow, PolicyRow, TenantRow};
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::mem;
 use std::ops::Deref;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 use subtle::ConstantTimeEq;
 use types::intent::{
@@ -33,6 +34,8 @@ pub(crate) struct TenantTable {
 #[derive(Debug, Default)]
 struct Rows {
     keys: HashSet<KeyRow>,
+    /// Recently revoked keys of tenants that this edge has served, so that operators learn who still sends one.
+    revoked: HashSet<KeyRow>,
     tenants: HashSet<TenantRow>,
     policies: HashSet<PolicyRow>,
     private_models: PrivateModels,
@@ -49,6 +52,7 @@ pub(crate) struct TenantEntry {
     pub(crate) requests: AtomicUsize,
     /// Size of the bodies of requests in progress. They are kept until the response is complete, for further attempts.
     pub(crate) body_bytes: AtomicUsize,
+    pub(crate) was_served: AtomicBool,
     /// Created by the first request with a limit.
     quota: OnceLock<Box<TenantQuota>>,
 }
@@ -74,10 +78,12 @@ pub(crate) struct Caller {
 pub(crate) struct Residency(Option<Option<PolicyRow>>);
 
 /// Why a key is refused.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum KeyRefused {
     Unknown,
-    Expired,
+    /// In these two cases the secret is right, so the tenant is known.
+    Expired(TenantName),
+    Revoked(TenantName),
     /// There is no tenant table yet.
     NoTable,
 }
@@ -100,18 +106,27 @@ impl TenantTable {
     /// response does not reveal which ids exist.
     pub(crate) fn owner(&self, shown: &ApiKey, now: UnixMs) -> Result<Caller, KeyRefused> {
         let hash = shown.hash();
-        let (key, tenant, private_models) = {
+        let (key, tenant, is_revoked, private_models) = {
             let rows = self.rows.read();
             let rows = rows.as_ref().ok_or(KeyRefused::NoTable)?;
             let key = rows.keys.get(&shown.id()).cloned();
             let tenant = key.as_ref().and_then(|key| rows.tenant_of(key));
-            (key, tenant, rows.private_models.clone())
+            let is_revoked = key.is_none();
+            (
+                key.or_else(|| rows.revoked.get(&shown.id()).cloned()),
+                tenant,
+                is_revoked,
+                rows.private_models.clone(),
+            )
         };
         let kept = key.as_ref().map_or(&[0; 32], |key| key.hash.as_bytes());
         let proven: bool = hash.as_bytes().ct_eq(kept).into();
         let key = key.filter(|_| proven).ok_or(KeyRefused::Unknown)?;
+        if is_revoked {
+            return Err(KeyRefused::Revoked(key.tenant.clone()));
+        }
         if key.expires_unix_ms.has_passed(now) {
-            return Err(KeyRefused::Expired);
+            return Err(KeyRefused::Expired(key.tenant.clone()));
         }
         let (row, policy, entry) = tenant.ok_or(KeyRefused::Unknown)?;
         let tenant = row.name.clone();
@@ -156,6 +171,8 @@ impl TenantTable {
                     // Entries are kept, because their requests are still in progress.
                     whole.entries =
                         rows.as_mut().map(|rows| mem::take(&mut rows.entries)).unwrap_or_default();
+                    whole.revoked =
+                        rows.as_mut().map(|rows| mem::take(&mut rows.revoked)).unwrap_or_default();
                     gone.iter().for_each(|name| drop(whole.entries.remove(name)));
                     rows.replace(whole)
                 };
@@ -212,15 +229,28 @@ impl Rows {
         for event in events {
             match event {
                 Event::Put(stored) => self.put(stored),
-                Event::Delete(ResourceId::Key(id)) => drop(self.keys.remove(id)),
+                Event::Delete(ResourceId::Key(id)) => self.revoke(id),
                 Event::Delete(ResourceId::Tenant(name)) => {
                     self.tenants.remove(name);
-                    self.entries.remove(name);
+                    if self.entries.remove(name).is_some() {
+                        self.revoked.retain(|key| key.tenant != *name);
+                    }
                 }
                 Event::Delete(ResourceId::Policy(name)) => drop(self.policies.remove(name)),
                 Event::Delete(ResourceId::Model(name)) => self.set_private(name, false),
                 Event::Delete(_) => {}
             }
+        }
+    }
+
+    fn revoke(&mut self, id: &KeyId) {
+        let was_served =
+            |key: &KeyRow| self.entries.get(&key.tenant).is_some_and(|it| it.was_served.load(Relaxed));
+        if let Some(key) = self.keys.take(id).filter(was_served) {
+            if self.revoked.len() >= REVOKED_MAX {
+                self.revoked.clear();
+            }
+            self.revoked.insert(key);
         }
     }
 
@@ -420,6 +450,8 @@ fn problems<'a>(
     };
     resources.filter_map(problem).collect()
 }
+
+const REVOKED_MAX: usize = 10_000;
 
 #[cfg(test)]
 mod tests;

@@ -2074,6 +2074,9 @@ pub struct Picture {
     pub inventories: ::prost::alloc::vec::Vec<FleetReport>,
     #[prost(message, repeated, tag = "3")]
     pub demands: ::prost::alloc::vec::Vec<FleetReport>,
+    /// Here `json` is a telemetry::report::Report.
+    #[prost(message, repeated, tag = "4")]
+    pub traffic: ::prost::alloc::vec::Vec<FleetReport>,
 }
 /// A types::fleet::Inventory of an agent, or a types::fleet::Demand of an edge.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2085,16 +2088,22 @@ pub struct FleetReport {
     pub host: ::prost::alloc::string::String,
     #[prost(uint64, tag = "3")]
     pub age_ms: u64,
+    /// Only from an edge: a telemetry::report::Report as JSON.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub traffic: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ShowFleetRequest {
-    /// "capacity", "headroom" or "plan".
+    /// Such as "capacity", "plan", "findings" or "series".
     #[prost(string, tag = "1")]
     pub what: ::prost::alloc::string::String,
+    /// JSON, for "series" and "episodes".
+    #[prost(string, tag = "2")]
+    pub query: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ShowFleetReply {
-    /// One of types::admin::fleet.
+    /// A type of types::admin::fleet, or of the package telemetry.
     #[prost(bytes = "bytes", tag = "1")]
     pub json: ::prost::bytes::Bytes,
 }

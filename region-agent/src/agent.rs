@@ -132,7 +132,10 @@ async fn serve(config: Config, shutdown: CancellationToken) -> Result<(), StartE
         shutdown.run_until_cancelled(until_adopted(&pages)).await.unwrap_or(Err(HandoverError::NotReady))?;
     }
     // Only now, because the agent that this one replaces reports under the same name.
-    let inventory = move || reporter.inventory().map(|inventory| proto::json::text(&inventory));
+    let inventory = move |_| {
+        let json = proto::json::text(&reporter.inventory()?).into();
+        Some(proto::v1::FleetReport { json, ..Default::default() })
+    };
     clients.spawn(client::signal::report_fleet(dialer.clone(), voters.clone(), inventory, close.clone()));
     let (edges, to_dial) = watch::channel(dial_out::saved(&config.data));
     clients.spawn(attended(pages.clone(), &config).with_edges(edges).attend(

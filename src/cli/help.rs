@@ -28,7 +28,10 @@ const HEADINGS: &[(&str, &[&str])] = &[
     ("Versions", &["rollout", "split", "freeze", "unfreeze"]),
     ("Global name", &["domain", "tls", "dnssec", "geo"]),
     ("Resources as files", &["get", "apply"]),
-    ("Diagnostics", &["status", "console", "top", "doctor", "logs", "route", "request", "load", "drill"]),
+    (
+        "Diagnostics",
+        &["status", "console", "top", "doctor", "history", "logs", "route", "request", "load", "drill"],
+    ),
     ("Hosts", &["init", "invite", "join", "leave", "host", "upgrade"]),
     ("Control plane", &["member", "cluster", "backup", "restore"]),
     ("Access", &["login", "operator", "token", "api-token", "approval", "audit", "certificate"]),

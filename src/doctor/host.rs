@@ -44,7 +44,7 @@ fn check_role(layout: &Layout, role: Role) -> Vec<Finding> {
         )];
     }
     let mut found: Vec<Finding> = daemon::free_bytes(&configured.data)
-        .and_then(|free| Finding::from_disk("this host", free))
+        .and_then(|free| operator::status::check_disk("this host", free))
         .into_iter()
         .collect();
     let (outside, waits_for) = block_on(look(&configured));
@@ -104,7 +104,7 @@ async fn reach_voters(
     if let Some(wrong) = others
         .map(|it| it.clock_ahead_ms)
         .min_by_key(|ahead| ahead.unsigned_abs())
-        .and_then(|it| Finding::from_clock("this host", it))
+        .and_then(|it| operator::status::check_clock("this host", it))
     {
         return Some(wrong);
     }

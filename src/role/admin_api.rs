@@ -5,12 +5,17 @@ use admin_api::{Guard, Setup};
 use control_plane::{Api, ApiHost};
 use futures_util::future::BoxFuture;
 use identity::Name;
+use operator::status::Finding;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use types::UnixMs;
 use types::access::Level;
 
-pub const API: Api = Api { serve, link: admin_api::link };
+pub const API: Api = Api { serve, link: admin_api::link, observe };
+
+fn observe(voters: client::Operator) -> BoxFuture<'static, Vec<Finding>> {
+    operator::status::observe(operator::Cluster::new(voters))
+}
 
 fn serve(host: ApiHost, stop: CancellationToken) -> BoxFuture<'static, ()> {
     let ApiHost { settings, config, certificate, raft, guard, dialer, others, authority, responses } = host;

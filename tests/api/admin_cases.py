@@ -348,6 +348,10 @@ def a_voter_without_a_majority_changes_nothing(sandbox):
             status = pool.submit(api.ok, "GET", "/status")
             assert "outcome_unknown" not in api.fails(503, "unavailable", "POST", "/tenants", {"name": "minority"})
             assert status.result()["healthy"] is False
+        assert any(api.ok("GET", "/history/series?by=region")["seconds"])
+        is_noted = lambda events: not events["has_all_marks"] and "voter" in {it["kind"] for it in events["findings"]}
+        eventually("the history has the lost voters", 30, lambda: is_noted(api.ok("GET", "/history/events")))
+        api.fails(422, "invalid_value", "GET", "/history/series?from_unix_ms=0")
     finally:
         for voter in others:
             sandbox.rhumb("sandbox", "start", "control-plane", voter["region"])

@@ -72,10 +72,10 @@ class Rig:
         expect(page.get_by_role("heading", name="Regions")).to_be_visible()
         return page, page.url
 
-    def kill(self, regions, roles=("control-plane", "region-agent", "edge")):
+    def kill(self, regions, roles=("control-plane", "region-agent", "edge"), how=signal.SIGKILL):
         for it in json.loads(self.rhumb("sandbox", "ps", "--json")):
             if it["region"] in regions and it["role"] in roles:
-                os.kill(it["pid"], signal.SIGKILL)
+                os.kill(it["pid"], how)
 
     def follow(self, commands):
         """Runs what a page has printed."""

@@ -28,6 +28,8 @@ STORIES = {
     "ErrorBudgetBurns": [failing(2), failing(0.9)],
     "FirstTokensSlow": [slow(700), slow(600)],
     "LatencyBudgetBurns": [slow(110), slow(90)],
+    "Outage": one('rhumb_finding{severity="fault",kind="model-outage"}', 1) + one('rhumb_finding{severity="warning",kind="tenant-outage"}', 1),
+    "Fault": one('rhumb_finding{severity="fault",kind="agent"}', 1, "_x88 1 1") + one('rhumb_finding{severity="warning",kind="drain"}', 1),
     "NoLeader": one("rhumb_control_plane_leader", "1+0x60", 1, "1+0x89 0"),
     # A cluster that is scaled to zero has no node either.
     "EdgeHasNoNodes": [NO_NODES | {'rhumb_edge_failures_total{fault="capacity"}': "0+1x90"}, NO_NODES],

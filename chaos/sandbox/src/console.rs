@@ -1,19 +1,18 @@
 //! Serves the web console from `rhumb up`, so that it outlives every voter. It is on loopback, and has no login.
 
-mod firsthand;
-
 use crate::control::{self, Question, Reply};
+use crate::firsthand;
 use crate::layout::{Host, Layout, Role};
 use crate::paths::Paths;
 use crate::report::Invocation;
 use anyhow::{Context, bail};
 use async_trait::async_trait;
-use chaos::Network;
-use console::{Drills, Endpoint, Firsthand, Person, Site};
+use console::{Drills, Endpoint, Person, Site};
 use futures_util::future::join_all;
 use operator::Cluster;
 use operator::explain::Response;
 use operator::hosts::Hosts;
+use operator::status::Firsthand;
 use outbound::probe::Probe;
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -23,7 +22,6 @@ use types::{ApiKey, NodeKey};
 struct Sandbox {
     layout: Layout,
     paths: Paths,
-    network: Network,
     key: ApiKey,
     options: String,
     /// For moments in which the context file cannot be read.
@@ -34,7 +32,6 @@ struct Sandbox {
 pub fn start(
     layout: &Layout,
     paths: &Paths,
-    network: &Network,
     key: &ApiKey,
     rhumb: &Invocation,
     drills: Drills,
@@ -44,10 +41,10 @@ pub fn start(
         TcpListener::bind(layout.console()).or_else(|_| TcpListener::bind((layout.console().ip(), 0)))?;
     listener.set_nonblocking(true)?;
     let url = format!("http://{}{}", listener.local_addr()?, console::HOME);
-    let (layout, paths, network, key) = (layout.clone(), paths.clone(), network.clone(), key.clone());
+    let (layout, paths, key) = (layout.clone(), paths.clone(), key.clone());
     let first = operator::context::open(&paths.context())?;
     let routes = console::routes(
-        Arc::new(Sandbox { layout, paths, network, key, options: rhumb.options(), first }),
+        Arc::new(Sandbox { layout, paths, key, options: rhumb.options(), first }),
         None,
         drills,
     );
@@ -90,24 +87,12 @@ impl Site for Sandbox {
     }
 
     async fn firsthand(&self) -> Firsthand {
-        let paths = self.paths.clone();
-        match tokio::task::spawn_blocking(move || control::ask(&paths, &Question::Processes)).await {
-            Ok(Ok(Reply::Processes { processes })) => {
-                firsthand::judge(&self.layout, &processes, is_paused, &self.network.report())
-            }
-            _ => Firsthand::default(),
-        }
+        firsthand::ask(&self.layout, &self.paths).await
     }
 
     fn options(&self) -> String {
         self.options.clone()
     }
-}
-
-/// By SIGSTOP. Its state follows its name, which may contain anything.
-fn is_paused(pid: u32) -> bool {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with('T'))
 }
 
 /// Less than a page waits, so that one edge that hangs does not hide the traffic of the others.

@@ -15,6 +15,7 @@ pub mod console;
 pub mod control;
 pub mod detach;
 pub mod down;
+mod firsthand;
 pub mod layout;
 pub mod link;
 pub mod logs;

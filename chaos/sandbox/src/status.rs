@@ -6,9 +6,9 @@
 use crate::control::{self, ControlError, Question};
 use crate::layout::{Host, Role};
 use crate::paths::Paths;
-use crate::{kept_layout, ready, replicas, write};
+use crate::{firsthand, kept_layout, ready, replicas, write};
 use futures_util::future::join_all;
-use operator::status::{Node, Region, State, Status as ClusterStatus};
+use operator::status::{Finding, Node, Region, State, Status as ClusterStatus};
 use serde::Serialize;
 use types::admin::replicas::Replicas;
 use types::intent::DrainScope;
@@ -16,7 +16,7 @@ use types::{ApiKey, NodeKey};
 
 #[derive(Debug, Clone)]
 pub struct Status {
-    /// It is `healthy` if all processes are ready and the control plane has a leader.
+    /// It is `healthy` if all processes are ready, the control plane has a leader, and no finding is a fault.
     pub cluster: ClusterStatus,
     /// In place of those of the cluster.
     pub regions: Vec<RegionStatus>,
@@ -57,7 +57,10 @@ pub async fn read(paths: &Paths) -> anyhow::Result<Status> {
         Ok(_) => {}
         // Another sandbox may use its addresses now, so nothing is probed.
         Err(error @ ControlError::NothingRuns { .. }) => {
-            return Ok(Status::new(failed(error.to_string()), layout.hosts().map(Probed::down)));
+            let findings =
+                vec![Finding::fault("the sandbox does not run", "`rhumb up` starts it").about("sandbox", "")];
+            let cluster = ClusterStatus { findings, ..failed(error.to_string()) };
+            return Ok(Status::new(cluster, layout.hosts().map(Probed::down)));
         }
         Err(error) => return Err(error.into()),
     }
@@ -68,7 +71,9 @@ pub async fn read(paths: &Paths) -> anyhow::Result<Status> {
             Err(error) => failed(format!("cannot reach the control plane: {:#}", anyhow::Error::from(error))),
         }
     };
-    let (cluster, probed) = tokio::join!(cluster, join_all(layout.hosts().map(|host| probe(host, &key))));
+    let probed = join_all(layout.hosts().map(|host| probe(host, &key)));
+    let (mut cluster, probed, firsthand) = tokio::join!(cluster, probed, firsthand::ask(&layout, paths));
+    cluster.findings = firsthand.merge(cluster.findings);
     Ok(Status::new(cluster, probed))
 }
 
@@ -87,7 +92,9 @@ impl Status {
         if sum(|it| it.voters) * 2 <= sum(|it| it.wanted.voters) {
             cluster.leader = None;
         }
-        cluster.healthy = cluster.leader.is_some() && !regions.iter().any(|it| it.region.state.is_fault());
+        cluster.healthy = cluster.leader.is_some()
+            && !regions.iter().any(|it| it.region.state.is_fault())
+            && !cluster.findings.iter().any(|it| it.is_fault);
         Self { cluster, regions }
     }
 

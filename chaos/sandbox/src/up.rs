@@ -209,8 +209,7 @@ impl Sandbox {
         for instance in layout.instances() {
             supervisor.start(&instance)?;
         }
-        let console =
-            console::start(&layout, &paths, &network, &key, &Invocation::current(&options.data.dir), drills);
+        let console = console::start(&layout, &paths, &key, &Invocation::current(&options.data.dir), drills);
         let console = Some(console.context("cannot start the console")?);
         let report = Report { console, ..Report::new(&layout, &paths, &key, &model.name) };
         let (step, steps) = mpsc::channel(STEPS_MAX);

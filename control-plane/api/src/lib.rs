@@ -1,7 +1,7 @@
 //! The admin API: JSON over HTTPS, for programs with an API token.
 //!
 //! A request passes [`server`], then [`caller`] checks its token and [`input`] reads it. Handlers have one file per noun:
-//! [`tenants`], [`keys`], [`usage`], [`resources`], [`drains`], [`join_tokens`], [`hosts`], [`diagnosis`]. They page
+//! [`tenants`], [`keys`], [`usage`], [`resources`], [`drains`], [`join_tokens`], [`hosts`], [`diagnosis`], [`history`]. They page
 //! through this voter's state, and make changes with the package `operator`, as the command line does. [`once`] makes
 //! creates safe to repeat.
 //!
@@ -15,6 +15,7 @@ mod description;
 mod diagnosis;
 mod drains;
 mod error;
+mod history;
 mod hosts;
 mod input;
 mod join_tokens;
@@ -228,6 +229,8 @@ fn routes() -> ApiRouter<Arc<Api>> {
             get_with "/v1/headroom" diagnosis::headroom, "getHeadroom", "Get whether the loss of a region would be survived";
             get_with "/v1/rollouts" diagnosis::rollouts, "listRollouts", "Get the latest rollout of each model, with its evidence";
             get_with "/v1/explain/plan" diagnosis::plan, "explainPlan", "Explain the number of replicas of each scaled model";
+            get_with "/v1/history/series" history::series, "getSeries", "Get requests, latency, queues and replicas over time";
+            get_with "/v1/history/events" history::events, "getEvents", "Get past findings, changes, rollouts and drills";
             get_with "/v1/token" diagnosis::token, "getToken", "Get the permissions and expiry of the token in use";
         }
     }

@@ -101,11 +101,12 @@ pub async fn report_servers(
     stop.run_until_cancelled(reporting).await;
 }
 
-/// Sends an agent's inventory or an edge's demand to a voter each second, as JSON, unless there is none yet.
+/// Sends an agent's inventory or an edge's demand to a voter each second, unless there is none yet. `make` is told whether
+/// its last report has arrived.
 pub async fn report_fleet(
     dialer: Dialer,
     voters: VoterList,
-    make: impl Fn() -> Option<String> + Send,
+    make: impl Fn(bool) -> Option<v1::FleetReport> + Send,
     stop: CancellationToken,
 ) {
     let reporting = async move {
@@ -114,11 +115,12 @@ pub async fn report_fleet(
             let (began, mut client) = (Instant::now(), FleetClient::new(dialer.channel(&voter)));
             let mut second = interval(REPORT_EVERY);
             second.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            let mut has_arrived = false;
             loop {
                 second.tick().await;
-                let Some(json) = make() else { continue };
-                let report = v1::FleetReport { json: json.into(), ..v1::FleetReport::default() };
-                if !matches!(timeout(FLEET_TIMEOUT, client.report(report)).await, Ok(Ok(_))) {
+                let Some(report) = make(has_arrived) else { continue };
+                has_arrived = matches!(timeout(FLEET_TIMEOUT, client.report(report)).await, Ok(Ok(_)));
+                if !has_arrived {
                     break;
                 }
             }

@@ -114,6 +114,9 @@ async function tryModel(form, signal) {
 }
 
 if (byId("live")) keepCurrent(byId("live"));
+// On a phone, the navigation scrolls sideways.
+const current = document.querySelector("header [aria-current]");
+if (current instanceof HTMLElement) current.parentElement?.scrollTo({ left: current.offsetLeft - innerWidth / 3 });
 
 let running = new AbortController();
 byId("try")?.addEventListener("submit", async (event) => {

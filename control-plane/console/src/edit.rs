@@ -190,7 +190,8 @@ fn failed(draft: &Draft, error: &Error) -> (StatusCode, Value) {
 /// The key that this form creates, if it creates one. It cannot be computed from the form, which browsers remember.
 fn new_key(console: &Console, visitor: &Visitor, opened: &Opened) -> operator::Result<ApiKey> {
     static WITHOUT_LOGIN: LazyLock<String> = LazyLock::new(random);
-    let secret = console.login.as_ref().map_or_else(|| Ok(WITHOUT_LOGIN.clone()), |login| login.secret());
+    let secret =
+        console.login.as_ref().map_or_else(|| Ok(WITHOUT_LOGIN.clone()), crate::login::Login::secret);
     let secret = secret.map_err(|cause| Error::Unavailable { cause, uncertain: None })?;
     let person = visitor.person.as_ref().map_or("", |person| person.name.as_str());
     let material = format!("{secret}\n{person}\n{}\n{}", opened.at.0, opened.nonce);

@@ -1,29 +1,40 @@
 //! All that the console reads for its pages, and how often. Each method takes the time that its caller will wait.
 
-use crate::latest::{Latest, Seen};
-use crate::problems::Ages;
+use crate::Site;
+use crate::latest::{Latest, LatestBy, Seen};
+use crate::pages::past::Period;
+use crate::pages::tenants::over_time::Steps;
 use crate::rates::{Meter, Rates};
-use crate::{Firsthand, Site};
-use operator::access::{self, Approvals};
-use operator::status::{self, Status};
+use operator::history::{self, Events, Series, Split};
+use operator::status::{self, Firsthand, Status, advice};
 use operator::tenant::limits_met;
 use operator::usage::{self, Report};
-use operator::{Cluster, Error, Resources, audit, drills, fleet, moment, requests, rollout, traffic};
+use operator::{Cluster, Error, Resources, audit, domain, drills, fleet, moment, requests, rollout, traffic};
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use types::TenantName;
 use types::access::AuditEntry;
+use types::admin::dns::EdgeSeen;
 use types::admin::fleet::{Capacity, Headroom};
 use types::admin::limits::{LIMITS_PATH, LimitMet};
 use types::admin::request::{Filter, Only};
 use types::admin::traffic::TRAFFIC_PATH;
 use types::intent::Kind;
 use types::roll_up::Dimension;
+use types::{ModelName, NodeKey, RegionName};
+
+/// Which requests a series is about.
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Selection {
+    pub(crate) model: Option<ModelName>,
+    pub(crate) region: Option<RegionName>,
+}
 
 pub(crate) struct Knowledge {
     site: Arc<dyn Site>,
     meter: Arc<Mutex<Meter>>,
-    pub(crate) ages: Mutex<Ages>,
     status: Latest<Status>,
     firsthand: Latest<Firsthand>,
     rates: Latest<Rates>,
@@ -37,7 +48,12 @@ pub(crate) struct Knowledge {
     rollouts: Latest<Vec<rollout::Row>>,
     audit: Latest<Vec<AuditEntry>>,
     drills: Latest<Vec<drills::Run>>,
-    approvals: Latest<Approvals>,
+    places: Latest<Resources>,
+    domains: Latest<Resources>,
+    edges_seen: Latest<BTreeMap<NodeKey, Vec<EdgeSeen>>>,
+    series: LatestBy<(Period, Selection, Option<Split>), Series>,
+    events: LatestBy<Period, Events>,
+    usage_over_time: LatestBy<(TenantName, Period, Dimension), Report>,
 }
 
 impl Knowledge {
@@ -45,7 +61,6 @@ impl Knowledge {
         Self {
             site,
             meter: Arc::default(),
-            ages: Mutex::default(),
             status: Latest::new(LIVE),
             firsthand: Latest::new(LIVE),
             rates: Latest::new(LIVE),
@@ -59,7 +74,12 @@ impl Knowledge {
             rollouts: Latest::new(SOMETIMES),
             audit: Latest::new(SOMETIMES),
             drills: Latest::new(SOMETIMES),
-            approvals: Latest::new(SOMETIMES),
+            places: Latest::new(RARELY),
+            domains: Latest::new(RARELY),
+            edges_seen: Latest::new(SOMETIMES),
+            series: LatestBy::new(RARELY),
+            events: LatestBy::new(RARELY),
+            usage_over_time: LatestBy::new(RARELY),
         }
     }
 
@@ -69,13 +89,13 @@ impl Knowledge {
         self.customers.expire();
         self.rollouts.expire();
         self.audit.expire();
-        self.approvals.expire();
+        self.places.expire();
     }
 
     pub(crate) async fn status(&self, read_timeout: Duration) -> Seen<Status> {
         let cluster = self.cluster();
         let read = async move {
-            let status = status::read(&cluster).await;
+            let status = status::read_without_advice(&cluster).await;
             // The last one that has regions tells more.
             let cause = status.errors.first().map_or("no voter responds", String::as_str).to_owned();
             status.regions.is_some().then_some(status).ok_or(Error::Unavailable { cause, uncertain: None })
@@ -109,9 +129,10 @@ impl Knowledge {
         }
     }
 
-    /// Regions, models and their deployments.
+    /// Regions, models, and their deployments and nodes.
     pub(crate) async fn layout(&self, read_timeout: Duration) -> Seen<Resources> {
-        let (cluster, kinds) = (self.cluster(), [Kind::Region, Kind::Model, Kind::Version, Kind::Deployment]);
+        let (cluster, kinds) =
+            (self.cluster(), [Kind::Region, Kind::Model, Kind::Version, Kind::Deployment, Kind::Node]);
         self.layout.get(read_timeout, async move { cluster.read_without_leader(&kinds).await }).await
     }
 
@@ -126,6 +147,25 @@ impl Knowledge {
         let (cluster, query) =
             (self.cluster(), usage::Query { by: vec![Dimension::Tenant], ..Default::default() });
         self.usage.get(read_timeout, async move { usage::report(&cluster, &query).await }).await
+    }
+
+    pub(crate) async fn usage_over_time(
+        &self,
+        read_timeout: Duration,
+        tenant: &TenantName,
+        period: Period,
+        by: Dimension,
+    ) -> Seen<Report> {
+        let (cluster, Steps { hours, each }) = (self.cluster(), Steps::new(period));
+        let query = usage::Query {
+            tenant: Some(tenant.clone()),
+            from: Some(moment::Hour(hours.start)),
+            to: Some(moment::Hour(hours.end)),
+            by: vec![each, by],
+            ..Default::default()
+        };
+        let latest = self.usage_over_time.about((tenant.clone(), period, by));
+        latest.get(read_timeout, async move { usage::report(&cluster, &query).await }).await
     }
 
     /// The limits by which edges have just rejected requests.
@@ -161,9 +201,44 @@ impl Knowledge {
         self.drills.get(read_timeout, async move { drills::list(&cluster).await }).await
     }
 
-    pub(crate) async fn approvals(&self, read_timeout: Duration) -> Seen<Approvals> {
+    /// What decides whether a drain is good advice.
+    pub(crate) async fn places(&self, read_timeout: Duration) -> Seen<Resources> {
         let cluster = self.cluster();
-        self.approvals.get(read_timeout, async move { access::approvals(&cluster).await }).await
+        self.places.get(read_timeout, async move { cluster.read_without_leader(&advice::KINDS).await }).await
+    }
+
+    /// With their frontends and certificates.
+    pub(crate) async fn domains(&self, read_timeout: Duration) -> Seen<Resources> {
+        let (cluster, kinds) =
+            (self.cluster(), [Kind::Domain, Kind::Frontend, Kind::Certificate, Kind::Acme]);
+        self.domains.get(read_timeout, async move { cluster.read_without_leader(&kinds).await }).await
+    }
+
+    /// By the name server that sees them so.
+    pub(crate) async fn edges_seen(&self, read_timeout: Duration) -> Seen<BTreeMap<NodeKey, Vec<EdgeSeen>>> {
+        let cluster = self.cluster();
+        self.edges_seen.get(read_timeout, async move { Ok(domain::edges_seen(&cluster).await) }).await
+    }
+
+    /// One that is split has few points, since only its totals are shown.
+    pub(crate) async fn series(
+        &self,
+        read_timeout: Duration,
+        period: Period,
+        of: &Selection,
+        by: Option<Split>,
+    ) -> Seen<Series> {
+        let (cluster, (from, until), Selection { model, region }) =
+            (self.cluster(), period.bounds(), of.clone());
+        let query =
+            history::Query { from, until, points: if by.is_some() { 30 } else { 240 }, model, region, by };
+        let latest = self.series.about((period, of.clone(), by));
+        latest.get(read_timeout, async move { history::series(&cluster, &query).await }).await
+    }
+
+    pub(crate) async fn events(&self, read_timeout: Duration, period: Period) -> Seen<Events> {
+        let (cluster, (from, until), latest) = (self.cluster(), period.bounds(), self.events.about(period));
+        latest.get(read_timeout, async move { history::events(&cluster, from, until).await }).await
     }
 
     fn cluster(&self) -> Cluster {

@@ -4,7 +4,9 @@
 //! last value: a cluster in trouble is slow, and that is when the console is needed.
 
 use operator::moment;
+use parking_lot::Mutex;
 use serde::Serialize;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -16,6 +18,9 @@ pub(crate) struct Latest<T> {
     /// From the start of one read to that of the next.
     every: Duration,
 }
+
+/// One [`Latest`] for each question that visitors have.
+pub(crate) struct LatestBy<K, T>(Mutex<BTreeMap<K, Arc<Latest<T>>>>, Duration);
 
 struct Known<T> {
     value: Option<(Arc<T>, Instant, UnixMs)>,
@@ -77,6 +82,20 @@ impl<T: Send + Sync + 'static> Latest<T> {
     }
 }
 
+impl<K: Ord, T: Send + Sync + 'static> LatestBy<K, T> {
+    pub(crate) fn new(every: Duration) -> Self {
+        Self(Mutex::default(), every)
+    }
+
+    pub(crate) fn about(&self, question: K) -> Arc<Latest<T>> {
+        let mut all = self.0.lock();
+        if all.len() >= QUESTIONS_MAX && !all.contains_key(&question) {
+            all.clear();
+        }
+        all.entry(question).or_insert_with(|| Arc::new(Latest::new(self.1))).clone()
+    }
+}
+
 async fn keep<T: Send + 'static>(
     known: watch::Sender<Known<T>>,
     read: impl Future<Output = operator::Result<T>> + Send + 'static,
@@ -107,6 +126,7 @@ impl<T> Seen<Vec<T>> {
 
 /// A status takes several timeouts in a row if a voter hangs.
 const READ_MAX: Duration = Duration::from_secs(12);
+const QUESTIONS_MAX: usize = 64;
 const LATE: Duration = Duration::from_secs(5);
 
 #[cfg(test)]

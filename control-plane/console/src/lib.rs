@@ -6,7 +6,7 @@
 //! In reading order:
 //! - [`protect`]: what every request and response must satisfy; [`login`]: who is looking
 //! - [`knowledge`]: the [`latest`] state of the cluster, shared by all visitors
-//! - [`rates`], [`problems`], [`map`]: what the first page makes of it. Pure
+//! - [`rates`], [`map`], [`plot`]: what pages make of it. Pure
 //! - [`pages`] and [`render`] show it; [`change`] drains, aborts and revokes; [`chat`] tries a model
 //! - [`edit`] creates and changes tenants and keys
 
@@ -18,14 +18,14 @@ mod latest;
 mod login;
 mod map;
 mod pages;
-mod problems;
+mod plot;
 mod protect;
 mod rates;
 mod render;
 mod site;
 
 pub use login::{Accounts, Login, link};
-pub use site::{Drill, Drills, Endpoint, Firsthand, Site};
+pub use site::{Drill, Drills, Endpoint, Site};
 pub use types::access::Person;
 
 use axum::Router;
@@ -57,8 +57,11 @@ pub fn routes(site: Arc<dyn Site>, login: Option<Login>, drills: Drills) -> Rout
         .route("/console", home)
         .route(HOME, get(pages::overview::show))
         .route("/console/regions/{name}", get(pages::region::show))
-        .route("/console/models", get(pages::models::models))
-        .route("/console/rollouts", get(pages::models::rollouts))
+        .route("/console/models", get(pages::models::list))
+        .route("/console/models/{*name}", get(pages::models::show))
+        .route("/console/history", get(pages::past::show))
+        .route("/console/edges", get(pages::edges::show))
+        .route("/console/rollouts", get(pages::rollouts::show))
         .route("/console/tenants", get(pages::tenants::list))
         .route("/console/tenants/{name}", get(pages::tenants::show))
         .route("/console/usage.csv", get(pages::tenants::export))

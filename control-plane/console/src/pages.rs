@@ -1,10 +1,14 @@
 //! The pages that only read. Each collects what its template needs; what they share is here.
 
+pub(crate) mod edges;
 pub(crate) mod history;
 pub(crate) mod models;
 pub(crate) mod overview;
+pub(crate) mod past;
 pub(crate) mod region;
 pub(crate) mod requests;
+pub(crate) mod rollouts;
+mod situation;
 pub(crate) mod tenants;
 
 use crate::Console;

@@ -1,17 +1,14 @@
-//! Turns the counters of edges into the traffic of the last two minutes. Pure.
+//! Turns the counters of edges into the traffic of this moment. Pure.
 
 use operator::traffic::{Counters, Counts};
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::Range;
 use std::time::Duration;
 use types::admin::traffic::Traffic;
-use types::{NodeKey, RegionName, UnixMs};
+use types::{NodeKey, UnixMs};
 
 #[derive(Default)]
 pub(crate) struct Meter {
     counters: Counters,
-    /// When an edge of each region last responded.
-    heard: BTreeMap<RegionName, UnixMs>,
     measured: Option<UnixMs>,
     /// What happened between two measurements, by the time of the later one.
     history: VecDeque<(UnixMs, Counts)>,
@@ -19,15 +16,9 @@ pub(crate) struct Meter {
 
 #[derive(Debug, Default)]
 pub(crate) struct Rates {
-    pub(crate) in_flight: u64,
-    /// Regions whose edges have all stopped responding. Voters only miss the edges of hosts that have joined.
-    pub(crate) silent: Vec<RegionName>,
-    /// Long enough to be steady, for the figures on a page.
+    /// For each edge that has responded.
+    pub(crate) in_flight: BTreeMap<NodeKey, u64>,
     pub(crate) now: Counts,
-    /// Long enough to be read, for problems.
-    pub(crate) lately: Counts,
-    /// By the seconds since.
-    pub(crate) history: Vec<(f64, Counts)>,
 }
 
 impl Meter {
@@ -37,39 +28,22 @@ impl Meter {
         self.counters.forget(Duration::from_secs_f64(GAP_SECONDS_MAX), now);
         let seconds =
             self.measured.replace(now).map(age).filter(|gap| (0.001..=GAP_SECONDS_MAX).contains(gap));
-        let mut in_flight = 0_u64;
+        let in_flight = edges.iter().map(|(edge, traffic)| (edge.clone(), traffic.in_flight)).collect();
         let mut counts = Counts { seconds: seconds.unwrap_or_default(), ..Counts::default() };
-        for (region, reading) in self.counters.read(edges, now) {
-            in_flight = in_flight.saturating_add(reading.in_flight);
-            counts.add(&reading.counts);
-            self.heard.insert(region, now);
-        }
-        self.heard.retain(|_, then| age(*then) < SILENT_SECONDS.end);
-        let silent = self.heard.iter().filter(|(_, then)| SILENT_SECONDS.contains(&age(**then)));
-        let silent = silent.map(|(region, _)| region.clone()).collect();
+        self.counters.read(edges, now).values().for_each(|reading| counts.add(&reading.counts));
         match seconds {
             Some(_) => self.history.push_back((now, counts)),
             None => self.history.clear(),
         }
-        self.history.retain(|(then, _)| age(*then) <= HISTORY_SECONDS);
-        let within = |seconds: f64| {
-            let mut sum = Counts::default();
-            self.history
-                .iter()
-                .filter(|(then, _)| age(*then) < seconds)
-                .for_each(|(_, counts)| sum.add(counts));
-            sum
-        };
-        let history = self.history.iter().map(|(then, counts)| (age(*then), counts.clone())).collect();
-        Rates { in_flight, silent, now: within(NOW_SECONDS), lately: within(LATELY_SECONDS), history }
+        self.history.retain(|(then, _)| age(*then) < NOW_SECONDS);
+        let mut rates = Rates { in_flight, now: Counts::default() };
+        self.history.iter().for_each(|(_, counts)| rates.now.add(counts));
+        rates
     }
 }
 
-/// From after an edge could have moved to another voter, until it may have been removed on purpose.
-const SILENT_SECONDS: Range<f64> = 1.5..900.0;
+/// Long enough for steady figures.
 const NOW_SECONDS: f64 = 5.0;
-const LATELY_SECONDS: f64 = 30.0;
-pub(crate) const HISTORY_SECONDS: f64 = 120.0;
 /// Longer than it takes to ask an edge that hangs.
 const GAP_SECONDS_MAX: f64 = 15.0;
 

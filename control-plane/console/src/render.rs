@@ -34,8 +34,16 @@ impl Templates {
             String::from_iter(form_urlencoded::byte_serialize(text.as_bytes()))
         });
         templates.add_filter("sentence", sentence);
+        templates.add_filter("truncate", |text: &str, most: usize| match text.char_indices().nth(most) {
+            Some((end, _)) => format!("{}…", &text[..end]),
+            None => text.to_owned(),
+        });
+        templates.add_function("now_ms", || moment::now().0);
         templates.add_filter("number", |number: Option<f64>| number.map_or(UNKNOWN.to_owned(), short));
         templates.add_filter("money", money);
+        templates.add_filter("ms", |ms: Option<f64>| ms.map_or(UNKNOWN.to_owned(), duration));
+        templates.add_filter("span", |ms: u64| span(ms / 1000));
+        templates.add_filter("moment", moment_of);
         templates.add_filter("date", |unix_ms: u64| moment::shown(UnixMs(unix_ms)));
         templates.add_filter("clock", |unix_ms| moment::time_of_day(UnixMs(unix_ms)));
         templates
@@ -95,7 +103,7 @@ fn sentence(text: &str) -> String {
 }
 
 /// `0.4`, `12`, `1,234`, `56.7k`, `8.9M`.
-fn short(number: f64) -> String {
+pub(crate) fn short(number: f64) -> String {
     match number.round() {
         1e9.. => format!("{:.1}B", number / 1e9),
         999_950.0.. => format!("{:.1}M", number / 1e6),
@@ -104,6 +112,17 @@ fn short(number: f64) -> String {
         whole if whole >= 10.0 || whole == number => format!("{whole}"),
         _ => format!("{number:.1}"),
     }
+}
+
+/// `4.2 ms`, `380 ms`, `1.5 s`.
+pub(crate) fn duration(ms: f64) -> String {
+    if ms < 999.5 { format!("{} ms", short(ms)) } else { format!("{} s", short(ms / 1e3)) }
+}
+
+/// With its date, unless that is today's.
+fn moment_of(unix_ms: u64) -> String {
+    let is_today = unix_ms / 86_400_000 == moment::now().0 / 86_400_000;
+    if is_today { moment::time_of_day(UnixMs(unix_ms)) } else { moment::exact(UnixMs(unix_ms)) }
 }
 
 /// In cents, unless that would show nothing.
@@ -144,8 +163,8 @@ macro_rules! templates {
 
 /// Only the extension `.html` switches escaping on.
 const TEMPLATES: &[(&str, &str)] = templates! {
-    "frame" "page" "parts" "map" "overview" "region" "models" "rollouts" "tenants" "tenant" "requests" "drills" "audit"
-    "change" "edit" "tenant_parts" "try" "login" "missing"
+    "frame" "page" "parts" "map" "overview" "region" "models" "model" "plots" "history" "edges" "rollouts" "tenants"
+    "tenant" "tenant_parts" "requests" "drills" "audit" "change" "edit" "try" "login" "missing"
 };
 
 #[cfg(test)]

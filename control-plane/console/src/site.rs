@@ -5,11 +5,10 @@ use async_trait::async_trait;
 use operator::Cluster;
 use operator::explain::Response;
 use operator::hosts::Hosts;
-use operator::status::{Finding, State};
+use operator::status::Firsthand;
 use serde::Serialize;
-use std::collections::BTreeMap;
 use std::sync::LazyLock;
-use types::{NodeKey, RegionName};
+use types::NodeKey;
 
 #[async_trait]
 pub trait Site: Send + Sync {
@@ -41,14 +40,6 @@ pub struct Drill {
     pub title: String,
     pub promise: String,
     pub hypothesis: String,
-}
-
-/// What a site knows without the voters, which notice a dead process only after seconds, and may be dead themselves.
-#[derive(Debug, Default)]
-pub struct Firsthand {
-    pub regions: BTreeMap<RegionName, State>,
-    /// One about a region replaces those that voters have about it.
-    pub findings: Vec<Finding>,
 }
 
 pub struct Endpoint {

@@ -48,6 +48,8 @@ pub fn in_words(entry: &AuditEntry) -> String {
 
 fn sentence(Touched { id, effect, tenant, fields }: &Touched) -> String {
     let (kind, name) = id.split_once('/').unwrap_or((id, ""));
+    // Commands take the beginning of a digest too.
+    let name = name.strip_prefix("sha256:").and_then(|digits| digits.get(..12)).unwrap_or(name);
     let owner = tenant.as_ref().map(|tenant| format!(" of tenant {tenant}")).unwrap_or_default();
     let subject = format!("{kind} {name}{owner}");
     match (effect, kind) {

@@ -4,24 +4,12 @@ use crate::Cluster;
 use crate::cluster::call;
 use crate::error::{Conflict, Result};
 use crate::resources::require;
-use crate::status::Finding;
-use types::admin::fleet::{Capacity, GpuFault, Headroom, ModelPlan};
+use types::admin::fleet::{Capacity, Headroom, ModelPlan};
 use types::intent::{Deployment, ResourceId};
 use types::{ModelName, RegionName};
 
 pub async fn capacity(cluster: &Cluster) -> Result<Capacity> {
     call(cluster.operator().capacity()).await
-}
-
-/// Empty if the voters cannot tell, for example because they run an older release.
-pub async fn gpu_findings(cluster: &Cluster) -> Vec<Finding> {
-    capacity(cluster).await.unwrap_or_default().faults.iter().map(gpu_finding).collect()
-}
-
-pub fn gpu_finding(GpuFault { node, gpu, problem }: &GpuFault) -> Finding {
-    let which = gpu.map_or("the GPUs".to_owned(), |index| format!("GPU {index}"));
-    let next = format!("`rhumb node drain {node} --wait` empties the host");
-    Finding::fault(format!("{which} of {node}: {problem}"), next).in_region(&node.region)
 }
 
 /// One row for each model with requests, residency class and lost region.

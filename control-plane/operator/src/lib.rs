@@ -12,7 +12,7 @@
 //! - [`model`], [`price`], [`deployment`]; [`region`]; [`node`], [`drain`]
 //! - [`domain`]: the global name, with its keys and certificates
 //! - [`member`], [`cluster_version`], [`upgrade`]; [`access`], [`invitation`], [`join_token`], [`api_token`], [`audit`], [`drills`]
-//! - [`status`], with [`hosts`]; [`explain`], [`requests`]; [`fleet`]; [`traffic`]
+//! - [`status`], with [`hosts`]; [`history`]; [`explain`], [`requests`]; [`fleet`]; [`traffic`]
 //! - [`moment`]: the clock, and times as text
 
 pub mod access;
@@ -32,6 +32,7 @@ pub mod error;
 pub mod explain;
 pub mod fleet;
 pub mod freeze;
+pub mod history;
 pub mod hosts;
 pub mod invitation;
 pub mod join_token;
@@ -75,6 +76,7 @@ fn futures_are_send(cluster: &Cluster, host: &types::NodeKey, document: &documen
         drain::wait(cluster, &scope, |_| ()).await?;
         usage::report(cluster, &usage::Query::default()).await?;
         node::test::Test::start(cluster, host, None, None).await?.finish().await?;
+        history::events(cluster, moment::now(), moment::now()).await?;
         status::read(cluster).await;
         explain::request("")?.ask(cluster, None).await?;
         access::has_member(cluster, host).await?;

@@ -50,6 +50,11 @@ pub fn time_of_day(at: UnixMs) -> String {
     format!("{:02}:{:02}:{:02}", seconds / 3600 % 24, seconds / 60 % 60, seconds % 60)
 }
 
+/// `2026-11-20 18:02:11`, in UTC.
+pub fn exact(at: UnixMs) -> String {
+    format!("{} {}", day(u32::try_from(at.0 / 86_400_000).unwrap_or(u32::MAX)), time_of_day(at))
+}
+
 /// `2026-11-20`, from days since 1970.
 pub fn day(days: u32) -> String {
     match OffsetDateTime::UNIX_EPOCH.checked_add(time::Duration::days(days.into())) {
@@ -103,7 +108,7 @@ pub fn month_of(hours: u32) -> std::ops::Range<u32> {
     first * HOURS_A_DAY..(first + days) * HOURS_A_DAY
 }
 
-pub(crate) const HOURS_A_DAY: u32 = 24;
+pub const HOURS_A_DAY: u32 = 24;
 
 #[cfg(test)]
 mod tests {

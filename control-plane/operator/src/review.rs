@@ -26,7 +26,11 @@ pub async fn stranded_by(cluster: &Cluster, plan: &Plan) -> Result<Stranded> {
         false => all.clone(),
     };
     let health = async {
-        if layout.is_empty() { None } else { timeout(STATUS_TIMEOUT, status::read(cluster)).await.ok() }
+        if layout.is_empty() {
+            None
+        } else {
+            timeout(STATUS_TIMEOUT, status::read_without_advice(cluster)).await.ok()
+        }
     };
     let (known, status) = tokio::join!(cluster.read(&first), health);
     let (known, status) = (known?, status.unwrap_or_default());

@@ -1,22 +1,29 @@
 //! The status of a cluster. [`read`] gathers facts from the voters, `verdict` derives health from them, `planned` adds
-//! the planner's replicas, `reach` what edges see, and `findings` says what to do.
+//! the planner's replicas, `reach` what edges see, and `clients` what requests get. `findings` says what to do, and
+//! `advice` which drain would help without hurting. Commands, the console and alerts all get their findings from here.
 
+pub mod advice;
+mod clients;
 mod domains;
 mod findings;
+mod firsthand;
 mod planned;
 mod reach;
 mod verdict;
 mod versions;
 
-pub use findings::{Finding, clock_offset};
+pub use findings::{check_clock, check_disk, clock_offset};
+pub use firsthand::Firsthand;
+pub use telemetry::Finding;
 
 use crate::hosts::Hosts;
-use crate::{Cluster, moment};
+use crate::{Cluster, access, fleet, moment};
 use client::operator::status::AskedVoter;
+use futures_util::future::BoxFuture;
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::time::Duration;
-use types::admin::fleet::ModelPlan;
+use types::admin::fleet::{Capacity, ModelPlan};
 use types::fleet::NodeFetch;
 use types::intent::{Drain, Kind, Resource};
 use types::{ClusterVersion, NodeKey, RegionName, ServerStatus, UnixMs};
@@ -25,7 +32,8 @@ use verdict::Facts;
 /// The state of a cluster, as its voters know it.
 #[derive(Debug, Clone, Default, Serialize, JsonSchema)]
 pub struct Status {
-    /// All voters respond, the intent and the usage ledger have a leader, and no region is `degraded` or `down`.
+    /// All voters respond, the intent and the usage ledger have a leader, no region is `degraded` or `down`, and no finding
+    /// is a fault.
     pub healthy: bool,
     /// What the loss of voters means; null if none is lost.
     pub consequence: Option<&'static str>,
@@ -55,7 +63,7 @@ pub struct Status {
     pub hosts: Hosts,
     /// The leader's background jobs; empty without a leader, or if it runs an older release.
     pub jobs: Vec<Job>,
-    /// What is wrong or soon will be. It covers more than `healthy` does, such as edges, certificates and disks.
+    /// What is wrong or soon will be. Faults come first.
     pub findings: Vec<Finding>,
     /// What could not be read, although a voter responded.
     pub errors: Vec<String>,
@@ -174,17 +182,50 @@ types::text_enum! { State {
 /// Asks all voters about themselves, and the most recent one about regions and nodes. It needs no leader and cannot
 /// fail: voters that do not respond are part of the result.
 pub async fn read(cluster: &Cluster) -> Status {
+    let mut status = read_without_advice(cluster).await;
+    if advice::is_needed(&status.findings) {
+        let read = async {
+            tokio::join!(cluster.read_without_leader(&advice::KINDS), fleet::headroom(cluster, None, None))
+        };
+        if let Ok((Ok(known), headroom)) = tokio::time::timeout(LEADER_TIMEOUT, read).await {
+            let mut findings = std::mem::take(&mut status.findings);
+            advice::add(&mut findings, &status, &known, &headroom.unwrap_or_default());
+            status.findings = findings;
+        }
+    }
+    status
+}
+
+/// The findings for a voter's journal. One that is cut off takes all other regions for dead, so it only notes what it
+/// knows.
+pub fn observe(cluster: Cluster) -> BoxFuture<'static, Vec<Finding>> {
+    Box::pin(async move {
+        let Status { voters, mut findings, .. } = read_without_advice(&cluster).await;
+        if voters.iter().filter(|voter| voter.answers).count() <= voters.len() / 2 {
+            findings.retain(|finding| !firsthand::FROM_SILENCE.contains(&&*finding.kind));
+        }
+        findings
+    })
+}
+
+/// For callers that read it often, since [`advice`] needs all tenants.
+pub async fn read_without_advice(cluster: &Cluster) -> Status {
     let facts = async {
         let facts = gather(cluster.operator()).await;
         // The call for hosts retries for seconds, which is pointless if no voter responds.
         if facts.voters.iter().any(|(_, reply)| reply.is_ok()) { Ok(facts) } else { Err(facts) }
     };
     let hosts = async {
-        let (hosts, processes) = Hosts::ask(cluster).await;
-        Ok((hosts, reach::ask(&processes).await))
+        let approvals = tokio::time::timeout(LEADER_TIMEOUT, access::approvals(cluster));
+        let ((hosts, processes), approvals) = tokio::join!(Hosts::ask(cluster), approvals);
+        Ok((
+            hosts,
+            reach::ask(&processes).await,
+            approvals.ok().and_then(Result::ok).unwrap_or_default().waiting,
+        ))
     };
     let facts = match tokio::try_join!(facts, hosts) {
-        Ok((facts, (hosts, views))) => Facts { hosts, views, ..facts },
+        Ok((facts, (hosts, views, approvals))) => Facts { hosts, views, approvals, ..facts },
         Err(facts) => facts,
     };
     Status::new(facts, moment::now())
@@ -194,19 +235,26 @@ async fn gather(operator: &client::Operator) -> Facts {
     let asked = operator.ask_voters().await;
     let mut facts = Facts::default();
     if let Some(voter) = furthest(&asked) {
-        let (resources, reports, servers) =
-            tokio::join!(voter.resources(&KINDS), voter.reports(), client::operator::status::servers(&asked));
+        let (resources, reports, servers, current, capacity) = tokio::join!(
+            voter.resources(&KINDS),
+            voter.reports(),
+            client::operator::status::servers(&asked),
+            voter.show("findings"),
+            voter.show::<Capacity>("capacity"),
+        );
+        // Older voters have neither.
+        (facts.current, facts.gpus) = (current.unwrap_or_default(), capacity.unwrap_or_default().faults);
         let mut failed = |what, why: &str| facts.errors.push(format!("cannot read {what}: {why}"));
         facts.resources = resources.inspect_err(|status| failed("regions and nodes", status.message())).ok();
         facts.reports = reports.inspect_err(|status| failed("the load of nodes", status.message())).ok();
         facts.servers = servers;
         if facts.resources.iter().flatten().any(|it| matches!(it.resource, Resource::Pool(_))) {
             // The lack of a leader is a finding of its own.
-            let plans = tokio::time::timeout(PLANS_TIMEOUT, operator.plans()).await;
+            let plans = tokio::time::timeout(LEADER_TIMEOUT, operator.plans()).await;
             facts.plans = plans.ok().and_then(Result::ok).unwrap_or_default();
         }
         if voter.reply.as_ref().is_ok_and(|reply| reply.version >= ClusterVersion::ROLLS_OUT.number()) {
-            facts.fetches = voter.fetches().await.unwrap_or_default();
+            facts.fetches = voter.show("fetches").await.unwrap_or_default();
         }
     }
     for asked in asked {
@@ -248,4 +296,4 @@ const KINDS: [Kind; 13] = [
     Kind::Certificate,
     Kind::Acme,
 ];
-const PLANS_TIMEOUT: Duration = Duration::from_secs(2);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);

@@ -15,7 +15,7 @@
 //! | [`allocate`], [`regions`] | a number for each region, within the limits |
 //! | [`rollouts`] | the bounds that a rollout sets for each of its versions |
 //! | [`reconcile`] | the replicas to start, drain and put on standby; [`room`] finds their nodes |
-//! | [`explain`], [`headroom`], [`capacity`], [`supply`] | what operators and rollouts see |
+//! | [`explain`], [`headroom`], [`capacity`], [`occupancy`], [`supply`] | what operators and rollouts see |
 //!
 //! All decisions are in the pools, and each change expects the revision that it was made from. So a round can be lost or
 //! repeated, and the next leader continues it. What the planner remembers only improves its estimates: without that, it
@@ -33,6 +33,7 @@ mod facts;
 mod forecast;
 mod headroom;
 mod memory;
+mod occupancy;
 mod rates;
 mod reconcile;
 mod regions;
@@ -43,6 +44,7 @@ mod tracks;
 
 pub use capacity::capacity;
 pub use facts::{Facts, Intent};
+pub use occupancy::{Occupancy, occupancy};
 
 use arrivals::{Meter, ModelArrivals};
 use census::{Reports, Site};

@@ -1,4 +1,4 @@
-//! The latest inventory of each agent and demand of each edge, whichever voter they were sent to.
+//! The latest inventory of each agent, and the demand and traffic of each edge, whichever voter they were sent to.
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -7,6 +7,7 @@ use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use telemetry::report::Report;
 use types::NodeKey;
 use types::fleet::{Demand, Inventory};
 
@@ -14,6 +15,7 @@ use types::fleet::{Demand, Inventory};
 pub(crate) struct Boards {
     pub(crate) inventories: Board<Inventory>,
     pub(crate) demands: Board<Demand>,
+    pub(crate) traffic: Board<Report>,
 }
 
 #[derive(Default)]
@@ -40,7 +42,7 @@ impl<T: DeserializeOwned> Board<T> {
 
     /// An invalid report is left out, as if it had never arrived.
     pub(crate) fn add_from_voter(&self, reports: Vec<v1::FleetReport>, now: Instant) {
-        for v1::FleetReport { json, host, age_ms } in reports {
+        for v1::FleetReport { json, host, age_ms, .. } in reports {
             if let (Ok(host), Some(made)) = (host.parse(), now.checked_sub(Duration::from_millis(age_ms))) {
                 let _ = self.insert(host, json, made, false);
             }
@@ -67,7 +69,7 @@ impl<T: DeserializeOwned> Board<T> {
     }
 
     /// Older reports are dropped: what they said is unknown now, and not zero.
-    pub(super) fn fresh(&self, now: Instant) -> BTreeMap<NodeKey, Arc<T>> {
+    pub(crate) fn fresh(&self, now: Instant) -> BTreeMap<NodeKey, Arc<T>> {
         let Entries { by_host, bytes } = &mut *self.0.lock();
         let old = by_host.extract_if(.., |_, entry| now.saturating_duration_since(entry.made) > AGE_MAX);
         *bytes -= old.map(|(_, entry)| entry.json.len()).sum::<usize>();
@@ -80,13 +82,14 @@ impl<T: DeserializeOwned> Board<T> {
             json: entry.json.clone(),
             host: host.to_string(),
             age_ms: now.saturating_duration_since(entry.made).as_millis() as u64,
+            traffic: Bytes::new(),
         };
         self.0.lock().by_host.iter().filter(|(_, entry)| entry.is_own).map(wire).collect()
     }
 }
 
 const AGE_MAX: Duration = Duration::from_secs(5);
-/// Some 15,000 nodes with eight busy GPUs. Both boards and the load of nodes must fit into one message between voters.
+/// Some 15,000 nodes with eight busy GPUs. All boards and the load of nodes must fit into one message between voters.
 const BYTES_MAX: usize = 24 << 20;
 
 #[cfg(test)]
@@ -100,7 +103,12 @@ mod tests {
             |gib| Bytes::from(format!(r#"{{"memory_gib":{gib},"newer":1}}"#)),
             |s| start + Duration::from_secs(s),
         );
-        let heard = |host: &str, json, age_ms| v1::FleetReport { json, host: host.to_owned(), age_ms };
+        let heard = |host: &str, json, age_ms| v1::FleetReport {
+            json,
+            host: host.to_owned(),
+            age_ms,
+            traffic: Bytes::new(),
+        };
         let memory = |seconds| board.fresh(at(seconds)).values().map(|it| it.memory_gib).collect::<Vec<_>>();
         board.add("a/n1".parse().unwrap(), json(1), at(1)).unwrap();
         let others = [

@@ -1,8 +1,9 @@
-//! The planner's last round as metrics. Only the leader has those of the plan, so sums over all voters are right.
+//! The planner's last round and the findings, as metrics. Only the leader has those of the plan, so sums over all voters are right.
 
 use super::Fleet;
 use prometheus::{GaugeVec, Opts, Registry, TextEncoder};
 use std::collections::BTreeMap;
+use telemetry::Finding;
 use types::admin::fleet::RegionPlan;
 use types::intent::{Kind, Resource, RolloutState};
 use types::{Money, RegionName};
@@ -18,6 +19,14 @@ impl Fleet {
         gauges("planner_round_seconds", "Duration of the last round.", &[])?
             .with_label_values::<&str>(&[])
             .set(latest.took.as_secs_f64());
+
+        let help = "1 for each finding of `rhumb status`, as this voter sees it.";
+        let findings = gauges("finding", help, &["kind", "subject", "severity"])?;
+        for Finding { kind, subject, is_fault, .. } in self.0.history.findings() {
+            findings
+                .with_label_values(&[&*kind, &subject, if is_fault { "fault" } else { "warning" }])
+                .set(1.0);
+        }
 
         let help = "Capacity over load after the worst loss of one region, by model and residency class.";
         let ratios = gauges("headroom_ratio", help, &["model", "regions"])?;

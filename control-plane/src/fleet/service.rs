@@ -1,4 +1,4 @@
-//! Takes the reports of agents and edges, and tells operators what the planner knows.
+//! Takes the reports of agents and edges, and tells operators what the planner knows and the history has.
 
 use super::Fleet;
 use crate::authorise::caller;
@@ -20,9 +20,14 @@ impl Fleet {
 #[tonic::async_trait]
 impl v1::fleet_server::Fleet for Fleet {
     async fn report(&self, request: Request<v1::FleetReport>) -> Result<Response<v1::ReportReply>, Status> {
-        let (name, json, now) = (caller(&request)?, request.into_inner().json, Instant::now());
+        let (name, now) = (caller(&request)?, Instant::now());
+        let v1::FleetReport { json, traffic, .. } = request.into_inner();
         let added = match name.role {
-            Role::Edge => self.0.boards.demands.add(name.host(), json, now),
+            Role::Edge => {
+                // Older edges send none, and the planner must get its report in any case.
+                let _ = self.0.boards.traffic.add(name.host(), traffic, now);
+                self.0.boards.demands.add(name.host(), json, now)
+            }
             _ => self.0.boards.inventories.add(name.host(), json, now),
         };
         added.map_err(|bad| Status::invalid_argument(bad.to_string()))?;
@@ -33,7 +38,8 @@ impl v1::fleet_server::Fleet for Fleet {
         &self,
         request: Request<v1::ShowFleetRequest>,
     ) -> Result<Response<v1::ShowFleetReply>, Status> {
-        let json = match request.get_ref().what.as_str() {
+        let v1::ShowFleetRequest { what, query } = request.into_inner();
+        let json = match what.as_str() {
             "capacity" | "headroom" | "plan" | "supply" | "rollouts"
                 if self.0.epoch.elapsed() < HEARD_ALL_IN =>
             {
@@ -57,6 +63,9 @@ impl v1::fleet_server::Fleet for Fleet {
                     self.0.boards.inventories.fresh(Instant::now()).into_iter().flat_map(of),
                 ))
             }
+            "findings" => json::text(&self.0.history.current()),
+            "episodes" => json::text(&self.0.history.episodes(parse(&query)?)),
+            "series" => self.0.history.series(parse(&query)?).await?,
             "headroom" => json::text(&self.latest().headroom),
             // The others have no reports of scalers.
             "plan" if self.is_leader() => json::text(&self.latest().plans),
@@ -67,12 +76,16 @@ impl v1::fleet_server::Fleet for Fleet {
             }
             _ => {
                 return Err(Status::unimplemented(
-                    "what: must be capacity, fetches, headroom, plan, supply or rollouts",
+                    "what: must be capacity, episodes, fetches, findings, headroom, plan, rollouts, series or supply",
                 ));
             }
         };
         Ok(Response::new(v1::ShowFleetReply { json: json.into() }))
     }
+}
+
+fn parse<T: serde::de::DeserializeOwned>(query: &str) -> Result<T, Status> {
+    json::parse("query", query.as_bytes()).map_err(|bad| Status::invalid_argument(bad.to_string()))
 }
 
 /// An edge with thousands of models and servers.

@@ -57,6 +57,7 @@ async fn receive(client: &mut SignalClient<Channel>, signal: &Signal) -> Result<
         signal.shared.reports.add_from_voter(reports.collect(), Instant::now());
         signal.shared.boards.inventories.add_from_voter(snapshot.inventories, Instant::now());
         signal.shared.boards.demands.add_from_voter(snapshot.demands, Instant::now());
+        signal.shared.boards.traffic.add_from_voter(snapshot.traffic, Instant::now());
     }
     Err(Status::unavailable("the voter closed the stream"))
 }
@@ -66,4 +67,4 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 const SETTLED_AFTER: Duration = Duration::from_secs(10);
 const BACKOFF: Backoff = Backoff { first: Duration::from_millis(250), max: Duration::from_secs(5) };
 /// Enough for the largest number of nodes.
-const SNAPSHOT_BYTES_MAX: usize = 64 * 1024 * 1024;
+const SNAPSHOT_BYTES_MAX: usize = 96 * 1024 * 1024;

@@ -203,6 +203,8 @@ impl<'a> Builder<'a> {
                 self.table.placed.insert(place);
             }
         }
+        let names = self.models.values().map(|(model, _)| &model.name);
+        self.table.unplaced = names.filter(|name| !self.table.models.contains_key(*name)).cloned().collect();
         problems.extend(others);
         (self.table, problems)
     }

@@ -20,6 +20,8 @@ pub struct RoutingTable {
     pub nodes: BTreeMap<NodeKey, Node>,
     /// Models that run in at least one region.
     pub models: BTreeMap<ModelName, Model>,
+    /// The other models.
+    pub unplaced: BTreeSet<ModelName>,
     /// The models that exist only for some tenants.
     pub private: BTreeSet<ModelName>,
     /// The regions where operators want each version to run.

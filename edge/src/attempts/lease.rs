@@ -175,6 +175,9 @@ impl<'a> Lease<'a> {
     pub(crate) fn count_failure(&mut self) {
         if !std::mem::replace(&mut self.has_failed, true) {
             self.edge.metrics.breakdown.count_failed_attempt(&self.node.region);
+            if !self.admitted.is_own {
+                self.edge.telemetry.lock().count_failed_attempt(&self.node);
+            }
         }
     }
 

@@ -23,7 +23,8 @@ pub(crate) fn authenticate(tenants: &TenantTable, client: &Client, now: UnixMs) 
     let key = ApiKey::parse(key.trim()).map_err(|_| Refusal::BadKey)?;
     tenants.owner(&key, now).map_err(|refused| match refused {
         KeyRefused::Unknown => Refusal::BadKey,
-        KeyRefused::Expired => Refusal::ExpiredKey,
+        KeyRefused::Expired(tenant) => Refusal::ExpiredKey(tenant, key.id()),
+        KeyRefused::Revoked(tenant) => Refusal::RevokedKey(tenant, key.id()),
         KeyRefused::NoTable => Refusal::NotReady { missing: "tenant table" },
     })
 }

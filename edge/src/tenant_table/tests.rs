@@ -56,6 +56,22 @@ fn apply(resources: &mut Resources, events: &[Event]) {
 }
 
 #[test]
+fn a_revoked_key_still_names_a_tenant_that_was_served_but_only_with_its_secret() {
+    let keys = [key(1, "acme"), key(2, "idle")].map(|key| stored(Resource::Key(key)));
+    let (table, mut resources) = table([tenant("acme", None), tenant("idle", None)].into_iter().chain(keys));
+    table.owner(&api_key(1), NOW).unwrap().entry.was_served.store(true, Relaxed);
+    let events = [1, 2].map(|number| Event::Delete(ResourceId::Key(api_key(number).id())));
+    apply(&mut resources, &events);
+    table.take(&snapshot(&resources), Changed::These(&events)).unwrap();
+    let refused = [api_key(1), ApiKey::from_random([1; 10], [2; 32]), api_key(2)]
+        .map(|it| table.owner(&it, NOW).unwrap_err());
+    assert_eq!(
+        refused,
+        [KeyRefused::Revoked("acme".parse().unwrap()), KeyRefused::Unknown, KeyRefused::Unknown]
+    );
+}
+
+#[test]
 fn key_needs_its_secret() {
     let (table, _) = table([tenant("acme", None), stored(Resource::Key(key(1, "acme")))]);
     assert_eq!(table.owner(&api_key(1), NOW).unwrap().tenant.as_str(), "acme");
@@ -70,7 +86,10 @@ fn expired_keys_are_refused_as_expired_only_with_their_secret() {
     let expiring = Key { expires_unix_ms: Some(UnixMs(1_001)).into(), ..key(1, "acme") };
     let (table, _) = table([tenant("acme", None), stored(Resource::Key(expiring))]);
     assert!(table.owner(&api_key(1), NOW).is_ok());
-    assert_eq!(table.owner(&api_key(1), UnixMs(1_001)).unwrap_err(), KeyRefused::Expired);
+    assert_eq!(
+        table.owner(&api_key(1), UnixMs(1_001)).unwrap_err(),
+        KeyRefused::Expired("acme".parse().unwrap())
+    );
     let guessed = ApiKey::from_random([1; 10], [2; 32]);
     assert_eq!(table.owner(&guessed, UnixMs(1_001)).unwrap_err(), KeyRefused::Unknown);
 }

@@ -53,6 +53,19 @@ async fn a_request_that_fails_where_others_do_not_is_at_fault() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_has_lost_its_model_does_not_blame_the_client() {
+    let (world, server) = world().await;
+    server.will(std::iter::repeat_n(Reply::json(404, "", r#"{"error":"The model `m` does not exist."}"#), 9));
+    let got = world.ask("").await;
+    assert!(got.status == 404 && got.body.contains("model_not_found"), "{got:?}");
+    let counted = r#"rhumb_edge_failures_total{code="upstream_failed",fault="engine"} 1"#;
+    kit::eventually("it counts against the objective", async || {
+        world.admin("/metrics").await.body.contains(counted)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_temporary_error_of_one_server_is_nobodys_fault() {
     let (world, server) = world().await;
     for _ in 0..4 {

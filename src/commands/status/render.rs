@@ -2,7 +2,7 @@
 
 use crate::commands::hosts;
 use operator::moment;
-use operator::status::{Job, Server, State, Status, Voter};
+use operator::status::{Finding, Job, Server, State, Status, Voter};
 use sandbox::status::Status as SandboxStatus;
 use terminal::table::{printable, table};
 use types::admin::fleet::{ModelPlan, RegionPlan};
@@ -46,6 +46,7 @@ pub fn cluster(status: &Status, own_certificate_end: UnixMs) -> String {
         fetches(&status.fetches),
         section(["DRAINED", "UNTIL", "REASON"], drains),
         Some(summary(status).join("\n") + "\n"),
+        findings(&status.findings),
     ])
 }
 
@@ -83,7 +84,19 @@ pub fn sandbox(SandboxStatus { cluster, regions }: &SandboxStatus) -> String {
         fetches(&cluster.fetches),
         jobs(cluster.jobs.iter().filter(|job| job.failures > 0)),
         Some(format!("The control plane {control_plane}.\n{note}")),
+        findings(&cluster.findings),
     ])
+}
+
+/// Each with what to do about it.
+pub fn findings(findings: &[Finding]) -> Option<String> {
+    let lines = |Finding { is_fault, problem, next, since_unix_ms, .. }: &Finding| {
+        let since =
+            since_unix_ms.map(|since| format!("  since: {} UTC\n", moment::exact(since))).unwrap_or_default();
+        let severity = if *is_fault { "fault" } else { "warning" };
+        format!("{severity}: {}\n{since}  next: {}\n", printable(problem), printable(next))
+    };
+    (!findings.is_empty()).then(|| findings.iter().map(lines).collect())
 }
 
 fn voters(voters: &[Voter]) -> Option<String> {

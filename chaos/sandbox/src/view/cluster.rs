@@ -43,7 +43,7 @@ impl Remote {
         self.cluster = operator::context::open(&self.file).unwrap_or_else(|_| self.cluster.clone());
         let pages =
             async { (explain::ask_edges(&self.cluster, TRAFFIC_PATH, None).await, self.began.elapsed()) };
-        let (mut cluster, (pages, at)) = tokio::join!(status::read(&self.cluster), pages);
+        let (mut cluster, (pages, at)) = tokio::join!(status::read_without_advice(&self.cluster), pages);
         if cluster.revision.is_none() {
             // The operator's certificate may be the cause.
             cluster

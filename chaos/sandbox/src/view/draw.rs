@@ -5,9 +5,10 @@ use crate::view::frame::{Frame, Region, Voter};
 use crate::view::links;
 use crate::view::measure::EdgeState;
 use operator::moment::time_of_day;
-use operator::status::State;
+use operator::status::{Finding, State};
 use ratatui::text::{Line, Span};
 use std::collections::VecDeque;
+use terminal::table::printable;
 use types::UnixMs;
 
 /// The latest events, oldest first.
@@ -27,6 +28,10 @@ impl Events {
 pub fn draw(frame: &Frame, events: &Events, width: usize, height: usize) -> Vec<Line<'static>> {
     let mut lines = vec![Line::default(), head(frame)];
     lines.extend(columns::lines(regions(&frame.regions), width));
+    if !frame.findings.is_empty() {
+        lines.push(Line::default());
+        lines.extend(findings(&frame.findings));
+    }
     let left = height.saturating_sub(lines.len());
     let known = frame.links.as_deref().unwrap_or_default();
     // On a small terminal, links and events share the room. Each has a blank line above.
@@ -61,6 +66,16 @@ fn head(frame: &Frame) -> Line<'static> {
     let mut spans = vec![time, plain("  ")];
     spans.extend(control_plane);
     Line::from(spans)
+}
+
+fn findings(all: &[Finding]) -> impl Iterator<Item = Line<'static>> {
+    let line = |Finding { is_fault, problem, since_unix_ms, .. }: &Finding| {
+        let since = since_unix_ms.map(|since| format!(" since {}", time_of_day(since))).unwrap_or_default();
+        let severity = if *is_fault { bad("fault") } else { worse("warning") };
+        Line::from(vec![severity, faint(since), plain(format!(": {}", printable(problem)))])
+    };
+    let more = (all.len() > FINDINGS_MAX).then(|| format!("`rhumb doctor` lists all {}", all.len()));
+    all.iter().take(FINDINGS_MAX).map(line).chain(more.map(|more| faint(more).into()))
 }
 
 fn regions(regions: &[Region]) -> Vec<Column> {
@@ -152,6 +167,7 @@ fn event_line(at: UnixMs, event: &str) -> Line<'static> {
 pub const UNKNOWN: &str = "-";
 /// Older events are not worth the room.
 const EVENTS_MAX: usize = 4;
+const FINDINGS_MAX: usize = 4;
 
 #[cfg(test)]
 mod tests {

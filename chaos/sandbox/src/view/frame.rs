@@ -4,7 +4,7 @@ use crate::link;
 use crate::status::RegionStatus;
 use crate::view::measure::{EdgeState, Measurement};
 use chaos::network::LinkReport;
-use operator::status::State;
+use operator::status::{Finding, State};
 use operator::traffic::{Counters, Counts, Reading};
 use serde::Serialize;
 use std::time::Duration;
@@ -22,6 +22,8 @@ pub struct Frame {
     pub regions: Vec<Region>,
     /// Null for a cluster, and if `up` does not respond.
     pub links: Option<Vec<Link>>,
+    /// Those of `rhumb status`.
+    pub findings: Vec<Finding>,
     /// Changes since the last frame, as sentences.
     pub events: Vec<String>,
     /// Why the status is incomplete.
@@ -114,6 +116,7 @@ impl Frame {
             leader,
             revision: measurement.status.cluster.revision,
             links,
+            findings: measurement.status.cluster.findings,
             events: Vec::new(),
             error: measurement.status.cluster.errors.into_iter().next(),
             taken: measurement.at,

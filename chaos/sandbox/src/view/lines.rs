@@ -4,7 +4,9 @@ use crate::link;
 use crate::view::draw::UNKNOWN;
 use crate::view::frame::{Frame, Link, Region};
 use operator::moment::time_of_day;
+use operator::status::Finding;
 use std::fmt::{Display, Write};
+use terminal::table::printable;
 
 pub fn lines(frame: &Frame) -> String {
     let time = time_of_day(frame.at_ms);
@@ -15,6 +17,11 @@ pub fn lines(frame: &Frame) -> String {
     }
     let (leader, revision) = (known(frame.leader.as_ref()), known(frame.revision));
     line(format!("control-plane leader={leader} revision={revision}"));
+    for Finding { is_fault, problem, since_unix_ms, .. } in &frame.findings {
+        let (severity, since) =
+            (if *is_fault { "fault" } else { "warning" }, known(since_unix_ms.map(time_of_day)));
+        line(format!("{severity} since={since} {}", printable(problem)));
+    }
     frame.regions.iter().for_each(|region| line(region_line(region)));
     frame.links.iter().flatten().for_each(|link| line(link_line(link)));
     text

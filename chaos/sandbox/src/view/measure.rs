@@ -6,13 +6,13 @@
 use crate::control::{self, ControlError, Question, Reply};
 use crate::layout::{Host, Layout, Role};
 use crate::paths::Paths;
-use crate::replicas;
 use crate::status::{Probed, Status};
 use crate::view::metrics::total;
+use crate::{firsthand, replicas};
 use chaos::network::{LinkReport, Network};
 use futures_util::future::join_all;
 use http::StatusCode;
-use operator::status::Status as ClusterStatus;
+use operator::status::{Finding, Status as ClusterStatus};
 use outbound::probe::{self, ProbeError};
 use serde::Serialize;
 use std::time::{Duration, Instant};
@@ -77,16 +77,22 @@ impl Instruments {
 
     /// Fails if the sandbox has stopped.
     pub async fn measure(&mut self) -> Result<Measurement, ControlError> {
-        let (regions, links) = tokio::join!(join_all(self.layout.hosts().map(region)), self.links());
+        let firsthand = timeout(RESPONSE_TIMEOUT, firsthand::ask(&self.layout, &self.paths));
+        let (regions, links, firsthand) =
+            tokio::join!(join_all(self.layout.hosts().map(region)), self.links(), firsthand);
         let links = links?;
         let voters = || regions.iter().filter_map(|region| region.voter.as_ref());
         // A previous leader that was cut off still names itself, in an older term.
-        let leader = voters().max_by_key(|it| (it.term, it.leads.is_some())).and_then(|it| it.leads.clone());
+        let newest = voters().max_by_key(|it| (it.term, it.leads.is_some()));
+        let leader = newest.and_then(|it| it.leads.clone());
+        let findings =
+            firsthand.unwrap_or_default().merge(newest.map(|it| it.findings.clone()).unwrap_or_default());
         let revision = voters().map(|voter| voter.revision).max();
         if leader.is_some() {
             self.read_drains(revision).await;
         }
-        let cluster = ClusterStatus { leader, revision, drains: self.drains.clone(), ..Default::default() };
+        let cluster =
+            ClusterStatus { leader, revision, drains: self.drains.clone(), findings, ..Default::default() };
         let edges = regions.iter().map(|region| region.edge).collect();
         let traffic = regions.iter().filter_map(|region| region.traffic.clone()).collect();
         Ok(Measurement {
@@ -140,6 +146,7 @@ struct VoterMeasurement {
     revision: u64,
     /// Its region, if it leads.
     leads: Option<RegionName>,
+    findings: Vec<Finding>,
 }
 
 async fn region(host: Host) -> RegionMeasurement {
@@ -147,8 +154,9 @@ async fn region(host: Host) -> RegionMeasurement {
     let agent = async { timeout(RESPONSE_TIMEOUT, replicas::fetch(&host)).await.ok()?.ok() };
     let voter = async {
         let admin = host.voter.map(|_| admin(Role::ControlPlane))?;
-        let (ready, page) = tokio::join!(page(admin, "/readyz"), page(admin, "/metrics"));
-        Some((ready.is_ok(), page.ok()?))
+        let (ready, findings, page) =
+            tokio::join!(page(admin, "/readyz"), page(admin, "/findings"), page(admin, "/metrics"));
+        Some((ready.is_ok(), findings.unwrap_or_default(), page.ok()?))
     };
     let edge =
         async { tokio::join!(page(admin(Role::Edge), "/readyz"), page(admin(Role::Edge), TRAFFIC_PATH)) };
@@ -159,13 +167,14 @@ async fn region(host: Host) -> RegionMeasurement {
         Err(NoPage::Late) => EdgeState::Hangs,
         Err(NoPage::Unreachable) => EdgeState::Down,
     };
-    let is_voter_ready = voter.as_ref().is_some_and(|(ready, _)| *ready);
-    let voter = voter.map(|(_, page)| {
+    let is_voter_ready = voter.as_ref().is_some_and(|(ready, ..)| *ready);
+    let voter = voter.map(|(_, findings, page)| {
         let number = |name| total(&page, name).unwrap_or(0);
         VoterMeasurement {
             term: number("rhumb_control_plane_term"),
             revision: number("rhumb_control_plane_revision"),
             leads: (number("rhumb_control_plane_leader") == 1).then(|| host.region.clone()),
+            findings: serde_json::from_str(&findings).unwrap_or_default(),
         }
     });
     let key = NodeKey { region: host.region.clone(), node: host.process(Role::Edge) };

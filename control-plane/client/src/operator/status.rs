@@ -7,17 +7,16 @@ use futures_util::future::join_all;
 use identity::{Name, Role};
 use proto::signal::NodeReport;
 use proto::v1;
-use proto::v1::fleet_client::FleetClient;
 use proto::v1::servers_client::ServersClient;
 use proto::v1::signal_client::SignalClient;
 use proto::v1::subscriber_message::Message;
 use proto::v1::update::Content;
 use proto::v1::watch_client::WatchClient;
+use serde::de::DeserializeOwned;
 use std::time::Duration;
 use tokio::time::timeout;
 use tonic::Status;
 use types::ServerStatus;
-use types::fleet::NodeFetch;
 use types::intent::{Kind, Stored};
 
 /// A voter that was asked for its status.
@@ -69,13 +68,9 @@ impl AskedVoter {
         timeout(RESPONSE_TIMEOUT, snapshot).await.unwrap_or_else(|_| Err(too_late()))
     }
 
-    /// The files that agents wait for or have prefetched, as this voter has heard.
-    pub async fn fetches(&self) -> Result<Vec<NodeFetch>, Status> {
-        let mut client = FleetClient::new(self.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let shown =
-            timeout(RESPONSE_TIMEOUT, client.show(v1::ShowFleetRequest { what: "fetches".to_owned() })).await;
-        let json = shown.unwrap_or_else(|_| Err(too_late()))?.into_inner().json;
-        proto::json::parse("fetches", &json).map_err(|bad| Status::internal(bad.to_string()))
+    /// One part of what this voter has heard, such as `fetches`, `capacity` or `findings`.
+    pub async fn show<T: DeserializeOwned>(&self, what: &str) -> Result<T, Status> {
+        super::fleet::show(self.channel.clone(), what, "").await
     }
 
     /// The latest load reports of all nodes, as this voter has heard them.

@@ -1,60 +1,146 @@
-//! Models with the planner's reasons and their headroom, and rollouts with their evidence.
+//! Models: where each runs, however it got there, and how well.
 
-use super::READ_TIMEOUT;
+use super::past::{self, Chart, Period};
+use super::situation::Situation;
+use super::{READ_TIMEOUT, Search};
 use crate::Console;
+use crate::knowledge::Selection;
 use crate::login::Visitor;
-use axum::extract::State;
+use axum::extract::{Path, Query, State};
 use axum::response::Response;
 use minijinja::value::Serde;
 use minijinja::{Value, context};
+use operator::history::Split;
 use operator::resources::{all, find};
-use operator::{Resources, rollout, version};
+use operator::status::{self, Finding, Status};
+use operator::{Resources, version};
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use types::intent::{Deployment, Model, ResourceId};
+use types::intent::{Deployment, Model, Node, ResourceId};
+use types::{ModelName, NodeKey, RegionName};
 
-pub(crate) async fn models(State(console): State<Arc<Console>>, visitor: Visitor) -> Response {
-    let knowledge = &console.knowledge;
-    let (layout, status, headroom) = tokio::join!(
-        knowledge.layout(READ_TIMEOUT),
-        knowledge.status(READ_TIMEOUT),
-        knowledge.headroom(READ_TIMEOUT)
-    );
-    let nothing = Resources::new();
-    let known = layout.value().unwrap_or(&nothing);
-    let model = |(Model { name, .. }, _): (&Model, _)| {
-        let deployment = find::<Deployment>(known, &ResourceId::Deployment(name.clone()));
-        let plans = status.value().into_iter().flat_map(|it| &it.plans).filter(|plan| plan.model == *name);
-        let plans = plans.map(|plan| {
-            context! { label => plan.version.map(|it| version::label(known, it)), ..Value::from(Serde(plan)) }
-        });
-        context! {
-            name => name.as_str(),
-            version => deployment.map(|it| version::label(known, it.served_version())),
-            engine => deployment.map(|it| Value::from(Serde(it.engine.kind))),
-            placements => Serde(deployment.map(|it| &it.placements)),
-            plans => Vec::from_iter(plans),
-            headroom => Serde(Vec::from_iter(headroom.rows().iter().filter(|row| row.model == *name))),
-        }
-    };
-    let content = context! { models => Vec::from_iter(all(known).map(model)) };
-    console.page("models.html", &visitor, &[&layout.staleness, &status.staleness], content)
+/// Where models run.
+struct Layout<'a> {
+    known: &'a Resources,
+    status: &'a Status,
+    servers: BTreeMap<&'a ModelName, Vec<&'a NodeKey>>,
 }
 
-pub(crate) async fn rollouts(State(console): State<Arc<Console>>, visitor: Visitor) -> Response {
-    let seen = console.knowledge.rollouts(READ_TIMEOUT).await;
-    let mut rows = Vec::from_iter(seen.rows());
-    rows.sort_by_key(|row| std::cmp::Reverse((row.rollout.is_active(), row.rollout.started_unix_ms)));
-    let row = |row: &rollout::Row| {
-        let rollout = &row.rollout;
-        let shares = rollout
-            .regions
-            .iter()
-            .map(|it| context! { region => it.as_str(), percent => rollout.percent(it) });
+pub(crate) async fn list(
+    State(console): State<Arc<Console>>,
+    visitor: Visitor,
+    Query(search): Query<Search>,
+    Query(period): Query<Period>,
+) -> Response {
+    let (knowledge, everything) = (&console.knowledge, Selection::default());
+    let (known, Situation { status, findings, .. }, series) = tokio::join!(
+        knowledge.layout(READ_TIMEOUT),
+        Situation::read(&console, READ_TIMEOUT),
+        knowledge.series(READ_TIMEOUT, period, &everything, Some(Split::Model)),
+    );
+    let (nothing, unknown) = (Resources::new(), Status::default());
+    let layout = Layout::new(known.value().unwrap_or(&nothing), status.value().unwrap_or(&unknown));
+    let models = all::<Model>(layout.known).map(|(model, _)| &model.name);
+    let mut models = Vec::from_iter(models.filter(|name| search.matches(name.as_str())));
+    models.sort_by_key(|name| !about(&findings, name).any(|finding| finding.is_fault));
+    let row = |name: &ModelName| {
         context! {
-            is_active => rollout.is_active(), stages => rollout.stages(), shares => Vec::from_iter(shares),
-            ..Value::from(Serde(row))
+            finding => Serde(about(&findings, name).next()),
+            totals => series.value().map(|series| past::totals(series, name.as_str())),
+            ..layout.summary(name)
         }
     };
-    let content = context! { rollouts => Vec::from_iter(rows.into_iter().map(row)) };
-    console.page("rollouts.html", &visitor, &[&seen.staleness], content)
+    let content = context! { models => Serde(search.paged(models, row)), period => period.links() };
+    console.page("models.html", &visitor, &[&known.staleness, &status.staleness], content)
+}
+
+pub(crate) async fn show(
+    State(console): State<Arc<Console>>,
+    visitor: Visitor,
+    Path(name): Path<String>,
+    Query(search): Query<Search>,
+    Query(period): Query<Period>,
+) -> Response {
+    let missing = || console.missing(&visitor, format!("the cluster has no model {name}"));
+    let Ok(name) = name.parse::<ModelName>() else { return missing() };
+    let (knowledge, only) = (&console.knowledge, Selection { model: Some(name.clone()), region: None });
+    let (known, Situation { status, findings, .. }, headroom, by_region, past) = tokio::join!(
+        knowledge.layout(past::READ_TIMEOUT),
+        Situation::read(&console, READ_TIMEOUT),
+        knowledge.headroom(READ_TIMEOUT),
+        knowledge.series(READ_TIMEOUT, period, &only, Some(Split::Region)),
+        console.past(visitor.timeout_for_plots(), period, &only, &Chart::ALL),
+    );
+    let (nothing, unknown) = (Resources::new(), Status::default());
+    let layout = Layout::new(known.value().unwrap_or(&nothing), status.value().unwrap_or(&unknown));
+    if known.staleness.is_none() && !layout.known.contains_key(&ResourceId::Model(name.clone())) {
+        return missing();
+    }
+    let plans = layout.status.plans.iter().filter(|plan| plan.model == name).map(|plan| {
+        context! { label => plan.version.map(|it| version::label(layout.known, it)), ..Value::from(Serde(plan)) }
+    });
+    let mut nodes = Vec::from_iter(layout.nodes(&name).filter(|it| search.matches(&it.name.to_string())));
+    nodes.sort_by_key(|node| !node.state.is_fault());
+    let node = |node: &status::Node| context! { server => Serde(layout.status.server(&node.name)), ..Value::from(Serde(node)) };
+    let content = context! {
+        problems => Serde(Vec::from_iter(about(&findings, &name))),
+        nodes => Serde(search.paged(nodes, node)),
+        plans => Vec::from_iter(plans),
+        headroom => Serde(Vec::from_iter(headroom.rows().iter().filter(|row| row.model == name))),
+        by_region => by_region.value().map(past::all_totals),
+        past,
+        ..layout.summary(&name)
+    };
+    console.page("model.html", &visitor, &[&known.staleness, &status.staleness], content)
+}
+
+impl<'a> Layout<'a> {
+    fn new(known: &'a Resources, status: &'a Status) -> Self {
+        let mut servers: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (node, _) in all::<Node>(known) {
+            let models = node.server().into_iter().flat_map(|server| &server.models);
+            models.for_each(|model| servers.entry(model).or_default().push(&node.key));
+        }
+        Self { known, status, servers }
+    }
+
+    fn summary(&self, name: &ModelName) -> Value {
+        let (deployment, servers) =
+            (self.deployment(name), self.servers.get(name).map_or(&[][..], Vec::as_slice));
+        let mut regions =
+            Vec::from_iter(deployment.into_iter().flat_map(Deployment::regions).map(RegionName::as_str));
+        regions.extend(servers.iter().map(|server| server.region.as_str()));
+        regions.sort_unstable();
+        regions.dedup();
+        let plans = || self.status.plans.iter().filter(|plan| plan.model == *name);
+        context! {
+            name => name.as_str(),
+            regions => Serde(regions),
+            version => deployment.map(|it| version::label(self.known, it.served_version())),
+            engine => deployment.map(|it| Value::from(Serde(it.engine.kind))),
+            wanted => plans().next().map(|_| plans().map(|plan| plan.wanted).sum::<u32>()),
+            serving => plans().flat_map(|plan| &plan.regions).map(|it| it.serving).sum::<u32>(),
+            servers => servers.len(),
+            first_server => servers.first().map(ToString::to_string),
+        }
+    }
+
+    /// Its servers, and the agents that run it on each node. The planner's replicas are in its plans.
+    fn nodes(&self, name: &ModelName) -> impl Iterator<Item = &'a status::Node> {
+        let (deployment, servers) = (self.deployment(name), self.servers.get(name));
+        self.status.nodes.iter().flatten().filter(move |node| match self.status.server(&node.name) {
+            Some(_) => servers.is_some_and(|servers| servers.contains(&&node.name)),
+            None => deployment
+                .and_then(|it| it.placement(&node.name.region))
+                .is_some_and(|it| it.replicas_per_node > 0),
+        })
+    }
+
+    fn deployment(&self, name: &ModelName) -> Option<&'a Deployment> {
+        find(self.known, &ResourceId::Deployment(name.clone()))
+    }
+}
+
+fn about<'a>(findings: &'a [Finding], model: &ModelName) -> impl Iterator<Item = &'a Finding> {
+    findings.iter().filter(move |finding| past::model_of(finding) == Some(model.as_str()))
 }

@@ -1,8 +1,10 @@
 //! One region: its problems, nodes, GPUs, hosts, and replicas with the planner's reasons.
 
-use super::overview::Situation;
+use super::past::{Chart, Period};
+use super::situation::Situation;
 use super::{READ_TIMEOUT, Search};
 use crate::Console;
+use crate::knowledge::Selection;
 use crate::login::Visitor;
 use axum::extract::{Path, Query, State};
 use axum::response::Response;
@@ -11,7 +13,6 @@ use minijinja::{Value, context};
 use operator::status::{Node, Status};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 use types::intent::DrainScope;
 
 pub(crate) async fn show(
@@ -19,10 +20,14 @@ pub(crate) async fn show(
     visitor: Visitor,
     Path(name): Path<String>,
     Query(search): Query<Search>,
+    Query(period): Query<Period>,
 ) -> Response {
-    let Situation { status: seen, rates, regions, mut problems } =
-        Situation::read(&console, READ_TIMEOUT).await;
-    let (capacity, unknown) = (console.knowledge.capacity(Duration::ZERO).await, Status::default());
+    let (here, unknown) = (Selection { model: None, region: name.parse().ok() }, Status::default());
+    let (Situation { status: seen, rates, regions, findings: mut problems }, capacity, past) = tokio::join!(
+        Situation::read(&console, READ_TIMEOUT),
+        console.knowledge.capacity(READ_TIMEOUT),
+        console.past(READ_TIMEOUT, period, &here, &[Chart::Requests, Chart::FirstToken]),
+    );
     let Some(region) = regions.iter().find(|region| region.name.as_str() == name) else {
         return match seen.staleness {
             None => console.missing(&visitor, format!("the cluster has no region {name}")),
@@ -30,7 +35,7 @@ pub(crate) async fn show(
         };
     };
     let (name, status) = (&region.name, seen.value().unwrap_or(&unknown));
-    problems.retain(|problem| problem.finding.region.as_ref() == Some(name));
+    problems.retain(|problem| problem.region.as_ref() == Some(name));
     problems.truncate(LISTED_MAX);
     let drained = BTreeSet::from_iter(status.drains.iter().flatten().map(|drain| &drain.scope));
     let hosts = BTreeMap::from_iter(status.hosts.0.iter().map(|host| (&host.name, host)));
@@ -59,6 +64,7 @@ pub(crate) async fn show(
         region => Serde(region),
         is_drained => drained.contains(&DrainScope::Region(name.clone())),
         problems => Serde(problems),
+        past,
         served => rates.now.served(name),
         has_leader => status.leader.is_some(),
         nodes => Serde(search.paged(nodes, node)),

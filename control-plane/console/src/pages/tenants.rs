@@ -1,5 +1,8 @@
 //! Tenants, with their limits, keys, usage and cost.
 
+pub(crate) mod over_time;
+
+use super::past::Period;
 use super::{READ_TIMEOUT, Search, with_status};
 use crate::Console;
 use crate::edit::status_of;
@@ -61,6 +64,7 @@ pub(crate) async fn show(
     visitor: Visitor,
     Path(name): Path<TenantName>,
     Query(search): Query<Search>,
+    Query(period): Query<Period>,
 ) -> Response {
     let cluster = console.site.cluster(None);
     let by = |dimension| {
@@ -70,12 +74,13 @@ pub(crate) async fn show(
         );
         async move { timeout(USAGE_TIMEOUT, usage::report(cluster, &query)).await.ok()?.ok() }
     };
-    let (customers, met, models, days, by_key) = tokio::join!(
+    let (customers, met, models, days, by_key, past) = tokio::join!(
         console.knowledge.customers(USAGE_TIMEOUT),
         console.knowledge.limits_met(READ_TIMEOUT),
         by(Dimension::Model),
         by(Dimension::Day),
-        by(Dimension::Key)
+        by(Dimension::Key),
+        over_time::plots(&console, visitor.timeout_for_plots(), &name, period)
     );
     let found = customers
         .value()
@@ -110,6 +115,7 @@ pub(crate) async fn show(
         used_by_key => Serde(used),
         models => Serde(models),
         days => Serde(days),
+        past,
     };
     console.page("tenant.html", &visitor, &[&customers.staleness], content)
 }

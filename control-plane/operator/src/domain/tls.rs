@@ -82,7 +82,7 @@ pub(crate) fn findings(known: &Resources, now: UnixMs) -> Vec<Finding> {
             let problem = format!("the order of a certificate for {name} has failed: {problem}");
             found.push(Finding {
                 is_fault: is_expired || ends_unix_ms.is_none(),
-                ..Finding::warning(problem, next)
+                ..Finding::warning(problem, next).about("order", &name)
             });
         }
         let Some(certificate) = find::<Certificate>(known, &ResourceId::Certificate(name.clone())) else {
@@ -99,7 +99,10 @@ pub(crate) fn findings(known: &Resources, now: UnixMs) -> Vec<Finding> {
                 Some(_) => "`rhumb tls list` shows why it was not renewed",
                 None => "replace it with `rhumb tls add`, or remove it with `rhumb tls remove`",
             };
-            found.push(Finding { is_fault: is_expired, ..Finding::warning(problem, next) });
+            found.push(Finding {
+                is_fault: is_expired,
+                ..Finding::warning(problem, next).about("public-certificate", &name)
+            });
         }
     }
     found

@@ -21,15 +21,23 @@ pub(super) fn findings(known: &Resources, hosts: &Hosts) -> Vec<Finding> {
         let own =
             edges.iter().filter(|(host, _)| allowed.is_none_or(|allowed| allowed.contains(&host.region)));
         match Vec::from_iter(BTreeSet::from_iter(own.map(|(_, address)| address.port())))[..] {
-            [] => found.push(Finding::fault(
-                format!("{name} has no address, because its regions have no edge"),
-                "add an edge there, or change the name with `rhumb domain setup --residency`",
-            )),
+            [] => found.push(
+                Finding::fault(
+                    format!("{name} has no address, because its regions have no edge"),
+                    "add an edge there, or change the name with `rhumb domain setup --residency`",
+                )
+                .about("domain", &name),
+            ),
             [_] => {}
-            ref ports => found.push(Finding::fault(
-                format!("{name} leads to edges with different ports, {ports:?}, but a client's URL has one"),
-                "`rhumb domain show` lists them; give all the same `tls.listen` or `public_port`",
-            )),
+            ref ports => found.push(
+                Finding::fault(
+                    format!(
+                        "{name} leads to edges with different ports, {ports:?}, but a client's URL has one"
+                    ),
+                    "`rhumb domain show` lists them; give all the same `tls.listen` or `public_port`",
+                )
+                .about("domain", &name),
+            ),
         }
     }
     let servers = Vec::from_iter(frontends.iter().filter(|it| !it.dns.is_empty()));
@@ -38,7 +46,17 @@ pub(super) fn findings(known: &Resources, hosts: &Hosts) -> Vec<Finding> {
         && !only.dns.iter().all(|address| address.ip().is_loopback())
     {
         let next = "add another in a different region, with `rhumb invite --roles dns`";
-        found.push(Finding::warning(format!("the only name server is that on {}", only.host), next));
+        found.push(
+            Finding::warning(format!("the only name server is that on {}", only.host), next)
+                .about("few-name-servers", ""),
+        );
+    }
+    let runs = |role| hosts.processes().any(|(_, process)| process.role == role);
+    if let Some(first) = servers.first().filter(|_| !runs(Role::Dns) && runs(Role::Edge)) {
+        let next = format!("run `rhumb doctor` on their hosts, such as {}", first.host);
+        let finding =
+            Finding::fault("no name server runs or reaches a voter, so names may not resolve", next);
+        found.push(finding.about("name-servers", "").in_region(&first.host.region));
     }
     for (row, edge) in hosts.processes().filter(|(_, process)| process.role == Role::Edge) {
         let is_taken = |(host, address): &&(&types::NodeKey, SocketAddr)| {
@@ -54,6 +72,7 @@ pub(super) fn findings(known: &Resources, hosts: &Hosts) -> Vec<Finding> {
                 problem,
                 "correct `public_addresses` of one of them; an address belongs to one region",
             )
+            .about("address", &row.name)
         }));
     }
     found

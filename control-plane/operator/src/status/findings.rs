@@ -1,60 +1,29 @@
 //! What is wrong with a cluster, and what to do about it. Pure.
 
-use super::{Job, Node, State, Status, Voter, planned};
+use super::{Finding, Job, Node, Region, State, Status, Voter, planned};
 use crate::hosts::{Hosts, Row};
 use crate::moment::shown;
-use schemars::JsonSchema;
-use serde::Serialize;
 use std::collections::BTreeSet;
 use std::time::Duration;
-use types::access::Role;
+use types::access::{ApprovalRequest, Role};
+use types::admin::fleet::GpuFault;
 use types::fleet::{FetchState, NodeFetch};
-use types::{NodeKey, RegionName, UnixMs, VOTERS_RTT_MAX};
+use types::intent::{Drain, DrainScope};
+use types::{NodeKey, UnixMs, VOTERS_RTT_MAX};
 
-/// Something that needs an operator's attention.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
-pub struct Finding {
-    /// False for a warning: something that will be a fault later.
-    pub is_fault: bool,
-    /// What is wrong, for people to read.
-    pub problem: String,
-    /// What to do about it.
-    pub next: String,
-    /// The region whose processes it is about, if there is one.
-    #[serde(skip)]
-    pub region: Option<RegionName>,
+/// `None` if the disk has enough space.
+pub fn check_disk(host: &str, free_bytes: u64) -> Option<Finding> {
+    let problem = format!("the disk of {host} has {} MB left", free_bytes / 1_000_000);
+    let next = "free some space there; a voter exits when its disk is full, and systemd starts it again";
+    let finding = Finding { is_fault: free_bytes < FREE_BYTES_MIN, ..Finding::warning(problem, next) };
+    (free_bytes < FREE_BYTES_LOW).then_some(finding.about("disk", host))
 }
 
-impl Finding {
-    pub fn fault(problem: impl Into<String>, next: impl Into<String>) -> Self {
-        Self { is_fault: true, problem: problem.into(), next: next.into(), region: None }
-    }
-
-    pub fn warning(problem: impl Into<String>, next: impl Into<String>) -> Self {
-        Self { is_fault: false, ..Self::fault(problem, next) }
-    }
-
-    #[must_use]
-    pub fn in_region(self, region: &RegionName) -> Self {
-        Self { region: Some(region.clone()), ..self }
-    }
-
-    /// `None` if the disk has enough space.
-    pub fn from_disk(host: &str, free_bytes: u64) -> Option<Self> {
-        let problem = format!("the disk of {host} has {} MB left", free_bytes / 1_000_000);
-        let next = "free some space there; a voter exits when its disk is full, and systemd starts it again";
-        let finding = Self { is_fault: free_bytes < FREE_BYTES_MIN, ..Self::warning(problem, next) };
-        (free_bytes < FREE_BYTES_LOW).then_some(finding)
-    }
-
-    /// `None` if the clock is close enough to that of a voter.
-    pub fn from_clock(host: &str, ahead_ms: i64) -> Option<Self> {
-        let problem = format!("the clock of {host} is {} that of a voter", clock_offset(ahead_ms)?);
-        Some(Self::fault(
-            problem,
-            "correct the one that is wrong, for example with `timedatectl set-ntp true`",
-        ))
-    }
+/// `None` if the clock is close enough to that of a voter.
+pub fn check_clock(host: &str, ahead_ms: i64) -> Option<Finding> {
+    let problem = format!("the clock of {host} is {} that of a voter", clock_offset(ahead_ms)?);
+    let next = "correct the one that is wrong, for example with `timedatectl set-ntp true`";
+    Some(Finding::fault(problem, next).about("clock", host))
 }
 
 /// `60 minutes behind`, if a clock is too far from that of a voter.
@@ -67,20 +36,24 @@ pub fn clock_offset(ahead_ms: i64) -> Option<String> {
 }
 
 pub(super) fn all(status: &Status, explained: &BTreeSet<NodeKey>, now: UnixMs) -> Vec<Finding> {
-    let mut found = check_hosts(&status.hosts, now);
-    found.extend(check_voters(status));
+    let mut found = check_regions(status.regions.as_deref().unwrap_or_default());
+    found.extend(check_hosts(&status.hosts, now));
+    found.extend(check_voters(status, now));
     let faulty =
         status.nodes.iter().flatten().filter(|node| node.state.is_fault() && !explained.contains(&node.name));
-    found.extend(faulty.map(|node| node_finding(status, node).in_region(&node.name.region)));
+    found.extend(faulty.map(|node| node_finding(status, node, now).in_region(&node.name.region)));
     for server in status.servers.iter().map(|it| &it.status).filter(|it| !it.losses.is_empty()) {
         let (node, losses) = (&server.node, server.losses.join("; "));
         let next = format!(
             "`rhumb node test {node}` names what it lacks; then run `rhumb node forget {node}`, or pin the quirks to accept them"
         );
-        found.push(Finding::warning(
-            format!("server {node} rejects some requests, so edges change those for {losses}"),
-            next,
-        ));
+        found.push(
+            Finding::warning(
+                format!("server {node} rejects some requests, so edges change those for {losses}"),
+                next,
+            )
+            .about("lessons", node),
+        );
     }
     found.extend(status.plans.iter().flat_map(planned::findings));
     let failed: Vec<_> = status.fetches.iter().filter(|it| it.fetch.state == FetchState::Failed).collect();
@@ -92,44 +65,97 @@ pub(super) fn all(status: &Status, explained: &BTreeSet<NodeKey>, now: UnixMs) -
         };
         let problem = format!("{node} lacks the files of version {} of {}{others}", fetch.label, fetch.model);
         Finding::warning(problem, "fix the cause that `rhumb status` names; agents keep trying")
+            .about("files", &fetch.model)
     }));
     found.extend(status.jobs.iter().filter(|job| job.failures > 0).map(|Job { name, result, .. }| {
         Finding::warning(
             format!("the leader's job {name} failed: {result}"),
             "fix the cause; the job is retried",
         )
+        .about("job", name)
     }));
+    found.extend(status.drains.iter().flatten().map(drain_finding));
     found
 }
 
-fn check_voters(Status { voters, cluster, version, .. }: &Status) -> Vec<Finding> {
-    let mut found: Vec<Finding> = voters.iter().filter_map(check_voter).collect();
+fn check_regions(regions: &[Region]) -> Vec<Finding> {
+    let is_out = |region: &Region| matches!(region.state, State::Down | State::Drained);
+    let none = (!regions.is_empty() && regions.iter().all(is_out)).then(|| {
+        Finding::fault("no region accepts requests", "each is down or drained, as follows")
+            .about("regions", "")
+    });
+    let down = regions.iter().filter(|region| region.state == State::Down).map(|Region { name, .. }| {
+        let next = format!("`rhumb headroom --without {name}` shows whether the others carry its load");
+        Finding::fault(format!("region {name} is down"), next)
+            .about("region", name)
+            .in_region(name)
+            .helped_by(DrainScope::Region(name.clone()))
+    });
+    none.into_iter().chain(down).collect()
+}
+
+fn drain_finding(Drain { scope, reason, until_unix_ms }: &Drain) -> Finding {
+    let (noun, region) = match scope {
+        DrainScope::Region(region) => ("region", region),
+        DrainScope::Node(node) => ("node", &node.region),
+    };
+    let until = until_unix_ms.map(|until| format!(" until {}", shown(until))).unwrap_or_default();
+    let problem =
+        format!("{noun} {scope} is drained{until}{}{reason}", if reason.is_empty() { "" } else { ": " });
+    Finding::warning(problem, format!("`rhumb {noun} undrain {scope}` ends that"))
+        .about("drain", scope)
+        .in_region(region)
+}
+
+pub(super) fn gpu_finding(GpuFault { node, gpu, problem }: &GpuFault) -> Finding {
+    let which = gpu.map_or("the GPUs".to_owned(), |index| format!("GPU {index}"));
+    Finding::fault(format!("{which} of {node}: {problem}"), "repair or replace the host")
+        .about("gpu", node)
+        .in_region(&node.region)
+        .helped_by(DrainScope::Node(node.clone()))
+}
+
+pub(super) fn approval_finding(ApprovalRequest { by, digest, .. }: &ApprovalRequest) -> Finding {
+    let next = format!("`rhumb approval give {}` shows it, and asks", digest.short());
+    Finding::warning(format!("a change by {by} waits for a second operator"), next)
+        .about("approval", digest.short())
+}
+
+fn check_voters(Status { voters, cluster, version, .. }: &Status, now: UnixMs) -> Vec<Finding> {
+    let mut found: Vec<Finding> = voters.iter().filter_map(|voter| check_voter(voter, now)).collect();
     if cluster.is_some() && !voters.iter().any(|voter| voter.leads_intent) {
         let next = if voters.iter().filter(|voter| voter.answers).count() > voters.len() / 2 {
             format!("a majority runs; unless an election ends this within seconds, {}", check_links())
         } else {
             "start the missing voters; if they are permanently lost, run `rhumb restore --here` with --from-data on the last one".to_owned()
         };
-        found.push(Finding::fault("the control plane has no leader, so nothing can be changed", next));
+        found.push(
+            Finding::fault("the control plane has no leader, so nothing can be changed", next)
+                .about("leader", ""),
+        );
     }
     if cluster.is_some() && voters.len() < 3 {
         let next = "add hosts with `rhumb invite` until there are three voters";
-        found.push(Finding::warning("the control plane survives the loss of no voter", next));
+        found.push(
+            Finding::warning("the control plane survives the loss of no voter", next).about("few-voters", ""),
+        );
     }
     let supported = voters.iter().map(|voter| voter.newest_version).min().flatten();
     if let Some((version, newer)) = version.zip(supported).filter(|(version, newer)| newer > version) {
         let problem = format!("the cluster uses version {version}, and its voters support {newer}");
         let next = "when all hosts run the new release and will keep it, run `rhumb cluster raise-version`";
-        found.push(Finding::warning(problem, next));
+        found.push(Finding::warning(problem, next).about("cluster-version", ""));
     }
     found
 }
 
-fn check_voter(Voter { name, problem, lost, answers, replacement, .. }: &Voter) -> Option<Finding> {
+fn check_voter(voter: &Voter, now: UnixMs) -> Option<Finding> {
+    let Voter { name, problem, lost, answers, replacement, silent_seconds, .. } = voter;
     if *answers && !lost {
         return replacement.map(|id| {
             let next = format!("start it, or keep the voter with `rhumb member remove {name}`");
             Finding::warning(format!("member {id} has yet to replace voter {name}"), next)
+                .about("replacement", name)
         });
     }
     let next = match replacement {
@@ -143,7 +169,8 @@ fn check_voter(Voter { name, problem, lost, answers, replacement, .. }: &Voter) 
     };
     let why = problem.as_deref().unwrap_or("the other voters do not hear it");
     let region = name.parse().ok().map(|host: NodeKey| host.region);
-    Some(Finding { region, ..Finding::fault(format!("voter {name} is missing: {why}"), next) })
+    let finding = Finding { region, ..Finding::fault(format!("voter {name} is missing: {why}"), next) };
+    Some(finding.about("voter", name).since(silent_seconds.map(|seconds| earlier(now, seconds))))
 }
 
 fn check_links() -> String {
@@ -151,27 +178,36 @@ fn check_links() -> String {
     format!("check that the voters reach each other, with a round-trip time of at most {limit} ms")
 }
 
-fn node_finding(status: &Status, Node { name, state, .. }: &Node) -> Finding {
+fn node_finding(status: &Status, Node { name, state, .. }: &Node, now: UnixMs) -> Finding {
     match status.server(name) {
         Some(server) => Finding::fault(
             format!("server {name} is {}: {}", server.status.state, server.status.detail),
             server.advice.unwrap_or_default(),
-        ),
+        )
+        .about("server", name),
         None if *state == State::Down => Finding::fault(
             format!("the agent of node {name} does not report"),
             "run `rhumb doctor` on that host",
-        ),
+        )
+        .about("agent", name)
+        .since(Some(earlier(now, DOWN_AFTER_SECONDS))),
         None if status.fetches.iter().any(|it| it.node == *name && it.fetch.state != FetchState::Ready) => {
             Finding::fault(
                 format!("some replicas on node {name} wait for their files"),
                 "`rhumb status` shows how far they are",
             )
+            .about("replicas", name)
         }
         None => Finding::fault(
             format!("some replicas on node {name} are not ready"),
             format!("`rhumb logs engine {} --host {}` shows why", name.region, name.node),
-        ),
+        )
+        .about("replicas", name),
     }
+}
+
+fn earlier(now: UnixMs, seconds: u64) -> UnixMs {
+    UnixMs(now.0.saturating_sub(seconds.saturating_mul(1_000)))
 }
 
 fn check_hosts(hosts: &Hosts, now: UnixMs) -> Vec<Finding> {
@@ -181,25 +217,32 @@ fn check_hosts(hosts: &Hosts, now: UnixMs) -> Vec<Finding> {
         let problem = format!("hosts of groups are silent: {}, such as {}", vanished.len(), first.name);
         let next =
             "they are removed when they expire; with --leave-at-shutdown, hosts leave when they terminate";
-        found.push(Finding::warning(problem, next));
+        found.push(Finding::warning(problem, next).about("group", ""));
     }
     if hosts.processes().any(|(_, process)| process.trusted_authorities > 1) {
         let problem = "a rotation of the CA is not finished, so certificates of the former authority are still accepted";
-        found.push(Finding::fault(
-            problem,
-            "unless it is running now, run `rhumb certificate rotate-authority` again",
-        ));
+        found.push(
+            Finding::fault(
+                problem,
+                "unless it is running now, run `rhumb certificate rotate-authority` again",
+            )
+            .about("ca-rotation", ""),
+        );
     }
     if let Some(end) = hosts.authority_ends().filter(|end| *end < now + AUTHORITY_AHEAD) {
-        found.push(Finding::warning(
-            format!("the CA {}", expiry(end, now)),
-            "run `rhumb certificate rotate-authority`",
-        ));
+        found.push(
+            Finding::warning(
+                format!("the CA {}", expiry(end, now)),
+                "run `rhumb certificate rotate-authority`",
+            )
+            .about("ca", ""),
+        );
     }
     let releases: BTreeSet<&str> = hosts.processes().map(|(_, process)| process.release.as_str()).collect();
     if releases.len() > 1 {
         let problem = format!("hosts run different releases: {}", Vec::from_iter(releases).join(", "));
-        found.push(Finding::warning(problem, "finish the upgrade with `rhumb upgrade`"));
+        found
+            .push(Finding::warning(problem, "finish the upgrade with `rhumb upgrade`").about("releases", ""));
     }
     found
 }
@@ -215,10 +258,13 @@ fn check_host(Row { name, missing, processes, .. }: &Row, now: UnixMs) -> Vec<Fi
         let next = format!(
             "run `rhumb doctor` on that host; if it was off for days, `rhumb host readmit {name}`; if it is gone, {if_gone}"
         );
-        found.push(Finding::fault(
-            format!("on {name}, these do not run or reach no voter: {}", Role::list(missing)),
-            next,
-        ));
+        found.push(
+            Finding::fault(
+                format!("on {name}, these do not run or reach no voter: {}", Role::list(missing)),
+                next,
+            )
+            .about("host", name),
+        );
     }
     let addresses = |role| -> BTreeSet<&str> {
         processes.iter().filter(|it| it.role == role).map(|it| it.address.as_str()).collect()
@@ -228,45 +274,56 @@ fn check_host(Row { name, missing, processes, .. }: &Row, now: UnixMs) -> Vec<Fi
             "{name} runs more than once, so a host was copied: at {}",
             Vec::from_iter(copies).join(" and ")
         );
-        found.push(Finding::fault(
-            problem,
-            "run `rhumb leave --local` on the copy, and let it join with a token of its own",
-        ));
+        found.push(
+            Finding::fault(
+                problem,
+                "run `rhumb leave --local` on the copy, and let it join with a token of its own",
+            )
+            .about("host-copy", name),
+        );
     }
     let worst_clock =
         processes.iter().map(|process| process.clock_ahead_ms).max_by_key(|ahead| ahead.unsigned_abs());
-    found.extend(worst_clock.and_then(|ahead| Finding::from_clock(&name.to_string(), ahead)));
+    found.extend(worst_clock.and_then(|ahead| check_clock(&name.to_string(), ahead)));
     found.extend(
         processes
             .iter()
             .filter_map(|it| it.free_bytes)
             .min()
-            .and_then(|free| Finding::from_disk(&name.to_string(), free)),
+            .and_then(|free| check_disk(&name.to_string(), free)),
     );
     for process in processes {
         let (role, logs) = (
             process.role,
             format!("`rhumb logs {} {} --host {}` says more", process.role, name.region, name.node),
         );
-        found.extend(
-            process
-                .waits_for
-                .as_ref()
-                .map(|why| Finding::fault(format!("the {role} on {name} is not ready: {why}"), &logs)),
-        );
-        let problem = |text| Finding::warning(format!("the {role} on {name} reports: {text}"), &logs);
+        let subject = format!("{name}/{role}");
+        found.extend(process.waits_for.as_ref().map(|why| {
+            Finding::fault(format!("the {role} on {name} is not ready: {why}"), &logs)
+                .about("not-ready", &subject)
+        }));
+        let problem = |text| {
+            Finding::warning(format!("the {role} on {name} reports: {text}"), &logs)
+                .about("process", &subject)
+        };
         found.extend(process.problems.iter().map(problem));
         if process.certificate_end_unix_ms < now + RENEWAL_AHEAD {
             let expiry = expiry(process.certificate_end_unix_ms, now);
-            found.push(Finding::warning(
-                format!("the certificate of the {role} on {name} {expiry}, and is not renewed"),
-                &logs,
-            ));
+            found.push(
+                Finding::warning(
+                    format!("the certificate of the {role} on {name} {expiry}, and is not renewed"),
+                    &logs,
+                )
+                .about("certificate", &subject),
+            );
         }
         if let Some(end) = process.public_certificate_end_unix_ms.filter(|end| *end < now + PUBLIC_AHEAD) {
             let problem = format!("the certificate that clients see at {name} {}", expiry(end, now));
             let next = "replace the files that `[tls]` in its edge.toml names; the edge needs no restart";
-            found.push(Finding { is_fault: end <= now, ..Finding::warning(problem, next) });
+            found.push(
+                Finding { is_fault: end <= now, ..Finding::warning(problem, next) }
+                    .about("public-certificate", name),
+            );
         }
     }
     found.into_iter().map(|finding| finding.in_region(&name.region)).collect()
@@ -281,6 +338,8 @@ const FREE_BYTES_LOW: u64 = 1 << 30;
 const FREE_BYTES_MIN: u64 = 16 << 20;
 /// Far more than a round trip, and far less than the 5 minutes by which certificates begin early.
 const CLOCK_SECONDS_MAX: u64 = 60;
+/// Voters keep the report of an agent for this long.
+const DOWN_AFTER_SECONDS: u64 = 5;
 const DAY: u64 = 86_400;
 /// With the usual life, a certificate has five days left when it is renewed.
 const RENEWAL_AHEAD: Duration = Duration::from_secs(3 * DAY);

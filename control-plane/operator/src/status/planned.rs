@@ -38,13 +38,15 @@ pub(super) fn findings(plan: &ModelPlan) -> impl Iterator<Item = Finding> {
     let (model, is_served) =
         (&plan.model, plan.regions.iter().any(|it| it.serving + it.starting + it.unmanaged > 0));
     let next = format!("`rhumb plan explain {model}` says more");
-    let limit = plan.limit.iter().map(move |limit| (!is_served, format!("{model}: {limit}")));
+    let limit =
+        plan.limit.iter().map(move |limit| (!is_served, model.to_string(), format!("{model}: {limit}")));
     let problems = plan.regions.iter().flat_map(move |region| {
-        region.problems.iter().map(move |problem| (true, format!("{model} in {}: {problem}", region.region)))
+        let subject = format!("{model} in {}", region.region);
+        region.problems.iter().map(move |problem| (true, subject.clone(), format!("{subject}: {problem}")))
     });
-    limit
-        .chain(problems)
-        .map(move |(is_fault, problem)| Finding { is_fault, ..Finding::warning(problem, &next) })
+    limit.chain(problems).map(move |(is_fault, subject, problem)| {
+        Finding { is_fault, ..Finding::warning(problem, &next) }.about("plan", subject)
+    })
 }
 
 const SERVING: &str = "serving";

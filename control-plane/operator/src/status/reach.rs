@@ -33,7 +33,7 @@ pub(super) fn apply(views: &Views, nodes: &mut BTreeMap<NodeKey, Node>) -> (BTre
         if failing.len() == views.len() {
             *state = State::Down;
             let problem = format!("no edge reaches node {name}, although its agent runs: {why}");
-            findings.push(Finding::fault(problem, NEXT).in_region(&name.region));
+            findings.push(Finding::fault(problem, NEXT).about("unreachable", &*name).in_region(&name.region));
         } else {
             *state = State::Degraded;
             failing
@@ -52,6 +52,7 @@ pub(super) fn apply(views: &Views, nodes: &mut BTreeMap<NodeKey, Node>) -> (BTre
             format!("edge {edge} does not reach {names}{more}, which other edges do: {}", nodes[0].1),
             NEXT,
         )
+        .about("unreachable", edge)
         .in_region(&nodes[0].0.region)
     }));
     (changed, findings)

@@ -1,7 +1,8 @@
 //! Derives the status of a cluster from what its voters said. Pure.
 
 use super::{
-    Finding, Job, Node, Region, Server, State, Status, Voter, domains, findings, planned, reach, versions,
+    Finding, Job, Node, Region, Server, State, Status, Voter, clients, domains, findings, planned, reach,
+    versions,
 };
 use crate::domain::tls;
 use crate::hosts::Hosts;
@@ -10,7 +11,9 @@ use proto::signal::NodeReport;
 use proto::v1::{JobStatus, MemberStatus, StatusReply};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use types::admin::fleet::ModelPlan;
+use telemetry::journal::Current;
+use types::access::ApprovalRequest;
+use types::admin::fleet::{GpuFault, ModelPlan};
 use types::fleet::NodeFetch;
 use types::intent::{self, Drain, DrainScope, Resource, Stored};
 use types::{
@@ -30,6 +33,9 @@ pub(super) struct Facts {
     pub fetches: Vec<NodeFetch>,
     pub hosts: Hosts,
     pub views: reach::Views,
+    pub current: Current,
+    pub gpus: Vec<GpuFault>,
+    pub approvals: Vec<ApprovalRequest>,
     pub errors: Vec<String>,
 }
 
@@ -76,12 +82,22 @@ impl Status {
             status.add_resources(resources, facts.reports.as_deref(), &facts.servers, &facts.views)
         };
         let (explained, reach_problems) = facts.resources.map(add).unwrap_or_default();
+        let mut found = [findings::all(&status, &explained, now), reach_problems, resource_problems].concat();
+        found.extend(facts.gpus.iter().map(findings::gpu_finding));
+        found.extend(facts.approvals.iter().map(findings::approval_finding));
+        // What clients get matters most. Its causes follow.
+        status.findings = [clients::findings(&facts.current.troubles, &status), found].concat();
+        status.findings.sort_by_key(|finding| !finding.is_fault);
+        for finding in &mut status.findings {
+            let is_same = |it: &&Finding| it.is_same(finding) && it.is_fault == finding.is_fault;
+            let noted = facts.current.findings.iter().find(is_same).and_then(|it| it.since_unix_ms);
+            finding.since_unix_ms = noted.into_iter().chain(finding.since_unix_ms).min();
+        }
         status.healthy = status.voters.iter().all(|voter| voter.answers && !voter.lost)
             && voters.intent_leader.is_some()
             && voters.usage_leader.is_some()
-            && status.regions.as_ref().is_some_and(|all| !all.iter().any(|region| region.state.is_fault()));
-        status.findings = findings::all(&status, &explained, now);
-        status.findings.extend(reach_problems.into_iter().chain(resource_problems));
+            && status.regions.as_ref().is_some_and(|all| !all.iter().any(|region| region.state.is_fault()))
+            && !status.findings.iter().any(|finding| finding.is_fault);
         status
     }
 

@@ -9,10 +9,14 @@ use types::intent::{Freeze, Node, ResourceId, Rollout, RolloutState, Traffic, Ve
 /// None is a fault: requests are served all the same.
 pub(super) fn findings(known: &Resources, now: UnixMs) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let mut warn = |problem: String, next: String| findings.push(Finding::warning(problem, next));
+    let mut warn = |kind, subject: String, problem: String, next: String| {
+        findings.push(Finding::warning(problem, next).about(kind, subject));
+    };
     for (Freeze { reason, until_unix_ms }, _) in all(known) {
         let (until, colon) = (moment::shown(*until_unix_ms), if reason.is_empty() { "" } else { ": " });
         warn(
+            "freeze",
+            String::new(),
             format!("rollouts and scale-down are frozen until {until}{colon}{reason}"),
             "`rhumb unfreeze` ends that".to_owned(),
         );
@@ -26,7 +30,7 @@ pub(super) fn findings(known: &Resources, now: UnixMs) -> Vec<Finding> {
             _ => continue,
         };
         let problem = format!("the rollout of {model} to {} {what}", version::label(known, rollout.to));
-        warn(problem, format!("`rhumb rollout status {model}` says more"));
+        warn("rollout", model.to_string(), problem, format!("`rhumb rollout status {model}` says more"));
     }
     for (node, _) in all::<Node>(known) {
         let stated = node.server().and_then(|it| find::<Version>(known, &ResourceId::Version(it.version?)));
@@ -41,7 +45,12 @@ pub(super) fn findings(known: &Resources, now: UnixMs) -> Vec<Finding> {
             let next = format!(
                 "`rhumb rollout start {model} {label}` rolls it out; `rhumb node remove {key}` removes it"
             );
-            warn(format!("{key} serves version {label} of {model}, which gets no requests"), next);
+            warn(
+                "unused-server",
+                key.to_string(),
+                format!("{key} serves version {label} of {model}, which gets no requests"),
+                next,
+            );
         }
     }
     findings

@@ -80,6 +80,20 @@ groups:
           runbook_url: file:///usr/share/doc/rhumb/operations.md#first-tokens-are-slow
   - name: rhumb
     rules:
+      - alert: RhumbOutage
+        expr: max by (kind, subject) (rhumb_finding{severity="fault",kind=~"model-outage|tenant-outage"})
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.subject }} gets only errors ({{ $labels.kind }})"
+          runbook_url: file:///usr/share/doc/rhumb/operations.md#there-is-a-fault
+      - alert: RhumbFault
+        expr: max by (kind, subject) (rhumb_finding{severity="fault",kind!~"model-outage|tenant-outage"})
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "`rhumb doctor` has a fault: {{ $labels.kind }} {{ $labels.subject }}"
+          runbook_url: file:///usr/share/doc/rhumb/operations.md#there-is-a-fault
       - alert: RhumbNoLeader
         expr: (sum(rhumb_control_plane_leader) or vector(0)) < 1
         for: 1m

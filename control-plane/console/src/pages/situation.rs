@@ -1,0 +1,65 @@
+//! What is wrong now: the findings of `rhumb status`, and what they mean for each region.
+
+use crate::Console;
+use crate::latest::Seen;
+use crate::rates::Rates;
+use operator::status::{Finding, Firsthand, Region, State, Status, advice};
+use std::sync::Arc;
+use std::time::Duration;
+use types::RegionName;
+
+pub(super) struct Situation {
+    pub(super) status: Seen<Status>,
+    pub(super) rates: Arc<Rates>,
+    pub(super) regions: Vec<Region>,
+    /// Faults first.
+    pub(super) findings: Vec<Finding>,
+}
+
+impl Situation {
+    pub(super) async fn read(console: &Console, read_timeout: Duration) -> Self {
+        let knowledge = &console.knowledge;
+        let (status, firsthand, rates) = tokio::join!(
+            knowledge.status(read_timeout),
+            knowledge.firsthand(read_timeout),
+            knowledge.rates(read_timeout)
+        );
+        // Old traffic is no traffic.
+        let rates = rates.value.filter(|_| rates.staleness.is_none()).unwrap_or_default();
+        let (unknown, nothing) = (Status::default(), Firsthand::default());
+        let (known, firsthand) = (status.value().unwrap_or(&unknown), firsthand.value().unwrap_or(&nothing));
+        let silence = status.staleness.as_ref().and_then(|staleness| staleness.error.as_deref()).map(|why| {
+            Finding::fault(
+                format!("{why}; requests continue, changes fail"),
+                "`rhumb status` names the missing voters",
+            )
+        });
+        let mut findings =
+            firsthand.merge(silence.into_iter().chain(known.findings.iter().cloned()).collect());
+        if advice::is_needed(&findings) {
+            let (places, headroom) =
+                tokio::join!(knowledge.places(read_timeout), knowledge.headroom(read_timeout));
+            places.value().inspect(|places| advice::add(&mut findings, known, places, headroom.rows()));
+        }
+        Self { regions: regions(known, firsthand, &findings), status, rates, findings }
+    }
+}
+
+/// As the voters know them, unless something worse is known.
+fn regions(status: &Status, firsthand: &Firsthand, findings: &[Finding]) -> Vec<Region> {
+    let unknown =
+        |(name, state): (&RegionName, &State)| Region { state: *state, ..Region::new(name.clone(), &[]) };
+    let mut regions =
+        status.regions.clone().unwrap_or_else(|| firsthand.regions.iter().map(unknown).collect());
+    for Region { name, state, .. } in &mut regions {
+        match firsthand.regions.get(name) {
+            Some(seen) if seen.is_fault() && *state != State::Down => *state = *seen,
+            _ if matches!(state, State::Down | State::Drained) => {}
+            _ if findings.iter().any(|it| it.is_fault && it.region.as_ref() == Some(name)) => {
+                *state = State::Degraded;
+            }
+            _ => {}
+        }
+    }
+    regions
+}

@@ -1,0 +1,127 @@
+//! What an edge tells the voters about its requests, as JSON. Readers skip what they do not know.
+
+use crate::frame::Counts;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use types::admin::Word;
+use types::{KeyId, ModelName, NodeKey, RegionName, TenantName};
+
+/// The latest seconds of one edge. Voters pass on only its newest report, so each slice is in several.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Report {
+    /// Changes when the numbers of the slices start again.
+    pub boot: u64,
+    pub slices: Vec<Slice>,
+}
+
+/// The requests that have ended in about a second.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Slice {
+    /// Counts from 1.
+    pub number: u64,
+    /// Since its end, so that the clock of the edge does not matter.
+    pub age_ms: u64,
+    pub duration_ms: u64,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub models: Vec<ModelRow>,
+    /// Only those that have had errors recently, since there can be a million.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub tenants: BTreeMap<TenantName, Outcomes>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub failed_attempts: BTreeMap<NodeKey, u64>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct ModelRow {
+    /// `None` for requests that have ended before their model was known.
+    pub model: Option<ModelName>,
+    /// By the region that they went to, or else that of the edge.
+    pub regions: BTreeMap<RegionName, Counts>,
+    /// Without the errors that say nothing about the model.
+    pub outcomes: Outcomes,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Outcomes {
+    pub served: u64,
+    /// Those whose first token came later than the objective allows.
+    pub slow: u64,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub errors: Vec<Errors>,
+}
+
+/// Requests of one tenant that have ended with the same cause.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Errors {
+    /// One of [`code`], or of the label `code` of `rhumb_edge_failures_total`.
+    pub code: Word,
+    pub blame: Blame,
+    pub count: u64,
+    /// `None` if it is unknown, and for all tenants beyond the first few.
+    pub tenant: Option<TenantName>,
+    /// The model and the key of the latest one.
+    pub model: Option<ModelName>,
+    pub key: Option<KeyId>,
+}
+
+/// Who can end an error.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Blame {
+    Operator,
+    /// A server has rejected the request, or its client gave up. It is the server's fault if other tenants get it too.
+    Unclear,
+    Limit,
+    #[serde(other)]
+    Tenant,
+}
+
+/// Causes that are more exact than the codes of metrics, or that voters treat in their own way.
+pub mod code {
+    pub const KEY_EXPIRED: &str = "key_expired";
+    pub const KEY_REVOKED: &str = "key_revoked";
+    /// The model exists, and runs nowhere.
+    pub const NO_SERVER: &str = "no_server";
+    /// The edge has served the model, which no longer exists.
+    pub const MODEL_REMOVED: &str = "model_removed";
+    pub const DRAINED: &str = "drained";
+    pub const GAVE_UP: &str = "client_gave_up";
+    pub const RATE_LIMIT: &str = "rate_limit_exceeded";
+    pub const STARTING: &str = "model_starting";
+}
+
+impl Outcomes {
+    pub(crate) fn add(&mut self, more: &Self) {
+        self.served = self.served.saturating_add(more.served);
+        self.slow = self.slow.saturating_add(more.slow);
+        more.errors.iter().for_each(|errors| errors.add_to(&mut self.errors));
+    }
+
+    pub(crate) fn count(&self, is_meant: impl Fn(&Errors) -> bool) -> u64 {
+        self.errors.iter().filter(|it| is_meant(it)).map(|it| it.count).fold(0, u64::saturating_add)
+    }
+}
+
+impl Errors {
+    pub(crate) fn add_to(&self, all: &mut Vec<Self>) {
+        let is_same = |it: &Self, tenant| it.code == self.code && it.tenant.as_ref() == tenant;
+        let is_named = all.len() < NAMED_MAX || all.iter().any(|it| is_same(it, self.tenant.as_ref()));
+        let tenant = self.tenant.as_ref().filter(|_| is_named);
+        match all.iter().position(|it| is_same(it, tenant)) {
+            Some(at) => {
+                let count = all[at].count.saturating_add(self.count);
+                all[at] = Self { count, tenant: tenant.cloned(), ..self.clone() };
+            }
+            None if all.len() < CAUSES_MAX => all.push(Self { tenant: tenant.cloned(), ..self.clone() }),
+            None => {}
+        }
+    }
+}
+
+/// A finding names a few tenants. An outage can hit a million.
+const NAMED_MAX: usize = 8;
+/// More than there are codes besides.
+const CAUSES_MAX: usize = 48;
