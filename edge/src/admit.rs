@@ -65,8 +65,8 @@ pub(crate) async fn admit(
     let first_turn = parameters.first_turn;
     let name = parameters.model;
     let prepared = prepare(edge, &table, caller, parameters, record);
-    let mut admitted =
-        prepared.inspect_err(|refusal| record.found_no_model(refusal, &table, caller.resolve(name)))?;
+    let mut admitted = prepared
+        .inspect_err(|refusal| record.found_no_model(refusal, &table, caller, caller.resolve(name)))?;
     if table.traffic.contains_key(&admitted.model) {
         let conversation = prefix::conversation(&caller.tenant, &admitted.prefix, first_turn);
         let mut plan = Box::new(Plan { conversation, size, is_for_vectors, max_tokens, ..Plan::default() });

@@ -269,6 +269,9 @@ impl<'a> Record<'a> {
             Stop::Engine { status, .. } => return self.refused_by_engine(*status),
             Stop::ClientGone => return,
         };
+        if let Refusal::ExpiredKey(tenant, _) | Refusal::RevokedKey(tenant, _) = refusal {
+            self.tenant = Some(tenant.clone());
+        }
         if self.decision.is_none() && !self.is_own {
             let decision = self.edge.decisions.unauthenticated(self.id, self.tenant.clone(), self.started);
             decision.add(Event::Refused { why: refusal.to_string() });
@@ -282,13 +285,11 @@ impl<'a> Record<'a> {
         let cause = match refusal {
             // The client has named a model that its servers should have.
             Refusal::UnknownModel { .. } if self.attempts > 0 => Cause::UpstreamFailed,
+            Refusal::NotServed { .. } if self.is_at_faulty_server() => Cause::UpstreamFailed,
             _ => refusal.cause(status),
         };
         (self.ended, self.cause) = (Ended::Refused, Some(cause));
         self.origin.refused(refusal);
-        if let Refusal::ExpiredKey(tenant, _) | Refusal::RevokedKey(tenant, _) = refusal {
-            self.tenant = Some(tenant.clone());
-        }
         self.all_failed = matches!(refusal, Refusal::AttemptsFailed { .. } | Refusal::ServersLimited { .. });
         if let Refusal::OverLimit(over) = refusal {
             self.edge.metrics.over_limit.with_label_values(&[over.limit.as_str()]).inc();
@@ -302,10 +303,16 @@ impl<'a> Record<'a> {
     /// The same for an engine's error that is passed on. A server with a known fault cannot blame its clients.
     pub(crate) fn refused_by_engine(&mut self, status: u16) {
         self.status.get_or_insert(status);
-        let server = self.node.as_ref().and_then(|node| self.edge.server_status(node));
-        let is_believed = (400..500).contains(&status) && server.is_none_or(|it| !it.state.is_fault());
+        let is_believed = (400..500).contains(&status) && !self.is_at_faulty_server();
         let cause = if is_believed { Cause::RejectedByServer } else { Cause::UpstreamFailed };
         (self.ended, self.cause) = (Ended::Refused, Some(cause));
+    }
+
+    fn is_at_faulty_server(&self) -> bool {
+        self.node
+            .as_ref()
+            .and_then(|node| self.edge.server_status(node))
+            .is_some_and(|it| it.state.is_fault())
     }
 
     /// Notes a complete response without tokens, such as the list of models.

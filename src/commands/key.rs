@@ -135,9 +135,18 @@ impl Create {
                 models,
                 limits,
             };
-            cluster.commit(&new.plan(&key)).await.map(|_| key)
+            // A script sends its first request immediately, so this waits for the edges.
+            cluster.apply(&new.plan(&key)).await.map(|_| key)
         };
         let key = pending::approved_with(&self.at, create).await?;
+        if let Some(models) = &self.models
+            && let Ok(operator::tenant::Row { models: Some(allowed), .. }) =
+                operator::tenant::get(&cluster, &self.tenant).await
+        {
+            for model in models.iter().filter(|model| !allowed.contains(model)) {
+                say!("note: tenant/{} may not use {model}, so the key cannot either", self.tenant);
+            }
+        }
         self.at.output.print(&Created { key: key.reveal(), id: key.id() }, || {
             say!("created key/{}; save it, it cannot be shown again:", key.id());
             format!("{}\n", key.reveal())

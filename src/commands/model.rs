@@ -10,6 +10,7 @@ use crate::commands::{ClusterOptions, change, names};
 use clap::{Args, Subcommand};
 use operator::model::{self, Row, Timeouts, VersionRow, audience};
 use operator::{Applied, moment};
+use terminal::say;
 use terminal::table::printable;
 use terminal::table::table;
 use types::intent::VersionEngine;
@@ -140,12 +141,25 @@ async fn set_audience(
 ) -> anyhow::Result<()> {
     let cluster = at.connect().await?;
     let plan = audience::plan_change(&cluster, name, tenants).await?;
+    if let Some(kept) = tenants.filter(|_| !plan.is_empty()) {
+        match audience::recent_users(&cluster, name).await {
+            Ok(users) => {
+                for tenant in users.iter().filter(|tenant| !kept.contains(tenant)).take(NAMED_MAX) {
+                    say!("warning: tenant {tenant} has used {name} in the last day, and may no longer");
+                }
+            }
+            Err(why) => say!("note: cannot tell whom this affects: {why}"),
+        }
+    }
     let revision = change::set(&cluster, &plan, format!("model/{name}")).await?;
     let unconfirmed_edges = change::unconfirmed(&cluster, &plan, revision).await;
     let applied =
         Applied { changes: plan.differences, revision, unconfirmed_edges, stranded: Default::default() };
     at.output.print(&applied, String::new)
 }
+
+/// As many as a person reads.
+const NAMED_MAX: usize = 10;
 
 /// The environment and the arguments of an engine, much as a shell would have them.
 pub fn command_line(VersionEngine { kind, args, env, .. }: &VersionEngine) -> String {

@@ -31,7 +31,9 @@ impl ResolvesServerCert for ClusterCertificate {
             return Some(self.identity.current().certified_key());
         };
         let (mut issued, at) = (self.issued.lock(), OffsetDateTime::now_utc());
-        if !issued.as_ref().is_some_and(|it| Arc::ptr_eq(&it.by, &by) && it.at.date() == at.date()) {
+        // One from before the clock was set back is not valid yet.
+        let is_current = |it: &Issued| Arc::ptr_eq(&it.by, &by) && it.at.date() == at.date() && it.at <= at;
+        if !issued.as_ref().is_some_and(is_current) {
             match by.issue_in_memory(&self.names, CERTIFICATE_LIFE, at) {
                 Ok(certificate) => *issued = Some(Issued { by, at, certificate: Arc::new(certificate) }),
                 Err(error) => warn!(

@@ -9,6 +9,7 @@ use serde::Serialize;
 use std::cmp::Reverse;
 use std::time::Duration;
 pub use telemetry::journal::Episode;
+use telemetry::series::BadQuery;
 pub use telemetry::series::{Group, Percentiles, Point, Query, Series, Split};
 use tokio::time::timeout;
 use types::UnixMs;
@@ -57,6 +58,9 @@ pub async fn series(cluster: &Cluster, query: &Query) -> Result<Series> {
 }
 
 pub async fn events(cluster: &Cluster, from: UnixMs, until: UnixMs) -> Result<Events> {
+    if from >= until {
+        return Err(Invalid::Request(BadQuery::Period.to_string()).into());
+    }
     let period = proto::json::text(&(from, until));
     let (episodes, audited, known) = tokio::join!(
         call(cluster.operator().show_each("episodes", &period, |_: &Vec<Episode>| GRACE_FOR_GAPS)),

@@ -103,7 +103,7 @@ pub fn month_of(hours: u32) -> std::ops::Range<u32> {
     let Some(at) = OffsetDateTime::UNIX_EPOCH.checked_add(time::Duration::hours(hours.into())) else {
         return hours..hours;
     };
-    let first = hours / HOURS_A_DAY - u32::from(at.day()) + 1;
+    let first = hours / HOURS_A_DAY + 1 - u32::from(at.day());
     let days = u32::from(at.month().length(at.year()));
     first * HOURS_A_DAY..(first + days) * HOURS_A_DAY
 }

@@ -143,6 +143,11 @@ impl<'a> Places<'a> {
         self.offers() != after.offers()
             || self.policies.values().any(has_other_regions)
             || self.tenants.values().any(has_other_policy)
+            || after.tenants.values().any(|tenant| self.has_other_models(tenant))
+    }
+
+    fn has_other_models(&self, tenant: &Tenant) -> bool {
+        self.tenants.get(&tenant.name).is_some_and(|known| known.models != tenant.models)
     }
 
     fn after(&self, operations: impl IntoIterator<Item = &'a Operation>) -> Self {
@@ -234,7 +239,19 @@ fn compare<'a>(
         let earlier = before.reach(before.tenants.get(&tenant.name)?, &holders);
         Some((*tenant, Moved { from: earlier, to: after.reach(tenant, &holders) }))
     });
-    Stranded::new(had, has, &after.private, reaches, |moved| had.lost(has, moved))
+    let mut stranded = Stranded::new(had, has, &after.private, reaches, |moved| had.lost(has, moved));
+    // A shorter list of models is meant to take some away, but hardly all that the tenant can reach.
+    for tenant in after.tenants.values().filter(|tenant| before.has_other_models(tenant)) {
+        let (reach, listed) = (after.reach(tenant, &holders), tenant.models.as_deref().unwrap_or_default());
+        let models = Vec::from_iter(listed.iter().filter(|model| has.0.contains_key(model)).cloned());
+        let is_named = stranded.tenants.iter().any(|it| it.name == tenant.name);
+        let has_room = stranded.tenants.len() < TENANTS_MAX;
+        if !models.is_empty() && !is_named && has_room && !has.within(reach).any(|it| listed.contains(it)) {
+            let regions = reach.regions.map(<[_]>::to_vec);
+            stranded.tenants.push(StrandedTenant { name: tenant.name.clone(), models, regions });
+        }
+    }
+    stranded
 }
 
 impl<'a> Offers<'a> {

@@ -305,6 +305,7 @@ mod tests {
         assert_eq!(hours(None, Some("2026-11-01")), "2026-10-01T00 2026-11-01T00");
         assert_eq!(hours(Some("2026-09-05T07"), None), "2026-09-05T07 2026-12-01T00");
         assert_eq!(hours(Some("2027-01-05"), None), "2027-01-05T00 2027-02-01T00");
+        assert_eq!(hours(None, Some("1970-01-02")), "1970-01-01T00 1970-01-02T00");
         assert!(hours(Some("2026-11-02"), Some("2026-11-02")).contains("must be before"));
     }
 

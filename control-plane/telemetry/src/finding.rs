@@ -20,6 +20,8 @@ pub struct Finding {
     pub kind: Word,
     /// The name of the model, tenant, node or region that it is about; may be empty.
     pub subject: String,
+    /// For what clients get, the most frequent cause, such as `upstream_failed`; otherwise empty.
+    pub cause: Word,
     /// The region whose processes it is about, if there is one.
     pub region: Option<RegionName>,
     /// When it began; null in its first seconds, and if no voter knows.

@@ -46,7 +46,11 @@ impl Journal {
                 // A certificate that was about to expire for weeks has only been a fault since it has.
                 let is_same_stage =
                     before.is_fault == finding.is_fault || finding.is_fault && since < *until_unix_ms;
-                is_same_stage && (was_open || since < *until_unix_ms + FLAPS_WITHIN) || !self.0[*at].has_ended
+                let is_same_run = match before.cause == finding.cause {
+                    true => was_open || since < *until_unix_ms + FLAPS_WITHIN,
+                    false => since < *until_unix_ms,
+                };
+                is_same_stage && is_same_run || !self.0[*at].has_ended
             });
             match continued.map(|at| &mut self.0[at]) {
                 Some(Episode { has_ended: false, .. }) => {}
@@ -96,9 +100,10 @@ impl Episode {
             (it.finding.kind.clone(), it.finding.subject.clone(), it.finding.is_fault, it.since())
         });
         all.dedup_by(|later, kept| {
+            let pause = if later.finding.cause == kept.finding.cause { FLAPS_WITHIN } else { Duration::ZERO };
             let is_same = later.finding.is_same(&kept.finding)
                 && later.finding.is_fault == kept.finding.is_fault
-                && later.since() < kept.until_unix_ms + FLAPS_WITHIN;
+                && later.since() < kept.until_unix_ms + pause;
             if is_same && later.until_unix_ms > kept.until_unix_ms {
                 later.finding.since_unix_ms = kept.finding.since_unix_ms;
                 std::mem::swap(later, kept);
@@ -153,6 +158,16 @@ mod tests {
         ] {
             assert_eq!(shown(after(observations)), expected, "{why}");
         }
+    }
+
+    #[test]
+    fn another_cause_is_another_episode_unless_the_errors_never_stopped() {
+        let mut journal = Journal::default();
+        for (now, since, cause) in [(10, 5, "failed"), (13, 5, "full"), (22, 18, "suspended")] {
+            let finding = Finding { cause: cause.into(), ..Finding::fault("", "").about("k", "a") };
+            journal.observe(vec![finding.since(Some(UnixMs(since * 1_000)))], UnixMs(now * 1_000));
+        }
+        assert_eq!(shown(Episode::merge(journal.0)), "a:18- a:5-13");
     }
 
     #[test]

@@ -85,6 +85,8 @@ pub mod code {
     pub const KEY_REVOKED: &str = "key_revoked";
     /// The model exists, and runs nowhere.
     pub const NO_SERVER: &str = "no_server";
+    /// The model runs only in regions that the tenant may not use.
+    pub const NO_PLACE: &str = "no_place";
     /// The edge has served the model, which no longer exists.
     pub const MODEL_REMOVED: &str = "model_removed";
     pub const DRAINED: &str = "drained";

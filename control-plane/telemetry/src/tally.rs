@@ -17,7 +17,7 @@ pub struct Tally {
     tenants: BTreeMap<TenantName, (Outcomes, u64)>,
     failed_attempts: BTreeMap<NodeKey, u64>,
     /// When each model was last served.
-    served: BTreeMap<ModelName, Monotonic>,
+    served: BTreeMap<ModelName, BTreeMap<RegionName, Monotonic>>,
     closed: VecDeque<Closed>,
 }
 
@@ -121,6 +121,11 @@ impl Tally {
         self.served.get_key_value(name).map(|(model, _)| model.clone())
     }
 
+    /// Whether one of these regions has served it for this edge within a day.
+    pub fn was_served_in(&self, model: &ModelName, regions: &[RegionName]) -> bool {
+        self.served.get(model).is_some_and(|served| regions.iter().any(|region| served.contains_key(region)))
+    }
+
     /// Ends a slice. `has_arrived` says whether a voter has received the report before this one.
     pub fn report(&mut self, has_arrived: bool, now: Monotonic) -> Report {
         self.closed.iter_mut().for_each(|closed| closed.deliveries += u8::from(has_arrived));
@@ -135,9 +140,18 @@ impl Tally {
     fn close(&mut self, now: Monotonic) -> Slice {
         self.number += 1;
         let models = Vec::from_iter(take(&mut self.models).into_values());
-        let served = models.iter().filter(|row| row.outcomes.served > 0);
-        self.served.extend(served.filter_map(|row| Some((row.model.clone()?, now))));
-        self.served.retain(|_, at| now.since(*at) <= SERVED_MAX);
+        for ModelRow { model, regions, outcomes } in &models {
+            let Some(model) = model.as_ref().filter(|_| outcomes.served > 0) else { continue };
+            let served = regions.iter().filter(|(_, it)| it.requests > it.failed + it.rejected + it.limited);
+            self.served
+                .entry(model.clone())
+                .or_default()
+                .extend(served.map(|(region, _)| (region.clone(), now)));
+        }
+        self.served.retain(|_, regions| {
+            regions.retain(|_, at| now.since(*at) <= SERVED_MAX);
+            !regions.is_empty()
+        });
         // Those that are left out keep their counts. So no voter learns of errors without the successes among them.
         let mut active =
             Vec::from_iter(self.tenants.iter_mut().filter(|(_, (it, _))| *it != Outcomes::default()));

@@ -39,15 +39,31 @@ impl Origin {
 
 impl Record<'_> {
     /// Tells a model that has lost its last server from a name that is misspelled, or not for this tenant.
-    pub(crate) fn found_no_model(&mut self, refusal: &Refusal, table: &RoutingTable, name: &str) {
-        if !matches!(refusal, Refusal::UnknownModel { .. }) || table.models.contains_key(name) {
+    pub(crate) fn found_no_model(
+        &mut self,
+        refusal: &Refusal,
+        table: &RoutingTable,
+        caller: &Caller,
+        name: &str,
+    ) {
+        if !matches!(refusal, Refusal::UnknownModel { .. }) || !caller.may_know(name, &table.private) {
             return;
         }
-        let unplaced =
-            table.unplaced.get(name).map(|model| (model.clone(), (code::NO_SERVER, Blame::Operator)));
-        let removed =
-            || Some((self.edge.telemetry.lock().once_served(name)?, (code::MODEL_REMOVED, Blame::Tenant)));
-        (self.origin.missing, self.origin.exact_cause) = unplaced.or_else(removed).unzip();
+        let tally = self.edge.telemetry.lock();
+        let found = match (table.models.get_key_value(name), table.unplaced.get(name)) {
+            (Some((model, _)), _) => {
+                // Otherwise one tenant could page the operator by asking for a model of another continent.
+                let regions = table.regions_for(name, &caller.tenant, caller.regions()).unwrap_or_default();
+                let blame =
+                    if tally.was_served_in(model, &regions) { Blame::Operator } else { Blame::Tenant };
+                Some((model.clone(), (code::NO_PLACE, blame)))
+            }
+            (None, Some(model)) => Some((model.clone(), (code::NO_SERVER, Blame::Operator))),
+            (None, None) => {
+                tally.once_served(name).map(|model| (model, (code::MODEL_REMOVED, Blame::Tenant)))
+            }
+        };
+        (self.origin.missing, self.origin.exact_cause) = found.unzip();
     }
 
     pub(super) fn add_to_tally(&self, request: &Finished) {

@@ -25,12 +25,11 @@ pub(crate) async fn show(
     visitor: Visitor,
     Query(period): Query<Period>,
 ) -> Response {
-    let (knowledge, read_timeout) =
-        (&console.knowledge, if visitor.is_refresh { READ_TIMEOUT } else { FIRST_READ_TIMEOUT });
+    let knowledge = &console.knowledge;
     let all = Selection::default();
     // What needs a leader must not hold up the rest.
     let (Situation { status, rates, regions, findings: mut problems }, layout, rollouts, past) = tokio::join!(
-        Situation::read(&console, read_timeout),
+        Situation::read(&console, READ_TIMEOUT),
         knowledge.layout(FIRST_READ_TIMEOUT),
         knowledge.rollouts(FIRST_READ_TIMEOUT),
         console.past(FIRST_READ_TIMEOUT, period, &all, &[Chart::Requests, Chart::FirstToken]),
@@ -49,7 +48,8 @@ pub(crate) async fn show(
     let row =
         |region: &Region| context! { served => rates.now.served(&region.name), ..Value::from(Serde(region)) };
     let content = context! {
-        is_known => status.value.is_some() || !problems.is_empty(),
+        // That all was well some time ago says nothing.
+        is_known => status.staleness.is_none() || !problems.is_empty(),
         control => status.value().map(control_plane),
         problems => Serde(problems), faults, warnings, left_out,
         map => Serde(Map::new(&regions, place, &rates.now)),

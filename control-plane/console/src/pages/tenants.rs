@@ -137,7 +137,12 @@ pub(crate) async fn export(
         Ok((headers, report.to_csv(&query.by)).into_response())
     };
     exported.await.unwrap_or_else(|error: Error| {
-        let page = console.page("missing.html", &visitor, &[], context! { problem => error.to_string() });
+        let page = console.page(
+            "missing.html",
+            &visitor,
+            &[],
+            context! { title => "No export", problem => error.to_string() },
+        );
         with_status(status_of(&error), page)
     })
 }

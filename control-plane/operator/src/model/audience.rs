@@ -3,9 +3,11 @@
 //! The model only says that it is private, and each tenant lists the private models that it has. So that right ends with
 //! the tenant, and a model does not grow with their number.
 
+use crate::moment::{HOURS_A_DAY, Hour};
 use crate::resources::{Resources, all, require};
-use crate::{Cluster, Plan, Result};
+use crate::{Cluster, Plan, Result, usage};
 use types::intent::{Model, Resource, ResourceId, Tenant};
+use types::roll_up::Dimension;
 use types::{ModelName, TenantName};
 
 /// Makes a model private to exactly these tenants; with `None`, public.
@@ -22,6 +24,15 @@ pub async fn tenants(cluster: &Cluster, model: &ModelName) -> Result<Vec<TenantN
     let known = read(cluster, model).await?;
     let having = all::<Tenant>(&known).filter(|(tenant, _)| tenant.private_models.contains(model));
     Ok(having.map(|(tenant, _)| tenant.name.clone()).collect())
+}
+
+/// The tenants that were billed for a model in the last day, the busiest first.
+pub async fn recent_users(cluster: &Cluster, model: &ModelName) -> Result<Vec<TenantName>> {
+    let (from, by) = (Some(Hour(Hour::now().0.saturating_sub(HOURS_A_DAY))), vec![Dimension::Tenant]);
+    let query = usage::Query { model: Some(model.clone()), from, by, ..Default::default() };
+    let mut rows = usage::report(cluster, &query).await?.by;
+    rows.sort_by_key(|row| std::cmp::Reverse(row.amounts.requests));
+    Ok(rows.iter().filter_map(|row| row.group.first()?.1.parse().ok()).collect())
 }
 
 async fn read(cluster: &Cluster, model: &ModelName) -> Result<Resources> {

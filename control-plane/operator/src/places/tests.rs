@@ -118,3 +118,12 @@ fn many_tenants_are_counted() {
 }
 
 const ACME: &str = "[[tenant]]\nname = 'acme'\n";
+
+#[test]
+fn a_list_of_models_strands_a_tenant_only_if_it_can_reach_none_of_them() {
+    let with = |models| {
+        two_regions().replace("policy = 'globex'\n", &format!("policy = 'globex'\nmodels = {models}\n"))
+    };
+    assert_eq!(by_pruning(&two_regions(), &with("['embed']")), "globex:embed");
+    assert_eq!(by_pruning(&two_regions(), &with("['embed', 'chat']")), "");
+}

@@ -14,7 +14,8 @@ pub(super) fn findings(troubles: &[Trouble], status: &Status) -> Vec<Finding> {
     let is_local = troubles.iter().filter(|it| it.kind == Kind::FailedAttempts).count() == 1;
     let finding = |trouble: &Trouble| {
         let found = describe(trouble, status, is_local)?;
-        Some(Finding { is_fault: trouble.is_fault, ..found }.since(Some(trouble.since_unix_ms)))
+        let cause = trouble.causes.first().map(|it| it.code.clone()).unwrap_or_default();
+        Some(Finding { is_fault: trouble.is_fault, cause, ..found }.since(Some(trouble.since_unix_ms)))
     };
     troubles.iter().filter_map(finding).collect()
 }
@@ -108,6 +109,10 @@ fn explain(Errors { code, tenant, model, key, .. }: &Errors, status: &Status) ->
             let next = "`rhumb node add --help` shows how to add a server, and `rhumb deployment apply --help` how to deploy it";
             return ("nothing serves it (model_not_found)".into(), next.into());
         }
+        code::NO_PLACE => {
+            let next = format!("`rhumb model show {model}` says where it runs; {settings}");
+            return (format!("no region that {tenant} may use serves {model} (model_not_found)"), next);
+        }
         code::MODEL_REMOVED => {
             return (
                 "it was removed (model_not_found)".into(),
@@ -150,7 +155,9 @@ fn explain(Errors { code, tenant, model, key, .. }: &Errors, status: &Status) ->
         ),
         code::RATE_LIMIT => ("it is over a rate limit".into(), settings),
         "insufficient_quota" => ("its budget is used up".into(), settings),
-        "tenant_suspended" => ("it is suspended".into(), settings),
+        "tenant_suspended" => {
+            ("it is suspended".into(), format!("`rhumb tenant unsuspend {tenant}` ends that"))
+        }
         "model_not_allowed" | "model_not_found" | "no_allowed_region" => (
             "it asks for a model that does not exist, or that it may not use".into(),
             format!("`rhumb request list{of_tenant}` has examples"),

@@ -90,7 +90,8 @@ impl Status {
         status.findings.sort_by_key(|finding| !finding.is_fault);
         for finding in &mut status.findings {
             let is_same = |it: &&Finding| it.is_same(finding) && it.is_fault == finding.is_fault;
-            let noted = facts.current.findings.iter().find(is_same).and_then(|it| it.since_unix_ms);
+            let noted = facts.current.findings.iter().find(is_same);
+            let noted = noted.filter(|it| it.cause == finding.cause).and_then(|it| it.since_unix_ms);
             finding.since_unix_ms = noted.into_iter().chain(finding.since_unix_ms).min();
         }
         status.healthy = status.voters.iter().all(|voter| voter.answers && !voter.lost)
