@@ -86,6 +86,24 @@ pub async fn set(cluster: &Cluster, plan: &Plan, subject: impl Display) -> Resul
     Ok(Some(revision))
 }
 
+/// Asks, and then writes a plan that removes `id`.
+pub async fn remove(
+    at: &ClusterOptions,
+    cluster: &Cluster,
+    plan: &Plan,
+    id: ResourceId,
+    yes: bool,
+) -> anyhow::Result<()> {
+    if !confirm("Remove it?", yes)? {
+        return Ok(());
+    }
+    let revision = write(cluster, plan).await?;
+    say!("removed {id} at revision {revision}");
+    let unconfirmed_edges = unconfirmed(cluster, plan, Some(revision)).await;
+    let change = Removed { id, revision: Some(revision) };
+    at.output.print(&Confirmed { change, unconfirmed_edges }, String::new)
+}
+
 /// Gives an order, and says that it is done.
 pub async fn order(at: &ClusterOptions, order: &Order, done: &str) -> anyhow::Result<()> {
     let cluster = at.connect().await?;

@@ -13,7 +13,7 @@ use operator::{Applied, moment};
 use terminal::say;
 use terminal::table::printable;
 use terminal::table::table;
-use types::intent::VersionEngine;
+use types::intent::{ResourceId, VersionEngine};
 use types::{ModelName, TenantName};
 
 #[derive(Debug, Subcommand)]
@@ -64,6 +64,17 @@ pub enum Model {
     ///
     /// Applies to requests that start after this.
     Price(Price),
+    /// Remove a model with its versions and its split; remove its deployment and its servers first
+    #[command(alias = "delete")]
+    Remove {
+        /// Name of the model in the API
+        name: ModelName,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
     /// List models
     List {
         #[command(flatten)]
@@ -110,6 +121,19 @@ impl Model {
             }
             Self::Publish { name, at } => set_audience(&name, None, &at).await,
             Self::Price(price) => price.run().await,
+            Self::Remove { name, yes, at } => {
+                let (cluster, id) = (at.connect().await?, ResourceId::Model(name.clone()));
+                match model::plan_remove(&cluster, &name).await {
+                    Err(gone @ operator::Error::NotFound(_)) => {
+                        change::removed_before(&at, &cluster, gone, id).await
+                    }
+                    plan => {
+                        let plan = plan?;
+                        say!("{plan}");
+                        change::remove(&at, &cluster, &plan, id, yes).await
+                    }
+                }
+            }
             Self::List { at } => {
                 let rows = model::list(&at.connect().await?).await?;
                 at.output.print(&rows, || render_list(&rows))

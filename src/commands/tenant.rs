@@ -1,6 +1,6 @@
 //! `rhumb tenant`: tenants, their limits and their policies.
 
-use crate::commands::change::{self, Confirmed, Removed, Reviewed};
+use crate::commands::change::{self, Confirmed, Reviewed};
 use crate::commands::limits::{self, RemovedLimits};
 use crate::commands::{ClusterOptions, key, names};
 use clap::{Args, Subcommand};
@@ -10,7 +10,6 @@ use operator::{Cluster, api_token, moment};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::str::FromStr;
-use terminal::confirm::confirm;
 use terminal::table::table;
 use terminal::{say, stdout};
 use types::admin::limits::LimitMet;
@@ -225,14 +224,7 @@ impl Tenant {
                 };
                 say!("{plan}");
                 announce_tokens(&cluster, &name).await?;
-                if !confirm("Remove it?", yes)? {
-                    return Ok(());
-                }
-                let (id, revision) = (ResourceId::Tenant(name), change::write(&cluster, &plan).await?);
-                say!("removed {id} at revision {revision}");
-                let unconfirmed_edges = change::unconfirmed(&cluster, &plan, Some(revision)).await;
-                let change = Removed { id, revision: Some(revision) };
-                at.output.print(&Confirmed { change, unconfirmed_edges }, String::new)
+                change::remove(&at, &cluster, &plan, ResourceId::Tenant(name), yes).await
             }
         }
     }

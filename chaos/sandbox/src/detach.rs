@@ -18,7 +18,7 @@ use tokio::process::{Child, ChildStdout, Command};
 /// Marks the background process.
 pub const DETACHED_FLAG: &str = "--detached";
 
-pub async fn start(data: &Path) -> anyhow::Result<Report> {
+pub async fn start(data: &Path, is_verbose: bool) -> anyhow::Result<Report> {
     let paths = make_data(data)?;
     let log_path = paths.up_log();
     if let Some(dir) = log_path.parent() {
@@ -32,7 +32,7 @@ pub async fn start(data: &Path) -> anyhow::Result<Report> {
     let mut child = command(log)?.spawn().context("cannot start the background process")?;
     let output = child.stdout.take().expect("standard output is a pipe");
     let waited = tokio::select! {
-        report = follow(BufReader::new(output).lines()) => report,
+        report = follow(BufReader::new(output).lines(), is_verbose) => report,
         _ = tokio::signal::ctrl_c() => {
             stop(&mut child).await;
             anyhow::bail!("interrupted before the sandbox was ready; it was stopped");
@@ -63,8 +63,11 @@ fn command(log: std::fs::File) -> anyhow::Result<Command> {
 }
 
 /// Shows the progress until the sandbox is ready; None if the process exits without a result.
-async fn follow(mut lines: Lines<BufReader<ChildStdout>>) -> anyhow::Result<Option<Report>> {
-    let mut progress = Progress::on_stderr();
+async fn follow(
+    mut lines: Lines<BufReader<ChildStdout>>,
+    is_verbose: bool,
+) -> anyhow::Result<Option<Report>> {
+    let mut progress = Progress::on_stderr(is_verbose);
     while let Some(line) = lines.next_line().await.context("cannot read from the background process")? {
         match serde_json::from_str(&line).context("cannot understand the background process")? {
             Message::Download(now) => progress.download(now),

@@ -26,6 +26,8 @@ pub struct Step {
 pub enum StepState {
     /// What it waits for, such as "waiting for a replica to serve", or what is still wrong.
     Waits(String),
+    /// The same, once that has taken unusually long.
+    Stuck(String),
     Ready,
 }
 
@@ -49,6 +51,7 @@ pub enum Progress {
         shown: BTreeMap<Instance, StepState>,
         download: Download,
         started: Instant,
+        is_verbose: bool,
     },
     /// For the command that waits, with the last percentage that was sent.
     Pipe(Option<u64>),
@@ -62,17 +65,23 @@ pub struct Bars {
     parts: BTreeMap<Instance, ProgressBar>,
     /// There is no room for all processes, so those that are ready disappear.
     is_crowded: bool,
+    is_verbose: bool,
     name_width: usize,
     started: Instant,
 }
 
 impl Progress {
-    /// For people, on standard error.
-    pub fn on_stderr() -> Self {
+    /// For people, on standard error. Unless it is verbose, a process only shows once it is stuck.
+    pub fn on_stderr(is_verbose: bool) -> Self {
         if std::io::stderr().is_terminal() {
-            Self::Terminal(Box::new(Bars::new()))
+            Self::Terminal(Box::new(Bars::new(is_verbose)))
         } else {
-            Self::Lines { shown: BTreeMap::new(), download: Download::on_stderr(), started: Instant::now() }
+            Self::Lines {
+                shown: BTreeMap::new(),
+                download: Download::on_stderr(),
+                started: Instant::now(),
+                is_verbose,
+            }
         }
     }
 
@@ -107,12 +116,16 @@ impl Progress {
         let Step { instance, state } = step;
         match self {
             Self::Terminal(bars) => bars.step(instance, state),
-            Self::Lines { shown, started, .. } => {
-                if shown.insert(instance.clone(), state.clone()).as_ref() == Some(state) {
+            Self::Lines { shown, started, is_verbose, .. } => {
+                let is_shown =
+                    *is_verbose || matches!(state, StepState::Stuck(_)) || shown.contains_key(instance);
+                if !is_shown || shown.insert(instance.clone(), state.clone()).as_ref() == Some(state) {
                     return;
                 }
                 match state {
-                    StepState::Waits(what) => say!("  {}  {}", title(instance, 0), waiting(what)),
+                    StepState::Waits(what) | StepState::Stuck(what) => {
+                        say!("  {}  {}", title(instance, 0), waiting(what))
+                    }
                     StepState::Ready => say!("  {}  {}", title(instance, 0), ready(*started)),
                 }
             }
@@ -129,13 +142,14 @@ impl Progress {
 }
 
 impl Bars {
-    fn new() -> Self {
+    fn new(is_verbose: bool) -> Self {
         Self {
             download: Download::on_stderr(),
             all: MultiProgress::new(),
             whole: ProgressBar::hidden(),
             parts: BTreeMap::new(),
             is_crowded: false,
+            is_verbose,
             name_width: 0,
             started: Instant::now(),
         }
@@ -162,8 +176,8 @@ impl Bars {
     }
 
     fn add(&mut self, instance: &Instance) -> &ProgressBar {
-        let bar =
-            self.all.add(ProgressBar::new_spinner().with_style(style("  {spinner} {prefix}  {wide_msg}")));
+        let bar = ProgressBar::hidden().with_style(style("  {spinner} {prefix}  {wide_msg}"));
+        let bar = if self.is_verbose { self.all.add(bar) } else { bar };
         bar.set_prefix(title(instance, self.name_width));
         bar.set_message("starting");
         bar.enable_steady_tick(TICK);
@@ -173,11 +187,14 @@ impl Bars {
     fn step(&mut self, instance: &Instance, state: &StepState) {
         let (is_crowded, started) = (self.is_crowded, self.started);
         let bar = match self.parts.get(instance) {
-            Some(bar) => bar,
-            None => self.add(instance),
+            Some(bar) => bar.clone(),
+            None => self.add(instance).clone(),
         };
+        if bar.is_hidden() && matches!(state, StepState::Stuck(_)) {
+            self.all.add(bar.clone());
+        }
         match state {
-            StepState::Waits(what) => bar.set_message(waiting(first_clause(what))),
+            StepState::Waits(what) | StepState::Stuck(what) => bar.set_message(waiting(first_clause(what))),
             StepState::Ready if is_crowded => bar.finish_and_clear(),
             StepState::Ready => {
                 bar.set_style(style("  ✔ {prefix}  {wide_msg}"));

@@ -176,10 +176,13 @@ pub async fn one(
     steps: mpsc::Sender<Step>,
     deadline: Instant,
 ) -> Result<(), NotReady> {
-    let mut last = None;
+    let (mut last, began) = (None, Instant::now());
     loop {
-        let state =
-            tried(instance.role, &host, &trial).await.map_or_else(StepState::Waits, |()| StepState::Ready);
+        let state = match tried(instance.role, &host, &trial).await {
+            Ok(()) => StepState::Ready,
+            Err(what) if began.elapsed() > USUAL_START => StepState::Stuck(what),
+            Err(what) => StepState::Waits(what),
+        };
         if last.as_ref() != Some(&state) {
             // If nobody receives the steps, nobody waits for them.
             let _ = steps.send(Step { instance: instance.clone(), state: state.clone() }).await;
@@ -187,11 +190,11 @@ pub async fn one(
         }
         match state {
             StepState::Ready => return Ok(()),
-            StepState::Waits(waits_for) if Instant::now() > deadline => {
+            StepState::Waits(waits_for) | StepState::Stuck(waits_for) if Instant::now() > deadline => {
                 let problem = format!("{instance} is not ready after {} s: {waits_for}", START_MAX.as_secs());
                 return Err(NotReady { instance, problem });
             }
-            StepState::Waits(_) => tokio::time::sleep(ASK_EVERY).await,
+            StepState::Waits(_) | StepState::Stuck(_) => tokio::time::sleep(ASK_EVERY).await,
         }
     }
 }
@@ -298,6 +301,8 @@ const START_MAX: Duration = Duration::from_secs(60);
 const WRITE_RETRIES_MAX: u32 = 3;
 const NAMED_MAX: Duration = Duration::from_secs(10);
 const ASK_EVERY: Duration = Duration::from_millis(100);
+/// Three times what a sandbox needs on two cores.
+const USUAL_START: Duration = Duration::from_secs(10);
 const LINE_SHOWN_MAX: usize = 120;
 
 #[cfg(test)]

@@ -38,7 +38,7 @@ pub fn run(paths: &Paths, instance: &Instance) -> anyhow::Result<()> {
         let trial = Trial::for_one_process(key, served_model::name(paths)?, goal, has_quorum);
         let ready = ready::one(instance.clone(), host, trial, step, ready::deadline());
         let show = async {
-            let mut progress = Progress::on_stderr();
+            let mut progress = Progress::on_stderr(true);
             while let Some(step) = steps.recv().await {
                 progress.step(&step);
             }

@@ -63,6 +63,9 @@ pub struct Options {
     /// Use the addresses 127.N.*.*; `auto` picks a free N, to run several sandboxes concurrently
     #[arg(long, value_name = "N|auto", default_value = "0")]
     subnet: Subnet,
+    /// Show what each process waits for, and not only once it has taken 10 s
+    #[arg(long, short)]
+    verbose: bool,
     /// Set by drills that break the resolver
     #[arg(long, hide = true)]
     voters_by_name: bool,
@@ -87,7 +90,7 @@ pub fn run(options: &Options, drills: Drills) -> anyhow::Result<()> {
         nix::unistd::setsid().context("cannot start a new session")?;
         Audience::Detacher
     } else if options.detach {
-        let report = runtime.block_on(detach::start(&options.data.dir))?;
+        let report = runtime.block_on(detach::start(&options.data.dir, options.verbose))?;
         return options.output.print(&report, || report.summary(&Invocation::current(&options.data.dir)));
     } else {
         // Tests hold their sandboxes by this, so that these exit with the test.
@@ -107,7 +110,7 @@ pub fn run(options: &Options, drills: Drills) -> anyhow::Result<()> {
 async fn up(options: &Options, drills: Drills, audience: Audience) -> anyhow::Result<()> {
     let rhumb = Invocation::current(&options.data.dir);
     let mut progress = match audience {
-        Audience::Caller { .. } => Progress::on_stderr(),
+        Audience::Caller { .. } => Progress::on_stderr(options.verbose),
         Audience::Detacher => Progress::Pipe(None),
     };
     let prepared = Sandbox::prepare(options, drills, &mut progress).await;

@@ -140,6 +140,20 @@ impl Row {
     }
 }
 
+/// Removes a model with what only describes it. Voters reject that while anything else names it, such as a server.
+pub async fn plan_remove(cluster: &Cluster, name: &ModelName) -> Result<Plan> {
+    let id = ResourceId::Model(name.clone());
+    let known = cluster.read(&[&id.to_string(), "version", "split", "rollout"]).await?;
+    require::<Model>(&known, &id)?;
+    let is_part = |stored: &&Stored| match &stored.resource {
+        Resource::Version(version) => version.model == *name,
+        Resource::Split(split) => split.model == *name,
+        Resource::Rollout(rollout) => rollout.model == *name,
+        other => other.id() == id,
+    };
+    Ok(Plan::remove(known.values().filter(is_part)))
+}
+
 pub async fn list(cluster: &Cluster) -> Result<Vec<Row>> {
     let known = cluster.read(KINDS).await?;
     Ok(all(&known).map(|model| Row::new(&known, model)).collect())
