@@ -10,6 +10,7 @@ LEFT_OUT := limits in Redis, the export of usage records, backups, models in buc
 # The first build takes 15 minutes of CPU time on a fast machine, and up to three times that on a slow one.
 BUILD_MINUTES = $$(( 15 / $$(nproc) + 1 )) to $$(( 45 / $$(nproc) + 3 ))
 DENY := 0.19.0
+MDBOOK := 0.5.2
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 RHUMB := $(TARGET)/debug/rhumb
 IS_PGO = $(filter-out 0,$(PGO))
@@ -20,7 +21,7 @@ DIST = $(TARGET)$(if $(IS_PGO),/$(HOST))/dist
 PROFILE = $(abspath $(TARGET))/instrumented/rhumb.profdata
 
 .DEFAULT_GOAL := help
-.PHONY: help up test check-all lint features ruff mypy deny test-long clients engines fleets stores dns drills sabotage hosts edge-speed monitoring console api upgrade test-terraform packages program prepare
+.PHONY: help up test docs reference check-all lint features ruff mypy deny test-long clients engines fleets stores dns drills sabotage hosts edge-speed monitoring console api upgrade test-terraform packages program prepare
 # The suites measure time, so they do not run concurrently.
 .NOTPARALLEL:
 
@@ -40,6 +41,15 @@ test: prepare ## Run the tests, except those of the features that only some clus
 		echo cargo test --workspace $(BUILD); cargo test --workspace $(BUILD); \
 	fi
 	@$(if $(findstring no-default,$(BUILD)),echo "Not tested: $(LEFT_OUT). To test them too: make test BUILD=")
+
+docs: ## Build the manual as a site with search, in target/docs
+	tool=$$(scripts/cache.py --conda mdbook mdbook=$(MDBOOK) || \
+		scripts/cache.py mdbook $(MDBOOK) cargo install --locked mdbook@$(MDBOOK) --root) && \
+	"$$tool/bin/mdbook" build docs
+
+reference: program ## Rewrite the generated pages of the manual, and the dashboards
+	RHUMB=$(RHUMB) scripts/reference/generate
+	packaging/monitoring/generate
 
 check-all: lint features deny test-long clients engines fleets stores dns drills sabotage edge-speed monitoring console api upgrade hosts test-terraform ## Run the following eighteen, which takes about four hours
 
@@ -61,7 +71,7 @@ ruff:
 # For the scripts that run on hosts, those that generate files, and the test harness.
 mypy:
 	mypy=$$(scripts/cache.py --pip mypy mypy==2.5.0 $$(grep -o 'pytest==[0-9.]*' scripts/pytest))/bin/mypy && \
-	"$$mypy" --strict --scripts-are-modules --ignore-missing-imports --cache-dir=/dev/null terraform/modules/*/files/*.py packaging/monitoring/*.py packaging/monitoring/generate scripts/unify-features scripts/cache.py tests/harness
+	"$$mypy" --strict --scripts-are-modules --ignore-missing-imports --cache-dir=/dev/null terraform/modules/*/files/*.py packaging/monitoring/*.py packaging/monitoring/generate scripts/reference/*.py scripts/reference/generate scripts/unify-features scripts/cache.py tests/harness
 
 deny: prepare ## Check the licences, bans and sources of dependencies
 	tool=$$(scripts/cache.py --conda cargo-deny cargo-deny=$(DENY) || \
@@ -122,9 +132,10 @@ api: program ## Test the admin API with schemathesis and curl
 upgrade: program ## Run earlier releases alongside this one, upgrade, and roll back
 	tests/upgrade --binary $(RHUMB)
 
-hosts: program ## Install each package format, and follow docs/operations.md on hosts with systemd (needs root)
+hosts: program ## Install each package format, and follow the manual on hosts with systemd (needs root)
 	$$([ $$(id -u) = 0 ] || echo sudo) tests/hosts/run --binary $(RHUMB)
 	$$([ $$(id -u) = 0 ] || echo sudo) tests/hosts/run drills --binary $(RHUMB)
+	$$([ $$(id -u) = 0 ] || echo sudo) tests/hosts/run start --binary $(RHUMB)
 	$$([ $$(id -u) = 0 ] || echo sudo) tests/hosts/unattended --binary $(RHUMB)
 
 test-terraform: program ## Test the Terraform modules against moto and on booted hosts, the provider and the Helm chart (needs root)

@@ -627,6 +627,45 @@ fn links_in_the_documentation_work() {
     assert_eq!(wrong, Vec::<String>::new());
 }
 
+/// The site has only what `SUMMARY.md` lists, and nothing of the rest of the repository.
+#[test]
+fn the_site_has_every_page_and_no_link_leaves_it() {
+    let docs = root().join("docs");
+    let summary = fs::read_to_string(docs.join("SUMMARY.md")).unwrap();
+    for page in pages().iter().filter(|page| !page.ends_with("SUMMARY.md")) {
+        let Ok(name) = page.strip_prefix(&docs) else { continue };
+        assert!(summary.contains(&format!("]({})", name.display())), "SUMMARY.md lacks {}", name.display());
+        let outside = format!("]({}", "../".repeat(name.components().count()));
+        assert!(
+            !fs::read_to_string(page).unwrap().contains(&outside),
+            "{} links out of docs",
+            name.display()
+        );
+    }
+}
+
+/// Operators keep their copies of `alerts.yml`, so what any release has linked to must stay.
+#[test]
+fn links_of_released_alerts_work() {
+    let runbook = anchors(&fs::read_to_string(root().join("docs/operations.md")).unwrap());
+    let released = "a-certificate-expires-soon a-process-fails a-voter-is-missing backups-fail first-tokens-are-slow \
+                    requests-fail rotate-the-ca the-certificate-for-clients there-is-a-fault usage-is-lost";
+    assert_eq!(released.split(' ').find(|anchor| !runbook.contains(*anchor)), None);
+}
+
+#[test]
+fn pages_that_other_files_name_exist() {
+    for file in files_below(root()) {
+        let text = fs::read_to_string(&file).unwrap_or_default().replace("doc/rhumb/", "docs/");
+        let is_path = |letter: char| letter.is_ascii_alphanumeric() || "/-.".contains(letter);
+        let named =
+            text.match_indices("docs/").filter_map(|(at, _)| text[at..].split(|it| !is_path(it)).next());
+        for page in named.map(|page| page.trim_end_matches('.')).filter(|page| page.ends_with(".md")) {
+            assert!(root().join(page).exists(), "{} names {page}", file.display());
+        }
+    }
+}
+
 /// Pages describe the present; history is in the commits.
 #[test]
 fn no_page_is_a_dated_note() {

@@ -6,6 +6,7 @@ pub(crate) mod stop;
 use crate::outcome::Cause;
 use crate::quota::over_limit::OverLimit;
 use bytes::Bytes;
+use openai::error::code;
 use openai::reply::ServerError;
 use openai::{BadRequest, ErrorObject};
 use routing::NoRoute;
@@ -102,48 +103,48 @@ impl Refusal {
         const REQUEST: &str = "invalid_request_error";
         const SERVER: &str = "server_error";
         let (status, kind, code) = match self {
-            Self::NoHost => (400, REQUEST, "missing_host"),
-            Self::AnthropicVersion => (400, REQUEST, "invalid_value"),
-            Self::TwoKeys => (400, REQUEST, "invalid_http"),
-            Self::UnknownPath { .. } => (404, REQUEST, "unknown_url"),
-            Self::WrongMethod { .. } => (405, REQUEST, "method_not_allowed"),
-            Self::WebSocket => (426, REQUEST, "websocket_not_supported"),
+            Self::NoHost => (400, REQUEST, code::MISSING_HOST),
+            Self::AnthropicVersion => (400, REQUEST, code::INVALID_VALUE),
+            Self::TwoKeys => (400, REQUEST, code::INVALID_HTTP),
+            Self::UnknownPath { .. } => (404, REQUEST, code::UNKNOWN_URL),
+            Self::WrongMethod { .. } => (405, REQUEST, code::METHOD_NOT_ALLOWED),
+            Self::WebSocket => (426, REQUEST, code::WEBSOCKET_NOT_SUPPORTED),
             Self::NoKey | Self::BadKey | Self::ExpiredKey(..) | Self::RevokedKey(..) => {
-                (401, REQUEST, "invalid_api_key")
+                (401, REQUEST, code::INVALID_API_KEY)
             }
-            Self::Suspended => (403, REQUEST, "tenant_suspended"),
-            Self::UsageUnreachable => (503, SERVER, "usage_unavailable"),
-            Self::ModelNotAllowed { .. } => (403, REQUEST, "model_not_allowed"),
-            Self::NotReady { .. } | Self::KeptResponsesUnreachable => (503, SERVER, "not_ready"),
-            Self::Encoded { .. } => (415, REQUEST, "unsupported_content_encoding"),
-            Self::ContentType => (415, REQUEST, "unsupported_content_type"),
-            Self::BodyTooLarge { .. } => (413, REQUEST, "request_too_large"),
-            Self::BodyTooSlow(_) | Self::BodyStalled => (408, REQUEST, "body_timeout"),
-            Self::BodyMalformed => (400, REQUEST, "invalid_body"),
+            Self::Suspended => (403, REQUEST, code::TENANT_SUSPENDED),
+            Self::UsageUnreachable => (503, SERVER, code::USAGE_UNAVAILABLE),
+            Self::ModelNotAllowed { .. } => (403, REQUEST, code::MODEL_NOT_ALLOWED),
+            Self::NotReady { .. } | Self::KeptResponsesUnreachable => (503, SERVER, code::NOT_READY),
+            Self::Encoded { .. } => (415, REQUEST, code::UNSUPPORTED_CONTENT_ENCODING),
+            Self::ContentType => (415, REQUEST, code::UNSUPPORTED_CONTENT_TYPE),
+            Self::BodyTooLarge { .. } => (413, REQUEST, code::REQUEST_TOO_LARGE),
+            Self::BodyTooSlow(_) | Self::BodyStalled => (408, REQUEST, code::BODY_TIMEOUT),
+            Self::BodyMalformed => (400, REQUEST, code::INVALID_BODY),
             Self::TooManyRequests
             | Self::TooManyBytes
             | Self::UsageReadTooOften { .. }
             | Self::ServersLimited { .. }
-            | Self::NoRoute(NoRoute::RateLimited { .. }) => (429, "requests", "rate_limit_exceeded"),
+            | Self::NoRoute(NoRoute::RateLimited { .. }) => (429, "requests", code::RATE_LIMIT_EXCEEDED),
             Self::OverLimit(over) => match over.limit {
-                Limit::TokensPerMinute | Limit::TokensPerDay => (429, "tokens", "rate_limit_exceeded"),
+                Limit::TokensPerMinute | Limit::TokensPerDay => (429, "tokens", code::RATE_LIMIT_EXCEEDED),
                 // OpenAI uses this code where waiting does not help.
                 Limit::BudgetPerMonth if over.wait.is_none() => {
-                    (429, "insufficient_quota", "insufficient_quota")
+                    (429, code::INSUFFICIENT_QUOTA, code::INSUFFICIENT_QUOTA)
                 }
                 Limit::RequestsPerMinute | Limit::ConcurrentRequests | Limit::BudgetPerMonth => {
-                    (429, "requests", "rate_limit_exceeded")
+                    (429, "requests", code::RATE_LIMIT_EXCEEDED)
                 }
             },
             Self::Bad(bad) => return (bad.status(), bad.to_error()),
-            Self::UnknownModel { .. } => (404, REQUEST, "model_not_found"),
-            Self::NotServed { .. } => (404, REQUEST, "unsupported_endpoint"),
-            Self::NoRoute(NoRoute::Residency) => (403, REQUEST, "no_allowed_region"),
-            Self::NoRoute(_) => (503, SERVER, "no_capacity"),
-            Self::Starting { .. } => (503, SERVER, "model_starting"),
-            Self::AttemptsFailed { .. } => (503, SERVER, "upstream_failed"),
-            Self::CrashesEngines => (400, REQUEST, "request_crashes_engines"),
-            Self::UsageLogFull => (503, SERVER, "usage_log_full"),
+            Self::UnknownModel { .. } => (404, REQUEST, code::MODEL_NOT_FOUND),
+            Self::NotServed { .. } => (404, REQUEST, code::UNSUPPORTED_ENDPOINT),
+            Self::NoRoute(NoRoute::Residency) => (403, REQUEST, code::NO_ALLOWED_REGION),
+            Self::NoRoute(_) => (503, SERVER, code::NO_CAPACITY),
+            Self::Starting { .. } => (503, SERVER, code::MODEL_STARTING),
+            Self::AttemptsFailed { .. } => (503, SERVER, code::UPSTREAM_FAILED),
+            Self::CrashesEngines => (400, REQUEST, code::REQUEST_CRASHES_ENGINES),
+            Self::UsageLogFull => (503, SERVER, code::USAGE_LOG_FULL),
         };
         let error = ErrorObject::new(self.to_string(), kind, code);
         let about_model =
@@ -240,7 +241,7 @@ pub(crate) fn request_error_body(rejection: &ServerError) -> Vec<u8> {
     }
     let ErrorObject { message, param, code, .. } = rejection.error.clone();
     let code = code.filter(|_| rejection.error.is_context_exceeded() || rejection.is_filtered());
-    let code = code.as_deref().unwrap_or("rejected_by_server");
+    let code = code.as_deref().unwrap_or(code::REJECTED_BY_SERVER);
     ErrorObject { param, ..ErrorObject::new(message, "invalid_request_error", code) }.to_json().into()
 }
 

@@ -24,7 +24,7 @@ fn documented_commands_are_valid() {
 #[test]
 fn commands_in_the_source_are_valid() {
     let (mut found, mut wrong) = (0, Vec::new());
-    for file in sources(Path::new(env!("CARGO_MANIFEST_DIR"))) {
+    for file in files(Path::new(env!("CARGO_MANIFEST_DIR")), "rs") {
         for words in commands_in_source(&fs::read_to_string(&file).unwrap()) {
             found += 1;
             if let Err(problem) = check(&words, false) {
@@ -36,16 +36,16 @@ fn commands_in_the_source_are_valid() {
     assert!(found > 50, "only {found} commands found");
 }
 
-/// All Rust files below a directory, except build output.
-fn sources(dir: &Path) -> Vec<PathBuf> {
+/// All files of a kind below a directory, except build output.
+fn files(dir: &Path, extension: &str) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let is_hidden = |path: &Path| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         name == "target" || name.starts_with('.')
     };
     let below = |path: PathBuf| match path.is_dir() {
-        true => sources(&path),
-        false if path.extension().is_some_and(|kind| kind == "rs") => vec![path],
+        true => files(&path, extension),
+        false if path.extension().is_some_and(|kind| kind == extension) => vec![path],
         false => Vec::new(),
     };
     entries.filter(|path| !is_hidden(path)).flat_map(below).collect()
@@ -60,8 +60,9 @@ fn commands_in_source(source: &str) -> Vec<Vec<String>> {
 
 fn pages() -> Vec<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let docs = fs::read_dir(root.join("docs")).unwrap().map(|entry| entry.unwrap().path());
-    let docs = docs.filter(|path| path.extension().is_some_and(|kind| kind == "md"));
+    // The commands of generated pages come from the source.
+    let is_written = |page: &PathBuf| !fs::read_to_string(page).unwrap().starts_with("<!-- Generated");
+    let docs = files(&root.join("docs"), "md").into_iter().filter(is_written);
     docs.chain(["README.md", "CONTRIBUTING.md"].map(|name| root.join(name))).collect()
 }
 

@@ -9,7 +9,7 @@ use tracing::{debug, warn};
 /// Asks the kernel to keep this program's code on huge pages, which all its processes share.
 ///
 /// A request runs a little code on each of many small pages, and misses of the TLB are expensive in a virtual machine;
-/// `docs/performance.md` has the gain. Not all kernels and file systems can do it, and `build.rs` has to align the code.
+/// `docs/reference/performance.md` has the gain. Not all kernels and file systems can do it, and `build.rs` has to align the code.
 pub(super) fn use_for_code() {
     // The parent may have forbidden them.
     allow_for_data(true);

@@ -1,6 +1,6 @@
 """Installs, starts and measures the proxies that the benches compare Rhumb with.
 
-They come from Debian and PyPI, each in its own folder, in pinned versions. docs/performance.md has the figures."""
+They come from Debian and PyPI, each in its own folder, in pinned versions. docs/reference/performance.md has the figures."""
 
 import json, os, pathlib, signal, subprocess, sys, venv
 

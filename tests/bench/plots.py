@@ -1,4 +1,4 @@
-"""Small plots as SVG, side by side, for docs/performance.md."""
+"""Small plots as SVG, side by side, for docs/reference/performance.md."""
 
 import html, math
 

@@ -1,4 +1,4 @@
-"""The table of resumes in docs/servers.md: each kind of answer is cut at several places, and compared with the answer that
+"""The table of resumes in docs/concepts/resumes.md: each kind of answer is cut at several places, and compared with the answer that
 the engine gives without Rhumb."""
 
 import pytest

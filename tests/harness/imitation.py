@@ -281,6 +281,7 @@ async def main() -> None:
     parser.add_argument("--load-seconds", type=float, default=0)
     parser.add_argument("--served-model-name")
     parser.add_argument("--enable-sleep-mode", action="store_true")
+    parser.add_argument("--max-model-len", type=int)
     parser.add_argument("--headless", action="store_true")
     parser.add_argument("--master-addr")
     for name, default in [("--nnodes", 1), ("--node-rank", 0), ("--master-port", 29500)]:

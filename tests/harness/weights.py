@@ -18,21 +18,21 @@ NAME, COMMIT = "test/model", "0123456789abcdef" * 2 + "01234567"
 
 
 class Hub(Server):
-    """Serves a directory as the repository `NAME`, and counts the bytes sent. Ranges from `holds_at` on wait for `release`."""
+    """Serves a directory as a repository, and counts the bytes sent. Ranges from `holds_at` on wait for `release`."""
 
     protocol = "HTTP/1.1"
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, name: str = NAME) -> None:
         super().__init__(self.serve)
-        self.directory, self.url = directory, f"http://{self.address}"
+        self.directory, self.name, self.url = directory, name, f"http://{self.address}"
         self.env, self.holds_at, self.release = {"HF_ENDPOINT": self.url}, float("inf"), threading.Event()
         self.digests = {file.name: hashlib.file_digest(file.open("rb"), "sha256").hexdigest() for file in directory.iterdir()}
         self.sends: list[int] = []
 
     def serve(self, exchange: Exchange) -> None:
-        if exchange.path == f"/api/models/{NAME}/revision/main":
+        if exchange.path == f"/api/models/{self.name}/revision/main":
             return exchange.send(200, json.dumps({"sha": COMMIT, "siblings": [{"rfilename": name} for name in self.digests]}))
-        if (name := unquote(exchange.path).removeprefix(f"/{NAME}/resolve/{COMMIT}/")) not in self.digests:
+        if (name := unquote(exchange.path).removeprefix(f"/{self.name}/resolve/{COMMIT}/")) not in self.digests:
             return exchange.send(404)
         size, asked = (self.directory / name).stat().st_size, exchange.headers["Range"]
         first, last = map(int, asked.removeprefix("bytes=").split("-")) if asked else (0, size - 1)

@@ -1,22 +1,23 @@
-"""Runs the commands of docs/operations.md as they are printed."""
+"""Runs the commands of the manual as they are printed."""
 
 import re
 
 from machines import REPOSITORY, Host
 
 TOKEN = re.compile(r"rhj1_[a-z2-7]{84}")
+OPERATIONS = ["operations.md", *(f"tasks/{name}.md" for name in ("install", "access", "diagnose", "upgrade", "maintenance"))]
 KEY = re.compile(r"rk_\w{60}")
 
 
 class Manual:
     """Commands are the lines `HOST$ …` of a section. Only what a reader would paste is filled in: tokens and the key."""
 
-    def __init__(self, hosts: dict[str, Host]) -> None:
+    def __init__(self, hosts: dict[str, Host], *pages: str) -> None:
         self.hosts, self.key = hosts, ""
         self.tokens: list[str] = []
         self.sections: dict[str, list[tuple[str, str]]] = {}
-        page = (REPOSITORY / "docs/operations.md").read_text()
-        for section in re.split(r"^##+ ", page.replace("\\\n", ""), flags=re.MULTILINE):
+        page = "".join((REPOSITORY / "docs" / page).read_text() for page in pages or OPERATIONS)
+        for section in re.split(r"^#+ ", page.replace("\\\n", ""), flags=re.MULTILINE):
             if commands := re.findall(r"^(\w+)\$ (.*)$", section, flags=re.MULTILINE):
                 self.sections[section.partition("\n")[0]] = commands
 

@@ -127,7 +127,7 @@ pub fn billable(tenant: usize, requests: &[Request], faults: &[Applied]) -> [Bil
     for request in requests.iter().filter(|it| it.tenant == tenant && it.end != End::Limited) {
         let deaths =
             faults.iter().filter(|it| it.fault.is_fatal() && hits_edge(it, request) && overlaps(it, request));
-        // What `docs/usage.md` says that the death of an edge, or of its host, can cost.
+        // What `docs/tasks/usage.md` says that the death of an edge, or of its host, can cost.
         let (is_recorded, tokens) = match deaths.map(|it| it.fault == Fault::PowerLoss {}).max() {
             None => (request.first_token.is_some(), request.tokens.least),
             Some(false) => (request.first_token.is_some(), request.tokens.durable),
@@ -177,7 +177,7 @@ fn ledger(drill: &Drill, seen: &Observation) -> Finding {
     Ok((CheckResult::Passed, format!("{requests} requests and {tokens} output tokens")))
 }
 
-/// In every span of time, a tenant gets at most a burst and its rate. `docs/limits.md` allows each edge that is cut
+/// In every span of time, a tenant gets at most a burst and its rate. `docs/concepts/limits.md` allows each edge that is cut
 /// off a burst of its share in addition, which together is one more.
 fn limits(drill: &Drill, seen: &Observation) -> Finding {
     let mut details = Vec::new();

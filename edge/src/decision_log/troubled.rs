@@ -13,9 +13,11 @@ use types::TenantName;
 #[derive(Debug, Default)]
 pub(super) struct Troubled {
     /// None is empty.
-    queues: BTreeMap<(Option<TenantName>, Option<Cause>), VecDeque<Arc<Decision>>>,
+    queues: BTreeMap<Kind, VecDeque<Arc<Decision>>>,
     count: usize,
 }
+
+type Kind = (Option<TenantName>, Option<Cause>);
 
 impl Troubled {
     pub(super) fn keep(&mut self, decision: Arc<Decision>, cause: Option<Cause>) {

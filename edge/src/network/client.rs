@@ -9,6 +9,7 @@ use futures_util::FutureExt;
 use http::header::{self, AsHeaderName};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use openai::ErrorObject;
+use openai::error::code;
 use pingora_core::ErrorType;
 use pingora_core::protocols::http::ServerSession;
 use pingora_http::{RequestHeader, ResponseHeader};
@@ -346,7 +347,7 @@ impl Client {
     pub(super) async fn refuse_after_panic(&mut self) {
         if self.state == State::Asked {
             self.session.set_keepalive(None);
-            let error = ErrorObject::new("the edge failed", "server_error", "internal_error");
+            let error = ErrorObject::new("the edge failed", "server_error", code::INTERNAL_ERROR);
             let _ = self.answer(500, &[JSON], error.to_json().into()).await;
         }
         self.state = State::Broken;
@@ -399,7 +400,8 @@ fn configure(session: &mut ServerSession) {
 
 /// Refuses a connection whose request head cannot be parsed.
 pub(super) async fn refuse_unreadable(mut session: Box<ServerSession>) {
-    let error = ErrorObject::new("the request is not valid HTTP", "invalid_request_error", "invalid_http");
+    let error =
+        ErrorObject::new("the request is not valid HTTP", "invalid_request_error", code::INVALID_HTTP);
     let body = Bytes::from(error.to_json());
     let head = response_head(
         400,

@@ -8,6 +8,7 @@ use super::{HEAD_BYTES_MAX, HEAD_DEADLINE};
 use crate::alarm::{sleep, timeout};
 use bytes::BytesMut;
 use openai::ErrorObject;
+use openai::error::code;
 use pingora_core::protocols::Stream;
 use pingora_core::protocols::http::ServerSession;
 use std::time::Duration;
@@ -36,17 +37,17 @@ async fn serve_one<A: Answer>(
         Ok(Err(HeadError::Gone)) => return None,
         Ok(Err(HeadError::TooLarge)) => {
             let message = format!("the request headers are larger than {HEAD_BYTES_MAX} bytes");
-            return refuse(stream, TOO_LARGE, &message, "head_too_large").await;
+            return refuse(stream, TOO_LARGE, &message, code::HEAD_TOO_LARGE).await;
         }
         Ok(Err(HeadError::Bad(bad @ BadHead::TooManyFields))) => {
-            return refuse(stream, TOO_LARGE, &bad.to_string(), "head_too_large").await;
+            return refuse(stream, TOO_LARGE, &bad.to_string(), code::HEAD_TOO_LARGE).await;
         }
         Ok(Err(HeadError::Bad(bad))) => {
-            return refuse(stream, "400 Bad Request", &bad.to_string(), "invalid_http").await;
+            return refuse(stream, "400 Bad Request", &bad.to_string(), code::INVALID_HTTP).await;
         }
         Err(_) => {
             let message = format!("the request headers did not arrive within {} s", HEAD_DEADLINE.as_secs());
-            return refuse(stream, "408 Request Timeout", &message, "head_timeout").await;
+            return refuse(stream, "408 Request Timeout", &message, code::HEAD_TIMEOUT).await;
         }
     };
     let mut session = Box::new(ServerSession::new_http1(stream));

@@ -15,6 +15,7 @@ use crate::outcome::NotResumable;
 use crate::refusal::{self, Refusal};
 use crate::response::progress::Progress;
 use crate::response::stream::StreamError;
+use openai::error::code;
 use openai::reply::{Cause, ServerError};
 use openai::{BrokenResponse, ErrorObject};
 use prometheus::Histogram;
@@ -396,7 +397,7 @@ impl Lost {
 }
 
 pub(crate) fn cut_off() -> ErrorObject {
-    ErrorObject::new("the response was cut off before its end", "server_error", "stream_interrupted")
+    ErrorObject::new("the response was cut off before its end", "server_error", code::STREAM_INTERRUPTED)
 }
 
 /// After the last token. The usage and `[DONE]` follow at once or not at all.

@@ -1,4 +1,4 @@
-//! Measures the memory that an edge needs for a million tenants with a key each, for `docs/performance.md`:
+//! Measures the memory that an edge needs for a million tenants with a key each, for `docs/reference/performance.md`:
 //! `cargo nextest run -p rhumb-edge crowd --run-ignored only --no-capture`.
 
 #![allow(clippy::print_stdout, reason = "figures for those who ask with --no-capture")]

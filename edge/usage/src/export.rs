@@ -8,7 +8,7 @@
 //!
 //! [`exporter`] moves each [`row`] of a log to a [`Sink`]. [`files`] is the sink for Parquet: [`columns`] has their
 //! format, [`file`] their names and [`store`] the object store. [`reader`] reads them again. The formats are described
-//! in `docs/usage.md`.
+//! in `docs/reference/usage-records.md`.
 
 pub mod columns;
 pub mod exporter;

@@ -2,6 +2,8 @@
 //!
 //! The SDKs choose the exception by HTTP status. `message` is for people, `code` for programs.
 
+pub mod code;
+
 use crate::outline::Outline;
 use crate::scan::{self, Flaw};
 use serde::{Deserialize, Serialize};
@@ -98,19 +100,19 @@ impl BadRequest {
     /// The error for the client. Its `type` is always `invalid_request_error`.
     pub fn to_error(&self) -> ErrorObject {
         let (code, param) = match self {
-            Self::NotJson { .. } => ("invalid_json", None),
-            Self::NotForm { .. } => ("invalid_form", None),
-            Self::TooDeep => ("json_too_deep", None),
-            Self::WrongType { param, .. } => ("invalid_type", Some(param.as_str())),
-            Self::Missing { param } => ("missing_required_parameter", Some(param.as_str())),
-            Self::ResponseNotKept { .. } => ("previous_response_not_found", Some("previous_response_id")),
-            Self::ItemNotKept { param, .. } => ("item_not_found", Some(param.as_str())),
-            Self::NoModel => ("missing_required_parameter", Some("model")),
-            Self::OutOfRange { param, .. } => ("invalid_value", Some(*param)),
-            Self::Unsupported { param, .. } => ("unsupported_parameter", Some(*param)),
-            Self::NotOffered { param, .. } => ("unsupported_parameter", Some(param.as_str())),
+            Self::NotJson { .. } => (code::INVALID_JSON, None),
+            Self::NotForm { .. } => (code::INVALID_FORM, None),
+            Self::TooDeep => (code::JSON_TOO_DEEP, None),
+            Self::WrongType { param, .. } => (code::INVALID_TYPE, Some(param.as_str())),
+            Self::Missing { param } => (code::MISSING_REQUIRED_PARAMETER, Some(param.as_str())),
+            Self::ResponseNotKept { .. } => (code::PREVIOUS_RESPONSE_NOT_FOUND, Some("previous_response_id")),
+            Self::ItemNotKept { param, .. } => (code::ITEM_NOT_FOUND, Some(param.as_str())),
+            Self::NoModel => (code::MISSING_REQUIRED_PARAMETER, Some("model")),
+            Self::OutOfRange { param, .. } => (code::INVALID_VALUE, Some(*param)),
+            Self::Unsupported { param, .. } => (code::UNSUPPORTED_PARAMETER, Some(*param)),
+            Self::NotOffered { param, .. } => (code::UNSUPPORTED_PARAMETER, Some(param.as_str())),
             Self::ContextLengthExceeded { .. } | Self::ContextLengthExceededByFar { .. } => {
-                ("context_length_exceeded", None)
+                (code::CONTEXT_LENGTH_EXCEEDED, None)
             }
         };
         let error = ErrorObject::new(self.to_string(), "invalid_request_error", code);

@@ -21,6 +21,7 @@ pub(crate) mod text;
 
 use crate::assemble::BrokenResponse;
 use crate::error::ErrorObject;
+use crate::error::code;
 use crate::outline::Outline;
 use crate::sse::{DONE, Framer, write_comment};
 use names::FieldNames;
@@ -123,7 +124,7 @@ impl Translation {
         }
         let (reader, writer) = (&mut self.reader, &mut self.writer);
         let broken = |broken: BrokenResponse| {
-            ErrorObject::new(broken.to_string(), "server_error", "stream_interrupted")
+            ErrorObject::new(broken.to_string(), "server_error", code::STREAM_INTERRUPTED)
         };
         let read = match data {
             DONE => reader

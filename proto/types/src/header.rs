@@ -1,4 +1,4 @@
-//! Internal headers between edges and region agents, see `docs/internal-protocol.md`. Edges remove `rhumb-*` headers
+//! Internal headers between edges and region agents, see `docs/internals/protocol.md`. Edges remove `rhumb-*` headers
 //! that clients send.
 
 /// The prefix of all internal headers.

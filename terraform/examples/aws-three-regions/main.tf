@@ -1,5 +1,5 @@
 # Three regions behind one name. Each has a voter, two edges, and a group of GPU hosts that is empty until a deployment
-# needs it. docs/terraform.md has the commands.
+# needs it. docs/tasks/terraform.md has the commands.
 
 locals {
   # Before `terraform destroy`, set this to false and apply.

@@ -348,7 +348,7 @@ resource "rhumb_tenant" "many" {
 
 @case()
 def the_examples_of_the_page_apply(w: Workspace) -> None:
-    page = (tools.REPOSITORY / "docs/terraform-provider.md").read_text()
+    page = (tools.REPOSITORY / "docs/tasks/terraform-provider.md").read_text()
     w.write("\n".join(re.findall(r"```hcl\n(.*?)```", page.split("## Resources")[1].split("## Approvals")[0], re.S)))
     w.environment["TF_VAR_acme_secret"] = secrets.token_hex(16)
     w.apply()

@@ -1,4 +1,4 @@
-"""The example with three regions, from an empty account to an empty account, as docs/terraform.md tells it."""
+"""The example with three regions, from an empty account to an empty account, as docs/tasks/terraform.md tells it."""
 
 import gzip
 import io
@@ -29,7 +29,7 @@ sys.path.append(str(REPOSITORY / "tests"))
 
 REGIONS = {"us": "us-east-1", "eu": "eu-central-1", "ap": "ap-south-1"}
 DOMAIN = "api.example.com"
-PAGE = (REPOSITORY / "docs/terraform.md").read_text()
+PAGE = (REPOSITORY / "docs/tasks/terraform.md").read_text()
 # All that differs from a real run: where the CA is, fewer edges, and how Terraform addresses moto.
 OVERRIDE = """
 provider "aws" {

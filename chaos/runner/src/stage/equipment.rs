@@ -191,7 +191,7 @@ fn script(home: &Path, name: &str, text: &str) -> anyhow::Result<String> {
     Ok(script.display().to_string())
 }
 
-/// One for each region, as `docs/limits.md` says. Its file has its process id and its address.
+/// One for each region, as `docs/concepts/limits.md` says. Its file has its process id and its address.
 fn redis(home: &Path, added: &mut Additions) -> anyhow::Result<Child> {
     let address = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?;
     let mut server = Command::new("redis-server");

@@ -251,7 +251,7 @@ fn probes_grow_with_the_product_of_edges_and_nodes() {
     assert!(exponent("probes") > 1.7 && exponent("quota messages") < 1.15, "{growth}");
 }
 
-/// `--nocapture` shows the figures of `docs/performance.md`.
+/// `--nocapture` shows the figures.
 #[test]
 fn many_seeds_of_ten_minutes_lose_no_request_with_a_region() {
     let drill = drill(&format!("load = {{ rate = 20, tokens = 30 }}\n{REGION_LOSS}"));

@@ -1,5 +1,5 @@
 //! How often the judge is wrong, and how soon it is right. With `RHUMB_LONG=1 … --no-capture`, these print the table in
-//! docs/rollouts.md.
+//! docs/reference/performance.md.
 
 #![allow(clippy::print_stdout, reason = "the figures are a result")]
 

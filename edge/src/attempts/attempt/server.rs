@@ -13,6 +13,7 @@ use crate::refusal;
 use crate::response::progress::{Exactness, Origin};
 use crate::response::stream::{Stream, outcome_of};
 use crate::servers::{Run, Server};
+use openai::error::code;
 use openai::reply::{Cause, ServerError};
 use openai::{Endpoint, ErrorObject};
 use routing::Outcome;
@@ -241,7 +242,7 @@ impl Attempt<'_> {
 }
 
 pub(super) fn uneditable(error: stock::adapt::Uneditable) -> Failed {
-    let error = ErrorObject::new(error.to_string(), "invalid_request_error", "invalid_json");
+    let error = ErrorObject::new(error.to_string(), "invalid_request_error", code::INVALID_JSON);
     Failed::Request { status: 400, body: error.to_json().into(), suspect: None }
 }
 

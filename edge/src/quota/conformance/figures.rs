@@ -1,4 +1,4 @@
-//! Measures what it costs to take credit: figures for `docs/performance.md`, with RHUMB_LONG.
+//! Measures what it costs to take credit, with RHUMB_LONG.
 
 use super::server::Server;
 use super::{requests, tokens};

@@ -462,12 +462,21 @@ fn the_choice_of_one_tool_is_put_in_words_that_the_server_reads() {
 }
 
 #[test]
-fn the_docs_list_each_quirk() {
-    let page = include_str!("../../../../docs/servers.md");
-    for quirk in &quirks::QUIRKS {
-        let row = format!("| `{}` | {} |", quirk.name, quirk.effect);
-        assert!(page.contains(&row), "docs/servers.md lacks {row}");
-    }
+fn the_reference_lists_each_quirk() {
+    let row = |quirk: &quirks::Quirk| {
+        let told = match quirk.loss {
+            quirks::Loss::Nothing => String::new(),
+            quirks::Loss::Value => "the new value".to_owned(),
+            quirks::Loss::Told(told) => format!("`{told}`"),
+        };
+        format!("| `{}` | {} | {told} |\n", quirk.name, quirk.effect)
+    };
+    let page = "<!-- Generated: `cargo test -p rhumb-stock each_quirk` prints it. -->\n\n# Quirks\n\n\
+                The changes that edges [learn, or that you pin](servers.md#dialects), in the order in which they apply.\n\n\
+                | Name | The edge | In `rhumb-adjusted` |\n|---|---|---|\n"
+        .to_owned()
+        + &String::from_iter(quirks::QUIRKS.iter().map(row));
+    assert!(include_str!("../../../../docs/reference/quirks.md") == page, "the page must be:\n{page}");
 }
 
 #[test]

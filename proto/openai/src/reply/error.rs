@@ -1,6 +1,7 @@
 //! Reads the errors of servers, each of which has a form of its own, and tells what has caused them.
 
 use crate::error::ErrorObject;
+use crate::error::code;
 use serde_json::Value;
 
 /// An error that a server has sent. Only the client may see its words, because they may quote the prompt.
@@ -54,7 +55,7 @@ impl ServerError {
         // Only the last word is known to come from a list.
         let reason = reason.rsplit([':', ' ']).next().unwrap_or(reason);
         let message = format!("the server aborted with the finish reason {reason:?}");
-        let error = ErrorObject::new(message, "server_error", "upstream_failed");
+        let error = ErrorObject::new(message, "server_error", code::UPSTREAM_FAILED);
         let (body, finish_reason) = (error.to_json().into(), Some(reason.to_owned()));
         Self { status: 500, cause, error, body, finish_reason }
     }
@@ -62,7 +63,7 @@ impl ServerError {
     /// Stands for a response with status 200 that has nothing in it.
     pub fn no_result() -> Self {
         let error =
-            ErrorObject::new("the server's response has no result", "server_error", "upstream_failed");
+            ErrorObject::new("the server's response has no result", "server_error", code::UPSTREAM_FAILED);
         Self {
             status: 500,
             cause: Cause::Unclear,
@@ -74,7 +75,7 @@ impl ServerError {
 
     pub(super) fn ignored_tool_choice() -> Self {
         let message = "the model did not follow `tool_choice`, which its server does not support";
-        let error = ErrorObject::new(message, "invalid_request_error", "unsupported_parameter");
+        let error = ErrorObject::new(message, "invalid_request_error", code::UNSUPPORTED_PARAMETER);
         Self::new(400, error.about("tool_choice").to_json().into())
     }
 
@@ -239,7 +240,7 @@ fn is_about_context(words: &str) -> bool {
         )
 }
 
-const CONTEXT_CODE: &str = "context_length_exceeded";
+const CONTEXT_CODE: &str = code::CONTEXT_LENGTH_EXCEEDED;
 const CONTEXT_SENTENCE: &str = "This model's maximum context length is";
 const NO_MESSAGE: &str = "the engine rejected the request";
 /// How OpenAI, Azure, OpenRouter, DeepSeek and Alibaba report a content filter.

@@ -56,7 +56,7 @@ pub struct Aws {
 #[serde(deny_unknown_fields)]
 pub struct Keda {}
 
-/// A receiver that is told the number, and adds and removes nodes for the model in this region.
+/// A receiver of signed messages.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Webhook {

@@ -13,6 +13,7 @@ pub struct Scaling {
     /// With 0, an idle model has no replica, and its next request waits for one.
     #[serde(default)]
     pub min: u32,
+    /// The most replicas, including those that start, drain or are on standby.
     pub max: u32,
     /// For all replicas, including those that start, drain or are on standby.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -27,7 +28,7 @@ pub struct Scaling {
     /// that is longer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idle_seconds: Option<u32>,
-    /// How long a request may wait at the edge for a replica.
+    /// How long a request may wait at the edge for a replica; at most 600.
     #[serde(default = "hold_seconds")]
     pub hold_seconds: u32,
     /// How long the requests of a replica may take to finish before it is removed.

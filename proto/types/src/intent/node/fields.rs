@@ -23,8 +23,10 @@ pub(super) struct NodeFields {
     /// `agent` if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     kind: Option<KindName>,
+    /// Where edges connect to the agent. Only for the kind `agent`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     ingress: Option<SocketAddr>,
+    /// The host name in the agent's certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     server_name: Option<String>,
     /// Where edges of other regions connect, if not to `ingress`.
@@ -33,30 +35,43 @@ pub(super) struct NodeFields {
     /// The agent connects to the edges, and not they to it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     dials_out: Option<bool>,
+    /// For the kind `openai`: where the server is, such as `http://10.0.0.7:8000/v1`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     base_url: Option<BaseUrl>,
+    /// For engines and `attach`: the node in this region whose agent runs or watches it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     agent: Option<NodeName>,
+    /// For the kind `attach`: where the engine listens on the agent's host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     address: Option<SocketAddr>,
+    /// The engine's own arguments, without host and port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     args: Option<Vec<String>>,
+    /// Added to the engine's environment. `rhumb get` shows it, so keep secrets out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     env: Option<BTreeMap<String, String>>,
+    /// The agent restarts an engine that is not ready after this time; 1800 if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     start_seconds: Option<u32>,
+    /// The same if it does not respond, or has requests and computes nothing; 120 if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     hang_seconds: Option<u32>,
+    /// What it serves: `"chat"`, or `{ name = "chat", served_as = "/data/qwen" }` if it has another name for it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     models: Option<Vec<ModelField>>,
+    /// Concurrent requests from each edge; 256 if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     slots: Option<u32>,
+    /// The environment variable of edges that holds the server's API key, `RHUMB_SECRET_…`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     secret: Option<SecretName>,
+    /// `stored` keeps the key of `rhumb node add --key-file`, while `base_url` stays the same.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     key: Option<ServerKey>,
+    /// What edges treat the server as, if they cannot recognise it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     dialect: Option<Dialect>,
+    /// Changes that edges make to every request, without probes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     quirks: Option<Vec<String>>,
     /// The version that it serves. Absent: the deployed one.
