@@ -58,7 +58,9 @@ enum Command {
     /// A terminal shows a table that updates in place; a pipe gets lines of text. FAILED counts requests that were
     /// rejected or cut off since the command started.
     Top(commands::live_view::Top),
-    /// Show what clients got, what was wrong and what was changed, in the last hour or another period
+    /// Show past requests, faults and changes
+    ///
+    /// Covers the last hour, unless options say otherwise.
     History(commands::history::History),
     /// Create a cluster, with this host as its first
     ///
@@ -84,7 +86,7 @@ enum Command {
     ///
     /// The whole log in the sandbox; the last lines in a cluster.
     Logs {
-        /// `engine` prints the logs of all engines in the region
+        /// `voter` and `agent` work too; `engine` prints the logs of all engines in the region
         role: RoleName,
         /// Region of the role
         region: RegionName,

@@ -1,6 +1,6 @@
 //! Asks the control plane's ledger what tenants want to know about their usage.
 //!
-//! Each question is remembered for some seconds, with its reply or its failure, and only so many are remembered. So
+//! Each question is remembered for some seconds, with its reply or its failure, and their number has a limit. So
 //! however often tenants ask, voters get a bounded number of questions from each edge.
 
 use crate::refusal::Refusal;

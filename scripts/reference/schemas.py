@@ -29,7 +29,7 @@ class Types:
         if isinstance(of, bool):
             return "any"
         name, schema = self.resolve(of)
-        variants = schema.get("oneOf", schema.get("anyOf", []))
+        variants = schema.get("oneOf") or schema.get("anyOf") or []
         if name and any("properties" in it or "description" in it for it in variants) or name and "properties" in schema:
             if name not in self.mentioned and name not in self.elsewhere:
                 self.mentioned.append(name)
@@ -55,12 +55,12 @@ class Types:
             shown = "required" if name in schema.get("required", []) else "" if default in (None, [], {}, "") else f"`{json.dumps(default)}`"
             return [f"`{name}`", self.name(field), shown, self.about(field)]
 
-        fields = {name: {} if isinstance(field, bool) else field for name, field in schema.get("properties", {}).items()}
+        fields: Json = {name: {} if isinstance(field, bool) else field for name, field in schema.get("properties", {}).items()}
         return table(["Field", "Type", "Default", "Meaning"], (row(*field) for field in fields.items()))
 
     def describe(self, schema: Json) -> str:
         page = (f"\n{text(schema['description'])}\n" if "description" in schema else "") + self.fields(schema)
-        variants = schema.get("oneOf", schema.get("anyOf", []))
+        variants = schema.get("oneOf") or schema.get("anyOf") or []
         page += table(["Value", "Meaning"], ([self.name(it), self.about(it)] for it in variants if "properties" not in it))
         for variant in (it for it in variants if "properties" in it):
             tags = {name: field["const"] for name, field in variant["properties"].items() if "const" in field}

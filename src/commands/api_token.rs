@@ -21,7 +21,7 @@ use types::access::{Bearer, Level, Order, Permissions, Scope, TokenName};
 pub enum ApiToken {
     /// Create a token and print it; it cannot be shown again
     Create {
-        /// Name of the program that will use it
+        /// Name of the application that will use it
         name: TokenName,
         /// viewer reads, operator also changes, admin also erases usage, invites hosts and upgrades them
         #[arg(long, default_value = "viewer")]

@@ -1,4 +1,4 @@
-//! The steps of a change: says whom it hurts, waits for a second operator, writes, and names the edges that do not use it yet.
+//! The steps of a change: names the clients that it hurts, waits for a second operator, writes, and names the edges that do not use it yet.
 
 use crate::commands::ClusterOptions;
 use operator::difference::Action;
@@ -42,8 +42,9 @@ pub struct Reviewed<T> {
 /// Names the models and tenants that would lose their last place.
 pub async fn review(cluster: &Cluster, plan: &Plan) -> Stranded {
     let stranded = cluster.review(plan).await;
-    let stranded =
-        stranded.inspect_err(|why| say!("note: cannot tell whom this affects: {why}")).unwrap_or_default();
+    let stranded = stranded
+        .inspect_err(|why| say!("note: cannot tell which clients this affects: {why}"))
+        .unwrap_or_default();
     stranded.warnings().iter().for_each(|warning| say!("warning: {warning}"));
     stranded
 }

@@ -68,6 +68,11 @@ fn next_steps(error: &Error) -> Vec<String> {
         Error::Conflict(Conflict::PolicyOfOthers { policy, .. } | Conflict::SharedPolicy { policy, .. }) => {
             &format!("`rhumb get policy/{policy}` prints it as a file; change it for all with `rhumb apply`")
         }
+        Error::Conflict(Conflict::StillServed { model, is_deployed, servers }) => {
+            let deployment = is_deployed.then(|| format!("`rhumb deployment remove {model}`"));
+            let servers = servers.iter().map(|node| format!("`rhumb node remove {node}`"));
+            &format!("first run {}", Vec::from_iter(deployment.into_iter().chain(servers)).join(", "))
+        }
         Error::Conflict(Conflict::NotScaled(model)) => {
             &format!("`rhumb deployment apply --model {model} --max 10` turns autoscaling on")
         }

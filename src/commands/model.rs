@@ -172,7 +172,7 @@ async fn set_audience(
                     say!("warning: tenant {tenant} has used {name} in the last day, and may no longer");
                 }
             }
-            Err(why) => say!("note: cannot tell whom this affects: {why}"),
+            Err(why) => say!("note: cannot tell which clients this affects: {why}"),
         }
     }
     let revision = change::set(&cluster, &plan, format!("model/{name}")).await?;

@@ -20,6 +20,7 @@ make() { if [ "$1" = up ]; then target/debug/rhumb up --detach; fi; }
 def follow(sandbox: Sandbox, page: str) -> str:
     (built := sandbox.directory / "target/debug").mkdir(parents=True)
     (built / "rhumb").symlink_to(sandbox.binary)
+    sandbox.callback(subprocess.run, [sandbox.binary, "down"], cwd=sandbox.directory, capture_output=True, check=False)
     script = SHELL + "".join(re.findall(r"```sh\n(.*?)```", (ROOT / page).read_text(), re.DOTALL))
     done = subprocess.run(["bash", "-eo", "pipefail"], input=script, cwd=sandbox.directory, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -64,5 +64,6 @@ def run(packages: Path, folder: Path) -> None:
             stack.callback(host.power_off)
             host.until_booted()
         printed = "".join(manual.follow(title) for title in list(manual.sections))
-        assert "H100" in printed and "completion_tokens" in printed, hosts["gpu1"].log()
+        assert "completion_tokens" in printed, main.run("rhumb capacity; rhumb plan explain") + hosts["gpu1"].log()
+        assert "H100" in main.run("rhumb capacity")
         eventually("it is billed", lambda: "acme" in main.run("rhumb usage --by tenant"))

@@ -33,7 +33,7 @@ class Manual:
             print(KEY.sub("rk_…", TOKEN.sub("rhj1_…", done.stdout)) if " apt " not in line else "", end="", flush=True)
             # It exits with 1 when it finds the fault.
             assert done.returncode == 0 or line.endswith("rhumb doctor"), done.stdout
-            self.tokens += TOKEN.findall(done.stdout)
+            self.tokens = TOKEN.findall(done.stdout) or self.tokens
             self.key = self.key or "".join(KEY.findall(done.stdout))
             printed += done.stdout
         return printed

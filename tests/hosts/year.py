@@ -225,7 +225,7 @@ class Year:
     def lost_certificate(self) -> None:
         self.manual.follow("Revoke a lost certificate")
         self.until_well("us1", "eu1", "ap2")
-        assert re.search(r"entries 1 to \d+ are intact", self.manual.follow("The audit log"))
+        assert re.search(r"entries 1 to \d+ are intact", self.manual.follow("See who changed what"))
 
     def take_out(self) -> None:
         self.manual.follow("Remove a host")

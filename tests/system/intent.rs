@@ -184,7 +184,9 @@ fn mistakes_are_named(world: &World) {
     }
     let zero = refused(world, &["tenant", "create", "t", "--requests-per-minute", "0"]);
     assert!(
-        zero.contains("tenant/t: limits.requests_per_minute: is 0; to refuse all requests, revoke the keys"),
+        zero.contains(
+            "tenant/t: limits.requests_per_minute: is 0; to refuse all requests, suspend the tenant"
+        ),
         "{zero}"
     );
 }

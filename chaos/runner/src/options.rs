@@ -17,7 +17,7 @@ pub struct Options {
     /// Use the real cluster of this context file; RHUMB_CONTEXT and the saved context never count
     #[arg(long, value_name = "FILE", conflicts_with_all = ["data", "sabotage"], requires = "model", help_heading = CLUSTER)]
     pub(crate) context: Option<PathBuf>,
-    /// Allow faults in several regions at once, or at a majority of voters, if the hosts do
+    /// Allow faults in several regions concurrently, or at a majority of voters, if the hosts do
     #[arg(long, requires = "context", help_heading = CLUSTER)]
     pub(crate) wide: bool,
     /// Send the load to this base URL [default: to each edge, at the address of its host]

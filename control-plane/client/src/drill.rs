@@ -65,7 +65,7 @@ pub struct Lease {
     pub faults: Vec<Fault>,
     /// Makes room for the next drill immediately.
     pub is_over: bool,
-    /// That of the drill's file, for the audit log.
+    /// The name of the drill's file, for the audit log.
     #[serde(default)]
     pub name: Option<String>,
     /// Asks this voter to record the end of the drill.

@@ -75,7 +75,7 @@ pub(crate) async fn review(
     let is_needless = form.seen == 0 && !matches!(change, Change::Drain(_));
     let warnings = match cluster.review(&change.plan(&known, &form).unwrap_or_default()).await {
         Ok(stranded) => stranded.warnings(),
-        Err(why) => vec![format!("it is unknown whom this affects: {why}")],
+        Err(why) => vec![format!("it is unknown which clients this affects: {why}")],
     };
     let more = context! {
         stage => if is_needless { "needless" } else { "review" },

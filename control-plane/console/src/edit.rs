@@ -39,7 +39,7 @@ enum Step {
     Confirm,
 }
 
-/// What stays the same from the first page on. An approval is for one exact write, so a repetition must not draw anew.
+/// What stays the same from the first page on. An approval is for one exact write, so a repetition must not draw again.
 struct Opened {
     at: UnixMs,
     nonce: String,
@@ -154,7 +154,7 @@ async fn carry_out(
     }
     if step != Step::Confirm {
         cluster.check(&plan).await?;
-        let unknown = |why| vec![format!("it is unknown whom this affects: {why}")];
+        let unknown = |why| vec![format!("it is unknown which clients this affects: {why}")];
         let warnings = cluster.review(&plan).await.map_or_else(unknown, |stranded| stranded.warnings());
         return Ok((
             StatusCode::OK,

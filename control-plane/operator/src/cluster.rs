@@ -71,14 +71,14 @@ impl Cluster {
         self.write(plan.changes(), plan.expects_shrink).await.map(Some)
     }
 
-    /// Writes a plan, and waits briefly until all connected edges use it. The result says whom it has hurt.
+    /// Writes a plan, and waits briefly until all connected edges use it. The result names the clients that it hurts.
     pub async fn apply(&self, plan: &Plan) -> Result<Applied> {
         let stranded = self.review(plan).await.unwrap_or_default();
         let revision = self.commit(plan).await?;
         Ok(Applied { stranded, ..self.confirmed(plan, revision).await })
     }
 
-    /// Whom a plan would hurt. It gives up early, because a change must not depend on its review.
+    /// The models and tenants that a plan would hurt. It gives up early, because a change must not depend on its review.
     pub async fn review(&self, plan: &Plan) -> Result<Stranded> {
         let slow =
             |_| Error::unavailable(format!("no response from the control plane within {REVIEW_TIMEOUT:?}"));

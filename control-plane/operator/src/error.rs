@@ -145,6 +145,8 @@ pub enum Conflict {
     Outdated { changed: Vec<String>, removed: Vec<String> },
     #[error("deployment/{0}: is not scaled; it has the same number of replicas on each node")]
     NotScaled(ModelName),
+    #[error("model/{model}: is still served")]
+    StillServed { model: ModelName, is_deployed: bool, servers: Vec<types::NodeKey> },
     #[error("rollout/{model}: the rollout to {to} is in progress")]
     InRollout { model: ModelName, to: String },
     #[error(

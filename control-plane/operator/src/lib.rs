@@ -6,7 +6,7 @@
 //! In reading order:
 //! - [`context`]: connects with a context file; [`cluster`]: reads and writes; [`error`]: how calls fail
 //! - [`resources`], [`difference`], [`plan`]: what exists, and what would change; [`document`]: resources as TOML
-//! - [`places`], with `review`: whom a plan would hurt
+//! - [`places`], with `review`: the clients that a plan would hurt
 //! - [`apply`]: gets and applies resources of any kind
 //! - [`tenant`], [`key`], with [`limits`] and [`patch`]; [`usage`]
 //! - [`model`], [`price`], [`deployment`]; [`region`]; [`node`], [`drain`]

@@ -4,12 +4,13 @@ pub mod audience;
 pub mod prefetch;
 pub mod upload;
 
+use crate::error::Conflict;
 use crate::resources::{Resources, all, find, require};
 use crate::{Cluster, Error, Plan, Result};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use types::intent::{
-    Deployment, Model, ModelFile, Resource, ResourceId, Revision, Stored, Version, VersionEngine,
+    Deployment, Model, ModelFile, Node, Resource, ResourceId, Revision, Stored, Version, VersionEngine,
 };
 use types::{ClusterVersion, ModelName, ModelVersion, Price, UnixMs, VersionName};
 
@@ -140,11 +141,18 @@ impl Row {
     }
 }
 
-/// Removes a model with what only describes it. Voters reject that while anything else names it, such as a server.
+/// Removes a model with what only describes it. Voters reject that while anything else names it, such as an alias.
 pub async fn plan_remove(cluster: &Cluster, name: &ModelName) -> Result<Plan> {
     let id = ResourceId::Model(name.clone());
-    let known = cluster.read(&[&id.to_string(), "version", "split", "rollout"]).await?;
+    let known = cluster.read(&[&id.to_string(), "version", "split", "rollout", "deployment", "node"]).await?;
     require::<Model>(&known, &id)?;
+    let is_deployed = known.contains_key(&ResourceId::Deployment(name.clone()));
+    let serving =
+        all::<Node>(&known).filter(|(node, _)| node.server().is_some_and(|it| it.models.contains(name)));
+    let servers = Vec::from_iter(serving.map(|(node, _)| node.key.clone()));
+    if is_deployed || !servers.is_empty() {
+        return Err(Conflict::StillServed { model: name.clone(), is_deployed, servers }.into());
+    }
     let is_part = |stored: &&Stored| match &stored.resource {
         Resource::Version(version) => version.model == *name,
         Resource::Split(split) => split.model == *name,

@@ -1,4 +1,4 @@
-//! Where models can be served, for whom, and who loses the last such place by a change. Pure.
+//! Where models can be served, for which tenants, and who loses the last such place by a change. Pure.
 //!
 //! A place is a region in which a server has the model, or in which its deployment has replicas or can get some.
 //! Whether the places that remain have enough room is another question, which [`crate::fleet::headroom`] answers.
@@ -205,7 +205,14 @@ impl<'a> Places<'a> {
         };
         for node in self.nodes.values().copied().filter(serves) {
             match node.server() {
-                Some(server) => server.models.iter().for_each(|model| offer(model, &node.key.region)),
+                Some(server) => {
+                    // A server of another version gets only what a rollout or a split gives it.
+                    let is_deployed = |model: &&ModelName| {
+                        let deployed = self.deployments.get(model).and_then(|it| it.version);
+                        server.version.zip(deployed).is_none_or(|(stated, deployed)| stated == deployed)
+                    };
+                    server.models.iter().filter(is_deployed).for_each(|model| offer(model, &node.key.region));
+                }
                 None => drop(with_agent.insert(&node.key.region)),
             }
         }

@@ -1,4 +1,4 @@
-//! Finds out whom a plan would hurt, before it is written. [`Places`] decides; this reads no more than that needs.
+//! Finds out which clients a plan would hurt, before it is written. [`Places`] decides; this reads no more than that needs.
 
 use crate::places::{Places, Stranded};
 use crate::{Cluster, Plan, Result, status};

@@ -6,7 +6,7 @@ use types::{LoadFrame, ModelName, ModelVersion, NodeKey, RegionName};
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Occupancy {
-    /// Those that serve. A server counts as one.
+    /// Replicas that serve. A server counts as one.
     pub replicas: u64,
     /// At edges and engines.
     pub queued: u64,

@@ -63,7 +63,7 @@ pub struct Packed {
     edge_ms: u64,
     #[prost(uint64, tag = "3")]
     samples: u64,
-    /// Of models and regions. The empty one stands for no model.
+    /// The names of models and regions. The empty one stands for no model.
     #[prost(string, repeated, tag = "4")]
     pub(crate) names: Vec<String>,
     /// For each row: the positions of its model and region in `names`, its sums, and for both histograms the first

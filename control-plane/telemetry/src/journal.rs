@@ -82,7 +82,7 @@ impl Journal {
         self.0.iter().filter(|episode| !episode.has_ended).map(|episode| &episode.finding)
     }
 
-    /// Those that overlap a period.
+    /// The episodes that overlap a period.
     pub fn between(&self, from: UnixMs, until: UnixMs) -> Vec<Episode> {
         let overlaps = |it: &&Episode| it.since() <= until && (from <= it.until_unix_ms || !it.has_ended);
         self.0.iter().filter(overlaps).cloned().collect()

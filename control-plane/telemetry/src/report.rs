@@ -47,7 +47,7 @@ pub struct ModelRow {
 #[serde(default)]
 pub struct Outcomes {
     pub served: u64,
-    /// Those whose first token came later than the objective allows.
+    /// Requests whose first token came later than the objective allows.
     pub slow: u64,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub errors: Vec<Errors>,

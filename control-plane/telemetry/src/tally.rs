@@ -152,7 +152,7 @@ impl Tally {
             regions.retain(|_, at| now.since(*at) <= SERVED_MAX);
             !regions.is_empty()
         });
-        // Those that are left out keep their counts. So no voter learns of errors without the successes among them.
+        // Tenants that are left out keep their counts. So no voter learns of errors without the successes among them.
         let mut active =
             Vec::from_iter(self.tenants.iter_mut().filter(|(_, (it, _))| *it != Outcomes::default()));
         active.sort_by_cached_key(|(_, (outcomes, _))| Reverse(outcomes.count(|_| true)));

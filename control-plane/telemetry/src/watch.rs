@@ -258,7 +258,10 @@ impl Record {
     fn add(&mut self, outcomes: &Outcomes, regions: &BTreeSet<RegionName>, is_nodes: bool, now: Monotonic) {
         let errors = outcomes.count(|_| true);
         if outcomes.served > 0 {
-            self.streak = None;
+            // Its failures would otherwise be reported once more, as a share.
+            if self.streak.take().is_some_and(|run| run.is_outage()) {
+                self.symptoms[Symptom::Failed as usize] = None;
+            }
         } else if errors > 0 {
             self.streak.get_or_insert_with(|| Run::new(now)).add(errors, &outcomes.errors, regions, now);
         }

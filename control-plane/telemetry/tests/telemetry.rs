@@ -132,6 +132,16 @@ fn an_outage_is_named_and_dated_and_only_a_fault_if_no_tenant_alone_can_cause_it
 }
 
 #[test]
+fn an_outage_that_has_ended_is_not_reported_again_as_a_share_of_errors() {
+    let mut world = World::new();
+    for ending in [SERVED; 5].into_iter().chain([FAILED; 20]).chain([SERVED]) {
+        world.send(0, "acme", "m", ending);
+        world.tick(true, true);
+    }
+    assert_eq!(world.troubles(), "");
+}
+
+#[test]
 fn a_healthy_hour_with_a_scanner_mistakes_and_rare_failures_has_no_finding() {
     let mut world = World::new();
     for second in 0..3_600 {

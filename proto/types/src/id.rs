@@ -37,21 +37,41 @@ impl FromStr for RequestId {
 }
 
 /// The public half of an API key: 16 characters of base32 (`a-z2-7`).
+///
+/// It holds five bits for each, so that a stored key fits in 128 bytes. They count in ASCII order, so ids sort as their
+/// texts do.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct KeyId([u8; 16]);
+pub struct KeyId([u8; 10]);
 
 impl KeyId {
     /// Ten random bytes are exactly sixteen base32 characters.
     pub fn from_random(bytes: [u8; 10]) -> Self {
         let bits = bytes.iter().fold(0u128, |bits, byte| bits << 8 | u128::from(*byte));
-        Self(std::array::from_fn(|at| BASE32[(bits >> (75 - 5 * at) & 31) as usize]))
+        Self::from_text(&spell(bits, BASE32)).expect("both alphabets have the same characters")
+    }
+
+    fn from_text(text: &[u8; 16]) -> Option<Self> {
+        let bits = text.iter().try_fold(0u128, |bits, letter| match letter {
+            b'2'..=b'7' => Some(bits << 5 | u128::from(letter - b'2')),
+            b'a'..=b'z' => Some(bits << 5 | u128::from(letter - b'a' + 6)),
+            _ => None,
+        })?;
+        bits.to_be_bytes().last_chunk().copied().map(Self)
     }
 }
 
+fn spell(bits: u128, alphabet: &[u8; 32]) -> [u8; 16] {
+    std::array::from_fn(|at| alphabet[(bits >> (75 - 5 * at) & 31) as usize])
+}
+
+const SORTED: &[u8; 32] = b"234567abcdefghijklmnopqrstuvwxyz";
+
 impl fmt::Display for KeyId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(std::str::from_utf8(&self.0).expect("base32 is ASCII"))
+        let mut bytes = [0; 16];
+        bytes[6..].copy_from_slice(&self.0);
+        f.write_str(std::str::from_utf8(&spell(u128::from_be_bytes(bytes), SORTED)).expect("base32 is ASCII"))
     }
 }
 
@@ -59,12 +79,7 @@ impl FromStr for KeyId {
     type Err = BadId;
 
     fn from_str(text: &str) -> Result<Self, BadId> {
-        let bytes: [u8; 16] = text.as_bytes().try_into().map_err(|_| BAD_KEY_ID)?;
-        if bytes.iter().all(|byte| matches!(byte, b'a'..=b'z' | b'2'..=b'7')) {
-            Ok(Self(bytes))
-        } else {
-            Err(BAD_KEY_ID)
-        }
+        text.as_bytes().try_into().ok().and_then(Self::from_text).ok_or(BAD_KEY_ID)
     }
 }
 
@@ -152,6 +167,18 @@ mod tests {
 
     #[test]
     fn key_ids_use_every_bit_of_their_randomness() {
+        let texts = [
+            "2222222222222222",
+            "2zzzzzzzzzzzzzz7",
+            "7aaaaaaaaaaaaaaa",
+            "a222222222222222",
+            "zzzzzzzzzzzzzzzz",
+        ];
+        let ids = texts.map(|text| text.parse::<KeyId>().unwrap());
+        assert!(
+            ids.is_sorted() && ids.map(|id| id.to_string()) == texts,
+            "lists of keys are paged by their texts"
+        );
         assert_eq!(KeyId::from_random([0; 10]).to_string(), "aaaaaaaaaaaaaaaa");
         assert_eq!(KeyId::from_random([255; 10]).to_string(), "7777777777777777");
         assert_eq!(KeyId::from_random([1, 0, 0, 0, 0, 0, 0, 0, 0, 1]).to_string(), "aeaaaaaaaaaaaaab");

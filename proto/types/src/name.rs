@@ -65,7 +65,7 @@ macro_rules! names {
 names! {
     /// An independent failure domain with a location.
     RegionName, "region", "[a-z][a-z0-9-]{0,31}", is_label;
-    /// A part of a region that can fail by itself.
+    /// A part of a region that can fail independently.
     ZoneName, "zone", "[a-z][a-z0-9-]{0,31}", is_label;
     /// A host that is managed by a region agent.
     NodeName, "node", "[a-z][a-z0-9-]{0,31}", is_label;

@@ -32,7 +32,7 @@ def a_half_failure_leaves_a_true_state(w: Workspace) -> None:
     assert list(w.state()) == ["rhumb_tenant.it"] and not w.stored("tenant/hooli")
     w.edit('policy = "missing"', "")
     w.edit("requests_per_minute = 10", "requests_per_minute = 0")
-    w.fails("to refuse all requests, revoke the keys", "plan")
+    w.fails("to refuse all requests, suspend the tenant", "plan")
     w.edit("requests_per_minute = 0 }", 'requests_per_minute = 5 }\n  policy = "missing"')
     w.fails("policy/missing does not exist")
     assert w.state()["rhumb_tenant.it"]["limits"]["requests_per_minute"] == limit(w) == 10

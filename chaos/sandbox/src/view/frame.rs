@@ -22,7 +22,7 @@ pub struct Frame {
     pub regions: Vec<Region>,
     /// Null for a cluster, and if `up` does not respond.
     pub links: Option<Vec<Link>>,
-    /// Those of `rhumb status`.
+    /// The same as in `rhumb status`.
     pub findings: Vec<Finding>,
     /// Changes since the last frame, as sentences.
     pub events: Vec<String>,

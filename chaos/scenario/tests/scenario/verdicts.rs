@@ -285,7 +285,7 @@ fn only_tenants_that_may_not_fail_must_be_served_in_time() {
 
 #[test]
 fn a_pause_is_reported_in_the_seconds_that_it_lasted() {
-    let mut world = World::new(&["kind='kill', targets=['region-agent/us-east']"]);
+    let mut world = World::new(&["kind='kill', targets=['engine/us-east']"]);
     let request = &mut world.seen.requests[8];
     (request.pause, request.pause_ended) = (ms(1_400), ms(11_350));
     let pauses = Vec::from_iter(world.report().seconds[9..13].iter().map(|it| it.pause_ms_max));

@@ -1,4 +1,4 @@
-//! What each edit asks for, and the write that follows from the answers.
+//! What each edit asks for, and the write that follows from its form.
 
 use super::form::Form;
 use operator::error::Invalid;
@@ -29,7 +29,7 @@ pub(super) enum Edit {
 pub(super) struct Draft {
     /// `None` while a new one has no valid name.
     pub(super) tenant: Option<TenantName>,
-    /// That of what is changed; 0 if it is new.
+    /// The revision of what is changed; 0 if it is new.
     pub(super) revision: Revision,
     /// Without the options that the form adds.
     pub(super) command: String,

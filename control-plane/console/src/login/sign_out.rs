@@ -17,7 +17,7 @@ use types::{NodeName, UnixMs};
 /// A session is known by its person, and by when it would expire.
 pub(super) struct Ended {
     accounts: Arc<dyn Accounts>,
-    /// Those that the other voters may not know of.
+    /// Sign-outs that the other voters may not know of.
     here: Mutex<BTreeMap<NodeName, SignOuts>>,
     retries: Arc<Semaphore>,
 }

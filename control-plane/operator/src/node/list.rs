@@ -17,7 +17,7 @@ pub struct Row {
     pub state: State,
     /// Where edges reach it. For a server under an agent, that is the agent's name.
     pub address: String,
-    /// Those of a server. An agent runs what is deployed to its region.
+    /// The models of a server. An agent runs what is deployed to its region.
     pub models: Vec<ModelName>,
     /// The write that last changed it.
     pub revision: Revision,

@@ -127,3 +127,12 @@ fn a_list_of_models_strands_a_tenant_only_if_it_can_reach_none_of_them() {
     assert_eq!(by_pruning(&two_regions(), &with("['embed']")), "globex:embed");
     assert_eq!(by_pruning(&two_regions(), &with("['embed', 'chat']")), "");
 }
+
+#[test]
+fn a_server_of_another_version_is_no_place() {
+    let version = |digit: &str| format!("version = 'sha256:{}'\n", digit.repeat(64));
+    let servers =
+        server("us/old", "['chat']") + &version("1") + &server("us/new", "['chat']") + &version("2");
+    let text = servers + "[[deployment]]\nmodel = 'chat'\nplacements = []\n" + &version("2");
+    assert_eq!([by_drain(&text, "us/new"), by_drain(&text, "us/old")], ["chat", ""]);
+}

@@ -89,12 +89,12 @@ fn describe(trouble: &Trouble, status: &Status, is_local: bool) -> Option<Findin
 /// The cause as a clause, and what to do about it.
 fn explain(Errors { code, tenant, model, key, .. }: &Errors, status: &Status) -> (String, String) {
     let key = key.map(|key| format!(" {key}")).unwrap_or_default();
-    let only = |option: &str, name: Option<String>| {
-        name.map(|name| format!(" --{option} {name}")).unwrap_or_default()
-    };
     let (tenant, model) = (tenant.as_ref().map(ToString::to_string), model.as_ref().map(ToString::to_string));
-    let of_tenant = only("tenant", tenant.clone());
-    let examples = format!("`rhumb request list{}` has examples", only("model", model.clone()));
+    let examples = match (&model, &tenant) {
+        (Some(model), _) => format!("`rhumb request list --model {model}` has examples"),
+        (None, Some(tenant)) => format!("`rhumb request list --tenant {tenant}` has examples"),
+        (None, None) => "`rhumb request list` has examples".to_owned(),
+    };
     let (tenant, model) =
         (tenant.unwrap_or_else(|| "TENANT".into()), model.unwrap_or_else(|| "a model".into()));
     let new_key =
@@ -158,13 +158,10 @@ fn explain(Errors { code, tenant, model, key, .. }: &Errors, status: &Status) ->
         "tenant_suspended" => {
             ("it is suspended".into(), format!("`rhumb tenant unsuspend {tenant}` ends that"))
         }
-        "model_not_allowed" | "model_not_found" | "no_allowed_region" => (
-            "it asks for a model that does not exist, or that it may not use".into(),
-            format!("`rhumb request list{of_tenant}` has examples"),
-        ),
-        "invalid_request" => {
-            ("its requests are not valid".into(), format!("`rhumb request list{of_tenant}` has examples"))
+        "model_not_allowed" | "model_not_found" | "no_allowed_region" => {
+            ("it asks for a model that does not exist, or that it may not use".into(), examples)
         }
+        "invalid_request" => ("its requests are not valid".into(), examples),
         _ => (
             String::from("an edge cannot serve them"),
             format!("{examples}, with their edge; `rhumb doctor` on its host says why"),

@@ -95,16 +95,14 @@ fn check_regions(regions: &[Region]) -> Vec<Finding> {
 }
 
 fn drain_finding(Drain { scope, reason, until_unix_ms }: &Drain) -> Finding {
-    let (noun, region) = match scope {
-        DrainScope::Region(region) => ("region", region),
-        DrainScope::Node(node) => ("node", &node.region),
+    let (noun, region, end) = match scope {
+        DrainScope::Region(region) => ("region", region, format!("`rhumb region undrain {region}`")),
+        DrainScope::Node(node) => ("node", &node.region, format!("`rhumb node undrain {node}`")),
     };
     let until = until_unix_ms.map(|until| format!(" until {}", shown(until))).unwrap_or_default();
     let problem =
         format!("{noun} {scope} is drained{until}{}{reason}", if reason.is_empty() { "" } else { ": " });
-    Finding::warning(problem, format!("`rhumb {noun} undrain {scope}` ends that"))
-        .about("drain", scope)
-        .in_region(region)
+    Finding::warning(problem, format!("{end} ends that")).about("drain", scope).in_region(region)
 }
 
 pub(super) fn gpu_finding(GpuFault { node, gpu, problem }: &GpuFault) -> Finding {
@@ -376,7 +374,7 @@ mod tests {
             (ProcessStatus { free_bytes: Some(5_000_000), ..well() }, "has 5 MB left"),
             (ProcessStatus { certificate_end_unix_ms: days(2), ..well() }, "is not renewed"),
             (ProcessStatus { public_certificate_end_unix_ms: Some(days(20)), ..well() }, "that clients see"),
-            (ProcessStatus { public_certificate_end_unix_ms: Some(1), ..well() }, "expired on 1970"),
+            (ProcessStatus { public_certificate_end_unix_ms: Some(0), ..well() }, "expired on 1970"),
             (ProcessStatus { authority_end_unix_ms: days(80), ..well() }, "CA expires on"),
             (
                 ProcessStatus { trusted: vec![String::new(); 2], ..well() },

@@ -40,5 +40,5 @@ fn silence_of(role: Role) -> &'static [&'static str] {
     }
 }
 
-/// Those of them that say little at a voter without a majority.
+/// The kinds that say little at a voter without a majority.
 pub(super) const FROM_SILENCE: [&str; 6] = ["agent", "region", "regions", "edges", "host", "name-servers"];

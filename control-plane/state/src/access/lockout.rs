@@ -18,7 +18,7 @@ pub enum Lockout {
 }
 
 impl Access {
-    /// Judges the order of an invited admin. Whoever has the CA key can always become another admin, and needs no check.
+    /// Judges the order of an invited admin. The holder of the CA key can always become another admin, and needs no check.
     pub fn check_lockout(&self, order: &Order) -> Result<(), Lockout> {
         let lasting = Vec::from_iter(self.records().filter_map(|record| match record {
             Record::Operator(it) if it.level == Level::Admin && it.until_unix_ms.is_none() => Some(&it.name),

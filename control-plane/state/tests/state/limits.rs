@@ -49,7 +49,7 @@ fn faults_of(world: &mut World, resource: Resource) -> Vec<String> {
 
 #[test]
 fn zero_and_huge_limits_are_refused() {
-    let zero = "is 0; to refuse all requests, revoke the keys; for no limit, leave the field out";
+    let zero = "is 0; to refuse all requests, suspend the tenant or revoke the key; for no limit, leave the field out";
     let all = |amount: u64, burst_seconds| Limits {
         requests_per_minute: Some(amount),
         tokens_per_minute: Some(amount),

@@ -34,7 +34,7 @@ pub struct Touched {
     /// The owner of a key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tenant: Option<TenantName>,
-    /// Those that a change has given other values. A secret that was replaced is not among them.
+    /// The fields that a change has given other values. A secret that was replaced is not among them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub fields: Vec<String>,
 }

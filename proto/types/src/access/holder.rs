@@ -20,7 +20,7 @@ pub enum Role {
     Operator,
 }
 
-/// What an operator may do. Each level includes those before it. It is in no certificate, so a change applies at once.
+/// What an operator may do. Each level includes those before it. It is in no certificate, so a change applies immediately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Level {

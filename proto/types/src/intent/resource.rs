@@ -39,7 +39,7 @@ pub struct Region {
     pub longitude_e6: i32,
 }
 
-/// A part of a region that can fail by itself.
+/// A part of a region that can fail independently.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Zone {
@@ -179,7 +179,7 @@ pub struct Drain {
     /// For people. May be empty.
     #[serde(default)]
     pub reason: String,
-    /// When the drain ends by itself. Absent: when an operator ends it.
+    /// When the drain ends automatically. Absent: when an operator ends it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until_unix_ms: Option<UnixMs>,
 }

@@ -111,7 +111,7 @@ pub enum Reason {
         "is 0; to refuse all requests, suspend the tenant or revoke the key; for no limit, leave the field out"
     )]
     Zero,
-    /// Each of the two values is valid by itself.
+    /// Each of the two values is valid without the other.
     #[error("contradicts {other}: {why}")]
     Contradicts { other: String, why: String },
     /// A change of access is not possible.

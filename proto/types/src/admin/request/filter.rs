@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 pub struct Filter {
     pub tenant: Option<TenantName>,
     pub model: Option<ModelName>,
-    /// That of its edge, or of a node that got an attempt.
+    /// The region of its edge, or of a node that got an attempt.
     pub region: Option<RegionName>,
     /// A node that got an attempt.
     pub node: Option<NodeKey>,
@@ -56,7 +56,7 @@ impl Filter {
     pub const LIMIT_MAX: u16 = 500;
     pub const LIMIT: u16 = 50;
 
-    /// Those that match, newest first. If they are too many, each tenant and error code gets an equal share of the
+    /// The requests that match, newest first. If they are too many, each tenant and error code gets an equal share of the
     /// list, so that a flood of one kind hides no other.
     pub fn select(&self, all: impl IntoIterator<Item = RequestTrace>) -> Vec<RequestTrace> {
         let mut found = Vec::from_iter(all.into_iter().filter(|request| self.matches(request)));

@@ -53,7 +53,7 @@ pub(super) struct NodeFields {
     /// The agent restarts an engine that is not ready after this time; 1800 if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     start_seconds: Option<u32>,
-    /// The same if it does not respond, or has requests and computes nothing; 120 if absent.
+    /// The agent restarts an engine that has requests and computes nothing for this long; 120 if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     hang_seconds: Option<u32>,
     /// What it serves: `"chat"`, or `{ name = "chat", served_as = "/data/qwen" }` if it has another name for it.
