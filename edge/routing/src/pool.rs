@@ -9,6 +9,7 @@ use crate::request::Family;
 use crate::shift::ShiftBudget;
 use crate::slow_start;
 use std::collections::BTreeSet;
+use std::time::Duration;
 use types::Monotonic;
 
 #[derive(Debug, Default)]
@@ -29,6 +30,9 @@ pub(crate) struct Pool {
     pub(crate) shift: ShiftBudget,
     /// The members that a remote edge connects to; empty if they have to be selected again.
     dialled: Vec<u32>,
+    /// How often their number has doubled, and when that last changed or was needed.
+    doublings: u32,
+    widened_at: Monotonic,
 }
 
 /// Whether a node belongs to a pool.
@@ -99,13 +103,13 @@ impl Pool {
     /// or removed all its nodes, and `is_wanted` if they no longer want this version there. Neither counts as an
     /// outage.
     pub(crate) fn relisted(self, nodes: usize, in_use: bool, is_wanted: bool) -> Self {
-        let Self { had_ready, lost_at, returned_at, shift, .. } = self;
+        let Self { had_ready, lost_at, returned_at, shift, doublings, widened_at, .. } = self;
         // If the version is no longer wanted, agents may remove it before or after this edge learns of it. Neither is
         // an outage.
         let in_use = in_use && (is_wanted || !self.is_wanted);
         let lost_at = lost_at.filter(|_| in_use);
         let had_ready = had_ready && in_use;
-        Self { had_ready, lost_at, returned_at, shift, ..Self::new(nodes, is_wanted) }
+        Self { had_ready, lost_at, returned_at, shift, doublings, widened_at, ..Self::new(nodes, is_wanted) }
     }
 
     /// A pool that was scaled to zero is not lost, and does not recover when it grows again.
@@ -202,17 +206,38 @@ impl Pool {
         slow_start::weight(self.returned_at, slow_start::REGION_RAMP, now)
     }
 
-    /// Selects at most eight nodes of a remote region, different ones for each edge. Thousands of edges with
-    /// thousands of nodes each would be too many connections.
-    pub(crate) fn dial(&mut self, salt: u64) {
-        if self.dialled.is_empty() && self.members.len() > FAR_NODES_MAX {
+    /// How many of its nodes a remote edge uses.
+    pub(crate) fn width(&self) -> usize {
+        FAR_NODES_MIN << self.doublings
+    }
+
+    /// Notes that a remote edge has found no better node than one with a queue. It uses twice as many from now on,
+    /// unless the others are just as busy.
+    pub(crate) fn queued_at(&mut self, slot: u32, now: Monotonic) {
+        let chosen = self.reachable(false).find(|member| member.slot == slot);
+        let is_busier = chosen.is_some_and(|it| it.load.outstanding > self.sums.mean_outstanding());
+        if is_busier && self.width() < self.members.len() {
+            self.doublings += 1;
+            self.dialled.clear();
+        }
+        self.widened_at = now;
+    }
+
+    /// Selects some nodes of a remote region, different ones for each edge. Thousands of edges with thousands of nodes
+    /// each would be too many connections. A wider selection contains the narrower one, so conversations keep their nodes.
+    pub(crate) fn dial(&mut self, salt: u64, now: Monotonic) {
+        if self.doublings > 0 && now.since(self.widened_at) > WIDTH_KEPT {
+            (self.doublings, self.widened_at) = (self.doublings - 1, now);
+            self.dialled.clear();
+        }
+        if self.dialled.is_empty() && self.members.len() > self.width() {
             let mut order: Vec<(NodeState, u64, u32)> = (0_u32..)
                 .zip(&self.members)
                 .map(|(index, member)| (member.state, crate::hash::mix(member.hash, salt), index))
                 .collect();
             // If fewer of them are healthy, the others serve as a last resort.
-            order.select_nth_unstable(FAR_NODES_MAX);
-            order.truncate(FAR_NODES_MAX);
+            order.select_nth_unstable(self.width());
+            order.truncate(self.width());
             self.dialled = order.into_iter().map(|(_, _, index)| index).collect();
         }
     }
@@ -323,8 +348,10 @@ impl Sums {
     }
 }
 
-/// Connections of one edge to a remote region. Eight nodes are enough to choose from, and each edge uses other ones.
-pub(crate) const FAR_NODES_MAX: usize = 8;
+/// Nodes that one edge uses in a remote region while none of them queues. Eight nodes are enough to choose from, and each edge uses other ones.
+const FAR_NODES_MIN: usize = 8;
+/// The selection is halved after this time without a queue. A step too far costs a few requests a short wait.
+const WIDTH_KEPT: Duration = Duration::from_secs(60);
 /// A mid-size model on one accelerator, until a rate was measured. It only affects how distance and prefill time are
 /// weighed.
 const PREFILL_TOKENS_PER_S: u64 = 4000;

@@ -5,7 +5,7 @@
 //! order of the regions.
 
 use crate::hash::permille;
-use crate::pool::{FAR_NODES_MAX, Pool};
+use crate::pool::Pool;
 use crate::predict::Usual;
 use crate::request::{Purpose, RouteRequest};
 use crate::slow_start::WHOLE;
@@ -29,6 +29,8 @@ pub(crate) struct View {
     pub(crate) weight: u64,
     /// Healthy nodes that this request has not tried.
     pub(crate) good: u64,
+    /// How many nodes this edge uses there, if it is a remote region.
+    width: u64,
     /// Failed attempts of this request there, as far as they count against the region.
     pub(crate) tries: usize,
     /// False if the region has reached its limit for traffic that a nearer region could serve.
@@ -68,6 +70,7 @@ impl View {
             load_permille: pool.sums.load_permille(&usual),
             weight: pool.weight(now),
             good: pool.sums.good,
+            width: pool.width() as u64,
             tries: 0,
             may_receive: pool.shift.allows(request.prompt_tokens, capacity, now),
             usual,
@@ -76,7 +79,7 @@ impl View {
 
     /// The healthy nodes that the request can go to.
     pub(crate) fn nodes(&self) -> u64 {
-        if self.at_home { self.good } else { self.good.min(FAR_NODES_MAX as u64) }
+        if self.at_home { self.good } else { self.good.min(self.width) }
     }
 
     /// The share, in thousandths, of its own requests that it keeps.
@@ -171,6 +174,7 @@ mod tests {
             load_permille: load,
             weight: WHOLE,
             good: 3,
+            width: 8,
             tries: 0,
             may_receive: true,
             usual: Usual { prefill_rate: 1, slots: 1, outstanding: 0, queued_tokens: 0, rtt_us: 0 },

@@ -12,7 +12,7 @@ use crate::hash::{mix, permille};
 use crate::health::Health;
 use crate::node::{NodeHealth, NodeState};
 use crate::pick::{Criteria, is_eligible, pick};
-use crate::pool::{FAR_NODES_MAX, Member, Pool};
+use crate::pool::{Member, Pool};
 use crate::predict::predict;
 use crate::region::{self, RegionChoice, View};
 use crate::request::{Choice, Cost, Family, NoRoute, Prediction, Purpose, Reason, RouteRequest, Veto};
@@ -47,6 +47,15 @@ pub fn route(
         && let Some(pool) = health.index.pools_mut(request.version).get_mut(decided.region)
     {
         pool.shift.moved(request.prompt_tokens, now);
+    }
+    // A conversation may wait for the node that has it cached, which says nothing about the others.
+    let Choice { predicted, reason, node, .. } = &decided.choice;
+    if (predicted.slot_us > 0 || predicted.queue_us > FAR_QUEUE_US_MAX)
+        && *reason != Reason::Affinity
+        && node.region != *here
+        && let Some(pool) = health.index.pools_mut(request.version).get_mut(decided.region)
+    {
+        pool.queued_at(decided.slot, now);
     }
     if request.purpose != Purpose::Hedge {
         health.affinity.remember(&request, &context.recall, decided.slot, decided.region, decided.nodes);
@@ -121,7 +130,7 @@ impl Context {
         let home = health.index.region(here);
         for (region, pool) in health.index.pools_mut(request.version).iter_mut().enumerate() {
             if Some(region) != home {
-                pool.dial(salt);
+                pool.dial(salt, now);
             }
         }
         let tried: Vec<u32> = request.tried.iter().filter_map(|key| health.find(key)).collect();
@@ -184,7 +193,7 @@ fn untried_good(
     tried: &[u32],
     barred: Option<&RouteRequest<'_>>,
 ) -> u64 {
-    if barred.is_some() || !at_home && pool.members.len() > FAR_NODES_MAX {
+    if barred.is_some() || !at_home && pool.members.len() > pool.width() {
         let is_good = |member: &&Member| {
             member.state == NodeState::Good
                 && barred.is_none_or(|request| fits(request, member))
@@ -524,6 +533,9 @@ const REGION_TRIES_FREE: usize = 1;
 const PANIC_PERMILLE: u64 = 250;
 const RETRY_AFTER_MIN: Duration = Duration::from_secs(1);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
+
+/// A shorter wait is not worth more connections to a remote region.
+const FAR_QUEUE_US_MAX: u64 = 100_000;
 
 #[cfg(test)]
 mod tests;

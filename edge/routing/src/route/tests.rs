@@ -10,6 +10,7 @@ use types::intent::{Agent, NodeKind, OpenAiServer};
 use types::{LoadFrame, LoadState, ModelVersion, Place, Priority, UnixMs};
 
 mod batch;
+mod far;
 mod servers;
 mod sessions;
 
@@ -427,24 +428,6 @@ fn a_recovered_region_gets_its_traffic_back_gradually() {
     assert!((50..200).contains(&first), "{first} of 1000");
     world.receive_all(LoadFrame { sequence: 20, ..frame() }, at(400));
     assert_eq!(at_home(&mut world, at(400)), 1000);
-}
-
-#[test]
-fn an_edge_uses_eight_nodes_of_a_remote_region() {
-    let nodes: Vec<String> = (0..40).map(|node| format!("eu-west/n{node}")).collect();
-    let nodes: Vec<&str> = nodes.iter().map(String::as_str).collect();
-    let table = table(&nodes);
-    let mut all = BTreeSet::new();
-    for salt in 0..20 {
-        let mut world = World { health: Health::new(salt), ..World::with_table(table.clone()) };
-        world.follow();
-        let used: BTreeSet<String> = world.spread(request(), at(0)).into_keys().collect();
-        assert_eq!(used.len(), 8);
-        all.extend(used);
-        world.here = region("eu-west");
-        assert!(world.spread(request(), at(0)).len() > 30, "at home all are used");
-    }
-    assert!(all.len() > 30, "{}", all.len());
 }
 
 #[test]
