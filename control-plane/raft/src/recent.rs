@@ -6,11 +6,13 @@
 
 use crate::replicated::Feed;
 use parking_lot::Mutex;
+use prost::Message;
+use proto::v1;
 use state::{State, Written};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::watch;
-use types::intent::Revision;
+use types::intent::{Event, Revision};
 
 #[derive(Default)]
 pub struct Recent {
@@ -22,19 +24,27 @@ pub struct Recent {
 struct Ring {
     /// The revision before the first write.
     from: Revision,
-    writes: VecDeque<Arc<Written>>,
+    /// Each with the size of its resources, as they are sent.
+    writes: VecDeque<(Arc<Written>, usize)>,
     events: usize,
+    bytes: usize,
 }
 
 impl Feed<State> for Recent {
     fn add(&self, written: Written) {
-        let revision = written.revision;
+        let size = |event: &Event| match event {
+            Event::Put(stored) => v1::Stored::from(&**stored).encoded_len(),
+            Event::Delete(_) => 0,
+        };
+        let (revision, bytes) = (written.revision, written.events.iter().map(size).sum::<usize>());
         {
             let mut ring = self.ring.lock();
             ring.events += written.events.len();
-            ring.writes.push_back(Arc::new(written));
-            while ring.events > EVENTS_MAX || ring.writes.len() > WRITES_MAX {
-                let Some(oldest) = ring.writes.pop_front() else { break };
+            ring.bytes += bytes;
+            ring.writes.push_back((Arc::new(written), bytes));
+            while ring.events > EVENTS_MAX || ring.writes.len() > WRITES_MAX || ring.bytes > BYTES_MAX {
+                let Some((oldest, bytes)) = ring.writes.pop_front() else { break };
+                ring.bytes -= bytes;
                 ring.events -= oldest.events.len();
                 ring.from = oldest.revision;
             }
@@ -57,12 +67,12 @@ impl Recent {
     /// state.
     pub fn after(&self, revision: Revision) -> Option<Vec<Arc<Written>>> {
         let ring = self.ring.lock();
-        let newest = ring.writes.back().map_or(ring.from, |written| written.revision);
+        let newest = ring.writes.back().map_or(ring.from, |(written, _)| written.revision);
         if revision < ring.from || revision > newest {
             return None;
         }
-        let first = ring.writes.partition_point(|written| written.revision <= revision);
-        Some(ring.writes.range(first..).cloned().collect())
+        let first = ring.writes.partition_point(|(written, _)| written.revision <= revision);
+        Some(ring.writes.range(first..).map(|(written, _)| written.clone()).collect())
     }
 
     /// Follows the newest revision.
@@ -71,7 +81,10 @@ impl Recent {
     }
 }
 
-/// A few tens of megabytes at most. That is minutes of a busy cluster, so a short interruption costs no full snapshot.
+/// A write keeps a whole copy of each resource that it changes, and some have a megabyte. In memory they take a few times
+/// as much as this.
+const BYTES_MAX: usize = 16 << 20;
+/// That is minutes of a busy cluster, so a short interruption costs no full snapshot.
 const EVENTS_MAX: usize = 50_000;
 const WRITES_MAX: usize = 20_000;
 
@@ -80,7 +93,7 @@ mod tests {
     use super::*;
     use state::Session;
     use std::collections::BTreeMap;
-    use types::intent::{ClientId, Event};
+    use types::intent::{ClientId, Freeze, Resource, Stored};
 
     fn written(revision: u64) -> Written {
         let revision = Revision(revision);
@@ -114,6 +127,17 @@ mod tests {
         recent.reset(Revision(20));
         assert_eq!(revisions(&recent, 15), None);
         assert_eq!(revisions(&recent, 20), Some(vec![]));
+    }
+
+    #[test]
+    fn large_resources_are_kept_for_fewer_writes() {
+        let (recent, until_unix_ms) = (Recent::default(), types::UnixMs(1));
+        for revision in 1..=40 {
+            let resource = Resource::Freeze(Freeze { reason: "x".repeat(BYTES_MAX / 10), until_unix_ms });
+            let stored = Stored { resource, revision: Revision(revision), created_unix_ms: until_unix_ms };
+            recent.add(Written { events: vec![Event::Put(Arc::new(stored))], ..written(revision) });
+        }
+        assert_eq!((revisions(&recent, 30), revisions(&recent, 31).map(|all| all.len())), (None, Some(9)));
     }
 
     #[test]
