@@ -1722,6 +1722,17 @@ pub struct Snapshot {
     /// the incarnations in `continues` replaces it by this snapshot.
     #[prost(message, optional, tag = "4")]
     pub restore: ::core::option::Option<Restore>,
+    /// Only in the last part: how many resources of each kind writes have deleted since `shrink_revision`, in the whole
+    /// cluster. They may be most of what a subscriber of one region had.
+    #[prost(message, repeated, tag = "5")]
+    pub deleted: ::prost::alloc::vec::Vec<Deleted>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Deleted {
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub count: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Delta {

@@ -201,7 +201,11 @@ impl Validator {
         }
         if shrink_revision <= here {
             let known = |kind| parts.known.get(&kind).copied().unwrap_or(0);
-            refuse_large_loss(has, Kind::ALL.map(|kind| (kind, has.resources.count(kind) - known(kind))))?;
+            // Only what no write explains can be damage.
+            let deleted =
+                |kind: Kind| part.deleted.iter().find(|it| it.kind == kind.as_str()).map_or(0, |it| it.count);
+            let lost = Kind::ALL.map(|kind| (kind, has.resources.count(kind) - known(kind)));
+            refuse_large_loss(has, lost.into_iter().filter(|(kind, lost)| *lost as u64 > deleted(*kind)))?;
         }
         Ok(Accepted::Snapshot(snapshot))
     }

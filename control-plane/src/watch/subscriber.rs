@@ -277,6 +277,7 @@ impl Subscriber {
                     total: part.is_last.then_some(total),
                     shrink_revision: if part.is_last { snapshot.shrink_revision.0 } else { 0 },
                     restore: snapshot.restore.clone(),
+                    deleted: if part.is_last { snapshot.deleted.clone() } else { Vec::new() },
                 };
                 let update = v1::Update {
                     incarnation: incarnation.0,

@@ -14,6 +14,7 @@ use types::intent::{Event, Kind, Position, ResourceId, Revision, Stored};
 pub(crate) struct Snapshot {
     pub(crate) position: Position,
     pub(crate) shrink_revision: Revision,
+    pub(crate) deleted: Vec<v1::Deleted>,
     /// If an operator has confirmed it.
     pub(crate) restore: Option<v1::Restore>,
     pub(crate) resources: Vec<Arc<Stored>>,
@@ -41,6 +42,12 @@ pub(crate) fn snapshot(state: &State, interest: &Interest) -> Option<Snapshot> {
     Some(Snapshot {
         position: state.position(),
         shrink_revision: state.head().shrink_revision.max(moved),
+        deleted: state
+            .head()
+            .losses
+            .iter()
+            .map(|(kind, loss)| v1::Deleted { kind: kind.as_str().to_owned(), count: loss.lost })
+            .collect(),
         restore: state.restored().filter(|restore| restore.is_confirmed).map(Into::into),
         resources: shown.into_iter().map(|stored| interest.shown(stored)).collect(),
     })

@@ -151,6 +151,17 @@ fn a_large_loss_is_rejected_unless_expected() {
 }
 
 #[test]
+fn a_large_loss_is_accepted_if_writes_have_deleted_as_many() {
+    let after = |kind: &str, count| {
+        let Content::Snapshot(part) = part(&snapshot(20, 6), Some(6)) else { unreachable!() };
+        let deleted = vec![v1::Deleted { kind: kind.to_owned(), count }];
+        accept(Some(&snapshot(10, 10)), update(0, 20, Content::Snapshot(v1::Snapshot { deleted, ..part })))
+            .is_ok()
+    };
+    assert_eq!([after("tenant", 4), after("tenant", 3), after("key", 4)], [true, false, false]);
+}
+
+#[test]
 fn other_kinds_and_malformed_events_are_rejected() {
     let has = snapshot(10, 2);
     let send = |event| accept(Some(&has), update(10, 11, delta(vec![event])));
