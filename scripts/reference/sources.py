@@ -16,7 +16,7 @@ def errors(root: Path) -> str:
         if unlisted and "admin" not in str(file.relative_to(root)) and file.name != "tests.rs":
             sys.exit(f"{file}: add {unlisted[1]} to proto/openai/src/error/code.rs")
     found = re.findall(r'((?:/// .*\n)+)pub const \w+: &str = "(\w+)"', (root / "proto/openai/src/error/code.rs").read_text())
-    rows = [(*comment.replace("/// ", "").split(". ", 1), code) for comment, code in found]
+    rows = [(*comment.replace("/// ", "").split(": ", 1), code) for comment, code in found]
     return ("# Error codes\n\nThe `code` of [errors that clients get](api.md#errors). An engine's own 4xx is passed on, so other codes are possible.\n"
             "Operators find the cause of a 503 with [the runbook](../operations.md#requests-fail).\n"
             + table(["Status", "`code`", "Meaning"], ([status, f"`{code}`", text(about)] for status, about, code in rows)))

@@ -124,7 +124,7 @@ impl Progress {
                 }
                 match state {
                     StepState::Waits(what) | StepState::Stuck(what) => {
-                        say!("  {}  {}", title(instance, 0), waiting(what))
+                        say!("  {}  {}", title(instance, 0), waiting(what));
                     }
                     StepState::Ready => say!("  {}  {}", title(instance, 0), ready(*started)),
                 }
