@@ -19,7 +19,15 @@ fn main() {
     let mut store = Store::open(directory.path()).unwrap();
     // A prime number of them, so that coarse frames differ too.
     let frames = Vec::from_iter((0..101).map(|_| frame(&mut random)));
-    for second in (0..NOW).step_by(10) {
+    // Only their sums are left of older frames, and those are quicker to write.
+    let mut sums = vec![Frame::default(); 13];
+    for sum in &mut sums {
+        (0..60).for_each(|_| sum.add(random.choice(&frames).unwrap()));
+    }
+    for second in (0..58 * DAY).step_by(600) {
+        store.add(UnixMs(second * 1_000), random.choice(&sums).unwrap()).unwrap();
+    }
+    for second in (58 * DAY..NOW).step_by(10) {
         store.add(UnixMs(second * 1_000), random.choice(&frames).unwrap()).unwrap();
     }
     println!("{:.0} MB on disk", bytes(directory.path()) as f64 / 1e6);

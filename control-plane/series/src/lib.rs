@@ -95,5 +95,5 @@ impl Reader {
     }
 }
 
-/// The step in seconds, and how many segments of 360 frames are kept: at least 25 hours, 30 hours, 7.5 days and 45 days.
-const TIERS: [(u64, usize); 4] = [(STEP.as_secs(), 26), (60, 6), (600, 4), (3_600, 4)];
+/// The step in seconds, and how many segments of 360 frames are kept: at least 24 hours, 12 hours, 7.5 days and 30 days.
+const TIERS: [(u64, usize); 4] = [(STEP.as_secs(), 25), (60, 3), (600, 4), (3_600, 3)];

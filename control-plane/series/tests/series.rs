@@ -48,13 +48,13 @@ fn old_segments_go_and_coarser_ones_answer() {
     let directory = tempfile::tempdir().unwrap();
     let mut store = Store::open(directory.path()).unwrap();
     write(&mut store, (0..70 * DAY).step_by(3 * HOUR as usize));
-    assert_eq!(files(directory.path()).len(), 26);
+    assert_eq!(files(directory.path()).len(), 25);
     let known = |days_ago: u64| {
         let from = (70 - days_ago) * DAY;
         let series = read(&store, from..from + HOUR, 360, 70 * DAY);
         (series.step_seconds, series.groups[0].total.requests)
     };
-    assert_eq!([1, 7, 45, 65].map(known), [(10, 30), (600, 30), (3_600, 30), (3_600, 0)]);
+    assert_eq!([1, 7, 30, 65].map(known), [(10, 30), (600, 30), (3_600, 30), (3_600, 0)]);
 }
 
 #[test]

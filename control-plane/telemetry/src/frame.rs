@@ -66,8 +66,7 @@ pub struct Packed {
     /// The names of models and regions. The empty one stands for no model.
     #[prost(string, repeated, tag = "4")]
     pub(crate) names: Vec<String>,
-    /// For each row: the positions of its model and region in `names`, its sums, and for both histograms the first
-    /// bucket, the number of buckets and their counts.
+    /// For each row: the positions of its model and region in `names`, its sums, and both histograms.
     #[prost(uint64, repeated, tag = "5")]
     numbers: Vec<u64>,
 }
@@ -108,11 +107,13 @@ impl Frame {
                     names.len() as u64 - 1
                 }));
             }
-            let Row { sums, histograms } = counts.as_row();
-            numbers.extend(sums);
-            for (first, counts) in histograms {
-                numbers.extend([first, counts.len() as u64].iter().chain(counts));
-            }
+            let [prompt_tokens, output_tokens, cost_nanos] =
+                [counts.prompt_tokens, counts.output_tokens, counts.cost_nanos].map(rounded);
+            let (first_token, per_token) = Default::default();
+            let sums = Counts { prompt_tokens, output_tokens, cost_nanos, first_token, per_token, ..*counts };
+            numbers.extend(sums.as_row().sums);
+            counts.first_token.pack(&mut numbers);
+            counts.per_token.pack(&mut numbers);
         }
         Packed { ms, edge_ms, samples, names, numbers }
     }
@@ -178,7 +179,7 @@ impl Counts {
         }
         for (sum, (first, counts)) in [&mut self.first_token, &mut self.per_token].into_iter().zip(histograms)
         {
-            sum.add_run(usize::try_from(first).unwrap_or(usize::MAX), counts);
+            sum.add_packed(usize::try_from(first).unwrap_or(usize::MAX), counts);
         }
     }
 
@@ -187,6 +188,12 @@ impl Counts {
             [&self.first_token, &self.per_token].map(|it| (it.first.into(), it.counts.as_slice()));
         Row { sums: sums!(self, &).map(|sum| *sum), histograms }
     }
+}
+
+/// To 0.05 %, because the last digits of large sums are noise that cannot be compressed. The ledger has them exactly.
+fn rounded(sum: u64) -> u64 {
+    let unit = 1 << sum.max(1).ilog2().saturating_sub(10);
+    sum.saturating_add(unit / 2) / unit * unit
 }
 
 fn is_zero(count: &u64) -> bool {

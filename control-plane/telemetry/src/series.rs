@@ -87,7 +87,7 @@ pub struct Point {
     pub per_token_ms: Option<Percentiles>,
 }
 
-/// Each is exact to 15 %.
+/// Each is exact to 15 %, or to 32 % if the durations differ more than fivefold.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Percentiles {
     pub p50: f64,

@@ -19,15 +19,19 @@ pub fn add(findings: &mut [Finding], status: &Status, known: &Resources, headroo
     let drained = Vec::from_iter(status.drains.iter().flatten().map(|drain| &drain.scope));
     let advised = findings.iter_mut().filter_map(|finding| Some((finding.drain.take()?, &mut finding.next)));
     for (scope, next) in advised.filter(|(scope, _)| !drained.contains(&scope)).take(ADVISED_MAX) {
-        let (noun, region, is_all) = match &scope {
-            DrainScope::Region(region) => ("region", region, true),
+        let (drain, region, is_all) = match &scope {
+            DrainScope::Region(region) => (format!("`rhumb region drain {region}`"), region, true),
             DrainScope::Node(node) => {
                 let mut others = status
                     .nodes
                     .iter()
                     .flatten()
                     .filter(|it| it.name.region == node.region && it.name != *node);
-                ("node", &node.region, !others.any(|it| it.state == State::Serving))
+                (
+                    format!("`rhumb node drain {node}`"),
+                    &node.region,
+                    !others.any(|it| it.state == State::Serving),
+                )
             }
         };
         // A drain outlasts the fault, so it must hurt nobody even when its nodes are back.
@@ -37,7 +41,7 @@ pub fn add(findings: &mut [Finding], status: &Status, known: &Resources, headroo
         let overload = short.map(|it| format!("the other regions have too few replicas of {}", it.model));
         *next += &match stranded.iter().flat_map(crate::places::Stranded::warnings).next().or(overload) {
             Some(harm) => format!("; a drain would make it worse: {harm}"),
-            None => format!("; `rhumb {noun} drain {scope}` keeps requests away until it is fixed"),
+            None => format!("; {drain} keeps requests away until it is fixed"),
         };
     }
 }
