@@ -80,7 +80,7 @@ struct Content {
     /// Each is a `v1::Stored`.
     #[prost(bytes = "bytes", repeated, tag = "7")]
     resources: Vec<Bytes>,
-    /// The kinds that were added after cluster version 1.
+    /// The kinds that were added to this snapshot after cluster version 1.
     #[prost(string, repeated, tag = "8")]
     newer_kinds: Vec<String>,
     /// The newest cluster version that the writer supported. It has dropped all later fields.
@@ -247,7 +247,11 @@ impl LastGood {
     }
 
     fn write(&self, path: &Path, snapshot: &Snapshot) -> io::Result<()> {
-        let (kinds, newer_kinds) = crate::versions::split(&self.kinds);
+        // Older releases follow rights without any other kind, and must find their own list.
+        let (listed, added): (Vec<Kind>, Vec<Kind>) =
+            self.kinds.iter().partition(|kind| !self.has_rights || rights::is_right(**kind));
+        let (kinds, mut newer_kinds) = crate::versions::split(&listed);
+        newer_kinds.extend(added.iter().map(ToString::to_string));
         let head = Content {
             cluster: self.cluster.clone(),
             kinds,

@@ -121,6 +121,18 @@ fn snapshots_of_other_releases_load_but_are_resumed_only_if_nothing_is_missing()
 }
 
 #[test]
+fn saved_rights_list_the_kinds_that_older_releases_expect() {
+    let dir = TempDir::new().unwrap();
+    let kinds = vec![Kind::Policy, Kind::Tenant, Kind::Key, Kind::Model];
+    let kept = LastGood::open(dir.path(), &Interest { kinds, ..interest(&dir) }).unwrap();
+    kept.store_golden(&rights(1, &[1])).unwrap();
+    let path = dir.path().join(GOLDEN);
+    let head = Content::decode(&std::fs::read(&path).unwrap()[CONTENT_AT..]).unwrap();
+    assert_eq!(head.kinds, ["key", "policy", "tenant"]);
+    assert!(!kept.read(&path).unwrap().is_partial);
+}
+
+#[test]
 fn a_snapshot_is_skipped_after_two_crashes() {
     let dir = TempDir::new().unwrap();
     let kept = LastGood::open(dir.path(), &interest(&dir)).unwrap();
