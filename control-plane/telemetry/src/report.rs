@@ -108,6 +108,11 @@ impl Outcomes {
 }
 
 impl Errors {
+    /// Whether they count against their model, and not only against their tenant.
+    pub(crate) fn is_about_model(&self) -> bool {
+        matches!(self.blame, Blame::Operator | Blame::Unclear) || self.code == code::MODEL_REMOVED
+    }
+
     pub(crate) fn add_to(&self, all: &mut Vec<Self>) {
         let is_same = |it: &Self, tenant| it.code == self.code && it.tenant.as_ref() == tenant;
         let is_named = all.len() < NAMED_MAX || all.iter().any(|it| is_same(it, self.tenant.as_ref()));

@@ -87,10 +87,7 @@ impl Tally {
         add(regions.entry(request.region.clone()).or_default(), request);
         outcomes.served += u64::from(request.ending == Ending::Served);
         outcomes.slow += u64::from(request.is_slow);
-        let is_models = |it: &Errors| {
-            matches!(it.blame, Blame::Operator | Blame::Unclear) || it.code == code::MODEL_REMOVED
-        };
-        error.filter(is_models).inspect(|error| error.add_to(&mut outcomes.errors));
+        error.filter(Errors::is_about_model).inspect(|error| error.add_to(&mut outcomes.errors));
     }
 
     fn count_for_tenant(&mut self, tenant: &TenantName, request: &Request<'_>, error: Option<&Errors>) {

@@ -192,12 +192,9 @@ impl Watch {
         // The outage of a model names its tenants.
         let down = all.iter().filter(|it| it.kind == Kind::ModelOutage).map(|it| it.subject.clone());
         let down = BTreeSet::from_iter(down);
-        let is_explained = |it: &Errors| {
-            matches!(it.blame, Blame::Operator | Blame::Unclear) || it.code == code::MODEL_REMOVED
-        };
         let is_of_down = |it: &Errors| it.model.as_ref().is_some_and(|model| down.contains(model.as_str()));
         all.retain(|it| {
-            it.kind != Kind::TenantOutage || !it.causes.iter().all(|it| is_explained(it) && is_of_down(it))
+            it.kind != Kind::TenantOutage || !it.causes.iter().all(|it| it.is_about_model() && is_of_down(it))
         });
         all.sort_by_key(|it| (!it.is_fault, it.kind, Reverse(it.count)));
         all.truncate(TROUBLES_MAX);
