@@ -266,13 +266,12 @@ where
     /// follow.
     fn accept(&mut self, validator: &mut Validator, update: v1::Update) -> Result<Option<Revision>, Refusal> {
         let mut current = self.current.lock();
-        let save = match validator.accept(current.as_ref(), update)? {
+        match validator.accept(current.as_ref(), update)? {
             Accepted::Part => return Ok(None),
             Accepted::Unchanged(revision) => {
                 if let Some(snapshot) = current.as_mut() {
                     snapshot.position.revision = revision;
                 }
-                None
             }
             Accepted::Snapshot(mut snapshot) => {
                 if let (Some(has), Some(restore)) = (current.as_ref(), &validator.restore) {
@@ -289,7 +288,7 @@ where
                 }
                 offer(&mut self.consumer, &snapshot, Changed::Whole).map_err(Refusal::Consumer)?;
                 *current = Some(snapshot);
-                Some(Duration::ZERO)
+                self.current.save_within(Duration::ZERO, Changed::Whole);
             }
             Accepted::Changes(changes) => {
                 let snapshot = current.as_mut().expect("the validator accepts changes only to a snapshot");
@@ -298,14 +297,13 @@ where
                     snapshot.undo(undo);
                     return Err(Refusal::Consumer(refused));
                 }
-                (!changes.events.is_empty()).then(|| save_delay(snapshot, &undo))
+                if !changes.events.is_empty() {
+                    self.current.save_within(save_delay(snapshot, &undo), Changed::These(&changes.events));
+                }
             }
-        };
+        }
         let position = current.as_ref().map(Snapshot::position);
         drop(current);
-        if let Some(delay) = save {
-            self.current.save_within(delay);
-        }
         self.refusals = 0;
         self.state.send_if_modified(|state| {
             let is_new = state.position != position;

@@ -29,6 +29,8 @@ pub struct Timeouts {
     pub golden: Duration,
     /// Rights that have not changed for this long are saved a second time.
     pub copy: Duration,
+    /// A journal of this age is replaced by a whole snapshot, which an earlier release can read after a crash.
+    pub fold: Duration,
     /// The shortest time between two writes to disk.
     pub write: Duration,
     /// The wait after a rejected update; it doubles with each one, up to a minute.
@@ -42,6 +44,7 @@ impl Default for Timeouts {
             trial: Duration::from_secs(10),
             golden: Duration::from_secs(600),
             copy: Duration::from_secs(10),
+            fold: Duration::from_secs(3_600),
             write: Duration::from_secs(1),
             refused: Duration::from_secs(1),
         }

@@ -2,9 +2,12 @@
 //!
 //! `good-<number>.picture` are the newest few, `golden.picture` is the last one that was in use for a long time. A file
 //! `<name>.trials` beside one of them counts the processes that loaded it and have not yet run long enough with it. The
-//! newest rights of tenants have a second file, `<name>.copy`, because no older ones may replace them.
+//! newest rights of tenants have a second file, `<name>.copy`, because no older ones may replace them. After a
+//! large snapshot, the next file may be a [`journal`] of the changes since.
 //!
 //! After an upgrade a file may lack kinds or fields, and after a rollback it may have more. Both are used.
+
+mod journal;
 
 use crate::interest::Interest;
 use crate::resources::Resources;
@@ -12,6 +15,7 @@ use crate::rights;
 use crate::snapshot::Snapshot;
 use bytes::Bytes;
 use disk::{Readers, write_atomically, write_atomically_with};
+use journal::Journal;
 use prost::Message;
 use prost::encoding::{WireType, decode_varint};
 use proto::{BadMessage, v1};
@@ -20,7 +24,7 @@ use std::fs::File;
 use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use types::ClusterVersion;
-use types::intent::{Incarnation, Kind, Position, Revision, Stored};
+use types::intent::{Incarnation, Kind, Position, ResourceId, Revision, Stored};
 
 /// The directory of snapshots of one interest.
 #[derive(Debug, Clone)]
@@ -38,6 +42,15 @@ pub(crate) struct LastGood {
 pub(crate) struct Trial {
     trials: PathBuf,
     before: u32,
+}
+
+/// The newest whole snapshot and the end of its journal, as this process has left them.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Tail {
+    base: u64,
+    base_revision: Revision,
+    base_bytes: u64,
+    journal_bytes: u64,
 }
 
 /// Why a file cannot be used.
@@ -86,6 +99,12 @@ struct Content {
     /// The newest cluster version that the writer supported. It has dropped all later fields.
     #[prost(uint32, tag = "9")]
     newest_version: u32,
+    /// Only in a journal: the ids of resources that no longer exist.
+    #[prost(string, repeated, tag = "10")]
+    deleted: Vec<String>,
+    /// Only in a journal: the revision of the snapshot that it continues.
+    #[prost(uint64, tag = "11")]
+    base_revision: u64,
 }
 
 /// Saves a snapshot as the newest good one, as a follower does once it is in use.
@@ -164,6 +183,7 @@ impl LastGood {
     }
 
     pub(crate) fn store(&self, snapshot: &Snapshot) -> io::Result<()> {
+        let _lock = self.lock();
         let numbers = self.numbers()?;
         let next = numbers.last().map_or(1, |last| last.saturating_add(1));
         self.write(&self.good(next), snapshot)?;
@@ -183,10 +203,52 @@ impl LastGood {
         Ok(())
     }
 
+    /// Where changes of a snapshot can be appended, if it is the one in the newest file, and that is not a journal.
+    pub(crate) fn tail(&self, snapshot: &Snapshot) -> Option<Tail> {
+        let base = self.numbers().ok()?.pop_last().filter(|number| !journal::is_at(&self.good(*number)))?;
+        let base_bytes = self.good(base).metadata().ok()?.len();
+        Some(Tail { base, base_revision: snapshot.position.revision, base_bytes, journal_bytes: 0 })
+    }
+
+    /// Saves only the resources that have changed since `tail`. Returns `None` if the whole snapshot must be stored
+    /// instead: it is small, the journal is long, or the files are not as they were.
+    pub(crate) fn append(
+        &self,
+        tail: Tail,
+        snapshot: &Snapshot,
+        changed: &BTreeSet<ResourceId>,
+    ) -> io::Result<Option<Tail>> {
+        let lock = self.lock();
+        let is_as_left = lock.is_some()
+            && self.numbers()?.last() == Some(&(tail.base + u64::from(tail.journal_bytes > 0)))
+            && self.good(tail.base).metadata().is_ok_and(|base| base.len() == tail.base_bytes);
+        if tail.base_bytes <= SMALL_BYTES_MAX || !is_as_left {
+            return Ok(None);
+        }
+        let mut record = Content { base_revision: tail.base_revision.0, ..self.head(snapshot) };
+        for id in changed {
+            match snapshot.get(id) {
+                Some(stored) => record.resources.push(encode(stored)),
+                None => record.deleted.push(id.to_string()),
+            }
+        }
+        let bytes = journal::encode(&record, tail.journal_bytes);
+        let journal_bytes = tail.journal_bytes + bytes.len() as u64;
+        let is_appended = journal_bytes <= (tail.base_bytes / 2).min(JOURNAL_BYTES_MAX)
+            && journal::append(&self.good(tail.base + 1), tail.journal_bytes, &bytes)?;
+        Ok(is_appended.then_some(Tail { journal_bytes, ..tail }))
+    }
+
+    /// Whether the newest file is a journal, which earlier releases cannot read.
+    pub(crate) fn ends_in_journal(&self) -> bool {
+        self.numbers().is_ok_and(|all| all.last().is_some_and(|number| journal::is_at(&self.good(*number))))
+    }
+
     /// Saves the newest snapshot a second time if it holds rights. Without a copy, a damaged file would leave only older
     /// rights, which may not be used.
     pub(crate) fn store_copy(&self, snapshot: &Snapshot) -> io::Result<()> {
-        let newest = self.numbers()?.last().map(|number| self.good(*number).with_extension(COPY));
+        let mut files = self.numbers()?.into_iter().map(|number| self.good(number));
+        let newest = files.rfind(|path| !journal::is_at(path)).map(|path| path.with_extension(COPY));
         match newest.filter(|copy| self.has_rights && !copy.exists()) {
             Some(copy) => self.write(&copy, snapshot),
             None => Ok(()),
@@ -221,18 +283,28 @@ impl LastGood {
         path: &Path,
         gather: impl FnOnce(&mut dyn Iterator<Item = Result<Stored, BadFile>>) -> Result<Resources, BadFile>,
     ) -> Result<Snapshot, BadFile> {
-        let file = intact(path).or_else(|bad| {
-            let copied = intact(&path.with_extension(COPY)).map_err(|_| bad)?;
-            tracing::warn!(file = %path.display(), "a saved snapshot is damaged; its copy is used");
-            Ok::<_, BadFile>(copied)
-        })?;
+        let (file, last, changes) = match intact_or_copy(path) {
+            Err(_) if journal::is_at(path) => {
+                let Journal { head, changes } = Journal::read(path)?;
+                let base = number(path).and_then(|number| number.checked_sub(1)).ok_or(BadFile::Header)?;
+                (intact_or_copy(&self.good(base))?, Some(head), changes)
+            }
+            file => (file?, None, journal::Changes::new()),
+        };
         let (mut file, mut head) = (BufReader::new(file), Vec::new());
         let is_followed = |read: &Result<Stored, BadFile>| {
             read.as_ref().map_or(true, |stored| self.kinds.contains(&stored.resource.kind()))
         };
         let all = std::iter::from_fn(|| next_resource(&mut file, &mut head).transpose());
-        let resources = gather(&mut all.filter(is_followed))?;
-        let head = Content::decode(&head[..])?;
+        let resources = gather(&mut journal::applied(changes, all).filter(is_followed))?;
+        let base = Content::decode(&head[..])?;
+        // The copy of a base may be newer than the base. That does no harm, because a journal repeats what it has more.
+        let continues =
+            |last: &Content| last.incarnation == base.incarnation && last.base_revision <= base.revision;
+        if !last.as_ref().is_none_or(continues) {
+            return Err(BadFile::Damaged);
+        }
+        let head = last.unwrap_or(base);
         let saved: BTreeSet<&str> = head.kinds.iter().chain(&head.newer_kinds).map(String::as_str).collect();
         let followed: BTreeSet<&str> = self.kinds.iter().map(|kind| kind.as_str()).collect();
         if head.cluster != self.cluster || head.region != self.region || saved.is_disjoint(&followed) {
@@ -246,35 +318,38 @@ impl LastGood {
         Ok(Snapshot { position, shrink_revision, resources, is_partial })
     }
 
-    fn write(&self, path: &Path, snapshot: &Snapshot) -> io::Result<()> {
+    /// All but the resources.
+    fn head(&self, snapshot: &Snapshot) -> Content {
         // Older releases follow rights without any other kind, and must find their own list.
         let (listed, added): (Vec<Kind>, Vec<Kind>) =
             self.kinds.iter().partition(|kind| !self.has_rights || rights::is_right(**kind));
         let (kinds, mut newer_kinds) = crate::versions::split(&listed);
         newer_kinds.extend(added.iter().map(ToString::to_string));
-        let head = Content {
+        Content {
             cluster: self.cluster.clone(),
             kinds,
             region: self.region.clone(),
             incarnation: snapshot.position.incarnation.0,
             revision: snapshot.position.revision.0,
             shrink_revision: snapshot.shrink_revision.0,
-            resources: Vec::new(),
             newer_kinds,
             newest_version: ClusterVersion::NEWEST.number(),
-        };
+            ..Content::default()
+        }
+    }
+
+    fn write(&self, path: &Path, snapshot: &Snapshot) -> io::Result<()> {
         // Snapshots of edges have the API keys of servers.
         write_atomically_with(path, Readers::Owner, |file| {
             let (mut checksum, mut resources) = (blake3::Hasher::new(), snapshot.resources());
             file.seek(SeekFrom::Start(CONTENT_AT as u64))?;
-            let mut part = head;
+            let mut part = self.head(snapshot);
             // Concatenated messages decode as one, so a large snapshot is never in memory as bytes.
             loop {
                 let bytes = part.encode_to_vec();
                 checksum.update(&bytes);
                 file.write_all(&bytes)?;
-                let next = resources.by_ref().take(WRITTEN_AT_ONCE);
-                let next = next.map(|stored| v1::Stored::from(stored.as_ref()).encode_to_vec().into());
+                let next = resources.by_ref().take(WRITTEN_AT_ONCE).map(|stored| encode(stored));
                 part = Content { resources: next.collect(), ..Content::default() };
                 if part.resources.is_empty() {
                     break;
@@ -285,26 +360,29 @@ impl LastGood {
         })
     }
 
+    /// While one process hands over to another, both write here. `None` if the file system has no locks.
+    fn lock(&self) -> Option<File> {
+        File::open(&self.dir).ok().filter(|dir| dir.lock().is_ok())
+    }
+
     fn good(&self, number: u64) -> PathBuf {
         self.dir.join(format!("{GOOD}{number:020}.{EXTENSION}"))
     }
 
     /// The numbers of all good snapshots. If the file of one was lost, its copy may be left.
     fn numbers(&self) -> io::Result<BTreeSet<u64>> {
-        let number = |entry: io::Result<std::fs::DirEntry>| {
-            let name = match entry {
-                Ok(entry) => entry.file_name(),
-                Err(error) => return Some(Err(error)),
-            };
-            let (number, extension) = name.to_str()?.strip_prefix(GOOD)?.split_once('.')?;
-            let is_snapshot = [EXTENSION, COPY].contains(&extension);
-            number.parse().ok().filter(|_| is_snapshot).map(Ok)
-        };
-        std::fs::read_dir(&self.dir)?.filter_map(number).collect()
+        let entries = std::fs::read_dir(&self.dir)?;
+        entries.filter_map(|entry| entry.map(|entry| number(&entry.path())).transpose()).collect()
     }
 }
 
 impl Trial {
+    /// Whether its snapshot came from the newest file.
+    pub(crate) fn is_of_newest(&self, last_good: &LastGood) -> bool {
+        let newest = last_good.numbers().ok().and_then(|mut all| all.pop_last());
+        newest.is_some_and(|number| last_good.good(number).with_extension(TRIALS) == self.trials)
+    }
+
     /// The consumer rejected the snapshot.
     pub(crate) fn withdraw(self) -> io::Result<()> {
         if self.before == 0 { remove(&self.trials) } else { self.record(self.before) }
@@ -318,6 +396,20 @@ impl Trial {
     fn record(&self, trials: u32) -> io::Result<()> {
         write_atomically(&self.trials, trials.to_string(), Readers::Owner)
     }
+}
+
+/// The number in the name of a good snapshot or of its copy.
+fn number(path: &Path) -> Option<u64> {
+    let (number, extension) = path.file_name()?.to_str()?.strip_prefix(GOOD)?.split_once('.')?;
+    number.parse().ok().filter(|_| [EXTENSION, COPY].contains(&extension))
+}
+
+fn intact_or_copy(path: &Path) -> Result<File, BadFile> {
+    intact(path).or_else(|bad| {
+        let copied = intact(&path.with_extension(COPY)).map_err(|_| bad)?;
+        tracing::warn!(file = %path.display(), "a saved snapshot is damaged; its copy is used");
+        Ok(copied)
+    })
 }
 
 /// Opens a file and checks its header and checksum. The content follows. It is read twice, so that a large snapshot is
@@ -356,14 +448,23 @@ fn next_resource(file: &mut impl Read, head: &mut Vec<u8>) -> Result<Option<Stor
             head.append(&mut field);
             continue;
         }
-        let stored = v1::Stored::decode(&field[..])?;
-        // Otherwise it is of a kind that only a newer release knows.
-        if stored.resource.as_ref().is_some_and(|resource| resource.resource.is_some()) {
-            return Ok(Some(stored.try_into()?));
+        if let Some(stored) = known(&field)? {
+            return Ok(Some(stored));
         }
         field.clear();
     }
     Ok(None)
+}
+
+fn encode(stored: &Stored) -> Bytes {
+    v1::Stored::from(stored).encode_to_vec().into()
+}
+
+/// `None` if the resource is of a kind that only a newer release knows.
+fn known(bytes: &[u8]) -> Result<Option<Stored>, BadFile> {
+    let stored = v1::Stored::decode(bytes)?;
+    let is_known = stored.resource.as_ref().is_some_and(|resource| resource.resource.is_some());
+    Ok(is_known.then(|| stored.try_into()).transpose()?)
 }
 
 /// None at the end of the file. The bytes are appended to `field` too.
@@ -403,6 +504,10 @@ const CONTENT_AT: usize = MAGIC.len() + size_of::<u32>() + blake3::OUT_LEN;
 const RESOURCE_KEY: u64 = 7 << 3 | WireType::LengthDelimited as u64;
 /// Resources that are encoded at once: some tens of kilobytes.
 const WRITTEN_AT_ONCE: usize = 512;
+/// A snapshot of this size is written whole each time, so every release can read it.
+const SMALL_BYTES_MAX: u64 = 64_000;
+/// A process that starts holds a whole journal in memory.
+const JOURNAL_BYTES_MAX: u64 = 16 << 20;
 /// Twice the largest snapshot that a voter may send.
 const FILE_BYTES_MAX: u64 = 1 << 30;
 

@@ -1,22 +1,25 @@
 //! Saves the snapshot in use to disk, in the background: the newest one at most once a second, and one that proved
-//! itself as the last resort. Each write is a whole snapshot, so changes that take no right back are gathered for longer
-//! in a large one.
+//! itself as the last resort. Changes of a large snapshot are appended to a journal, which is folded into a whole
+//! snapshot now and then, and at the end. Those that take no right back are gathered for longer.
 
 use crate::interest::Timeouts;
-use crate::last_good::{LastGood, Trial};
-use crate::snapshot::{Snapshot, Undo};
+use crate::last_good::{LastGood, Tail, Trial};
+use crate::snapshot::{Changed, Snapshot, Undo};
 use parking_lot::{Mutex, MutexGuard};
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use types::Backoff;
+use types::intent::{Event, ResourceId};
 
 /// The snapshot in use, shared by the follower and its saver.
 pub(crate) struct Current {
     snapshot: Arc<Mutex<Option<Snapshot>>>,
     due: Due,
+    unsaved: Unsaved,
     changed: watch::Sender<()>,
 }
 
@@ -25,13 +28,22 @@ pub(crate) struct Saver {
     last_good: LastGood,
     snapshot: Arc<Mutex<Option<Snapshot>>>,
     due: Due,
+    unsaved: Unsaved,
     changed: watch::Receiver<()>,
+    /// `None` if the next write must be whole.
+    tail: Option<Tail>,
+    /// Set while the newest file is a journal.
+    fold_at: Option<Instant>,
     trial: Option<Trial>,
     timeouts: Timeouts,
 }
 
 /// When to write the changes that the saver has not heard of yet.
 type Due = Arc<Mutex<Option<Instant>>>;
+
+/// The resources that have changed since the last write; `None` if any may have. It changes only while the snapshot is
+/// locked, or a write could name a revision and lack its changes.
+type Unsaved = Arc<Mutex<Option<BTreeSet<ResourceId>>>>;
 
 /// How long the changes that were just applied may stay off the disk. If they take no right back, a second for each
 /// thousand resources, so that the rate of writing does not grow with their number. After a crash, voters send them again.
@@ -47,6 +59,7 @@ impl Current {
         Self {
             snapshot: Arc::new(Mutex::new(snapshot)),
             due: Due::default(),
+            unsaved: Arc::new(Mutex::new(Some(BTreeSet::new()))),
             changed: watch::Sender::new(()),
         }
     }
@@ -57,8 +70,12 @@ impl Current {
         self.snapshot.lock()
     }
 
-    /// Tells the saver that the snapshot has changed.
-    pub(crate) fn save_within(&self, delay: Duration) {
+    /// Tells the saver that the snapshot has changed. The caller still holds its lock.
+    pub(crate) fn save_within(&self, delay: Duration, changed: Changed<'_>) {
+        match (&mut *self.unsaved.lock(), changed) {
+            (Some(ids), Changed::These(events)) => ids.extend(events.iter().map(Event::id)),
+            (unsaved, _) => *unsaved = None,
+        }
         let mut due = self.due.lock();
         *due = due.iter().copied().chain([Instant::now() + delay]).min();
         self.changed.send_replace(());
@@ -74,7 +91,11 @@ impl Saver {
         timeouts: Timeouts,
     ) -> Self {
         let (snapshot, changed) = (current.snapshot.clone(), current.changed.subscribe());
-        Self { interest, last_good, snapshot, due: current.due.clone(), changed, trial, timeouts }
+        let (due, unsaved) = (current.due.clone(), current.unsaved.clone());
+        let is_newest = trial.as_ref().is_some_and(|trial| trial.is_of_newest(&last_good));
+        let tail = current.lock().as_ref().filter(|_| is_newest).and_then(|loaded| last_good.tail(loaded));
+        let fold_at = (is_newest && last_good.ends_in_journal()).then(|| Instant::now() + timeouts.fold);
+        Self { interest, last_good, snapshot, due, unsaved, changed, tail, fold_at, trial, timeouts }
     }
 
     /// Runs until the follower is dropped and its last snapshot is written.
@@ -103,17 +124,20 @@ impl Saver {
                     Err(_) => break,
                 },
                 () = sleep_until(write_at.max(due.unwrap_or(start))), if due.is_some() => {
-                    if self.write(LastGood::store).await {
+                    if self.save().await {
                         due = None;
                     }
                     failures = if due.is_some() { failures + 1 } else { 0 };
                     write_at = Instant::now() + backoff.delay(failures);
                 }
+                () = sleep_until(self.fold_at.unwrap_or(start)), if self.fold_at.is_some() && due.is_none() => {
+                    (self.tail, due, is_copied) = (None, Some(Instant::now()), false);
+                }
                 () = sleep_until(copy_at), if !is_copied && due.is_none() => {
                     is_copied = self.write(LastGood::store_copy).await;
                     copy_at = Instant::now() + self.timeouts.copy;
                 }
-                () = sleep_until(golden_at), if !is_golden => {
+                () = sleep_until(golden_at), if !is_golden && self.fold_at.is_none() => {
                     is_golden = self.write(LastGood::store_golden).await;
                     golden_at = Instant::now() + self.timeouts.golden;
                 }
@@ -123,32 +147,59 @@ impl Saver {
                 }
             }
         }
-        if due.is_some() {
-            self.write(LastGood::store).await;
+        if due.is_some() || self.fold_at.is_some() {
+            self.tail = None;
+            self.save().await;
         }
         // A regular shutdown does not count as a crash.
         self.passed().await;
     }
 
+    /// Appends what has changed if that is possible, and stores the whole snapshot otherwise. Returns whether nothing is
+    /// left to write.
+    async fn save(&mut self) -> bool {
+        let (snapshot, changed) = {
+            let snapshot = self.snapshot.lock();
+            (complete(snapshot.as_ref()), self.unsaved.lock().replace(BTreeSet::new()))
+        };
+        let (last_good, tail) = (self.last_good.clone(), self.tail.take());
+        let Some(snapshot) = snapshot else {
+            self.fold_at = None;
+            return true;
+        };
+        let save = move || {
+            if let Some((tail, changed)) = tail.zip(changed)
+                && let Some(tail) = last_good.append(tail, &snapshot, &changed)?
+            {
+                return Ok((Some(tail), true));
+            }
+            last_good.store(&snapshot).map(|()| (last_good.tail(&snapshot), false))
+        };
+        let Some((tail, is_appended)) = self.result(tokio::task::spawn_blocking(save).await) else {
+            return false;
+        };
+        self.tail = tail;
+        self.fold_at = is_appended.then(|| self.fold_at.unwrap_or(Instant::now() + self.timeouts.fold));
+        true
+    }
+
     /// Returns whether nothing is left to write.
     async fn write(&self, store: fn(&LastGood, &Snapshot) -> io::Result<()>) -> bool {
-        let snapshot = self.snapshot.lock().clone();
-        // Without what was left out of it, a partial snapshot must not become the newest one on disk.
-        let Some(snapshot) = snapshot.filter(|snapshot| !snapshot.is_partial) else { return true };
+        let Some(snapshot) = complete(self.snapshot.lock().as_ref()) else { return true };
         let last_good = self.last_good.clone();
-        self.is_done(tokio::task::spawn_blocking(move || store(&last_good, &snapshot)).await)
+        self.result(tokio::task::spawn_blocking(move || store(&last_good, &snapshot)).await).is_some()
     }
 
     async fn passed(&mut self) {
         let Some(trial) = self.trial.clone() else { return };
-        if self.is_done(tokio::task::spawn_blocking(move || trial.passed()).await) {
+        if self.result(tokio::task::spawn_blocking(move || trial.passed()).await).is_some() {
             self.trial = None;
         }
     }
 
-    fn is_done(&self, written: Result<io::Result<()>, tokio::task::JoinError>) -> bool {
+    fn result<T>(&self, written: Result<io::Result<T>, tokio::task::JoinError>) -> Option<T> {
         let error = match written {
-            Ok(Ok(())) => return true,
+            Ok(Ok(result)) => return Some(result),
             Ok(Err(error)) => error,
             Err(error) => io::Error::other(error),
         };
@@ -156,8 +207,13 @@ impl Saver {
             interest = self.interest, %error,
             "cannot save the snapshot; retrying"
         );
-        false
+        None
     }
+}
+
+/// Without what was left out of it, a partial snapshot must not become the newest one on disk.
+fn complete(snapshot: Option<&Snapshot>) -> Option<Snapshot> {
+    snapshot.filter(|snapshot| !snapshot.is_partial).cloned()
 }
 
 /// The longest wait between two attempts to write.
@@ -169,7 +225,7 @@ mod tests {
     use super::*;
     use crate::snapshot::Changes;
     use types::UnixMs;
-    use types::intent::{Event, Limits, Position, Resource, Revision, Stored, Tenant};
+    use types::intent::{Limits, Position, Resource, Revision, Stored, Tenant};
 
     fn stored(tenant: Tenant) -> Stored {
         Stored { resource: Resource::Tenant(tenant), revision: Revision(1), created_unix_ms: UnixMs(1) }
@@ -204,7 +260,7 @@ mod tests {
     fn a_change_that_can_wait_does_not_delay_one_that_cannot() {
         let current = Current::new(None);
         for seconds in [60, 0, 60] {
-            current.save_within(Duration::from_secs(seconds));
+            current.save_within(Duration::from_secs(seconds), Changed::Whole);
         }
         assert!(current.due.lock().is_some_and(|due| due <= Instant::now()));
     }

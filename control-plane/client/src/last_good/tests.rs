@@ -203,3 +203,87 @@ fn damaged_rights_are_replaced_by_their_copy_or_by_none() {
         let _ = std::fs::remove_file(&newest);
     }
 }
+
+/// Rights that are too many to be written whole each time.
+fn many_rights(revision: u64, keys: &[u8]) -> Snapshot {
+    let mut snapshot = rights(revision, keys);
+    for number in 0..5_000 {
+        let tenant = Tenant::named(format!("t{number}").parse().unwrap());
+        snapshot.resources.insert(stored(Resource::Tenant(tenant), 1).into());
+    }
+    snapshot
+}
+
+fn key_ids(numbers: &[u8]) -> BTreeSet<ResourceId> {
+    rights(1, numbers).resources().map(|it| it.resource.id()).filter(|id| id.kind() == Kind::Key).collect()
+}
+
+/// Keys 1, 3 and 5 in a snapshot. Its journal revokes 1 and adds 2, and then revokes 5. Returns the tail after each.
+fn journaled(kept: &LastGood) -> [Tail; 2] {
+    let base = many_rights(1, &[1, 3, 5]);
+    kept.store(&base).unwrap();
+    let first = kept.append(kept.tail(&base).unwrap(), &many_rights(2, &[2, 3, 5]), &key_ids(&[1, 2]));
+    let first = first.unwrap().unwrap();
+    [first, kept.append(first, &many_rights(3, &[2, 3]), &key_ids(&[5])).unwrap().unwrap()]
+}
+
+#[test]
+fn a_journal_continues_its_snapshot_but_never_lets_that_pass_for_the_newest() {
+    let dir = TempDir::new().unwrap();
+    let kept = kept_rights(&dir);
+    journaled(&kept);
+    assert_eq!(kept.newest().unwrap(), many_rights(3, &[2, 3]));
+    let newest = kept.candidates().unwrap().remove(0);
+    assert!(matches!(intact_or_copy(&newest), Err(BadFile::Header)), "this is what earlier releases read");
+    let starts: Vec<_> = (0..5).map(|_| started(&kept).unwrap()).collect();
+    assert_eq!([starts[0], starts[4]], [(3, 2), (3, 1)], "after crashes, only key 3 is as old as the base");
+    kept.write(&kept.good(1), &many_rights(0, &[1, 3, 4])).unwrap();
+    assert!(matches!(kept.newest(), Err(BadFile::Damaged)), "another process has replaced the base");
+}
+
+#[test]
+fn a_power_loss_costs_only_the_record_that_it_cut_and_damage_costs_none() {
+    let dir = TempDir::new().unwrap();
+    let kept = kept_rights(&dir);
+    let [first, last] = journaled(&kept);
+    let (path, copy) = (kept.good(2), kept.good(2).with_extension(COPY));
+    let (whole, first_ends) = (std::fs::read(&path).unwrap(), first.journal_bytes as usize);
+    let revision = |own: &[u8], copied: &[u8]| {
+        std::fs::write(&path, own).unwrap();
+        std::fs::write(&copy, copied).unwrap();
+        Journal::read(&path).ok().map(|journal| journal.head.revision)
+    };
+    let flipped = |at: usize| [&whole[..at], &[whole[at] ^ 0x10], &whole[at + 1..]].concat();
+    for at in 0..whole.len() {
+        assert_eq!([revision(&flipped(at), &whole), revision(&whole[..at], &whole)], [Some(3); 2], "{at}");
+    }
+    assert_eq!(revision(&flipped(first_ends - 1), &flipped(first_ends - 1)), None);
+    for at in first_ends..whole.len() {
+        let zeroed = [&whole[..at], &vec![0; whole.len() - at]].concat();
+        assert_eq!(
+            [revision(&zeroed, &[]), revision(&whole[..at], &whole[..first_ends])],
+            [Some(2); 2],
+            "{at}"
+        );
+    }
+    assert_eq!(kept.newest().unwrap(), many_rights(2, &[2, 3, 5]));
+    for tail in [first, last] {
+        assert!(
+            kept.append(tail, &many_rights(4, &[2]), &key_ids(&[3])).unwrap().is_none(),
+            "after half a record"
+        );
+    }
+}
+
+#[test]
+fn nothing_is_appended_to_a_long_journal_or_behind_another_process() {
+    let dir = TempDir::new().unwrap();
+    let kept = kept_rights(&dir);
+    let ([_, tail], next) = (journaled(&kept), many_rights(4, &[2]));
+    assert!(
+        kept.append(tail, &next, &next.resources().map(|it| it.resource.id()).collect()).unwrap().is_none()
+    );
+    kept.store(&many_rights(3, &[2, 3])).unwrap();
+    std::fs::copy(kept.good(2), kept.good(2).with_extension(COPY)).unwrap();
+    assert!(kept.append(tail, &next, &key_ids(&[3])).unwrap().is_none());
+}

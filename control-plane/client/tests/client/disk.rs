@@ -139,3 +139,28 @@ async fn a_snapshot_that_makes_the_consumer_panic_is_skipped() {
     watched.sees(1, &["a"]).await;
     watched.stop().await;
 }
+
+#[tokio::test]
+async fn a_change_of_a_large_snapshot_is_appended_and_folded_in_at_the_end() {
+    let world = World::new();
+    let models = (0..5_000).map(|number| stored(model(&format!("m{number}")), 1));
+    let (large, interest) = (Snapshot::new(position(1), Revision(0), models), world.interest());
+    last_good::store(&interest.keep, &interest, &large).unwrap();
+    let sizes =
+        || Vec::from_iter(files(&world, "good-").iter().map(|it| it.metadata().map_or(0, |it| it.len())));
+    let mut voter = world.voter(1).await;
+    let watched = Watched::start(&world, &[&voter]);
+    let subscription = voter.subscription().await;
+    subscription.send(put(1, 2, "new")).await;
+    let copy = interest.keep.join("good-00000000000000000002.copy");
+    eventually("the change is saved", async || copy.exists()).await;
+    assert!(sizes()[1..].iter().sum::<u64>() < 1_000, "{:?}", sizes());
+    // As in a crash.
+    watched.task.abort();
+
+    let mut watched = Watched::start(&world, &[]);
+    let (revision, models) = watched.seen.recv().await.unwrap();
+    assert_eq!((revision, models.len()), (2, 5_001));
+    watched.stop().await;
+    assert!(sizes().last() > sizes().first(), "the newest file is whole again: {:?}", sizes());
+}
