@@ -24,6 +24,7 @@ impl Replicated for State {
     const DIRECTORY: &'static str = "";
     /// Under thousands of writes a second, snapshots of a large state would otherwise take a third of the CPU time.
     const SNAPSHOT_PAUSES: u32 = 50;
+    const LOG_BYTES_MAX: u64 = 256 << 20;
 
     type Recent = Recent;
 }

@@ -20,6 +20,8 @@ use types::{ClusterVersion, Draw, LimitId, Subject, TenantName, UnixMs};
 impl Replicated for Ledger {
     const GROUP: &'static str = "metering";
     const DIRECTORY: &'static str = "metering";
+    /// Half of it holds the entries that are kept, if they have 40 KB on average.
+    const LOG_BYTES_MAX: u64 = 4 << 30;
 
     type Recent = ();
 

@@ -7,7 +7,8 @@
 //! - a running voter: [`start`], [`leadership`], [`forward`] for writes and reads, [`commit`] for batches, [`recent`]
 //!   for subscribers
 //! - [`members`] of a group, their [`change`], their [`addresses`] and their [`health`]
-//! - the disk: [`log`], its [`format`], and [`damage`] to it; [`machine`], [`image`] and [`snapshot`]; [`voter_file`]
+//! - the disk: [`log`], its [`format`], its [`purge`], and [`damage`] to it; [`machine`], [`image`] and [`snapshot`];
+//!   [`voter_file`]
 //! - after a disaster: [`backup`], [`survivor`] and [`mod@restore`]
 //! - the network: [`wire`] for conversions, [`caller`] and [`process`] for checks, [`network`] to call other voters,
 //!   [`service`] to be called
@@ -16,6 +17,7 @@
 use crate::caller::LocalVoter;
 use crate::commands::Commands;
 use crate::commit::Commits;
+use crate::log::Log;
 use crate::machine::{Machine, OpenRaft};
 use crate::network::Network;
 use client::VoterAddress;
@@ -50,6 +52,7 @@ mod members;
 mod network;
 mod peer_exchange;
 mod process;
+mod purge;
 mod recent;
 mod replicated;
 mod restore;
@@ -112,6 +115,7 @@ pub struct Raft<S: Replicated>(Arc<Inner<S>>);
 struct Inner<S: Replicated> {
     local: Arc<LocalVoter>,
     raft: OpenRaft<S>,
+    log: Log,
     machine: Machine<S>,
     network: Network,
     commits: Commits,

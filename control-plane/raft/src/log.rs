@@ -89,6 +89,18 @@ impl Log {
         self.read().log_state().purged().map(|id| log_id(*id))
     }
 
+    pub(crate) fn bytes(&self) -> u64 {
+        self.read().on_disk_size()
+    }
+
+    /// The index of the newest entry that ends a file and is followed by at least this many bytes.
+    pub(crate) fn last_before(&self, bytes: u64) -> Option<u64> {
+        let stat = self.read().stat();
+        let end = stat.open_chunk.global_end;
+        let file = stat.closed_chunks.iter().rfind(|file| file.global_end + bytes <= end)?;
+        file.log_state.last().map(|id| id.1)
+    }
+
     /// Checks that the first entry exists. If it does not, a file of the log is missing.
     fn check_whole(&self, dir: &Path) -> Result<(), Damage> {
         let log = self.read();
@@ -248,7 +260,7 @@ fn decoded((id, encoded): ((u64, u64), Encoded)) -> io::Result<Entry> {
 /// Purging deletes whole files, and the entries of the newest file stay in memory. Small files keep the process at a
 /// few tens of megabytes.
 pub(crate) const CHUNK_BYTES: usize = 8 << 20;
-const CACHE_BYTES: usize = 16 << 20;
+const CACHE_BYTES: usize = 8 << 20;
 const READ_BUFFER_BYTES: usize = 1 << 20;
 /// One message to a follower holds at most this much, plus one entry.
 const READ_BYTES_MAX: usize = 4 << 20;

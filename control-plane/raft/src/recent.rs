@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use proto::v1;
 use state::{State, Written};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use tokio::sync::watch;
 use types::intent::{Event, Revision};
@@ -36,6 +36,8 @@ impl Feed<State> for Recent {
             Event::Put(stored) => v1::Stored::from(&**stored).encoded_len(),
             Event::Delete(_) => 0,
         };
+        // Subscribers need neither, and each revocation of a certificate has a copy of all others.
+        let written = Written { access: Vec::new(), removals: BTreeMap::new(), ..written };
         let (revision, bytes) = (written.revision, written.events.iter().map(size).sum::<usize>());
         {
             let mut ring = self.ring.lock();
@@ -83,7 +85,7 @@ impl Recent {
 
 /// A write keeps a whole copy of each resource that it changes, and some have a megabyte. In memory they take a few times
 /// as much as this.
-const BYTES_MAX: usize = 16 << 20;
+const BYTES_MAX: usize = 8 << 20;
 /// That is minutes of a busy cluster, so a short interruption costs no full snapshot.
 const EVENTS_MAX: usize = 50_000;
 const WRITES_MAX: usize = 20_000;
@@ -92,7 +94,6 @@ const WRITES_MAX: usize = 20_000;
 mod tests {
     use super::*;
     use state::Session;
-    use std::collections::BTreeMap;
     use types::intent::{ClientId, Freeze, Resource, Stored};
 
     fn written(revision: u64) -> Written {

@@ -16,6 +16,9 @@ pub trait Replicated: Commands {
     /// After a snapshot, the next one waits this many times as long as it took. The log grows meanwhile.
     const SNAPSHOT_PAUSES: u32 = 0;
 
+    /// A longer log is purged down to half of this, however few entries it has.
+    const LOG_BYTES_MAX: u64;
+
     /// Recent changes, for subscribers.
     type Recent: Feed<Self>;
 

@@ -13,6 +13,7 @@ use crate::members::Members;
 use crate::network::{Channels, Network};
 use crate::peer_exchange::meet_others;
 use crate::process::{Boots, Contacts, Failure, LastContact};
+use crate::purge::keep_short;
 use crate::replicated::Replicated;
 use crate::snapshot::{self, Snapshots};
 use crate::starts::Starts;
@@ -112,15 +113,16 @@ pub(crate) async fn start<S: Replicated>(
         refusals: Refusals::default(),
     });
     let network = Network::new(local.clone(), channels);
-    let raft = OpenRaft::new(id, Arc::new(config), network.clone(), log, machine.clone()).await;
+    let raft = OpenRaft::new(id, Arc::new(config), network.clone(), log.clone(), machine.clone()).await;
     let raft = raft.map_err(|error| StartError::Raft(error.to_string()))?;
 
     let (stopping, stopped) = watch::channel(false);
     let standing = watch_standing(&raft, local.clone(), stopped.clone());
     let commits = Commits::start(raft.clone());
-    let inner = Inner { local, raft, machine, network, commits, standing, stopping, _lock: lock };
+    let inner = Inner { local, raft, log, machine, network, commits, standing, stopping, _lock: lock };
     let raft = Raft(Arc::new(inner));
     tokio::spawn(meet_others(Arc::downgrade(&raft.0), stopped));
+    tokio::spawn(keep_short(Arc::downgrade(&raft.0), S::LOG_BYTES_MAX));
     tokio::spawn(write_first_command(Arc::downgrade(&raft.0), raft.standing(), founding));
     info!(group = S::GROUP, id, %boot, "voter started");
     Ok(raft)
@@ -355,6 +357,7 @@ mod tests {
     use crate::leadership::{HEARTBEAT, LEADER_SILENT_MAX};
     use identity::{Authority, Identity, Live, Name};
     use tokio::time::timeout;
+    use types::intent::{Freeze, Resource};
 
     /// A group with a single voter, which connects to no other.
     fn alone(dir: &Path) -> Options {
@@ -417,6 +420,23 @@ mod tests {
         let decided = raft.write(crate::sample::write(1, many.collect())).await.unwrap();
         assert!(decided.faults[0].to_string().contains("more than the maximum"), "{:?}", decided.faults);
         assert_ne!(decided.position.incarnation.0, 0);
+        raft.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn log_of_a_few_large_entries_is_purged() {
+        let dir = tempfile::tempdir().unwrap();
+        let raft = start(alone(dir.path())).await.unwrap();
+        let bytes_max = 3 * CHUNK_BYTES as u64;
+        tokio::spawn(keep_short(Arc::downgrade(&raft.0), bytes_max));
+        let freeze = Freeze { reason: "x".repeat(CHUNK_BYTES / 8), until_unix_ms: now() };
+        for sequence in 1..=40 {
+            // The state refuses such a reason, but only after it was logged.
+            let change = crate::sample::put(Resource::Freeze(freeze.clone()));
+            raft.write(crate::sample::write(sequence, vec![change])).await.unwrap();
+        }
+        kit::eventually("the log is short", async || raft.0.log.bytes() <= bytes_max).await;
+        assert!(raft.0.log.bytes() >= bytes_max / 2, "a voter that was away briefly needs the rest");
         raft.stop().await;
     }
 
