@@ -1,6 +1,7 @@
 //! Notices when connections to voters fail because of a certificate. The callers only see that a voter does not answer.
 
 use crate::addresses::VoterAddress;
+use crate::shared::Heard;
 use identity::refusal::{REVOKED, Refusal, Warnings, utc};
 use identity::{Identity, Live, Role};
 use parking_lot::Mutex;
@@ -31,6 +32,8 @@ pub(crate) struct Connection {
     stream: TlsStream<TcpStream>,
     /// `None` after the first response.
     first: Option<First>,
+    /// Only for a connection that is shared.
+    heard: Option<Arc<Heard>>,
 }
 
 /// What the first response decides.
@@ -99,7 +102,11 @@ impl First {
 
 impl Connection {
     pub(crate) fn new(stream: TlsStream<TcpStream>, first: First) -> Self {
-        Self { stream, first: Some(first) }
+        Self { stream, first: Some(first), heard: None }
+    }
+
+    pub(crate) fn noting(self, heard: Arc<Heard>) -> Self {
+        Self { heard: Some(heard), ..self }
     }
 }
 
@@ -111,6 +118,9 @@ impl AsyncRead for Connection {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         let read = ready!(Pin::new(&mut self.stream).poll_read(context, buffer));
+        if let Some(heard) = &self.heard {
+            *heard.lock() = tokio::time::Instant::now();
+        }
         if let Some(first) = self.first.take() {
             match &read {
                 Ok(()) if buffer.filled().len() > before => first.succeeded(),

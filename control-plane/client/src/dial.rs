@@ -2,6 +2,7 @@
 
 use crate::addresses::VoterAddress;
 use crate::certificates::{Connection, First, Refusals};
+use crate::shared::SharedChannels;
 use crate::warm::WarmChannel;
 use futures_util::future::{join_all, select_ok};
 use hyper_util::rt::TokioIo;
@@ -29,6 +30,7 @@ pub struct Dialer {
     /// With what was learned since.
     dial_map: Arc<Mutex<DialMap>>,
     refusals: Arc<Refusals>,
+    shared: Arc<SharedChannels>,
 }
 
 impl Dialer {
@@ -40,6 +42,7 @@ impl Dialer {
             configured: DialMap::default(),
             dial_map: Arc::default(),
             refusals: Arc::default(),
+            shared: Arc::default(),
         }
     }
 
@@ -74,14 +77,23 @@ impl Dialer {
             let (dialer, voter) = (dialer.clone(), voter.clone());
             async move { dialer.connect(&voter).await.map(TokioIo::new) }
         });
-        // The host appears only in `:authority`; the connector decides where the connection goes.
-        Endpoint::from_static("http://control-plane")
-            .http2_keep_alive_interval(KEEP_ALIVE)
-            .keep_alive_timeout(KEEP_ALIVE)
-            .keep_alive_while_idle(true)
-            .initial_stream_window_size(STREAM_WINDOW)
-            .initial_connection_window_size(CONNECTION_WINDOW)
-            .connect_with_connector_lazy(connector)
+        endpoint().connect_with_connector_lazy(connector)
+    }
+
+    /// The same, but one for all callers in this process. It is not for files or other large transfers, which would
+    /// delay the others.
+    pub fn shared_channel(&self, voter: &VoterAddress) -> Channel {
+        self.shared.get(voter, |link| {
+            // A channel that held its own list would never be closed.
+            let (dialer, voter) = (Self { shared: Arc::default(), ..self.clone() }, voter.clone());
+            endpoint().connect_with_connector_lazy(tower::service_fn(move |_label| {
+                let (dialer, voter, link) = (dialer.clone(), voter.clone(), link.clone());
+                async move {
+                    let (connection, heard) = link.connect(dialer.connect(&voter)).await?;
+                    Ok::<_, io::Error>(TokioIo::new(connection.noting(heard)))
+                }
+            }))
+        })
     }
 
     /// A connection that is made now, and again as soon as it breaks. Needs a tokio runtime.
@@ -155,6 +167,16 @@ impl Dialer {
     }
 }
 
+/// The host appears only in `:authority`; the connector decides where the connection goes.
+fn endpoint() -> Endpoint {
+    Endpoint::from_static("http://control-plane")
+        .http2_keep_alive_interval(KEEP_ALIVE)
+        .keep_alive_timeout(KEEP_ALIVE)
+        .keep_alive_while_idle(true)
+        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
+}
+
 pub async fn open(address: &HostPort, dial_map: &DialMap) -> io::Result<TcpStream> {
     let opening = async {
         let found = look_up(address, dial_map).await?;
@@ -213,4 +235,5 @@ const HANDSHAKE_MAX: Duration = Duration::from_secs(2);
 pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(5);
 /// With this, a snapshot of some megabytes crosses a 200 ms link in a few round trips instead of hundreds.
 pub(crate) const STREAM_WINDOW: u32 = 2 << 20;
-pub(crate) const CONNECTION_WINDOW: u32 = 4 << 20;
+/// Streams that are read slowly must not stop the others on their connection.
+pub(crate) const CONNECTION_WINDOW: u32 = 4 * STREAM_WINDOW;

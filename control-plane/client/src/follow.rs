@@ -205,7 +205,8 @@ where
     ) -> Result<std::convert::Infallible, Ended> {
         let (send, sent) = mpsc::channel(ACKS_MAX);
         let _ = send.try_send(self.subscribe(resume));
-        let mut client = WatchClient::new(dialer.channel(voter)).max_decoding_message_size(UPDATE_BYTES_MAX);
+        let mut client =
+            WatchClient::new(dialer.shared_channel(voter)).max_decoding_message_size(UPDATE_BYTES_MAX);
         let silent = |_| Ended::Silent(self.timeouts.silence);
         let answered =
             tokio::time::timeout(self.timeouts.silence, client.subscribe(ReceiverStream::new(sent)));

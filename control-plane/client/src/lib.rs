@@ -1,7 +1,7 @@
 //! What edges, region agents, operators and voters use to talk to the control plane, and to keep running without it.
 //!
 //! In reading order:
-//! - [`addresses`], [`dial`], [`warm`]: addresses of the voters, and connections to them under mutual TLS
+//! - [`addresses`], [`dial`], `shared`, [`warm`]: addresses of the voters, and connections to them under mutual TLS
 //! - `certificates`: notices when a certificate prevents them
 //! - [`voter_list`]: who the voters are now
 //! - [`snapshot`], `resources`: the resources a subscriber follows, and how they are stored in memory
@@ -38,6 +38,7 @@ pub mod responses;
 mod restored;
 mod rights;
 mod save;
+mod shared;
 pub mod signal;
 pub mod snapshot;
 pub mod usage;

@@ -127,7 +127,7 @@ impl Process {
             let sent = send.try_send(v1::FromProcess { number, message: Some(message) });
             sent.map_err(|_| Status::unavailable("the voter does not read"))
         };
-        let mut client = ProcessesClient::new(dialer.channel(voter));
+        let mut client = ProcessesClient::new(dialer.shared_channel(voter));
         let mut received = client.attend(ReceiverStream::new(sent)).await?.into_inner();
         let mut tick = interval(STATUS_EVERY);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);

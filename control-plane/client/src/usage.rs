@@ -46,7 +46,7 @@ impl RollUpSender {
 
     async fn ask(&mut self, roll_up: &RollUp) -> Result<v1::RollUpReply, Status> {
         let voter = self.tour.voter().ok_or_else(|| Status::unavailable("no voters are configured"))?;
-        let open = || (MeteringClient::new(self.dialer.channel(&voter)), Instant::now());
+        let open = || (MeteringClient::new(self.dialer.shared_channel(&voter)), Instant::now());
         let (client, _) = self.open.get_or_insert_with(open);
         let request = v1::RollUpRequest::from(roll_up);
         let answered = timeout(ANSWERED_WITHIN, client.roll_up(request)).await;

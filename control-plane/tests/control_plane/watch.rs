@@ -307,3 +307,20 @@ async fn edges_that_have_not_confirmed_a_change_are_named() {
     let other = world.put([model("m")]).await.0;
     assert_eq!(unconfirmed(other).await, gone, "what an edge does not receive needs no confirmation");
 }
+
+#[tokio::test]
+async fn the_calls_of_a_process_share_a_connection_also_after_a_restart() {
+    let mut world = World::start().await;
+    let (dialer, voter) = (world.dialer(&operator()), world.address(0));
+    for _ in 0..2 {
+        let status = async || {
+            let mut client = v1::intent_client::IntentClient::new(dialer.shared_channel(&voter));
+            let reply = client.status(v1::StatusRequest {}).await.unwrap();
+            (client, reply)
+        };
+        let _open = futures_util::future::join_all((0..50).map(|_| status())).await;
+        // The voter has some connections to itself.
+        assert!(world.metric(0, "rhumb_control_plane_connections").await < 25.0);
+        world.restart(0).await;
+    }
+}

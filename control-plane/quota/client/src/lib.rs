@@ -142,7 +142,8 @@ pub async fn exchange_with_leader(
 
 async fn open(dialer: &Dialer, voter: &VoterAddress) -> Result<Stream, Status> {
     let (send, sent) = first_message(&[], None);
-    let mut service = QuotaClient::new(dialer.channel(voter)).max_decoding_message_size(MESSAGE_BYTES_MAX);
+    let mut service =
+        QuotaClient::new(dialer.shared_channel(voter)).max_decoding_message_size(MESSAGE_BYTES_MAX);
     Ok((send, accepted(service.exchange(sent)).await?))
 }
 
