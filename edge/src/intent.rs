@@ -47,6 +47,10 @@ pub(crate) fn open(
     let routing = consumer(edge, ROUTING, move |edge, snapshot, _| {
         // First, so that a rejected routing table does not keep a certificate from being renewed.
         certificates.iter().for_each(|it| it.follow(snapshot.resources().map(|stored| &stored.resource)));
+        // A new cluster has no regions until it is configured. That is no reason to reject anything.
+        if snapshot.count(Kind::Region) == 0 && edge.routing_table.load().is_none() {
+            return Ok(());
+        }
         let counts = |it: &&Stored| !(sabotage::is_off("drains") && it.resource.id().kind() == Kind::Drain);
         let table = from_intent::build(snapshot.resources().map(AsRef::as_ref).filter(counts), &edge.region)?;
         edge.follow(table);

@@ -8434,6 +8434,9 @@ pub struct ProcessStatus {
     /// Only for agents: the ports of their engines. The page /engines/PORT/metrics has the metrics of each.
     #[prost(uint32, repeated, tag = "21")]
     pub engine_ports: ::prost::alloc::vec::Vec<u32>,
+    /// Why it does not follow the intent, as the predicate of a sentence.
+    #[prost(string, optional, tag = "22")]
+    pub stalled: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// The last upgrade of a host since it started.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -10,6 +10,7 @@ use identity::Live;
 use parking_lot::Mutex;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -31,6 +32,8 @@ pub struct Dialer {
     dial_map: Arc<Mutex<DialMap>>,
     refusals: Arc<Refusals>,
     shared: Arc<SharedChannels>,
+    /// Why followers that reach a voter do not follow it, by their interest.
+    pub(crate) stalls: Arc<Mutex<BTreeMap<&'static str, String>>>,
 }
 
 impl Dialer {
@@ -43,6 +46,7 @@ impl Dialer {
             dial_map: Arc::default(),
             refusals: Arc::default(),
             shared: Arc::default(),
+            stalls: Arc::default(),
         }
     }
 

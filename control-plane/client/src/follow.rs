@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
+use tonic::Code;
 use types::Backoff;
 use types::error::chain;
 use types::intent::{Position, Revision};
@@ -164,9 +165,14 @@ where
                     "voter sends no updates"
                 );
             }
-            // Other voters answer the same until an operator acts, for example after a restore.
             if let Ended::Status(status) = &ended
-                && status.code() == tonic::Code::FailedPrecondition
+                && status.code() == Code::ResourceExhausted
+            {
+                self.stall(&dialer, "gets no updates of", status.message());
+            }
+            // Other voters may answer the same until an operator acts, for example after a restore.
+            if let Ended::Status(status) = &ended
+                && matches!(status.code(), Code::FailedPrecondition | Code::ResourceExhausted)
                 && warned.is_none_or(|warned| warned.elapsed() >= WARN_EVERY)
             {
                 warned = Some(Instant::now());
@@ -241,6 +247,7 @@ where
             match accepted {
                 // A voter that reads acks slowly may still send: the next ack covers this one.
                 Ok(Some(revision)) => {
+                    dialer.stalls.lock().remove(self.interest.name);
                     let _ = send.try_send(message(v1::subscriber_message::Message::Ack(revision.0)));
                 }
                 Ok(None) => {}
@@ -250,6 +257,7 @@ where
                         interest = self.interest.name, voter = %voter.address, %revision, reason = %refusal,
                         "update rejected; the last good snapshot stays in use"
                     );
+                    self.stall(dialer, "has rejected an update of", &refusal.to_string());
                     let error = refusal.to_string().chars().take(NACK_CHARS_MAX).collect();
                     let nack = v1::Nack { revision: revision.0, error };
                     let _ = send.try_send(message(v1::subscriber_message::Message::Nack(nack)));
@@ -331,6 +339,12 @@ where
         }))
     }
 
+    /// Makes it a finding, until the next update is accepted.
+    fn stall(&self, dialer: &Dialer, what: &str, why: &str) {
+        let interest = self.interest.name;
+        dialer.stalls.lock().insert(interest, format!("{what} {interest}: {why}"));
+    }
+
     /// Returns whether this changed anything.
     fn set_live(&self, is_live: bool) -> bool {
         self.state.send_if_modified(|state| std::mem::replace(&mut state.is_live, is_live) != is_live)
@@ -357,7 +371,6 @@ impl Drop for NotLiveAnymore {
 
 /// Whether the voter rejected the resume position itself, so that sending it again would fail again.
 fn is_about_content(status: &tonic::Status) -> bool {
-    use tonic::Code;
     matches!(status.code(), Code::OutOfRange | Code::DataLoss | Code::Internal | Code::InvalidArgument)
 }
 

@@ -234,6 +234,12 @@ impl Process {
             free_bytes: daemon::free_bytes(&self.data),
             upgrade: package::last_upgrade().map(|(id, outcome)| v1::Upgrade { id, outcome }),
             own_address: self.joined.and_then(Joined::now).map(|address| address.to_string()),
+            stalled: dialer
+                .stalls
+                .lock()
+                .values()
+                .next()
+                .map(|why| why.chars().take(REASON_CHARS_MAX).collect()),
             ..v1::ProcessStatus::default()
         };
         (self.complete)(&mut status);

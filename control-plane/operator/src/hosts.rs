@@ -59,6 +59,8 @@ pub struct Running {
     pub public_addresses: Vec<SocketAddr>,
     /// What it does without, such as a damaged file or an edge that is down.
     pub problems: Vec<String>,
+    /// Why it does not follow changes; null if it does.
+    pub stalled: Option<String>,
     /// More than one while the CA is being rotated.
     pub trusted_authorities: usize,
 }
@@ -166,6 +168,7 @@ impl Running {
             public_port: status.public_port,
             public_addresses: status.public_addresses.iter().filter_map(|it| it.parse().ok()).collect(),
             problems: status.problems.clone(),
+            stalled: status.stalled.clone(),
             trusted_authorities: status.trusted.len(),
         }
     }

@@ -94,7 +94,7 @@ impl Voter {
     }
 
     /// Any call is a stream in both directions on the wire.
-    fn on_stream<Q, R, F, S>(
+    pub fn on_stream<Q, R, F, S>(
         &self,
         method: &str,
         reply: impl Fn(Name, Streaming<Q>) -> F + Clone + Send + 'static,

@@ -1,11 +1,18 @@
 //! A consumer sees only newer snapshots without gaps, whatever voters send.
 
-use crate::world::{Watched, World, put, whole};
-use client::{FollowerState, Timeouts};
+use crate::world::{Watched, World, addresses, put, whole};
+use client::process_stream::Process;
+use client::{Changed, Follower, FollowerState, Snapshot, Timeouts};
+use futures_util::StreamExt;
 use kit::intent::{model, position, stored};
+use kit::soon;
 use kit::voter::{Change, Subscription, Voter, bookmark, delta, snapshot_part};
 use proto::v1;
+use std::future::ready;
 use std::time::Duration;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tonic::{Status, Streaming};
 
 async fn at_revision_10(world: &World, names: &[&str]) -> (Voter, Watched, Subscription) {
     let mut voter = world.voter(1).await;
@@ -167,4 +174,43 @@ async fn silent_and_dead_voters_are_skipped() {
         watched.sees(revision, &["a"]).await;
     }
     watched.stop().await;
+}
+
+#[tokio::test]
+async fn a_follower_without_updates_says_why_until_it_has_caught_up() {
+    let world = World::new();
+    let (mut voter, full) = (world.voter(1).await, world.voter(2).await);
+    full.on("Watch/Subscribe", |_, _: v1::SubscriberMessage| {
+        Err::<Vec<v1::Update>, _>(Status::resource_exhausted("full"))
+    });
+    let stalled = watch::Sender::new(None);
+    let said = stalled.clone();
+    voter.on_stream("Processes/Attend", move |_, statuses: Streaming<v1::FromProcess>| {
+        let said = said.clone();
+        ready(Ok(statuses.filter_map(move |sent| {
+            if let Some(v1::from_process::Message::Status(status)) = sent.ok().and_then(|sent| sent.message) {
+                said.send_replace(status.stalled);
+            }
+            ready(None::<Result<v1::ToProcess, Status>>)
+        })))
+    });
+    let (dialer, stop) = (world.dialer(), CancellationToken::new());
+    let page = tower::service_fn(|_| ready(Ok(http::Response::new(String::new()))));
+    let process = Process::new(page, ([127, 0, 0, 1], 1).into(), world.dir.path().into(), world.dir.path());
+    tokio::spawn(process.attend(dialer.clone(), addresses(&[&voter]).into(), stop.clone()));
+    let says = async |text: Option<&str>| {
+        soon(stalled.subscribe().wait_for(|said| said.as_deref() == text)).await.map(drop).unwrap();
+    };
+    let consumer = |snapshot: &Snapshot, _: Changed<'_>| match snapshot.position().revision.0 {
+        11 => Err("poison".to_owned()),
+        _ => Ok(()),
+    };
+    let follower = Follower::open(world.interest(), consumer).unwrap();
+    tokio::spawn(follower.run(dialer, addresses(&[&full, &voter]), stop));
+    let subscription = voter.subscription().await;
+    says(Some("gets no updates of models: full")).await;
+    subscription.send(whole(10, &["a"])).await;
+    says(None).await;
+    subscription.send(put(10, 11, "b")).await;
+    says(Some("has rejected an update of models: poison")).await;
 }

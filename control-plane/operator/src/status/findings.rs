@@ -300,6 +300,11 @@ fn check_host(Row { name, missing, processes, .. }: &Row, now: UnixMs) -> Vec<Fi
             Finding::fault(format!("the {role} on {name} is not ready: {why}"), &logs)
                 .about("not-ready", &subject)
         }));
+        found.extend(process.stalled.as_ref().map(|why| {
+            let next =
+                format!("it keeps its last good snapshot, misses later changes, and tries again; {logs}");
+            Finding::fault(format!("the {role} on {name} {why}"), next).about("stalled", &subject)
+        }));
         let problem = |text| {
             Finding::warning(format!("the {role} on {name} reports: {text}"), &logs)
                 .about("process", &subject)
@@ -379,6 +384,10 @@ mod tests {
             (
                 ProcessStatus { trusted: vec![String::new(); 2], ..well() },
                 "rotation of the CA is not finished",
+            ),
+            (
+                ProcessStatus { stalled: Some("gets no updates".to_owned()), ..well() },
+                "us-east/h1 gets no updates",
             ),
             (ProcessStatus { release: "0.2.0".to_owned(), ..well() }, "different releases"),
         ] {
