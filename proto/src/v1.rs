@@ -3687,6 +3687,9 @@ pub struct QuotaAsks {
     /// Only in a voter's first message.
     #[prost(message, optional, tag = "6")]
     pub report: ::core::option::Option<QuotaReport>,
+    /// Only in an edge's first message: it returns to this voter whenever it can, and wants its share from it.
+    #[prost(bool, tag = "7")]
+    pub is_home: bool,
 }
 /// An allocator's response for one limit.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

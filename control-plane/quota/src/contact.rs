@@ -54,7 +54,7 @@ impl Contact {
         }
     }
 
-    /// A message arrived. A voter of the edge's own region also sends its share.
+    /// A message arrived. The edge's own voter also sends its share.
     pub fn received(&mut self, share: Option<Share>, now: Duration) {
         let share = share.unwrap_or(self.share);
         *self = Self { received_at: Some(now), round_trip: self.round_trip, ..Self::new(share) };

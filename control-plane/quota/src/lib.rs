@@ -54,7 +54,7 @@
 //! - An **edge that no voter answers** issues its share of its voter's guaranteed share. It begins 2.5 s after the last
 //!   message that it received; the voter stops issuing that part 2 s after the last message that the edge is known to
 //!   have seen. No clock is compared with another. A share grows only after others are known to have shrunk, and is
-//!   kept on disk. Only a voter of the edge's own region assigns one, so an edge of a region without a voter has none.
+//!   kept on disk. It comes from the first voter in the edge's list, wherever that is, or from one of its own region.
 //!
 //! Under a flood of a split limit, an allocator serves its clients in turn, however far away they are: one that was
 //! told to retry keeps its place, unless it needs more than an eighth of the bucket.
@@ -111,7 +111,7 @@
 //! # Bounds
 //!
 //! C is the bucket (N × `burst_seconds` / 60), E the edges that no voter answers, s their shares (1/(2M × edges of the
-//! region)), r the largest request. *Leaderless* means that it is certain that there is no leader.
+//! voter)), r the largest request. *Leaderless* means that it is certain that there is no leader.
 //!
 //! | Situation | Admitted at most, in any t minutes | At least |
 //! |---|---|---|

@@ -14,6 +14,8 @@ pub struct Shares {
     all_millionths: u32,
     voters: u32,
     edges: BTreeMap<String, EdgeShare>,
+    /// When edges that are gone are forgotten next.
+    forget_at: Duration,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -27,7 +29,7 @@ struct EdgeShare {
 impl Shares {
     /// The shares at one of `voters` voters.
     pub fn for_voter(voters: u32) -> Self {
-        Self { all_millionths: 1_000_000 / voters.max(1) / 2, voters, edges: BTreeMap::new() }
+        Self { all_millionths: 1_000_000 / voters.max(1) / 2, voters, ..Self::default() }
     }
 
     /// An edge has received a message that was sent at `now`; `is_current` if that includes its latest share.
@@ -42,8 +44,15 @@ impl Shares {
 
     /// The share to send to an edge. If it differs from the last one, the edge has to receive it to be current.
     pub fn assign(&mut self, edge: &str, now: Duration) -> Share {
-        self.edges.retain(|_, share| now.saturating_sub(share.received_at) < FORGOTTEN_AFTER);
+        // Hundreds of edges call this ten times a second, so the usual call must not look at all of them.
+        if now >= self.forget_at {
+            self.edges.retain(|_, share| now.saturating_sub(share.received_at) < FORGOTTEN_AFTER);
+            self.forget_at = now + FORGET_EACH;
+        }
         let fair = self.all_millionths / u32::try_from(self.edges.len()).unwrap_or(u32::MAX).max(1);
+        if self.edges.get(edge).is_some_and(|share| share.assigned == fair) {
+            return Share { millionths: fair, voters: self.voters };
+        }
         let others = self.edges.iter().filter(|(name, _)| *name != edge);
         let taken: u32 = others.map(|(_, share)| share.relied_on.max(share.assigned)).sum();
         let free = self.all_millionths.saturating_sub(taken);
@@ -66,6 +75,7 @@ impl Shares {
 /// Otherwise, a process that has ended would keep its share for ever. An edge that lives but is cut off from all voters
 /// for longer continues to issue: [`crate`] states by how much that exceeds the limit.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(600);
+const FORGET_EACH: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {

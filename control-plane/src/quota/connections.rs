@@ -24,6 +24,8 @@ pub(super) struct Connected {
     pub(super) number: u64,
     /// When the last messages were sent.
     sent: VecDeque<(u64, Instant)>,
+    /// Whether it has said that this is its nearest voter.
+    pub(super) is_at_home: bool,
     pub(super) share: Option<Share>,
     /// The first message that contained this share.
     pub(super) share_since: u64,
@@ -59,8 +61,15 @@ impl Connections {
         let (messages, receiver) = mpsc::channel(UNSENT_MAX);
         self.last += 1;
         let client = ClientId(self.last);
-        let connected =
-            Connected { name, messages, number: 0, sent: VecDeque::new(), share: None, share_since: 0 };
+        let connected = Connected {
+            name,
+            messages,
+            number: 0,
+            sent: VecDeque::new(),
+            is_at_home: false,
+            share: None,
+            share_since: 0,
+        };
         self.clients.insert(client, connected);
         Ok((client, ReceiverStream::new(receiver)))
     }

@@ -88,9 +88,10 @@ impl Quota {
             levels_seen: message.levels_seen,
             report: message.report.as_ref().map(report_from_wire),
         };
-        // Only a voter of the edge's own region assigns it a share.
+        // A share stays withheld for minutes after its edge has left, so an edge that only visits gets none.
+        connected.is_at_home |= message.is_home;
         if target == Target::Own
-            && connected.name.region == self.0.region
+            && (connected.is_at_home || connected.name.region == self.0.region)
             && let Some(sent) = sent
         {
             let edge = format!("{}/{}", connected.name.region, connected.name.name);

@@ -1,7 +1,7 @@
 //! Which edges get credit from a voter.
 
 use crate::world::{World, edge, name, tenant};
-use identity::Role;
+use identity::{Name, Role};
 use kit::eventually;
 use quota::{Ask, LimitId, Message, Share, Subject, units};
 use quota_client::{AllocatorClient, exchange, keep_asking};
@@ -43,7 +43,7 @@ async fn a_voter_without_a_leader_sends_its_edges_away() {
         let idle = idle.clone();
         async move {
             loop {
-                let ended = exchange(&dialer, &voter, &*idle).await;
+                let ended = exchange(&dialer, &voter, true, &*idle).await;
                 if idle.is_served.load(SeqCst) {
                     return ended;
                 }
@@ -61,7 +61,7 @@ async fn a_voter_without_a_leader_sends_its_edges_away() {
     assert_eq!(asking.await.unwrap().message(), "the voter ended the stream");
 }
 
-/// An edge that publishes whether its voter assigns it a share, which only one of its own region does.
+/// An edge that publishes whether its voter assigns it a share, which only its nearest one does.
 struct AtHome(watch::Sender<Option<bool>>);
 
 impl AllocatorClient for AtHome {
@@ -82,10 +82,19 @@ impl AllocatorClient for AtHome {
 
 #[tokio::test]
 async fn an_edge_returns_to_its_own_voter_as_soon_as_that_accepts_it() {
+    returns_home(&edge(1)).await;
+}
+
+#[tokio::test]
+async fn an_edge_in_a_region_without_a_voter_gets_its_share_from_the_nearest() {
+    returns_home(&name(Role::Edge, "sa-east", "e1")).await;
+}
+
+async fn returns_home(edge: &Name) {
     let mut world = World::with_voters(3, |_| {}).await;
     world.kill(0).await;
     let ((publish, at_home), voters) = (watch::channel(None), vec![world.address(0), world.address(1)]);
-    tokio::spawn(keep_asking(world.dialer(&edge(1)), voters, AtHome(publish), CancellationToken::new()));
+    tokio::spawn(keep_asking(world.dialer(edge), voters, AtHome(publish), CancellationToken::new()));
     eventually("another voter serves the edge", async || *at_home.borrow() == Some(false)).await;
     world.start_again(0).await;
     let returned = eventually("the edge has returned", async || *at_home.borrow() == Some(true));
@@ -132,7 +141,7 @@ async fn who_is_short_of_many_limits_is_told_so_and_stays() {
     let voter = name(Role::ControlPlane, "eu-west", "m9");
     let (dialer, address, crowd) = (world.dialer(&voter), world.address(0), Crowd::default());
     tokio::select! {
-        ended = exchange(&dialer, &address, &crowd) => panic!("{ended}"),
+        ended = exchange(&dialer, &address, false, &crowd) => panic!("{ended}"),
         () = eventually("all are called for", async || crowd.called.load(SeqCst) >= LIMITS) => {}
     }
 }

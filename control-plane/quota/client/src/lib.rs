@@ -66,8 +66,10 @@ pub async fn keep_asking(
         while let Some(voter) = tour.voter() {
             let began = Instant::now();
             let nearest = voters.now().first().filter(|_| !tour.is_at_nearest()).cloned();
+            // The nearest voter may be listed with two addresses.
+            let is_home = nearest.as_ref().is_none_or(|nearest| nearest.server_name == voter.server_name);
             let (voter, status) = tokio::select! {
-                status = exchange(&dialer, &voter, &client) => (voter, status),
+                status = exchange(&dialer, &voter, is_home, &client) => (voter, status),
                 (nearest, stream) = until_accepted(&dialer, nearest, RETURN.delay(short_stays)) => {
                     client.lost();
                     let returned = Instant::now();
@@ -101,8 +103,8 @@ pub async fn keep_asking(
 /// Both directions of a stream that a voter has accepted.
 type Stream = (mpsc::Sender<v1::QuotaAsks>, Streaming<v1::QuotaGrants>);
 
-/// Returns once the nearest voter accepts this edge again. That must be soon: only a voter of the edge's own region
-/// assigns it a share, and the way to the leader through a distant voter can take longer than a request may wait.
+/// Returns once the nearest voter accepts this edge again. That must be soon: others do not assign it a share, and
+/// the way to the leader through a distant voter can take longer than a request may wait.
 async fn until_accepted(
     dialer: &Dialer,
     voter: Option<VoterAddress>,
@@ -111,15 +113,20 @@ async fn until_accepted(
     let Some(voter) = voter else { return std::future::pending().await };
     loop {
         sleep(pause).await;
-        if let Ok(stream) = open(dialer, &voter).await {
+        if let Ok(stream) = open(dialer, &voter, true).await {
             return (voter, stream);
         }
     }
 }
 
-/// Exchanges messages with one voter until that ends, and returns why it did.
-pub async fn exchange(dialer: &Dialer, voter: &VoterAddress, client: &impl AllocatorClient) -> Status {
-    match open(dialer, voter).await {
+/// Exchanges messages with one voter until that ends, and returns why it did. An edge's home is its nearest voter.
+pub async fn exchange(
+    dialer: &Dialer,
+    voter: &VoterAddress,
+    is_home: bool,
+    client: &impl AllocatorClient,
+) -> Status {
+    match open(dialer, voter, is_home).await {
         Ok(stream) => exchange_on(stream, client).await,
         Err(status) => status,
     }
@@ -132,7 +139,8 @@ pub async fn exchange_with_leader(
     (asks, report): (Vec<Ask>, Report),
     client: &impl AllocatorClient,
 ) -> Status {
-    let (send, sent) = first_message(&asks, Some(&report));
+    let (asks, report) = (asks.iter().map(ask_to_wire).collect(), Some(report_to_wire(&report)));
+    let (send, sent) = first_message(v1::QuotaAsks { asks, report, ..v1::QuotaAsks::default() });
     let mut service = QuotaClient::new(leader).max_decoding_message_size(MESSAGE_BYTES_MAX);
     match accepted(service.exchange(sent)).await {
         Ok(grants) => exchange_on((send, grants), client).await,
@@ -140,21 +148,17 @@ pub async fn exchange_with_leader(
     }
 }
 
-async fn open(dialer: &Dialer, voter: &VoterAddress) -> Result<Stream, Status> {
-    let (send, sent) = first_message(&[], None);
+async fn open(dialer: &Dialer, voter: &VoterAddress, is_home: bool) -> Result<Stream, Status> {
+    let (send, sent) = first_message(v1::QuotaAsks { is_home, ..v1::QuotaAsks::default() });
     let mut service =
         QuotaClient::new(dialer.shared_channel(voter)).max_decoding_message_size(MESSAGE_BYTES_MAX);
     Ok((send, accepted(service.exchange(sent)).await?))
 }
 
 /// The stream of asks. Its first message goes out with the call.
-fn first_message(
-    asks: &[Ask],
-    report: Option<&Report>,
-) -> (mpsc::Sender<v1::QuotaAsks>, ReceiverStream<v1::QuotaAsks>) {
+fn first_message(first: v1::QuotaAsks) -> (mpsc::Sender<v1::QuotaAsks>, ReceiverStream<v1::QuotaAsks>) {
     let (send, sent) = mpsc::channel(UNSENT_MAX);
-    let (asks, report) = (asks.iter().map(ask_to_wire).collect(), report.map(report_to_wire));
-    let _ = send.try_send(v1::QuotaAsks { asks, report, levels_seen: Some(0), ..v1::QuotaAsks::default() });
+    let _ = send.try_send(v1::QuotaAsks { levels_seen: Some(0), ..first });
     (send, ReceiverStream::new(sent))
 }
 
@@ -222,7 +226,7 @@ async fn exchange_on((send, mut grants): Stream, client: &impl AllocatorClient) 
                 heard,
                 heard_ms_ago: to_ms(received.elapsed()),
                 levels_seen: Some(levels_seen),
-                report: None,
+                ..v1::QuotaAsks::default()
             });
         }
     }
