@@ -110,7 +110,11 @@ impl v1::metering_server::Metering for UsageService {
 
     async fn usage(&self, request: Request<v1::UsageRequest>) -> Result<Response<Self::UsageStream>, Status> {
         let is_for_tenant = caller(&request)?.role == Role::Edge;
-        let query = query(&request.into_inner()).map_err(|bad| Status::invalid_argument(bad.to_string()))?;
+        let request = request.into_inner();
+        let query = query(&request).map_err(|bad| Status::invalid_argument(bad.to_string()))?;
+        let after = request.after_tenant.as_deref().filter(|after| !after.is_empty()).map(str::parse);
+        let after: Option<TenantName> =
+            after.transpose().map_err(|error| Status::invalid_argument(format!("after_tenant: {error}")))?;
         if is_for_tenant && query.tenant.is_none() {
             return Err(Status::permission_denied("tenant: an edge must name one"));
         }
@@ -120,11 +124,14 @@ impl v1::metering_server::Metering for UsageService {
         // Takes a second if the ledger is large.
         let usage = tokio::task::spawn_blocking(move || {
             let _permit = permit;
-            snapshot.usage(&query)
+            match request.after_tenant {
+                Some(_) => snapshot.page(&query, after.as_ref()),
+                None => snapshot.usage(&query).map(|usage| (usage, None)),
+            }
         })
         .await;
         let usage = usage.map_err(|error| Status::internal(error.to_string()))?;
-        let usage = usage.map_err(|error| Status::out_of_range(error.to_string()))?;
+        let (usage, last) = usage.map_err(|error| Status::out_of_range(error.to_string()))?;
         let first = v1::UsageReply {
             revision: usage.revision,
             totals: Some((&usage.totals).into()),
@@ -132,6 +139,7 @@ impl v1::metering_server::Metering for UsageService {
             daily_from: usage.daily_from,
             kept_from: usage.kept_from,
             groups: Vec::new(),
+            continues_after: last.map(Into::into),
         };
         Ok(Response::new(stream::iter(parts(first, usage.groups).map(Ok)).boxed()))
     }

@@ -4246,6 +4246,9 @@ pub struct UsageRequest {
     /// Absent: all keys.
     #[prost(string, optional, tag = "5")]
     pub key: ::core::option::Option<::prost::alloc::string::String>,
+    /// Present if the caller can read a long result in pages: empty for the first, and then `continues_after`.
+    #[prost(string, optional, tag = "6")]
+    pub after_tenant: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// Only the first reply has fields other than `groups`. All replies are from the same state.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4266,6 +4269,9 @@ pub struct UsageReply {
     /// Usage before this hour is deleted.
     #[prost(uint32, tag = "6")]
     pub kept_from: u32,
+    /// The last tenant of this page, if another follows. Totals and groups are those of the page.
+    #[prost(string, optional, tag = "7")]
+    pub continues_after: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// A dimension that was not asked for is absent.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

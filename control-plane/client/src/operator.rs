@@ -144,11 +144,18 @@ impl Operator {
 
     async fn replies(&self, what: Vec<String>) -> Result<Vec<v1::ReadReply>, OperatorError> {
         let what = &what;
-        self.ask(
-            HEDGE_AFTER,
-            |channel| async move { all(versions::read(client(channel), what).await?).await },
-        )
-        .await
+        let begin = |channel| async move {
+            let (mut stream, mut replies) = (versions::read(client(channel), what).await?, Vec::new());
+            while replies.len() < HEDGED_REPLIES_MAX
+                && let Some(reply) = stream.message().await?
+            {
+                replies.push(reply);
+            }
+            Ok((replies, stream))
+        };
+        let (mut replies, rest) = self.ask(HEDGE_AFTER, begin).await?;
+        replies.extend(all(rest).await.map_err(OperatorError::NoVoter)?);
+        Ok(replies)
     }
 
     /// Makes the cluster use the newest version that all voters support.
@@ -202,10 +209,10 @@ fn client(channel: Channel) -> IntentClient<Channel> {
     IntentClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-/// All replies of a stream, as long as they fit into memory.
+/// All replies of a stream, as long as they keep coming and fit into memory.
 async fn all<M: Message>(mut stream: Streaming<M>) -> Result<Vec<M>, Status> {
     let (mut replies, mut bytes) = (Vec::new(), 0);
-    while let Some(reply) = stream.message().await? {
+    while let Some(reply) = timeout(hedge::ASK_MAX, stream.message()).await.map_err(|_| too_late())?? {
         bytes += reply.encoded_len() + MESSAGE_COST;
         if bytes > READ_BYTES_MAX {
             return Err(Status::out_of_range(format!("the response is longer than {READ_BYTES_MAX} bytes")));
@@ -234,5 +241,8 @@ const STATUS_MAX: Duration = Duration::from_secs(2);
 const MESSAGE_BYTES_MAX: usize = 16 << 20;
 /// A voter refuses to read more by name at once.
 const READ_IDS_MAX: usize = 1_000;
-const READ_BYTES_MAX: usize = 256 << 20;
+/// A voter that has sent this many parts of a read gets the time for the rest, and no other is asked for it.
+const HEDGED_REPLIES_MAX: usize = 32;
+/// A million tenants, each with a policy and a few keys.
+const READ_BYTES_MAX: usize = 1 << 30;
 const MESSAGE_COST: usize = 1 << 10;

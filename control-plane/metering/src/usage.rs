@@ -24,28 +24,46 @@ pub struct TooManyGroups;
 
 impl Snapshot {
     pub fn usage(&self, question: &Question) -> Result<Usage, TooManyGroups> {
+        let (usage, _) = self.page(question, None)?;
+        if usage.groups.len() > GROUPS_MAX { Err(TooManyGroups) } else { Ok(usage) }
+    }
+
+    /// The usage of the tenants after this one, until it has more than [`GROUPS_MAX`] groups. Then it also returns the
+    /// last tenant that it includes. So there is a second page only where voters that know no pages refuse to answer.
+    pub fn page(
+        &self,
+        question: &Question,
+        after: Option<&TenantName>,
+    ) -> Result<(Usage, Option<TenantName>), TooManyGroups> {
         let mut groups: BTreeMap<Group, Sums> = BTreeMap::new();
-        let mut totals = Sums::default();
+        let (mut totals, mut last) = (Sums::default(), None);
         let is_selected = |name: &TenantName| question.tenant.as_ref().is_none_or(|tenant| name == tenant);
-        for (tenant, rows) in self.tenants.iter().filter(|(name, _)| is_selected(name)) {
+        let first = self.tenants.partition_point(|(name, _)| Some(name) <= after);
+        for (tenant, rows) in self.tenants[first..].iter().filter(|(name, _)| is_selected(name)) {
+            let before = groups.len();
             let is_asked = |of: &Series| question.key.is_none_or(|key| of.key == key);
             for (grain, at, of, sums) in rows.during(question.hours.clone()).filter(|row| is_asked(row.2)) {
                 totals.add(sums);
                 groups.entry(group(&question.by, tenant, grain, at, of)).or_default().add(sums);
-                if groups.len() > GROUPS_MAX {
+                if groups.len() > before + GROUPS_MAX {
                     return Err(TooManyGroups);
                 }
             }
+            if groups.len() > GROUPS_MAX {
+                last = Some(tenant.clone());
+                break;
+            }
         }
         let Detail { hourly_from, daily_from, kept_from } = self.detail;
-        Ok(Usage {
+        let usage = Usage {
             revision: self.revision,
             totals,
             hourly_from: hourly_from.saturating_mul(HOURS_A_DAY),
             daily_from: daily_from.saturating_mul(HOURS_A_DAY),
             kept_from: kept_from.saturating_mul(HOURS_A_DAY),
             groups: groups.into_iter().collect(),
-        })
+        };
+        Ok((usage, last))
     }
 
     /// The last hour with usage of those of these keys that have any.
@@ -78,5 +96,5 @@ fn group(by: &BTreeSet<Dimension>, tenant: &TenantName, grain: Grain, at: u32, o
     group
 }
 
-/// A few tens of megabytes. For more detail there are raw usage records.
+/// For one tenant, and roughly for one page: a few tens of megabytes. For more detail there are raw usage records.
 pub const GROUPS_MAX: usize = 100_000;

@@ -32,7 +32,8 @@ impl Cluster {
 
     /// Also returns the revision.
     pub async fn read_at(&self, what: &[&str]) -> Result<(Revision, Resources)> {
-        let (position, resources) = call(self.0.read(what)).await?;
+        // A million tenants take longer than other calls may. The read fails if they stop coming.
+        let (position, resources) = self.0.read(what).await?;
         Ok((position.revision, resources.into_iter().map(|stored| (stored.resource.id(), stored)).collect()))
     }
 

@@ -88,7 +88,7 @@ pub struct Amounts {
 
 pub async fn report(cluster: &Cluster, query: &Query) -> Result<Report> {
     let hours = period(query.from, query.to, Hour::now())?;
-    let usage = call(cluster.operator().usage(&query.question(hours.clone()))).await?;
+    let usage = cluster.operator().usage(&query.question(hours.clone())).await?;
     let mut report = query.report(&usage, hours);
     if query.by.contains(&Dimension::Version) {
         let known = cluster.read(&["version"]).await?;

@@ -3,6 +3,9 @@
 use crate::world::{World, edge, name, operator, tenant};
 use identity::{Name, Role};
 use kit::eventually;
+use metering::Question;
+use metering::ledger::LINES_MAX;
+use metering::usage::GROUPS_MAX;
 use proto::v1;
 use proto::v1::metering_client::MeteringClient;
 use std::time::Duration;
@@ -45,6 +48,17 @@ impl Edge {
         RollUp { log: self.log, edge, first, last, lines: vec![line(0), line(1)] }
     }
 
+    /// Reports one request for each of this many tenants.
+    pub async fn report_tenants(&self, count: u64) {
+        for (sequence, first) in (1..).zip((0..count).step_by(LINES_MAX)) {
+            let mut roll_up = self.roll_up(sequence, sequence);
+            let used = roll_up.lines.remove(sequence as usize % 2);
+            let line = |number| UsageLine { tenant: format!("t{number}").parse().unwrap(), ..used.clone() };
+            roll_up.lines = (first..count).take(LINES_MAX).map(line).collect();
+            self.send(0, &roll_up).await.unwrap();
+        }
+    }
+
     async fn send(&self, at: usize, roll_up: &RollUp) -> Result<RolledUp, Status> {
         let reply = self.voters[at].clone().roll_up(v1::RollUpRequest::from(roll_up)).await?;
         Ok(reply.into_inner().try_into().unwrap())
@@ -81,6 +95,7 @@ pub async fn usage(
     let request = v1::UsageRequest {
         tenant: tenant.map(ToOwned::to_owned),
         key: None,
+        after_tenant: None,
         from_hour: 0,
         to_hour: u32::MAX,
         by: by.iter().map(|by| v1::UsageDimension::from(*by).into()).collect(),
@@ -209,4 +224,17 @@ async fn an_edge_reports_only_its_own_usage_and_a_tenant_can_be_erased() {
     assert_eq!(world.metric(0, "rhumb_control_plane_metering_leader").await, 1.0);
     let line = "rhumb_control_plane_roll_ups_total{outcome=\"refused\"}";
     assert_eq!(world.metric(0, line).await, 2.0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn usage_of_more_tenants_than_fit_into_a_response_is_read_in_pages() {
+    let world = World::start().await;
+    let tenants = (GROUPS_MAX + 2 * LINES_MAX) as u64;
+    Edge::new(&world, 1).report_tenants(tenants).await;
+    let by = [Dimension::Tenant];
+    assert_eq!(usage(&world, 0, None, &by).await.unwrap_err().code(), Code::OutOfRange, "without pages");
+    let operator = client::Operator::new(world.dialer(&operator()), vec![world.address(0)]);
+    let usage =
+        operator.usage(&Question { hours: 0..u32::MAX, by: by.into(), ..Question::default() }).await.unwrap();
+    assert_eq!((usage.groups.len() as u64, usage.totals.requests), (tenants, tenants));
 }

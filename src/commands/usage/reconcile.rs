@@ -7,7 +7,6 @@
 use super::{Reconcile, cells};
 use anyhow::Context;
 use client::operator::metering::{self, Group, Question};
-use operator::cluster::call;
 use operator::moment::{self, Hour};
 use operator::usage::{Amounts, period};
 use serde::Serialize;
@@ -91,7 +90,11 @@ impl Reconcile {
         let cluster = self.at.connect().await?;
         let ask = async |hours, by: &[Dimension]| {
             let by = by.iter().copied().collect();
-            call(cluster.operator().usage(&Question { tenant: None, key: None, hours, by })).await
+            cluster
+                .operator()
+                .usage(&Question { tenant: None, key: None, hours, by })
+                .await
+                .map_err(operator::Error::from)
         };
         // A month has hundreds of hours, and many are empty.
         let overview = ask(wanted.clone(), &[Dimension::Hour]).await?;

@@ -6,15 +6,39 @@ use proto::v1::metering_client::MeteringClient;
 use proto::{BadMessage, v1};
 use std::str::FromStr;
 use std::time::Duration;
+use tonic::Status;
 use types::roll_up::Sums;
 use types::{KeyId, TenantName};
 
 pub use types::usage::{Group, KeyHistory, Question, Usage};
 
 impl Operator {
-    /// Includes every roll-up that was acknowledged before this call.
+    /// Includes every roll-up that was acknowledged before this call. A long result is read in pages of tenants, each
+    /// with a timeout of its own, so later tenants may have later roll-ups too.
     pub async fn usage(&self, question: &Question) -> Result<Usage, OperatorError> {
+        let (mut usage, mut after) = self.usage_page(question, String::new()).await?;
+        while let Some(tenant) = after {
+            let page;
+            (page, after) = self.usage_page(question, tenant).await?;
+            usage = joined(usage, page);
+            if usage.groups.len() > GROUPS_MAX {
+                let text = format!(
+                    "the result has more than {GROUPS_MAX} rows; choose a shorter period or group by fewer fields"
+                );
+                return Err(OperatorError::Denied(Status::out_of_range(text)));
+            }
+        }
+        Ok(usage)
+    }
+
+    /// Also returns the tenant after which the next page begins.
+    async fn usage_page(
+        &self,
+        question: &Question,
+        after: String,
+    ) -> Result<(Usage, Option<String>), OperatorError> {
         let request = v1::UsageRequest {
+            after_tenant: Some(after),
             tenant: question.tenant.as_ref().map(ToString::to_string),
             key: question.key.map(|key| key.to_string()),
             from_hour: question.hours.start,
@@ -28,7 +52,8 @@ impl Operator {
                 async move { all(client.usage(request).await?.into_inner()).await }
             })
             .await?;
-        Ok(join_replies(replies)?)
+        let after = replies.first().and_then(|first| first.continues_after.clone());
+        Ok((join_replies(replies)?, after))
     }
 
     /// In the order of `keys`. Voters answer fastest if the keys of each tenant are together.
@@ -59,6 +84,21 @@ impl Operator {
         };
         Ok(self.ask(SUMMING_MAX, erase).await?.into_inner().rows)
     }
+}
+
+/// A group may be in both, unless the groups are by tenant.
+fn joined(mut usage: Usage, page: Usage) -> Usage {
+    usage.totals.add(&page.totals);
+    usage.groups.extend(page.groups);
+    usage.groups.sort_by(|one, other| one.0.cmp(&other.0));
+    usage.groups.dedup_by(|(group, sums), (kept, total)| {
+        if group == kept {
+            total.add(sums);
+        }
+        group == kept
+    });
+    // Old usage may have been summed up meanwhile.
+    Usage { totals: usage.totals, groups: usage.groups, ..page }
 }
 
 fn join_replies(replies: Vec<v1::UsageReply>) -> Result<Usage, BadMessage> {
@@ -99,5 +139,7 @@ fn parsed<T: FromStr<Err: std::fmt::Display>>(
 
 /// A large ledger takes a second or two to sum up; the rest of the time is for another voter.
 const SUMMING_MAX: Duration = ASK_MAX.saturating_sub(Duration::from_secs(3));
+/// Two for each of a million tenants. A report of that many takes about a gigabyte.
+const GROUPS_MAX: usize = 2_000_000;
 /// For one call.
 pub const KEYS_MAX: usize = 10_000;
