@@ -1,10 +1,13 @@
 //! Holds the streams of the processes that attend this voter, and passes the questions of operators on to them.
 
+mod trust;
+
 use crate::authorise::{caller, peer};
 use crate::cluster::Cluster;
 use crate::drills::Drills;
 use crate::listener::shutting_down;
 use crate::restored;
+use client::process_stream::TRUST_HEADER;
 use identity::Name;
 use identity::server::Peer;
 use parking_lot::Mutex;
@@ -17,7 +20,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
-use types::access::{Holder, Role, Trust};
+use trust::Announcer;
+use types::access::{Digest, Holder, Role, Trust};
 use types::admin::dns::ROUND_TRIPS_PATH;
 use types::{ModelName, NodeKey, UnixMs};
 
@@ -28,6 +32,7 @@ type Question = (to_process::Message, oneshot::Sender<v1::ProcessAnswer>);
 #[derive(Clone)]
 pub(crate) struct Processes {
     attending: Arc<Mutex<Attending>>,
+    announcer: Announcer,
     drills: Drills,
     cluster: Cluster,
     stop: CancellationToken,
@@ -43,17 +48,24 @@ struct Attending {
 
 impl Processes {
     pub(crate) fn new(cluster: Cluster, stop: CancellationToken) -> Self {
-        Self { attending: Arc::default(), drills: Drills::new(cluster.clone()), cluster, stop }
+        Self {
+            attending: Arc::default(),
+            announcer: Announcer::default(),
+            drills: Drills::new(cluster.clone()),
+            cluster,
+            stop,
+        }
     }
 
     pub(crate) fn service(self) -> v1::processes_server::ProcessesServer<Self> {
         v1::processes_server::ProcessesServer::new(self)
     }
 
-    /// Serves one process until its stream ends. Returns why.
+    /// Serves one process until its stream ends. Returns why. `told` is the digest of the trust that it has.
     async fn converse(
         &self,
         (stream, peer): (u64, &Peer),
+        mut told: Digest,
         mut received: Streaming<v1::FromProcess>,
         mut questions: mpsc::Receiver<Question>,
         send: &mpsc::Sender<Result<v1::ToProcess, Status>>,
@@ -68,7 +80,7 @@ impl Processes {
             send(RECALL, to_process::Message::Recall(v1::RecallRequest {}))?;
         }
         let (mut edges, mut follows_at) = (None, Instant::now());
-        let (mut changes, mut told) = (identity.changes(), Trust::default());
+        let mut changes = identity.changes();
         changes.mark_changed();
         let (mut asked, mut number) = (BTreeMap::<u64, oneshot::Sender<_>>::new(), 0);
         let mut heard = Instant::now();
@@ -77,10 +89,9 @@ impl Processes {
                 () = self.stop.cancelled() => return Err(shutting_down()),
                 () = sleep_until(heard + SILENCE_MAX) => return Err(Status::deadline_exceeded("no status for too long")),
                 Ok(()) = changes.changed() => {
-                    let own = identity.current();
-                    if *own.trusted().trust() != told {
-                        told = own.trusted().trust().clone();
-                        send(0, to_process::Message::Trust(proto::json::text(&told)))?;
+                    let version = cluster.raft.state().version();
+                    if let Some(news) = self.announcer.news(identity.current().trusted(), &mut told, version) {
+                        send(0, to_process::Message::Trust(news))?;
                     }
                 }
                 Some((question, response)) = questions.recv() => {
@@ -130,11 +141,12 @@ impl Processes {
 
     fn depart(&self, stream: u64, host: NodeKey) {
         let (state, mut attending) = (self.cluster.raft.state(), self.attending.lock());
-        if let Some((_, Some(last), _)) = attending.streams.remove(&stream) {
+        if let Some((_, Some(last), _)) = attending.streams.remove(&stream)
+            && state.access().host(&host).is_some()
+        {
             let at = last.unix_ms.saturating_add_signed(last.clock_ahead_ms.saturating_neg());
             attending.departures.insert(host, UnixMs(at));
         }
-        attending.departures.retain(|host, _| state.access().host(host).is_some());
     }
 
     async fn ask(&self, run: u64, question: to_process::Message) -> Answered {
@@ -178,9 +190,11 @@ impl v1::processes_server::Processes for Processes {
             attending.streams.insert(stream, (holder.clone(), None, ask));
             stream
         };
+        let told = request.metadata().get(TRUST_HEADER).and_then(|digest| digest.to_str().ok()?.parse().ok());
+        let told = told.unwrap_or_else(|| Trust::default().digest());
         let (processes, received) = (self.clone(), request.into_inner());
         tokio::spawn(async move {
-            let ended = processes.converse((stream, &peer), received, questions, &send).await;
+            let ended = processes.converse((stream, &peer), told, received, questions, &send).await;
             processes.depart(stream, peer.subject.name.host());
             // The process notices the end of the stream in any case.
             let _ = ended.map_err(|status| send.try_send(Err(status)));
@@ -192,7 +206,9 @@ impl v1::processes_server::Processes for Processes {
         &self,
         _: Request<v1::ListProcessesRequest>,
     ) -> Result<Response<v1::ProcessStatuses>, Status> {
-        let attending = self.attending.lock();
+        let (state, mut attending) = (self.cluster.raft.state(), self.attending.lock());
+        attending.departures.retain(|host, _| state.access().host(host).is_some());
+        drop(state);
         let processes = attending.streams.values().filter_map(|(_, status, _)| status.clone()).collect();
         let departure =
             |(host, at): (&NodeKey, &UnixMs)| v1::Departure { host: host.to_string(), unix_ms: at.0 };

@@ -76,12 +76,13 @@ impl Job for Recall {
             return Ok(Done::default());
         }
         let (own, stored) = (dialer.identity().current(), raft.state().access().current_trust());
-        if own.trusted().trust().merged(&stored) == stored {
+        let mut known = own.trusted().trust().merged(&stored);
+        // A process may remember more than the state has room for.
+        known.forget_oldest(raft.state().version());
+        if known == stored {
             return Ok(Done::default());
         }
-        guard
-            .commit(own.name().holder(), Action::Recall(own.trusted().trust().clone()), Vec::new(), None)
-            .await?;
+        guard.commit(own.name().holder(), Action::Recall(known), Vec::new(), None).await?;
         Ok(Done::new("revocations from after the backup are stored".to_owned()))
     }
 }

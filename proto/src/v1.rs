@@ -8566,7 +8566,8 @@ pub struct ToProcess {
 pub mod to_process {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Message {
-        /// A types::access::Trust as JSON. First, and after each change.
+        /// A types::access::Trust as JSON, which the process merges into its own. First, unless the header `rhumb-trust`
+        /// has its digest, and after each change, perhaps with only the new revocations.
         #[prost(string, tag = "2")]
         Trust(::prost::alloc::string::String),
         #[prost(message, tag = "3")]

@@ -47,6 +47,9 @@ type TestServer = Box<dyn Fn(&v1::TestServerRequest) -> v1::ProcessAnswer + Send
 /// The page of an agent with the logs of its engines. It needs the rights for logs.
 pub const ENGINE_LOGS: &str = "/engine-logs";
 
+/// The digest of the trust that a process has, so that a voter need not send it the same.
+pub const TRUST_HEADER: &str = "rhumb-trust";
+
 impl Process {
     /// `pages` are those of its `admin` port; `data` and `identity` are its directories.
     pub fn new<S, B>(pages: S, admin: SocketAddr, data: PathBuf, identity: &Path) -> Self
@@ -128,7 +131,10 @@ impl Process {
             sent.map_err(|_| Status::unavailable("the voter does not read"))
         };
         let mut client = ProcessesClient::new(dialer.shared_channel(voter));
-        let mut received = client.attend(ReceiverStream::new(sent)).await?.into_inner();
+        let mut request = tonic::Request::new(ReceiverStream::new(sent));
+        let digest = dialer.identity().current().trusted().trust().digest().to_string();
+        request.metadata_mut().insert(TRUST_HEADER, digest.parse().expect("it has only hexadecimal digits"));
+        let mut received = client.attend(request).await?.into_inner();
         let mut tick = interval(STATUS_EVERY);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {

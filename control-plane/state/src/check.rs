@@ -6,7 +6,7 @@
 //! way, the states of the voters would differ.
 //!
 //! Rules for a new kind of resource are safe, because no old log contains that kind, and so are rules that begin with a
-//! new [`ClusterVersion`](types::ClusterVersion). Any other new rule belongs in [`admission`](crate::admission). The
+//! new [`ClusterVersion`]. Any other new rule belongs in [`admission`](crate::admission). The
 //! texts of faults are stored nowhere and may change.
 //!
 //! All changes of a write are judged together, so one may refer to what another creates.
@@ -20,6 +20,7 @@ use crate::references;
 use crate::state::State;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use types::ClusterVersion;
 use types::base_url::is_host_name;
 use types::intent::{
     Agent, Change, Deployment, Drain, EngineSettings, Expect, Fault, Key, Kind, Location, Model, Node,
@@ -438,8 +439,9 @@ fn counts(faults: &mut Faults, state: &State, after: &After<'_>, expects_shrink:
             }
         }
         let of = state.count(kind);
-        if made > 0 && of + made - lost > count_max(kind) {
-            faults.add("write", kind.as_str(), Reason::TooMany { most: count_max(kind) as u64 });
+        let most = count_max(kind, state.version());
+        if made > 0 && of + made - lost > most {
+            faults.add("write", kind.as_str(), Reason::TooMany { most: most as u64 });
         }
         if !expects_shrink && is_large_loss(lost, of) {
             let reason = Reason::Shrink { kind: kind.to_string(), lost: lost as u64, of: of as u64 };
@@ -456,12 +458,14 @@ fn after_write<'a>(state: &'a State, after: &After<'a>, id: &ResourceId) -> Opti
 }
 
 /// How many resources of a kind may exist. A voter holds them in a few gigabytes, and no known fleet comes close.
-fn count_max(kind: Kind) -> usize {
+fn count_max(kind: Kind, version: ClusterVersion) -> usize {
     match kind {
         Kind::Region => 256,
         Kind::Zone => 4_096,
         Kind::Node => 50_000,
-        Kind::Policy => 100_000,
+        Kind::Policy if version < ClusterVersion::HOLDS_LARGE_FLEETS => 100_000,
+        // One for each tenant, and some that tenants share.
+        Kind::Policy => 1_100_000,
         Kind::Tenant => 1_000_000,
         Kind::Key => 10_000_000,
         Kind::Model | Kind::Deployment | Kind::Split | Kind::Rollout => 10_000,

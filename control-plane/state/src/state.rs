@@ -136,6 +136,7 @@ impl State {
             return (self.reply(faults), None);
         }
         self.access.follow(self, write, &mut decided);
+        decided.forget_oldest_revocations(self.version);
         let touched = crate::access::touched_by(write, self);
         let access = self.access.apply(decided, write, touched, at);
         let mut is_large_loss = write.expects_shrink;

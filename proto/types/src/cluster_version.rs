@@ -21,6 +21,7 @@ use std::fmt;
 /// | 11 | db84f22 | evaluations and `mix_vectors` of rollouts |
 /// | 12 | 9b860da | `engine_fields` of policies |
 /// | 13 | fae3508 | `models`, `private_models`, `suspended` and `share_usage` of tenants; private models; names and creators of keys; API tokens end with their tenants; sign-outs; tenants and fields in the audit log |
+/// | 14 | | a policy for each of a million tenants; 20,000 revoked certificates |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
@@ -66,8 +67,10 @@ impl ClusterVersion {
     pub const ENDS_SESSIONS: Self = Self(13);
     /// Entries of the audit log say which tenants and fields a write has touched.
     pub const DESCRIBES_CHANGES: Self = Self(13);
+    /// There is room for a policy for each tenant, and for the revocation of each host.
+    pub const HOLDS_LARGE_FLEETS: Self = Self(14);
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self(13);
+    pub const NEWEST: Self = Self(14);
     /// The first version in which members can be added and removed.
     pub const CHANGES_MEMBERS: Self = Self(2);
 

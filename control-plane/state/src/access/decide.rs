@@ -20,6 +20,16 @@ pub(crate) struct Decided {
     pub(crate) what: Vec<String>,
 }
 
+impl Decided {
+    pub(crate) fn forget_oldest_revocations(&mut self, version: types::ClusterVersion) {
+        for edit in &mut self.edits {
+            if let Edit::Put(Record::Trust(trust)) = edit {
+                Arc::make_mut(trust).forget_oldest(version);
+            }
+        }
+    }
+}
+
 /// Why nothing changes, and what to do about it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {

@@ -1,8 +1,8 @@
 //! What changes of tenants and keys do to API tokens and to the origins of keys.
 
-use crate::world::{World, delete, key, put, tenant};
+use crate::world::{World, delete, key, policy, put, tenant};
 use state::Command;
-use types::access::{Act, Action, Level, Order, Permissions, Record, Scope};
+use types::access::{Act, Action, Level, Order, Permissions, Record, Scope, Trust};
 use types::intent::{Change, ClientId, Expect, Key, Resource, Write};
 use types::{ClusterVersion, KeyId, UnixMs};
 
@@ -101,4 +101,25 @@ fn the_audit_log_names_tenants_and_fields_but_not_in_older_logs() {
     assert!(
         old.iter().zip(&new).all(|(old, new)| old.get("changes").is_none() && old["hash"] == new["hash"])
     );
+}
+
+#[test]
+fn there_is_room_for_more_policies_and_revocations_but_not_in_older_logs() {
+    let mut world = world(ClusterVersion::GOVERNS_TENANTS);
+    // The world has one already.
+    for names in Vec::from_iter((1..100_000).map(|number| format!("p{number}"))).chunks(1_000) {
+        world.put(names.iter().map(|name| policy(name, None)).collect()).unwrap();
+    }
+    let revoked =
+        (0..5_000).map(|number| (format!("edge/us-east/e{number}").parse().unwrap(), UnixMs(number)));
+    let known = Trust { revoked: revoked.collect(), ..Trust::default() };
+    world.state.restore_record(state::Record::Access(Record::Trust(known.into())));
+    let one_more = |world: &mut World, name: &str| {
+        let revoke = Order::Revoke(format!("edge/us-east/{name}").parse().unwrap());
+        write(world, "ada", Some(Action::Order(revoke)), Vec::new());
+        (world.put(vec![policy(name, None)]).is_ok(), world.state.access().current_trust().revoked.len())
+    };
+    assert_eq!(one_more(&mut world, "before"), (false, 5_000));
+    assert_eq!(world.apply(Command::RaiseVersion(ClusterVersion::HOLDS_LARGE_FLEETS)).0.faults, []);
+    assert_eq!(one_more(&mut world, "after"), (true, 5_001));
 }

@@ -1,6 +1,7 @@
 //! Which certificates the processes of a cluster accept.
 
-use super::Holder;
+use super::{Digest, Holder};
+use crate::cluster_version::ClusterVersion;
 use crate::time::UnixMs;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -27,16 +28,35 @@ impl Trust {
     }
 
     pub fn revoke(&mut self, holder: Holder, before: UnixMs) {
-        let revoked = self.revoked.entry(holder).or_insert(before);
-        *revoked = before.max(*revoked);
-        // Certificates of processes live for days. Those of operators may have been made for years.
-        let processes = || self.revoked.iter().filter(|(holder, _)| matches!(holder, Holder::Process(..)));
-        if self.revoked.len() > REVOKED_MAX
-            && let Some(oldest) =
-                processes().min_by_key(|(_, before)| **before).map(|(holder, _)| holder.clone())
-        {
-            self.revoked.remove(&oldest);
+        self.add(holder, before);
+        self.forget_oldest(ClusterVersion::NEWEST);
+    }
+
+    /// How many revocations the voters of a cluster keep. The larger number is a week in which each of 10,000 hosts is
+    /// replaced twice, and still fits into one message with the longest names.
+    pub fn revoked_max(version: ClusterVersion) -> usize {
+        if version < ClusterVersion::HOLDS_LARGE_FLEETS { 5_000 } else { 20_000 }
+    }
+
+    /// Forgets what a cluster of this version has no room for.
+    pub fn forget_oldest(&mut self, version: ClusterVersion) {
+        let surplus = self.revoked.len().saturating_sub(Self::revoked_max(version));
+        if surplus == 0 {
+            return;
         }
+        // Certificates of processes live for days. Those of operators may have been made for years.
+        let processes = self.revoked.iter().filter(|(holder, _)| matches!(holder, Holder::Process(..)));
+        let mut processes = Vec::from_iter(processes.map(|(holder, before)| (*before, holder)));
+        processes.sort_unstable();
+        let oldest = Vec::from_iter(processes.into_iter().take(surplus).map(|(_, holder)| holder.clone()));
+        for holder in oldest {
+            self.revoked.remove(&holder);
+        }
+    }
+
+    /// Equal for equal trust, in any process.
+    pub fn digest(&self) -> Digest {
+        Digest::from_content(&serde_json::to_vec(self).expect("the keys of its map are text"))
     }
 
     /// This trust, with all that `other` has added.
@@ -44,14 +64,17 @@ impl Trust {
         let (newer, older) = if other.generation >= self.generation { (other, self) } else { (self, other) };
         let mut merged = newer.clone();
         for (holder, before) in &older.revoked {
-            merged.revoke(holder.clone(), *before);
+            merged.add(holder.clone(), *before);
         }
+        merged.forget_oldest(ClusterVersion::NEWEST);
         merged
     }
-}
 
-/// A week of a fleet that replaces several hundred hosts a day.
-const REVOKED_MAX: usize = 5_000;
+    fn add(&mut self, holder: Holder, before: UnixMs) {
+        let revoked = self.revoked.entry(holder).or_insert(before);
+        *revoked = before.max(*revoked);
+    }
+}
 
 #[cfg(test)]
 mod tests {
@@ -76,7 +99,7 @@ mod tests {
     fn oldest_process_is_forgotten_but_no_operator() {
         let mut trust = Trust::default();
         trust.revoke(holder("operator/ada"), UnixMs(1));
-        for number in 0..REVOKED_MAX as u64 {
+        for number in 0..Trust::revoked_max(ClusterVersion::NEWEST) as u64 {
             trust.revoke(holder(&format!("edge/us-east/e{number}")), UnixMs(2 + number));
         }
         let is_revoked = |text| trust.has_revoked(&holder(text), UnixMs(0));
