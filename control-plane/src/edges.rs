@@ -3,7 +3,7 @@
 //! An edge has a subscription for each group of kinds, perhaps at different voters. After a cut connection, it may
 //! subscribe again before the voter notices the loss. So only the newest subscription to the same kinds counts.
 
-use crate::watch::SUBSCRIBERS_MAX;
+use crate::watch::room::EDGE_SUBSCRIPTIONS_MAX;
 use metering::Log;
 use parking_lot::{Mutex, MutexGuard};
 use proto::edges::EdgeStatus;
@@ -174,7 +174,7 @@ fn from_usage<'a>(logs: impl Iterator<Item = &'a Log>, hour: u32) -> impl Iterat
 const REMEMBERED_HOURS: u32 = 24;
 const REMEMBERED: Duration = Duration::from_secs(3_600 * REMEMBERED_HOURS as u64);
 /// More than a voter lets subscribe at the same time, so that only those that are gone are ever forgotten.
-const SUBSCRIPTIONS_MAX: usize = 4 * SUBSCRIBERS_MAX;
+const SUBSCRIPTIONS_MAX: usize = 2 * EDGE_SUBSCRIPTIONS_MAX;
 
 #[cfg(test)]
 mod tests {

@@ -78,8 +78,8 @@ impl Service for Calls {
 }
 
 const BOUNDS: Bounds = Bounds {
-    // More than all subscribers and all agents that report, each on a connection of its own.
-    connections: 16_384,
+    // Two for each host that a cluster may have. Older edges take eight each, and older agents four.
+    connections: 131_072,
     // Every connection that may wait for its handshake may also do it.
     handshakes: UNAUTHENTICATED_MAX,
     handshakes_per_host: UNAUTHENTICATED_PER_HOST_MAX,

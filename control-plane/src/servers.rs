@@ -2,6 +2,7 @@
 //! operators ask each of them.
 
 use crate::authorise::caller;
+use identity::refusal::Warnings;
 use parking_lot::{Mutex, MutexGuard};
 use proto::servers::{MESSAGE_BYTES_MAX, report_interval};
 use proto::v1;
@@ -14,6 +15,7 @@ use types::ServerStatus;
 #[derive(Default)]
 pub(crate) struct Servers {
     by_edge: Mutex<BTreeMap<String, Report>>,
+    warnings: Warnings,
 }
 
 struct Report {
@@ -46,6 +48,12 @@ impl v1::servers_server::Servers for Servers {
         let mut reports = self.current();
         reports.remove(&edge);
         if reports.values().map(|report| report.servers.len()).sum::<usize>() + servers.len() > STATUSES_MAX {
+            if self.warnings.is_due("", Instant::now()) {
+                tracing::warn!(
+                    most = STATUSES_MAX,
+                    "edges report too many servers; further reports are rejected"
+                );
+            }
             return Err(Status::resource_exhausted("edges report too many servers to this voter"));
         }
         let expires = Instant::now() + MISSED_MAX * report_interval(servers.len());

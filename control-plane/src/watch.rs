@@ -1,6 +1,7 @@
 //! Accepts subscriptions to the intent, from edges, agents and operators. [`subscriber`] then serves each one.
 
 mod interest;
+pub(crate) mod room;
 mod subscriber;
 mod updates;
 
@@ -13,12 +14,13 @@ use interest::Interest;
 use proto::v1;
 use proto::v1::subscriber_message::Message;
 use raft::Raft;
+use room::Rooms;
 use state::State;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use subscriber::{Subscriber, Timeouts};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -34,8 +36,7 @@ pub(crate) struct Watch {
     metrics: Arc<Metrics>,
     stop: CancellationToken,
     tasks: TaskTracker,
-    subscribers: Arc<Semaphore>,
-    snapshots: Arc<Semaphore>,
+    rooms: Rooms,
 }
 
 /// A valid request to subscribe.
@@ -54,9 +55,7 @@ impl Watch {
         tasks: TaskTracker,
         stop: CancellationToken,
     ) -> Self {
-        let subscribers = Arc::new(Semaphore::new(SUBSCRIBERS_MAX));
-        let snapshots = Arc::new(Semaphore::new(SNAPSHOTS_MAX));
-        Self { raft, cluster, edges, metrics, stop, tasks, subscribers, snapshots }
+        Self { raft, cluster, edges, metrics, stop, tasks, rooms: Rooms::new() }
     }
 
     /// Keeps track of what an edge uses, beginning with what it has. `None` for other subscribers.
@@ -91,11 +90,7 @@ impl v1::watch_server::Watch for Watch {
     ) -> Result<Response<Self::SubscribeStream>, Status> {
         let name = caller(&request)?;
         let peer = request.extensions().get::<Arc<Peer>>().cloned();
-        let permit = self.subscribers.clone().try_acquire_owned().map_err(|_| {
-            Status::resource_exhausted(format!(
-                "this voter has reached its limit of {SUBSCRIBERS_MAX} subscribers; connect to another one"
-            ))
-        })?;
+        let place = self.rooms.enter(name.role)?;
         let mut inbound = request.into_inner();
         let subscription = parse(&self.cluster, first_message(&mut inbound).await?)?;
         authorise(&name, &subscription.interest)?;
@@ -110,7 +105,7 @@ impl v1::watch_server::Watch for Watch {
             interest,
             raft: self.raft.clone(),
             metrics: self.metrics.clone(),
-            snapshots: self.snapshots.clone(),
+            snapshots: place.snapshots.clone(),
             timeouts: Timeouts::default(),
             stop: self.stop.clone(),
             peer,
@@ -120,7 +115,7 @@ impl v1::watch_server::Watch for Watch {
         };
         self.tasks.spawn(async move {
             subscriber.run(resume).await;
-            drop(permit);
+            drop(place);
         });
         Ok(Response::new(ReceiverStream::new(updates)))
     }
@@ -206,10 +201,6 @@ pub(crate) fn quoted(text: &str) -> String {
     format!("{:?}", text.chars().take(64).collect::<String>())
 }
 
-/// Several times all edges and agents of a large region. Each costs some tens of kilobytes.
-pub(crate) const SUBSCRIBERS_MAX: usize = 4_096;
-/// Each holds a list of all resources for a while. If many subscribers return at once, they take turns.
-const SNAPSHOTS_MAX: usize = 8;
 const SUBSCRIBE_MAX: Duration = Duration::from_secs(5);
 /// Messages from subscribers are small.
 const MESSAGE_BYTES_MAX: usize = 64 * 1024;

@@ -2,6 +2,7 @@
 
 use ::quota::{Allocator, ClientId, Grant, Message, Share};
 use identity::Name;
+use identity::refusal::Warnings;
 use proto::v1;
 use quota_client::message_to_wire;
 use std::collections::{BTreeMap, VecDeque};
@@ -15,6 +16,7 @@ pub(super) struct Connections {
     opened: Instant,
     pub(super) clients: BTreeMap<ClientId, Connected>,
     last: u64,
+    warnings: Warnings,
 }
 
 pub(super) struct Connected {
@@ -37,7 +39,13 @@ impl Connections {
     pub(super) fn new(allocator: Allocator) -> Self {
         // A connection may outlive a leadership, and must not be taken for one of the next allocator's clients.
         let last = getrandom::u64().unwrap_or(0) >> 1;
-        Self { allocator, opened: Instant::now(), clients: BTreeMap::new(), last }
+        Self {
+            allocator,
+            opened: Instant::now(),
+            clients: BTreeMap::new(),
+            last,
+            warnings: Warnings::default(),
+        }
     }
 
     pub(super) fn now(&self) -> Duration {
@@ -52,6 +60,9 @@ impl Connections {
     /// Connects a client, and ends its former connection.
     pub(super) fn connect(&mut self, name: Name) -> Result<(ClientId, Messages), Status> {
         if self.clients.len() >= CLIENTS_MAX {
+            if self.warnings.is_due("", Instant::now()) {
+                tracing::warn!(most = CLIENTS_MAX, "too many edges ask for quota; further ones are rejected");
+            }
             return Err(Status::resource_exhausted("this voter has too many quota clients; ask another"));
         }
         let former = self.clients.iter().find(|(_, other)| other.name == name).map(|(client, _)| *client);
@@ -114,8 +125,8 @@ impl Connected {
     }
 }
 
-/// All edges of a region, or all voters.
-const CLIENTS_MAX: usize = 1_024;
+/// All edges of a cluster, since one voter may be the nearest to all of them.
+const CLIENTS_MAX: usize = 8_192;
 /// More messages than are sent in a second.
 const UNSENT_MAX: usize = 64;
 /// The messages of a round trip, if one is sent each few milliseconds.

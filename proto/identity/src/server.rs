@@ -187,8 +187,14 @@ impl Server {
         stop: CancellationToken,
     ) {
         let refuse = |reason| service.count(Event::Refused(reason));
-        let Some(slot) = self.unauthenticated.enter(from.ip()) else { return refuse(Refused::TooMany) };
-        let Some(handshake) = slot.handshake().await else { return refuse(Refused::TooMany) };
+        let too_many = |of| {
+            if self.warnings.is_due(of, Instant::now()) {
+                warn!(%from, of, "a limit is reached; further connections are closed");
+            }
+            refuse(Refused::TooMany);
+        };
+        let Some(slot) = self.unauthenticated.enter(from.ip()) else { return too_many("new connections") };
+        let Some(handshake) = slot.handshake().await else { return too_many("handshakes") };
         let (stream, refused) = remembering(self.handshake(stream)).await;
         let stream = match stream {
             Ok(stream) => stream,
@@ -223,7 +229,7 @@ impl Server {
         };
         drop(handshake);
         drop(slot);
-        let Ok(_permit) = self.connections.try_acquire() else { return refuse(Refused::TooMany) };
+        let Ok(_permit) = self.connections.try_acquire() else { return too_many("open connections") };
         service.count(Event::Opened);
         let peer = Peer { subject, from, close: CancellationToken::new(), redial };
         self.requests(stream, Arc::new(peer), service, stop).await;
