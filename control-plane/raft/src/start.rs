@@ -357,7 +357,7 @@ mod tests {
     use crate::leadership::{HEARTBEAT, LEADER_SILENT_MAX};
     use identity::{Authority, Identity, Live, Name};
     use tokio::time::timeout;
-    use types::intent::{Freeze, Resource};
+    use types::intent::{Freeze, Pool, Replica, ReplicaState, Resource};
 
     /// A group with a single voter, which connects to no other.
     fn alone(dir: &Path) -> Options {
@@ -437,6 +437,39 @@ mod tests {
         }
         kit::eventually("the log is short", async || raft.0.log.bytes() <= bytes_max).await;
         assert!(raft.0.log.bytes() >= bytes_max / 2, "a voter that was away briefly needs the rest");
+        raft.stop().await;
+    }
+
+    /// `cargo nextest run -p rhumb-raft large_pool --run-ignored only --no-capture`
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "it measures"]
+    #[allow(clippy::print_stdout, reason = "figures for those who ask with --no-capture")]
+    async fn memory_and_log_are_flat_over_many_writes_of_a_large_pool() {
+        let dir = tempfile::tempdir().unwrap();
+        let raft = start(Options { snapshot_every: 10_000, ..alone(dir.path()) }).await.unwrap();
+        let replica = |number| Replica {
+            name: format!("large-model-{number}").parse().unwrap(),
+            state: ReplicaState::Active,
+            spec: 1,
+            nodes: vec![format!("gpu-host-{number}").parse().unwrap()],
+            external: None,
+        };
+        let pool = Pool {
+            replicas: (0..1_000).map(replica).collect(),
+            ..Pool::new("us-east/m".parse().unwrap(), None)
+        };
+        let mut sizes = Vec::new();
+        for sequence in 1..=100_000 {
+            let pool = Resource::Pool(Box::new(Pool { wanted: Some(sequence), ..pool.clone() }));
+            let write = crate::sample::write(sequence.into(), vec![crate::sample::put(pool)]);
+            assert_eq!(raft.write(write).await.unwrap().faults, []);
+            assert!(raft.0.log.bytes() < 2 * State::LOG_BYTES_MAX);
+            if sequence % 10_000 == 0 {
+                sizes.push(kit::resident_bytes() / 1_000_000);
+            }
+        }
+        println!("MB of memory after each 10,000 writes: {sizes:?}");
+        assert!(sizes[9] < sizes[0] * 3 / 2);
         raft.stop().await;
     }
 

@@ -11,6 +11,7 @@ mod restore;
 mod roles;
 mod sight;
 mod signals;
+mod size;
 mod subscriber;
 mod usage;
 mod watch;

@@ -2,7 +2,6 @@
 
 use crate::subscriber::{Got, Options, Subscriber, message, subscribe};
 use crate::world::{World, delete, edge, name, operator, put, region, tenant};
-use client::addresses::{Tour, random};
 use identity::Role;
 use kit::eventually;
 use kit::intent::{deployment, model, version};
@@ -322,42 +321,6 @@ async fn the_calls_of_a_process_share_a_connection_also_after_a_restart() {
         let _open = futures_util::future::join_all((0..50).map(|_| status())).await;
         // The voter has some connections to itself.
         assert!(world.metric(0, "rhumb_control_plane_connections").await < 25.0);
-        world.restart(0).await;
-    }
-}
-
-/// Each has a connection of its own, and tries again as a follower does. `ulimit -n` must be above 10,000.
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "it takes a minute"]
-async fn thousands_of_processes_catch_up_with_a_voter_that_returns() {
-    let mut world = World::start().await;
-    let agent = world.dialer(&name(Role::RegionAgent, "us-east", "n1"));
-    let edge = world.dialer(&edge(1));
-    let (seen, mut all_seen) = tokio::sync::mpsc::unbounded_channel();
-    let dialers = Vec::from_iter([&agent; 4_200].into_iter().chain([&edge; 400]).cloned());
-    let count = dialers.len();
-    for dialer in dialers {
-        let (seen, mut tour) = (seen.clone(), Tour::new(vec![world.address(0)].into()));
-        let first = subscribe(&Options { kinds: vec!["model"], region: Some("us-east"), resume: None });
-        tokio::spawn(async move {
-            while let Some(voter) = tour.voter() {
-                let mut client = v1::watch_client::WatchClient::new(dialer.channel(&voter));
-                if let Ok(response) = client.subscribe(tokio_stream::once(first.clone())).await
-                    && let mut updates = response.into_inner()
-                    && let Ok(Some(_)) = updates.message().await
-                {
-                    let _ = seen.send(());
-                    while let Ok(Some(_)) = updates.message().await {}
-                }
-                tokio::time::sleep(tour.ended(Duration::ZERO, random())).await;
-            }
-        });
-    }
-    for _ in 0..2 {
-        for _ in 0..count {
-            tokio::time::timeout(Duration::from_secs(60), all_seen.recv()).await.unwrap();
-        }
-        assert_eq!(world.metric(0, "rhumb_control_plane_subscribers").await, count as f64);
         world.restart(0).await;
     }
 }
