@@ -9,6 +9,7 @@ mod drivers;
 pub(crate) mod job;
 pub(crate) mod keda;
 mod metrics;
+mod residencies;
 mod service;
 
 use crate::history::History;
@@ -16,6 +17,7 @@ use board::Boards;
 use parking_lot::Mutex;
 use planner::{Facts, Intent, Planner, Round};
 use raft::Raft;
+use residencies::Residencies;
 use rollout::{Rollouts, Subject};
 use state::State;
 use std::collections::BTreeMap;
@@ -39,7 +41,7 @@ struct Shared {
     history: History,
     /// Empty unless this voter leads.
     scalers: Mutex<BTreeMap<PoolKey, Result<ScalerReport, String>>>,
-    intent: Mutex<Arc<Intent>>,
+    intent: Mutex<(Arc<Intent>, Residencies)>,
     planner: Mutex<Planner>,
     rollouts: Mutex<Rollouts>,
     latest: Mutex<Arc<Latest>>,
@@ -154,12 +156,13 @@ impl Fleet {
     }
 
     fn intent(&self) -> Arc<Intent> {
-        let mut intent = self.0.intent.lock();
+        let (intent, residencies) = &mut *self.0.intent.lock();
         let state = self.0.raft.state();
         let revision = state.position().revision;
-        if intent.revision() != revision {
-            let stored: Vec<Arc<Stored>> =
-                Intent::KINDS.iter().flat_map(|kind| state.by_kind(*kind)).cloned().collect();
+        if residencies.refresh(&state, Instant::now()) || intent.revision() != revision {
+            let others = Intent::KINDS.into_iter().filter(|kind| *kind != Kind::Policy);
+            let stored = others.flat_map(|kind| state.by_kind(kind)).chain(&residencies.policies);
+            let stored: Vec<Arc<Stored>> = stored.cloned().collect();
             drop(state);
             *intent = Arc::new(Intent::new(revision, stored.iter().map(AsRef::as_ref)));
         }

@@ -1,0 +1,66 @@
+//! One policy for each set of regions that tenants are limited to. The planner needs no more of them, and there may be a
+//! million.
+
+use state::State;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use types::intent::{Kind, Resource, Revision, Stored};
+
+#[derive(Default)]
+pub(super) struct Residencies {
+    pub(super) policies: Vec<Arc<Stored>>,
+    /// At which revision, and when, all policies were last read.
+    read: Option<(Revision, Instant)>,
+}
+
+impl Residencies {
+    /// Returns whether it has read all policies again. The more there are, the longer it waits with that.
+    pub(super) fn refresh(&mut self, state: &State, now: Instant) -> bool {
+        let revision = state.position().revision;
+        let pause = Duration::from_secs(state.count(Kind::Policy) as u64 / READ_PER_SECOND);
+        if self.read.is_some_and(|(known, at)| known == revision || now < at + pause) {
+            return false;
+        }
+        let mut by_regions = BTreeMap::new();
+        for stored in state.by_kind(Kind::Policy) {
+            if let Resource::Policy(policy) = &stored.resource {
+                by_regions.insert(&policy.regions, stored);
+            }
+        }
+        (self.policies, self.read) = (by_regions.into_values().cloned().collect(), Some((revision, now)));
+        true
+    }
+}
+
+/// That takes a few milliseconds.
+const READ_PER_SECOND: u64 = 10_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kit::intent::stored;
+    use state::{Head, Record};
+    use types::intent::Policy;
+
+    #[test]
+    fn many_policies_are_read_less_often_but_no_change_is_missed() {
+        let state = |count: u64| {
+            let policy = |number: u64| {
+                let region = if number < READ_PER_SECOND { "us-east" } else { "eu-west" };
+                let named = Policy::named(format!("p{number}").parse().unwrap());
+                let policy = Policy { regions: Some(vec![region.parse().unwrap()]), ..named };
+                Record::Resource(stored(Resource::Policy(policy), 1).into())
+            };
+            State::restore(Head { revision: Revision(count), ..Head::default() }, (0..count).map(policy))
+        };
+        let (mut residencies, began) = (Residencies::default(), Instant::now());
+        let mut after = |seconds, count| {
+            let is_read = residencies.refresh(&state(count), began + Duration::from_secs(seconds));
+            (is_read, residencies.policies.len())
+        };
+        assert_eq!([after(0, 1), after(0, 2)], [(true, 1); 2]);
+        let many = READ_PER_SECOND + 1;
+        assert_eq!([after(0, many), after(1, many), after(9, many)], [(false, 1), (true, 2), (false, 2)]);
+    }
+}
