@@ -129,9 +129,11 @@ impl World {
     }
 
     pub async fn stop(&mut self, at: usize) {
-        let mut running = self.voters[at].running.take().unwrap();
+        let running = self.voters[at].running.as_mut().unwrap();
         running.stop.cancel();
         (&mut running.ended).await.unwrap().unwrap();
+        // Its last tasks may still hold the lock of its data directory.
+        self.kill(at).await;
     }
 
     /// Ends the voter without a shutdown.
