@@ -150,10 +150,12 @@ fn without_room_for_both_the_old_replicas_give_way_one_by_one_after_the_last_ste
 #[test]
 fn old_replicas_give_way_where_the_scaler_has_no_room() {
     // Pods are pending, and instances are not created at all.
-    [PODS, crate::scalers::AWS].into_iter().for_each(gives_way_at);
+    // A pending pod counts as a lack of room only after the half hour that a start may take, and two have to wait.
+    gives_way_at(PODS, 4_000);
+    gives_way_at(crate::scalers::AWS, 2_400);
 }
 
-fn gives_way_at(scaler: &str) {
+fn gives_way_at(scaler: &str, seconds: u32) {
     let mut world = World::new();
     world.cloud("us");
     world.deploy(&format!(
@@ -162,17 +164,17 @@ fn gives_way_at(scaler: &str) {
     let engine = "engine = { kind = 'vllm', target = 'green' }";
     world.put("version", &format!("version = '{NEW}'\nmodel = 'chat'\n{engine}"));
     world.run(400);
+    let before = serving(&world)[0];
     roll(&mut world, "running", 4);
     // Hosts are named after their instances, so those of two groups must differ.
     world.clouds.entry("us/chat~1".parse().unwrap()).or_default().created = 100;
-    // A pending pod counts as a lack of room only after the half hour that a start may take.
-    for _ in 0..4_000 {
+    for _ in 0..seconds {
         // Both versions share four GPUs.
         let taken = world.cloud("us").machines.len();
         world.clouds.entry("us/chat~1".parse().unwrap()).or_default().capacity = Some(4 - taken);
         world.always(1, |world| serving(world).iter().sum::<u32>() >= 2);
     }
-    assert!(serving(&world)[1] >= 3, "{}", world.explain());
+    assert_eq!(serving(&world)[1], before, "{}", world.explain());
 }
 
 #[test]
