@@ -6,33 +6,44 @@
 use super::Decision;
 use crate::outcome::Cause;
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::time::Instant;
 use types::TenantName;
 
 #[derive(Debug, Default)]
 pub(super) struct Troubled {
     /// None is empty.
     queues: BTreeMap<Kind, VecDeque<Arc<Decision>>>,
+    /// The last gives way next. An outage rejects the requests of many tenants, and none of them may scan all queues.
+    ranks: BTreeSet<Rank>,
     count: usize,
 }
 
 type Kind = (Option<TenantName>, Option<Cause>);
+/// The length of a queue, and the start of its oldest request.
+type Rank = (usize, Reverse<Instant>, Kind);
 
 impl Troubled {
     pub(super) fn keep(&mut self, decision: Arc<Decision>, cause: Option<Cause>) {
-        self.queues.entry((decision.tenant.clone(), cause)).or_default().push_back(decision);
+        self.change((decision.tenant.clone(), cause), |queue| queue.push_back(decision));
         if self.count < TROUBLED_MAX {
             self.count += 1;
-            return;
+        } else if let Some((.., longest)) = self.ranks.last().cloned() {
+            self.change(longest, |queue| drop(queue.pop_front()));
         }
-        let queues = self.queues.iter_mut();
-        let longest =
-            queues.max_by_key(|(_, queue)| (queue.len(), Reverse(queue.front().map(|it| it.began))));
-        let Some((kind, queue)) = longest else { return };
-        queue.pop_front();
-        if let Some(emptied) = queue.is_empty().then(|| kind.clone()) {
-            self.queues.remove(&emptied);
+    }
+
+    fn change(&mut self, kind: Kind, change: impl FnOnce(&mut VecDeque<Arc<Decision>>)) {
+        let rank = |queue: &VecDeque<Arc<Decision>>| {
+            Some((queue.len(), Reverse(queue.front()?.began), kind.clone()))
+        };
+        let queue = self.queues.entry(kind.clone()).or_default();
+        rank(queue).map(|before| self.ranks.remove(&before));
+        change(queue);
+        match rank(queue) {
+            Some(after) => drop(self.ranks.insert(after)),
+            None => drop(self.queues.remove(&kind)),
         }
     }
 
