@@ -7,7 +7,8 @@ use types::admin::fleet::Headroom;
 use types::intent::{DrainScope, Kind};
 
 /// What [`add`] needs to know.
-pub const KINDS: [Kind; 5] = [Kind::Node, Kind::Deployment, Kind::Drain, Kind::Policy, Kind::Tenant];
+pub const KINDS: [Kind; 6] =
+    [Kind::Node, Kind::Deployment, Kind::Drain, Kind::Policy, Kind::Tenant, Kind::Model];
 
 pub fn is_needed(findings: &[Finding]) -> bool {
     findings.iter().any(|finding| finding.drain.is_some())
@@ -53,6 +54,11 @@ const ADVISED_MAX: usize = 8;
 mod tests {
     use super::*;
     use crate::document::tests::known;
+
+    #[test]
+    fn advice_reads_all_that_a_review_does() {
+        assert_eq!(KINDS[..], [Places::LAYOUT, Places::CUSTOMERS].concat());
+    }
 
     #[test]
     fn a_drain_is_only_advised_if_it_hurts_nobody() {
