@@ -73,16 +73,21 @@ pub(crate) async fn review(
         reason: String::new(),
     };
     let is_needless = form.seen == 0 && !matches!(change, Change::Drain(_));
-    let warnings = match cluster.review(&change.plan(&known, &form).unwrap_or_default()).await {
-        Ok(stranded) => stranded.warnings(),
-        Err(why) => vec![format!("it is unknown which clients this affects: {why}")],
-    };
+    let warnings = warnings(&cluster, &change.plan(&known, &form).unwrap_or_default()).await;
     let more = context! {
         stage => if is_needless { "needless" } else { "review" },
         warnings,
         tenant => find::<Key>(&known, &change.id()).map(|key| key.tenant.as_str()),
     };
     page(&console, &visitor, &change, Some(&form), more)
+}
+
+/// Whom a change would hurt. A review that fails must not keep an operator from mending a fault.
+pub(crate) async fn warnings(cluster: &Cluster, plan: &Plan) -> Vec<String> {
+    match cluster.review(plan).await {
+        Ok(stranded) => stranded.warnings(),
+        Err(why) => vec![format!("it is unknown which clients this affects: {why}")],
+    }
 }
 
 pub(crate) async fn make(

@@ -154,8 +154,7 @@ async fn carry_out(
     }
     if step != Step::Confirm {
         cluster.check(&plan).await?;
-        let unknown = |why| vec![format!("it is unknown which clients this affects: {why}")];
-        let warnings = cluster.review(&plan).await.map_or_else(unknown, |stranded| stranded.warnings());
+        let warnings = crate::change::warnings(&cluster, &plan).await;
         return Ok((
             StatusCode::OK,
             context! { stage => "review", changes, warnings, effect => &draft.effect },

@@ -103,11 +103,15 @@ impl Outcomes {
     }
 
     pub(crate) fn count(&self, is_meant: impl Fn(&Errors) -> bool) -> u64 {
-        self.errors.iter().filter(|it| is_meant(it)).map(|it| it.count).fold(0, u64::saturating_add)
+        Errors::sum(&self.errors, is_meant)
     }
 }
 
 impl Errors {
+    pub(crate) fn sum(all: &[Self], is_meant: impl Fn(&Self) -> bool) -> u64 {
+        all.iter().filter(|it| is_meant(it)).map(|it| it.count).fold(0, u64::saturating_add)
+    }
+
     /// Whether they count against their model, and not only against their tenant.
     pub(crate) fn is_about_model(&self) -> bool {
         matches!(self.blame, Blame::Operator | Blame::Unclear) || self.code == code::MODEL_REMOVED

@@ -321,7 +321,7 @@ impl Run {
     }
 
     fn count(&self, is_meant: impl Fn(&Errors) -> bool) -> u64 {
-        self.causes.iter().filter(|it| is_meant(it)).map(|it| it.count).fold(0, u64::saturating_add)
+        Errors::sum(&self.causes, is_meant)
     }
 
     fn is_outage(&self) -> bool {
