@@ -1,8 +1,9 @@
 //! Distributes the current load of all nodes: agents report to a voter, voters exchange what they received, and edges
-//! get all reports each second.
+//! get those that concern them each second.
 //!
 //! The work per second does not depend on how much changes. Reports older than a few seconds are left out.
 
+mod briefings;
 mod peers;
 mod reports;
 
@@ -13,7 +14,9 @@ use crate::fleet::board::Boards;
 use crate::guard::Guard;
 use crate::listener::shutting_down;
 use crate::metrics::Metrics;
+use briefings::Bulletin;
 use futures_util::stream::{self, BoxStream, StreamExt};
+use planner::Briefings;
 use proto::signal::NodeReport;
 use proto::v1;
 use reports::Reports;
@@ -36,8 +39,9 @@ struct Shared {
     boards: Arc<Boards>,
     /// Reports that this voter received from agents, for the other voters.
     own: watch::Sender<Arc<v1::Picture>>,
-    /// Reports of all nodes, for edges.
+    /// Reports of all nodes, for operators and older edges.
     all: watch::Sender<Arc<v1::Picture>>,
+    bulletin: watch::Sender<Arc<Bulletin>>,
     guard: Guard,
     metrics: Arc<Metrics>,
     stop: CancellationToken,
@@ -50,10 +54,8 @@ impl Signal {
         metrics: Arc<Metrics>,
         stop: CancellationToken,
     ) -> Self {
-        let (own, all) = (watch::Sender::default(), watch::Sender::default());
-        Self {
-            shared: Arc::new(Shared { reports: Reports::default(), boards, own, all, guard, metrics, stop }),
-        }
+        let (reports, own, all, bulletin) = Default::default();
+        Self { shared: Arc::new(Shared { reports, boards, own, all, bulletin, guard, metrics, stop }) }
     }
 
     pub(crate) fn service(&self) -> v1::signal_server::SignalServer<Self> {
@@ -67,8 +69,8 @@ impl Signal {
 
     /// Publishes the reports each second, until `stop`.
     pub(crate) async fn publish(self) {
-        let Shared { reports, boards, own, all, metrics, stop, .. } = &*self.shared;
-        let mut second = tokio::time::interval(SNAPSHOT_EVERY);
+        let Shared { reports, boards, own, all, bulletin, metrics, stop, .. } = &*self.shared;
+        let (mut second, started) = (tokio::time::interval(SNAPSHOT_EVERY), Instant::now());
         second.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while stop.run_until_cancelled(second.tick()).await.is_some() {
             let now = Instant::now();
@@ -77,22 +79,37 @@ impl Signal {
             if own.receiver_count() > 0 {
                 let (inventories, demands) = (boards.inventories.own(now), boards.demands.own(now));
                 let (reports, traffic) = (reports.own(now), boards.traffic.own(now));
-                own.send_replace(Arc::new(v1::Picture { reports, inventories, demands, traffic }));
+                own.send_replace(Arc::new(v1::Picture {
+                    reports,
+                    inventories,
+                    demands,
+                    traffic,
+                    ..Default::default()
+                }));
             }
             if all.receiver_count() > 0 {
                 all.send_replace(Arc::new(v1::Picture { reports: reports.all(now), ..Default::default() }));
+            }
+            if bulletin.receiver_count() > 0 {
+                let briefings = Briefings::new(boards.demands.with_ages(now));
+                bulletin.send_replace(Arc::new(Bulletin::new(
+                    reports.all(now),
+                    briefings,
+                    now > started + HEARD_ALL_IN,
+                )));
             }
         }
     }
 
     /// Streams the newest reports each second; if the client is slow, it misses some.
-    fn stream(
+    fn stream<T: Send + Sync + 'static>(
         &self,
-        source: &watch::Sender<Arc<v1::Picture>>,
+        source: &watch::Sender<Arc<T>>,
+        picture: impl Fn(&T) -> v1::Picture + Send + 'static,
     ) -> BoxStream<'static, Result<v1::Picture, Status>> {
-        let state = Some((source.subscribe(), self.shared.stop.clone()));
+        let state = Some((source.subscribe(), self.shared.stop.clone(), picture));
         stream::unfold(state, async |state| {
-            let (mut snapshots, stop) = state?;
+            let (mut snapshots, stop, picture) = state?;
             let changed = tokio::select! {
                 () = stop.cancelled() => false,
                 changed = snapshots.changed() => changed.is_ok(),
@@ -100,8 +117,8 @@ impl Signal {
             if !changed {
                 return Some((Err(shutting_down()), None));
             }
-            let snapshot = snapshots.borrow_and_update().as_ref().clone();
-            Some((Ok(snapshot), Some((snapshots, stop))))
+            let snapshot = snapshots.borrow_and_update().clone();
+            Some((Ok(picture(&snapshot)), Some((snapshots, stop, picture))))
         })
         .boxed()
     }
@@ -145,20 +162,26 @@ impl v1::signal_server::Signal for Signal {
 
     async fn pictures(
         &self,
-        _request: Request<v1::PicturesRequest>,
+        request: Request<v1::PicturesRequest>,
     ) -> Result<Response<Self::PicturesStream>, Status> {
-        Ok(Response::new(self.stream(&self.shared.all)))
+        if !request.get_ref().wants_briefing {
+            return Ok(Response::new(self.stream(&self.shared.all, Clone::clone)));
+        }
+        let edge = caller(&request)?.host();
+        Ok(Response::new(self.stream(&self.shared.bulletin, move |bulletin| bulletin.for_edge(&edge))))
     }
 
     async fn heard(
         &self,
         _request: Request<v1::PicturesRequest>,
     ) -> Result<Response<Self::HeardStream>, Status> {
-        Ok(Response::new(self.stream(&self.shared.own)))
+        Ok(Response::new(self.stream(&self.shared.own, Clone::clone)))
     }
 }
 
 const SNAPSHOT_EVERY: Duration = Duration::from_secs(1);
+/// A second for edges to report, and one for other voters to pass that on.
+const HEARD_ALL_IN: Duration = Duration::from_secs(2);
 /// Agents report each second. After this silence, the agent or its host is considered gone.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// Enough for a node with the largest number of versions.

@@ -378,7 +378,11 @@ impl<'a> Attempts<'a> {
                 purpose,
                 self.round.family(),
             );
-            let mut choice = route(&table, &mut health, &edge.region, request, now, fastrand::u64(..))?;
+            let choice = route(&table, &mut health, &edge.region, request, now, fastrand::u64(..));
+            if health.has_watch_changed() {
+                edge.watch_changed.notify_one();
+            }
+            let mut choice = choice?;
             if !table.nodes.contains_key(&choice.node) {
                 let tried: Vec<_> = tried.iter().cloned().chain([choice.node]).collect();
                 let request = RouteRequest { tried: &tried, ..request };

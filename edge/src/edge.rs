@@ -34,13 +34,13 @@ use parking_lot::{Mutex, MutexGuard};
 use rollout::tally::Tally;
 use routing::fatal::Quarantine;
 use routing::{Budgets, Health, NodeHealth, RoutingTable};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore};
 use tokio_util::sync::CancellationToken;
-use types::{LoadFrame, ModelVersion, NodeKey, RegionName, ServerStatus};
+use types::{LoadFrame, ModelName, ModelVersion, NodeKey, RegionName, ServerStatus};
 
 /// What all requests of one edge share.
 pub(crate) struct Edge {
@@ -52,7 +52,8 @@ pub(crate) struct Edge {
     pub(crate) estimates: Estimates,
     /// `None` until the first one has been loaded.
     pub(crate) routing_table: ArcSwapOption<RoutingTable>,
-    pub(crate) table_changed: Notify,
+    /// Notified when routing wants other nodes probed.
+    pub(crate) watch_changed: Notify,
     /// Notified when a node goes down or comes back.
     pub(crate) node_changed: Notify,
     /// Why the last update of each interest was rejected. The entry goes when a later update is accepted.
@@ -89,6 +90,8 @@ pub(crate) struct Edge {
     pub(crate) is_cutting_off: AtomicBool,
     /// It knows that its certificate was revoked, and so will never learn of a revoked key.
     pub(crate) is_revoked: AtomicBool,
+    /// The models whose golden prompts this edge asks, and that have clients at others.
+    pub(crate) in_demand: Mutex<BTreeSet<ModelName>>,
     /// Why agents do not respond to probes.
     pub(crate) unreachable: Mutex<BTreeMap<NodeKey, String>>,
     /// How long the client of a stream may wait before it is sent a comment.
@@ -115,10 +118,10 @@ impl Edge {
             quotas: Arc::new(Quotas::open(config.data.join(SHARE), store)),
             estimates: Estimates::default(),
             routing_table: ArcSwapOption::empty(),
-            table_changed: Notify::new(),
+            watch_changed: Notify::new(),
             node_changed: Notify::new(),
             refusals: Mutex::default(),
-            health: Mutex::new(Health::new(random::seed())),
+            health: Mutex::new(Health::new(identity.current().name().host(), random::seed())),
             servers: Servers::default(),
             budgets: Mutex::default(),
             quarantine: Mutex::default(),
@@ -148,6 +151,7 @@ impl Edge {
             leaving: CancellationToken::new(),
             is_cutting_off: false.into(),
             is_revoked: identity.current().is_revoked().into(),
+            in_demand: Mutex::default(),
             unreachable: Mutex::default(),
             keep_alive: config.keep_alive,
             cors_origins: config.cors_origins.clone(),
@@ -183,7 +187,7 @@ impl Edge {
             self.routing_table.store(Some(table.clone()));
         }
         self.unreachable.lock().retain(|node, _| table.nodes.contains_key(node));
-        self.table_changed.notify_one();
+        self.watch_changed.notify_one();
     }
 
     /// Never returns.
@@ -209,7 +213,22 @@ impl Edge {
     }
 
     pub(crate) fn server_statuses(&self) -> Vec<ServerStatus> {
-        self.servers.all().keys().filter_map(|key| self.server_status(key)).collect()
+        let (servers, now) = (self.servers.all(), self.clock.now());
+        // What this edge has learned about a server is known to no other.
+        let has_lessons = |key: &NodeKey| {
+            servers
+                .get(key)
+                .and_then(|server| server.run())
+                .is_some_and(|run| !run.lessons.list(now).is_empty())
+        };
+        let (mut keys, watched) = {
+            let health = self.health();
+            (health.to_report(now), Vec::from_iter(health.watched().map(|node| node.key().clone())))
+        };
+        let taught =
+            Vec::from_iter(watched.into_iter().filter(|key| has_lessons(key) && !keys.contains(key)));
+        keys.extend(taught);
+        keys.iter().filter_map(|key| self.server_status(key)).collect()
     }
 
     pub(crate) fn server_status(&self, key: &NodeKey) -> Option<ServerStatus> {

@@ -8,6 +8,7 @@ use crate::servers::Server;
 use proto::{json, v1};
 use routing::RoutingTable;
 use std::sync::Arc;
+use types::briefing::Shared;
 use types::fleet::{Demand, ServerView, Verdict};
 use types::{Condition, NodeKey, ServerStatus};
 
@@ -29,25 +30,33 @@ pub(crate) fn next(
 /// responses to golden prompts and evaluations, so this also starts those that are due.
 fn demand(edge: &Arc<Edge>, golden: &Arc<Schedule>, evaluations: &Evaluations) -> Option<Demand> {
     let (table, servers, uptime) = (edge.routing_table.load_full()?, edge.servers.all(), edge.clock.uptime());
-    let is_partial = servers.len() > SERVERS_MAX;
-    let is_of_interest = |view: &ServerView| match view.verdict {
-        Some(verdict) => {
-            !is_partial || view.node.region == edge.region || view.in_flight > 0 || verdict.is_bad()
-        }
-        None => view.in_flight > 0,
+    let (keys, is_partial, loads, dark) = {
+        let (mut health, now) = (edge.health(), edge.clock.now());
+        let table = edge.routing_table().ok()?;
+        let dark = health.dark_regions().cloned().collect();
+        (health.to_report(now), health.is_report_partial(), health.home_loads(&table, now), dark)
     };
-    let views = table.nodes.keys().filter_map(|key| view(edge, &table, key, servers.get(key)));
+    // The planner needs to know who has not found fault with an agent, unless that goes without saying.
+    let is_of_interest = |view: &ServerView| {
+        view.verdict.is_some() || view.in_flight > 0 || is_partial && view.node.region != edge.region
+    };
+    let views = keys.iter().filter_map(|key| view(edge, &table, key, servers.get(key)));
+    let readings = keys.iter().filter_map(|key| {
+        let facts = servers.get(key)?.facts();
+        Some((key.clone(), facts.gauges.to_reading(facts.read_at?.elapsed())?))
+    });
     let flows = edge.flows.report(uptime);
-    golden.ask_due(edge, &table, &flows);
+    let asks = golden.ask_due(edge, &table, &flows);
+    let shared = Some(Shared { loads, readings: readings.collect(), dark, asks });
     let is_active = |model: &_, started| {
         let rollout = table.traffic.get(model).and_then(|traffic| traffic.rollout.as_ref());
         rollout.is_some_and(|rollout| rollout.started_unix_ms == started)
     };
     let (servers, evaluations) = (views.filter(is_of_interest).collect(), evaluations.follow(edge, &table));
     let evidence = edge.tally.lock().report(is_active, edge.clock.now());
-    let unreachable = Some(edge.unreachable.lock().keys().take(SERVERS_MAX).cloned().collect());
+    let unreachable = Some(edge.unreachable.lock().keys().take(UNREACHABLE_MAX).cloned().collect());
     let (boot, uptime_ms) = (edge.flows.boot, uptime.as_millis() as u64);
-    Some(Demand { boot, uptime_ms, flows, servers, is_partial, unreachable, evidence, evaluations })
+    Some(Demand { boot, uptime_ms, flows, servers, is_partial, unreachable, evidence, evaluations, shared })
 }
 
 fn view(
@@ -59,7 +68,7 @@ fn view(
     let queued = server.and_then(|server| server.facts().gauges.waiting);
     let (health, now) = (edge.health(), edge.clock.now());
     let node = health.node(key)?;
-    let is_serving = node.serves_any(now);
+    let is_serving = node.serves_any(now) || node.is_vouched_for();
     let verdict = server.map(|_| if is_serving { node.proof.verdict(now) } else { Verdict::Unproven });
     // An agent says itself why its replica does not serve.
     let is_pod = table.nodes.get(key).is_some_and(|node| node.is_planned && node.via.is_none());
@@ -73,6 +82,7 @@ fn view(
         in_flight: node.in_flight,
         queued,
         verdict,
+        is_remembered: node.is_vouched_for(),
     })
 }
 
@@ -81,7 +91,7 @@ fn problem(status: ServerStatus) -> Option<String> {
     if status.state == Condition::Failing { Some(status.detail) } else { status.problem() }
 }
 
-/// With more servers, an edge reports only those in its region, those that it uses, and those that fail.
-const SERVERS_MAX: usize = 1_000;
+/// All agents of a very large region.
+const UNREACHABLE_MAX: usize = 10_000;
 /// Half of what voters accept.
 const TRAFFIC_BYTES_MAX: usize = 1 << 20;

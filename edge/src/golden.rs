@@ -3,12 +3,13 @@
 
 use crate::Edge;
 use crate::own_request::{Reply, Target};
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use rollout::cases::{Expect, TOKENS_MAX};
 use rollout::vectors;
 use routing::RoutingTable;
 use serde_json::json;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use types::fleet::Flow;
@@ -19,26 +20,37 @@ use types::{ModelName, UnixMs};
 pub(crate) struct Schedule(Mutex<HashMap<ModelName, Due>>);
 
 struct Due {
-    /// The rollout and its stage at the last round.
-    asked: (UnixMs, u32),
+    /// The rollout and its stage at the last round, and whether this edge was to ask its prompts.
+    asked: (UnixMs, u32, bool),
     /// `None` while a round runs.
     at: Option<Instant>,
     /// The last round could not ask the new version, or has found a miss.
     is_urgent: bool,
+    has_missed: bool,
     /// The last round was to compare vectors too.
     had_vectors: bool,
 }
 
 impl Schedule {
-    pub(crate) fn ask_due(self: &Arc<Self>, edge: &Arc<Edge>, table: &RoutingTable, flows: &[Flow]) {
-        let (mut all, now) = (self.0.lock(), Instant::now());
+    /// Returns the models whose prompts this edge asks.
+    pub(crate) fn ask_due(
+        self: &Arc<Self>,
+        edge: &Arc<Edge>,
+        table: &RoutingTable,
+        flows: &[Flow],
+    ) -> BTreeSet<ModelName> {
+        let (mut all, now, mut models) = (self.0.lock(), Instant::now(), BTreeSet::new());
         all.retain(|model, due| {
             due.at.is_none() || table.traffic.get(model).is_some_and(|it| it.rollout.is_some())
         });
         for rollout in table.traffic.values().filter_map(|traffic| traffic.rollout.clone()) {
-            let asked = (rollout.started_unix_ms, rollout.stage);
+            let is_asker = |region| edge.health().is_on_duty_for(region, rollout.started_unix_ms.0, ASKERS);
+            let asks = rollout.step().is_some_and(|(region, _)| is_asker(region));
+            let asked = (rollout.started_unix_ms, rollout.stage, asks);
             // Otherwise the prompts would keep a model without clients from scaling to zero.
-            let has_clients = flows.iter().any(|it| it.model == rollout.model && it.idle_ms < CLIENTS_MS);
+            let has_clients = flows.iter().any(|it| it.model == rollout.model && it.idle_ms < CLIENTS_MS)
+                || edge.in_demand.lock().contains(&rollout.model);
+            models.extend(asks.then(|| rollout.model.clone()));
             let is_wanted =
                 has_clients || rollout.percents.is_empty() || !table.scaled.contains_key(&rollout.model);
             if edge.servers.has_embedded(&rollout.model) {
@@ -52,26 +64,36 @@ impl Schedule {
                 })
             };
             if all.get(&rollout.model).is_none_or(is_due) {
+                // A region may have a single edge, and the judge needs a dozen misses.
+                let rounds =
+                    if all.get(&rollout.model).is_some_and(|due| due.has_missed) { ASKERS } else { 1 };
                 let had_vectors = wants_vectors;
-                all.insert(rollout.model.clone(), Due { asked, at: None, is_urgent: false, had_vectors });
+                all.insert(
+                    rollout.model.clone(),
+                    Due { asked, at: None, is_urgent: false, has_missed: false, had_vectors },
+                );
                 let (schedule, edge) = (self.clone(), edge.clone());
                 tokio::spawn(async move {
-                    let pause = round(&edge, &rollout).await.unwrap_or_default();
+                    let pauses = join_all((0..rounds).map(|_| round(&edge, &rollout, asks))).await;
+                    let has_missed = pauses.contains(&Some(Duration::ZERO));
+                    let pause = pauses.into_iter().min().flatten().unwrap_or_default();
                     let due = Due {
                         asked,
                         at: Some(Instant::now() + pause),
                         is_urgent: pause.is_zero(),
+                        has_missed,
                         had_vectors,
                     };
                     schedule.0.lock().insert(rollout.model.clone(), due);
                 });
             }
         }
+        models
     }
 }
 
 /// Returns the pause before the next; `None` if the new version cannot be asked yet.
-async fn round(edge: &Arc<Edge>, rollout: &Rollout) -> Option<Duration> {
+async fn round(edge: &Arc<Edge>, rollout: &Rollout, asks: bool) -> Option<Duration> {
     let step = rollout.step().map(|(region, _)| region);
     let own = &rollout.settings.golden;
     // Even without any, the new version has to complete a response before a client gets one.
@@ -82,6 +104,10 @@ async fn round(edge: &Arc<Edge>, rollout: &Rollout) -> Option<Duration> {
         edge.tally.lock().vectors(rollout, step.or(rollout.regions.last())?, agree);
     }
     let region = step?;
+    if !asks {
+        // Only the vectors may be left to compare.
+        return (!edge.tally.lock().wants_vectors(rollout)).then_some(EVERY);
+    }
     let mut missed = Vec::new();
     for golden in if own.is_empty() { &hello[..] } else { own } {
         let by_new = is_missed(&new, &rollout.model, golden).await?;
@@ -89,11 +115,7 @@ async fn round(edge: &Arc<Edge>, rollout: &Rollout) -> Option<Duration> {
         missed.push([is_missed(&old, &rollout.model, golden).await.unwrap_or(by_new), by_new]);
     }
     edge.tally.lock().golden(rollout, region, &missed, fastrand::u64(..));
-    Some(match missed.contains(&[false, true]) {
-        true => Duration::ZERO,
-        false if *region == edge.region => EVERY,
-        false => EVERY_FROM_AFAR,
-    })
+    Some(if missed.contains(&[false, true]) { Duration::ZERO } else { EVERY })
 }
 
 /// `None` if no replica was there to ask.
@@ -132,6 +154,6 @@ async fn agree_on(request: String, old: &Target<'_>, new: &Target<'_>) -> Option
 }
 
 const EVERY: Duration = Duration::from_secs(30);
-/// Edges elsewhere ask too, because a region need not have one.
-const EVERY_FROM_AFAR: Duration = Duration::from_secs(300);
+/// Edges of the step's region. A thousand would send one canary 32,000 requests.
+const ASKERS: usize = 3;
 const CLIENTS_MS: u64 = 30_000;

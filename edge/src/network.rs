@@ -23,6 +23,7 @@ pub(crate) mod admin_port;
 mod agents;
 pub(crate) mod balancers;
 pub(crate) mod client;
+mod dialled;
 mod head;
 mod http1;
 mod http2;

@@ -2,6 +2,7 @@
 
 use crate::network::client::{Client, ClientGone};
 use crate::{Edge, intent};
+use routing::NodeHealth;
 use time::OffsetDateTime;
 use types::admin::dns::Readiness;
 
@@ -37,8 +38,10 @@ impl Edge {
     }
 
     fn reaches_a_node(&self) -> bool {
-        let table = self.routing_table.load_full();
-        let mut nodes = table.iter().flat_map(|it| it.nodes.keys());
-        nodes.any(|key| self.health().node(key).is_some_and(|it| !it.is_down()))
+        let health = self.health();
+        // A search through a dead region always has nodes that it has yet to hear from.
+        let has_dead = || health.watched().any(NodeHealth::is_down);
+        health.watched().any(|it| !it.is_down() && !it.is_unseen())
+            || health.watched().next().is_some() && !has_dead()
     }
 }

@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use stock::dialect::{Lesson, Lessons, Pinned};
 use stock::{Gauges, Listing, SelfTest};
 use tokio::sync::Semaphore;
+use types::briefing::Reading;
 use types::intent::{NodeKind, OpenAiServer};
 use types::{Condition, Engine, ModelName, ModelVersion, Monotonic, NodeKey, ServerKey, ServerStatus};
 
@@ -48,6 +49,14 @@ pub(crate) struct Facts {
     /// `None` until a probe was answered.
     pub(crate) run: Option<Arc<Run>>,
     pub(crate) gauges: Gauges,
+    /// The last ones that said anything. The server may have gone unwatched since.
+    pub(crate) last_read: Gauges,
+    /// When this edge has read them itself, if other edges can use them.
+    pub(crate) read_at: Option<Instant>,
+    /// The latest reading of another edge, and when it arrived.
+    pub(crate) relayed: Option<(Reading, Instant)>,
+    /// The number that its agent had for its list of models when this edge last read that.
+    pub(crate) listing_number: Option<u64>,
     /// `None` until the server was asked.
     pub(crate) is_ollama: Option<bool>,
     /// What the last readable metrics said.
@@ -171,9 +180,14 @@ impl Server {
         }
     }
 
-    /// Whether a response has advanced since the last call, or may have done so unseen.
-    pub(crate) fn take_output(&self) -> bool {
-        self.has_output.swap(false, Relaxed) || self.pausing.load(Relaxed) > 0
+    /// Like [`Self::take_output`], but the next call sees it too.
+    pub(crate) fn has_output(&self) -> bool {
+        self.has_output.load(Relaxed)
+    }
+
+    /// Whether a response has advanced since the last call, or may have done so without `gauges` to show it.
+    pub(crate) fn take_output(&self, gauges: &Gauges) -> bool {
+        self.has_output.swap(false, Relaxed) || gauges.running.is_none() && self.pausing.load(Relaxed) > 0
     }
 
     /// `None` if its metrics show whether it works.
@@ -293,6 +307,7 @@ impl Facts {
         // After a fault, another process may answer.
         if self.probe_fault.take().is_some() {
             (self.run, self.request_fault, self.dead_since, self.is_ollama) = Default::default();
+            self.last_read = Gauges::default();
         }
         listing.is_ollama |= self.is_ollama == Some(true);
         let run = match self.run.take() {

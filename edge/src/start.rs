@@ -28,10 +28,11 @@ use proto::signal::NodeReport;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use types::briefing::Briefing;
 
 /// Returns once the edge accepts requests.
 pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> Result<Running, StartError> {
@@ -237,16 +238,29 @@ async fn until_ready(edge: &Edge, shutdown: &CancellationToken) -> Result<(), Ha
     }
 }
 
-/// Receives the load of all nodes, which agents report to the control plane once a second.
+/// Receives what agents and other edges report to the control plane once a second.
 async fn receive_reports(edge: Arc<Edge>, dialer: Dialer, voters: VoterList, stop: CancellationToken) {
-    let take = |reports: Vec<NodeReport>| {
+    let take = |reports: Vec<NodeReport>, briefing: Briefing| {
         let now = edge.clock.now();
         for report in reports {
             // The lock is taken for each report, so that no request waits for the reports of thousands of nodes.
             edge.health().reported(&report.node, &report.loads, report.age, now);
         }
+        {
+            // The table only changes under this lock.
+            let mut health = edge.health();
+            health.briefed(&briefing, &edge.routing_table().unwrap_or_default(), now);
+        }
+        *edge.in_demand.lock() = briefing.in_demand;
+        let servers = edge.servers.all();
+        for (key, reading) in briefing.readings {
+            servers
+                .get(&key)
+                .into_iter()
+                .for_each(|it| it.facts().relayed = Some((reading.clone(), Instant::now())));
+        }
     };
-    client::signal::reports(dialer, voters, take, stop).await;
+    client::signal::briefings(dialer, voters, take, stop).await;
 }
 
 const READY_PAUSE: Duration = Duration::from_millis(20);

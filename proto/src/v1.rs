@@ -2088,6 +2088,9 @@ pub struct Picture {
     /// Here `json` is a telemetry::report::Report.
     #[prost(message, repeated, tag = "4")]
     pub traffic: ::prost::alloc::vec::Vec<FleetReport>,
+    /// A types::briefing::Briefing as JSON, for an edge that has asked for one.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub briefing: ::prost::bytes::Bytes,
 }
 /// A types::fleet::Inventory of an agent, or a types::fleet::Demand of an edge.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2119,7 +2122,11 @@ pub struct ShowFleetReply {
     pub json: ::prost::bytes::Bytes,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PicturesRequest {}
+pub struct PicturesRequest {
+    /// From an edge: it wants a briefing, and no reports of the large regions that it is not in.
+    #[prost(bool, tag = "1")]
+    pub wants_briefing: bool,
+}
 /// A server without an agent, as one edge sees it. Numbers are absent if the server does not report them.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ServerStatus {

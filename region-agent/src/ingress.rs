@@ -111,7 +111,10 @@ async fn answer(node: &Arc<Node>, request: Request<Incoming>) -> IngressResponse
                 None => Refusal::NoSuchPath.to_response().map(Either::Left),
             }
         }
-        (&Method::GET, load::PATH) => Response::new(Either::Left(Full::from(loads(node)))),
+        (&Method::GET, load::PATH) => Response::new(Either::Left(Full::from(loads(
+            node,
+            request.headers().contains_key(header::SERVERS),
+        )))),
         (_, header::RESUME_PATH) => refuse(node, Kind::Resume, &Refusal::WrongMethod),
         (_, path) if path == load::PATH || is_served(path) => refuse(node, Kind::New, &Refusal::WrongMethod),
         _ => refuse(node, Kind::New, &Refusal::NoSuchPath),
@@ -128,11 +131,14 @@ fn is_served(path: &str) -> bool {
     matches!(path, CHAT | COMPLETIONS | header::RESUME_PATH) || openai::pass_through::path(path).is_some()
 }
 
-/// One line for each version that runs here.
-fn loads(node: &Node) -> String {
+/// One line for each version that runs here. Older edges limit its length, and do not ask for the servers.
+fn loads(node: &Node, with_servers: bool) -> String {
     let mut text = String::new();
     for (version, load) in node.loads() {
         writeln!(text, "{version} {load}").expect("writing to memory does not fail");
+    }
+    if with_servers {
+        text += &format!("{} {}\n", header::SERVERS, proto::json::text(&node.servers.for_edges()));
     }
     text
 }
@@ -141,9 +147,9 @@ const CHAT: &str = "/v1/chat/completions";
 const COMPLETIONS: &str = "/v1/completions";
 
 const BOUNDS: Bounds = Bounds {
-    // One for each thread of every edge in a large fleet, 16 at most, and twice that while one edge takes over from
-    // another or certificates change.
-    connections: 4096,
+    // If all of a thousand edges send to this node, one for each of their 16 threads, and twice that while one edge
+    // takes over from another or certificates change.
+    connections: 32_768,
     // A handshake costs a millisecond of one core and some tens of kilobytes.
     handshakes: 256,
     handshakes_per_host: 64,

@@ -21,7 +21,7 @@ impl Edge {
     pub(crate) fn new(region: usize, model: &ModelName) -> Self {
         Self {
             key: name(&format!("{}/edge", REGIONS[region].0)),
-            health: Health::new(region as u64),
+            health: Health::default(),
             held: VecDeque::new(),
             flow: fleet_model::flow(model.clone(), None, Priority::Standard),
             open_at_ms: 0,

@@ -38,10 +38,12 @@ impl Options {
     pub fn run(self) -> anyhow::Result<ExitCode> {
         let (drills, mut reports) = (files::find(&self.drills)?, Vec::new());
         self.results.check(&self.drills)?;
+        let mut worst = None;
         for Named { name, drill, .. } in &drills {
             if self.growth && is_possible(drill) {
                 let growth = simulation::growth(name, drill, self.seed);
                 self.results.output.print(&growth, || growth.to_string())?;
+                worst = worst.or((!growth.broken.is_empty()).then_some(Verdict::Failed));
                 continue;
             }
             reports.push(self.explore(name, drill));
@@ -51,7 +53,7 @@ impl Options {
             self.results.save(&reports)?;
             self.results.print_all(&reports)?;
         }
-        Ok(reports.iter().map(|it| it.verdict).max().map_or(0, Verdict::exit_code).into())
+        Ok(reports.iter().map(|it| it.verdict).chain(worst).max().map_or(0, Verdict::exit_code).into())
     }
 
     /// The report of the first seed that fails, or else of the first in which all faults bit.

@@ -21,8 +21,9 @@ pub struct Tally {
 /// What Rhumb's processes have done beside relaying tokens.
 #[derive(Debug, Clone, Default)]
 pub struct Work {
-    pub probes: u64,
-    /// One for each node in what an edge gets from its voter.
+    /// By edge.
+    pub probes: std::collections::BTreeMap<usize, u64>,
+    /// One for each node or pool in what an edge gets from its voter.
     pub reports_delivered: u64,
     pub quota_messages: u64,
     /// How long each of these took on this host. Only with [`crate::Plan::sample`].

@@ -73,6 +73,9 @@ pub(crate) struct World<'p> {
     attempts: Vec<attempts::Attempt>,
     /// The latest of each node.
     reports: Vec<Option<signals::Report>>,
+    briefings: planner::Briefings,
+    /// Edge and node of each probe that is scheduled.
+    probing: BTreeSet<(usize, usize)>,
     signals_stopped: bool,
     limits: Vec<limits::Limit>,
     /// When each process last asked for credit between its ticks, or will.
@@ -82,6 +85,7 @@ pub(crate) struct World<'p> {
 }
 
 struct Edge {
+    key: NodeKey,
     region: usize,
     life: Life,
     /// When its life last changed.
@@ -96,6 +100,8 @@ struct Edge {
     attempts: BTreeSet<(usize, usize)>,
     table: Rc<RoutingTable>,
     health: Health,
+    /// The numbers of the nodes that it probes.
+    watched: BTreeSet<usize>,
     budgets: Budgets,
     credit: limits::Credit,
     /// For each tenant, what it reports to the planner.
@@ -147,7 +153,7 @@ enum Event {
         node: usize,
     },
     Reports(usize),
-    /// An edge gets all reports from its voter.
+    /// An edge tends its watch, and gets reports from its voter.
     Snapshot(usize),
     /// Only if a tenant has a limit.
     Tick(Process),
@@ -190,6 +196,8 @@ impl<'p> World<'p> {
             nodes,
             voters: (0..plan.voters()).map(|at| allocators::Voter::new(plan, at, Duration::ZERO)).collect(),
             attempts: Vec::new(),
+            briefings: Default::default(),
+            probing: BTreeSet::new(),
             signals_stopped: false,
             limits: limits::from_plan(plan),
             urged: BTreeMap::new(),
@@ -209,11 +217,17 @@ impl<'p> World<'p> {
     fn start_edge(&mut self, edge: usize, region: usize) -> Edge {
         let table = self.edges.get(edge).map_or(&self.control.table, |before| &before.table).clone();
         let routes = self.plan.sample.is_none_or(|nth| edge.is_multiple_of(nth));
-        let mut health = Health::new(self.rng.u64(..));
+        let key = NodeKey {
+            region: self.plan.regions[region].name.clone(),
+            node: crate::name(&format!("e{edge}")),
+        };
+        let mut health = Health::new(key.clone(), self.rng.u64(..));
         if routes {
             health.follow(&table);
         }
         Edge {
+            key,
+            watched: self.edges.get(edge).map(|before| before.watched.clone()).unwrap_or_default(),
             region,
             life: Life::Up,
             since: self.now,
@@ -232,9 +246,9 @@ impl<'p> World<'p> {
 
     fn schedule_first_events(&mut self) {
         let mut regular = Vec::from_iter((0..self.nodes.len()).map(Event::Reports));
-        for edge in (0..self.edges.len()).filter(|edge| self.edges[*edge].routes) {
+        for edge in Vec::from_iter((0..self.edges.len()).filter(|edge| self.edges[*edge].routes)) {
             regular.push(Event::Snapshot(edge));
-            regular.extend((0..self.nodes.len()).map(|node| Event::Probes { edge, node }));
+            self.follow_watch(edge, SECOND);
         }
         if !self.limits.is_empty() {
             regular.extend((0..self.edges.len()).map(|edge| Event::Tick(Process::Edge(edge))));
@@ -345,6 +359,7 @@ impl<'p> World<'p> {
             self.scale();
         }
         self.publish();
+        self.brief();
     }
 
     fn clock(&self) -> Monotonic {

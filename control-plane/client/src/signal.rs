@@ -19,6 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use types::ServerStatus;
+use types::briefing::{Briefing, Roster};
 
 /// Sends a report each second to the first voter that accepts it.
 pub async fn report(
@@ -49,19 +50,38 @@ pub async fn reports(
     mut take: impl FnMut(Vec<NodeReport>) + Send,
     stop: CancellationToken,
 ) {
-    let voters = voters.into();
+    pictures(dialer, voters.into(), false, |reports, _| take(reports), stop).await;
+}
+
+/// Receives what an edge needs of them, and its briefing.
+pub async fn briefings(
+    dialer: Dialer,
+    voters: VoterList,
+    take: impl FnMut(Vec<NodeReport>, Briefing) + Send,
+    stop: CancellationToken,
+) {
+    pictures(dialer, voters, true, take, stop).await;
+}
+
+async fn pictures(
+    dialer: Dialer,
+    voters: VoterList,
+    wants_briefing: bool,
+    mut take: impl FnMut(Vec<NodeReport>, Briefing) + Send,
+    stop: CancellationToken,
+) {
     let receiving = async {
         let mut tour = Tour::new(voters);
         let mut link = Link::default();
         while let Some(voter) = tour.voter() {
             let began = Instant::now();
             let mut has_reports = false;
-            let mut receive = |reports| {
+            let mut receive = |reports, briefing| {
                 has_reports = true;
                 link.up("receive", &voter);
-                take(reports);
+                take(reports, briefing);
             };
-            let ended = match reports_from(&dialer, &voter, &mut receive).await {
+            let ended = match reports_from(&dialer, &voter, wants_briefing, &mut receive).await {
                 Ok(()) => Status::unavailable("the voter closed the stream"),
                 Err(status) => status,
             };
@@ -84,7 +104,7 @@ pub async fn report_servers(
     let reporting = async move {
         let mut tour = Tour::new(voters);
         while let Some(voter) = tour.voter() {
-            let (began, mut client) = (Instant::now(), ServersClient::new(dialer.channel(&voter)));
+            let (began, mut client) = (Instant::now(), ServersClient::new(dialer.shared_channel(&voter)));
             loop {
                 let servers = make();
                 let pause = report_interval(servers.len());
@@ -112,7 +132,7 @@ pub async fn report_fleet(
     let reporting = async move {
         let mut tour = Tour::new(voters);
         while let Some(voter) = tour.voter() {
-            let (began, mut client) = (Instant::now(), FleetClient::new(dialer.channel(&voter)));
+            let (began, mut client) = (Instant::now(), FleetClient::new(dialer.shared_channel(&voter)));
             let mut second = interval(REPORT_EVERY);
             second.set_missed_tick_behavior(MissedTickBehavior::Delay);
             let mut has_arrived = false;
@@ -137,7 +157,7 @@ async fn report_to(
     link: &mut Link,
 ) -> Status {
     let (send, sent) = mpsc::channel(1);
-    let mut client = SignalClient::new(dialer.channel(voter));
+    let mut client = SignalClient::new(dialer.shared_channel(voter));
     let mut call = std::pin::pin!(client.report(ReceiverStream::new(sent)));
     let mut second = interval(REPORT_EVERY);
     second.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -168,16 +188,23 @@ async fn report_to(
 async fn reports_from(
     dialer: &Dialer,
     voter: &VoterAddress,
-    take: &mut (impl FnMut(Vec<NodeReport>) + Send),
+    wants_briefing: bool,
+    take: &mut (impl FnMut(Vec<NodeReport>, Briefing) + Send),
 ) -> Result<(), Status> {
     let silent = |_| Status::deadline_exceeded("the voter sent nothing in time");
-    let mut client = SignalClient::new(dialer.channel(voter)).max_decoding_message_size(SNAPSHOT_BYTES_MAX);
-    let response = timeout(SILENCE_MAX, client.pictures(v1::PicturesRequest {}));
+    let mut client =
+        SignalClient::new(dialer.shared_channel(voter)).max_decoding_message_size(SNAPSHOT_BYTES_MAX);
+    let response = timeout(SILENCE_MAX, client.pictures(v1::PicturesRequest { wants_briefing }));
     let mut snapshots = response.await.map_err(silent)??.into_inner();
     while let Some(snapshot) = timeout(SILENCE_MAX, snapshots.message()).await.map_err(silent)?? {
         // One invalid report must not hide all others.
         let reports = snapshot.reports.into_iter().filter_map(|report| NodeReport::try_from(report).ok());
-        take(reports.collect());
+        // An older voter shares out no work, so each edge has to do all of it.
+        let alone = || Briefing { roster: Some(Roster::default()), ..Briefing::default() };
+        take(
+            reports.collect(),
+            proto::json::parse("briefing", &snapshot.briefing).unwrap_or_else(|_| alone()),
+        );
     }
     Ok(())
 }
@@ -208,5 +235,5 @@ const STUCK_MAX: u32 = 3;
 /// A handshake across the world, and time for another voter before the last report expires.
 const FLEET_TIMEOUT: Duration = Duration::from_secs(2);
 const SILENCE_MAX: Duration = Duration::from_secs(4);
-/// Thousands of nodes with several versions each.
-const SNAPSHOT_BYTES_MAX: usize = 16 << 20;
+/// Operators get all nodes, with several versions each.
+const SNAPSHOT_BYTES_MAX: usize = 64 << 20;

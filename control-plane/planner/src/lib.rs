@@ -16,6 +16,7 @@
 //! | [`rollouts`] | the bounds that a rollout sets for each of its versions |
 //! | [`reconcile`] | the replicas to start, drain and put on standby; [`room`] finds their nodes |
 //! | [`explain`], [`headroom`], [`capacity`], [`occupancy`], [`supply`] | what operators and rollouts see |
+//! | [`briefing`] | what each edge gets of the reports of the others |
 //!
 //! All decisions are in the pools, and each change expects the revision that it was made from. So a round can be lost or
 //! repeated, and the next leader continues it. What the planner remembers only improves its estimates: without that, it
@@ -25,6 +26,7 @@
 
 mod allocate;
 mod arrivals;
+mod briefing;
 mod capacity;
 mod census;
 mod demand;
@@ -42,6 +44,7 @@ mod room;
 mod supply;
 mod tracks;
 
+pub use briefing::Briefings;
 pub use capacity::capacity;
 pub use facts::{Facts, Intent};
 pub use occupancy::{Occupancy, occupancy};

@@ -70,10 +70,15 @@ impl<T: DeserializeOwned> Board<T> {
 
     /// Older reports are dropped: what they said is unknown now, and not zero.
     pub(crate) fn fresh(&self, now: Instant) -> BTreeMap<NodeKey, Arc<T>> {
+        self.with_ages(now).into_iter().map(|(host, report, _)| (host, report)).collect()
+    }
+
+    pub(crate) fn with_ages(&self, now: Instant) -> Vec<(NodeKey, Arc<T>, Duration)> {
         let Entries { by_host, bytes } = &mut *self.0.lock();
         let old = by_host.extract_if(.., |_, entry| now.saturating_duration_since(entry.made) > AGE_MAX);
         *bytes -= old.map(|(_, entry)| entry.json.len()).sum::<usize>();
-        by_host.iter().map(|(host, entry)| (host.clone(), entry.report.clone())).collect()
+        let age = |entry: &Entry<T>| now.saturating_duration_since(entry.made);
+        by_host.iter().map(|(host, entry)| (host.clone(), entry.report.clone(), age(entry))).collect()
     }
 
     /// For the other voters.
@@ -89,8 +94,8 @@ impl<T: DeserializeOwned> Board<T> {
 }
 
 const AGE_MAX: Duration = Duration::from_secs(5);
-/// Some 15,000 nodes with eight busy GPUs. All boards and the load of nodes must fit into one message between voters.
-const BYTES_MAX: usize = 24 << 20;
+/// Some 40,000 nodes with eight busy GPUs, or a thousand edges that use 500 servers each. All boards and the load of nodes must fit into one message between voters.
+const BYTES_MAX: usize = 64 << 20;
 
 #[cfg(test)]
 mod tests {

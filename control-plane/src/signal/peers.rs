@@ -49,7 +49,7 @@ async fn follow_peer(voter: &VoterAddress, dialer: &Dialer, signal: &Signal) -> 
 /// Returns why the stream ended.
 async fn receive(client: &mut SignalClient<Channel>, signal: &Signal) -> Result<Infallible, Status> {
     let silent = |_| Status::deadline_exceeded("the voter sent nothing in time");
-    let heard = timeout(SILENCE_MAX, client.heard(v1::PicturesRequest {}));
+    let heard = timeout(SILENCE_MAX, client.heard(v1::PicturesRequest::default()));
     let mut snapshots = heard.await.map_err(silent)??.into_inner();
     while let Some(snapshot) = timeout(SILENCE_MAX, snapshots.message()).await.map_err(silent)?? {
         // An invalid report is left out, as if it had never arrived.
@@ -67,4 +67,4 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 const SETTLED_AFTER: Duration = Duration::from_secs(10);
 const BACKOFF: Backoff = Backoff { first: Duration::from_millis(250), max: Duration::from_secs(5) };
 /// Enough for the largest number of nodes.
-const SNAPSHOT_BYTES_MAX: usize = 96 * 1024 * 1024;
+const SNAPSHOT_BYTES_MAX: usize = 256 * 1024 * 1024;

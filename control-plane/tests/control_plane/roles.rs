@@ -24,7 +24,7 @@ async fn calls(world: &World, name: &Name) -> Vec<(&'static str, Code)> {
         node: name.name.to_string(),
         ..Default::default()
     }]);
-    let nothing = v1::PicturesRequest {};
+    let nothing = v1::PicturesRequest::default();
     let mut vote = Request::new(v1::VoteRequest::default());
     let mut propose = Request::new(v1::ProposeRequest::default());
     for metadata in [vote.metadata_mut(), propose.metadata_mut()] {

@@ -21,7 +21,7 @@ async fn a_report_to_one_voter_reaches_edges_at_every_voter() {
     let mut to_first = SignalClient::new(world.channel(0, &agent));
     let reporting = tokio::spawn(async move { to_first.report(ReceiverStream::new(sent)).await });
     let mut edge = SignalClient::new(world.channel(2, &edge(1)));
-    let mut snapshots = edge.pictures(v1::PicturesRequest {}).await.unwrap().into_inner();
+    let mut snapshots = edge.pictures(v1::PicturesRequest::default()).await.unwrap().into_inner();
     eventually("the report arrives through another voter", async || {
         send.send(report("us-east", "n1")).await.unwrap();
         let snapshot = snapshots.message().await.unwrap().unwrap();

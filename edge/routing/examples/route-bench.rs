@@ -58,7 +58,7 @@ fn request(prefix: &Prefix) -> RouteRequest<'_> {
 fn bench(regions: usize, nodes: usize) {
     let table = table(regions, nodes);
     let now = Monotonic::from_micros(1_000_000);
-    let mut health = Health::new(1);
+    let mut health = Health::default();
     health.follow(&table);
     for (at, key) in table.nodes.keys().enumerate() {
         let frames = [(VERSION, frame(1, at as u32 % 40))];

@@ -83,7 +83,7 @@ impl Capacity {
             // Short requests, and engines that update their metrics rarely, show fewer than there are.
             self.slots = self.slots.max(in_flight);
         }
-        self.others = [self.others[1], running.saturating_add(waiting).saturating_sub(in_flight)];
+        self.others = [self.others[1], seen.others(in_flight)];
         self.missed = 0;
     }
 }

@@ -56,7 +56,7 @@ pub struct Candidate {
 }
 
 /// Explains one attempt. The choice is the same as that of the next [`route`](crate::route()) with the same `random`,
-/// and later decisions are not affected.
+/// and later decisions are only affected by the nodes that it begins to watch.
 pub fn explain(
     table: &RoutingTable,
     health: &mut Health,
@@ -86,7 +86,7 @@ pub fn explain(
     let mut candidates = Vec::new();
     for view in &context.views {
         let first = candidates.len();
-        for member in pools[view.region].reachable(view.at_home) {
+        for member in &pools[view.region].members {
             let Some(node) = health.slot(member.slot) else { continue };
             let veto = vetoes.iter().find(|(key, _)| *key == node.key).map(|(_, veto)| *veto);
             candidates.push(Candidate {
@@ -128,6 +128,7 @@ impl Veto {
         match self {
             Self::Residency => "region not allowed by the tenant's policy",
             Self::Drained => "drained",
+            Self::Unwatched => "not among the nodes of its region that this edge uses",
             Self::NotReady => "no ready replica of this version",
             Self::Draining => "shutting down",
             Self::Full => "at its request limit",

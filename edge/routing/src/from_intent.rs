@@ -174,6 +174,13 @@ impl<'a> Builder<'a> {
                 self.table.models.insert(deployment.model.clone(), row);
                 self.table.placed.extend(placed);
             }
+            for placement in deployment.placements.iter().filter(|it| it.replicas_per_node > 0) {
+                self.table
+                    .per_node
+                    .entry(placement.region.clone())
+                    .or_default()
+                    .push(deployment.model.clone());
+            }
         }
         for (key, node) in &self.table.nodes {
             let NodeKind::OpenAi(server) = &node.kind else { continue };

@@ -12,12 +12,13 @@ use crate::breaker::{Outcome, Permit};
 use crate::engine_queue::Place;
 use crate::index::Index;
 use crate::liveness::Observation;
-use crate::node::{NodeHealth, Pause};
+use crate::node::{NodeHealth, Pause, Sight};
 use crate::pool::Pool;
 use crate::proof::{Proof, Test};
 use crate::request::Cost;
 use crate::signals::{LoadReport, Readiness};
 use crate::table::RoutingTable;
+use crate::watch::Watch;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use types::{LoadFrame, ModelVersion, Monotonic, NodeKey, Priority, RegionName, TenantName};
@@ -27,12 +28,13 @@ use types::{LoadFrame, ModelVersion, Monotonic, NodeKey, Priority, RegionName, T
 pub struct Health {
     /// The index of each node in [`Self::nodes`]. Inside, nodes are addressed by index, not by name.
     slots: BTreeMap<NodeKey, u32>,
-    nodes: Vec<Option<NodeHealth>>,
+    pub(crate) nodes: Vec<Option<NodeHealth>>,
     free: Vec<u32>,
     pub(crate) index: Index,
     /// A request changes its node when it is sent, when its response begins and when it ends. The latest such change
     /// reaches the index only before the next decision or another change.
     unindexed: Option<(u32, Changed, Monotonic)>,
+    pub(crate) watch: Watch,
     pub(crate) affinity: Affinity,
     last_batch_id: BatchId,
     /// Makes this edge's random choices differ from those of other edges.
@@ -56,9 +58,10 @@ pub struct InFlight {
 }
 
 impl Health {
-    /// `salt` differs between edges, so that they connect to different nodes of a remote region.
-    pub fn new(salt: u64) -> Self {
-        Self { salt, ..Self::default() }
+    /// For this `edge`. `salt` differs between edges, so that they choose different nodes of a remote region. The default
+    /// watches every node.
+    pub fn new(edge: NodeKey, salt: u64) -> Self {
+        Self { salt, watch: Watch::new(edge), ..Self::default() }
     }
 
     /// Applies a new routing table. New nodes start as healthy; removed nodes are forgotten once nothing runs there.
@@ -75,8 +78,9 @@ impl Health {
         }
         let mut lists = self.index.list_regions(table);
         for (key, entry) in &table.nodes {
-            let slot = self.slot_of(key);
+            let (slot, host) = (self.slot_of(key), entry.host(key).map(|host| self.slot_of(&host)));
             let Some(node) = self.nodes[slot as usize].as_mut() else { continue };
+            node.host = host;
             if node.kind.as_ref() != Some(&entry.kind) {
                 node.is_new = node.kind.is_none() && !is_first;
                 node.kind = Some(entry.kind.clone());
@@ -87,7 +91,9 @@ impl Health {
             node.serves_only = table.served_by(key);
             (node.region, node.position) = lists.add(&key.region, slot);
         }
-        self.index.listed(lists, table, &self.nodes);
+        let offers = self.sort_out(table);
+        self.index.listed(lists, offers, table, &self.nodes, &Vec::from_iter(self.watch.slots()));
+        self.post_sentinels(table);
     }
 
     pub fn node(&self, key: &NodeKey) -> Option<&NodeHealth> {
@@ -96,7 +102,7 @@ impl Health {
 
     /// The number of nodes that are known to serve some model.
     pub fn nodes_serving(&self, now: Monotonic) -> usize {
-        self.nodes.iter().flatten().filter(|node| node.kind.is_some() && node.serves_any(now)).count()
+        self.watched().filter(|node| node.serves_any(now)).count()
     }
 
     /// Whether a replica of the version is ready in one of these regions, be it full.
@@ -107,6 +113,7 @@ impl Health {
         now: Monotonic,
     ) -> bool {
         self.catch_up(version, now);
+        self.prepare(version, regions, |_| true, |_| false, now);
         self.pools_in(version, regions).any(Pool::is_ready)
     }
 
@@ -136,11 +143,11 @@ impl Health {
     }
 
     /// Prompt tokens per second of all nodes together, from recent load reports. Work that the nodes already have is
-    /// not subtracted. Replicas without a measured rate count like the others of their version.
+    /// not subtracted. Replicas without a measured rate, and those outside of a sample, count like the others of their version.
     pub fn prefill_tokens_per_s(&self, now: Monotonic) -> u64 {
         // For each version: the sum of the rates, the replicas that it stands for, and all replicas.
         let mut sums: BTreeMap<ModelVersion, [u64; 3]> = BTreeMap::new();
-        let alive = self.nodes.iter().flatten().filter(|node| !node.is_down() && node.serves_only.is_none());
+        let alive = self.watched().filter(|node| !node.is_down() && node.serves_only.is_none());
         for (version, signals) in alive.flat_map(|node| &node.versions) {
             let Some(LoadReport { frame, .. }) = signals.own.filter(|own| own.is_fresh(now)) else {
                 continue;
@@ -149,6 +156,10 @@ impl Health {
             *rate += u64::from(frame.prefill_tokens_per_s);
             *measured += u64::from(if frame.prefill_tokens_per_s > 0 { frame.replicas } else { 0 });
             *replicas += u64::from(frame.replicas);
+        }
+        for (version, [.., replicas]) in &mut sums {
+            let usable = self.index.pools(*version).iter().filter(|pool| pool.is_well());
+            *replicas += usable.map(|pool| pool.sample.reserve() as u64).sum::<u64>();
         }
         let whole = |[rate, measured, replicas]: [u64; 3]| rate.saturating_mul(replicas) / measured.max(1);
         sums.into_values().map(whole).fold(0, u64::saturating_add)
@@ -225,9 +236,10 @@ impl Health {
     }
 
     /// Keeps clients away from a replica that has just come up until it is tested, if its region has one that works. They
-    /// would get its rejections as their own fault.
+    /// would get its rejections as their own fault. A sampled one counts as unverified instead.
     pub fn await_test(&mut self, key: &NodeKey, version: ModelVersion, now: Monotonic) {
-        if !self.node(key).is_some_and(|node| node.is_pending && !node.proof.has_worked()) {
+        if !self.node(key).is_some_and(|node| node.is_pending && !node.is_sampled && !node.proof.has_worked())
+        {
             return;
         }
         self.catch_up(version, now);
@@ -376,7 +388,7 @@ impl Health {
             self.refresh(slot, Changed::Node, now);
         }
         if !self.index.knows(version) {
-            self.index.add_version(version, &self.nodes, now);
+            self.index.add_version(version, &self.nodes, &Vec::from_iter(self.watch.slots()), now);
         }
     }
 
@@ -399,7 +411,10 @@ impl Health {
 
     fn change(&mut self, key: &NodeKey, now: Monotonic, change: impl FnOnce(&mut NodeHealth) -> Changed) {
         let Some(slot) = self.find(key) else { return };
-        let Some(node) = self.nodes[slot as usize].as_mut() else { return };
+        // What nobody checks again would stay for good.
+        let Some(node) = self.nodes[slot as usize].as_mut().filter(|it| it.sight != Sight::Unwatched) else {
+            return;
+        };
         let changed = change(node);
         self.index_last_change();
         self.refresh(slot, changed, now);
@@ -431,7 +446,7 @@ impl Health {
         self.unindexed = Some((slot, changed, now));
     }
 
-    fn index_last_change(&mut self) {
+    pub(crate) fn index_last_change(&mut self) {
         if let Some((slot, changed, at)) = self.unindexed.take() {
             self.refresh(slot, changed, at);
         }

@@ -15,6 +15,7 @@
 //!   version on it, [`breaker`] ejects nodes that keep failing, and [`ejection`] limits how many. [`liveness`] finds
 //!   servers that hang, [`proof`] those that fail requests, and [`engine_queue`] the requests that wait at one.
 //! - [`index`] and [`pool`]: sums over nodes, so that a decision does not have to look at each of them.
+//! - [`watch`]: which nodes an edge probes, by [`sample`] and [`duty`]; [`width`] is how many a remote pool needs.
 //! - [`shift`] and [`slow_start`]: how fast traffic moves between regions and returns to recovered nodes.
 //! - [`affinity`]: which node has which conversation cached, in tables of [`recent`] keys.
 //! - [`batch`]: when batch requests wait or make room at a server, whose slots [`capacity`] learns.
@@ -30,6 +31,7 @@ mod batch;
 pub mod breaker;
 pub mod budgets;
 mod capacity;
+mod duty;
 mod ejection;
 mod engine_queue;
 pub mod explain;
@@ -52,6 +54,7 @@ pub mod request;
 mod resume_queue;
 pub mod round;
 pub mod route;
+mod sample;
 mod shift;
 mod signals;
 mod slow_start;
@@ -59,6 +62,8 @@ pub mod table;
 pub mod traffic;
 pub mod version;
 pub mod wake;
+mod watch;
+mod width;
 mod window;
 
 pub use affinity::{Cut, Prefix};

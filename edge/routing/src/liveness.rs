@@ -47,6 +47,16 @@ pub struct Observation {
     pub running: Option<u32>,
     pub waiting: Option<u32>,
     pub kv_free_tokens: Option<u64>,
+    /// If another process has read these numbers: how long ago, and how many of the requests were not this edge's.
+    pub relayed: Option<(Duration, u32)>,
+}
+
+impl Observation {
+    /// The requests of other edges and clients, beside this edge's `in_flight`.
+    pub(crate) fn others(&self, in_flight: u32) -> u32 {
+        let all = self.running.unwrap_or(0).saturating_add(self.waiting.unwrap_or(0));
+        self.relayed.map_or(all.saturating_sub(in_flight), |(_, others)| others)
+    }
 }
 
 impl Liveness {
@@ -92,7 +102,10 @@ impl Liveness {
     pub(crate) fn observe(&mut self, seen: &Observation, in_flight: u32, prompt_tokens: u64, now: Monotonic) {
         self.shows_steps = seen.has_worked.is_some();
         if seen.has_output || seen.has_worked == Some(true) {
-            self.silence = Silence::default();
+            // A relayed reading says nothing about the time since, or a hang would be found that much later.
+            let age = seen.relayed.filter(|_| !seen.has_output && in_flight > 0).map(|(age, _)| age);
+            self.silence =
+                Silence { length: age.unwrap_or_default().min(BACKDATED_MAX), ..Silence::default() };
         }
         let silence = &mut self.silence;
         silence.is_mute = seen.is_probe_late && !seen.has_output;
@@ -114,6 +127,8 @@ impl Liveness {
 
 /// Observations come once a second, so a hang is found after about five.
 const GRACE: Duration = Duration::from_millis(3_900);
+/// Less than the grace, so that only a later reading can show a hang.
+const BACKDATED_MAX: Duration = Duration::from_secs(3);
 /// A large model on one accelerator.
 const PREFILL_MS_PER_TOKEN: u64 = 1;
 const PREFILL_MAX: Duration = Duration::from_secs(120);

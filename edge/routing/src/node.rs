@@ -33,6 +33,17 @@ pub struct NodeHealth {
     pub(crate) kind: Option<NodeKind>,
     /// An operator drains the node or its region.
     pub(crate) drained: bool,
+    /// It is one of many in a remote region, and watched only while it is needed.
+    pub(crate) is_sampled: bool,
+    pub(crate) sight: Sight,
+    /// This edge is one of the two that report it whether they use it or not.
+    pub(crate) is_on_duty: bool,
+    /// What this edge found at its last visit on duty.
+    pub(crate) was_well: bool,
+    /// The routing table has replicas for it to run itself.
+    pub(crate) should_serve: bool,
+    /// The slot of the agent that hosts it.
+    pub(crate) host: Option<u32>,
     /// The index of its region, and its index in the region.
     pub(crate) region: usize,
     pub(crate) position: usize,
@@ -60,7 +71,7 @@ pub struct NodeHealth {
     pub(crate) learned: Option<LearnedSlots>,
     /// Only for replicas of the planner.
     pub(crate) queue: EngineQueue,
-    probes_missed: u32,
+    pub(crate) probes_missed: u32,
     /// Successful probes in a row since it was down; `None` if it is not recovering.
     probes_good: Option<u32>,
     was_up: bool,
@@ -68,6 +79,17 @@ pub struct NodeHealth {
     paused: Vec<Pause>,
     /// When it last listed all versions that it serves. Only then does a missing version mean "not served here".
     load_complete_at: Option<Monotonic>,
+}
+
+/// What an edge can know of a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Sight {
+    Watched,
+    Unwatched,
+    /// It has yet to respond, and is taken to be as well as its neighbours.
+    Presumed,
+    /// It has yet to respond, and its neighbours are not well.
+    Doubted,
 }
 
 /// A time in which a server wants no requests for a version.
@@ -114,6 +136,12 @@ impl NodeHealth {
             hash,
             kind: None,
             drained: false,
+            is_sampled: false,
+            sight: Sight::Watched,
+            is_on_duty: true,
+            was_well: false,
+            should_serve: true,
+            host: None,
             region: 0,
             position: 0,
             serves_only: None,
@@ -138,6 +166,10 @@ impl NodeHealth {
         }
     }
 
+    pub fn key(&self) -> &NodeKey {
+        &self.key
+    }
+
     /// True after three missed probes. One lost packet must not move a continent's traffic.
     pub fn is_down(&self) -> bool {
         self.probes_missed >= PROBES_MISSED_MAX
@@ -148,11 +180,61 @@ impl NodeHealth {
             NodeState::Silent
         } else if !self.breaker.is_closed() || self.hangs() {
             NodeState::Broken
-        } else if self.probes_good.is_some() {
+        } else if self.probes_good.is_some() || self.sight == Sight::Doubted {
             NodeState::Recovering
         } else {
             NodeState::Good
         }
+    }
+
+    /// Whether this edge reads its metrics page even while it has no request there. Two edges do if they share what they read.
+    pub fn is_read_on_duty(&self, is_shared: bool) -> bool {
+        !self.is_sampled && (self.is_on_duty || !is_shared)
+    }
+
+    /// Whether this edge has begun to watch it so lately that it has not responded yet.
+    pub fn is_unseen(&self) -> bool {
+        matches!(self.sight, Sight::Presumed | Sight::Doubted)
+    }
+
+    /// Whether it was well at this edge's last visit, and nothing newer is known.
+    pub fn is_vouched_for(&self) -> bool {
+        self.was_well && self.sight != Sight::Watched && !self.is_down()
+    }
+
+    pub(crate) fn is_unverified(&self) -> bool {
+        self.is_sampled && (self.is_unseen() || !self.proof.has_worked() && self.state() == NodeState::Good)
+    }
+
+    pub(crate) fn is_well(&self) -> bool {
+        let serves = || self.versions.values().any(|it| it.own.is_some_and(|own| own.frame.replicas > 0));
+        self.state() == NodeState::Good && (self.serves_only.is_none() || serves() && self.proof.is_proven())
+    }
+
+    /// Whether it is known to run none but its [`Self::listed_versions`].
+    pub(crate) fn has_listed_versions(&self, now: Monotonic) -> bool {
+        self.serves_only.is_some() || self.load_complete_at.is_some_and(|at| now.since(at) <= LOAD_AGE_MAX)
+    }
+
+    pub(crate) fn listed_versions(&self) -> impl Iterator<Item = ModelVersion> {
+        let reported = self.serves_only.is_none().then(|| self.versions.keys());
+        self.serves_only.iter().flatten().chain(reported.into_iter().flatten()).copied()
+    }
+
+    /// A region grows past the size that is watched whole, or shrinks below it.
+    pub(crate) fn set_sampled(&mut self, is_sampled: bool) {
+        if !is_sampled {
+            self.sight = Sight::Watched;
+        } else if !self.is_sampled && !self.was_up && self.in_flight == 0 {
+            self.unwatch();
+        }
+        self.is_sampled = is_sampled;
+    }
+
+    /// Forgets what only probes can keep true. Its breaker and its proof stay.
+    pub(crate) fn unwatch(&mut self) {
+        (self.sight, self.weights) = (Sight::Unwatched, Vec::new());
+        self.forget_probes();
     }
 
     /// True if a server without an agent has work, but makes no tokens.
@@ -248,16 +330,17 @@ impl NodeHealth {
         self.liveness.observe(seen, self.in_flight, self.in_flight_prefill_tokens, now);
         self.classes.observe(seen, now);
         self.queue.observe(seen, self.in_flight, now);
-        let all = seen.running.unwrap_or(0).saturating_add(seen.waiting.unwrap_or(0));
         self.engine_load = EngineLoad {
-            others: all.saturating_sub(self.in_flight),
+            others: seen.others(self.in_flight),
             slots: seen.running.filter(|_| seen.waiting > Some(0)).map(|running| running.max(1)),
             kv_free_tokens: seen.kv_free_tokens,
         };
     }
 
     pub fn readiness(&self, version: ModelVersion, now: Monotonic) -> Readiness {
-        if self.is_pending || self.serves_only.as_ref().is_some_and(|only| !only.contains(&version)) {
+        if self.is_pending && !self.is_unseen()
+            || self.serves_only.as_ref().is_some_and(|only| !only.contains(&version))
+        {
             return Readiness::NotReady;
         }
         let signals = self.versions.get(&version);
@@ -321,7 +404,7 @@ impl NodeHealth {
     }
 
     /// The smoothed round trip time; zero if it was not measured.
-    pub(crate) fn rtt(&self) -> Duration {
+    pub fn rtt(&self) -> Duration {
         Duration::from_micros(self.rtt_us.unwrap_or(0))
     }
 
@@ -344,7 +427,7 @@ impl NodeHealth {
                 self.breaker.replaced(now);
             }
         }
-        self.probes_missed = 0;
+        (self.probes_missed, self.sight) = (0, Sight::Watched);
         self.was_up = true;
         if let Some(good) = &mut self.probes_good {
             *good += 1;
@@ -431,18 +514,19 @@ impl NodeHealth {
     /// The address has changed. Another process may answer there, so probes, load and failures of the old one no
     /// longer count.
     pub(crate) fn address_changed(&mut self) {
-        self.probes_missed = 0;
-        self.probes_good = None;
-        self.was_up = false;
-        self.rtt_us = None;
-        self.versions.values_mut().for_each(Signals::forget);
-        self.versions.retain(|_, signals| !signals.is_idle());
-        self.load_complete_at = None;
+        self.forget_probes();
         self.paused.clear();
         self.proof = Proof::new(self.is_planned);
-        (self.weights, self.liveness, self.engine_load, self.classes.capacity) = Default::default();
+        (self.rtt_us, self.was_well, self.weights, self.classes.capacity) = Default::default();
         // Time zero lies in the past, so it may be tried at once.
         self.breaker.replaced(Monotonic::default());
+    }
+
+    fn forget_probes(&mut self) {
+        (self.probes_missed, self.probes_good, self.was_up, self.load_complete_at) = Default::default();
+        (self.liveness, self.engine_load) = Default::default();
+        self.versions.values_mut().for_each(Signals::forget);
+        self.versions.retain(|_, signals| !signals.is_idle());
     }
 }
 

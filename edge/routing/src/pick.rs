@@ -55,16 +55,18 @@ impl<'p> Draw<'p> {
 pub(crate) fn pick<'p>(
     pool: &'p Pool,
     usual: &Usual,
-    at_home: bool,
     criteria: &Criteria<'_>,
 ) -> Option<(&'p Member, Prediction, Reason)> {
     let Criteria { recall, shares, .. } = criteria;
     let held =
         recall.holder.filter(|held| held.shared_by.is_none_or(|others| shares.may_join(held.slot, others)));
-    let own_weight = |member: &Member| slow_start::weight(member.slow_since, NODE_RAMP, criteria.now);
+    let own_weight = |member: &Member| match member.is_unverified {
+        true => 1,
+        false => slow_start::weight(member.slow_since, NODE_RAMP, criteria.now),
+    };
     // Nodes that have started together have no older ones to leave their traffic to.
     let most_weight = LazyCell::new(|| {
-        let eligible = pool.reachable(at_home).filter(|member| is_eligible(member, criteria));
+        let eligible = pool.members.iter().filter(|member| is_eligible(member, criteria));
         eligible.map(own_weight).fold(1, u64::max)
     });
     let (mut holder, mut hashed, mut hashed_next) = (None, Draw::NONE, Draw::NONE);
@@ -72,7 +74,7 @@ pub(crate) fn pick<'p>(
     // Nodes that are still warming up and were skipped this time. They are better than none, and one with a free slot is
     // better than a queue.
     let (mut warming, mut warming_free) = (Draw::NONE, Draw::NONE);
-    for member in pool.reachable(at_home) {
+    for member in &pool.members {
         if !is_eligible(member, criteria) {
             continue;
         }
@@ -99,7 +101,7 @@ pub(crate) fn pick<'p>(
         let score = mix(member.hash, criteria.random);
         if weight < WHOLE && mix(score, 3) % WHOLE >= weight {
             warming.offer(member, score);
-            if member.load.outstanding(usual) < member.load.slots {
+            if member.load.outstanding(usual) < member.load.slots || member.is_unverified && member.own == 0 {
                 warming_free.offer(member, score);
             }
             continue;
@@ -184,7 +186,7 @@ pub(crate) fn is_eligible(member: &Member, criteria: &Criteria<'_>) -> bool {
     };
     is_well
         && (member.has_room || !criteria.needs_room)
-        && criteria.family.is_none_or(|family| member.family == Some(family))
+        && criteria.family.is_none_or(|family| member.continues(family))
         && !criteria.tried.contains(&member.slot)
 }
 

@@ -1,16 +1,21 @@
 //! The nodes of one region that can serve one version, with sums over them.
 //!
 //! A decision looks at every region, but must not look at every node for that, so the sums are kept up to date. They
-//! are integers, so that adding and subtracting leaves no rounding error.
+//! are integers, so that adding and subtracting leaves no rounding error. Of a large remote region, only a sample are
+//! members, and the load of the rest is estimated.
 
-use crate::node::NodeState;
+use crate::node::{NodeHealth, NodeState};
 use crate::predict::{Load, Usual, slot_us, slot_us_least};
 use crate::request::Family;
+use crate::sample::{Moves, Sample, Standing};
 use crate::shift::ShiftBudget;
+use crate::signals::LOAD_AGE_MAX;
 use crate::slow_start;
+use crate::width::Width;
+use std::borrow::Cow;
 use std::collections::BTreeSet;
-use std::time::Duration;
 use types::Monotonic;
+use types::briefing::PoolLoad;
 
 #[derive(Debug, Default)]
 pub(crate) struct Pool {
@@ -28,11 +33,12 @@ pub(crate) struct Pool {
     lost_at: Option<Monotonic>,
     pub(crate) returned_at: Option<Monotonic>,
     pub(crate) shift: ShiftBudget,
-    /// The members that a remote edge connects to; empty if they have to be selected again.
-    dialled: Vec<u32>,
-    /// How often their number has doubled, and when that last changed or was needed.
-    doublings: u32,
-    widened_at: Monotonic,
+    pub(crate) sample: Sample,
+    width: Width,
+    /// No watched node of its region responds.
+    is_dark: bool,
+    /// The requests and queued tokens of an average node, as the region's own edges have told them, and when.
+    told: Option<([u64; 2], Monotonic)>,
 }
 
 /// Whether a node belongs to a pool.
@@ -59,14 +65,18 @@ pub(crate) struct Member {
     pub(crate) is_ready: bool,
     /// It has completed a request, if it is a server.
     pub(crate) is_proven: bool,
+    /// This edge has only just begun to watch it.
+    pub(crate) is_unverified: bool,
     /// It may get another batch request.
     pub(crate) has_room: bool,
     pub(crate) slow_since: Option<Monotonic>,
     pub(crate) rtt_us: Option<u64>,
     pub(crate) load: Load,
+    /// This edge's requests there.
+    pub(crate) own: u32,
 }
 
-/// The first five count all members, the rest only healthy ones.
+/// The first six count all members, the rest only healthy ones.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Sums {
     pub(crate) members: u64,
@@ -75,10 +85,12 @@ pub(crate) struct Sums {
     /// Members that have reported a ready replica and answer probes.
     pub(crate) ready: u64,
     pub(crate) proven: u64,
+    own: u64,
     pub(crate) good: u64,
     pub(crate) without_room: u64,
     known: u64,
     known_outstanding: u64,
+    known_own: u64,
     known_queued: u64,
     reported_queued: u64,
     /// This edge's own requests at nodes without a recent load report.
@@ -95,21 +107,21 @@ pub(crate) struct Sums {
 }
 
 impl Pool {
-    pub(crate) fn new(nodes: usize, is_wanted: bool) -> Self {
-        Self { at: vec![None; nodes], is_wanted, ..Self::default() }
+    pub(crate) fn new(is_wanted: bool) -> Self {
+        Self { is_wanted, ..Self::default() }
     }
 
     /// A new pool for a new list of nodes, with the history of this one. `in_use` is false if operators have drained
     /// or removed all its nodes, and `is_wanted` if they no longer want this version there. Neither counts as an
     /// outage.
-    pub(crate) fn relisted(self, nodes: usize, in_use: bool, is_wanted: bool) -> Self {
-        let Self { had_ready, lost_at, returned_at, shift, doublings, widened_at, .. } = self;
+    pub(crate) fn relisted(self, in_use: bool, is_wanted: bool) -> Self {
+        let Self { had_ready, lost_at, returned_at, shift, sample, width, is_dark, told, .. } = self;
         // If the version is no longer wanted, agents may remove it before or after this edge learns of it. Neither is
         // an outage.
         let in_use = in_use && (is_wanted || !self.is_wanted);
         let lost_at = lost_at.filter(|_| in_use);
         let had_ready = had_ready && in_use;
-        Self { had_ready, lost_at, returned_at, shift, doublings, widened_at, ..Self::new(nodes, is_wanted) }
+        Self { had_ready, lost_at, returned_at, shift, sample, width, is_dark, told, ..Self::new(is_wanted) }
     }
 
     /// A pool that was scaled to zero is not lost, and does not recover when it grows again.
@@ -128,7 +140,7 @@ impl Pool {
 
     /// Adds a node, removes it, or updates it.
     pub(crate) fn set(&mut self, position: usize, membership: Membership) {
-        let Some(at) = self.at.get(position).copied() else { return };
+        let at = self.at.get(position).copied().flatten();
         match membership {
             Membership::Full => self.full.insert(position),
             Membership::Member(_) | Membership::Excluded => self.full.remove(&position),
@@ -141,17 +153,13 @@ impl Pool {
             (Some(index), Some(member)) => {
                 let old = std::mem::replace(&mut self.members[index as usize], member);
                 self.sums.count(&old, false);
-                let new = &self.members[index as usize];
-                self.sums.count(new, true);
-                if new.state != old.state {
-                    self.dialled.clear();
-                }
+                self.sums.count(&self.members[index as usize], true);
             }
             (None, Some(member)) => {
                 self.sums.count(&member, true);
+                self.at.resize(self.at.len().max(position + 1), None);
                 self.at[position] = Some(self.members.len() as u32);
                 self.members.push(member);
-                self.dialled.clear();
             }
             (Some(_), None) => self.take_out(position),
             (None, None) => {}
@@ -162,7 +170,6 @@ impl Pool {
         let Some(index) = self.at[position].take() else { return };
         let old = self.members.swap_remove(index as usize);
         self.sums.count(&old, false);
-        self.dialled.clear();
         if let Some(moved) = self.members.get(index as usize) {
             self.at[moved.position as usize] = Some(index);
         }
@@ -186,7 +193,9 @@ impl Pool {
     pub(crate) fn note_loss(&mut self, now: Monotonic) {
         self.note_ready();
         if !self.is_well() {
-            if self.had_ready && self.lost_at.is_none() {
+            // Two dead nodes of hundreds are no outage.
+            let may_go_on = self.sample.has_hope() && !self.is_dark;
+            if self.had_ready && self.lost_at.is_none() && !may_go_on {
                 self.lost_at = Some(now);
             }
         } else if self.is_ready() && self.lost_at.take().is_some() {
@@ -206,47 +215,124 @@ impl Pool {
         slow_start::weight(self.returned_at, slow_start::REGION_RAMP, now)
     }
 
-    /// How many of its nodes a remote edge uses.
-    pub(crate) fn width(&self) -> usize {
-        FAR_NODES_MIN << self.doublings
+    pub(crate) fn note_use(&mut self, now: Monotonic) {
+        self.width.note_use(now);
     }
 
-    /// Notes that a remote edge has found no better node than one with a queue. It uses twice as many from now on,
-    /// unless the others are just as busy.
-    pub(crate) fn queued_at(&mut self, slot: u32, now: Monotonic) {
-        let chosen = self.reachable(false).find(|member| member.slot == slot);
-        let is_busier = chosen.is_some_and(|it| it.load.outstanding > self.sums.mean_outstanding());
-        if is_busier && self.width() < self.members.len() {
-            self.doublings += 1;
-            self.dialled.clear();
-        }
-        self.widened_at = now;
-    }
-
-    /// Selects some nodes of a remote region, different ones for each edge. Thousands of edges with thousands of nodes
-    /// each would be too many connections. A wider selection contains the narrower one, so conversations keep their nodes.
-    pub(crate) fn dial(&mut self, salt: u64, now: Monotonic) {
-        if self.doublings > 0 && now.since(self.widened_at) > WIDTH_KEPT {
-            (self.doublings, self.widened_at) = (self.doublings - 1, now);
-            self.dialled.clear();
-        }
-        if self.dialled.is_empty() && self.members.len() > self.width() {
-            let mut order: Vec<(NodeState, u64, u32)> = (0_u32..)
-                .zip(&self.members)
-                .map(|(index, member)| (member.state, crate::hash::mix(member.hash, salt), index))
-                .collect();
-            // If fewer of them are healthy, the others serve as a last resort.
-            order.select_nth_unstable(self.width());
-            order.truncate(self.width());
-            self.dialled = order.into_iter().map(|(_, _, index)| index).collect();
+    pub(crate) fn set_dark(&mut self, is_dark: bool, now: Monotonic) {
+        if std::mem::replace(&mut self.is_dark, is_dark) != is_dark && !self.sample.chosen().is_empty() {
+            self.note_loss(now);
         }
     }
 
-    /// The nodes that an edge may send to: all in its own region, the selected ones in a remote region.
-    pub(crate) fn reachable(&self, at_home: bool) -> impl Iterator<Item = &Member> {
-        let few = !at_home && !self.dialled.is_empty();
-        let dialled = self.dialled.iter().filter(move |_| few).map(|index| &self.members[*index as usize]);
-        dialled.chain(self.members.iter().filter(move |_| !few))
+    pub(crate) fn told(&mut self, load: &PoolLoad, now: Monotonic) {
+        let mean = [load.outstanding, load.queued_tokens].map(|sum| (sum / load.nodes.max(1)).into());
+        self.told = Some((mean, now));
+    }
+
+    /// The requests and queued tokens of a node outside of the sample. Unless the region's edges tell, it is as busy as the
+    /// sample would be without this edge.
+    fn usual_of_others(&self, now: Monotonic) -> [u64; 2] {
+        let Sums { known, known_outstanding, known_own, reported_queued, .. } = self.sums;
+        let others = known_outstanding.saturating_sub(known_own);
+        let queued = reported_queued.saturating_mul(others) / known_outstanding.max(1);
+        self.fresh_told(now).unwrap_or([others, queued].map(|sum| sum / known.max(1)))
+    }
+
+    fn fresh_told(&self, now: Monotonic) -> Option<[u64; 2]> {
+        self.told.filter(|(_, at)| now.since(*at) <= LOAD_AGE_MAX).map(|(mean, _)| mean)
+    }
+
+    /// The sums as they would be with every node that the sample stands for.
+    #[inline]
+    pub(crate) fn estimate(&self, now: Monotonic) -> Cow<'_, Sums> {
+        let (mut sums, rest) = (Cow::Borrowed(&self.sums), self.sample.reserve() as u64);
+        if rest > 0 && self.sums.good > 0 {
+            let ([outstanding, queued], sums) = (self.usual_of_others(now), sums.to_mut());
+            (sums.members, sums.good, sums.known) =
+                (sums.members + rest, sums.good + rest, sums.known + rest);
+            sums.known_outstanding = sums.known_outstanding.saturating_add(outstanding.saturating_mul(rest));
+            sums.known_queued = sums.known_queued.saturating_add(queued.saturating_mul(rest));
+        }
+        sums
+    }
+
+    pub(crate) fn load_permille(&self, now: Monotonic) -> u64 {
+        let sums = self.estimate(now);
+        sums.load_permille(&sums.usual(0))
+    }
+
+    /// Adds nodes to the sample until it is as wide as this edge's requests need, and one `fits` the next.
+    pub(crate) fn widen(
+        &mut self,
+        nodes: &[Option<NodeHealth>],
+        fits: impl Fn(&Member) -> bool,
+        is_known_bad: impl Fn(u32) -> bool,
+        now: Monotonic,
+    ) -> Moves {
+        if self.sample.chosen().len() + self.sample.reserve() == 0 {
+            return Moves::default();
+        }
+        let ([others, _], Sums { own, good, .. }) = (self.usual_of_others(now), self.sums);
+        let slots = self.sums.usual(0).slots;
+        self.width.fit(own, others, slots, now);
+        // The sample may just be unlucky, unless the region's edges say that the rest is as full.
+        let queues = |member: &Member| member.load.slots > 0 && member.load.outstanding >= member.load.slots;
+        if good > 0
+            && self.members.iter().filter(|it| fits(it)).all(queues)
+            && self.fresh_told(now).is_none_or(|[mean, _]| mean < slots)
+        {
+            self.width.look_further(now);
+        }
+        let lacks_fit = good < own + MISFITS_MAX && !self.members.iter().any(fits);
+        let wanted = self.width.get().max(if lacks_fit { good as usize + 1 } else { 0 });
+        if good as usize >= wanted || self.sample.reserve() == 0 {
+            return Moves::default();
+        }
+        self.with_sample(nodes, |sample, standing| sample.grow(wanted, standing, is_known_bad, now))
+    }
+
+    /// Lets go of the nodes that this edge's requests no longer need.
+    pub(crate) fn narrow(&mut self, nodes: &[Option<NodeHealth>], now: Monotonic) -> Option<Moves> {
+        let has_requests = self.sums.own > 0 || !self.full.is_empty();
+        let reviewed = self.sample.chosen().first().and_then(|_| self.width.review(has_requests, now));
+        // A search finds more than it was after, such as when all replicas of a model start together.
+        let is_after_search =
+            self.sums.good > self.sums.own + self.width.get() as u64 && self.sample.has_settled(now);
+        let wanted = reviewed.or(is_after_search.then(|| self.width.get()))?;
+        if wanted == 0 {
+            // What the edge stops looking at is not lost.
+            (self.had_ready, self.lost_at, self.is_dark) = (false, None, false);
+        }
+        Some(self.with_sample(nodes, |sample, standing| sample.shrink(wanted, standing)))
+    }
+
+    fn with_sample(
+        &mut self,
+        nodes: &[Option<NodeHealth>],
+        change: impl FnOnce(&mut Sample, &dyn Fn(u32) -> Standing) -> Moves,
+    ) -> Moves {
+        let mut sample = std::mem::take(&mut self.sample);
+        let moves = change(&mut sample, &|slot| {
+            let Some(node) = &nodes[slot as usize] else { return Standing::Bad };
+            match self.member(node.position) {
+                Some(member) if member.is_unverified && member.state <= NodeState::Recovering => {
+                    Standing::Unverified
+                }
+                Some(member) if member.state == NodeState::Good => Standing::Good,
+                None if self.full.contains(&node.position) => Standing::Full,
+                _ => Standing::Bad,
+            }
+        });
+        self.sample = sample;
+        moves
+    }
+}
+
+impl Member {
+    /// A server whose weights are not known yet is worth a try, because a resume checks them anyway.
+    pub(crate) fn continues(&self, family: Family) -> bool {
+        self.family.map_or(self.is_unverified && family != Family::Agents, |own| own == family)
     }
 }
 
@@ -256,6 +342,7 @@ impl Sums {
             *total = if add { total.saturating_add(value) } else { total.saturating_sub(value) };
         };
         sum(&mut self.members, 1);
+        sum(&mut self.own, member.own.into());
         sum(&mut self.broken, u64::from(member.state == NodeState::Broken));
         sum(&mut self.servers, u64::from(member.family != Some(Family::Agents)));
         let is_ready = member.is_ready && member.state != NodeState::Silent;
@@ -270,6 +357,7 @@ impl Sums {
         if load.is_known {
             sum(&mut self.known, 1);
             sum(&mut self.known_outstanding, load.outstanding);
+            sum(&mut self.known_own, member.own.into());
             sum(&mut self.known_queued, load.queued_tokens);
             sum(&mut self.reported_queued, load.reported_tokens);
         } else {
@@ -284,6 +372,11 @@ impl Sums {
         sum(&mut self.step_us, load.step_us);
         sum(&mut self.measured, u64::from(member.rtt_us.is_some()));
         sum(&mut self.rtt_us, member.rtt_us.unwrap_or(0));
+    }
+
+    /// The healthy members whose load is known, their requests, and their queued tokens.
+    pub(crate) fn known(&self) -> [u64; 3] {
+        [self.known, self.known_outstanding, self.known_queued]
     }
 
     /// The average healthy member. `rtt_us` is used if no probe has measured the round trip.
@@ -348,10 +441,8 @@ impl Sums {
     }
 }
 
-/// Nodes that one edge uses in a remote region while none of them queues. Eight nodes are enough to choose from, and each edge uses other ones.
-const FAR_NODES_MIN: usize = 8;
-/// The selection is halved after this time without a queue. A step too far costs a few requests a short wait.
-const WIDTH_KEPT: Duration = Duration::from_secs(60);
+/// Requests that fit no node, such as the resume of a stream whose weights are gone, must not widen a sample without end.
+const MISFITS_MAX: u64 = 16;
 /// A mid-size model on one accelerator, until a rate was measured. It only affects how distance and prefill time are
 /// weighed.
 const PREFILL_TOKENS_PER_S: u64 = 4000;

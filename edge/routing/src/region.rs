@@ -29,8 +29,6 @@ pub(crate) struct View {
     pub(crate) weight: u64,
     /// Healthy nodes that this request has not tried.
     pub(crate) good: u64,
-    /// How many nodes this edge uses there, if it is a remote region.
-    width: u64,
     /// Failed attempts of this request there, as far as they count against the region.
     pub(crate) tries: usize,
     /// False if the region has reached its limit for traffic that a nearer region could serve.
@@ -58,28 +56,23 @@ impl View {
         request: &RouteRequest<'_>,
         now: Monotonic,
     ) -> Self {
-        let usual = pool.sums.usual(rtt_us);
-        let capacity = pool.sums.capacity(&usual);
+        let sums = pool.estimate(now);
+        let usual = sums.usual(rtt_us);
+        let capacity = sums.capacity(&usual);
         let prefill_us = prefill_us(request.prompt_tokens, usual.prefill_rate);
         Self {
             region,
             at_home,
             near_us: usual.rtt_us.saturating_add(prefill_us),
-            wait_us: pool.sums.wait_us(&usual),
+            wait_us: sums.wait_us(&usual),
             measured_wait_us: pool.sums.measured_wait_us(),
-            load_permille: pool.sums.load_permille(&usual),
+            load_permille: sums.load_permille(&usual),
             weight: pool.weight(now),
             good: pool.sums.good,
-            width: pool.width() as u64,
             tries: 0,
             may_receive: pool.shift.allows(request.prompt_tokens, capacity, now),
             usual,
         }
-    }
-
-    /// The healthy nodes that the request can go to.
-    pub(crate) fn nodes(&self) -> u64 {
-        if self.at_home { self.good } else { self.good.min(self.width) }
     }
 
     /// The share, in thousandths, of its own requests that it keeps.
@@ -174,7 +167,6 @@ mod tests {
             load_permille: load,
             weight: WHOLE,
             good: 3,
-            width: 8,
             tries: 0,
             may_receive: true,
             usual: Usual { prefill_rate: 1, slots: 1, outstanding: 0, queued_tokens: 0, rtt_us: 0 },

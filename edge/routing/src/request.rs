@@ -147,6 +147,8 @@ pub enum Veto {
     Residency,
     /// An operator drains the node or its region. Requests that already run there continue.
     Drained,
+    /// It is one of many in a remote region, and this edge uses others.
+    Unwatched,
     /// No replica of this version is ready on the node.
     NotReady,
     /// The node reports that it is shutting down and takes no new requests.

@@ -48,15 +48,6 @@ pub fn route(
     {
         pool.shift.moved(request.prompt_tokens, now);
     }
-    // A conversation may wait for the node that has it cached, which says nothing about the others.
-    let Choice { predicted, reason, node, .. } = &decided.choice;
-    if (predicted.slot_us > 0 || predicted.queue_us > FAR_QUEUE_US_MAX)
-        && *reason != Reason::Affinity
-        && node.region != *here
-        && let Some(pool) = health.index.pools_mut(request.version).get_mut(decided.region)
-    {
-        pool.queued_at(decided.slot, now);
-    }
     if request.purpose != Purpose::Hedge {
         health.affinity.remember(&request, &context.recall, decided.slot, decided.region, decided.nodes);
     }
@@ -126,14 +117,15 @@ impl Context {
         now: Monotonic,
     ) -> Self {
         health.catch_up(request.version, now);
-        let salt = health.salt;
         let home = health.index.region(here);
-        for (region, pool) in health.index.pools_mut(request.version).iter_mut().enumerate() {
-            if Some(region) != home {
-                pool.dial(salt, now);
-            }
-        }
         let tried: Vec<u32> = request.tried.iter().filter_map(|key| health.find(key)).collect();
+        if health.watch.has_samples() {
+            let regions = Vec::from_iter(tried.iter().filter_map(|slot| Some(health.slot(*slot)?.region)));
+            let is_given_up =
+                |region: usize| regions.iter().filter(|it| **it == region).count() > REGION_TRIES_FREE;
+            let is_new = |member: &Member| fits(&request, member) && !tried.contains(&member.slot);
+            health.prepare(request.version, request.regions, is_new, is_given_up, now);
+        }
         let mut views = Vec::with_capacity(health.index.regions.len());
         let (mut good, mut members, mut is_lost) = (0, 0, false);
         for (region, pool) in health.index.pools(request.version).iter().enumerate() {
@@ -145,7 +137,8 @@ impl Context {
             if pool.members.is_empty() {
                 continue;
             }
-            (good, members) = (good + pool.sums.good, members + pool.sums.members);
+            let sums = pool.estimate(now);
+            (good, members) = (good + sums.good, members + sums.members);
             let at_home = Some(region) == home;
             let rtt_us = match home {
                 Some(home) => there.rtt_us[home],
@@ -158,8 +151,7 @@ impl Context {
             if !request.tried.is_empty() || is_barred {
                 let tries = request.tried.iter().filter(|key| key.region == there.name).count();
                 view.tries = tries.saturating_sub(REGION_TRIES_FREE);
-                view.good =
-                    untried_good(health, pool, region, at_home, &tried, is_barred.then_some(&request));
+                view.good = untried_good(health, pool, region, &tried, is_barred.then_some(&request));
             }
             views.push(view);
         }
@@ -189,17 +181,14 @@ fn untried_good(
     health: &Health,
     pool: &Pool,
     region: usize,
-    at_home: bool,
     tried: &[u32],
     barred: Option<&RouteRequest<'_>>,
 ) -> u64 {
-    if barred.is_some() || !at_home && pool.members.len() > pool.width() {
+    if let Some(request) = barred {
         let is_good = |member: &&Member| {
-            member.state == NodeState::Good
-                && barred.is_none_or(|request| fits(request, member))
-                && !tried.contains(&member.slot)
+            member.state == NodeState::Good && fits(request, member) && !tried.contains(&member.slot)
         };
-        return pool.reachable(at_home).filter(is_good).count() as u64;
+        return pool.members.iter().filter(is_good).count() as u64;
     }
     let was_good = |(index, slot): &(usize, &u32)| {
         let node = health.slot(**slot).filter(|node| node.region == region);
@@ -210,7 +199,8 @@ fn untried_good(
 }
 
 fn fits(request: &RouteRequest<'_>, member: &Member) -> bool {
-    request.accepts(member.family) && (member.has_room || !request.needs_room())
+    (request.purpose != Purpose::Resume || member.continues(request.family))
+        && (member.has_room || !request.needs_room())
 }
 
 /// The decision itself. It changes nothing.
@@ -264,7 +254,7 @@ pub(crate) fn decide(
     let criteria = Criteria {
         prompt_tokens: request.prompt_tokens,
         recall: context.recall,
-        shares: health.affinity.shares(&context.recall, view.region, view.nodes()),
+        shares: health.affinity.shares(&context.recall, view.region, view.good),
         tried: &context.tried,
         family: (request.purpose == Purpose::Resume).then_some(request.family),
         needs_room: request.needs_room(),
@@ -272,7 +262,7 @@ pub(crate) fn decide(
         random: mix(random, 3),
         now,
     };
-    let picked = pick(pool, &view.usual, view.at_home, &criteria);
+    let picked = pick(pool, &view.usual, &criteria);
     let (member, predicted, reason) = picked.ok_or_else(no_node)?;
     let picked = match cached_elsewhere(health, context, view, &criteria, request) {
         Some((view, member, there)) if there.total_us() < predicted.total_us() => {
@@ -320,7 +310,7 @@ fn decided(
         cached_tokens: 0,
     };
     let choice = Choice { node, cost, predicted, reason, spilled };
-    Some(Decided { choice, region: view.region, slot: member.slot, nodes: view.nodes(), spilled })
+    Some(Decided { choice, region: view.region, slot: member.slot, nodes: view.good, spilled })
 }
 
 /// Sends one test request to a node whose ejection is over. The node must be no further away than the chosen region,
@@ -346,7 +336,7 @@ fn trial(
                 && health.slot(member.slot).is_some_and(|node| node.would_admit(now).is_ok())
                 && !context.tried.contains(&member.slot)
         };
-        let broken = pools[view.region].reachable(view.at_home).filter(admits);
+        let broken = pools[view.region].members.iter().filter(admits);
         if let Some(member) = broken.min_by_key(|member| member.hash) {
             let predicted = predict(&member.load, &view.usual, member.rtt_us, request.prompt_tokens, 0);
             return decided(health, view, member, predicted, Reason::Trial, false, request);
@@ -357,7 +347,7 @@ fn trial(
 
 /// The nodes that stay in use although their breakers are open, because too many are open.
 fn readmitted(health: &Health, pool: &Pool, now: Monotonic) -> Vec<u64> {
-    if pool.sums.broken as usize <= ejection::ejected_max(pool.members.len()) {
+    if pool.sums.broken as usize <= ejection::ejected_max(pool.members.len() + pool.sample.reserve()) {
         return Vec::new();
     }
     let breakers = pool.members.iter().map(|member| {
@@ -386,7 +376,7 @@ fn last_resort(
     type Order = (u8, usize, usize, usize, u64);
     let mut best: Option<(Order, &View, &Member)> = None;
     for (place, view) in context.views.iter().enumerate() {
-        for member in pools[view.region].reachable(view.at_home) {
+        for member in &pools[view.region].members {
             let tries = context.tried.iter().filter(|slot| **slot == member.slot).count();
             if !fits(&request, member) {
                 continue;
@@ -469,12 +459,16 @@ pub(crate) fn veto(
         return Some(Veto::Drained);
     }
     let slot = health.find(key)?;
+    let node = health.slot(slot)?;
+    let pool = health.index.pools(request.version).get(node.region);
+    if node.is_sampled && !pool.is_some_and(|pool| pool.sample.chosen().contains(&slot)) {
+        return Some(Veto::Unwatched);
+    }
     match health.readiness(slot, request.version, now) {
         Readiness::NotReady => return Some(Veto::NotReady),
         Readiness::Draining => return Some(Veto::Draining),
         Readiness::Ready | Readiness::Unknown => {}
     }
-    let node = health.slot(slot)?;
     if !request.accepts(node.family(request.version)) {
         return Some(Veto::NotReady);
     }
@@ -504,7 +498,7 @@ fn refusal(table: &RoutingTable, health: &Health, request: RouteRequest<'_>, now
         None => NoRoute::NoNodes,
         Some(Veto::Residency) => NoRoute::Residency,
         Some(Veto::Drained) => NoRoute::Drained,
-        Some(Veto::NotReady) => NoRoute::NotReady,
+        Some(Veto::Unwatched | Veto::NotReady) => NoRoute::NotReady,
         Some(Veto::Draining) => NoRoute::Draining,
         Some(Veto::Full) => {
             let full =
@@ -533,9 +527,6 @@ const REGION_TRIES_FREE: usize = 1;
 const PANIC_PERMILLE: u64 = 250;
 const RETRY_AFTER_MIN: Duration = Duration::from_secs(1);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
-
-/// A shorter wait is not worth more connections to a remote region.
-const FAR_QUEUE_US_MAX: u64 = 100_000;
 
 #[cfg(test)]
 mod tests;

@@ -39,6 +39,8 @@ pub struct RoutingTable {
     pub scaled: BTreeMap<ModelName, ScaledModel>,
     /// The entries of `placed` where the planner wants no replica now. That is no outage.
     pub idle: BTreeSet<(ModelVersion, RegionName)>,
+    /// The models that every agent of a region runs.
+    pub per_node: BTreeMap<RegionName, Vec<ModelName>>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -118,6 +120,15 @@ impl ScaledModel {
 impl Node {
     pub fn new(zone: ZoneName, kind: NodeKind) -> Self {
         Self { zone, kind, via: None, drained: false, is_planned: false, learned: None }
+    }
+
+    /// The agent that hosts the node with this key.
+    pub fn host(&self, key: &NodeKey) -> Option<NodeKey> {
+        let NodeKind::OpenAi(server) = &self.kind else { return None };
+        self.via
+            .as_ref()
+            .and(server.hosted())
+            .map(|it| NodeKey { region: key.region.clone(), node: it.agent.clone() })
     }
 }
 
@@ -212,6 +223,12 @@ impl RoutingTable {
     pub(crate) fn served_by(&self, key: &NodeKey) -> Option<Vec<ModelVersion>> {
         let Some(NodeKind::OpenAi(server)) = self.nodes.get(key).map(|node| &node.kind) else { return None };
         Some(server.models.iter().flat_map(|name| self.versions_at(server, name)).collect())
+    }
+
+    /// The versions of a model that may get requests.
+    pub(crate) fn versions_of(&self, name: &ModelName, model: &Model) -> BTreeSet<ModelVersion> {
+        let others = self.traffic.get(name).into_iter().flat_map(|it| it.others(model.version));
+        others.chain([model.version]).chain(model.former).collect()
     }
 
     /// The versions as which a server counts for one of its models.

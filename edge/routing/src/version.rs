@@ -19,8 +19,13 @@ pub fn version(
     let Some(former) = model.former else { return model.version };
     let mut serving = |version| {
         health.catch_up(version, now);
-        let pools = health.pools_in(version, regions);
-        pools.fold((0, 0), |(proven, ready), pool| (proven + pool.sums.proven, ready + pool.sums.ready))
+        health.prepare(version, regions, |_| true, |_| false, now);
+        health.pools_in(version, regions).fold((0, 0), |(proven, ready), pool| {
+            // The nodes outside of a sample are taken to be like those in it.
+            let rest =
+                pool.sample.reserve() as u64 * pool.sums.proven / pool.sample.chosen().len().max(1) as u64;
+            (proven + pool.sums.proven + rest, ready + pool.sums.ready)
+        })
     };
     let (old, new) = (serving(former), serving(model.version));
     let stays = if new.0 == 0 { old.1 > 0 } else { old.0 > new.0 && !model.is_former_kept };

@@ -120,7 +120,7 @@ mod tests {
                 table.regions_for("m", &tenant.parse().unwrap(), residency.as_ref().map(|it| &it[..]));
             let found = awaited(
                 &table,
-                &Health::new(0),
+                &Health::default(),
                 &table.scaled["m"].pools,
                 regions.as_deref(),
                 &"near".parse().unwrap(),

@@ -118,6 +118,8 @@ async fn keep_waking(edge: &Edge, admitted: &Admitted, until: Instant) -> Option
         let regions = allowed(&table, admitted, &residency);
         let awaited =
             routing::wake::awaited(&table, &edge.health(), pools, regions.as_deref(), &edge.region)?;
+        edge.health().await_nodes(admitted.version, &awaited.nodes, edge.clock.now());
+        edge.watch_changed.notify_one();
         let left = edge.wakes.wake(&admitted.model, awaited, &table, &edge.upstreams).await?;
         let Some(slack) = until.checked_duration_since(Instant::now() + left) else { return Some(left) };
         drop(table);

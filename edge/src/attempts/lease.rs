@@ -23,6 +23,8 @@ pub(crate) struct Lease<'a> {
     pub(super) entry: Node,
     /// `None` for an agent.
     pub(crate) server: Option<Arc<Server>>,
+    /// It is a server that this edge has only just begun to watch.
+    pub(super) is_unseen: bool,
     version: ModelVersion,
     sent: Instant,
     /// `None` after the lease was returned.
@@ -53,6 +55,7 @@ impl<'a> Lease<'a> {
         if server.is_some() && choice.cost.class != Priority::Batch {
             edge.held.preempt(health.preempt(&node, now));
         }
+        let is_unseen = server.is_some() && health.is_unseen(&node);
         let (sent, held) = (Instant::now(), Some(held));
         Self {
             edge,
@@ -60,6 +63,7 @@ impl<'a> Lease<'a> {
             node,
             entry,
             server,
+            is_unseen,
             version,
             sent,
             held,

@@ -4,13 +4,14 @@
 //! wakes up a hundred times a second. After a renewal or a revocation, new streams use new connections. Those on old ones
 //! continue.
 
+use super::dialled::Dialled;
 use super::stopwatch;
 use super::tunnels::Tunnels;
 use super::upstream::{Cause, UpstreamError};
 use super::workers::{self, Workers};
 use arc_swap::ArcSwap;
 use identity::{Identity, Live};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use pingora_core::connectors::http::v2::{self, ConnectionRef, H2HandshakeSettings};
 use pingora_core::protocols::http::v2::client::Http2Session;
 use pingora_core::protocols::{l4, tls};
@@ -29,6 +30,7 @@ use types::intent::{Agent, NodeKind};
 pub(super) struct Agents {
     /// By server name, with a pool for each worker.
     pools: ArcSwap<HashMap<String, Arc<[Pool]>>>,
+    dialled: Dialled<[Pool]>,
     pub(super) tunnels: Arc<Tunnels>,
     identity: Arc<Live>,
     tls: TlsConnector,
@@ -59,7 +61,15 @@ impl Agents {
     pub(super) fn new(identity: Arc<Live>, dial_map: DialMap, workers: &Workers) -> Self {
         let tls = TlsConnector::from(identity.client_config());
         let tunnels = Arc::new(Tunnels::new(tls.clone(), workers.clone()));
-        Self { pools: ArcSwap::default(), tunnels, identity, tls, dial_map, workers: workers.count() }
+        Self {
+            pools: ArcSwap::default(),
+            dialled: Dialled::default(),
+            tunnels,
+            identity,
+            tls,
+            dial_map,
+            workers: workers.count(),
+        }
     }
 
     /// Forgets the agents that are no longer in the routing table.
@@ -73,7 +83,13 @@ impl Agents {
         self.pools.store(Arc::new(pools.collect()));
     }
 
-    pub(super) async fn open(&self, agent: &Agent) -> Result<Opened, UpstreamError> {
+    pub(super) fn close_idle(&self) {
+        let identity = self.identity.current();
+        self.dialled
+            .sweep(|pools| pools.iter().filter(|pool| !pool.current(&identity).is_empty()).count() > 0);
+    }
+
+    pub(super) async fn open(self: &Arc<Self>, agent: &Agent) -> Result<Opened, UpstreamError> {
         if agent.dials_out {
             let session = self.tunnels.open(&agent.server_name).await.map_err(UpstreamError::Connect)?;
             return Ok(Opened { session, is_reused: true });
@@ -83,6 +99,21 @@ impl Agents {
         if let Some(opened) = pool.reuse(address, &identity).await {
             return Ok(opened);
         }
+        // Probes keep the connection of one worker open. That serves for now, and spares the request a handshake.
+        for other in pools.iter().filter(|other| !std::ptr::eq(*other, pool)) {
+            let Some(opened) = other.reuse(address, &identity).await else { continue };
+            if pool.dials.available_permits() == DIALS_AT_ONCE_MAX {
+                let (agents, agent) = (self.clone(), agent.clone());
+                tokio::spawn(async move { agents.connect(&agent).await.map(drop) });
+            }
+            return Ok(opened);
+        }
+        self.connect(agent).await
+    }
+
+    async fn connect(&self, agent: &Agent) -> Result<Opened, UpstreamError> {
+        let pools = self.pools_of(agent);
+        let (pool, address) = (&pools[workers::index()], self.dial_map.dialled(agent.ingress));
         // The requests of a burst would all open new connections, but if they wait a moment, they find one. The timeout
         // is for nodes that do not respond: their requests must not wait one after the other.
         let dial = timeout(CONNECT_WITH_TLS_MAX, pool.dials.acquire()).await;
@@ -97,6 +128,7 @@ impl Agents {
         let (connection, session) = dialled.map_err(UpstreamError::Connect)?;
         stopwatch::restart();
         pool.connections.lock().push(Pooled { connection, address, identity, used: Instant::now() });
+        self.dialled.add(&pools);
         Ok(Opened { session, is_reused: false })
     }
 
@@ -128,17 +160,22 @@ impl Pool {
         }
     }
 
-    /// Also drops outdated connections, which close when their last stream ends. Probes come here often enough for that.
-    fn with_room(&self, address: SocketAddr, identity: &Arc<Identity>) -> Option<ConnectionRef> {
-        let (mut connections, now) = (self.connections.lock(), Instant::now());
-        connections.retain(|pooled| {
-            let Pooled { connection, used, .. } = pooled;
-            let is_unused = connection.is_idle() && now.duration_since(*used) > IDLE_MAX;
+    /// Drops outdated connections first, which close when their last stream ends.
+    fn current(&self, identity: &Arc<Identity>) -> MutexGuard<'_, Vec<Pooled>> {
+        let mut connections = self.connections.lock();
+        connections.retain(|Pooled { connection, used, identity: own, .. }| {
+            let is_unused = connection.is_idle() && used.elapsed() > IDLE_MAX;
             let has_ended = connection.is_closed() || connection.is_shutting_down();
-            pooled.address == address && Arc::ptr_eq(&pooled.identity, identity) && !is_unused && !has_ended
+            Arc::ptr_eq(own, identity) && !is_unused && !has_ended
         });
+        connections
+    }
+
+    fn with_room(&self, address: SocketAddr, identity: &Arc<Identity>) -> Option<ConnectionRef> {
+        let mut connections = self.current(identity);
+        connections.retain(|pooled| pooled.address == address);
         let pooled = connections.iter_mut().find(|pooled| pooled.connection.can_accept_streams(1))?;
-        pooled.used = now;
+        pooled.used = Instant::now();
         Some(pooled.connection.clone())
     }
 }

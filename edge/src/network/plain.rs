@@ -1,5 +1,6 @@
 //! Requests to servers without an agent, over connections that are kept open. The one that was used last is preferred.
 
+use super::dialled::Dialled;
 use super::lookup::Lookups;
 use super::plain_body::{Chunk, Framing};
 use super::plain_connection::{Connection, ResponseHead, Stream};
@@ -34,6 +35,7 @@ pub(super) struct Plain {
     authority: PathBuf,
     servers: ArcSwap<Servers>,
     tls: OnceCell<TlsConnector>,
+    dialled: Dialled<Server>,
     workers: usize,
 }
 
@@ -82,7 +84,14 @@ struct NoTls(#[source] io::Error);
 impl Plain {
     pub(super) fn new(authority: &Path, dial_map: DialMap, workers: usize) -> Self {
         let authority = authority.to_owned();
-        Self { dial_map, authority, servers: ArcSwap::default(), tls: OnceCell::new(), workers }
+        Self {
+            dial_map,
+            authority,
+            servers: ArcSwap::default(),
+            tls: OnceCell::new(),
+            dialled: Dialled::default(),
+            workers,
+        }
     }
 
     /// Keeps the connections to servers that are still in the table.
@@ -99,6 +108,14 @@ impl Plain {
             }
         }
         self.servers.store(Arc::new(servers));
+    }
+
+    pub(super) fn close_idle(&self) {
+        self.dialled.sweep(|server| {
+            server.idle.iter().for_each(|idle| idle.lock().retain(|it| it.since.elapsed() < IDLE_MAX));
+            // A running request holds the server too, and may return its connection later.
+            Arc::strong_count(server) > 2 || server.idle.iter().any(|idle| !idle.lock().is_empty())
+        });
     }
 
     /// Sends a request and waits for the head of the response.
@@ -133,6 +150,7 @@ impl Plain {
             let connected = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
             let connection = connected.map_err(|error| UpstreamError::Connect(error.into()))?;
             stopwatch::restart();
+            self.dialled.add(&server);
             exchange(&server, connection, method, path, headers, body).await.map_err(|failed| failed.error)
         };
         let answered = timeout(head_deadline, pin!(answered)).await;

@@ -20,7 +20,7 @@ use types::{Condition, DialMap, ServerKey, header};
 /// The connections to all nodes.
 pub(crate) struct Upstreams {
     plain: Plain,
-    agents: Agents,
+    agents: Arc<Agents>,
 }
 
 /// A request whose response has begun. Dropping it resets the stream or closes its connection, so that the node stops
@@ -89,13 +89,19 @@ impl UpstreamError {
 impl Upstreams {
     pub(crate) fn new(authority: &Path, identity: Arc<Live>, dial_map: DialMap, workers: &Workers) -> Self {
         let plain = Plain::new(authority, dial_map.clone(), workers.count());
-        Self { plain, agents: Agents::new(identity, dial_map, workers) }
+        Self { plain, agents: Arc::new(Agents::new(identity, dial_map, workers)) }
     }
 
     /// Removes nodes that are no longer in the routing table.
     pub(crate) fn follow(&self, table: &RoutingTable) {
         self.plain.follow(table);
         self.agents.follow(table);
+    }
+
+    /// Closes the connections that have been idle for long. Call it now and then, because no probe comes by.
+    pub(crate) fn close_idle(&self) {
+        self.plain.close_idle();
+        self.agents.close_idle();
     }
 
     pub(crate) fn tunnels(&self) -> &Arc<Tunnels> {

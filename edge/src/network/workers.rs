@@ -1,12 +1,14 @@
 //! One thread for each core, each with its own runtime. A connection stays on one thread, together with everything
 //! that its requests open, because passing an event to another thread would double its cost.
 //!
-//! Consequences: a client with a single HTTP/2 connection uses one core. Nodes see one connection from each worker.
+//! Consequences: a client with a single HTTP/2 connection uses one core. Nodes see one connection from each worker
+//! that sends to them.
 //! Long work must not run here, because it blocks all streams of the thread. One task accepts connections for all
 //! threads: with one listening socket for each thread (`SO_REUSEPORT`), connections would be lost when an edge is
 //! replaced.
 
 use std::cell::Cell;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -83,6 +85,11 @@ impl Workers {
         Assignment { workers: self.clone(), index }
     }
 
+    /// Always the same worker for one name.
+    pub(crate) fn for_name(&self, name: &impl Hash) -> &Handle {
+        self.by_turn(BuildHasherDefault::<DefaultHasher>::default().hash_one(name) as usize)
+    }
+
     /// Returns one worker after the other, for rising values of `turn`.
     pub(crate) fn by_turn(&self, turn: usize) -> &Handle {
         &self.0[turn % self.count()].runtime
@@ -111,7 +118,7 @@ impl Threads {
 }
 
 /// Sixteen workers handle some 300,000 requests a second. The number is bounded because each worker keeps a
-/// connection to each node: probes use the workers in turn, once a second, and idle connections live for a minute.
+/// connection to each node that it has sent to in the last minute.
 const WORKERS_MAX: usize = 16;
 
 #[cfg(test)]

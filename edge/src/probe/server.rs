@@ -4,8 +4,9 @@
 
 mod load;
 pub(crate) mod proof;
+mod readings;
 
-use super::{Frames, INTERVAL, RESPONSE_TIMEOUT};
+use super::{Frames, INTERVAL, MISS_TIMEOUT, RESPONSE_TIMEOUT};
 use crate::Edge;
 use crate::network::upstream::UpstreamError;
 use crate::parse;
@@ -14,6 +15,7 @@ use bytes::Bytes;
 use routing::{Node, NodeHealth};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use stock::hosted::Hosted;
 use stock::sleep::NO_LOADING;
 use stock::{Listing, SelfTest};
 use tokio::time::sleep;
@@ -34,14 +36,28 @@ pub(crate) struct ServerProbe<'a> {
 impl ServerProbe<'_> {
     /// Returns a frame for each model version that the server can serve.
     pub(super) async fn frames(self) -> Result<Frames, Fault> {
+        Ok(self.frames_of(&*self.run().await?))
+    }
+
+    /// The same by the word of its agent; `None` if the edge has to ask itself.
+    pub(super) fn hearsay(self, hosted: &Hosted) -> Option<Result<Frames, Fault>> {
+        let condition = hosted.state.parse().ok()?;
+        if condition != Condition::Serving {
+            return Some(Err(Fault { condition, detail: hosted.detail.clone() }));
+        }
+        let is_same = hosted.listing.is_some() && hosted.listing == self.server.facts().listing_number;
+        let is_in_time = u128::from(hosted.waiting_ms) < MISS_TIMEOUT.as_millis();
+        self.answering().filter(|_| is_same && is_in_time).map(|run| Ok(self.frames_of(&run)))
+    }
+
+    fn frames_of(self, run: &Run) -> Frames {
         let Self { edge, key, server, .. } = self;
-        let run = self.run().await?;
         let table = edge.routing_table.load_full().unwrap_or_default();
         let slots = server.config.slots;
         let frame = LoadFrame { state: LoadState::Serving, replicas: 1, slots, ..LoadFrame::default() };
         let (mut frames, mut weights) = (Vec::new(), Vec::new());
         for (name, served) in server.config.models.iter().zip(server.served_names()) {
-            let is_offered = !run.listing.lacks(served) || server.may_find_adapters(&run);
+            let is_offered = !run.listing.lacks(served) || server.may_find_adapters(run);
             for version in table.versions_at(&server.config, name).filter(|_| is_offered) {
                 edge.health().await_test(key, version, edge.clock.now());
                 frames.push((version, frame));
@@ -49,7 +65,7 @@ impl ServerProbe<'_> {
             }
         }
         edge.health().server_listed(key, weights, edge.clock.now());
-        Ok(frames)
+        frames
     }
 
     /// Reads the list of models.

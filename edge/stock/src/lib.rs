@@ -7,6 +7,7 @@
 //! - [`listing`]: which engine it is, and which models it serves.
 //! - [`self_test`]: how it is configured.
 //! - [`metrics`]: how busy it is.
+//! - [`hosted`]: the same in short, as its agent tells it.
 //! - [`sleep`]: what it may be asked without waking or loading a model.
 //! - [`condition`]: what its errors mean.
 //! - [`checkup`]: what works through it.
@@ -34,6 +35,7 @@ pub mod condition;
 pub mod dialect;
 mod edited;
 mod editor;
+pub mod hosted;
 mod json;
 pub mod listing;
 pub mod media;

@@ -1,10 +1,14 @@
 //! Reads the load of an engine from its Prometheus page. What the page lacks is unknown, never zero.
 
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::time::Duration;
 use types::Engine;
+use types::briefing::Reading;
 
 /// One reading of the page, summed over the engine's data-parallel ranks.
-#[derive(Debug, Clone, Copy, Default, PartialEq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Gauges {
     pub running: Option<u32>,
     pub waiting: Option<u32>,
@@ -117,6 +121,22 @@ impl Gauges {
         }
     }
 
+    /// For another process. `None` if the page had no load, so that the other one tries itself.
+    pub fn to_reading(self, age: Duration) -> Option<Reading> {
+        let gauges = self.running.and_then(|_| serde_json::to_string(&self).ok())?;
+        Some(Reading { gauges, age_ms: age.as_millis().try_into().ok()? })
+    }
+
+    /// `None` if no page could have said that.
+    pub fn from_reading(reading: &Reading) -> Option<Self> {
+        let gauges: Self = serde_json::from_str(&reading.gauges).ok()?;
+        let counts = [gauges.running?, gauges.waiting.unwrap_or(0)];
+        let mut parts = [gauges.kv_used, gauges.prefix_hits].into_iter().flatten();
+        let is_possible = counts.into_iter().all(|count| f64::from(count) <= REQUESTS_MAX)
+            && parts.all(|part| (0.0..=1.0).contains(&part));
+        is_possible.then_some(gauges)
+    }
+
     /// The load of an engine that sleeps, and whose page must not be read.
     pub fn asleep() -> Self {
         Self { running: Some(0), waiting: Some(0), is_asleep: true, ..Self::default() }
@@ -139,7 +159,8 @@ impl Gauges {
 
     /// Whether another process wrote this page than the earlier one.
     pub fn has_restarted_since(&self, before: &Self) -> bool {
-        self.started.zip(before.started).is_some_and(|(now, before)| now != before)
+        // JSON may change the last digit.
+        self.started.zip(before.started).is_some_and(|(now, before)| (now - before).abs() > 1e-4)
     }
 }
 

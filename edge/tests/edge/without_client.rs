@@ -46,6 +46,8 @@ async fn start_with_new_version() -> (World, Voter, Node) {
     let new = Node::start(&identity, "us-east/n2/0-0", &digest(NEW).to_string()).await;
     let more = [node("us-east", "n2", new.address), version("m", NEW, "file:///new")];
     let (world, voter, _) = start(scene, |resources| resources.extend(more)).await;
+    // Until its first probe, a node may serve any version.
+    world.until_metric("rhumb_edge_nodes_serving", |count| count == 3.0).await;
     (world, voter, new)
 }
 
@@ -158,7 +160,7 @@ async fn shadow_copies_keep_to_residency_and_are_not_billed() {
     voter.change(vec![Change::Put(Resource::Split(from_value(split).unwrap()))]).await.unwrap();
     let copies = |outcome| format!(r#"rhumb_edge_shadow_requests_total{{model="m",outcome="{outcome}"}}"#);
     let mut requests = 0;
-    // The first requests may come before the edge has probed the new version.
+    // The first requests may come before the edge has the split.
     eventually("a copy is complete", async || {
         assert_eq!(world.ask("").await.status, 200);
         requests += 1;
@@ -204,8 +206,8 @@ async fn a_golden_prompt_that_breaks_off_is_missed_and_none_is_billed() {
         "state": "running", "settings": {"golden": [{"prompt": "Count.", "expect": "TWO"}]},
     });
     voter.change(vec![Change::Put(Resource::Rollout(from_value(rollout).unwrap()))]).await.unwrap();
-    // A miss is asked again immediately, and a hit only much later.
-    let counts = eventually("two rounds are reported", async || {
+    // A miss is asked again three times at once, and a hit only much later.
+    let counts = eventually("four rounds are reported", async || {
         let batches = batches.lock().unwrap();
         let rows = batches.values().flatten().flat_map(|trial| &trial.rows);
         let mut counts = [Count::default(); 2];
@@ -214,9 +216,9 @@ async fn a_golden_prompt_that_breaks_off_is_missed_and_none_is_billed() {
                 (row.counts[Measure::Golden as usize], &mut counts[row.arm as usize]);
             *sum = Count(sum.0 + asked, sum.1 + missed);
         }
-        if counts[0].0 >= 2 { Ok(counts) } else { Err(counts) }
+        if counts[0].0 >= 4 { Ok(counts) } else { Err(counts) }
     })
     .await;
-    assert_eq!(counts, [Count(2, 0), Count(2, 1)], "the old version, and the new one");
+    assert_eq!(counts, [Count(4, 0), Count(4, 1)], "the old version, and the new one");
     assert_eq!(billed(world, &voter).await, (0, 0, 0));
 }

@@ -4,6 +4,7 @@
 //! The first two travel as JSON. Unknown fields are skipped and missing ones take their default, so that releases can
 //! differ.
 
+use crate::briefing::Shared;
 use crate::evidence::{Batch, Evaluated};
 use crate::{BaseUrl, Engine, ModelName, ModelVersion, NodeKey, NodeName, Priority, RegionName};
 use schemars::JsonSchema;
@@ -163,9 +164,10 @@ pub struct Demand {
     /// Time since then.
     pub uptime_ms: u64,
     pub flows: Vec<Flow>,
-    /// Servers and replicas, and the agents that have requests of this edge.
+    /// Servers and replicas, and the agents that have requests of this edge. If it is partial, also those of other regions
+    /// that it watches.
     pub servers: Vec<ServerView>,
-    /// `servers` lacks those in other regions that are well and unused, because there are too many.
+    /// It leaves some nodes to other edges. It still watches all of its own region.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_partial: bool,
     /// The agents that do not respond to its probes. Older edges send none, and report only servers without an agent.
@@ -176,6 +178,9 @@ pub struct Demand {
     pub evidence: Vec<Batch>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub evaluations: Vec<Evaluated>,
+    /// `None` from older edges, which watch every node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub shared: Option<Shared>,
 }
 
 /// The requests for one model that may go to the same regions. Those over a tenant's limits do not count.
@@ -219,6 +224,9 @@ pub struct ServerView {
     /// `None` for an agent, and from older edges.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verdict: Option<Verdict>,
+    /// The edge does not watch it now, and found it well at its last visit.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_remembered: bool,
 }
 
 /// What the requests of one edge have shown about a server. Where edges differ, the greatest counts.

@@ -51,6 +51,8 @@ pub const RESUME_PATH: &str = "/rhumb/v1/resume";
 
 /// Followed by the name of a server that the agent hosts, and by the path at that server.
 pub const SERVERS_PATH: &str = "/rhumb/v1/servers/";
+/// In a probe: asks the agent for the state of its servers too. It adds a line that begins with this name.
+pub const SERVERS: &str = "rhumb-servers";
 /// At a hosted server: its agent responds itself, with a list of [`crate::fleet::Exit`].
 pub const EXITS_PATH: &str = "/rhumb/exits";
 /// A [`crate::Condition`]: why the agent did not pass a request on to a server that it hosts. The body has the details.

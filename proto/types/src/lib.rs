@@ -8,6 +8,7 @@
 //! | [`access`] | who belongs to a cluster, and who may do what |
 //! | [`engine`], [`server_key`], [`server_status`] | servers of other makers |
 //! | [`fleet`] | what agents, edges and scalers report to the planner |
+//! | [`briefing`] | what edges tell each other through the voters |
 //! | [`evidence`] | what edges report about a rollout |
 //! | [`admin`] | what the admin endpoints of edges and region agents return |
 //! | [`limit_id`] | how a limit is named outside of its resource |
@@ -23,6 +24,7 @@ pub mod admin;
 pub mod api_key;
 pub mod backoff;
 pub mod base_url;
+pub mod briefing;
 pub mod calendar;
 pub mod cluster_version;
 pub mod dial_map;

@@ -31,7 +31,7 @@ pub(crate) async fn pass_on(node: &Node, request: Request<Incoming>) -> Response
         _ if !is_allowed(request.method(), path) => {
             text(StatusCode::NOT_FOUND, "agents do not pass this path on")
         }
-        None => unavailable(Condition::Loading, "its agent has not started it yet"),
+        None => unavailable(Condition::Loading, stock::hosted::NOT_STARTED),
         Some(server) => exchange(node, &server, path, request).await,
     };
     // By this an edge tells the server's 404 from that of an agent which is too old to host servers.

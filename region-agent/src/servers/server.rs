@@ -1,6 +1,7 @@
 //! The state of each hosted server: written by its supervisor, read by requests and by operators.
 
 use super::exits::Exits;
+use super::relay::{Relay, keep_listing};
 use http::HeaderValue;
 use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
@@ -8,6 +9,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use stock::hosted;
 use tokio_util::task::TaskTracker;
 use types::fleet::Occupancy;
 use types::{Condition, NodeName};
@@ -24,6 +26,7 @@ pub(crate) struct Server {
     pub(crate) in_flight: TaskTracker,
     /// The id of the last request that its engine got.
     pub(crate) last_request: Mutex<Option<HeaderValue>>,
+    pub(super) relay: Relay,
     state: Mutex<State>,
 }
 
@@ -79,8 +82,10 @@ impl Servers {
             name: name.clone(),
             in_flight: TaskTracker::new(),
             last_request: Mutex::default(),
+            relay: Relay::default(),
             state: Mutex::new(state),
         });
+        tokio::spawn(keep_listing(Arc::downgrade(&server)));
         self.running.lock().insert(name.clone(), server.clone());
         server
     }
@@ -91,6 +96,10 @@ impl Servers {
 
     pub(crate) fn get(&self, name: &str) -> Option<Arc<Server>> {
         self.running.lock().get(name).cloned()
+    }
+
+    pub(crate) fn for_edges(&self) -> hosted::Servers {
+        self.running.lock().iter().map(|(name, server)| (name.clone(), server.for_edges())).collect()
     }
 
     pub(crate) fn pages(&self) -> Vec<ServerPage> {

@@ -123,6 +123,7 @@ impl Kind for StockEngine {
             let page = get(address, if rests { MODELS } else { "/metrics" }).await.ok();
             let gauges = page.map(|page| Gauges::parse(self.launch.engine, page.body()));
             self.server.measure(gauges.and_then(|gauges| gauges.waiting));
+            self.server.relay.note_gauges(gauges, self.server.in_flight.len() as u32);
             self.server.state().is_shared &= gauges.is_none_or(|gauges| gauges.running.unwrap_or(0) > 0);
             let event = watchdog.judge(gauges, has_requests);
             sleep_until(next).await;
@@ -188,7 +189,7 @@ impl StockEngine {
     }
 }
 
-/// Follows whether an attached engine is there. Edges find out all else themselves.
+/// Follows whether an attached engine is there, and reads its metrics for the edges.
 async fn watch(server: &Server, address: SocketAddr) {
     server.state().address = Some(address);
     loop {
@@ -205,6 +206,14 @@ async fn watch(server: &Server, address: SocketAddr) {
             info!(server = %server.name, state = %condition, "attached engine changed its state");
         }
         server.set(condition, detail);
+        // Reading its metrics would keep llama.cpp awake. Edges know when they may.
+        let gauges = match server.relay.engine().filter(|engine| *engine != Engine::LlamaCpp) {
+            Some(engine) => {
+                get(address, "/metrics").await.ok().map(|page| Gauges::parse(engine, page.body()))
+            }
+            None => None,
+        };
+        server.relay.note_gauges(gauges, server.in_flight.len() as u32);
         sleep_until(next).await;
     }
 }

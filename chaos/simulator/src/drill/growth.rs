@@ -1,4 +1,4 @@
-//! Runs the begin of a drill in larger and larger worlds, to find the work that grows faster than the requests.
+//! Runs the begin of a drill with more and more regions of the same size, to find the work that grows faster than the requests.
 //!
 //! An edge keeps the state of every node, which for all edges of a large world does not fit into memory. But all edges do
 //! the same, so only some of them probe and route, and their counts are multiplied. All of them take part in limits and
@@ -21,6 +21,8 @@ pub struct Growth {
     pub skipped: Option<String>,
     pub worlds: Vec<Scale>,
     pub kinds: Vec<Kind>,
+    /// The promises about size that do not hold.
+    pub broken: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -55,8 +57,28 @@ pub fn growth_over(worlds: &[Scale], name: &str, drill: &Drill, seed: u64) -> Gr
         let amounts = measured.iter().map(|amounts| amounts[at]).collect();
         Kind { name: KINDS[at], amounts, exponent, grows_faster: exponent > Some(EXPONENT_MAX) }
     };
-    let kinds = measured.iter().flat_map(|measured| (0..KINDS.len()).map(|at| kind(measured, at))).collect();
-    Growth { name: name.to_owned(), seed, skipped: measured.err(), worlds, kinds }
+    let kinds: Vec<_> =
+        measured.iter().flat_map(|measured| (0..KINDS.len()).map(|at| kind(measured, at))).collect();
+    let broken = kinds.iter().filter_map(|kind| kind.broken_promise(&worlds)).collect();
+    Growth { name: name.to_owned(), seed, skipped: measured.err(), worlds, kinds, broken }
+}
+
+impl Kind {
+    /// Only counts are judged, because times depend on the host.
+    fn broken_promise(&self, worlds: &[Scale]) -> Option<String> {
+        let (Self { name, amounts, .. }, last) = (self, worlds.len() - 1);
+        let per_edge = |at: usize| amounts[at] / worlds[at].edges as f64;
+        let (most, factor) = (amounts.iter().copied().fold(0.0, f64::max), per_edge(last) / per_edge(0));
+        match *name {
+            BUSIEST if most > PROBES_MAX => {
+                Some(format!("an edge sends {most:.0} probes a second, more than {PROBES_MAX}"))
+            }
+            PROBES | REPORTS | QUOTA if factor > GROWTH_MAX => {
+                Some(format!("{name} of each edge grow {factor:.1} times, more than {GROWTH_MAX}"))
+            }
+            _ => None,
+        }
+    }
 }
 
 fn measure(
@@ -87,7 +109,8 @@ fn measure(
     let fleet_rate = |count: f64| count / seconds * edges as f64 / edges.div_ceil(nth) as f64;
     Ok([
         (play.world.requests.len() - requests) as f64 / seconds,
-        fleet_rate(work.probes as f64),
+        fleet_rate(work.probes.values().sum::<u64>() as f64),
+        work.probes.values().max().map_or(0.0, |most| *most as f64 / seconds),
         fleet_rate(work.reports_delivered as f64),
         (edges * nodes) as f64,
         work.quota_messages as f64 / seconds,
@@ -119,24 +142,29 @@ impl fmt::Display for Growth {
             exponent.iter().try_for_each(|exponent| write!(f, "{exponent:>10.2}"))?;
             writeln!(f, "{}", if *grows_faster { "  faster than the requests" } else { "" })?;
         }
-        Ok(())
+        self.broken.iter().try_for_each(|promise| writeln!(f, "{}: failed: {promise}", self.name))
     }
 }
 
-const KINDS: [&str; 8] = [
+const PROBES: &str = "probes/s";
+const BUSIEST: &str = "probes/s of the busiest edge";
+const REPORTS: &str = "load reports delivered/s";
+const QUOTA: &str = "quota messages/s";
+const KINDS: [&str; 9] = [
     "requests/s",
-    "probes/s",
-    "load reports delivered/s",
+    PROBES,
+    BUSIEST,
+    REPORTS,
     "node states at edges",
-    "quota messages/s",
+    QUOTA,
     "routing, CPU ms/s",
     "a new routing table, CPU ms",
     "a round of the planner, CPU ms",
 ];
 const WORLDS: [Scale; 4] = [
-    Scale { regions: 3, edges: 10, nodes: 100 },
-    Scale { regions: 6, edges: 50, nodes: 500 },
-    Scale { regions: 15, edges: 200, nodes: 2_000 },
+    Scale { regions: 3, edges: 100, nodes: 1_000 },
+    Scale { regions: 6, edges: 200, nodes: 2_000 },
+    Scale { regions: 15, edges: 500, nodes: 5_000 },
     Scale { regions: 30, edges: 1_000, nodes: 10_000 },
 ];
 const RATE_PER_NODE: u32 = 2;
@@ -145,5 +173,7 @@ const SAMPLED_EDGES: usize = 10;
 const WARM_UP: Duration = Duration::from_secs(4);
 /// The first fault begins in the middle.
 const MEASURED: Duration = Duration::from_secs(4);
-/// Times vary by a factor of two between runs, which over a hundredfold growth is this much.
-const EXPONENT_MAX: f64 = 1.15;
+/// Times vary by a factor of two between runs, which over a tenfold growth is this much.
+const EXPONENT_MAX: f64 = 1.3;
+const PROBES_MAX: f64 = 1_000.0;
+const GROWTH_MAX: f64 = 1.5;

@@ -80,6 +80,7 @@ impl World<'_> {
             (&self.plan.regions[edge.region].name, request.to_route(self.plan, tried, purpose));
         let choice = route(&edge.table, &mut edge.health, here, wanted, now, random);
         self.tally.work.routes.extend(stopwatch.map(|began| began.elapsed()));
+        self.follow_watch(self.requests[number].edge, Duration::ZERO);
         choice
     }
 

@@ -123,9 +123,7 @@ impl World<'_> {
             }
         }
         let [boot, uptime_ms] = [edge.started, self.now - edge.started].map(|time| time.as_millis() as u64);
-        let key =
-            NodeKey { region: self.plan.regions[edge.region].name.clone(), node: name(&format!("e{at}")) };
-        (key, Arc::new(Demand { boot, uptime_ms, flows: merged, ..Demand::default() }))
+        (edge.key.clone(), Arc::new(Demand { boot, uptime_ms, flows: merged, ..Demand::default() }))
     }
 }
 

@@ -1,11 +1,17 @@
-//! What edges learn about nodes beside the responses to requests. As in `edge/src/probe.rs`, each edge probes each node.
-//! As in `control-plane/src/signal.rs`, each edge also gets the report of each node from its voter, once a second.
+//! What edges learn about nodes beside the responses to requests. As in `edge/src/probe.rs`, each edge probes the nodes that
+//! routing wants watched. As in `control-plane/src/signal.rs`, it gets reports and a briefing from its voter each second.
 
+use super::control::MODEL;
 use super::{Event, Part, SECOND, World, version};
+use crate::name;
 use crate::plan::{Life, Process};
+use planner::Briefings;
 use routing::NodeHealth;
+use std::sync::Arc;
 use std::time::Duration;
-use types::LoadFrame;
+use types::briefing::{Shared, WATCHED_WHOLE_MAX};
+use types::fleet::Demand;
+use types::{LoadFrame, Priority};
 
 #[derive(Clone, Copy)]
 pub(super) struct Report {
@@ -15,7 +21,23 @@ pub(super) struct Report {
 }
 
 impl World<'_> {
+    /// Begins to probe the nodes that an edge has begun to watch, each within `spread`.
+    pub(super) fn follow_watch(&mut self, edge: usize, spread: Duration) {
+        let Some(watched) = self.edges[edge].health.take_watched() else { return };
+        self.edges[edge].watched = watched.iter().map(|key| self.numbers[key]).collect();
+        for node in self.edges[edge].watched.clone() {
+            if self.probing.insert((edge, node)) {
+                let first = spread.mul_f64(self.rng.f64());
+                self.after(first, Event::Probes { edge, node });
+            }
+        }
+    }
+
     pub(super) fn probe(&mut self, edge: usize, node: usize) {
+        if !self.edges[edge].watched.contains(&node) {
+            self.probing.remove(&(edge, node));
+            return;
+        }
         let next = match self.life(Process::Edge(edge)) {
             Life::Down | Life::Powerless => SECOND,
             _ => self.send_probe(edge, node),
@@ -25,7 +47,7 @@ impl World<'_> {
 
     /// Returns the time until the next one.
     fn send_probe(&mut self, edge: usize, node: usize) -> Duration {
-        self.tally.work.probes += 1;
+        *self.tally.work.probes.entry(edge).or_default() += 1;
         let (here, there) = (self.edges[edge].region, self.nodes[node].region);
         let life = self.life(Process::Node(node));
         if self.nodes[node].life != Life::Up {
@@ -44,9 +66,11 @@ impl World<'_> {
             return MISS_TIMEOUT;
         }
         let rtt = self.travel(here, there, 1) + self.travel(there, here, 1);
+        // An edge decides that once it has the response, so here it is a probe behind.
+        let interval = self.edges[edge].health.probe_interval(&self.nodes[node].key, self.clock());
         if life == Life::Down || self.resets(here, there) {
             self.after(rtt, Event::ProbeMissed { edge, node });
-            return rtt.max(INTERVAL_UNTIL_SERVING);
+            return rtt.max(interval);
         }
         // The edge has learned what is usual on this link. A probe counts as missed each time that twice that passes.
         let one_way =
@@ -58,12 +82,7 @@ impl World<'_> {
         }
         let frame = self.nodes[node].frame(self.now);
         self.after(rtt, Event::ProbeAnswered { edge, node, frame, rtt });
-        let is_in_use = self.edges[edge].attempts.range((node, 0)..(node + 1, 0)).next().is_some();
-        rtt.max(match (frame.replicas, is_in_use) {
-            (0, _) => INTERVAL_UNTIL_SERVING,
-            (_, true) => INTERVAL_IN_USE,
-            (_, false) => SECOND,
-        })
+        rtt.max(interval)
     }
 
     pub(super) fn probe_answered(&mut self, edge: usize, node: usize, frame: LoadFrame, rtt: Duration) {
@@ -95,9 +114,13 @@ impl World<'_> {
         if self.voters.get(region).is_some_and(|voter| voter.life != Life::Up) {
             self.harmed(Part::Process(Process::Voter(region)));
         }
+        self.edges[edge].health.tend(now);
+        self.follow_watch(edge, Duration::ZERO);
         let is_listening = !self.signals_stopped && self.life(Process::Edge(edge)) != Life::Down;
         let Some(own) = self.voter_for(region).filter(|_| is_listening) else { return };
-        for node in 0..self.nodes.len() {
+        let is_told = |at: &usize| *at == region || self.plan.regions[*at].nodes <= WATCHED_WHOLE_MAX;
+        let told = (0..self.plan.regions.len()).filter(is_told).flat_map(|at| self.plan.nodes_of(at));
+        for node in Vec::from_iter(told) {
             let Some(Report { frame, made, voter }) = self.reports[node] else { continue };
             let age = self.now - made + self.links[voter][own].latency + self.links[own][region].latency;
             if age <= REPORT_AGE_MAX && self.connects(voter, own) {
@@ -105,11 +128,30 @@ impl World<'_> {
                 self.edges[edge].health.reported(&self.nodes[node].key, &[(version(), frame)], age, now);
             }
         }
+        let edge = &mut self.edges[edge];
+        let briefing = self.briefings.for_edge(&edge.key);
+        self.tally.work.reports_delivered += briefing.loads.len() as u64;
+        edge.health.briefed(&briefing, &edge.table, now);
+    }
+
+    /// Voters hear from every edge that reaches one of them.
+    pub(super) fn brief(&mut self) {
+        let (now, mut reports) = (self.clock(), Vec::new());
+        let has_voter = Vec::from_iter((0..self.plan.regions.len()).map(|at| self.voter_for(at).is_some()));
+        for edge in self.edges.iter_mut().filter(|it| it.life == Life::Up && has_voter[it.region]) {
+            let shared =
+                Some(Shared { loads: edge.health.home_loads(&edge.table, now), ..Shared::default() });
+            let flows = vec![fleet_model::flow(name(MODEL), None, Priority::Standard)];
+            reports.push((
+                edge.key.clone(),
+                Arc::new(Demand { flows, shared, ..Demand::default() }),
+                Duration::ZERO,
+            ));
+        }
+        self.briefings = Briefings::new(reports);
     }
 }
 
-const INTERVAL_IN_USE: Duration = Duration::from_millis(500);
-const INTERVAL_UNTIL_SERVING: Duration = Duration::from_millis(250);
 const MISS_TIMEOUT: Duration = Duration::from_millis(400);
 const MISS_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 const REPORT_AGE_MAX: Duration = Duration::from_secs(5);

@@ -2,7 +2,7 @@
 
 use scenario::report::CheckResult;
 use scenario::{BUILT_IN, Drill, Report, Verdict};
-use simulator::drill::{Options, Scale, Size, growth_over, run, shrink, unsupported};
+use simulator::drill::{Options, Scale, Size, growth, growth_over, run, shrink, unsupported};
 use std::time::{Duration, Instant};
 
 const REGION_LOSS: &str =
@@ -243,12 +243,12 @@ fn a_world_that_cannot_be_made_is_skipped() {
 }
 
 #[test]
-fn probes_grow_with_the_product_of_edges_and_nodes() {
-    let worlds = [Scale { regions: 3, edges: 6, nodes: 12 }, Scale { regions: 6, edges: 60, nodes: 120 }];
-    let growth = growth_over(&worlds, "test", &drill(REGION_LOSS), 1);
-    let exponent =
-        |name: &str| growth.kinds.iter().find(|it| it.name.starts_with(name)).unwrap().exponent.unwrap();
-    assert!(exponent("probes") > 1.7 && exponent("quota messages") < 1.15, "{growth}");
+fn an_edge_works_no_harder_in_a_cluster_with_five_times_the_regions() {
+    let worlds =
+        [Scale { regions: 3, edges: 30, nodes: 300 }, Scale { regions: 15, edges: 150, nodes: 1_500 }];
+    let drill = drill(REGION_LOSS);
+    let growth = if is_long() { growth("test", &drill, 1) } else { growth_over(&worlds, "test", &drill, 1) };
+    assert!(growth.broken.is_empty() && growth.kinds[1].amounts[0] > 3_000.0, "{growth}");
 }
 
 /// `--nocapture` shows the figures.

@@ -77,7 +77,7 @@ impl AskedVoter {
     pub async fn reports(&self) -> Result<Vec<NodeReport>, Status> {
         let mut client = SignalClient::new(self.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let snapshot = async {
-            let mut snapshots = client.pictures(v1::PicturesRequest {}).await?.into_inner();
+            let mut snapshots = client.pictures(v1::PicturesRequest::default()).await?.into_inner();
             snapshots.message().await
         };
         let snapshot = timeout(RESPONSE_TIMEOUT, snapshot).await.unwrap_or_else(|_| Err(too_late()))?;

@@ -5,6 +5,7 @@ use client::operator::processes::Process;
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use types::NodeKey;
+use types::briefing::WATCHED_WHOLE_MAX;
 
 /// For each edge that tells, the agents that do not respond to it, and why.
 pub(super) type Views = BTreeMap<NodeKey, BTreeMap<NodeKey, String>>;
@@ -24,13 +25,19 @@ pub(super) async fn ask(processes: &[Process]) -> Views {
 pub(super) fn apply(views: &Views, nodes: &mut BTreeMap<NodeKey, Node>) -> (BTreeSet<NodeKey>, Vec<Finding>) {
     let (mut changed, mut findings, mut by_edge) =
         (BTreeSet::new(), Vec::new(), BTreeMap::<_, Vec<_>>::new());
+    let mut sizes: BTreeMap<_, usize> = BTreeMap::new();
+    nodes.keys().for_each(|key| *sizes.entry(key.region.clone()).or_default() += 1);
     for Node { name, state, .. } in
         nodes.values_mut().filter(|it| !matches!(it.state, State::Down | State::Drained))
     {
         let failing = Vec::from_iter(views.iter().filter_map(|(edge, view)| Some((edge, view.get(name)?))));
         let Some((_, why)) = failing.first() else { continue };
         changed.insert(name.clone());
-        if failing.len() == views.len() {
+        // Of a large region, other edges watch only some nodes. Without edges of its own, two are on duty for each.
+        let watches = |edge: &NodeKey| edge.region == name.region || sizes[&name.region] <= WATCHED_WHOLE_MAX;
+        let mut watchers = views.iter().filter(|(edge, _)| watches(edge)).peekable();
+        let is_enough = watchers.peek().is_some() || failing.len() >= views.len().min(2);
+        if is_enough && watchers.all(|(_, view)| view.contains_key(name)) {
             *state = State::Down;
             let problem = format!("no edge reaches node {name}, although its agent runs: {why}");
             findings.push(Finding::fault(problem, NEXT).about("unreachable", &*name).in_region(&name.region));

@@ -11,7 +11,7 @@ use types::{ModelName, ModelVersion, NodeKey, NodeName, RegionName};
 pub(crate) struct Reports<'a> {
     pub(super) facts: Facts<'a>,
     are_edges_complete: bool,
-    /// Some edge reports every replica that it knows.
+    /// Some edge reports every replica that it knows, or all share that work.
     are_all_judged: bool,
     /// The edges together report all requests that are at the engines.
     are_all_counted: bool,
@@ -52,19 +52,30 @@ struct EdgeViews<'a> {
     /// Only edges that send it requests can tell.
     hangs: bool,
     gets_requests: bool,
+    /// Some edge watches it, and does not only remember it.
+    is_watched: bool,
     in_flight: u32,
     queued: u32,
     problem: Option<&'a str>,
     verdict: Option<Verdict>,
 }
 
-/// The agents that report, but respond to no edge.
+/// The agents that report, but respond to no edge that watches them.
 pub(crate) fn unreachable(facts: &Facts<'_>) -> BTreeSet<NodeKey> {
-    let lists = facts.edges.values().map(|edge| edge.unreachable.as_ref());
-    let is_named_by_all =
-        |agent: &&NodeKey| lists.clone().all(|list| list.is_some_and(|it| it.contains(*agent)));
-    let candidates = lists.clone().next().flatten().into_iter().flatten();
-    candidates.filter(is_named_by_all).filter(|agent| facts.nodes.contains_key(*agent)).cloned().collect()
+    let named = facts.edges.values().flat_map(|edge| edge.unreachable.iter().flatten());
+    let mut agents = BTreeSet::from_iter(named.filter(|agent| facts.nodes.contains_key(*agent)));
+    for (key, edge) in facts.edges {
+        if agents.is_empty() {
+            break;
+        }
+        let viewed = BTreeSet::from_iter(edge.servers.iter().map(|view| &view.node));
+        let watches =
+            |agent: &NodeKey| !edge.is_partial || agent.region == key.region || viewed.contains(agent);
+        agents.retain(|agent| {
+            edge.unreachable.as_ref().is_some_and(|it| it.contains(*agent) || !watches(agent))
+        });
+    }
+    agents.into_iter().cloned().collect()
 }
 
 /// Whether an edge finds no server good, and condemns one that serves the clients of another.
@@ -101,6 +112,7 @@ impl<'a> Reports<'a> {
         for (view, is_edge_wrong) in views {
             let all = by_edges.entry(&view.node).or_default();
             all.is_serving |= view.is_serving;
+            all.is_watched |= !view.is_remembered;
             all.hangs |= view.hangs;
             all.gets_requests |= !view.is_drained;
             all.in_flight = all.in_flight.saturating_add(view.in_flight).min(REQUESTS_MAX);
@@ -121,7 +133,10 @@ impl<'a> Reports<'a> {
                 per_node.entry((model, &node.region)).or_default().push((report.version, seen));
             }
         }
-        let are_all_judged = facts.edges.values().any(|edge| edge.unreachable.is_some() && !edge.is_partial);
+        let are_all_judged = facts
+            .edges
+            .values()
+            .any(|edge| edge.shared.is_some() || edge.unreachable.is_some() && !edge.is_partial);
         let are_all_counted =
             are_edges_complete && facts.edges.values().all(|edge| edge.unreachable.is_some());
         Self {
@@ -186,7 +201,10 @@ impl<'a> Reports<'a> {
         let sent = views.map_or(0, |views| views.in_flight);
         // Edges and agents do not count at the same moment.
         seen.requests_max = self.are_all_counted.then_some(2 * sent + 2);
-        if let Some(views) = views.filter(|_| agent.is_none()) {
+        // What an edge remembers cannot disprove what an agent says now.
+        if let Some(views) =
+            views.filter(|it| agent.is_none() && (it.is_watched || seen.phase == Phase::Serving))
+        {
             seen.is_down = !views.is_serving || views.hangs && seen.phase != Phase::Serving;
             (seen.verdict, seen.problem) = (views.verdict, views.problem.map(str::to_owned));
         }

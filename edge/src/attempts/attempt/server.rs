@@ -33,8 +33,14 @@ impl Attempt<'_> {
     ) -> Result<(Box<Stream>, Head), Failed> {
         let (admitted, lease, headers) = (self.admitted, &self.lease, self.headers(Duration::ZERO));
         let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, value.as_str())).collect();
+        let to = ServerProbe { edge: lease.edge, key: &lease.node, node: &lease.entry, server };
+        // A resume goes by the weights that it lists, and they may have changed while nobody watched. Boxed, because that
+        // is rare.
+        if lease.is_unseen {
+            let _ = Box::pin(tokio::time::timeout_at(deadline.into(), to.run())).await;
+        }
         let question = Question {
-            to: ServerProbe { edge: lease.edge, key: &lease.node, node: &lease.entry, server },
+            to,
             model: &admitted.model,
             terms: Arc::new(self.terms(server)),
             body: self.body.clone(),

@@ -320,6 +320,7 @@ impl Edge {
                 is_drained: world.table.is_drained(key),
                 in_flight: node.in_flight,
                 queued: None,
+                is_remembered: false,
                 problem: None,
                 verdict: Some(if is_serving { node.proof.verdict(now) } else { Verdict::Unproven }),
             }

@@ -150,6 +150,7 @@ impl Traffic {
             is_drained: server.is_drained,
             problem: None,
             verdict: None,
+            is_remembered: false,
             hangs: false,
             in_flight: self
                 .in_flight(Some(&server.key))

@@ -1,0 +1,162 @@
+//! Turns the reports of all edges into a [`Briefing`] for each. What one edge gets grows with its region and its requests,
+//! not with the cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use types::briefing::{Briefing, PoolLoad, Reading, Roster};
+use types::fleet::{Demand, ServerView, Verdict};
+use types::{ModelName, NodeKey, NodeName, RegionName};
+
+/// Made once a second.
+#[derive(Debug, Default)]
+pub struct Briefings {
+    edges: BTreeMap<NodeKey, Arc<Demand>>,
+    staff: BTreeMap<RegionName, Vec<NodeName>>,
+    loads: BTreeMap<ModelName, Vec<PoolLoad>>,
+    /// By region and server, with the edge that has read it.
+    readings: BTreeMap<RegionName, BTreeMap<NodeKey, (NodeKey, Reading)>>,
+    /// For each region with edges, the regions that none of them reaches.
+    dark: BTreeMap<RegionName, BTreeSet<RegionName>>,
+    suspects: BTreeSet<NodeKey>,
+    in_demand: BTreeSet<ModelName>,
+}
+
+impl Briefings {
+    /// Takes the report of each edge, and its age.
+    pub fn new(reports: impl IntoIterator<Item = (NodeKey, Arc<Demand>, Duration)>) -> Self {
+        let (mut all, mut told) = (Self::default(), BTreeSet::new());
+        for (edge, demand, age) in reports {
+            let Some(shared) = &demand.shared else { continue };
+            all.staff.entry(edge.region.clone()).or_default().push(edge.node.clone());
+            if !shared.loads.is_empty() && told.insert(edge.region.clone()) {
+                for load in shared.loads.iter().filter(|load| load.region == edge.region) {
+                    all.loads.entry(load.model.clone()).or_default().push(load.clone());
+                }
+            }
+            for (server, reading) in &shared.readings {
+                let age_ms = reading.age_ms.saturating_add(age.as_millis() as u32);
+                let of_region = all.readings.entry(server.region.clone()).or_default();
+                // The same reader wins each second, so that the others can stop. One in the server's region is on duty.
+                let is_better = |(known, known_reading): &(NodeKey, Reading)| {
+                    let rank =
+                        |edge: &NodeKey, age_ms| (age_ms < READER_LOST_MS, edge.region == server.region);
+                    rank(&edge, age_ms) > rank(known, known_reading.age_ms)
+                };
+                if of_region.get(server).is_none_or(is_better) {
+                    of_region.insert(server.clone(), (edge.clone(), Reading { age_ms, ..reading.clone() }));
+                }
+            }
+            let dark = all.dark.entry(edge.region.clone()).or_insert_with(|| shared.dark.clone());
+            dark.retain(|region| shared.dark.contains(region));
+            let is_bad = |view: &&ServerView| {
+                view.verdict.is_some_and(|it| Verdict::is_bad(it) || !view.is_serving || view.hangs)
+            };
+            let bad = demand.servers.iter().filter(is_bad).map(|view| &view.node);
+            let remote =
+                bad.chain(demand.unreachable.iter().flatten()).filter(|node| node.region != edge.region);
+            all.suspects.extend(remote.cloned());
+            for flow in demand.flows.iter().filter(|flow| flow.idle_ms < CLIENTS_MS) {
+                if !all.in_demand.contains(&flow.model) {
+                    all.in_demand.insert(flow.model.clone());
+                }
+            }
+            all.edges.insert(edge, demand);
+        }
+        all
+    }
+
+    pub fn for_edge(&self, edge: &NodeKey) -> Briefing {
+        let Some(demand) = self.edges.get(edge) else { return Briefing::default() };
+        let peers = self.staff.get(&edge.region).cloned().unwrap_or_default();
+        let in_use = demand.flows.iter().filter(|flow| flow.idle_ms < IN_USE_MS).map(|flow| &flow.model);
+        let loads =
+            BTreeSet::from_iter(in_use).into_iter().filter_map(|model| self.loads.get(model)).flatten();
+        let remote = demand.servers.iter().filter(|view| view.node.region != edge.region);
+        let remote =
+            remote.filter_map(|view| self.readings.get(&view.node.region)?.get_key_value(&view.node));
+        let readings = self.readings.get(&edge.region).into_iter().flatten().chain(remote);
+        let mut cut_off: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+        for (from, dark) in &self.dark {
+            for region in dark.iter().filter(|region| !self.staff.contains_key(*region)) {
+                cut_off.entry(region.clone()).or_default().insert(from.clone());
+            }
+        }
+        let remembered = demand.servers.iter().filter(|view| view.is_remembered).map(|view| &view.node);
+        let asks = demand.shared.iter().flat_map(|shared| &shared.asks);
+        Briefing {
+            roster: Some(Roster { regions: self.staff.keys().cloned().collect(), peers, cut_off }),
+            suspects: remembered.filter(|node| self.suspects.contains(*node)).cloned().collect(),
+            in_demand: asks.filter(|model| self.in_demand.contains(*model)).cloned().collect(),
+            loads: loads.filter(|load| load.region != edge.region).cloned().collect(),
+            readings: readings
+                .filter(|(_, (reader, _))| reader != edge)
+                .map(|(server, (_, reading))| (server.clone(), reading.clone()))
+                .collect(),
+        }
+    }
+}
+
+/// As long as an edge keeps the nodes of an unused model.
+const IN_USE_MS: u64 = 60_000;
+const CLIENTS_MS: u64 = 30_000;
+/// A reading is up to a second old when it is reported, and a report comes each second.
+const READER_LOST_MS: u32 = 2_500;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn what_other_edges_find_reaches_the_one_on_duty() {
+        let view = |node, is_remembered: bool| json!({"node": node, "is_serving": is_remembered, "is_drained": false, "in_flight": 0, "verdict": "proven", "is_remembered": is_remembered});
+        let flow = json!({"model": "used", "priority": "standard", "arrived": 1, "served": 1, "open": 0, "held": 0, "idle_ms": 0});
+        let reports = [
+            (
+                "ap/e1",
+                json!({"flows": [flow], "servers": [view("eu/dead", false)], "shared": {"dark": ["eu", "us"]}}),
+            ),
+            (
+                "us/e1",
+                json!({"servers": [view("eu/dead", true), view("eu/well", true)], "shared": {"asks": ["used", "idle"]}}),
+            ),
+            ("us/e2", json!({"shared": {"dark": ["eu"]}})),
+        ];
+        let reports = reports.map(|(edge, json)| {
+            (edge.parse().unwrap(), Arc::new(serde_json::from_value(json).unwrap()), Duration::ZERO)
+        });
+        let told = serde_json::to_value(Briefings::new(reports).for_edge(&"us/e1".parse().unwrap())).unwrap();
+        let expected = [json!(["eu/dead"]), json!(["used"]), json!({"eu": ["ap"]})];
+        assert_eq!([&told["suspects"], &told["in_demand"], &told["roster"]["cut_off"]], expected.each_ref());
+    }
+
+    #[test]
+    fn an_edge_hears_of_what_it_uses_and_never_from_itself() {
+        let version = types::ModelVersion::from_digest([1; 32]);
+        let load = |region, model| json!({"region": region, "model": model, "version": version, "nodes": 9, "outstanding": 1, "queued_tokens": 0});
+        let reading = |by| json!({"gauges": by, "age_ms": 100});
+        let flow = json!({"model": "used", "regions": null, "priority": "standard", "arrived": 1, "served": 1, "open": 0, "held": 0, "idle_ms": 0});
+        let view =
+            json!({"node": "eu/s1", "is_serving": true, "is_drained": false, "in_flight": 1, "queued": null});
+        let reports = |first_age_ms| {
+            [
+                ("ap/e1", 0, json!({"flows": [flow], "servers": [view], "shared": {"readings": {"eu/s1": reading("far")}}})),
+                ("eu/e1", first_age_ms, json!({"shared": {"loads": [load("eu", "used"), load("eu", "unused"), load("us", "used")], "readings": {"eu/s1": reading("first"), "eu/s2": reading("first")}}})),
+                ("eu/e2", 0, json!({"shared": {"loads": [load("eu", "used")], "readings": {"eu/s1": reading("second")}}})),
+                ("us/older", 0, json!({})),
+            ]
+            .map(|(edge, age, json)| (edge.parse().unwrap(), Arc::new(serde_json::from_value(json).unwrap()), Duration::from_millis(age)))
+        };
+        let heard =
+            |first_age_ms, edge: &str| Briefings::new(reports(first_age_ms)).for_edge(&edge.parse().unwrap());
+        let readers = |briefing: Briefing| {
+            Vec::from_iter(briefing.readings.into_values().map(|it| (it.gauges, it.age_ms)))
+        };
+        let far = heard(500, "ap/e1");
+        assert_eq!((far.loads.len(), far.roster.as_ref().unwrap().regions.len()), (1, 2));
+        assert_eq!(readers(far), [("first".into(), 600)]);
+        assert_eq!((readers(heard(0, "eu/e1")).len(), readers(heard(0, "eu/e2")).len()), (0, 2));
+        assert_eq!(readers(heard(3_000, "ap/e1")), [("second".into(), 100)], "the first reader is lost");
+    }
+}

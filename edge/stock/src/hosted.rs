@@ -1,0 +1,29 @@
+//! What an agent tells edges about the servers that it hosts, so that one probe covers a host.
+//!
+//! If anything has changed or is overdue, an edge asks the server itself.
+
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use types::NodeName;
+use types::briefing::Reading;
+
+/// A server that is missing has not been started yet.
+pub type Servers = BTreeMap<NodeName, Hosted>;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Hosted {
+    /// A [`types::Condition`].
+    pub state: String,
+    pub detail: String,
+    /// Changes with its list of models and with its process. `None` if the agent cannot read that list.
+    pub listing: Option<u64>,
+    /// For how long the agent has been waiting for the list.
+    pub waiting_ms: u32,
+    pub reading: Option<Reading>,
+    /// The requests that run or wait there now. The reading is up to a second old, and the agent has counted since.
+    pub outstanding: u32,
+}
+
+/// The detail of a server that is missing.
+pub const NOT_STARTED: &str = "its agent has not started it yet";

@@ -1,0 +1,72 @@
+//! How edges share the watch over the fleet. Each probes its own region and a few nodes of the others, tells its voter
+//! what the rest may need, and gets a [`Briefing`] back. All of it travels as JSON, and none of it is stored.
+
+use crate::{ModelName, ModelVersion, NodeKey, NodeName, RegionName};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What an edge has seen on behalf of the others.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Shared {
+    /// Only of its own region.
+    pub loads: Vec<PoolLoad>,
+    /// The metrics pages that it has read itself.
+    pub readings: BTreeMap<NodeKey, Reading>,
+    /// The other regions in which no node responds to it.
+    pub dark: BTreeSet<RegionName>,
+    /// The models whose golden prompts it asks.
+    pub asks: BTreeSet<ModelName>,
+}
+
+/// What a voter tells one edge each second.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Briefing {
+    /// `None` while the voter may not have heard from all edges.
+    pub roster: Option<Roster>,
+    /// Of other regions, for the models that the edge has requests for.
+    pub loads: Vec<PoolLoad>,
+    /// Of the servers that it watches, from other edges.
+    pub readings: BTreeMap<NodeKey, Reading>,
+    /// The nodes that it remembers as well, and another edge finds fault with.
+    pub suspects: Vec<NodeKey>,
+    /// Those of its [`Shared::asks`] that have clients at any edge.
+    pub in_demand: BTreeSet<ModelName>,
+}
+
+/// Who takes part in the watch. The default is an edge that is alone.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Roster {
+    /// The regions that have an edge.
+    pub regions: BTreeSet<RegionName>,
+    /// The edges in the region of the one that is told.
+    pub peers: Vec<NodeName>,
+    /// For regions without an edge: those whose edges do not reach it.
+    pub cut_off: BTreeMap<RegionName, BTreeSet<RegionName>>,
+}
+
+/// The load of one version in one region, summed over its healthy nodes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PoolLoad {
+    pub region: RegionName,
+    pub model: ModelName,
+    pub version: ModelVersion,
+    pub nodes: u32,
+    /// Requests that run or wait.
+    pub outstanding: u32,
+    /// Prompt tokens that are not prefilled yet.
+    pub queued_tokens: u32,
+}
+
+/// One reading of an engine's metrics page.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reading {
+    /// A `stock::Gauges` as JSON, which voters pass on unread.
+    pub gauges: String,
+    pub age_ms: u32,
+}
+
+/// Every edge watches all agents of a region that has no more than this, and likewise its servers.
+pub const WATCHED_WHOLE_MAX: usize = 8;
