@@ -23,21 +23,23 @@ end
 class Ours(Sandbox):
     """Rhumb's edge in front of the same workers, which are nodes without an agent. Its key has limits."""
 
-    def __init__(self, name, workers, folder, model, binary=None):
+    def __init__(self, name, workers, folder, model, binary=None, is_attached=False):
         super().__init__(folder / name, "--regions", "us-east", "--rtt", "0", binary=binary)
         self.address, self.model = self.edge, model
         self.tls_address = self.on_port(8443)
-        self.add(model, workers)
+        self.add(model, workers, is_attached)
         self.run("tenant", "create", "bench", "--requests-per-minute", 10**9, "--tokens-per-minute", 10**12)
         self.headers = {"authorization": f"Bearer {self.run('key', 'create', '--tenant', 'bench').strip()}"}
 
-    def add(self, model, workers):
+    def add(self, model, workers, is_attached=False):
+        """Attached workers are reached through the agent."""
+        self.is_attached = is_attached
+        place = 'kind = "attach"\nagent = "n1"\naddress = "{}"' if is_attached else 'kind = "openai"\nbase_url = "http://{}/v1"'
         nodes = "".join(f"""
 [[node]]
 node = "us-east/{model}{n}"
 zone = "a"
-kind = "openai"
-base_url = "http://{worker}/v1"
+{place.format(worker)}
 models = ["{model}"]
 slots = 1024
 """ for n, worker in enumerate(workers))
@@ -46,7 +48,7 @@ slots = 1024
         self.run("apply", "-f", file, "--yes")
 
     def pids(self):
-        return [self.pid("edge")]
+        return [self.pid(role) for role in ["edge", "region-agent"][:1 + self.is_attached]]
 
     def on_port(self, port):
         return f"{self.address.rsplit(':', 1)[0]}:{port}"

@@ -1,4 +1,4 @@
-"""Counts the instructions of an edge with valgrind, by phase.
+"""Counts the instructions of an edge or an agent with valgrind, by phase.
 
 Each cost belongs to the innermost frame of its call chain that names a phase. Work that is done every second and not for
 each request is left out, so the counts do not depend on how long valgrind takes.
@@ -26,6 +26,16 @@ PHASES = {
     "scheduler": r"scheduler::current_thread",
 }
 EVERY_SECOND = r"edge::probe|edge::admin|axum::|tonic::|rustls::|h2::|hyper::|parquet|client::(quota|follow|signal|attend)|quota::ask"
+AGENT_PHASES = {
+    "TLS": r"rustls::|ring_core|aes_gcm|aesni",
+    "HTTP/2 to the edge": r"h2::|hyper::proto::h2",
+    "HTTP/1.1 to the engine": r"hyper::(proto::h1|client|body)|httparse",
+    "passing on": r"region_agent::(servers::proxy|forward|ingress)|identity::server",
+    "scheduler": r"tokio::runtime",
+}
+AGENT_EVERY_SECOND = (r"region_agent::(servers::(relay|stock)|replicas|supervisor|gpus|inventory|pools|admin|slots)|ingress::loads|"
+                      r"outbound::|tonic::|axum::|^<?client::|h2::client|hyper::proto::h2::client")
+ROLES = {"edge": (PHASES, EVERY_SECOND), "region-agent": (AGENT_PHASES, AGENT_EVERY_SECOND)}
 CONNECTIONS = 32
 # More than a stream's start costs, by far.
 EVENTS = 1000
@@ -115,32 +125,32 @@ CASES = {"1 KB": small, "event": functools.partial(event, "chat"), "event, messa
 CASES |= {f"{size} {api}": functools.partial(history, api, size) for size in histories.SIZES for api in histories.PATHS}
 
 
-def add_vllm(edge):
+def add_vllm(edge, is_attached=False):
     """Starts the server that the cases need."""
     server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Vllm)
     server.handle_error = lambda *_: None
     threading.Thread(target=server.serve_forever, daemon=True).start()
-    edge.add(Vllm.model, [f"127.0.0.1:{server.server_port}"])
+    edge.add(Vllm.model, [f"127.0.0.1:{server.server_port}"], is_attached)
     return server
 
 
-def count(edge, cases, folder, chains_to=None):
-    """The instructions of each case by phase, for one request or event. Replaces the sandbox's edge."""
-    server = add_vllm(edge)
-    edge.stop("edge")
+def count(edge, cases, folder, chains_to=None, role="edge"):
+    """The instructions of each case by phase, for one request or event. Replaces the sandbox's process of that role."""
+    server, phase_of = add_vllm(edge, role != "edge"), functools.partial(phase_in, role)
+    edge.stop(role)
     # Its health checks are work for each second. Earlier releases have none.
-    if edge.facts["dns"]:
+    if edge.facts["dns"] and role == "edge":
         edge.stop("dns", edge.facts["regions"][-1]["name"])
-    out = folder / "callgrind.out"
+    out = folder / f"{role}.out"
     process = peers.Process(["valgrind", "--tool=callgrind", f"--callgrind-out-file={out}", "--instr-atstart=no",
-                             "--separate-callers=40", "--separate-recs=1", "--dump-line=no", edge.binary, "edge",
-                             "--config", edge.data / "regions/us-east/edge/edge.toml"], folder / "valgrind.log")
+                             "--separate-callers=40", "--separate-recs=1", "--dump-line=no", edge.binary, role,
+                             "--config", edge.data / f"regions/us-east/{role}/{role}.toml"], folder / "valgrind.log")
     control = lambda *words: subprocess.run(["callgrind_control", *words, str(process.child.pid)], check=True,
                                             stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     counted = {}
     try:
         ask = {"model": Vllm.model, "stream": True, "messages": []}
-        peers.eventually("the edge answers under valgrind",
+        peers.eventually(f"the {role} answers under valgrind",
                          lambda: peers.status(edge.address, histories.PATHS["chat"], ask, edge.headers) == 200)
         control("--instr=on")
         for number, name in enumerate(cases, 1):
@@ -149,10 +159,10 @@ def count(edge, cases, folder, chains_to=None):
             costs = chains(out.with_suffix(f".out.{number}"))
             if not any(map(phase_of, costs)):
                 raise SystemExit(f"cannot count instructions: {edge.binary} has no symbols")
-            counted[name] = {phase: round(cost / done) for phase, cost in by_phase(costs).items()}
+            counted[name] = {phase: round(cost / done) for phase, cost in by_phase(role, costs).items()}
             if chains_to:
                 chains_to.mkdir(parents=True, exist_ok=True)
-                (chains_to / f"{name}.folded").write_text("".join(
+                (chains_to / f"{role}, {name}.folded").write_text("".join(
                     f"{';'.join(reversed(chain))} {cost / done:.1f}\n" for chain, cost in costs.items() if phase_of(chain)))
     finally:
         process.end()
@@ -200,23 +210,24 @@ def chains(dump):
 
 
 @functools.cache
-def named_by(frame):
-    if re.search(EVERY_SECOND, frame):
+def named_by(role, frame):
+    phases, every_second = ROLES[role]
+    if re.search(every_second, frame):
         return EVERY_SECOND
-    return next((phase for phase, pattern in PHASES.items() if re.search(pattern, frame)), None)
+    return next((phase for phase, pattern in phases.items() if re.search(pattern, frame)), None)
 
 
-def phase_of(chain):
-    phases = [phase for frame in chain if (phase := named_by(frame))]
+def phase_in(role, chain):
+    phases = [phase for frame in chain if (phase := named_by(role, frame))]
     if not phases or EVERY_SECOND in phases:
         return None
     # A translation reads and scans too.
     return "translation" if "translation" in phases else phases[0]
 
 
-def by_phase(costs):
-    phases = dict.fromkeys(PHASES, 0)
+def by_phase(role, costs):
+    phases = dict.fromkeys(ROLES[role][0], 0)
     for chain, cost in costs.items():
-        if phase := phase_of(chain):
+        if phase := phase_in(role, chain):
             phases[phase] += cost
     return phases
