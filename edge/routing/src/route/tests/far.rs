@@ -38,7 +38,7 @@ impl Far {
             match self.dead.contains(&node) {
                 true => (0..3).for_each(|_| self.world.health.probe_missed(&node, at(second))),
                 false => {
-                    self.world.receive(&node.to_string(), LoadFrame { running, ..self.frame }, at(second))
+                    self.world.receive(&node.to_string(), LoadFrame { running, ..self.frame }, at(second));
                 }
             }
         }
@@ -193,7 +193,7 @@ fn nodes_that_others_have_filled_are_left_for_free_ones() {
     far.world.route(request(), 0, 0).unwrap();
     let full = far.watched("eu-west");
     full.iter().for_each(|node| {
-        far.world.receive(&node.to_string(), LoadFrame { running: 8, queued: 9, ..frame() }, at(0))
+        far.world.receive(&node.to_string(), LoadFrame { running: 8, queued: 9, ..frame() }, at(0));
     });
     assert!(!full.contains(&far.world.route(request(), 0, 1).unwrap().node));
 }
