@@ -105,11 +105,11 @@ impl Signal {
     fn stream<T: Send + Sync + 'static>(
         &self,
         source: &watch::Sender<Arc<T>>,
-        picture: impl Fn(&T) -> v1::Picture + Send + 'static,
+        select: impl Fn(&T) -> v1::Picture + Send + 'static,
     ) -> BoxStream<'static, Result<v1::Picture, Status>> {
-        let state = Some((source.subscribe(), self.shared.stop.clone(), picture));
+        let state = Some((source.subscribe(), self.shared.stop.clone(), select));
         stream::unfold(state, async |state| {
-            let (mut snapshots, stop, picture) = state?;
+            let (mut snapshots, stop, select) = state?;
             let changed = tokio::select! {
                 () = stop.cancelled() => false,
                 changed = snapshots.changed() => changed.is_ok(),
@@ -118,7 +118,7 @@ impl Signal {
                 return Some((Err(shutting_down()), None));
             }
             let snapshot = snapshots.borrow_and_update().clone();
-            Some((Ok(picture(&snapshot)), Some((snapshots, stop, picture))))
+            Some((Ok(select(&snapshot)), Some((snapshots, stop, select))))
         })
         .boxed()
     }

@@ -82,7 +82,7 @@ pub(crate) async fn review(
     page(&console, &visitor, &change, Some(&form), more)
 }
 
-/// Whom a change would hurt. A review that fails must not keep an operator from mending a fault.
+/// The clients that a change would hurt. A review that fails must not keep an operator from mending a fault.
 pub(crate) async fn warnings(cluster: &Cluster, plan: &Plan) -> Vec<String> {
     match cluster.review(plan).await {
         Ok(stranded) => stranded.warnings(),

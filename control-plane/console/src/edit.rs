@@ -154,7 +154,7 @@ async fn carry_out(
     }
     if step != Step::Confirm {
         cluster.check(&plan).await?;
-        let warnings = crate::change::warnings(&cluster, &plan).await;
+        let warnings = crate::change::warnings(cluster, &plan).await;
         return Ok((
             StatusCode::OK,
             context! { stage => "review", changes, warnings, effect => &draft.effect },

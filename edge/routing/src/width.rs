@@ -29,7 +29,7 @@ impl Width {
         self.need((own + 1).div_ceil(free.min(others / 4 + 1)) as usize, now);
     }
 
-    /// All its nodes queue, whoever has filled them.
+    /// All its nodes queue, be it with the requests of other edges.
     pub(crate) fn look_further(&mut self, now: Monotonic) {
         self.need(UNLUCKY_MAX.min(2 * self.get()), now);
     }

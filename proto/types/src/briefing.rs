@@ -25,13 +25,13 @@ pub struct Shared {
 pub struct Briefing {
     /// `None` while the voter may not have heard from all edges.
     pub roster: Option<Roster>,
-    /// Of other regions, for the models that the edge has requests for.
+    /// The load of other regions, for the models that the edge has requests for.
     pub loads: Vec<PoolLoad>,
-    /// Of the servers that it watches, from other edges.
+    /// What other edges have read at the servers that it watches.
     pub readings: BTreeMap<NodeKey, Reading>,
     /// The nodes that it remembers as well, and another edge finds fault with.
     pub suspects: Vec<NodeKey>,
-    /// Those of its [`Shared::asks`] that have clients at any edge.
+    /// The models in its [`Shared::asks`] that have clients at any edge.
     pub in_demand: BTreeSet<ModelName>,
 }
 

@@ -33,7 +33,7 @@ pub(super) fn apply(views: &Views, nodes: &mut BTreeMap<NodeKey, Node>) -> (BTre
         let failing = Vec::from_iter(views.iter().filter_map(|(edge, view)| Some((edge, view.get(name)?))));
         let Some((_, why)) = failing.first() else { continue };
         changed.insert(name.clone());
-        // Of a large region, other edges watch only some nodes. Without edges of its own, two are on duty for each.
+        // Other edges watch only some nodes of a large region. Without edges of its own, two are on duty for each.
         let watches = |edge: &NodeKey| edge.region == name.region || sizes[&name.region] <= WATCHED_WHOLE_MAX;
         let mut watchers = views.iter().filter(|(edge, _)| watches(edge)).peekable();
         let is_enough = watchers.peek().is_some() || failing.len() >= views.len().min(2);

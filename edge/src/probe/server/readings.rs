@@ -36,7 +36,7 @@ pub(super) enum Source {
     Nobody,
 }
 
-/// The last reading, whoever has made it.
+/// The last reading, of this edge or another process.
 #[derive(Debug, Default)]
 pub(super) struct Readings {
     last: Option<Relayed>,
