@@ -27,6 +27,10 @@ impl Far {
         Self { world, dead: BTreeSet::new(), frame: frame() }
     }
 
+    fn has_outage(&self, second: u64) -> bool {
+        self.world.health.index.pools(VERSION).iter().any(|it| it.is_lost_or_recovering(at(second)))
+    }
+
     fn watched(&self, region: &str) -> Vec<NodeKey> {
         let all = self.world.health.watched().map(|node| node.key.clone());
         all.filter(|key| key.region.as_str() == region).collect()
@@ -133,6 +137,7 @@ fn nodes_that_died_unwatched_get_no_request_and_are_no_outage() {
         far.probe(second);
         let sent = far.send(2, second);
         assert!(second < 3 || sent.iter().all(|(node, _)| !far.dead.contains(node)), "second {second}");
+        assert!(!far.has_outage(second), "second {second}");
     }
     assert!(far.watched("eu-west").len() > 32);
 }
@@ -150,15 +155,13 @@ fn a_dead_region_is_avoided_as_soon_as_its_watched_nodes_are_down() {
         far.second(second);
         assert!(far.watched("eu-west").len() < 80);
     }
-    let lost =
-        |far: &Far, now| far.world.health.index.pools(VERSION).iter().any(|it| it.is_lost_or_recovering(now));
-    assert!(lost(&far, at(60)));
+    assert!(far.has_outage(60));
     far.kill(|_| false);
     for second in 60..400 {
         far.second(second);
         far.world.route(request(), second, 0).unwrap();
     }
-    assert!(!lost(&far, at(400)) && far.world.node(request(), 400, 0).starts_with("eu-west"));
+    assert!(!far.has_outage(400) && far.world.node(request(), 400, 0).starts_with("eu-west"));
     assert!(far.watched("eu-west").len() <= 4, "{:?}", far.watched("eu-west"));
 }
 
@@ -222,6 +225,32 @@ fn a_region_without_edges_is_looked_after_by_one_that_reaches_it() {
         far.world.health.is_on_duty_for(&region("eu-west"), 0, 1)
     };
     assert_eq!([&[][..], &["us-east"], &["us-east", "ap-south"]].map(is_on_duty), [true, false, true]);
+}
+
+#[test]
+fn a_region_that_is_full_everywhere_gets_no_more_connections() {
+    let mut far = Far::new("e", [0, 40, 0]);
+    (far.frame.slots, far.frame.running) = (2, 2);
+    for second in 0..10 {
+        far.world.spread(request(), at(second));
+        far.second(second);
+        assert!(far.watched("eu-west").len() <= 8, "second {second}");
+    }
+}
+
+#[test]
+fn only_agents_are_probed_more_than_once_a_second() {
+    let intervals = |kind| {
+        let (mut far, node) = (Far::new("e", [1, 0, 0]), key("us-east/n0"));
+        far.world.change("us-east/n0", |it| it.kind = kind);
+        let interval = |far: &Far| far.world.health.probe_interval(&node, at(0)).as_millis();
+        let starting = interval(&far);
+        far.probe(0);
+        let idle = interval(&far);
+        drop(far.send(1, 0));
+        [starting, idle, interval(&far)]
+    };
+    assert_eq!([agent().kind, server(8)].map(intervals), [[250, 1_000, 500], [1_000; 3]]);
 }
 
 #[test]
