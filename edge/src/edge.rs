@@ -186,7 +186,6 @@ impl Edge {
             health.follow(&table);
             self.routing_table.store(Some(table.clone()));
         }
-        self.unreachable.lock().retain(|node, _| table.nodes.contains_key(node));
         self.watch_changed.notify_one();
     }
 

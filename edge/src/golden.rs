@@ -48,7 +48,7 @@ impl Schedule {
             let asks = rollout.step().is_some_and(|(region, _)| is_asker(region));
             let asked = (rollout.started_unix_ms, rollout.stage, asks);
             // Otherwise the prompts would keep a model without clients from scaling to zero.
-            let has_clients = flows.iter().any(|it| it.model == rollout.model && it.idle_ms < CLIENTS_MS)
+            let has_clients = flows.iter().any(|it| it.model == rollout.model && it.has_clients())
                 || edge.in_demand.lock().contains(&rollout.model);
             models.extend(asks.then(|| rollout.model.clone()));
             let is_wanted =
@@ -156,4 +156,3 @@ async fn agree_on(request: String, old: &Target<'_>, new: &Target<'_>) -> Option
 const EVERY: Duration = Duration::from_secs(30);
 /// Edges of the step's region. A thousand would send one canary 32,000 requests.
 const ASKERS: usize = 3;
-const CLIENTS_MS: u64 = 30_000;

@@ -51,7 +51,7 @@ pub(crate) struct Facts {
     pub(crate) gauges: Gauges,
     /// The last ones that said anything. The server may have gone unwatched since.
     pub(crate) last_read: Gauges,
-    /// When this edge has read them itself, if other edges can use them.
+    /// When this edge has read `gauges` itself, if other edges can use them.
     pub(crate) read_at: Option<Instant>,
     /// The latest reading of another edge, and when it arrived.
     pub(crate) relayed: Option<(Reading, Instant)>,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use types::briefing::{Briefing, PoolLoad, Reading, Roster};
-use types::fleet::{Demand, ServerView, Verdict};
+use types::fleet::{Demand, ServerView};
 use types::{ModelName, NodeKey, NodeName, RegionName};
 
 /// Made once a second.
@@ -16,8 +16,8 @@ pub struct Briefings {
     loads: BTreeMap<ModelName, Vec<PoolLoad>>,
     /// By region and server, with the edge that has read it.
     readings: BTreeMap<RegionName, BTreeMap<NodeKey, (NodeKey, Reading)>>,
-    /// For each region with edges, the regions that none of them reaches.
-    dark: BTreeMap<RegionName, BTreeSet<RegionName>>,
+    /// The same for all edges, but for its peers.
+    roster: Roster,
     suspects: BTreeSet<NodeKey>,
     in_demand: BTreeSet<ModelName>,
 }
@@ -26,6 +26,8 @@ impl Briefings {
     /// Takes the report of each edge, and its age.
     pub fn new(reports: impl IntoIterator<Item = (NodeKey, Arc<Demand>, Duration)>) -> Self {
         let (mut all, mut told) = (Self::default(), BTreeSet::new());
+        // For each region with edges, the regions that none of them reaches.
+        let mut unreached = BTreeMap::new();
         for (edge, demand, age) in reports {
             let Some(shared) = &demand.shared else { continue };
             all.staff.entry(edge.region.clone()).or_default().push(edge.node.clone());
@@ -47,21 +49,24 @@ impl Briefings {
                     of_region.insert(server.clone(), (edge.clone(), Reading { age_ms, ..reading.clone() }));
                 }
             }
-            let dark = all.dark.entry(edge.region.clone()).or_insert_with(|| shared.dark.clone());
+            let dark = unreached.entry(edge.region.clone()).or_insert_with(|| shared.dark.clone());
             dark.retain(|region| shared.dark.contains(region));
             let is_bad = |view: &&ServerView| {
-                view.verdict.is_some_and(|it| Verdict::is_bad(it) || !view.is_serving || view.hangs)
+                view.verdict.is_some_and(|it| it.is_bad() || !view.is_serving || view.hangs)
             };
             let bad = demand.servers.iter().filter(is_bad).map(|view| &view.node);
             let remote =
                 bad.chain(demand.unreachable.iter().flatten()).filter(|node| node.region != edge.region);
             all.suspects.extend(remote.cloned());
-            for flow in demand.flows.iter().filter(|flow| flow.idle_ms < CLIENTS_MS) {
-                if !all.in_demand.contains(&flow.model) {
-                    all.in_demand.insert(flow.model.clone());
-                }
-            }
+            all.in_demand
+                .extend(demand.flows.iter().filter(|it| it.has_clients()).map(|it| it.model.clone()));
             all.edges.insert(edge, demand);
+        }
+        all.roster.regions = all.staff.keys().cloned().collect();
+        for (from, dark) in unreached {
+            for region in dark.difference(&all.roster.regions) {
+                all.roster.cut_off.entry(region.clone()).or_default().insert(from.clone());
+            }
         }
         all
     }
@@ -76,16 +81,10 @@ impl Briefings {
         let remote =
             remote.filter_map(|view| self.readings.get(&view.node.region)?.get_key_value(&view.node));
         let readings = self.readings.get(&edge.region).into_iter().flatten().chain(remote);
-        let mut cut_off: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
-        for (from, dark) in &self.dark {
-            for region in dark.iter().filter(|region| !self.staff.contains_key(*region)) {
-                cut_off.entry(region.clone()).or_default().insert(from.clone());
-            }
-        }
         let remembered = demand.servers.iter().filter(|view| view.is_remembered).map(|view| &view.node);
         let asks = demand.shared.iter().flat_map(|shared| &shared.asks);
         Briefing {
-            roster: Some(Roster { regions: self.staff.keys().cloned().collect(), peers, cut_off }),
+            roster: Some(Roster { peers, ..self.roster.clone() }),
             suspects: remembered.filter(|node| self.suspects.contains(*node)).cloned().collect(),
             in_demand: asks.filter(|model| self.in_demand.contains(*model)).cloned().collect(),
             loads: loads.filter(|load| load.region != edge.region).cloned().collect(),
@@ -99,7 +98,6 @@ impl Briefings {
 
 /// As long as an edge keeps the nodes of an unused model.
 const IN_USE_MS: u64 = 60_000;
-const CLIENTS_MS: u64 = 30_000;
 /// A reading is up to a second old when it is reported, and a report comes each second.
 const READER_LOST_MS: u32 = 2_500;
 

@@ -94,7 +94,8 @@ impl<T: DeserializeOwned> Board<T> {
 }
 
 const AGE_MAX: Duration = Duration::from_secs(5);
-/// Some 40,000 nodes with eight busy GPUs, or a thousand edges that use 500 servers each. All boards and the load of nodes must fit into one message between voters.
+/// Some 40,000 nodes with eight busy GPUs, or a thousand edges that use 500 servers each. All boards and the load
+/// of nodes must fit into one message between voters.
 const BYTES_MAX: usize = 64 << 20;
 
 #[cfg(test)]

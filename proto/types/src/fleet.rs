@@ -204,6 +204,13 @@ pub struct Flow {
     pub idle_ms: u64,
 }
 
+impl Flow {
+    /// Whether a request was open so lately that golden prompts keep no idle model from scaling to zero.
+    pub fn has_clients(&self) -> bool {
+        self.idle_ms < 30_000
+    }
+}
+
 /// A node, as one edge sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServerView {

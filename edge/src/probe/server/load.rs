@@ -3,7 +3,7 @@
 use super::readings::{Readings, Relayed, Source, Stake};
 use super::{INTERVAL, RESPONSE_TIMEOUT, ServerProbe};
 use crate::parse;
-use crate::probe::host::{self, Host};
+use crate::probe::host::{self, Host, Word};
 use crate::servers::Run;
 use futures_util::future::try_join_all;
 use routing::Observation;
@@ -37,12 +37,12 @@ impl ServerProbe<'_> {
     }
 
     /// The reading of its agent or else of another edge, and the requests of others there.
-    fn relayed(self, host: Option<&Host>, in_flight: [u32; 3]) -> Option<(Relayed, u32)> {
+    fn relayed(self, word: Option<&Word>, in_flight: [u32; 3]) -> Option<(Relayed, u32)> {
         let dated = |reading: &Reading, arrived: Instant| {
             let at = arrived.checked_sub(Duration::from_millis(reading.age_ms.into()))?;
             Some(Relayed { gauges: Gauges::from_reading(reading)?, at })
         };
-        if let Some(word) = host.and_then(Host::word)
+        if let Some(word) = word
             && let Some(mut relayed) = word.hosted.reading.as_ref().and_then(|it| dated(it, word.at))
         {
             // A queue that has been worked off since must not make requests move.
@@ -65,8 +65,9 @@ impl ServerProbe<'_> {
             .node(key)
             .map_or((0, false), |node| (node.in_flight, node.is_read_on_duty(is_shared)));
         observer.in_flight = [in_flight, observer.in_flight[0], observer.in_flight[1]];
-        let relayed = self.relayed(host, observer.in_flight).filter(|_| run.is_some());
-        let has_agent = host.and_then(Host::word).is_some_and(|word| word.hosted.reading.is_some());
+        let word = host.and_then(Host::word);
+        let relayed = self.relayed(word.as_ref(), observer.in_flight).filter(|_| run.is_some());
+        let has_agent = word.is_some_and(|word| word.hosted.reading.is_some());
         observer.used_at = (in_flight > 0 || server.has_output()).then_some(began).or(observer.used_at);
         let stake = match in_flight {
             _ if !has_agent && is_on_duty => Stake::Duty,
