@@ -22,7 +22,8 @@ async fn with_timeouts(seconds: Option<u32>) -> (World, Server) {
         (model.first_token_seconds, model.stall_seconds) = (seconds, seconds);
     }
     let world = scene.start_from(&resources).await;
-    server.until_probed().await;
+    // The edge keeps what it learns with the server's list of models, so it must have read that.
+    world.until_metric("rhumb_edge_nodes_serving", |count| count == 1.0).await;
     world.until_ready().await;
     (world, server)
 }
