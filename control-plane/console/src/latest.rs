@@ -17,6 +17,7 @@ pub(crate) struct Latest<T> {
     known: watch::Sender<Known<T>>,
     /// From the start of one read to that of the next.
     every: Duration,
+    is_large: bool,
 }
 
 /// One [`Latest`] for each question that visitors have.
@@ -47,7 +48,13 @@ pub(crate) struct Staleness {
 impl<T: Send + Sync + 'static> Latest<T> {
     pub(crate) fn new(every: Duration) -> Self {
         let known = Known { value: None, error: None, next_read: Instant::now(), is_reading: false };
-        Self { known: watch::Sender::new(known), every }
+        Self { known: watch::Sender::new(known), every, is_large: false }
+    }
+
+    /// For what grows with the number of tenants. A read may take long, and is followed by a far longer pause, so that an
+    /// open page does not keep a voter busy.
+    pub(crate) fn large(every: Duration) -> Self {
+        Self { is_large: true, ..Self::new(every) }
     }
 
     pub(crate) async fn get(
@@ -63,7 +70,7 @@ impl<T: Send + Sync + 'static> Latest<T> {
             is_due
         });
         if is_due {
-            tokio::spawn(keep(self.known.clone(), read));
+            tokio::spawn(keep(self.known.clone(), self.is_large, read));
         }
         let _ = timeout(read_timeout, self.known.subscribe().wait_for(|known| !known.is_reading)).await;
         let Known { value, error, .. } = &*self.known.borrow();
@@ -98,15 +105,20 @@ impl<K: Ord, T: Send + Sync + 'static> LatestBy<K, T> {
 
 async fn keep<T: Send + 'static>(
     known: watch::Sender<Known<T>>,
+    is_large: bool,
     read: impl Future<Output = operator::Result<T>> + Send + 'static,
 ) {
+    let (began, within) = (Instant::now(), if is_large { LARGE_READ_MAX } else { READ_MAX });
     // In a task of its own, so that a panic does not leave it reading for ever.
-    let read = match tokio::spawn(timeout(READ_MAX, read)).await {
+    let read = match tokio::spawn(timeout(within, read)).await {
         Ok(Ok(read)) => read.map_err(|error| error.to_string()),
-        _ => Err(format!("no response from the control plane within {READ_MAX:?}")),
+        _ => Err(format!("no response from the control plane within {within:?}")),
     };
     known.send_modify(|known| {
         known.is_reading = false;
+        if is_large && read.is_ok() {
+            known.next_read = known.next_read.max(began + began.elapsed() * LARGE_PERIOD);
+        }
         known.error =
             read.map(|value| known.value = Some((Arc::new(value), Instant::now(), moment::now()))).err();
     });
@@ -126,6 +138,9 @@ impl<T> Seen<Vec<T>> {
 
 /// A status takes several timeouts in a row if a voter hangs.
 const READ_MAX: Duration = Duration::from_secs(12);
+const LARGE_READ_MAX: Duration = Duration::from_secs(120);
+/// A large read takes a tenth of the time at most.
+const LARGE_PERIOD: u32 = 10;
 const QUESTIONS_MAX: usize = 64;
 const LATE: Duration = Duration::from_secs(5);
 
@@ -147,5 +162,20 @@ mod tests {
         assert_eq!(seen(latest.get(LATE + second, ready(Ok(3))).await), (Some(1), Some(false)), "old");
         assert_eq!(seen(latest.get(READ_MAX, ready(Ok(4))).await), (Some(1), Some(true)), "failed");
         assert_eq!(seen(latest.get(second, ready(Ok(5))).await), (Some(5), None));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_read_may_take_long_and_is_repeated_rarely() {
+        let (took, latest) = (2 * READ_MAX, Latest::large(Duration::from_secs(1)));
+        let read = |value: u8| async move {
+            tokio::time::sleep(took).await;
+            Ok(value)
+        };
+        assert_eq!(latest.get(2 * took, read(1)).await.value(), Some(&1));
+        tokio::time::advance(8 * took).await;
+        let seen = latest.get(2 * took, read(2)).await;
+        assert!(seen.value() == Some(&1) && seen.staleness.is_some(), "the page shows its age");
+        tokio::time::advance(took).await;
+        assert_eq!(latest.get(2 * took, read(3)).await.value(), Some(&3));
     }
 }

@@ -14,7 +14,7 @@ use proto::v1::update::Content;
 use proto::v1::watch_client::WatchClient;
 use serde::de::DeserializeOwned;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 use tonic::Status;
 use types::ServerStatus;
 use types::intent::{Kind, Stored};
@@ -51,21 +51,20 @@ impl AskedVoter {
         let subscribe = v1::Subscribe { cluster, kinds, newer_kinds, ..v1::Subscribe::default() };
         let message = v1::SubscriberMessage { message: Some(Message::Subscribe(subscribe)) };
         let mut client = WatchClient::new(self.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let snapshot = async {
-            let mut updates = client.subscribe(tokio_stream::iter([message])).await?.into_inner();
-            let mut resources = Vec::new();
-            while let Some(update) = updates.message().await? {
-                let Some(Content::Snapshot(part)) = update.content else { continue };
-                let stored = part.resources.into_iter().map(Stored::try_from);
-                let stored = stored.collect::<Result<Vec<_>, _>>();
-                resources.extend(stored.map_err(|bad| Status::internal(bad.to_string()))?);
-                if part.total.is_some() {
-                    return Ok(resources);
-                }
+        let subscribed = timeout(RESPONSE_TIMEOUT, client.subscribe(tokio_stream::iter([message]))).await;
+        let (mut updates, mut resources) = (subscribed.map_err(|_| too_late())??.into_inner(), Vec::new());
+        // A million tenants take longer than one response may, so each part has its own time.
+        let mut deadline = Instant::now() + RESPONSE_TIMEOUT;
+        while let Some(update) = timeout_at(deadline, updates.message()).await.map_err(|_| too_late())?? {
+            let Some(Content::Snapshot(part)) = update.content else { continue };
+            let stored = part.resources.into_iter().map(Stored::try_from).collect::<Result<Vec<_>, _>>();
+            resources.extend(stored.map_err(|bad| Status::internal(bad.to_string()))?);
+            if part.total.is_some() {
+                return Ok(resources);
             }
-            Err(Status::unavailable("the voter closed the stream"))
-        };
-        timeout(RESPONSE_TIMEOUT, snapshot).await.unwrap_or_else(|_| Err(too_late()))
+            deadline = Instant::now() + RESPONSE_TIMEOUT;
+        }
+        Err(Status::unavailable("the voter closed the stream"))
     }
 
     /// One part of what this voter has heard, such as `fetches`, `capacity` or `findings`.
