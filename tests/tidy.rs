@@ -148,7 +148,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         "simulator",
         "chaos/simulator",
         false,
-        &["types", "routing", "quota", "planner", "scenario", "fleet-model", "quota-model"],
+        &["types", "routing", "stock", "quota", "planner", "scenario", "fleet-model", "quota-model"],
     ),
     ("fleet-model", "chaos/fleet-model", true, &["types"]),
     ("quota-model", "chaos/quota-model", true, &["quota"]),

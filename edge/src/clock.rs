@@ -14,7 +14,11 @@ impl Clock {
     }
 
     pub(crate) fn now(&self) -> Monotonic {
-        Monotonic::from_micros(u64::try_from(self.start.elapsed().as_micros()).unwrap_or(u64::MAX))
+        self.at(Instant::now())
+    }
+
+    pub(crate) fn at(&self, instant: Instant) -> Monotonic {
+        Monotonic::default() + instant.saturating_duration_since(self.start)
     }
 
     pub(crate) fn uptime(&self) -> Duration {

@@ -4,7 +4,6 @@
 
 mod load;
 pub(crate) mod proof;
-mod readings;
 
 use super::{Frames, INTERVAL, MISS_TIMEOUT, RESPONSE_TIMEOUT};
 use crate::Edge;

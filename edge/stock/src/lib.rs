@@ -8,6 +8,7 @@
 //! - [`self_test`]: how it is configured.
 //! - [`metrics`]: how busy it is.
 //! - [`hosted`]: the same in short, as its agent tells it.
+//! - [`readings`]: whose reading of its metrics an edge goes by.
 //! - [`sleep`]: what it may be asked without waking or loading a model.
 //! - [`condition`]: what its errors mean.
 //! - [`checkup`]: what works through it.
@@ -42,6 +43,7 @@ pub mod media;
 pub mod metrics;
 mod pattern;
 mod prompt_ids;
+pub mod readings;
 mod redact;
 mod replay;
 mod request;

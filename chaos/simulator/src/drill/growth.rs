@@ -4,6 +4,8 @@
 //! the same, so only some of them probe and route, and their counts are multiplied. All of them take part in limits and
 //! report to the planner. Every tenant has a limit that it does not reach, and the planner keeps a replica for each node.
 
+mod pages;
+
 use super::play::Play;
 use super::{Options, Size, setting, timeline};
 use scenario::Drill;
@@ -73,6 +75,9 @@ impl Kind {
             BUSIEST if most > PROBES_MAX => {
                 Some(format!("an edge sends {most:.0} probes a second, more than {PROBES_MAX}"))
             }
+            PAGE_READS if most > PAGE_READS_MAX => {
+                Some(format!("a metrics page is read {most:.1} times a second, more than {PAGE_READS_MAX}"))
+            }
             PROBES | REPORTS | QUOTA if factor > GROWTH_MAX => {
                 Some(format!("{name} of each edge grow {factor:.1} times, more than {GROWTH_MAX}"))
             }
@@ -83,7 +88,7 @@ impl Kind {
 
 fn measure(
     drill: &Drill,
-    Scale { regions, edges, nodes }: Scale,
+    world @ Scale { regions, edges, nodes }: Scale,
     seed: u64,
 ) -> Result<[f64; KINDS.len()], String> {
     let size = Size { regions: Some(regions), edges: Some(edges), nodes: Some(nodes) };
@@ -112,6 +117,7 @@ fn measure(
         fleet_rate(work.probes.values().sum::<u64>() as f64),
         work.probes.values().max().map_or(0.0, |most| *most as f64 / seconds),
         fleet_rate(work.reports_delivered as f64),
+        pages::reads_per_second(world, seed),
         (edges * nodes) as f64,
         work.quota_messages as f64 / seconds,
         fleet_rate(work.routes.len() as f64) * median_ms(&mut work.routes),
@@ -149,12 +155,14 @@ impl fmt::Display for Growth {
 const PROBES: &str = "probes/s";
 const BUSIEST: &str = "probes/s of the busiest edge";
 const REPORTS: &str = "load reports delivered/s";
+const PAGE_READS: &str = "reads/s of one metrics page";
 const QUOTA: &str = "quota messages/s";
-const KINDS: [&str; 9] = [
+const KINDS: [&str; 10] = [
     "requests/s",
     PROBES,
     BUSIEST,
     REPORTS,
+    PAGE_READS,
     "node states at edges",
     QUOTA,
     "routing, CPU ms/s",
@@ -176,4 +184,5 @@ const MEASURED: Duration = Duration::from_secs(4);
 /// Times vary by a factor of two between runs, which over a tenfold growth is this much.
 const EXPONENT_MAX: f64 = 1.3;
 const PROBES_MAX: f64 = 1_000.0;
+const PAGE_READS_MAX: f64 = 2.0;
 const GROWTH_MAX: f64 = 1.5;

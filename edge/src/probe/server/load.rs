@@ -1,6 +1,5 @@
 //! Tells routing each second how busy a server is, and whether it makes progress.
 
-use super::readings::{Readings, Relayed, Source, Stake};
 use super::{INTERVAL, RESPONSE_TIMEOUT, ServerProbe};
 use crate::parse;
 use crate::probe::host::{self, Host, Word};
@@ -9,10 +8,10 @@ use futures_util::future::try_join_all;
 use routing::Observation;
 use std::time::Duration;
 use stock::Gauges;
+use stock::readings::{Readings, Relayed, Source, Stake};
 use stock::sleep::Pace;
 use tokio::time::Instant;
 use types::Engine;
-use types::briefing::Reading;
 
 /// What one turn leaves to the next.
 #[derive(Default)]
@@ -38,10 +37,7 @@ impl ServerProbe<'_> {
 
     /// The reading of its agent or else of another edge, and the requests of others there.
     fn relayed(self, word: Option<&Word>, in_flight: [u32; 3]) -> Option<(Relayed, u32)> {
-        let dated = |reading: &Reading, arrived: Instant| {
-            let at = arrived.checked_sub(Duration::from_millis(reading.age_ms.into()))?;
-            Some(Relayed { gauges: Gauges::from_reading(reading)?, at })
-        };
+        let dated = |reading, arrived: Instant| Relayed::new(reading, self.edge.clock.at(arrived.into_std()));
         if let Some(word) = word
             && let Some(mut relayed) = word.hosted.reading.as_ref().and_then(|it| dated(it, word.at))
         {
@@ -78,13 +74,14 @@ impl ServerProbe<'_> {
         };
         // Its readers get no response either, so what they have passed on is from before.
         let relayed = relayed.filter(|_| stake != Stake::Silence || !server.facts().is_probe_late);
-        let source = observer.readings.source(relayed.map(|(relayed, _)| relayed), stake, began);
+        let now = edge.clock.at(began.into_std());
+        let source = observer.readings.source(relayed.map(|(relayed, _)| relayed), stake, now);
         let (reading, relayed) = match (source, &run) {
             (Source::Wait, _) => return,
-            (Source::Relayed, _) => relayed.map(|(it, others)| (it, (began - it.at, others))).unzip(),
+            (Source::Relayed, _) => relayed.map(|(it, others)| (it, (now.since(it.at), others))).unzip(),
             (Source::Own, Some(run)) if observer.read_next.is_none_or(|next| began >= next) => {
                 let gauges = self.gauges(run, &mut observer.pace, in_flight > 0 || observer.had_output).await;
-                (gauges.map(|gauges| Relayed { gauges, at: began }), None)
+                (gauges.map(|gauges| Relayed { gauges, at: now }), None)
             }
             (_, Some(_)) => (None, None),
             (_, None) => {

@@ -1,22 +1,23 @@
 //! Decides whose reading of an engine's metrics page an edge goes by. To render that page takes vLLM 5 ms in the process
-//! that streams tokens, so its agent or two edges read it for all. Pure.
+//! that streams tokens, so its agent or two edges read it for all.
 //!
 //! A relayed reading is enough while all is well. Only what an edge has read itself makes it suspect a hang or a restart.
 
+use crate::Gauges;
 use std::time::Duration;
-use stock::Gauges;
-use tokio::time::Instant;
+use types::Monotonic;
+use types::briefing::Reading;
 
 /// A reading of another process.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Relayed {
-    pub(super) gauges: Gauges,
-    pub(super) at: Instant,
+pub struct Relayed {
+    pub gauges: Gauges,
+    pub at: Monotonic,
 }
 
 /// What the edge has at a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Stake {
+pub enum Stake {
     Nothing,
     /// Requests of which some have advanced, or it has had some lately.
     Output,
@@ -27,7 +28,7 @@ pub(super) enum Stake {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Source {
+pub enum Source {
     Relayed,
     Own,
     /// The last reading has to do until the next turn.
@@ -38,22 +39,31 @@ pub(super) enum Source {
 
 /// The last reading, of this edge or another process.
 #[derive(Debug, Default)]
-pub(super) struct Readings {
+pub struct Readings {
     last: Option<Relayed>,
     /// It showed no progress.
     stands_still: bool,
 }
 
+impl Relayed {
+    /// `None` if no page could have said that, or if it is from before this process began.
+    pub fn new(reading: &Reading, arrived: Monotonic) -> Option<Self> {
+        let at =
+            arrived.since(Monotonic::default()).checked_sub(Duration::from_millis(reading.age_ms.into()))?;
+        Some(Self { gauges: Gauges::from_reading(reading)?, at: Monotonic::default() + at })
+    }
+}
+
 impl Readings {
-    pub(super) fn source(&self, relayed: Option<Relayed>, stake: Stake, now: Instant) -> Source {
-        let relayed = relayed.filter(|relayed| stake != Stake::Duty && now - relayed.at < AGE_MAX);
+    pub fn source(&self, relayed: Option<Relayed>, stake: Stake, now: Monotonic) -> Source {
+        let relayed = relayed.filter(|relayed| stake != Stake::Duty && now.since(relayed.at) < AGE_MAX);
         let Some(relayed) = relayed else {
             return if stake == Stake::Nothing { Source::Nobody } else { Source::Own };
         };
         let Some(last) = self.last else { return Source::Relayed };
         // Counters must not seem to run backwards, and ages are not exact.
         if relayed.at < last.at + NEWER_BY {
-            let may_wait = stake != Stake::Silence || !self.stands_still && now - last.at < SILENCE_MAX;
+            let may_wait = stake != Stake::Silence || !self.stands_still && now.since(last.at) < SILENCE_MAX;
             return if may_wait { Source::Wait } else { Source::Own };
         }
         let is_suspect =
@@ -66,7 +76,7 @@ impl Readings {
     }
 
     /// `None` if there is no reading in this turn.
-    pub(super) fn record(&mut self, reading: Option<Relayed>) {
+    pub fn record(&mut self, reading: Option<Relayed>) {
         let both = reading.zip(std::mem::replace(&mut self.last, reading));
         self.stands_still =
             both.is_some_and(|(new, old)| new.gauges.has_worked_since(&old.gauges) == Some(false));
@@ -84,7 +94,7 @@ mod tests {
 
     #[test]
     fn an_edge_reads_the_page_itself_only_on_duty_or_on_suspicion() {
-        let start = Instant::now();
+        let start = Monotonic::default();
         let at = |ms| start + Duration::from_millis(ms);
         let reading = |ms, tokens: u32, started: u32| {
             let page =
