@@ -34,7 +34,7 @@ pub(crate) async fn serve(
     metrics: Arc<Metrics>,
     stop: CancellationToken,
 ) {
-    let server = Server::new(&identity, &Role::ALL, BOUNDS);
+    let server = Arc::new(Server::new(&identity, &Role::ALL, BOUNDS));
     server.serve(listener, Arc::new(Calls { cluster, routes, metrics }), stop).await;
 }
 

@@ -2,7 +2,7 @@
 //!
 //! From clients:
 //!
-//! - [`listen`] accepts connections, and [`slots`] bounds their number. [`workers`] are the threads that serve them.
+//! - [`listen`] accepts connections, and [`slots`] bounds their number. [`daemon::workers`] serve them.
 //! - [`socket`] adapts TCP streams to pingora. [`tls`] and [`proxy_header`] handle what comes before the first request.
 //!   [`balancers`] may say who the client is.
 //! - [`http1`] and [`http2`] read requests from a connection. [`head`] refuses ambiguous ones.
@@ -40,7 +40,6 @@ pub(crate) mod stopwatch;
 pub(crate) mod tls;
 pub(crate) mod tunnels;
 pub(crate) mod upstream;
-pub(crate) mod workers;
 
 use std::time::Duration;
 

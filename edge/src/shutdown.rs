@@ -2,9 +2,9 @@
 
 use crate::Edge;
 use crate::network::listen::Listener;
-use crate::network::workers::Threads;
 use crate::usage_log::ship::LAST_WITHIN;
 use daemon::handover::Offer;
+use daemon::workers::Threads;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;

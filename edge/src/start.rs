@@ -8,7 +8,6 @@ use crate::evaluation::Evaluations;
 use crate::metrics::Metrics;
 use crate::network::admin_port::AdminPort;
 use crate::network::listen::Listener;
-use crate::network::workers::Workers;
 use crate::prepare::{Prepared, StartError};
 use crate::quota::ask::EdgeClient;
 use crate::quota::store::{Embedded, Store};
@@ -23,6 +22,7 @@ use client::process_stream::Process;
 use client::{Dialer, VoterList};
 use daemon::handover::{HandoverError, ListeningSockets, READY_MAX, SocketKind};
 use daemon::sabotage;
+use daemon::workers::Workers;
 use identity::Live;
 use proto::signal::NodeReport;
 use std::io;
@@ -44,7 +44,8 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
     let public_addresses = Vec::from_iter(config.public_addresses.iter().map(ToString::to_string));
     let identity = Live::new(identity);
     let metrics = Arc::new(Metrics::new(&config.metrics_tenants));
-    let (workers, threads) = Workers::start().map_err(StartError::Threads)?;
+    let (workers, threads) = Workers::start("edge", WORKERS_MAX, crate::alarm::share_on_this_thread)
+        .map_err(StartError::Threads)?;
     let handover_failed = |source| {
         let path = config.handover.clone().unwrap_or_default();
         StartError::Handover { path, source }
@@ -263,4 +264,7 @@ async fn receive_reports(edge: Arc<Edge>, dialer: Dialer, voters: VoterList, sto
     client::signal::briefings(dialer, voters, take, stop).await;
 }
 
+/// Sixteen workers handle some 300,000 requests a second. The number is bounded because each worker keeps a
+/// connection to each node that it has sent to in the last minute.
+const WORKERS_MAX: usize = 16;
 const READY_PAUSE: Duration = Duration::from_millis(20);

@@ -21,6 +21,7 @@ use client::process_stream::{ENGINE_LOGS, Process};
 use client::renew::{Signer, keep_renewed};
 use client::{Dialer, VoterList};
 use daemon::handover::{HandoverError, ListeningSockets, READY_MAX, SocketKind};
+use daemon::workers::Workers;
 use futures_util::future::BoxFuture;
 use identity::{Identity, Live, LoadError, Name, Role};
 use proto::signal::NodeReport;
@@ -55,6 +56,8 @@ pub enum StartError {
     Notes { dir: PathBuf, source: io::Error },
     #[error("cannot listen on {address}; stop the process that uses it or change `{field}`")]
     Listen { field: &'static str, address: SocketAddr, source: io::Error },
+    #[error("cannot start worker threads")]
+    Threads(#[source] io::Error),
 }
 
 /// Runs an agent until `shutdown`, then drains it. Returns when its engines have ended, or another agent has them.
@@ -74,7 +77,9 @@ async fn serve(config: Config, shutdown: CancellationToken) -> Result<(), StartE
     let mut sockets = ListeningSockets::take_over(config.handover.as_deref()).await?;
     let ingress =
         sockets.open(SocketKind::Secure, config.ingress).await.map_err(listen("ingress", config.ingress))?;
-    let ingress = Ingress::on(ingress, &identity, node.clone());
+    let (workers, _threads) = Workers::start("ingress", WORKERS_MAX, || ()).map_err(StartError::Threads)?;
+    let server = Arc::new(ingress::server(&identity).on(workers.runtimes()));
+    let ingress = Ingress::on(ingress, server.clone(), node.clone());
     let admin = sockets.open(SocketKind::Admin, config.admin).await.map_err(listen("admin", config.admin))?;
     let dir = config.data.join("engines");
     let processes = config.handover.as_ref().map(|_| Processes::open(dir.clone(), sockets.are_taken_over()));
@@ -147,7 +152,7 @@ async fn serve(config: Config, shutdown: CancellationToken) -> Result<(), StartE
 
     let listeners = TaskTracker::new();
     listeners.spawn(ingress.serve(close.clone()));
-    let (server, tasks, stop) = (ingress::server(&pages.identity), listeners.clone(), close.clone());
+    let (tasks, stop) = (listeners.clone(), close.clone());
     let dialling =
         DialOut { server, node: node.clone(), dialer, tasks, stop }.run(to_dial, config.data.clone());
     listeners.spawn(close.clone().run_until_cancelled_owned(dialling));
@@ -270,6 +275,8 @@ async fn serve_admin(listener: TcpListener, pages: Pages, close: CancellationTok
     }
 }
 
+/// The cores of a GPU host are for its engines.
+const WORKERS_MAX: usize = 4;
 /// Time to close connections that carry no more requests.
 const CLOSE_MAX: Duration = Duration::from_secs(2);
 const ADOPTION_PAUSE: Duration = Duration::from_millis(100);

@@ -24,7 +24,7 @@ use types::header::DIAL_OUT;
 use types::{Backoff, HostPort};
 
 pub(crate) struct DialOut {
-    pub(crate) server: Server,
+    pub(crate) server: Arc<Server>,
     pub(crate) node: Arc<Node>,
     pub(crate) dialer: Dialer,
     /// Has the connections, which outlast the dialling.
@@ -74,7 +74,7 @@ impl DialOut {
             .await;
     }
 
-    async fn keep(self: &Arc<Self>, edge: &HostPort, number: u8, wanted: &watch::Sender<u8>) {
+    async fn keep(&self, edge: &HostPort, number: u8, wanted: &watch::Sender<u8>) {
         let mut failures = 0;
         loop {
             // The sender is in view.
@@ -114,13 +114,9 @@ impl DialOut {
 
     /// Returns when the connection has ended, or another is needed in its place; true unless it has
     /// failed right away.
-    async fn serve(self: &Arc<Self>, stream: TcpStream) -> bool {
-        let (shared, redial, began) = (self.clone(), CancellationToken::new(), Instant::now());
-        let asked = redial.clone();
-        let serving = self.tasks.spawn(async move {
-            let Ok(from) = stream.peer_addr() else { return };
-            shared.server.connection(stream, from, Some(asked), &shared.node, shared.stop.clone()).await;
-        });
+    async fn serve(&self, stream: TcpStream) -> bool {
+        let (redial, began) = (CancellationToken::new(), Instant::now());
+        let serving = self.server.spawn(&self.tasks, stream, Some(redial.clone()), &self.node, &self.stop);
         redial.run_until_cancelled(serving).await.is_none() || began.elapsed() > PAUSES.max
     }
 }

@@ -6,6 +6,7 @@
 use crate::dispatch::Capacity;
 use crate::forward::upload::{Upload, UploadStatus};
 use crate::slots::Slot;
+use daemon::workers;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
@@ -169,12 +170,21 @@ impl Engine {
             // The response reports any error.
             let _ = (&mut socket.driver).await;
         });
-        Ok(Connection { sender, slot, driver: driver.abort_handle(), was_idle: false })
+        Ok(Connection {
+            sender,
+            slot,
+            driver: driver.abort_handle(),
+            was_idle: false,
+            worker: workers::index(),
+        })
     }
 
     async fn idle_connection(&self) -> Option<Connection> {
         loop {
-            let mut connection = self.idle.lock().pop()?;
+            let mut connection = {
+                let mut idle = self.idle.lock();
+                idle.iter().rposition(|it| it.worker == workers::index()).map(|at| idle.remove(at))?
+            };
             let ready = tokio::time::timeout(SETTLE_MAX, connection.sender.ready());
             if matches!(ready.await, Ok(Ok(()))) {
                 connection.was_idle = true;
@@ -191,6 +201,8 @@ pub struct Connection {
     driver: AbortHandle,
     /// It has served a request before.
     was_idle: bool,
+    /// The worker that reads its socket. Requests of other workers do not use it, or each event would change threads.
+    worker: usize,
 }
 
 /// The slot that a connection holds, shared with the task that owns the socket. When a connection is dropped, the slot
@@ -203,9 +215,10 @@ impl Connection {
         let Some(slot) = self.release() else { return };
         let mut idle = slot.engine.idle.lock();
         // More connections than slots are never busy at once.
-        if idle.len() < slot.engine.slots as usize {
-            idle.push(self);
+        if idle.len() >= slot.engine.slots.max(1) as usize {
+            idle.remove(0);
         }
+        idle.push(self);
     }
 
     fn hold(&self, slot: Slot) {

@@ -26,17 +26,17 @@ use types::header;
 
 pub struct Ingress {
     listener: TcpListener,
-    server: Server,
+    server: Arc<Server>,
     node: Arc<Node>,
 }
 
 impl Ingress {
     pub async fn bind(address: SocketAddr, identity: &Arc<Live>, node: Arc<Node>) -> io::Result<Self> {
-        Ok(Self::on(TcpListener::bind(address).await?, identity, node))
+        Ok(Self::on(TcpListener::bind(address).await?, server(identity).into(), node))
     }
 
-    pub(crate) fn on(listener: TcpListener, identity: &Arc<Live>, node: Arc<Node>) -> Self {
-        Self { listener, server: server(identity), node }
+    pub(crate) fn on(listener: TcpListener, server: Arc<Server>, node: Arc<Node>) -> Self {
+        Self { listener, server, node }
     }
 
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -154,11 +154,11 @@ const BOUNDS: Bounds = Bounds {
     handshakes: 256,
     handshakes_per_host: 64,
     header_list_bytes: 64 * 1024,
-    // A queued request is read this far and no further. Most bodies fit; a long one from the far side of the world
-    // still moves 256 KiB in each round trip.
+    // A queued request is read this far and no further. A coding agent's history fits, so it needs no further
+    // round trip from the far side of the world.
     stream_window: STREAM_WINDOW,
     // Large enough that the unread bodies of queued requests never hold up the body of a running one. The bounds of
     // the queues limit what they take together.
     connection_window: STREAMS_MAX * STREAM_WINDOW,
 };
-const STREAM_WINDOW: u32 = 256 * 1024;
+const STREAM_WINDOW: u32 = 1024 * 1024;

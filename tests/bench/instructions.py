@@ -31,7 +31,7 @@ AGENT_PHASES = {
     "HTTP/2 to the edge": r"h2::|hyper::proto::h2",
     "HTTP/1.1 to the engine": r"hyper::(proto::h1|client|body)|httparse",
     "passing on": r"region_agent::(servers::proxy|forward|ingress)|identity::server",
-    "scheduler": r"tokio::runtime",
+    "scheduler": r"scheduler::current_thread",
 }
 AGENT_EVERY_SECOND = (r"region_agent::(servers::(relay|stock)|replicas|supervisor|gpus|inventory|pools|admin|slots)|ingress::loads|"
                       r"outbound::|tonic::|axum::|^<?client::|h2::client|hyper::proto::h2::client")

@@ -8,8 +8,8 @@ use super::dialled::Dialled;
 use super::stopwatch;
 use super::tunnels::Tunnels;
 use super::upstream::{Cause, UpstreamError};
-use super::workers::{self, Workers};
 use arc_swap::ArcSwap;
+use daemon::workers::{self, Workers};
 use identity::{Identity, Live};
 use parking_lot::{Mutex, MutexGuard};
 use pingora_core::connectors::http::v2::{self, ConnectionRef, H2HandshakeSettings};
@@ -49,7 +49,17 @@ struct Pooled {
     connection: ConnectionRef,
     address: SocketAddr,
     identity: Arc<Identity>,
+    window: Window,
     used: Instant,
+}
+
+/// How many bytes of a response an agent may send ahead. HTTP/2 sets that for all streams of a connection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Window {
+    /// Some hundred events. For a slow client, the engine waits instead of filling the edge's memory.
+    Narrow = 64 << 10,
+    /// For long prompts, whose token ids would take dozens of round trips otherwise, and delay the events of others.
+    Wide = 1 << 20,
 }
 
 pub(super) struct Opened {
@@ -89,29 +99,34 @@ impl Agents {
             .sweep(|pools| pools.iter().filter(|pool| !pool.current(&identity).is_empty()).count() > 0);
     }
 
-    pub(super) async fn open(self: &Arc<Self>, agent: &Agent) -> Result<Opened, UpstreamError> {
+    pub(super) async fn open(
+        self: &Arc<Self>,
+        agent: &Agent,
+        body_bytes: usize,
+    ) -> Result<Opened, UpstreamError> {
         if agent.dials_out {
             let session = self.tunnels.open(&agent.server_name).await.map_err(UpstreamError::Connect)?;
             return Ok(Opened { session, is_reused: true });
         }
         let (pools, identity) = (self.pools_of(agent), self.identity.current());
         let (pool, address) = (&pools[workers::index()], self.dial_map.dialled(agent.ingress));
-        if let Some(opened) = pool.reuse(address, &identity).await {
+        let window = if body_bytes < WIDE_FROM_BYTES { Window::Narrow } else { Window::Wide };
+        if let Some(opened) = pool.reuse(address, &identity, window).await {
             return Ok(opened);
         }
         // Probes keep the connection of one worker open. That serves for now, and spares the request a handshake.
-        for other in pools.iter().filter(|other| !std::ptr::eq(*other, pool)) {
-            let Some(opened) = other.reuse(address, &identity).await else { continue };
+        for other in pools.iter() {
+            let Some(opened) = other.reuse(address, &identity, Window::Narrow).await else { continue };
             if pool.dials.available_permits() == DIALS_AT_ONCE_MAX {
                 let (agents, agent) = (self.clone(), agent.clone());
-                tokio::spawn(async move { agents.connect(&agent).await.map(drop) });
+                tokio::spawn(async move { agents.connect(&agent, window).await.map(drop) });
             }
             return Ok(opened);
         }
-        self.connect(agent).await
+        self.connect(agent, window).await
     }
 
-    async fn connect(&self, agent: &Agent) -> Result<Opened, UpstreamError> {
+    async fn connect(&self, agent: &Agent, window: Window) -> Result<Opened, UpstreamError> {
         let pools = self.pools_of(agent);
         let (pool, address) = (&pools[workers::index()], self.dial_map.dialled(agent.ingress));
         // The requests of a burst would all open new connections, but if they wait a moment, they find one. The timeout
@@ -119,15 +134,16 @@ impl Agents {
         let dial = timeout(CONNECT_WITH_TLS_MAX, pool.dials.acquire()).await;
         let _dial = dial.map_err(|_| UpstreamError::Undialled(CONNECT_WITH_TLS_MAX))?;
         let identity = self.identity.current();
-        if let Some(opened) = pool.reuse(address, &identity).await {
+        if let Some(opened) = pool.reuse(address, &identity, window).await {
             return Ok(opened);
         }
         // On the heap, because the state of a TLS handshake is large and rarely needed.
-        let dialled = timeout(CONNECT_WITH_TLS_MAX, Box::pin(self.dial(address, &agent.server_name))).await;
+        let dialled =
+            timeout(CONNECT_WITH_TLS_MAX, Box::pin(self.dial(address, &agent.server_name, window))).await;
         let dialled = dialled.unwrap_or_else(|_| Err("the TLS handshake took too long".into()));
         let (connection, session) = dialled.map_err(UpstreamError::Connect)?;
         stopwatch::restart();
-        pool.connections.lock().push(Pooled { connection, address, identity, used: Instant::now() });
+        pool.connections.lock().push(Pooled { connection, address, identity, window, used: Instant::now() });
         self.dialled.add(&pools);
         Ok(Opened { session, is_reused: false })
     }
@@ -139,20 +155,25 @@ impl Agents {
         known.unwrap_or_else(|| std::iter::repeat_with(pool).take(self.workers).collect())
     }
 
-    async fn dial(&self, address: SocketAddr, name: &str) -> Result<(ConnectionRef, Http2Session), Cause> {
+    async fn dial(
+        &self,
+        address: SocketAddr,
+        name: &str,
+        window: Window,
+    ) -> Result<(ConnectionRef, Http2Session), Cause> {
         let stream = timeout(CONNECT_MAX, TcpStream::connect(address)).await;
         let stream = stream.map_err(|_| format!("{address} did not respond in time"))?;
         let stream = stream.map_err(|error| format!("{address}: {error}"))?;
-        let connection = handshake(&self.tls, stream, name, STREAMS_PER_CONNECTION).await?;
+        let connection = handshake(&self.tls, stream, name, STREAMS_PER_CONNECTION, window).await?;
         let session = connection.spawn_stream().await?.ok_or("the agent is closing its connections")?;
         Ok((connection, session))
     }
 }
 
 impl Pool {
-    async fn reuse(&self, address: SocketAddr, identity: &Arc<Identity>) -> Option<Opened> {
+    async fn reuse(&self, address: SocketAddr, identity: &Arc<Identity>, window: Window) -> Option<Opened> {
         loop {
-            let connection = self.with_room(address, identity)?;
+            let connection = self.with_room(address, identity, window)?;
             match connection.spawn_stream().await {
                 Ok(Some(session)) => return Some(Opened { session, is_reused: true }),
                 Ok(None) | Err(_) => connection.mark_shutdown(),
@@ -171,10 +192,17 @@ impl Pool {
         connections
     }
 
-    fn with_room(&self, address: SocketAddr, identity: &Arc<Identity>) -> Option<ConnectionRef> {
+    fn with_room(
+        &self,
+        address: SocketAddr,
+        identity: &Arc<Identity>,
+        window: Window,
+    ) -> Option<ConnectionRef> {
         let mut connections = self.current(identity);
         connections.retain(|pooled| pooled.address == address);
-        let pooled = connections.iter_mut().find(|pooled| pooled.connection.can_accept_streams(1))?;
+        let pooled = connections
+            .iter_mut()
+            .find(|pooled| pooled.window == window && pooled.connection.can_accept_streams(1))?;
         pooled.used = Instant::now();
         Some(pooled.connection.clone())
     }
@@ -186,14 +214,15 @@ pub(super) async fn handshake(
     stream: TcpStream,
     server_name: &str,
     streams_max: usize,
+    window: Window,
 ) -> Result<ConnectionRef, Cause> {
     stream.set_nodelay(true)?;
     let stream = tls::client::handshake(connector, server_name, l4::stream::Stream::from(stream)).await?;
     let mut settings = H2HandshakeSettings::new();
     (settings.max_streams, settings.ping_interval) = (streams_max, Some(PING_INTERVAL));
-    settings.stream_window_size = Some(STREAM_WINDOW_BYTES);
+    settings.stream_window_size = Some(window as u32);
     // Slow clients must not use up the window of the others.
-    settings.connection_window_size = Some(STREAM_WINDOW_BYTES * (streams_max as u32 + 28));
+    settings.connection_window_size = Some(window as u32 * (streams_max as u32 + 28));
     Ok(v2::handshake(Box::new(stream), settings).await?)
 }
 
@@ -206,5 +235,5 @@ const PING_INTERVAL: Duration = Duration::from_secs(10);
 const DIALS_AT_ONCE_MAX: usize = 4;
 /// A lost packet delays all streams of its connection, so their number is bounded.
 const STREAMS_PER_CONNECTION: usize = 100;
-/// Some hundred events. For a slow client, the engine waits instead of filling the edge's memory.
-const STREAM_WINDOW_BYTES: u32 = 64 << 10;
+/// A request this long holds so much memory already that its response may take some more.
+const WIDE_FROM_BYTES: usize = 256 << 10;

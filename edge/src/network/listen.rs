@@ -7,10 +7,10 @@ use super::slots::{Owner, Slot, Slots};
 use super::socket::{Socket, read_some};
 use super::tls::HttpsAcceptor;
 use super::tunnels::Tunnels;
-use super::workers::Workers;
 use super::{HEAD_DEADLINE, http1, http2, proxy_header};
 use crate::metrics::Metrics;
 use bytes::BytesMut;
+use daemon::workers::Workers;
 use futures_util::FutureExt;
 use pingora_core::protocols::{ALPN, Stream};
 use std::net::{IpAddr, SocketAddr};
@@ -226,7 +226,7 @@ mod tests {
         let edge = socket.local_addr().unwrap();
         let (balancer, client) = (edge.ip(), IpAddr::from([203, 0, 113, 7]));
         let drain = CancellationToken::new();
-        let (workers, _threads) = Workers::start().unwrap();
+        let (workers, _threads) = Workers::start("edge", 2, || ()).unwrap();
         let metrics = Arc::new(Metrics::new(&[]));
         let balancers =
             Balancers { proxy_protocol: vec!["127.0.0.0/8".parse().unwrap()], ..Balancers::default() };

@@ -1,4 +1,5 @@
-//! Holds the connections of agents that dial out. They come to the port for clients, one for each worker.
+//! Holds the connections of agents that dial out. They come to the port for clients, one for each worker, or fewer
+//! if there are hundreds of such agents.
 //!
 //! ```text
 //! agent                                      edge
@@ -9,10 +10,10 @@
 //!
 //! The greeting proves nothing, so a connection takes the place of another only after its handshake.
 
-use super::agents::{CONNECT_WITH_TLS_MAX, handshake};
+use super::agents::{CONNECT_WITH_TLS_MAX, Window, handshake};
 use super::upstream::Cause;
-use super::workers::{self, Workers};
 use arc_swap::ArcSwap;
+use daemon::workers::{self, Workers};
 use identity::server::STREAMS_MAX;
 use parking_lot::Mutex;
 use pingora_core::connectors::http::v2::ConnectionRef;
@@ -81,13 +82,15 @@ impl Tunnels {
         let words =
             str::from_utf8(&line)?.strip_prefix(DIAL_OUT).and_then(|rest| rest.trim_end().split_once(' '));
         let (name, number) = words.ok_or("the greeting is malformed")?;
-        let (name, index) = (name.to_owned(), number.parse::<usize>()? % self.workers.count());
-        let tunnel = self.agents.load().get(&name).cloned();
-        stream.write_u8(tunnel.as_ref().map_or(0, |tunnel| tunnel.by_worker.len() as u8)).await?;
+        let (name, number, agents) = (name.to_owned(), number.parse::<u8>()?, self.agents.load_full());
+        let index = (Workers::turn_of(&name) + usize::from(number)) % self.workers.count();
+        let tunnel = agents.get(&name).cloned();
+        stream.write_u8(tunnel.as_ref().map_or(0, |_| wanted(agents.len(), self.workers.count()))).await?;
         let (tunnel, stream, tls) =
             (tunnel.ok_or("no such agent dials out")?, stream.into_std()?, self.tls.clone());
         let on_its_worker = self.workers.by_turn(index).spawn(async move {
-            let shaken = handshake(&tls, TcpStream::from_std(stream)?, &name, STREAMS_MAX as usize);
+            let shaken =
+                handshake(&tls, TcpStream::from_std(stream)?, &name, STREAMS_MAX as usize, Window::Narrow);
             let connection = timeout(CONNECT_WITH_TLS_MAX, shaken).await??;
             *tunnel.by_worker[index].lock() = Some(connection);
             tunnel.arrived.notify_waiters();
@@ -130,6 +133,11 @@ impl Tunnels {
     }
 }
 
+/// How many connections each agent should keep. Each costs memory and pings, also while it is unused.
+fn wanted(agents: usize, workers: usize) -> u8 {
+    (CONNECTIONS_WANTED / agents).clamp(1, workers) as u8
+}
+
 async fn ask_to_redial(connection: ConnectionRef, server_name: String) -> Result<(), Cause> {
     let Some(mut session) = connection.spawn_stream().await? else { return Ok(()) };
     let mut head = RequestHeader::build_no_case("POST", REDIAL_PATH.as_bytes(), None)?;
@@ -138,7 +146,17 @@ async fn ask_to_redial(connection: ConnectionRef, server_name: String) -> Result
     Ok(session.read_response_header().await?)
 }
 
+/// For all agents together. Beyond it, requests share the connection of another worker, which costs some CPU time.
+const CONNECTIONS_WANTED: usize = 4_096;
 const NOT_CONNECTED: &str = "its agent dials out, and has no connection to this edge";
 /// Four round trips across a continent, and the pause before the agent dials again.
 const ARRIVES_WITHIN: Duration = Duration::from_secs(1);
 const GREETING_BYTES_MAX: usize = 300;
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn connections_are_shared_once_there_are_many_agents() {
+        assert_eq!([1, 256, 1_000, 10_000].map(|agents| super::wanted(agents, 16)), [16, 16, 4, 1]);
+    }
+}

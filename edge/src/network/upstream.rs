@@ -3,9 +3,9 @@
 use super::agents::{Agents, Opened};
 use super::plain::{self, Plain};
 use super::tunnels::Tunnels;
-use super::workers::Workers;
 use crate::alarm::timeout;
 use bytes::Bytes;
+use daemon::workers::Workers;
 use identity::Live;
 use openai::sse::{EventTooLong, Framer};
 use pingora_core::protocols::http::v2::client::Http2Session;
@@ -182,10 +182,10 @@ impl Upstreams {
     ) -> Result<Upstream, UpstreamError> {
         // An idle connection may have broken unnoticed. That is no failure of the node, so the request is sent once
         // more.
-        let mut tried_again = false;
+        let (mut tried_again, length) = (false, body.iter().map(Bytes::len).sum());
         loop {
-            let Opened { mut session, is_reused: reused } = Box::pin(self.agents.open(agent)).await?;
-            let head = request_head(agent, method, path, headers, body.iter().map(Bytes::len).sum());
+            let Opened { mut session, is_reused: reused } = Box::pin(self.agents.open(agent, length)).await?;
+            let head = request_head(agent, method, path, headers, length);
             // A node reads the body only when an engine is free, so a write may take until the deadline.
             let answered = timeout(head_deadline, exchange(&mut session, head, body));
             match answered.await {

@@ -2,6 +2,7 @@
 
 use crate::raw::{Connection, request};
 use crate::world::{STREAM, World, body};
+use std::collections::BTreeSet;
 use tokio::io::AsyncWriteExt;
 
 /// No part of it repeats, so a lost or doubled read shows.
@@ -27,6 +28,28 @@ async fn pipelined_requests_arrive_whole_whatever_their_sizes() {
     assert!(
         seen.iter().map(|seen| &seen.body[..]).eq(options.map(|it| body(&it)).iter().map(String::as_bytes))
     );
+}
+
+/// Its window is wide, so a short request there could hold much of the edge's memory.
+#[tokio::test(flavor = "multi_thread")]
+async fn long_requests_get_a_connection_to_the_agent_that_no_short_one_uses() {
+    let world = World::start().await;
+    let mut client = Connection::open(world.edge).await.unwrap();
+    let mut way = async |bytes| {
+        assert_eq!(client.ask(&request(&padding(bytes))).await.unwrap().status, 200);
+        world.near.seen().pop().unwrap().from
+    };
+    let mut narrow = BTreeSet::new();
+    // It borrows another until its own is there.
+    for _ in 0..200 {
+        narrow.insert(way(0).await);
+        let (first, short, second) = (way(300 << 10).await, way(0).await, way(300 << 10).await);
+        narrow.insert(short);
+        if first == second && !narrow.contains(&first) {
+            return;
+        }
+    }
+    panic!("long requests use only {narrow:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

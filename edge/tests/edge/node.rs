@@ -70,6 +70,8 @@ pub enum Act {
 /// A request that reached a node.
 #[derive(Debug, Clone)]
 pub struct Seen {
+    /// Where its connection comes from.
+    pub from: SocketAddr,
     pub path: String,
     pub headers: http::HeaderMap,
     pub body: Bytes,
@@ -121,14 +123,14 @@ impl Node {
         let acceptor = TlsAcceptor::from(identity.server_config());
         let on_stage = stage.clone();
         tokio::spawn(async move {
-            while let Ok((stream, _)) = listener.accept().await {
+            while let Ok((stream, from)) = listener.accept().await {
                 let (acceptor, stage) = (acceptor.clone(), on_stage.clone());
                 tokio::spawn(async move {
                     let Ok(stream) = acceptor.accept(stream).await else { return };
                     let shown = stream.get_ref().1.peer_certificates().unwrap()[0].to_vec();
                     stage.certificates.lock().unwrap().push(shown);
                     let dies = stage.clone();
-                    let service = service_fn(move |request| play(stage.clone(), request));
+                    let service = service_fn(move |request| play(stage.clone(), from, request));
                     let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
                     tokio::select! {
                         _ = server.serve_connection(TokioIo::new(stream), service) => {}
@@ -192,7 +194,11 @@ impl Node {
 type Body = BoxBody<Bytes, io::Error>;
 type Part = io::Result<Frame<Bytes>>;
 
-async fn play(stage: Arc<Stage>, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
+async fn play(
+    stage: Arc<Stage>,
+    from: SocketAddr,
+    request: Request<Incoming>,
+) -> Result<Response<Body>, Infallible> {
     if request.uri().path() == "/rhumb/v1/load" {
         stage.probed.notify_one();
         if !stage.answers_probes.load(Relaxed) {
@@ -214,7 +220,7 @@ async fn play(stage: Arc<Stage>, request: Request<Incoming>) -> Result<Response<
         start.release(line.token_ids);
         start
     });
-    stage.seen.lock().unwrap().push(Seen { path, headers: head.headers, body: body.clone() });
+    stage.seen.lock().unwrap().push(Seen { from, path, headers: head.headers, body: body.clone() });
     let act = stage.acts.lock().unwrap().pop_front().unwrap_or(Act::Serve);
     let act = match act {
         Act::Later(act) => {

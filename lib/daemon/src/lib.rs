@@ -6,6 +6,7 @@
 //! - [`package`]: the installed package, and how to ask for another version
 //! - [`recent_log`]: the last lines of the log, for `rhumb logs`
 //! - [`sabotage`]: turns safeguards off, for drills
+//! - [`workers`]: threads that each serve their own connections
 
 pub mod handover;
 pub mod lifeline;
@@ -13,6 +14,7 @@ pub mod package;
 pub mod recent_log;
 pub mod sabotage;
 pub mod systemd;
+pub mod workers;
 
 use rustix::process::{Resource, getrlimit, setrlimit};
 use std::path::Path;

@@ -27,11 +27,14 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
+use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
@@ -50,6 +53,9 @@ pub struct Server {
     unauthenticated: Unauthenticated,
     connections: Semaphore,
     warnings: Warnings,
+    /// They take turns with new connections.
+    runtimes: Vec<Handle>,
+    turn: AtomicUsize,
 }
 
 /// The bounds in which servers differ; the constants below hold for all.
@@ -146,13 +152,24 @@ impl Server {
             unauthenticated: Unauthenticated::new(bounds.handshakes, bounds.handshakes_per_host),
             connections: Semaphore::new(bounds.connections),
             warnings: Warnings::default(),
+            runtimes: vec![Handle::current()],
+            turn: AtomicUsize::new(0),
             bounds,
         }
     }
 
+    /// Serves connections on these runtimes, not on the current one.
+    pub fn on(self, runtimes: Vec<Handle>) -> Self {
+        Self { runtimes, ..self }
+    }
+
     /// Serves until `stop`, then lets open requests finish and returns when every connection is closed.
-    pub async fn serve<S: Service>(self, listener: TcpListener, service: Arc<S>, stop: CancellationToken) {
-        let server = Arc::new(self);
+    pub async fn serve<S: Service>(
+        self: Arc<Self>,
+        listener: TcpListener,
+        service: Arc<S>,
+        stop: CancellationToken,
+    ) {
         let tasks = TaskTracker::new();
         loop {
             let accepted = tokio::select! {
@@ -160,10 +177,7 @@ impl Server {
                 accepted = listener.accept() => accepted,
             };
             match accepted {
-                Ok((stream, from)) => {
-                    let (server, service, stop) = (server.clone(), service.clone(), stop.clone());
-                    tasks.spawn(async move { server.connection(stream, from, None, &service, stop).await });
-                }
+                Ok((stream, _)) => drop(self.spawn(&tasks, stream, None, &service, &stop)),
                 Err(error) => {
                     // Most likely out of file descriptors; an immediate retry would only use up a core.
                     warn!(error = &error as &dyn std::error::Error, "cannot accept a connection");
@@ -176,9 +190,29 @@ impl Server {
         tasks.wait().await;
     }
 
-    /// One connection, from its first byte to its last. A refusal is counted before the client can notice it. `redial` is
-    /// for a connection that this side has opened.
-    pub async fn connection<S: Service>(
+    /// Serves one connection. `redial` is for one that this side has opened.
+    pub fn spawn<S: Service>(
+        self: &Arc<Self>,
+        tasks: &TaskTracker,
+        stream: TcpStream,
+        redial: Option<CancellationToken>,
+        service: &Arc<S>,
+        stop: &CancellationToken,
+    ) -> JoinHandle<()> {
+        let runtime = &self.runtimes[self.turn.fetch_add(1, Relaxed) % self.runtimes.len()];
+        // A socket wakes the runtime that has registered it.
+        let (from, stream) = (stream.peer_addr(), stream.into_std());
+        let (server, service, stop) = (self.clone(), service.clone(), stop.clone());
+        let serve = async move {
+            if let (Ok(from), Ok(stream)) = (from, stream.and_then(TcpStream::from_std)) {
+                server.connection(stream, from, redial, &service, stop).await;
+            }
+        };
+        tasks.spawn_on(serve, runtime)
+    }
+
+    /// One connection, from its first byte to its last. A refusal is counted before the client can notice it.
+    async fn connection<S: Service>(
         &self,
         stream: TcpStream,
         from: SocketAddr,
@@ -357,6 +391,7 @@ impl Server {
             .initial_stream_window_size(self.bounds.stream_window)
             .initial_connection_window_size(self.bounds.connection_window)
             .adaptive_window(false)
+            .max_frame_size(FRAME_MAX)
             .max_send_buf_size(SEND_BUFFER_MAX)
             .max_pending_accept_reset_streams(RESETS_MAX)
             .max_local_error_reset_streams(RESETS_MAX)
@@ -418,6 +453,8 @@ const CLOSE_MAX: Duration = Duration::from_secs(1);
 /// Requests at the same time on one connection: above what voters forward to the leader, and above the queue and all
 /// slots of a node, so that the queue's own bound applies first.
 pub const STREAMS_MAX: u32 = 1024;
+/// A client makes a system call for each frame. This is what TLS takes in one write.
+const FRAME_MAX: u32 = 64 * 1024;
 /// What is buffered for one response that the client reads slowly.
 const SEND_BUFFER_MAX: usize = 64 * 1024;
 /// Clients cancel requests by resets, many at once when their own clients leave. A flood of resets ends the connection.

@@ -214,7 +214,10 @@ impl<F> fmt::Debug for Verifier<F> {
 }
 
 pub(crate) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    let mut provider = rustls::crypto::ring::default_provider();
+    // AES-128 is faster than AES-256, and is as strong as the keys of the handshake.
+    provider.cipher_suites.sort_by_key(|it| it.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
+    Arc::new(provider)
 }
 
 pub fn unix_ms(at: OffsetDateTime) -> UnixMs {

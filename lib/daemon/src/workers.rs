@@ -1,11 +1,10 @@
 //! One thread for each core, each with its own runtime. A connection stays on one thread, together with everything
 //! that its requests open, because passing an event to another thread would double its cost.
 //!
-//! Consequences: a client with a single HTTP/2 connection uses one core. Nodes see one connection from each worker
-//! that sends to them.
-//! Long work must not run here, because it blocks all streams of the thread. One task accepts connections for all
-//! threads: with one listening socket for each thread (`SO_REUSEPORT`), connections would be lost when an edge is
-//! replaced.
+//! Consequences: a client with a single HTTP/2 connection uses one core. Nodes see one connection from each worker of
+//! an edge that sends to them. Long work must not run here, because it blocks all streams of the thread. One task
+//! accepts connections for all threads: with one listening socket for each thread (`SO_REUSEPORT`), connections would
+//! be lost when a process is replaced.
 
 use std::cell::Cell;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
@@ -19,7 +18,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// The threads that connections are distributed to.
 #[derive(Clone)]
-pub(crate) struct Workers(Arc<[Worker]>);
+pub struct Workers(Arc<[Worker]>);
 
 struct Worker {
     runtime: Handle,
@@ -27,14 +26,14 @@ struct Worker {
 }
 
 /// Ends the threads when dropped, with everything that still runs on them.
-pub(crate) struct Threads {
+pub struct Threads {
     stop: DropGuard,
     /// Closed when all threads have ended.
     running: mpsc::Receiver<()>,
 }
 
 /// Assigns a connection to a worker. The worker counts it until this is dropped.
-pub(crate) struct Assignment {
+pub struct Assignment {
     workers: Workers,
     index: usize,
 }
@@ -44,14 +43,14 @@ thread_local! {
 }
 
 /// The index of the current thread's worker, or 0 on other threads.
-pub(crate) fn index() -> usize {
+pub fn index() -> usize {
     INDEX.get()
 }
 
 impl Workers {
-    /// Starts one worker for each core that this process may use, up to a bound.
-    pub(crate) fn start() -> io::Result<(Self, Threads)> {
-        let count = thread::available_parallelism().map_or(1, usize::from).min(WORKERS_MAX);
+    /// Starts one worker for each core that this process may use, up to `max`. Each thread calls `prepare` first.
+    pub fn start(name: &str, max: usize, prepare: fn()) -> io::Result<(Self, Threads)> {
+        let count = thread::available_parallelism().map_or(1, usize::from).min(max);
         let (stop, (run, running)) = (CancellationToken::new(), mpsc::channel(1));
         let worker = |index| {
             let runtime = Builder::new_current_thread().enable_all().build()?;
@@ -59,13 +58,13 @@ impl Workers {
             let (stop, run) = (stop.clone(), run.clone());
             let thread = move || {
                 INDEX.set(index);
-                crate::alarm::share_on_this_thread();
+                prepare();
                 runtime.block_on(stop.cancelled());
                 // Does not wait for a DNS lookup that is still running.
                 runtime.shutdown_background();
                 drop(run);
             };
-            thread::Builder::new().name(format!("edge-{index}")).spawn(thread)?;
+            thread::Builder::new().name(format!("{name}-{index}")).spawn(thread)?;
             Ok(worker)
         };
         let workers = (0..count).map(worker).collect::<io::Result<Vec<_>>>();
@@ -73,12 +72,16 @@ impl Workers {
         Ok((Self(workers?.into()), threads))
     }
 
-    pub(crate) fn count(&self) -> usize {
+    pub fn count(&self) -> usize {
         self.0.len()
     }
 
+    pub fn runtimes(&self) -> Vec<Handle> {
+        self.0.iter().map(|worker| worker.runtime.clone()).collect()
+    }
+
     /// Chooses the worker with the fewest connections.
-    pub(crate) fn assign(&self) -> Assignment {
+    pub fn assign(&self) -> Assignment {
         let connections = |index: &usize| self.0[*index].connections.load(Relaxed);
         let index = (0..self.count()).min_by_key(connections).unwrap_or_default();
         self.0[index].connections.fetch_add(1, Relaxed);
@@ -86,18 +89,23 @@ impl Workers {
     }
 
     /// Always the same worker for one name.
-    pub(crate) fn for_name(&self, name: &impl Hash) -> &Handle {
-        self.by_turn(BuildHasherDefault::<DefaultHasher>::default().hash_one(name) as usize)
+    pub fn for_name(&self, name: &impl Hash) -> &Handle {
+        self.by_turn(Self::turn_of(name))
+    }
+
+    /// The turn that gives the worker of [`Self::for_name`].
+    pub fn turn_of(name: &impl Hash) -> usize {
+        usize::from(BuildHasherDefault::<DefaultHasher>::default().hash_one(name) as u16)
     }
 
     /// Returns one worker after the other, for rising values of `turn`.
-    pub(crate) fn by_turn(&self, turn: usize) -> &Handle {
+    pub fn by_turn(&self, turn: usize) -> &Handle {
         &self.0[turn % self.count()].runtime
     }
 }
 
 impl Assignment {
-    pub(crate) fn runtime(&self) -> &Handle {
+    pub fn runtime(&self) -> &Handle {
         &self.workers.0[self.index].runtime
     }
 }
@@ -110,16 +118,12 @@ impl Drop for Assignment {
 
 impl Threads {
     /// Ends the threads, and waits until they have ended.
-    pub(crate) async fn end(mut self) {
+    pub async fn end(mut self) {
         drop(self.stop);
         let received = self.running.recv().await;
         debug_assert!(received.is_none(), "nothing is ever sent");
     }
 }
-
-/// Sixteen workers handle some 300,000 requests a second. The number is bounded because each worker keeps a
-/// connection to each node that it has sent to in the last minute.
-const WORKERS_MAX: usize = 16;
 
 #[cfg(test)]
 mod tests {
@@ -127,7 +131,7 @@ mod tests {
 
     #[tokio::test]
     async fn connections_are_distributed_evenly_and_end_with_the_threads() {
-        let (workers, threads) = Workers::start().unwrap();
+        let (workers, threads) = Workers::start("test", 4, || ()).unwrap();
         let mut assignments: Vec<_> = (0..3 * workers.count()).map(|_| workers.assign()).collect();
         let held = || workers.0.iter().map(|worker| worker.connections.load(Relaxed)).collect::<Vec<_>>();
         assert!(held().iter().all(|count| *count == 3), "{:?}", held());
