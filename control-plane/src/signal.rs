@@ -145,7 +145,7 @@ impl v1::signal_server::Signal for Signal {
                 let text = format!("no report for {} s", SILENCE_MAX.as_secs());
                 return Err(Status::deadline_exceeded(text));
             };
-            let Some(report) = next? else { return Ok(Response::new(v1::ReportReply {})) };
+            let Some(report) = next? else { return Ok(Response::new(v1::ReportReply::default())) };
             let report =
                 NodeReport::try_from(report).map_err(|bad| Status::invalid_argument(bad.to_string()))?;
             if report.node != node {

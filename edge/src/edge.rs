@@ -211,7 +211,7 @@ impl Edge {
         self.budgets.lock()
     }
 
-    pub(crate) fn server_statuses(&self) -> Vec<ServerStatus> {
+    pub(crate) fn server_statuses(&self, is_short: bool) -> Vec<ServerStatus> {
         let (servers, now) = (self.servers.all(), self.clock.now());
         // What this edge has learned about a server is known to no other.
         let has_lessons = |key: &NodeKey| {
@@ -222,7 +222,11 @@ impl Edge {
         };
         let (mut keys, watched) = {
             let health = self.health();
-            (health.to_report(now), Vec::from_iter(health.watched().map(|node| node.key().clone())))
+            let mut keys = health.to_report(now);
+            if !is_short {
+                keys.extend(health.remembered().map(|node| node.key().clone()));
+            }
+            (keys, Vec::from_iter(health.watched().map(|node| node.key().clone())))
         };
         let taught =
             Vec::from_iter(watched.into_iter().filter(|key| has_lessons(key) && !keys.contains(key)));

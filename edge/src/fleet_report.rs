@@ -6,21 +6,25 @@ use crate::evaluation::Evaluations;
 use crate::golden::Schedule;
 use crate::servers::Server;
 use proto::{json, v1};
-use routing::RoutingTable;
+use routing::{Health, RoutingTable};
 use std::sync::Arc;
 use types::briefing::Shared;
 use types::fleet::{Demand, ServerView, Verdict};
-use types::{Condition, NodeKey, ServerStatus};
+use types::{Condition, Monotonic, NodeKey, NodeName, ServerStatus};
 
-/// `has_arrived` is about the report before.
+/// `reply` is that to the report before, if it has arrived.
 pub(crate) fn next(
     edge: &Arc<Edge>,
     golden: &Arc<Schedule>,
     evaluations: &Evaluations,
-    has_arrived: bool,
+    reply: Option<v1::ReportReply>,
 ) -> Option<v1::FleetReport> {
-    let json = json::text(&demand(edge, golden, evaluations)?).into();
-    let traffic = edge.telemetry.lock().report(has_arrived, edge.clock.now());
+    let mut demand = demand(edge, golden, evaluations)?;
+    if !reply.is_some_and(|reply| reply.takes_short) {
+        demand.unpack();
+    }
+    let json = json::text(&demand).into();
+    let traffic = edge.telemetry.lock().report(reply.is_some(), edge.clock.now());
     // Voters would reject the demand along with it.
     let traffic = Some(json::text(&traffic)).filter(|it| it.len() <= TRAFFIC_BYTES_MAX).unwrap_or_default();
     Some(v1::FleetReport { json, traffic: traffic.into(), ..Default::default() })
@@ -30,11 +34,12 @@ pub(crate) fn next(
 /// responses to golden prompts and evaluations, so this also starts those that are due.
 fn demand(edge: &Arc<Edge>, golden: &Arc<Schedule>, evaluations: &Evaluations) -> Option<Demand> {
     let (table, servers, uptime) = (edge.routing_table.load_full()?, edge.servers.all(), edge.clock.uptime());
-    let (keys, is_partial, loads, dark) = {
+    let (keys, alike, is_partial, loads, dark) = {
         let (mut health, now) = (edge.health(), edge.clock.now());
         let table = edge.routing_table().ok()?;
         let dark = health.dark_regions().cloned().collect();
-        (health.to_report(now), health.is_report_partial(), health.home_loads(&table, now), dark)
+        let alike = remembered(&health, &table, now);
+        (health.to_report(now), alike, health.is_report_partial(), health.home_loads(&table, now), dark)
     };
     // The planner needs to know who has not found fault with an agent, unless that goes without saying.
     let is_of_interest = |view: &ServerView| {
@@ -56,7 +61,50 @@ fn demand(edge: &Arc<Edge>, golden: &Arc<Schedule>, evaluations: &Evaluations) -
     let evidence = edge.tally.lock().report(is_active, edge.clock.now());
     let unreachable = Some(edge.unreachable.lock().keys().take(UNREACHABLE_MAX).cloned().collect());
     let (boot, uptime_ms) = (edge.flows.boot, uptime.as_millis() as u64);
-    Some(Demand { boot, uptime_ms, flows, servers, is_partial, unreachable, evidence, evaluations, shared })
+    Some(Demand {
+        boot,
+        uptime_ms,
+        flows,
+        servers,
+        is_partial,
+        unreachable,
+        evidence,
+        evaluations,
+        shared,
+        alike,
+    })
+}
+
+/// There may be thousands, but of few kinds.
+fn remembered(health: &Health, table: &RoutingTable, now: Monotonic) -> Vec<(ServerView, Vec<NodeName>)> {
+    let mut kinds = Vec::<(ServerView, Vec<_>)>::new();
+    for node in health.remembered() {
+        let (key, verdict) = (node.key(), node.is_server().then(|| node.proof.verdict(now)));
+        let is_drained = table.is_drained(key);
+        let is_alike = |it: &ServerView| {
+            (it.verdict, it.is_drained, &it.node.region) == (verdict, is_drained, &key.region)
+        };
+        match kinds.iter_mut().find(|(view, _)| is_alike(view)) {
+            Some((_, others)) => others.push(key.node.clone()),
+            None => {
+                let (hangs, in_flight, queued, problem) = Default::default();
+                let (node, is_serving, is_remembered) = (key.clone(), true, true);
+                let view = ServerView {
+                    node,
+                    is_serving,
+                    hangs,
+                    is_drained,
+                    in_flight,
+                    queued,
+                    problem,
+                    verdict,
+                    is_remembered,
+                };
+                kinds.push((view, Vec::new()));
+            }
+        }
+    }
+    kinds
 }
 
 fn view(

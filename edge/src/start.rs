@@ -153,12 +153,12 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
     background.spawn(stop.clone().run_until_cancelled_owned(edge.clone().keep_sweeping_responses()));
     background.spawn(stop.clone().run_until_cancelled_owned(edge.clone().keep_refilling_voters()));
     let reporter = edge.clone();
-    let statuses = move || reporter.server_statuses();
+    let statuses = move |is_short| reporter.server_statuses(is_short);
     background.spawn(client::signal::report_servers(dialer.clone(), voters.clone(), statuses, stop.clone()));
     let (reporter, golden) = (edge.clone(), Arc::default());
     let own_name = identity.current().name().host();
     let evaluations = Evaluations::new(own_name, voters.clone());
-    let demand = move |has_arrived| fleet_report::next(&reporter, &golden, &evaluations, has_arrived);
+    let demand = move |reply| fleet_report::next(&reporter, &golden, &evaluations, reply);
     background.spawn(client::signal::report_fleet(dialer.clone(), voters.clone(), demand, stop.clone()));
     let signer = client::renew::Signer::Voters { dialer, voters };
     background.spawn(client::renew::keep_renewed(signer, identity, config.identity, stop.clone()));

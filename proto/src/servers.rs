@@ -18,7 +18,7 @@ impl From<Vec<ServerStatus>> for v1::ServerStatuses {
             prefix_hit_percent: status.prefix_hit_percent,
             losses: status.losses,
         };
-        Self { servers: servers.into_iter().map(wire).collect() }
+        Self { servers: servers.into_iter().map(wire).collect(), is_short: false }
     }
 }
 

@@ -2074,7 +2074,11 @@ pub struct NodeReport {
     pub age_ms: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ReportReply {}
+pub struct ReportReply {
+    /// The next report of an edge to this voter may be short: see `Demand::alike` and `ServerStatuses.is_short`.
+    #[prost(bool, tag = "1")]
+    pub takes_short: bool,
+}
 /// All reports that a voter has received, sent each second.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Picture {
@@ -2158,6 +2162,9 @@ pub struct ServerStatus {
 pub struct ServerStatuses {
     #[prost(message, repeated, tag = "1")]
     pub servers: ::prost::alloc::vec::Vec<ServerStatus>,
+    /// The servers of other regions that it leaves out, and that served in the report before, still do.
+    #[prost(bool, tag = "2")]
+    pub is_short: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListServersRequest {}

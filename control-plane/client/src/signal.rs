@@ -94,24 +94,33 @@ async fn pictures(
     stop.run_until_cancelled(receiving).await;
 }
 
-/// Tells a voter regularly how the servers without an agent are. Sends nothing while there are none.
+/// Tells a voter regularly how the servers without an agent are. Sends nothing while there are none. `make` is told whether the report
+/// may be short.
 pub async fn report_servers(
     dialer: Dialer,
     voters: VoterList,
-    make: impl Fn() -> Vec<ServerStatus> + Send,
+    make: impl Fn(bool) -> Vec<ServerStatus> + Send,
     stop: CancellationToken,
 ) {
     let reporting = async move {
         let mut tour = Tour::new(voters);
         while let Some(voter) = tour.voter() {
             let (began, mut client) = (Instant::now(), ServersClient::new(dialer.shared_channel(&voter)));
+            let mut short_until = began;
             loop {
-                let servers = make();
+                let is_short = Instant::now() < short_until;
+                let servers = make(is_short);
                 let pause = report_interval(servers.len());
                 let has_any = !servers.is_empty();
-                let sent = timeout(SILENCE_MAX, client.report(v1::ServerStatuses::from(servers)));
-                if has_any && !matches!(sent.await, Ok(Ok(_))) {
-                    break;
+                let sent =
+                    timeout(SILENCE_MAX, client.report(v1::ServerStatuses { is_short, ..servers.into() }));
+                if has_any {
+                    let Ok(Ok(reply)) = sent.await else { break };
+                    short_until = match reply.get_ref().takes_short {
+                        true if is_short => short_until,
+                        true => Instant::now() + WHOLE_EVERY,
+                        false => began,
+                    };
                 }
                 sleep(pause).await;
             }
@@ -121,12 +130,12 @@ pub async fn report_servers(
     stop.run_until_cancelled(reporting).await;
 }
 
-/// Sends an agent's inventory or an edge's demand to a voter each second, unless there is none yet. `make` is told whether
-/// its last report has arrived.
+/// Sends an agent's inventory or an edge's demand to a voter each second, unless there is none yet. `make` gets the
+/// reply to its last report, if that has arrived.
 pub async fn report_fleet(
     dialer: Dialer,
     voters: VoterList,
-    make: impl Fn(bool) -> Option<v1::FleetReport> + Send,
+    make: impl Fn(Option<v1::ReportReply>) -> Option<v1::FleetReport> + Send,
     stop: CancellationToken,
 ) {
     let reporting = async move {
@@ -135,14 +144,12 @@ pub async fn report_fleet(
             let (began, mut client) = (Instant::now(), FleetClient::new(dialer.shared_channel(&voter)));
             let mut second = interval(REPORT_EVERY);
             second.set_missed_tick_behavior(MissedTickBehavior::Delay);
-            let mut has_arrived = false;
+            let mut reply = None;
             loop {
                 second.tick().await;
-                let Some(report) = make(has_arrived) else { continue };
-                has_arrived = matches!(timeout(FLEET_TIMEOUT, client.report(report)).await, Ok(Ok(_)));
-                if !has_arrived {
-                    break;
-                }
+                let Some(report) = make(reply) else { continue };
+                let Ok(Ok(arrived)) = timeout(FLEET_TIMEOUT, client.report(report)).await else { break };
+                reply = Some(arrived.into_inner());
             }
             sleep(tour.ended(began.elapsed(), random())).await;
         }
@@ -230,6 +237,8 @@ impl Link {
 }
 
 const REPORT_EVERY: Duration = Duration::from_secs(1);
+/// A voter forgets a server that was removed with the next whole report.
+const WHOLE_EVERY: Duration = Duration::from_secs(15);
 /// Edges ignore a report after 5 s, so another voter must receive one before that.
 const STUCK_MAX: u32 = 3;
 /// A handshake across the world, and time for another voter before the last report expires.

@@ -8,8 +8,8 @@ use proto::{json, v1};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tonic::{Request, Response, Status};
-use types::NodeKey;
 use types::fleet::{Inventory, NodeFetch};
+use types::{ClusterVersion, NodeKey};
 
 impl Fleet {
     pub(crate) fn service(&self) -> FleetServer<Self> {
@@ -31,7 +31,9 @@ impl v1::fleet_server::Fleet for Fleet {
             _ => self.0.boards.inventories.add(name.host(), json, now),
         };
         added.map_err(|bad| Status::invalid_argument(bad.to_string()))?;
-        Ok(Response::new(v1::ReportReply {}))
+        // The report is passed on as it is, so all voters must be able to read it.
+        let takes_short = self.0.raft.state().version() >= ClusterVersion::HOLDS_LARGE_FLEETS;
+        Ok(Response::new(v1::ReportReply { takes_short }))
     }
 
     async fn show(

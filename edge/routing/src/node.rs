@@ -187,6 +187,10 @@ impl NodeHealth {
         }
     }
 
+    pub fn is_server(&self) -> bool {
+        self.serves_only.is_some()
+    }
+
     /// Whether this edge reads its metrics page even while it has no request there. Two edges do if they share what they read.
     pub fn is_read_on_duty(&self, is_shared: bool) -> bool {
         !self.is_sampled && (self.is_on_duty || !is_shared)

@@ -139,7 +139,7 @@ async fn it_is_demand_unless_an_engine_rejects_it() {
     let reported = flows.clone();
     voter.on("Fleet/Report", move |_, report: FleetReport| {
         *reported.lock().unwrap() = serde_json::from_slice::<Demand>(&report.json).unwrap().flows;
-        Ok(vec![ReportReply {}])
+        Ok(vec![ReportReply::default()])
     });
     world.far.will([Act::Respond {
         status: 400,
@@ -198,7 +198,7 @@ async fn a_golden_prompt_that_breaks_off_is_missed_and_none_is_billed() {
     voter.on("Fleet/Report", move |_, report: FleetReport| {
         let Demand { evidence, .. } = serde_json::from_slice(&report.json).unwrap();
         reported.lock().unwrap().extend(evidence.into_iter().map(|batch| (batch.sequence, batch.trials)));
-        Ok(vec![ReportReply {}])
+        Ok(vec![ReportReply::default()])
     });
     new.will([Act::EndAfter(1)]);
     let rollout = json!({

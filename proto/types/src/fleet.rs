@@ -8,7 +8,7 @@ use crate::briefing::Shared;
 use crate::evidence::{Batch, Evaluated};
 use crate::{BaseUrl, Engine, ModelName, ModelVersion, NodeKey, NodeName, Priority, RegionName};
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What a node has, and what runs there.
@@ -157,7 +157,7 @@ pub struct Occupancy {
 
 /// The requests that arrive at one edge.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, remote = "Self")]
 pub struct Demand {
     /// Changes when the counters start again.
     pub boot: u64,
@@ -181,7 +181,40 @@ pub struct Demand {
     /// `None` from older edges, which watch every node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shared: Option<Shared>,
+    /// More `servers` in short: one view, and the other nodes of its region to which it applies. Empty once it is read.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub alike: Vec<(ServerView, Vec<NodeName>)>,
 }
+
+impl Demand {
+    /// Moves all of `alike` into `servers`.
+    pub fn unpack(&mut self) {
+        let views = self.alike.iter().flat_map(|(view, others)| {
+            let key = |node: &NodeName| NodeKey { region: view.node.region.clone(), node: node.clone() };
+            let nodes = [view.node.clone()].into_iter().chain(others.iter().map(key));
+            nodes.map(|node| ServerView { node, problem: None, ..*view })
+        });
+        self.servers.extend(views.take(ALIKE_MAX));
+        self.alike.clear();
+    }
+}
+
+impl Serialize for Demand {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        Self::serialize(self, serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Demand {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let mut demand = Self::deserialize(deserializer)?;
+        demand.unpack();
+        Ok(demand)
+    }
+}
+
+/// As many nodes as a cluster may have.
+const ALIKE_MAX: usize = 50_000;
 
 /// The requests for one model that may go to the same regions. Those over a tenant's limits do not count.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -324,4 +357,20 @@ impl Verdict {
 
 fn is_zero(count: &u32) -> bool {
     *count == 0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_short_report_is_read_like_a_long_one() {
+        let view = |node| json!({"node": node, "is_serving": true, "is_drained": false, "in_flight": 0, "verdict": "proven"});
+        let read = |json| serde_json::from_value::<Demand>(json).unwrap();
+        assert_eq!(
+            read(json!({"servers": [view("us/s1")], "alike": [[view("eu/s1"), ["s2", "s3"]]]})),
+            read(json!({"servers": (["us/s1", "eu/s1", "eu/s2", "eu/s3"].map(view))}))
+        );
+    }
 }

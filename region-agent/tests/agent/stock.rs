@@ -137,7 +137,7 @@ async fn a_planned_replica_that_keeps_exiting_is_started_again_unless_it_is_a_gr
     let (send, inventory) = watch::channel(Inventory::default());
     voter.on("Fleet/Report", move |_, report: v1::FleetReport| {
         send.send_replace(serde_json::from_slice(&report.json).unwrap());
-        Ok(vec![v1::ReportReply {}])
+        Ok(vec![v1::ReportReply::default()])
     });
     let agent = run(&world);
     let starts = |replica: &str| {

@@ -147,7 +147,7 @@ impl Voter {
                 while let Some(report) = requests.message().await? {
                     reports.lock().unwrap().push(report.try_into().unwrap());
                 }
-                Ok(stream::iter([Ok(v1::ReportReply {})]))
+                Ok(stream::iter([Ok(v1::ReportReply::default())]))
             }
         });
         self.on_stream("Signal/Pictures", move |_, _: Streaming<v1::PicturesRequest>| {

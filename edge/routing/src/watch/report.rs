@@ -24,9 +24,13 @@ impl Health {
             }
             _ => node.is_vouched_for(),
         };
+        self.watched().filter(is_news).map(|node| node.key.clone()).collect()
+    }
+
+    /// The further nodes to report: those that it is on duty for and does not watch now, because they were well.
+    pub fn remembered(&self) -> impl Iterator<Item = &NodeHealth> {
         let wards = self.watch.wards.iter().filter_map(|slot| self.slot(*slot));
-        let unwatched = wards.filter(|node| node.sight == Sight::Unwatched);
-        self.watched().chain(unwatched).filter(is_news).map(|node| node.key.clone()).collect()
+        wards.filter(|node| node.sight == Sight::Unwatched && node.is_vouched_for())
     }
 
     /// The large regions in which no watched node responds.

@@ -281,11 +281,10 @@ fn two_edges_report_each_idle_node_also_of_a_region_without_edges() {
             );
             (0..5).for_each(|second| far.second(second));
             assert!(far.watched("eu-west").len() <= 4);
-            far.world
-                .health
-                .to_report(at(5))
-                .into_iter()
-                .for_each(|node| *reports.entry(node).or_default() += 1);
+            let remembered = far.world.health.remembered().map(|node| node.key().clone());
+            for node in remembered.chain(far.world.health.to_report(at(5))) {
+                *reports.entry(node).or_default() += 1;
+            }
         }
         let counts = |region: &str| {
             Vec::from_iter(reports.iter().filter(|it| it.0.region.as_str() == region).map(|it| *it.1))
