@@ -21,7 +21,9 @@ struct Edge {
 
 impl Edge {
     fn start(name: &'static str, takes: bool) -> Self {
-        let target = TcpListener::bind("127.0.0.1:0").unwrap();
+        // Another listener could get the port of a closed one at the usual address.
+        let [unshared] = kit::free_addresses();
+        let target = TcpListener::bind(unshared).unwrap();
         let admin = TcpListener::bind("127.0.0.1:0").unwrap();
         let ready = Arc::new(AtomicBool::new(true));
         let addresses = [&target, &admin].map(|listener| listener.local_addr().unwrap());
@@ -45,7 +47,7 @@ impl Edge {
             for stream in admin.incoming() {
                 let mut stream = stream.unwrap();
                 let mut question = [0; 256];
-                let _ = stream.read(&mut question);
+                let Ok(1..) = stream.read(&mut question) else { continue };
                 assert!(question.starts_with(b"GET /readyz HTTP/1.1\r\n"));
                 let status = if is_ready.load(Ordering::Relaxed) { "200 OK" } else { "503 Not yet" };
                 let _ = write!(stream, "HTTP/1.1 {status}\r\ncontent-length: 0\r\n\r\n");
