@@ -14,8 +14,8 @@ pub struct Briefings {
     edges: BTreeMap<NodeKey, Arc<Demand>>,
     staff: BTreeMap<RegionName, Vec<NodeName>>,
     loads: BTreeMap<ModelName, Vec<PoolLoad>>,
-    /// By region and server, with the edge that has read it.
-    readings: BTreeMap<RegionName, BTreeMap<NodeKey, (NodeKey, Reading)>>,
+    /// The best two by region and server, with the edges that have read them.
+    readings: BTreeMap<RegionName, BTreeMap<NodeKey, Vec<(NodeKey, Reading)>>>,
     /// The same for all edges, but for its peers.
     roster: Roster,
     suspects: BTreeSet<NodeKey>,
@@ -39,15 +39,13 @@ impl Briefings {
             for (server, reading) in &shared.readings {
                 let age_ms = reading.age_ms.saturating_add(age.as_millis() as u32);
                 let of_region = all.readings.entry(server.region.clone()).or_default();
+                let best = of_region.entry(server.clone()).or_default();
+                best.push((edge.clone(), Reading { age_ms, ..reading.clone() }));
                 // The same reader wins each second, so that the others can stop. One in the server's region is on duty.
-                let is_better = |(known, known_reading): &(NodeKey, Reading)| {
-                    let rank =
-                        |edge: &NodeKey, age_ms| (age_ms < READER_LOST_MS, edge.region == server.region);
-                    rank(&edge, age_ms) > rank(known, known_reading.age_ms)
-                };
-                if of_region.get(server).is_none_or(is_better) {
-                    of_region.insert(server.clone(), (edge.clone(), Reading { age_ms, ..reading.clone() }));
-                }
+                best.sort_by_key(|(reader, it)| {
+                    (it.age_ms >= READER_LOST_MS, reader.region != server.region)
+                });
+                best.truncate(2);
             }
             let dark = unreached.entry(edge.region.clone()).or_insert_with(|| shared.dark.clone());
             dark.retain(|region| shared.dark.contains(region));
@@ -89,10 +87,18 @@ impl Briefings {
             in_demand: asks.filter(|model| self.in_demand.contains(*model)).cloned().collect(),
             loads: loads.filter(|load| load.region != edge.region).cloned().collect(),
             readings: readings
-                .filter(|(_, (reader, _))| reader != edge)
-                .map(|(server, (_, reading))| (server.clone(), reading.clone()))
+                .filter_map(|(server, best)| Some((server.clone(), to_tell(edge, server, best)?.clone())))
                 .collect(),
         }
+    }
+}
+
+/// The winner may have read the page only on suspicion, so it hears of a second reader that may be on duty.
+fn to_tell<'a>(edge: &NodeKey, server: &NodeKey, best: &'a [(NodeKey, Reading)]) -> Option<&'a Reading> {
+    match best {
+        [(winner, reading), ..] if winner != edge => Some(reading),
+        [_, (second, reading)] if second.region == server.region => Some(reading),
+        _ => None,
     }
 }
 
@@ -154,7 +160,8 @@ mod tests {
         let far = heard(500, "ap/e1");
         assert_eq!((far.loads.len(), far.roster.as_ref().unwrap().regions.len()), (1, 2));
         assert_eq!(readers(far), [("first".into(), 600)]);
-        assert_eq!((readers(heard(0, "eu/e1")).len(), readers(heard(0, "eu/e2")).len()), (0, 2));
+        assert_eq!(readers(heard(0, "eu/e1")), [("second".into(), 100)]);
+        assert_eq!(readers(heard(0, "eu/e2")).len(), 2);
         assert_eq!(readers(heard(3_000, "ap/e1")), [("second".into(), 100)], "the first reader is lost");
     }
 }

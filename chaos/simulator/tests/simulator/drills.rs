@@ -249,7 +249,7 @@ fn an_edge_works_no_harder_in_a_cluster_with_five_times_the_regions() {
     let drill = drill(REGION_LOSS);
     let growth = if is_long() { growth("test", &drill, 1) } else { growth_over(&worlds, "test", &drill, 1) };
     assert!(growth.broken.is_empty() && growth.kinds[1].amounts[0] > 3_000.0, "{growth}");
-    assert!(growth.kinds[4].amounts.iter().all(|reads| *reads >= 1.0), "somebody reads pages: {growth}");
+    assert!(growth.kinds[4].amounts.iter().all(|reads| *reads >= 1.0), "no edge reads a page: {growth}");
 }
 
 /// `--nocapture` shows the figures.

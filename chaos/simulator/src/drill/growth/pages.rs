@@ -49,10 +49,10 @@ pub(super) fn reads_per_second(Scale { regions, edges, .. }: Scale, seed: u64) -
     let (mut briefings, mut reads) = (Briefings::default(), BTreeMap::<NodeKey, u32>::new());
     for second in 0..WARM_UP + MEASURED {
         let reports = edges.iter_mut().map(|edge| {
-            let now = Monotonic::default() + Duration::from_secs(second.into()) + edge.phase;
-            let briefing = briefings.for_edge(&edge.key);
-            edge.health.briefed(&briefing, &table, now);
-            let (servers, readings) = edge.observe(&briefing.readings, now);
+            let (briefing, arrived) =
+                (briefings.for_edge(&edge.key), Monotonic::default() + Duration::from_secs(second.into()));
+            edge.health.briefed(&briefing, &table, arrived);
+            let (servers, readings) = edge.observe(&briefing.readings, arrived);
             for engine in readings.keys().filter(|_| second >= WARM_UP) {
                 *reads.entry(engine.clone()).or_default() += 1;
             }
@@ -70,8 +70,9 @@ impl Edge {
     fn observe(
         &mut self,
         told: &BTreeMap<NodeKey, Reading>,
-        now: Monotonic,
+        arrived: Monotonic,
     ) -> (Vec<ServerView>, BTreeMap<NodeKey, Reading>) {
+        let now = arrived + self.phase;
         self.health.tend(now);
         let tokens = now.since(Monotonic::default()).as_millis();
         let page = format!("vllm:num_requests_running 1\nvllm:generation_tokens_total {tokens}\n");
@@ -80,7 +81,7 @@ impl Edge {
         for node in self.health.watched() {
             let (key, stake) =
                 (node.key(), if node.is_read_on_duty(true) { Stake::Duty } else { Stake::Silence });
-            let relayed = told.get(key).and_then(|reading| Relayed::new(reading, now));
+            let relayed = told.get(key).and_then(|reading| Relayed::new(reading, arrived));
             let readings = self.readings.entry(key.clone()).or_default();
             match readings.source(relayed, stake, now) {
                 Source::Own => {
