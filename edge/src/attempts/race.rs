@@ -75,7 +75,7 @@ impl<'a> Attempts<'a> {
             };
             attempt = match second {
                 None => return first.await,
-                Some(Second::Beside(second)) => return self.first_of(first, second).await,
+                Some(Second::Beside(second)) => return self.first_of(first, second, resumed).await,
                 Some(Second::Instead(moved)) => moved,
             };
             moves += 1;
@@ -89,14 +89,22 @@ impl<'a> Attempts<'a> {
         &mut self,
         mut first: Pin<&mut impl Future<Output = Result<Box<Answering<'a>>, Failed>>>,
         second: Box<Attempt<'a>>,
+        resumed: Option<&Resumed>,
     ) -> Result<Box<Answering<'a>>, Failed> {
         let hedges = &self.edge.metrics.hedges;
         let is_silent = second.is_silent_to_the_end();
+        let mut server = second.lease.server.is_some().then(|| second.lease.node.clone());
         let mut second = Box::pin(second.open(self.is_elsewhere()));
-        let (opened, winner) = tokio::select! {
-            biased;
-            opened = &mut first => (opened, "first"),
-            opened = &mut second => (opened, "second"),
+        let (opened, winner) = loop {
+            let third = tokio::select! {
+                biased;
+                opened = &mut first => break (opened, "first"),
+                opened = &mut second => break (opened, "second"),
+                third = Box::pin(self.instead_of_frozen(server.take(), is_silent, resumed)) => third,
+            };
+            if let Some(Second::Beside(third) | Second::Instead(third)) = third {
+                second = Box::pin(third.open(self.is_elsewhere()));
+            }
         };
         let (failed, is_first) = match opened {
             Ok(answering) => {
@@ -114,6 +122,21 @@ impl<'a> Attempts<'a> {
             self.round.start_timer(self.edge.clock.now());
         }
         opened
+    }
+
+    /// Waits until the server of the second attempt is frozen, and returns an attempt in its place. A server that only
+    /// hangs is not enough, because the request may be what makes engines hang.
+    async fn instead_of_frozen(
+        &mut self,
+        server: Option<NodeKey>,
+        is_whole: bool,
+        resumed: Option<&Resumed>,
+    ) -> Option<Second<'a>> {
+        let Some(node) = server else { return std::future::pending().await };
+        while !self.edge.health().node(&node).is_some_and(NodeHealth::is_frozen) {
+            alarm::sleep(SECOND_AGAIN_AFTER).await;
+        }
+        self.second(None, Some(&AtServer { node, place: None }), is_whole, resumed).await
     }
 
     /// Waits until the first attempt is `late` or its `server` hangs, and another node is available. Returns `None` if

@@ -3,6 +3,7 @@
 use crate::world::SOON;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -29,6 +30,8 @@ enum Then {
     CloseOnCue,
     /// Sends nothing more. [`Server::until_left`] waits until the edge closes the connection.
     Hang,
+    /// Responds to nothing more, on any connection.
+    Freeze,
 }
 
 #[derive(Debug, Clone)]
@@ -52,6 +55,7 @@ struct Stage {
     asked: Notify,
     left: Notify,
     probed: Notify,
+    is_frozen: AtomicBool,
 }
 
 impl Server {
@@ -162,6 +166,10 @@ impl Reply {
         Self { then: Then::CloseOnCue, ..self }
     }
 
+    pub fn then_freeze(self) -> Self {
+        Self { then: Then::Freeze, ..self }
+    }
+
     pub fn then_hang(self) -> Self {
         Self { then: Then::Hang, ..self }
     }
@@ -179,6 +187,9 @@ pub const DONE: &str = "[DONE]";
 async fn serve(stage: Arc<Stage>, mut stream: TcpStream, connection: usize) -> Option<()> {
     for earlier in 0_usize.. {
         let (head, body) = request(&mut stream).await?;
+        if stage.is_frozen.load(Relaxed) {
+            std::future::pending::<()>().await;
+        }
         if head.starts_with("GET /base/v1/models ") {
             stage.probed.notify_one();
             stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}").await.ok()?;
@@ -200,6 +211,7 @@ async fn serve(stage: Arc<Stage>, mut stream: TcpStream, connection: usize) -> O
         }
         match reply.then {
             Then::Keep => {}
+            Then::Freeze => stage.is_frozen.store(true, Relaxed),
             Then::Close => return None,
             Then::CloseOnCue => {
                 stage.cue.notified().await;

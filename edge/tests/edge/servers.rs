@@ -459,6 +459,27 @@ async fn a_client_can_cancel_a_stream_that_no_server_can_resume() {
     tokio::time::timeout(SOON, left).await.expect("the request was not cancelled").unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_outlasts_two_servers_that_freeze() {
+    let scene = Scene::set().await;
+    let servers = [Server::start().await, Server::start().await, Server::start().await];
+    let mut resources = scene.resources();
+    resources.retain(|resource| !matches!(resource.kind(), Kind::Node | Kind::Deployment | Kind::Version));
+    for (server, key) in servers.iter().zip(["us-east/s1", "us-east/s2", "us-east/s3"]) {
+        server.will([Reply::unended(&[]).then_freeze()]);
+        resources.push(server.resource(key, 8));
+    }
+    let world = scene.start_from(&resources).await;
+    world.until_metric("rhumb_edge_nodes_serving", |count| count == 3.0).await;
+    let unasked = || servers.iter().filter(|server| server.seen().is_empty());
+    let spare_the_last = async {
+        kit::eventually_within("two are asked", 6 * SOON, async || unasked().count() == 1).await;
+        unasked().for_each(|server| server.will([]));
+    };
+    let (got, ()) = tokio::join!(world.ask(STREAM), spare_the_last);
+    assert!(got.status == 200 && got.body.contains("two"), "{got:?}");
+}
+
 /// Its model needs neither a version nor a deployment.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_needs_only_a_node_resource() {
