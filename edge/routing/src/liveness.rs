@@ -49,6 +49,8 @@ pub struct Observation {
     pub kv_free_tokens: Option<u64>,
     /// If another process has read these numbers: how long ago, and how many of the requests were not this edge's.
     pub relayed: Option<(Duration, u32)>,
+    /// How long the engine is known to have had work and computed nothing, by an earlier reading of another process.
+    pub still_for: Duration,
 }
 
 impl Observation {
@@ -115,6 +117,9 @@ impl Liveness {
         }
         silence.busy_at = Some(now);
         silence.length += now.since(busy_at.unwrap_or(now));
+        if !seen.has_output {
+            silence.length = silence.length.max(seen.still_for.min(BACKDATED_MAX));
+        }
         let tokens = *silence.prompt_tokens.get_or_insert(prompt_tokens);
         let prefill = Duration::from_millis(tokens.saturating_mul(PREFILL_MS_PER_TOKEN)).min(PREFILL_MAX);
         // A single request may just be a long one.
@@ -170,6 +175,7 @@ mod tests {
             ("requests of others", Observation { running: Some(3), ..stuck }, 0, 0, Some(5)),
             ("queued behind others", Observation { has_worked: Some(true), ..quiet }, 9, 50, None),
             ("other streams advance", Observation { has_output: true, ..stuck }, 9, 50, None),
+            ("it stood still before", Observation { still_for: GRACE, ..stuck }, 1, 50, Some(2)),
             ("a long prompt", stuck, 2, 60_000, Some(65)),
         ] {
             assert_eq!(hangs_at(Liveness::default(), seen, in_flight, tokens), expected, "{what}");

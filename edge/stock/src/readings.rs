@@ -52,6 +52,12 @@ impl Relayed {
             arrived.since(Monotonic::default()).checked_sub(Duration::from_millis(reading.age_ms.into()))?;
         Some(Self { gauges: Gauges::from_reading(reading)?, at: Monotonic::default() + at })
     }
+
+    /// How long an engine that shows `gauges` now has had work and computed nothing, as far as this reading proves it.
+    pub fn still_for(&self, gauges: &Gauges, now: Monotonic) -> Duration {
+        let is_still = self.gauges.running > Some(0) && gauges.has_worked_since(&self.gauges) == Some(false);
+        if is_still { now.since(self.at) } else { Duration::ZERO }
+    }
 }
 
 impl Readings {
@@ -116,5 +122,19 @@ mod tests {
         ] {
             assert_eq!(readings.source(relayed, stake, at(now)), expected, "{what}");
         }
+    }
+
+    #[test]
+    fn an_earlier_reading_dates_a_standstill_only_if_the_engine_had_work() {
+        let gauges = |running: u32, steps: u32| {
+            let page = format!("vllm:num_requests_running {running}\nvllm:generation_tokens_total {steps}\n");
+            Gauges::parse(types::Engine::Vllm, page.as_bytes())
+        };
+        let (at, age) = (Monotonic::default(), Duration::from_secs(2));
+        let still_for = |before| Relayed { gauges: before, at }.still_for(&gauges(1, 7), at + age);
+        assert_eq!(
+            [gauges(1, 7), gauges(1, 6), gauges(0, 7)].map(still_for),
+            [age, Duration::ZERO, Duration::ZERO]
+        );
     }
 }

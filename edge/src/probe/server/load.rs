@@ -75,7 +75,8 @@ impl ServerProbe<'_> {
         // Its readers get no response either, so what they have passed on is from before.
         let relayed = relayed.filter(|_| stake != Stake::Silence || !server.facts().is_probe_late);
         let now = edge.clock.at(began.into_std());
-        let source = observer.readings.source(relayed.map(|(relayed, _)| relayed), stake, now);
+        let earlier = relayed.map(|(relayed, _)| relayed);
+        let source = observer.readings.source(earlier, stake, now);
         let (reading, relayed) = match (source, &run) {
             (Source::Wait, _) => return,
             (Source::Relayed, _) => relayed.map(|(it, others)| (it, (now.since(it.at), others))).unzip(),
@@ -118,6 +119,9 @@ impl ServerProbe<'_> {
                 waiting: gauges.waiting,
                 kv_free_tokens: gauges.kv_free_tokens(),
                 relayed,
+                still_for: earlier
+                    .filter(|_| source == Source::Own && !loads)
+                    .map_or(Duration::ZERO, |it| it.still_for(&gauges, now)),
             }
         };
         let hung_before = self.hangs();
