@@ -37,7 +37,7 @@ use routing::{Budgets, Health, NodeHealth, RoutingTable};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::{Notify, Semaphore};
 use tokio_util::sync::CancellationToken;
 use types::{LoadFrame, ModelName, ModelVersion, NodeKey, RegionName, ServerStatus};
@@ -211,7 +211,7 @@ impl Edge {
         self.budgets.lock()
     }
 
-    pub(crate) fn server_statuses(&self, is_short: bool) -> Vec<ServerStatus> {
+    pub(crate) fn server_statuses(&self, short_since: Option<Instant>) -> Vec<ServerStatus> {
         let (servers, now) = (self.servers.all(), self.clock.now());
         // What this edge has learned about a server is known to no other.
         let has_lessons = |key: &NodeKey| {
@@ -223,9 +223,9 @@ impl Edge {
         let (mut keys, watched) = {
             let health = self.health();
             let mut keys = health.to_report(now);
-            if !is_short {
-                keys.extend(health.remembered().map(|node| node.key().clone()));
-            }
+            let since = short_since.map(|at| self.clock.at(at)).unwrap_or_default();
+            let remembered = health.remembered().filter(|node| node.unwatched_at >= since);
+            keys.extend(remembered.map(|node| node.key().clone()));
             (keys, Vec::from_iter(health.watched().map(|node| node.key().clone())))
         };
         let taught =

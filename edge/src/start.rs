@@ -153,7 +153,7 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
     background.spawn(stop.clone().run_until_cancelled_owned(edge.clone().keep_sweeping_responses()));
     background.spawn(stop.clone().run_until_cancelled_owned(edge.clone().keep_refilling_voters()));
     let reporter = edge.clone();
-    let statuses = move |is_short| reporter.server_statuses(is_short);
+    let statuses = move |short_since| reporter.server_statuses(short_since);
     background.spawn(client::signal::report_servers(dialer.clone(), voters.clone(), statuses, stop.clone()));
     let (reporter, golden) = (edge.clone(), Arc::default());
     let own_name = identity.current().name().host();

@@ -94,22 +94,23 @@ async fn pictures(
     stop.run_until_cancelled(receiving).await;
 }
 
-/// Tells a voter regularly how the servers without an agent are. Sends nothing while there are none. `make` is told whether the report
-/// may be short.
+/// Tells a voter regularly how the servers without an agent are. Sends nothing while there are none. If the report may be short,
+/// `make` gets the time of the one before.
 pub async fn report_servers(
     dialer: Dialer,
     voters: VoterList,
-    make: impl Fn(bool) -> Vec<ServerStatus> + Send,
+    make: impl Fn(Option<Instant>) -> Vec<ServerStatus> + Send,
     stop: CancellationToken,
 ) {
     let reporting = async move {
         let mut tour = Tour::new(voters);
         while let Some(voter) = tour.voter() {
             let (began, mut client) = (Instant::now(), ServersClient::new(dialer.shared_channel(&voter)));
-            let mut short_until = began;
+            let (mut short_until, mut made) = (began, began);
             loop {
-                let is_short = Instant::now() < short_until;
-                let servers = make(is_short);
+                let before = std::mem::replace(&mut made, Instant::now());
+                let is_short = made < short_until;
+                let servers = make(is_short.then_some(before));
                 let pause = report_interval(servers.len());
                 let has_any = !servers.is_empty();
                 let sent =

@@ -40,6 +40,8 @@ pub struct NodeHealth {
     pub(crate) is_on_duty: bool,
     /// What this edge found at its last visit on duty.
     pub(crate) was_well: bool,
+    /// When this edge last stopped watching it.
+    pub unwatched_at: Monotonic,
     /// The routing table has replicas for it to run itself.
     pub(crate) should_serve: bool,
     /// The slot of the agent that hosts it.
@@ -140,6 +142,7 @@ impl NodeHealth {
             sight: Sight::Watched,
             is_on_duty: true,
             was_well: false,
+            unwatched_at: Monotonic::default(),
             should_serve: true,
             host: None,
             region: 0,
@@ -287,6 +290,11 @@ impl NodeHealth {
     /// True if more than silence shows that it makes no progress.
     pub fn is_stuck(&self) -> bool {
         self.is_down() || self.liveness.is_hang_shown()
+    }
+
+    /// Whether it hangs, and does not respond to probes either. A prompt that hangs an engine leaves its web server alive.
+    pub fn is_frozen(&self) -> bool {
+        self.hangs() && self.liveness.is_mute()
     }
 
     /// If it hangs: how long a request waits there before a second attempt starts.

@@ -160,7 +160,10 @@ impl Health {
         for slot in Vec::from_iter(self.watch.sampled.difference(&needed).copied()) {
             self.watch.sampled.remove(&slot);
             self.watch.has_news = true;
-            self.nodes[slot as usize].iter_mut().for_each(NodeHealth::unwatch);
+            if let Some(node) = &mut self.nodes[slot as usize] {
+                node.unwatch();
+                node.unwatched_at = now;
+            }
         }
         needed.into_iter().for_each(|slot| self.start_watching(slot, false));
     }
