@@ -4,14 +4,31 @@ import base64
 import hmac
 import json
 import queue
+import re
+import ssl
 import subprocess
 from pathlib import Path
+from urllib.parse import urlencode, urljoin
+from urllib.request import HTTPCookieProcessor, HTTPSHandler, Request, build_opener
 
 import cache
 import pytest
 from harness import Clients, Cluster, aws, engines, eventually, kubernetes
 from harness.cluster import replicas
 from harness.servers import Exchange, Server
+
+
+def drain_in_the_console(cluster: Cluster, scope: str) -> None:
+    browser = build_opener(HTTPCookieProcessor(), HTTPSHandler(context=ssl._create_unverified_context()))
+
+    def submit(page: str, action: str) -> None:
+        fields = re.findall(r'type="hidden" name="(\w+)" value="(.*?)"', browser.open(page).read().decode())
+        browser.open(Request(action, urlencode(fields).encode(), {"sec-fetch-site": "same-origin"}))
+
+    link = cluster.run("console").strip()
+    submit(link, link.split("?")[0])
+    change = urljoin(link, f"change?drain={scope}")
+    submit(change, change)
 
 
 def test_a_terminated_instance_leaves_no_host(new_cluster: Cluster) -> None:
@@ -53,6 +70,8 @@ def test_a_drained_pod_gets_no_requests_and_is_replaced(new_cluster: Cluster) ->
         with Clients(cluster, 3):
             # Without the planner, only the edge can keep requests away from it.
             cluster.run("deployment", "pause", "m")
+            drain_in_the_console(cluster, f"us-east/{drained}")
+            assert drained in cluster.run("get", "drain")
             cluster.run("node", "drain", f"us-east/{drained}", "--wait")
             assert drained in k8s.pods("m")
             cluster.run("deployment", "resume", "m")

@@ -11,7 +11,7 @@ use axum::response::Response;
 use http::StatusCode;
 use minijinja::value::Serde;
 use minijinja::{Value, context};
-use operator::drain::DEFAULT_DURATION;
+use operator::drain::{DEFAULT_DURATION, is_pod};
 use operator::resources::find;
 use operator::{Applied, Cluster, Error, Plan, Resources, audit, moment, rollout};
 use serde::Deserialize;
@@ -155,9 +155,11 @@ impl Change {
             "the control plane has no leader or does not respond, so nothing can be changed".to_owned();
         let read = timeout(READ_MAX, cluster.read(&Vec::from_iter(ids.iter().map(String::as_str)))).await;
         let known = read.map_err(|_| Error::Unavailable { cause, uncertain: None })??;
-        match place.filter(|place| !known.contains_key(place)) {
-            Some(place) => Err(Error::NotFound(place)),
-            None => Ok(known),
+        match (place.filter(|place| !known.contains_key(place)), self) {
+            (Some(place), Self::Drain(scope) | Self::Undrain(scope)) if !is_pod(cluster, scope).await? => {
+                Err(Error::NotFound(place))
+            }
+            _ => Ok(known),
         }
     }
 
@@ -190,7 +192,7 @@ impl Change {
                     scope: scope.clone(),
                     reason,
                     until_unix_ms: Some(*until),
-                    pod: false,
+                    pod: matches!(scope, DrainScope::Node(it) if !known.contains_key(&ResourceId::Node(it.clone()))),
                 })],
             )),
             Self::Undrain(_) | Self::Revoke(_) => Ok(Plan::remove(known.get(&self.id()))),
