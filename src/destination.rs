@@ -59,7 +59,7 @@ impl DestinationOptions {
     }
 
     fn key(&self) -> Option<String> {
-        self.key.clone().or_else(|| std::env::var(KEY_VARIABLE).ok().filter(|key| !key.is_empty()))
+        self.key.clone().or_else(|| outbound::variable(KEY_VARIABLE))
     }
 
     /// Each edge at the address of its host. Where clients use a name or a load balancer, `--url` is the way.

@@ -2,8 +2,8 @@
 
 use crate::error::Error;
 use http::header::CONTENT_TYPE;
-use outbound::Proxies;
 use outbound::response::{self, excerpt};
+use outbound::{Proxies, variable};
 use reqwest::{Client, RequestBuilder, Url};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -13,10 +13,6 @@ use std::time::{Duration, SystemTime};
 pub(crate) fn client(cloud: &'static str, proxies: &Proxies) -> Result<Client, Error> {
     let client = outbound::client(proxies).map_err(|error| Error::unreachable(cloud, error))?;
     client.connect_timeout(CONNECT_MAX).build().map_err(|error| Error::unreachable(cloud, error))
-}
-
-pub(crate) fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 /// The URL in this environment variable, or else the default.

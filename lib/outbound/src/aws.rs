@@ -2,6 +2,7 @@
 
 use crate::buckets::Connector;
 use crate::response::{self, excerpt};
+use crate::variable;
 use http::Method;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use object_store::RetryConfig;
@@ -54,7 +55,6 @@ pub const MALFORMED_CREDENTIALS: &str = "the AWS access key id or session token 
 
 /// The endpoint that the environment sets for a service, such as `AUTO_SCALING`, or for all services.
 pub fn endpoint_from_env(service: &str) -> Option<String> {
-    let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
     variable(&format!("AWS_ENDPOINT_URL_{service}")).or_else(|| variable("AWS_ENDPOINT_URL"))
 }
 
@@ -171,11 +171,7 @@ fn unreachable(error: impl std::error::Error + Send + Sync + 'static) -> Error {
 }
 
 fn no_credentials(error: object_store::Error) -> Error {
-    Error::Credentials(match error {
-        // Its own message speaks of S3.
-        object_store::Error::Generic { source, .. } => source.into(),
-        other => Arc::new(other),
-    })
+    Error::Credentials(crate::buckets::cause(error))
 }
 
 const CONNECT_MAX: Duration = Duration::from_secs(5);

@@ -11,19 +11,13 @@ use std::time::Duration;
 
 /// One client for the store and for its credentials.
 #[derive(Debug)]
-pub struct Connector(HttpClient);
+pub(crate) struct Connector(HttpClient);
 
 /// With the settings and credentials of the environment, or else as the instance. Does not connect yet.
 pub fn open(cloud: Cloud, bucket: &str) -> Result<Arc<dyn ObjectStore>> {
     Ok(match cloud {
         Cloud::Aws => Arc::new(s3(bucket)?.with_retry(RETRY).build()?),
-        Cloud::Google => {
-            let metadata =
-                std::env::var("GCE_METADATA_HOST").unwrap_or_else(|_| "metadata.google.internal".to_owned());
-            let connector = Connector::new("GCS", [format!("http://{metadata}")])?;
-            let google = GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket);
-            Arc::new(google.with_retry(RETRY).with_http_connector(connector).build()?)
-        }
+        Cloud::Google => Arc::new(google(bucket)?.with_retry(RETRY).build()?),
         Cloud::Azure => {
             let azure = MicrosoftAzureBuilder::from_env().with_container_name(bucket);
             if azure.get_config_value(&AzureConfigKey::AccountName).is_none()
@@ -48,6 +42,22 @@ pub fn s3(bucket: &str) -> Result<AmazonS3Builder> {
     crate::aws_profile::with_profile(s3.with_http_connector(connector))
 }
 
+/// With the settings and credentials of the environment.
+pub fn google(bucket: &str) -> Result<GoogleCloudStorageBuilder> {
+    let metadata = crate::variable("GCE_METADATA_HOST");
+    let metadata = format!("http://{}", metadata.as_deref().unwrap_or("metadata.google.internal"));
+    let google = GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket);
+    Ok(google.with_http_connector(Connector::new("GCS", [metadata])?))
+}
+
+/// For callers that only use the credentials of a store, since the error's own message names the store.
+pub fn cause(error: Error) -> Arc<dyn std::error::Error + Send + Sync> {
+    match error {
+        Error::Generic { source, .. } => source.into(),
+        other => Arc::new(other),
+    }
+}
+
 /// The proxies of the environment, except for the URLs that hand out credentials in plain text, to the host that asks.
 pub(crate) fn proxies(s3: &AmazonS3Builder) -> Proxies {
     let mut proxies = Proxies::from_env();
@@ -58,7 +68,7 @@ pub(crate) fn proxies(s3: &AmazonS3Builder) -> Proxies {
 
 impl Connector {
     /// The URLs in `local` hand out credentials in plain text, to the host that asks. So they bypass proxies.
-    pub fn new(store: &'static str, local: impl IntoIterator<Item = String>) -> Result<Self> {
+    pub(crate) fn new(store: &'static str, local: impl IntoIterator<Item = String>) -> Result<Self> {
         let mut proxies = Proxies::from_env();
         local.into_iter().for_each(|url| proxies.bypass(&url));
         Self::through(store, &proxies)

@@ -35,3 +35,8 @@ pub use destination::{BadDestination, Cloud, Destination};
 pub use server::{ConnectError, Server};
 pub use trust::{Trust, TrustError};
 pub use unverified::{Shown, Witness};
+
+/// An environment variable. As in the clouds' SDKs, an empty one counts as not set.
+pub fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}

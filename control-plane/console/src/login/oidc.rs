@@ -116,7 +116,7 @@ impl<'a> Provider<'a> {
         ]);
         let mut request = self.client.post(self.url("token_endpoint")?);
         let methods = self.about["token_endpoint_auth_methods_supported"].as_array();
-        match std::env::var(SECRET_VARIABLE).ok().filter(|secret| !secret.is_empty()) {
+        match outbound::variable(SECRET_VARIABLE) {
             Some(secret) if methods.is_none_or(|all| all.iter().any(|it| it == "client_secret_basic")) => {
                 let encoded =
                     |text: &str| String::from_iter(form_urlencoded::byte_serialize(text.as_bytes()));

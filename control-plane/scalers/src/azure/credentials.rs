@@ -3,8 +3,9 @@
 
 use super::api::CLOUD;
 use crate::error::Error;
-use crate::rest::{self, variable};
+use crate::rest;
 use http::header::CONTENT_TYPE;
+use outbound::variable;
 use reqwest::{Client, RequestBuilder, Url};
 use serde::Deserialize;
 use std::sync::Arc;

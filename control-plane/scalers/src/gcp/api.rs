@@ -5,9 +5,8 @@ use crate::rest;
 use http::Method;
 use http::header::CONTENT_LENGTH;
 use object_store::RetryConfig;
-use object_store::gcp::{GcpCredentialProvider, GoogleCloudStorageBuilder};
-use outbound::Proxies;
-use outbound::buckets::Connector;
+use object_store::gcp::GcpCredentialProvider;
+use outbound::{Proxies, buckets};
 use reqwest::{Client, Url};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -31,13 +30,9 @@ impl Api {
         // The variable of gcloud.
         let default = "https://compute.googleapis.com/compute/v1/";
         let endpoint = rest::endpoint("CLOUDSDK_API_ENDPOINT_OVERRIDES_COMPUTE", default)?;
-        let metadata = rest::variable("GCE_METADATA_HOST");
-        let metadata = format!("http://{}", metadata.as_deref().unwrap_or("metadata.google.internal"));
         // The credential chain is only available as part of a store, which is never used.
-        let store = GoogleCloudStorageBuilder::from_env()
-            .with_bucket_name("unused")
-            .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() })
-            .with_http_connector(Connector::new(CLOUD, [metadata]).map_err(no_credentials)?);
+        let store = buckets::google("unused").map_err(no_credentials)?;
+        let store = store.with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() });
         let credentials = Arc::clone(store.build().map_err(no_credentials)?.credentials());
         let region =
             rest::below(&endpoint, &["projects", &settings.project, "regions", &settings.region], &[]);
@@ -79,9 +74,5 @@ impl Api {
 }
 
 fn no_credentials(error: object_store::Error) -> Error {
-    Error::GoogleCredentials(match error {
-        // Its own message speaks of Cloud Storage.
-        object_store::Error::Generic { source, .. } => source.into(),
-        other => Arc::new(other),
-    })
+    Error::GoogleCredentials(buckets::cause(error))
 }
