@@ -50,6 +50,7 @@ impl Running {
             self.tasks.stop.cancel();
         }
         tracing::info!(in_flight = self.edge.metrics.requests_in_flight.get(), is_replaced, "edge draining");
+        self.listener.has_successor.store(is_replaced || !self.notice.is_zero(), Relaxed);
         self.listener.drain.cancel();
         if is_replaced {
             self.edge.upstreams.tunnels().redial(true);

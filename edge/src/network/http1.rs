@@ -79,8 +79,7 @@ async fn serve_one<A: Answer>(
     Some((stream, rest.unwrap_or_default()))
 }
 
-/// Waits for the next request. When a drain begins, a request that is already on its way still gets some time to
-/// arrive.
+/// Waits for the next request, which may still arrive for a while after a drain has begun.
 async fn await_first_byte<A: Answer>(
     listener: &Listener<A>,
     stream: &mut Stream,
@@ -93,7 +92,7 @@ async fn await_first_byte<A: Answer>(
     };
     let read = match read {
         Some(read) => read,
-        None => timeout(DRAIN_GRACE, read_some(stream, ahead)).await,
+        None => timeout(listener.idle_in_drain(), read_some(stream, ahead)).await,
     };
     (read.ok()?.ok()? > 0).then_some(())
 }
@@ -165,7 +164,6 @@ async fn linger(mut session: Box<ServerSession>) {
 
 const TOO_LARGE: &str = "431 Request Header Fields Too Large";
 const PARSE_MAX: Duration = Duration::from_millis(500);
-const DRAIN_GRACE: Duration = Duration::from_secs(1);
 /// Enough for the response to arrive.
 const UNREAD_MAX: Duration = Duration::from_millis(500);
 const LINGER_MAX: Duration = Duration::from_secs(2);

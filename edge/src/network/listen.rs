@@ -16,6 +16,8 @@ use pingora_core::protocols::{ALPN, Stream};
 use std::net::{IpAddr, SocketAddr};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
@@ -44,6 +46,8 @@ pub(crate) struct Listener<A> {
     balancers: Balancers,
     /// Connections without requests are closed after this time.
     pub(super) idle: Duration,
+    /// Another edge serves the clients of this one after its drain, so they must lose no request.
+    pub(crate) has_successor: AtomicBool,
 }
 
 impl<A: Answer> Listener<A> {
@@ -56,8 +60,25 @@ impl<A: Answer> Listener<A> {
         workers: Workers,
     ) -> Arc<Self> {
         let (connections, slots) = (TaskTracker::new(), Slots::new(metrics.connections.clone()));
-        let distances = Arc::default();
-        Arc::new(Self { answerer, metrics, drain, connections, distances, workers, slots, balancers, idle })
+        let (distances, has_successor) = Default::default();
+        Arc::new(Self {
+            answerer,
+            metrics,
+            drain,
+            connections,
+            distances,
+            workers,
+            slots,
+            balancers,
+            idle,
+            has_successor,
+        })
+    }
+
+    /// How long an HTTP/1.1 connection may be idle during a drain. A request that crosses its closing is lost, so the
+    /// client must either use the connection, and be told to close it, or give it up first.
+    pub(super) fn idle_in_drain(&self) -> Duration {
+        if self.has_successor.load(Relaxed) { CLIENTS_IDLE_MAX } else { ON_ITS_WAY_MAX }
     }
 
     /// Accepts connections until the drain begins.
@@ -208,6 +229,10 @@ async fn is_h2_preface(socket: &mut Socket, ahead: &mut BytesMut) -> Option<bool
 }
 
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// OpenAI's SDKs keep an idle connection for 5 s in Python, and for 4 s in Node.js.
+const CLIENTS_IDLE_MAX: Duration = Duration::from_secs(6);
+/// Enough for a request that has already been sent.
+const ON_ITS_WAY_MAX: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {

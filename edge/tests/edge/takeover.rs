@@ -254,7 +254,7 @@ async fn a_stopping_edge_is_unready_before_it_refuses_connections() {
     let mut idle = Connection::open(world.edge).await.unwrap();
     assert!(!idle.ask(&request("")).await.unwrap().closes());
     let began = Instant::now();
-    let stopping = world.tell_to_stop();
+    let mut stopping = world.tell_to_stop();
     let is_unready = async || world.admin("/readyz").await.status == 503;
     eventually_within("it is not ready", Duration::from_millis(500), is_unready).await;
     // Balancers continue to send requests until their next check.
@@ -264,7 +264,8 @@ async fn a_stopping_edge_is_unready_before_it_refuses_connections() {
     eventually("its port closes", async || TcpStream::connect(world.edge).await.is_err()).await;
     let noticed = began.elapsed();
     assert!(noticed >= Duration::from_secs(2), "{noticed:?}");
-    // Open connections still get a response to their next request.
+    // Open connections still get a response to their next request, for as long as the SDKs keep them.
+    assert!(tokio::time::timeout(Duration::from_secs(2), &mut stopping).await.is_err());
     for kept in [&mut connection, &mut idle] {
         let response = kept.ask(&request("")).await.unwrap();
         assert!(response.status == 200 && response.closes(), "{response:?}");
