@@ -100,6 +100,8 @@ impl<'a> Attempts<'a> {
         if refused == NoRoute::Full {
             return timeout_at(until, in_lane).await.unwrap_or(Err(refused.into()));
         }
+        // If the planner cannot supply a node in the tenant's regions, that is an outage, and worth a retry.
+        let refused = if refused == NoRoute::Residency { NoRoute::NotReady } else { refused };
         tokio::select! {
             biased;
             chosen = in_lane => chosen,
