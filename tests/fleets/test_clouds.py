@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from harness import Clients, Cluster, eventually
+from harness import Clients, Cluster, eventually, request
 from harness.clouds import AutoScalingGroup, Group, InstanceGroup, ScaleSet, azure
 from harness.cluster import replicas
 
@@ -23,11 +23,12 @@ def instances(cluster: Cluster, region: str = "us-east") -> set[str]:
 @pytest.mark.short
 def test_google_cloud_and_azure_supply_an_instance(new_cluster: Cluster) -> None:
     with InstanceGroup() as google, ScaleSet() as scale_set:
-        google.seconds = scale_set.seconds = 0
+        google.seconds, scale_set.seconds, scale_set.phantoms = 0, 0, 2
         cluster, groups = new_cluster.start(google.env | scale_set.env), {"us-east": google, "eu-west": scale_set}
         cluster.deploy({"min": 2, "max": 2}, regions={name: {"scaler": it.scaler, "min": 1} for name, it in groups.items()}, gpus=1)
         for region, group in groups.items():
             eventually("the planner knows the instance", lambda: group.running() and instances(cluster, region) == group.running())
+            assert group.created == 1
 
 
 @pytest.mark.parametrize("cloud", CLOUDS)
@@ -111,3 +112,15 @@ def test_a_voter_outside_azure_has_an_application(new_cluster: Cluster, tmp_path
             assert "hush" not in cluster.run("plan", "explain")
         else:
             eventually("the scale set grows", group.running)
+
+
+def test_a_cloud_that_fails_is_not_called_the_mistake_of_a_tenant(new_cluster: Cluster) -> None:
+    with InstanceGroup() as group:
+        group.denied = {"compute.instanceGroupManagers.get"}
+        cluster = new_cluster.start(group.env)
+        cluster.agent("n1", "eu-west", gpus=1)
+        cluster.deploy({"min": 1, "max": 2}, regions={"us-east": {"scaler": group.scaler}, "eu-west": {"min": 1}}, gpus=1)
+        cluster.until("eu-west", serving=1)
+        chat, key = {"model": "m", "messages": [{"role": "user", "content": "Hi"}]}, cluster.tenant("--regions", "us-east").key
+        with request(cluster.edge, "/v1/chat/completions", chat, key=key) as response:
+            assert response.status == 503 and response.getheader("retry-after"), response.read()

@@ -18,9 +18,10 @@ use types::UnixMs;
 
 pub(crate) struct ScaleSet {
     api: Api,
-    /// The last description, and the size that follows from it.
+    /// The last description, the size that follows from it, and how many instances it showed as leaving.
     model: Model,
     size: u32,
+    leaving: u32,
 }
 
 #[derive(Default, Deserialize)]
@@ -82,7 +83,7 @@ struct Status {
 
 impl ScaleSet {
     pub fn new(api: Api) -> Self {
-        Self { api, model: Model::default(), size: 0 }
+        Self { api, model: Model::default(), size: 0, leaving: 0 }
     }
 
     async fn instances(&mut self) -> Result<Vec<Instance>, Error> {
@@ -127,13 +128,15 @@ impl Calls for ScaleSet {
         let leaving = group.count(|instance| instance.state == State::Leaving);
         let announced = if self.is("Updating") { capacity.saturating_sub(leaving) } else { 0 };
         group.size = group.count(|instance| instance.state != State::Leaving).max(announced);
-        self.size = group.size;
+        (self.size, self.leaving) = (group.size, leaving);
         Ok(group)
     }
 
     async fn grow(&mut self, size: u32) -> Result<Option<Failure>, Error> {
         let Model { etag, sku: Sku { name, tier, capacity }, .. } = &self.model;
-        let capacity = capacity.saturating_add(size.saturating_sub(self.size));
+        // Azure would also create the instances that only its capacity still has.
+        let capacity =
+            capacity.saturating_add(size.saturating_sub(self.size)).min(size.saturating_add(self.leaving));
         let body = json!({"sku": {"name": name, "tier": tier, "capacity": capacity}});
         match self.api.update(etag.as_deref(), body).await {
             Err(Error::Cloud { status: 400 | 409, code, message, .. })
@@ -174,6 +177,7 @@ impl From<Machine> for Instance {
             ("Creating", _, _) => State::Starting,
             // It also counts as failed if only an extension has, and then it may be serving.
             (_, Some("running"), _) => State::Running,
+            ("Failed", None, Some(failure)) if failure.why.starts_with("VMExtension") => State::Starting,
             ("Failed", None | Some("stopped" | "deallocated"), Some(failure)) => State::Failed(failure),
             ("Succeeded", Some("stopped" | "deallocated"), _) => State::Lost,
             _ => State::Starting,

@@ -44,7 +44,7 @@ pub enum Error {
     NoGroup(Aws),
 
     #[error(
-        "cannot get credentials for Google Cloud; give the voters a service account, or GOOGLE_APPLICATION_CREDENTIALS"
+        "cannot get credentials for Google Cloud; give the voters a service account, or its key in GOOGLE_SERVICE_ACCOUNT_KEY"
     )]
     GoogleCredentials(#[source] Cause),
     #[error(

@@ -9,6 +9,7 @@ pub(crate) mod by_name;
 use crate::desired::Goal;
 use crate::error::Error;
 use crate::other_writer::Ledger;
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 use types::UnixMs;
@@ -17,6 +18,7 @@ use types::fleet::{ScalerReport, Unit};
 pub(crate) struct Group<C> {
     cloud: C,
     history: History,
+    last_report: ScalerReport,
 }
 
 pub(crate) trait Cloud {
@@ -103,11 +105,17 @@ pub(crate) struct History {
     leaving: BTreeMap<String, Instant>,
     /// When an instance that is not wanted last held a part of the quota.
     held_at: Option<Instant>,
+    /// The instances that ran in the last description that was believed, and were to stay.
+    running: BTreeSet<String>,
+    /// Since when descriptions have shown one of them as gone.
+    missed_since: Option<Instant>,
 }
 
 impl<C: Cloud> Group<C> {
     pub fn new(cloud: C) -> Self {
-        Self { cloud, history: History { ledger: Ledger::new(LAG), leaving: BTreeMap::new(), held_at: None } }
+        let (leaving, held_at, running, missed_since) = Default::default();
+        let history = History { ledger: Ledger::new(LAG), leaving, held_at, running, missed_since };
+        Self { cloud, history, last_report: ScalerReport::default() }
     }
 
     /// Also returns how long the report may be reused.
@@ -118,24 +126,48 @@ impl<C: Cloud> Group<C> {
         now: Instant,
     ) -> Result<(ScalerReport, Duration), Error> {
         let mut group = self.cloud.describe().await?;
+        if !self.history.believes(&group, goal, now) {
+            return Ok((self.last_report.clone(), C::PACE.changing));
+        }
+        // The goal still counts a lost instance, and perhaps its replacement too. So the planner hears of it first.
+        let is_goal_old = self.history.lacks_one(&group, goal, Instance::is_alive);
         self.history.follow(&mut group, goal, now);
         let seen = self.history.ledger.see(group.size, goal.wanted, now);
         let shown_size = std::mem::replace(&mut group.size, seen.number);
         let mut round = Round { group, shown_size, history: &mut self.history, time, now };
-        let wanted = goal.wanted.filter(|_| !seen.has_other_writer);
+        let wanted = goal.wanted.filter(|_| !seen.has_other_writer && !is_goal_old);
         let shortage = match wanted {
             Some(wanted) => self.cloud.carry_out(&mut round, wanted, goal).await?,
             None => None,
         };
-        let pause = if round.group.is_steady(wanted, goal) { C::PACE.steady } else { C::PACE.changing };
+        let is_steady = !is_goal_old && round.group.is_steady(wanted, goal);
+        let pause = if is_steady { C::PACE.steady } else { C::PACE.changing };
         let other_writer = seen
             .has_other_writer
             .then(|| "a scaling policy, a scheduled action or another client".to_owned());
-        Ok((ScalerReport { other_writer, ..round.group.report(shortage) }, pause))
+        self.last_report = ScalerReport { other_writer, ..round.group.report(shortage) };
+        Ok((self.last_report.clone(), pause))
     }
 }
 
 impl History {
+    /// The host of an instance that is gone is revoked for good. So one description that lacks a running instance, or
+    /// shows it as broken, is not enough.
+    fn believes(&mut self, group: &Description, goal: &Goal, now: Instant) -> bool {
+        let is_missed = self.lacks_one(group, goal, |it| it.is_alive() || it.state == State::Leaving);
+        self.missed_since = is_missed.then(|| self.missed_since.unwrap_or(now));
+        self.missed_since.take_if(|since| now >= *since + LOSS_CONFIRMED_IN);
+        self.missed_since.is_none()
+    }
+
+    /// Whether an instance that ran, and is to stay, is no longer among those for which this holds.
+    fn lacks_one(&self, group: &Description, goal: &Goal, holds: impl Fn(&Instance) -> bool) -> bool {
+        let shown = BTreeSet::from_iter(
+            group.instances.iter().filter(|it| holds(it)).filter_map(|it| it.id.as_ref()),
+        );
+        self.running.iter().any(|id| !shown.contains(id) && !goal.stopping.contains(id))
+    }
+
     fn follow(&mut self, group: &mut Description, goal: &Goal, now: Instant) {
         self.leaving.retain(|_, at| now.duration_since(*at) < LAG);
         for instance in &mut group.instances {
@@ -143,15 +175,20 @@ impl History {
             if instance.state == State::Leaving {
                 self.leaving.insert(id.clone(), now);
             } else if self.leaving.contains_key(id) {
+                // The description is old, or the deletion has failed. Then the instance counts again.
+                self.ledger.excuse(Ordering::Greater, group.size, now);
                 instance.state = State::Leaving;
             }
             if matches!(instance.state, State::Leaving | State::Lost) || goal.stopping.contains(id) {
                 self.held_at = Some(now);
             }
         }
+        let running =
+            group.instances.iter().filter(|it| it.state == State::Running).filter_map(|it| it.id.clone());
+        self.running = running.filter(|id| !goal.stopping.contains(id)).collect();
         group.instances.sort_by(|one, other| one.id.cmp(&other.id));
         if group.may_shrink {
-            self.ledger.excuse_loss(group.size, now);
+            self.ledger.excuse(Ordering::Less, group.size, now);
         }
     }
 }
@@ -223,5 +260,7 @@ impl Instance {
 
 /// How long a description may show the state before a write.
 const LAG: Duration = Duration::from_secs(30);
+/// At least two more descriptions, in every cloud. The replacement of a lost instance is this much later.
+const LOSS_CONFIRMED_IN: Duration = Duration::from_secs(12);
 /// An instance holds its part of a quota until it has ended. Then its successor needs the time for one more attempt.
 const QUOTA_RETURNS_IN: Duration = Duration::from_secs(60);

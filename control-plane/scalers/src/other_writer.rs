@@ -43,11 +43,14 @@ impl Ledger {
         Seen { number, has_other_writer: self.other_wrote_at.is_some() }
     }
 
-    /// Call it before `see`, if the platform lowers its number by itself.
+    /// Call it before `see`, if the platform may have moved its number in this direction by itself.
     #[cfg(any(feature = "aws", feature = "rest"))]
-    pub fn excuse_loss(&mut self, shown: u32, now: Instant) {
+    pub fn excuse(&mut self, direction: std::cmp::Ordering, shown: u32, now: Instant) {
         let is_old = self.replaced.get(&shown).is_some_and(|at| now.duration_since(*at) < self.lag);
-        if self.number > Some(shown) && !is_old && self.unconfirmed != Some(shown) {
+        if self.number.is_some_and(|number| shown.cmp(&number) == direction)
+            && !is_old
+            && self.unconfirmed != Some(shown)
+        {
             self.replaced.extend(self.number.replace(shown).map(|old| (old, now)));
         }
     }

@@ -31,6 +31,8 @@ class ScaleSet(Group):
         self.failure: list[Json] = []
         # The instances that the capacity has, and the list not yet.
         self.unlisted = 0
+        # The instances that only the capacity has. The next update creates them.
+        self.phantoms = 0
         self.ids: dict[int, str] = {}
         super().__init__()
         self.scaler = {"kind": "azure", **NAMES}
@@ -79,6 +81,7 @@ class ScaleSet(Group):
         if name == "scale_sets_update":
             if exchange.headers["if-match"] not in (None, self.model()["etag"]):
                 raise Rejected(412, "PreconditionFailed", "Etag provided in if-match header does not match.")
+            self.phantoms = 0
             self.resize(body["sku"]["capacity"] - self.model()["sku"]["capacity"])
         shown = {"statuses": self.failure} if name == "scale_sets_get_instance_view" else self.model()
         self.description.check(shown, {"$ref": response}, f"the response to {name}")
@@ -116,7 +119,7 @@ class ScaleSet(Group):
         self.later(finish)
 
     def model(self) -> Json:
-        states, capacity = {it.state for it in self.instances}, len(self.instances) + self.unlisted
+        states, capacity = {it.state for it in self.instances}, len(self.instances) + self.unlisted + self.phantoms
         is_updating = self.unlisted or states & {"creating", "deleting"}
         state = "Updating" if is_updating else "Failed" if self.failure or "failed" in states else "Succeeded"
         return {"name": NAMES["scale_set"], "etag": f'"{self.created}-{capacity}"', "zones": ["1", "2", "3"],

@@ -188,7 +188,57 @@ async fn an_instance_that_the_cloud_takes_away_is_replaced() {
 
     world.fake().is_spot = false;
     world.fake().instances.remove(0);
+    for _ in 0..12 {
+        world.sync(2, &[]).await.unwrap();
+    }
     assert!(world.sync(2, &[]).await.unwrap().other_writer.is_some(), "only spot instances vanish");
+}
+
+#[tokio::test]
+async fn a_lost_instance_is_replaced_only_once() {
+    let mut world = World::new(Fake { is_spot: true, ..Fake::default() });
+    world.run(1, &[]).await;
+    let fake = world.fake();
+    (fake.instances[0].0.state, fake.instances[0].2) = (State::Leaving, fake.second);
+    // The planner has missed its agent, and wants a second one beside it.
+    assert!(world.sync(2, &[]).await.unwrap().units.is_empty());
+    assert_eq!(world.run(1, &[]).await, "i1");
+    assert_eq!(world.writes(), "+1 +1");
+}
+
+#[tokio::test]
+async fn an_instance_whose_deletion_fails_late_comes_back_as_our_own() {
+    let mut world = World::new(Fake::default());
+    world.run(2, &[]).await;
+    world.sync(1, &["i0"]).await.unwrap();
+    for _ in 0..40 {
+        let fake = world.fake();
+        fake.instances[0].2 = fake.second;
+        world.sync(1, &[]).await.unwrap();
+    }
+    world.fake().instances[0].0.state = State::Running;
+    assert_eq!(world.run(1, &[]).await, "i0 i1");
+    assert_eq!(world.run(1, &["i0"]).await, "i1");
+}
+
+#[tokio::test]
+async fn a_few_wrong_descriptions_cost_no_instance() {
+    let errors: [fn(&mut Fake); 3] = [
+        |fake| fake.instances.clear(),
+        |fake| fake.instances[0].0.state = State::Lost,
+        |fake| fake.instances[1].0.state = State::Failed(failure("extension", None)),
+    ];
+    let mut world = World::new(Fake { is_spot: true, ..Fake::default() });
+    for error in errors {
+        assert_eq!(world.run(2, &[]).await, "i0 i1");
+        let truth = world.fake().instances.clone();
+        error(world.fake());
+        for _ in 0..10 {
+            assert_eq!(world.sync(2, &[]).await.unwrap().units.len(), 2);
+        }
+        world.fake().instances = truth;
+    }
+    assert_eq!(world.writes(), "+2");
 }
 
 #[tokio::test]
