@@ -69,7 +69,7 @@ impl Doctor {
             }
         }
         found.findings.sort_by_key(|finding| !finding.is_fault);
-        let checks = || if self.verbose { found.table() } else { String::new() };
+        let checks = || if self.verbose && !found.checks.is_empty() { found.table() } else { String::new() };
         self.at.output.print(&found, || checks() + &found.text())?;
         if !self.at.output.json && !found.checks.is_empty() {
             say!("{}", found.summary());
@@ -99,7 +99,7 @@ impl Doctor {
             say!("{error}");
         }
         let is_known = |name: &&NodeKey| status.hosts.0.iter().any(|host| host.name == **name);
-        if let Some(unknown) = self.hosts.iter().find(|name| !is_known(name)) {
+        for unknown in self.hosts.iter().filter(|name| !is_known(name)) {
             let problem = format!("no voter knows a host {unknown}, so nothing was tried from it");
             report
                 .findings

@@ -3,7 +3,7 @@
 use crate::config::Config;
 use client::Dialer;
 use client::preflight::{self, Job};
-use outbound::preflight::reach;
+use outbound::preflight::{fetch, reach};
 use outbound::webhook;
 use state::State;
 use std::collections::BTreeSet;
@@ -20,7 +20,8 @@ pub(crate) fn jobs(state: &State, dialer: &Dialer, config: &Config) -> Vec<Job> 
         jobs.push(Job::new(to.to_string(), async move { outbound::preflight::backups(&to, &voter).await }));
     }
     if let Some(oidc) = &config.console.oidc {
-        jobs.push(service("the OIDC provider", &oidc.issuer));
+        let discovery = format!("{}/.well-known/openid-configuration", oidc.issuer.trim_end_matches('/'));
+        jobs.push(document("the OIDC provider", &discovery));
         jobs.push(Job::done([Check::left_out("the OIDC client and its secret", "only a login tries them")]));
     }
     let domains = crate::domains::all(state);
@@ -56,7 +57,7 @@ fn domain(domain: &Domain) -> Vec<Job> {
                 &ca,
                 "it has a private CA; `rhumb domain show` has the last order",
             )]),
-            None => service(&ca, &acme.directory),
+            None => document(&ca, &acme.directory),
         });
         jobs.push(Job::done(
             acme.eab_secret.iter().map(|secret| {
@@ -103,9 +104,9 @@ fn scalers(state: &State) -> Vec<Job> {
     chosen.into_iter().map(job).chain([Job::done(left_out)]).collect()
 }
 
-fn service(name: &str, url: &str) -> Job {
+fn document(name: &str, url: &str) -> Job {
     let (name, url) = (name.to_owned(), url.to_owned());
-    Job::new(name.clone(), async move { [reach(&name, &url).await] })
+    Job::new(name.clone(), async move { [fetch(&name, &url).await] })
 }
 
 fn receiver(name: String, settings: &types::intent::scaler::Webhook) -> Job {

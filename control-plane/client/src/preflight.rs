@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use proto::v1::ProcessAnswer;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
@@ -54,6 +55,19 @@ impl Job {
     pub fn done(checks: impl IntoIterator<Item = Check>) -> Self {
         Self::new("", std::future::ready(Vec::from_iter(checks)))
     }
+
+    /// What hangs or panics here does so in real use too. But a job that had to wait for others proves nothing.
+    async fn until(self, deadline: Instant) -> Vec<Check> {
+        let has_time = Instant::now() + RUN_MAX / 2 < deadline;
+        let late = Check::left_out(self.name, format!("no result within {} s", RUN_MAX.as_secs()));
+        let next = "look at the log of that process";
+        match timeout_at(deadline, AssertUnwindSafe(self.checks).catch_unwind()).await {
+            Ok(Ok(checks)) => checks,
+            Ok(Err(_)) => vec![late.fails("the check panicked", next)],
+            Err(_) if has_time => vec![late.clone().fails(late.detail, next)],
+            Err(_) => vec![late],
+        }
+    }
 }
 
 impl Preflight {
@@ -86,10 +100,7 @@ impl Preflight {
 
 async fn run(jobs: Vec<Job>) -> Vec<Check> {
     let deadline = Instant::now() + RUN_MAX;
-    let in_time = move |(at, Job { name, checks })| {
-        let late = move |_| vec![Check::left_out(name, format!("no result within {} s", RUN_MAX.as_secs()))];
-        timeout_at(deadline, checks).map(move |checks| (at, checks.unwrap_or_else(late))).boxed()
-    };
+    let in_time = move |(at, job): (usize, Job)| job.until(deadline).map(move |checks| (at, checks)).boxed();
     let jobs = Vec::from_iter(jobs.into_iter().enumerate().map(in_time));
     let mut ended: Vec<(usize, _)> = stream::iter(jobs).buffer_unordered(JOBS_AT_ONCE).collect().await;
     ended.sort_by_key(|(at, _)| *at);
@@ -235,15 +246,23 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_job_that_hangs_is_named_and_hides_no_other() {
-        let works = || Check::permission("read", "this");
-        let preflight = Preflight::new(move || {
-            vec![Job::new("the bucket", std::future::pending::<Vec<Check>>()), Job::done([works()])]
+    async fn a_job_that_hangs_or_panics_fails_and_hides_no_other() {
+        let preflight = Preflight::new(|| {
+            vec![
+                Job::new("the bucket", std::future::pending::<Vec<Check>>()),
+                Job::new("the signer", async { [None::<Check>].map(Option::unwrap) }),
+                Job::done([Check::permission("read", "this")]),
+            ]
         });
         let began = Instant::now();
+        let checks = checks(&preflight).await;
         assert_eq!(
-            checks(&preflight).await,
-            [Check::left_out("the bucket", "no result within 20 s"), works()]
+            Vec::from_iter(checks.iter().map(|it| format!("{} {}: {}", it.target, it.result, it.detail))),
+            [
+                "the bucket fails: no result within 20 s",
+                "the signer fails: the check panicked",
+                "this works: "
+            ]
         );
         assert!(began.elapsed() < RUN_MAX + Duration::from_secs(1));
     }

@@ -49,7 +49,10 @@ fn choose(hosts: &Hosts, only: &[NodeKey]) -> Vec<(Role, NodeKey)> {
 async fn ask(process: &Process) -> Vec<Row> {
     let checks = timeout(ASKED_MAX, checks(process)).await.unwrap_or(Err("no result in time".to_owned()));
     let checks = checks.unwrap_or_else(|why| vec![Check::left_out(report::ALL, why)]);
-    checks.into_iter().map(|check| Row::new(process.role, &process.host, check)).collect()
+    // Otherwise it would count as not asked.
+    let nothing =
+        checks.is_empty().then(|| Check::left_out(report::ALL, "it relies on nothing outside its host"));
+    checks.into_iter().chain(nothing).map(|check| Row::new(process.role, &process.host, check)).collect()
 }
 
 async fn checks(process: &Process) -> Result<Vec<Check>, String> {

@@ -1,6 +1,7 @@
 //! Signed requests to the APIs of AWS. `object_store` finds the credentials and signs, so no SDK is needed.
 
-use crate::buckets::Connector;
+pub use crate::buckets::MALFORMED_CREDENTIALS;
+use crate::buckets::{Connector, can_be_signed};
 use crate::response::{self, excerpt};
 use crate::variable;
 use http::Method;
@@ -51,8 +52,6 @@ pub enum Error {
     Rejected { code: String, message: String },
 }
 
-pub const MALFORMED_CREDENTIALS: &str = "the AWS access key id or session token has a space or a line break";
-
 /// The endpoint that the environment sets for a service, such as `AUTO_SCALING`, or for all services.
 pub fn endpoint_from_env(service: &str) -> Option<String> {
     variable(&format!("AWS_ENDPOINT_URL_{service}")).or_else(|| variable("AWS_ENDPOINT_URL"))
@@ -88,9 +87,7 @@ impl Api {
     /// Returns the body of the response.
     pub async fn call(&self, request: Request<'_>) -> Result<String, Error> {
         let credential = self.credentials.get_credential().await.map_err(no_credentials)?;
-        // The signer panics on these.
-        let mut in_headers = credential.token.iter().chain([&credential.key_id]);
-        if in_headers.any(|text| !text.bytes().all(|byte| byte.is_ascii_graphic())) {
+        if !credential.token.iter().chain([&credential.key_id]).all(|text| can_be_signed(text)) {
             return Err(Error::MalformedCredentials);
         }
         let url = self.url(&request)?;

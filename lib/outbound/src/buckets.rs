@@ -38,6 +38,10 @@ pub fn open(cloud: Cloud, bucket: &str) -> Result<Arc<dyn ObjectStore>> {
 pub fn s3(bucket: &str) -> Result<AmazonS3Builder> {
     // Some stores lack DeleteObjects, and Rhumb only deletes single objects.
     let s3 = AmazonS3Builder::from_env().with_bucket_name(bucket).with_disable_bulk_delete(true);
+    let in_headers = [AmazonS3ConfigKey::AccessKeyId, AmazonS3ConfigKey::Token];
+    if !in_headers.iter().filter_map(|key| s3.get_config_value(key)).all(|text| can_be_signed(&text)) {
+        return Err(Error::Generic { store: "S3", source: MALFORMED_CREDENTIALS.into() });
+    }
     let connector = Connector::through("S3", &proxies(&s3))?;
     crate::aws_profile::with_profile(s3.with_http_connector(connector))
 }
@@ -49,6 +53,13 @@ pub fn google(bucket: &str) -> Result<GoogleCloudStorageBuilder> {
     let google = GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket);
     Ok(google.with_http_connector(Connector::new("GCS", [metadata])?))
 }
+
+/// The signer panics on any other key id or session token.
+pub(crate) fn can_be_signed(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_graphic())
+}
+
+pub const MALFORMED_CREDENTIALS: &str = "the AWS access key id or session token has a space or a line break";
 
 /// For callers that only use the credentials of a store, since the error's own message names the store.
 pub fn cause(error: Error) -> Arc<dyn std::error::Error + Send + Sync> {

@@ -8,7 +8,7 @@ pub use buckets::{backups, read, usage};
 
 use crate::Proxies;
 use crate::response::excerpt;
-use reqwest::Url;
+use reqwest::{Method, Url};
 use std::time::Duration;
 use types::admin::preflight::Check;
 use types::error::chain;
@@ -16,8 +16,16 @@ use types::error::chain;
 /// Whether the server of a URL responds, with any status. The request has neither the URL's path nor its credentials,
 /// so it cannot trigger a webhook.
 pub async fn reach(service: &str, url: &str) -> Check {
-    let Some((url, check)) = Url::parse(url).ok().and_then(|url| Some((origin(&url)?, path(service, &url)?)))
-    else {
+    ask(service, Method::HEAD, Url::parse(url).ok().as_ref().and_then(origin)).await
+}
+
+/// Whether a public document is at this URL.
+pub async fn fetch(service: &str, url: &str) -> Check {
+    ask(service, Method::GET, Url::parse(url).ok()).await
+}
+
+async fn ask(service: &str, method: Method, url: Option<Url>) -> Check {
+    let Some((check, url)) = url.and_then(|url| Some((path(service, &url)?, url))) else {
         return Check::left_out(service, "its URL is not an http:// or https:// URL");
     };
     let client = crate::client(&Proxies::from_env()).map_err(|bad| bad.to_string());
@@ -25,7 +33,11 @@ pub async fn reach(service: &str, url: &str) -> Check {
         Ok(client) => client,
         Err(why) => return check.fails(why, "correct the environment of that process"),
     };
-    match client.head(url).send().await {
+    match client.request(method.clone(), url).send().await {
+        Ok(response) if method == Method::GET && !response.status().is_success() => {
+            let detail = format!("{} has status {}", response.url().path(), response.status().as_u16());
+            check.fails(detail, "correct its URL")
+        }
         // A server may speak only gRPC, or close the connection on such a request.
         Err(error) if error.is_connect() || error.is_timeout() => blocked(check, &chain(&error)),
         _ => check,

@@ -109,6 +109,9 @@ class Api:
             id, group = call.fields["InstanceIds.member.1"], call.fields["AutoScalingGroupName"]
             if not client("autoscaling", call.region).describe_auto_scaling_instances(InstanceIds=[id])["AutoScalingInstances"]:
                 return 400, "ValidationError", f"The instance {id} is not part of Auto Scaling group {group}."
+        # moto says InvalidInput about the deletion of a record that does not exist.
+        if call.service == "route53" and b"<Action>DELETE<" in call.body and b"<Name>_" in call.body:
+            return 400, "InvalidChangeBatch", "Tried to delete resource record set, but it was not found"
         if call.service == "route53" and b"<IPAddress>192.0.2." in call.body:
             return 400, "InvalidInput", "IPv4 address is forbidden"
         return None

@@ -107,6 +107,7 @@ fn findings(hosts: &Hosts, checks: &[Row]) -> Vec<Finding> {
         let problem = match kind {
             Kind::Path => format!("{names} cannot reach {target} on {action}: {detail}"),
             Kind::Secret => format!("{names} cannot use {action} for {target}: {detail}"),
+            Kind::Other if action.is_empty() => format!("{names} cannot use {target}: {detail}"),
             Kind::Permission | Kind::Other => format!("{names} cannot use {action} on {target}: {detail}"),
         };
         let is_fault = rows.iter().any(|row| !row.check.is_optional);

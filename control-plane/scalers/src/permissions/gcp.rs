@@ -19,7 +19,11 @@ pub(super) async fn try_all(settings: &Gcp, endpoint: &mut String) -> Result<Vec
     let zone =
         described.as_ref().ok().and_then(|group| group["distributionPolicy"]["zones"][0]["zone"].as_str());
     let zone = zone.and_then(|url| url.rsplit('/').next()).map_or(format!("{region}-b"), str::to_owned);
-    let read = judge(check(READ), described, &[])?;
+    let listed = match described {
+        Ok(_) => api.call::<Value>(READ, Method::POST, &["listManagedInstances"], &[], None).await,
+        failed => failed,
+    };
+    let read = judge(check(READ), listed, &[])?;
     let body = json!({"instances": [format!("zones/{zone}/instances/{ABSENT}")]});
     let deleted = api.call(UPDATE, Method::POST, &["deleteInstances"], &[], Some(body)).await;
     let operations = Check::permission(READ_OPERATION, format!("projects/{project}"));

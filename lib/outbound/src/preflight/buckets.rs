@@ -116,7 +116,9 @@ impl Verb {
         match key_of(&text) {
             Some(key) => key.denied(format!("{url} is encrypted with it: {detail}")),
             None if has_status(error, "403") && !is_key_wrong => check.denied(detail),
-            None if has_status(error, "429") || has_status(error, "503") => check.untried(detail),
+            None if has_status(error, "429") || has_status(error, "503") => {
+                check.fails(detail, "try again; the store is overloaded or down").optional()
+            }
             None => check.fails(detail, SETTINGS),
         }
     }
