@@ -187,7 +187,7 @@ class World:
     def a_rotated_secret_replaces_only_its_role(self) -> None:
         assert self.worker.run("systemctl is-active rhumb-secrets.timer") == "active\n"
         agent = self.pid("region-agent")
-        (self.store / "a").write_text("s3cret-2")
+        (self.store / "a").write_text("s3cret-2\n")
         self.worker.run("sudo systemctl start rhumb-secrets")
         eventually("the edge has it", lambda: self.environment("edge")["RHUMB_SECRET_A"] == "s3cret-2")
         edge = self.pid("edge")

@@ -47,7 +47,9 @@ def read(command: list[str]) -> str:
     value = done.stdout.decode(errors="replace")
     if value.encode() != done.stdout or FORBIDDEN.search(value):
         raise Unreadable("it is not plain text in UTF-8")
-    return value
+    # `echo` and editors end a line with a break, which is no part of a password.
+    line = value.rstrip("\r\n")
+    return value if "\n" in line else line
 
 
 def store(secret: Secret, value: str) -> None:
