@@ -119,6 +119,8 @@ def no_balancer_cuts_a_response(render: Render) -> None:
             assert it.probe in (None, "/readyz") and it.silence_seconds >= SILENCE_SECONDS and it.draining_seconds >= stopping, (controller, it)
             assert it.protocol is None or it.protocol == backend_port(objects).upper(), (controller, it)
     assert notes(objects, "Service", AWS)["target-group-attributes"].endswith(f"=false,{own[f'{AWS}target-group-attributes']}"), "the user's stay"
+    taken = parse(render({"edge": BALANCER}, "--api-versions", "elbv2.k8s.aws/v1beta1"))
+    assert aws_network(taken).draining_seconds >= stopping, "AWS's controller takes a Service without a class"
     probe = pod["spec"]["containers"][0]["readinessProbe"]
     assert probe["periodSeconds"] * probe["failureThreshold"] >= settings["notice_seconds"], "its node would drop new connections"
 

@@ -33,7 +33,10 @@ service.beta.kubernetes.io/azure-load-balancer-health-probe-request-path: /ready
 service.beta.kubernetes.io/azure-load-balancer-tcp-idle-timeout: "30"
 {{- /* The controller that EKS has from the start knows only a few attributes, and fails on the others. */}}
 {{- $hasClass := has $service.loadBalancerClass (list "service.k8s.aws/nlb" "eks.amazonaws.com/nlb") }}
-{{- if or $hasClass (has (get $own (print $aws "-type")) (list "external" "nlb-ip")) }}
+{{- /* Its successors take each new Service that has no class. */}}
+{{- $apis := .Capabilities.APIVersions }}
+{{- $getsClass := and (not $service.loadBalancerClass) (or ($apis.Has "elbv2.k8s.aws/v1beta1") ($apis.Has "eks.amazonaws.com/v1")) }}
+{{- if or $hasClass $getsClass (has (get $own (print $aws "-type")) (list "external" "nlb-ip")) }}
 {{ $aws }}-target-group-attributes: {{ join "," (list
   "target_health_state.unhealthy.connection_termination.enabled=false"
   (print "target_health_state.unhealthy.draining_interval_seconds=" $draining)
