@@ -126,7 +126,7 @@ impl Generator {
 
     fn step(&mut self) {
         let began = Instant::now();
-        self.load.step_begins();
+        self.load.progressed();
         let step = self.scheduler.next_step();
         self.load.update(self.state());
         let mut logits = self.compute(&step);
@@ -156,7 +156,7 @@ impl Generator {
             logits: work.draws,
         };
         let parts: Vec<_> = step.work.iter().map(part).collect();
-        self.model.forward(&mut self.cache, &parts)
+        self.model.forward(&mut self.cache, &parts, &|| self.load.progressed())
     }
 
     fn draw(&mut self, id: SequenceId, logits: &mut [f32]) {

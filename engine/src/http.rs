@@ -136,14 +136,14 @@ async fn load(State(served): State<Arc<Served>>) -> String {
 
 /// With the load, so that an agent needs one request for both.
 async fn livez(State(served): State<Arc<Served>>) -> impl IntoResponse {
-    let (status, text) = liveness(served.queue.load().step_age());
+    let (status, text) = liveness(served.queue.load().stalled_for());
     (status, [(types::header::LOAD, served.queue.load_frame().to_string())], text)
 }
 
-/// An engine whose step hangs can still answer probes, so this checks the step.
-fn liveness(step_age: Option<Duration>) -> (StatusCode, &'static str) {
-    match step_age {
-        Some(age) if age > STEP_MAX => (StatusCode::SERVICE_UNAVAILABLE, "the current step hangs\n"),
+/// An engine whose step hangs can still answer probes, so this checks that the step makes progress.
+fn liveness(stalled_for: Option<Duration>) -> (StatusCode, &'static str) {
+    match stalled_for {
+        Some(age) if age > STALL_MAX => (StatusCode::SERVICE_UNAVAILABLE, "the current step hangs\n"),
         _ => (StatusCode::OK, "ok\n"),
     }
 }
@@ -183,8 +183,8 @@ const BODY_BYTES_MAX: usize = (32 << 20) + types::resume::LINE_BYTES_MAX;
 /// Edges and agents stream the bodies of slow clients. The edge's own limit of 140 s ends first, so that the client
 /// gets the edge's error.
 const BODY_TIME_MAX: Duration = Duration::from_secs(150);
-/// The largest chunk of a prompt on the slowest host takes some seconds.
-const STEP_MAX: Duration = Duration::from_secs(10);
+/// A step aims at one second for all layers, so no layer that computes takes this long.
+const STALL_MAX: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
 mod tests {
@@ -193,7 +193,7 @@ mod tests {
     #[test]
     fn an_engine_whose_step_hangs_is_not_alive() {
         assert_eq!(liveness(None).0, StatusCode::OK);
-        assert_eq!(liveness(Some(STEP_MAX)).0, StatusCode::OK);
-        assert_eq!(liveness(Some(STEP_MAX + Duration::from_millis(1))).0, StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(liveness(Some(STALL_MAX)).0, StatusCode::OK);
+        assert_eq!(liveness(Some(STALL_MAX + Duration::from_millis(1))).0, StatusCode::SERVICE_UNAVAILABLE);
     }
 }

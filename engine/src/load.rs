@@ -17,8 +17,8 @@ pub struct Load {
     prefill_rate: Mean,
     decode_rate: Mean,
     epoch: Instant,
-    /// When the current step began, in microseconds since `epoch` plus one; 0 between steps.
-    step_began: AtomicU64,
+    /// When the current step last made progress, in microseconds since `epoch` plus one; 0 between steps.
+    progress: AtomicU64,
 }
 
 /// The scheduler's state after a step.
@@ -47,18 +47,19 @@ impl Load {
             prefill_rate: Mean::default(),
             decode_rate: Mean::default(),
             epoch: Instant::now(),
-            step_began: AtomicU64::new(0),
+            progress: AtomicU64::new(0),
         }
     }
 
-    pub fn step_begins(&self) {
-        self.step_began.store(self.epoch.elapsed().as_micros() as u64 + 1, Relaxed);
+    /// A step has begun, or has finished a layer.
+    pub fn progressed(&self) {
+        self.progress.store(self.epoch.elapsed().as_micros() as u64 + 1, Relaxed);
     }
 
-    /// How long the current step has taken so far.
-    pub fn step_age(&self) -> Option<Duration> {
-        let began = self.step_began.load(Relaxed).checked_sub(1)?;
-        Some(self.epoch.elapsed().saturating_sub(Duration::from_micros(began)))
+    /// How long the current step has made no progress.
+    pub fn stalled_for(&self) -> Option<Duration> {
+        let last = self.progress.load(Relaxed).checked_sub(1)?;
+        Some(self.epoch.elapsed().saturating_sub(Duration::from_micros(last)))
     }
 
     pub fn update(&self, state: SchedulerState) {
@@ -69,7 +70,7 @@ impl Load {
 
     /// `took` includes the wait for the minimum duration of a step.
     pub fn stepped(&self, took: Duration, decoded: usize) {
-        self.step_began.store(0, Relaxed);
+        self.progress.store(0, Relaxed);
         let seconds = took.as_secs_f64().max(1e-6);
         self.step_us.add(seconds * 1e6);
         if decoded > 0 {
@@ -146,11 +147,11 @@ mod tests {
     #[test]
     fn rates_follow_the_steps_that_did_the_work() {
         let load = Load::new(7, 8, 1024);
-        load.step_begins();
-        assert!(load.step_age().is_some());
+        load.progressed();
+        assert!(load.stalled_for().is_some());
         load.prefilled(Duration::from_millis(10), 200);
         load.stepped(Duration::from_millis(10), 0);
-        assert_eq!(load.step_age(), None);
+        assert_eq!(load.stalled_for(), None);
         // The prompt is too short to count.
         load.prefilled(Duration::from_millis(20), 6);
         load.stepped(Duration::from_millis(20), 4);

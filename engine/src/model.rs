@@ -82,7 +82,8 @@ impl Model {
     }
 
     /// Computes all parts in one step. Returns one row of logits for each part that asks for them, in order.
-    pub fn forward(&self, cache: &mut KvCache, parts: &[Part<'_>]) -> Vec<f32> {
+    /// Calls `on_layer` after each layer, so that a long step can be told from one that hangs.
+    pub fn forward(&self, cache: &mut KvCache, parts: &[Part<'_>], on_layer: &dyn Fn()) -> Vec<f32> {
         let locations = locations(parts);
         if locations.is_empty() {
             return Vec::new();
@@ -94,6 +95,7 @@ impl Model {
             self.cpu.add(&mut x, &attended);
             let fed = self.feed_forward(layer, &x);
             self.cpu.add(&mut x, &fed);
+            on_layer();
         }
         let wanted = self.wanted_rows(parts, &x);
         let normed = self.cpu.rms_norm(&wanted, &self.norm, self.config.rms_epsilon);

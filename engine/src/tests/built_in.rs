@@ -52,7 +52,7 @@ pub fn logits(model: &Model, tokens: &[u32], chunk: usize) -> Vec<Vec<f32>> {
     chunks
         .map(|(number, tokens)| {
             let part = Part { tokens, from: number * chunk, blocks: &blocks, logits: true };
-            model.forward(&mut cache, &[part])
+            model.forward(&mut cache, &[part], &|| ())
         })
         .collect()
 }

@@ -29,8 +29,11 @@ fn greedy(model: &Model, prompt: &[u32], steps: usize) -> Vec<u32> {
     let mut tokens = prompt.to_vec();
     let mut from = 0;
     while tokens.len() < total {
-        let logits = model
-            .forward(&mut cache, &[Part { tokens: &tokens[from..], from, blocks: &blocks, logits: true }]);
+        let logits = model.forward(
+            &mut cache,
+            &[Part { tokens: &tokens[from..], from, blocks: &blocks, logits: true }],
+            &|| (),
+        );
         from = tokens.len();
         let best = (0..logits.len()).max_by(|a, b| logits[*a].total_cmp(&logits[*b]).then(b.cmp(a)));
         tokens.push(best.unwrap() as u32);

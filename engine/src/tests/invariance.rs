@@ -36,7 +36,7 @@ fn together(model: &Model, sequences: &[Vec<u32>], chunk: usize) -> Vec<Vec<Vec<
             Part { tokens, from, blocks: &tables[*number], logits: true }
         };
         let parts: Vec<Part<'_>> = running.iter().map(part).collect();
-        let logits = model.forward(&mut cache, &parts);
+        let logits = model.forward(&mut cache, &parts, &|| ());
         let rows = logits.chunks_exact(logits.len() / running.len());
         for (number, row) in running.into_iter().zip(rows) {
             all[number].push(row.to_vec());
