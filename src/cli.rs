@@ -320,6 +320,10 @@ struct Engine {
     /// Fail if the files are a different version
     #[arg(long, value_name = "sha256:HEX")]
     version: Option<ModelVersion>,
+    /// Round the weights when loading them: half the memory and faster, as a version of its own [default: as
+    /// `--version` says]
+    #[arg(long, value_name = "TYPE")]
+    quantize: Option<model::Quantize>,
     /// Replica ID, set by the region agent
     #[arg(long, value_name = "ID")]
     replica: Option<ReplicaId>,
@@ -335,7 +339,7 @@ struct Engine {
     /// Requests to queue while all slots are busy
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = number(0, QUEUE_MAX))]
     queue_max: usize,
-    /// Size of the KV cache in tokens [default: a full context for each slot]
+    /// Size of the KV cache in tokens [default: a full context for each slot, within half of the available memory]
     #[arg(long, value_name = "N")]
     kv_tokens: Option<usize>,
     /// Prompt tokens to compute in one step
@@ -532,10 +536,10 @@ impl Engine {
             threads: threads.unwrap_or(NonZeroUsize::MIN),
             slots: self.slots,
             queue_max: self.queue_max,
-            kv_tokens: self.kv_tokens.unwrap_or_else(|| self.slots.saturating_mul(manifest.context_length)),
+            kv_tokens: self.kv_tokens,
             prefill_chunk: self.prefill_chunk,
             step_time: self.step_time,
-            manifest: Some(manifest),
+            manifest: Some(manifest.quantized(self.quantize.map(Into::into))),
         })
     }
 }

@@ -1,9 +1,22 @@
 //! Finds the model that a command names, a directory or a name on Hugging Face, and shows the download.
 
 use anyhow::Context;
+use engine::manifest::Quantization;
 use models::download::Download;
 use models::{Found, Settings, Source};
 use std::path::Path;
+
+/// The values of `--quantize`.
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+pub enum Quantize {
+    Int8,
+}
+
+impl From<Quantize> for Quantization {
+    fn from(Quantize::Int8: Quantize) -> Self {
+        Self::Int8
+    }
+}
 
 /// Shows the progress of a download.
 pub async fn find(text: &Path) -> anyhow::Result<Found> {

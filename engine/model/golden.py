@@ -2,7 +2,8 @@
 
 The bf16 weights are widened to f32 and everything is computed in f32, with
 eager attention on one thread. The engine's tests hold |difference of logits|
-<= 1e-4 and equal greedy ids, except from a step on whose two best logits are
+<= 1e-4 with a KV cache of f32, a wider bound with the float16 that it serves
+with, and equal greedy ids, except from a step on whose two best logits are
 closer than 1e-3.
 
 {

@@ -6,7 +6,7 @@
 //! [`penalty`] and [`sample`] choose the next token. [`sequence`] turns tokens into text, with [`stop`] strings and
 //! [`logprobs`].
 //!
-//! Around it: [`start`] loads a model and checks it against its [`manifest`]; [`tokenizer`] and [`template`] make
+//! Around it: [`start`] loads a model and checks it against its [`manifest`] and its [`memory`]; [`tokenizer`] and [`template`] make
 //! prompts;
 //! [`kv`] shares out the KV cache; [`load`] and [`metrics`] report.
 
@@ -17,6 +17,7 @@ mod kv;
 mod load;
 mod logprobs;
 pub mod manifest;
+mod memory;
 mod metrics;
 pub mod model;
 mod penalty;
@@ -33,6 +34,7 @@ mod tokenizer;
 
 pub use start::{PREFILL_CHUNK_MAX, QUEUE_MAX, SLOTS_MAX, StartError, THREADS_MAX};
 
+use backend::ARITHMETIC;
 use futures_util::future::BoxFuture;
 use generate::Generator;
 use http::Served;
@@ -73,8 +75,8 @@ pub struct Config {
     /// Requests that wait for a slot.
     pub queue_max: usize,
     /// Tokens that fit into the KV cache, for all requests together. At least one whole context; rounded up to whole
-    /// blocks.
-    pub kv_tokens: usize,
+    /// blocks. Without it, a context for each slot, as far as half of the available memory holds them.
+    pub kv_tokens: Option<usize>,
     /// Prompt tokens that are computed in one step. A higher value makes long prompts faster, and the other requests
     /// slower meanwhile.
     pub prefill_chunk: usize,
@@ -123,6 +125,7 @@ async fn load_and_serve(
     let mut boot = [0; 8];
     getrandom::fill(&mut boot).map_err(StartError::NoRandomness)?;
     let Loaded { version, context_length, kv_tokens, model, tokenizer, template } = loaded;
+    let instructions = model.isa().name();
     let load = Arc::new(Load::new(u64::from_le_bytes(boot), config.slots, kv_tokens));
     let metrics = Arc::new(Metrics::new(config.served_name.as_str(), kv_tokens));
     let (queue, commands) = Queue::new(config.slots, config.queue_max, Arc::clone(&load));
@@ -149,7 +152,7 @@ async fn load_and_serve(
         template,
         metrics,
     });
-    info!(%version, %address, "engine ready");
+    info!(%version, %address, arithmetic = ARITHMETIC, instructions, kv_tokens, "engine ready");
     if let Some(ready) = ready {
         // The caller may have stopped waiting.
         let _ = ready.send(address);

@@ -1,7 +1,7 @@
 //! The manifest of a model version: the names and digests of its files.
 //!
 //! The version is the SHA-256 of the canonical manifest (sorted keys, no white space). So every change of the weights,
-//! the tokenizer, the template or the context length makes a new version.
+//! the tokenizer, the template, the context length or the quantization makes a new version.
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -21,6 +21,17 @@ pub struct Manifest {
     /// File name to `sha256:<hex>`.
     pub files: BTreeMap<String, String>,
     pub name: String,
+    /// Absent: the engine computes with the weights as they are.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quantize: Option<Quantization>,
+}
+
+/// How an engine rounds the weights when it loads them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Quantization {
+    /// Blocks of 32 weights with one scale.
+    Int8,
 }
 
 /// Why a directory has no usable manifest.
@@ -72,6 +83,12 @@ pub fn read(directory: &Path) -> Result<Manifest, ReadError> {
 impl Manifest {
     pub fn version(&self) -> ModelVersion {
         ModelVersion::from_digest(Sha256::digest(self.canonical()).into())
+    }
+
+    /// The same files with this quantization, if there is one.
+    #[must_use]
+    pub fn quantized(self, quantize: Option<Quantization>) -> Self {
+        Self { quantize: quantize.or(self.quantize), ..self }
     }
 
     /// The bytes that are hashed for the version.

@@ -50,6 +50,11 @@ impl Metrics {
             |name, help| register_int_gauge_with_registry!(label(name, help), registry).expect(UNIQUE);
         let counter =
             |name, help| register_int_counter_with_registry!(label(name, help), registry).expect(UNIQUE);
+        gauge(
+            "rhumb_engine_arithmetic",
+            "Version of the arithmetic; resumes are exact only between equal ones",
+        )
+        .set(crate::ARITHMETIC.into());
         let metrics = Self {
             kv_tokens,
             running: [

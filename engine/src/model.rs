@@ -1,29 +1,34 @@
-//! The Llama model: computes logits from tokens.
+//! Llama and its relatives Qwen2 and Qwen3: computes logits from tokens.
 //!
 //! The rows of a batch share only the reading of weights; see the rule in `crate::backend`.
 
 pub mod config;
+mod rope;
+mod shared;
 pub mod weights;
 
 pub use config::Config;
 
-use crate::backend::cpu::{Cpu, KvCache, Location};
+use crate::backend::cpu::{Cpu, Floats, Isa, KvCache, Location};
 use crate::kv::blocks_for;
+use crate::manifest::Manifest;
+use config::Architecture;
+use rope::Frequencies;
 use std::path::Path;
-use weights::{EMBEDDINGS, StoredMatrix, Weights, WeightsError};
+use weights::{EMBEDDINGS, Packed, Place, Weights, WeightsError};
 
 /// A loaded model.
 #[derive(Debug)]
 pub struct Model {
     config: Config,
     cpu: Cpu,
-    embeddings: StoredMatrix,
+    packed: Packed,
+    embeddings: Place,
     layers: Vec<Layer>,
     norm: Vec<f32>,
     /// `None` if the embeddings are used as output head.
-    head: Option<StoredMatrix>,
-    /// The angle per position for each pair in a head.
-    frequencies: Vec<f32>,
+    head: Option<Place>,
+    frequencies: Frequencies,
 }
 
 /// Consecutive tokens of one sequence that are computed in this step.
@@ -40,25 +45,34 @@ pub struct Part<'a> {
 #[derive(Debug)]
 struct Layer {
     attention_norm: Vec<f32>,
-    query: StoredMatrix,
-    key: StoredMatrix,
-    value: StoredMatrix,
-    output: StoredMatrix,
+    query: Projection,
+    key: Projection,
+    value: Projection,
+    output: Place,
     mlp_norm: Vec<f32>,
-    gate: StoredMatrix,
-    up: StoredMatrix,
-    down: StoredMatrix,
+    gate: Place,
+    up: Place,
+    down: Place,
+}
+
+/// Makes the heads of queries, keys or values.
+#[derive(Debug)]
+struct Projection {
+    matrix: Place,
+    bias: Option<Vec<f32>>,
+    head_norm: Option<Vec<f32>>,
 }
 
 impl Model {
-    /// Loads the safetensors files among `files`.
+    /// Loads the safetensors files of a version, if their matrices fit into `available` bytes.
     pub fn load(
         directory: &Path,
-        files: impl Iterator<Item = impl AsRef<str>>,
+        manifest: &Manifest,
         config: Config,
         cpu: Cpu,
+        available: u64,
     ) -> Result<Self, WeightsError> {
-        let mut weights = Weights::map(directory, files)?;
+        let mut weights = Weights::map(directory, manifest.files.keys())?.quantized(manifest.quantize);
         let embeddings = weights.matrix(EMBEDDINGS, config.vocabulary, config.hidden)?;
         let layers = (0..config.layers)
             .map(|number| Layer::load(&mut weights, &config, number))
@@ -68,74 +82,105 @@ impl Model {
             true => None,
             false => Some(weights.matrix("lm_head.weight", config.vocabulary, config.hidden)?),
         };
-        let frequencies = frequencies(config.rope_theta, config.head_dim);
-        Ok(Self { config, cpu, embeddings, layers, norm, head, frequencies })
+        let frequencies = Frequencies::new(config.rope_theta, config.head_dim, config.rope_scaling);
+        let packed = weights.pack(manifest.version(), available)?;
+        Ok(Self { config, cpu, packed, embeddings, layers, norm, head, frequencies })
     }
 
     pub fn config(&self) -> &Config {
         &self.config
     }
 
+    pub fn isa(&self) -> Isa {
+        self.cpu.isa()
+    }
+
+    /// The memory that the matrices take.
+    pub fn bytes(&self) -> u64 {
+        self.packed.bytes()
+    }
+
     /// An empty cache.
     pub fn cache(&self, blocks: usize) -> KvCache {
-        KvCache::new(self.config.kv_shape(), blocks)
+        KvCache::new(self.config.kv_shape(), blocks).expect("a cache of this size was mapped at the start")
     }
 
     /// Computes all parts in one step. Returns one row of logits for each part that asks for them, in order.
     /// Calls `on_layer` after each layer, so that a long step can be told from one that hangs.
-    pub fn forward(&self, cache: &mut KvCache, parts: &[Part<'_>], on_layer: &dyn Fn()) -> Vec<f32> {
+    pub fn forward<L: Floats>(
+        &self,
+        cache: &mut KvCache<L>,
+        parts: &[Part<'_>],
+        on_layer: &dyn Fn(),
+    ) -> Vec<f32> {
         let locations = locations(parts);
         if locations.is_empty() {
             return Vec::new();
         }
-        let (cos, sin) = self.angles(&locations);
+        let (cos, sin) = self.frequencies.angles(locations.iter().map(|location| location.position));
         let mut x = self.embed(parts);
         for (number, layer) in self.layers.iter().enumerate() {
-            let attended = self.attention(layer, number, &x, cache, &locations, (&cos, &sin));
-            self.cpu.add(&mut x, &attended);
-            let fed = self.feed_forward(layer, &x);
-            self.cpu.add(&mut x, &fed);
+            self.cpu.enter(|| {
+                let attended = self.attention(layer, number, &x, cache, &locations, (&cos, &sin));
+                self.cpu.add(&mut x, &attended);
+                let fed = self.feed_forward(layer, &x);
+                self.cpu.add(&mut x, &fed);
+            });
             on_layer();
         }
         let wanted = self.wanted_rows(parts, &x);
         let normed = self.cpu.rms_norm(&wanted, &self.norm, self.config.rms_epsilon);
-        self.cpu.matmul(&normed, self.head.as_ref().unwrap_or(&self.embeddings).view())
+        self.matmul(&normed, self.head.as_ref().unwrap_or(&self.embeddings))
     }
 
-    fn attention(
+    fn attention<L: Floats>(
         &self,
         layer: &Layer,
         number: usize,
         x: &[f32],
-        cache: &mut KvCache,
+        cache: &mut KvCache<L>,
         locations: &[Location<'_>],
         (cos, sin): (&[f32], &[f32]),
     ) -> Vec<f32> {
         let Config { heads, kv_heads, head_dim, rms_epsilon, .. } = self.config;
         let normed = self.cpu.rms_norm(x, &layer.attention_norm, rms_epsilon);
-        let mut queries = self.cpu.matmul(&normed, layer.query.view());
-        let mut keys = self.cpu.matmul(&normed, layer.key.view());
-        let values = self.cpu.matmul(&normed, layer.value.view());
+        let [mut queries, mut keys, values] =
+            [&layer.query, &layer.key, &layer.value].map(|projection| self.project(&normed, projection));
         self.cpu.rotate(&mut queries, heads, head_dim, cos, sin);
         self.cpu.rotate(&mut keys, kv_heads, head_dim, cos, sin);
         cache.write(number, locations, &keys, &values);
         let attended = self.cpu.attend(&queries, cache, number, locations);
-        self.cpu.matmul(&attended, layer.output.view())
+        self.matmul(&attended, &layer.output)
+    }
+
+    fn project(&self, x: &[f32], Projection { matrix, bias, head_norm }: &Projection) -> Vec<f32> {
+        let mut heads = self.matmul(x, matrix);
+        if let Some(bias) = bias {
+            self.cpu.add(&mut heads, bias);
+        }
+        match head_norm {
+            Some(weight) => self.cpu.rms_norm(&heads, weight, self.config.rms_epsilon),
+            None => heads,
+        }
     }
 
     fn feed_forward(&self, layer: &Layer, x: &[f32]) -> Vec<f32> {
         let normed = self.cpu.rms_norm(x, &layer.mlp_norm, self.config.rms_epsilon);
-        let mut gate = self.cpu.matmul(&normed, layer.gate.view());
-        let up = self.cpu.matmul(&normed, layer.up.view());
+        let mut gate = self.matmul(&normed, &layer.gate);
+        let up = self.matmul(&normed, &layer.up);
         self.cpu.silu_mul(&mut gate, &up);
-        self.cpu.matmul(&gate, layer.down.view())
+        self.matmul(&gate, &layer.down)
+    }
+
+    fn matmul(&self, x: &[f32], matrix: &Place) -> Vec<f32> {
+        self.cpu.matmul(x, self.packed.matrix(matrix))
     }
 
     fn embed(&self, parts: &[Part<'_>]) -> Vec<f32> {
         let tokens = parts.iter().flat_map(|part| part.tokens);
         let mut x = vec![0.0; tokens.clone().count() * self.config.hidden];
         for (row, token) in x.chunks_exact_mut(self.config.hidden).zip(tokens) {
-            self.embeddings.view().copy_row(*token as usize, row);
+            self.packed.matrix(&self.embeddings).copy_row(*token as usize, row);
         }
         x
     }
@@ -149,25 +194,30 @@ impl Model {
         }
         wanted
     }
-
-    /// The cosines and sines of every row. The angle is an f32, as in Hugging Face.
-    fn angles(&self, locations: &[Location<'_>]) -> (Vec<f32>, Vec<f32>) {
-        let angles = locations.iter().flat_map(|location| {
-            self.frequencies.iter().map(|frequency| f64::from(location.position as f32 * frequency))
-        });
-        angles.map(|angle| (libm::cos(angle) as f32, libm::sin(angle) as f32)).unzip()
-    }
 }
 
 impl Layer {
     fn load(weights: &mut Weights, config: &Config, number: usize) -> Result<Self, WeightsError> {
         let Config { hidden, intermediate, heads, kv_heads, head_dim, .. } = *config;
         let name = |part: &str| format!("model.layers.{number}.{part}.weight");
+        let attention_norm = weights.vector(&name("input_layernorm"), hidden)?;
+        let mut projection = |letter: char, heads: usize| {
+            let (stem, features) = (format!("model.layers.{number}.self_attn.{letter}"), heads * head_dim);
+            let has_bias = config.architecture == Architecture::Qwen2;
+            let has_norm = config.architecture == Architecture::Qwen3 && letter != 'v';
+            Ok(Projection {
+                matrix: weights.matrix(&format!("{stem}_proj.weight"), features, hidden)?,
+                bias: has_bias.then(|| weights.vector(&format!("{stem}_proj.bias"), features)).transpose()?,
+                head_norm: has_norm
+                    .then(|| weights.vector(&format!("{stem}_norm.weight"), head_dim))
+                    .transpose()?,
+            })
+        };
         Ok(Self {
-            attention_norm: weights.vector(&name("input_layernorm"), hidden)?,
-            query: weights.matrix(&name("self_attn.q_proj"), heads * head_dim, hidden)?,
-            key: weights.matrix(&name("self_attn.k_proj"), kv_heads * head_dim, hidden)?,
-            value: weights.matrix(&name("self_attn.v_proj"), kv_heads * head_dim, hidden)?,
+            attention_norm,
+            query: projection('q', heads)?,
+            key: projection('k', kv_heads)?,
+            value: projection('v', kv_heads)?,
             output: weights.matrix(&name("self_attn.o_proj"), hidden, heads * head_dim)?,
             mlp_norm: weights.vector(&name("post_attention_layernorm"), hidden)?,
             gate: weights.matrix(&name("mlp.gate_proj"), intermediate, hidden)?,
@@ -184,11 +234,4 @@ fn locations<'a>(parts: &[Part<'a>]) -> Vec<Location<'a>> {
         (from..from + tokens.len()).map(move |position| Location { position, blocks })
     };
     parts.iter().flat_map(location).collect()
-}
-
-/// θ^(-2i/d) for each pair i, with the roundings of Hugging Face. The C library's power function is not used, because
-/// its last bit differs between machines.
-fn frequencies(theta: f64, head_dim: usize) -> Vec<f32> {
-    let exponent = |pair: usize| (2 * pair) as f32 / head_dim as f32;
-    (0..head_dim / 2).map(|pair| 1.0 / libm::pow(theta, f64::from(exponent(pair))) as f32).collect()
 }

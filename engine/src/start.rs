@@ -1,16 +1,18 @@
 //! Loads a model and checks all of its files before anything runs.
 
 use crate::Config;
-use crate::backend::cpu::{Cpu, KvCache, KvShape};
+use crate::backend::cpu::{Cpu, Isa, KvCache, KvShape};
 use crate::kv::{BLOCK_TOKENS, blocks_for};
-use crate::manifest::{self, Manifest};
-use crate::model::config::{ConfigError, GENERATION};
+use crate::manifest::{self, Manifest, Quantization};
+use crate::memory::Memory;
+use crate::model::config::{Architecture, ConfigError, GENERATION};
 use crate::model::{self, Model};
 use crate::template::{ChatTemplate, TemplateError};
 use crate::tokenizer::{Tokenizer, TokenizerError};
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
+use tracing::warn;
 use types::ModelVersion;
 
 /// Everything that was read from the directory.
@@ -19,7 +21,7 @@ pub struct Loaded {
     pub version: ModelVersion,
     /// Prompt and output tokens together.
     pub context_length: usize,
-    /// The configured size of the KV cache, rounded up to whole blocks.
+    /// The size of the KV cache, in whole blocks.
     pub kv_tokens: usize,
     pub model: Model,
     pub tokenizer: Tokenizer,
@@ -39,7 +41,7 @@ pub enum StartError {
     Verify(#[from] manifest::VerifyError),
     #[error("the directory has version {found}, not {expected}; use the directory of that version")]
     OtherVersion { expected: ModelVersion, found: ModelVersion },
-    #[error("the architecture {found} is not supported; choose a llama model")]
+    #[error("the architecture {found} is not supported, only {}; choose another model", Architecture::NAMES)]
     Architecture { found: String },
     #[error("the dtype {found} is not supported; convert the model to bfloat16, float16 or float32")]
     Dtype { found: String },
@@ -60,10 +62,13 @@ pub enum StartError {
     #[error("a KV cache of {kv_tokens} tokens cannot hold one context; raise kv_tokens to {needed} or more")]
     CacheTooSmall { kv_tokens: usize, needed: usize },
     #[error(
-        "a KV cache of {kv_tokens} tokens needs {bytes} bytes, more than this system has; \
-         lower kv_tokens or slots"
+        "a KV cache of {kv_tokens} tokens needs {} MiB, but this process may use only {} MiB for it; {remedy}",
+        bytes.div_ceil(1 << 20),
+        room >> 20
     )]
-    CacheTooLarge { kv_tokens: usize, bytes: u128 },
+    CacheTooLarge { kv_tokens: usize, bytes: u128, room: u64, remedy: &'static str },
+    #[error("cannot allocate a KV cache of {kv_tokens} tokens; lower kv_tokens or slots")]
+    Cache { kv_tokens: usize, source: io::Error },
     #[error("{name} must be at least 1")]
     Zero { name: &'static str },
     #[error("{name} must be at most {max}")]
@@ -83,12 +88,16 @@ pub async fn listen(address: SocketAddr) -> Result<tokio::net::TcpListener, Star
 
 /// Takes as long as it takes to read all weights once.
 pub fn load(config: &Config) -> Result<Loaded, StartError> {
+    load_within(config, || Memory::read(Path::new("/")))
+}
+
+pub fn load_within(config: &Config, memory: impl FnOnce() -> Memory) -> Result<Loaded, StartError> {
     check_bounds(config)?;
     let directory = &config.model_dir;
     let found = config.manifest.clone();
     let is_verified = found.is_some();
     let manifest = found.map_or_else(|| manifest::read(directory), Ok)?;
-    let version = expected_version(&manifest, config.version)?;
+    let manifest = with_version(manifest, config.version)?;
     check_kind(&manifest)?;
     if !is_verified {
         manifest.verify(directory)?;
@@ -98,12 +107,21 @@ pub fn load(config: &Config) -> Result<Loaded, StartError> {
     if context_length > shape.positions_max {
         return Err(StartError::Context { manifest: context_length, model: shape.positions_max });
     }
-    let kv_tokens = whole_blocks(config.kv_tokens, context_length, shape.kv_shape())?;
     let tokenizer = Tokenizer::read(directory)?;
     let template = ChatTemplate::read(directory, &manifest)?;
     let cpu = Cpu::new(config.threads).map_err(|error| StartError::Threads(error.into()))?;
-    let model = Model::load(directory, manifest.files.keys(), shape, cpu)?;
-    Ok(Loaded { version, context_length, kv_tokens, model, tokenizer, template })
+    if cpu.isa() == Isa::Scalar {
+        warn!(
+            "this processor lacks AVX2 and FMA, or Arm's dot products; responses are the same, but far slower"
+        );
+    }
+    let (memory, kv_shape) = (memory(), shape.kv_shape());
+    let model = Model::load(directory, &manifest, shape, cpu, usable(memory.available))?;
+    let kv_tokens = cache_size(config, context_length, kv_shape, memory.without(model.bytes()))?;
+    // A limit on the address space shows only now.
+    let _: KvCache = KvCache::new(kv_shape, blocks_for(kv_tokens))
+        .map_err(|source| StartError::Cache { kv_tokens, source })?;
+    Ok(Loaded { version: manifest.version(), context_length, kv_tokens, model, tokenizer, template })
 }
 
 fn shape(directory: &Path, manifest: &Manifest) -> Result<model::Config, ConfigError> {
@@ -132,30 +150,54 @@ fn check_bounds(config: &Config) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Rounds the size of the KV cache up, and checks that it holds one context and fits into memory.
-fn whole_blocks(kv_tokens: usize, context_length: usize, shape: KvShape) -> Result<usize, StartError> {
-    let needed = context_length.next_multiple_of(BLOCK_TOKENS);
+/// The tokens of the KV cache, in whole blocks and for at least one context.
+///
+/// Only a size that can never fit is refused. Other processes come and go, so an engine starts with less meanwhile.
+fn cache_size(config: &Config, context: usize, shape: KvShape, memory: Memory) -> Result<usize, StartError> {
+    let tokens_in = |bytes: u64| {
+        // Block numbers have 32 bits.
+        (u128::from(bytes) / shape.bytes(BLOCK_TOKENS)).min(u32::MAX.into()) as usize * BLOCK_TOKENS
+    };
+    let (needed, room) = (context.next_multiple_of(BLOCK_TOKENS), usable(memory.total));
+    let kv_tokens = config.kv_tokens.unwrap_or(needed);
     if kv_tokens < needed {
         return Err(StartError::CacheTooSmall { kv_tokens, needed });
     }
-    let fits = |whole: &usize| KvCache::has_room(shape, blocks_for(*whole));
-    kv_tokens
-        .checked_next_multiple_of(BLOCK_TOKENS)
-        .filter(fits)
-        .ok_or_else(|| StartError::CacheTooLarge { kv_tokens, bytes: shape.bytes(kv_tokens) })
+    if kv_tokens > tokens_in(room) {
+        let remedy = match needed > tokens_in(room) {
+            true => "raise its memory limit, or choose a model with a shorter context",
+            false => "lower kv_tokens",
+        };
+        return Err(StartError::CacheTooLarge { kv_tokens, bytes: shape.bytes(kv_tokens), room, remedy });
+    }
+    let (wanted, fitting) = match config.kv_tokens {
+        Some(_) => (kv_tokens.next_multiple_of(BLOCK_TOKENS), tokens_in(usable(memory.available))),
+        // The other half is for the next version of a rollout, and for the rest of the host.
+        None => (needed * config.slots, tokens_in(memory.available / 2)),
+    };
+    let size = wanted.min(fitting).max(needed);
+    if kv_tokens > tokens_in(usable(memory.available)) {
+        warn!(wanted = kv_tokens, kv_tokens = size, "too little memory is available for the KV cache");
+    }
+    Ok(size)
 }
 
-fn expected_version(manifest: &Manifest, expected: Option<ModelVersion>) -> Result<ModelVersion, StartError> {
+/// An eighth stays free for activations and requests.
+fn usable(bytes: u64) -> u64 {
+    bytes - bytes / 8
+}
+
+/// The same files have a version for each quantization, so the expected one says which to use.
+fn with_version(manifest: Manifest, expected: Option<ModelVersion>) -> Result<Manifest, StartError> {
     let found = manifest.version();
-    match expected {
-        Some(expected) if expected != found => Err(StartError::OtherVersion { expected, found }),
-        _ => Ok(found),
-    }
+    let Some(expected) = expected.filter(|expected| *expected != found) else { return Ok(manifest) };
+    let quantized = Some(manifest.quantized(Some(Quantization::Int8)));
+    quantized.filter(|it| it.version() == expected).ok_or(StartError::OtherVersion { expected, found })
 }
 
 /// Called before gigabytes are read.
 fn check_kind(manifest: &Manifest) -> Result<(), StartError> {
-    if manifest.architecture != "llama" {
+    if Architecture::from_name(&manifest.architecture).is_none() {
         return Err(StartError::Architecture { found: manifest.architecture.clone() });
     }
     if !["bfloat16", "float16", "float32"].contains(&manifest.dtype.as_str()) {

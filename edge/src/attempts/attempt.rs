@@ -402,7 +402,7 @@ impl<'a> Attempt<'a> {
         if exactness == Exactness::Approximate && self.admitted.resume == Resume::Exact {
             edge.metrics.resumes.with_label_values(&["refused"]).inc();
             return Err(failed(
-                format!("{region} tokenizes the text differently, and the tenant requires exact resumes"),
+                format!("{region} tokenizes or computes differently, and the tenant requires exact resumes"),
                 Outcome::Unknown,
                 replica,
             ));

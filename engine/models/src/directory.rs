@@ -107,11 +107,12 @@ fn described(directory: &Path, digests: &Digests) -> Result<Manifest, DirectoryE
         }
     };
     Ok(Manifest {
-        architecture: ARCHITECTURE.to_owned(),
+        architecture: config.architecture.name().to_owned(),
         context_length: config.positions_max,
         dtype,
         files: names.into_iter().map(digest).collect::<Result<BTreeMap<_, _>, _>>()?,
-        name: ARCHITECTURE.to_owned(),
+        name: config.architecture.name().to_owned(),
+        quantize: None,
     })
 }
 
@@ -169,8 +170,6 @@ pub const NEEDED: [&str; 3] = [CONFIG, "tokenizer.json", "tokenizer_config.json"
 pub const OPTIONAL: [&str; 2] = [GENERATION, "chat_template.jinja"];
 pub const WEIGHTS: &str = "model.safetensors";
 pub const INDEX: &str = "model.safetensors.index.json";
-/// The only architecture that `config::parse` accepts.
-const ARCHITECTURE: &str = "llama";
 /// The largest published models have about two hundred.
 const PARTS_MAX: usize = 4096;
 
@@ -231,8 +230,8 @@ mod tests {
         };
         assert!(refused().contains("has no config.json"));
         tiny::write(here.path());
-        std::fs::write(here.path().join(CONFIG), r#"{"model_type":"qwen2","hidden_size":8}"#).unwrap();
-        assert!(refused().contains("model_type is qwen2"), "{}", refused());
+        std::fs::write(here.path().join(CONFIG), r#"{"model_type":"gemma3","hidden_size":8}"#).unwrap();
+        assert!(refused().contains("model_type is gemma3"), "{}", refused());
         tiny::write(here.path());
         std::fs::write(here.path().join(WEIGHTS), "<html>").unwrap();
         assert!(refused().contains("is not a safetensors file"), "{}", refused());

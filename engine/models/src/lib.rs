@@ -104,6 +104,7 @@ mod tests {
             dtype: "float32".to_owned(),
             files: std::collections::BTreeMap::new(),
             name: name.to_owned(),
+            quantize: None,
         };
         let named = |directory: &str, name_in_manifest: &str| {
             name(Path::new(directory), &manifest(name_in_manifest)).to_string()

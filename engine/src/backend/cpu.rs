@@ -4,15 +4,25 @@
 //! is no pool.
 
 mod attention;
-mod dot;
+#[cfg(target_arch = "x86_64")]
+mod avx2;
 mod exp;
 mod isa;
 mod kv;
+#[cfg(target_arch = "aarch64")]
+mod neon;
+mod norm;
+mod product;
+#[cfg(test)]
+mod tests;
 
 pub use isa::Isa;
 pub use kv::{KvCache, KvShape};
+pub use product::Floats;
 
-use crate::backend::{Matrix, Values};
+use crate::backend::panel::{Matrix, PAIR, lines, with_line};
+use attention::Queries;
+use product::{Factor, TILE_ROWS};
 use rayon::prelude::*;
 use std::num::NonZeroUsize;
 
@@ -44,33 +54,44 @@ impl Cpu {
         Ok(Self { pool, isa })
     }
 
+    pub fn isa(&self) -> Isa {
+        self.isa
+    }
+
+    /// Runs `work` on a thread of the pool, from which sharing costs far less than from outside.
+    pub fn enter<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
+        match &self.pool {
+            Some(pool) => pool.install(work),
+            None => work(),
+        }
+    }
+
     /// `x` times the transposed matrix: one output row of `features` for each input row of `inputs`.
     pub fn matmul(&self, x: &[f32], matrix: Matrix<'_>) -> Vec<f32> {
-        let rows = x.len() / matrix.inputs;
-        let mut by_feature = vec![0.0; rows * matrix.features];
-        if by_feature.is_empty() {
-            return by_feature;
+        let Matrix { features, inputs, format, bytes } = matrix;
+        let rows = x.len() / inputs;
+        if rows == 0 {
+            return Vec::new();
         }
-        let stripe = self.share(matrix.features, rows * matrix.inputs);
-        self.each_chunk(&mut by_feature, stripe * rows, |number, out| {
-            let first = number * stripe * matrix.inputs;
-            let range = first..first + out.len() / rows * matrix.inputs;
-            match matrix.values {
-                Values::Bf16(values) => dot::stripe(self.isa, &values[range], x, matrix.inputs, out),
-                Values::F32(values) => dot::stripe(self.isa, &values[range], x, matrix.inputs, out),
+        let mut stripes = with_line!(format, L => self.stripes::<L>(x, lines(bytes), inputs));
+        if stripes.len() == 1 && features.is_multiple_of(PAIR) {
+            return stripes.swap_remove(0);
+        }
+        let mut out = Vec::with_capacity(rows * features + PAIR);
+        for row in 0..rows {
+            for stripe in &stripes {
+                let width = stripe.len() / rows;
+                out.extend_from_slice(&stripe[row * width..][..width]);
             }
-        });
-        if rows == 1 { by_feature } else { transposed(&by_feature, matrix.features, rows) }
+            out.truncate((row + 1) * features);
+        }
+        out
     }
 
     /// Each row divided by its root mean square, then scaled by `weight`.
     pub fn rms_norm(&self, x: &[f32], weight: &[f32], epsilon: f32) -> Vec<f32> {
         let mut out = x.to_vec();
-        for row in out.chunks_exact_mut(weight.len()) {
-            let mean = dot::dot(self.isa, row, row) / weight.len() as f32;
-            let scale = 1.0 / (mean + epsilon).sqrt();
-            row.iter_mut().zip(weight).for_each(|(x, weight)| *x = *weight * (*x * scale));
-        }
+        norm::rms(self.isa, &mut out, weight, epsilon);
         out
     }
 
@@ -93,29 +114,40 @@ impl Cpu {
 
     /// Attention of each query row over the positions up to its own. The keys and values of these rows must already be
     /// in the cache.
-    pub fn attend(
+    pub fn attend<L: Floats>(
         &self,
         queries: &[f32],
-        cache: &KvCache,
+        cache: &KvCache<L>,
         layer: usize,
         locations: &[Location<'_>],
     ) -> Vec<f32> {
-        let shape = cache.shape();
-        let heads = queries.len() / (locations.len() * shape.head_dim);
-        let mut out = vec![0.0; queries.len()];
-        let positions: usize = locations.iter().map(|location| location.position + 1).sum();
-        let chunk = self.share(locations.len() * heads, 2 * shape.head_dim * positions / locations.len())
-            * shape.head_dim;
-        self.each_chunk(&mut out, chunk, |number, out| {
-            let mut scores = Vec::new();
-            for (at, out) in out.chunks_exact_mut(shape.head_dim).enumerate() {
-                let begin = number * chunk + at * shape.head_dim;
-                let (row, head) = (begin / shape.head_dim / heads, begin / shape.head_dim % heads);
-                let kv = cache.head(layer, head / (heads / shape.heads));
-                let query = &queries[begin..begin + shape.head_dim];
-                attention::row(self.isa, query, kv, locations[row], &mut scores, out);
+        let KvShape { heads: kv_heads, head_dim, .. } = cache.shape();
+        let heads = queries.len() / (locations.len() * head_dim);
+        let group = heads / kv_heads;
+        let (mut tiles, mut first) = (Vec::new(), 0);
+        for sequence in locations.chunk_by(|a, b| std::ptr::eq(a.blocks, b.blocks)) {
+            let (count, blocks) = (sequence.len() * group, sequence[0].blocks);
+            for (head, begin) in
+                (0..kv_heads).flat_map(|head| (0..count).step_by(TILE_ROWS).map(move |at| (head, at)))
+            {
+                let row = |at: usize| {
+                    let query = (first + at / group) * heads + head * group + at % group;
+                    (query * head_dim, sequence[at / group].position + 1)
+                };
+                let rows = (begin..count.min(begin + TILE_ROWS)).map(row).collect();
+                tiles.push(Queries { kv: cache.head(layer, head), blocks, rows });
             }
-        });
+            first += sequence.len();
+        }
+        let positions: usize = locations.iter().map(|location| location.position + 1).sum();
+        let is_shared = heads * head_dim * positions >= SHARE_COST_MIN;
+        let results = self.map(tiles.len(), is_shared, &|at| tiles[at].attend(self.isa, queries, head_dim));
+        let mut out = vec![0.0; queries.len()];
+        for (tile, results) in tiles.iter().zip(results) {
+            for ((begin, _), result) in tile.rows.iter().zip(results.chunks_exact(cache.shape().width())) {
+                out[*begin..][..head_dim].copy_from_slice(&result[..head_dim]);
+            }
+        }
         out
     }
 
@@ -124,105 +156,33 @@ impl Cpu {
         exp::silu_mul(self.isa, gate, up);
     }
 
+    /// Adds `more` to `x`, or to each of its rows if it is shorter.
     pub fn add(&self, x: &mut [f32], more: &[f32]) {
-        x.iter_mut().zip(more).for_each(|(x, more)| *x += more);
+        for row in x.chunks_exact_mut(more.len()) {
+            row.iter_mut().zip(more).for_each(|(x, more)| *x += more);
+        }
     }
 
-    /// How many of `items` one thread takes at a time, if each costs `cost` multiplications.
-    fn share(&self, items: usize, cost: usize) -> usize {
-        let Some(pool) = &self.pool else { return items };
-        let shares = (items * cost / SHARE_COST_MIN).clamp(1, pool.current_num_threads() * SHARES_PER_THREAD);
-        items.div_ceil(shares).next_multiple_of(SHARE_MULTIPLE).min(items)
+    /// The product in stripes of neighbouring features, one for each share of the work.
+    fn stripes<L: Factor>(&self, x: &[f32], lines: &[L], inputs: usize) -> Vec<Vec<f32>> {
+        let length = inputs.div_ceil(L::INPUTS);
+        let pairs = lines.len() / (2 * length);
+        let shares_max = self.pool.as_ref().map_or(1, |pool| pool.current_num_threads() * SHARES_PER_THREAD);
+        let shares = (pairs * PAIR * x.len() / SHARE_COST_MIN).clamp(1, shares_max);
+        let stripes: Vec<&[L]> = lines.chunks(pairs.div_ceil(shares) * 2 * length).collect();
+        let x = L::inputs(self.isa, x, inputs);
+        self.map(stripes.len(), shares > 1, &|at| product::multiply(self.isa, stripes[at], length, &x))
     }
 
-    fn each_chunk(&self, out: &mut [f32], chunk: usize, work: impl Fn(usize, &mut [f32]) + Sync) {
+    fn map(&self, count: usize, is_shared: bool, work: &(dyn Fn(usize) -> Vec<f32> + Sync)) -> Vec<Vec<f32>> {
         match &self.pool {
-            Some(pool) if chunk < out.len() => pool.install(|| {
-                out.par_chunks_mut(chunk).enumerate().for_each(|(number, out)| work(number, out));
-            }),
-            _ => out.chunks_mut(chunk).enumerate().for_each(|(number, out)| work(number, out)),
+            Some(pool) if is_shared => pool.install(|| (0..count).into_par_iter().map(work).collect()),
+            _ => (0..count).map(work).collect(),
         }
     }
 }
 
-fn transposed(by_feature: &[f32], features: usize, rows: usize) -> Vec<f32> {
-    let mut out = vec![0.0; by_feature.len()];
-    for (feature, values) in by_feature.chunks_exact(rows).enumerate() {
-        for (row, value) in values.iter().enumerate() {
-            out[row * features + feature] = *value;
-        }
-    }
-    out
-}
-
-/// Passing work to another thread takes some microseconds, so smaller work is not shared.
+/// Passing work to another thread takes some microseconds, so fewer multiplications are not shared.
 const SHARE_COST_MIN: usize = 1 << 16;
-/// A multiple of every tile.
-const SHARE_MULTIPLE: usize = 4;
 /// More shares than threads, so that an interrupted thread does not delay the rest.
 const SHARES_PER_THREAD: usize = 4;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::backend::Bf16;
-
-    /// Numbers whose sum differs with every order.
-    fn rough(count: usize, seed: u32) -> Vec<f32> {
-        let mut state = seed.wrapping_mul(2_654_435_761).wrapping_add(1);
-        let mut next = || {
-            state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-            (state >> 8) as f32 / (1 << 23) as f32 - 1.0
-        };
-        (0..count).map(|_| next() * 10f32.powf(3.0 * next())).collect()
-    }
-
-    fn bits(values: &[f32]) -> Vec<u32> {
-        values.iter().map(|value| value.to_bits()).collect()
-    }
-
-    #[test]
-    fn rows_threads_and_instructions_do_not_change_a_product() {
-        for (features, inputs, rows) in [(1, 1, 1), (7, 16, 3), (33, 100, 9), (300, 192, 70), (513, 250, 1)] {
-            let (weights, x) = (rough(features * inputs, 1), rough(rows * inputs, 2));
-            let narrow: Vec<Bf16> = weights.iter().map(|w| Bf16((w.to_bits() >> 16) as u16)).collect();
-            for values in [Values::F32(&weights), Values::Bf16(&narrow)] {
-                let matrix = Matrix { features, inputs, values };
-                let one = Cpu::with_isa(NonZeroUsize::MIN, Isa::Baseline).unwrap();
-                let alone: Vec<f32> = x.chunks(inputs).flat_map(|row| one.matmul(row, matrix)).collect();
-                for isa in Isa::supported() {
-                    for threads in 1..=4 {
-                        let cpu = Cpu::with_isa(NonZeroUsize::new(threads).unwrap(), isa).unwrap();
-                        assert_eq!(bits(&cpu.matmul(&x, matrix)), bits(&alone), "{isa:?} {threads}");
-                    }
-                }
-            }
-        }
-    }
-
-    #[test]
-    fn a_product_is_close_to_the_true_one() {
-        let (features, inputs) = (5, 777);
-        let (weights, x) = (rough(features * inputs, 3), rough(inputs, 4));
-        let matrix = Matrix { features, inputs, values: Values::F32(&weights) };
-        let product = Cpu::new(NonZeroUsize::MIN).unwrap().matmul(&x, matrix);
-        for (row, found) in weights.chunks(inputs).zip(product) {
-            let terms = row.iter().zip(&x).map(|(w, x)| f64::from(*w) * f64::from(*x));
-            let (sum, size) = terms.fold((0.0, 0.0), |(sum, size), term| (sum + term, size + term.abs()));
-            assert!((f64::from(found) - sum).abs() <= 1e-6 * size, "{found} {sum}");
-        }
-    }
-
-    #[test]
-    fn silu_has_the_same_bits_with_all_instructions() {
-        let (gate, up) = (rough(1000, 5), rough(1000, 6));
-        let of = |isa| {
-            let mut out = gate.clone();
-            exp::silu_mul(isa, &mut out, &up);
-            bits(&out)
-        };
-        for isa in Isa::supported() {
-            assert_eq!(of(isa), of(Isa::Baseline));
-        }
-    }
-}

@@ -51,7 +51,9 @@ struct BrokenOff;
 
 impl Writer {
     pub fn new(served: &Served, head: &Head, style: &Style, sequence: &Sequence) -> Self {
-        let mut position = StreamPosition::start(PrefixHash::from_prompt(sequence.prompt()));
+        // No token has such an id. With it, every edge notices a resume in another arithmetic, and back.
+        let prompt = PrefixHash::from_prompt(sequence.prompt()).followed_by(u32::MAX - crate::ARITHMETIC);
+        let mut position = StreamPosition::start(prompt);
         position.release(sequence.resumed().to_vec());
         let is_begun = position.position() > 0;
         Self {

@@ -1,15 +1,27 @@
-//! Reads the shape of a Llama from Hugging Face's `config.json`.
+//! Reads the shape of a model from Hugging Face's `config.json`.
 //!
 //! Refuses settings that would change the arithmetic and are not implemented, so that a model that loads computes what
 //! it should.
 
+use super::rope::Llama3Scaling;
 use crate::backend::cpu::KvShape;
 use serde::Deserialize;
 use std::path::Path;
 
+/// The supported values of `model_type`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Architecture {
+    Llama,
+    /// A Llama with biases on queries, keys and values.
+    Qwen2,
+    /// A Llama with a norm on each head of queries and keys.
+    Qwen3,
+}
+
 /// A supported configuration, with all relations checked.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Config {
+    pub architecture: Architecture,
     pub vocabulary: usize,
     pub hidden: usize,
     pub intermediate: usize,
@@ -20,6 +32,7 @@ pub struct Config {
     pub positions_max: usize,
     pub rms_epsilon: f32,
     pub rope_theta: f64,
+    pub rope_scaling: Option<Llama3Scaling>,
     /// The embedding matrix is also the output head.
     pub tied: bool,
     /// Tokens that end a response.
@@ -50,8 +63,26 @@ pub fn read(directory: &Path) -> Result<Config, ConfigError> {
 pub fn parse(text: &[u8]) -> Result<Config, ConfigError> {
     // Checked first, because other architectures have other fields.
     let Kind { model_type } = serde_json::from_slice(text).map_err(ConfigError::NotAConfig)?;
-    supported("model_type", &model_type, "llama")?;
-    serde_json::from_slice::<File>(text).map_err(ConfigError::NotAConfig)?.try_into()
+    let architecture = Architecture::from_name(&model_type);
+    let architecture =
+        architecture.ok_or_else(|| unsupported("model_type", &model_type, Architecture::NAMES))?;
+    Config::new(architecture, serde_json::from_slice(text).map_err(ConfigError::NotAConfig)?)
+}
+
+impl Architecture {
+    pub const NAMES: &str = "llama, qwen2 and qwen3";
+
+    pub fn from_name(name: &str) -> Option<Self> {
+        [Self::Llama, Self::Qwen2, Self::Qwen3].into_iter().find(|it| it.name() == name)
+    }
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Llama => "llama",
+            Self::Qwen2 => "qwen2",
+            Self::Qwen3 => "qwen3",
+        }
+    }
 }
 
 #[derive(Deserialize)]
@@ -59,7 +90,7 @@ struct Kind {
     model_type: String,
 }
 
-/// `config.json` of a Llama. Keys that do not change the arithmetic are ignored.
+/// `config.json`. Keys that do not change the arithmetic are ignored.
 #[derive(Deserialize)]
 struct File {
     hidden_act: Option<String>,
@@ -81,6 +112,7 @@ struct File {
     attention_bias: bool,
     #[serde(default)]
     mlp_bias: bool,
+    use_sliding_window: Option<bool>,
     eos_token_id: Option<OneOrMore>,
     quantization_config: Option<Quantization>,
 }
@@ -99,9 +131,12 @@ struct Generation {
 /// transformers 5 writes `rope_parameters`; earlier versions wrote `rope_theta` and `rope_scaling`.
 #[derive(Deserialize)]
 struct Rope {
-    #[serde(alias = "type")]
     rope_type: Option<String>,
+    /// The older name of `rope_type`. Some files have both.
+    r#type: Option<String>,
     rope_theta: Option<f64>,
+    #[serde(flatten)]
+    llama3: Option<Llama3Scaling>,
 }
 
 #[derive(Deserialize)]
@@ -121,42 +156,57 @@ impl OneOrMore {
     }
 }
 
-impl TryFrom<File> for Config {
-    type Error = ConfigError;
-
-    fn try_from(file: File) -> Result<Self, ConfigError> {
+impl Config {
+    fn new(architecture: Architecture, file: File) -> Result<Self, ConfigError> {
         let activation = file.hidden_act.unwrap_or_else(|| "silu".to_owned());
         supported("hidden_act", &activation, "silu")?;
-        supported("attention_bias", &file.attention_bias.to_string(), "false")?;
+        if architecture != Architecture::Qwen2 {
+            supported("attention_bias", &file.attention_bias.to_string(), "false")?;
+        }
+        if architecture != Architecture::Llama {
+            supported("use_sliding_window", &file.use_sliding_window.unwrap_or(false).to_string(), "false")?;
+        }
         supported("mlp_bias", &file.mlp_bias.to_string(), "false")?;
         if let Some(Quantization { quant_method }) = file.quantization_config {
             supported("quantization_config", quant_method.as_deref().unwrap_or("set"), "unquantized models")?;
         }
+        let mut rope_scaling = None;
         for rope in [&file.rope_parameters, &file.rope_scaling].into_iter().flatten() {
-            supported("rope_type", rope.rope_type.as_deref().unwrap_or("default"), "default")?;
+            match rope.rope_type.as_deref().or(rope.r#type.as_deref()).unwrap_or("default") {
+                "default" => {}
+                "llama3" => {
+                    let valid = rope.llama3.filter(Llama3Scaling::is_valid);
+                    rope_scaling = Some(valid.ok_or(ConfigError::Broken { relation: LLAMA3_RELATION })?);
+                }
+                other => return Err(unsupported("rope_type", other, "default and llama3")),
+            }
         }
         let rope_theta = file.rope_parameters.and_then(|rope| rope.rope_theta).or(file.rope_theta);
         let heads = file.num_attention_heads;
+        let head_dim = match architecture {
+            Architecture::Llama | Architecture::Qwen2 => file.hidden_size / heads.max(1),
+            Architecture::Qwen3 => QWEN3_HEAD_DIM_DEFAULT,
+        };
         let config = Self {
+            architecture,
             vocabulary: file.vocab_size,
             hidden: file.hidden_size,
             intermediate: file.intermediate_size,
             layers: file.num_hidden_layers,
             heads,
             kv_heads: file.num_key_value_heads.unwrap_or(heads),
-            head_dim: file.head_dim.unwrap_or(file.hidden_size / heads.max(1)),
+            head_dim: file.head_dim.unwrap_or(head_dim),
             positions_max: file.max_position_embeddings,
             rms_epsilon: file.rms_norm_eps as f32,
             rope_theta: rope_theta.unwrap_or(ROPE_THETA_DEFAULT),
+            rope_scaling,
             tied: file.tie_word_embeddings,
             end_tokens: OneOrMore::ids(file.eos_token_id),
         };
         config.check()?;
         Ok(config)
     }
-}
 
-impl Config {
     /// Adds the end tokens of `generation_config.json`. Many chat models list the end of a turn only there.
     pub fn with_generation(mut self, directory: &Path) -> Result<Self, ConfigError> {
         let text = std::fs::read(directory.join(GENERATION)).map_err(ConfigError::Generation)?;
@@ -205,15 +255,18 @@ impl Config {
 }
 
 fn supported(field: &'static str, found: &str, supported: &'static str) -> Result<(), ConfigError> {
-    if found == supported {
-        return Ok(());
-    }
-    Err(ConfigError::Unsupported { field, found: found.chars().take(FOUND_SHOWN_MAX).collect(), supported })
+    if found == supported { Ok(()) } else { Err(unsupported(field, found, supported)) }
+}
+
+fn unsupported(field: &'static str, found: &str, supported: &'static str) -> ConfigError {
+    ConfigError::Unsupported { field, found: found.chars().take(FOUND_SHOWN_MAX).collect(), supported }
 }
 
 pub const GENERATION: &str = "generation_config.json";
-/// The default of transformers.
+/// The defaults of transformers.
 const ROPE_THETA_DEFAULT: f64 = 10_000.0;
+const QWEN3_HEAD_DIM_DEFAULT: usize = 128;
+const LLAMA3_RELATION: &str = "the rope llama3 has factor >= 1, 0 < low_freq_factor < high_freq_factor, and original_max_position_embeddings";
 /// Far above all published models. Products of two sizes cannot overflow.
 const SIZE_MAX: usize = 1 << 24;
 const FOUND_SHOWN_MAX: usize = 64;
@@ -236,6 +289,11 @@ mod tests {
         let new = with(r#","rope_parameters":{"rope_type":"default","rope_theta":5e5},"eos_token_id":[3]"#);
         assert_eq!(old, new.unwrap());
         assert_eq!((old.kv_heads, old.head_dim, old.rope_theta), (2, 4, 5e5));
+        let factors = r#""factor":32.0,"low_freq_factor":1,"high_freq_factor":4.0,"original_max_position_embeddings":8"#;
+        let old =
+            with(&format!(r#","rope_scaling":{{"type":"llama3","rope_type":"llama3",{factors}}}"#)).unwrap();
+        assert_eq!(old, with(&format!(r#","rope_parameters":{{"rope_type":"llama3",{factors}}}"#)).unwrap());
+        assert_eq!(old.rope_scaling.unwrap().factor, 32.0);
     }
 
     #[test]
@@ -256,7 +314,7 @@ mod tests {
     fn unsupported_settings_are_refused_by_name() {
         for (fields, named) in [
             (r#","rope_scaling":{"type":"linear","factor":2.0}"#, "rope_type is linear"),
-            (r#","rope_parameters":{"rope_type":"llama3"}"#, "rope_type is llama3"),
+            (r#","rope_parameters":{"rope_type":"llama3"}"#, "the rope llama3 has factor"),
             (r#","hidden_act":"gelu""#, "hidden_act is gelu"),
             (r#","attention_bias":true"#, "attention_bias is true"),
             (r#","quantization_config":{"quant_method":"gptq"}"#, "quantization_config is gptq"),

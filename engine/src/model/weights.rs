@@ -1,37 +1,50 @@
-//! Maps a model's weights from safetensors files.
+//! Reads a model's weights from safetensors files, and packs its matrices for the kernels.
 //!
-//! Matrices are used as they are in the file, and processes share them through the page cache. Float16 is converted to
-//! f32, because converting it in each step costs more than it saves. So are vectors, which are small.
+//! Matrices are first only planned, so that their size is known before memory is taken, and so that an engine can use
+//! those that another one has packed. Vectors are small, and are converted to f32.
 
-use crate::backend::{Bf16, Matrix, Values};
+use super::shared::{self, Shared};
+use crate::backend::float16;
+use crate::backend::panel::{ALIGNMENT, Format, Matrix, PAIR};
+use crate::manifest::Quantization;
 use memmap2::Mmap;
 use safetensors::{Dtype, SafeTensors};
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io;
-use std::marker::PhantomData;
+use std::io::{self, Write};
 use std::ops::Range;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use types::ModelVersion;
 
 /// All tensors of a model, by name.
 #[derive(Debug)]
 pub struct Weights {
     tensors: BTreeMap<String, Tensor>,
+    quantization: Option<Quantization>,
+    planned: Vec<(Tensor, Format)>,
+    /// Of the planned matrices.
+    bytes: usize,
 }
 
-/// A matrix that keeps its file mapped.
+/// Where a matrix is in [`Packed`].
 #[derive(Debug)]
-pub struct StoredMatrix {
+pub struct Place {
     features: usize,
     inputs: usize,
-    numbers: Numbers,
+    format: Format,
+    bytes: Range<usize>,
 }
+
+/// All matrices of a model.
+#[derive(Debug)]
+pub struct Packed(Shared);
 
 /// Why weights cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum WeightsError {
-    #[error("cannot map {}", path.display())]
+    #[error("cannot read {}", path.display())]
     Unreadable { path: PathBuf, source: io::Error },
     #[error("{} is not a safetensors file; copy the model again", path.display())]
     NotSafetensors { path: PathBuf, source: safetensors::SafeTensorError },
@@ -43,50 +56,56 @@ pub enum WeightsError {
     Shape { name: String, expected: Vec<usize>, found: Vec<usize> },
     #[error("the tensor {name} has the type {found:?}; convert the model to bfloat16, float16 or float32")]
     Dtype { name: String, found: Dtype },
+    #[error(
+        "the tensor {name} contains NaN or infinity; the model is damaged, or was converted to too narrow a type"
+    )]
+    NotFinite { name: String },
+    #[error(
+        "the weights need {} MiB, but this process may use only {} MiB more; raise its memory limit, or choose a \
+         smaller model or `--quantize int8`",
+        needed.div_ceil(1 << 20),
+        available >> 20
+    )]
+    TooLarge { needed: u64, available: u64 },
+    #[error("cannot keep the weights in memory")]
+    Memory(#[source] io::Error),
 }
 
 #[derive(Debug)]
 struct Tensor {
-    file: Arc<Mmap>,
-    bytes: Range<usize>,
+    name: String,
+    path: PathBuf,
+    file: Arc<File>,
+    /// In the file.
+    begin: usize,
     shape: Vec<usize>,
     dtype: Dtype,
 }
 
-#[derive(Debug)]
-enum Numbers {
-    Bf16(Mapped<Bf16>),
-    F32(Mapped<f32>),
-    Widened(Vec<f32>),
-}
-
-/// Numbers in a mapped file. Only [`Mapped::new`] creates it, which checks length and alignment.
-#[derive(Debug)]
-struct Mapped<T> {
-    file: Arc<Mmap>,
-    bytes: Range<usize>,
-    numbers: PhantomData<T>,
-}
-
 impl Weights {
+    /// Reads only the headers of the files.
     pub fn map(directory: &Path, names: impl Iterator<Item = impl AsRef<str>>) -> Result<Self, WeightsError> {
         let mut tensors = BTreeMap::new();
         for name in names.filter(|name| name.as_ref().ends_with(".safetensors")) {
             let path = directory.join(name.as_ref());
             let unreadable = |source| WeightsError::Unreadable { path: path.clone(), source };
-            let file = File::open(&path).map_err(unreadable)?;
+            let file = Arc::new(File::open(&path).map_err(unreadable)?);
             // SAFETY: files of a model version are never changed in place; a new version is a new directory.
-            let file = Arc::new(unsafe { Mmap::map(&file) }.map_err(unreadable)?);
-            let read = SafeTensors::deserialize(&file)
+            let mapped = unsafe { Mmap::map(&*file) }.map_err(unreadable)?;
+            let read = SafeTensors::deserialize(&mapped)
                 .map_err(|source| WeightsError::NotSafetensors { path: path.clone(), source })?;
             for (name, view) in read.tensors() {
-                let begin = view.data().as_ptr().addr() - file.as_ptr().addr();
-                let bytes = begin..begin + view.data().len();
-                let (shape, dtype) = (view.shape().to_vec(), view.dtype());
-                tensors.insert(name, Tensor { file: Arc::clone(&file), bytes, shape, dtype });
+                let begin = view.data().as_ptr().addr() - mapped.as_ptr().addr();
+                let (path, file, shape) = (path.clone(), Arc::clone(&file), view.shape().to_vec());
+                tensors.insert(name.clone(), Tensor { name, path, file, begin, shape, dtype: view.dtype() });
             }
         }
-        Ok(Self { tensors })
+        Ok(Self { tensors, quantization: None, planned: Vec::new(), bytes: 0 })
+    }
+
+    #[must_use]
+    pub fn quantized(self, quantization: Option<Quantization>) -> Self {
+        Self { quantization, ..self }
     }
 
     /// The type of the embeddings, as `config.json` names it. Other matrices have the same.
@@ -101,29 +120,51 @@ impl Weights {
         })
     }
 
-    /// Takes a matrix with `features` rows.
-    pub fn matrix(
-        &mut self,
-        name: &str,
-        features: usize,
-        inputs: usize,
-    ) -> Result<StoredMatrix, WeightsError> {
+    /// Plans a matrix with `features` rows.
+    pub fn matrix(&mut self, name: &str, features: usize, inputs: usize) -> Result<Place, WeightsError> {
         let tensor = self.take(name, &[features, inputs])?;
-        let numbers = match tensor.dtype {
-            Dtype::BF16 => Mapped::new(&tensor).map(Numbers::Bf16),
-            Dtype::F32 => Mapped::new(&tensor).map(Numbers::F32),
-            _ => None,
+        let format = match (self.quantization, tensor.format()?) {
+            (Some(Quantization::Int8), _) => Format::Int8,
+            (None, own) => own,
         };
-        let numbers = match numbers {
-            Some(numbers) => numbers,
-            None => Numbers::Widened(tensor.widen(name)?),
-        };
-        Ok(StoredMatrix { features, inputs, numbers })
+        let begin = self.bytes;
+        self.bytes += format.bytes(features, inputs);
+        debug_assert!(self.bytes.is_multiple_of(ALIGNMENT));
+        self.planned.push((tensor, format));
+        Ok(Place { features, inputs, format, bytes: begin..self.bytes })
     }
 
     /// Takes a vector, converted to f32.
     pub fn vector(&mut self, name: &str, length: usize) -> Result<Vec<f32>, WeightsError> {
-        self.take(name, &[length])?.widen(name)
+        self.take(name, &[length])?.read(0..length)
+    }
+
+    /// Packs the planned matrices into at most `available` bytes, unless another engine has done so for this version.
+    pub fn pack(self, version: ModelVersion, available: u64) -> Result<Packed, WeightsError> {
+        let name = format!("rhumb-weights-{version}");
+        let first = self.planned.first().filter(|_| self.bytes >= SHARED_BYTES_MIN);
+        let _turn = first.and_then(|(tensor, _)| shared::take_turn(&tensor.path));
+        let found = first.and_then(|_| Shared::find(&name));
+        if let Some(found) = found.filter(|found| found.bytes.len() == self.bytes) {
+            return Ok(Packed(found));
+        }
+        if self.bytes as u64 > available {
+            return Err(WeightsError::TooLarge { needed: self.bytes as u64, available });
+        }
+        let (mut file, mut piece) = (Shared::create(&name).map_err(WeightsError::Memory)?, Vec::new());
+        for (tensor, format) in &self.planned {
+            let (features, inputs) = (tensor.shape[0], tensor.shape[1]);
+            for row in (0..features).step_by(PAIR) {
+                piece.clear();
+                format.pack(
+                    &tensor.read(row * inputs..features.min(row + PAIR) * inputs)?,
+                    inputs,
+                    &mut piece,
+                );
+                file.write_all(&piece).map_err(WeightsError::Memory)?;
+            }
+        }
+        Shared::seal(file).map(Packed).map_err(WeightsError::Memory)
     }
 
     fn take(&mut self, name: &str, shape: &[usize]) -> Result<Tensor, WeightsError> {
@@ -137,89 +178,47 @@ impl Weights {
     }
 }
 
-impl StoredMatrix {
-    pub fn view(&self) -> Matrix<'_> {
-        let values = match &self.numbers {
-            Numbers::Bf16(mapped) => Values::Bf16(mapped.as_slice()),
-            Numbers::F32(mapped) => Values::F32(mapped.as_slice()),
-            Numbers::Widened(values) => Values::F32(values),
-        };
-        Matrix { features: self.features, inputs: self.inputs, values }
+impl Packed {
+    pub fn matrix(&self, place: &Place) -> Matrix<'_> {
+        let Place { features, inputs, format, .. } = *place;
+        Matrix { features, inputs, format, bytes: &self.0.bytes[place.bytes.clone()] }
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.0.bytes.len() as u64
     }
 }
 
 impl Tensor {
-    fn widen(&self, name: &str) -> Result<Vec<f32>, WeightsError> {
-        let bytes = &self.file[self.bytes.clone()];
-        let halves = || bytes.as_chunks().0.iter().map(|half| u16::from_le_bytes(*half));
+    fn format(&self) -> Result<Format, WeightsError> {
         match self.dtype {
-            Dtype::F32 => Ok(bytes.as_chunks().0.iter().map(|word| f32::from_le_bytes(*word)).collect()),
-            Dtype::BF16 => Ok(halves().map(|bits| Bf16(bits).widen()).collect()),
-            Dtype::F16 => Ok(halves().map(widen_f16).collect()),
-            found => Err(WeightsError::Dtype { name: name.to_owned(), found }),
+            Dtype::F32 => Ok(Format::F32),
+            Dtype::F16 => Ok(Format::F16),
+            Dtype::BF16 => Ok(Format::Bf16),
+            found => Err(WeightsError::Dtype { name: self.name.clone(), found }),
         }
     }
-}
 
-/// Exact: every float16 is an f32.
-fn widen_f16(bits: u16) -> f32 {
-    let magnitude = u32::from(bits & 0x7fff);
-    // In f32's position, the exponent is too small by 112. The multiplication corrects it, and also turns subnormal
-    // float16 values into normal numbers.
-    let value = if magnitude >= 0x7c00 {
-        f32::from_bits(0x7f80_0000 | (magnitude & 0x03ff) << 13)
-    } else {
-        f32::from_bits(magnitude << 13) * f32::from_bits(0x7780_0000)
-    };
-    if bits & 0x8000 == 0 { value } else { -value }
-}
-
-/// Types for which every bit pattern is a value.
-trait Plain: Copy {}
-impl Plain for Bf16 {}
-impl Plain for f32 {}
-
-impl<T: Plain> Mapped<T> {
-    /// `None` if the processor cannot read the numbers as they are stored.
-    fn new(tensor: &Tensor) -> Option<Self> {
-        let bytes = &tensor.file[tensor.bytes.clone()];
-        let fits = bytes.as_ptr().cast::<T>().is_aligned() && bytes.len().is_multiple_of(size_of::<T>());
-        (cfg!(target_endian = "little") && fits).then(|| Self {
-            file: Arc::clone(&tensor.file),
-            bytes: tensor.bytes.clone(),
-            numbers: PhantomData,
-        })
-    }
-
-    fn as_slice(&self) -> &[T] {
-        let bytes = &self.file[self.bytes.clone()];
-        // SAFETY: `new` checked alignment and length, a mapping does not move, and T takes every bit pattern.
-        unsafe { std::slice::from_raw_parts(bytes.as_ptr().cast(), bytes.len() / size_of::<T>()) }
+    /// Some of the numbers. They are not mapped, or the process would hold the model twice.
+    fn read(&self, range: Range<usize>) -> Result<Vec<f32>, WeightsError> {
+        let (format, size) = (self.format()?, self.dtype.bitsize() / 8);
+        let mut bytes = vec![0; range.len() * size];
+        let read = self.file.read_exact_at(&mut bytes, (self.begin + range.start * size) as u64);
+        read.map_err(|source| WeightsError::Unreadable { path: self.path.clone(), source })?;
+        let halves = bytes.as_chunks().0.iter().map(|half| u16::from_le_bytes(*half));
+        let numbers: Vec<f32> = match format {
+            Format::Bf16 => halves.map(|bits| f32::from_bits(u32::from(bits) << 16)).collect(),
+            Format::F16 => halves.map(float16::widen).collect(),
+            _ => bytes.as_chunks().0.iter().map(|word| f32::from_le_bytes(*word)).collect(),
+        };
+        // Without an early exit, the loop is vectorised.
+        match numbers.iter().fold(true, |all, number| all & number.is_finite()) {
+            true => Ok(numbers),
+            false => Err(WeightsError::NotFinite { name: self.name.clone() }),
+        }
     }
 }
 
 pub const EMBEDDINGS: &str = "model.embed_tokens.weight";
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_float16_is_widened_exactly() {
-        for (bits, value) in [
-            (0x0000, 0.0),
-            (0x0001, 2f32.powi(-24)),
-            (0x03ff, 1023.0 * 2f32.powi(-24)),
-            (0x0400, 2f32.powi(-14)),
-            (0x3c00, 1.0),
-            (0xc000, -2.0),
-            (0x3555, 0.333_251_95),
-            (0x7bff, 65504.0),
-            (0x7c00, f32::INFINITY),
-        ] {
-            assert_eq!(widen_f16(bits), value, "{bits:#x}");
-        }
-        assert!(widen_f16(0x7e00).is_nan());
-        assert!(widen_f16(0x8000).is_sign_negative());
-    }
-}
+/// Smaller models are packed faster than they are found.
+const SHARED_BYTES_MIN: usize = 16 << 20;

@@ -1,7 +1,8 @@
 //! The built-in model.
 
 use crate::Config;
-use crate::backend::cpu::{Cpu, Isa};
+use crate::backend::cpu::{Cpu, Floats, Isa, KvCache};
+use crate::backend::panel::F16Line;
 use crate::model::{Model, Part};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
@@ -31,7 +32,7 @@ pub fn config(model_dir: PathBuf) -> Config {
         threads: NonZeroUsize::MIN,
         slots: 8,
         queue_max: 1000,
-        kv_tokens: 8192,
+        kv_tokens: Some(8192),
         prefill_chunk: 256,
         step_time: Duration::ZERO,
     }
@@ -41,13 +42,18 @@ pub fn load(directory: &Path, threads: usize, isa: Isa) -> Model {
     let manifest = crate::manifest::read(directory).unwrap();
     let config = crate::model::config::read(directory).unwrap();
     let cpu = Cpu::with_isa(NonZeroUsize::new(threads).unwrap(), isa).unwrap();
-    Model::load(directory, manifest.files.keys(), config, cpu).unwrap()
+    Model::load(directory, &manifest, config, cpu, u64::MAX).unwrap()
 }
 
 /// The logits at the end of each chunk of a single sequence.
 pub fn logits(model: &Model, tokens: &[u32], chunk: usize) -> Vec<Vec<f32>> {
+    logits_with::<F16Line>(model, tokens, chunk)
+}
+
+/// The same with another type of cache.
+pub fn logits_with<L: Floats>(model: &Model, tokens: &[u32], chunk: usize) -> Vec<Vec<f32>> {
     let blocks: Vec<u32> = (0..tokens.len().div_ceil(16) as u32).collect();
-    let mut cache = model.cache(blocks.len());
+    let mut cache = KvCache::<L>::new(model.config().kv_shape(), blocks.len()).unwrap();
     let chunks = tokens.chunks(chunk).enumerate();
     chunks
         .map(|(number, tokens)| {

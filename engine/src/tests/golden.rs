@@ -1,15 +1,20 @@
 //! Compares the engine with Hugging Face transformers. `engine/model/golden.py` explains the numbers.
 
-use crate::backend::cpu::Isa;
+use crate::backend::cpu::{Cpu, Floats, Isa};
+use crate::backend::panel::{F16Line, F32Line};
+use crate::manifest::{Manifest, Quantization};
 use crate::model::{Model, Part};
 use crate::template::ChatTemplate;
 use crate::tests::built_in;
 use crate::tokenizer::{Detokenizer, Tokenizer};
 use openai::Message;
 use serde_json::Value;
+use std::num::NonZeroUsize;
 
 /// Sums of the same f32 numbers in two orders differ by less.
 const LOGIT_TOLERANCE: f32 = 1e-4;
+/// Rounding keys and values to 16 bits adds up to 0.007.
+const FLOAT16_TOLERANCE: f32 = 1e-2;
 /// Closer logits than these may come in either order.
 const CLOSE: f64 = 1e-3;
 
@@ -41,13 +46,13 @@ fn greedy(model: &Model, prompt: &[u32], steps: usize) -> Vec<u32> {
     tokens.split_off(prompt.len())
 }
 
-#[test]
-fn logits_at_every_position_are_hugging_faces() {
+/// The largest difference of the built-in model's logits, with this type of cache.
+fn largest_difference<L: Floats>() -> f32 {
     let golden = built_in::json("golden.json");
     let model = built_in::load(&built_in::directory(), 1, Isa::best_supported());
     let mut worst = 0f32;
     for prompt in golden["prompts"].as_array().unwrap() {
-        let logits = built_in::logits(&model, &ids(&prompt["ids"]), 1);
+        let logits = built_in::logits_with::<L>(&model, &ids(&prompt["ids"]), 1);
         for (logits, top) in logits.iter().zip(pairs(&prompt["top5"])) {
             for (id, wanted) in top {
                 worst = worst.max((logits[id as usize] - wanted as f32).abs());
@@ -58,7 +63,43 @@ fn logits_at_every_position_are_hugging_faces() {
             worst = worst.max((found - wanted).abs());
         }
     }
-    assert!(worst <= LOGIT_TOLERANCE, "largest difference: {worst:e}");
+    worst
+}
+
+#[test]
+fn logits_at_every_position_are_hugging_faces() {
+    let (exact, served) = (largest_difference::<F32Line>(), largest_difference::<F16Line>());
+    eprintln!("largest differences: {exact:e}, and {served:e} with a cache of 16 bits");
+    assert!(exact <= LOGIT_TOLERANCE && served <= FLOAT16_TOLERANCE);
+}
+
+#[test]
+fn logits_of_each_architecture_are_hugging_faces() {
+    for name in ["llama3", "qwen2", "qwen3"] {
+        let directory = built_in::model_directory().join("variants").join(name);
+        let golden = built_in::json(&format!("variants/{name}/golden.json"));
+        let (tokens, wanted) = (ids(&golden["ids"]), &golden["logits"]);
+        let wanted: Vec<Vec<f32>> = serde_json::from_value(wanted.clone()).unwrap();
+        let load = |quantize| {
+            let config = crate::model::config::read(&directory).unwrap();
+            let files = [("model.safetensors".to_owned(), String::new())].into();
+            let manifest =
+                Manifest { files, quantize, ..crate::manifest::read(&built_in::directory()).unwrap() };
+            Model::load(&directory, &manifest, config, Cpu::new(NonZeroUsize::MIN).unwrap(), u64::MAX)
+                .unwrap()
+        };
+        let difference = |found: Vec<Vec<f32>>| {
+            assert_eq!(found.concat().len(), wanted.concat().len());
+            let differences = found.concat().into_iter().zip(wanted.concat()).map(|(a, b)| (a - b).abs());
+            differences.max_by(f32::total_cmp).unwrap()
+        };
+        let chunk = tokens.len() / wanted.len();
+        let exact = difference(built_in::logits_with::<F32Line>(&load(None), &tokens, chunk));
+        let served = difference(built_in::logits(&load(None), &tokens, chunk));
+        let int8 = difference(built_in::logits(&load(Some(Quantization::Int8)), &tokens, chunk));
+        eprintln!("{name}: {exact:e}, {served:e} with a cache of 16 bits, {int8:e} in int8");
+        assert!(exact <= LOGIT_TOLERANCE && served <= FLOAT16_TOLERANCE && (served..0.3).contains(&int8));
+    }
 }
 
 #[test]

@@ -45,12 +45,15 @@ fn together(model: &Model, sequences: &[Vec<u32>], chunk: usize) -> Vec<Vec<Vec<
     unreachable!("sequences are finite")
 }
 
-fn check(directory: &Path, length: usize) {
-    let model = built_in::load(directory, 1, Isa::Baseline);
+/// `hash` is that of all logits, which must be the same on every machine and in every release of an arithmetic.
+fn check(directory: &Path, length: usize, hash: &str) {
+    let model = built_in::load(directory, 1, Isa::best_supported());
     let sequences: Vec<Vec<u32>> = (0..8).map(|seed| tokens(seed, length - 3 * seed as usize)).collect();
-    // The measure of everything: each token decoded alone, on one thread, with the plainest instructions.
+    // The measure of everything: each token decoded alone, on one thread.
     let alone: Vec<Vec<Vec<f32>>> =
         sequences.iter().map(|tokens| built_in::logits(&model, tokens, 1)).collect();
+    let bytes: Vec<u8> = alone.iter().flatten().flatten().flat_map(|logit| logit.to_le_bytes()).collect();
+    assert_eq!(&blake3::hash(&bytes).to_hex()[..16], hash, "other bits need a new `ARITHMETIC`");
     let distinct: std::collections::BTreeSet<_> = alone[0].iter().map(|logits| bits(logits)).collect();
     assert!(distinct.len() > length / 2, "the model sees no difference between positions");
     let compare = |model: &Model, batch: usize, chunk: usize, what: &str| {
@@ -70,29 +73,34 @@ fn check(directory: &Path, length: usize) {
         compare(&model, batch, 1, "batches");
     }
     compare(&model, 5, 11, "both");
-    for isa in Isa::supported() {
-        for threads in 1..=4 {
-            let model = built_in::load(directory, threads, isa);
-            compare(&model, 8, 1, &format!("{isa:?}, {threads} threads"));
-            compare(&model, 3, 19, &format!("{isa:?}, {threads} threads"));
-        }
+    compare(&built_in::load(directory, 1, Isa::Scalar), 2, 19, "the definition");
+    for threads in 2..=4 {
+        let model = built_in::load(directory, threads, Isa::best_supported());
+        compare(&model, 8, 1, &format!("{threads} threads"));
+        compare(&model, 3, 19, &format!("{threads} threads"));
     }
 }
 
 #[test]
 fn the_built_in_model_has_the_same_bits_in_every_way() {
-    check(&built_in::directory(), 60);
+    check(&built_in::directory(), 60, "d6c56d05359b2664");
 }
 
 #[test]
 fn models_of_odd_shapes_have_the_same_bits_in_every_way() {
-    for shape in [
-        tiny::ODD,
-        tiny::Shape { tied: true, dtype: Dtype::BF16, kv_heads: 1, head_dim: 18, ..tiny::ODD },
-        tiny::Shape { dtype: Dtype::F16, heads: 2, kv_heads: 2, head_dim: 64, ..tiny::ODD },
+    let tied = tiny::Shape { tied: true, dtype: Dtype::BF16, kv_heads: 1, head_dim: 18, ..tiny::ODD };
+    let wide = tiny::Shape { dtype: Dtype::F16, heads: 2, kv_heads: 2, head_dim: 64, ..tiny::ODD };
+    for (shape, is_int8, hash) in [
+        (tiny::ODD, false, "e42f20d4c70e67ab"),
+        (tied, false, "258912788fda3f46"),
+        (wide, false, "1c5479f7834657c2"),
+        (tied, true, "2f841493ef5816f9"),
     ] {
         let directory = tempfile::tempdir().unwrap();
         tiny::write(directory.path(), shape);
-        check(directory.path(), 50);
+        if is_int8 {
+            tiny::quantize(directory.path());
+        }
+        check(directory.path(), 50, hash);
     }
 }

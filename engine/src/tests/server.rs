@@ -91,7 +91,8 @@ async fn the_ids_of_an_annotated_stream_match_its_tokens() {
     let whole = read_annotated(response).await;
     let tokenizer = Tokenizer::read(&built_in::directory()).unwrap();
     let prompt = tokenizer.encode("<|bos|><|user|>What is Rhumb?<|end|><|assistant|>", false).unwrap();
-    assert_eq!(prompt_hash, PrefixHash::from_prompt(&prompt));
+    // Engines of the first arithmetic send the hash of the prompt alone, so no resume between the two is exact.
+    assert_eq!(prompt_hash, PrefixHash::from_prompt(&prompt).followed_by(u32::MAX - 2));
     assert_eq!(whole.prompt_tokens, prompt.len() as u64);
     assert_eq!(whole.finish_reason, "stop");
     assert_eq!(whole.ids.last(), Some(&5), "the end of the turn is the last token");
@@ -305,7 +306,7 @@ async fn other_requests_do_not_change_a_sampled_response() {
     reference.stop().await;
 
     // The same with a cache for a quarter of the tokens, and small chunks.
-    let small = Config { kv_tokens: 1024, prefill_chunk: 7, ..config() };
+    let small = Config { kv_tokens: Some(1024), prefill_chunk: 7, ..config() };
     let small = Engine::start(small).await;
     assert_eq!(all_sampled(&small, true).await, alone);
     assert!(small.metric("rhumb_engine_preemptions_total").await > 0.0, "there was room for all of them");
@@ -433,7 +434,7 @@ async fn mistakes_of_clients_are_reported_like_openai_does() {
 #[tokio::test]
 async fn models_and_aliases_are_listed() {
     // Not a whole number of blocks, which must not make the cache usage negative.
-    let engine = Engine::start(Config { kv_tokens: 8190, ..config() }).await;
+    let engine = Engine::start(Config { kv_tokens: Some(8190), ..config() }).await;
     let list = engine.get("/v1/models").await.json().await;
     assert_eq!((&list["object"], &list["data"][0]["id"]), (&json!("list"), &json!("house")));
     assert_eq!(engine.get("/v1/models/house").await.json().await["object"], "model");

@@ -1,5 +1,6 @@
 //! Damaged and unsupported models are refused before anything is served, with errors that say what to do.
 
+use crate::memory::Memory;
 use crate::tests::{built_in, tiny};
 use crate::{Config, StartError};
 use std::fs;
@@ -49,6 +50,40 @@ fn a_good_model_loads_and_knows_its_version() {
 }
 
 #[test]
+fn the_version_says_whether_to_quantize() {
+    let (plain, quantized) = (model(), model());
+    tiny::quantize(quantized.path());
+    let [whole, int8] = [&plain, &quantized].map(|it| crate::start::load(&config(it.path())).unwrap());
+    assert!(int8.version != whole.version && int8.model.bytes() < whole.model.bytes() / 2);
+    // An agent passes only the files and the version.
+    let deployed =
+        crate::start::load(&Config { version: Some(int8.version), ..config(plain.path()) }).unwrap();
+    assert_eq!((deployed.version, deployed.model.bytes()), (int8.version, int8.model.bytes()));
+    let text = refusal(&Config { version: Some(whole.version), ..config(quantized.path()) });
+    assert!(text.contains("the directory has version"), "{text}");
+}
+
+#[test]
+fn the_cache_fits_into_the_memory_that_the_process_may_use() {
+    let directory = model();
+    let model = crate::start::load(&config(directory.path())).unwrap().model;
+    let bytes = |tokens| model.bytes() + model.config().kv_shape().bytes(tokens) as u64;
+    let size = |kv_tokens, total, available| {
+        let config = Config { kv_tokens, ..config(directory.path()) };
+        let loaded = crate::start::load_within(&config, || Memory { total, available });
+        loaded.map(|loaded| loaded.kv_tokens).map_err(|error| error.to_string())
+    };
+    assert_eq!(size(None, 1 << 30, 1 << 30), Ok(8 * tiny::CONTEXT));
+    assert_eq!(size(None, 1 << 30, bytes(640)), Ok(320));
+    assert_eq!(size(None, 1 << 30, bytes(64)), Ok(tiny::CONTEXT));
+    assert_eq!(size(Some(1000), 1 << 30, 1 << 30), Ok(1008));
+    assert_eq!(size(Some(1000), 1 << 30, bytes(640)), Ok(560));
+    assert!(size(Some(1000), bytes(640), bytes(640)).unwrap_err().ends_with("lower kv_tokens"));
+    assert!(size(None, bytes(64), bytes(64)).unwrap_err().ends_with("a shorter context"));
+    assert!(size(None, bytes(0), bytes(0)).unwrap_err().starts_with("the weights need 1 MiB"));
+}
+
+#[test]
 fn a_changed_bit_and_a_missing_file_are_found() {
     let directory = model();
     let weights = directory.path().join("model.safetensors");
@@ -69,7 +104,16 @@ fn a_changed_bit_and_a_missing_file_are_found() {
 #[test]
 fn files_that_do_not_fit_together_are_refused() {
     type Damage = fn(&Path);
-    let damages: [(Damage, &str); 7] = [
+    let damages: [(Damage, &str); 8] = [
+        (
+            |directory| {
+                let mut bytes = fs::read(directory.join("model.safetensors")).unwrap();
+                let middle = bytes.len() / 8 * 4;
+                bytes[middle..middle + 4].copy_from_slice(&f32::NAN.to_le_bytes());
+                fs::write(directory.join("model.safetensors"), bytes).unwrap();
+            },
+            ".weight contains NaN or infinity",
+        ),
         (
             |directory| fs::write(directory.join("model.safetensors"), b"not safetensors").unwrap(),
             "not a safetensors file",
@@ -119,14 +163,14 @@ fn a_file_that_the_manifest_does_not_list_is_ignored() {
 fn unsupported_models_and_impossible_settings_are_refused() {
     let directory = model();
     let settings = [
-        (Config { kv_tokens: 95, ..config(directory.path()) }, "raise kv_tokens to 96"),
+        (Config { kv_tokens: Some(95), ..config(directory.path()) }, "raise kv_tokens to 96"),
         (Config { slots: 0, ..config(directory.path()) }, "slots must be at least 1"),
         (Config { slots: 4097, ..config(directory.path()) }, "slots must be at most 4096"),
         (Config { slots: usize::MAX, ..config(directory.path()) }, "slots must be at most 4096"),
         (Config { queue_max: usize::MAX, ..config(directory.path()) }, "queue_max must be at most 65536"),
         (Config { threads: NonZeroUsize::MAX, ..config(directory.path()) }, "threads must be at most 1024"),
-        (Config { kv_tokens: 100_000_000_000_000, ..config(directory.path()) }, "lower kv_tokens"),
-        (Config { kv_tokens: usize::MAX, ..config(directory.path()) }, "lower kv_tokens"),
+        (Config { kv_tokens: Some(100_000_000_000_000), ..config(directory.path()) }, "lower kv_tokens"),
+        (Config { kv_tokens: Some(usize::MAX), ..config(directory.path()) }, "lower kv_tokens"),
         (
             Config { prefill_chunk: usize::MAX, ..config(directory.path()) },
             "prefill_chunk must be at most 65536",

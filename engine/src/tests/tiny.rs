@@ -1,6 +1,8 @@
 //! Small Llamas of odd shapes with random weights from a fixed seed. Their responses make no sense, but are always the
 //! same.
 
+use crate::backend::float16;
+use crate::manifest::Quantization;
 use safetensors::Dtype;
 use safetensors::tensor::TensorView;
 use serde_json::json;
@@ -97,6 +99,12 @@ pub fn write_manifest(directory: &Path) {
     std::fs::write(directory.join("manifest.json"), serde_json::to_vec(&manifest).unwrap()).unwrap();
 }
 
+/// Makes the directory's version the one in int8.
+pub fn quantize(directory: &Path) {
+    let manifest = crate::manifest::read(directory).unwrap().quantized(Some(Quantization::Int8));
+    std::fs::write(directory.join("manifest.json"), manifest.canonical()).unwrap();
+}
+
 fn numbers(shape: &[usize], dtype: Dtype, state: &mut u64) -> Vec<u8> {
     let count: usize = shape.iter().product();
     let mut next = || {
@@ -107,17 +115,9 @@ fn numbers(shape: &[usize], dtype: Dtype, state: &mut u64) -> Vec<u8> {
     };
     match dtype {
         Dtype::F32 => (0..count).flat_map(|_| next().to_le_bytes()).collect(),
-        // Any f32 between 2⁻¹⁴ and 2¹⁶ in size, cut to ten bits, is a float16.
-        Dtype::F16 => (0..count).flat_map(|_| to_f16(next()).to_le_bytes()).collect(),
+        Dtype::F16 => (0..count).flat_map(|_| float16::narrow(next()).to_le_bytes()).collect(),
         _ => (0..count).flat_map(|_| ((next().to_bits() >> 16) as u16).to_le_bytes()).collect(),
     }
-}
-
-fn to_f16(value: f32) -> u16 {
-    let bits = value.to_bits();
-    let exponent = (bits >> 23 & 0xff) as i32 - 112;
-    let magnitude = if exponent > 0 { (exponent as u32) << 10 | bits >> 13 & 0x3ff } else { 0 };
-    (bits >> 16 & 0x8000 | magnitude) as u16
 }
 
 /// Byte-level, without a single merge.

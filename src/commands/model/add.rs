@@ -3,6 +3,7 @@
 use super::TimeoutOptions;
 use super::files::{self, Files, Place};
 use crate::commands::{ClusterOptions, change};
+use crate::model::Quantize;
 use anyhow::{Context, ensure};
 use clap::Args;
 use models::download::Download;
@@ -29,6 +30,9 @@ pub struct Add {
     /// vllm, sglang or llama.cpp; with a release, nodes run that entry of their `commands` [default: the built-in engine]
     #[arg(long, value_name = "ENGINE[@RELEASE]", value_parser = program)]
     engine: Option<(Engine, Option<EngineRelease>)>,
+    /// Have the built-in engine round the weights when it loads them: half the memory, and faster
+    #[arg(long, requires = "source", conflicts_with = "engine", value_name = "TYPE")]
+    quantize: Option<Quantize>,
     /// GPUs of a replica on each of its nodes [default: as the deployment says]
     #[arg(long, requires = "engine", value_name = "N")]
     gpus: Option<u16>,
@@ -93,7 +97,8 @@ impl Add {
     async fn built_in(&self, place: Place) -> anyhow::Result<(Cluster, NewVersion, Option<PathBuf>)> {
         self.allow_in_place(!place.is_bucket())?;
         // An engine would also reject bad files, but only after they are deployed.
-        let (version, mut files) = files::built_in_version(place).await?;
+        let (manifest, mut files) = files::built_in_version(place).await?;
+        let version = manifest.quantized(self.quantize.map(Into::into)).version();
         let cluster = self.at.connect().await?;
         if self.in_place
             || !files.source.is_empty() && model::cluster_version(&cluster).await? < ClusterVersion::ROLLS_OUT

@@ -1,6 +1,7 @@
 //! Finds the files of a new version, and from where nodes get them.
 
 use anyhow::{Context, bail};
+use engine::manifest::Manifest;
 use models::download::Download;
 use models::{Found, Settings, Source, directory};
 use std::cell::RefCell;
@@ -100,7 +101,7 @@ pub async fn stock_version(
 }
 
 /// The manifest follows from the content of the files, so they are downloaded.
-pub async fn built_in_version(place: Place) -> anyhow::Result<(ModelVersion, Files)> {
+pub async fn built_in_version(place: Place) -> anyhow::Result<(Manifest, Files)> {
     let source = match &place {
         Place::Local(path) if path.is_file() => {
             bail!("the built-in engine cannot run GGUF; add `--engine llama.cpp`")
@@ -117,13 +118,10 @@ pub async fn built_in_version(place: Place) -> anyhow::Result<(ModelVersion, Fil
         Source::Hub(model) => (Origin::Hub(model), None),
         Source::Directory(local_dir) => (Origin::Upload, Some(local_dir)),
     };
-    Ok((
-        manifest.version(),
-        Files { source: url(&directory)?, origin: Some(origin.to_string()), files, local },
-    ))
+    Ok((manifest, Files { source: url(&directory)?, origin: Some(origin.to_string()), files, local }))
 }
 
-async fn in_bucket(origin: Origin) -> anyhow::Result<(ModelVersion, Files)> {
+async fn in_bucket(origin: Origin) -> anyhow::Result<(Manifest, Files)> {
     let settings = Settings::from_environment();
     let listing = Listing::remote(origin, &settings).await?;
     let names: Vec<String> =
@@ -135,7 +133,7 @@ async fn in_bucket(origin: Origin) -> anyhow::Result<(ModelVersion, Files)> {
     describe(&listing, &names, Some(copy.path())).await?;
     let manifest = directory::manifest(copy.path(), &Digests::below(None))?;
     let files = directory::listed(copy.path(), &manifest)?;
-    Ok((manifest.version(), Files { origin: Some(listing.origin.to_string()), files, ..Files::default() }))
+    Ok((manifest, Files { origin: Some(listing.origin.to_string()), files, ..Files::default() }))
 }
 
 async fn describe(

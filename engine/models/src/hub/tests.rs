@@ -166,12 +166,12 @@ async fn damage_in_the_cache_is_found() {
 #[tokio::test]
 async fn unsupported_models_are_refused_before_their_weights_are_downloaded() {
     let mut files = tiny::files();
-    files[0].1 = br#"{"model_type":"qwen2"}"#.to_vec();
+    files[0].1 = br#"{"model_type":"gemma3"}"#.to_vec();
     let (server, here) = (Server::start(files), tempfile::tempdir().unwrap());
     let error = fetched("owner/tiny", &server, here.path()).await.unwrap_err();
     let cause = std::error::Error::source(&error).unwrap().to_string();
     assert!(
-        matches!(error, DownloadError::Unsupported { .. }) && cause.contains("qwen2"),
+        matches!(error, DownloadError::Unsupported { .. }) && cause.contains("gemma3"),
         "{error}: {cause}"
     );
     assert!(!server.hub().requests().iter().any(|request| request.contains(BIG)));

@@ -3,12 +3,12 @@
 //! The C library selects its `expf` by processor, and the results differ in the last bit. This one is the polynomial
 //! of the Cephes library in plain multiplications and additions. Its relative error is below 2e-7.
 
-use super::isa::{Isa, for_each_isa};
+use super::isa::{Isa, with_simd};
+use crate::backend::panel::ROUNDER;
 
 #[inline(always)]
 pub(super) fn exp(x: f32) -> f32 {
     let x = x.clamp(LOWEST, HIGHEST);
-    // Adding 1.5 · 2²³ rounds to a whole number, which is then in the lowest bits.
     let rounded = x * std::f32::consts::LOG2_E + ROUNDER;
     let whole = rounded - ROUNDER;
     let rest = (x - whole * LN_2_HIGH) - whole * LN_2_LOW;
@@ -22,20 +22,14 @@ pub(super) fn exp(x: f32) -> f32 {
 
 /// `gate` becomes gate · sigmoid(gate) · up.
 pub(super) fn silu_mul(isa: Isa, gate: &mut [f32], up: &[f32]) {
-    for_each_isa!(isa, silu_mul_of(gate: &mut [f32], up: &[f32]));
-}
-
-#[inline(always)]
-fn silu_mul_of(gate: &mut [f32], up: &[f32]) {
-    for (gate, up) in gate.iter_mut().zip(up) {
+    with_simd!(isa, _ => for (gate, up) in gate.iter_mut().zip(up) {
         *gate = *gate / (1.0 + exp(-*gate)) * up;
-    }
+    });
 }
 
 /// Lower results would not be normal numbers. For a softmax, 1e-38 is zero.
 const LOWEST: f32 = -87.0;
 const HIGHEST: f32 = 88.0;
-const ROUNDER: f32 = 12_582_912.0;
 /// ln 2 in two parts. The product of a whole number and the first is exact.
 const LN_2_HIGH: f32 = 0.693_359_4;
 const LN_2_LOW: f32 = -2.121_944_4e-4;

@@ -1,63 +1,134 @@
 //! Selects the instruction set of the processor.
 //!
-//! The arithmetic is written once, over arrays of sixteen lanes, and compiled for each instruction set. The compiler
-//! keeps the order of every sum and never fuses a multiplication with an addition, so the bits are the same
-//! everywhere. This is faster than the hand-written vector instructions that were tried.
+//! Kernels are written once, over the few operations of [`Simd`], and compiled for each instruction set. [`Scalar`]
+//! defines the operations, and the others must give its bits. The compiler keeps the order of every sum, and fuses a
+//! multiplication with an addition only where the code says so.
 
-/// An instruction set. It changes the speed and not the results.
+use crate::backend::panel::{Bf16Line, F16Line, Int8Inputs, Int8Line, LANES, Line};
+
+/// An instruction set that this processor supports. It changes the speed and not the results.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Isa {
-    Baseline,
+    Scalar,
+    /// With FMA and F16C. Processors with AVX-512 use it too.
     #[cfg(target_arch = "x86_64")]
-    Avx2,
-    #[cfg(target_arch = "x86_64")]
-    Avx512,
+    Avx2(super::avx2::Avx2),
+    /// With the dot products of Armv8.2.
+    #[cfg(target_arch = "aarch64")]
+    Neon(super::neon::Neon),
 }
+
+/// Operations on sixteen lanes. A value of the type proves that the processor has their instructions.
+pub trait Simd: Copy {
+    type Lanes: Copy;
+    /// Whether sums for several rows fit into registers.
+    const HAS_TILES: bool = true;
+
+    fn load(self, values: &[f32; LANES]) -> Self::Lanes;
+    fn store(self, lanes: Self::Lanes) -> [f32; LANES];
+    fn splat(self, value: f32) -> Self::Lanes;
+    fn widen_f16(self, line: &F16Line) -> Self::Lanes;
+    fn widen_bf16(self, line: &Bf16Line) -> Self::Lanes;
+    fn mul(self, a: Self::Lanes, b: Self::Lanes) -> Self::Lanes;
+    /// a · b + c, rounded once.
+    fn mul_add(self, a: Self::Lanes, b: Self::Lanes, c: Self::Lanes) -> Self::Lanes;
+    /// For each row, the sums of the products of the integers. They are below 2²⁴, and so exact.
+    fn dot<const R: usize>(self, line: &Int8Line, rows: [&Int8Inputs; R]) -> [Self::Lanes; R];
+    /// Any address is allowed.
+    fn prefetch(self, _: *const u8) {}
+}
+
+/// The definition of the arithmetic.
+#[derive(Debug, Clone, Copy)]
+pub struct Scalar;
 
 impl Isa {
     /// All that this machine supports, the best last.
     pub fn supported() -> Vec<Self> {
-        let mut all = vec![Self::Baseline];
+        let mut all = vec![Self::Scalar];
         #[cfg(target_arch = "x86_64")]
-        {
-            if is_x86_feature_detected!("avx2") {
-                all.push(Self::Avx2);
-            }
-            if is_x86_feature_detected!("avx2") && is_x86_feature_detected!("avx512f") {
-                all.push(Self::Avx512);
-            }
-        }
+        all.extend(super::avx2::Avx2::detect().map(Self::Avx2));
+        #[cfg(target_arch = "aarch64")]
+        all.extend(super::neon::Neon::detect().map(Self::Neon));
         all
     }
 
     pub fn best_supported() -> Self {
-        Self::supported().pop().unwrap_or(Self::Baseline)
+        Self::supported().pop().unwrap_or(Self::Scalar)
+    }
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Scalar => "scalar",
+            #[cfg(target_arch = "x86_64")]
+            Self::Avx2(_) => "avx2",
+            #[cfg(target_arch = "aarch64")]
+            Self::Neon(_) => "neon",
+        }
     }
 }
 
-/// Compiles a function for each instruction set, and calls the selected version. The function must be
-/// `inline(always)`, or it would be compiled without the instructions.
-macro_rules! for_each_isa {
-    ($isa:expr, $inner:ident $(<$generic:ident: $bound:path>)? ($($arg:ident: $type:ty),*) $(-> $result:ty)?) => {{
-        #[cfg(target_arch = "x86_64")]
-        #[target_feature(enable = "avx2")]
-        fn avx2$(<$generic: $bound>)?($($arg: $type),*) $(-> $result)? {
-            $inner($($arg),*)
-        }
-        #[cfg(target_arch = "x86_64")]
-        #[target_feature(enable = "avx2,avx512f")]
-        fn avx512$(<$generic: $bound>)?($($arg: $type),*) $(-> $result)? {
-            $inner($($arg),*)
-        }
+/// Compiles an expression for each instruction set, and evaluates the selected version. The functions that it calls
+/// must be `inline(always)`, or they would be compiled without the instructions.
+macro_rules! with_simd {
+    ($isa:expr, $simd:pat => $body:expr) => {
         match $isa {
-            Isa::Baseline => $inner($($arg),*),
-            // SAFETY: an `Isa` is only selected if the processor supports it.
+            Isa::Scalar => {
+                let $simd = $crate::backend::cpu::isa::Scalar;
+                $body
+            }
             #[cfg(target_arch = "x86_64")]
-            Isa::Avx2 => unsafe { avx2($($arg),*) },
-            // SAFETY: as above.
-            #[cfg(target_arch = "x86_64")]
-            Isa::Avx512 => unsafe { avx512($($arg),*) },
+            Isa::Avx2(simd) => simd.enable(
+                #[inline(always)]
+                |$simd| $body,
+            ),
+            #[cfg(target_arch = "aarch64")]
+            Isa::Neon(simd) => simd.enable(
+                #[inline(always)]
+                |$simd| $body,
+            ),
         }
-    }};
+    };
 }
-pub(super) use for_each_isa;
+pub(super) use with_simd;
+
+impl Simd for Scalar {
+    type Lanes = [f32; LANES];
+    const HAS_TILES: bool = false;
+
+    fn load(self, values: &[f32; LANES]) -> Self::Lanes {
+        *values
+    }
+
+    fn store(self, lanes: Self::Lanes) -> [f32; LANES] {
+        lanes
+    }
+
+    fn splat(self, value: f32) -> Self::Lanes {
+        [value; LANES]
+    }
+
+    fn widen_f16(self, line: &F16Line) -> Self::Lanes {
+        std::array::from_fn(|lane| line.get(lane, 0))
+    }
+
+    fn widen_bf16(self, line: &Bf16Line) -> Self::Lanes {
+        std::array::from_fn(|lane| line.get(lane, 0))
+    }
+
+    fn mul(self, a: Self::Lanes, b: Self::Lanes) -> Self::Lanes {
+        std::array::from_fn(|lane| a[lane] * b[lane])
+    }
+
+    fn mul_add(self, a: Self::Lanes, b: Self::Lanes, c: Self::Lanes) -> Self::Lanes {
+        std::array::from_fn(|lane| a[lane].mul_add(b[lane], c[lane]))
+    }
+
+    fn dot<const R: usize>(self, line: &Int8Line, rows: [&Int8Inputs; R]) -> [Self::Lanes; R] {
+        let sum = |row: &Int8Inputs, lane: usize| {
+            let weights = line.groups.iter().flat_map(|group| group[lane]);
+            weights.zip(row.values).map(|(weight, x)| i32::from(weight) * i32::from(x)).sum::<i32>()
+        };
+        rows.map(|row| std::array::from_fn(|lane| sum(row, lane) as f32))
+    }
+}
