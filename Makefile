@@ -21,7 +21,7 @@ DIST = $(TARGET)$(if $(IS_PGO),/$(HOST))/dist
 PROFILE = $(abspath $(TARGET))/instrumented/rhumb.profdata
 
 .DEFAULT_GOAL := help
-.PHONY: help up test docs reference check-all lint features ruff mypy deny test-long clients engines fleets stores dns drills sabotage hosts edge-speed monitoring console api upgrade test-terraform packages program prepare
+.PHONY: help up test docs reference check-all lint features ruff mypy deny test-long clients engines kernels fleets stores dns drills sabotage hosts edge-speed monitoring console api upgrade test-terraform packages program prepare
 # The suites measure time, so they do not run concurrently.
 .NOTPARALLEL:
 
@@ -51,7 +51,7 @@ reference: program ## Rewrite the generated pages of the manual, and the dashboa
 	RHUMB=$(RHUMB) scripts/reference/generate
 	packaging/monitoring/generate
 
-check-all: lint features deny test-long clients engines fleets stores dns drills sabotage edge-speed monitoring console api upgrade hosts test-terraform ## Run the following eighteen, which takes about four hours
+check-all: lint features deny test-long clients engines kernels fleets stores dns drills sabotage edge-speed monitoring console api upgrade hosts test-terraform ## Run the following nineteen, which takes about four hours
 
 lint: prepare ruff mypy ## Run rustfmt, clippy, ruff and mypy
 	cargo fmt --all --check
@@ -88,6 +88,10 @@ clients: program ## Run SDKs, frameworks and coding agents against sandboxes, in
 
 engines: program ## Kill and stop llama.cpp, Ollama and a mock of vLLM under load, and test each dialect
 	scripts/pytest tests/harness tests/engines --binary $(RHUMB)
+
+kernels: prepare ## Compare the bits of the built-in engine's kernels on Arm and on x86 without FMA, under QEMU
+	@scripts/prepare qemu-aarch64=qemu-user aarch64-linux-gnu-g++=crossbuild-essential-arm64
+	tests/emulated-kernels
 
 fleets: program ## Scale llama.cpp under agents and in Kubernetes, and break fake GPUs (needs root)
 	scripts/pytest tests/fleets --binary $(RHUMB)
