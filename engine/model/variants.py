@@ -18,7 +18,7 @@ from transformers import AutoModelForCausalLM, LlamaConfig, PreTrainedConfig, Qw
 TOKENS, EVERY = 96, 8
 SHAPE = dict(vocab_size=50, hidden_size=40, intermediate_size=44, num_hidden_layers=2, num_attention_heads=4,
              num_key_value_heads=2, max_position_embeddings=128, bos_token_id=0, eos_token_id=1)
-# Of the ten waves, two stay, two are blended and six are slowed.
+# Two of the ten waves stay, two are blended and six are slowed.
 LLAMA3 = dict(rope_type="llama3", rope_theta=500.0, factor=8.0, low_freq_factor=1.0, high_freq_factor=4.0,
               original_max_position_embeddings=64)
 VARIANTS = {

@@ -24,7 +24,7 @@ pub struct Weights {
     tensors: BTreeMap<String, Tensor>,
     quantization: Option<Quantization>,
     planned: Vec<(Tensor, Format)>,
-    /// Of the planned matrices.
+    /// The size of the planned matrices.
     bytes: usize,
 }
 
