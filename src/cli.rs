@@ -342,7 +342,7 @@ struct Engine {
     /// Size of the KV cache in tokens [default: a full context for each slot, within half of the available memory]
     #[arg(long, value_name = "N")]
     kv_tokens: Option<usize>,
-    /// Prompt tokens to compute in one step
+    /// Most prompt tokens to compute in one step; fewer if they would take long
     #[arg(long, value_name = "N", default_value_t = 256, value_parser = number(1, PREFILL_CHUNK_MAX))]
     prefill_chunk: usize,
     /// Minimum time of one step, such as 20ms; 0 for full speed

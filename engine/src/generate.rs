@@ -1,10 +1,11 @@
 //! The step loop: one thread that owns the model, the cache and the scheduler, and turns sequences into events.
 
 use crate::backend::cpu::KvCache;
-use crate::kv::{BLOCK_TOKENS, blocks_for};
+use crate::kv::{BLOCK_TOKENS, BlockPool, Chain, blocks_for};
 use crate::load::{Load, SchedulerState};
 use crate::metrics::{Metrics, Outcome};
 use crate::model::{Model, Part};
+use crate::pace::{Cost, Pace};
 use crate::queue::{Command, Event, Permit, Request};
 use crate::schedule::{Limits, Scheduler, SequenceId, Step, Work};
 use crate::sequence::{Progress, Sequence};
@@ -22,6 +23,7 @@ pub struct Generator {
     tokenizer: Arc<Tokenizer>,
     cache: KvCache,
     scheduler: Scheduler,
+    pace: Pace,
     generations: BTreeMap<SequenceId, Generation>,
     ids: u64,
     /// The minimum duration of a step.
@@ -37,6 +39,8 @@ struct Generation {
     sequence: Sequence,
     events: Sender<Event>,
     arrived: Instant,
+    /// The tokens that were in the cache when it first started.
+    cached: Option<usize>,
     permit: Permit,
 }
 
@@ -52,12 +56,16 @@ impl Generator {
     ) -> Self {
         let blocks = blocks_for(kv_tokens);
         let cache = model.cache(blocks);
-        let scheduler = Scheduler::new(limits, blocks);
+        // Blocks take memory from their first use on, so old prompts must not fill a cache that is sized for a peak.
+        let idle_max = (blocks / 4).max(blocks_for(model.config().positions_max));
+        let scheduler = Scheduler::new(limits, BlockPool::new(blocks, idle_max));
+        let pace = Pace::new(Cost::from_config(model.config()));
         Self {
             model,
             tokenizer,
             cache,
             scheduler,
+            pace,
             generations: BTreeMap::new(),
             ids: 0,
             step_time,
@@ -109,8 +117,8 @@ impl Generator {
         let id = SequenceId(self.ids);
         self.ids += 1;
         // Tokens that were generated elsewhere are part of the prompt for the scheduler.
-        self.scheduler.enqueue(id, sequence.tokens().len());
-        self.generations.insert(id, Generation { sequence, events, arrived, permit });
+        self.scheduler.enqueue(id, Chain::new(sequence.salt(), sequence.tokens()));
+        self.generations.insert(id, Generation { sequence, events, arrived, cached: None, permit });
         Some(())
     }
 
@@ -127,7 +135,12 @@ impl Generator {
     fn step(&mut self) {
         let began = Instant::now();
         self.load.progressed();
-        let step = self.scheduler.next_step();
+        let step = self.scheduler.next_step(&self.pace);
+        for (id, cached) in &step.started {
+            if let Some(generation) = self.generations.get_mut(id) {
+                generation.cached.get_or_insert(*cached);
+            }
+        }
         self.load.update(self.state());
         let mut logits = self.compute(&step);
         let draws = step.work.iter().filter(|work| work.draws);
@@ -143,7 +156,12 @@ impl Generator {
         let prefilled = computed - decoded;
         // A whole chunk would have fitted into the minimum duration, so a shorter prompt is charged its share of that.
         let share = self.step_time.mul_f64(prefilled as f64 / self.prefill_chunk as f64);
-        self.load.prefilled(computing.max(share), prefilled);
+        let is_full = step.work.iter().any(|work| !work.draws && work.count > 1);
+        self.load.prefilled(computing.max(share), prefilled, is_full);
+        if prefilled > 0 || drawn < step.work.len() {
+            let work = step.work.iter().map(|work| self.pace.cost().work(work.from, work.count)).sum();
+            self.pace.measured(work, computing);
+        }
         self.load.stepped(took, decoded);
         self.metrics.stepped(took.as_secs_f64(), drawn, step.preempted.len());
     }
@@ -161,14 +179,18 @@ impl Generator {
 
     fn draw(&mut self, id: SequenceId, logits: &mut [f32]) {
         let Some(generation) = self.generations.get_mut(&id) else { return };
-        let Generation { sequence, events, arrived, .. } = generation;
+        let Generation { sequence, events, arrived, cached, .. } = generation;
         let progress = sequence.draw(logits, &self.model.config().end_tokens, &self.tokenizer);
         if sequence.drawn() == 1 {
-            self.metrics.first_token(arrived.elapsed().as_secs_f64(), sequence.tokens().len() - 1);
+            let cached = cached.unwrap_or(0);
+            self.metrics.first_token(arrived.elapsed().as_secs_f64(), sequence.tokens().len() - 1, cached);
+            if cached > 0 {
+                send(events, Event::Cached(cached));
+            }
         }
         match progress {
             Ok(Progress::Going(piece)) => {
-                self.scheduler.drew(id);
+                self.scheduler.drew(id, sequence.last_token());
                 if !piece.is_empty() {
                     send(events, Event::Text(piece));
                 }

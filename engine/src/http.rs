@@ -1,5 +1,6 @@
 //! The engine's server: the OpenAI endpoints, the internal stream, health, load and metrics.
 
+mod chat;
 mod logprobs;
 mod refusal;
 mod request;

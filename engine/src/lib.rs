@@ -1,18 +1,17 @@
 //! Runs one model and serves it through the OpenAI API.
 //!
 //! In the order of a request: [`http`] reads and answers it, [`queue`] bounds how many are inside, [`generate`] runs
-//! the step loop, [`schedule`] decides what each step computes, [`model`] does so with the arithmetic of [`backend`],
-//! and
-//! [`penalty`] and [`sample`] choose the next token. [`sequence`] turns tokens into text, with [`stop`] strings and
-//! [`logprobs`].
+//! the step loop, [`schedule`] decides what each step computes in the time of [`pace`], [`model`] does so with the
+//! arithmetic of [`backend`], and [`penalty`] and [`sample`] choose the next token. [`sequence`] turns tokens into
+//! text, with [`stop`] strings and [`logprobs`], and [`turn`] finds thoughts and tool calls in it.
 //!
-//! Around it: [`start`] loads a model and checks it against its [`manifest`] and its [`memory`]; [`tokenizer`] and [`template`] make
-//! prompts;
-//! [`kv`] shares out the KV cache; [`load`] and [`metrics`] report.
+//! Around it: [`start`] loads a model and checks it against its [`manifest`] and its [`memory`]; [`tokenizer`] and
+//! [`template`] make prompts; [`kv`] shares out the KV cache; [`load`] and [`metrics`] report.
 
 mod backend;
 mod generate;
 mod http;
+mod json;
 mod kv;
 mod load;
 mod logprobs;
@@ -20,6 +19,7 @@ pub mod manifest;
 mod memory;
 mod metrics;
 pub mod model;
+mod pace;
 mod penalty;
 mod queue;
 mod sample;
@@ -31,6 +31,7 @@ mod template;
 #[cfg(test)]
 mod tests;
 mod tokenizer;
+mod turn;
 
 pub use start::{PREFILL_CHUNK_MAX, QUEUE_MAX, SLOTS_MAX, StartError, THREADS_MAX};
 
@@ -77,8 +78,7 @@ pub struct Config {
     /// Tokens that fit into the KV cache, for all requests together. At least one whole context; rounded up to whole
     /// blocks. Without it, a context for each slot, as far as half of the available memory holds them.
     pub kv_tokens: Option<usize>,
-    /// Prompt tokens that are computed in one step. A higher value makes long prompts faster, and the other requests
-    /// slower meanwhile.
+    /// The most prompt tokens that are computed in one step. A step has fewer if they would take long.
     pub prefill_chunk: usize,
     /// The minimum duration of a step, to imitate a slower model. Zero means as fast as possible.
     pub step_time: Duration,

@@ -78,9 +78,10 @@ impl Load {
         }
     }
 
-    pub fn prefilled(&self, took: Duration, tokens: usize) {
+    /// `is_full` says that the step had no room for more prompt tokens.
+    pub fn prefilled(&self, took: Duration, tokens: usize, is_full: bool) {
         // A short prompt takes a whole step too, which says nothing about the speed of long ones.
-        if tokens >= PREFILL_MEASURED_MIN {
+        if is_full || tokens >= PREFILL_MEASURED_MIN {
             self.prefill_rate.add(tokens as f64 / took.as_secs_f64().max(1e-6));
         }
     }
@@ -149,11 +150,11 @@ mod tests {
         let load = Load::new(7, 8, 1024);
         load.progressed();
         assert!(load.stalled_for().is_some());
-        load.prefilled(Duration::from_millis(10), 200);
+        load.prefilled(Duration::from_millis(10), 200, false);
         load.stepped(Duration::from_millis(10), 0);
         assert_eq!(load.stalled_for(), None);
         // The prompt is too short to count.
-        load.prefilled(Duration::from_millis(20), 6);
+        load.prefilled(Duration::from_millis(20), 6, false);
         load.stepped(Duration::from_millis(20), 4);
         load.update(SchedulerState { running: 3, uncomputed_tokens: 50_000, kv_free_tokens: 64 });
         let frame = load.frame(LoadState::Serving, 5);

@@ -19,6 +19,7 @@ pub struct Metrics {
     kv_free_tokens: IntGauge,
     kv_used_share: Gauge,
     prompt_tokens: [IntCounter; 2],
+    cached_tokens: IntCounter,
     completion_tokens: [IntCounter; 2],
     preemptions: [IntCounter; 2],
     requests: IntCounterVec,
@@ -78,6 +79,10 @@ impl Metrics {
                 ),
                 counter("vllm:prompt_tokens_total", "Alias of rhumb_engine_prompt_tokens_total"),
             ],
+            cached_tokens: counter(
+                "rhumb_engine_cached_tokens_total",
+                "Prompt tokens that were found in the prefix cache",
+            ),
             completion_tokens: [
                 counter("rhumb_engine_completion_tokens_total", "Generated tokens"),
                 counter("vllm:generation_tokens_total", "Alias of rhumb_engine_completion_tokens_total"),
@@ -120,7 +125,8 @@ impl Metrics {
         self.preemptions.iter().for_each(|counter| counter.inc_by(preempted as u64));
     }
 
-    pub fn first_token(&self, seconds: f64, prompt_tokens: usize) {
+    pub fn first_token(&self, seconds: f64, prompt_tokens: usize, cached_tokens: usize) {
+        self.cached_tokens.inc_by(cached_tokens as u64);
         self.first_token_seconds.observe(seconds);
         self.prompt_tokens.iter().for_each(|counter| counter.inc_by(prompt_tokens as u64));
     }

@@ -59,6 +59,8 @@ pub struct Request {
 /// What the step loop returns. If the channel closes without `End` or `Failed`, the loop has ended.
 #[derive(Debug, PartialEq)]
 pub enum Event {
+    /// This many tokens of the prompt were in the cache. Comes before all others, if at all.
+    Cached(usize),
     Text(Piece),
     End(Piece, FinishReason),
     Failed,
@@ -90,7 +92,7 @@ impl Queue {
 
     /// Hands a sequence to the step loop. Dropping the receiver cancels it.
     pub fn submit(&self, permit: Permit, sequence: Sequence) -> Result<Receiver<Event>, Refused> {
-        // One event per token at most.
+        // One event per token at most, and one for the cache.
         let (events, receiver) = mpsc::channel(sequence.left() + 1);
         let request = Request { sequence, events, arrived: Instant::now(), permit };
         self.commands.try_send(Command::Generate(Box::new(request))).map_err(|_| Refused::Stopped)?;

@@ -11,6 +11,8 @@ pub struct Sampler {
     pub top_p: f64,
     /// 0 = all tokens.
     pub top_k: usize,
+    /// The least probability of a token, as a share of the highest. It applies before `top_k` and `top_p`.
+    pub min_p: f64,
     pub seed: u64,
 }
 
@@ -38,49 +40,46 @@ impl Sampler {
         if self.temperature == 0.0 {
             return Ok(best);
         }
-        let weight = |token: u32| libm::exp(f64::from(logits[token as usize] - highest) / self.temperature);
-        let candidates = self.candidates(logits);
-        let weights: Vec<f64> = candidates.iter().map(|token| weight(*token)).collect();
-        let kept = kept(&weights, self.top_p);
-        let sum: f64 = weights[..kept].iter().sum();
+        let candidates = self.candidates(logits, highest);
+        let sum: f64 = candidates.iter().map(|(_, weight)| weight).sum();
         let mut left = uniform(self.seed, position) * sum;
-        for (token, weight) in candidates.iter().zip(&weights[..kept]) {
+        for (token, weight) in candidates {
             left -= weight;
             if left < 0.0 {
-                return Ok(*token);
+                return Ok(token);
             }
         }
         // Rounding can leave a remainder after the last weight. The best token is always a valid result.
         Ok(best)
     }
 
-    /// The tokens that `top_k` allows. Best first if the order matters, by id otherwise.
-    fn candidates(&self, logits: &[f32]) -> Vec<u32> {
-        let mut tokens: Vec<u32> = (0..logits.len() as u32).collect();
+    /// The tokens that can be drawn, with their weights. Best first if the order matters, by id otherwise.
+    fn candidates(&self, logits: &[f32], highest: f32) -> Vec<(u32, f64)> {
         let better = |a: &u32, b: &u32| logits[*b as usize].total_cmp(&logits[*a as usize]).then(a.cmp(b));
+        let mut tokens: Vec<u32> = (0..logits.len() as u32).collect();
         if self.top_k > 0 && self.top_k < tokens.len() {
             tokens.select_nth_unstable_by(self.top_k, better);
             tokens.truncate(self.top_k);
             tokens.sort_unstable_by(better);
-        } else if self.top_p < 1.0 {
-            tokens.sort_unstable_by(better);
         }
-        tokens
+        let weight = |token: u32| libm::exp(f64::from(logits[token as usize] - highest) / self.temperature);
+        let mut candidates: Vec<_> = tokens.into_iter().map(|token| (token, weight(token))).collect();
+        candidates.retain(|(_, weight)| *weight >= self.min_p);
+        if self.top_p < 1.0 {
+            let sum: f64 = candidates.iter().map(|(_, weight)| weight).sum();
+            // All tokens below this weigh less together than `top_p` leaves out, so they need not be sorted.
+            let least = (1.0 - self.top_p) * sum / candidates.len() as f64;
+            candidates.retain(|(_, weight)| *weight >= least);
+            candidates.sort_unstable_by(|(a, _), (b, _)| better(a, b));
+            let mut kept = 0.0;
+            let last = candidates.iter().position(|(_, weight)| {
+                kept += weight;
+                kept >= self.top_p * sum
+            });
+            candidates.truncate(last.map_or(usize::MAX, |last| last + 1));
+        }
+        candidates
     }
-}
-
-/// The smallest number of leading weights that make up `top_p` of the sum; at least one.
-fn kept(weights: &[f64], top_p: f64) -> usize {
-    if top_p >= 1.0 {
-        return weights.len();
-    }
-    let enough = top_p * weights.iter().sum::<f64>();
-    let mut sum = 0.0;
-    let found = weights.iter().position(|weight| {
-        sum += weight;
-        sum >= enough
-    });
-    found.map_or(weights.len(), |last| last + 1)
 }
 
 /// The token with the highest logit; of equal ones, the one with the lowest id.
@@ -109,7 +108,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn sampler(temperature: f64, top_p: f64, top_k: usize) -> Sampler {
-        Sampler { temperature, top_p, top_k, seed: 7 }
+        Sampler { temperature, top_p, top_k, min_p: 0.0, seed: 7 }
     }
 
     /// How often each token is sampled.
@@ -136,6 +135,10 @@ mod tests {
         close(shares(&sampler(1.0, 0.69, 0), &logits), [0.0, 0.0, 3.0 / 7.0, 4.0 / 7.0]);
         close(shares(&sampler(0.5, 1.0, 0), &logits), [1.0 / 30.0, 4.0 / 30.0, 9.0 / 30.0, 16.0 / 30.0]);
         close(shares(&sampler(1.0, 0.01, 0), &logits), [0.0, 0.0, 0.0, 1.0]);
+        close(
+            shares(&Sampler { min_p: 0.6, ..sampler(1.0, 1.0, 0) }, &logits),
+            [0.0, 0.0, 3.0 / 7.0, 4.0 / 7.0],
+        );
     }
 
     #[test]
@@ -163,11 +166,23 @@ mod tests {
 
     proptest! {
         #[test]
+        fn top_p_keeps_what_a_whole_sort_would(
+            logits in prop::collection::vec(-9f32..9.0, 2..200), top_p in 0.0001f64..1.0,
+        ) {
+            let highest = logits[best_of(&logits) as usize];
+            let mut all = sampler(1.0, 1.0, 0).candidates(&logits, highest);
+            all.sort_by(|(a, _), (b, _)| logits[*b as usize].total_cmp(&logits[*a as usize]));
+            let sum = |count: usize| all[..count].iter().map(|(_, weight)| weight).sum::<f64>();
+            let count = (1..all.len()).find(|count| sum(*count) >= top_p * sum(all.len())).unwrap_or(all.len());
+            prop_assert_eq!(&sampler(1.0, top_p, 0).candidates(&logits, highest), &all[..count]);
+        }
+
+        #[test]
         fn any_settings_draw_an_allowed_token(
             logits in prop::collection::vec(-30f32..30.0, 2..50), temperature in 0f64..2.0,
             top_p in 0.0001f64..=1.0, top_k in 0..60usize, seed: u64, position: u64,
         ) {
-            let sampler = Sampler { temperature, top_p, top_k, seed };
+            let sampler = Sampler { temperature, top_p, top_k, min_p: 0.0, seed };
             let token = sampler.draw(&mut logits.clone(), position, &[0]).unwrap();
             prop_assert!(token > 0 && (token as usize) < logits.len());
             prop_assert_eq!(sampler.draw(&mut logits.clone(), position, &[0]), Ok(token));

@@ -1,4 +1,4 @@
-//! Decides which tokens of which sequences are computed in the next step. Pure: it only counts tokens.
+//! Decides which tokens of which sequences are computed in the next step. Pure.
 //!
 //! ```text
 //! waiting ──memory is free──> running ──end──> gone
@@ -7,11 +7,13 @@
 //! ```
 //!
 //! In each step, every running sequence decodes one token. Prompts are computed beside them in chunks, so that a long
-//! one does not block the others. Sequences start in the order of arrival. When the cache is full, the youngest
-//! sequence gives up its blocks and waits at the front. Later its tokens are computed again, also the generated ones,
-//! with the same bits as before. The oldest sequence is never preempted, so there is always progress.
+//! one does not block the others; [`Pace`] sizes them. Sequences start in the order of arrival, after the tokens that
+//! the cache has already. When the cache is full, the youngest sequence gives up its blocks and waits at the front.
+//! Later its tokens are computed again, also the generated ones, with the same bits as before. The oldest sequence is
+//! never preempted, so there is always progress.
 
-use crate::kv::{BlockPool, BlockTable, blocks_for};
+use crate::kv::{BLOCK_TOKENS, BlockPool, BlockTable, Chain, blocks_for};
+use crate::pace::{Budget, Pace};
 use std::collections::VecDeque;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -21,7 +23,7 @@ pub struct SequenceId(pub u64);
 pub struct Limits {
     /// Sequences that run at once.
     pub slots: usize,
-    /// Prompt tokens computed in one step.
+    /// The most prompt tokens in one step.
     pub prefill_chunk: usize,
 }
 
@@ -40,6 +42,8 @@ pub struct Work {
 pub struct Step {
     pub work: Vec<Work>,
     pub preempted: Vec<SequenceId>,
+    /// The sequences that start, and how many of their tokens were in the cache.
+    pub started: Vec<(SequenceId, usize)>,
 }
 
 /// Both lists are in the order of arrival, and all running sequences arrived before all waiting ones.
@@ -54,58 +58,66 @@ pub struct Scheduler {
 #[derive(Debug)]
 struct Waiting {
     id: SequenceId,
-    known: usize,
+    known: Chain,
 }
 
 #[derive(Debug)]
 struct Running {
     id: SequenceId,
     /// Tokens of the prompt and generated ones.
-    known: usize,
+    known: Chain,
     /// Tokens whose keys and values are in the cache.
     computed: usize,
     table: BlockTable,
 }
 
+/// What is left of a step for prompts.
+#[derive(Debug)]
+struct Room {
+    tokens: usize,
+    budget: Budget,
+}
+
 impl Scheduler {
-    pub fn new(limits: Limits, blocks: usize) -> Self {
+    pub fn new(limits: Limits, pool: BlockPool) -> Self {
         assert!(limits.slots > 0 && limits.prefill_chunk > 0, "a step needs at least one slot and one token");
-        Self { limits, pool: BlockPool::new(blocks), waiting: VecDeque::new(), running: Vec::new() }
+        Self { limits, pool, waiting: VecDeque::new(), running: Vec::new() }
     }
 
     /// Adds a sequence. Its prompt and its response together must fit into the whole cache.
-    pub fn enqueue(&mut self, id: SequenceId, prompt_tokens: usize) {
+    pub fn enqueue(&mut self, id: SequenceId, known: Chain) {
+        let prompt_tokens = known.tokens();
         assert!(
             prompt_tokens > 0 && blocks_for(prompt_tokens) <= self.pool.total(),
             "{prompt_tokens} tokens"
         );
-        self.waiting.push_back(Waiting { id, known: prompt_tokens });
+        self.waiting.push_back(Waiting { id, known });
     }
 
     /// Decides one step. Its work must be computed before the next call.
-    pub fn next_step(&mut self) -> Step {
+    pub fn next_step(&mut self, pace: &Pace) -> Step {
         let mut step = Step::default();
-        let mut prefill_left = self.limits.prefill_chunk;
-        self.continue_running(&mut step, &mut prefill_left);
+        let decoding = self.running.iter().filter(|running| running.left() == 1);
+        let budget = pace.budget(decoding.map(|running| running.computed));
+        let mut room = Room { tokens: self.limits.prefill_chunk, budget };
+        self.continue_running(&mut step, &mut room);
         // Otherwise a preempted sequence would take its blocks back at once.
         if step.preempted.is_empty() {
-            self.start_waiting(&mut step, &mut prefill_left);
+            self.start_waiting(&mut step, &mut room);
         }
         for work in &step.work {
-            let running = self.find(work.id);
-            running.computed += work.count;
+            let Running { known, computed, table, .. } = find(&mut self.running, work.id);
+            *computed += work.count;
+            self.pool.offer(table, known, *computed);
         }
         step
     }
 
     /// A token was sampled for a running sequence.
-    pub fn drew(&mut self, id: SequenceId) {
-        let running = self.find(id);
-        assert!(
-            running.computed == running.known,
-            "a token was sampled before the previous ones were computed"
-        );
-        running.known += 1;
+    pub fn drew(&mut self, id: SequenceId, token: u32) {
+        let running = find(&mut self.running, id);
+        assert!(running.left() == 0, "a token was sampled before the previous ones were computed");
+        running.known.push(token);
     }
 
     /// Removes a sequence that waits or runs, and frees its blocks.
@@ -135,20 +147,20 @@ impl Scheduler {
 
     /// Prompt tokens that are not computed yet. The next token of a running sequence does not count.
     pub fn uncomputed(&self) -> usize {
-        let running = self.running.iter().map(|running| running.known - running.computed);
+        let running = self.running.iter().map(Running::left);
         running.filter(|left| *left > 1).sum::<usize>()
-            + self.waiting.iter().map(|waiting| waiting.known).sum::<usize>()
+            + self.waiting.iter().map(|waiting| waiting.known.tokens()).sum::<usize>()
     }
 
-    fn continue_running(&mut self, step: &mut Step, prefill_left: &mut usize) {
+    fn continue_running(&mut self, step: &mut Step, room: &mut Room) {
         let mut at = 0;
         while at < self.running.len() {
-            let count = self.running[at].next_count(*prefill_left);
+            let count = self.running[at].next_count(room);
             if count > 0 && !self.make_room(at, count, step) {
                 // The sequence itself was the youngest, and was preempted.
                 break;
             }
-            self.running[at].take(count, step, prefill_left);
+            step.work.extend(self.running[at].work(count));
             at += 1;
         }
     }
@@ -172,62 +184,74 @@ impl Scheduler {
         }
     }
 
-    fn start_waiting(&mut self, step: &mut Step, prefill_left: &mut usize) {
-        while self.running.len() < self.limits.slots && *prefill_left > 0 {
+    fn start_waiting(&mut self, step: &mut Step, room: &mut Room) {
+        while self.running.len() < self.limits.slots && room.tokens > 0 && !room.budget.is_spent() {
             // Each running sequence may soon need one more block. A sequence that took these blocks would soon be
             // preempted.
             let reserve = self.running.len();
-            let fits = |waiting: &mut Waiting| blocks_for(waiting.known) + reserve <= self.pool.free();
+            let fits =
+                |waiting: &mut Waiting| blocks_for(waiting.known.tokens()) + reserve <= self.pool.free();
             let alone = self.running.is_empty();
             let Some(Waiting { id, known }) = self.waiting.pop_front_if(|waiting| alone || fits(waiting))
             else {
                 return;
             };
-            let mut table = BlockTable::default();
+            let mut table = self.pool.find(&known);
+            let computed = table.numbers().len() * BLOCK_TOKENS;
             self.pool
-                .grow(&mut table, known)
+                .grow(&mut table, known.tokens())
                 .expect("it fits, or the whole pool is free and no prompt exceeds it");
-            let running = Running { id, known, computed: 0, table };
-            let count = running.next_count(*prefill_left);
-            running.take(count, step, prefill_left);
+            let running = Running { id, known, computed, table };
+            step.work.extend(running.work(running.next_count(room)));
+            step.started.push((id, computed));
             self.running.push(running);
         }
     }
+}
 
-    fn find(&mut self, id: SequenceId) -> &mut Running {
-        self.running.iter_mut().find(|running| running.id == id).expect("only running sequences get work")
-    }
+fn find(running: &mut [Running], id: SequenceId) -> &mut Running {
+    running.iter_mut().find(|running| running.id == id).expect("only running sequences get work")
 }
 
 impl Running {
-    /// A decoded token is always computed, so that no stream stalls. Prompts share the rest of the step.
-    fn next_count(&self, prefill_left: usize) -> usize {
-        match self.known - self.computed {
-            1 => 1,
-            left => left.min(prefill_left),
-        }
+    fn left(&self) -> usize {
+        self.known.tokens() - self.computed
     }
 
-    fn take(&self, count: usize, step: &mut Step, prefill_left: &mut usize) {
-        let left = self.known - self.computed;
-        if left > 1 {
-            *prefill_left -= count;
+    /// A decoded token is always computed, so that no stream stalls. Prompts share the rest of the step.
+    fn next_count(&self, room: &mut Room) -> usize {
+        if self.left() == 1 {
+            return 1;
         }
-        if count > 0 {
-            step.work.push(Work { id: self.id, from: self.computed, count, draws: count == left });
-        }
+        let count = room.budget.take(self.computed, self.left().min(room.tokens));
+        room.tokens -= count;
+        count
+    }
+
+    fn work(&self, count: usize) -> Option<Work> {
+        (count > 0).then_some(Work { id: self.id, from: self.computed, count, draws: count == self.left() })
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::BLOCK_TOKENS;
+    use crate::kv::Salt;
+    use crate::pace::Cost;
     use proptest::prelude::*;
-    use std::collections::BTreeMap;
+    use std::collections::{BTreeMap, BTreeSet};
 
     fn scheduler(slots: usize, prefill_chunk: usize, blocks: usize) -> Scheduler {
-        Scheduler::new(Limits { slots, prefill_chunk }, blocks)
+        Scheduler::new(Limits { slots, prefill_chunk }, BlockPool::new(blocks, 0))
+    }
+
+    /// For a model so small that time sets no limit.
+    fn fast() -> Pace {
+        Pace::new(Cost { per_token: 1, per_position: 0 })
+    }
+
+    fn prompt(tokens: usize) -> Chain {
+        Chain::new(Salt::default(), &vec![tokens as u32; tokens])
     }
 
     fn work(id: u64, from: usize, count: usize, draws: bool) -> Work {
@@ -237,38 +261,53 @@ mod tests {
     #[test]
     fn a_long_prompt_is_computed_beside_a_running_response() {
         let mut scheduler = scheduler(4, 100, 64);
-        scheduler.enqueue(SequenceId(1), 30);
-        assert_eq!(scheduler.next_step().work, [work(1, 0, 30, true)]);
-        scheduler.drew(SequenceId(1));
-        scheduler.enqueue(SequenceId(2), 250);
-        assert_eq!(scheduler.next_step().work, [work(1, 30, 1, true), work(2, 0, 100, false)]);
-        scheduler.drew(SequenceId(1));
-        assert_eq!(scheduler.next_step().work, [work(1, 31, 1, true), work(2, 100, 100, false)]);
-        scheduler.drew(SequenceId(1));
+        scheduler.enqueue(SequenceId(1), prompt(30));
+        assert_eq!(scheduler.next_step(&fast()).work, [work(1, 0, 30, true)]);
+        scheduler.drew(SequenceId(1), 0);
+        scheduler.enqueue(SequenceId(2), prompt(250));
+        assert_eq!(scheduler.next_step(&fast()).work, [work(1, 30, 1, true), work(2, 0, 100, false)]);
+        scheduler.drew(SequenceId(1), 0);
+        assert_eq!(scheduler.next_step(&fast()).work, [work(1, 31, 1, true), work(2, 100, 100, false)]);
+        scheduler.drew(SequenceId(1), 0);
         assert_eq!(scheduler.uncomputed(), 50);
-        assert_eq!(scheduler.next_step().work, [work(1, 32, 1, true), work(2, 200, 50, true)]);
+        assert_eq!(scheduler.next_step(&fast()).work, [work(1, 32, 1, true), work(2, 200, 50, true)]);
+    }
+
+    #[test]
+    fn a_chunk_is_shorter_while_a_stream_waits_for_it() {
+        // A token takes 5 ms.
+        let pace = Pace::new(Cost { per_token: 20_000_000, per_position: 0 });
+        let mut scheduler = scheduler(4, 256, 64);
+        scheduler.enqueue(SequenceId(1), prompt(30));
+        scheduler.enqueue(SequenceId(2), prompt(500));
+        assert_eq!(scheduler.next_step(&pace).work, [work(1, 0, 30, true), work(2, 0, 170, false)]);
+        scheduler.drew(SequenceId(1), 0);
+        assert_eq!(scheduler.next_step(&pace).work, [work(1, 30, 1, true), work(2, 170, 23, false)]);
     }
 
     #[test]
     fn the_youngest_is_preempted_and_waits_at_the_front() {
         let mut scheduler = scheduler(4, 100, 4);
-        scheduler.enqueue(SequenceId(1), 16);
-        scheduler.enqueue(SequenceId(2), 16);
-        scheduler.enqueue(SequenceId(3), 40);
-        scheduler.next_step();
+        scheduler.enqueue(SequenceId(1), prompt(16));
+        scheduler.enqueue(SequenceId(2), prompt(16));
+        scheduler.enqueue(SequenceId(3), prompt(40));
+        scheduler.next_step(&fast());
         assert_eq!(scheduler.running(), 2);
         for _ in 0..16 {
-            scheduler.drew(SequenceId(1));
-            scheduler.drew(SequenceId(2));
-            assert_eq!(scheduler.next_step().work.len(), 2);
+            scheduler.drew(SequenceId(1), 0);
+            scheduler.drew(SequenceId(2), 0);
+            assert_eq!(scheduler.next_step(&fast()).work.len(), 2);
         }
-        scheduler.drew(SequenceId(1));
-        scheduler.drew(SequenceId(2));
-        let step = scheduler.next_step();
-        assert_eq!(step, Step { work: vec![work(1, 32, 1, true)], preempted: vec![SequenceId(2)] });
+        scheduler.drew(SequenceId(1), 0);
+        scheduler.drew(SequenceId(2), 0);
+        let step = scheduler.next_step(&fast());
+        assert_eq!(
+            step,
+            Step { work: vec![work(1, 32, 1, true)], preempted: vec![SequenceId(2)], started: Vec::new() }
+        );
         scheduler.remove(SequenceId(1));
         // Its 16 prompt tokens and the 17 generated ones, all at once.
-        assert_eq!(scheduler.next_step().work, [work(2, 0, 33, true)]);
+        assert_eq!(scheduler.next_step(&fast()).work, [work(2, 0, 33, true)]);
     }
 
     #[derive(Debug, Clone)]
@@ -292,10 +331,12 @@ mod tests {
         #[test]
         fn every_response_ends_and_no_block_is_lost(
             mut requests in requests(), slots in 1..6usize, prefill_chunk in 1..64usize, spare in 0..20usize,
+            idle_max in 0..20usize, per_token in 1..100_000_000u64,
         ) {
             requests.sort_by_key(|request| request.comes_at);
             let blocks = blocks_for(120 + 60) + spare;
-            let mut scheduler = scheduler(slots, prefill_chunk, blocks);
+            let mut scheduler = Scheduler::new(Limits { slots, prefill_chunk }, BlockPool::new(blocks, idle_max));
+            let pace = Pace::new(Cost { per_token, per_position: per_token / 50 });
             let mut cached: BTreeMap<SequenceId, usize> = BTreeMap::new();
             let mut left: BTreeMap<SequenceId, (usize, usize)> = BTreeMap::new();
             let mut coming = requests.iter().enumerate().peekable();
@@ -305,7 +346,7 @@ mod tests {
             for now in 0.. {
                 prop_assert!(now < bound, "the requests do not end");
                 while let Some((at, request)) = coming.next_if(|(_, request)| request.comes_at <= now) {
-                    scheduler.enqueue(SequenceId(at as u64), request.prompt);
+                    scheduler.enqueue(SequenceId(at as u64), prompt(request.prompt));
                     left.insert(SequenceId(at as u64), (request.prompt, request.output));
                 }
                 left.retain(|id, _| {
@@ -315,7 +356,7 @@ mod tests {
                     !leaves
                 });
                 if left.is_empty() && coming.peek().is_none() { break; }
-                let step = scheduler.next_step();
+                let step = scheduler.next_step(&pace);
                 prop_assert!(!step.work.is_empty() || left.is_empty(), "requests wait although none runs");
                 prop_assert!(scheduler.running() <= slots);
                 let prefill: usize = step.work.iter().filter(|work| work.count > 1).map(|work| work.count).sum();
@@ -323,15 +364,16 @@ mod tests {
                 for id in &step.preempted {
                     cached.remove(id);
                 }
-                let mut held = 0;
+                cached.extend(step.started.iter().copied());
+                for (id, _) in &step.started {
+                    if !starts.contains(id) { starts.push(*id); }
+                }
                 for work in &step.work {
-                    // Tokens are computed in order, and again from the start after a preemption.
+                    // Tokens are computed in order, from the first that the cache lacks.
                     let done = cached.entry(work.id).or_default();
-                    if work.from == 0 { *done = 0; }
                     prop_assert_eq!(work.from, *done);
                     *done += work.count;
                     prop_assert!(scheduler.blocks(work.id).len() * BLOCK_TOKENS >= *done);
-                    if !starts.contains(&work.id) { starts.push(work.id); }
                     let (known, output) = left.get_mut(&work.id).unwrap();
                     prop_assert_eq!(work.draws, *done == *known);
                     if work.draws {
@@ -341,12 +383,12 @@ mod tests {
                             scheduler.remove(work.id);
                             left.remove(&work.id);
                         } else {
-                            scheduler.drew(work.id);
+                            scheduler.drew(work.id, 0);
                         }
                     }
                 }
-                for running in &scheduler.running { held += running.table.numbers().len(); }
-                prop_assert_eq!(held + scheduler.free_blocks(), blocks);
+                let held: BTreeSet<_> = scheduler.running.iter().flat_map(|running| running.table.numbers()).collect();
+                prop_assert_eq!(held.len() + scheduler.free_blocks(), blocks);
             }
             prop_assert!(scheduler.is_idle());
             prop_assert_eq!(scheduler.free_blocks(), blocks);

@@ -1,5 +1,6 @@
 //! One response while it is generated: its tokens, which text can be sent, and when it ends.
 
+use crate::kv::Salt;
 use crate::logprobs::TokenLogprobs;
 use crate::penalty::Penalties;
 use crate::sample::{NotANumber, Sampler};
@@ -13,6 +14,7 @@ use std::collections::VecDeque;
 pub struct Task {
     /// At least one token, and room for `max_tokens` more in the context.
     pub prompt: Vec<u32>,
+    pub salt: Salt,
     pub sampler: Sampler,
     pub penalties: Penalties,
     pub stops: Vec<String>,
@@ -28,6 +30,7 @@ pub struct Sequence {
     /// The prompt, then the generated tokens.
     tokens: Vec<u32>,
     prompt_tokens: usize,
+    salt: Salt,
     sampler: Sampler,
     min_tokens: usize,
     max_tokens: usize,
@@ -38,9 +41,9 @@ pub struct Sequence {
     top_logprobs: Option<usize>,
     /// The log probabilities of the tokens that were generated here and not sent yet.
     logprobs: VecDeque<TokenLogprobs>,
-    /// How many tokens were sent before the stream was resumed here, and the characters of their text.
+    /// How many tokens were sent before the stream was resumed here, and their text.
     resumed: usize,
-    resumed_characters: usize,
+    resumed_text: String,
 }
 
 /// The result of one more token.
@@ -73,12 +76,14 @@ pub enum NotResumable {
 
 impl Sequence {
     pub fn new(task: Task, tokenizer: &Tokenizer) -> Self {
-        let Task { prompt, sampler, penalties, stops, min_tokens, max_tokens, ignore_eos, logprobs } = task;
+        let Task { prompt, salt, sampler, penalties, stops, min_tokens, max_tokens, ignore_eos, logprobs } =
+            task;
         let detokenizer = Detokenizer::after(&prompt, tokenizer);
         let (prompt_tokens, stops) = (prompt.len(), StopStrings::new(stops));
         Self {
             tokens: prompt,
             prompt_tokens,
+            salt,
             sampler,
             min_tokens,
             max_tokens,
@@ -89,7 +94,7 @@ impl Sequence {
             top_logprobs: logprobs,
             logprobs: VecDeque::new(),
             resumed: 0,
-            resumed_characters: 0,
+            resumed_text: String::new(),
         }
     }
 
@@ -105,14 +110,14 @@ impl Sequence {
     ) -> Result<Self, NotResumable> {
         for token in token_ids {
             match self.advance(*token, end_tokens, tokenizer)? {
-                Progress::Going(piece) => self.resumed_characters += piece.text.chars().count(),
+                Progress::Going(piece) => self.resumed_text += &piece.text,
                 Progress::Ended(..) => return Err(NotResumable::Ended { position: self.generated() }),
             }
         }
         if !self.detokenizer.is_between_characters() {
             return Err(NotResumable::MidCharacter { position: self.generated() });
         }
-        self.resumed_characters += self.stops.mark_all_sent().chars().count();
+        self.resumed_text += self.stops.mark_all_sent();
         self.resumed = token_ids.len();
         Ok(self)
     }
@@ -130,8 +135,16 @@ impl Sequence {
         &self.tokens[self.prompt_tokens..][..self.resumed]
     }
 
-    pub fn resumed_characters(&self) -> usize {
-        self.resumed_characters
+    pub fn resumed_text(&self) -> &str {
+        &self.resumed_text
+    }
+
+    pub fn last_token(&self) -> u32 {
+        *self.tokens.last().expect("a prompt has at least one token")
+    }
+
+    pub fn salt(&self) -> Salt {
+        self.salt
     }
 
     pub fn generated(&self) -> usize {

@@ -2,10 +2,12 @@
 
 mod transformers;
 
+use crate::json::Json;
 use crate::manifest::Manifest;
+use crate::turn::{CALL, THINK_END};
+use indexmap::IndexMap;
 use minijinja::value::Serde;
-use minijinja::{Environment, Error, context};
-use openai::Message;
+use minijinja::{Environment, Error, Value};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -13,7 +15,12 @@ use std::path::Path;
 #[derive(Debug)]
 pub struct ChatTemplate {
     environment: Environment<'static>,
+    knows_calls: bool,
+    knows_thoughts: bool,
 }
+
+/// What a template renders: `messages`, `add_generation_prompt`, `tools`, and whatever else it reads.
+pub type Variables = IndexMap<String, Json>;
 
 /// Why the model's template cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -55,29 +62,34 @@ impl ChatTemplate {
         for (name, text) in special_tokens(settings) {
             environment.add_global(name.to_owned(), text);
         }
+        // Templates expect these to be defined.
+        environment.add_global("tools", ());
+        environment.add_global("documents", ());
+        let has = |word| template.as_ref().is_some_and(|template| template.contains(word));
+        let (knows_calls, knows_thoughts) = (has("tools") && has(CALL), has(THINK_END));
         if let Some(template) = template {
             let source = transformers::source(&template);
             environment.add_template_owned(NAME, source).map_err(TemplateError::NotJinja)?;
         }
-        Ok(Self { environment })
+        Ok(Self { environment, knows_calls, knows_thoughts })
+    }
+
+    /// Whether it shows tools to the model, and asks for calls in the format that [`crate::turn`] reads.
+    pub fn knows_calls(&self) -> bool {
+        self.knows_calls
+    }
+
+    pub fn knows_thoughts(&self) -> bool {
+        self.knows_thoughts
     }
 
     /// Returns the prompt. It has all special tokens as text, so the tokenizer must not add any. The template's clock
     /// shows the time at which the request was `created`, so that a replica that resumes it gets the same prompt.
-    pub fn render(
-        &self,
-        messages: &[Message],
-        add_generation_prompt: bool,
-        created: u64,
-    ) -> Result<String, RenderError> {
+    pub fn render(&self, variables: &Variables, created: u64) -> Result<String, RenderError> {
         let template = self.environment.get_template(NAME).map_err(|_| RenderError::NoTemplate)?;
-        let rendered = template.render(context! {
-            messages => Serde(messages),
-            add_generation_prompt,
-            tools => (),
-            documents => (),
-            strftime_now => transformers::strftime_at(created),
-        });
+        let variables = variables.iter().map(|(name, json)| (name.as_str(), Value::from(Serde(json))));
+        let clock = ("strftime_now", transformers::strftime_at(created));
+        let rendered = template.render(Value::from(variables.chain([clock]).collect::<BTreeMap<_, _>>()));
         rendered.map_err(|error| {
             RenderError::Refused(error.detail().map_or_else(|| error.kind().to_string(), str::to_owned))
         })
@@ -138,11 +150,15 @@ mod tests {
             "extra_special_tokens": {"image_token": "<image>"}}"#;
         let template = ChatTemplate::new(Some(template.to_owned()), &serde_json::from_str(settings).unwrap());
         let template = template.unwrap();
-        let message = |(role, content): &(&str, &str)| Message {
-            role: (*role).to_owned(),
-            content: (*content).to_owned(),
+        let message = |(role, content): &(&str, &str)| {
+            let fields = [("role", role), ("content", content)];
+            Json::Object(fields.map(|(name, text)| (name.to_owned(), Json::Text((*text).to_owned()))).into())
         };
-        template.render(&messages.iter().map(message).collect::<Vec<_>>(), true, 1_709_210_096)
+        let variables = Variables::from([
+            ("messages".to_owned(), Json::List(messages.iter().map(message).collect())),
+            ("add_generation_prompt".to_owned(), Json::Other(true.into())),
+        ]);
+        template.render(&variables, 1_709_210_096)
     }
 
     #[test]
@@ -187,6 +203,6 @@ mod tests {
         let error = render(template, &[("tool", "")]).unwrap_err().to_string();
         assert!(error.ends_with("roles must alternate: tool"), "{error}");
         let none = ChatTemplate::new(None, &Settings::new()).unwrap();
-        assert!(matches!(none.render(&[], true, 0), Err(RenderError::NoTemplate)));
+        assert!(matches!(none.render(&Variables::new(), 0), Err(RenderError::NoTemplate)));
     }
 }

@@ -5,10 +5,12 @@ mod built_in;
 mod client;
 mod golden;
 mod invariance;
+mod prefix_cache;
 mod resume;
 mod server;
 mod start;
 mod tiny;
+mod tools;
 
 #[tokio::test]
 async fn a_panic_of_the_step_loop_is_noticed() {

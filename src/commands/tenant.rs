@@ -138,7 +138,7 @@ pub struct PolicyOptions {
     /// sent (client) [default: omit]
     #[arg(long, value_name = "HOW")]
     engine_priority: Option<EnginePriority>,
-    /// Whether vLLM and SGLang cache the tenant's prompts separately (tenant), or with those of others (shared) [default:
+    /// Whether engines cache the tenant's prompts separately (tenant), or with those of others (shared) [default:
     /// tenant]
     #[arg(long, value_name = "HOW")]
     prompt_cache: Option<PromptCache>,

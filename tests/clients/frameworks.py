@@ -76,7 +76,8 @@ def anthropic_sends_images_counts_tokens_and_lists_models() -> None:
     answer = ANTHROPIC.messages.create(model=WORLD.model, max_tokens=2, messages=text)
     equal(answer.stop_reason, "max_tokens")
     counted = ANTHROPIC.messages.count_tokens(model=WORLD.model, messages=text).input_tokens
-    assert 0.5 < counted / answer.usage.input_tokens < 2, (counted, answer.usage)
+    prompt_tokens = answer.usage.input_tokens + (answer.usage.cache_read_input_tokens or 0)
+    assert 0.5 < counted / prompt_tokens < 2, (counted, answer.usage)
     equal({model.id for model in ANTHROPIC.models.list()}, {"claude-sonnet-4-5", MODEL, WORLD.model})
     assert ANTHROPIC.models.retrieve(MODEL).created_at.year > 2025
 

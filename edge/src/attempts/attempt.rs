@@ -319,6 +319,9 @@ impl<'a> Attempt<'a> {
         if let Some(max_tokens) = admitted.max_tokens {
             headers.push((header::MAX_TOKENS, max_tokens.to_string()));
         }
+        if admitted.prompt_cache == types::intent::PromptCache::Shared {
+            headers.push((header::PROMPT_CACHE, header::PROMPT_CACHE_SHARED.to_owned()));
+        }
         if !self.tried.is_empty() {
             headers.push((header::TRIED, self.tried.clone()));
         }

@@ -163,6 +163,7 @@ impl<'a> Attempts<'a> {
             token_ids: kept.token_ids(),
             hash: position.hash(),
             seed: self.admitted.seed,
+            cached_tokens: progress.delivered().cached_tokens,
         };
         let body = Bytes::from([&line.to_line()[..], &self.body].concat());
         Ok(Resumed::OnAgent { body, position })

@@ -255,7 +255,8 @@ impl Progress {
     pub(crate) fn finish(&mut self) {
         let is_owed = self.include_usage && !self.has_usage && self.writes_usage;
         if let (true, Form::Events(events), Some(finish)) = (is_owed, &mut self.form, &self.finish) {
-            let usage = Usage::new(self.prompt_tokens, self.position.position());
+            let usage =
+                Usage::new(self.prompt_tokens, self.position.position()).with_cached(self.cached_tokens);
             if let Some(mut data) = usage_chunk(self.endpoint, finish, usage) {
                 if self.joins.exactness == Some(Exactness::Approximate) {
                     data.pop();
@@ -335,7 +336,7 @@ impl Progress {
 
     /// The JSON of the whole response.
     pub(crate) fn into_whole(self) -> Result<Vec<u8>, BrokenResponse> {
-        let usage = Usage::new(self.prompt_tokens, self.position.position());
+        let usage = Usage::new(self.prompt_tokens, self.position.position()).with_cached(self.cached_tokens);
         match self.form {
             Form::Whole(response) => response.finish(usage).map(String::into_bytes),
             Form::Json(json) => Ok(json),

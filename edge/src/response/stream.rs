@@ -14,7 +14,7 @@ use routing::Outcome;
 use std::sync::{Arc, LazyLock};
 use stock::response::Broken;
 use stock::{Differs, Response, Transcript};
-use types::header::{FAILURE_COMMENT, LOAD_COMMENT, WITNESS_COMMENT};
+use types::header::{CACHED_COMMENT, FAILURE_COMMENT, LOAD_COMMENT, WITNESS_COMMENT};
 use types::{EventId, Failure, LoadFrame, PrefixHash, StreamBroken, StreamPosition};
 
 /// Always boxed, because it is returned through a dozen futures.
@@ -258,7 +258,11 @@ impl Stream {
             let Kind::Events(response) = &mut self.kind else {
                 self.last_load = comment.and_then(load_of_comment).or(self.last_load);
                 self.reported = comment.and_then(failure_of_comment);
-                self.batch.witness = comment.and_then(witness_of_comment).or(self.batch.witness);
+                if let Some(comment) = comment {
+                    self.batch.witness = count_of_comment(comment, WITNESS_COMMENT).or(self.batch.witness);
+                    self.batch.cached_tokens =
+                        count_of_comment(comment, CACHED_COMMENT).unwrap_or(self.batch.cached_tokens);
+                }
                 if let (Some(data), false) = (data, is_done) {
                     self.batch.prove(id, data)?;
                     self.batch.add(data, self.batch.finish_at.is_none() && finishes(data));
@@ -409,8 +413,8 @@ fn failure_of_comment(comment: &[u8]) -> Option<Failure> {
     std::str::from_utf8(comment).ok()?.strip_prefix(FAILURE_COMMENT)?.trim_end().parse().ok()
 }
 
-fn witness_of_comment(comment: &[u8]) -> Option<u64> {
-    std::str::from_utf8(comment).ok()?.strip_prefix(WITNESS_COMMENT)?.parse().ok()
+fn count_of_comment(comment: &[u8], prefix: &str) -> Option<u64> {
+    std::str::from_utf8(comment).ok()?.strip_prefix(prefix)?.parse().ok()
 }
 
 /// A million tokens with their log probabilities. Only a broken server sends more.

@@ -1,10 +1,13 @@
 //! Reads and checks a request, and makes the task for the step loop.
 
+use super::chat::{self, Chat};
 use super::refusal::Refusal;
 use super::served::Served;
+use crate::kv::Salt;
 use crate::penalty::Penalties;
 use crate::sample::Sampler;
 use crate::sequence::{Sequence, Task};
+use crate::turn::Markup;
 use axum::http::HeaderMap;
 use openai::{BadRequest, ChatRequest, CompletionRequest, Endpoint, Prompt, Sampling};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -21,6 +24,8 @@ pub struct Head {
     pub annotated: bool,
     /// Limits what the body allows.
     pub max_tokens: Option<usize>,
+    /// Whose cached prompts the request may use. `None` for those that are shared.
+    pub tenant: Option<String>,
 }
 
 /// What a path asks for.
@@ -46,6 +51,9 @@ pub struct Style {
     pub include_usage: bool,
     /// Text of the prompt that precedes the response.
     pub echo: String,
+    pub markup: Markup,
+    /// What the engine that began a resumed stream has found in its cache.
+    pub cached_tokens: Option<u64>,
 }
 
 pub fn head(headers: &HeaderMap, target: Target) -> Result<Head, Refusal> {
@@ -68,6 +76,7 @@ pub fn head(headers: &HeaderMap, target: Target) -> Result<Head, Refusal> {
     let created_ms = parsed(header::CREATED_UNIX_MS, text(header::CREATED_UNIX_MS)?)?;
     let seed = parsed(header::SEED, text(header::SEED)?)?;
     let max_tokens = parsed(header::MAX_TOKENS, text(header::MAX_TOKENS)?)?;
+    let is_shared = text(header::PROMPT_CACHE)? == Some(header::PROMPT_CACHE_SHARED);
     let now = || SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs());
     Ok(Head {
         request_id: match request_id {
@@ -81,22 +90,25 @@ pub fn head(headers: &HeaderMap, target: Target) -> Result<Head, Refusal> {
         },
         annotated,
         max_tokens: max_tokens.map(|most: usize| most.max(1)),
+        tenant: text(header::TENANT)?.filter(|_| !is_shared).map(str::to_owned),
     })
 }
 
 pub fn body(served: &Served, target: Target, head: &Head, body: &[u8]) -> Result<Parsed, Refusal> {
-    let (endpoint, seed, token_ids, body) = match target {
-        Target::Begin(endpoint) => (endpoint, head.seed, Vec::new(), body),
+    let (endpoint, seed, token_ids, cached_tokens, body) = match target {
+        Target::Begin(endpoint) => (endpoint, head.seed, Vec::new(), None, body),
         Target::Resume => {
             let (line, body) = ResumeLine::split(body)?;
             let endpoint = Endpoint::from_path(&line.path).ok_or(Refusal::ResumePath)?;
-            (endpoint, line.seed, line.token_ids, body)
+            (endpoint, line.seed, line.token_ids, Some(line.cached_tokens), body)
         }
     };
     if token_ids.iter().any(|id| *id as usize >= served.vocabulary) {
         return Err(Refusal::ResumeToken);
     }
-    let (style, mut task) = task(served, endpoint, seed, head.created, body)?;
+    let inputs = inputs(served, endpoint, head.created, body)?;
+    let (style, mut task) = checked(served, inputs, seed, head.tenant.as_deref())?;
+    let style = Style { cached_tokens, ..style };
     if let Some(most) = head.max_tokens {
         (task.max_tokens, task.min_tokens) = (task.max_tokens.min(most), task.min_tokens.min(most));
     }
@@ -104,19 +116,14 @@ pub fn body(served: &Served, target: Target, head: &Head, body: &[u8]) -> Result
     Ok(Parsed { style, sequence: sequence.resume(&token_ids, &served.end_tokens, &served.tokenizer)? })
 }
 
-fn task(
-    served: &Served,
-    endpoint: Endpoint,
-    seed: u64,
-    created: u64,
-    body: &[u8],
-) -> Result<(Style, Task), Refusal> {
+fn inputs(served: &Served, endpoint: Endpoint, created: u64, body: &[u8]) -> Result<Inputs, Refusal> {
     match endpoint {
         Endpoint::Chat => {
-            let ChatRequest { model, messages, sampling } = ChatRequest::parse(body)?;
-            let text = served.template.render(&messages, true, created)?;
-            let prompt = encode(served, &text, &sampling, false)?;
-            checked(served, Inputs { endpoint, seed, model, prompt, echo: String::new(), sampling })
+            let request = ChatRequest::parse(body)?;
+            let Chat { prompt, markup } = chat::prepare(served, &request, created)?;
+            let ChatRequest { model, sampling, .. } = request;
+            let prompt = encode(served, &prompt, &sampling, false)?;
+            Ok(Inputs { endpoint, model, prompt, echo: String::new(), markup, sampling })
         }
         Endpoint::Completions => {
             let CompletionRequest { model, prompt, echo, sampling } = CompletionRequest::parse(body)?;
@@ -129,7 +136,7 @@ fn task(
                 Prompt::Text(text) => text,
                 Prompt::TokenIds(ids) => served.tokenizer.decode(&ids)?,
             };
-            checked(served, Inputs { endpoint, seed, model, prompt: ids, echo, sampling })
+            Ok(Inputs { endpoint, model, prompt: ids, echo, markup: Markup::default(), sampling })
         }
     }
 }
@@ -137,15 +144,20 @@ fn task(
 /// What requests of both endpoints have in common.
 struct Inputs {
     endpoint: Endpoint,
-    seed: u64,
     model: String,
     prompt: Vec<u32>,
     echo: String,
+    markup: Markup,
     sampling: Sampling,
 }
 
-fn checked(served: &Served, inputs: Inputs) -> Result<(Style, Task), Refusal> {
-    let Inputs { endpoint, seed, model, prompt, echo, sampling } = inputs;
+fn checked(
+    served: &Served,
+    inputs: Inputs,
+    seed: u64,
+    tenant: Option<&str>,
+) -> Result<(Style, Task), Refusal> {
+    let Inputs { endpoint, model, prompt, echo, markup, sampling } = inputs;
     let is_token = |id: &u32| (*id as usize) < served.vocabulary;
     if prompt.is_empty() || !prompt.iter().all(is_token) {
         let expected = "one or more of this model's tokens";
@@ -161,19 +173,24 @@ fn checked(served: &Served, inputs: Inputs) -> Result<(Style, Task), Refusal> {
     })?;
     // As in OpenAI's API, streams report usage only on request, and whole responses always.
     let include_usage = sampling.stream && sampling.include_usage;
-    let style = Style { endpoint, model, stream: sampling.stream, include_usage, echo };
+    let style =
+        Style { endpoint, model, stream: sampling.stream, include_usage, echo, markup, cached_tokens: None };
     let Sampling { frequency_penalty, presence_penalty, logit_bias, .. } = sampling;
+    let penalties = Penalties::new(frequency_penalty, presence_penalty, logit_bias)
+        .with_repetition(sampling.repetition_penalty, &prompt);
     let task = Task {
         max_tokens: sampling.max_tokens.map_or(room, |max_tokens| max_tokens as usize),
         prompt,
+        salt: Salt::new(tenant, sampling.cache_salt.as_ref().map(|salt| &*salt.0)),
         sampler: Sampler {
             temperature: sampling.temperature,
             top_p: sampling.top_p,
             top_k: sampling.top_k as usize,
+            min_p: sampling.min_p,
             // The client's own seed has priority, so that the same body gives the same response through any edge.
             seed: sampling.seed.map_or(seed, i64::cast_unsigned),
         },
-        penalties: Penalties::new(frequency_penalty, presence_penalty, logit_bias),
+        penalties,
         stops: sampling.stop,
         min_tokens: usize::try_from(sampling.min_tokens).unwrap_or(usize::MAX),
         ignore_eos: sampling.ignore_eos,

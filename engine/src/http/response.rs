@@ -9,10 +9,13 @@ use crate::queue::Event;
 use crate::sequence::Sequence;
 use crate::stop::Piece;
 use crate::tokenizer::Tokenizer;
+use crate::turn::{CallPart, TurnReader};
 use axum::body::{Body, Bytes};
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
-use openai::chunk::{CHAT_CHUNK, ChatChoice, CompletionChoice, Delta, TEXT_COMPLETION};
+use openai::chunk::{
+    CHAT_CHUNK, CallDelta, ChatChoice, CompletionChoice, Delta, FunctionDelta, TEXT_COMPLETION,
+};
 use openai::{Assembler, ChatChunk, CompletionChunk, Endpoint, FinishReason, Usage, sse};
 use std::sync::Arc;
 use tokio::sync::mpsc::Receiver;
@@ -30,6 +33,9 @@ pub struct Writer {
     /// Text of the prompt that is sent with the first chunk.
     echo: Option<String>,
     prompt_tokens: usize,
+    /// Known from the start in a resumed stream, which reports what its first engine found.
+    cached_tokens: Option<u64>,
+    turn: TurnReader,
     position: StreamPosition,
     /// Characters of the response so far.
     characters: usize,
@@ -56,6 +62,9 @@ impl Writer {
         let mut position = StreamPosition::start(prompt);
         position.release(sequence.resumed().to_vec());
         let is_begun = position.position() > 0;
+        let mut turn = TurnReader::new(style.markup);
+        // The client has these parts already.
+        turn.read(sequence.resumed_text());
         Self {
             endpoint: style.endpoint,
             id: format!("{}{}", style.endpoint.id_prefix(), head.request_id),
@@ -65,8 +74,11 @@ impl Writer {
             include_usage: style.include_usage,
             echo: (!is_begun).then(|| style.echo.clone()),
             prompt_tokens: sequence.prompt().len(),
+            cached_tokens: style.cached_tokens,
+            turn,
             position,
-            characters: sequence.resumed_characters() + if is_begun { style.echo.chars().count() } else { 0 },
+            characters: sequence.resumed_text().chars().count()
+                + if is_begun { style.echo.chars().count() } else { 0 },
             tokenizer: Arc::clone(&served.tokenizer),
         }
     }
@@ -80,9 +92,13 @@ impl Writer {
         let usage = self.include_usage.then_some(None);
         let data = match self.endpoint {
             Endpoint::Chat => {
+                let mut parts = self.turn.read(&text);
+                let finish_reason = finish_reason.map(|reason| self.turn.finish(&mut parts, reason));
                 let delta = Delta {
                     role: first.then_some("assistant"),
-                    content: (first || !text.is_empty()).then_some(text.as_str()),
+                    content: (first || !parts.content.is_empty()).then_some(&parts.content),
+                    reasoning_content: (!parts.reasoning.is_empty()).then_some(&parts.reasoning),
+                    tool_calls: parts.calls.iter().map(|call| self.call(call)).collect(),
                 };
                 let logprobs = logprobs::for_chat(&piece.logprobs, &self.tokenizer);
                 self.chat(vec![ChatChoice { index: 0, delta, logprobs, finish_reason }], usage)
@@ -95,6 +111,18 @@ impl Writer {
         };
         self.characters += text.chars().count();
         (event_id, data)
+    }
+
+    /// The id follows from that of the request, so that every replica writes the same.
+    fn call<'a>(&self, call: &'a CallPart) -> CallDelta<'a> {
+        let (index, name) = (call.index, call.name.as_deref());
+        let request = self.id.trim_start_matches(self.endpoint.id_prefix());
+        CallDelta {
+            index,
+            id: name.map(|_| format!("call_{request}{index}")),
+            kind: name.map(|_| "function"),
+            function: FunctionDelta { name, arguments: &call.arguments },
+        }
     }
 
     /// The last chunk, with the usage and without tokens.
@@ -119,11 +147,16 @@ impl Writer {
 
     fn usage(&self) -> Usage {
         Usage::new(self.prompt_tokens as u64, self.position.position())
+            .with_cached(self.cached_tokens.unwrap_or(0))
     }
 
     /// Writes all chunks and comments of an event.
     fn write(&mut self, out: &mut Vec<u8>, event: Option<Event>, served: &Served) -> Next {
         let (piece, finish_reason) = match event {
+            Some(Event::Cached(tokens)) => {
+                self.cached_tokens.get_or_insert(tokens as u64);
+                return Next::Continue;
+            }
             Some(Event::Text(piece)) => (piece, None),
             Some(Event::End(last, reason)) => (last, Some(reason)),
             failed @ (Some(Event::Failed) | None) => {
@@ -140,6 +173,13 @@ impl Writer {
                 return Next::End;
             }
         };
+        // Before the first event, so that the edge knows it even if the stream breaks.
+        if let Some(tokens @ 1..) = self.cached_tokens
+            && self.annotated
+            && self.position.position() == 0
+        {
+            sse::write_comment(out, &format_args!("{}{tokens}", internal::CACHED_COMMENT));
+        }
         let chunk = self.chunk(piece, finish_reason);
         self.write_chunk(out, &chunk);
         if finish_reason.is_none() {
@@ -175,7 +215,10 @@ pub fn stream(served: Arc<Served>, events: Receiver<Event>, writer: Writer) -> R
             Next::Abort => return Some((Err(BrokenOff), (Next::End, served, events, writer))),
         }
         let mut out = Vec::new();
-        let mut next = writer.write(&mut out, events.recv().await, &served);
+        let mut next = Next::Continue;
+        while next == Next::Continue && out.is_empty() {
+            next = writer.write(&mut out, events.recv().await, &served);
+        }
         // Events that have piled up behind a slow reader are sent in one write.
         while next == Next::Continue && out.len() < WRITE_BYTES {
             let Ok(event) = events.try_recv() else { break };
@@ -191,6 +234,10 @@ pub async fn whole(mut events: Receiver<Event>, mut writer: Writer) -> Result<Re
     let mut assembler = Assembler::new(writer.endpoint);
     loop {
         let (piece, finish_reason) = match events.recv().await {
+            Some(Event::Cached(tokens)) => {
+                writer.cached_tokens.get_or_insert(tokens as u64);
+                continue;
+            }
             Some(Event::Text(piece)) => (piece, None),
             Some(Event::End(last, reason)) => (last, Some(reason)),
             Some(Event::Failed) => return Err(Refusal::GivenUp),

@@ -7,7 +7,6 @@ use crate::model::{Model, Part};
 use crate::template::ChatTemplate;
 use crate::tests::built_in;
 use crate::tokenizer::{Detokenizer, Tokenizer};
-use openai::Message;
 use serde_json::Value;
 use std::num::NonZeroUsize;
 
@@ -157,8 +156,9 @@ fn messages_become_the_same_prompt() {
     let manifest = crate::manifest::read(&built_in::directory()).unwrap();
     let template = ChatTemplate::read(&built_in::directory(), &manifest).unwrap();
     let render = |case: &Value, generation: bool| {
-        let messages: Vec<Message> = serde_json::from_value(case["messages"].clone()).unwrap();
-        template.render(&messages, generation, 0)
+        let variables =
+            serde_json::json!({"messages": case["messages"], "add_generation_prompt": generation});
+        template.render(&serde_json::from_value(variables).unwrap(), 0)
     };
     for case in golden["template"].as_array().unwrap() {
         let text = render(case, case["add_generation_prompt"].as_bool().unwrap()).unwrap();

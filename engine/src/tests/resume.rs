@@ -1,6 +1,7 @@
 //! A stream can be resumed on another engine after any event, and continues with the same bytes.
 
 use crate::Config;
+use crate::kv::Salt;
 use crate::penalty::Penalties;
 use crate::sample::Sampler;
 use crate::sequence::{NotResumable, Progress, Sequence, Task};
@@ -21,7 +22,7 @@ fn id(event: &Event) -> EventId {
 fn line(path: &str, begun: &[Event], prompt: PrefixHash) -> ResumeLine {
     let token_ids = begun.iter().flat_map(|event| id(event).token_ids).collect();
     let hash = begun.last().map_or(prompt, |event| id(event).hash);
-    ResumeLine { path: path.to_owned(), token_ids, hash, seed: u64::MAX }
+    ResumeLine { path: path.to_owned(), token_ids, hash, seed: u64::MAX, cached_tokens: 0 }
 }
 
 async fn resume(engine: &Engine, line: &ResumeLine, body: &Value) -> Reply {
@@ -36,17 +37,20 @@ async fn lines(response: Reply) -> Vec<Event> {
 
 /// Reads a response from one engine, and resumes it after each of its events on the other. Returns the uninterrupted
 /// events.
-async fn check(one: &Engine, other: &Engine, path: &str, body: Value) -> Vec<Event> {
+pub async fn check(one: &Engine, other: &Engine, path: &str, body: Value) -> Vec<Event> {
     let uninterrupted = one.annotated(path, body.clone()).await;
     assert_eq!(uninterrupted.status, 200, "{body}");
     let prompt: PrefixHash = uninterrupted.header("rhumb-prefix-hash").parse().unwrap();
     let prompt_tokens = uninterrupted.header("rhumb-prompt-tokens").to_owned();
-    let wanted = lines(uninterrupted).await;
+    let mut wanted = uninterrupted.events().await;
+    let cached = wanted[0].comment.as_ref().and_then(|comment| comment.strip_prefix(header::CACHED_COMMENT));
+    let cached_tokens = cached.map_or(0, |tokens| tokens.parse().unwrap());
+    wanted.retain(|event| event.comment.is_none());
     assert!(wanted.last().unwrap().is_done());
     let ends = |event: &&Event| event.json()["choices"][0]["finish_reason"].is_string();
     let last = wanted.iter().position(|event| ends(&event)).unwrap();
     let from = async |cut: usize| {
-        let line = line(path, &wanted[..cut], prompt);
+        let line = ResumeLine { cached_tokens, ..line(path, &wanted[..cut], prompt) };
         let resumed = resume(other, &line, &body).await;
         assert_eq!(resumed.status, 200, "cut {cut} of {body}");
         assert_eq!(resumed.header("rhumb-prefix-hash"), line.hash.to_string(), "cut {cut} of {body}");
@@ -61,7 +65,7 @@ async fn check(one: &Engine, other: &Engine, path: &str, body: Value) -> Vec<Eve
 }
 
 /// Two engines with the same model and different steps.
-async fn pair(directory: &std::path::Path) -> (Engine, Engine) {
+pub async fn pair(directory: &std::path::Path) -> (Engine, Engine) {
     let one = Engine::start(built_in::config(directory.to_owned())).await;
     let threads = NonZeroUsize::new(2).unwrap();
     let other = Config { threads, prefill_chunk: 7, slots: 5, ..built_in::config(directory.to_owned()) };
@@ -87,6 +91,7 @@ async fn a_chat_can_be_resumed_after_any_event() {
         asking(question, json!({"stop": ["obal traf", "never said"], "stream": true})),
         with(json!({"seed": 3})),
         with(json!({"top_p": 0.9, "stream_options": {"include_usage": true}})),
+        with(json!({"min_p": 0.01, "repetition_penalty": 1.3, "seed": 4})),
         with(json!({"min_tokens": 12, "stop": ["e", "a"], "seed": 5})),
         with(json!({"frequency_penalty": 1.5, "presence_penalty": -0.7, "seed": 8, "temperature": 0.5})),
         with(json!({"logprobs": true, "top_logprobs": 3, "seed": 9, "stop": ["e zzz", "t zz"]})),
@@ -150,6 +155,7 @@ async fn streams_that_cannot_be_resumed_fail_with_a_protocol_error() {
         token_ids: vec![40, 41],
         hash: PrefixHash::from_prompt(&[]),
         seed: 1,
+        cached_tokens: 0,
     };
     let refused = async |sent: Vec<u8>, headers: &[(&str, &str)]| {
         let response = post_bytes(engine.address, header::RESUME_PATH, headers, sent).await;
@@ -233,13 +239,13 @@ proptest! {
                 if at >= min_tokens { tokens[at] = 257; }
             }
             let begin = || {
-                let sampler = Sampler { temperature: 0.0, top_p: 1.0, top_k: 0, seed: 0 };
+                let sampler = Sampler { temperature: 0.0, top_p: 1.0, top_k: 0, min_p: 0.0, seed: 0 };
                 let (prompt, max_tokens) = (vec![97], tokens.len());
                 let penalties = Penalties::default();
                 let stops = stops.clone();
                 let logprobs = Some(1);
                 let task =
-                    Task { prompt, sampler, penalties, stops, min_tokens, max_tokens, ignore_eos, logprobs };
+                    Task { prompt, salt: Salt::default(), sampler, penalties, stops, min_tokens, max_tokens, ignore_eos, logprobs };
                 Sequence::new(task, tokenizer)
             };
             let events = run(begin(), &tokens, tokenizer);
@@ -248,7 +254,7 @@ proptest! {
             let mut text = String::new();
             for (number, (piece, is_last)) in events.iter().enumerate() {
                 let resumed = begin().resume(&tokens[..released], &[257], tokenizer).unwrap();
-                prop_assert_eq!(resumed.resumed_characters(), text.chars().count());
+                prop_assert_eq!(resumed.resumed_text(), &text);
                 prop_assert_eq!(run(resumed, &tokens, tokenizer), &events[number..], "cut at {}", released);
                 released += piece.ids.len();
                 text += &piece.text;

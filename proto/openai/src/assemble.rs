@@ -17,6 +17,7 @@ pub struct Assembler {
     endpoint: Endpoint,
     head: Option<Head>,
     text: String,
+    reasoning: String,
     refusal: String,
     tool_calls: BTreeMap<u64, ToolCall>,
     /// Total size of the texts and tool calls above, in bytes.
@@ -56,6 +57,7 @@ impl Assembler {
             endpoint,
             head: None,
             text: String::new(),
+            reasoning: String::new(),
             refusal: String::new(),
             tool_calls: BTreeMap::new(),
             held: 0,
@@ -80,7 +82,9 @@ impl Assembler {
                 Endpoint::Completions => choice.text,
             };
             let (text, refusal) = (self.held(text)?, self.held(delta.refusal)?);
+            let reasoning = self.held(delta.reasoning_content)?;
             self.text.push_str(&text);
+            self.reasoning.push_str(&reasoning);
             self.refusal.push_str(&refusal);
             for part in delta.tool_calls.unwrap_or_default() {
                 self.add_to_call(part)?;
@@ -133,6 +137,7 @@ impl Assembler {
                         role: "assistant",
                         // A response that only calls tools or refuses has no content, rather than an empty text.
                         content: (!self.text.is_empty() || is_text_only).then_some(&self.text),
+                        reasoning_content: (!self.reasoning.is_empty()).then_some(&self.reasoning),
                         refusal: (!self.refusal.is_empty()).then_some(&self.refusal),
                         tool_calls: self.tool_calls.into_values().collect(),
                     },
@@ -194,6 +199,7 @@ struct Choice<'a> {
 struct ChunkDelta<'a> {
     #[serde(borrow)]
     content: Option<Cow<'a, str>>,
+    reasoning_content: Option<Cow<'a, str>>,
     refusal: Option<Cow<'a, str>>,
     #[serde(borrow)]
     tool_calls: Option<Vec<ToolCallPart<'a>>>,
@@ -275,6 +281,8 @@ struct WholeCompletionChoice<'a> {
 struct ResponseMessage<'a> {
     role: &'static str,
     content: Option<&'a String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reasoning_content: Option<&'a String>,
     refusal: Option<&'a String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     tool_calls: Vec<ToolCall>,
@@ -286,7 +294,7 @@ mod tests {
     use crate::chunk::{CHAT_CHUNK, ChatChoice, ChatChunk, Delta};
 
     fn chunk(content: &str, finish_reason: Option<FinishReason>) -> Vec<u8> {
-        let delta = Delta { role: None, content: Some(content) };
+        let delta = Delta { content: Some(content), ..Delta::default() };
         let choices = vec![ChatChoice { index: 0, delta, logprobs: None, finish_reason }];
         let chunk =
             ChatChunk { id: "chatcmpl-1", object: CHAT_CHUNK, created: 5, model: "m", choices, usage: None };

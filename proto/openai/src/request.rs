@@ -4,11 +4,15 @@
 //! fields are ignored, as clients expect.
 
 mod foreign;
+mod output;
+
+pub use output::{Function, JsonText, Tools};
 
 use crate::error::{BadRequest, parse};
 use foreign::Foreign;
+use output::ResponseFormat;
 use serde::de::{self, SeqAccess, Visitor};
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Deserializer};
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -17,6 +21,16 @@ use std::fmt;
 pub struct ChatRequest {
     pub model: String,
     pub messages: Vec<Message>,
+    pub tools: Option<Tools>,
+    /// The JSON schema of `response_format`.
+    pub schema: Option<JsonText>,
+    pub reasoning_effort: Option<JsonText>,
+    /// Extension of vLLM: more variables for the chat template.
+    pub chat_template_kwargs: Option<JsonText>,
+    /// Extension of vLLM: end the prompt with the beginning of the assistant's turn.
+    pub add_generation_prompt: bool,
+    /// Extension of vLLM: continue the last message instead of answering it.
+    pub continue_final_message: bool,
     pub sampling: Sampling,
 }
 
@@ -30,13 +44,19 @@ pub struct CompletionRequest {
     pub sampling: Sampling,
 }
 
-/// A message of a chat, with the text of all its parts. Chat templates use its serialised form.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// A message of a chat, with the text of all its parts. Only the chat template reads its other fields.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(expecting = "an object")]
 pub struct Message {
     pub role: String,
     #[serde(default, deserialize_with = "text_of_content")]
     pub content: String,
+    pub name: Option<JsonText>,
+    pub reasoning_content: Option<JsonText>,
+    /// vLLM's name for the field above.
+    pub reasoning: Option<JsonText>,
+    pub tool_calls: Option<JsonText>,
+    pub tool_call_id: Option<JsonText>,
 }
 
 /// A text, or token ids if the client did the tokenisation.
@@ -55,6 +75,8 @@ pub struct Sampling {
     pub top_p: f64,
     /// 0 for all tokens.
     pub top_k: u32,
+    /// Extension of vLLM: the least probability of a token, as a share of the highest. From 0 to 1.
+    pub min_p: f64,
     pub seed: Option<i64>,
     pub stop: Vec<String>,
     pub max_tokens: Option<u64>,
@@ -66,12 +88,16 @@ pub struct Sampling {
     pub frequency_penalty: f64,
     /// Subtracted from a token's logit once it was generated. From -2 to 2.
     pub presence_penalty: f64,
+    /// Extension of vLLM: lowers the logits of all tokens in prompt and response by this factor. From 0.1 to 10.
+    pub repetition_penalty: f64,
     /// Added to a token's logit. From -100 to 100.
     pub logit_bias: BTreeMap<u32, f64>,
     /// Return the logprob of each token, and this number of the most likely alternatives.
     pub logprobs: Option<u32>,
     pub stream: bool,
     pub include_usage: bool,
+    /// Extension of vLLM: only requests with the same value share cached prompts.
+    pub cache_salt: Option<JsonText>,
 }
 
 impl ChatRequest {
@@ -81,13 +107,12 @@ impl ChatRequest {
         if messages.is_empty() {
             return Err(BadRequest::OutOfRange { param: "messages", expected: "at least one message" });
         }
-        let unsupported = |param, reason| Err(BadRequest::Unsupported { param, reason });
-        if wire.tools.as_ref().is_some_and(|tools| !tools.is_empty()) {
-            return unsupported("tools", "it was not trained to call tools");
-        }
-        if wire.response_format.as_ref().is_some_and(|format| format.kind != "text") {
-            return unsupported("response_format", "the only format is text");
-        }
+        let tools = Tools::from_fields(wire.tools.take(), wire.tool_choice.take(), wire.parallel_tool_calls)?;
+        let schema = wire.response_format.take().map_or(Ok(None), ResponseFormat::into_schema)?;
+        let continue_final_message = wire.continue_final_message.unwrap_or(false);
+        let add_generation_prompt = !continue_final_message && wire.add_generation_prompt.unwrap_or(true);
+        let (reasoning_effort, chat_template_kwargs) =
+            (wire.reasoning_effort.take(), wire.chat_template_kwargs.take());
         for message in &mut messages {
             // OpenAI's newer name for the system role, which older chat templates do not know.
             if message.role == "developer" {
@@ -96,7 +121,17 @@ impl ChatRequest {
         }
         let logprobs = wire.chat_logprobs()?;
         let (model, sampling) = wire.check()?;
-        Ok(Self { model, messages, sampling: Sampling { logprobs, ..sampling } })
+        Ok(Self {
+            model,
+            messages,
+            tools,
+            schema,
+            reasoning_effort,
+            chat_template_kwargs,
+            add_generation_prompt,
+            continue_final_message,
+            sampling: Sampling { logprobs, ..sampling },
+        })
     }
 }
 
@@ -112,6 +147,8 @@ impl CompletionRequest {
         if wire.best_of.is_some_and(|best_of| best_of != 1) {
             return unsupported("best_of", "the only value is 1");
         }
+        // Without tools, this rejects each choice that demands a call.
+        Tools::from_fields(None, wire.tool_choice.take(), None)?;
         let logprobs = wire.completion_logprobs()?;
         if echo && logprobs.is_some() {
             return unsupported("echo", "there are no logprobs for the prompt");
@@ -135,7 +172,14 @@ fn required<T>(field: Option<T>, param: &str) -> Result<T, BadRequest> {
 struct Wire {
     model: String,
     messages: Option<Vec<Message>>,
-    tools: Option<Vec<de::IgnoredAny>>,
+    tools: Option<JsonText>,
+    tool_choice: Option<JsonText>,
+    parallel_tool_calls: Option<bool>,
+    reasoning_effort: Option<JsonText>,
+    chat_template_kwargs: Option<JsonText>,
+    add_generation_prompt: Option<bool>,
+    continue_final_message: Option<bool>,
+    cache_salt: Option<JsonText>,
     response_format: Option<ResponseFormat>,
     prompt: Option<PromptWire>,
     echo: Option<bool>,
@@ -146,6 +190,7 @@ struct Wire {
     temperature: Option<f64>,
     top_p: Option<f64>,
     top_k: Option<i64>,
+    min_p: Option<f64>,
     n: Option<u64>,
     seed: Option<i64>,
     #[serde(default)]
@@ -164,10 +209,6 @@ struct Wire {
     functions: Foreign,
     #[serde(default)]
     function_call: Foreign,
-    #[serde(default)]
-    tool_choice: Foreign,
-    #[serde(default)]
-    min_p: Foreign,
     #[serde(default)]
     stop_token_ids: Foreign,
     #[serde(default)]
@@ -202,13 +243,6 @@ enum Logprobs {
 #[serde(expecting = "an object")]
 pub(crate) struct StreamOptions {
     pub(crate) include_usage: Option<bool>,
-}
-
-#[derive(Deserialize)]
-#[serde(expecting = "an object")]
-struct ResponseFormat {
-    #[serde(rename = "type")]
-    kind: String,
 }
 
 impl Wire {
@@ -258,9 +292,13 @@ impl Wire {
         if self.n.is_some_and(|n| n != 1) {
             return Err(BadRequest::Unsupported { param: "n", reason: "there is one choice per request" });
         }
-        if self.repetition_penalty.is_some_and(|value| value != 1.0) {
-            let reason = "use frequency_penalty or presence_penalty";
-            return Err(BadRequest::Unsupported { param: "repetition_penalty", reason });
+        let min_p = self.min_p.unwrap_or(0.0);
+        if !(0.0..=1.0).contains(&min_p) {
+            return out_of_range("min_p", "from 0 to 1");
+        }
+        let repetition_penalty = self.repetition_penalty.unwrap_or(1.0);
+        if !(0.1..=10.0).contains(&repetition_penalty) {
+            return out_of_range("repetition_penalty", "from 0.1 to 10");
         }
         let frequency_penalty = self.frequency_penalty.unwrap_or(0.0);
         let presence_penalty = self.presence_penalty.unwrap_or(0.0);
@@ -289,6 +327,7 @@ impl Wire {
             temperature,
             top_p,
             top_k,
+            min_p,
             seed: self.seed,
             stop,
             max_tokens,
@@ -296,23 +335,23 @@ impl Wire {
             ignore_eos: self.ignore_eos.unwrap_or(false),
             frequency_penalty,
             presence_penalty,
+            repetition_penalty,
             logit_bias,
             logprobs: None,
             stream: self.stream.unwrap_or(false),
             include_usage: self.stream_options.and_then(|options| options.include_usage).unwrap_or(false),
+            cache_salt: self.cache_salt,
         };
         Ok((self.model, sampling))
     }
 
     fn refuse_foreign(&self) -> Result<(), BadRequest> {
-        const TOOLS: &str = "it was not trained to call tools";
+        const TOOLS: &str = "use tools and tool_choice";
         const TOKENS: &str = "the choice of tokens cannot be restricted";
         const GRAMMAR: &str = "the format of responses cannot be enforced";
-        let may_name_no_tool = [("function_call", self.function_call), ("tool_choice", self.tool_choice)];
-        let named = may_name_no_tool.into_iter().find(|(_, value)| *value == Foreign::Something);
+        let named = (self.function_call == Foreign::Something).then_some(("function_call", TOOLS));
         let others = [
             ("functions", self.functions, TOOLS),
-            ("min_p", self.min_p, TOKENS),
             ("bad_words", self.bad_words, TOKENS),
             ("allowed_token_ids", self.allowed_token_ids, TOKENS),
             ("stop_token_ids", self.stop_token_ids, "use stop strings"),
@@ -329,7 +368,7 @@ impl Wire {
             ),
         ];
         let other = others.into_iter().find(|(_, value, _)| *value != Foreign::Neutral);
-        match named.map(|(param, _)| (param, TOOLS)).or(other.map(|(param, _, reason)| (param, reason))) {
+        match named.or(other.map(|(param, _, reason)| (param, reason))) {
             None => Ok(()),
             Some((param, reason)) => Err(BadRequest::Unsupported { param, reason }),
         }
@@ -594,7 +633,7 @@ mod tests {
             (r#","n":2"#, "n"),
             (r#","presence_penalty":2.1"#, "presence_penalty"),
             (r#","frequency_penalty":-3"#, "frequency_penalty"),
-            (r#","repetition_penalty":1.1"#, "repetition_penalty"),
+            (r#","repetition_penalty":0"#, "repetition_penalty"),
             (r#","logprobs":1"#, "logprobs"),
             (r#","logprobs":true,"top_logprobs":21"#, "top_logprobs"),
             (r#","logprobs":true,"top_logprobs":-1"#, "top_logprobs"),
@@ -606,12 +645,18 @@ mod tests {
             (r#","stop":7"#, "stop"),
             (r#","stream_options":{"include_usage":7}"#, "stream_options.include_usage"),
             (r#","tools":[{}]"#, "tools"),
-            (r#","response_format":{"type":"json_object"}"#, "response_format"),
+            (r#","response_format":{"type":"regex"}"#, "response_format"),
+            (r#","response_format":{"type":"json_schema"}"#, "response_format.json_schema"),
+            (r#","tools":[{"function":{"name":"a\"b"}}]"#, "tools"),
+            (
+                r#","tools":[{"function":{"name":"f"}}],"tool_choice":{"function":{"name":"g"}}"#,
+                "tool_choice",
+            ),
             (r#","functions":[{}]"#, "functions"),
             (r#","function_call":{"name":"f"}"#, "function_call"),
             (r#","tool_choice":"required""#, "tool_choice"),
             (r#","tool_choice":{"type":"function"}"#, "tool_choice"),
-            (r#","min_p":0.1"#, "min_p"),
+            (r#","min_p":1.1"#, "min_p"),
             (r#","stop_token_ids":[7]"#, "stop_token_ids"),
             (r#","guided_json":{"type":"object"}"#, "guided_json"),
             (r#","guided_regex":"a+""#, "guided_regex"),

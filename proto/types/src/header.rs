@@ -23,6 +23,9 @@ pub const YIELDS: &str = "rhumb-yields";
 pub const SEED: &str = "rhumb-seed";
 /// A limit on the response's length in addition to the body's own, because the tenant is near a limit.
 pub const MAX_TOKENS: &str = "rhumb-max-tokens";
+/// With the value `shared`, the engine's prefix cache does not separate this tenant from others with that value.
+pub const PROMPT_CACHE: &str = "rhumb-prompt-cache";
+pub const PROMPT_CACHE_SHARED: &str = "shared";
 pub const CREATED_UNIX_MS: &str = "rhumb-created-unix-ms";
 /// With the value `annotated`, the response is an internal stream, whatever `stream` is in the body.
 pub const STREAM: &str = "rhumb-stream";
@@ -42,6 +45,9 @@ pub const LOAD_COMMENT: &str = "rhumb-load ";
 
 /// Prefix of the SSE comment with the number of completion tokens that the agent forwarded in this stream.
 pub const WITNESS_COMMENT: &str = "rhumb-witness ";
+
+/// Prefix of the SSE comment with the number of prompt tokens that the engine found in its cache.
+pub const CACHED_COMMENT: &str = "rhumb-cached ";
 
 /// Prefix of the SSE comment with the [`crate::Failure`] that ended the stream.
 pub const FAILURE_COMMENT: &str = "rhumb-failure ";

@@ -16,6 +16,8 @@ pub struct ResumeLine {
     pub hash: PrefixHash,
     /// As in the `rhumb-seed` header. A seed in the client's body takes precedence over both.
     pub seed: u64,
+    /// Prompt tokens that the first engine found in its cache. The usage reports these, whatever the next one finds.
+    pub cached_tokens: u64,
 }
 
 /// Why a body is not a request to resume. The message never quotes the body.
@@ -50,6 +52,7 @@ impl ResumeLine {
             token_ids: self.token_ids.as_slice().into(),
             hash: self.hash.to_string().into(),
             seed: self.seed,
+            cached_tokens: Some(self.cached_tokens).filter(|tokens| *tokens > 0),
         };
         let mut line = serde_json::to_vec(&wire).expect("strings and numbers always serialise");
         line.push(b'\n');
@@ -61,7 +64,7 @@ impl ResumeLine {
         let within = &body[..body.len().min(LINE_BYTES_MAX)];
         let end = within.iter().position(|byte| *byte == b'\n').ok_or(BadResume::NoLine)?;
         let wire: Wire<'_> = serde_json::from_slice(&body[..end]).map_err(|_| BadResume::Malformed)?;
-        let Wire { path, position, token_ids, hash, seed } = wire;
+        let Wire { path, position, token_ids, hash, seed, cached_tokens } = wire;
         if token_ids.len() > TOKENS_MAX {
             return Err(BadResume::TooMany);
         }
@@ -69,7 +72,9 @@ impl ResumeLine {
             return Err(BadResume::Position { position, tokens: token_ids.len() });
         }
         let hash = hash.parse().map_err(|_| BadResume::Malformed)?;
-        let line = Self { path: path.into_owned(), token_ids: token_ids.into_owned(), hash, seed };
+        let cached_tokens = cached_tokens.unwrap_or(0);
+        let line =
+            Self { path: path.into_owned(), token_ids: token_ids.into_owned(), hash, seed, cached_tokens };
         Ok((line, &body[end + 1..]))
     }
 }
@@ -83,6 +88,8 @@ struct Wire<'a> {
     #[serde(borrow)]
     hash: Cow<'a, str>,
     seed: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cached_tokens: Option<u64>,
 }
 
 /// The longest context of current models. No vocabulary has a million entries, so ids have at most six digits, and the
@@ -98,7 +105,7 @@ mod tests {
 
     fn line(token_ids: Vec<u32>) -> ResumeLine {
         let hash = PrefixHash::from_prompt(&token_ids);
-        ResumeLine { path: "/v1/completions".to_owned(), token_ids, hash, seed: 7 }
+        ResumeLine { path: "/v1/completions".to_owned(), token_ids, hash, seed: 7, cached_tokens: 0 }
     }
 
     fn refused(text: &str) -> BadResume {

@@ -68,7 +68,7 @@ pub struct Policy {
     /// What servers without an agent get as the `priority` of a request.
     #[serde(default, skip_serializing_if = "is_default")]
     pub engine_priority: EnginePriority,
-    /// Whose cached prompts a request may use at servers without an agent.
+    /// Whose cached prompts a request may use.
     #[serde(default, skip_serializing_if = "is_default")]
     pub prompt_cache: PromptCache,
     /// More names that clients may request, and the model that each stands for.
