@@ -2,6 +2,7 @@
 //!
 //! The rows of a batch share only the reading of weights; see the rule in `crate::backend`.
 
+pub mod bert;
 pub mod config;
 mod rope;
 mod shared;

@@ -1,6 +1,7 @@
 //! The whole engine: compared with Hugging Face, with itself, over HTTP, and with damaged models. Needs no network and
 //! no accelerator.
 
+mod bert;
 mod built_in;
 mod client;
 mod golden;

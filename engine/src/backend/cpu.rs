@@ -95,6 +95,15 @@ impl Cpu {
         out
     }
 
+    /// Gives each row the mean 0 and the variance 1, then scales it by `weight`.
+    pub fn layer_norm(&self, x: &mut [f32], weight: &[f32], epsilon: f32) {
+        for row in x.chunks_exact_mut(weight.len()) {
+            let mean = norm::sum(row, |x| x) / weight.len() as f32;
+            row.iter_mut().for_each(|x| *x -= mean);
+        }
+        norm::rms(self.isa, x, weight, epsilon);
+    }
+
     /// Applies rotary position embeddings: turns the pairs (i, i + half) of every head by the angles of its row, like
     /// Hugging Face's `rotate_half`. `cos` and `sin` have half a head per row.
     pub fn rotate(&self, x: &mut [f32], heads: usize, head_dim: usize, cos: &[f32], sin: &[f32]) {
@@ -154,6 +163,10 @@ impl Cpu {
     /// `gate` becomes silu(gate) · up.
     pub fn silu_mul(&self, gate: &mut [f32], up: &[f32]) {
         exp::silu_mul(self.isa, gate, up);
+    }
+
+    pub fn gelu(&self, x: &mut [f32]) {
+        exp::gelu(self.isa, x);
     }
 
     /// Adds `more` to `x`, or to each of its rows if it is shorter.

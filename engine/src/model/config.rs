@@ -254,7 +254,11 @@ impl Config {
     }
 }
 
-fn supported(field: &'static str, found: &str, supported: &'static str) -> Result<(), ConfigError> {
+pub(super) fn supported(
+    field: &'static str,
+    found: &str,
+    supported: &'static str,
+) -> Result<(), ConfigError> {
     if found == supported { Ok(()) } else { Err(unsupported(field, found, supported)) }
 }
 
@@ -268,7 +272,7 @@ const ROPE_THETA_DEFAULT: f64 = 10_000.0;
 const QWEN3_HEAD_DIM_DEFAULT: usize = 128;
 const LLAMA3_RELATION: &str = "the rope llama3 has factor >= 1, 0 < low_freq_factor < high_freq_factor, and original_max_position_embeddings";
 /// Far above all published models. Products of two sizes cannot overflow.
-const SIZE_MAX: usize = 1 << 24;
+pub(super) const SIZE_MAX: usize = 1 << 24;
 const FOUND_SHOWN_MAX: usize = 64;
 
 #[cfg(test)]

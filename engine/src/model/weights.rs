@@ -120,6 +120,10 @@ impl Weights {
         })
     }
 
+    pub fn has(&self, name: &str) -> bool {
+        self.tensors.contains_key(name)
+    }
+
     /// Plans a matrix with `features` rows.
     pub fn matrix(&mut self, name: &str, features: usize, inputs: usize) -> Result<Place, WeightsError> {
         let tensor = self.take(name, &[features, inputs])?;

@@ -27,6 +27,19 @@ pub(super) fn silu_mul(isa: Isa, gate: &mut [f32], up: &[f32]) {
     });
 }
 
+/// `x` becomes x · Φ(x). The error function is formula 7.1.26 of Abramowitz and Stegun, whose error is below 1.5e-7.
+pub(super) fn gelu(isa: Isa, x: &mut [f32]) {
+    with_simd!(isa, _ => for x in x.iter_mut() {
+        let z = x.abs() * std::f32::consts::FRAC_1_SQRT_2;
+        let (t, mut sum) = (1.0 / (1.0 + 0.327_591_1 * z), 0.0);
+        for coefficient in [1.061_405_4, -1.453_152_1, 1.421_413_8, -0.284_496_72, 0.254_829_6] {
+            sum = (sum + coefficient) * t;
+        }
+        let tail = 0.5 * sum * exp(-z * z);
+        *x *= if *x < 0.0 { tail } else { 1.0 - tail };
+    });
+}
+
 /// Lower results would not be normal numbers. For a softmax, 1e-38 is zero.
 const LOWEST: f32 = -87.0;
 const HIGHEST: f32 = 88.0;
