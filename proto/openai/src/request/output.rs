@@ -13,7 +13,7 @@ pub struct JsonText(pub Box<str>);
 pub struct Tools {
     /// The whole list, for the chat template.
     pub json: JsonText,
-    /// Those that the response may call. Empty for the choice `none`.
+    /// The functions that the response may call. Empty for the choice `none`.
     pub callable: Vec<Function>,
     /// Whether the response must be calls.
     pub is_required: bool,
