@@ -38,7 +38,8 @@ pub const INVALID_API_KEY: &str = "invalid_api_key";
 pub const MODEL_NOT_ALLOWED: &str = "model_not_allowed";
 /// 403: The operator has suspended the tenant.
 pub const TENANT_SUSPENDED: &str = "tenant_suspended";
-/// 403: The model should run in a region that the tenant may use, but no such region has a node.
+/// 403: The model should run in a region that the tenant may use, but no such region has a node. For a model that the
+/// planner scales, that is 503 `no_capacity`.
 pub const NO_ALLOWED_REGION: &str = "no_allowed_region";
 /// 404: `/v1/models` lists the names. A model that runs only outside of the tenant's regions, or is private to
 /// others, is not found either.
