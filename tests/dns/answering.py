@@ -57,7 +57,8 @@ def signed_answers_follow_the_intent_and_outlast_the_control_plane(world: World)
     until_answered(AP, EU, name=f"west.{NAME}")
     assert "CLIENT-SUBNET: 127.0.2.0/24/24" in show("dig", f"@{US}", NAME, "+subnet=127.0.2.0/24", "+dnssec", "+norec")
     # Frankfurt and Tokyo at AWS, which is an American company.
-    assert [addresses(US, near) for near in ("3.120.0.0", "13.112.0.0")] == [{EU}, {AP}]
+    until_answered("3.120.0.0", EU)
+    until_answered("13.112.0.0", AP)
     assert "nearest is eu-west, by the map" in world.show("geo", "lookup", "3.120.0.1")
 
     world.delegate([])
