@@ -2,14 +2,15 @@
 //!
 //! In the order of a request: [`http`] reads and answers it, [`queue`] bounds how many are inside, [`generate`] runs
 //! the step loop, [`schedule`] decides what each step computes in the time of [`pace`], [`model`] does so with the
-//! arithmetic of [`backend`], and [`penalty`] and [`sample`] choose the next token. [`sequence`] turns tokens into
-//! text, with [`stop`] strings and [`logprobs`], and [`turn`] finds thoughts and tool calls in it.
+//! arithmetic of [`backend`], and [`grammar`], [`penalty`] and [`sample`] choose the next token. [`sequence`] turns
+//! tokens into text, with [`stop`] strings and [`logprobs`], and [`turn`] finds thoughts and tool calls in it.
 //!
 //! Around it: [`start`] loads a model and checks it against its [`manifest`] and its [`memory`]; [`tokenizer`] and
 //! [`template`] make prompts; [`kv`] shares out the KV cache; [`load`] and [`metrics`] report.
 
 mod backend;
 mod generate;
+mod grammar;
 mod http;
 mod json;
 mod kv;
@@ -142,6 +143,7 @@ async fn load_and_serve(
     let (vocabulary, end_tokens) = (generator.vocabulary(), generator.end_tokens());
     let loop_ended = spawn_step_loop(move || generator.run(commands))?;
     let served = Arc::new(Served {
+        grammars: grammar::Compiler::new(Arc::clone(&tokenizer), vocabulary, &end_tokens),
         name: config.served_name,
         replica: config.replica,
         context_length,

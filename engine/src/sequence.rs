@@ -1,5 +1,6 @@
 //! One response while it is generated: its tokens, which text can be sent, and when it ends.
 
+use crate::grammar::{Constraint, Stuck};
 use crate::kv::Salt;
 use crate::logprobs::TokenLogprobs;
 use crate::penalty::Penalties;
@@ -17,6 +18,7 @@ pub struct Task {
     pub salt: Salt,
     pub sampler: Sampler,
     pub penalties: Penalties,
+    pub constraint: Option<Constraint>,
     pub stops: Vec<String>,
     pub min_tokens: usize,
     pub max_tokens: usize,
@@ -38,6 +40,7 @@ pub struct Sequence {
     detokenizer: Detokenizer,
     stops: StopStrings,
     penalties: Penalties,
+    constraint: Option<Constraint>,
     top_logprobs: Option<usize>,
     /// The log probabilities of the tokens that were generated here and not sent yet.
     logprobs: VecDeque<TokenLogprobs>,
@@ -76,8 +79,18 @@ pub enum NotResumable {
 
 impl Sequence {
     pub fn new(task: Task, tokenizer: &Tokenizer) -> Self {
-        let Task { prompt, salt, sampler, penalties, stops, min_tokens, max_tokens, ignore_eos, logprobs } =
-            task;
+        let Task {
+            prompt,
+            salt,
+            sampler,
+            penalties,
+            constraint,
+            stops,
+            min_tokens,
+            max_tokens,
+            ignore_eos,
+            logprobs,
+        } = task;
         let detokenizer = Detokenizer::after(&prompt, tokenizer);
         let (prompt_tokens, stops) = (prompt.len(), StopStrings::new(stops));
         Self {
@@ -91,6 +104,7 @@ impl Sequence {
             detokenizer,
             stops,
             penalties,
+            constraint,
             top_logprobs: logprobs,
             logprobs: VecDeque::new(),
             resumed: 0,
@@ -172,6 +186,10 @@ impl Sequence {
         let forbidden = if position < self.min_tokens { end_tokens } else { &[] };
         let own = self.top_logprobs.map(|top| (top, logits.to_vec()));
         self.penalties.apply(logits);
+        if let Some(Err(Stuck)) = self.constraint.as_mut().map(|constraint| constraint.mask(logits)) {
+            // An error would make edges try the client's schema on every other replica, and blame each.
+            return Ok(Progress::Ended(self.rest(tokenizer)?, FinishReason::Length));
+        }
         let token = self.sampler.draw(logits, position as u64, forbidden)?;
         if let Some((top, logits)) = own
             && !self.ends_with(token, end_tokens)
@@ -198,6 +216,9 @@ impl Sequence {
             let mut last = self.rest(tokenizer)?;
             last.ids.push(token);
             return Ok(Progress::Ended(last, FinishReason::Stop));
+        }
+        if let Some(constraint) = &mut self.constraint {
+            constraint.advance(token);
         }
         let mut out = Piece::default();
         if let Some(piece) = self.detokenizer.push(token, tokenizer)? {

@@ -8,6 +8,7 @@ mod golden;
 mod invariance;
 mod prefix_cache;
 mod resume;
+mod schemas;
 mod server;
 mod start;
 mod tiny;

@@ -14,6 +14,8 @@ pub struct Tokenizer {
     context: usize,
     /// Added tokens, such as special ones. Their text is stored without an encoding.
     added: BTreeSet<u32>,
+    /// The added tokens that [`Tokenizer::decode`] leaves out.
+    special: BTreeSet<u32>,
     is_byte_level: bool,
 }
 
@@ -43,8 +45,10 @@ impl Tokenizer {
         // Byte-level tokens are independent. Others lose a leading space without the tokens before them.
         let is_byte_level = matches!(inner.get_decoder(), Some(DecoderWrapper::ByteLevel(_)));
         let context = if is_byte_level { 0 } else { CONTEXT };
-        let added = inner.get_added_tokens_decoder().keys().copied().collect();
-        Ok(Self { inner, token_bytes_max, context, added, is_byte_level })
+        let added = inner.get_added_tokens_decoder();
+        let special = added.iter().filter(|(_, token)| token.special).map(|(id, _)| *id).collect();
+        let added = added.keys().copied().collect();
+        Ok(Self { inner, token_bytes_max, context, added, special, is_byte_level })
     }
 
     /// A special token that is written in a text becomes that token, as in Hugging Face and vLLM. So a user's message
@@ -81,6 +85,10 @@ impl Tokenizer {
         let byte =
             token.strip_prefix("<0x").and_then(|rest| u8::from_str_radix(rest.strip_suffix('>')?, 16).ok());
         byte.map_or_else(|| token.replace('\u{2581}', " ").into_bytes(), |byte| vec![byte])
+    }
+
+    pub fn is_special(&self, id: u32) -> bool {
+        self.special.contains(&id)
     }
 
     /// False for added tokens, which have no text in a response.

@@ -2,6 +2,7 @@
 
 use super::refusal::Refusal;
 use super::served::Served;
+use crate::grammar::Grammar;
 use crate::json::{Json, JsonReader};
 use crate::template::{ChatTemplate, Variables};
 use crate::turn::{Markup, THINK, THINK_END, Thoughts};
@@ -11,6 +12,7 @@ use openai::{BadRequest, ChatRequest, Message};
 pub struct Chat {
     pub prompt: String,
     pub markup: Markup,
+    pub grammar: Option<Grammar>,
 }
 
 pub fn prepare(served: &Served, request: &ChatRequest, created: u64) -> Result<Chat, Refusal> {
@@ -18,14 +20,12 @@ pub fn prepare(served: &Served, request: &ChatRequest, created: u64) -> Result<C
     let tools = request.tools.as_ref().filter(|tools| !tools.callable.is_empty());
     let must_call = tools.is_some_and(|tools| tools.is_required);
     let unsupported = |param, reason| Err(BadRequest::Unsupported { param, reason }.into());
-    if request.schema.is_some() {
-        return unsupported("response_format", "the only format is text");
-    }
-    if must_call {
-        return unsupported("tool_choice", "calls cannot be enforced; use auto");
-    }
-    if tools.is_some() && !template.knows_calls() {
-        return unsupported("tools", "its chat template does not describe tools with <tool_call>");
+    // A model that knows nothing of tools can still be made to call one.
+    if tools.is_some() && !must_call && !template.knows_calls() {
+        return unsupported(
+            "tools",
+            "its chat template does not describe them; force a call with tool_choice",
+        );
     }
     // An empty message cannot be found in the prompt, so it is answered.
     let last = request.messages.last().map(|message| message.content.trim_start());
@@ -38,7 +38,21 @@ pub fn prepare(served: &Served, request: &ChatRequest, created: u64) -> Result<C
     }
     let calls_max = tools.map_or(0, |tools| if tools.is_parallel { usize::MAX } else { 1 });
     let thoughts = thoughts(template, &prompt, continued.is_some());
-    Ok(Chat { prompt, markup: Markup { thoughts, calls_max, must_call } })
+    let markup = Markup { thoughts, calls_max, must_call };
+    let grammar = Grammar::new(request.schema.as_ref(), tools.map_or(&[], |tools| &tools.callable), markup)?;
+    for (param, is_set) in [
+        ("ignore_eos", request.sampling.ignore_eos),
+        ("min_tokens", request.sampling.min_tokens > 0),
+        ("continue_final_message", request.continue_final_message),
+    ] {
+        if is_set && grammar.is_some() {
+            return unsupported(
+                param,
+                "a schema or a forced call decides where the response begins and ends",
+            );
+        }
+    }
+    Ok(Chat { prompt, markup, grammar })
 }
 
 fn variables(request: &ChatRequest, opens_turn: bool) -> Result<Variables, BadRequest> {

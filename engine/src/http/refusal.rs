@@ -1,6 +1,7 @@
 //! All errors in one table: the status, the OpenAI error, and the internal header if the node has failed and not the
 //! client.
 
+use crate::grammar::Unenforceable;
 use crate::metrics::Outcome;
 use crate::queue::Refused;
 use crate::sequence::NotResumable;
@@ -17,6 +18,8 @@ pub enum Refusal {
     Client(#[from] BadRequest),
     #[error(transparent)]
     Messages(#[from] RenderError),
+    #[error(transparent)]
+    Grammar(#[from] Unenforceable),
     #[error("prompt: {0}")]
     Prompt(#[from] TokenizeError),
     #[error("the body is larger than 32 MiB")]
@@ -82,6 +85,7 @@ impl Refusal {
         match self {
             Self::Client(bad) => (BadRequest::STATUS, bad.to_error()),
             Self::Messages(_) => (400, error(CLIENT, "invalid_value").about("messages")),
+            Self::Grammar(grammar) => (400, error(CLIENT, "invalid_value").about(grammar.param)),
             Self::Prompt(_) => (400, error(CLIENT, "invalid_value").about("prompt")),
             Self::LargeBody => (413, error(CLIENT, "request_too_large")),
             Self::SlowBody => (408, error(CLIENT, "request_timeout")),

@@ -3,6 +3,7 @@
 use super::chat::{self, Chat};
 use super::refusal::Refusal;
 use super::served::Served;
+use crate::grammar::Grammar;
 use crate::kv::Salt;
 use crate::penalty::Penalties;
 use crate::sample::Sampler;
@@ -120,10 +121,10 @@ fn inputs(served: &Served, endpoint: Endpoint, created: u64, body: &[u8]) -> Res
     match endpoint {
         Endpoint::Chat => {
             let request = ChatRequest::parse(body)?;
-            let Chat { prompt, markup } = chat::prepare(served, &request, created)?;
+            let Chat { prompt, markup, grammar } = chat::prepare(served, &request, created)?;
             let ChatRequest { model, sampling, .. } = request;
             let prompt = encode(served, &prompt, &sampling, false)?;
-            Ok(Inputs { endpoint, model, prompt, echo: String::new(), markup, sampling })
+            Ok(Inputs { endpoint, model, prompt, echo: String::new(), markup, grammar, sampling })
         }
         Endpoint::Completions => {
             let CompletionRequest { model, prompt, echo, sampling } = CompletionRequest::parse(body)?;
@@ -136,7 +137,15 @@ fn inputs(served: &Served, endpoint: Endpoint, created: u64, body: &[u8]) -> Res
                 Prompt::Text(text) => text,
                 Prompt::TokenIds(ids) => served.tokenizer.decode(&ids)?,
             };
-            Ok(Inputs { endpoint, model, prompt: ids, echo, markup: Markup::default(), sampling })
+            Ok(Inputs {
+                endpoint,
+                model,
+                prompt: ids,
+                echo,
+                markup: Markup::default(),
+                grammar: None,
+                sampling,
+            })
         }
     }
 }
@@ -148,6 +157,7 @@ struct Inputs {
     prompt: Vec<u32>,
     echo: String,
     markup: Markup,
+    grammar: Option<Grammar>,
     sampling: Sampling,
 }
 
@@ -157,7 +167,7 @@ fn checked(
     seed: u64,
     tenant: Option<&str>,
 ) -> Result<(Style, Task), Refusal> {
-    let Inputs { endpoint, model, prompt, echo, markup, sampling } = inputs;
+    let Inputs { endpoint, model, prompt, echo, markup, grammar, sampling } = inputs;
     let is_token = |id: &u32| (*id as usize) < served.vocabulary;
     if prompt.is_empty() || !prompt.iter().all(is_token) {
         let expected = "one or more of this model's tokens";
@@ -191,6 +201,7 @@ fn checked(
             seed: sampling.seed.map_or(seed, i64::cast_unsigned),
         },
         penalties,
+        constraint: grammar.map(|grammar| served.grammars.compile(grammar)).transpose()?,
         stops: sampling.stop,
         min_tokens: usize::try_from(sampling.min_tokens).unwrap_or(usize::MAX),
         ignore_eos: sampling.ignore_eos,

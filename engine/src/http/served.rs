@@ -1,5 +1,6 @@
 //! What all requests share: the model, and the queue to it.
 
+use crate::grammar::Compiler;
 use crate::metrics::Metrics;
 use crate::queue::Queue;
 use crate::template::ChatTemplate;
@@ -17,5 +18,6 @@ pub struct Served {
     pub queue: Queue,
     pub tokenizer: Arc<Tokenizer>,
     pub template: ChatTemplate,
+    pub grammars: Compiler,
     pub metrics: Arc<Metrics>,
 }

@@ -245,7 +245,7 @@ proptest! {
                 let stops = stops.clone();
                 let logprobs = Some(1);
                 let task =
-                    Task { prompt, salt: Salt::default(), sampler, penalties, stops, min_tokens, max_tokens, ignore_eos, logprobs };
+                    Task { prompt, salt: Salt::default(), constraint: None, sampler, penalties, stops, min_tokens, max_tokens, ignore_eos, logprobs };
                 Sequence::new(task, tokenizer)
             };
             let events = run(begin(), &tokens, tokenizer);

@@ -461,6 +461,11 @@ async fn without_step_loop() -> (std::net::SocketAddr, tokio::sync::mpsc::Receiv
     let load = Arc::new(crate::load::Load::new(1, 8, 1024));
     let (queue, commands) = Queue::new(8, 8, load);
     let served = crate::http::Served {
+        grammars: crate::grammar::Compiler::new(
+            Arc::new(Tokenizer::read(&built_in::directory()).unwrap()),
+            1024,
+            &[],
+        ),
         name: config.served_name,
         replica: config.replica,
         context_length: loaded.context_length,
