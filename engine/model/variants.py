@@ -1,9 +1,8 @@
-"""Writes variants/: a tiny model of each architecture with random weights, and its results in transformers.
+"""Writes variants/: a tiny model of each decoder with random weights, and its results in transformers.
 
 Each directory has config.json and model.safetensors as transformers saves them, and golden.json:
 
 {"made_with": {…}, "ids": [96], "logits": [12][vocabulary]}    the logits after every eighth token
-{"made_with": {…}, "cases": [{"tokens": [[id, segment]], "mean_state": [hidden], "logits": [labels]}]}    for BERT
 
 The bf16 weights are widened to f32 and everything is computed in f32, with eager attention on one thread. No size is a
 multiple of a kernel's block.
@@ -14,8 +13,7 @@ from pathlib import Path
 
 import torch
 import transformers
-from transformers import (AutoModelForCausalLM, AutoModelForSequenceClassification, BertConfig, LlamaConfig,
-                          PreTrainedConfig, PreTrainedModel, Qwen2Config, Qwen3Config)
+from transformers import AutoModelForCausalLM, LlamaConfig, PreTrainedConfig, PreTrainedModel, Qwen2Config, Qwen3Config
 
 TOKENS, EVERY = 96, 8
 SHAPE = dict(vocab_size=50, hidden_size=40, intermediate_size=44, num_hidden_layers=2, num_attention_heads=4,
@@ -27,8 +25,6 @@ VARIANTS = {
     "llama3": LlamaConfig(**SHAPE, head_dim=20, rope_parameters=LLAMA3, tie_word_embeddings=True),
     "qwen2": Qwen2Config(**SHAPE, rope_parameters=dict(rope_type="default", rope_theta=1e6)),
     "qwen3": Qwen3Config(**SHAPE, head_dim=18, tie_word_embeddings=True),
-    "bert": BertConfig(vocab_size=50, hidden_size=40, intermediate_size=44, num_hidden_layers=2, num_attention_heads=4,
-                       max_position_embeddings=50, num_labels=3),
 }
 
 
@@ -41,31 +37,22 @@ def decoded(model: PreTrainedModel) -> dict[str, object]:
     return {"ids": ids[0].tolist(), "logits": [*map(rounded, model(input_ids=ids).logits[0, EVERY - 1::EVERY])]}
 
 
-def encoded(model: PreTrainedModel) -> dict[str, object]:
-    cases = []
-    for length in (17, 1, 50, 32):
-        ids, segments = torch.randint(model.config.vocab_size, (1, length)), (torch.arange(length)[None] > 8).long()
-        out = model(input_ids=ids, token_type_ids=segments, output_hidden_states=True)
-        cases.append({"tokens": torch.cat([ids, segments]).T.tolist(),
-                      "mean_state": rounded(out.hidden_states[-1][0].mean(0)), "logits": rounded(out.logits[0])})
-    return {"cases": cases}
-
-
-def write(directory: Path, config: PreTrainedConfig) -> None:
-    torch.manual_seed(1)
-    is_bert = isinstance(config, BertConfig)
-    kind, results = (AutoModelForSequenceClassification, encoded) if is_bert else (AutoModelForCausalLM, decoded)
-    model = kind.from_config(config)
+def randomize(model: PreTrainedModel) -> PreTrainedModel:
     # transformers starts with norms of one and biases of zero, which would hide that they are ignored.
     for name, weights in model.named_parameters():
         if weights.dim() == 2:
             weights.normal_(0, weights.shape[1] ** -0.5)
         else:
             weights.normal_(0 if name.endswith("bias") else 1, 0.3)
-    model.to(torch.bfloat16).save_pretrained(directory)
+    return model.to(torch.bfloat16)
+
+
+def write(directory: Path, config: PreTrainedConfig) -> None:
+    torch.manual_seed(1)
+    randomize(AutoModelForCausalLM.from_config(config)).save_pretrained(directory)
     (directory / "generation_config.json").unlink(missing_ok=True)
-    model = kind.from_pretrained(directory, dtype=torch.float32, attn_implementation="eager")
-    golden = {"made_with": {"torch": torch.__version__, "transformers": transformers.__version__}, **results(model)}
+    model = AutoModelForCausalLM.from_pretrained(directory, dtype=torch.float32, attn_implementation="eager")
+    golden = {"made_with": {"torch": torch.__version__, "transformers": transformers.__version__}, **decoded(model)}
     (directory / "golden.json").write_text(json.dumps(golden, separators=(",", ":")) + "\n")
 
 

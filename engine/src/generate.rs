@@ -1,12 +1,15 @@
 //! The step loop: one thread that owns the model, the cache and the scheduler, and turns sequences into events.
+//!
+//! The input of an embedder or a reranker is a prompt that ends where its first token would be drawn.
 
 use crate::backend::cpu::KvCache;
 use crate::kv::{BLOCK_TOKENS, BlockPool, Chain, blocks_for};
 use crate::load::{Load, SchedulerState};
 use crate::metrics::{Metrics, Outcome};
+use crate::model::head::Head;
 use crate::model::{Model, Part};
 use crate::pace::{Cost, Pace};
-use crate::queue::{Command, Event, Permit, Request};
+use crate::queue::{Command, Event, Input, Output, Permit, Request};
 use crate::schedule::{Limits, Scheduler, SequenceId, Step, Work};
 use crate::sequence::{Progress, Sequence};
 use crate::tokenizer::Tokenizer;
@@ -15,16 +18,19 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::mpsc::{Receiver, Sender};
+use tokio::sync::oneshot;
 use tracing::error;
 
 #[derive(Debug)]
 pub struct Generator {
     model: Model,
+    head: Option<Head>,
     tokenizer: Arc<Tokenizer>,
     cache: KvCache,
     scheduler: Scheduler,
     pace: Pace,
     generations: BTreeMap<SequenceId, Generation>,
+    inputs: BTreeMap<SequenceId, Pooled>,
     ids: u64,
     /// The minimum duration of a step.
     step_time: Duration,
@@ -44,9 +50,16 @@ struct Generation {
     permit: Permit,
 }
 
+#[derive(Debug)]
+struct Pooled {
+    tokens: Vec<u32>,
+    cached: Option<usize>,
+    reply: oneshot::Sender<Output>,
+}
+
 impl Generator {
     pub fn new(
-        model: Model,
+        (model, head): (Model, Option<Head>),
         tokenizer: Arc<Tokenizer>,
         limits: Limits,
         kv_tokens: usize,
@@ -62,26 +75,19 @@ impl Generator {
         let pace = Pace::new(Cost::from_config(model.config()));
         Self {
             model,
+            head,
             tokenizer,
             cache,
             scheduler,
             pace,
             generations: BTreeMap::new(),
+            inputs: BTreeMap::new(),
             ids: 0,
             step_time,
             prefill_chunk: limits.prefill_chunk,
             load,
             metrics,
         }
-    }
-
-    pub fn vocabulary(&self) -> usize {
-        self.model.config().vocabulary
-    }
-
-    /// The tokens that end a response, unless the client ignores them.
-    pub fn end_tokens(&self) -> Vec<u32> {
-        self.model.config().end_tokens.clone()
     }
 
     /// Runs until all senders of commands are dropped, or until [`Command::Halt`].
@@ -112,14 +118,29 @@ impl Generator {
     }
 
     fn handle(&mut self, command: Command) -> Option<()> {
-        let Command::Generate(request) = command else { return None };
-        let Request { sequence, events, arrived, permit } = *request;
-        let id = SequenceId(self.ids);
-        self.ids += 1;
-        // Tokens that were generated elsewhere are part of the prompt for the scheduler.
-        self.scheduler.enqueue(id, Chain::new(sequence.salt(), sequence.tokens()));
-        self.generations.insert(id, Generation { sequence, events, arrived, cached: None, permit });
+        match command {
+            Command::Halt => return None,
+            Command::Generate(request) => {
+                let Request { sequence, events, arrived, permit } = *request;
+                // Tokens that were generated elsewhere are part of the prompt for the scheduler.
+                let id = self.enqueue(Chain::new(sequence.salt(), sequence.tokens()));
+                self.generations.insert(id, Generation { sequence, events, arrived, cached: None, permit });
+            }
+            Command::Pool(inputs) => {
+                for Input { tokens, salt, reply } in inputs {
+                    let tokens: Vec<_> = tokens.iter().map(|token| token.id).collect();
+                    let id = self.enqueue(Chain::new(salt, &tokens));
+                    self.inputs.insert(id, Pooled { tokens, cached: None, reply });
+                }
+            }
+        }
         Some(())
+    }
+
+    fn enqueue(&mut self, chain: Chain) -> SequenceId {
+        self.ids += 1;
+        self.scheduler.enqueue(SequenceId(self.ids), chain);
+        SequenceId(self.ids)
     }
 
     /// Ends the sequences of clients that have disconnected.
@@ -130,6 +151,9 @@ impl Generator {
         for id in abandoned {
             self.end(id, Outcome::Cancelled);
         }
+        for (id, _) in self.inputs.extract_if(.., |_, input| input.reply.is_closed()) {
+            self.scheduler.remove(id);
+        }
     }
 
     fn step(&mut self) {
@@ -139,18 +163,27 @@ impl Generator {
         for (id, cached) in &step.started {
             if let Some(generation) = self.generations.get_mut(id) {
                 generation.cached.get_or_insert(*cached);
+            } else if let Some(input) = self.inputs.get_mut(id) {
+                input.cached.get_or_insert(*cached);
             }
         }
         self.load.update(self.state());
-        let mut logits = self.compute(&step);
-        let draws = step.work.iter().filter(|work| work.draws);
-        for (work, logits) in draws.clone().zip(logits.chunks_exact_mut(self.model.config().vocabulary)) {
-            self.draw(work.id, logits);
+        let generates = step.work.iter().any(|work| self.generations.contains_key(&work.id));
+        let (mut rows, width) = self.compute(&step);
+        let mut drawn = 0;
+        for (work, row) in step.work.iter().filter(|work| work.draws).zip(rows.chunks_exact_mut(width)) {
+            match self.inputs.remove(&work.id) {
+                Some(input) => self.reply(work.id, input, row),
+                None => {
+                    self.draw(work.id, row);
+                    drawn += 1;
+                }
+            }
         }
         // The tokens were sent before, so the wait delays only the next step.
         let computing = began.elapsed();
         std::thread::sleep(self.step_time.saturating_sub(computing));
-        let (took, drawn) = (began.elapsed(), draws.count());
+        let took = began.elapsed();
         let decoded = step.work.iter().filter(|work| work.count == 1).count();
         let computed: usize = step.work.iter().map(|work| work.count).sum();
         let prefilled = computed - decoded;
@@ -162,19 +195,44 @@ impl Generator {
             let work = step.work.iter().map(|work| self.pace.cost().work(work.from, work.count)).sum();
             self.pace.measured(work, computing);
         }
-        self.load.stepped(took, decoded);
+        if generates {
+            self.load.stepped(took, decoded);
+        } else {
+            self.load.rested();
+        }
         self.metrics.stepped(took.as_secs_f64(), drawn, step.preempted.len());
     }
 
-    fn compute(&mut self, step: &Step) -> Vec<f32> {
+    /// A row of logits or a vector for each work that draws, and the length of a row.
+    fn compute(&mut self, step: &Step) -> (Vec<f32>, usize) {
+        let tokens = |id| match self.inputs.get(&id) {
+            Some(input) => input.tokens.as_slice(),
+            None => self.generations[&id].sequence.tokens(),
+        };
         let part = |work: &Work| Part {
-            tokens: &self.generations[&work.id].sequence.tokens()[work.from..work.from + work.count],
+            tokens: &tokens(work.id)[work.from..work.from + work.count],
             from: work.from,
             blocks: self.scheduler.blocks(work.id),
             logits: work.draws,
         };
         let parts: Vec<_> = step.work.iter().map(part).collect();
-        self.model.forward(&mut self.cache, &parts, &|| self.load.progressed())
+        let (cache, config, on_layer) = (&mut self.cache, self.model.config(), &|| self.load.progressed());
+        match self.head {
+            Some(Head::Embedding { .. }) => (self.model.last_states(cache, &parts, on_layer), config.hidden),
+            _ => (self.model.forward(cache, &parts, on_layer), config.vocabulary),
+        }
+    }
+
+    fn reply(&mut self, id: SequenceId, Pooled { cached, reply, .. }: Pooled, row: &[f32]) {
+        self.scheduler.remove(id);
+        let numbers = match self.head {
+            Some(Head::Verdict { yes, no, .. }) => {
+                vec![row[yes as usize] - no.map_or(0.0, |no| row[no as usize])]
+            }
+            _ => row.to_vec(),
+        };
+        // Its client may have left.
+        let _ = reply.send(Output { numbers, cached_tokens: cached.unwrap_or(0) });
     }
 
     fn draw(&mut self, id: SequenceId, logits: &mut [f32]) {

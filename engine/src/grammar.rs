@@ -2,13 +2,16 @@
 //!
 //! Which tokens are allowed depends only on the grammar and the tokens so far, so a resume only has to replay them.
 
-use crate::json::{Json, JsonReader};
+mod tighten;
+
+use crate::json::JsonReader;
 use crate::tokenizer::Tokenizer;
 use crate::turn::{CALL, CALL_END, Markup, THINK, THINK_END, Thoughts};
 use llguidance::api::TopLevelGrammar;
 use llguidance::toktrie::{ApproximateTokEnv, TokEnv, TokRxInfo, TokTrie};
 use llguidance::{Matcher, ParserFactory};
 use openai::{BadRequest, Function, JsonText};
+use serde_json::Value;
 use std::sync::{Arc, OnceLock};
 
 /// A grammar in llguidance's dialect of Lark.
@@ -107,18 +110,18 @@ fn enforced(
     if schema.len() > SCHEMA_BYTES_MAX {
         return wrong("smaller: a schema may have 64 KiB");
     }
-    let Json::Object(mut schema) = json.read(schema, param)? else {
+    let Value::Object(mut schema) = json.read(schema, param)? else {
         return wrong("written with an object as its schema");
     };
-    let object = Json::Text("object".to_owned());
-    if param == "tools" && *schema.entry("type".to_owned()).or_insert(object.clone()) != object {
+    if param == "tools" && *schema.entry("type").or_insert("object".into()) != "object" {
         return wrong("functions whose parameters have the type object");
     }
+    tighten::tighten(&mut schema);
     // With free white space, a model can write it for ever.
     let options = serde_json::json!({
         "whitespace_flexible": false, "item_separator": ", ", "key_separator": ": ", "lenient": !is_strict,
     });
-    schema.insert("x-guidance".to_owned(), Json::Other(options));
+    schema.insert("x-guidance".to_owned(), options);
     Ok(serde_json::to_string(&schema).expect("JSON always serialises"))
 }
 
@@ -142,10 +145,7 @@ impl Compiler {
             let thread = thread.map_err(|error| error.to_string())?;
             thread.join().unwrap_or_else(|_| Err("its compiler failed".to_owned()))
         });
-        // Further lines quote the grammar.
-        let first_line =
-            |reason: &str| reason.chars().take_while(|it| *it != '\n').take(REASON_MAX).collect();
-        compiled.map_err(|reason| Unenforceable { param, reason: first_line(&reason) })
+        compiled.map_err(|error| Unenforceable { param, reason: reason(&error) })
     }
 
     fn factory(&self) -> Result<ParserFactory, String> {
@@ -164,6 +164,18 @@ impl Compiler {
         factory.limits_mut().max_lexer_states = LEXER_STATES_MAX;
         Ok(factory)
     }
+}
+
+/// The part of an error of llguidance that is about the client's schema. The rest is about the grammar around it.
+fn reason(error: &str) -> String {
+    if error.contains("NoExtensionBias") {
+        return "no value can satisfy it".to_owned();
+    }
+    let own = error.split_once("failed to compile JSON schema: ").map_or(error, |(_, own)| own);
+    let mut lines = own.lines();
+    let first = lines.next().unwrap_or_default();
+    let of_pattern = lines.find_map(|line| line.strip_prefix("error:")).unwrap_or_default();
+    first.chars().chain(of_pattern.chars()).take(REASON_MAX).collect()
 }
 
 impl Constraint {

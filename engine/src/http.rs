@@ -2,6 +2,7 @@
 
 mod chat;
 mod logprobs;
+mod pool;
 mod refusal;
 mod request;
 mod response;
@@ -26,7 +27,7 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use types::{LoadState, header as internal};
 
-pub use served::Served;
+pub use served::{Pooler, Served};
 
 /// Serves until `stop`, and then until the last response is complete.
 pub async fn serve(
@@ -42,7 +43,9 @@ pub async fn serve(
 }
 
 fn router(served: Arc<Served>) -> Router {
-    Router::new()
+    let pooled = served.pooler.iter().flat_map(|pooler| pooler.head.paths());
+    pooled
+        .fold(Router::new(), |router, path| router.route(path, post(pool)))
         .route(Endpoint::Chat.path(), post(chat))
         .route(Endpoint::Completions.path(), post(completions))
         .route(internal::RESUME_PATH, post(resume))
@@ -70,29 +73,35 @@ async fn resume(served: State<Arc<Served>>, request: Request) -> Response {
 }
 
 async fn generate(State(served): State<Arc<Served>>, target: Target, request: Request) -> Response {
-    match answer(&served, target, request).await {
-        Ok(response) => response,
-        Err(refusal) => {
-            if let Some(outcome) = refusal.outcome() {
-                served.metrics.ended(outcome);
-            }
-            refusal.to_response(served.replica.as_ref())
-        }
+    answer(&served, target, request).await.unwrap_or_else(|refusal| refuse(&served, &refusal))
+}
+
+async fn pool(State(served): State<Arc<Served>>, request: Request) -> Response {
+    pool::answer(&served, request).await.unwrap_or_else(|refusal| refuse(&served, &refusal))
+}
+
+fn refuse(served: &Served, refusal: &Refusal) -> Response {
+    if let Some(outcome) = refusal.outcome() {
+        served.metrics.ended(outcome);
     }
+    refusal.to_response(served.replica.as_ref())
 }
 
 /// The way of one request through the engine.
 async fn answer(served: &Arc<Served>, target: Target, request: Request) -> Result<Response, Refusal> {
     let (parts, body) = request.into_parts();
-    let head = request::head(&parts.headers, target)?;
+    let head = request::head(&parts.headers, target == Target::Resume)?;
     let permit = served.queue.enter()?;
     let body = receive(body).await?;
+    if let Some(pooler) = served.pooler.as_ref().filter(|_| !served.chats) {
+        return Err(Refusal::NoText { path: pooler.head.paths()[0] });
+    }
     let (model, checked) = (Arc::clone(served), head.clone());
     // Rendering and tokenising a long prompt takes long and must not block other requests.
     let parsed = tokio::task::spawn_blocking(move || request::body(&model, target, &checked, &body));
     let request::Parsed { style, sequence } = parsed.await.map_err(|_| Refusal::Lost)??;
     let writer = response::Writer::new(served, &head, &style, &sequence);
-    let events = served.queue.submit(permit, sequence)?;
+    let events = served.queue.submit(permit, sequence).await?;
     if head.annotated || style.stream {
         Ok(response::stream(Arc::clone(served), events, writer))
     } else {

@@ -1,26 +1,15 @@
-//! JSON of clients whose keys keep their order, within a limit for each request.
+//! Parses the JSON that clients send for templates and grammars, within a limit for each request.
 
-use indexmap::IndexMap;
 use openai::BadRequest;
-use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(untagged)]
-pub enum Json {
-    Text(String),
-    List(Vec<Json>),
-    Object(IndexMap<String, Json>),
-    Other(serde_json::Value),
-}
-
-/// Parses the JSON in one request.
 #[derive(Debug, Default)]
 pub struct JsonReader {
     bytes: usize,
 }
 
 impl JsonReader {
-    pub fn read(&mut self, text: &str, param: &'static str) -> Result<Json, BadRequest> {
+    pub fn read(&mut self, text: &str, param: &'static str) -> Result<Value, BadRequest> {
         self.bytes += text.len();
         if self.bytes > BYTES_MAX {
             let expected = "shorter: tools, calls, thoughts and template arguments may have 2 MiB together";

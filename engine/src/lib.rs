@@ -5,10 +5,14 @@
 //! arithmetic of [`backend`], and [`grammar`], [`penalty`] and [`sample`] choose the next token. [`sequence`] turns
 //! tokens into text, with [`stop`] strings and [`logprobs`], and [`turn`] finds thoughts and tool calls in it.
 //!
+//! For embeddings and scores, the model's [head](model::head) takes the place of the sampler. BERT has its own step
+//! loop, [`encode`].
+//!
 //! Around it: [`start`] loads a model and checks it against its [`manifest`] and its [`memory`]; [`tokenizer`] and
 //! [`template`] make prompts; [`kv`] shares out the KV cache; [`load`] and [`metrics`] report.
 
 mod backend;
+mod encode;
 mod generate;
 mod grammar;
 mod http;
@@ -35,17 +39,20 @@ mod tokenizer;
 mod turn;
 
 pub use start::{PREFILL_CHUNK_MAX, QUEUE_MAX, SLOTS_MAX, StartError, THREADS_MAX};
+pub use tokenizer::{TOKENIZER, WORD_PIECES};
 
 use backend::ARITHMETIC;
+use encode::Encoder;
 use futures_util::future::BoxFuture;
 use generate::Generator;
-use http::Served;
+use http::{Pooler, Served};
 use load::Load;
 use manifest::Manifest;
 use metrics::Metrics;
+use model::config::Shape;
 use queue::Queue;
 use schedule::Limits;
-use start::Loaded;
+use start::{Loaded, Network};
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
@@ -125,25 +132,46 @@ async fn load_and_serve(
     };
     let mut boot = [0; 8];
     getrandom::fill(&mut boot).map_err(StartError::NoRandomness)?;
-    let Loaded { version, context_length, kv_tokens, model, tokenizer, template } = loaded;
-    let instructions = model.isa().name();
+    let Loaded {
+        version,
+        context_length,
+        kv_tokens,
+        isa,
+        shape,
+        network,
+        chats,
+        head,
+        text_rules,
+        tokenizer,
+        template,
+    } = loaded;
     let load = Arc::new(Load::new(u64::from_le_bytes(boot), config.slots, kv_tokens));
     let metrics = Arc::new(Metrics::new(config.served_name.as_str(), kv_tokens));
     let (queue, commands) = Queue::new(config.slots, config.queue_max, Arc::clone(&load));
     let tokenizer = Arc::new(tokenizer);
-    let generator = Generator::new(
-        model,
-        Arc::clone(&tokenizer),
-        Limits { slots: config.slots, prefill_chunk: config.prefill_chunk },
-        kv_tokens,
-        config.step_time,
-        load,
-        Arc::clone(&metrics),
-    );
-    let (vocabulary, end_tokens) = (generator.vocabulary(), generator.end_tokens());
-    let loop_ended = spawn_step_loop(move || generator.run(commands))?;
+    let Config { slots, prefill_chunk, step_time, .. } = config;
+    let counted = Arc::clone(&metrics);
+    let loop_ended = match network {
+        Network::Decoder(model) => {
+            let (model, limits) = ((*model, head.clone()), Limits { slots, prefill_chunk });
+            let generator =
+                Generator::new(model, Arc::clone(&tokenizer), limits, kv_tokens, step_time, load, counted);
+            spawn_step_loop(move || generator.run(commands))?
+        }
+        Network::Encoder(model) => {
+            let encoder = Encoder { model: *model, slots, prefill_chunk, step_time, load, metrics: counted };
+            spawn_step_loop(move || encoder.run(commands))?
+        }
+    };
+    let (vocabulary, segments, width, end_tokens) = match shape {
+        Shape::Decoder(shape) => (shape.vocabulary, usize::MAX, shape.hidden, shape.end_tokens),
+        Shape::Encoder(shape) => (shape.vocab_size, shape.type_vocab_size, shape.hidden_size, Vec::new()),
+    };
+    let is_uncased = text_rules.do_lower_case;
     let served = Arc::new(Served {
         grammars: grammar::Compiler::new(Arc::clone(&tokenizer), vocabulary, &end_tokens),
+        chats,
+        pooler: head.map(|head| Pooler { head, width, segments, is_uncased, prefill_chunk }),
         name: config.served_name,
         replica: config.replica,
         context_length,
@@ -154,7 +182,7 @@ async fn load_and_serve(
         template,
         metrics,
     });
-    info!(%version, %address, arithmetic = ARITHMETIC, instructions, kv_tokens, "engine ready");
+    info!(%version, %address, arithmetic = ARITHMETIC, instructions = isa.name(), kv_tokens, "engine ready");
     if let Some(ready) = ready {
         // The caller may have stopped waiting.
         let _ = ready.send(address);

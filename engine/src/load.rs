@@ -68,9 +68,15 @@ impl Load {
         self.kv_free_tokens.store(state.kv_free_tokens, Relaxed);
     }
 
+    /// A step without any response has ended. Its duration is not reported, because edges expect a slot to be taken
+    /// for dozens of steps.
+    pub fn rested(&self) {
+        self.progress.store(0, Relaxed);
+    }
+
     /// `took` includes the wait for the minimum duration of a step.
     pub fn stepped(&self, took: Duration, decoded: usize) {
-        self.progress.store(0, Relaxed);
+        self.rested();
         let seconds = took.as_secs_f64().max(1e-6);
         self.step_us.add(seconds * 1e6);
         if decoded > 0 {
@@ -103,7 +109,8 @@ impl Load {
 
     /// A new frame, for `accepted` requests that were admitted and have not ended.
     pub fn frame(&self, state: LoadState, accepted: usize) -> LoadFrame {
-        let running = self.running();
+        // One request can run several inputs.
+        let running = self.running().min(accepted);
         LoadFrame {
             boot: self.boot,
             sequence: self.sequence.fetch_add(1, Relaxed) + 1,

@@ -3,6 +3,8 @@
 //! The version is the SHA-256 of the canonical manifest (sorted keys, no white space). So every change of the weights,
 //! the tokenizer, the template, the context length or the quantization makes a new version.
 
+use crate::model::config::Architecture;
+use crate::model::head;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
@@ -91,6 +93,12 @@ impl Manifest {
         Self { quantize: quantize.or(self.quantize), ..self }
     }
 
+    /// False for embedders, rerankers and classifiers.
+    pub fn chats(&self) -> bool {
+        Architecture::named(&self.architecture)
+            .is_ok_and(|it| it.chats(self.files.contains_key(head::MODULES)))
+    }
+
     /// The bytes that are hashed for the version.
     pub fn canonical(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("strings and numbers always serialise")
@@ -110,7 +118,8 @@ impl Manifest {
     }
 
     fn problem(&self) -> Option<String> {
-        let mut names = self.files.keys().chain([&self.name, &self.architecture, &self.dtype]);
+        let files = self.files.keys().filter(|name| !head::FILES.contains(&name.as_str()));
+        let mut names = files.chain([&self.name, &self.architecture, &self.dtype]);
         let strange = names.find(|text| !is_plain(text));
         if let Some(text) = strange {
             let shown: String = text.chars().take(NAME_SHOWN_MAX).collect();

@@ -137,13 +137,13 @@ impl Metrics {
 
     /// The page, with gauges as they stand now.
     pub fn page(&self, queue: &Queue) -> String {
-        let running = queue.load().running();
+        let running = queue.running();
         let free = queue.load().kv_free_tokens();
         self.running.iter().for_each(|gauge| gauge.set(running as i64));
         let queued = queue.accepted().saturating_sub(running);
         self.queued.iter().for_each(|gauge| gauge.set(queued as i64));
         self.kv_free_tokens.set(free as i64);
-        self.kv_used_share.set(1.0 - free as f64 / self.kv_tokens as f64);
+        self.kv_used_share.set((self.kv_tokens - free) as f64 / self.kv_tokens.max(1) as f64);
         TextEncoder::new().encode_to_string(&self.registry.gather()).expect("our own metrics always encode")
     }
 }

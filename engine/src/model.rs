@@ -4,13 +4,14 @@
 
 pub mod bert;
 pub mod config;
+pub mod head;
 mod rope;
 mod shared;
 pub mod weights;
 
 pub use config::Config;
 
-use crate::backend::cpu::{Cpu, Floats, Isa, KvCache, Location};
+use crate::backend::cpu::{Cpu, Floats, KvCache, Location};
 use crate::kv::blocks_for;
 use crate::manifest::Manifest;
 use config::Architecture;
@@ -92,10 +93,6 @@ impl Model {
         &self.config
     }
 
-    pub fn isa(&self) -> Isa {
-        self.cpu.isa()
-    }
-
     /// The memory that the matrices take.
     pub fn bytes(&self) -> u64 {
         self.packed.bytes()
@@ -109,6 +106,16 @@ impl Model {
     /// Computes all parts in one step. Returns one row of logits for each part that asks for them, in order.
     /// Calls `on_layer` after each layer, so that a long step can be told from one that hangs.
     pub fn forward<L: Floats>(
+        &self,
+        cache: &mut KvCache<L>,
+        parts: &[Part<'_>],
+        on_layer: &dyn Fn(),
+    ) -> Vec<f32> {
+        self.matmul(&self.last_states(cache, parts, on_layer), self.head.as_ref().unwrap_or(&self.embeddings))
+    }
+
+    /// The same, but returns what the logits would be computed from, which is an embedder's vector.
+    pub fn last_states<L: Floats>(
         &self,
         cache: &mut KvCache<L>,
         parts: &[Part<'_>],
@@ -129,9 +136,7 @@ impl Model {
             });
             on_layer();
         }
-        let wanted = self.wanted_rows(parts, &x);
-        let normed = self.cpu.rms_norm(&wanted, &self.norm, self.config.rms_epsilon);
-        self.matmul(&normed, self.head.as_ref().unwrap_or(&self.embeddings))
+        self.cpu.rms_norm(&self.wanted_rows(parts, &x), &self.norm, self.config.rms_epsilon)
     }
 
     fn attention<L: Floats>(

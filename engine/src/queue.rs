@@ -1,6 +1,8 @@
 //! Bounds how many requests are in the engine, and carries sequences and events between HTTP and the step loop.
 
+use crate::kv::Salt;
 use crate::load::Load;
+use crate::model::bert::Token;
 use crate::sequence::Sequence;
 use crate::stop::Piece;
 use openai::FinishReason;
@@ -8,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc::{self, Receiver, Sender};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use types::{LoadFrame, LoadState};
 
 /// The side of the HTTP server.
@@ -43,6 +45,7 @@ pub enum Refused {
 #[derive(Debug)]
 pub enum Command {
     Generate(Box<Request>),
+    Pool(Vec<Input>),
     /// End now, even if requests run.
     Halt,
 }
@@ -54,6 +57,21 @@ pub struct Request {
     pub events: Sender<Event>,
     pub arrived: Instant,
     pub permit: Permit,
+}
+
+/// A text of which the model's head makes a vector or logits.
+#[derive(Debug)]
+pub struct Input {
+    pub tokens: Vec<Token>,
+    pub salt: Salt,
+    /// Dropping its receiver cancels the input.
+    pub reply: oneshot::Sender<Output>,
+}
+
+#[derive(Debug)]
+pub struct Output {
+    pub numbers: Vec<f32>,
+    pub cached_tokens: usize,
 }
 
 /// What the step loop returns. If the channel closes without `End` or `Failed`, the loop has ended.
@@ -70,7 +88,7 @@ impl Queue {
     /// Room for `slots` running and `queue_max` waiting requests.
     pub fn new(slots: usize, queue_max: usize, load: Arc<Load>) -> (Self, Receiver<Command>) {
         let permits_total = slots.saturating_add(queue_max).min(Semaphore::MAX_PERMITS - 1);
-        // Sending never waits: every request in the channel has a permit, and there is one halt.
+        // A permit has one command in the channel, and there is one halt. Only cancelled inputs outlive their permit.
         let (commands, inner) = mpsc::channel(permits_total + 1);
         let permits = Arc::new(Semaphore::new(permits_total));
         (Self { commands, permits, permits_total, draining: AtomicBool::new(false), load }, inner)
@@ -91,12 +109,23 @@ impl Queue {
     }
 
     /// Hands a sequence to the step loop. Dropping the receiver cancels it.
-    pub fn submit(&self, permit: Permit, sequence: Sequence) -> Result<Receiver<Event>, Refused> {
+    pub async fn submit(&self, permit: Permit, sequence: Sequence) -> Result<Receiver<Event>, Refused> {
         // One event per token at most, and one for the cache.
         let (events, receiver) = mpsc::channel(sequence.left() + 1);
         let request = Request { sequence, events, arrived: Instant::now(), permit };
-        self.commands.try_send(Command::Generate(Box::new(request))).map_err(|_| Refused::Stopped)?;
+        self.commands.send(Command::Generate(Box::new(request))).await.map_err(|_| Refused::Stopped)?;
         Ok(receiver)
+    }
+
+    /// Has the step loop compute some of a request's texts.
+    pub async fn pool(&self, _: &Permit, texts: Vec<Vec<Token>>, salt: Salt) -> Result<Vec<Output>, Refused> {
+        let input = |tokens| {
+            let (reply, output) = oneshot::channel();
+            (Input { tokens, salt, reply }, output)
+        };
+        let (inputs, outputs): (_, Vec<_>) = texts.into_iter().map(input).unzip();
+        self.commands.send(Command::Pool(inputs)).await.map_err(|_| Refused::Stopped)?;
+        futures_util::future::try_join_all(outputs).await.map_err(|_| Refused::Stopped)
     }
 
     pub fn drain(&self) {
@@ -104,7 +133,7 @@ impl Queue {
     }
 
     pub fn halt(&self) {
-        // The channel is never full. If it is closed, the loop has ended already.
+        // If the channel is closed, the loop has ended already.
         let _ = self.commands.try_send(Command::Halt);
     }
 
@@ -119,6 +148,11 @@ impl Queue {
     /// Requests that were admitted and have not ended.
     pub fn accepted(&self) -> usize {
         self.permits_total - self.permits.available_permits()
+    }
+
+    /// One request can run several inputs.
+    pub fn running(&self) -> usize {
+        self.load.running().min(self.accepted())
     }
 
     pub fn load_frame(&self) -> LoadFrame {

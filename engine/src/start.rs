@@ -5,10 +5,12 @@ use crate::backend::cpu::{Cpu, Isa, KvCache, KvShape};
 use crate::kv::{BLOCK_TOKENS, blocks_for};
 use crate::manifest::{self, Manifest, Quantization};
 use crate::memory::Memory;
-use crate::model::config::{Architecture, ConfigError, GENERATION};
+use crate::model::bert::Bert;
+use crate::model::config::{Architecture, ConfigError, GENERATION, Shape};
+use crate::model::head::{Activation, Files, Head, MODULES, TextRules};
 use crate::model::{self, Model};
 use crate::template::{ChatTemplate, TemplateError};
-use crate::tokenizer::{Tokenizer, TokenizerError};
+use crate::tokenizer::{TOKENIZER, Tokenizer, TokenizerError, WORD_PIECES};
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -21,11 +23,22 @@ pub struct Loaded {
     pub version: ModelVersion,
     /// Prompt and output tokens together.
     pub context_length: usize,
-    /// The size of the KV cache, in whole blocks.
+    /// The size of the KV cache, in whole blocks. An encoder has none.
     pub kv_tokens: usize,
-    pub model: Model,
+    pub isa: Isa,
+    pub shape: Shape,
+    pub network: Network,
+    pub chats: bool,
+    pub head: Option<Head>,
+    pub text_rules: TextRules,
     pub tokenizer: Tokenizer,
     pub template: ChatTemplate,
+}
+
+#[derive(Debug)]
+pub enum Network {
+    Decoder(Box<Model>),
+    Encoder(Box<Bert>),
 }
 
 /// Why the engine cannot start. The innermost cause says what to do.
@@ -102,34 +115,95 @@ pub fn load_within(config: &Config, memory: impl FnOnce() -> Memory) -> Result<L
     if !is_verified {
         manifest.verify(directory)?;
     }
-    let shape = shape(directory, &manifest)?;
-    let context_length = manifest.context_length;
-    if context_length > shape.positions_max {
-        return Err(StartError::Context { manifest: context_length, model: shape.positions_max });
+    let files = Files { directory, has: &|name| manifest.files.contains_key(name) };
+    let shape = shape(files)?;
+    let (context_length, supported) = (manifest.context_length, shape.context_length(files)?);
+    if context_length > supported {
+        return Err(StartError::Context { manifest: context_length, model: supported });
     }
-    let tokenizer = Tokenizer::read(directory)?;
+    let tokenizer = Tokenizer::read(directory, &manifest)?;
     let template = ChatTemplate::read(directory, &manifest)?;
+    let chats = shape.architecture().chats((files.has)(MODULES));
+    let head = head(files, &shape, chats, &tokenizer)?;
+    let text_rules = if chats { TextRules::default() } else { TextRules::read(files)? };
     let cpu = Cpu::new(config.threads).map_err(|error| StartError::Threads(error.into()))?;
-    if cpu.isa() == Isa::Scalar {
+    let (isa, memory) = (cpu.isa(), memory());
+    if isa == Isa::Scalar {
         warn!(
             "this processor lacks AVX2 and FMA, or Arm's dot products; responses are the same, but far slower"
         );
     }
-    let (memory, kv_shape) = (memory(), shape.kv_shape());
-    let model = Model::load(directory, &manifest, shape, cpu, usable(memory.available))?;
-    let kv_tokens = cache_size(config, context_length, kv_shape, memory.without(model.bytes()))?;
-    // A limit on the address space shows only now.
-    let _: KvCache = KvCache::new(kv_shape, blocks_for(kv_tokens))
-        .map_err(|source| StartError::Cache { kv_tokens, source })?;
-    Ok(Loaded { version: manifest.version(), context_length, kv_tokens, model, tokenizer, template })
+    let (network, kv_tokens) = match (shape.clone(), &head) {
+        (Shape::Encoder(shape), head) => {
+            let head = head.as_ref().expect("every encoder has a head");
+            let model = Bert::load(directory, &manifest, (shape, head), cpu, usable(memory.available))?;
+            (Network::Encoder(Box::new(model)), 0)
+        }
+        (Shape::Decoder(mut shape), head) => {
+            // An embedder is saved without the matrix for logits.
+            shape.tied |= matches!(head, Some(Head::Embedding { .. }));
+            let kv_shape = shape.kv_shape();
+            let model = Model::load(directory, &manifest, shape, cpu, usable(memory.available))?;
+            let kv_tokens = cache_size(config, context_length, kv_shape, memory.without(model.bytes()))?;
+            // A limit on the address space shows only now.
+            let _: KvCache = KvCache::new(kv_shape, blocks_for(kv_tokens))
+                .map_err(|source| StartError::Cache { kv_tokens, source })?;
+            (Network::Decoder(Box::new(model)), kv_tokens)
+        }
+    };
+    let version = manifest.version();
+    Ok(Loaded {
+        version,
+        context_length,
+        kv_tokens,
+        isa,
+        shape,
+        network,
+        chats,
+        head,
+        text_rules,
+        tokenizer,
+        template,
+    })
 }
 
-fn shape(directory: &Path, manifest: &Manifest) -> Result<model::Config, ConfigError> {
-    let shape = model::config::read(directory)?;
-    // Like the chat template, this file is only part of the version if the manifest lists it.
-    match manifest.files.contains_key(GENERATION) {
-        true => shape.with_generation(directory),
-        false => Ok(shape),
+fn shape(files: Files<'_>) -> Result<Shape, ConfigError> {
+    match model::config::read(files.directory)? {
+        // Like the chat template, this file is only part of the version if the manifest lists it.
+        Shape::Decoder(shape) if (files.has)(GENERATION) => {
+            shape.with_generation(files.directory).map(Shape::Decoder)
+        }
+        shape => Ok(shape),
+    }
+}
+
+fn head(
+    files: Files<'_>,
+    shape: &Shape,
+    chats: bool,
+    tokenizer: &Tokenizer,
+) -> Result<Option<Head>, ConfigError> {
+    let token = |word| tokenizer.encode(word, false).ok().and_then(|ids| <[u32; 1]>::try_from(ids).ok());
+    let head = match (shape.architecture(), token("yes"), token("no")) {
+        // The files of Qwen3-Reranker's first revisions are those of a chat model.
+        (Architecture::Qwen3, Some([yes]), Some([no])) if chats => {
+            Some(Head::Verdict { yes, no: Some(no), activation: Activation::Sigmoid })
+        }
+        (architecture, ..) => Head::read(files, architecture)?,
+    };
+    match (&head, shape) {
+        (Some(Head::Verdict { yes, no, .. }), Shape::Decoder(shape))
+            if (*yes).max(no.unwrap_or(0)) as usize >= shape.vocabulary =>
+        {
+            Err(ConfigError::Broken { relation: "the tokens for yes and no < vocab_size" })
+        }
+        (Some(Head::Embedding { .. }), _) if !(files.has)(MODULES) => {
+            warn!(
+                "the model has no modules.json that names its pooling; its vectors are the mean of their tokens"
+            );
+            Ok(head)
+        }
+        _ => Ok(head),
     }
 }
 
@@ -197,14 +271,18 @@ fn with_version(manifest: Manifest, expected: Option<ModelVersion>) -> Result<Ma
 
 /// Called before gigabytes are read.
 fn check_kind(manifest: &Manifest) -> Result<(), StartError> {
-    if Architecture::from_name(&manifest.architecture).is_none() {
-        return Err(StartError::Architecture { found: manifest.architecture.clone() });
-    }
+    let architecture = Architecture::named(&manifest.architecture)
+        .map_err(|_| StartError::Architecture { found: manifest.architecture.clone() })?;
     if !["bfloat16", "float16", "float32"].contains(&manifest.dtype.as_str()) {
         return Err(StartError::Dtype { found: manifest.dtype.clone() });
     }
     // All files that are read must be part of the version.
-    if let Some(name) = NEEDED.into_iter().find(|name| !manifest.files.contains_key(*name)) {
+    let has = |name: &str| manifest.files.contains_key(name);
+    let tokenizer =
+        if architecture == Architecture::Bert && has(WORD_PIECES) { WORD_PIECES } else { TOKENIZER };
+    if let Some(name) =
+        ["config.json", tokenizer, "tokenizer_config.json"].into_iter().find(|name| !has(name))
+    {
         return Err(StartError::Unlisted { name });
     }
     Ok(())
@@ -216,5 +294,3 @@ pub const THREADS_MAX: usize = 1024;
 pub const QUEUE_MAX: usize = 65_536;
 /// Activations are kept for each token of a step.
 pub const PREFILL_CHUNK_MAX: usize = 65_536;
-/// Besides the weights, whose names vary.
-const NEEDED: [&str; 3] = ["config.json", "tokenizer.json", "tokenizer_config.json"];

@@ -2,10 +2,9 @@
 
 mod transformers;
 
-use crate::json::Json;
 use crate::manifest::Manifest;
+use crate::model::config::TEMPLATE;
 use crate::turn::{CALL, THINK_END};
-use indexmap::IndexMap;
 use minijinja::value::Serde;
 use minijinja::{Environment, Error, Value};
 use serde::Deserialize;
@@ -20,7 +19,7 @@ pub struct ChatTemplate {
 }
 
 /// What a template renders: `messages`, `add_generation_prompt`, `tools`, and whatever else it reads.
-pub type Variables = IndexMap<String, Json>;
+pub type Variables = serde_json::Map<String, serde_json::Value>;
 
 /// Why the model's template cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -49,8 +48,8 @@ impl ChatTemplate {
             std::fs::read(directory.join("tokenizer_config.json")).map_err(TemplateError::Unreadable)?;
         let file: File = serde_json::from_slice(&text).map_err(TemplateError::NotAConfig)?;
         // Newer models have a separate file for the template. It is only part of the version if the manifest lists it.
-        let template = if manifest.files.contains_key(OWN_FILE) {
-            Some(std::fs::read_to_string(directory.join(OWN_FILE)).map_err(TemplateError::Unreadable)?)
+        let template = if manifest.files.contains_key(TEMPLATE) {
+            Some(std::fs::read_to_string(directory.join(TEMPLATE)).map_err(TemplateError::Unreadable)?)
         } else {
             file.chat_template.and_then(Templates::default)
         };
@@ -139,25 +138,21 @@ fn special_tokens(settings: &Settings) -> impl Iterator<Item = (&str, &str)> {
 }
 
 const NAME: &str = "chat";
-const OWN_FILE: &str = "chat_template.jinja";
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     fn render(template: &str, messages: &[(&str, &str)]) -> Result<String, RenderError> {
         let settings = r#"{"bos_token": {"content": "<s>"}, "pad_token": "<pad>", "add_bos_token": true,
             "extra_special_tokens": {"image_token": "<image>"}}"#;
         let template = ChatTemplate::new(Some(template.to_owned()), &serde_json::from_str(settings).unwrap());
         let template = template.unwrap();
-        let message = |(role, content): &(&str, &str)| {
-            let fields = [("role", role), ("content", content)];
-            Json::Object(fields.map(|(name, text)| (name.to_owned(), Json::Text((*text).to_owned()))).into())
-        };
-        let variables = Variables::from([
-            ("messages".to_owned(), Json::List(messages.iter().map(message).collect())),
-            ("add_generation_prompt".to_owned(), Json::Other(true.into())),
-        ]);
+        let message = |(role, content): &(&str, &str)| json!({"role": role, "content": content});
+        let messages: Vec<_> = messages.iter().map(message).collect();
+        let variables =
+            serde_json::from_value(json!({"messages": messages, "add_generation_prompt": true})).unwrap();
         template.render(&variables, 1_709_210_096)
     }
 

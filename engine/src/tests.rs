@@ -1,10 +1,10 @@
 //! The whole engine: compared with Hugging Face, with itself, over HTTP, and with damaged models. Needs no network and
 //! no accelerator.
 
-mod bert;
 mod built_in;
 mod client;
 mod golden;
+mod heads;
 mod invariance;
 mod prefix_cache;
 mod resume;

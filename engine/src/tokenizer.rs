@@ -1,9 +1,13 @@
 //! Converts text to token ids and back.
 
+mod word_pieces;
+
+use crate::manifest::Manifest;
+use crate::model::bert::Token;
 use crate::stop::Piece;
 use std::collections::BTreeSet;
 use std::path::Path;
-use tokenizers::DecoderWrapper;
+use tokenizers::{DecoderWrapper, Encoding, PostProcessor, TruncationParams, truncate_encodings};
 
 /// A Hugging Face tokenizer.
 #[derive(Debug)]
@@ -21,8 +25,9 @@ pub struct Tokenizer {
 
 /// Why the tokenizer cannot be loaded.
 #[derive(Debug, thiserror::Error)]
-#[error("tokenizer.json cannot be used ({reason}); copy the model again")]
+#[error("{file} cannot be used ({reason}); copy the model again")]
 pub struct TokenizerError {
+    file: &'static str,
     reason: String,
 }
 
@@ -33,10 +38,20 @@ pub struct TokenizeError {
     reason: String,
 }
 
+impl From<tokenizers::Error> for TokenizeError {
+    fn from(error: tokenizers::Error) -> Self {
+        Self { reason: error.to_string() }
+    }
+}
+
 impl Tokenizer {
-    pub fn read(directory: &Path) -> Result<Self, TokenizerError> {
-        let failed = |error: tokenizers::Error| TokenizerError { reason: error.to_string() };
-        let mut inner = tokenizers::Tokenizer::from_file(directory.join("tokenizer.json")).map_err(failed)?;
+    pub fn read(directory: &Path, manifest: &Manifest) -> Result<Self, TokenizerError> {
+        let (file, read) = match manifest.files.contains_key(TOKENIZER) {
+            true => (TOKENIZER, tokenizers::Tokenizer::from_file(directory.join(TOKENIZER))),
+            false => (WORD_PIECES, word_pieces::read(directory)),
+        };
+        let failed = |error: tokenizers::Error| TokenizerError { file, reason: error.to_string() };
+        let mut inner = read.map_err(failed)?;
         // Requests that are too long must be refused, not truncated.
         inner.with_truncation(None).map_err(failed)?;
         inner.with_padding(None);
@@ -56,13 +71,46 @@ impl Tokenizer {
     ///
     /// With `special`, the tokenizer may add tokens around the text, such as one for the beginning.
     pub fn encode(&self, text: &str, special: bool) -> Result<Vec<u32>, TokenizeError> {
-        let encoding = self.inner.encode_fast(text, special);
-        Ok(encoding.map_err(|error| TokenizeError { reason: error.to_string() })?.get_ids().to_vec())
+        Ok(self.inner.encode_fast(text, special)?.get_ids().to_vec())
+    }
+
+    /// A text without the tokens around it, for [`Tokenizer::frame`].
+    pub fn split(&self, text: &str) -> Result<Encoding, TokenizeError> {
+        Ok(self.inner.encode_fast(text, false)?)
+    }
+
+    /// One text or a pair, with the tokens around them if `special`. With `cut_to`, the end of the longer text is
+    /// dropped until the whole has that many tokens.
+    pub fn frame(
+        &self,
+        (mut first, mut second): (Encoding, Option<Encoding>),
+        special: bool,
+        cut_to: Option<usize>,
+    ) -> Result<Vec<Token>, TokenizeError> {
+        if let Some(most) = cut_to {
+            let frame = self.inner.get_post_processor().filter(|_| special);
+            let max_length =
+                most.saturating_sub(frame.map_or(0, |frame| frame.added_tokens(second.is_some())));
+            let cut = TruncationParams { max_length, ..TruncationParams::default() };
+            (first, second) = truncate_encodings(first, second, &cut)?;
+        }
+        for (segment, text) in (0..).zip([&mut first].into_iter().chain(&mut second)) {
+            // What was dropped would be framed too, each part with each.
+            text.take_overflowing();
+            text.set_type_ids(vec![segment; text.len()]);
+        }
+        let whole = self.inner.post_process(first, second, special)?;
+        Ok(whole
+            .get_ids()
+            .iter()
+            .zip(whole.get_type_ids())
+            .map(|(&id, &segment)| Token { id, segment })
+            .collect())
     }
 
     /// Special tokens are left out.
     pub fn decode(&self, ids: &[u32]) -> Result<String, TokenizeError> {
-        self.inner.decode(ids, true).map_err(|error| TokenizeError { reason: error.to_string() })
+        Ok(self.inner.decode(ids, true)?)
     }
 
     /// The least number of tokens that a text of this length can have. Much faster than encoding it.
@@ -159,6 +207,9 @@ fn byte_of(character: char) -> Option<u8> {
     }
 }
 
+pub const TOKENIZER: &str = "tokenizer.json";
+/// Old BERTs have this instead.
+pub const WORD_PIECES: &str = "vocab.txt";
 /// Enough for any decoder that joins words.
 const CONTEXT: usize = 6;
 /// A character has at most four bytes, so this many tokens without a complete one are not text.

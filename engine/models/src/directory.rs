@@ -4,8 +4,10 @@
 //! `manifest.json` need not be written: it can always be computed again.
 
 use engine::manifest::{self, Manifest, ReadError, VerifyError};
-use engine::model::config::{self, ConfigError, GENERATION};
+use engine::model::config::{self, Architecture, ConfigError};
+use engine::model::head::{self, Files, Head};
 use engine::model::weights::{Weights, WeightsError};
+use engine::{TOKENIZER, WORD_PIECES};
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
@@ -82,7 +84,8 @@ pub fn listed(directory: &Path, manifest: &Manifest) -> io::Result<BTreeMap<Stri
 
 /// Whether a file of this name can be part of a model.
 pub fn may_belong(name: &str) -> bool {
-    manifest::is_plain(name) && [".json", ".jinja", ".safetensors"].iter().any(|kind| name.ends_with(kind))
+    let is_usual = [".json", ".jinja", ".safetensors"].iter().any(|kind| name.ends_with(kind));
+    manifest::is_plain(name) && is_usual || name == WORD_PIECES || head::FILES.contains(&name)
 }
 
 /// False for computed manifests: the files only give the name of the architecture.
@@ -94,8 +97,14 @@ fn described(directory: &Path, digests: &Digests) -> Result<Manifest, DirectoryE
     let names = files(directory)?;
     let path = directory.join(CONFIG);
     let text = std::fs::read(&path).map_err(|source| DirectoryError::Unreadable { path, source })?;
-    let config = config::parse(&text)
-        .map_err(|source| DirectoryError::Config { directory: directory.to_owned(), source })?;
+    let files = Files { directory, has: &|name| names.contains(name) };
+    let read = config::parse(&text).and_then(|shape| {
+        // A version whose engines cannot start is of no use.
+        Head::read(files, shape.architecture())?;
+        Ok((shape.architecture().name(), shape.context_length(files)?))
+    });
+    let (architecture, context_length) =
+        read.map_err(|source| DirectoryError::Config { directory: directory.to_owned(), source })?;
     let weights = Weights::map(directory, names.iter()).and_then(|weights| weights.dtype());
     let dtype =
         weights.map_err(|source| DirectoryError::Weights { directory: directory.to_owned(), source })?;
@@ -107,11 +116,11 @@ fn described(directory: &Path, digests: &Digests) -> Result<Manifest, DirectoryE
         }
     };
     Ok(Manifest {
-        architecture: config.architecture.name().to_owned(),
-        context_length: config.positions_max,
+        architecture: architecture.to_owned(),
+        context_length,
         dtype,
         files: names.into_iter().map(digest).collect::<Result<BTreeMap<_, _>, _>>()?,
-        name: config.architecture.name().to_owned(),
+        name: architecture.to_owned(),
         quantize: None,
     })
 }
@@ -119,11 +128,14 @@ fn described(directory: &Path, digests: &Digests) -> Result<Manifest, DirectoryE
 /// The files that belong to the model, all of which exist.
 pub fn files(directory: &Path) -> Result<BTreeSet<String>, DirectoryError> {
     let has = |name: &str| directory.join(name).exists();
-    if let Some(name) = NEEDED.into_iter().find(|name| !has(name)) {
+    let architecture = architecture(directory);
+    let is_old_bert = architecture == Some(Architecture::Bert) && !has(TOKENIZER) && has(WORD_PIECES);
+    let needed = [CONFIG, if is_old_bert { WORD_PIECES } else { TOKENIZER }, TOKENIZER_CONFIG];
+    if let Some(name) = needed.into_iter().find(|name| !has(name)) {
         return Err(DirectoryError::Missing { directory: directory.to_owned(), name });
     }
-    let mut names: BTreeSet<String> = NEEDED.into_iter().map(str::to_owned).collect();
-    names.extend(OPTIONAL.into_iter().filter(|name| has(name)).map(str::to_owned));
+    let optional = architecture.into_iter().flat_map(Architecture::optional_files).filter(|name| has(name));
+    let mut names: BTreeSet<String> = needed.into_iter().chain(optional).map(str::to_owned).collect();
     if has(WEIGHTS) {
         names.insert(WEIGHTS.to_owned());
         return Ok(names);
@@ -142,6 +154,11 @@ pub fn files(directory: &Path) -> Result<BTreeSet<String>, DirectoryError> {
     }
     names.extend(parts);
     Ok(names)
+}
+
+/// `None` if the directory has no supported one, which those who parse its `config.json` report.
+pub fn architecture(directory: &Path) -> Option<Architecture> {
+    Architecture::from_config(&std::fs::read(directory.join(CONFIG)).ok()?).ok()
 }
 
 /// The files with weights that `model.safetensors.index.json` lists. The index itself does not change what the engine
@@ -165,9 +182,7 @@ pub fn parts(index: &[u8]) -> Result<BTreeSet<String>, String> {
 }
 
 pub const CONFIG: &str = "config.json";
-pub const NEEDED: [&str; 3] = [CONFIG, "tokenizer.json", "tokenizer_config.json"];
-/// Optional, but they change responses.
-pub const OPTIONAL: [&str; 2] = [GENERATION, "chat_template.jinja"];
+pub const TOKENIZER_CONFIG: &str = "tokenizer_config.json";
 pub const WEIGHTS: &str = "model.safetensors";
 pub const INDEX: &str = "model.safetensors.index.json";
 /// The largest published models have about two hundred.
@@ -190,6 +205,7 @@ mod tests {
         tiny::write(&one);
         tiny::write(&other);
         std::fs::write(other.join("README.md"), "more").unwrap();
+        std::fs::write(other.join(head::MODULES), "a Llama has no head").unwrap();
         let found = manifest_in(&one).unwrap();
         assert_eq!(found.version(), manifest_in(&other).unwrap().version());
         assert_eq!((found.context_length, found.dtype.as_str()), (16, "float32"));
@@ -200,7 +216,7 @@ mod tests {
         assert_eq!(manifest_in(&other).unwrap(), found);
         std::fs::write(other.join("tokenizer.json"), "{} ").unwrap();
         assert!(matches!(manifest_in(&other), Err(DirectoryError::Verify(VerifyError::Digest { .. }))));
-        std::fs::write(one.join(GENERATION), r#"{"eos_token_id":3}"#).unwrap();
+        std::fs::write(one.join(config::GENERATION), r#"{"eos_token_id":3}"#).unwrap();
         assert_ne!(manifest_in(&one).unwrap().version(), found.version());
     }
 

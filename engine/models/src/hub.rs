@@ -14,11 +14,13 @@ mod tests;
 pub use error::DownloadError;
 
 use crate::Progress;
-use crate::directory::{self, CONFIG, INDEX, NEEDED, OPTIONAL, WEIGHTS};
+use crate::directory::{self, CONFIG, INDEX, TOKENIZER_CONFIG, WEIGHTS};
 use cache::Cache;
 use download::is_sha256;
 use engine::manifest::Manifest;
-use engine::model::config;
+use engine::model::config::{self, Architecture};
+use engine::model::head::{Files, Head};
+use engine::{TOKENIZER, WORD_PIECES};
 use std::path::{Path, PathBuf};
 use weights::Digests;
 use weights::hub::{FileAt, HubError, HubModel, Repository, Settings, is_commit};
@@ -74,7 +76,9 @@ pub fn agree(directory: &Path, manifest: &Manifest) -> Result<(), DownloadError>
 /// All files are there, and missing optional ones are known not to exist.
 fn is_whole(cache: &Cache, commit: &str) -> bool {
     let is_settled = |name: &&str| cache.has(commit, name) || cache.is_absent(commit, name);
-    directory::files(&cache.snapshot(commit)).is_ok() && OPTIONAL.iter().all(is_settled)
+    let snapshot = cache.snapshot(commit);
+    directory::files(&snapshot).is_ok()
+        && directory::architecture(&snapshot).is_some_and(|it| it.optional_files().iter().all(is_settled))
 }
 
 /// Small files first, so that an unsupported model is rejected before gigabytes are downloaded.
@@ -93,18 +97,24 @@ async fn download(
     cache.prepare(revision, &commit)?;
     repository.model = model.at(&commit);
     let fetch = Fetch { repository, cache, digests: settings.digests(), model, commit };
-    for name in NEEDED {
-        if !fetch.small(name, on_progress).await? {
-            return Err(fetch.missing(name));
-        }
-        if name == CONFIG {
-            config::parse(&fetch.read(CONFIG)?)
-                .map_err(|source| DownloadError::Unsupported { model: model.clone(), source })?;
-        }
+    if !fetch.small(CONFIG, on_progress).await? {
+        return Err(fetch.missing(CONFIG));
     }
-    for name in OPTIONAL {
+    let unsupported = |source| DownloadError::Unsupported { model: model.clone(), source };
+    let architecture = config::parse(&fetch.read(CONFIG)?).map_err(unsupported)?.architecture();
+    let has_tokenizer = fetch.small(TOKENIZER, on_progress).await?
+        || architecture == Architecture::Bert && fetch.small(WORD_PIECES, on_progress).await?;
+    if !has_tokenizer {
+        return Err(fetch.missing(TOKENIZER));
+    }
+    if !fetch.small(TOKENIZER_CONFIG, on_progress).await? {
+        return Err(fetch.missing(TOKENIZER_CONFIG));
+    }
+    for name in architecture.optional_files() {
         fetch.small(name, on_progress).await?;
     }
+    let (directory, has) = (&cache.snapshot(&fetch.commit), &|name: &str| cache.has(&fetch.commit, name));
+    Head::read(Files { directory, has }, architecture).map_err(unsupported)?;
     let weights = fetch.weights(on_progress).await?;
     cache.expect_room(&weights)?;
     fetch.all(&weights, on_progress).await?;

@@ -3,10 +3,11 @@
 use super::refusal::Refusal;
 use super::served::Served;
 use crate::grammar::Grammar;
-use crate::json::{Json, JsonReader};
+use crate::json::JsonReader;
 use crate::template::{ChatTemplate, Variables};
 use crate::turn::{Markup, THINK, THINK_END, Thoughts};
 use openai::{BadRequest, ChatRequest, Message};
+use serde_json::Value;
 
 #[derive(Debug)]
 pub struct Chat {
@@ -61,13 +62,13 @@ fn variables(request: &ChatRequest, opens_turn: bool) -> Result<Variables, BadRe
     // As in vLLM. This is how clients of the other APIs switch thoughts on and off.
     if let Some(effort) = &request.reasoning_effort {
         let effort = json.read(&effort.0, "reasoning_effort")?;
-        let is_on = effort != Json::Text("none".to_owned());
-        variables.insert("enable_thinking".to_owned(), Json::Other(is_on.into()));
+        let is_on = effort != "none";
+        variables.insert("enable_thinking".to_owned(), is_on.into());
         variables.insert("reasoning_effort".to_owned(), effort);
     }
     if let Some(own) = &request.chat_template_kwargs {
         let param = "chat_template_kwargs";
-        let Json::Object(own) = json.read(&own.0, param)? else {
+        let Value::Object(own) = json.read(&own.0, param)? else {
             return Err(BadRequest::OutOfRange { param, expected: "an object" });
         };
         variables.extend(own);
@@ -76,17 +77,18 @@ fn variables(request: &ChatRequest, opens_turn: bool) -> Result<Variables, BadRe
     let tools = request.tools.as_ref().map(|tools| json.read(&tools.json.0, "tools")).transpose()?;
     let messages = request.messages.iter().map(|one| message(one, &mut json)).collect::<Result<_, _>>()?;
     let fixed = [
-        ("messages", Json::List(messages)),
-        ("tools", tools.unwrap_or(Json::Other(().into()))),
-        ("add_generation_prompt", Json::Other(opens_turn.into())),
+        ("messages", Value::Array(messages)),
+        ("tools", tools.unwrap_or_default()),
+        ("add_generation_prompt", opens_turn.into()),
     ];
     variables.extend(fixed.map(|(name, value)| (name.to_owned(), value)));
     Ok(variables)
 }
 
-fn message(message: &Message, json: &mut JsonReader) -> Result<Json, BadRequest> {
+fn message(message: &Message, json: &mut JsonReader) -> Result<Value, BadRequest> {
     let texts = [("role", &message.role), ("content", &message.content)];
-    let mut fields = Variables::from(texts.map(|(name, text)| (name.to_owned(), Json::Text(text.clone()))));
+    let mut fields =
+        Variables::from_iter(texts.map(|(name, text)| (name.to_owned(), Value::String(text.clone()))));
     for (name, value) in [
         ("name", message.name.as_ref()),
         ("reasoning_content", message.reasoning_content.as_ref().or(message.reasoning.as_ref())),
@@ -97,18 +99,16 @@ fn message(message: &Message, json: &mut JsonReader) -> Result<Json, BadRequest>
             fields.insert(name.to_owned(), json.read(&value.0, "messages")?);
         }
     }
-    if let Some(Json::List(calls)) = fields.get_mut("tool_calls") {
+    if let Some(Value::Array(calls)) = fields.get_mut("tool_calls") {
         calls.iter_mut().for_each(parse_arguments);
     }
-    Ok(Json::Object(fields))
+    Ok(Value::Object(fields))
 }
 
 /// Templates expect an object, and the API has a text. That of a call that was cut off stays a text.
-fn parse_arguments(call: &mut Json) {
-    if let Json::Object(call) = call
-        && let Some(Json::Object(function)) = call.get_mut("function")
-        && let Some(arguments) = function.get_mut("arguments")
-        && let Json::Text(text) = arguments
+fn parse_arguments(call: &mut Value) {
+    if let Some(arguments) = call.pointer_mut("/function/arguments")
+        && let Value::String(text) = arguments
         && let Ok(parsed) = serde_json::from_str(text)
     {
         *arguments = parsed;

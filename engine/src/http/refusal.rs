@@ -22,6 +22,15 @@ pub enum Refusal {
     Grammar(#[from] Unenforceable),
     #[error("prompt: {0}")]
     Prompt(#[from] TokenizeError),
+    #[error("this model generates no text; send its requests to {path}")]
+    NoText { path: &'static str },
+    #[error(
+        "This model's maximum context length is {context_length} tokens, but {param}[{index}] has {found}. Split it, \
+         or set truncate_prompt_tokens to -1"
+    )]
+    LongInput { param: &'static str, index: usize, found: String, context_length: usize },
+    #[error("{param}[{index}] {problem}")]
+    Input { param: &'static str, index: usize, problem: &'static str },
     #[error("the body is larger than 32 MiB")]
     LargeBody,
     #[error("the body did not arrive in time")]
@@ -87,6 +96,9 @@ impl Refusal {
             Self::Messages(_) => (400, error(CLIENT, "invalid_value").about("messages")),
             Self::Grammar(grammar) => (400, error(CLIENT, "invalid_value").about(grammar.param)),
             Self::Prompt(_) => (400, error(CLIENT, "invalid_value").about("prompt")),
+            Self::NoText { .. } => (400, error(CLIENT, "unsupported_parameter").about("model")),
+            Self::LongInput { param, .. } => (400, error(CLIENT, "context_length_exceeded").about(*param)),
+            Self::Input { param, .. } => (400, error(CLIENT, "invalid_value").about(*param)),
             Self::LargeBody => (413, error(CLIENT, "request_too_large")),
             Self::SlowBody => (408, error(CLIENT, "request_timeout")),
             Self::BrokenBody => (400, error(CLIENT, "incomplete_body")),

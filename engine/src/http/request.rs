@@ -57,7 +57,7 @@ pub struct Style {
     pub cached_tokens: Option<u64>,
 }
 
-pub fn head(headers: &HeaderMap, target: Target) -> Result<Head, Refusal> {
+pub fn head(headers: &HeaderMap, is_resume: bool) -> Result<Head, Refusal> {
     let text = |name: &'static str| match headers.get(name).map(|value| value.to_str()) {
         None => Ok(None),
         Some(Ok(text)) => Ok(Some(text)),
@@ -68,7 +68,7 @@ pub fn head(headers: &HeaderMap, target: Target) -> Result<Head, Refusal> {
     }
     let annotated = match text(header::STREAM)? {
         // A stream without positions in its events could not be resumed again.
-        None if target == Target::Resume => return Err(Refusal::Protocol { header: header::STREAM }),
+        None if is_resume => return Err(Refusal::Protocol { header: header::STREAM }),
         None => false,
         Some(header::STREAM_ANNOTATED) => true,
         Some(_) => return Err(Refusal::Protocol { header: header::STREAM }),

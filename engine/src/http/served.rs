@@ -2,6 +2,7 @@
 
 use crate::grammar::Compiler;
 use crate::metrics::Metrics;
+use crate::model::head::Head;
 use crate::queue::Queue;
 use crate::template::ChatTemplate;
 use crate::tokenizer::Tokenizer;
@@ -13,6 +14,9 @@ pub struct Served {
     pub name: ModelName,
     pub replica: Option<ReplicaId>,
     pub context_length: usize,
+    /// False for embedders, rerankers and classifiers.
+    pub chats: bool,
+    pub pooler: Option<Pooler>,
     pub vocabulary: usize,
     pub end_tokens: Vec<u32>,
     pub queue: Queue,
@@ -20,4 +24,17 @@ pub struct Served {
     pub template: ChatTemplate,
     pub grammars: Compiler,
     pub metrics: Arc<Metrics>,
+}
+
+/// What requests for embeddings and scores need besides.
+#[derive(Debug)]
+pub struct Pooler {
+    pub head: Head,
+    /// The length of a vector.
+    pub width: usize,
+    /// How many texts one input can have.
+    pub segments: usize,
+    /// Texts are converted to lower case first.
+    pub is_uncased: bool,
+    pub prefill_chunk: usize,
 }

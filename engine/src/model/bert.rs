@@ -1,16 +1,17 @@
-//! BERT: computes a state for each token of a text, and a classifier's scores.
+//! BERT: computes a vector for a text, or a classifier's logits.
 //!
 //! Every token sees its whole text, so texts are computed in one piece. They share only the reading of weights; see the
 //! rule in `crate::backend`.
 
 use super::config::{ConfigError, SIZE_MAX, supported};
+use super::head::{Head, Pooling};
 use super::weights::{Packed, Place, Weights, WeightsError};
 use crate::backend::cpu::{Cpu, KvCache, KvShape, Location};
 use crate::backend::panel::F32Line;
 use crate::kv::blocks_for;
 use crate::manifest::Manifest;
 use serde::Deserialize;
-use std::collections::BTreeMap;
+use std::io;
 use std::path::Path;
 
 /// `config.json`. Keys that do not change the arithmetic are ignored.
@@ -21,16 +22,14 @@ pub struct Config {
     position_embedding_type: Option<String>,
     #[serde(default)]
     is_decoder: bool,
-    vocab_size: usize,
-    type_vocab_size: usize,
-    hidden_size: usize,
+    pub vocab_size: usize,
+    pub type_vocab_size: usize,
+    pub hidden_size: usize,
     intermediate_size: usize,
     num_hidden_layers: usize,
     num_attention_heads: usize,
-    max_position_embeddings: usize,
+    pub max_position_embeddings: usize,
     layer_norm_eps: f32,
-    /// transformers leaves out its default of two labels.
-    id2label: Option<BTreeMap<String, String>>,
 }
 
 /// A loaded model.
@@ -43,8 +42,9 @@ pub struct Bert {
     embeddings: [Place; 3],
     norm: Norm,
     layers: Vec<Layer>,
+    pooling: Pooling,
     /// The pooler and the classifier, if the model has one.
-    head: Option<[Dense; 2]>,
+    classifier: Option<[Dense; 2]>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -52,17 +52,6 @@ pub struct Token {
     pub id: u32,
     /// 1 in the second text of a pair, and otherwise 0.
     pub segment: u32,
-}
-
-/// Why texts cannot be computed.
-#[derive(Debug, thiserror::Error)]
-pub enum EncodeError {
-    #[error("input {index} has {tokens} tokens, but this model takes 1 to {max}")]
-    Length { index: usize, tokens: usize, max: usize },
-    #[error("input {index} has a token or a segment that this model does not know")]
-    Token { index: usize },
-    #[error("cannot allocate memory for keys and values")]
-    Memory(#[source] std::io::Error),
 }
 
 #[derive(Debug)]
@@ -96,7 +85,7 @@ impl Config {
         supported("is_decoder", &it.is_decoder.to_string(), "false")?;
         let positions = it.position_embedding_type.as_deref().unwrap_or("absolute");
         supported("position_embedding_type", positions, "absolute")?;
-        let tables = [it.vocab_size, it.type_vocab_size, it.max_position_embeddings, it.labels()];
+        let tables = [it.vocab_size, it.type_vocab_size, it.max_position_embeddings];
         let layers = [it.hidden_size, it.intermediate_size, it.num_hidden_layers, it.num_attention_heads];
         let relation = if !tables.iter().chain(&layers).all(|size| (1..=SIZE_MAX).contains(size)) {
             "1 <= every size <= 2^24"
@@ -109,10 +98,6 @@ impl Config {
         };
         Err(ConfigError::Broken { relation })
     }
-
-    fn labels(&self) -> usize {
-        self.id2label.as_ref().map_or(2, BTreeMap::len)
-    }
 }
 
 impl Bert {
@@ -120,43 +105,43 @@ impl Bert {
     pub fn load(
         directory: &Path,
         manifest: &Manifest,
-        config: Config,
+        (config, head): (Config, &Head),
         cpu: Cpu,
         available: u64,
     ) -> Result<Self, WeightsError> {
         let mut weights = Weights::map(directory, manifest.files.keys())?.quantized(manifest.quantize);
-        // Only models that were saved with a head have the prefix.
-        let root = if weights.has("bert.embeddings.word_embeddings.weight") { "bert." } else { "" };
         let hidden = config.hidden_size;
         let mut table =
-            |name, rows| weights.matrix(&format!("{root}embeddings.{name}_embeddings.weight"), rows, hidden);
+            |name, rows| weights.matrix(&format!("embeddings.{name}_embeddings.weight"), rows, hidden);
         let embeddings = [
             table("word", config.vocab_size)?,
             table("token_type", config.type_vocab_size)?,
             table("position", config.max_position_embeddings)?,
         ];
-        let norm = Norm::load(&mut weights, &format!("{root}embeddings"), hidden)?;
+        let norm = Norm::load(&mut weights, "embeddings", hidden)?;
         let layers = (0..config.num_hidden_layers)
-            .map(|number| Layer::load(&mut weights, &format!("{root}encoder.layer.{number}"), &config))
+            .map(|number| Layer::load(&mut weights, &format!("encoder.layer.{number}"), &config))
             .collect::<Result<_, _>>()?;
-        let head = match weights.has("classifier.weight") {
-            true => Some([
-                Dense::load(&mut weights, &format!("{root}pooler.dense"), hidden, hidden)?,
-                Dense::load(&mut weights, "classifier", config.labels(), hidden)?,
-            ]),
-            false => None,
+        let (pooling, classifier) = match head {
+            Head::Embedding { pooling, .. } => (*pooling, None),
+            Head::Labels { names, .. } => {
+                let pooler = Dense::load(&mut weights, "pooler.dense", hidden, hidden)?;
+                (
+                    Pooling::First,
+                    Some([pooler, Dense::load(&mut weights, "classifier", names.len(), hidden)?]),
+                )
+            }
+            Head::Verdict { .. } => unreachable!("only decoders have such a head"),
         };
         let packed = weights.pack(manifest.version(), available)?;
-        Ok(Self { config, cpu, packed, embeddings, norm, layers, head })
+        Ok(Self { config, cpu, packed, embeddings, norm, layers, pooling, classifier })
     }
 
-    /// The last state of each token, text by text. Calls `on_layer` after each layer.
-    pub fn encode(&self, texts: &[&[Token]], on_layer: &dyn Fn()) -> Result<Vec<Vec<f32>>, EncodeError> {
+    /// The vector or the logits of each text, which must have 1 to `max_position_embeddings` of the model's tokens.
+    /// Calls `on_layer` after each layer. Fails only without memory.
+    pub fn encode(&self, texts: &[&[Token]], on_layer: &dyn Fn()) -> io::Result<Vec<Vec<f32>>> {
         let Config { hidden_size: hidden, num_attention_heads: heads, .. } = self.config;
-        if texts.is_empty() {
-            return Ok(Vec::new());
-        }
-        let mut x = self.embed(texts)?;
+        let mut x = self.embed(texts);
         let blocks: Vec<u32> = (0..texts.iter().map(|text| blocks_for(text.len()) as u32).sum()).collect();
         let (mut own, mut last, mut free) = (Vec::new(), Vec::new(), blocks.as_slice());
         for text in texts {
@@ -167,7 +152,7 @@ impl Bert {
         }
         // Nothing outlives its layer, so keys and values need neither more layers nor fewer bits.
         let shape = KvShape { layers: 1, heads, head_dim: hidden / heads };
-        let mut cache = KvCache::<F32Line>::new(shape, blocks.len()).map_err(EncodeError::Memory)?;
+        let mut cache = KvCache::<F32Line>::new(shape, blocks.len())?;
         for layer in &self.layers {
             self.cpu.enter(|| {
                 let [queries, keys, values] = layer.projections.each_ref().map(|dense| self.apply(dense, &x));
@@ -181,30 +166,25 @@ impl Bert {
             });
             on_layer();
         }
-        let mut states = x.into_iter();
-        Ok(texts.iter().map(|text| states.by_ref().take(text.len() * hidden).collect()).collect())
+        let mut rest = x.as_slice();
+        let finish = |text: &&[Token]| {
+            let states = rest.split_off(..text.len() * hidden).expect("each token has a state");
+            let pooled = self.pooling.apply(states, hidden);
+            let Some([pooler, classifier]) = &self.classifier else { return pooled };
+            self.apply(
+                classifier,
+                &self.apply(pooler, &pooled).into_iter().map(libm::tanhf).collect::<Vec<_>>(),
+            )
+        };
+        Ok(texts.iter().map(finish).collect())
     }
 
-    /// The logit of each label for the states of one text, if the model is a classifier or a reranker.
-    pub fn classify(&self, states: &[f32]) -> Option<Vec<f32>> {
-        let [pooler, classifier] = self.head.as_ref()?;
-        let first = self.apply(pooler, states.get(..self.config.hidden_size)?);
-        Some(self.apply(classifier, &first.into_iter().map(libm::tanhf).collect::<Vec<_>>()))
-    }
-
-    fn embed(&self, texts: &[&[Token]]) -> Result<Vec<f32>, EncodeError> {
-        let Config { vocab_size, type_vocab_size, max_position_embeddings: max, hidden_size, .. } =
-            self.config;
+    fn embed(&self, texts: &[&[Token]]) -> Vec<f32> {
+        let hidden_size = self.config.hidden_size;
         let mut terms: [Vec<f32>; 3] = Default::default();
-        for (index, text) in texts.iter().enumerate() {
-            if !(1..=max).contains(&text.len()) {
-                return Err(EncodeError::Length { index, tokens: text.len(), max });
-            }
+        for text in texts {
             for (position, token) in text.iter().enumerate() {
                 let rows = [token.id as usize, token.segment as usize, position];
-                if rows[0] >= vocab_size || rows[1] >= type_vocab_size {
-                    return Err(EncodeError::Token { index });
-                }
                 for ((term, table), row) in terms.iter_mut().zip(&self.embeddings).zip(rows) {
                     let begin = term.len();
                     term.resize(begin + hidden_size, 0.0);
@@ -215,7 +195,7 @@ impl Bert {
         let [mut x, segments, positions] = terms;
         self.cpu.add(&mut x, &segments);
         self.add_and_norm(&mut x, &positions, &self.norm);
-        Ok(x)
+        x
     }
 
     fn apply(&self, Dense { matrix, bias }: &Dense, x: &[f32]) -> Vec<f32> {

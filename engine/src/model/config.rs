@@ -4,6 +4,7 @@
 //! it should.
 
 use super::rope::Llama3Scaling;
+use super::{bert, head};
 use crate::backend::cpu::KvShape;
 use serde::Deserialize;
 use std::path::Path;
@@ -16,9 +17,17 @@ pub enum Architecture {
     Qwen2,
     /// A Llama with a norm on each head of queries and keys.
     Qwen3,
+    Bert,
 }
 
-/// A supported configuration, with all relations checked.
+/// The configuration of any model.
+#[derive(Debug, Clone)]
+pub enum Shape {
+    Decoder(Config),
+    Encoder(bert::Config),
+}
+
+/// The supported configuration of a decoder, with all relations checked.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Config {
     pub architecture: Architecture,
@@ -50,30 +59,74 @@ pub enum ConfigError {
     Unsupported { field: &'static str, found: String, supported: &'static str },
     #[error("config.json is invalid, because this must hold: {relation}; copy the model again")]
     Broken { relation: &'static str },
-    #[error("{GENERATION} cannot be used; copy the model again")]
-    Generation(#[source] std::io::Error),
+    #[error("{name} cannot be used; copy the model again")]
+    File { name: &'static str, source: std::io::Error },
 }
 
-pub fn read(directory: &Path) -> Result<Config, ConfigError> {
+pub fn read(directory: &Path) -> Result<Shape, ConfigError> {
     let text = std::fs::read(directory.join("config.json")).map_err(ConfigError::Unreadable)?;
     parse(&text)
 }
 
 /// Can be called before the weights are there.
-pub fn parse(text: &[u8]) -> Result<Config, ConfigError> {
+pub fn parse(text: &[u8]) -> Result<Shape, ConfigError> {
     // Checked first, because other architectures have other fields.
-    let Kind { model_type } = serde_json::from_slice(text).map_err(ConfigError::NotAConfig)?;
-    let architecture = Architecture::from_name(&model_type);
-    let architecture =
-        architecture.ok_or_else(|| unsupported("model_type", &model_type, Architecture::NAMES))?;
-    Config::new(architecture, serde_json::from_slice(text).map_err(ConfigError::NotAConfig)?)
+    match Architecture::from_config(text)? {
+        Architecture::Bert => bert::Config::parse(text).map(Shape::Encoder),
+        decoder => {
+            let file = serde_json::from_slice(text).map_err(ConfigError::NotAConfig)?;
+            Config::new(decoder, file).map(Shape::Decoder)
+        }
+    }
+}
+
+impl Shape {
+    pub fn architecture(&self) -> Architecture {
+        match self {
+            Self::Decoder(config) => config.architecture,
+            Self::Encoder(_) => Architecture::Bert,
+        }
+    }
+
+    /// The most tokens of one input, or of a prompt and its response.
+    pub fn context_length(&self, files: head::Files<'_>) -> Result<usize, ConfigError> {
+        match self {
+            Self::Decoder(config) => Ok(config.positions_max),
+            Self::Encoder(config) => {
+                let trained = head::TextRules::read(files)?.max_seq_length;
+                Ok(config.max_position_embeddings.min(trained.unwrap_or(usize::MAX)))
+            }
+        }
+    }
 }
 
 impl Architecture {
-    pub const NAMES: &str = "llama, qwen2 and qwen3";
+    pub const NAMES: &str = "llama, qwen2, qwen3 and bert";
 
-    pub fn from_name(name: &str) -> Option<Self> {
-        [Self::Llama, Self::Qwen2, Self::Qwen3].into_iter().find(|it| it.name() == name)
+    pub fn from_config(text: &[u8]) -> Result<Self, ConfigError> {
+        let Kind { model_type } = serde_json::from_slice(text).map_err(ConfigError::NotAConfig)?;
+        Self::named(&model_type)
+    }
+
+    pub fn named(name: &str) -> Result<Self, ConfigError> {
+        let found =
+            [Self::Llama, Self::Qwen2, Self::Qwen3, Self::Bert].into_iter().find(|it| it.name() == name);
+        found.ok_or_else(|| unsupported("model_type", name, Self::NAMES))
+    }
+
+    /// Whether a model of it generates text.
+    pub fn chats(self, has_modules: bool) -> bool {
+        matches!((self, has_modules), (Self::Llama | Self::Qwen2, _) | (Self::Qwen3, false))
+    }
+
+    /// Files that change responses, if the model has them.
+    pub fn optional_files(self) -> Vec<&'static str> {
+        match self {
+            // More files would give released models other versions.
+            Self::Llama | Self::Qwen2 => vec![GENERATION, TEMPLATE],
+            Self::Qwen3 => [&[GENERATION, TEMPLATE][..], &head::FILES].concat(),
+            Self::Bert => head::FILES.to_vec(),
+        }
     }
 
     pub fn name(self) -> &'static str {
@@ -81,6 +134,7 @@ impl Architecture {
             Self::Llama => "llama",
             Self::Qwen2 => "qwen2",
             Self::Qwen3 => "qwen3",
+            Self::Bert => "bert",
         }
     }
 }
@@ -184,8 +238,8 @@ impl Config {
         let rope_theta = file.rope_parameters.and_then(|rope| rope.rope_theta).or(file.rope_theta);
         let heads = file.num_attention_heads;
         let head_dim = match architecture {
-            Architecture::Llama | Architecture::Qwen2 => file.hidden_size / heads.max(1),
             Architecture::Qwen3 => QWEN3_HEAD_DIM_DEFAULT,
+            _ => file.hidden_size / heads.max(1),
         };
         let config = Self {
             architecture,
@@ -209,9 +263,7 @@ impl Config {
 
     /// Adds the end tokens of `generation_config.json`. Many chat models list the end of a turn only there.
     pub fn with_generation(mut self, directory: &Path) -> Result<Self, ConfigError> {
-        let text = std::fs::read(directory.join(GENERATION)).map_err(ConfigError::Generation)?;
-        let file: Generation =
-            serde_json::from_slice(&text).map_err(|error| ConfigError::Generation(error.into()))?;
+        let file: Generation = head::Files { directory, has: &|_| true }.read(GENERATION)?;
         let more = OneOrMore::ids(file.eos_token_id);
         self.end_tokens.extend(more);
         self.end_tokens.sort_unstable();
@@ -262,11 +314,12 @@ pub(super) fn supported(
     if found == supported { Ok(()) } else { Err(unsupported(field, found, supported)) }
 }
 
-fn unsupported(field: &'static str, found: &str, supported: &'static str) -> ConfigError {
+pub(super) fn unsupported(field: &'static str, found: &str, supported: &'static str) -> ConfigError {
     ConfigError::Unsupported { field, found: found.chars().take(FOUND_SHOWN_MAX).collect(), supported }
 }
 
 pub const GENERATION: &str = "generation_config.json";
+pub const TEMPLATE: &str = "chat_template.jinja";
 /// The defaults of transformers.
 const ROPE_THETA_DEFAULT: f64 = 10_000.0;
 const QWEN3_HEAD_DIM_DEFAULT: usize = 128;
@@ -284,7 +337,7 @@ mod tests {
             r#"{{"model_type":"llama","vocab_size":10,"hidden_size":8,"intermediate_size":8,"num_hidden_layers":1,
             "num_attention_heads":2,"max_position_embeddings":16,"rms_norm_eps":1e-5{fields}}}"#
         );
-        parse(text.as_bytes())
+        Config::new(Architecture::Llama, serde_json::from_str(&text).unwrap())
     }
 
     #[test]
@@ -310,7 +363,7 @@ mod tests {
         };
         assert_eq!(ends(r#"{"eos_token_id":[7,3]}"#).unwrap(), [3, 7]);
         assert_eq!(ends("{}").unwrap(), [3]);
-        assert!(matches!(ends("[").unwrap_err(), ConfigError::Generation(_)));
+        assert!(matches!(ends("[").unwrap_err(), ConfigError::File { .. }));
         assert!(matches!(ends(r#"{"eos_token_id":10}"#).unwrap_err(), ConfigError::Broken { .. }));
     }
 

@@ -97,7 +97,10 @@ impl Weights {
             for (name, view) in read.tensors() {
                 let begin = view.data().as_ptr().addr() - mapped.as_ptr().addr();
                 let (path, file, shape) = (path.clone(), Arc::clone(&file), view.shape().to_vec());
-                tensors.insert(name.clone(), Tensor { name, path, file, begin, shape, dtype: view.dtype() });
+                tensors.insert(
+                    usual_name(&name),
+                    Tensor { name, path, file, begin, shape, dtype: view.dtype() },
+                );
             }
         }
         Ok(Self { tensors, quantization: None, planned: Vec::new(), bytes: 0 })
@@ -110,7 +113,8 @@ impl Weights {
 
     /// The type of the embeddings, as `config.json` names it. Other matrices have the same.
     pub fn dtype(&self) -> Result<String, WeightsError> {
-        let embeddings = self.tensors.get(EMBEDDINGS);
+        let embeddings = self.tensors.get(&usual_name(EMBEDDINGS));
+        let embeddings = embeddings.or_else(|| self.tensors.get("embeddings.word_embeddings.weight"));
         let found = embeddings.ok_or_else(|| WeightsError::Missing { name: EMBEDDINGS.to_owned() })?.dtype;
         Ok(match found {
             Dtype::BF16 => "bfloat16".to_owned(),
@@ -118,10 +122,6 @@ impl Weights {
             Dtype::F32 => "float32".to_owned(),
             other => format!("{other:?}").to_ascii_lowercase(),
         })
-    }
-
-    pub fn has(&self, name: &str) -> bool {
-        self.tensors.contains_key(name)
     }
 
     /// Plans a matrix with `features` rows.
@@ -172,8 +172,10 @@ impl Weights {
     }
 
     fn take(&mut self, name: &str, shape: &[usize]) -> Result<Tensor, WeightsError> {
-        let tensor =
-            self.tensors.remove(name).ok_or_else(|| WeightsError::Missing { name: name.to_owned() })?;
+        let tensor = self
+            .tensors
+            .remove(&usual_name(name))
+            .ok_or_else(|| WeightsError::Missing { name: name.to_owned() })?;
         if tensor.shape != shape {
             let (name, expected, found) = (name.to_owned(), shape.to_vec(), tensor.shape);
             return Err(WeightsError::Shape { name, expected, found });
@@ -221,6 +223,12 @@ impl Tensor {
             false => Err(WeightsError::NotFinite { name: self.name.clone() }),
         }
     }
+}
+
+/// Only models that were saved with a head have a prefix, and the first BERTs had other words for their norms.
+fn usual_name(name: &str) -> String {
+    let name = name.strip_prefix("model.").or_else(|| name.strip_prefix("bert.")).unwrap_or(name);
+    name.replace("LayerNorm.gamma", "LayerNorm.weight").replace("LayerNorm.beta", "LayerNorm.bias")
 }
 
 pub const EMBEDDINGS: &str = "model.embed_tokens.weight";

@@ -3,7 +3,9 @@
 use crate::Config;
 use crate::backend::cpu::{Cpu, Floats, Isa, KvCache};
 use crate::backend::panel::F16Line;
-use crate::model::{Model, Part};
+use crate::model::config::Shape;
+use crate::model::{self, Model, Part};
+use crate::tokenizer::Tokenizer;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -38,9 +40,18 @@ pub fn config(model_dir: PathBuf) -> Config {
     }
 }
 
+pub fn shape(directory: &Path) -> model::Config {
+    let Shape::Decoder(shape) = model::config::read(directory).unwrap() else { panic!("not a decoder") };
+    shape
+}
+
+pub fn tokenizer(directory: &Path) -> Tokenizer {
+    Tokenizer::read(directory, &crate::manifest::read(directory).unwrap()).unwrap()
+}
+
 pub fn load(directory: &Path, threads: usize, isa: Isa) -> Model {
     let manifest = crate::manifest::read(directory).unwrap();
-    let config = crate::model::config::read(directory).unwrap();
+    let config = shape(directory);
     let cpu = Cpu::with_isa(NonZeroUsize::new(threads).unwrap(), isa).unwrap();
     Model::load(directory, &manifest, config, cpu, u64::MAX).unwrap()
 }

@@ -41,7 +41,8 @@ impl Engine {
         let shutdown = CancellationToken::new();
         let (ready, address) = oneshot::channel();
         let running = tokio::spawn(crate::run(config, shutdown.clone(), Some(ready)));
-        Self { address: address.await.unwrap(), shutdown, running }
+        let Ok(address) = address.await else { panic!("{:?}", running.await) };
+        Self { address, shutdown, running }
     }
 
     pub fn begin_shutdown(&self) {

@@ -6,7 +6,7 @@ use crate::manifest::{Manifest, Quantization};
 use crate::model::{Model, Part};
 use crate::template::ChatTemplate;
 use crate::tests::built_in;
-use crate::tokenizer::{Detokenizer, Tokenizer};
+use crate::tokenizer::Detokenizer;
 use serde_json::Value;
 use std::num::NonZeroUsize;
 
@@ -80,7 +80,7 @@ fn logits_of_each_architecture_are_hugging_faces() {
         let (tokens, wanted) = (ids(&golden["ids"]), &golden["logits"]);
         let wanted: Vec<Vec<f32>> = serde_json::from_value(wanted.clone()).unwrap();
         let load = |quantize| {
-            let config = crate::model::config::read(&directory).unwrap();
+            let config = built_in::shape(&directory);
             let files = [("model.safetensors".to_owned(), String::new())].into();
             let manifest =
                 Manifest { files, quantize, ..crate::manifest::read(&built_in::directory()).unwrap() };
@@ -126,7 +126,7 @@ fn greedy_tokens_are_hugging_faces() {
 #[test]
 fn texts_become_the_same_tokens_and_back() {
     let golden = built_in::json("golden.json");
-    let tokenizer = Tokenizer::read(&built_in::directory()).unwrap();
+    let tokenizer = built_in::tokenizer(&built_in::directory());
     for case in golden["tokenizer"].as_array().unwrap() {
         let text = case["text"].as_str().unwrap();
         let found = tokenizer.encode(text, case["add_special_tokens"].as_bool().unwrap()).unwrap();
@@ -152,7 +152,7 @@ fn texts_become_the_same_tokens_and_back() {
 #[test]
 fn messages_become_the_same_prompt() {
     let golden = built_in::json("golden.json");
-    let tokenizer = Tokenizer::read(&built_in::directory()).unwrap();
+    let tokenizer = built_in::tokenizer(&built_in::directory());
     let manifest = crate::manifest::read(&built_in::directory()).unwrap();
     let template = ChatTemplate::read(&built_in::directory(), &manifest).unwrap();
     let render = |case: &Value, generation: bool| {

@@ -230,7 +230,7 @@ proptest! {
         thread_local!(static TOKENIZER: Tokenizer = {
             let directory = tempfile::tempdir().unwrap();
             tiny::write(directory.path(), tiny::ODD);
-            Tokenizer::read(directory.path()).unwrap()
+            built_in::tokenizer(directory.path())
         });
         TOKENIZER.with(|tokenizer| {
             let mut tokens: Vec<u32> = tokens.into_iter().map(u32::from).collect();

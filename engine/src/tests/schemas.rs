@@ -67,6 +67,25 @@ async fn finished_responses_follow_a_recursive_schema() {
 }
 
 #[tokio::test]
+async fn a_model_cannot_write_a_date_or_a_bound_that_validators_reject() {
+    let (engine, _directory) = engine().await;
+    let text = |format| json!({"type": "string", "format": format});
+    // The tokens are bytes, and the model prefers the earlier ones of each text.
+    for (schema, liked, wanted) in [
+        (text("date"), "01", r#""0001-01-01""#),
+        (json!({"anyOf": [text("time")]}), "Z60", r#""06:06:06Z""#),
+        (json!({"type": "number", "exclusiveMinimum": 0, "maximum": 0.5}), "5.", "0.5"),
+    ] {
+        let bytes = [257].into_iter().chain(liked.bytes().map(u32::from));
+        let bias: serde_json::Map<_, _> =
+            bytes.zip([100, 75, 50, 25]).map(|(token, bias)| (token.to_string(), bias.into())).collect();
+        let more = merged(under(schema), json!({"logit_bias": bias, "reasoning_effort": "none"}));
+        assert_eq!(engine.ask("?", more).await, wanted);
+    }
+    engine.stop().await;
+}
+
+#[tokio::test]
 async fn every_tool_choice_is_enforced_and_can_be_resumed() {
     let directory = tempfile::tempdir().unwrap();
     write_model(directory.path());
@@ -126,7 +145,8 @@ async fn schemas_that_are_impossible_or_huge_are_rejected() {
     for (more, says) in [
         (under(json!({"type": "integer", "minimum": 2, "maximum": 1})), "Unsatisfiable"),
         (under(json!({"type": "array", "uniqueItems": true})), "uniqueItems"),
-        (under(json!({"$ref": "#"})), "response_format"),
+        (under(json!({"$ref": "#"})), "no value can satisfy it"),
+        (under(json!({"type": "string", "pattern": "(a"})), "enforced: regex parse error: unclosed group"),
         (under(json!({"$ref": "#/d/0", "d": chain})), "2400"),
         (under(json!({"$ref": "file:///schema.json"})), "response_format"),
         (under(json!({"const": "a".repeat(64 << 10)})), "64 KiB"),

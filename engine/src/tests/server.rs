@@ -6,7 +6,6 @@ use crate::tests::built_in;
 use crate::tests::client::{
     self, ANNOTATED, CHAT, COMPLETIONS, Engine, Event, REQUEST_ID, Reply, asking, merged, post,
 };
-use crate::tokenizer::Tokenizer;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -89,7 +88,7 @@ async fn the_ids_of_an_annotated_stream_match_its_tokens() {
     let response = engine.annotated(CHAT, asking("What is Rhumb?", json!({"model": "anything"}))).await;
     let prompt_hash: PrefixHash = response.header("rhumb-prefix-hash").parse().unwrap();
     let whole = read_annotated(response).await;
-    let tokenizer = Tokenizer::read(&built_in::directory()).unwrap();
+    let tokenizer = built_in::tokenizer(&built_in::directory());
     let prompt = tokenizer.encode("<|bos|><|user|>What is Rhumb?<|end|><|assistant|>", false).unwrap();
     // Engines of the first arithmetic send the hash of the prompt alone, so no resume between the two is exact.
     assert_eq!(prompt_hash, PrefixHash::from_prompt(&prompt).followed_by(u32::MAX - 2));
@@ -140,7 +139,7 @@ async fn chunks_have_openai_s_form() {
 async fn completions_continue_text_and_tokens() {
     let engine = engine().await;
     let prompt = "Routing is a pure decision. Hard filters come";
-    let tokenizer = Tokenizer::read(&built_in::directory()).unwrap();
+    let tokenizer = built_in::tokenizer(&built_in::directory());
     let ids = tokenizer.encode(prompt, true).unwrap();
     let ask = async |prompt: Value, echo: bool| {
         let body = json!({"model": "m", "prompt": prompt, "temperature": 0, "max_tokens": 20, "echo": echo});
@@ -168,7 +167,7 @@ async fn responses_end_as_the_request_says() {
         read_annotated(engine.annotated(CHAT, asking(question, json!({"stop": "obal traf"}))).await).await;
     assert_eq!(mid_word.text, natural[..natural.find("obal traf").unwrap()]);
     assert_eq!(mid_word.finish_reason, "stop");
-    let tokenizer = Tokenizer::read(&built_in::directory()).unwrap();
+    let tokenizer = built_in::tokenizer(&built_in::directory());
     assert!(tokenizer.decode(&mid_word.ids).unwrap().contains("obal traf"), "its tokens were generated");
 
     let on = async |more: Value| read_annotated(engine.annotated(CHAT, asking(question, more)).await).await;
@@ -457,20 +456,22 @@ async fn models_and_aliases_are_listed() {
 /// A server without a step loop. The test gets its commands.
 async fn without_step_loop() -> (std::net::SocketAddr, tokio::sync::mpsc::Receiver<Command>) {
     let config = config();
-    let loaded = crate::start::load(&config).unwrap();
+    let (loaded, shape) = (crate::start::load(&config).unwrap(), built_in::shape(&config.model_dir));
     let load = Arc::new(crate::load::Load::new(1, 8, 1024));
     let (queue, commands) = Queue::new(8, 8, load);
     let served = crate::http::Served {
         grammars: crate::grammar::Compiler::new(
-            Arc::new(Tokenizer::read(&built_in::directory()).unwrap()),
+            Arc::new(built_in::tokenizer(&built_in::directory())),
             1024,
             &[],
         ),
         name: config.served_name,
         replica: config.replica,
         context_length: loaded.context_length,
-        vocabulary: loaded.model.config().vocabulary,
-        end_tokens: loaded.model.config().end_tokens.clone(),
+        vocabulary: shape.vocabulary,
+        end_tokens: shape.end_tokens,
+        chats: true,
+        pooler: None,
         queue,
         tokenizer: Arc::new(loaded.tokenizer),
         template: loaded.template,

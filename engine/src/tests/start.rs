@@ -49,16 +49,21 @@ fn a_good_model_loads_and_knows_its_version() {
     assert!(text.contains(&version.to_string()) && text.contains(&house.version().to_string()), "{text}");
 }
 
+fn decoder(loaded: &crate::start::Loaded) -> &crate::model::Model {
+    let crate::start::Network::Decoder(model) = &loaded.network else { panic!("not a decoder") };
+    model
+}
+
 #[test]
 fn the_version_says_whether_to_quantize() {
     let (plain, quantized) = (model(), model());
     tiny::quantize(quantized.path());
     let [whole, int8] = [&plain, &quantized].map(|it| crate::start::load(&config(it.path())).unwrap());
-    assert!(int8.version != whole.version && int8.model.bytes() < whole.model.bytes() / 2);
+    assert!(int8.version != whole.version && decoder(&int8).bytes() < decoder(&whole).bytes() / 2);
     // An agent passes only the files and the version.
     let deployed =
         crate::start::load(&Config { version: Some(int8.version), ..config(plain.path()) }).unwrap();
-    assert_eq!((deployed.version, deployed.model.bytes()), (int8.version, int8.model.bytes()));
+    assert_eq!((deployed.version, decoder(&deployed).bytes()), (int8.version, decoder(&int8).bytes()));
     let text = refusal(&Config { version: Some(whole.version), ..config(quantized.path()) });
     assert!(text.contains("the directory has version"), "{text}");
 }
@@ -66,7 +71,8 @@ fn the_version_says_whether_to_quantize() {
 #[test]
 fn the_cache_fits_into_the_memory_that_the_process_may_use() {
     let directory = model();
-    let model = crate::start::load(&config(directory.path())).unwrap().model;
+    let loaded = crate::start::load(&config(directory.path())).unwrap();
+    let model = decoder(&loaded);
     let bytes = |tokens| model.bytes() + model.config().kv_shape().bytes(tokens) as u64;
     let size = |kv_tokens, total, available| {
         let config = Config { kv_tokens, ..config(directory.path()) };

@@ -145,7 +145,10 @@ async fn digest_of(
     copy: Option<&Path>,
     read: &dyn Fn(u64),
 ) -> Result<ModelVersion, ListError> {
-    let create = |path: PathBuf| File::create(&path).map_err(unusable(&path)).map(|file| (file, path));
+    let create = |path: PathBuf| {
+        let file = path.parent().map_or(Ok(()), std::fs::create_dir_all).and_then(|()| File::create(&path));
+        file.map_err(unusable(&path)).map(|file| (file, path))
+    };
     let mut copy = copy.map(|directory| create(directory.join(name))).transpose()?;
     // Origins do not look at the digest.
     let (file, mut hasher) = (ModelFile { bytes, digest: ModelVersion::from_digest([0; 32]) }, Sha256::new());

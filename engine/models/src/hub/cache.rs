@@ -58,16 +58,15 @@ impl Cache {
         }
         if !is_commit(revision) && self.commit(revision).as_deref() != Some(commit) {
             let path = self.model.join("refs").join(revision);
-            let directory = path.parent().unwrap_or(&self.model);
-            create_dir_all(directory).and_then(|()| std::fs::write(&path, commit)).map_err(failed(&path))?;
+            create_parent(&path).and_then(|()| std::fs::write(&path, commit)).map_err(failed(&path))?;
         }
         Ok(())
     }
 
     /// If this cannot be saved, the hub is asked again next time.
     pub fn mark_absent(&self, commit: &str, name: &str) {
-        let directory = self.absent(commit);
-        let _ = create_dir_all(&directory).and_then(|()| File::create(directory.join(name)));
+        let path = self.absent(commit).join(name);
+        let _ = create_parent(&path).and_then(|()| File::create(path));
     }
 
     pub fn blob(&self, etag: &str) -> PathBuf {
@@ -81,13 +80,14 @@ impl Cache {
     /// Links a downloaded file into the snapshot.
     pub fn link(&self, file: &FileAt) -> Result<(), DownloadError> {
         let path = self.snapshot(&file.commit).join(&file.name);
-        let target = Path::new("../../blobs").join(&file.etag);
+        let target =
+            Path::new(&"../".repeat(1 + file.name.split('/').count())).join("blobs").join(&file.etag);
         if path.exists() {
             return Ok(());
         }
         // The link may point to content that was removed.
         let _ = std::fs::remove_file(&path);
-        match std::os::unix::fs::symlink(target, &path) {
+        match create_parent(&path).and_then(|()| std::os::unix::fs::symlink(target, &path)) {
             Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(self.storage(path, error)),
             _ => Ok(()),
         }
@@ -148,4 +148,8 @@ impl Cache {
     fn absent(&self, commit: &str) -> PathBuf {
         self.model.join(".no_exist").join(commit)
     }
+}
+
+fn create_parent(path: &Path) -> io::Result<()> {
+    path.parent().map_or(Ok(()), create_dir_all)
 }

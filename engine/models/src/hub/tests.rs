@@ -55,6 +55,22 @@ async fn a_model_is_downloaded_once() {
 }
 
 #[tokio::test]
+async fn an_embedder_comes_with_its_pooling_and_an_old_bert_with_its_vocabulary() {
+    for (variant, own) in [("embedder", "1_Pooling/config.json"), ("bert", "vocab.txt")] {
+        let local = Path::new(env!("CARGO_MANIFEST_DIR")).join("../model/variants").join(variant);
+        let manifest = |directory: &Path| directory::manifest(directory, &Digests::below(None)).unwrap();
+        let file = |name: String| (&*name.clone().leak(), std::fs::read(local.join(name)).unwrap());
+        let server = Server::start(manifest(&local).files.into_keys().map(file).collect());
+        let here = tempfile::tempdir().unwrap();
+        let found = manifest(&fetched("owner/tiny", &server, here.path()).await.unwrap());
+        assert!(found == manifest(&local) && found.files.contains_key(own), "{found:?}");
+        server.hub().log.clear();
+        fetched("owner/tiny", &server, here.path()).await.unwrap();
+        assert_eq!(server.hub().requests(), Vec::<&str>::new());
+    }
+}
+
+#[tokio::test]
 async fn downloads_of_other_clients_work_offline() {
     let here = tempfile::tempdir().unwrap();
     let cache = blobs(here.path()).parent().unwrap().to_owned();
