@@ -40,6 +40,8 @@ class Suite:
     options: list[str] = field(default_factory=lambda: worlds.ONE_REGION)
     # Whether it needs a model that calls tools.
     has_puppet: bool = False
+    # Selects its cases, unless the command line does.
+    wanted: list[str] = field(default_factory=list)
     # Per case: seconds, and the reason if it failed.
     outcomes: dict[str, tuple[float, str | None]] = field(default_factory=dict)
     # Why the whole suite failed.
@@ -47,7 +49,7 @@ class Suite:
 
     def run(self, wanted: list[str]) -> None:
         try:
-            command = self.command() + wanted
+            command = self.command() + (wanted or self.wanted)
         except Exception as error:
             self.failure = str(error)
             return
@@ -173,6 +175,7 @@ def main() -> int:
         Suite("agents", with_modules("agents.py")),
         Suite("front", with_modules("front.py"), has_puppet=True),
         Suite("schemas", python("conformance.py"), has_puppet=True),
+        Suite("engine", python("engine.py"), wanted=["call_in_a_chat"] if "--short" in sys.argv else []),
     ]
     if "--oldest" in sys.argv:
         others.append(Suite("old python", python("frameworks.py", "oldest"), has_puppet=True))
@@ -182,8 +185,8 @@ def main() -> int:
     # The tools make load, so each runs alone.
     groups = [sdks, others, *([suite] for suite in tools)]
     if "--short" in sys.argv:
-        # Both languages, all three APIs, the schemas, and the commands of the README.
-        sdks, others, tools = sdks[:1], [others[1], others[2], others[4]], tools[:1]
+        # Both languages, all three APIs, the schemas, a call whose engine is killed, and the commands of the README.
+        sdks, others, tools = sdks[:1], [others[1], others[2], others[4], others[5]], tools[:1]
         groups = [sdks + others + tools]
     with ThreadPoolExecutor(2) as together:
         try:
