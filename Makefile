@@ -86,7 +86,7 @@ test-long: ## Run the tests of all default features, with the long form of each 
 clients: program ## Run SDKs, frameworks and coding agents against sandboxes, in their newest and oldest versions
 	RHUMB=$(RHUMB) tests/clients/run --oldest
 
-engines: program ## Kill and stop llama.cpp, Ollama and a mock of vLLM under load, and test each dialect
+engines: program ## Kill and stop llama.cpp, Ollama and a mock of vLLM under load, test each dialect, and the built-in engine's bits and JSON
 	scripts/pytest tests/harness tests/engines --binary $(RHUMB)
 
 kernels: prepare ## Compare the bits of the built-in engine's kernels on Arm and on x86 without FMA, under QEMU

@@ -43,6 +43,11 @@ def moto() -> Path:
     return cache.pip("moto", "moto[server]") / "bin/moto_server"
 
 
+def jsonschema() -> Path:
+    """A directory for `sys.path`, with the validator and the checkers of its formats."""
+    return next(cache.pip("jsonschema", "jsonschema[format-nongpl]==4.26.0").glob("lib/*/site-packages"))
+
+
 def gguf() -> Path:
     """The built-in model, for llama.cpp and Ollama."""
     def convert(home: Path) -> None:
