@@ -95,6 +95,7 @@ impl Receipt {
 pub fn asked(own: &OwnOptions, others: Value) -> anyhow::Result<Map<String, Value>> {
     let mut asked: Map<String, Value> = serde_json::from_value(serde_json::to_value(own)?)?;
     asked.extend(serde_json::from_value::<Map<String, Value>>(others)?);
+    asked.sort_keys();
     Ok(asked)
 }
 

@@ -287,7 +287,8 @@ impl Fault {
 
     /// The kind with its settings, such as `delay by=300ms`.
     pub fn describe(&self) -> String {
-        let fields = serde_json::to_value(self).expect("a fault is plain data");
+        let mut fields = serde_json::to_value(self).expect("a fault is plain data");
+        fields.sort_all_objects();
         let settings = fields.as_object().into_iter().flatten();
         let shown =
             settings.filter(|(name, value)| !["kind", "input"].contains(&name.as_str()) && **value != false);

@@ -30,5 +30,7 @@ pub const BUILT_IN: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/built_
 
 /// The JSON Schema of a drill file, for editors.
 pub fn schema() -> serde_json::Value {
-    schemars::schema_for!(Drill).into()
+    let mut schema = schemars::schema_for!(Drill).to_value();
+    schema.sort_all_objects();
+    schema
 }

@@ -28,6 +28,8 @@ pub(super) fn add(routes: ApiRouter<Arc<Api>>) -> Router<Arc<Api>> {
     });
     let mut description = json!(description);
     simplify(&mut description);
+    // Generators of clients take the order of arguments from this.
+    description.sort_all_objects();
     // OpenAPI has no wildcards. Generated clients escape the slashes in an id, which is accepted too.
     let text = Bytes::from(format!("{description:#}").replace("/{*", "/{"));
     let respond = move || std::future::ready(([(CONTENT_TYPE, "application/json")], text.clone()));

@@ -98,7 +98,8 @@ impl<T: DeserializeOwned> Question<T> {
 /// The name of an event, and its details.
 pub fn in_words(event: &Event) -> (String, String) {
     // Most events need no words of their own, and those of newer edges cannot have any.
-    let json = serde_json::json!(event);
+    let mut json = serde_json::json!(event);
+    json.sort_all_objects();
     let plain = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let details = match event {
         Event::Sent { attempt, node, purpose, reason, predicted } => {

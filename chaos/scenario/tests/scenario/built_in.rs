@@ -26,10 +26,7 @@ fn every_drill_is_valid_and_can_fail() {
 fn the_schema_file_is_current() {
     let path = drills().join("schema.json");
     if env::var("RHUMB_GOLDEN").is_ok_and(|it| it == "write") {
-        // Other packages of a build can switch on `preserve_order`.
-        let mut schema = scenario::schema();
-        schema.sort_all_objects();
-        fs::write(&path, format!("{schema:#}\n")).unwrap();
+        fs::write(&path, format!("{:#}\n", scenario::schema())).unwrap();
     }
     let file: serde_json::Value = serde_json::from_slice(&fs::read(path).unwrap()).unwrap();
     assert!(file == scenario::schema(), "run `RHUMB_GOLDEN=write cargo test -p rhumb-scenario schema`");

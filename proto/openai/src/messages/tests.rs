@@ -72,7 +72,8 @@ fn a_conversation_with_tools_images_and_thoughts_becomes_a_chat() {
         "thinking": { "type": "enabled", "budget_tokens": 2000 },
         "stop_sequences": ["."],
     }));
-    let chat: Value = serde_json::from_slice(&translated.unwrap().chat).unwrap();
+    let mut chat: Value = serde_json::from_slice(&translated.unwrap().chat).unwrap();
+    chat.sort_all_objects();
     insta::assert_snapshot!(serde_json::to_string_pretty(&chat).unwrap());
 }
 

@@ -176,5 +176,5 @@ fn size(value: &Value) -> usize {
 const FIELDS_MAX: usize = 1024;
 /// How many of a list's last elements a piece may continue. This bounds the work for each piece.
 const RECENT: usize = 32;
-/// The memory of a value besides its text.
-const VALUE_BYTES: usize = size_of::<Value>();
+/// What a value counts besides its text. It is not the size of `Value`, which changes with the features of serde_json.
+const VALUE_BYTES: usize = 32;

@@ -81,10 +81,17 @@ impl Source for Founding {
         let files = [
             ("ca.pem", certificate.into()),
             ("ca-key.pem", secret.authority_key().serialize_pem().into()),
-            ("tokens.json", serde_json::json!(orders).to_string().into()),
+            ("tokens.json", tokens_file(&orders).into()),
         ];
         Ok(with(config, "files", Value::object(files)))
     }
+}
+
+/// Its keys are sorted, because Terraform compares the text with what an earlier release has written.
+fn tokens_file(orders: &[Order]) -> String {
+    let mut json = serde_json::json!(orders);
+    json.sort_all_objects();
+    json.to_string()
 }
 
 fn invitations(secret: &Secret, voters: &Value) -> Result<Vec<Order>> {
@@ -112,4 +119,20 @@ fn with(config: &Value, name: &str, value: Value) -> Value {
     let mut result = config.clone();
     result.set(name, value);
     result
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_file_of_tokens_has_sorted_keys() {
+        let digest = types::access::Digest::from_content(b"");
+        let permissions = Permissions { level: Level::Admin, scope: Scope::Cluster, tenants: None };
+        let name = "terraform".parse().unwrap();
+        let file =
+            tokens_file(&[Order::CreateApiToken { name, digest, salt: digest, permissions, seconds: 1 }]);
+        let keys = ["digest", "name", "permissions", "salt", "seconds"];
+        assert!(keys.map(|key| file.find(&format!("\"{key}\":")).unwrap()).is_sorted(), "{file}");
+    }
 }

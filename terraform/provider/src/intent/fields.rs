@@ -10,7 +10,8 @@ use std::time::Duration;
 
 pub fn schema_for<T: JsonSchema>() -> Schema {
     let settings = SchemaSettings::default().with(|settings| settings.inline_subschemas = true);
-    let json = settings.into_generator().into_root_schema_for::<T>().to_value();
+    let mut json = settings.into_generator().into_root_schema_for::<T>().to_value();
+    json.sort_all_objects();
     Schema::new(&description(&json), attributes(&json))
 }
 
