@@ -33,9 +33,12 @@ service.beta.kubernetes.io/azure-load-balancer-health-probe-request-path: /ready
 service.beta.kubernetes.io/azure-load-balancer-tcp-idle-timeout: "30"
 {{- /* The controller that EKS has from the start knows only a few attributes, and fails on the others. */}}
 {{- $hasClass := has $service.loadBalancerClass (list "service.k8s.aws/nlb" "eks.amazonaws.com/nlb") }}
-{{- /* Its successors take each new Service that has no class. */}}
+{{- /* Its successors give their class to each new Service that has none. One that exists keeps its controller. */}}
 {{- $apis := .Capabilities.APIVersions }}
 {{- $getsClass := and (not $service.loadBalancerClass) (or ($apis.Has "elbv2.k8s.aws/v1beta1") ($apis.Has "eks.amazonaws.com/v1")) }}
+{{- with and $getsClass (lookup "v1" "Service" .Release.Namespace (print (include "rhumb.fullname" .) "-edge")) }}
+{{- $getsClass = dig "spec" "loadBalancerClass" "" . }}
+{{- end }}
 {{- if or $hasClass $getsClass (has (get $own (print $aws "-type")) (list "external" "nlb-ip")) }}
 {{ $aws }}-target-group-attributes: {{ join "," (list
   "target_health_state.unhealthy.connection_termination.enabled=false"
