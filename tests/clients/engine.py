@@ -1,16 +1,19 @@
 """What the built-in engine offers beyond plain chats, through the SDKs of OpenAI and Anthropic."""
 
+import contextlib
 import json
+import math
 import os
 import re
 import signal
 import urllib.request
 from collections.abc import Callable
 from functools import partial
+from pathlib import Path
 
 import jsonschema
-from cases import case, equal, run_cases
-from openai import OpenAI
+from cases import case, equal, raises, run_cases
+from openai import APIStatusError, BadRequestError, OpenAI
 from world import World, eventually
 
 WORLD = World(os.environ["RHUMB_CLIENTS_WORLD"])
@@ -19,11 +22,12 @@ SDK = OpenAI(base_url=WORLD.endpoint, api_key=WORLD.key, max_retries=0, timeout=
 ASKED = [{"role": "user", "content": "What is Rhumb?"}]
 TRIP = {"type": "object", "additionalProperties": False, "required": ["city", "days", "note"], "properties": {
     "city": {"enum": ["Zürich", "東京"]},
-    "days": {"type": "array", "items": {"type": "integer", "minimum": 1, "maximum": 31}, "minItems": 4, "maxItems": 4},
+    "days": {"type": "array", "items": {"type": "integer", "minimum": 1, "maximum": 31}, "minItems": 12, "maxItems": 12},
     "note": {"type": "string", "minLength": 20, "maxLength": 40},
 }}
 FUNCTION = {"name": "plan", "parameters": TRIP, "strict": True}
 FORMAT = {"name": "trip", "schema": TRIP, "strict": True}
+EMBEDDER = Path(__file__).resolve().parents[2] / "engine/model/variants/embedder"
 IDS_AND_TIMES = re.compile(r'[0-9a-f]{24,}|(?<="created":)\d+|(?<="created_at":)[\d.]+|(?<="completed_at":)[\d.]+')
 
 
@@ -71,7 +75,7 @@ def message(**more):
 
 
 @case
-def call_in_a_chat_outlives_its_killed_engine():
+def sdk_completes_a_call_while_its_engine_is_killed():
     choice = chat(tools=[{"type": "function", "function": FUNCTION}], tool_choice={"type": "function", "function": {"name": "plan"}})
     [call] = choice.message.tool_calls
     equal((choice.finish_reason, call.function.name), ("tool_calls", "plan"))
@@ -110,6 +114,28 @@ def json_in_a_message_outlives_its_killed_engine():
     final = message(output_config={"format": {"type": "json_schema", "schema": TRIP}})
     equal(final.stop_reason, "end_turn")
     jsonschema.validate(json.loads(final.content[0].text), TRIP)
+
+
+@case
+def sdk_embeds_as_sentence_transformers_does():
+    golden = json.loads((EMBEDDER / "golden.json").read_text())
+    embed = partial(SDK.embeddings.create, model="embedder", input=golden["texts"])
+
+    def serves() -> bool:
+        with contextlib.suppress(APIStatusError):
+            return bool(embed())
+        return False
+
+    WORLD.rhumb("model", "add", "embedder", str(EMBEDDER))
+    WORLD.rhumb("deployment", "apply", "--model", "embedder", "--regions", f"{WORLD.name}=1")
+    eventually("the embedder serves", 30, serves)
+    # Without a format, the SDK asks for base64 and decodes it.
+    for reply in (embed(), embed(encoding_format="float")):
+        assert reply.usage.prompt_tokens == reply.usage.total_tokens > 0, reply.usage
+        for one, expected in zip(reply.data, golden["results"], strict=True):
+            assert math.dist(one.embedding, expected) < 1e-4, one
+    equal(raises(BadRequestError, partial(embed, input="a " * 5000)).code, "context_length_exceeded")
+    raises(BadRequestError, partial(SDK.chat.completions.create, model="embedder", messages=ASKED))
 
 
 run_cases()

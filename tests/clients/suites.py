@@ -175,7 +175,7 @@ def main() -> int:
         Suite("agents", with_modules("agents.py")),
         Suite("front", with_modules("front.py"), has_puppet=True),
         Suite("schemas", python("conformance.py"), has_puppet=True),
-        Suite("engine", python("engine.py"), wanted=["call_in_a_chat"] if "--short" in sys.argv else []),
+        Suite("engine", python("engine.py"), wanted=["sdk_"] if "--short" in sys.argv else []),
     ]
     if "--oldest" in sys.argv:
         others.append(Suite("old python", python("frameworks.py", "oldest"), has_puppet=True))
@@ -185,7 +185,7 @@ def main() -> int:
     # The tools make load, so each runs alone.
     groups = [sdks, others, *([suite] for suite in tools)]
     if "--short" in sys.argv:
-        # Both languages, all three APIs, the schemas, a call whose engine is killed, and the commands of the README.
+        # Both languages, all three APIs, the schemas, a call whose engine is killed, embeddings, and the commands of the README.
         sdks, others, tools = sdks[:1], [others[1], others[2], others[4], others[5]], tools[:1]
         groups = [sdks + others + tools]
     with ThreadPoolExecutor(2) as together:
