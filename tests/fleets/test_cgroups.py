@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 from harness import Process, Sandbox, ask, eventually, free_port, get, tools
 
-# A token takes 32 KiB of the KV cache, so the default of eight contexts would take 256 MiB. The weights take 48 MiB.
-LAYERS, HIDDEN, KV, WIDE = 8, 512, 1024, 680
+# A token takes 64 KiB of the KV cache, so the default of eight contexts would take 512 MiB. The weights take 48 MiB.
+LAYERS, HIDDEN, KV, WIDE = 8, 256, 2048, 1360
 
 
 @pytest.fixture
@@ -60,7 +60,7 @@ def start(sandbox: Sandbox, limit: Path, mib: int, *options: object) -> tuple[Pr
 
 
 @pytest.mark.parametrize("mib, options, says", [
-    (40, [], "the weights need"), (75, [], "choose a model with a shorter context"), (200, ["--kv-tokens", 8192], "lower kv_tokens")])
+    (40, [], "the weights need"), (108, [], "choose a model with a shorter context"), (200, ["--kv-tokens", 8192], "lower kv_tokens")])
 def test_what_exceeds_the_limit_is_rejected(new_sandbox: Sandbox, cgroup: Path, mib: int, options: list[object], says: str) -> None:
     engine, _ = start(new_sandbox, cgroup, mib, *options)
     assert engine.child.wait(60) == 1 and says in engine.log.read_text()
