@@ -52,7 +52,9 @@ impl Carrier {
             serde_json::from_slice(&BASE64URL_NOPAD.decode(sealed.as_bytes()).ok()?).ok()?;
         let checked = attached.into_iter().filter_map(|(holder, name, value)| {
             // Raw JSON may have strings and numbers that parsers reject.
-            let value: Value = serde_json::from_str(value.get()).ok()?;
+            let mut value: Value = serde_json::from_str(value.get()).ok()?;
+            // Edges of all releases must write the same bytes, by which a conversation finds its node.
+            value.sort_all_objects();
             (holder.can_have(&name) && is_shallow(&value, DEPTH_MAX)).then_some((
                 holder,
                 name,
