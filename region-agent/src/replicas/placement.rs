@@ -155,6 +155,12 @@ pub fn desired<'a>(
             desired.drains.insert(model.clone(), Duration::from_secs(scaling.drain_seconds.into()));
             let spec = intent::ReplicaSpec::new(0, deployment, versions.get(&version).copied());
             desired.files.extend(spec.files().map(str::to_owned));
+            // The planner starts the versions of a rollout or a split too only where their files are reported.
+            let others = traffic.get(model).map(|it| it.others(version)).unwrap_or_default();
+            for other in others.iter().filter_map(|other| versions.get(other)) {
+                let spec = intent::ReplicaSpec::new(0, &deployment.with_version(other), Some(other));
+                desired.files.extend(spec.files().map(str::to_owned));
+            }
         }
     }
     for (model, traffic) in traffic.into_iter().filter(|_| is_known) {
@@ -435,6 +441,21 @@ mod tests {
         deployment.version = Some(new);
         let promoted = plan(&of(&resources, 100), &serving.collect(), 6);
         assert_eq!(promoted, Plan { drain: vec![0, 1, 2], ..Plan::default() });
+    }
+
+    #[test]
+    fn the_files_of_other_versions_are_looked_for_under_autoscaling() {
+        let (model, new): (ModelName, _) = ("tiny".parse().unwrap(), ModelVersion::from_digest([8; 32]));
+        let mut resources = resources("us-east", 0, "file:///old");
+        let Resource::Deployment(deployment) = &mut resources[2] else { panic!() };
+        deployment.scaling = Some(intent::Scaling::up_to(2));
+        resources.push(Resource::Version(Box::new(Version::new(new, model.clone(), "file:///new".into()))));
+        let files =
+            |resources: &[Resource]| Vec::from_iter(super::desired(resources.iter(), &node()).unwrap().files);
+        assert_eq!(files(&resources), ["/old"]);
+        let split = Split { shares: vec![Share { version: new, percent: 5 }], ..Split::new(model) };
+        resources.push(Resource::Split(split.into()));
+        assert_eq!(files(&resources), ["/new", "/old"]);
     }
 
     #[test]
