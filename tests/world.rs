@@ -92,8 +92,12 @@ impl World {
 
     /// Stops the sandbox and starts it again with the same data.
     pub fn restart(&mut self) {
+        self.restart_with(&[]);
+    }
+
+    pub fn restart_with(&mut self, options: &[&str]) {
         self.run(&["down"]);
-        self.facts = Self::up(rhumb(&[]), self.data.path(), &[]);
+        self.facts = Self::up(rhumb(&[]), self.data.path(), options);
     }
 
     pub fn run(&self, arguments: &[&str]) -> Output {

@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod drills;
+mod embeddings;
 mod failures;
 mod hosts;
 mod http2;

@@ -4,7 +4,7 @@
 //! - [`layout`] and [`paths`]: addresses, and files on disk
 //! - [`claim`]: locks, so that two sandboxes never share data or addresses
 //! - [`write`], [`seed`]: configurations of the roles, and the resources of the cluster
-//! - [`served_model`]: the model to serve
+//! - [`served_model`]: the models to serve; [`task`]: what each is for
 //! - [`supervise`], [`ready`], [`replicas`]: the processes, and whether they are ready
 //! - [`progress`], [`report`]: what `up` prints
 //! - [`up`], [`detach`]: `rhumb up`; [`control`]: how the other commands talk to it; its [`console`]
@@ -30,6 +30,7 @@ pub mod served_model;
 pub mod start;
 pub mod status;
 pub mod supervise;
+pub mod task;
 pub mod up;
 pub mod view;
 pub mod write;

@@ -41,7 +41,7 @@ impl Paths {
         self.data.join("ca")
     }
 
-    /// The model to serve, unless it is the built-in one.
+    /// The models to serve, unless that is only the built-in one.
     pub fn model(&self) -> PathBuf {
         self.data.join("model.json")
     }

@@ -5,7 +5,8 @@ use crate::layout::{Host, Instance, Layout, Role};
 use crate::paths::Paths;
 use crate::progress::{Step, StepState};
 use crate::replicas;
-use crate::seed::{Expected, Goal, Seed, domain};
+use crate::seed::{Goal, Seed, domain};
+use crate::task::{Offer, Task};
 use anyhow::Context;
 use bytes::Bytes;
 use http::StatusCode;
@@ -19,7 +20,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use types::admin::dns::EdgeSeen;
 use types::intent::Kind;
-use types::{ApiKey, ModelName, RegionName};
+use types::{ApiKey, RegionName};
 
 /// The process that did not become ready, and why.
 #[derive(Debug, thiserror::Error)]
@@ -41,8 +42,6 @@ pub struct Started {
 #[derive(Clone)]
 pub struct Trial {
     pub key: ApiKey,
-    /// The model for a test request to edges.
-    pub model: ModelName,
     /// None until the resources are written.
     pub goal: watch::Receiver<Option<Goal>>,
     /// Cancelled when the engines are ready, so that edges can serve.
@@ -53,11 +52,11 @@ pub struct Trial {
 
 impl Trial {
     /// For one process of a sandbox that was ready before.
-    pub fn for_one_process(key: ApiKey, model: ModelName, goal: Goal, has_quorum: bool) -> Self {
+    pub fn for_one_process(key: ApiKey, goal: Goal, has_quorum: bool) -> Self {
         let engines = CancellationToken::new();
         // Engines of any region can serve, and they are running already.
         engines.cancel();
-        Self { key, model, goal: watch::channel(Some(goal)).1, engines, has_quorum }
+        Self { key, goal: watch::channel(Some(goal)).1, engines, has_quorum }
     }
 }
 
@@ -72,8 +71,7 @@ pub async fn everything(begun: Started, steps: mpsc::Sender<Step>) -> Result<(),
     let deadline = deadline();
     let (goal, goals) = watch::channel(None);
     let engines = CancellationToken::new();
-    let trial =
-        Trial { key: key.clone(), model: seed.model().clone(), goal: goals, engines, has_quorum: true };
+    let trial = Trial { key: key.clone(), goal: goals, engines, has_quorum: true };
     let wait = |role| {
         let mut waits = JoinSet::new();
         for instance in layout.instances().filter(|instance| instance.role == role) {
@@ -94,7 +92,7 @@ pub async fn everything(begun: Started, steps: mpsc::Sender<Step>) -> Result<(),
         instance: Instance { region: first(&layout.voters), role: Role::ControlPlane },
         problem: format!("cannot write the cluster's resources: {}", failure::chain(&error).join(": ")),
     })?;
-    goal.send_replace(Some(Goal::new(&known, &layout, &key, seed.model())));
+    goal.send_replace(Some(Goal::new(&known, &layout, &key, &seed.served)));
     joined(agents).await?;
     trial.engines.cancel();
     joined(edges).await?;
@@ -215,7 +213,12 @@ async fn tried(role: Role, host: &Host, trial: &Trial) -> Result<(), String> {
             replicas::serves(&report, goal.replicas.get(&host.region).copied().unwrap_or(0))
         }
         Role::Edge if !trial.engines.is_cancelled() => Err("waiting for the engines".to_owned()),
-        Role::Edge => answers(host, trial, goal.expected).await,
+        Role::Edge => {
+            for model in &goal.asked {
+                answers(host, &trial.key, model, goal.may_reject).await?;
+            }
+            Ok(())
+        }
     }
 }
 
@@ -247,20 +250,13 @@ pub async fn now(role: Role, host: &Host, key: &ApiKey) -> Result<(), String> {
     }
 }
 
-/// Requests one token like a client. An edge can be ready before it knows of any engine, and the first client must not
-/// find that out.
-async fn answers(host: &Host, trial: &Trial, wanted: Expected) -> Result<(), String> {
-    if wanted == Expected::Unasked {
-        return Ok(());
-    }
-    let model = &trial.model;
-    let body =
-        format!(r#"{{"model":"{model}","max_tokens":1,"messages":[{{"role":"user","content":"Hello"}}]}}"#);
-    let path = "/v1/chat/completions";
-    match as_client(host, &trial.key, Probe { json: Some(&body), timeout: TOKEN_MAX, ..Probe::new(path) })
-        .await
-    {
-        Ok((status, _)) if wanted == Expected::Decided && status.is_client_error() => Ok(()),
+/// Sends a small request like a client. An edge can be ready before it knows of any engine, and the first client must
+/// not find that out.
+async fn answers(host: &Host, key: &ApiKey, model: &Offer, may_reject: bool) -> Result<(), String> {
+    let limit = if model.task == Task::Chat { r#", "max_tokens": 1"# } else { "" };
+    let (path, body) = (model.task.path(), format!("{{{}{limit}}}", model.fields("Hello")));
+    match as_client(host, key, Probe { json: Some(&body), timeout: TOKEN_MAX, ..Probe::new(path) }).await {
+        Ok((status, _)) if may_reject && status.is_client_error() => Ok(()),
         response => expect_ok(path, response),
     }
 }

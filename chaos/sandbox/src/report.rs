@@ -3,6 +3,7 @@
 use crate::layout::{Host, Layout};
 use crate::paths::Paths;
 use crate::seed::{DOMAIN, TENANT};
+use crate::task::{Offer, Task};
 use models::built_in;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -18,6 +19,9 @@ pub struct Report {
     pub api_key: String,
     pub tenant: String,
     pub model: String,
+    /// That model, and those of `--also`.
+    #[serde(default)]
+    pub models: Vec<Offer>,
     /// Address and port of the name server.
     pub dns: Option<String>,
     /// URL of the web console.
@@ -47,6 +51,7 @@ impl Report {
             api_key: key.reveal(),
             tenant: TENANT.to_owned(),
             model: model.to_string(),
+            models: vec![Offer { name: model.clone(), task: Task::Chat }],
             dns: Some(layout.name_server().name_server().to_string()),
             console: None,
             data_dir: paths.data().to_owned(),
@@ -56,11 +61,10 @@ impl Report {
 
     /// For people: the addresses, an example request, and the next commands.
     pub fn summary(&self, rhumb: &Invocation) -> String {
-        let mut text =
-            format!("\nRhumb is up: {} in {}.\n\n", self.model, counted(self.regions.len(), "region"));
+        let names = Vec::from_iter(self.models.iter().map(|it| it.name.as_str())).join(", ");
+        let mut text = format!("\nRhumb is up: {names} in {}.\n\n", counted(self.regions.len(), "region"));
         let width = self.regions.iter().map(|region| region.name.as_str().len()).max().unwrap_or(0);
-        let Self { endpoint, api_key, model, .. } = self;
-        let question = if self.serves_built_in_model() { BUILT_IN_MODEL_QUESTION } else { QUESTION };
+        let Self { endpoint, api_key, .. } = self;
         let width = width.max(ANYWHERE.len());
         text += &format!("  {ANYWHERE:width$}  {endpoint}  (always leads to the nearest edge)\n");
         for RegionReport { name, edge, .. } in &self.regions {
@@ -72,13 +76,19 @@ impl Report {
         if let Some(console) = &self.console {
             text += &format!("\nOpen the console:\n\n  {console}\n");
         }
-        text += &format!(
-            "\nSend a request:\n\n  \
-             curl {endpoint}/chat/completions \\\n    \
-             -H 'authorization: Bearer {api_key}' \\\n    \
-             -H 'content-type: application/json' \\\n    \
-             -d '{{\"model\": \"{model}\", \"messages\": [{{\"role\": \"user\", \"content\": \"{question}\"}}]}}'\n\n"
-        );
+        text += "\nSend a request:\n\n";
+        for model in &self.models {
+            let question =
+                if model.name.as_str() == built_in::NAME { BUILT_IN_MODEL_QUESTION } else { QUESTION };
+            let (origin, path, fields) =
+                (endpoint.trim_end_matches("/v1"), model.task.path(), model.fields(question));
+            text += &format!(
+                "  curl {origin}{path} \\\n    \
+                 -H 'authorization: Bearer {api_key}' \\\n    \
+                 -H 'content-type: application/json' \\\n    \
+                 -d '{{{fields}}}'\n\n"
+            );
+        }
         for (title, words) in self.next_steps() {
             text += &format!("{title:13} {}\n", rhumb.command(&words));
         }
@@ -94,8 +104,10 @@ impl Report {
             ("Look:", "status".to_owned()),
             ("", "sandbox ps".to_owned()),
             ("", format!("logs edge {first} --follow")),
-            ("Add load:", format!("load --rate {rate}")),
         ];
+        if self.models.first().is_some_and(|model| model.task == Task::Chat) {
+            steps.push(("Add load:", format!("load --rate {rate}")));
+        }
         // One region has no links.
         if let [_, .., last] = &self.regions[..] {
             steps.push(("Cut a link:", format!("sandbox link {} --partition", last.name)));
@@ -192,6 +204,7 @@ mod tests {
             "api_key": ApiKey::from_random([0; 10], [0; 32]).reveal(),
             "tenant": "default",
             "model": "rhumb-house",
+            "models": [{"name": "rhumb-house", "task": "chat"}],
             "dns": "127.0.0.1:5300",
             "console": null,
             "data_dir": "/tmp/x",
@@ -215,6 +228,16 @@ mod tests {
             ],
         });
         assert_eq!(serde_json::to_value(report()).unwrap(), expected);
+    }
+
+    #[test]
+    fn each_model_has_an_example() {
+        let mut report = report();
+        report.models.push(Offer { name: "guard".parse().unwrap(), task: Task::Classify });
+        let summary = report.summary(&Invocation { program: "rhumb".to_owned(), data: None });
+        let example =
+            ["curl http://127.0.0.1:8080/classify \\\n", r#"-d '{"model": "guard", "input": "Hello"}'"#];
+        assert!(example.iter().all(|part| summary.contains(part)), "{summary}");
     }
 
     #[test]

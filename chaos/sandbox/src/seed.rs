@@ -5,15 +5,16 @@ pub mod domain;
 mod model;
 
 use crate::layout::{Host, Layout, Role};
-use crate::served_model::ServedModel;
+use crate::served_model::{Served, ServedModel};
+use crate::task::Offer;
 use operator::Resources;
 use operator::resources::all;
 use std::collections::BTreeMap;
 use types::intent::{
     Agent, Change, Deployment, DrainScope, Expect, Key, Kind, Model, Node, NodeKey, NodeKind, Operation,
-    Region, Resource, ResourceId, Stored, Tenant, Version, Zone,
+    Region, Resource, ResourceId, Stored, Tenant, Zone,
 };
-use types::{ApiKey, ModelName, RegionName, TenantName, places};
+use types::{ApiKey, RegionName, TenantName, places};
 
 /// What this start needs.
 #[derive(Debug, Clone)]
@@ -22,11 +23,7 @@ pub struct Seed {
     pub key: Key,
     /// The API key was generated just now. An older key that the cluster does not know was revoked.
     pub key_is_new: bool,
-    pub version: Version,
-    /// The models to replace; empty unless a model was asked for.
-    pub replaces: Vec<ModelName>,
-    /// None = the engine's default.
-    pub kv_tokens: Option<u64>,
+    pub served: Served,
     /// None = no change.
     pub step_time_ms: Option<u64>,
 }
@@ -39,18 +36,10 @@ pub type Batch = Vec<Change>;
 pub struct Goal {
     /// Number of replicas that each region should have.
     pub replicas: BTreeMap<RegionName, usize>,
-    /// What edges should do with a test request, which uses the sandbox's own key and model.
-    pub expected: Expected,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Expected {
-    /// Serve it.
-    Served,
-    /// Serve it, or reject it with a client error.
-    Decided,
-    /// Not tested: it is known that they cannot serve it.
-    Unasked,
+    /// The models that edges must serve to the sandbox's own key. It lacks those of which it is known that they cannot.
+    pub asked: Vec<Offer>,
+    /// A client error is as good as a response.
+    pub may_reject: bool,
 }
 
 impl Seed {
@@ -58,7 +47,7 @@ impl Seed {
         layout: &Layout,
         cluster: &str,
         (key, key_is_new): (&ApiKey, bool),
-        served: &ServedModel,
+        served: Served,
         step_time_ms: Option<u64>,
     ) -> Self {
         let region = |host: Host| {
@@ -77,13 +66,7 @@ impl Seed {
             regions: layout.hosts().map(region).collect(),
             key: Key::new(key, tenant()),
             key_is_new,
-            version: Version::new(
-                served.version,
-                served.name.clone(),
-                format!("file://{}", served.dir.display()),
-            ),
-            replaces: served.replaces.clone(),
-            kv_tokens: served.kv_tokens,
+            served,
             step_time_ms,
         }
     }
@@ -98,7 +81,10 @@ impl Seed {
         let new_regions = self.regions_that_differ(current, &mut first);
         self.nodes_that_left(current, &mut first);
         self.key_if_new(current, &mut first);
-        self.model_that_differs(current, &new_regions, &mut first, &mut second);
+        self.retire_models(current, &mut first);
+        for model in &self.served.models {
+            self.model_that_differs(model, current, &new_regions, &mut first, &mut second);
+        }
         [first, second].into_iter().filter(|batch| !batch.is_empty()).collect()
     }
 
@@ -109,13 +95,14 @@ impl Seed {
             resources.push(Resource::Zone(zone.clone()));
             resources.push(Resource::Node(Box::new(node.clone())));
         }
-        resources.extend([
-            Resource::Tenant(Tenant::named(tenant())),
-            Resource::Key(self.key.clone()),
-            Resource::Model(Model::named(self.model().clone())),
-            Resource::Version(Box::new(self.version.clone())),
-            Resource::Deployment(Box::new(self.deployment())),
-        ]);
+        resources.extend([Resource::Tenant(Tenant::named(tenant())), Resource::Key(self.key.clone())]);
+        for model in &self.served.models {
+            resources.extend([
+                Resource::Model(Model::named(model.name().clone())),
+                Resource::Version(Box::new(model.version.clone())),
+                Resource::Deployment(Box::new(self.deployment(model))),
+            ]);
+        }
         // A cluster without regions starts over, also with what its operator removed.
         resources.into_iter().map(|resource| put(resource, Expect::AbsentOrRemoved)).collect()
     }
@@ -166,26 +153,24 @@ impl Seed {
 
 impl Goal {
     /// What follows from the resources, for the sandbox's own key.
-    pub fn new(current: &Resources, layout: &Layout, key: &ApiKey, model: &ModelName) -> Self {
+    pub fn new(current: &Resources, layout: &Layout, key: &ApiKey, served: &Served) -> Self {
         let mut replicas: BTreeMap<RegionName, usize> =
             layout.regions.names().iter().map(|name| (name.clone(), 0)).collect();
         let is_drained = |region: &RegionName| {
             current.contains_key(&ResourceId::Drain(DrainScope::Region(region.clone())))
         };
-        let mut model_serves = false;
+        let mut serving = Vec::new();
         for (deployment, _) in all::<Deployment>(current) {
             for placement in &deployment.placements {
                 let Some(count) = replicas.get_mut(&placement.region) else { continue };
                 *count += usize::from(placement.replicas_per_node);
                 let serves = placement.replicas_per_node > 0 && !is_drained(&placement.region);
-                model_serves |= serves && deployment.model == *model;
+                serving.extend(serves.then_some(&deployment.model));
             }
         }
-        let expected = match model_serves && current.contains_key(&ResourceId::Key(key.id())) {
-            true => Expected::Served,
-            false => Expected::Unasked,
-        };
-        Self { replicas, expected }
+        let has_key = current.contains_key(&ResourceId::Key(key.id()));
+        let asked = served.models.iter().filter(|model| has_key && serving.contains(&model.name()));
+        Self { replicas, asked: asked.map(ServedModel::offer).collect(), may_reject: false }
     }
 }
 
@@ -229,28 +214,32 @@ const STEP_TIME_MS: u64 = 20;
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::task::Task;
     use operator::resources::find;
-    use types::intent::{Drain, Revision};
-    use types::{ModelVersion, UnixMs};
+    use types::intent::{Drain, Revision, Version};
+    use types::{ModelName, ModelVersion, UnixMs};
 
     fn model() -> ModelName {
         "rhumb-house".parse().unwrap()
     }
 
-    fn served(name: &str, dir: &str, digest: u8, replaces: &[&str]) -> ServedModel {
-        ServedModel {
-            name: name.parse().unwrap(),
-            dir: dir.into(),
-            version: ModelVersion::from_digest([digest; 32]),
+    fn served(name: &str, dir: &str, digest: u8, replaces: &[&str]) -> Served {
+        let digests = [digest, !digest].map(|byte| ModelVersion::from_digest([byte; 32]));
+        let model = ServedModel {
+            version: Version::new(digests[0], name.parse().unwrap(), format!("file://{dir}")),
+            quantizations: digests.into(),
+            task: Task::Chat,
+            engines_per_region: 2,
             kv_tokens: None,
-            replaces: replaces.iter().map(|name| name.parse().unwrap()).collect(),
-        }
+            is_requested: !replaces.is_empty(),
+        };
+        Served { models: vec![model], retired: replaces.iter().map(|name| name.parse().unwrap()).collect() }
     }
 
     fn seed(regions: &str, dir: &str, step_time_ms: Option<u64>) -> Seed {
         let built_in = served("rhumb-house", dir, 7, &[]);
         let layout = Layout::new(0, regions.parse().unwrap());
-        Seed::new(&layout, "c", (&key(), false), &built_in, step_time_ms)
+        Seed::new(&layout, "c", (&key(), false), built_in, step_time_ms)
     }
 
     fn key() -> ApiKey {
@@ -312,8 +301,8 @@ mod tests {
         assert_eq!(deployment(&current).engine.step_time_ms, 20);
         assert_eq!(seed.plan(&current), Vec::<Batch>::new());
         let layout = Layout::new(0, "us-east,eu-west,ap-south".parse().unwrap());
-        let goal = Goal::new(&current, &layout, &key(), &model());
-        assert!(goal.expected == Expected::Served && goal.replicas.values().all(|count| *count == 2));
+        let goal = Goal::new(&current, &layout, &key(), &seed.served);
+        assert!(goal.asked.len() == 1 && goal.replicas.values().all(|count| *count == 2));
     }
 
     #[test]
@@ -335,8 +324,8 @@ mod tests {
         insert(&mut current, Resource::Deployment(Box::new(kept)));
         assert_eq!(seed("us-east,eu-west,ap-south", &dir(), None).plan(&current), Vec::<Batch>::new());
         let layout = Layout::new(0, "us-east,eu-west,ap-south".parse().unwrap());
-        let goal = Goal::new(&current, &layout, &key(), &model());
-        assert_eq!(goal.expected, Expected::Unasked, "a revoked key cannot be tested");
+        let goal = Goal::new(&current, &layout, &key(), &served("rhumb-house", &dir(), 7, &[]));
+        assert_eq!(goal.asked, [], "a revoked key cannot be tested");
         assert_eq!(goal.replicas.values().copied().collect::<Vec<_>>(), [2, 1, 0]);
     }
 
@@ -389,32 +378,38 @@ mod tests {
         assert_eq!(batches.len(), 2, "a source never changes, so the version is deleted and created again");
         let current = done(current, &batches);
         assert_eq!(seed.plan(&current), Vec::<Batch>::new());
-        let version = &current[&ResourceId::Version(seed.version.version)].resource;
+        let version = &current[&ResourceId::Version(seed.served.models[0].version.version)].resource;
         assert!(matches!(version, Resource::Version(version) if version.price == price), "it costs the same");
 
         let newer = served("rhumb-house", "/data/models/080808080808", 8, &[]);
         let layout = Layout::new(0, "us-east,eu-west,ap-south".parse().unwrap());
-        let newer = Seed::new(&layout, "c", (&key(), false), &newer, None);
+        let newer = Seed::new(&layout, "c", (&key(), false), newer, None);
         let current = done(current.clone(), &newer.plan(&current));
         assert_eq!(deployment(&current).version, Some(ModelVersion::from_digest([8; 32])));
     }
 
     #[test]
     fn a_version_that_an_operator_chose_is_not_replaced() {
-        let mut current = founded();
-        let other =
-            Version::new(ModelVersion::from_digest([9; 32]), model(), "file:///opt/finetuned".to_owned());
-        let kept = Deployment { version: Some(other.version), ..deployment(&current).clone() };
-        insert(&mut current, Resource::Version(Box::new(other)));
-        insert(&mut current, Resource::Deployment(Box::new(kept)));
-        assert_eq!(seed("us-east,eu-west,ap-south", &dir(), None).plan(&current), Vec::<Batch>::new());
+        // The second is the sandbox's own files in another quantization.
+        for (digest, dir_of_version) in [(9, "/opt/finetuned".to_owned()), (!7, dir())] {
+            let mut current = founded();
+            let other = Version::new(
+                ModelVersion::from_digest([digest; 32]),
+                model(),
+                format!("file://{dir_of_version}"),
+            );
+            let kept = Deployment { version: Some(other.version), ..deployment(&current).clone() };
+            insert(&mut current, Resource::Version(Box::new(other)));
+            insert(&mut current, Resource::Deployment(Box::new(kept)));
+            assert_eq!(seed("us-east,eu-west,ap-south", &dir(), None).plan(&current), Vec::<Batch>::new());
+        }
     }
 
     #[test]
     fn a_requested_model_replaces_the_last_one() {
         let layout = Layout::new(0, "us-east,eu-west,ap-south".parse().unwrap());
-        let start = |current: Resources, served: &ServedModel| {
-            let seed = Seed::new(&layout, "c", (&key(), false), served, None);
+        let start = |current: Resources, served: &Served| {
+            let seed = Seed::new(&layout, "c", (&key(), false), served.clone(), None);
             done(current.clone(), &seed.plan(&current))
         };
         let deployed = |current: &Resources| -> Vec<(String, ModelVersion)> {
@@ -424,7 +419,7 @@ mod tests {
         let chat = served("a/chat", "/cache/chat", 9, &["rhumb-house"]);
         let current = start(founded(), &chat);
         assert_eq!(deployed(&current), [("a/chat".to_owned(), digest(9))]);
-        assert_eq!(Goal::new(&current, &layout, &key(), &chat.name).expected, Expected::Served);
+        assert_eq!(Goal::new(&current, &layout, &key(), &chat).asked, [chat.models[0].offer()]);
         assert_eq!(start(current.clone(), &served("a/chat", "/cache/chat", 9, &[])), current);
 
         // The same files with another name, then other files in that directory, then the first model again.

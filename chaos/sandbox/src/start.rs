@@ -5,7 +5,8 @@ use crate::layout::{Instance, Layout, Role};
 use crate::paths::Paths;
 use crate::progress::{Progress, Step};
 use crate::ready::Trial;
-use crate::seed::{Expected, Goal};
+use crate::seed::Goal;
+use crate::task::{Offer, Task};
 use crate::{kept_layout, logs, ready, served_model, write};
 use anyhow::{Context, bail};
 use nix::sys::signal::kill;
@@ -34,8 +35,10 @@ pub fn run(paths: &Paths, instance: &Instance) -> anyhow::Result<()> {
     runtime.block_on(async {
         let (step, mut steps) = mpsc::channel::<Step>(STEPS_MAX);
         // The cluster's resources may have changed, but cannot be read if the control plane is what died.
-        let goal = Goal { replicas: BTreeMap::new(), expected: Expected::Decided };
-        let trial = Trial::for_one_process(key, served_model::name(paths)?, goal, has_quorum);
+        // The engine of a model that does not chat rejects the request, which shows as well that the edge reaches it.
+        let asked = vec![Offer { name: served_model::name(paths)?, task: Task::Chat }];
+        let goal = Goal { replicas: BTreeMap::new(), asked, may_reject: true };
+        let trial = Trial::for_one_process(key, goal, has_quorum);
         let ready = ready::one(instance.clone(), host, trial, step, ready::deadline());
         let show = async {
             let mut progress = Progress::on_stderr(true);

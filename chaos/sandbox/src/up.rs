@@ -8,6 +8,7 @@ use crate::progress::{Message, Progress, Step, send};
 use crate::ready::{self, NotReady, Started};
 use crate::report::{Invocation, Report};
 use crate::seed::Seed;
+use crate::served_model::ServedModel;
 use crate::supervise::{Exit, Supervisor};
 use crate::view::View;
 use crate::write::{self, Written};
@@ -18,7 +19,7 @@ use chaos::network::{Faults, Network};
 use clap::Args;
 use daemon::lifeline;
 use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 use terminal::failure::WrongUsage;
 use terminal::options::Output;
@@ -44,10 +45,8 @@ pub struct Options {
     /// than three regions]
     #[arg(long, value_name = "N")]
     voters: Option<u8>,
-    /// The model to serve: a directory, or a name on Hugging Face such as HuggingFaceTB/SmolLM2-135M-Instruct;
-    /// rhumb-house is built in [default: the model of the last start, or rhumb-house]
-    #[arg(long, value_name = "MODEL")]
-    model: Option<PathBuf>,
+    #[command(flatten)]
+    models: served_model::Choice,
     #[command(flatten)]
     data: Data,
     /// Minimum time of one decode step, to stream like a large model; 0 for full speed [default: the value of the
@@ -193,12 +192,12 @@ impl Sandbox {
                 "note: voters in different regions may fail to keep a leader if --rtt is above {VOTERS_RTT_MAX:?}"
             );
         }
-        let model =
-            served_model::find(&paths, options.model.as_deref(), &mut |now| progress.download(now)).await?;
+        let served = served_model::find(&paths, &options.models, &mut |now| progress.download(now)).await?;
         let written = write::everything(&layout, &paths, &program, options.certificate_life, kept.is_none())?;
         let step_time_ms = options.step_time.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
         let Written { cluster, key, key_is_new } = written;
-        let intent = Seed::new(&layout, &cluster, (&key, key_is_new), &model, step_time_ms);
+        let models = Vec::from_iter(served.models.iter().map(ServedModel::offer));
+        let intent = Seed::new(&layout, &cluster, (&key, key_is_new), served, step_time_ms);
         logs::put_aside(&paths, &layout).context("cannot move the logs of the last start")?;
 
         let signals = Signals::new().context("cannot listen for signals")?;
@@ -214,7 +213,8 @@ impl Sandbox {
         }
         let console = console::start(&layout, &paths, &key, &Invocation::current(&options.data.dir), drills);
         let console = Some(console.context("cannot start the console")?);
-        let report = Report { console, ..Report::new(&layout, &paths, &key, &model.name) };
+        let report = Report::new(&layout, &paths, &key, &models[0].name);
+        let report = Report { console, models, ..report };
         let (step, steps) = mpsc::channel(STEPS_MAX);
         let begun = Started { layout: layout.clone(), paths: paths.clone(), key, seed: intent };
         let waiting = Some(tokio::spawn(ready::everything(begun, step)));

@@ -194,6 +194,11 @@ pub async fn cluster_version(cluster: &Cluster) -> Result<ClusterVersion> {
     Ok(ClusterVersion::new(number).unwrap_or(ClusterVersion::NEWEST))
 }
 
+/// The default name of a version that is quantized to int8. Nothing else in the cluster shows that.
+pub fn int8_name(version: ModelVersion) -> types::VersionName {
+    format!("int8-{}", version.short()).parse().expect("the name fits its pattern")
+}
+
 /// Also adds the model if it is new.
 pub async fn plan_add(cluster: &Cluster, new: &NewVersion, timeouts: Timeouts) -> Result<Plan> {
     let known = cluster.read(&["model", &format!("version/{}", new.version)]).await?;

@@ -30,7 +30,8 @@ pub struct Add {
     /// vllm, sglang or llama.cpp; with a release, nodes run that entry of their `commands` [default: the built-in engine]
     #[arg(long, value_name = "ENGINE[@RELEASE]", value_parser = program)]
     engine: Option<(Engine, Option<EngineRelease>)>,
-    /// Have the built-in engine round the weights when it loads them: half the memory, and faster
+    /// Have the built-in engine round the weights when it loads them: half the memory, and faster. Without `--name`,
+    /// the name of the version begins with int8
     #[arg(long, requires = "source", conflicts_with = "engine", value_name = "TYPE")]
     quantize: Option<Quantize>,
     /// GPUs of a replica on each of its nodes [default: as the deployment says]
@@ -106,7 +107,12 @@ impl Add {
             files = Files { source: files.source, ..Files::default() };
         }
         let local = files.local.take();
-        Ok((cluster, self.version(version, files), local))
+        let mut new = self.version(version, files);
+        if self.quantize.is_some() && new.name.is_none() {
+            let known = model::version(&cluster, &self.model, &version.to_string()).await;
+            new.name = known.ok().and_then(|it| it.name).or_else(|| Some(model::int8_name(version)));
+        }
+        Ok((cluster, new, local))
     }
 
     async fn stock(
