@@ -57,6 +57,12 @@ fn simplify(value: &mut Value) {
             if let Some(Value::Object(fields)) = schema.get_mut("properties") {
                 fields.values_mut().filter(|field| **field == true).for_each(|any| *any = json!({}));
             }
+            // Parameters come in the order of a struct's fields, which must not change the arguments of a client.
+            if let Some(Value::Array(parameters)) = schema.get_mut("parameters") {
+                for query in parameters.split_mut(|it| it["in"] != "query") {
+                    query.sort_by(|one, other| one["name"].as_str().cmp(&other["name"].as_str()));
+                }
+            }
             schema.values_mut().for_each(simplify);
         }
         _ => {}
