@@ -116,7 +116,9 @@ fn enforced(
     if param == "tools" && *schema.entry("type").or_insert("object".into()) != "object" {
         return wrong("functions whose parameters have the type object");
     }
-    tighten::tighten(&mut schema);
+    if tighten::tighten(&mut schema, is_strict).is_err() {
+        return wrong("without integers beyond 2^53 in const and enum; write them as strings");
+    }
     // With free white space, a model can write it for ever.
     let options = serde_json::json!({
         "whitespace_flexible": false, "item_separator": ", ", "key_separator": ": ", "lenient": !is_strict,

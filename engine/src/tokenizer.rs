@@ -7,7 +7,7 @@ use crate::model::bert::Token;
 use crate::stop::Piece;
 use std::collections::BTreeSet;
 use std::path::Path;
-use tokenizers::{DecoderWrapper, Encoding, PostProcessor, TruncationParams, truncate_encodings};
+use tokenizers::{DecoderWrapper, Encoding, PostProcessor, TruncationDirection, TruncationParams, truncate_encodings};
 
 /// A Hugging Face tokenizer.
 #[derive(Debug)]
@@ -52,6 +52,7 @@ impl Tokenizer {
         };
         let failed = |error: tokenizers::Error| TokenizerError { file, reason: error.to_string() };
         let mut inner = read.map_err(failed)?;
+        word_pieces::follow_settings(&mut inner, directory).map_err(failed)?;
         // Requests that are too long must be refused, not truncated.
         inner.with_truncation(None).map_err(failed)?;
         inner.with_padding(None);
@@ -75,8 +76,12 @@ impl Tokenizer {
     }
 
     /// A text without the tokens around it, for [`Tokenizer::frame`].
-    pub fn split(&self, text: &str) -> Result<Encoding, TokenizeError> {
-        Ok(self.inner.encode_fast(text, false)?)
+    pub fn split(&self, text: &str, cut_to: Option<usize>) -> Result<Encoding, TokenizeError> {
+        let mut tokens = self.inner.encode_fast(text, false)?;
+        // A query is copied for each document, so it is cut before that.
+        tokens.truncate(cut_to.unwrap_or(usize::MAX), 0, TruncationDirection::Right);
+        tokens.take_overflowing();
+        Ok(tokens)
     }
 
     /// One text or a pair, with the tokens around them if `special`. With `cut_to`, the end of the longer text is

@@ -2,12 +2,18 @@
 
 use serde_json::{Map, Value};
 
-/// Changes the schema and all schemas within it.
-pub fn tighten(schema: &mut Map<String, Value>) {
+/// The schema requires an integer that cannot be written exactly.
+#[derive(Debug)]
+pub struct Inexact;
+
+/// Changes the schema and all schemas within it. Unless it `is_strict`, drops patterns that cannot be enforced.
+pub fn tighten(schema: &mut Map<String, Value>, is_strict: bool) -> Result<(), Inexact> {
+    schema.retain(|keyword, value| is_strict || keyword != "pattern" || !value.as_str().is_some_and(looks_around));
     calendar(schema);
-    exclusive_bounds(schema);
+    bounds(schema);
     for (keyword, value) in schema {
         let within: Vec<&mut Value> = match (keyword.as_str(), value) {
+            ("const" | "enum", value) if is_inexact(value) => return Err(Inexact),
             ("const" | "enum" | "default" | "examples", _) => continue,
             ("properties" | "patternProperties" | "$defs" | "definitions", Value::Object(named)) => {
                 named.values_mut().collect()
@@ -15,8 +21,9 @@ pub fn tighten(schema: &mut Map<String, Value>) {
             (_, Value::Array(several)) => several.iter_mut().collect(),
             (_, one) => vec![one],
         };
-        within.into_iter().filter_map(Value::as_object_mut).for_each(tighten);
+        within.into_iter().filter_map(Value::as_object_mut).try_for_each(|inner| tighten(inner, is_strict))?;
     }
+    Ok(())
 }
 
 /// Its formats have a 29 February in every year, a 60th second in every minute, and the year 0.
@@ -30,21 +37,42 @@ fn calendar(schema: &mut Map<String, Value>) {
     schema.entry("pattern").or_insert(pattern.into());
 }
 
-/// If both bounds have the same whole part, it allows that whole number even as an exclusive bound.
-fn exclusive_bounds(schema: &mut Map<String, Value>) {
-    let bounds = [
-        ("exclusiveMinimum", ["maximum", "exclusiveMaximum"]),
-        ("exclusiveMaximum", ["minimum", "exclusiveMinimum"]),
-    ];
-    for (own, others) in bounds {
-        let number = |keyword| schema.get(keyword).and_then(Value::as_f64);
-        let Some(bound) = number(own).filter(|bound| bound.fract() == 0.0) else { continue };
-        if let Some(other) = others.into_iter().filter_map(number).find(|other| (other - bound).abs() < 1.0) {
-            schema.insert(own.to_owned(), (bound + (other - bound) / 1024.0).into());
+/// It computes bounds as f64, and may allow a whole number that is an exclusive bound.
+fn bounds(schema: &mut Map<String, Value>) {
+    for (inclusive, exclusive, inwards) in [("minimum", "exclusiveMinimum", 1e-6), ("maximum", "exclusiveMaximum", -1e-6)] {
+        // Draft 4 has a flag.
+        if schema.get(exclusive).is_some_and(|flag| *flag == true)
+            && let Some(bound) = schema.shift_remove(inclusive)
+        {
+            schema.insert(exclusive.to_owned(), bound);
+        }
+        for keyword in [inclusive, exclusive] {
+            let Some(bound) = schema.get(keyword).and_then(Value::as_f64) else { continue };
+            if bound * inwards < 0.0 && bound.abs() > EXACT_MAX {
+                schema.insert(keyword.to_owned(), EXACT_MAX.copysign(bound).into());
+            } else if keyword == exclusive && bound.fract() == 0.0 {
+                schema.insert(keyword.to_owned(), (bound + inwards).into());
+            }
         }
     }
 }
 
+/// Whether a value has an integer that llguidance would round.
+fn is_inexact(value: &Value) -> bool {
+    match value {
+        Value::Number(number) => !number.is_f64() && number.as_f64().is_some_and(|it| it.abs() > EXACT_MAX),
+        Value::Array(list) => list.iter().any(is_inexact),
+        Value::Object(fields) => fields.values().any(is_inexact),
+        _ => false,
+    }
+}
+
+/// Whether a pattern looks around, which no automaton can.
+fn looks_around(pattern: &str) -> bool {
+    ["(?=", "(?!", "(?<=", "(?<!", r"\b", r"\B"].iter().any(|part| pattern.contains(part))
+}
+
+const EXACT_MAX: f64 = ((1u64 << 53) - 1) as f64;
 /// The format checks the rest.
 const DATE: &str = "([0-9]{3}[1-9]|[0-9]{2}[1-9]0|[0-9][1-9]00|[1-9]000)-((0[13-9]|1.)-..|02-([01].|2[0-8]))|\
     (..(0[48]|[2468][048]|[13579][26])|(0[48]|[2468][048]|[13579][26])00)-02-29";

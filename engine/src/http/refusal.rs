@@ -25,10 +25,9 @@ pub enum Refusal {
     #[error("this model generates no text; send its requests to {path}")]
     NoText { path: &'static str },
     #[error(
-        "This model's maximum context length is {context_length} tokens, but {param}[{index}] has {found}. Split it, \
-         or set truncate_prompt_tokens to -1"
+        "This model's maximum context length is {context_length} tokens, but {param}[{index}] has {found}. {advice}"
     )]
-    LongInput { param: &'static str, index: usize, found: String, context_length: usize },
+    LongInput { param: &'static str, index: usize, found: String, context_length: usize, advice: &'static str },
     #[error("{param}[{index}] {problem}")]
     Input { param: &'static str, index: usize, problem: &'static str },
     #[error("the body is larger than 32 MiB")]

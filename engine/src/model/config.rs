@@ -90,13 +90,14 @@ impl Shape {
 
     /// The most tokens of one input, or of a prompt and its response.
     pub fn context_length(&self, files: head::Files<'_>) -> Result<usize, ConfigError> {
-        match self {
-            Self::Decoder(config) => Ok(config.positions_max),
-            Self::Encoder(config) => {
-                let trained = head::TextRules::read(files)?.max_seq_length;
-                Ok(config.max_position_embeddings.min(trained.unwrap_or(usize::MAX)))
-            }
+        let positions = match self {
+            Self::Decoder(config) => config.positions_max,
+            Self::Encoder(config) => config.max_position_embeddings,
+        };
+        if self.architecture().chats((files.has)(head::MODULES)) {
+            return Ok(positions);
         }
+        Ok(positions.min(head::TextRules::read(files)?.max_seq_length.unwrap_or(usize::MAX)))
     }
 }
 
@@ -167,6 +168,8 @@ struct File {
     #[serde(default)]
     mlp_bias: bool,
     use_sliding_window: Option<bool>,
+    is_causal: Option<bool>,
+    architectures: Option<Vec<String>>,
     eos_token_id: Option<OneOrMore>,
     quantization_config: Option<Quantization>,
 }
@@ -218,6 +221,10 @@ impl Config {
             supported("attention_bias", &file.attention_bias.to_string(), "false")?;
         }
         if architecture != Architecture::Llama {
+            supported("is_causal", &file.is_causal.unwrap_or(true).to_string(), "true")?;
+            if let Some(class) = file.architectures.iter().flatten().find(|name| name.ends_with("Classification")) {
+                return Err(unsupported("architectures", class, "classifiers of BERT"));
+            }
             supported("use_sliding_window", &file.use_sliding_window.unwrap_or(false).to_string(), "false")?;
         }
         supported("mlp_bias", &file.mlp_bias.to_string(), "false")?;

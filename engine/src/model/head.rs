@@ -72,6 +72,7 @@ struct Config {
 #[derive(Default, Deserialize)]
 struct Settings {
     activation_fn: Option<String>,
+    truncate_dim: Option<usize>,
 }
 
 #[derive(Deserialize)]
@@ -96,6 +97,9 @@ impl Head {
         let config: Config = files.read("config.json")?;
         if is_bert && config.is_classifier()? {
             return config.labels(files).map(Some);
+        }
+        if let Some(length) = files.optional::<Settings>(SETTINGS)?.truncate_dim {
+            return Err(unsupported("truncate_dim", &length.to_string(), "`dimensions` in requests"));
         }
         let modules: Vec<Module> = files.optional(MODULES)?;
         let steps: Vec<_> =
@@ -165,7 +169,9 @@ impl Config {
             _ if names.len() == 1 => Activation::Sigmoid,
             _ => Activation::Softmax,
         };
-        Ok(Head::Labels { names, activation: self.activation(files)?.unwrap_or(usual) })
+        // sentence-transformers saves Identity for any other number, which would make logits look like probabilities.
+        let own = if names.len() == 1 { self.activation(files)? } else { None };
+        Ok(Head::Labels { names, activation: own.unwrap_or(usual) })
     }
 
     /// Versions of sentence-transformers have saved it in three places.

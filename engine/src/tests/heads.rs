@@ -198,10 +198,14 @@ async fn a_query_overtakes_2048_inputs_whose_client_can_leave() {
 fn a_head_that_is_not_implemented_is_refused() {
     let dense = json!([{"path": "", "type": "Transformer"}, {"path": "1_Pooling", "type": "Pooling"},
         {"path": "2_Dense", "type": "Dense"}]);
+    let qwen3 = |more| merged(built_in::json("variants/qwen3-embedder/config.json"), more);
     let two = json!({"pooling_mode_cls_token": true, "pooling_mode_mean_tokens": true});
     for (variant, name, content, cause) in [
         ("embedder", MODULES, dense, "2_Dense"),
         ("embedder", "1_Pooling/config.json", two, "pooling_mode is cls_token and mean_tokens"),
+        ("embedder", "config_sentence_transformers.json", json!({"truncate_dim": 16}), "truncate_dim is 16"),
+        ("qwen3-embedder", "config.json", qwen3(json!({"is_causal": false})), "is_causal is false"),
+        ("qwen3-reranker", "config.json", qwen3(json!({"architectures": ["Qwen3ForSequenceClassification"]})), "of BERT"),
         ("qwen3-embedder", "1_Pooling/config.json", json!({"pooling_mode": "mean"}), "only lasttoken"),
         ("qwen3-reranker", "1_LogitScore/config.json", json!({"true_token_id": 999}), "vocab_size"),
         (
@@ -211,13 +215,32 @@ fn a_head_that_is_not_implemented_is_refused() {
             "tokenizer.json",
         ),
     ] {
-        let (copy, config) = (tempfile::tempdir().unwrap(), config(&directory(variant), &[]));
-        for own in config.manifest.iter().flat_map(|manifest| manifest.files.keys()) {
-            std::fs::create_dir_all(copy.path().join(own).parent().unwrap()).unwrap();
-            std::fs::copy(directory(variant).join(own), copy.path().join(own)).unwrap();
-        }
-        std::fs::write(copy.path().join(name), content.to_string()).unwrap();
-        let error = crate::start::load(&Config { model_dir: copy.path().to_owned(), ..config }).unwrap_err();
+        let (_copy, config) = changed(variant, name, &content);
+        let error = crate::start::load(&config).unwrap_err();
         assert!(error.to_string().contains(cause), "{error}");
     }
+}
+
+#[test]
+fn the_settings_of_a_tokenizer_override_its_vocabulary() {
+    let added = json!({"added_tokens_decoder": {"84": {"content": "covid19", "special": false, "normalized": true}}});
+    for (variant, settings, wanted) in [("bert", added, [2, 83, 84, 3]), ("embedder", json!({"do_lower_case": false}), [2, 1, 1, 3])] {
+        let (copy, config) = changed(variant, "tokenizer_config.json", &settings);
+        let tokenizer = crate::tokenizer::Tokenizer::read(copy.path(), &config.manifest.unwrap()).unwrap();
+        assert_eq!(tokenizer.encode("The Covid19", true).unwrap(), wanted);
+    }
+}
+
+/// A copy of a variant in which one file has this content.
+fn changed(variant: &str, name: &str, content: &Value) -> (tempfile::TempDir, Config) {
+    let (copy, mut config) = (tempfile::tempdir().unwrap(), config(&directory(variant), &[]));
+    let files = &mut config.manifest.as_mut().unwrap().files;
+    for own in files.keys() {
+        std::fs::create_dir_all(copy.path().join(own).parent().unwrap()).unwrap();
+        std::fs::copy(directory(variant).join(own), copy.path().join(own)).unwrap();
+    }
+    files.insert(name.to_owned(), String::new());
+    std::fs::write(copy.path().join(name), content.to_string()).unwrap();
+    let model_dir = copy.path().to_owned();
+    (copy, Config { model_dir, ..config })
 }

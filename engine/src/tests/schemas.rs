@@ -75,6 +75,9 @@ async fn a_model_cannot_write_a_date_or_a_bound_that_validators_reject() {
         (text("date"), "01", r#""0001-01-01""#),
         (json!({"anyOf": [text("time")]}), "Z60", r#""06:06:06Z""#),
         (json!({"type": "number", "exclusiveMinimum": 0, "maximum": 0.5}), "5.", "0.5"),
+        (json!({"allOf": [{"type": "number", "exclusiveMinimum": 0}, {"maximum": 0.5}]}), "5.", "0.5"),
+        (json!({"type": "number", "minimum": 0, "exclusiveMinimum": true, "maximum": 0.5}), "5.", "0.5"),
+        (json!({"type": "integer", "minimum": i64::MIN, "maximum": f64::MAX}), "5", "5"),
     ] {
         let bytes = [257].into_iter().chain(liked.bytes().map(u32::from));
         let bias: serde_json::Map<_, _> =
@@ -91,7 +94,7 @@ async fn every_tool_choice_is_enforced_and_can_be_resumed() {
     write_model(directory.path());
     let (one, other) = pair(directory.path()).await;
     let named = |name| json!({"type": "function", "function": {"name": name}});
-    let flag = json!({"properties": {"x": {"const": 1}}, "required": ["x"], "additionalProperties": false});
+    let flag = json!({"properties": {"x": {"const": 1, "pattern": "^(?!a)"}}, "required": ["x"], "additionalProperties": false});
     let both = json!([named("f"), {"type": "function", "function": {"name": "g", "parameters": flag}}]);
     let allowed =
         json!({"type": "allowed_tools", "allowed_tools": {"mode": "required", "tools": [named("f")]}});
@@ -151,6 +154,7 @@ async fn schemas_that_are_impossible_or_huge_are_rejected() {
         (under(json!({"$ref": "file:///schema.json"})), "response_format"),
         (under(json!({"const": "a".repeat(64 << 10)})), "64 KiB"),
         (under(json!([])), "object"),
+        (under(json!({"enum": [1_234_567_890_123_456_789_u64]})), "2^53"),
         (merged(under(json!({})), json!({"ignore_eos": true})), "ignore_eos"),
         (merged(under(json!({})), json!({"min_tokens": 9})), "min_tokens"),
     ] {

@@ -2,12 +2,13 @@
 
 use super::WORD_PIECES;
 use serde::Deserialize;
+use std::collections::BTreeMap;
 use std::path::Path;
 use tokenizers::models::wordpiece::WordPiece;
 use tokenizers::normalizers::BertNormalizer;
 use tokenizers::pre_tokenizers::bert::BertPreTokenizer;
 use tokenizers::processors::bert::BertProcessing;
-use tokenizers::{AddedToken, Tokenizer};
+use tokenizers::{AddedToken, NormalizerWrapper, Tokenizer};
 
 /// `tokenizer_config.json`.
 #[derive(Deserialize)]
@@ -16,11 +17,19 @@ struct Settings {
     do_lower_case: Option<bool>,
     strip_accents: Option<bool>,
     tokenize_chinese_chars: Option<bool>,
+    #[serde(default)]
+    added_tokens_decoder: BTreeMap<u32, Added>,
+}
+
+#[derive(Deserialize)]
+struct Added {
+    content: String,
+    special: bool,
+    normalized: bool,
 }
 
 pub fn read(directory: &Path) -> tokenizers::Result<Tokenizer> {
-    let settings: Settings =
-        serde_json::from_slice(&std::fs::read(directory.join("tokenizer_config.json"))?)?;
+    let settings = Settings::read(directory)?;
     if let Some(class) = settings.tokenizer_class.filter(|class| !class.starts_with("BertTokenizer")) {
         return Err(format!("{class:.64} needs a tokenizer.json").into());
     }
@@ -34,12 +43,35 @@ pub fn read(directory: &Path) -> tokenizers::Result<Tokenizer> {
     let special =
         ["[PAD]", "[UNK]", "[CLS]", "[SEP]", "[MASK]"].into_iter().filter(|text| token(text).is_ok());
     let special: Vec<_> = special.map(|text| AddedToken::from(text, true)).collect();
-    let (splits_chinese, is_uncased) =
-        (settings.tokenize_chinese_chars.unwrap_or(true), settings.do_lower_case.unwrap_or(true));
     tokenizer
-        .with_normalizer(Some(BertNormalizer::new(true, splits_chinese, settings.strip_accents, is_uncased)))?
+        .with_normalizer(Some(BertNormalizer::default()))?
         .with_pre_tokenizer(Some(BertPreTokenizer))
         .with_post_processor(Some(frame))
         .add_special_tokens(special)?;
+    for (id, Added { content, special, normalized }) in settings.added_tokens_decoder {
+        tokenizer.add_tokens([AddedToken::from(content.clone(), special).normalized(normalized)])?;
+        if tokenizer.token_to_id(&content) != Some(id) {
+            return Err(format!("the added token {id} does not follow its last one").into());
+        }
+    }
     Ok(tokenizer)
+}
+
+/// In transformers, the settings of a BERT override what its `tokenizer.json` says.
+pub fn follow_settings(tokenizer: &mut Tokenizer, directory: &Path) -> tokenizers::Result<()> {
+    let Some(NormalizerWrapper::BertNormalizer(own)) = tokenizer.get_normalizer() else { return Ok(()) };
+    let settings = Settings::read(directory)?;
+    let normalizer = BertNormalizer::new(
+        own.clean_text,
+        settings.tokenize_chinese_chars.unwrap_or(own.handle_chinese_chars),
+        settings.strip_accents.or(own.strip_accents),
+        settings.do_lower_case.unwrap_or(own.lowercase),
+    );
+    tokenizer.with_normalizer(Some(normalizer)).map(drop)
+}
+
+impl Settings {
+    fn read(directory: &Path) -> tokenizers::Result<Self> {
+        Ok(serde_json::from_slice(&std::fs::read(directory.join("tokenizer_config.json"))?)?)
+    }
 }

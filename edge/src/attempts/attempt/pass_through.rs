@@ -127,7 +127,7 @@ impl<'a> Attempt<'a> {
         };
         let is_list = request.path == VOICES && self.lease.server.is_some();
         let (method, body) = if is_list { ("GET", Bytes::new()) } else { ("POST", body) };
-        self.admitted.is_at_engine.store(self.lease.server.is_some(), Relaxed);
+        self.admitted.is_at_engine.store(true, Relaxed);
         let sent = edge.upstreams.send(entry, method, request.path, &headers, &[body], left).await;
         let sent = sent.map_err(Failed::after_sending)?;
         if let NodeKind::Agent(_) = entry.kind {

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::json;
 use serde_json::value::RawValue;
-use std::borrow::Cow;
+use tokenizers::Encoding;
 
 /// What a request asks for, besides its inputs.
 #[derive(Debug)]
@@ -52,6 +52,8 @@ struct Body<'a> {
     top_n: Option<usize>,
     return_documents: Option<bool>,
     truncate_prompt_tokens: Option<i64>,
+    truncation_side: Option<String>,
+    max_tokens_per_doc: Option<u64>,
     add_special_tokens: Option<bool>,
     #[serde(alias = "normalize", alias = "activation")]
     use_activation: Option<bool>,
@@ -123,6 +125,13 @@ impl Body<'_> {
     }
 
     fn cut_to(&self, served: &Served, pooler: &Pooler) -> Result<Option<usize>, BadRequest> {
+        let reason = "it can only drop the end of an input, with truncate_prompt_tokens";
+        if self.truncation_side.as_deref().is_some_and(|side| side != "right") {
+            return Err(BadRequest::Unsupported { param: "truncation_side", reason });
+        }
+        if self.max_tokens_per_doc.is_some_and(|most| most > 0) {
+            return Err(BadRequest::Unsupported { param: "max_tokens_per_doc", reason });
+        }
         let param = "truncate_prompt_tokens";
         match self.truncate_prompt_tokens {
             None => Ok(None),
@@ -142,7 +151,7 @@ impl Inputs<'_> {
         const EXPECTED: &str = "must be a text or a list of tokens";
         let tokenizer = &self.served.tokenizer;
         if !entry.get().starts_with('[') {
-            let text = tokenizer.split(&self.prepared(&self.parse::<String>(entry, EXPECTED)?)?)?;
+            let text = self.split(&self.parse::<String>(entry, EXPECTED)?)?;
             return self.add(tokenizer.frame((text, None), self.special, self.cut_to)?);
         }
         let mut ids: Vec<u32> = self.parse(entry, EXPECTED)?;
@@ -174,7 +183,7 @@ impl Inputs<'_> {
         }
         const EXPECTED: &str = "must be a text, or an object with one in `text`";
         let tokenizer = &self.served.tokenizer;
-        let query_tokens = tokenizer.split(&self.prepared(query)?)?;
+        let query_tokens = self.split(query)?;
         let add = |entry: &&RawValue| {
             let text = match entry.get().starts_with('{') {
                 true => self.parse::<Document>(entry, EXPECTED)?.text,
@@ -182,9 +191,9 @@ impl Inputs<'_> {
             };
             let tokens = if matches!(self.pooler.head, Head::Verdict { .. }) {
                 let question = question(self.served, instruction, query, &text)?;
-                tokenizer.frame((tokenizer.split(&self.prepared(&question)?)?, None), false, None)?
+                tokenizer.frame((self.split(&question)?, None), false, None)?
             } else {
-                let pair = (query_tokens.clone(), Some(tokenizer.split(&self.prepared(&text)?)?));
+                let pair = (query_tokens.clone(), Some(self.split(&text)?));
                 tokenizer.frame(pair, self.special, self.cut_to)?
             };
             self.add(tokens).map(|()| text)
@@ -193,12 +202,14 @@ impl Inputs<'_> {
     }
 
     /// Refuses a text that is far too long without spending seconds on tokenising it.
-    fn prepared<'t>(&self, text: &'t str) -> Result<Cow<'t, str>, Refusal> {
-        let kept = &text[..text.floor_char_boundary(self.served.context_length * TOKEN_BYTES_MAX)];
+    fn split(&self, text: &str) -> Result<Encoding, Refusal> {
+        let most = self.cut_to.unwrap_or(self.served.context_length);
+        let kept = &text[..text.floor_char_boundary(most * TOKEN_BYTES_MAX)];
         if kept.len() < text.len() && self.cut_to.is_none() {
             return Err(self.too_long(format!("{} bytes", text.len())));
         }
-        Ok(if self.pooler.is_uncased { kept.to_lowercase().into() } else { kept.into() })
+        let lower = self.pooler.is_uncased.then(|| kept.to_lowercase());
+        Ok(self.served.tokenizer.split(lower.as_deref().unwrap_or(kept), self.cut_to)?)
     }
 
     fn add(&mut self, tokens: Vec<Token>) -> Result<(), Refusal> {
@@ -231,7 +242,9 @@ impl Inputs<'_> {
     fn too_long(&self, found: String) -> Refusal {
         let (param, index, context_length) = (self.param, self.all.len(), self.served.context_length);
         let found = if param == "documents" { found + " with the query" } else { found };
-        Refusal::LongInput { param, index, found, context_length }
+        let may_cut = !matches!(self.pooler.head, Head::Verdict { .. });
+        let advice = if may_cut { "Split it, or set truncate_prompt_tokens to -1" } else { "Split it" };
+        Refusal::LongInput { param, index, found, context_length, advice }
     }
 }
 
