@@ -20,6 +20,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     ("proto", "proto", false, &["types"]),
     ("routing", "edge/routing", true, &["types"]),
     ("stock", "edge/stock", true, &["types", "openai"]),
+    ("guard", "edge/guard", true, &["types", "openai"]),
     ("quota", "control-plane/quota", true, &["types"]),
     ("rollout", "control-plane/rollout", true, &["types"]),
     ("telemetry", "control-plane/telemetry", true, &["types"]),
@@ -99,7 +100,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         false,
         &[
             "types", "openai", "proto", "identity", "routing", "stock", "quota", "client", "usage", "daemon",
-            "rollout", "configuration", "quota-client", "telemetry",
+            "rollout", "configuration", "quota-client", "telemetry", "guard",
         ],
     ),
     // It reads the metrics of stock engines as edges do, to restart those that hang.

@@ -171,7 +171,7 @@ fn authorise(name: &Name, interest: &Interest) -> Result<(), Status> {
         return Err(Status::permission_denied(text));
     }
     let is_private = |kind: &&Kind| match kind {
-        Kind::Tenant | Kind::Key | Kind::Policy => true,
+        Kind::Tenant | Kind::Key | Kind::Policy | Kind::Guard => true,
         Kind::Region
         | Kind::Zone
         | Kind::Node

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use types::intent::{EnginePriority, NearAction, PromptCache, Resume, Rollout};
-use types::{ModelName, ModelVersion, Price, Priority, RegionName, RequestId, TenantName, UnixMs};
+use types::{ModelName, ModelVersion, NodeKey, Price, Priority, RegionName, RequestId, TenantName, UnixMs};
 
 /// An admitted request: what all its attempts have in common.
 pub(crate) struct Admitted {
@@ -101,6 +101,8 @@ pub(crate) struct Plan {
     pub(crate) has_turned: bool,
     /// For a request of the edge itself, in place of a tenant's residency.
     pub(crate) regions: Option<Vec<RegionName>>,
+    /// For the call of a guard: a node that gets it only if no other can.
+    pub(crate) avoided: Option<NodeKey>,
 }
 
 impl Admitted {

@@ -23,15 +23,18 @@ use crate::request::body_bytes::BodyBytes;
 use crate::request::receive::{self, Target};
 use crate::request::{Kind, cors, prefix};
 use crate::request_record::Record;
+use crate::screen::Screen;
+use crate::screen::checker::Checker;
 use crate::shadow::Shadow;
 use crate::tenant_table::Caller;
-use crate::{models, own_usage, parse, translate};
+use crate::{guard_call, models, moderations, own_usage, parse, translate};
 use bytes::Bytes;
+use guard::moderation::Asked;
 use openai::messages::Purpose;
 use openai::pass_through::Summary;
 use openai::reply::Measures;
 use openai::view::Shape;
-use openai::{Endpoint, Outline, RequestView, multipart, pass_through};
+use openai::{BadRequest, Endpoint, Outline, RequestView, multipart, pass_through};
 use std::mem::take;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -112,7 +115,7 @@ impl Edge {
             Sender::Edge(admitted) => {
                 let (mut record, decision) = (Record::own(self), Decision::unlisted(admitted.tenant.clone()));
                 let mut attempts = Attempts::new(self, admitted, &decision, body);
-                (relay(&mut recipient, &mut attempts, &mut record).await, record)
+                (relay(&mut recipient, &mut attempts, None, &mut record).await, record)
             }
             Sender::EdgeAt(admitted, path) => {
                 let (mut record, decision) = (Record::own(self), Decision::unlisted(admitted.tenant.clone()));
@@ -122,15 +125,8 @@ impl Edge {
                     model: admitted.model.to_string(),
                     work: None,
                 };
-                let relayed = relay_pass_through(
-                    self,
-                    &mut recipient,
-                    admitted,
-                    &request,
-                    &decision,
-                    body,
-                    &mut record,
-                );
+                let attempts = Attempts::new(self, admitted, &decision, body);
+                let relayed = relay_pass_through(&mut recipient, attempts, &request, None, &mut record);
                 (Box::pin(relayed).await, record)
             }
         };
@@ -267,6 +263,15 @@ impl Edge {
                 return Box::pin(self.pass_through(path, request, recipient, record)).await;
             }
         };
+        let mut asked = None;
+        if view.has_moderation {
+            if !caller.is_guarded(&self.region) {
+                return Err(
+                    BadRequest::NotOffered { param: "moderation".to_owned(), reason: NO_GUARD }.into()
+                );
+            }
+            (body, view, asked) = Box::pin(parse::read(&body, without_moderation)).await?;
+        }
         if let Some(client) = recipient.client().filter(|_| view.stream) {
             client.forget_headers();
         }
@@ -290,13 +295,25 @@ impl Edge {
         };
         let mut admitted = admit(self, recipient, caller, parameters, record).await?;
         drop(view);
+        let mut screen =
+            self.screen(caller, decision, asked, (admitted.endpoint.path(), JSON), &body).await?;
         if let Some(shadow) = Shadow::new(self, &admitted, body.len()) {
-            self.send_shadow(shadow, body.clone());
+            let (edge, body) = (self.clone(), body.clone());
+            match &mut screen {
+                Some(screen) => screen.after_input(move || edge.send_shadow(shadow, body)),
+                None => edge.send_shadow(shadow, body),
+            }
         }
         loop {
             // Otherwise the attempts free it as soon as no resume needs it.
             let sent = if admitted.has_alternatives() { body.clone() } else { take(&mut body) };
-            let relayed = relay(recipient, &mut Attempts::new(self, &admitted, decision, sent), record).await;
+            let relayed = relay(
+                recipient,
+                &mut Attempts::new(self, &admitted, decision, sent),
+                screen.as_deref_mut(),
+                record,
+            )
+            .await;
             let Err(stop) = relayed else { return Ok(()) };
             Box::pin(plan::change(self, caller, &mut admitted, stop, record)).await?;
         }
@@ -304,13 +321,19 @@ impl Edge {
 
     /// Passes a request through. The edge only reads its model, and the usage in its response.
     async fn pass_through(
-        &self,
+        self: &Arc<Self>,
         path: &'static str,
         request: &mut Request,
         recipient: &mut Recipient<'_>,
         record: &mut Record<'_>,
     ) -> Result<(), Stop> {
         let Request { caller, decision, body, content_type, traceparent, .. } = request;
+        if path == moderations::PATH && caller.is_guarded(&self.region) {
+            let checker = Checker::new(self, caller, decision, guard_call::call)?;
+            if Box::pin(moderations::answer(&checker, recipient, caller, body, record)).await? {
+                return Ok(());
+            }
+        }
         let content_type = content_type.take().unwrap_or_else(|| JSON.to_owned());
         // The edge reads such a body as JSON, and a server must not find other fields in it.
         let is_misread = content_type.to_ascii_lowercase().contains("x-www-form-urlencoded")
@@ -347,13 +370,31 @@ impl Edge {
             traceparent: traceparent.take(),
         };
         let mut admitted = admit(self, recipient, caller, parameters, record).await?;
+        let mut screen = self.screen(caller, decision, None, (path, &content_type), body).await?;
         let request = PassThroughRequest { path, content_type, model, work };
-        while let Err(stop) =
-            relay_pass_through(self, recipient, &admitted, &request, decision, body.clone(), record).await
-        {
+        loop {
+            let attempts = Attempts::new(self, &admitted, decision, body.clone());
+            let relayed =
+                relay_pass_through(recipient, attempts, &request, screen.as_deref_mut(), record).await;
+            let Err(stop) = relayed else { return Ok(()) };
             plan::change(self, caller, &mut admitted, stop, record).await?;
         }
-        Ok(())
+    }
+
+    /// Begins the checks of the request's guards, if it has any.
+    async fn screen(
+        self: &Arc<Self>,
+        caller: &Caller,
+        decision: &Arc<Decision>,
+        asked: Option<Asked>,
+        (path, content_type): (&str, &str),
+        body: &Bytes,
+    ) -> Result<Option<Box<Screen>>, Refusal> {
+        if !caller.is_guarded(&self.region) {
+            return Ok(None);
+        }
+        let checker = Checker::new(self, caller, decision, guard_call::call)?;
+        Box::pin(Screen::begin(checker, asked, (path, content_type.to_owned()), body)).await.map(Some)
     }
 
     fn send_shadow(self: &Arc<Self>, shadow: Box<Shadow>, body: Bytes) {
@@ -373,8 +414,19 @@ impl Edge {
     }
 }
 
+/// Takes the field `moderation` out of a chat, because servers reject it or check the text again.
+fn without_moderation(chat: &[u8]) -> Result<(Bytes, RequestView, Option<Asked>), BadRequest> {
+    let taken = stock::dialect::take_field(chat, "moderation");
+    let (chat, asked) =
+        taken.ok_or_else(|| BadRequest::NotJson { reason: "it has too many fields".to_owned() })?;
+    let view = RequestView::parse(&chat)?;
+    Ok((chat.into(), view, Some(Asked::parse(&asked)?)))
+}
+
 async fn reject(stop: &Stop, recipient: &mut Recipient<'_>, record: &mut Record<'_>) {
     record.stopped(stop);
     // If the client has left, there is nothing more to do for it.
     let (Ok(()) | Err(ClientGone)) = recipient.reject(stop, record.request_id()).await;
 }
+
+const NO_GUARD: &str = "this tenant has no guard; use /v1/moderations";

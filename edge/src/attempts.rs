@@ -333,7 +333,8 @@ impl<'a> Attempts<'a> {
         self.check_crashes().await?;
         // Listed twice, so that a node which only failed is preferred.
         let rejected = self.rejected.iter().map(|rejected| &rejected.node);
-        let tried: Vec<_> = rejected.chain(self.round.tried()).cloned().collect();
+        let avoided = self.admitted.plan.as_ref().and_then(|plan| plan.avoided.as_ref());
+        let tried: Vec<_> = rejected.chain(self.round.tried()).chain(avoided).cloned().collect();
         self.choose_in_turn(&tried, self.round.purpose(), None).await.map_err(|refused| {
             self.decision.add(Event::Refused { why: refused.to_string() });
             // The failure of an attempt says more than the state of the routing table after it.

@@ -146,6 +146,14 @@ impl Decision {
         }
     }
 
+    /// The node of the latest attempt.
+    pub(crate) fn last_node(&self) -> Option<NodeKey> {
+        self.progress.lock().steps.iter().rev().find_map(|step| match &step.event {
+            Event::Sent { node, .. } => Some(node.clone()),
+            _ => None,
+        })
+    }
+
     pub(crate) fn version_chosen(&self, model: ModelName, version: ModelVersion, name: Option<VersionName>) {
         let mut progress = self.progress.lock();
         (progress.model, progress.version, progress.version_name) = (Some(model), Some(version), name);

@@ -5,6 +5,7 @@ use crate::clock::Clock;
 use crate::config::Config;
 use crate::decision_log::DecisionLog;
 use crate::demand::Flows;
+use crate::guards::Verdicts;
 use crate::held::Held;
 use crate::ledger::Ledger;
 use crate::limits_met::LimitsMet;
@@ -71,6 +72,9 @@ pub(crate) struct Edge {
     pub(crate) tally: Mutex<Tally>,
     /// A permit is a KiB of the bodies of shadow copies.
     pub(crate) shadow_room: Arc<Semaphore>,
+    /// The same for texts that guards score in the background.
+    pub(crate) scoring_room: Arc<Semaphore>,
+    pub(crate) verdicts: Verdicts,
     pub(crate) resume_buffer: Arc<ResumeBuffer>,
     pub(crate) kept_responses: Mutex<client::responses::store::Store>,
     pub(crate) kept_at_voters: Remote,
@@ -131,6 +135,8 @@ impl Edge {
             wakes: Wakes::default(),
             tally: Mutex::default(),
             shadow_room: Arc::new(Semaphore::new(SHADOW_KIB_MAX)),
+            scoring_room: Arc::new(Semaphore::new(SCORING_KIB_MAX)),
+            verdicts: Verdicts::default(),
             resume_buffer: ResumeBuffer::new(RESUME_BYTES_MAX),
             kept_responses: Mutex::default(),
             kept_at_voters: Remote::new(dialer.clone(), voters.clone()),
@@ -282,6 +288,7 @@ impl Edge {
 const SHARE: &str = "quota-share";
 /// A slow shadow version must not fill the edge's memory.
 const SHADOW_KIB_MAX: usize = 128 << 10;
+const SCORING_KIB_MAX: usize = 64 << 10;
 /// Long enough to write a large file. Clients give up after ten minutes.
 pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(530);
 /// As often as servers are observed.

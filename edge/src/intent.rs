@@ -2,7 +2,7 @@
 //!
 //! The routing table and the tenant table are updated separately. So a new key does not wait for a routing table, and a
 //! rejected routing table does not keep a revoked key valid. Both know which models are private, so that a model is
-//! private whichever of them is behind.
+//! private whichever of them is behind. Guards come with the tenants, and so do the regions that name some.
 
 use crate::Edge;
 use crate::config::Config;
@@ -65,7 +65,10 @@ pub(crate) fn open(
             routing,
         )?,
         tenants: Follower::open(
-            interest(TENANTS, &[Kind::Policy, Kind::Tenant, Kind::Key, Kind::Model]),
+            interest(
+                TENANTS,
+                &[Kind::Policy, Kind::Tenant, Kind::Key, Kind::Model, Kind::Guard, Kind::Region],
+            ),
             tenants,
         )?,
     };

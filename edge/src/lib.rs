@@ -24,10 +24,13 @@ mod answer;
 // The steps: a request is translated and admitted, nodes are tried, and their response is relayed.
 mod admit;
 mod attempts;
+mod guard_call;
 mod models;
+mod moderations;
 mod own_usage;
 mod ready;
 mod relay;
+mod screen;
 mod shadow;
 mod translate;
 
@@ -59,6 +62,7 @@ mod waking;
 
 // The settings, and what decides whether a request is let in: its HTTP, its key and its limits.
 pub mod config;
+mod guards;
 mod quota;
 mod refusal;
 mod request;

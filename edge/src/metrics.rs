@@ -46,6 +46,10 @@ pub(crate) struct Metrics {
     pub(crate) fallbacks: IntCounterVec,
     pub(crate) rollout_attempts: IntCounterVec,
     pub(crate) shadow_requests: IntCounterVec,
+    pub(crate) guard_checks: IntCounterVec,
+    pub(crate) guard_flags: IntCounterVec,
+    pub(crate) guard_bytes: IntCounterVec,
+    pub(crate) guard_call_seconds: prometheus::HistogramVec,
     pub(crate) budget_refused: IntCounterVec,
     pub(crate) client_retries: IntCounter,
     pub(crate) quota_tenants: IntGauge,
@@ -275,6 +279,29 @@ impl Metrics {
                 "Copies of requests for a shadow version, by outcome.",
                 &["model", "outcome"],
             ),
+            guard_checks: counters_by(
+                "rhumb_edge_guard_checks_total",
+                "Inputs and outputs by what a guard made of them: passed, flagged, blocked, failed, over-share or skipped.",
+                &["guard", "of", "outcome"],
+            ),
+            guard_flags: counters_by(
+                "rhumb_edge_guard_flags_total",
+                "Inputs and outputs that a guard has flagged or blocked, by category.",
+                &["guard", "of", "category"],
+            ),
+            guard_bytes: counters(
+                "rhumb_edge_guard_bytes_total",
+                "Text that was sent to the model of a guard.",
+                "guard",
+            ),
+            guard_call_seconds: prometheus::register_histogram_vec_with_registry!(
+                "rhumb_edge_guard_call_seconds",
+                "Duration of calls of the model of a guard.",
+                &["guard"],
+                FIRST_TOKEN_SECONDS.to_vec(),
+                registry
+            )
+            .expect(UNIQUE),
             hedges: counters(
                 "rhumb_edge_hedges_total",
                 "Second attempts that were started because the first one was slow, by which of them won.",

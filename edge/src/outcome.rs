@@ -8,6 +8,8 @@ pub(crate) enum Ended {
     ClientGone,
     /// The stream broke and could not be resumed.
     Broken,
+    /// A guard has blocked the request, or the rest of its response.
+    Blocked,
 }
 
 types::text_enum! { Ended {
@@ -15,6 +17,7 @@ types::text_enum! { Ended {
     Refused: "refused",
     ClientGone: "client-gone",
     Broken: "broken",
+    Blocked: "blocked",
 } }
 
 /// Why a response could not be resumed if its stream broke.
@@ -62,6 +65,7 @@ pub(crate) enum Cause {
     ModelNotAllowed,
     NoAllowedRegion,
     RejectedByServer,
+    Blocked,
     RateLimit,
     Budget,
     /// Batch requests get only what others leave.
@@ -71,6 +75,7 @@ pub(crate) enum Cause {
     ServersLimited,
     UpstreamFailed,
     StreamInterrupted,
+    GuardUnavailable,
     NotReady,
     UsageLogFull,
     /// It was still running when the drain of its edge ended.
@@ -96,6 +101,7 @@ types::text_enum! { Cause {
     ModelNotAllowed: "model_not_allowed",
     NoAllowedRegion: "no_allowed_region",
     RejectedByServer: "rejected_by_server",
+    Blocked: "content_policy_violation",
     RateLimit: "rate_limit_exceeded",
     Budget: "insufficient_quota",
     NoSpareCapacity: "no_spare_capacity",
@@ -104,6 +110,7 @@ types::text_enum! { Cause {
     ServersLimited: "upstream_rate_limited",
     UpstreamFailed: "upstream_failed",
     StreamInterrupted: "stream_interrupted",
+    GuardUnavailable: "guard_unavailable",
     NotReady: "not_ready",
     UsageLogFull: "usage_log_full",
     EdgeStopped: "edge_stopped",
@@ -126,10 +133,11 @@ impl Cause {
             | Self::ModelNotFound
             | Self::ModelNotAllowed
             | Self::NoAllowedRegion
-            | Self::RejectedByServer => Fault::Client,
+            | Self::RejectedByServer
+            | Self::Blocked => Fault::Client,
             Self::RateLimit | Self::Budget | Self::NoSpareCapacity => Fault::Limit,
             Self::NoCapacity | Self::ModelStarting | Self::ServersLimited => Fault::Capacity,
-            Self::UpstreamFailed | Self::StreamInterrupted => Fault::Engine,
+            Self::UpstreamFailed | Self::StreamInterrupted | Self::GuardUnavailable => Fault::Engine,
             Self::NotReady | Self::UsageLogFull | Self::EdgeStopped | Self::Panic => Fault::Edge,
         }
     }

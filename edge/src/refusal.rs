@@ -92,6 +92,14 @@ pub(crate) enum Refusal {
         Quarantine::TIME.as_secs() / 60
     )]
     CrashesEngines,
+    #[error("a guard has blocked this request, in the category {category:?}")]
+    Blocked { category: String },
+    #[error("a guard must check this text, and has given no verdict; try again")]
+    GuardUnavailable,
+    #[error("this tenant has sent more text than its guard can check in time; try again later")]
+    GuardBusy,
+    #[error("the text is longer than {max} bytes, which is the most that a guard checks")]
+    TooMuchText { max: usize },
     /// The log has the edge's reasons. Clients do not get them, because they name regions; only what a server has `said`.
     #[error("no engine responded in {attempts} attempt(s); try again{}", last_error(said.as_deref()))]
     AttemptsFailed { attempts: u32, retry_after: Option<Duration>, said: Option<String> },
@@ -118,11 +126,12 @@ impl Refusal {
             Self::NotReady { .. } | Self::KeptResponsesUnreachable => (503, SERVER, code::NOT_READY),
             Self::Encoded { .. } => (415, REQUEST, code::UNSUPPORTED_CONTENT_ENCODING),
             Self::ContentType => (415, REQUEST, code::UNSUPPORTED_CONTENT_TYPE),
-            Self::BodyTooLarge { .. } => (413, REQUEST, code::REQUEST_TOO_LARGE),
+            Self::BodyTooLarge { .. } | Self::TooMuchText { .. } => (413, REQUEST, code::REQUEST_TOO_LARGE),
             Self::BodyTooSlow(_) | Self::BodyStalled => (408, REQUEST, code::BODY_TIMEOUT),
             Self::BodyMalformed => (400, REQUEST, code::INVALID_BODY),
             Self::TooManyRequests
             | Self::TooManyBytes
+            | Self::GuardBusy
             | Self::UsageReadTooOften { .. }
             | Self::ServersLimited { .. }
             | Self::NoRoute(NoRoute::RateLimited { .. }) => (429, "requests", code::RATE_LIMIT_EXCEEDED),
@@ -144,6 +153,8 @@ impl Refusal {
             Self::Starting { .. } => (503, SERVER, code::MODEL_STARTING),
             Self::AttemptsFailed { .. } => (503, SERVER, code::UPSTREAM_FAILED),
             Self::CrashesEngines => (400, REQUEST, code::REQUEST_CRASHES_ENGINES),
+            Self::Blocked { .. } => (400, REQUEST, code::CONTENT_POLICY_VIOLATION),
+            Self::GuardUnavailable => (503, SERVER, code::GUARD_UNAVAILABLE),
             Self::UsageLogFull => (503, SERVER, code::USAGE_LOG_FULL),
         };
         let error = ErrorObject::new(self.to_string(), kind, code);
@@ -166,6 +177,8 @@ impl Refusal {
             (Self::Starting { .. }, _) => Cause::ModelStarting,
             (Self::AttemptsFailed { .. }, _) => Cause::UpstreamFailed,
             (Self::CrashesEngines, _) => Cause::RejectedByServer,
+            (Self::Blocked { .. }, _) => Cause::Blocked,
+            (Self::GuardUnavailable, _) => Cause::GuardUnavailable,
             (Self::UsageLogFull, _) => Cause::UsageLogFull,
             (Self::OverLimit(over), _) if over.limit == Limit::BudgetPerMonth && over.wait.is_none() => {
                 Cause::Budget
@@ -196,6 +209,8 @@ impl Refusal {
             | Self::NotReady { .. }
             | Self::KeptResponsesUnreachable
             | Self::UsageUnreachable
+            | Self::GuardUnavailable
+            | Self::GuardBusy
             | Self::UsageLogFull => Duration::from_secs(2),
             Self::AttemptsFailed { retry_after, .. } => {
                 retry_after.as_ref().map_or(Duration::from_secs(1), guessed)

@@ -1,6 +1,7 @@
 //! Relays the response from the nodes to the recipient.
 
 mod delivery;
+mod guarded;
 mod keep_alive;
 pub(crate) mod pass_through;
 
@@ -15,6 +16,8 @@ use crate::refusal::stop::Stop;
 use crate::relay::delivery::{Delivery, Lost};
 use crate::relay::keep_alive::KeepAlive;
 use crate::request_record::Record;
+use crate::screen::watch::Watch;
+use crate::screen::{self, Screen};
 use openai::BrokenResponse;
 use std::pin::pin;
 
@@ -22,6 +25,7 @@ use std::pin::pin;
 pub(crate) async fn relay(
     recipient: &mut Recipient<'_>,
     attempts: &mut Attempts<'_>,
+    mut screen: Option<&mut Screen>,
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
     let mut keep_alive = match attempts.admitted.stream && recipient.client().is_some() {
@@ -30,7 +34,9 @@ pub(crate) async fn relay(
     };
     loop {
         // Boxed until the response begins, because this future is several times larger than what a stream needs later.
-        let begun = keep_alive.during(recipient, Box::pin(attempts.begin())).await;
+        let begun = keep_alive
+            .during(recipient, screen::beside(screen.as_deref_mut(), Box::pin(attempts.begin())))
+            .await;
         record.attempted(attempts.count(), attempts.node());
         if recipient.has_begun() {
             record.kept_alive();
@@ -50,12 +56,14 @@ pub(crate) async fn relay(
         if let Some(adjusted) = recipient.with_left_out(&answering.adjusted) {
             Box::pin(recipient.tell(ADJUSTED, &adjusted)).await?;
         }
+        let watching = screen.as_deref_mut().filter(|screen| screen.is_about_output());
         if attempts.admitted.stream {
-            return relay_events(recipient, attempts, keep_alive, answering, record).await;
+            return relay_events(recipient, attempts, keep_alive, answering, watching, record).await;
         }
         // The client has received nothing yet, so a whole response that is lost can be started over. Boxed, so that
         // streams do not reserve space for it.
-        match Box::pin(relay_whole(recipient, attempts, &mut keep_alive, answering, record)).await? {
+        match Box::pin(relay_whole(recipient, attempts, &mut keep_alive, answering, watching, record)).await?
+        {
             Ok(()) => return Ok(()),
             // The edge's own requests test a version, and a second try would hide that it has failed.
             Err(lost) => attempts.restart(lost.may_restart() && !attempts.admitted.is_own)?,
@@ -81,16 +89,31 @@ async fn relay_events<'a>(
     attempts: &mut Attempts<'a>,
     mut keep_alive: KeepAlive,
     answering: Box<Answering<'a>>,
+    screen: Option<&mut Screen>,
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
     if attempts.admitted.plan.is_some() {
         Box::pin(fix_version(attempts.edge, recipient, attempts.admitted, record)).await?;
     }
     recipient.begin_events(record.request_id()).await?;
+    let admitted = attempts.admitted;
     let mut delivery = match Delivery::begin(attempts, answering) {
         Ok(delivery) => delivery,
         Err(lost) => return Box::pin(end_broken(recipient, Vec::new(), &lost, record)).await,
     };
+    if let Some(screen) = screen {
+        let relayed = async {
+            let (watch, sent) = (Watch::new(screen, admitted), Default::default());
+            match (guarded::Stream { recipient, record, keep_alive, watch, sent })
+                .relay(delivery, admitted)
+                .await?
+            {
+                Some(lost) => end_broken(recipient, Vec::new(), &lost, record).await,
+                None => Ok(()),
+            }
+        };
+        return Box::pin(relayed).await;
+    }
     loop {
         let progress = delivery.progress();
         let (events, is_complete) = (progress.take_events(), progress.is_complete());
@@ -149,6 +172,7 @@ async fn relay_whole<'a>(
     attempts: &mut Attempts<'a>,
     keep_alive: &mut KeepAlive,
     answering: Box<Answering<'a>>,
+    screen: Option<&mut Screen>,
     record: &mut Record<'_>,
 ) -> Result<Result<(), Lost>, Stop> {
     let mut delivery = match Delivery::begin(attempts, answering) {
@@ -170,6 +194,12 @@ async fn relay_whole<'a>(
         Ok(json) => json,
         Err(unfit) => return Ok(Err(unfit.into())),
     };
+    let (json, delivered, ended) = match screen {
+        Some(screen) => {
+            Box::pin(guarded::whole(Watch::new(screen, attempts.admitted), json, delivered, record)).await?
+        }
+        None => (json, delivered, Ended::Complete),
+    };
     if attempts.admitted.plan.is_some() {
         Box::pin(fix_version(attempts.edge, recipient, attempts.admitted, record)).await?;
     }
@@ -182,7 +212,7 @@ async fn relay_whole<'a>(
     // Recorded before the write, so that a client that never reads the last byte still pays for the response.
     record.delivered(delivered, Ended::ClientGone);
     recipient.write_json(200, record.request_id(), resumed.as_slice(), json).await?;
-    record.delivered(delivered, Ended::Complete);
+    record.delivered(delivered, ended);
     Ok(Ok(()))
 }
 

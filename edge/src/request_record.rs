@@ -52,6 +52,8 @@ pub(crate) struct Record<'a> {
     first_token: Option<Monotonic>,
     prompt_tokens: u64,
     delivered: Delivered,
+    /// Tokens that count against limits, and cost nothing.
+    unbilled_tokens: u64,
     status: Option<u16>,
     ended: Ended,
     reserved: Option<Reserved>,
@@ -98,6 +100,7 @@ impl<'a> Record<'a> {
             first_token: None,
             prompt_tokens: 0,
             delivered: Delivered::default(),
+            unbilled_tokens: 0,
             status: None,
             ended: Ended::ClientGone,
             reserved: None,
@@ -255,6 +258,15 @@ impl<'a> Record<'a> {
         }
     }
 
+    /// Notes that a guard has kept these tokens of the response from the client.
+    pub(crate) fn blocked(&mut self, tokens: u64) {
+        (self.cause, self.unbilled_tokens) = (Some(Cause::Blocked), tokens);
+    }
+
+    pub(crate) fn unbilled(&mut self, tokens: u64) {
+        self.unbilled_tokens = tokens;
+    }
+
     /// Notes that the stream is about to end with an error.
     pub(crate) fn broken(&mut self, cause: Cause) {
         self.cause = Some(cause);
@@ -289,6 +301,11 @@ impl<'a> Record<'a> {
             _ => refusal.cause(status),
         };
         (self.ended, self.cause) = (Ended::Refused, Some(cause));
+        if cause == Cause::Blocked {
+            // Otherwise a tenant could keep a guard busy for nothing.
+            self.unbilled_tokens = self.reserved.as_ref().map_or(0, |reserved| reserved.size.tokens());
+            self.ended = Ended::Blocked;
+        }
         self.origin.refused(refusal);
         self.all_failed = matches!(refusal, Refusal::AttemptsFailed { .. } | Refusal::ServersLimited { .. });
         if let Refusal::OverLimit(over) = refusal {
@@ -328,7 +345,7 @@ impl Record<'_> {
         let Reserved { reservation, price, size, is_unbounded } = reserved;
         let (prompt_tokens, cached_tokens) = self.prompt_paid();
         let output_tokens = self.delivered.completion_tokens;
-        let tokens = prompt_tokens.saturating_add(output_tokens);
+        let tokens = prompt_tokens.saturating_add(output_tokens).saturating_add(self.unbilled_tokens);
         let cost = price.map(|price| price.cost(prompt_tokens, cached_tokens, output_tokens));
         let is_served = self.ended != Ended::Refused;
         // A request that failed on our side does not count against the client's limits.
@@ -355,7 +372,10 @@ impl Record<'_> {
             Ended::Complete => Outcome::Complete,
             Ended::ClientGone => Outcome::ClientGone,
             Ended::Broken => Outcome::CutOff,
-            Ended::Refused if self.all_failed => Outcome::Failed,
+            Ended::Blocked => Outcome::Blocked,
+            Ended::Refused if self.all_failed || self.cause == Some(Cause::GuardUnavailable) => {
+                Outcome::Failed
+            }
             Ended::Refused => Outcome::RefusedByEngine,
         };
         self.edge.usage_recorder.close(

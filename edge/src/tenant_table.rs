@@ -6,13 +6,14 @@
 pub(crate) mod buckets;
 mod row;
 
+use crate::guards::{Gate, GuardTable, Known};
 use ::quota::Subject;
 use buckets::TenantQuota;
 use client::responses::Owner;
 use client::{Changed, Event, Snapshot};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use row::{KeyRow, PolicyRow, TenantRow};
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::mem;
 use std::ops::Deref;
 use std::sync::atomic::Ordering::Relaxed;
@@ -23,7 +24,7 @@ use types::intent::{
     EnginePriority, Key, Kind, Limits, NearLimit, OnStale, Policy, PromptCache, Resource, ResourceId, Resume,
     Stored, Tenant,
 };
-use types::{ApiKey, KeyId, ModelName, Priority, RegionName, TenantName, UnixMs};
+use types::{ApiKey, GuardName, KeyId, ModelName, Priority, RegionName, TenantName, UnixMs};
 
 #[derive(Debug, Default)]
 pub(crate) struct TenantTable {
@@ -39,6 +40,8 @@ struct Rows {
     tenants: HashSet<TenantRow>,
     policies: HashSet<PolicyRow>,
     private_models: PrivateModels,
+    /// `None` in a cluster without guards, for the same reason.
+    guards: Option<Arc<GuardTable>>,
     /// Only tenants that have sent requests to this edge have an entry. With a million tenants, most never do.
     entries: HashMap<TenantName, Arc<TenantEntry>>,
 }
@@ -53,6 +56,7 @@ pub(crate) struct TenantEntry {
     /// Size of the bodies of requests in progress. They are kept until the response is complete, for further attempts.
     pub(crate) body_bytes: AtomicUsize,
     pub(crate) was_served: AtomicBool,
+    pub(crate) guard_gates: Mutex<BTreeMap<GuardName, Arc<Gate>>>,
     /// Created by the first request with a limit.
     quota: OnceLock<Box<TenantQuota>>,
 }
@@ -70,6 +74,7 @@ pub(crate) struct Caller {
     policy: Option<PolicyRow>,
     key: KeyRow,
     private_models: PrivateModels,
+    guards: Option<Arc<GuardTable>>,
 }
 
 /// Where requests of a tenant may go at one moment. Each attempt of a request looks again. `None` if the tenant was
@@ -106,7 +111,7 @@ impl TenantTable {
     /// response does not reveal which ids exist.
     pub(crate) fn owner(&self, shown: &ApiKey, now: UnixMs) -> Result<Caller, KeyRefused> {
         let hash = shown.hash();
-        let (key, tenant, is_revoked, private_models) = {
+        let (key, tenant, is_revoked, private_models, guards) = {
             let rows = self.rows.read();
             let rows = rows.as_ref().ok_or(KeyRefused::NoTable)?;
             let key = rows.keys.get(&shown.id()).cloned();
@@ -117,6 +122,7 @@ impl TenantTable {
                 tenant,
                 is_revoked,
                 rows.private_models.clone(),
+                rows.guards.clone(),
             )
         };
         let kept = key.as_ref().map_or(&[0; 32], |key| key.hash.as_bytes());
@@ -131,7 +137,7 @@ impl TenantTable {
         let (row, policy, entry) = tenant.ok_or(KeyRefused::Unknown)?;
         let tenant = row.name.clone();
         let entry = entry.unwrap_or_else(|| self.add_entry(&tenant));
-        Ok(Caller { tenant, entry, row, policy, key, private_models })
+        Ok(Caller { tenant, entry, row, policy, key, private_models, guards })
     }
 
     fn add_entry(&self, tenant: &TenantName) -> Arc<TenantEntry> {
@@ -238,6 +244,8 @@ impl Rows {
                 }
                 Event::Delete(ResourceId::Policy(name)) => drop(self.policies.remove(name)),
                 Event::Delete(ResourceId::Model(name)) => self.set_private(name, false),
+                Event::Delete(ResourceId::Guard(name)) => drop(self.guards().by_name.remove(name)),
+                Event::Delete(ResourceId::Region(name)) => self.set_guards(name, &[]),
                 Event::Delete(_) => {}
             }
         }
@@ -259,8 +267,26 @@ impl Rows {
         KeyRow::from_stored(stored).map(|row| self.keys.replace(row));
         TenantRow::from_stored(stored).map(|row| self.tenants.replace(row));
         PolicyRow::from_stored(stored).map(|row| self.policies.replace(row));
-        if let Resource::Model(model) = &stored.resource {
-            self.set_private(&model.name, model.private);
+        match &stored.resource {
+            Resource::Model(model) => self.set_private(&model.name, model.private),
+            Resource::Region(region) => self.set_guards(&region.name, &region.guards),
+            Resource::Guard(guard) => {
+                let known = Known::new((**guard).clone(), stored.revision);
+                self.guards().by_name.insert(guard.name.clone(), Arc::new(known));
+            }
+            _ => {}
+        }
+    }
+
+    fn guards(&mut self) -> &mut GuardTable {
+        Arc::make_mut(self.guards.get_or_insert_default())
+    }
+
+    fn set_guards(&mut self, region: &RegionName, guards: &[GuardName]) {
+        if !guards.is_empty() {
+            self.guards().of_regions.insert(region.clone(), guards.to_vec());
+        } else if self.guards.is_some() {
+            self.guards().of_regions.remove(region);
         }
     }
 
@@ -354,6 +380,19 @@ impl Caller {
     pub(crate) fn check_field(&self, engine_field: Option<String>) -> Result<(), openai::BadRequest> {
         let forbidden = engine_field.filter(|_| !self.policy().is_some_and(|policy| policy.engine_fields));
         forbidden.map_or(Ok(()), |name| Err(openai::engine_fields::rejection(name)))
+    }
+
+    /// Whether the tenant names guards, or the region of this edge does.
+    pub(crate) fn is_guarded(&self, here: &RegionName) -> bool {
+        !self.row.guards.is_empty() || self.guards.as_ref().is_some_and(|it| it.of_regions.contains_key(here))
+    }
+
+    /// `None` if one of them is missing, so that no request may pass.
+    pub(crate) fn guards(&self, here: &RegionName) -> Option<Vec<Arc<Known>>> {
+        let table = self.guards.as_ref()?;
+        let names: BTreeSet<_> =
+            self.row.guards.iter().chain(table.of_regions.get(here).into_iter().flatten()).collect();
+        names.into_iter().map(|name| table.by_name.get(name).cloned()).collect()
     }
 
     pub(crate) fn takes_fallbacks(&self) -> bool {

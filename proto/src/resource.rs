@@ -2,6 +2,7 @@
 
 mod deployment;
 mod domain;
+mod guard;
 mod node;
 mod version;
 
@@ -24,6 +25,7 @@ impl From<&Resource> for v1::Resource {
                 name: region.name.to_string(),
                 latitude_e6: region.latitude_e6,
                 longitude_e6: region.longitude_e6,
+                guards: texts(&region.guards),
             }),
             Resource::Zone(zone) => {
                 Wire::Zone(v1::Zone { region: zone.region.to_string(), name: zone.name.to_string() })
@@ -74,6 +76,7 @@ impl From<&Resource> for v1::Resource {
                 private_models: texts(&tenant.private_models),
                 suspended: tenant.suspended,
                 share_usage: tenant.share_usage,
+                guards: texts(&tenant.guards),
             }),
             Resource::Key(key) => Wire::Key(v1::Key {
                 id: key.id.to_string(),
@@ -105,6 +108,7 @@ impl From<&Resource> for v1::Resource {
             Resource::DnsKey(it) => Wire::DnsKey((&**it).into()),
             Resource::Certificate(it) => Wire::Certificate((&**it).into()),
             Resource::Acme(it) => Wire::Acme((&**it).into()),
+            Resource::Guard(it) => Wire::Guard((&**it).into()),
             Resource::Drain(drain) => Wire::Drain(v1::Drain {
                 scope: drain.scope.to_string(),
                 reason: drain.reason.clone(),
@@ -126,6 +130,7 @@ impl TryFrom<v1::Resource> for Resource {
                 name: parse("name", &region.name)?,
                 latitude_e6: region.latitude_e6,
                 longitude_e6: region.longitude_e6,
+                guards: parse_all("guards", &region.guards)?.into(),
             })),
             Wire::Zone(zone) => Ok(Self::Zone(Zone {
                 region: parse("region", &zone.region)?,
@@ -178,6 +183,7 @@ impl TryFrom<v1::Resource> for Resource {
                 private_models: parse_all("private_models", &tenant.private_models)?.into(),
                 suspended: tenant.suspended,
                 share_usage: tenant.share_usage,
+                guards: parse_all("guards", &tenant.guards)?.into(),
             })),
             Wire::Key(key) => Ok(Self::Key(Key {
                 id: parse("id", &key.id)?,
@@ -209,6 +215,7 @@ impl TryFrom<v1::Resource> for Resource {
             Wire::DnsKey(it) => Ok(Self::DnsKey(Box::new(it.try_into()?))),
             Wire::Certificate(it) => Ok(Self::Certificate(Box::new(it.try_into()?))),
             Wire::Acme(it) => Ok(Self::Acme(Box::new(it.try_into()?))),
+            Wire::Guard(it) => Ok(Self::Guard(Box::new(it.try_into()?))),
             Wire::Drain(drain) => Ok(Self::Drain(Drain {
                 scope: parse("scope", &drain.scope)?,
                 reason: drain.reason,

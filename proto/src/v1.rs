@@ -7,6 +7,9 @@ pub struct Region {
     pub latitude_e6: i32,
     #[prost(sint32, tag = "3")]
     pub longitude_e6: i32,
+    /// Cluster version 16 or later.
+    #[prost(string, repeated, tag = "4")]
+    pub guards: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Zone {
@@ -210,6 +213,41 @@ pub struct Tenant {
     pub suspended: bool,
     #[prost(bool, tag = "11")]
     pub share_usage: bool,
+    /// Cluster version 16 or later.
+    #[prost(string, repeated, tag = "12")]
+    pub guards: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Guard {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub patterns: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "3")]
+    pub model: ::core::option::Option<::prost::alloc::string::String>,
+    /// Absent: the default, like input, output and on_failure.
+    #[prost(string, optional, tag = "4")]
+    pub speaks: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "5")]
+    pub input: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "6")]
+    pub output: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "7")]
+    pub categories: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "8")]
+    pub labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint32, optional, tag = "9")]
+    pub threshold_thousandths: ::core::option::Option<u32>,
+    #[prost(string, optional, tag = "10")]
+    pub on_failure: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint32, optional, tag = "11")]
+    pub timeout_ms: ::core::option::Option<u32>,
+    #[prost(uint32, optional, tag = "12")]
+    pub piece_bytes: ::core::option::Option<u32>,
+    #[prost(bool, tag = "13")]
+    pub wait: bool,
+    #[prost(bool, tag = "14")]
+    pub allow_unreadable: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Key {
@@ -822,7 +860,7 @@ pub struct AcmeState {
 pub struct Resource {
     #[prost(
         oneof = "resource::Resource",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20"
     )]
     pub resource: ::core::option::Option<resource::Resource>,
 }
@@ -868,6 +906,8 @@ pub mod resource {
         Certificate(super::TlsCertificate),
         #[prost(message, tag = "19")]
         Acme(super::AcmeState),
+        #[prost(message, tag = "20")]
+        Guard(super::Guard),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]

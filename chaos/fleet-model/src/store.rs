@@ -18,7 +18,12 @@ impl Store {
     /// Adds a region with the agents `n0`, `n1` and so on.
     pub fn add_region(&mut self, region: &RegionName, place: Place, nodes: usize) {
         let [latitude_e6, longitude_e6] = [place.latitude, place.longitude].map(|it| (it * 1e6) as i32);
-        self.put(Resource::Region(Region { name: region.clone(), latitude_e6, longitude_e6 }));
+        self.put(Resource::Region(Region {
+            name: region.clone(),
+            latitude_e6,
+            longitude_e6,
+            guards: Default::default(),
+        }));
         for zone in ZONES {
             self.put(Resource::Zone(Zone { region: region.clone(), name: name(zone) }));
         }

@@ -107,6 +107,7 @@ pub fn write<'a>(
             Resource::DnsKey(it) => entry("dnskey", it),
             Resource::Certificate(it) => entry("certificate", it),
             Resource::Acme(it) => entry("acme", it),
+            Resource::Guard(it) => entry("guard", it),
         }?;
         text.push('\n');
         text += &one;
@@ -163,6 +164,7 @@ fn resource(kind: Kind, table: Spanned<DeValue<'_>>) -> Result<Resource, toml::d
         Kind::DnsKey => Deserialize::deserialize(table).map(Resource::DnsKey),
         Kind::Certificate => Deserialize::deserialize(table).map(Resource::Certificate),
         Kind::Acme => Deserialize::deserialize(table).map(Resource::Acme),
+        Kind::Guard => Deserialize::deserialize(table).map(Resource::Guard),
     }
 }
 

@@ -140,9 +140,10 @@ impl Unconfirmed {
 /// A resource is added after those that it refers to, and removed before them.
 fn place_in_order(change: &Change) -> isize {
     let place = match change.operation.id().kind() {
-        Kind::Region => 0,
-        Kind::Zone => 2,
-        Kind::Model => 4,
+        Kind::Model => 0,
+        Kind::Guard => 1,
+        Kind::Region => 2,
+        Kind::Zone => 4,
         Kind::Version => 6,
         Kind::Node => 8,
         Kind::Policy => 10,

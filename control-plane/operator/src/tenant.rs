@@ -219,6 +219,7 @@ impl TenantChange {
             private_models: self.private_models.clone().map_or(tenant.private_models, Into::into),
             suspended: self.suspended.unwrap_or(tenant.suspended),
             share_usage: self.share_usage.unwrap_or(tenant.share_usage),
+            guards: tenant.guards.clone(),
         };
         let policy = policy.map(|policy| Resource::Policy(self.apply_to_policy(policy)));
         policy.into_iter().chain([Resource::Tenant(tenant)]).collect()

@@ -113,7 +113,8 @@ impl Intent {
                 | Resource::Frontend(_)
                 | Resource::DnsKey(_)
                 | Resource::Certificate(_)
-                | Resource::Acme(_) => {}
+                | Resource::Acme(_)
+                | Resource::Guard(_) => {}
             }
         }
         intent.models = parts.into_iter().flat_map(|(name, parts)| parts.divide(name, &versions)).collect();

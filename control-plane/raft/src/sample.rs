@@ -19,7 +19,12 @@ pub(crate) fn resources() -> Vec<Resource> {
     let node = NodeKey { region: region(), node: "n1".parse().unwrap() };
     let version = types::ModelVersion::from_digest([0x0f; 32]);
     let all = vec![
-        Resource::Region(Region { name: region(), latitude_e6: 40_700_000, longitude_e6: -74_000_000 }),
+        Resource::Region(Region {
+            name: region(),
+            latitude_e6: 40_700_000,
+            longitude_e6: -74_000_000,
+            guards: Default::default(),
+        }),
         Resource::Zone(Zone { region: region(), name: "a".parse().unwrap() }),
         Resource::Node(Box::new(Node {
             key: node.clone(),

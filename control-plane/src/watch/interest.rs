@@ -190,7 +190,12 @@ mod tests {
     fn other_kinds_are_not_sent() {
         let models = interest(&[Kind::Model], None);
         assert!(models.includes(&Resource::Model(Model::named("m".parse().unwrap()))));
-        let region = Region { name: "us-east".parse().unwrap(), latitude_e6: 0, longitude_e6: 0 };
+        let region = Region {
+            name: "us-east".parse().unwrap(),
+            latitude_e6: 0,
+            longitude_e6: 0,
+            guards: Default::default(),
+        };
         assert_eq!(models.filter(&put(Resource::Region(region))), None);
         assert_eq!(models.filter(&put(deployment(&["us-east"]))), None);
     }

@@ -263,7 +263,12 @@ mod tests {
     fn moving_deployments_away_is_an_expected_loss_for_their_region() {
         let mut state = world();
         let region = |name: &str| {
-            Resource::Region(Region { name: name.parse().unwrap(), latitude_e6: 0, longitude_e6: 0 })
+            Resource::Region(Region {
+                name: name.parse().unwrap(),
+                latitude_e6: 0,
+                longitude_e6: 0,
+                guards: Default::default(),
+            })
         };
         let mut resources = vec![region("us-east"), region("eu-west")];
         for number in 0..10 {

@@ -3,6 +3,7 @@
 
 mod after;
 mod domains;
+mod guards;
 mod scaling;
 mod tenants;
 mod versions;
@@ -42,6 +43,7 @@ pub fn check(state: &State, write: &Write, client: ClusterVersion) -> Vec<Fault>
         if let Some(Resource::Tenant(tenant)) = resource {
             tenants::check(&mut others, &id.to_string(), tenant);
         }
+        resource.iter().for_each(|resource| guards::check(&mut others, resource));
         versions::check(&mut others, &after, id);
         domains::check(&mut others, &after, id);
     }
@@ -138,7 +140,8 @@ fn free_text(resource: &Resource) -> Option<(&'static str, &str)> {
         | Resource::Frontend(_)
         | Resource::DnsKey(_)
         | Resource::Certificate(_)
-        | Resource::Acme(_) => None,
+        | Resource::Acme(_)
+        | Resource::Guard(_) => None,
     }
 }
 

@@ -161,7 +161,8 @@ pub(crate) fn fields(faults: &mut Faults, resource: &Resource) {
         | Resource::Frontend(_)
         | Resource::DnsKey(_)
         | Resource::Certificate(_)
-        | Resource::Acme(_) => {}
+        | Resource::Acme(_)
+        | Resource::Guard(_) => {}
     }
 }
 
@@ -470,6 +471,7 @@ fn count_max(kind: Kind, version: ClusterVersion) -> usize {
         Kind::Key => 10_000_000,
         Kind::Model | Kind::Deployment | Kind::Split | Kind::Rollout => 10_000,
         Kind::Freeze => 1,
+        Kind::Guard => 1_000,
         Kind::Version | Kind::Pool => 100_000,
         Kind::Drain => 50_256,
         Kind::Domain | Kind::Acme => 16,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
+use types::GuardName;
 use types::intent::{DrainScope, NodeKind, Resource, ResourceId};
 
 /// A reference to another resource, and the field that holds it.
@@ -15,7 +16,11 @@ pub struct Reference {
 pub fn from_resource(resource: &Resource) -> Vec<Reference> {
     let one = |field: &str, to| vec![Reference { field: field.to_owned(), to }];
     match resource {
-        Resource::Region(_) | Resource::Pool(_) | Resource::Freeze(_) => Vec::new(),
+        Resource::Pool(_) | Resource::Freeze(_) => Vec::new(),
+        Resource::Region(region) => guards(&region.guards).collect(),
+        Resource::Guard(guard) => {
+            guard.model.iter().flat_map(|model| one("model", ResourceId::Model(model.clone()))).collect()
+        }
         Resource::Frontend(_) | Resource::Certificate(_) | Resource::Acme(_) => Vec::new(),
         Resource::DnsKey(key) => one("domain", ResourceId::Domain(key.domain.clone())),
         // Weights and networks of a region that is gone have no effect.
@@ -80,7 +85,7 @@ pub fn from_resource(resource: &Resource) -> Vec<Reference> {
                 .private_models
                 .iter()
                 .map(|name| named("private_models", ResourceId::Model(name.clone())));
-            policy.chain(models).chain(private).collect()
+            policy.chain(models).chain(private).chain(guards(&tenant.guards)).collect()
         }
         // The models of a key only restrict it, so they need not exist yet.
         Resource::Key(key) => one("tenant", ResourceId::Tenant(key.tenant.clone())),
@@ -116,6 +121,10 @@ pub fn from_resource(resource: &Resource) -> Vec<Reference> {
     }
 }
 
+fn guards(names: &[GuardName]) -> impl Iterator<Item = Reference> {
+    names.iter().map(|name| Reference { field: "guards".to_owned(), to: ResourceId::Guard(name.clone()) })
+}
+
 /// The references in the other direction, as pairs of the resource that is referred to and the one that refers to it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Referrers(BTreeSet<(ResourceId, ResourceId)>);
@@ -144,12 +153,10 @@ impl Referrers {
         id: &ResourceId,
         after: Option<ResourceId>,
     ) -> impl Iterator<Item = &ResourceId> + use<'_> {
-        // The smallest id there is: regions sort first, and no name is shorter. A region refers to nothing.
-        let after = after.unwrap_or_else(|| ResourceId::Region("a".parse().expect("a is a name")));
+        // The smallest id there is: regions sort first, and no name is shorter.
+        let first = || Bound::Included((id.clone(), ResourceId::Region("a".parse().expect("a is a name"))));
+        let from = after.map_or_else(first, |after| Bound::Excluded((id.clone(), after)));
         let id = id.clone();
-        self.0
-            .range((Bound::Excluded((id.clone(), after)), Bound::Unbounded))
-            .take_while(move |(named, _)| *named == id)
-            .map(|(_, by)| by)
+        self.0.range((from, Bound::Unbounded)).take_while(move |(named, _)| *named == id).map(|(_, by)| by)
     }
 }

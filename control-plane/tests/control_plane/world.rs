@@ -251,7 +251,12 @@ pub fn delete(id: &str) -> Change {
 }
 
 pub fn region(name: &str) -> Resource {
-    Resource::Region(Region { name: name.parse().unwrap(), latitude_e6: 1_000_000, longitude_e6: -2_000_000 })
+    Resource::Region(Region {
+        name: name.parse().unwrap(),
+        latitude_e6: 1_000_000,
+        longitude_e6: -2_000_000,
+        guards: Default::default(),
+    })
 }
 
 pub fn tenant(name: &str, limit: u64) -> Resource {

@@ -97,7 +97,8 @@ impl<'a> Builder<'a> {
             | Resource::Frontend(_)
             | Resource::DnsKey(_)
             | Resource::Certificate(_)
-            | Resource::Acme(_) => {}
+            | Resource::Acme(_)
+            | Resource::Guard(_) => {}
         }
     }
 
@@ -251,6 +252,7 @@ mod tests {
             name: name.parse().unwrap(),
             latitude_e6: 1_500_000,
             longitude_e6: 0,
+            guards: Default::default(),
         })
     }
 

@@ -88,6 +88,7 @@ mod tests {
                     name: region.parse().unwrap(),
                     latitude_e6: 0,
                     longitude_e6,
+                    guards: Default::default(),
                 }),
                 Resource::Zone(types::intent::Zone {
                     region: region.parse().unwrap(),

@@ -93,7 +93,7 @@ pub(crate) async fn change(
     if let Some(counted) = admitted.counted.as_ref().filter(|_| stop.is_engines_error()) {
         counted.invalid();
     }
-    let plan = admitted.plan.take().filter(|_| record.may_turn());
+    let plan = admitted.plan.take().filter(|_| record.may_turn() && !stop.is_guards());
     let (Some(mut plan), Ok(table)) = (plan, edge.routing_table()) else { return Err(stop) };
     let (lacks_capacity, is_too_long) = match &stop {
         Stop::Refused(refusal) => (is_lack_of_capacity(refusal), false),

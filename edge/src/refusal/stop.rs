@@ -15,6 +15,12 @@ pub(crate) enum Stop {
 }
 
 impl Stop {
+    /// Whether a guard has stopped the request, so that no other version or model may take it.
+    pub(crate) fn is_guards(&self) -> bool {
+        use Refusal::{Blocked, GuardBusy, GuardUnavailable, TooMuchText};
+        matches!(self, Self::Refused(Blocked { .. } | GuardUnavailable | GuardBusy | TooMuchText { .. }))
+    }
+
     /// Whether engines have rejected the request, so that more of them would not have helped.
     pub(crate) fn is_engines_error(&self) -> bool {
         use Refusal::{CrashesEngines, NotServed, UnknownModel};

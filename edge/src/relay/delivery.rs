@@ -101,6 +101,10 @@ impl<'a, 'b> Delivery<'a, 'b> {
         &mut self.progress
     }
 
+    pub(crate) fn attempts(&self) -> u32 {
+        self.attempts.count()
+    }
+
     /// Where the response comes from.
     pub(crate) fn node(&self) -> &NodeKey {
         &self.answering.lease.node

@@ -1,13 +1,10 @@
 //! Relays pass-through responses to the client. The edge only reads their usage, and estimates one that is missing.
 
 use super::fix_version;
-use crate::Edge;
-use crate::admitted::Admitted;
 use crate::attempts::Attempts;
 use crate::attempts::attempt::pass_through::{
     First, JSON, PassThroughRequest, PassThroughResponse, RESPONSE_TIMEOUT, has_type, next_part,
 };
-use crate::decision_log::Decision;
 use crate::outcome::Ended;
 use crate::parse;
 use crate::recipient::Recipient;
@@ -16,6 +13,7 @@ use crate::relay::delivery::cut_off;
 use crate::relay::keep_alive::KeepAlive;
 use crate::request_record::Record;
 use crate::response::progress::Delivered;
+use crate::screen::{self, Screen};
 use bytes::Bytes;
 use openai::reply::{Billed, Meter, UsageSearch};
 use rollout::tally::End;
@@ -25,18 +23,19 @@ use stock::response::{with_model, with_prompt_tokens};
 
 /// Relays a pass-through response to the client.
 pub(crate) async fn relay_pass_through(
-    edge: &Edge,
     recipient: &mut Recipient<'_>,
-    admitted: &Admitted,
+    attempts: Attempts<'_>,
     request: &PassThroughRequest,
-    decision: &Decision,
-    body: Bytes,
+    screen: Option<&mut Screen>,
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
-    let mut attempts = Attempts::new(edge, admitted, decision, body).within(RESPONSE_TIMEOUT);
+    let (edge, admitted, mut attempts) =
+        (attempts.edge, attempts.admitted, attempts.within(RESPONSE_TIMEOUT));
     // No comments can be sent before a response of unknown format.
     let mut keep_alive = KeepAlive::for_whole();
-    let begun = keep_alive.during(recipient, Box::pin(attempts.begin_pass_through(request))).await;
+    let begun = keep_alive
+        .during(recipient, screen::beside(screen, Box::pin(attempts.begin_pass_through(request))))
+        .await;
     record.attempted(attempts.count(), attempts.node());
     if begun.is_err() && attempts.is_worked_on() {
         record.left_at_engine(admitted.usual_prompt, attempts.node());

@@ -145,6 +145,10 @@ impl Trace<'_> {
                 vec![number("position", *position), text("exactness", exactness), number("gap_ms", *gap_ms)],
             ),
             Event::Lost { why } => ("lost", vec![text("why", why)]),
+            Event::Guarded { guard, of, outcome, why } => (
+                "guarded",
+                vec![text("guard", guard), text("of", of), text("outcome", outcome), text("why", why)],
+            ),
             _ => return None,
         };
         Some(self.event(name, *at_us, attributes))

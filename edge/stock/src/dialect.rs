@@ -188,6 +188,14 @@ pub fn without_limit(chat: &[u8]) -> Option<Vec<u8>> {
     Some(body.to_json().into_bytes())
 }
 
+/// The chat without a field that is meant for the edge, and the JSON of that field.
+pub fn take_field(chat: &[u8], name: &str) -> Option<(Vec<u8>, String)> {
+    let mut body: Object<'_> = serde_json::from_slice(chat).ok()?;
+    let taken = body.json(name)?.to_owned();
+    body.remove(name);
+    Some((body.to_json().into_bytes(), taken))
+}
+
 /// What the client is told about if it changes. Only numbers and words of a list change, so they fit into a header.
 fn hints(body: &Object<'_>) -> Vec<(&'static str, Option<String>)> {
     let value = |name| body.json(name).map(|json| json.trim_matches('"').to_owned());

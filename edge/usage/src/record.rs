@@ -95,6 +95,8 @@ pub enum Outcome {
     /// The edge died, and the record was closed with the last progress in its log. The region agent's newer count is
     /// not used, because it includes tokens that may not have reached the client.
     EdgeLost,
+    /// A guard has blocked the prompt, or the rest of the response.
+    Blocked,
 }
 
 types::text_enum! { Outcome {
@@ -104,6 +106,7 @@ types::text_enum! { Outcome {
     RefusedByEngine: "refused-by-engine",
     Failed: "failed",
     EdgeLost: "edge-lost",
+    Blocked: "blocked",
 } }
 
 impl Record {

@@ -26,6 +26,8 @@ pub struct RequestView {
     pub seed: Option<i64>,
     /// Whether it has `priority` or `cache_salt`, which are subject to the tenant's policy.
     pub has_policy_fields: bool,
+    /// It asks for a check of itself, which only a guard can make.
+    pub has_moderation: bool,
     has_embeds: bool,
     pub outline: Outline,
     pub shape: Shape,
@@ -90,9 +92,6 @@ impl RequestView {
         if !(1..=N_MAX).contains(&n) {
             return Err(BadRequest::OutOfRange { param: "n", expected: "from 1 to 128" });
         }
-        if wire.moderation.is_some() {
-            return Err(BadRequest::not_offered("moderation", "use /v1/moderations"));
-        }
         let max_tokens = wire.max_completion_tokens.or(wire.max_tokens);
         let is_effort = |json: &RawValue| json.get() != "\"none\"";
         let may_think = wire.reasoning_effort.is_some_and(is_effort)
@@ -122,6 +121,7 @@ impl RequestView {
             n,
             seed: wire.seed,
             has_policy_fields: wire.priority.is_some() || wire.cache_salt.is_some(),
+            has_moderation: wire.moderation.is_some(),
             has_embeds: wire.prompt_embeds.is_some(),
             outline,
         })
@@ -221,7 +221,7 @@ mod tests {
         assert_eq!(code(r#"{"model":"m","max_tokens":-1}"#), ("invalid_type".into(), at("max_tokens")));
         assert_eq!(code(r#"{"model":"m","max_tokens":1.5}"#), ("invalid_type".into(), at("max_tokens")));
         let blocked = r#"{"model":"m","moderation":{"mode":"block"}}"#;
-        assert_eq!(code(blocked), ("unsupported_parameter".into(), at("moderation")));
+        assert!(RequestView::parse(blocked.as_bytes()).unwrap().has_moderation);
         assert_eq!(code(r#"{"model":"m","n":0}"#), ("invalid_value".into(), at("n")));
         assert_eq!(
             code(r#"{"model":"m","stream_options":{"include_usage":1}}"#),

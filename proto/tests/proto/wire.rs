@@ -66,7 +66,7 @@ fn resource() -> impl Strategy<Value = Resource> {
     );
     prop_oneof![
         (name(), any::<i32>(), any::<i32>()).prop_map(|(name, latitude_e6, longitude_e6)| {
-            Resource::Region(Region { name, latitude_e6, longitude_e6 })
+            Resource::Region(Region { name, latitude_e6, longitude_e6, guards: Default::default() })
         }),
         (name(), name()).prop_map(|(region, name)| Resource::Zone(Zone { region, name })),
         (name(), name(), name(), any::<std::net::SocketAddr>(), any::<String>()).prop_map(
@@ -165,6 +165,7 @@ fn resource() -> impl Strategy<Value = Resource> {
                         private_models,
                         suspended,
                         share_usage,
+                        guards: Default::default(),
                     })
                 }
             ),

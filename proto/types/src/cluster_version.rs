@@ -23,6 +23,7 @@ use std::fmt;
 /// | 13 | fae3508 | `models`, `private_models`, `suspended` and `share_usage` of tenants; private models; names and creators of keys; API tokens end with their tenants; sign-outs; tenants and fields in the audit log |
 /// | 14 | 3604740 | a policy for each of a million tenants; 20,000 revoked certificates |
 /// | 15 | 0149947 | the scalers `gcp` and `azure`; drains of pods |
+/// | 16 | COMMIT16 | guards, and `guards` of tenants and regions |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
@@ -74,8 +75,10 @@ impl ClusterVersion {
     pub const SCALES_ALL_CLOUDS: Self = Self(15);
     /// A drain can name a pod of a scaler.
     pub const DRAINS_PODS: Self = Self(15);
+    /// Guards check prompts and responses.
+    pub const GUARDS: Self = Self(16);
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self(15);
+    pub const NEWEST: Self = Self(16);
     /// The first version in which members can be added and removed.
     pub const CHANGES_MEMBERS: Self = Self(2);
 

@@ -7,6 +7,7 @@
 //! | [`version`], [`rollout`], [`split`] | the versions of a model, and which traffic each gets |
 //! | [`pool`] | the replicas that the planner has decided on |
 //! | [`domain`], [`dns_record`], [`domain_keys`] | the global name, its zone, and its keys and certificates |
+//! | [`guard`] | what checks prompts and responses |
 //! | [`resource_id`] | how a resource is named, for example `tenant/acme` |
 //! | [`limits`], [`treatment`] | limits, and the choices of a policy |
 //! | [`since`] | the cluster version that each kind and field needs |
@@ -21,6 +22,7 @@ pub mod dns_record;
 pub mod domain;
 pub mod domain_keys;
 pub mod expiry;
+pub mod guard;
 pub mod hosted;
 pub mod limits;
 pub mod node;
@@ -46,6 +48,7 @@ pub use dns_record::{DnsRecord, RecordKind, RecordValue};
 pub use domain::{Acme, Challenge, Domain, Frontend};
 pub use domain_keys::{AcmeState, Certificate, DnsKey, Proof};
 pub use expiry::Expiry;
+pub use guard::{Guard, GuardMode, OnFailure, Speaks, Threshold};
 pub use hosted::{Hosted, Launch, Supervision};
 pub use limits::{BadLimit, Limit, Limits};
 pub use node::{Agent, Location, Node, NodeKind, OpenAiServer};

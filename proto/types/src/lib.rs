@@ -78,8 +78,8 @@ pub use load::{LoadFrame, LoadState};
 pub use majority::{VOTERS_RTT_MAX, loss_of_voters};
 pub use money::{BadAmount, Money, PerMillion, Price};
 pub use name::{
-    BadName, EngineRelease, KeyName, ModelName, NodeName, PolicyName, RegionName, ResidencyName, SecretName,
-    ServedName, TenantName, VersionName, ZoneName,
+    BadName, EngineRelease, GuardName, KeyName, ModelName, NodeName, PolicyName, RegionName, ResidencyName,
+    SecretName, ServedName, TenantName, VersionName, ZoneName,
 };
 pub use network::{BadNetwork, Network};
 pub use resume::{BadResume, ResumeLine};

@@ -73,6 +73,8 @@ names! {
     ResidencyName, "residency", "[a-z][a-z0-9-]{0,31}", is_label;
     /// A set of rules for how tenants are treated.
     PolicyName, "policy", "[A-Za-z0-9][A-Za-z0-9._-]{0,63}", is_account;
+    /// What checks prompts and responses.
+    GuardName, "guard", "[A-Za-z0-9][A-Za-z0-9._-]{0,63}", is_account;
     /// A customer, whose usage is counted and billed.
     TenantName, "tenant", "[A-Za-z0-9][A-Za-z0-9._-]{0,63}", is_account;
     /// The name that clients request. A deployment maps it to a model version.

@@ -398,7 +398,12 @@ mod tests {
     }
 
     fn region(name: &str) -> Stored {
-        let region = types::intent::Region { name: name.parse().unwrap(), latitude_e6: 0, longitude_e6: 0 };
+        let region = types::intent::Region {
+            name: name.parse().unwrap(),
+            latitude_e6: 0,
+            longitude_e6: 0,
+            guards: Default::default(),
+        };
         stored(Resource::Region(region))
     }
 

@@ -68,7 +68,12 @@ pub fn id(text: &str) -> ResourceId {
 }
 
 pub fn region(name: &str) -> Resource {
-    Resource::Region(Region { name: name.parse().unwrap(), latitude_e6: 1, longitude_e6: -1 })
+    Resource::Region(Region {
+        name: name.parse().unwrap(),
+        latitude_e6: 1,
+        longitude_e6: -1,
+        guards: Default::default(),
+    })
 }
 
 pub fn zone(region: &str) -> Resource {

@@ -254,6 +254,7 @@ pub(super) fn number_of(outcome: Outcome) -> u32 {
         Outcome::RefusedByEngine => 4,
         Outcome::Failed => 5,
         Outcome::EdgeLost => 6,
+        Outcome::Blocked => 7,
     }
 }
 

@@ -28,6 +28,8 @@ pub const CONTEXT_LENGTH_EXCEEDED: &str = "context_length_exceeded";
 pub const REJECTED_BY_SERVER: &str = "rejected_by_server";
 /// 400: Two engines crashed while they had this request. Shorten or change it.
 pub const REQUEST_CRASHES_ENGINES: &str = "request_crashes_engines";
+/// 400: A guard has blocked the request. It is not billed, but counts against limits.
+pub const CONTENT_POLICY_VIOLATION: &str = "content_policy_violation";
 /// 400: The response is no longer stored. Send the whole conversation.
 pub const PREVIOUS_RESPONSE_NOT_FOUND: &str = "previous_response_not_found";
 /// 404: The item is no longer stored. Send all of it.
@@ -54,7 +56,7 @@ pub const METHOD_NOT_ALLOWED: &str = "method_not_allowed";
 pub const BODY_TIMEOUT: &str = "body_timeout";
 /// 408: The headers arrived too slowly.
 pub const HEAD_TIMEOUT: &str = "head_timeout";
-/// 413: The body is larger than 32 MiB.
+/// 413: The body is larger than 32 MiB, or has more text than a guard checks.
 pub const REQUEST_TOO_LARGE: &str = "request_too_large";
 /// 415: Send the body uncompressed.
 pub const UNSUPPORTED_CONTENT_ENCODING: &str = "unsupported_content_encoding";
@@ -80,6 +82,8 @@ pub const UPSTREAM_FAILED: &str = "upstream_failed";
 pub const NOT_READY: &str = "not_ready";
 /// 503: The model was scaled to zero, and takes too long to wait for. `retry-after` is when it should be ready.
 pub const MODEL_STARTING: &str = "model_starting";
+/// 503, or as an event: A guard has given no verdict. Retry after `retry-after`.
+pub const GUARD_UNAVAILABLE: &str = "guard_unavailable";
 /// 503: The edge cannot record usage, and is set to reject requests then. Retry after `retry-after`.
 pub const USAGE_LOG_FULL: &str = "usage_log_full";
 /// 503: Only `/v1/usage` fails so, while the edge cannot reach the control plane.

@@ -34,6 +34,9 @@ pub(crate) struct Chunk<'a> {
     /// The field that the edge adds to a stream.
     #[serde(borrow)]
     pub(crate) rhumb: Option<&'a RawValue>,
+    /// The edge adds this one too, if the request asks for it.
+    #[serde(borrow)]
+    pub(crate) moderation: Option<&'a RawValue>,
 }
 
 /// An object in which a provider has fields of its own.

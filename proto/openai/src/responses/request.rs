@@ -143,12 +143,13 @@ struct Wire<'a> {
     truncation: Option<Cow<'a, str>>,
     store: Option<bool>,
     previous_response_id: Option<Cow<'a, str>>,
+    #[serde(borrow)]
+    moderation: Option<&'a RawValue>,
     // Refused.
     background: Option<bool>,
     conversation: Option<IgnoredAny>,
     prompt: Option<IgnoredAny>,
     context_management: Option<IgnoredAny>,
-    moderation: Option<IgnoredAny>,
     // Not part of this API. Engines accept these fields in chats, so clients send them here too.
     #[serde(borrow)]
     seed: Option<&'a RawValue>,
@@ -188,7 +189,6 @@ impl<'a> Wire<'a> {
             ),
             (self.prompt.is_some(), "prompt", "prompt templates are not stored"),
             (self.context_management.is_some(), "context_management", "the input is always used unchanged"),
-            (self.moderation.is_some(), "moderation", "use /v1/moderations"),
             (
                 self.truncation.as_deref().is_some_and(|value| value != "disabled"),
                 "truncation",
@@ -224,6 +224,7 @@ impl<'a> Wire<'a> {
             top_p: self.top_p,
             top_logprobs: self.top_logprobs,
             user: self.user.as_deref(),
+            moderation: self.moderation,
             sampling: self.sampling(),
             ..Chat::default()
         })

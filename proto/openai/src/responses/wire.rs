@@ -24,6 +24,8 @@ pub(super) struct Response<'a> {
     pub(super) echo: &'a Echo,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) rhumb: Option<&'a RawValue>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) moderation: Option<&'a RawValue>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]

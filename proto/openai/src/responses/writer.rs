@@ -330,6 +330,7 @@ impl ResponseWriter {
             usage: self.end.usage.map(Into::into),
             echo: &self.echo,
             rhumb: self.end.rhumb.as_deref(),
+            moderation: self.end.moderation.as_deref(),
         }
     }
 

@@ -33,6 +33,8 @@ pub(crate) struct Chat<'a> {
     pub(crate) top_logprobs: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) user: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) moderation: Option<&'a RawValue>,
     #[serde(flatten)]
     pub(crate) sampling: Sampling<'a>,
     #[serde(flatten)]

@@ -48,6 +48,7 @@ pub(crate) struct End {
     pub(crate) usage: Option<Billed>,
     /// The extra field that the edge adds to the stream.
     pub(crate) rhumb: Option<Box<RawValue>>,
+    pub(crate) moderation: Option<Box<RawValue>>,
 }
 
 pub(crate) struct Reader {
@@ -123,6 +124,7 @@ impl Reader {
         let chunk = Chunk::parse(&json).map_err(|_| BrokenResponse::BadChunk)?;
         self.end.usage = chunk.usage().map(|(usage, _)| usage.read()).or(self.end.usage);
         self.end.rhumb = chunk.rhumb.map(ToOwned::to_owned).or(self.end.rhumb.take());
+        self.end.moderation = chunk.moderation.map(ToOwned::to_owned).or(self.end.moderation.take());
         // The chat was requested with a single choice. Some servers give it another index in each chunk, or have none in
         // the first.
         if let Some(choice) = chunk.choices().first() {

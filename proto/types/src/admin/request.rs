@@ -85,6 +85,9 @@ pub enum Event {
     Resumed { position: u64, exactness: Word, gap_ms: u64 },
     /// The response could not be resumed.
     Lost { why: String },
+    /// A guard has `blocked` or `flagged` the `input` or the `output`, or has `failed`. `why` is a category or a cause,
+    /// and never quotes the text.
+    Guarded { guard: String, of: Word, outcome: Word, why: String },
     /// An event of a newer edge, with all its fields.
     #[serde(untagged)]
     Other(serde_json::Map<String, serde_json::Value>),

@@ -4,6 +4,7 @@ use super::deployment::Deployment;
 use super::domain::{Domain, Frontend};
 use super::domain_keys::{AcmeState, Certificate, DnsKey};
 use super::expiry::Expiry;
+use super::guard::Guard;
 use super::is_default;
 use super::limits::Limits;
 use super::node::Node;
@@ -18,7 +19,7 @@ use super::version::Version;
 use crate::access::Role;
 use crate::api_key::{ApiKey, KeyHash};
 use crate::id::KeyId;
-use crate::name::{KeyName, ModelName, PolicyName, RegionName, TenantName, ZoneName};
+use crate::name::{GuardName, KeyName, ModelName, PolicyName, RegionName, TenantName, ZoneName};
 use crate::server_key::ServerKey;
 use crate::time::UnixMs;
 use crate::units::{Place, Priority};
@@ -37,6 +38,9 @@ pub struct Region {
     pub latitude_e6: i32,
     /// Millionths of a degree, east positive; within ±180,000,000.
     pub longitude_e6: i32,
+    /// They check all requests that arrive at its edges, wherever those are served.
+    #[serde(default, skip_serializing_if = "Rare::is_nothing")]
+    pub guards: Rare<Vec<GuardName>>,
 }
 
 /// A part of a region that can fail independently.
@@ -124,6 +128,9 @@ pub struct Tenant {
     /// Each of its keys may read the usage and limits of the whole tenant, besides its own.
     #[serde(default, skip_serializing_if = "is_default")]
     pub share_usage: bool,
+    /// They check its requests and responses, at every edge.
+    #[serde(default, skip_serializing_if = "Rare::is_nothing")]
+    pub guards: Rare<Vec<GuardName>>,
 }
 
 /// An API key of a tenant. Only a hash of its secret is stored.
@@ -221,6 +228,7 @@ pub enum Resource {
     DnsKey(Box<DnsKey>),
     Certificate(Box<Certificate>),
     Acme(Box<AcmeState>),
+    Guard(Box<Guard>),
 }
 
 /// A resource with the metadata that the control plane adds.
@@ -261,7 +269,12 @@ impl Stored {
 impl Region {
     pub fn at(name: RegionName, place: Place) -> Self {
         let e6 = |degrees: f64| (degrees * 1e6).round() as i32;
-        Self { name, latitude_e6: e6(place.latitude), longitude_e6: e6(place.longitude) }
+        Self {
+            name,
+            latitude_e6: e6(place.latitude),
+            longitude_e6: e6(place.longitude),
+            guards: Rare::default(),
+        }
     }
 
     pub fn place(&self) -> Place {
@@ -305,6 +318,7 @@ impl Tenant {
             private_models: Rare::default(),
             suspended: false,
             share_usage: false,
+            guards: Rare::default(),
         }
     }
 }
@@ -374,6 +388,7 @@ impl Resource {
             Self::DnsKey(key) => ResourceId::DnsKey(key.domain.clone(), key.tag),
             Self::Certificate(certificate) => ResourceId::Certificate(certificate.name.clone()),
             Self::Acme(state) => ResourceId::Acme(state.domain.clone()),
+            Self::Guard(guard) => ResourceId::Guard(guard.name.clone()),
         }
     }
 
@@ -398,6 +413,7 @@ impl Resource {
             Self::DnsKey(_) => Kind::DnsKey,
             Self::Certificate(_) => Kind::Certificate,
             Self::Acme(_) => Kind::Acme,
+            Self::Guard(_) => Kind::Guard,
         }
     }
 }

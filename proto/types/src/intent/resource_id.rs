@@ -2,7 +2,7 @@
 
 use crate::domain_name::DomainName;
 use crate::id::KeyId;
-use crate::name::{ModelName, NodeName, PolicyName, RegionName, TenantName, ZoneName};
+use crate::name::{GuardName, ModelName, NodeName, PolicyName, RegionName, TenantName, ZoneName};
 use crate::text::text_form;
 use crate::version::ModelVersion;
 use schemars::JsonSchema;
@@ -34,6 +34,7 @@ pub enum Kind {
     DnsKey,
     Certificate,
     Acme,
+    Guard,
 }
 
 /// Names one resource.
@@ -62,6 +63,7 @@ pub enum ResourceId {
     DnsKey(DomainName, u16),
     Certificate(DomainName),
     Acme(DomainName),
+    Guard(GuardName),
 }
 
 /// The replicas of one model in one region: `<region>/<model>`, with `~<track>` unless that is 0.
@@ -97,7 +99,6 @@ pub struct BadResourceId {
     pub shape: &'static str,
 }
 
-// Each kind comes after those that it refers to.
 crate::text_enum! { Kind {
     Region: "region",
     Zone: "zone",
@@ -118,6 +119,7 @@ crate::text_enum! { Kind {
     DnsKey: "dnskey",
     Certificate: "certificate",
     Acme: "acme",
+    Guard: "guard",
 } }
 
 impl Kind {
@@ -156,6 +158,7 @@ impl ResourceId {
             Self::DnsKey(..) => Kind::DnsKey,
             Self::Certificate(_) => Kind::Certificate,
             Self::Acme(_) => Kind::Acme,
+            Self::Guard(_) => Kind::Guard,
         }
     }
 }
@@ -169,6 +172,7 @@ impl fmt::Display for ResourceId {
             Self::Node(key) | Self::Frontend(key) => key.fmt(f),
             Self::Policy(name) => name.fmt(f),
             Self::Tenant(name) => name.fmt(f),
+            Self::Guard(name) => name.fmt(f),
             Self::Key(id) => id.fmt(f),
             Self::Model(name) | Self::Deployment(name) | Self::Split(name) | Self::Rollout(name) => {
                 name.fmt(f)
@@ -219,6 +223,7 @@ impl FromStr for ResourceId {
                 .and_then(|(domain, tag)| Ok(Self::DnsKey(parse(domain)?, parse(tag)?))),
             Kind::Certificate => parse(name).map(Self::Certificate),
             Kind::Acme => parse(name).map(Self::Acme),
+            Kind::Guard => parse(name).map(Self::Guard),
         };
         id.map_err(bad)
     }
@@ -334,6 +339,7 @@ mod tests {
             "dnskey/api.example.com/65535",
             "certificate/api.example.com",
             "acme/api.example.com",
+            "guard/standard",
         ];
         for text in texts {
             let id: ResourceId = text.parse().unwrap();

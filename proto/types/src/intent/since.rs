@@ -10,11 +10,12 @@ use super::scaler::{Aws, Azure, Gcp, Keda, Kubernetes, Webhook};
 use super::{
     Acme, AcmeState, Agent, Certificate, Challenge, Deployment, Dialect, DnsKey, DnsRecord, Domain, Drain,
     DrainScope, EngineKind, EnginePriority, EngineSettings, Evaluation, External, Fault, Finding, Fixed,
-    Freeze, Frontend, Golden, Hosted, Key, Kind, Launch, Learned, Limits, Location, Milestone, Model,
-    ModelFile, NearAction, NearLimit, Needs, Node, NodeKey, NodeKind, OnStale, OpenAiServer, Operation,
-    Placement, Policy, Pool, PoolKey, PromptCache, Proof, Reason, RecordKind, Region, Replica, ReplicaSpec,
-    ReplicaState, Resource, ResourceId, Resume, Rollout, RolloutSettings, RolloutState, Scaler, Scaling,
-    Share, Split, Supervision, Tenant, Version, VersionEngine, Weights, Zone,
+    Freeze, Frontend, Golden, Guard, GuardMode, Hosted, Key, Kind, Launch, Learned, Limits, Location,
+    Milestone, Model, ModelFile, NearAction, NearLimit, Needs, Node, NodeKey, NodeKind, OnFailure, OnStale,
+    OpenAiServer, Operation, Placement, Policy, Pool, PoolKey, PromptCache, Proof, Reason, RecordKind,
+    Region, Replica, ReplicaSpec, ReplicaState, Resource, ResourceId, Resume, Rollout, RolloutSettings,
+    RolloutState, Scaler, Scaling, Share, Speaks, Split, Supervision, Tenant, Version, VersionEngine,
+    Weights, Zone,
 };
 use crate::name::is_label;
 use crate::{ClusterVersion, Engine, Price, Priority};
@@ -128,8 +129,17 @@ impl Since {
     }
 
     fn tenant(self, tenant: &Tenant) -> Self {
-        let Tenant { name: _, policy, limits, model_limits, models, private_models, suspended, share_usage } =
-            tenant;
+        let Tenant {
+            name: _,
+            policy,
+            limits,
+            model_limits,
+            models,
+            private_models,
+            suspended,
+            share_usage,
+            guards,
+        } = tenant;
         let since = policy.as_ref().map_or(self, |policy| self.name("policy", policy.as_str()));
         let since = model_limits.values().fold(since.limits(limits), Self::limits);
         since
@@ -137,6 +147,27 @@ impl Since {
             .or(models.is_some(), "models", ClusterVersion::GOVERNS_TENANTS)
             .or(!private_models.is_empty(), "private_models", ClusterVersion::GOVERNS_TENANTS)
             .or(*share_usage, "share_usage", ClusterVersion::GOVERNS_TENANTS)
+            .or(!guards.is_empty(), "guards", ClusterVersion::GUARDS)
+    }
+
+    fn guard(self, guard: &Guard) -> Self {
+        let Guard {
+            name: _,
+            patterns: _,
+            model: _,
+            speaks: Speaks::Classify | Speaks::Moderations | Speaks::LlamaGuard | Speaks::Qwen3Guard,
+            input: GuardMode::Off | GuardMode::Score | GuardMode::Block,
+            output: _,
+            categories: _,
+            labels: _,
+            threshold: _,
+            on_failure: OnFailure::Refuse | OnFailure::Allow,
+            timeout_ms: _,
+            piece_bytes: _,
+            wait: _,
+            allow_unreadable: _,
+        } = guard;
+        self
     }
 
     fn model(self, model: &Model) -> Self {
@@ -412,6 +443,7 @@ impl Kind {
             | Self::Deployment
             | Self::Drain => ClusterVersion::FIRST,
             Self::Pool => ClusterVersion::SCALES,
+            Self::Guard => ClusterVersion::GUARDS,
             Self::Split | Self::Rollout | Self::Freeze => ClusterVersion::ROLLS_OUT,
             Self::Domain | Self::Frontend | Self::DnsKey | Self::Certificate | Self::Acme => {
                 ClusterVersion::SERVES_DNS
@@ -444,6 +476,7 @@ impl ResourceId {
             | Self::DnsKey(_, _)
             | Self::Certificate(_)
             | Self::Acme(_)
+            | Self::Guard(_)
             | Self::Drain(DrainScope::Region(_) | DrainScope::Node(_)) => since,
         }
     }
@@ -453,8 +486,11 @@ impl Resource {
     pub fn since(&self) -> Since {
         let since = self.id().since();
         match self {
-            Self::Region(Region { name: _, latitude_e6: _, longitude_e6: _ })
-            | Self::Zone(Zone { region: _, name: _ })
+            Self::Region(Region { name: _, latitude_e6: _, longitude_e6: _, guards }) => {
+                since.or(!guards.is_empty(), "guards", ClusterVersion::GUARDS)
+            }
+            Self::Guard(guard) => since.guard(guard),
+            Self::Zone(Zone { region: _, name: _ })
             | Self::Freeze(Freeze { reason: _, until_unix_ms: _ }) => since,
             Self::Drain(Drain { scope: _, reason: _, until_unix_ms: _, pod }) => {
                 since.or(*pod, "pod", ClusterVersion::DRAINS_PODS)

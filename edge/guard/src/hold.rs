@@ -1,0 +1,296 @@
+//! Holds the events of a response until their text is checked.
+//!
+//! Each string of a choice is part of a channel: its content, its thoughts, the arguments of one call, and so on. An
+//! event is released whole and in order, when all its channels are cleared up to its end. The first check of a model
+//! comes after a few words, so that text begins early. Later ones come in larger steps.
+
+use crate::fold::Fold;
+use crate::patterns::{Found, Patterns};
+use crate::prompt::is_setting;
+use openai::sse::{DONE, write_event};
+use serde_json::{Map, Value, json};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// `M` is the caller's note of how far the response has come with some events.
+#[derive(Debug)]
+pub struct Hold<M> {
+    is_chat: bool,
+    /// A completion has more than were asked for if it has several prompts.
+    choices: u64,
+    /// By choice and path.
+    channels: BTreeMap<Name, Channel>,
+    held: VecDeque<Held<M>>,
+    /// Of the texts and of the held events.
+    bytes: usize,
+    /// How much new text makes a check due. `None` without a model.
+    step: Option<usize>,
+    /// The last chunk or the whole response, without its choices.
+    frame: Map<String, Value>,
+    /// The choices of which the client has got something, and the end.
+    begun: BTreeSet<u64>,
+    ended: BTreeSet<u64>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Unreadable {
+    #[error("the response is not JSON")]
+    NotJson,
+    #[error("the response is too long")]
+    TooLong,
+}
+
+type Name = (u64, String);
+
+#[derive(Debug, Default)]
+struct Channel {
+    fold: Fold,
+    text: String,
+    /// Models have passed the text up to here.
+    checked: usize,
+    /// For each set of patterns, no match begins before this.
+    searched: Vec<usize>,
+    /// Its choice has ended, or has gone on to another channel.
+    is_closed: bool,
+}
+
+#[derive(Debug)]
+struct Held<M> {
+    event: Vec<u8>,
+    ends: Vec<(Name, usize)>,
+    /// Its choices, and whether each ends.
+    choices: Vec<(u64, bool)>,
+    mark: Option<M>,
+}
+
+impl<M> Hold<M> {
+    pub fn new(is_chat: bool, choices: u64, has_model: bool) -> Self {
+        let (channels, held, frame, ended, begun) = Default::default();
+        let step = has_model.then_some(STEP_FIRST);
+        Self { is_chat, choices, channels, held, bytes: 0, step, frame, begun, ended }
+    }
+
+    /// Takes events as the edge writes them: each ends with an empty line, and has its data on one line.
+    pub fn push(&mut self, events: &[u8], mark: M) -> Result<(), Unreadable> {
+        let mut event = Vec::new();
+        for line in events.split_inclusive(|byte| *byte == b'\n') {
+            event.extend_from_slice(line);
+            if line == b"\n" {
+                self.push_event(std::mem::take(&mut event))?;
+            }
+        }
+        if !event.is_empty() {
+            return Err(Unreadable::NotJson);
+        }
+        self.held.push_back(Held { event, ends: Vec::new(), choices: Vec::new(), mark: Some(mark) });
+        Ok(())
+    }
+
+    /// Takes a whole response, which the caller keeps.
+    pub fn push_whole(&mut self, json: &[u8]) -> Result<(), Unreadable> {
+        self.read(json, Vec::new()).map(drop)
+    }
+
+    /// No more text follows.
+    pub fn close(&mut self) {
+        self.channels.values_mut().for_each(Channel::close);
+    }
+
+    /// The first of these sets of patterns that matches. They must be the same in each call.
+    pub fn search(&mut self, all: &[&Patterns]) -> Option<usize> {
+        for channel in self.channels.values_mut() {
+            channel.searched.resize(all.len(), 0);
+            for (at, (patterns, from)) in all.iter().zip(&mut channel.searched).enumerate() {
+                match patterns.search(&channel.text, *from, !channel.is_closed) {
+                    Found::Match => return Some(at),
+                    Found::NothingBefore(offset) => *from = offset,
+                }
+            }
+        }
+        None
+    }
+
+    /// The bytes that models have not seen.
+    pub fn unchecked_bytes(&self) -> usize {
+        self.step.map_or(0, |_| self.unchecked().map(|(text, from)| text.len() - from).sum())
+    }
+
+    pub fn is_due(&self) -> bool {
+        self.step.is_some_and(|step| self.unchecked_bytes() >= step)
+    }
+
+    /// Each text that has grown, and where its new part begins.
+    pub fn unchecked(&self) -> impl Iterator<Item = (&str, usize)> + Clone {
+        self.channels
+            .values()
+            .filter(|it| it.checked < it.text.len())
+            .map(|it| (it.text.as_str(), it.checked))
+    }
+
+    pub fn texts(&self) -> impl Iterator<Item = &str> + Clone {
+        self.channels.values().map(|channel| channel.text.as_str())
+    }
+
+    /// Models have passed all text so far.
+    pub fn passed(&mut self) {
+        self.channels.values_mut().for_each(|channel| channel.checked = channel.text.len());
+        self.step = self.step.map(|step| STEP_MAX.min(2 * step));
+    }
+
+    /// The events that may be sent, and the last mark among them. Call [`Hold::search`] first.
+    pub fn release(&mut self) -> (Vec<u8>, Option<M>) {
+        let (mut events, mut last) = (Vec::new(), None);
+        let (channels, has_model) = (&self.channels, self.step.is_some());
+        let is_cleared = |held: &mut Held<M>| {
+            held.ends.iter().all(|(name, end)| channels[name].is_cleared(*end, has_model))
+        };
+        while let Some(Held { event, choices, mark, .. }) = self.held.pop_front_if(is_cleared) {
+            self.bytes -= event.len();
+            events.extend(event);
+            last = mark.or(last);
+            for (choice, ends) in choices {
+                self.begun.insert(choice);
+                self.ended.extend(ends.then_some(choice));
+            }
+        }
+        (events, last)
+    }
+
+    /// A chunk without choices, with one more field.
+    pub fn chunk_with(&self, name: &str, value: Value) -> Vec<u8> {
+        let (mut chunk, mut event) = (self.frame.clone(), Vec::new());
+        chunk.extend([("choices".to_owned(), json!([])), (name.to_owned(), value)]);
+        write_event(&mut event, None, Value::Object(chunk).to_string().as_bytes());
+        event
+    }
+
+    /// The chunks that end a stream in place of all that is held.
+    pub fn filtered_chunks(&self) -> Vec<u8> {
+        let choice = |index| {
+            let nothing = match (self.is_chat, self.begun.contains(&index)) {
+                (true, false) => ("delta", json!({"role": "assistant", "content": ""})),
+                (true, true) => ("delta", json!({})),
+                (false, _) => ("text", json!("")),
+            };
+            self.chunk_with("choices", json!([filtered(index, nothing)]))
+        };
+        (0..self.choices).filter(|index| !self.ended.contains(index)).flat_map(choice).collect()
+    }
+
+    /// The whole response without any of its text.
+    pub fn filtered_whole(&self, usage: Value) -> Vec<u8> {
+        let nothing = match self.is_chat {
+            true => ("message", json!({"role": "assistant", "content": "", "refusal": null})),
+            false => ("text", json!("")),
+        };
+        let choices = (0..self.choices).map(|index| filtered(index, nothing.clone())).collect();
+        let mut whole = self.frame.clone();
+        whole.extend([("choices".to_owned(), choices), ("usage".to_owned(), usage)]);
+        Value::Object(whole).to_string().into_bytes()
+    }
+
+    fn push_event(&mut self, event: Vec<u8>) -> Result<(), Unreadable> {
+        let mut all_data = event.split(|byte| *byte == b'\n').filter_map(|line| line.strip_prefix(b"data:"));
+        let held = match (all_data.next().map(<[u8]>::trim_ascii), all_data.next()) {
+            (None | Some(DONE), None) => Held { event, ends: Vec::new(), choices: Vec::new(), mark: None },
+            (Some(data), None) => self.read(data, event.clone())?,
+            (_, Some(_)) => return Err(Unreadable::NotJson),
+        };
+        self.bytes += held.event.len();
+        self.held.push_back(held);
+        Ok(())
+    }
+
+    fn read(&mut self, json: &[u8], event: Vec<u8>) -> Result<Held<M>, Unreadable> {
+        let mut chunk: Map<String, Value> = serde_json::from_slice(json).map_err(|_| Unreadable::NotJson)?;
+        let mut held = Held { event, ends: Vec::new(), choices: Vec::new(), mark: None };
+        let choices = match chunk.shift_remove("choices") {
+            Some(Value::Array(choices)) => choices,
+            None | Some(Value::Null) => Vec::new(),
+            Some(_) => return Err(Unreadable::NotJson),
+        };
+        for choice in &choices {
+            // Some servers give their only choice another index in each chunk.
+            let index = choice["index"].as_u64().filter(|_| !self.is_chat || self.choices > 1).unwrap_or(0);
+            if index >= CHANNELS_MAX as u64 {
+                return Err(Unreadable::TooLong);
+            }
+            self.choices = self.choices.max(index + 1);
+            let first = held.ends.len();
+            self.add((index, String::new()), "", choice, &mut held.ends);
+            let ends = choice["finish_reason"].as_str().is_some_and(|reason| !reason.is_empty());
+            let used: Vec<&Name> = held.ends[first..].iter().map(|(name, _)| name).collect();
+            // Servers send the tokens of text that they hold back themselves.
+            let goes_on = used.iter().any(|(_, path)| !path.starts_with("/logprobs"));
+            let is_left = |name: &Name| name.0 == index && (ends || goes_on && !used.contains(&name));
+            self.channels
+                .iter_mut()
+                .filter(|(name, _)| is_left(name))
+                .for_each(|(_, channel)| channel.close());
+            held.choices.push((index, ends));
+        }
+        if !choices.is_empty() {
+            chunk.retain(|name, _| FRAME.contains(&name.as_str()));
+            self.frame = chunk;
+        }
+        match self.bytes > BYTES_MAX || self.channels.len() > CHANNELS_MAX {
+            true => Err(Unreadable::TooLong),
+            false => Ok(held),
+        }
+    }
+
+    fn add(&mut self, (choice, path): Name, key: &str, value: &Value, ends: &mut Vec<(Name, usize)>) {
+        match value {
+            Value::String(text) if !text.is_empty() && !is_setting(key, text) => {
+                let name = (choice, path);
+                let new = || Channel { fold: Fold::new(key == "arguments"), ..Channel::default() };
+                let channel = self.channels.entry(name.clone()).or_insert_with(new);
+                channel.fold.push(text, &mut channel.text);
+                channel.is_closed = false;
+                self.bytes += text.len();
+                ends.push((name, channel.text.len() + usize::from(channel.fold.is_waiting())));
+            }
+            Value::Array(list) => {
+                for (at, entry) in (0..).zip(list) {
+                    // A whole response numbers its calls by their place. Tokens and parts continue each other.
+                    let index = entry["index"].as_u64().unwrap_or(if key == "tool_calls" { at } else { 0 });
+                    self.add((choice, format!("{path}/{index}")), key, entry, ends);
+                }
+            }
+            Value::Object(fields) => {
+                for (key, value) in fields.iter().filter(|(key, _)| *key != "top_logprobs") {
+                    self.add((choice, format!("{path}/{key}")), key, value, ends);
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+impl Channel {
+    fn close(&mut self) {
+        self.fold.finish(&mut self.text);
+        self.is_closed = true;
+    }
+
+    fn is_cleared(&self, end: usize, has_model: bool) -> bool {
+        // An escape may have stood for an invisible character.
+        let end = if self.is_closed { end.min(self.text.len()) } else { end };
+        let is_searched = self.is_closed || self.searched.iter().all(|searched| end <= *searched);
+        is_searched && end <= if has_model { self.checked } else { self.text.len() }
+    }
+}
+
+fn filtered(index: u64, (name, nothing): (&str, Value)) -> Value {
+    json!({"index": index, name: nothing, "logprobs": null, "finish_reason": "content_filter"})
+}
+
+const FRAME: [&str; 5] = ["id", "object", "created", "model", "system_fingerprint"];
+const STEP_FIRST: usize = 64;
+const STEP_MAX: usize = 512;
+/// Two million tokens of text.
+const BYTES_MAX: usize = 8 << 20;
+/// Eight for each of 128 choices.
+const CHANNELS_MAX: usize = 1024;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,113 @@
+//! Calls a guard's model. The call is routed as its tenant's, so it keeps to residency, fails over and wakes a model that
+//! is scaled to zero. It never falls back to another model, is not billed, and is not guarded itself.
+
+use crate::admitted::{Admitted, Plan};
+use crate::attempts::Attempts;
+use crate::attempts::attempt::pass_through::{JSON, PassThroughRequest};
+use crate::decision_log::Decision;
+use crate::guards::Known;
+use crate::recipient::{Collected, Destination, Recipient};
+use crate::refusal::stop::Stop;
+use crate::relay::pass_through::relay_pass_through;
+use crate::relay::relay;
+use crate::request_record::Record;
+use crate::screen::checker::{Checker, Failure};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use std::pin::pin;
+use tokio::time::timeout;
+use types::{ModelVersion, NodeKey};
+
+pub(crate) fn call<'a>(
+    checker: &'a Checker,
+    known: &'a Known,
+    version: ModelVersion,
+    body: Bytes,
+) -> BoxFuture<'a, Result<Vec<u8>, Failure>> {
+    let hedged = timeout(known.guard.timeout(), hedged(checker, known, version, body));
+    Box::pin(async { hedged.await.unwrap_or(Err(Failure::Late)) })
+}
+
+/// A node that hangs would use up the timeout long before routing gives it up, so a slow call gets a second one.
+async fn hedged(
+    checker: &Checker,
+    known: &Known,
+    version: ModelVersion,
+    body: Bytes,
+) -> Result<Vec<u8>, Failure> {
+    let decision = Decision::unlisted(checker.tenant.clone());
+    let ask = |avoided| Box::pin(once(checker, known, version, &decision, avoided, body.clone()));
+    let mut first = ask(known.suspect());
+    let has_failed = match timeout(known.guard.timeout() * 3 / 5, &mut first).await {
+        Ok(Err(Failure::Unreachable(_))) => true,
+        Ok(answered) => return answered,
+        Err(_) => false,
+    };
+    let node = decision.last_node();
+    let mut second = pin!(async {
+        let answered = ask(node.clone()).await?;
+        node.into_iter().for_each(|node| known.note_suspect(node));
+        Ok(answered)
+    });
+    if has_failed {
+        return second.await;
+    }
+    tokio::select! {
+        answered = &mut first => if answered.is_ok() { answered } else { second.await },
+        answered = &mut second => if answered.is_ok() { answered } else { first.await },
+    }
+}
+
+async fn once(
+    checker: &Checker,
+    known: &Known,
+    version: ModelVersion,
+    decision: &Decision,
+    avoided: Option<NodeKey>,
+    body: Bytes,
+) -> Result<Vec<u8>, Failure> {
+    let (edge, path) = (&*checker.edge, guard::dialect::path(known.guard.speaks));
+    let (model, table) = known.guard.model.as_ref().zip(edge.routing_table().ok()).ok_or(Failure::NoModel)?;
+    let mut admitted = Admitted {
+        tenant: checker.tenant.clone(),
+        priority: checker.priority,
+        hold: table.scaled.get(model).map(|scaled| scaled.hold),
+        is_passed_through: path.is_some(),
+        ..Admitted::own(edge, model.clone(), version, &body, Plan { avoided, ..Plan::default() })
+    };
+    admitted.count(edge, &table, edge.tenants.residency(&checker.tenant).regions());
+    drop(table);
+    let (mut response, mut record) = (Collected::default(), Record::own(edge));
+    let mut recipient = Recipient::new(Destination::Memory(&mut response));
+    let relayed = match path {
+        None => {
+            relay(&mut recipient, &mut Attempts::new(edge, &admitted, decision, body), None, &mut record)
+                .await
+        }
+        Some(path) => {
+            let request = PassThroughRequest {
+                path,
+                content_type: JSON.to_owned(),
+                model: model.to_string(),
+                work: None,
+            };
+            relay_pass_through(
+                &mut recipient,
+                Attempts::new(edge, &admitted, decision, body),
+                &request,
+                None,
+                &mut record,
+            )
+            .await
+        }
+    };
+    match relayed {
+        Ok(()) if response.status >= 400 => Err(Failure::Rejected(response.status)),
+        Ok(()) => Ok(response.body),
+        Err(Stop::Engine { status, .. }) => Err(Failure::Rejected(status)),
+        Err(Stop::Refused(refusal)) => {
+            Err(Failure::Unreachable(refusal.cause(refusal.to_client().0).as_str()))
+        }
+        Err(Stop::ClientGone) => Err(Failure::Unreadable("its response is too long".to_owned())),
+    }
+}

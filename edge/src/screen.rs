@@ -1,0 +1,149 @@
+//! Applies the guards of a request: checks its input beside the first attempt, and [watches](watch) its response.
+//!
+//! Patterns are searched before anything is sent. Guards that only score run in the background, and delay nothing.
+
+pub(crate) mod checker;
+pub(crate) mod watch;
+
+use crate::guards::Known;
+use crate::parse;
+use crate::refusal::Refusal;
+use crate::refusal::stop::Stop;
+use bytes::Bytes;
+use checker::Checker;
+use futures_util::future::{BoxFuture, Either, ready};
+use guard::dialect::Side;
+use guard::moderation::Asked;
+use guard::prompt::Prompt;
+use guard::verdict::PATTERN;
+use openai::BadRequest;
+use std::pin::Pin;
+use std::sync::Arc;
+use types::intent::GuardMode;
+
+pub(crate) struct Screen {
+    checker: Checker,
+    /// The request's field `moderation`.
+    asked: Option<Asked>,
+    /// The input, if the response is to report on it.
+    reported: Option<Arc<Prompt>>,
+    /// The verdict of models on the input, until they have passed it.
+    pending: Option<BoxFuture<'static, Result<(), Refusal>>>,
+}
+
+impl Screen {
+    /// Rejects input that a pattern matches or that cannot be read, and prepares the calls of models.
+    pub(crate) async fn begin(
+        checker: Checker,
+        asked: Option<Asked>,
+        (path, content_type): (&str, String),
+        body: &Bytes,
+    ) -> Result<Box<Self>, Refusal> {
+        let mut screen = Box::new(Self { checker, asked, reported: None, pending: None });
+        let [blocking, scoring] =
+            [GuardMode::Block, GuardMode::Score].map(|mode| screen.guards(Side::Input, mode));
+        let searched = blocking.clone();
+        let read = parse::read(body, move |body| {
+            let prompt = Prompt::read(&content_type, body)?;
+            let is_match = |known: &Arc<Known>| {
+                known
+                    .patterns()
+                    .ok()
+                    .flatten()
+                    .is_some_and(|patterns| prompt.any(|text| patterns.is_match(text)))
+            };
+            let matched = searched.into_iter().find(is_match);
+            Ok::<_, BadRequest>((Arc::new(prompt), matched))
+        });
+        let (prompt, matched) = match read.await {
+            Ok(read) => read,
+            Err(_)
+                if blocking.is_empty()
+                    && asked.is_none()
+                    && screen.guards(Side::Output, GuardMode::Block).is_empty() =>
+            {
+                return Ok(screen);
+            }
+            Err(bad) => return Err(bad.into()),
+        };
+        // The text of a transcript is in a format of the client's choice.
+        let is_transcript = matches!(path, "/v1/audio/transcriptions" | "/v1/audio/translations");
+        screen.check_readable(Side::Input, prompt.unreadable_input.as_deref())?;
+        screen.check_readable(
+            Side::Output,
+            prompt.unreadable_output.as_deref().or(is_transcript.then_some("file")),
+        )?;
+        screen.checker.score(scoring, Side::Input, prompt.clone());
+        if let Some(known) = matched {
+            return Err(screen.checker.block(&known, Side::Input, PATTERN));
+        }
+        screen.reported = asked.map(|_| prompt.clone());
+        let (checker, waits) = (screen.checker.clone(), blocking.iter().any(|known| known.guard.wait));
+        let verdict = async move {
+            checker.enforce(&blocking, Side::Input, |_| prompt.texts().collect()).await?;
+            blocking.iter().for_each(|known| checker.count(known, Side::Input, "passed"));
+            Ok(())
+        };
+        match waits {
+            true => verdict.await?,
+            false => screen.pending = Some(Box::pin(verdict)),
+        }
+        Ok(screen)
+    }
+
+    /// Runs `then` as soon as the input has passed.
+    pub(crate) fn after_input(&mut self, then: impl FnOnce() + Send + 'static) {
+        let Some(verdict) = self.pending.take() else { return then() };
+        self.pending = Some(Box::pin(async move { verdict.await.map(|()| then()) }));
+    }
+
+    pub(crate) fn is_about_output(&self) -> bool {
+        self.asked.is_some() || self.checker.guards.iter().any(|known| known.guard.output != GuardMode::Off)
+    }
+
+    async fn input_passed(&mut self) -> Result<(), Stop> {
+        let Some(pending) = &mut self.pending else { return Ok(()) };
+        let verdict = pending.await;
+        // A refusal stays, whatever else the request may try.
+        self.pending = verdict.clone().err().map(|refusal| Box::pin(ready(Err(refusal))) as _);
+        Ok(verdict?)
+    }
+
+    fn guards(&self, side: Side, mode: GuardMode) -> Vec<Arc<Known>> {
+        let asked = self.asked.unwrap_or_default();
+        let mode_of = |known: &Known| match side {
+            Side::Input if !asked.blocks_input => known.guard.input,
+            Side::Output if !asked.blocks_output => known.guard.output,
+            Side::Input | Side::Output => GuardMode::Block,
+        };
+        self.checker.guards.iter().filter(|known| mode_of(known) == mode).cloned().collect()
+    }
+
+    fn check_readable(&self, side: Side, unreadable: Option<&str>) -> Result<(), BadRequest> {
+        let Some(param) = unreadable else { return Ok(()) };
+        if self.guards(side, GuardMode::Block).iter().all(|known| known.guard.allow_unreadable) {
+            return Ok(());
+        }
+        let reason = match side {
+            Side::Input => {
+                "a guard checks this request, and can read only text, not images, audio, files or token ids"
+            }
+            Side::Output => {
+                "a guard checks the response, and cannot read audio, transcripts or alternative tokens"
+            }
+        };
+        Err(BadRequest::NotOffered { param: param.to_owned(), reason })
+    }
+}
+
+/// Makes the attempts while the input is checked. A response that begins before the verdict waits for it.
+pub(crate) fn beside<'a, T: Send, F: Future<Output = Result<T, Stop>> + Send + 'a>(
+    screen: Option<&'a mut Screen>,
+    begin: Pin<Box<F>>,
+) -> impl Future<Output = Result<T, Stop>> + Unpin + 'a {
+    let Some(screen) = screen else { return Either::Left(begin) };
+    // The verdict is polled first, so that no engine gets a text that is known to be flagged.
+    Either::Right(Box::pin(async {
+        tokio::try_join!(biased; screen.input_passed(), begin).map(|((), begun)| begun)
+    }))
+}
