@@ -105,7 +105,7 @@ impl DecisionLog {
         self.troubled.lock().keep(decision, cause);
     }
 
-    /// The latest that match, without their steps. It takes milliseconds.
+    /// The latest that match, without other steps than those of guards. It takes milliseconds.
     pub(crate) fn list(&self, filter: &Filter, edge: &str) -> Vec<RequestTrace> {
         let mut all = Vec::from_iter(self.troubled.lock().all().cloned());
         if filter.only.is_none() {
@@ -114,7 +114,7 @@ impl DecisionLog {
             all.dedup_by_key(|decision| Arc::as_ptr(decision));
         }
         all.sort_unstable_by_key(|decision| std::cmp::Reverse(decision.began));
-        filter.select(all.iter().map(|decision| decision.without_steps(&decision.progress.lock(), edge)))
+        filter.select(all.iter().map(|decision| decision.listed(&decision.progress.lock(), edge)))
     }
 }
 
@@ -181,10 +181,10 @@ impl Decision {
 
     pub(crate) fn explained(&self, edge: &str) -> RequestTrace {
         let progress = self.progress.lock();
-        RequestTrace { steps: progress.steps.clone(), ..self.without_steps(&progress, edge) }
+        RequestTrace { steps: progress.steps.clone(), ..self.listed(&progress, edge) }
     }
 
-    fn without_steps(&self, progress: &Progress, edge: &str) -> RequestTrace {
+    fn listed(&self, progress: &Progress, edge: &str) -> RequestTrace {
         RequestTrace {
             id: self.id.to_string(),
             edge: edge.to_owned(),
@@ -195,7 +195,7 @@ impl Decision {
             version_name: progress.version_name.clone(),
             began_unix_ms: self.began_unix_ms,
             nodes: nodes(&progress.steps),
-            steps: Vec::new(),
+            steps: progress.steps.iter().filter(|it| matches!(it.event, Event::Guarded { .. })).cloned().collect(),
             steps_left_out: progress.steps_left_out,
             ended: progress.ended.clone(),
         }

@@ -15,6 +15,7 @@ use crate::screen::checker::{Checker, Failure};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use std::pin::pin;
+use std::time::Instant;
 use tokio::time::timeout;
 use types::{ModelVersion, NodeKey};
 
@@ -45,8 +46,10 @@ async fn hedged(
     };
     let node = decision.last_node();
     let mut second = pin!(async {
+        let began = Instant::now();
         let answered = ask(node.clone()).await?;
-        node.into_iter().for_each(|node| known.note_suspect(node));
+        // If both are slow, the model needs all of its nodes.
+        node.into_iter().filter(|_| began.elapsed() < known.guard.timeout() / 5).for_each(|node| known.note_suspect(node));
         Ok(answered)
     });
     if has_failed {

@@ -130,7 +130,7 @@ impl Gate {
 impl Drop for Entered<'_> {
     fn drop(&mut self) {
         if let Some(part) = self.part.take() {
-            self.gate.share.lock().give_back(part, self.at.elapsed(), self.is_answered, self.timeout);
+            self.gate.share.lock().give_back(part, self.is_answered.then(|| self.at.elapsed()), self.timeout);
             self.gate.freed.notify_one();
         }
     }

@@ -54,11 +54,11 @@ def parrot(body):
 class Guarded:
     """A tenant with one guard, whose model has two servers."""
 
-    def __init__(self, sandbox, *options, **fields):
+    def __init__(self, sandbox, **fields):
         self.sandbox, self.judges = sandbox, [sandbox.enter_context(Judge()) for _ in range(2)]
         self.model = sandbox.stage(generate=parrot)
         sandbox.offer({"parrot": [self.model.address], "judge": [judge.address for judge in self.judges]})
-        self.name, self.key = sandbox.tenant(*options)
+        self.name, self.key = sandbox.tenant()
         self.revision = 0
         self.change(**fields)
 
@@ -67,11 +67,18 @@ class Guarded:
         self.revision += 1
         mark = f"mark-{self.revision}-"
         guard = {"name": "g", "model": "judge", "patterns": [r"\bACME-\d{6}\b", mark]} | fields
-        self.sandbox.apply({"guard": [{name: value for name, value in guard.items() if value is not None}]})
-        self.sandbox.run("tenant", "set", self.name, "--guards", "g")
+        self.sandbox.apply({"guard": [guard], "tenant": [{"name": self.name, "guards": ["g"]}]})
         eventually("the edge has the guard", lambda: "pattern\": true" in json.dumps(self.post("/v1/moderations", {"input": mark})[1]))
         self.sent()
         self.model.bodies.clear()
+
+    def neighbour(self, **policy):
+        """The key of another tenant with the guard."""
+        tenant = {"name": "other", "policy": "other", "guards": ["g"]}
+        self.sandbox.apply({"policy": [{"name": "other"} | policy], "tenant": [tenant]})
+        key = self.sandbox.json("key", "create", "--tenant", "other")["key"]
+        eventually("the key works", lambda: self.sandbox.ask("missing", {}, key).status == 404)
+        return key
 
     def post(self, path, body):
         with request(self.sandbox.edge, path, body, {"anthropic-version": "2023-06-01"} if "messages" in path else {}, self.key) as raw:
@@ -204,14 +211,14 @@ def test_blocked_prompts_use_up_limits_and_a_flood_spares_other_tenants(sandbox:
     guarded = Guarded(sandbox, timeout_ms=1000)
     for judge in guarded.judges:
         judge.delay = lambda text: len(text) / 20_000
-    other = sandbox.tenant("--guards", "g")
+    other = guarded.neighbour()
     with ThreadPoolExecutor(30) as pool:
         long = [" ".join(f"{number}.{word}" for word in range(1500)) + f" {INSULT}" for number in range(30)]
         flood = [pool.submit(guarded.ask, [{"role": "system", "content": text}, *user("a")]) for text in long]
         statuses = []
         while not all(one.done() for one in flood):
-            statuses.append(sandbox.ask("parrot", {"messages": user(f"number {len(statuses)}"), "stream": False}, other.key).status)
-    assert set(statuses) == {200} and {one.result().status for one in flood} == {400}, (statuses, [one.result().error for one in flood])
+            statuses.append(sandbox.ask("parrot", {"messages": user(f"number {len(statuses)}"), "stream": False}, other).status)
+    assert set(statuses) == {200} and {(one.result().error, text_of(one.result())) for one in flood} == {("content_policy_violation", "")}
     sandbox.run("tenant", "set", guarded.name, "--tokens-per-minute", "3000")
     eventually("it is over its limit", lambda: guarded.ask(user(f"{SECRET} " * 300)).status == 429)
 
@@ -223,9 +230,9 @@ def test_a_call_survives_a_server_that_hangs_and_keeps_to_residency(new_sandbox:
     assert [ends(guarded.say(f"text {number}")) for number in range(20)] == [["stop"]] * 20
     assert len(guarded.judges[0].texts) <= 3
     guarded.judges[0].awake.set()
-    resident = sandbox.tenant("--regions", "eu-west", "--guards", "g")
+    resident = guarded.neighbour(regions=["eu-west"])
     guarded.sent()
-    assert sandbox.ask("rhumb-house", {}, resident.key).error == "guard_unavailable" and not guarded.sent()
+    assert sandbox.ask("rhumb-house", {}, resident).error == "guard_unavailable" and not guarded.sent()
 
 
 def test_no_unchecked_byte_arrives_while_streams_are_cut_100_times(sandbox: Sandbox) -> None:

@@ -28,17 +28,17 @@ impl Share {
         })
     }
 
-    /// `took` is the time until the call ended, or its client left.
-    pub fn give_back(&mut self, Part(bytes): Part, took: Duration, is_answered: bool, timeout: Duration) {
+    /// `took` is `None` for a call that was given up, on which the model may still be working.
+    pub fn give_back(&mut self, Part(bytes): Part, took: Option<Duration>, timeout: Duration) {
         let whole = BYTES_MIN + self.window;
         // A share that is not used says nothing about a larger one.
-        let may_grow = is_answered && self.in_flight + bytes > whole / 2;
+        let is_used = self.in_flight + bytes > whole / 2;
         self.in_flight -= bytes;
-        self.window = match took {
-            _ if took > timeout / 2 => self.window / 2,
-            _ if !may_grow => self.window,
-            _ if took > timeout / 4 => self.window + bytes * bytes / whole.max(bytes),
-            _ => self.window + bytes,
+        self.window = match took.filter(|took| *took <= timeout / 2) {
+            None => self.window / 2,
+            Some(_) if !is_used => self.window,
+            Some(took) if took > timeout / 8 => self.window + bytes * bytes / whole.max(bytes),
+            Some(_) => self.window + bytes,
         }
         .min(BYTES_MAX);
     }
@@ -66,7 +66,7 @@ mod tests {
             }
             let (part, sent, answered) = calls.pop_front().unwrap();
             (now, longest) = (answered, longest.max(answered - sent));
-            share.give_back(part, answered - sent, true, timeout);
+            share.give_back(part, Some(answered - sent), timeout);
         }
         (longest, calls.len() + 1)
     }
@@ -76,7 +76,7 @@ mod tests {
         for each in [1, 20, 500].map(Duration::from_millis) {
             let (longest, _) = flood(Duration::ZERO, each);
             assert!(
-                longest > Duration::from_millis(400) && longest <= Duration::from_millis(1500),
+                longest > Duration::from_millis(250) && longest <= Duration::from_millis(1500),
                 "{each:?}: {longest:?}"
             );
         }

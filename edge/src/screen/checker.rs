@@ -309,7 +309,7 @@ impl Checker {
         let mut entered = gate.enter(bytes, guard.timeout()).await;
         let began = Instant::now();
         let response = (self.call)(self, known, version, dialect::request(guard, side, &texts).into()).await;
-        entered.is_answered = response.is_ok();
+        entered.is_answered = matches!(response, Ok(_) | Err(Failure::Rejected(_)));
         let metrics = &self.edge.metrics;
         metrics
             .guard_call_seconds
