@@ -142,8 +142,6 @@ pub(crate) fn beside<'a, T: Send, F: Future<Output = Result<T, Stop>> + Send + '
     begin: Pin<Box<F>>,
 ) -> impl Future<Output = Result<T, Stop>> + Unpin + 'a {
     let Some(screen) = screen else { return Either::Left(begin) };
-    // The verdict is polled first, so that no engine gets a text that is known to be flagged.
-    Either::Right(Box::pin(async {
-        tokio::try_join!(biased; screen.input_passed(), begin).map(|((), begun)| begun)
-    }))
+    // The attempt is polled first, so that it does not wait while the calls of guards are prepared.
+    Either::Right(Box::pin(async { tokio::try_join!(biased; begin, screen.input_passed()).map(|(begun, ())| begun) }))
 }

@@ -176,6 +176,7 @@ def main() -> int:
         Suite("front", with_modules("front.py"), has_puppet=True),
         Suite("schemas", python("conformance.py"), has_puppet=True),
         Suite("engine", python("engine.py"), wanted=["sdk_"] if "--short" in sys.argv else []),
+        Suite("guards", python("guards.py")),
     ]
     if "--oldest" in sys.argv:
         others.append(Suite("old python", python("frameworks.py", "oldest"), has_puppet=True))

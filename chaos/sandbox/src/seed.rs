@@ -2,6 +2,7 @@
 //! What operators changed or removed stays that way.
 
 pub mod domain;
+pub mod guard;
 mod model;
 
 use crate::layout::{Host, Layout, Role};
@@ -85,6 +86,7 @@ impl Seed {
         for model in &self.served.models {
             self.model_that_differs(model, current, &new_regions, &mut first, &mut second);
         }
+        self.guard_that_differs(current, &mut second);
         [first, second].into_iter().filter(|batch| !batch.is_empty()).collect()
     }
 
@@ -95,7 +97,8 @@ impl Seed {
             resources.push(Resource::Zone(zone.clone()));
             resources.push(Resource::Node(Box::new(node.clone())));
         }
-        resources.extend([Resource::Tenant(Tenant::named(tenant())), Resource::Key(self.key.clone())]);
+        let (guard, tenant) = self.guarded(Tenant::named(tenant()));
+        resources.extend(guard.into_iter().chain([tenant, Resource::Key(self.key.clone())]));
         for model in &self.served.models {
             resources.extend([
                 Resource::Model(Model::named(model.name().clone())),
@@ -233,7 +236,8 @@ mod tests {
             kv_tokens: None,
             is_requested: !replaces.is_empty(),
         };
-        Served { models: vec![model], retired: replaces.iter().map(|name| name.parse().unwrap()).collect() }
+        let retired = replaces.iter().map(|name| name.parse().unwrap()).collect();
+        Served { models: vec![model], retired, guard: None }
     }
 
     fn seed(regions: &str, dir: &str, step_time_ms: Option<u64>) -> Seed {

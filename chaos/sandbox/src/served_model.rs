@@ -4,6 +4,7 @@
 
 use crate::layout::ENGINES_PER_REGION;
 use crate::paths::Paths;
+use crate::seed::guard;
 use crate::task::{Offer, Task};
 use anyhow::Context;
 use clap::{Args, ValueEnum};
@@ -28,6 +29,10 @@ pub struct Choice {
     /// repeated, and `none` removes them [default: those of the last start]
     #[arg(long, value_name = "MODEL")]
     also: Vec<PathBuf>,
+    /// Serve unitary/toxic-bert too (440 MB), and block the prompts and responses in which it finds English insults or
+    /// threats; stays until `--also` leaves that model out
+    #[arg(long)]
+    guard: bool,
     /// Round the weights of all these models when loading them: half the memory, and faster [default: the value of the
     /// last start, or none]
     #[arg(long, value_name = "TYPE")]
@@ -46,6 +51,8 @@ pub struct Served {
     pub models: Vec<ServedModel>,
     /// The models of earlier starts that are to be served no longer.
     pub retired: Vec<ModelName>,
+    /// The model of `--guard`.
+    pub guard: Option<ModelName>,
 }
 
 /// A model on disk.
@@ -119,7 +126,12 @@ pub async fn find(
     let mut models = vec![ServedModel { is_requested, engines_per_region: ENGINES_PER_REGION, ..first }];
 
     kept.also.clear();
-    for text in others(choice, &before, &kept.model.name)? {
+    let mut texts = others(choice, &before, &kept.model.name)?;
+    if choice.guard {
+        texts.retain(|text| text.to_string_lossy().split('@').next() != Some(guard::MODEL));
+        texts.push(Path::new(guard::MODEL));
+    }
+    for text in texts {
         let hint = "name the other models with `--also`, or remove them with `--also none`";
         let (model, named) = find_one(paths, (text, hint), kept.quantize, on_progress).await?;
         let is_same =
@@ -131,6 +143,8 @@ pub async fn find(
         kept.also.push(named);
         models.push(model);
     }
+    let guard = kept.also.last().filter(|_| choice.guard).map(|last| last.name.clone());
+    kept.also_replaces.extend(guard.clone());
     if !choice.also.is_empty() || choice.quantize.is_some() {
         kept.also_replaces.extend(before.also.iter().chain(&kept.also).map(|it| it.name.clone()));
         kept.also_replaces.sort();
@@ -142,7 +156,7 @@ pub async fn find(
     }
     let replaced = BTreeSet::from_iter(kept.replaces.into_iter().chain(kept.also_replaces));
     let retired = replaced.into_iter().filter(|name| models.iter().all(|it| it.name() != name)).collect();
-    Ok(Served { models, retired })
+    Ok(Served { models, retired, guard })
 }
 
 /// After the cluster serves the models, only operators change them.
@@ -238,7 +252,7 @@ mod tests {
         let words = options.replace("./", &format!("{}/", paths.data().display()));
         let command = Choice::augment_args(Command::new("up").no_binary_name(true));
         let choice = Choice::from_arg_matches(&command.try_get_matches_from(words.split_whitespace())?)?;
-        let Served { models, retired } = find(paths, &choice, &mut |_| ()).await?;
+        let Served { models, retired, .. } = find(paths, &choice, &mut |_| ()).await?;
         let shown = |it: &ServedModel| {
             let int8 = it.version.name.as_ref().map_or("", |name| &name.as_str()[..4]);
             format!("{}{}{int8}", it.name(), if it.is_requested { "!" } else { "" })
