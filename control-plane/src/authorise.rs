@@ -89,7 +89,7 @@ const TABLE: &[Rule] = &[
     rule("Intent/Read", VOTERS, Some(Viewer)),
     rule("Intent/Status", VOTERS, Some(Viewer)),
     rule("Cluster/RaiseVersion", NONE, Some(Admin)),
-    rule("Cluster/Edges", NONE, Some(Viewer)),
+    rule("Cluster/Edges", VOTERS, Some(Viewer)),
     rule("Cluster/Voters", ALL, Some(Viewer)),
     rule("Cluster/ChangeMembers", VOTERS, Some(Admin)),
     rule("Cluster/Issue", NONE, Some(Admin)),

@@ -60,6 +60,21 @@ impl Cluster {
         v1::cluster_server::ClusterServer::new(self)
     }
 
+    /// The edges that this voter knows, without those whose hosts were removed.
+    pub(crate) fn known_edges(&self) -> Vec<proto::edges::EdgeStatus> {
+        let hour = u32::try_from(raft::now().0 / MS_AN_HOUR).unwrap_or(u32::MAX);
+        let mut edges = self.edges.status(self.metering.state().logs().iter(), hour);
+        let state = self.raft.state();
+        // Groups lose edges all the time. The removal of a host always revokes its voter.
+        edges.retain(|it| {
+            let host = NodeKey { region: it.edge.region.clone(), node: it.edge.name.clone() };
+            let revoked = state.access().trust().map(|trust| &trust.revoked);
+            state.access().host(&host).is_some()
+                || !revoked.is_some_and(|it| it.contains_key(&Holder::Process(Role::ControlPlane, host)))
+        });
+        edges
+    }
+
     /// Makes both groups use the newest version that all members support.
     pub(crate) async fn raise(&self) -> Result<Raised, NotRaised> {
         let members = self.raft.members();
@@ -215,17 +230,7 @@ impl v1::cluster_server::Cluster for Cluster {
     }
 
     async fn edges(&self, _request: Request<v1::EdgesRequest>) -> Result<Response<v1::EdgesReply>, Status> {
-        let hour = u32::try_from(raft::now().0 / MS_AN_HOUR).unwrap_or(u32::MAX);
-        let mut edges = self.edges.status(self.metering.state().logs().iter(), hour);
-        let state = self.raft.state();
-        // Groups lose edges all the time. The removal of a host always revokes its voter.
-        edges.retain(|it| {
-            let host = NodeKey { region: it.edge.region.clone(), node: it.edge.name.clone() };
-            let revoked = state.access().trust().map(|trust| &trust.revoked);
-            state.access().host(&host).is_some()
-                || !revoked.is_some_and(|it| it.contains_key(&Holder::Process(Role::ControlPlane, host)))
-        });
-        Ok(Response::new(v1::EdgesReply { edges: edges.iter().map(Into::into).collect() }))
+        Ok(Response::new(v1::EdgesReply { edges: self.known_edges().iter().map(Into::into).collect() }))
     }
 }
 

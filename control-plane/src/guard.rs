@@ -3,6 +3,7 @@
 
 use crate::authorise::authorise;
 use crate::intent::unavailable;
+use crate::older_edges::named_guards;
 use client::operator::Principal;
 use http::HeaderValue;
 use identity::refusal::Warnings;
@@ -189,7 +190,7 @@ impl Guard {
             let state = self.raft.state();
             let others = changes.iter().filter(|change| !only_suspends(&state, change));
             others
-                .flat_map(|change| guarded_as(&change.operation))
+                .flat_map(|change| guarded_as(&state, change))
                 .any(|kind| state.access().needs_approval(kind))
         };
         if !is_guarded {
@@ -245,7 +246,11 @@ impl Guard {
 }
 
 /// Rollouts and splits deploy a version too. But a way back, and the revocation of a key, must not wait for a second operator.
-fn guarded_as(operation: &Operation) -> Vec<Kind> {
+///
+/// Guards count as policies too. Whoever could stop naming a guard would not need to change it.
+fn guarded_as(state: &State, change: &Change) -> Vec<Kind> {
+    let operation = &change.operation;
+    let names_others = named_guards(state, change).is_some_and(|[before, after]| before != after);
     match (operation, operation.id().kind()) {
         (Operation::Put(Resource::Rollout(rollout)), _) if rollout.state == RolloutState::Aborted => {
             Vec::new()
@@ -253,6 +258,7 @@ fn guarded_as(operation: &Operation) -> Vec<Kind> {
         (Operation::Delete(_), Kind::Key) => Vec::new(),
         (_, kind @ (Kind::Rollout | Kind::Split)) => vec![kind, Kind::Deployment],
         (_, Kind::DnsKey | Kind::Certificate | Kind::Frontend | Kind::Acme) => vec![Kind::Domain],
+        (_, kind) if kind == Kind::Guard || names_others => vec![kind, Kind::Guard, Kind::Policy],
         (_, kind) => vec![kind],
     }
 }

@@ -1,10 +1,12 @@
 //! Reads and writes the intent for operators. Any voter answers.
 
 use crate::authorise::{caller, peer};
+use crate::cluster::Cluster;
 use crate::guard::Guard;
 use crate::jobs::Jobs;
 use crate::members::name;
 use crate::metrics::{Metrics, WriteOutcome};
+use crate::older_edges;
 use crate::parts::Parts;
 use crate::watch::quoted;
 use futures_util::stream::{self, BoxStream, StreamExt};
@@ -30,11 +32,21 @@ pub(crate) struct IntentService {
     pub(crate) guard: Guard,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) jobs: Jobs,
+    pub(crate) cluster_calls: Cluster,
 }
 
 impl IntentService {
     pub(crate) fn service(self) -> v1::intent_server::IntentServer<Self> {
         v1::intent_server::IntentServer::new(self).max_decoding_message_size(WRITE_BYTES_MAX)
+    }
+
+    /// The rules for new writes.
+    async fn admit(&self, write: &Write, client: ClusterVersion) -> Vec<Fault> {
+        let mut faults = admission::check(&self.raft.state(), write, client);
+        if faults.is_empty() {
+            faults.extend(older_edges::fault(&self.cluster_calls, &write.changes).await);
+        }
+        faults
     }
 
     async fn write_checked(
@@ -50,13 +62,9 @@ impl IntentService {
                 let once = write.act.and_then(|act| act.action);
                 let once = once.filter(|action| is_passed_on && matches!(action, Action::Once(_)));
                 let write = Write { act: self.guard.act(caller.holder(), once), ..write };
-                let refused = {
-                    let state = self.raft.state();
-                    let faults = admission::check(&state, &write, client);
-                    (!faults.is_empty()).then(|| reply(state.position(), &faults))
-                };
-                if let Some(refused) = refused {
-                    return Ok((WriteOutcome::Refused, refused));
+                let faults = self.admit(&write, client).await;
+                if !faults.is_empty() {
+                    return Ok((WriteOutcome::Refused, reply(self.raft.state().position(), &faults)));
                 }
                 self.guard.approve_write(caller, &write.changes).await?;
                 let written = self.raft.write(write).await.map_err(|error| unavailable(&error))?;
@@ -95,11 +103,14 @@ impl v1::intent_server::Intent for IntentService {
     async fn check(&self, request: Request<v1::WriteRequest>) -> Result<Response<v1::WriteReply>, Status> {
         self.raft.catch_up().await.map_err(|error| unavailable(&error))?;
         let client = ClusterVersion::from_client(request.get_ref().newest_version);
-        let (write, state) = (Write::try_from(request.into_inner()), self.raft.state());
-        let faults = write.map(|write| {
-            [admission::check(&state, &write, client), state.check(&write).err().unwrap_or_default()].concat()
-        });
-        Ok(Response::new(reply(state.position(), &faults.unwrap_or_else(|malformed| malformed))))
+        let faults = match Write::try_from(request.into_inner()) {
+            Ok(write) => {
+                let refused = self.admit(&write, client).await;
+                [refused, self.raft.state().check(&write).err().unwrap_or_default()].concat()
+            }
+            Err(malformed) => malformed,
+        };
+        Ok(Response::new(reply(self.raft.state().position(), &faults)))
     }
 
     async fn read(&self, request: Request<v1::ReadRequest>) -> Result<Response<Self::ReadStream>, Status> {

@@ -2,7 +2,7 @@
 //!
 //! Where a call goes: [`listener`] accepts the connection, [`authorise`] checks the role, [`guard`] the
 //! level and approvals of an operator, then one of the services:
-//! - [`intent`]: operators read and write the intent
+//! - [`intent`]: operators read and write the intent; [`older_edges`] can keep them from naming a guard
 //! - [`watch`]: edges and agents subscribe to it. [`watch::subscriber`] sends one subscriber the updates that
 //!   [`watch::updates`] makes from the changes, as far as [`watch::interest`] includes them
 //! - [`signal`]: current load of the nodes; [`servers`]: the state of those without an agent
@@ -51,6 +51,7 @@ mod listener;
 mod members;
 mod metrics;
 mod missing_voters;
+mod older_edges;
 mod parts;
 mod preflight;
 mod processes;
@@ -301,6 +302,7 @@ async fn serve(prepared: Prepared, api: Option<Api>, shutdown: CancellationToken
         guard: guard.clone(),
         metrics: metrics.clone(),
         jobs: jobs.clone(),
+        cluster_calls: cluster_calls.clone(),
     };
     let responses = responses::Responses::new(raft.clone(), config.region.clone(), metrics.clone());
     let uploads = uploads::Uploads::new(&config.data, raft.clone(), guard.clone());

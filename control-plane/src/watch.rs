@@ -1,5 +1,6 @@
 //! Accepts subscriptions to the intent, from edges, agents and operators. [`subscriber`] then serves each one.
 
+mod barred;
 mod interest;
 pub(crate) mod room;
 mod subscriber;
@@ -236,7 +237,7 @@ mod tests {
         assert_eq!(refused(agent, &kinds, Some("us-east")), None);
         assert_eq!(refused(agent, &kinds, Some("eu-west")), Some(Code::PermissionDenied));
         assert_eq!(refused(agent, &kinds, None), Some(Code::PermissionDenied));
-        for kind in [Kind::Tenant, Kind::Key, Kind::Policy] {
+        for kind in [Kind::Tenant, Kind::Key, Kind::Policy, Kind::Guard] {
             assert_eq!(refused(agent, &[kind], Some("us-east")), Some(Code::PermissionDenied), "{kind}");
         }
         assert_eq!(refused("spiffe://c1/us-east/edge/e1", &Kind::ALL, None), None);

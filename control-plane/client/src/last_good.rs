@@ -105,6 +105,10 @@ struct Content {
     /// Only in a journal: the revision of the snapshot that it continues.
     #[prost(uint64, tag = "11")]
     base_revision: u64,
+    /// In place of `newest_version` if there are guards. Older releases then take the snapshot for incomplete, and so
+    /// replace it with a voter's even at the same revision. That one keeps guarded tenants away from them.
+    #[prost(uint32, tag = "12")]
+    newest_version_with_guards: u32,
 }
 
 /// Saves a snapshot as the newest good one, as a follower does once it is in use.
@@ -310,8 +314,8 @@ impl LastGood {
         if head.cluster != self.cluster || head.region != self.region || saved.is_disjoint(&followed) {
             return Err(BadFile::Foreign);
         }
-        let is_partial =
-            !saved.is_superset(&followed) || head.newest_version < ClusterVersion::NEWEST.number();
+        let newest_version = head.newest_version.max(head.newest_version_with_guards);
+        let is_partial = !saved.is_superset(&followed) || newest_version < ClusterVersion::NEWEST.number();
         let position =
             Position { incarnation: Incarnation(head.incarnation), revision: Revision(head.revision) };
         let shrink_revision = Revision(head.shrink_revision);
@@ -325,6 +329,7 @@ impl LastGood {
             self.kinds.iter().partition(|kind| !self.has_rights || rights::is_right(**kind));
         let (kinds, mut newer_kinds) = crate::versions::split(&listed);
         newer_kinds.extend(added.iter().map(ToString::to_string));
+        let (newest, has_guards) = (ClusterVersion::NEWEST.number(), snapshot.count(Kind::Guard) > 0);
         Content {
             cluster: self.cluster.clone(),
             kinds,
@@ -333,7 +338,8 @@ impl LastGood {
             revision: snapshot.position.revision.0,
             shrink_revision: snapshot.shrink_revision.0,
             newer_kinds,
-            newest_version: ClusterVersion::NEWEST.number(),
+            newest_version: if has_guards { 0 } else { newest },
+            newest_version_with_guards: if has_guards { newest } else { 0 },
             ..Content::default()
         }
     }

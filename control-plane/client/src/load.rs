@@ -53,8 +53,8 @@ fn report(interest: &'static str, snapshot: &Snapshot, is_older: bool, has_right
     if is_older && has_rights {
         tracing::warn!(
             interest, %revision,
-            "the newest permissions may be what crashes this process: keys, tenants and policies that changed recently are \
-             rejected until a voter responds; nothing that was revoked or restricted is allowed again"
+            "the newest permissions may be what crashes this process: keys, tenants, policies and guards that changed recently \
+             are rejected until a voter responds; nothing that was revoked or restricted is allowed again"
         );
     } else if is_older {
         tracing::warn!(

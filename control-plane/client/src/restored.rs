@@ -1,16 +1,17 @@
 //! What a subscriber does when its cluster was restored from a backup, and an operator has confirmed that.
 //!
 //! It replaces its state by the older one. Only rights never go back: a key that was revoked after the backup stays
-//! revoked, a tenant stays suspended or where it was kept, and a model private, until an operator changes them in the
-//! restored cluster. Revisions tell what is older, because those of a restored cluster are higher than all earlier
-//! ones.
+//! revoked, a tenant stays suspended or where it was kept, a model private and a region guarded, until an operator
+//! changes them in the restored cluster. Revisions tell what is older, because those of a restored cluster are higher
+//! than all earlier ones.
 
 use crate::rights::{is_private_model, is_right};
 use crate::snapshot::Snapshot;
 use proto::v1;
 use proto::v1::update::Content;
 use std::sync::Arc;
-use types::intent::{Model, Resource, ResourceId, Restore, Stored};
+use types::GuardName;
+use types::intent::{Kind, Model, Resource, ResourceId, Restore, Stored};
 
 /// Rights that differ from those of the restored cluster.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -58,21 +59,44 @@ pub(crate) fn keep_rights(has: &Snapshot, new: &mut Snapshot, restore: &Restore)
             kept.newer.push(id);
         }
     }
+    // Only those who follow guards need the regions that name them.
+    let follows_guards = has.count(Kind::Guard) + new.count(Kind::Guard) > 0;
+    for held in has.resources().filter(|it| follows_guards && it.resource.kind() == Kind::Region) {
+        let id = held.resource.id();
+        let restored = new.get(&id);
+        let is_later = restored.map_or(held.revision <= restore.revision, |it| {
+            it.revision <= restore.revision && it.revision < held.revision
+        });
+        if is_later && guards(held) != restored.map(|it| guards(it)).unwrap_or_default() {
+            newer.push(held.clone());
+            kept.newer.push(id);
+        }
+    }
     for id in &kept.removed {
         new.resources.remove(id);
     }
     for held in newer {
-        // The restored cluster may lack the policy that keeps this tenant in its regions.
-        if let Resource::Tenant(tenant) = &held.resource
-            && let Some(policy) = tenant.policy.clone().map(ResourceId::Policy)
-            && new.get(&policy).is_none()
-            && let Some(policy) = has.get(&policy)
-        {
-            new.resources.insert(policy.clone());
+        // The restored cluster may lack the policy that keeps this tenant in its regions, or a guard.
+        let policy = match &held.resource {
+            Resource::Tenant(tenant) => tenant.policy.clone().map(ResourceId::Policy),
+            _ => None,
+        };
+        for id in guards(&held).iter().cloned().map(ResourceId::Guard).chain(policy) {
+            if let (None, Some(named)) = (new.get(&id), has.get(&id)) {
+                new.resources.insert(named.clone());
+            }
         }
         new.resources.insert(held);
     }
     kept
+}
+
+fn guards(stored: &Stored) -> &[GuardName] {
+    match &stored.resource {
+        Resource::Tenant(tenant) => &tenant.guards,
+        Resource::Region(region) => &region.guards,
+        _ => &[],
+    }
 }
 
 impl Kept {
@@ -100,7 +124,7 @@ const SHOWN_MAX: usize = 20;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use types::intent::{Incarnation, Policy, Position, Revision, Tenant};
+    use types::intent::{Guard, Incarnation, Policy, Position, Region, Revision, Tenant};
     use types::{ApiKey, UnixMs};
 
     fn stored(resource: Resource, revision: u64) -> Stored {
@@ -160,6 +184,46 @@ mod tests {
         assert_eq!(new, snapshot(2, 1_000, rights(true, 15)));
         let mut lifted = snapshot(2, 1_001, rights(false, 1_001));
         assert_eq!(keep_rights(&new, &mut lifted, &restore), Kept::default());
+    }
+
+    #[test]
+    fn guards_outlast_a_restore_with_the_regions_that_name_them() {
+        let guard = |name: &str, revision| {
+            stored(Resource::Guard(Guard::named(name.parse().unwrap()).into()), revision)
+        };
+        let region = |name: &str, named: &str, revision| {
+            let guards = Vec::from_iter(named.split_whitespace().map(|it| it.parse().unwrap())).into();
+            stored(
+                Resource::Region(Region {
+                    name: name.parse().unwrap(),
+                    latitude_e6: 0,
+                    longitude_e6: 0,
+                    guards,
+                }),
+                revision,
+            )
+        };
+        let restore = Restore::new(Incarnation(1), None, Revision(1_000));
+        // After the backup, one guard was changed, one added and one removed, and `us` was added.
+        let later = vec![
+            region("ap", "", 14),
+            region("eu", "added", 15),
+            region("us", "changed", 16),
+            guard("added", 12),
+            guard("changed", 13),
+        ];
+        let backup =
+            vec![region("ap", "removed", 4), region("eu", "", 5), guard("changed", 2), guard("removed", 3)];
+        let mut has = snapshot(1, 20, later.clone());
+        for _ in 0..2 {
+            let mut new = snapshot(2, 1_000, backup.clone());
+            keep_rights(&has, &mut new, &restore);
+            assert_eq!(new, snapshot(2, 1_000, later.clone()));
+            has = new;
+        }
+        let mut lifted = snapshot(2, 1_001, vec![region("eu", "", 1_001)]);
+        keep_rights(&has, &mut lifted, &restore);
+        assert_eq!(guards(lifted.get(&"region/eu".parse().unwrap()).unwrap()), []);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! There is no queue per subscriber. Each reads the recent changes at its own pace, and one that falls too far behind
 //! gets a full snapshot again.
 
+use super::barred::Barred;
 use super::interest::Interest;
 use super::updates;
 use crate::edges;
@@ -22,7 +23,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 use tracing::{debug, warn};
-use types::intent::{Incarnation, Position, Revision};
+use types::ClusterVersion;
+use types::intent::{Incarnation, Kind, Position, Revision};
 
 pub(super) struct Subscriber {
     pub(super) name: identity::Name,
@@ -73,6 +75,8 @@ struct Progress {
     /// The last revision that was checked for changes; at least `sent_revision`.
     checked: Revision,
     sent_at: Instant,
+    /// Only for an edge that is too old for guards.
+    barred: Option<Barred>,
 }
 
 /// Why a subscription ended.
@@ -191,9 +195,24 @@ impl Subscriber {
         if is_remembered && self.raft.recent().after(revision).is_none() {
             return Ok(None);
         }
+        let (version, barred) = {
+            let state = self.raft.state();
+            (state.version(), self.barred(&state))
+        };
+        // Who was barred at its revision is not known.
+        if barred.is_some() && version >= ClusterVersion::GUARDS {
+            return Ok(None);
+        }
         // Makes the first message due at once, so that the subscriber learns that it is up to date.
         let sent_at = Instant::now().checked_sub(self.timeouts.quiet).unwrap_or_else(Instant::now);
-        Ok(Some(Progress { incarnation, sent_revision: revision, checked: revision, sent_at }))
+        Ok(Some(Progress { incarnation, sent_revision: revision, checked: revision, sent_at, barred }))
+    }
+
+    fn barred(&self, state: &State) -> Option<Barred> {
+        let Interest { kinds, newest_version, .. } = &self.interest;
+        let ignores_guards =
+            self.edge.is_some() && kinds.contains(&Kind::Key) && *newest_version < ClusterVersion::GUARDS;
+        ignores_guards.then(|| Barred::new(state, self.name.region.clone()))
     }
 
     /// Waits until this voter has caught up with a subscriber that got newer updates elsewhere. Going back in time
@@ -216,10 +235,14 @@ impl Subscriber {
         Err(Ended::Refused(Status::unavailable(text)))
     }
 
-    /// Sends all recent changes. Returns false if the subscriber is too far behind for that.
+    /// Sends all recent changes. Returns false if the subscriber needs a snapshot instead.
     async fn catch_up(&self, progress: &mut Progress) -> Result<bool, Ended> {
         let Some(changes) = self.raft.recent().after(progress.checked) else { return Ok(false) };
-        let mut changes = changes.as_slice();
+        let changes = match &progress.barred {
+            Some(barred) => changes.iter().map(|written| barred.filter(written)).collect(),
+            None => Some(changes),
+        };
+        let Some(mut changes) = changes.as_deref() else { return Ok(false) };
         while let Some(update) = updates::next(changes, &self.interest) {
             changes = &changes[update.covers..];
             progress.checked = update.revision;
@@ -265,9 +288,17 @@ impl Subscriber {
             () = self.sender.closed() => return Err(Ended::Gone),
             permit = acquired => permit.map_err(|_| exhausted())?,
         };
-        let Some(snapshot) = updates::snapshot(&self.raft.state(), &self.interest) else {
+        let (snapshot, barred) = {
+            let state = self.raft.state();
+            (updates::snapshot(&state, &self.interest), self.barred(&state))
+        };
+        let Some(mut snapshot) = snapshot else {
             return Err(Ended::Refused(Status::unavailable("this voter has no state yet")));
         };
+        if let Some(barred) = barred.as_ref().filter(|barred| !barred.is_empty()) {
+            warn!(subscriber = %self.name, "edge is too old for guards, so it rejects the keys of guarded tenants; upgrade it");
+            snapshot.resources.iter_mut().for_each(|stored| *stored = barred.shown(stored));
+        }
         let Position { incarnation, revision } = snapshot.position;
         let total = snapshot.resources.len() as u64;
         let send_all = async {
@@ -292,7 +323,13 @@ impl Subscriber {
         timeout(self.timeouts.snapshot, send_all).await.unwrap_or(Err(Ended::NeverReads))?;
         drop(permit);
         self.metrics.count_sent(Sent::Snapshot);
-        Ok(Progress { incarnation, sent_revision: revision, checked: revision, sent_at: Instant::now() })
+        Ok(Progress {
+            incarnation,
+            sent_revision: revision,
+            checked: revision,
+            sent_at: Instant::now(),
+            barred,
+        })
     }
 
     async fn send(&self, update: v1::Update) -> Result<(), Ended> {

@@ -382,7 +382,7 @@ async fn new_cluster_uses_the_newest_version_and_an_old_one_only_when_told() {
     assert!(refused.message().contains("voter ap-south/cp3 does not respond"), "{refused}");
 }
 
-async fn newest_version(world: &World) {
+pub async fn newest_version(world: &World) {
     let newest = ClusterVersion::NEWEST.number();
     eventually("the newest version", async || {
         let status = world.operator(0).status(v1::StatusRequest {}).await.unwrap().into_inner();

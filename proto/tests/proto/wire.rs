@@ -64,10 +64,13 @@ fn resource() -> impl Strategy<Value = Resource> {
             ..EngineSettings::default()
         },
     );
+    let guards = || prop::collection::vec(name(), 0..3).prop_map(types::intent::Rare::from);
     prop_oneof![
-        (name(), any::<i32>(), any::<i32>()).prop_map(|(name, latitude_e6, longitude_e6)| {
-            Resource::Region(Region { name, latitude_e6, longitude_e6, guards: Default::default() })
-        }),
+        (name(), any::<i32>(), any::<i32>(), guards()).prop_map(
+            |(name, latitude_e6, longitude_e6, guards)| {
+                Resource::Region(Region { name, latitude_e6, longitude_e6, guards })
+            }
+        ),
         (name(), name()).prop_map(|(region, name)| Resource::Zone(Zone { region, name })),
         (name(), name(), name(), any::<std::net::SocketAddr>(), any::<String>()).prop_map(
             |(region, node, zone, ingress, server_name)| {
@@ -150,10 +153,16 @@ fn resource() -> impl Strategy<Value = Resource> {
         (
             (name(), prop::option::of(name()), limits(), prop::collection::btree_map(name(), limits(), 0..3)),
             (prop::option::of(prop::collection::vec(name(), 0..3)), prop::collection::vec(name(), 0..3)),
-            any::<[bool; 2]>()
+            any::<[bool; 2]>(),
+            guards()
         )
             .prop_map(
-                |((name, policy, limits, model_limits), (models, private), [suspended, share_usage])| {
+                |(
+                    (name, policy, limits, model_limits),
+                    (models, private),
+                    [suspended, share_usage],
+                    guards,
+                )| {
                     let (limits, model_limits) = (limits.into(), model_limits.into());
                     let (models, private_models) = (models.into(), private.into());
                     Resource::Tenant(Tenant {
@@ -165,7 +174,7 @@ fn resource() -> impl Strategy<Value = Resource> {
                         private_models,
                         suspended,
                         share_usage,
-                        guards: Default::default(),
+                        guards,
                     })
                 }
             ),
@@ -217,6 +226,21 @@ fn resource() -> impl Strategy<Value = Resource> {
             }
         ),
     ]
+}
+
+#[test]
+fn guards_round_trip() {
+    use serde_json::{from_value, json};
+    let full = json!({
+        "name": "g", "patterns": ["a", "b"], "model": "o/m", "speaks": "qwen3guard", "input": "score", "output": "off",
+        "categories": ["c"], "labels": ["d"], "threshold": 0.007, "on_failure": "allow", "timeout_ms": 1, "piece_bytes": 2, "wait": true,
+    });
+    for guard in [full, json!({"name": "g", "allow_unreadable": true})] {
+        let resource = Resource::Guard(from_value(guard).unwrap());
+        assert_eq!(Resource::try_from(v1::Resource::from(&resource)).unwrap(), resource);
+    }
+    let wire = v1::Guard { name: "g".to_owned(), threshold_thousandths: Some(65_537), ..Default::default() };
+    assert!(types::intent::Guard::try_from(wire).unwrap_err().to_string().contains("threshold"));
 }
 
 /// No field has its default, so one that a conversion forgets or mixes up shows.

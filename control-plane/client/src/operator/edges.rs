@@ -96,13 +96,14 @@ fn behind(
             let any = || statuses.iter().min_by_key(|status| status.silent);
             subscribed.min_by_key(|status| status.silent).or_else(any)
         };
-        // Both subscriptions of an edge have models, and each must use the change.
+        // Both subscriptions of an edge have models and regions, and each must use the change.
         let is_current = |status: &&EdgeStatus| {
             let is_replaced = statuses.iter().any(|it| it.kinds == status.kinds && it.silent < status.silent);
             status.is_connected
                 && !is_replaced
-                && status.kinds.contains(&Kind::Model)
-                && kinds.contains(&Kind::Model)
+                && [Kind::Model, Kind::Region]
+                    .iter()
+                    .any(|it| status.kinds.contains(it) && kinds.contains(it))
         };
         let is_behind = |status: &&EdgeStatus| {
             status.revision < revision || status.kinds.is_disjoint(kinds) || status.newest_version < needs

@@ -1,7 +1,7 @@
 use super::*;
 use proptest::prelude::*;
 use std::convert::Infallible;
-use types::intent::{Key, Limits, Model, Policy, Revision, Tenant};
+use types::intent::{Guard, Key, Limits, Model, Policy, Region, Revision, Tenant};
 use types::{ApiKey, ModelName, RegionName, UnixMs};
 
 const REGIONS: [&str; 2] = ["eu-west", "us-east"];
@@ -153,4 +153,18 @@ fn older_rights_neither_lift_a_suspension_nor_publish_a_private_model() {
     };
     let left = unchanged(&rights(false), &rights(true));
     assert_eq!(Vec::from_iter(left.iter().map(|stored| is_private_model(&stored.resource))), [true]);
+}
+
+#[test]
+fn older_rights_keep_the_guards_of_a_region_and_no_older_guard() {
+    let rights = |pattern: &str, named: &[&str]| {
+        let guard = Guard { patterns: vec![pattern.to_owned()], ..Guard::named("g".parse().unwrap()) };
+        let guards = Vec::from_iter(named.iter().map(|name| name.parse().unwrap())).into();
+        let region = Region { name: "eu".parse().unwrap(), latitude_e6: 0, longitude_e6: 0, guards };
+        table(vec![Some(Resource::Region(region)), Some(Resource::Guard(guard.into()))])
+    };
+    let newest = rights("new", &["g"]);
+    assert_eq!(unchanged(&rights("new", &[]), &newest), newest);
+    let left = unchanged(&rights("old", &[]), &newest);
+    assert_eq!(Vec::from_iter(left.iter().map(|stored| is_guarded_region(&stored.resource))), [true]);
 }

@@ -6,7 +6,7 @@ use state::{Command, admission};
 use types::ClusterVersion;
 use types::intent::{Change, ClientId, Dialect, Expect, OpenAiServer, Policy, Resource, Write};
 
-fn faults(world: &World, change: Change, client: ClusterVersion) -> String {
+pub fn faults(world: &World, change: Change, client: ClusterVersion) -> String {
     let changes = vec![change];
     let write = Write { client: ClientId([9; 16]), sequence: 1, changes, expects_shrink: false, act: None };
     admission::check(&world.state, &write, client).iter().map(ToString::to_string).collect()
@@ -39,7 +39,7 @@ fn with_scaler(scaler: &str) -> Change {
 const GCP: &str = r#"{"kind": "gcp", "project": "acme.com:llm", "region": "us-central1", "group": "gpus"}"#;
 const AZURE: &str = r#"{"kind": "azure", "subscription": "0b1f6471-1bf0-4dda-aec3-cb9272f09590", "resource_group": "LLM_(a)", "scale_set": "gpus"}"#;
 
-fn world_at(version: u32) -> World {
+pub fn world_at(version: u32) -> World {
     let mut world = World::new();
     let _ = world.apply(Command::RaiseVersion(ClusterVersion::new(version).unwrap()));
     world

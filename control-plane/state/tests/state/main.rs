@@ -5,6 +5,7 @@
 mod admission;
 mod api_tokens;
 mod faults;
+mod guards;
 mod invariants;
 mod limits;
 mod tenants;

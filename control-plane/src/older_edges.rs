@@ -1,0 +1,106 @@
+//! Rejects a write that names a guard while an edge is too old for guards. That edge would turn the tenant away.
+
+use crate::cluster::Cluster;
+use futures_util::future::join_all;
+use proto::edges::EdgeStatus;
+use proto::v1;
+use proto::v1::cluster_client::ClusterClient;
+use state::State;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use types::intent::{Change, Fault, Kind, Operation, Reason, Resource};
+use types::roll_up::EdgeId;
+use types::{ClusterVersion, GuardName};
+
+pub(crate) async fn fault(cluster: &Cluster, changes: &[Change]) -> Option<Fault> {
+    let subject = {
+        let state = cluster.raft.state();
+        let adds_guard = |change: &&Change| {
+            named_guards(&state, change)
+                .is_some_and(|[before, after]| after.iter().any(|it| !before.contains(it)))
+        };
+        changes.iter().find(adds_guard)?.operation.id().to_string()
+    };
+    let older = too_old(all_edges(cluster).await);
+    let others = match older.len().checked_sub(1)? {
+        0 => String::new(),
+        more => format!(" (and {more} more)"),
+    };
+    let text = format!(
+        "edge {}{others} runs a release without guards; upgrade it first. One that is gone counts for an hour, or \
+         until its host is removed",
+        older[0]
+    );
+    Some(Fault { subject, field: "guards".to_owned(), reason: Reason::Malformed { text } })
+}
+
+/// The guards that a tenant or region names before and after it is written. `None` for other changes.
+pub(crate) fn named_guards<'a>(state: &'a State, change: &'a Change) -> Option<[&'a [GuardName]; 2]> {
+    let named = |resource: &'a Resource| match resource {
+        Resource::Tenant(tenant) => Some(&tenant.guards[..]),
+        Resource::Region(region) => Some(&region.guards[..]),
+        _ => None,
+    };
+    let Operation::Put(resource) = &change.operation else { return None };
+    let after = named(resource)?;
+    Some([state.get(&resource.id()).and_then(|it| named(&it.resource)).unwrap_or_default(), after])
+}
+
+/// Each voter knows only its own subscribers. One that does not respond must not stop the write.
+async fn all_edges(cluster: &Cluster) -> Vec<EdgeStatus> {
+    let members = cluster.raft.members();
+    let others = members.all.keys().filter(|id| **id != cluster.id).flat_map(|id| cluster.raft.places(*id));
+    let ask = |voter| async move {
+        let client = ClusterClient::new(cluster.dialer.shared_channel(&voter));
+        let mut client = client.max_decoding_message_size(REPLY_BYTES_MAX);
+        let reply = tokio::time::timeout(REPLY_TIMEOUT, client.edges(v1::EdgesRequest {})).await;
+        Some(reply.ok()?.ok()?.into_inner().edges)
+    };
+    let replies = join_all(Vec::from_iter(others.map(ask))).await.into_iter().flatten().flatten();
+    replies.filter_map(|edge| edge.try_into().ok()).chain(cluster.known_edges()).collect()
+}
+
+/// Voters also remember the subscriptions from before an upgrade, so only the latest of each edge counts.
+fn too_old(mut known: Vec<EdgeStatus>) -> Vec<EdgeId> {
+    known.retain(|it| it.kinds.contains(&Kind::Key) && (it.is_connected || it.silent < GONE_AFTER));
+    known.sort_by_key(|it| (it.is_connected, std::cmp::Reverse(it.silent)));
+    let mut latest = BTreeMap::new();
+    latest.extend(known.into_iter().map(|it| (it.edge, it.newest_version)));
+    latest
+        .into_iter()
+        .filter(|(_, version)| *version < ClusterVersion::GUARDS)
+        .map(|(edge, _)| edge)
+        .collect()
+}
+
+/// An edge that is cut off goes on serving. But one that was shut down must not keep guards away for a day.
+const GONE_AFTER: Duration = Duration::from_secs(3_600);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
+/// All subscriptions that a voter remembers.
+const REPLY_BYTES_MAX: usize = 16 << 20;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_latest_subscription_of_a_recent_edge_counts() {
+        let status = |(edge, version, is_connected, seconds): (&str, u32, bool, u64)| EdgeStatus {
+            edge: edge.parse().unwrap(),
+            kinds: [Kind::Key].into(),
+            revision: Default::default(),
+            is_connected,
+            has_rejected: false,
+            silent: Duration::from_secs(seconds),
+            newest_version: ClusterVersion::from_subscriber(version),
+        };
+        let known = [
+            ("a/upgraded", 16, true, 4),
+            ("a/upgraded", 15, false, 1),
+            ("a/rolled-back", 0, false, 60),
+            ("a/rolled-back", 16, false, 90),
+            ("a/gone", 15, false, 3_600),
+        ];
+        assert_eq!(too_old(known.map(status).into()), ["a/rolled-back".parse().unwrap()]);
+    }
+}

@@ -1,0 +1,75 @@
+//! Guards, and edges that are too old for them.
+
+use crate::intent::newest_version;
+use crate::subscriber::{Got, Options, Subscriber};
+use crate::world::{World, edge, put, region, tenant};
+use types::ApiKey;
+use types::intent::{Guard, Key, Region, Resource, Tenant};
+
+fn guard() -> Resource {
+    Resource::Guard(Guard { patterns: vec!["a".to_owned()], ..Guard::named("g".parse().unwrap()) }.into())
+}
+
+fn guarded(resource: Resource) -> Resource {
+    let guards = vec!["g".parse().unwrap()].into();
+    match resource {
+        Resource::Tenant(tenant) => Resource::Tenant(Tenant { guards, ..tenant }),
+        Resource::Region(region) => Resource::Region(Region { guards, ..region }),
+        other => other,
+    }
+}
+
+fn key(number: u8, tenant: &str) -> Resource {
+    Resource::Key(Key::new(&ApiKey::from_random([number; 10], [0; 32]), tenant.parse().unwrap()))
+}
+
+/// Like the releases up to version 12, it does not say which versions it supports.
+async fn old_edge(world: &World, at: usize, resume: Option<(u64, u64)>) -> Subscriber {
+    let options = Options { kinds: vec!["tenant", "key"], resume, ..Options::default() };
+    Subscriber::new(world, at, &edge(1), options).await.unwrap()
+}
+
+/// The tenant of each key that the edge accepts.
+fn served(edge: &Subscriber) -> Vec<&str> {
+    let keys = edge.snapshot.values().filter_map(|stored| match &stored.resource {
+        Resource::Key(key) if key.expires_unix_ms.at().is_none() => Some(key.tenant.as_str()),
+        _ => None,
+    });
+    keys.collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_guard_is_named_while_any_voter_knows_an_older_edge() {
+    let world = World::with_voters(3, |_| {}).await;
+    newest_version(&world).await;
+    world.put([guard(), guarded(tenant("before", 1))]).await;
+    let _old = old_edge(&world, 2, None).await;
+    for resource in [tenant("acme", 1), region("eu-west")] {
+        let found = world.write(vec![put(guarded(resource))]).await.unwrap_err()[0].to_string();
+        assert!(found.contains(": guards: edge us-east/e1 runs a release without guards"), "{found}");
+    }
+    // Those that have a guard can still be changed.
+    world.put([guarded(tenant("before", 2))]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_older_edge_that_comes_later_accepts_no_key_that_a_guard_covers() {
+    let world = World::start().await;
+    newest_version(&world).await;
+    let tenants = [guarded(tenant("acme", 1)), tenant("open", 1), key(1, "acme"), key(2, "open")];
+    let first = world.put([guard(), guarded(region("us-east"))].into_iter().chain(tenants)).await.0;
+    let mut old = old_edge(&world, 0, None).await;
+    old.until(first).await;
+    assert!(served(&old).is_empty(), "its own region is guarded");
+    old.until(world.put([region("us-east")]).await.0).await;
+    assert_eq!(served(&old), ["open"]);
+    let got = old.until(world.put([key(3, "acme"), key(4, "open")]).await.0).await;
+    assert_eq!((served(&old), got.contains(&Got::Snapshot)), (vec!["open"; 2], false));
+
+    let has = (old.incarnation, old.revision);
+    let last = world.put([tenant("acme", 1)]).await.0;
+    for mut edge in [old, old_edge(&world, 0, Some(has)).await] {
+        edge.until(last).await;
+        assert_eq!(served(&edge).len(), 4);
+    }
+}
