@@ -85,6 +85,11 @@ ALL = [
         Panel("Not served", "By whose fault, and why.", "reqps", rate("rhumb_edge_failures_total", by="fault, code") + " > 0", "{{fault}}: {{code}}", "All served"),
         Panel("Traffic between regions", "Attempts from edges to nodes.", "reqps", rate("rhumb_edge_routed_total", by="region, to_region") + " > 0", "{{region}} → {{to_region}}"),
         Panel("Changes", "Writes of operators and programs. `rhumb audit list` has each.", "ops", rate("rhumb_control_plane_writes_total", by="outcome"), "{{outcome}}"),
+        Panel("Guard checks", "Those that did not pass. `failed` means that the guard's model gave no verdict.", "ops",
+              rate("rhumb_edge_guard_checks_total", 'outcome!="passed"', by="guard, outcome"), "{{guard}}: {{outcome}}", "All passed"),
+        Panel("Flagged by guards", "Inputs and outputs by category, whether they were blocked or only scored.", "ops",
+              rate("rhumb_edge_guard_flags_total", by="guard, of, category"), "{{guard}}, {{of}}: {{category}}", "Nothing flagged"),
+        Panel("Guard calls, p95", "Each delays the text that it checks.", "s", quantile(0.95, "rhumb_edge_guard_call_seconds", "", "guard"), "{{guard}}", "No guard has a model"),
     ]),
     dashboard("Region", ["region"], summary(REGION, REGION), [
         Panel("Failed attempts", "At this region's nodes, as the edges of each region see them.", "reqps", rate("rhumb_edge_failed_attempts_total", f"to_{REGION}", by="region"), "from {{region}}"),

@@ -15,7 +15,7 @@ SOURCES = {
     "Built-in engine": {"engine/src/metrics.rs": ""},
 }
 # A call with a name and a help text, which may be in the variable `help`.
-DECLARATION = re.compile(r'(\w*)\(\s*"([\w:]+)"\)?,\s*(?:"([A-Z1][^"]* [^"]+)"|help\b)')
+DECLARATION = re.compile(r'(\w*)!?\(\s*"([\w:]+)"\)?,\s*(?:"([A-Z1][^"]* [^"]+)"|help\b)')
 # The next argument: one label, a list of them, or a list of pairs with their values.
 LABELS = re.compile(r'\)?,\s*("\w+"|&\[[^]]*\])')
 # Labels that are declared once for several metrics, by the beginning of their names.
@@ -38,7 +38,7 @@ def declared(root: Path, files: dict[str, str]) -> dict[str, tuple[str, list[str
         source = (root / file).read_text()
         for found in DECLARATION.finditer(source):
             call, name, text = found.groups()
-            kind = "histogram" if call == "seconds" else "counter" if name.endswith("_total") else "gauge"
+            kind = "histogram" if call == "seconds" or "histogram" in call else "counter" if name.endswith("_total") else "gauge"
             text = text or re.findall(r'let help = "(.*)"', source[: found.start()])[-1]
             name = name if name.startswith(("rhumb_", "DCGM_")) else prefix + name
             listed = LABELS.match(source, found.end())

@@ -23,6 +23,7 @@ def one(series, *values):
 
 
 DAY, NO_NODES = 86400, {"rhumb_edge_nodes_serving": "0+0x90"}
+CHECKS = "rhumb_edge_guard_checks_total"
 STORIES = {
     "RequestsFail": [failing(7), failing(5), *one('rhumb_edge_model_requests_total{fault="edge"}', "0+0x87 3 3 3")],
     "ErrorBudgetBurns": [failing(2), failing(0.9)],
@@ -45,6 +46,9 @@ STORIES = {
     "CaExpires": one("rhumb_control_plane_authority_expiry_seconds", 90 * DAY, 91 * DAY),
     "CutOffFromVoters": one("rhumb_edge_intent_live", 0, "1+0x87 0 0 0"),
     "StreamsBreak": one("rhumb_edge_streams_broken_total", "0+0x89 1", 5),
+    # A tenant that floods a guard, and a guard that blocks much, are no faults.
+    "GuardFails": [burning(CHECKS, 'outcome="failed"', 'outcome="passed"', count) for count in (110, 90)]
+    + [{f'{CHECKS}{{outcome="{outcome}"}}': "0+100x90"} for outcome in ("over-share", "blocked")] + one(CHECKS + '{outcome="failed"}', "0+0x87 3 3 3"),
     "EnginesCrash": one("rhumb_agent_engine_exits_total", "0+1x90", "0+0x89 2"),
     "UsageLost": one("rhumb_edge_usage_too_old_total", "0+0x89 1", 5),
     "Panics": one("rhumb_edge_panics_total", "0+0x89 1", 5),

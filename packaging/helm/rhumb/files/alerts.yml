@@ -188,6 +188,15 @@ groups:
         annotations:
           summary: "Clients of {{ $labels.instance }} got incomplete responses"
           runbook_url: file:///usr/share/doc/rhumb/operations.md#requests-fail
+      - alert: RhumbGuardFails
+        expr: |
+          sum by (guard) (increase(rhumb_edge_guard_checks_total{outcome="failed"}[10m])) > 5
+          and sum by (guard) (rate(rhumb_edge_guard_checks_total{outcome="failed"}[10m]))
+            > 0.01 * sum by (guard) (rate(rhumb_edge_guard_checks_total[10m]))
+        labels: {severity: page}
+        annotations:
+          summary: "Guard {{ $labels.guard }} gives no verdicts, so requests fail or pass unchecked"
+          runbook_url: file:///usr/share/doc/rhumb/operations.md#a-guard-fails
       - alert: RhumbEnginesCrash
         expr: increase(rhumb_agent_engine_exits_total[10m]) > 3
         labels: {severity: ticket}
