@@ -118,6 +118,9 @@ enum Command {
     /// Create, change, list and revoke API keys
     #[command(subcommand)]
     Key(commands::key::Key),
+    /// Check prompts and responses with patterns and models
+    #[command(subcommand)]
+    Guard(commands::guard::Guard),
     /// Register models and their versions, and set prices
     #[command(subcommand)]
     Model(commands::model::Model),
@@ -145,7 +148,7 @@ enum Command {
     /// Explain the number of replicas of each scaled model
     #[command(subcommand)]
     Plan(commands::fleet::Plan),
-    /// List regions, drain and undrain them
+    /// List, drain and undrain regions, and set their guards
     #[command(subcommand)]
     Region(commands::region::Region),
     /// Set up the one name that clients use, and steer it
@@ -439,6 +442,7 @@ impl Cli {
             }
             Command::Load { destination, load } => return load.run(destination.resolve()?),
             Command::Drill(drill) => return drill.run(),
+            Command::Guard(guard) => block_on(guard.run())?,
             Command::Tenant(tenant) => block_on(tenant.run())?,
             Command::Key(key) => block_on(key.run())?,
             Command::Model(model) => block_on(model.run())?,

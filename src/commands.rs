@@ -20,6 +20,7 @@ pub mod fleet;
 pub mod freeze;
 pub mod geo;
 pub mod get;
+pub mod guard;
 pub mod hints;
 pub mod history;
 pub mod hosts;

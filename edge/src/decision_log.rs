@@ -195,7 +195,12 @@ impl Decision {
             version_name: progress.version_name.clone(),
             began_unix_ms: self.began_unix_ms,
             nodes: nodes(&progress.steps),
-            steps: progress.steps.iter().filter(|it| matches!(it.event, Event::Guarded { .. })).cloned().collect(),
+            steps: progress
+                .steps
+                .iter()
+                .filter(|it| matches!(it.event, Event::Guarded { .. }))
+                .cloned()
+                .collect(),
             steps_left_out: progress.steps_left_out,
             ended: progress.ended.clone(),
         }

@@ -49,7 +49,9 @@ async fn hedged(
         let began = Instant::now();
         let answered = ask(node.clone()).await?;
         // If both are slow, the model needs all of its nodes.
-        node.into_iter().filter(|_| began.elapsed() < known.guard.timeout() / 5).for_each(|node| known.note_suspect(node));
+        node.into_iter()
+            .filter(|_| began.elapsed() < known.guard.timeout() / 5)
+            .for_each(|node| known.note_suspect(node));
         Ok(answered)
     });
     if has_failed {

@@ -7,7 +7,9 @@ use crate::model::bert::Token;
 use crate::stop::Piece;
 use std::collections::BTreeSet;
 use std::path::Path;
-use tokenizers::{DecoderWrapper, Encoding, PostProcessor, TruncationDirection, TruncationParams, truncate_encodings};
+use tokenizers::{
+    DecoderWrapper, Encoding, PostProcessor, TruncationDirection, TruncationParams, truncate_encodings,
+};
 
 /// A Hugging Face tokenizer.
 #[derive(Debug)]

@@ -166,7 +166,7 @@ pub async fn unconfirmed(cluster: &Cluster, plan: &Plan, revision: Option<Revisi
 fn render(Unconfirmed { edge, rejected, outdated, silent_seconds, .. }: &Unconfirmed, later: &str) -> String {
     if *outdated {
         return format!(
-            "{edge} runs an older release, which ignores suspensions, the models of tenants and private models; upgrade it"
+            "{edge} runs an older release, which ignores suspensions, the models of tenants and private models, and rejects guarded tenants; upgrade it"
         );
     }
     if *rejected {

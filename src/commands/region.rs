@@ -1,17 +1,29 @@
-//! `rhumb region`: lists and drains regions.
+//! `rhumb region`: lists and drains regions, and sets their guards.
 
-use crate::commands::ClusterOptions;
+use crate::commands::change::{self, Confirmed};
 use crate::commands::drain::{self, DrainOptions};
+use crate::commands::{ClusterOptions, names};
 use clap::Subcommand;
 use operator::region::{self, Row};
+use terminal::stdout;
 use terminal::table::table;
-use types::RegionName;
 use types::intent::DrainScope;
+use types::{GuardName, RegionName};
 
 #[derive(Debug, Subcommand)]
 pub enum Region {
     /// List regions
     List {
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
+    /// Set the guards of a region
+    Set {
+        /// Name of the region
+        name: RegionName,
+        /// The guards that check all requests at its edges, separated by commas, or none
+        #[arg(long, value_name = "NAMES", value_delimiter = ',', required = true)]
+        guards: Vec<GuardName>,
         #[command(flatten)]
         at: ClusterOptions,
     },
@@ -40,14 +52,29 @@ impl Region {
                 let rows = region::list(&at.connect().await?).await?;
                 at.output.print(&rows, || render(&rows))
             }
+            Self::Set { name, guards, at } => {
+                set(&name, names::unless("none", guards).unwrap_or_default(), &at).await
+            }
             Self::Drain { name, how, at } => drain::begin(DrainScope::Region(name), how, &at).await,
             Self::Undrain { name, at } => drain::lift(DrainScope::Region(name), &at).await,
         }
     }
 }
 
+async fn set(name: &RegionName, guards: Vec<GuardName>, at: &ClusterOptions) -> anyhow::Result<()> {
+    let cluster = at.connect().await?;
+    let plan = region::plan_guards(&cluster, name, guards).await?;
+    let revision = change::set(&cluster, &plan, format!("region/{name}")).await?;
+    let unconfirmed_edges = change::unconfirmed(&cluster, &plan, revision).await;
+    if at.output.json {
+        let change = region::list(&cluster).await?.into_iter().find(|row| row.name == *name);
+        stdout::print_json(&Confirmed { change, unconfirmed_edges })?;
+    }
+    Ok(())
+}
+
 fn render(rows: &[Row]) -> String {
-    let head = ["REGION", "NODES", "LATITUDE", "LONGITUDE", "DRAINED", "REASON"];
+    let head = ["REGION", "NODES", "LATITUDE", "LONGITUDE", "GUARDS", "DRAINED", "REASON"];
     let cells = |row: &Row| {
         let drained = row.drain.as_ref().map_or("no".to_owned(), |it| drain::render_until(it.until_unix_ms));
         let degrees = |e6: i32| format!("{:.2}", f64::from(e6) / 1e6);
@@ -56,6 +83,7 @@ fn render(rows: &[Row]) -> String {
             row.nodes.to_string(),
             degrees(row.latitude_e6),
             degrees(row.longitude_e6),
+            names::render("none", Some(&row.guards)),
             drained,
             row.drain.as_ref().map(|drain| drain.reason.clone()).unwrap_or_default(),
         ]

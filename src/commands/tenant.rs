@@ -14,13 +14,13 @@ use terminal::table::table;
 use terminal::{say, stdout};
 use types::admin::limits::LimitMet;
 use types::intent::{BadNearLimit, EnginePriority, NearLimit, OnStale, PromptCache, ResourceId, Resume};
-use types::{ClusterVersion, ModelName, Priority, RegionName, TenantName};
+use types::{ClusterVersion, GuardName, ModelName, Priority, RegionName, TenantName};
 
 #[derive(Debug, Subcommand)]
 pub enum Tenant {
     /// Create a tenant; options for its policy create a policy of the same name
     Create(Box<Create>),
-    /// Change a tenant's limits, models and policy; options that are not given keep their value
+    /// Change a tenant's limits, models, guards and policy; options that are not given keep their value
     Set(Box<Set>),
     /// Reject all requests of a tenant, whichever key they have; running ones finish
     Suspend {
@@ -106,6 +106,9 @@ struct AccessOptions {
     /// The private models that exist for it, separated by commas, or none [default: none]
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     private_models: Option<Vec<ModelName>>,
+    /// The guards that check its requests and responses, separated by commas, or none [default: none]
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    guards: Option<Vec<GuardName>>,
     /// Whether each of its keys may read the usage and limits of the whole tenant, at /v1/usage [default: false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     share_usage: Option<bool>,
@@ -271,6 +274,7 @@ impl AccessOptions {
             private_models: self
                 .private_models
                 .map(|models| names::unless("none", models).unwrap_or_default()),
+            guards: self.guards.map(|guards| names::unless("none", guards).unwrap_or_default()),
             share_usage: self.share_usage,
             ..policy.into()
         }
@@ -395,6 +399,7 @@ fn render(row: &Row, limits_met: &[LimitMet]) -> String {
         limits_met.iter().map(|it| line("meets limit", &met(it))).collect(),
         line("models", &names::render("all", row.models.as_deref())),
         line("private models", &names::render("none", Some(&row.private_models))),
+        line("guards", &names::render("none", Some(&row.guards))),
         line("policy", &or_none(row.policy.as_ref().map(ToString::to_string))),
         line("regions", &names::render("all", row.regions.as_deref())),
         line("priority", &row.priority),

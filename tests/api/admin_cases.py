@@ -122,7 +122,8 @@ def a_tenants_token_cannot_overrule_the_operator(sandbox):
     own.ok("PATCH", f"/keys/{made['id']}", {"limits": None})
     own.ok("PATCH", f"/keys/{given['id']}", {"name": "renamed", "limits": {"requests_per_minute": 8}})
     own.fails(403, "permission_denied", "PATCH", f"/keys/{given['id']}", {"limits": None})
-    for change in [{"models": None}, {"private_models": ["a"]}, {"suspended": False}, {"share_usage": True}, {"engine_fields": True}]:
+    for change in [{"models": None}, {"private_models": ["a"]}, {"suspended": False}, {"share_usage": True}, {"engine_fields": True},
+                   {"guards": None}]:
         own.fails(403, "permission_denied", "PATCH", "/tenants/lodger", change)
 
     probes = [{"aliases": {"a": "secret"}}, {"model_limits": {"secret": {"tokens_per_day": 5}}}]
@@ -140,6 +141,22 @@ def a_tenants_token_cannot_overrule_the_operator(sandbox):
     shop.ok("DELETE", "/resources/tenant/lodger")
     shop.ok("POST", "/tenants", {"name": "lodger"})
     own.fails(401, "invalid_token", "GET", "/token")
+
+
+def guards_are_resources_that_tenants_name(sandbox):
+    api = Api(sandbox, "warden", "--level", "operator", "--scope", "cluster")
+    api.fails(422, "invalid_value", "POST", "/resources", {"guard": {"name": "words", "patterns": ["("]}})
+    api.ok("POST", "/resources", {"model": {"name": "judge"}})
+    guard = {"name": "words", "patterns": ["secret"], "model": "judge", "threshold": 0.7}
+    api.ok("POST", "/resources", {"guard": guard})
+    assert api.ok("GET", "/resources/guard/words")["resource"]["guard"].items() >= guard.items()
+    assert api.ok("POST", "/tenants", {"name": "watched", "guards": ["words"]})["guards"] == ["words"]
+    assert api.ok("PATCH", "/tenants/watched", {"priority": "batch"})["guards"] == ["words"]
+    for used in "guard/words", "model/judge":
+        api.fails(409, "conflict", "DELETE", f"/resources/{used}")
+    assert api.ok("PATCH", "/tenants/watched", {"guards": None})["guards"] == []
+    for path in "/tenants/watched", "/resources/guard/words", "/resources/model/judge":
+        api.ok("DELETE", path)
 
 
 def a_repeated_create_gets_the_first_result(sandbox):
@@ -311,7 +328,8 @@ def approvals_apply_to_tokens(sandbox):
     grace("login", invitation["voter"], invitation["token"])
     admin = Api(sandbox, "approved-admin", "--level", "admin", "--scope", "cluster")
     token = admin.ok("POST", "/join-tokens", new_join_token("c", region=sandbox.name))
-    sandbox.rhumb("approval", "require", "key")
+    sandbox.rhumb("guard", "set", "approved", "--pattern", "a")
+    sandbox.rhumb("approval", "require", "key,policy")
     create = "POST", "/keys", {"tenant": sandbox.facts["tenant"]}
     try:
         api.fails(400, "invalid_request", *create)
@@ -323,6 +341,8 @@ def approvals_apply_to_tokens(sandbox):
         key = api.ok(*create, voter=1, idempotency_key="a")
         last = json.loads(sandbox.rhumb("audit", "list", "--json"))[-1]
         assert (last["by"], last["what"]) == ("operator/api-approved", f"put key/{key['id']}"), last
+        admin.fails(409, "approval_required", "DELETE", "/resources/guard/approved")
+        admin.fails(409, "approval_required", "PATCH", f"/tenants/{key['tenant']}", {"guards": ["approved"]})
         admin.fails(409, "approval_required", "POST", "/cluster-version/raise")
         admin.fails(409, "approval_required", "POST", "/join-tokens", new_join_token("d"))
         renew = "PUT", f"/join-tokens/{token['id']}", {"valid_seconds": 60, "uses": 2}
@@ -361,6 +381,6 @@ def a_voter_without_a_majority_changes_nothing(sandbox):
 
 
 ALL = [tokens_are_checked, a_token_sees_only_its_tenants, a_tenants_token_cannot_overrule_the_operator,
-       a_repeated_create_gets_the_first_result, revisions_guard_changes,
+       guards_are_resources_that_tenants_name, a_repeated_create_gets_the_first_result, revisions_guard_changes,
        null_restores_each_default, bad_bodies_get_typed_errors, join_tokens_are_created_renewed_and_withdrawn,
        only_admins_manage_hosts, approvals_apply_to_tokens, a_voter_without_a_majority_changes_nothing]

@@ -156,6 +156,7 @@ fn resources_are_kept_and_mistakes_are_named() {
     let mut world = World::start(&["--regions", "us-east", "--step-time", "0ms"]);
     mistakes_are_named(&world);
     limits_and_prices_are_set_and_shown(&world);
+    guards_are_set_named_and_shown(&world);
     the_output_of_get_can_be_applied(&world);
     let revision = status(&world)["revision"].clone();
     world.restart();
@@ -224,6 +225,23 @@ fn limits_and_prices_are_set_and_shown(world: &World) {
         serde_json::json!({ "input": "0.15", "cached_input": "0.15", "output": "0.6" })
     );
     assert_eq!(world.hello(0).status, 200, "a price restarts nothing");
+}
+
+/// They stay, so that `get`, `apply` and the restart meet them too.
+fn guards_are_set_named_and_shown(world: &World) {
+    world.done(&["guard", "set", "words", "--pattern", "ACME-[0-9]{1,6}", "--output", "off"]);
+    world.done(&["guard", "set", "judge", "--model", "rhumb-house", "--threshold", "0.7"]);
+    world.done(&["guard", "set", "words", "--input", "score"]);
+    world.done(&["tenant", "set", "gamma", "--guards", "words,judge"]);
+    world.done(&["region", "set", "us-east", "--guards", "words"]);
+    let shown = world.json(&["guard", "show", "words", "--json"]);
+    assert_eq!(
+        ["patterns", "input", "output", "tenants", "regions"].map(|field| shown[field].to_string()).join(" "),
+        r#"["ACME-[0-9]{1,6}"] "score" "off" ["gamma"] ["us-east"]"#
+    );
+    assert!(refused(world, &["guard", "remove", "words", "--yes"]).contains("is used by region/us-east"));
+    world.done(&["tenant", "set", "gamma", "--guards", "none"]);
+    assert_eq!(world.json(&["guard", "list", "--json"])[0]["tenants"], serde_json::json!([]));
 }
 
 fn the_output_of_get_can_be_applied(world: &World) {

@@ -174,7 +174,7 @@ fn routes() -> ApiRouter<Arc<Api>> {
             get_with "/v1/tenants" tenants::list, "listTenants", "List tenants";
             post_with "/v1/tenants" tenants::create, "createTenant", "Create a tenant";
             get_with "/v1/tenants/{name}" tenants::get, "getTenant", "Get a tenant";
-            patch_with "/v1/tenants/{name}" tenants::change, "changeTenant", "Change a tenant's limits, models and policy, or suspend it";
+            patch_with "/v1/tenants/{name}" tenants::change, "changeTenant", "Change a tenant's limits, models, guards and policy, or suspend it";
             delete_with "/v1/tenants/{name}" tenants::delete, "deleteTenant", "Delete a tenant that has no keys, and end its tokens";
         }
         "keys" {

@@ -32,7 +32,7 @@ pub(super) struct Id {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Selection {
-    /// Absent: all kinds, each after those that it refers to.
+    /// Absent: all kinds.
     kind: Option<Kind>,
     /// `next` of the previous page.
     after: Option<ResourceId>,

@@ -118,6 +118,7 @@ fn operators_field(change: &TenantChange) -> Option<&'static str> {
         ("policy", change.policy.is_some()),
         ("models", change.models.is_some()),
         ("private_models", change.private_models.is_some()),
+        ("guards", change.guards.is_some()),
         ("suspended", change.suspended.is_some()),
         ("share_usage", change.share_usage.is_some()),
         // `lora_path` reaches any adapter of a server, private or not.

@@ -136,9 +136,10 @@ impl Knowledge {
         self.layout.get(read_timeout, async move { cluster.read_without_leader(&kinds).await }).await
     }
 
-    /// Tenants, with their policies and keys.
+    /// Tenants, with their policies and keys, and the guards with the regions that name them.
     pub(crate) async fn customers(&self, read_timeout: Duration) -> Seen<Resources> {
-        let (cluster, kinds) = (self.cluster(), [Kind::Tenant, Kind::Policy, Kind::Key]);
+        let (cluster, kinds) =
+            (self.cluster(), [Kind::Tenant, Kind::Policy, Kind::Key, Kind::Guard, Kind::Region]);
         self.customers.get(read_timeout, async move { cluster.read_without_leader(&kinds).await }).await
     }
 

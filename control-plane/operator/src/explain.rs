@@ -112,6 +112,10 @@ pub fn in_words(event: &Event) -> (String, String) {
         Event::Resumed { position, exactness, gap_ms } => {
             format!("{exactness}, after token {position}, {gap_ms} ms gap")
         }
+        Event::Guarded { guard, of, outcome, why } => match &**outcome {
+            "blocked" | "flagged" => format!("guard {guard} {outcome} the {of}: {why}"),
+            _ => format!("guard {guard} gave no verdict on the {of} ({outcome}): {why}"),
+        },
         _ => {
             let fields = json.as_object().into_iter().flatten().filter(|(name, _)| *name != "what");
             let said = |(name, value): (&String, _)| {
@@ -143,6 +147,22 @@ mod tests {
         assert_eq!(route(&query).path(), "/route?model=org%2Fllama%3A8b&prompt_tokens=9");
         for id in ["", "../metrics", "0f?only_here=true", &"0".repeat(ID_BYTES_MAX + 1)] {
             assert!(matches!(request(id), Err(Error::Invalid(_))), "{id}");
+        }
+    }
+
+    #[test]
+    fn a_guard_is_named_with_its_category_or_its_failure() {
+        for (outcome, why, expected) in [
+            ("blocked", "insult", "guard g blocked the output: insult"),
+            ("failed", "timeout", "guard g gave no verdict on the output (failed): timeout"),
+        ] {
+            let event = Event::Guarded {
+                guard: "g".into(),
+                of: "output".into(),
+                outcome: outcome.into(),
+                why: why.into(),
+            };
+            assert_eq!(in_words(&event), ("guarded".to_owned(), expected.to_owned()));
         }
     }
 

@@ -8,7 +8,7 @@
 //! - [`resources`], [`difference`], [`plan`]: what exists, and what would change; [`document`]: resources as TOML
 //! - [`places`], with `review`: the clients that a plan would hurt
 //! - [`apply`]: gets and applies resources of any kind
-//! - [`tenant`], [`key`], with [`limits`] and [`patch`]; [`usage`]
+//! - [`tenant`], [`key`], with [`limits`] and [`patch`]; [`guard`]; [`usage`]
 //! - [`model`], [`price`], [`deployment`]; [`region`]; [`node`], [`drain`]
 //! - [`domain`]: the global name, with its keys and certificates
 //! - [`member`], [`cluster_version`], [`upgrade`]; [`access`], [`invitation`], [`join_token`], [`api_token`], [`audit`], [`drills`]
@@ -32,6 +32,7 @@ pub mod error;
 pub mod explain;
 pub mod fleet;
 pub mod freeze;
+pub mod guard;
 pub mod history;
 pub mod hosts;
 pub mod invitation;

@@ -141,7 +141,7 @@ impl Row {
     }
 }
 
-/// Removes a model with what only describes it. Voters reject that while anything else names it, such as an alias.
+/// Removes a model with what only describes it. Voters reject that while anything else names it, such as an alias or a guard.
 pub async fn plan_remove(cluster: &Cluster, name: &ModelName) -> Result<Plan> {
     let id = ResourceId::Model(name.clone());
     let known = cluster.read(&[&id.to_string(), "version", "split", "rollout", "deployment", "node"]).await?;

@@ -42,7 +42,7 @@ pub struct Unconfirmed {
     pub connected: bool,
     /// Whether it has rejected the change and keeps its previous state.
     pub rejected: bool,
-    /// Whether its release is too old for the change. It then ignores a suspension, a tenant's models and that a model is private.
+    /// Whether its release is too old for the change. It then ignores a suspension, a tenant's models and that a model is private, and rejects the keys of guarded tenants.
     pub outdated: bool,
     /// Time since the control plane last heard from it.
     pub silent_seconds: u64,
@@ -107,10 +107,12 @@ impl Plan {
         known
     }
 
-    /// The version that an edge must know, or else it allows what the plan's tenants and models forbid.
+    /// The version that an edge must know, or else it allows what the plan forbids.
     pub(crate) fn needs_of_edges(&self) -> ClusterVersion {
-        let restricting =
-            self.differences.iter().filter(|it| matches!(it.id.kind(), Kind::Tenant | Kind::Model));
+        let restricting = self
+            .differences
+            .iter()
+            .filter(|it| matches!(it.id.kind(), Kind::Tenant | Kind::Model | Kind::Region | Kind::Guard));
         restricting.map(|it| it.change.operation.since().version).max().unwrap_or_default()
     }
 

@@ -1,10 +1,10 @@
 //! Regions and their zones.
 
-use crate::resources::{all, find};
+use crate::resources::{all, find, require};
 use crate::{Cluster, Plan, Result};
 use serde::Serialize;
 use types::intent::{Drain, DrainScope, Node, Region, Resource, ResourceId, Revision, Stored, Zone};
-use types::{RegionName, ZoneName};
+use types::{GuardName, RegionName, ZoneName};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Row {
@@ -17,6 +17,8 @@ pub struct Row {
     pub nodes: usize,
     /// Null if it is not drained.
     pub drain: Option<Drain>,
+    /// They check all requests that arrive at its edges.
+    pub guards: Vec<GuardName>,
     /// The write that last changed the region.
     pub revision: Revision,
 }
@@ -29,9 +31,16 @@ pub async fn list(cluster: &Cluster) -> Result<Vec<Row>> {
         longitude_e6: region.longitude_e6,
         nodes: all::<Node>(&known).filter(|(node, _)| node.key.region == region.name).count(),
         drain: find(&known, &ResourceId::Drain(DrainScope::Region(region.name.clone()))).cloned(),
+        guards: region.guards.to_vec(),
         revision: stored.revision,
     };
     Ok(all(&known).map(row).collect())
+}
+
+pub async fn plan_guards(cluster: &Cluster, name: &RegionName, guards: Vec<GuardName>) -> Result<Plan> {
+    let known = cluster.read(&["region"]).await?;
+    let (region, _) = require::<Region>(&known, &ResourceId::Region(name.clone()))?;
+    Ok(Plan::put(&known, [Resource::Region(Region { guards: guards.into(), ..region.clone() })]))
 }
 
 /// Adds a zone if it is missing, and its region too. `locate` is only called for a new region.

@@ -15,7 +15,7 @@ use types::intent::{
     EnginePriority, Limits, NearLimit, OnStale, Policy, PromptCache, Resource, ResourceId, Resume, Revision,
     Stored, Tenant,
 };
-use types::{ModelName, PolicyName, Priority, RegionName, TenantName, UnixMs};
+use types::{GuardName, ModelName, PolicyName, Priority, RegionName, TenantName, UnixMs};
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -48,6 +48,9 @@ pub struct TenantChange {
     /// Whether each of its keys may read the usage and limits of the whole tenant.
     #[serde(deserialize_with = "or_default")]
     pub share_usage: Option<bool>,
+    /// The guards that check its requests and responses.
+    #[serde(deserialize_with = "or_default")]
+    pub guards: Option<Vec<GuardName>>,
     /// An existing policy, such as that of a plan, in place of the following fields; null for none.
     #[serde(deserialize_with = "given")]
     pub policy: Patch<PolicyName>,
@@ -127,6 +130,8 @@ pub struct Row {
     pub suspended: bool,
     /// Whether each of its keys may read the usage and limits of the whole tenant.
     pub share_usage: bool,
+    /// The guards that check its requests and responses. Those of a region apply too, at its edges.
+    pub guards: Vec<GuardName>,
     pub created_unix_ms: UnixMs,
     /// The write that last changed the tenant; in the admin API, the tenant or its policy.
     pub revision: Revision,
@@ -192,6 +197,7 @@ impl TenantChange {
                 private_models: self.private_models.clone(),
                 suspended: self.suspended,
                 share_usage: self.share_usage,
+                guards: self.guards.clone(),
                 policy: self.policy.clone(),
                 ..Self::default()
             }
@@ -219,7 +225,7 @@ impl TenantChange {
             private_models: self.private_models.clone().map_or(tenant.private_models, Into::into),
             suspended: self.suspended.unwrap_or(tenant.suspended),
             share_usage: self.share_usage.unwrap_or(tenant.share_usage),
-            guards: tenant.guards.clone(),
+            guards: self.guards.clone().map_or(tenant.guards, Into::into),
         };
         let policy = policy.map(|policy| Resource::Policy(self.apply_to_policy(policy)));
         policy.into_iter().chain([Resource::Tenant(tenant)]).collect()
@@ -279,6 +285,7 @@ impl Row {
             private_models: tenant.private_models.to_vec(),
             suspended: tenant.suspended,
             share_usage: tenant.share_usage,
+            guards: tenant.guards.to_vec(),
             created_unix_ms: stored.created_unix_ms,
             revision: stored.revision,
             last_revision: kept.map_or(stored.revision, |(_, policy)| policy.revision.max(stored.revision)),
@@ -418,6 +425,13 @@ mod tests {
             "~ tenant/acme  model_limits.m.tokens_per_day: 5 -> (none)"
         );
         assert_eq!(set("", json!({})), "tenant/acme: not found");
+    }
+
+    #[test]
+    fn guards_stay_until_they_are_changed_and_need_no_policy() {
+        let guarded = "[[tenant]]\nname = 'acme'\nguards = ['g']\n";
+        assert_eq!(set(guarded, json!({"suspended": false})), "");
+        assert_eq!(set(guarded, json!({"guards": null})), "~ tenant/acme  guards: [\"g\"] -> (none)");
     }
 
     #[test]

@@ -8,7 +8,9 @@ pub struct Inexact;
 
 /// Changes the schema and all schemas within it. Unless it `is_strict`, drops patterns that cannot be enforced.
 pub fn tighten(schema: &mut Map<String, Value>, is_strict: bool) -> Result<(), Inexact> {
-    schema.retain(|keyword, value| is_strict || keyword != "pattern" || !value.as_str().is_some_and(looks_around));
+    schema.retain(|keyword, value| {
+        is_strict || keyword != "pattern" || !value.as_str().is_some_and(looks_around)
+    });
     calendar(schema);
     bounds(schema);
     for (keyword, value) in schema {
@@ -21,7 +23,10 @@ pub fn tighten(schema: &mut Map<String, Value>, is_strict: bool) -> Result<(), I
             (_, Value::Array(several)) => several.iter_mut().collect(),
             (_, one) => vec![one],
         };
-        within.into_iter().filter_map(Value::as_object_mut).try_for_each(|inner| tighten(inner, is_strict))?;
+        within
+            .into_iter()
+            .filter_map(Value::as_object_mut)
+            .try_for_each(|inner| tighten(inner, is_strict))?;
     }
     Ok(())
 }
@@ -39,7 +44,9 @@ fn calendar(schema: &mut Map<String, Value>) {
 
 /// It computes bounds as f64, and may allow a whole number that is an exclusive bound.
 fn bounds(schema: &mut Map<String, Value>) {
-    for (inclusive, exclusive, inwards) in [("minimum", "exclusiveMinimum", 1e-6), ("maximum", "exclusiveMaximum", -1e-6)] {
+    for (inclusive, exclusive, inwards) in
+        [("minimum", "exclusiveMinimum", 1e-6), ("maximum", "exclusiveMaximum", -1e-6)]
+    {
         // Draft 4 has a flag.
         if schema.get(exclusive).is_some_and(|flag| *flag == true)
             && let Some(bound) = schema.shift_remove(inclusive)

@@ -27,7 +27,13 @@ pub enum Refusal {
     #[error(
         "This model's maximum context length is {context_length} tokens, but {param}[{index}] has {found}. {advice}"
     )]
-    LongInput { param: &'static str, index: usize, found: String, context_length: usize, advice: &'static str },
+    LongInput {
+        param: &'static str,
+        index: usize,
+        found: String,
+        context_length: usize,
+        advice: &'static str,
+    },
     #[error("{param}[{index}] {problem}")]
     Input { param: &'static str, index: usize, problem: &'static str },
     #[error("the body is larger than 32 MiB")]

@@ -222,7 +222,9 @@ impl Config {
         }
         if architecture != Architecture::Llama {
             supported("is_causal", &file.is_causal.unwrap_or(true).to_string(), "true")?;
-            if let Some(class) = file.architectures.iter().flatten().find(|name| name.ends_with("Classification")) {
+            if let Some(class) =
+                file.architectures.iter().flatten().find(|name| name.ends_with("Classification"))
+            {
                 return Err(unsupported("architectures", class, "classifiers of BERT"));
             }
             supported("use_sliding_window", &file.use_sliding_window.unwrap_or(false).to_string(), "false")?;

@@ -205,7 +205,12 @@ fn a_head_that_is_not_implemented_is_refused() {
         ("embedder", "1_Pooling/config.json", two, "pooling_mode is cls_token and mean_tokens"),
         ("embedder", "config_sentence_transformers.json", json!({"truncate_dim": 16}), "truncate_dim is 16"),
         ("qwen3-embedder", "config.json", qwen3(json!({"is_causal": false})), "is_causal is false"),
-        ("qwen3-reranker", "config.json", qwen3(json!({"architectures": ["Qwen3ForSequenceClassification"]})), "of BERT"),
+        (
+            "qwen3-reranker",
+            "config.json",
+            qwen3(json!({"architectures": ["Qwen3ForSequenceClassification"]})),
+            "of BERT",
+        ),
         ("qwen3-embedder", "1_Pooling/config.json", json!({"pooling_mode": "mean"}), "only lasttoken"),
         ("qwen3-reranker", "1_LogitScore/config.json", json!({"true_token_id": 999}), "vocab_size"),
         (
@@ -223,8 +228,11 @@ fn a_head_that_is_not_implemented_is_refused() {
 
 #[test]
 fn the_settings_of_a_tokenizer_override_its_vocabulary() {
-    let added = json!({"added_tokens_decoder": {"84": {"content": "covid19", "special": false, "normalized": true}}});
-    for (variant, settings, wanted) in [("bert", added, [2, 83, 84, 3]), ("embedder", json!({"do_lower_case": false}), [2, 1, 1, 3])] {
+    let added =
+        json!({"added_tokens_decoder": {"84": {"content": "covid19", "special": false, "normalized": true}}});
+    for (variant, settings, wanted) in
+        [("bert", added, [2, 83, 84, 3]), ("embedder", json!({"do_lower_case": false}), [2, 1, 1, 3])]
+    {
         let (copy, config) = changed(variant, "tokenizer_config.json", &settings);
         let tokenizer = crate::tokenizer::Tokenizer::read(copy.path(), &config.manifest.unwrap()).unwrap();
         assert_eq!(tokenizer.encode("The Covid19", true).unwrap(), wanted);

@@ -144,6 +144,41 @@ def every_kind_is_applied_changed_imported_and_destroyed(w: Workspace) -> None:
 
 
 @case()
+def guards_stay_unless_the_configuration_names_others(w: Workspace) -> None:
+    w.write("""
+resource "rhumb_model" "judge" { name = "judge" }
+resource "rhumb_guard" "it" {
+  name      = "words"
+  patterns  = ["secret"]
+  model     = rhumb_model.judge.name
+  threshold = 0.7
+}
+resource "rhumb_tenant" "it" {
+  name   = "guarded"
+  guards = [rhumb_guard.it.name]
+}
+resource "rhumb_region" "it" {
+  name       = "eu-south"
+  latitude   = 45
+  depends_on = [rhumb_guard.it]
+}""")
+    w.apply()
+    assert (w.stored("guard/words")["threshold"], w.stored("tenant/guarded")["guards"]) == (0.7, ["words"])
+    w.has_no_drift()
+    w.rhumb("region", "set", "eu-south", "--guards", "words")
+    w.edit("= 45", "= 46")
+    w.edit("guards = [rhumb_guard.it.name]", "share_usage = true # guards")
+    w.apply()
+    assert w.stored("region/eu-south")["guards"] == w.stored("tenant/guarded")["guards"] == ["words"]
+    w.edit("# guards", "\n  guards = []")
+    w.edit("= 46", "= 46\n  guards = []")
+    w.apply()
+    assert "guards" not in w.stored("region/eu-south") | w.stored("tenant/guarded")
+    w.has_no_drift()
+    w.destroy()
+
+
+@case()
 def a_domain_has_names_for_residency(w: Workspace) -> None:
     w.write('resource "rhumb_domain" "it" {\n  name      = "example.org"\n  residency = { us = ["us-east"] }\n}\n')
     w.apply()

@@ -184,6 +184,9 @@ fn tenant_inputs(form: &mut Form, now: Option<&tenant::Row>) -> TenantChange {
         private_models: form
             .list("private-models", "Private models", "none", private)
             .map(Option::unwrap_or_default),
+        guards: form
+            .list("guards", "Guards", "none", now.map(|it| &it.guards[..]))
+            .map(Option::unwrap_or_default),
         regions: form.list("regions", "Regions", "all", now.and_then(|it| it.regions.as_deref())),
         priority: form.choice(
             "priority",

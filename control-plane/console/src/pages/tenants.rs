@@ -1,5 +1,6 @@
 //! Tenants, with their limits, keys, usage and cost.
 
+mod guards;
 pub(crate) mod over_time;
 
 use super::past::Period;
@@ -102,7 +103,10 @@ pub(crate) async fn show(
     let mut keys = Vec::from_iter(all::<Key>(known).filter(|(key, _)| key.tenant == name && is_meant(key)));
     keys.sort_by_key(|(_, stored)| Reverse(stored.created_unix_ms));
     let mut keys = search.paged(keys, key::Row::new);
-    let histories = timeout(USAGE_TIMEOUT, key::add_histories(&cluster, &mut keys.rows)).await;
+    let (histories, guards) = tokio::join!(
+        timeout(USAGE_TIMEOUT, key::add_histories(&cluster, &mut keys.rows)),
+        guards::card(&console, known, tenant.0)
+    );
     let rows = by_key.iter().flat_map(|report| &report.by);
     let used: BTreeMap<&str, Amounts> =
         rows.filter_map(|row| Some((row.group.first()?.1.as_str(), row.amounts))).collect();
@@ -116,6 +120,7 @@ pub(crate) async fn show(
         models => Serde(models),
         days => Serde(days),
         past,
+        guards,
     };
     console.page("tenant.html", &visitor, &[&customers.staleness], content)
 }

@@ -1,33 +1,36 @@
 //! Kinds whose attributes are exactly their fields.
 
 use super::{Kind, fields};
-use crate::protocol::{Result, Schema, Value};
+use crate::protocol::{Diagnostic, Result, Schema, Value};
 use operator::resources::{Fields, find};
 use operator::{Plan, Resources};
-use types::ModelVersion;
-use types::intent::{self, Model, Policy, Resource, ResourceId, Tenant};
+use types::intent::{self, Guard, Model, Policy, Resource, ResourceId, Tenant};
+use types::{GuardName, ModelVersion};
 
 impl Kind for Tenant {
     const KIND: intent::Kind = intent::Kind::Tenant;
 
     fn schema() -> Schema {
-        fields::schema_for::<Self>().replaced_by(&["name"]).adopting(&[SUSPENDED])
+        fields::schema_for::<Self>().replaced_by(&["name"]).adopting(&[SUSPENDED, GUARDS])
     }
 
-    /// An apply that says nothing about a suspension must not lift it.
+    /// An apply that says nothing about a suspension or guards must not lift them.
     fn changes(value: &Value, known: &Resources) -> Result<Plan> {
-        let mut tenant: Self = fields::parse(fields::without(value, &[SUSPENDED]))?;
+        let mut tenant: Self = fields::parse(fields::without(value, &[SUSPENDED, GUARDS]))?;
         let stored = find::<Self>(known, &ResourceId::Tenant(tenant.name.clone()));
         tenant.suspended = match value[SUSPENDED] {
             Value::Bool(is_suspended) => is_suspended,
             _ => stored.is_some_and(|stored| stored.suspended),
         };
+        tenant.guards = guards(value, stored.map(|it| &it.guards[..]))?.into();
         Ok(Plan::put(known, [Resource::Tenant(tenant)]))
     }
 
     fn attributes(resource: &Resource, _: &Resources) -> Value {
         let mut value = Value::from(operator::difference::inner(resource));
         value.set(SUSPENDED, Value::Bool(Self::from_resource(resource).is_some_and(|it| it.suspended)));
+        let named = Self::from_resource(resource).into_iter().flat_map(|it| it.guards.iter());
+        value.set(GUARDS, Value::from_iter(named.map(GuardName::as_str)));
         value
     }
 }
@@ -41,6 +44,18 @@ impl Kind for Policy {
 
     fn changes(value: &Value, known: &Resources) -> Result<Plan> {
         Ok(Plan::put(known, [Resource::Policy(fields::parse(value.to_json())?)]))
+    }
+}
+
+impl Kind for Guard {
+    const KIND: intent::Kind = intent::Kind::Guard;
+
+    fn schema() -> Schema {
+        fields::schema_for::<Self>().replaced_by(&["name"])
+    }
+
+    fn changes(value: &Value, known: &Resources) -> Result<Plan> {
+        Ok(Plan::put(known, [Resource::Guard(fields::parse(value.to_json())?)]))
     }
 }
 
@@ -64,4 +79,13 @@ impl Kind for Model {
     }
 }
 
+/// The guards of a tenant or region: those of its attributes, or else those that it has.
+pub(super) fn guards(value: &Value, stored: Option<&[GuardName]>) -> Result<Vec<GuardName>> {
+    match value[GUARDS].to_json() {
+        serde_json::Value::Null => Ok(stored.unwrap_or_default().to_vec()),
+        named => serde_json::from_value(named).map_err(|why| Diagnostic::invalid(GUARDS, why)),
+    }
+}
+
+pub(super) const GUARDS: &str = "guards";
 const SUSPENDED: &str = "suspended";

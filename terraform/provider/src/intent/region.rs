@@ -1,5 +1,6 @@
 //! `rhumb_region`. A region is drained before it is removed.
 
+use super::plain::{GUARDS, guards};
 use super::{Kind, fields, store};
 use crate::protocol::{self, Attribute, Diagnostic, Result, Schema, Type, Value};
 use crate::provider::Provider;
@@ -36,7 +37,7 @@ impl Kind for Region {
                     "How long a destroy waits for running requests; `10m` if absent.",
                 ),
             ]);
-        schema.adopting(&["latitude", "longitude"])
+        schema.adopting(&["latitude", "longitude", GUARDS])
     }
 
     fn changes(value: &Value, known: &Resources) -> Result<Plan> {
@@ -50,13 +51,18 @@ impl Kind for Region {
         };
         let latitude = degrees("latitude", default.latitude, 90.0)?;
         let longitude = degrees("longitude", default.longitude, 180.0)?;
-        Ok(Plan::put(known, [Resource::Region(Self::at(name, Place { latitude, longitude }))]))
+        let guards = guards(value, stored.map(|it| &it.guards[..]))?.into();
+        Ok(Plan::put(
+            known,
+            [Resource::Region(Self { guards, ..Self::at(name, Place { latitude, longitude }) })],
+        ))
     }
 
     fn attributes(resource: &Resource, _: &Resources) -> Value {
         let Resource::Region(region) = resource else { return Value::Null };
         let Place { latitude, longitude } = region.place();
-        json!({"name": region.name, "latitude": latitude, "longitude": longitude}).into()
+        json!({"name": region.name, "latitude": latitude, "longitude": longitude, GUARDS: region.guards})
+            .into()
     }
 
     async fn plan(provider: &Provider, plan: &mut protocol::Plan) -> Result<()> {

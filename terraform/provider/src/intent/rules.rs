@@ -49,7 +49,7 @@ fn attribute(fault: &Fault) -> &str {
 mod tests {
     use super::*;
     use serde_json::{Value as Json, json};
-    use types::intent::{Deployment, Domain, Key, Model, Node, Tenant};
+    use types::intent::{Deployment, Domain, Guard, Key, Model, Node, Tenant};
 
     /// The error's detail, or nothing.
     fn update<K: Kind>(prior: Value, config: impl Into<Value>) -> String {
@@ -82,6 +82,7 @@ mod tests {
             ),
             (create::<Key>(json!({"tenant": "a", "models": ["m", "m"]})), "models[1]"),
             (create::<Model>(json!({"name": "m", "fallbacks": ["m"]})), "fallbacks: must be other models"),
+            (create::<Guard>(json!({"name": "g", "patterns": ["("]})), "patterns[0]: is not a regular"),
             (create::<Node>(server), "secret: would be sent unencrypted"),
             (create::<Domain>(json!({"name": "api.example.com", "ttl_seconds": 0})), "ttl_seconds"),
             (create::<Deployment>(deployment(json!({"engine": {"kind": "vllm"}}))), "engine.args"),

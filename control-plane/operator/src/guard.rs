@@ -1,0 +1,131 @@
+//! Guards, and who names them.
+
+use crate::patch::Patch;
+use crate::resources::{Resources, all, find, require};
+use crate::{Cluster, Plan, Result};
+use serde::Serialize;
+use std::collections::BTreeMap;
+use types::intent::{
+    Guard, GuardMode, OnFailure, Region, Resource, ResourceId, Revision, Speaks, Stored, Tenant, Threshold,
+};
+use types::{GuardName, ModelName, RegionName, TenantName};
+
+/// Changes the fields of a [`Guard`]. An absent one keeps its value.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct GuardChange {
+    pub patterns: Option<Vec<String>>,
+    pub model: Patch<ModelName>,
+    pub speaks: Option<Speaks>,
+    pub input: Option<GuardMode>,
+    pub output: Option<GuardMode>,
+    pub categories: Option<Vec<String>>,
+    pub labels: Option<Vec<String>>,
+    pub threshold: Patch<Threshold>,
+    pub on_failure: Option<OnFailure>,
+    pub timeout_ms: Patch<u32>,
+    pub piece_bytes: Patch<u32>,
+    pub wait: Option<bool>,
+    pub allow_unreadable: Option<bool>,
+}
+
+/// A guard, with the tenants and regions that name it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Row {
+    #[serde(flatten)]
+    pub guard: Guard,
+    pub tenants: Vec<TenantName>,
+    pub regions: Vec<RegionName>,
+    /// The write that last changed the guard.
+    pub revision: Revision,
+}
+
+impl GuardChange {
+    /// Adds the guard unless `known` has it.
+    pub fn plan(self, known: &Resources, name: &GuardName) -> Plan {
+        let stored = find::<Guard>(known, &ResourceId::Guard(name.clone())).cloned();
+        let mut kept = stored.unwrap_or_else(|| Guard::named(name.clone()));
+        // These describe the model, so they go with it.
+        if self.model == Some(None) {
+            (kept.speaks, kept.categories, kept.labels, kept.threshold) = Default::default();
+        }
+        let guard = Guard {
+            name: kept.name,
+            patterns: self.patterns.unwrap_or(kept.patterns),
+            model: self.model.unwrap_or(kept.model),
+            speaks: self.speaks.unwrap_or(kept.speaks),
+            input: self.input.unwrap_or(kept.input),
+            output: self.output.unwrap_or(kept.output),
+            categories: self.categories.unwrap_or(kept.categories),
+            labels: self.labels.unwrap_or(kept.labels),
+            threshold: self.threshold.unwrap_or(kept.threshold),
+            on_failure: self.on_failure.unwrap_or(kept.on_failure),
+            timeout_ms: self.timeout_ms.unwrap_or(kept.timeout_ms),
+            piece_bytes: self.piece_bytes.unwrap_or(kept.piece_bytes),
+            wait: self.wait.unwrap_or(kept.wait),
+            allow_unreadable: self.allow_unreadable.unwrap_or(kept.allow_unreadable),
+        };
+        Plan::put(known, [Resource::Guard(guard.into())])
+    }
+}
+
+pub async fn plan_set(cluster: &Cluster, name: &GuardName, change: GuardChange) -> Result<Plan> {
+    Ok(change.plan(&cluster.read(&[&format!("guard/{name}")]).await?, name))
+}
+
+/// Voters reject it while a tenant or region names the guard.
+pub async fn plan_remove(cluster: &Cluster, name: &GuardName) -> Result<Plan> {
+    let id = ResourceId::Guard(name.clone());
+    let known = cluster.read(&[&id.to_string()]).await?;
+    Ok(Plan::remove([require::<Guard>(&known, &id)?.1]))
+}
+
+pub async fn list(cluster: &Cluster) -> Result<Vec<Row>> {
+    Ok(rows(&cluster.read(&["guard", "tenant", "region"]).await?))
+}
+
+pub async fn get(cluster: &Cluster, name: &GuardName) -> Result<Row> {
+    let found = list(cluster).await?.into_iter().find(|row| row.guard.name == *name);
+    found.ok_or_else(|| crate::Error::NotFound(ResourceId::Guard(name.clone())))
+}
+
+fn rows(known: &Resources) -> Vec<Row> {
+    let row = |(guard, stored): (&Guard, &Stored)| {
+        let row =
+            Row { guard: guard.clone(), tenants: Vec::new(), regions: Vec::new(), revision: stored.revision };
+        (guard.name.clone(), row)
+    };
+    let mut rows: BTreeMap<GuardName, Row> = all(known).map(row).collect();
+    for (tenant, _) in all::<Tenant>(known) {
+        for name in tenant.guards.iter() {
+            rows.entry(name.clone()).and_modify(|row| row.tenants.push(tenant.name.clone()));
+        }
+    }
+    for (region, _) in all::<Region>(known) {
+        for name in region.guards.iter() {
+            rows.entry(name.clone()).and_modify(|row| row.regions.push(region.name.clone()));
+        }
+    }
+    rows.into_values().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::document::tests::known;
+
+    #[test]
+    fn fields_that_are_not_given_stay_unless_they_describe_a_removed_model() {
+        let known = known("[[guard]]\nname = 'g'\npatterns = ['a']\nmodel = 'm'\nthreshold = 0.7\n");
+        let set = |name: &str, change: GuardChange| change.plan(&known, &name.parse().unwrap()).to_string();
+        assert_eq!(set("g", GuardChange::default()), "");
+        assert_eq!(set("new", GuardChange::default()), "+ guard/new");
+        assert_eq!(
+            set("g", GuardChange { output: Some(GuardMode::Score), ..GuardChange::default() }),
+            "~ guard/g  output: \"block\" -> \"score\""
+        );
+        assert_eq!(
+            set("g", GuardChange { model: Some(None), ..GuardChange::default() }),
+            "~ guard/g  model: \"m\" -> (none)\n~ guard/g  threshold: 0.7 -> (none)"
+        );
+    }
+}

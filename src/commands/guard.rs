@@ -1,0 +1,266 @@
+//! `rhumb guard`: what checks prompts and responses.
+
+use crate::commands::change::{self, Confirmed};
+use crate::commands::status::render::cell;
+use crate::commands::{ClusterOptions, names};
+use clap::{Args, Subcommand};
+use operator::guard::{self, GuardChange, Row};
+use std::fmt::Display;
+use terminal::table::table;
+use terminal::{say, stdout};
+use types::intent::{self, GuardMode, OnFailure, ResourceId, Speaks, Threshold};
+use types::{GuardName, ModelName};
+
+#[derive(Debug, Subcommand)]
+pub enum Guard {
+    /// Create or change a guard; options that are not given keep their value
+    ///
+    /// It checks nothing until `rhumb tenant set --guards` or `rhumb region set --guards` names it.
+    Set(Box<Set>),
+    /// List guards
+    List {
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
+    /// Show a guard, and the tenants and regions that name it
+    Show {
+        /// Name of the guard
+        name: GuardName,
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
+    /// Remove a guard that no tenant or region names
+    #[command(alias = "delete")]
+    Remove {
+        /// Name of the guard
+        name: GuardName,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct Set {
+    /// Name of the guard
+    name: GuardName,
+    #[command(flatten)]
+    options: GuardOptions,
+    #[command(flatten)]
+    at: ClusterOptions,
+}
+
+#[derive(Debug, Args)]
+struct GuardOptions {
+    /// A regular expression in Rust's syntax; text with a match is flagged. Can be repeated, and replaces all patterns
+    #[arg(long, value_name = "REGEX", allow_hyphen_values = true)]
+    pattern: Vec<String>,
+    /// Remove all patterns
+    #[arg(long, conflicts_with = "pattern")]
+    no_patterns: bool,
+    /// The model that judges texts, or none [default: none]
+    #[arg(long, value_name = "NAME")]
+    model: Option<ModelName>,
+    /// How the model is asked: classify, moderations, llama-guard or qwen3guard [default: classify]
+    #[arg(long, value_name = "API")]
+    speaks: Option<Speaks>,
+    /// What happens to a request that is flagged: block, score (only count it) or off [default: block]
+    #[arg(long, value_name = "MODE")]
+    input: Option<GuardMode>,
+    /// The same for a response [default: block]
+    #[arg(long, value_name = "MODE")]
+    output: Option<GuardMode>,
+    /// The categories of the model that count, separated by commas, or all [default: all]
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    categories: Option<Vec<String>>,
+    /// All labels of a classifier, in the order of its id2label and separated by commas, or none; --categories needs them
+    /// [default: none]
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    labels: Option<Vec<String>>,
+    /// The score from which a category is flagged, such as 0.8, or default: 0.5 for a classifier, and other models decide
+    #[arg(long, value_name = "SCORE", value_parser = threshold)]
+    threshold: Option<OrDefault<Threshold>>,
+    /// What happens if the model gives no verdict: refuse or allow [default: refuse]
+    #[arg(long, value_name = "WHAT")]
+    on_failure: Option<OnFailure>,
+    /// How long one call of the model may take, or default: 2000
+    #[arg(long, value_name = "MS", value_parser = number)]
+    timeout_ms: Option<OrDefault<u32>>,
+    /// The most text in one call, or default: 1024 for a classifier and 8192 for others. Longer text is split
+    #[arg(long, value_name = "BYTES", value_parser = number)]
+    piece_bytes: Option<OrDefault<u32>>,
+    /// Whether no engine gets a request before the verdict; otherwise only its response is held [default: false]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    wait: Option<bool>,
+    /// Whether images, audio and token ids pass unchecked; otherwise such requests are rejected [default: false]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    allow_unreadable: Option<bool>,
+}
+
+/// `None` for `default`.
+#[derive(Debug, Clone, Copy)]
+struct OrDefault<T>(Option<T>);
+
+impl Guard {
+    pub async fn run(self) -> anyhow::Result<()> {
+        match self {
+            Self::Set(set) => set.run().await,
+            Self::List { at } => {
+                let rows = guard::list(&at.connect().await?).await?;
+                at.output.print(&rows, || render_list(&rows))
+            }
+            Self::Show { name, at } => {
+                let row = guard::get(&at.connect().await?, &name).await?;
+                at.output.print(&row, || render(&row))
+            }
+            Self::Remove { name, yes, at } => {
+                let (cluster, id) = (at.connect().await?, ResourceId::Guard(name.clone()));
+                let plan = match guard::plan_remove(&cluster, &name).await {
+                    Err(gone @ operator::Error::NotFound(_)) => {
+                        return change::removed_before(&at, &cluster, gone, id).await;
+                    }
+                    plan => plan?,
+                };
+                cluster.check(&plan).await?;
+                say!("{plan}");
+                change::remove(&at, &cluster, &plan, id, yes).await
+            }
+        }
+    }
+}
+
+impl Set {
+    async fn run(self) -> anyhow::Result<()> {
+        let Self { name, options, at } = self;
+        let cluster = at.connect().await?;
+        let plan = guard::plan_set(&cluster, &name, options.into()).await?;
+        let revision = change::set(&cluster, &plan, format!("guard/{name}")).await?;
+        let unconfirmed_edges = change::unconfirmed(&cluster, &plan, revision).await;
+        if at.output.json {
+            stdout::print_json(&Confirmed { change: guard::get(&cluster, &name).await?, unconfirmed_edges })?;
+        }
+        Ok(())
+    }
+}
+
+impl From<GuardOptions> for GuardChange {
+    fn from(options: GuardOptions) -> Self {
+        Self {
+            patterns: (options.no_patterns || !options.pattern.is_empty()).then_some(options.pattern),
+            model: options.model.map(|model| Some(model).filter(|it| it.as_str() != "none")),
+            speaks: options.speaks,
+            input: options.input,
+            output: options.output,
+            categories: options.categories.map(|it| names::unless("all", it).unwrap_or_default()),
+            labels: options.labels.map(|it| names::unless("none", it).unwrap_or_default()),
+            threshold: options.threshold.map(|it| it.0),
+            on_failure: options.on_failure,
+            timeout_ms: options.timeout_ms.map(|it| it.0),
+            piece_bytes: options.piece_bytes.map(|it| it.0),
+            wait: options.wait,
+            allow_unreadable: options.allow_unreadable,
+        }
+    }
+}
+
+fn threshold(text: &str) -> anyhow::Result<OrDefault<Threshold>> {
+    // What is not a number gets the same message as one that is out of range.
+    let parse = || Threshold::try_from(text.parse().unwrap_or(f64::NAN));
+    Ok(OrDefault((text != "default").then(parse).transpose()?))
+}
+
+fn number(text: &str) -> Result<OrDefault<u32>, &'static str> {
+    (text != "default")
+        .then(|| text.parse())
+        .transpose()
+        .map(OrDefault)
+        .map_err(|_| "must be a whole number, or default")
+}
+
+fn render_list(rows: &[Row]) -> String {
+    let head = ["GUARD", "INPUT", "OUTPUT", "PATTERNS", "MODEL", "TENANTS", "REGIONS"];
+    let cells = |Row { guard, tenants, regions, .. }: &Row| {
+        [
+            guard.name.to_string(),
+            guard.input.to_string(),
+            guard.output.to_string(),
+            guard.patterns.len().to_string(),
+            cell(guard.model.as_ref(), ""),
+            tenants.len().to_string(),
+            names::render("none", Some(regions)),
+        ]
+    };
+    table(head, rows.iter().map(cells))
+}
+
+fn render(Row { guard, tenants, regions, revision }: &Row) -> String {
+    let more = match tenants.len().saturating_sub(TENANTS_SHOWN_MAX) {
+        0 => String::new(),
+        more => format!(" and {more} more; `--json` lists all"),
+    };
+    [
+        line("guard", &guard.name),
+        line("input", guard.input),
+        line("output", guard.output),
+        // A pattern may contain a line break, or an escape sequence for the terminal.
+        guard.patterns.iter().map(|it| line("pattern", it.replace(char::is_control, "\u{fffd}"))).collect(),
+        guard.model.as_ref().map_or(line("model", "none"), |model| render_model(guard, model)),
+        line("unreadable input", if guard.allow_unreadable { "passes" } else { "is rejected" }),
+        line("tenants", names::render("none", tenants.chunks(TENANTS_SHOWN_MAX).next()) + &more),
+        line("regions", names::render("none", Some(regions))),
+        line("revision", revision),
+    ]
+    .concat()
+}
+
+fn render_model(guard: &intent::Guard, model: &ModelName) -> String {
+    [
+        line("model", model),
+        line("speaks", guard.speaks),
+        line("categories", names::render("all", Some(&guard.categories))),
+        line("labels", names::render("none", Some(&guard.labels))),
+        line("threshold", guard.threshold.map_or("default".to_owned(), |it| f64::from(it).to_string())),
+        line("on failure", guard.on_failure),
+        line("timeout", format!("{} ms", guard.timeout().as_millis())),
+        line("text per call", format!("{} bytes", guard.piece_bytes())),
+        line("engines wait", if guard.wait { "yes" } else { "no" }),
+    ]
+    .concat()
+}
+
+fn line(name: &str, value: impl Display) -> String {
+    format!("{name:20} {value}\n")
+}
+
+const TENANTS_SHOWN_MAX: usize = 20;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::parse;
+
+    #[test]
+    fn options_change_only_what_they_name() {
+        let change = |words| parse::<GuardOptions>(words).map(GuardChange::from);
+        assert_eq!(change("").unwrap(), GuardChange::default());
+        let patterns = change("--pattern a{1,2} --pattern -----BEGIN").unwrap().patterns.unwrap();
+        assert_eq!(patterns, ["a{1,2}", "-----BEGIN"]);
+        let cleared = change("--no-patterns --model none --categories all --threshold default").unwrap();
+        let (none, empty) = (GuardChange::default(), || Some(Vec::new()));
+        assert_eq!(
+            cleared,
+            GuardChange {
+                patterns: empty(),
+                categories: empty(),
+                model: Some(None),
+                threshold: Some(None),
+                ..none
+            }
+        );
+        for bad in ["--threshold 0", "--threshold 80", "--threshold nan", "--timeout-ms 2s", "--input on"] {
+            assert!(change(bad).is_err(), "{bad}");
+        }
+    }
+}
