@@ -122,6 +122,7 @@ fn prepare(
         is_own: false,
         counted: None,
         is_at_engine: false.into(),
+        is_stopped_by_guard: false.into(),
         losses: Losses::default(),
         plan: None,
         model: name,

@@ -70,6 +70,8 @@ pub(crate) struct Admitted {
     pub(crate) counted: Option<Counted>,
     /// An engine has its prompt, and has neither rejected nor failed it.
     pub(crate) is_at_engine: AtomicBool,
+    /// Its attempt then says nothing about its version.
+    pub(crate) is_stopped_by_guard: AtomicBool,
     /// At all versions and models that it has tried.
     pub(crate) losses: Losses,
     /// `None` unless its model has fallbacks, or versions that are named or several.
@@ -141,6 +143,7 @@ impl Admitted {
             is_own: true,
             counted: None,
             is_at_engine: AtomicBool::new(false),
+            is_stopped_by_guard: AtomicBool::new(false),
             losses: Losses::default(),
             plan: Some(Box::new(plan)),
         }
@@ -159,6 +162,7 @@ impl Admitted {
             is_own: true,
             counted: None,
             is_at_engine: AtomicBool::new(false),
+            is_stopped_by_guard: AtomicBool::new(false),
             losses: Losses::default(),
             plan: None,
             ..*self

@@ -44,6 +44,8 @@ pub(crate) struct Gate {
     queue: tokio::sync::Mutex<()>,
     share: Mutex<Share>,
     freed: Notify,
+    /// When a call last timed out.
+    late: Mutex<Option<Instant>>,
 }
 
 /// A call within a [`Gate`].
@@ -116,14 +118,20 @@ impl Verdicts {
 }
 
 impl Gate {
-    pub(crate) async fn enter(&self, bytes: usize, timeout: Duration) -> Entered<'_> {
-        let _first = self.queue.lock().await;
-        loop {
+    /// `None` if a call has timed out meanwhile. Otherwise a model that hangs would fail the calls one after another.
+    pub(crate) async fn enter(&self, bytes: usize, timeout: Duration) -> Option<Entered<'_>> {
+        let (arrived, _first) = (Instant::now(), self.queue.lock().await);
+        while self.late.lock().is_none_or(|late| late < arrived) {
             if let part @ Some(_) = { self.share.lock().take(bytes) } {
-                return Entered { gate: self, part, at: Instant::now(), timeout, is_answered: false };
+                return Some(Entered { gate: self, part, at: Instant::now(), timeout, is_answered: false });
             }
             self.freed.notified().await;
         }
+        None
+    }
+
+    pub(crate) fn note_late(&self) {
+        *self.late.lock() = Some(Instant::now());
     }
 }
 

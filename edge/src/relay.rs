@@ -35,7 +35,10 @@ pub(crate) async fn relay(
     loop {
         // Boxed until the response begins, because this future is several times larger than what a stream needs later.
         let begun = keep_alive
-            .during(recipient, screen::beside(screen.as_deref_mut(), Box::pin(attempts.begin())))
+            .during(
+                recipient,
+                screen::beside(screen.as_deref_mut(), attempts.admitted, Box::pin(attempts.begin())),
+            )
             .await;
         record.attempted(attempts.count(), attempts.node());
         if recipient.has_begun() {

@@ -5,6 +5,7 @@
 pub(crate) mod checker;
 pub(crate) mod watch;
 
+use crate::admitted::Admitted;
 use crate::guards::Known;
 use crate::parse;
 use crate::refusal::Refusal;
@@ -19,6 +20,7 @@ use guard::verdict::PATTERN;
 use openai::BadRequest;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use types::intent::GuardMode;
 
 pub(crate) struct Screen {
@@ -29,6 +31,8 @@ pub(crate) struct Screen {
     reported: Option<Arc<Prompt>>,
     /// The verdict of models on the input, until they have passed it.
     pending: Option<BoxFuture<'static, Result<(), Refusal>>>,
+    /// No attempt begins before that verdict.
+    waits: bool,
 }
 
 impl Screen {
@@ -39,7 +43,7 @@ impl Screen {
         (path, content_type): (&str, String),
         body: &Bytes,
     ) -> Result<Box<Self>, Refusal> {
-        let mut screen = Box::new(Self { checker, asked, reported: None, pending: None });
+        let mut screen = Box::new(Self { checker, asked, reported: None, pending: None, waits: false });
         let [blocking, scoring] =
             [GuardMode::Block, GuardMode::Score].map(|mode| screen.guards(Side::Input, mode));
         let searched = blocking.clone();
@@ -78,16 +82,14 @@ impl Screen {
             return Err(screen.checker.block(&known, Side::Input, PATTERN));
         }
         screen.reported = asked.map(|_| prompt.clone());
-        let (checker, waits) = (screen.checker.clone(), blocking.iter().any(|known| known.guard.wait));
+        screen.waits = blocking.iter().any(|known| known.guard.wait);
+        let checker = screen.checker.clone();
         let verdict = async move {
             checker.enforce(&blocking, Side::Input, |_| prompt.texts().collect()).await?;
             blocking.iter().for_each(|known| checker.count(known, Side::Input, "passed"));
             Ok(())
         };
-        match waits {
-            true => verdict.await?,
-            false => screen.pending = Some(Box::pin(verdict)),
-        }
+        screen.pending = Some(Box::pin(verdict));
         Ok(screen)
     }
 
@@ -101,9 +103,10 @@ impl Screen {
         self.asked.is_some() || self.checker.guards.iter().any(|known| known.guard.output != GuardMode::Off)
     }
 
-    async fn input_passed(&mut self) -> Result<(), Stop> {
+    async fn input_passed(&mut self, admitted: &Admitted) -> Result<(), Stop> {
         let Some(pending) = &mut self.pending else { return Ok(()) };
         let verdict = pending.await;
+        admitted.is_stopped_by_guard.store(verdict.is_err(), Relaxed);
         // A refusal stays, whatever else the request may try.
         self.pending = verdict.clone().err().map(|refusal| Box::pin(ready(Err(refusal))) as _);
         Ok(verdict?)
@@ -139,9 +142,15 @@ impl Screen {
 /// Makes the attempts while the input is checked. A response that begins before the verdict waits for it.
 pub(crate) fn beside<'a, T: Send, F: Future<Output = Result<T, Stop>> + Send + 'a>(
     screen: Option<&'a mut Screen>,
+    admitted: &'a Admitted,
     begin: Pin<Box<F>>,
 ) -> impl Future<Output = Result<T, Stop>> + Unpin + 'a {
     let Some(screen) = screen else { return Either::Left(begin) };
-    // The attempt is polled first, so that it does not wait while the calls of guards are prepared.
-    Either::Right(Box::pin(async { tokio::try_join!(biased; begin, screen.input_passed()).map(|(begun, ())| begun) }))
+    Either::Right(Box::pin(async move {
+        if screen.waits {
+            screen.input_passed(admitted).await?;
+        }
+        // The attempt is polled first, so that it does not wait while the calls of guards are prepared.
+        tokio::try_join!(biased; begin, screen.input_passed(admitted)).map(|(begun, ())| begun)
+    }))
 }

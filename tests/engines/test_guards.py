@@ -169,6 +169,10 @@ def test_each_dialect_judges_and_what_it_cannot_is_no_pass(sandbox: Sandbox) -> 
     response = guarded.say("unchecked")
     assert (response.error, text_of(response), response.is_done) == ("guard_unavailable", "", False)
     assert guarded.say("unchecked", stream=False).status == 503
+    guarded.sent()
+    with ThreadPoolExecutor(20) as pool:
+        errors = set(pool.map(lambda number: guarded.say(f"{number} {HARMLESS * 4}", stream=False).error, range(20)))
+    assert errors == {"guard_unavailable"} and len(set(guarded.sent())) < 20, "those that wait fail with the one before them"
     for judge in guarded.judges:
         judge.awake.set()
     guarded.change(on_failure="allow", timeout_ms=300)

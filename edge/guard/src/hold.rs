@@ -4,7 +4,7 @@
 //! event is released whole and in order, when all its channels are cleared up to its end. The first check of a model
 //! comes after a few words, so that text begins early. Later ones come in larger steps.
 
-use crate::fold::Fold;
+use crate::fold::{self, Fold, Reading};
 use crate::patterns::{Found, Patterns};
 use crate::prompt::is_setting;
 use openai::sse::{DONE, write_event};
@@ -17,7 +17,6 @@ pub struct Hold<M> {
     is_chat: bool,
     /// A completion has more than were asked for if it has several prompts.
     choices: u64,
-    /// By choice and path.
     channels: BTreeMap<Name, Channel>,
     held: VecDeque<Held<M>>,
     /// Of the texts and of the held events.
@@ -26,6 +25,8 @@ pub struct Hold<M> {
     step: Option<usize>,
     /// The last chunk or the whole response, without its choices.
     frame: Map<String, Value>,
+    /// The last value of each field that a server has added to its chunks.
+    extra: Map<String, Value>,
     /// The choices of which the client has got something, and the end.
     begun: BTreeSet<u64>,
     ended: BTreeSet<u64>,
@@ -39,7 +40,8 @@ pub enum Unreadable {
     TooLong,
 }
 
-type Name = (u64, String);
+/// A choice, the path within it, and how it is read.
+type Name = (u64, String, Reading);
 
 #[derive(Debug, Default)]
 struct Channel {
@@ -51,6 +53,7 @@ struct Channel {
     searched: Vec<usize>,
     /// Its choice has ended, or has gone on to another channel.
     is_closed: bool,
+    is_searched: bool,
 }
 
 #[derive(Debug)]
@@ -64,9 +67,9 @@ struct Held<M> {
 
 impl<M> Hold<M> {
     pub fn new(is_chat: bool, choices: u64, has_model: bool) -> Self {
-        let (channels, held, frame, ended, begun) = Default::default();
+        let (channels, held, frame, extra, ended, begun) = Default::default();
         let step = has_model.then_some(STEP_FIRST);
-        Self { is_chat, choices, channels, held, bytes: 0, step, frame, begun, ended }
+        Self { is_chat, choices, channels, held, bytes: 0, step, frame, extra, begun, ended }
     }
 
     /// Takes events as the edge writes them: each ends with an empty line, and has its data on one line.
@@ -97,7 +100,7 @@ impl<M> Hold<M> {
 
     /// The first of these sets of patterns that matches. They must be the same in each call.
     pub fn search(&mut self, all: &[&Patterns]) -> Option<usize> {
-        for channel in self.channels.values_mut() {
+        for channel in self.channels.values_mut().filter(|channel| !channel.is_searched) {
             channel.searched.resize(all.len(), 0);
             for (at, (patterns, from)) in all.iter().zip(&mut channel.searched).enumerate() {
                 match patterns.search(&channel.text, *from, !channel.is_closed) {
@@ -105,6 +108,7 @@ impl<M> Hold<M> {
                     Found::NothingBefore(offset) => *from = offset,
                 }
             }
+            channel.is_searched = true;
         }
         None
     }
@@ -120,14 +124,11 @@ impl<M> Hold<M> {
 
     /// Each text that has grown, and where its new part begins.
     pub fn unchecked(&self) -> impl Iterator<Item = (&str, usize)> + Clone {
-        self.channels
-            .values()
-            .filter(|it| it.checked < it.text.len())
-            .map(|it| (it.text.as_str(), it.checked))
+        self.for_models().filter(|it| it.checked < it.text.len()).map(|it| (it.text.as_str(), it.checked))
     }
 
     pub fn texts(&self) -> impl Iterator<Item = &str> + Clone {
-        self.channels.values().map(|channel| channel.text.as_str())
+        self.for_models().map(|channel| channel.text.as_str())
     }
 
     /// Models have passed all text so far.
@@ -141,7 +142,9 @@ impl<M> Hold<M> {
         let (mut events, mut last) = (Vec::new(), None);
         let (channels, has_model) = (&self.channels, self.step.is_some());
         let is_cleared = |held: &mut Held<M>| {
-            held.ends.iter().all(|(name, end)| channels[name].is_cleared(*end, has_model))
+            held.ends
+                .iter()
+                .all(|(name, end)| channels[name].is_cleared(*end, has_model && name.2 != Reading::Apart))
         };
         while let Some(Held { event, choices, mark, .. }) = self.held.pop_front_if(is_cleared) {
             self.bytes -= event.len();
@@ -188,6 +191,13 @@ impl<M> Hold<M> {
         Value::Object(whole).to_string().into_bytes()
     }
 
+    fn for_models(&self) -> impl Iterator<Item = &Channel> + Clone {
+        self.channels
+            .iter()
+            .filter(|((.., reading), _)| *reading != Reading::Apart)
+            .map(|(_, channel)| channel)
+    }
+
     fn push_event(&mut self, event: Vec<u8>) -> Result<(), Unreadable> {
         let mut all_data = event.split(|byte| *byte == b'\n').filter_map(|line| line.strip_prefix(b"data:"));
         let held = match (all_data.next().map(<[u8]>::trim_ascii), all_data.next()) {
@@ -201,7 +211,7 @@ impl<M> Hold<M> {
     }
 
     fn read(&mut self, json: &[u8], event: Vec<u8>) -> Result<Held<M>, Unreadable> {
-        let mut chunk: Map<String, Value> = serde_json::from_slice(json).map_err(|_| Unreadable::NotJson)?;
+        let mut chunk: Map<String, Value> = fold::parse(json).map_err(|_| Unreadable::NotJson)?;
         let mut held = Held { event, ends: Vec::new(), choices: Vec::new(), mark: None };
         let choices = match chunk.shift_remove("choices") {
             Some(Value::Array(choices)) => choices,
@@ -220,13 +230,30 @@ impl<M> Hold<M> {
             let ends = choice["finish_reason"].as_str().is_some_and(|reason| !reason.is_empty());
             let used: Vec<&Name> = held.ends[first..].iter().map(|(name, _)| name).collect();
             // Servers send the tokens of text that they hold back themselves.
-            let goes_on = used.iter().any(|(_, path)| !path.starts_with("/logprobs"));
-            let is_left = |name: &Name| name.0 == index && (ends || goes_on && !used.contains(&name));
+            let goes_on = used.iter().any(|(_, path, _)| !path.starts_with("/logprobs"));
+            // The arguments of several calls may alternate.
+            let is_left = |name: &Name| {
+                name.0 == index
+                    && (ends || goes_on && !used.contains(&name) && !name.1.ends_with("/arguments"))
+            };
             self.channels
                 .iter_mut()
                 .filter(|(name, _)| is_left(name))
                 .for_each(|(_, channel)| channel.close());
             held.choices.push((index, ends));
+        }
+        for (key, value) in
+            chunk.iter().filter(|(key, _)| !FRAME.contains(&key.as_str()) && !NO_TEXT.contains(&key.as_str()))
+        {
+            // Servers repeat fields such as `citations` in each chunk.
+            if self.extra.len() > CHANNELS_MAX
+                || self.extra.insert(key.clone(), value.clone()).as_ref() != Some(value)
+            {
+                self.add((NO_CHOICE, key.clone()), key, value, &mut held.ends);
+                self.channels
+                    .range_mut((NO_CHOICE, String::new(), Reading::Prose)..)
+                    .for_each(|(_, it)| it.close());
+            }
         }
         if !choices.is_empty() {
             chunk.retain(|name, _| FRAME.contains(&name.as_str()));
@@ -238,16 +265,26 @@ impl<M> Hold<M> {
         }
     }
 
-    fn add(&mut self, (choice, path): Name, key: &str, value: &Value, ends: &mut Vec<(Name, usize)>) {
+    fn add(
+        &mut self,
+        (choice, path): (u64, String),
+        key: &str,
+        value: &Value,
+        ends: &mut Vec<(Name, usize)>,
+    ) {
         match value {
             Value::String(text) if !text.is_empty() && !is_setting(key, text) => {
-                let name = (choice, path);
-                let new = || Channel { fold: Fold::new(key == "arguments"), ..Channel::default() };
-                let channel = self.channels.entry(name.clone()).or_insert_with(new);
-                channel.fold.push(text, &mut channel.text);
-                channel.is_closed = false;
                 self.bytes += text.len();
-                ends.push((name, channel.text.len() + usize::from(channel.fold.is_waiting())));
+                for reading in [Reading::for_key(key), Reading::Apart] {
+                    let name = (choice, path.clone(), reading);
+                    let new = || Channel { fold: Fold::new(reading), ..Channel::default() };
+                    let channel = self.channels.entry(name.clone()).or_insert_with(new);
+                    // Such as the entries of `citations`, which continue nothing.
+                    channel.text.extend((choice == NO_CHOICE).then_some('\n'));
+                    channel.fold.push(text, &mut channel.text);
+                    (channel.is_closed, channel.is_searched) = (false, false);
+                    ends.push((name, channel.text.len() + usize::from(channel.fold.is_waiting())));
+                }
             }
             Value::Array(list) => {
                 for (at, entry) in (0..).zip(list) {
@@ -269,7 +306,7 @@ impl<M> Hold<M> {
 impl Channel {
     fn close(&mut self) {
         self.fold.finish(&mut self.text);
-        self.is_closed = true;
+        (self.is_searched, self.is_closed) = (self.is_searched && self.is_closed, true);
     }
 
     fn is_cleared(&self, end: usize, has_model: bool) -> bool {
@@ -285,12 +322,15 @@ fn filtered(index: u64, (name, nothing): (&str, Value)) -> Value {
 }
 
 const FRAME: [&str; 5] = ["id", "object", "created", "model", "system_fingerprint"];
+const NO_TEXT: [&str; 4] = ["usage", "rhumb", "obfuscation", "service_tier"];
+/// For the fields beside `choices`.
+const NO_CHOICE: u64 = u64::MAX;
 const STEP_FIRST: usize = 64;
 const STEP_MAX: usize = 512;
 /// Two million tokens of text.
 const BYTES_MAX: usize = 8 << 20;
-/// Eight for each of 128 choices.
-const CHANNELS_MAX: usize = 1024;
+/// Eight texts in two readings for each of 128 choices.
+const CHANNELS_MAX: usize = 2048;
 
 #[cfg(test)]
 mod tests;

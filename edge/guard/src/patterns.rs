@@ -9,6 +9,7 @@ use regex_automata::nfa::thompson;
 use regex_automata::util::pool::Pool;
 use regex_automata::{Anchored, Input, MatchKind};
 use regex_syntax::hir::{Hir, HirKind, Repetition};
+use std::collections::BTreeMap;
 use types::intent::Guard;
 
 #[derive(Debug)]
@@ -60,26 +61,42 @@ impl Patterns {
         if from < end && self.exact.is_match(Input::new(text).span(from..end)) {
             return Found::Match;
         }
-        let mut cache = self.caches.get();
-        let cache = cache.get_or_insert_with(|| self.loose.create_cache());
-        let first = from.max(text.len().saturating_sub(HELD_BYTES_MAX));
+        if !may_grow {
+            return Found::NothingBefore(from);
+        }
+        let first = from.max(text.floor_char_boundary(text.len().saturating_sub(HELD_BYTES_MAX)));
         // What is too long to be held must not match so far.
         if first > from && self.exact.is_match(Input::new(text).span(from..text.len())) {
             return Found::Match;
         }
-        let mut starts = (first..text.len()).filter(|at| text.is_char_boundary(*at));
-        Found::NothingBefore(starts.find(|at| self.may_begin(cache, &text[*at..])).unwrap_or(text.len()))
+        let mut cache = self.caches.get();
+        let cache = cache.get_or_insert_with(|| self.loose.create_cache());
+        Found::NothingBefore(first + self.first_undecided(cache, &text[first..]).unwrap_or(0))
     }
 
-    fn may_begin(&self, cache: &mut Cache, text: &str) -> bool {
-        let mut state = self.loose.start_state_forward(cache, &Input::new(text).anchored(Anchored::Yes)).ok();
-        for byte in text.bytes() {
-            state = state.and_then(|state| self.loose.next_state(cache, state, byte).ok());
-            if state.is_some_and(|state| state.is_dead()) {
-                return false;
+    /// The first offset from which the rest of the text may be the start of a match. All offsets are followed in one
+    /// pass, and of those that reach the same state only the first. `None` if the automaton has had to forget its states.
+    fn first_undecided(&self, cache: &mut Cache, text: &str) -> Option<usize> {
+        let (clears, anchored) = (cache.clear_count(), Input::new("").anchored(Anchored::Yes));
+        let start = self.loose.start_state_forward(cache, &anchored).ok()?;
+        let mut alive = BTreeMap::new();
+        for (at, byte) in text.bytes().enumerate() {
+            let begun = text.is_char_boundary(at).then_some((start, at));
+            for (state, offset) in std::mem::take(&mut alive).into_iter().chain(begun) {
+                let next = self
+                    .loose
+                    .next_state(cache, state, byte)
+                    .ok()
+                    .filter(|_| cache.clear_count() == clears)?;
+                if !next.is_dead() {
+                    alive
+                        .entry(next)
+                        .and_modify(|first: &mut usize| *first = offset.min(*first))
+                        .or_insert(offset);
+                }
             }
         }
-        true
+        Some(alive.into_values().min().unwrap_or(text.len()))
     }
 }
 

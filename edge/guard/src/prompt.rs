@@ -3,7 +3,7 @@
 //! Every string counts unless it is known to be a name or a setting, so a field that only some engine reads is checked
 //! too. So is each of two fields with one name.
 
-use crate::fold::Fold;
+use crate::fold::{self, Fold, Reading};
 use openai::BadRequest;
 use openai::multipart::{self, Form};
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
@@ -16,8 +16,11 @@ pub struct Prompt {
     /// All texts, with a line break between the parts of each.
     all: String,
     texts: Vec<Range<usize>>,
-    /// Where those line breaks are.
+    /// Where those line breaks are that come before a part of a message's content.
     seams: Vec<usize>,
+    /// The parts that have another [reading](Reading::Apart), in that one.
+    apart: Vec<String>,
+    parts: usize,
     /// A field with input that is not text.
     pub unreadable_input: Option<String>,
     /// A field that asks for output that cannot be checked.
@@ -36,27 +39,31 @@ struct Walk<'a> {
 impl Prompt {
     /// Reads a body, which is JSON or a form.
     pub fn read(content_type: &str, body: &[u8]) -> Result<Self, BadRequest> {
-        let mut prompt = Self::default();
         if multipart::is_form(content_type) {
+            let mut prompt = Self::default();
             for (name, value) in Form::parse(content_type, body)?.0 {
                 match str::from_utf8(value).ok().filter(|_| !is_media(name.trim_end_matches("[]"))) {
                     None => prompt.cannot_read(name),
                     Some(text) if is_setting(name, text) => {}
-                    Some(text) => prompt.add(text, false),
+                    Some(text) => prompt.add(text, ""),
                 }
                 prompt.end_text();
             }
             return Ok(prompt);
         }
-        let walk = Walk { prompt: &mut prompt, field: "", key: "", depth: 0 };
-        let walked = walk.deserialize(&mut serde_json::Deserializer::from_slice(body));
-        walked.map(|()| prompt).map_err(|error| BadRequest::NotJson { reason: error.to_string() })
+        let walk = |json: &[u8]| {
+            let mut prompt = Self::default();
+            let walk = Walk { prompt: &mut prompt, field: "", key: "", depth: 0 };
+            walk.deserialize(&mut serde_json::Deserializer::from_slice(json)).map(|()| prompt)
+        };
+        let walked = walk(body).or_else(|_| walk(&fold::with_whole_characters(body)));
+        walked.map_err(|error| BadRequest::NotJson { reason: error.to_string() })
     }
 
     pub fn from_texts(texts: &[&str]) -> Self {
         let mut prompt = Self::default();
         for text in texts {
-            prompt.add(text, false);
+            prompt.add(text, "");
             prompt.end_text();
         }
         prompt
@@ -72,26 +79,33 @@ impl Prompt {
 
     /// Whether `test` holds for a text. Templates join parts with or without a line break, so it sees both.
     pub fn any(&self, test: impl Fn(&str) -> bool) -> bool {
-        self.texts.iter().any(|range| {
-            let seams = [range.start, range.end].map(|at| self.seams.partition_point(|seam| *seam < at));
-            let seams = &self.seams[seams[0]..seams[1]];
-            let starts = [range.start].into_iter().chain(seams.iter().map(|seam| seam + 1));
-            let parts =
-                starts.zip(seams.iter().chain([&range.end])).map(|(start, end)| &self.all[start..*end]);
-            test(&self.all[range.clone()]) || !seams.is_empty() && test(&parts.collect::<String>())
-        })
+        self.apart.iter().any(|part| test(part))
+            || self.texts.iter().any(|range| {
+                let seams = [range.start, range.end].map(|at| self.seams.partition_point(|seam| *seam < at));
+                let seams = &self.seams[seams[0]..seams[1]];
+                let starts = [range.start].into_iter().chain(seams.iter().map(|seam| seam + 1));
+                let parts =
+                    starts.zip(seams.iter().chain([&range.end])).map(|(start, end)| &self.all[start..*end]);
+                test(&self.all[range.clone()]) || !seams.is_empty() && test(&parts.collect::<String>())
+            })
     }
 
     fn start(&self) -> usize {
         self.texts.last().map_or(0, |last| last.end)
     }
 
-    fn add(&mut self, part: &str, is_json: bool) {
+    fn add(&mut self, part: &str, key: &str) {
         if self.all.len() > self.start() && !part.is_empty() {
-            self.seams.push(self.all.len());
+            self.seams.extend(matches!(key, "text" | "content").then_some(self.all.len()));
             self.all.push('\n');
         }
-        Fold::whole(part, is_json, &mut self.all);
+        let (start, mut apart) = (self.all.len(), String::new());
+        Fold::whole(part, Reading::for_key(key), &mut self.all);
+        if !fold::is_plain(part) {
+            Fold::whole(part, Reading::Apart, &mut apart);
+            self.apart.extend((apart != self.all[start..]).then_some(apart));
+        }
+        self.parts += 1;
     }
 
     fn end_text(&mut self) {
@@ -111,14 +125,26 @@ impl Walk<'_> {
         FREE_FORM.contains(&self.field) || self.key == "arguments"
     }
 
+    /// Engines return token ids on request, also those of text that they still hold back.
+    fn flag(self, is_set: bool) {
+        if is_set
+            && self.field.starts_with("return_")
+            && !matches!(self.field, "return_documents" | "return_text")
+        {
+            self.prompt.unreadable_output = Some(self.field.chars().take(NAME_CHARS_MAX).collect());
+        }
+    }
+
     fn number(self, is_positive: bool) {
         match self.field {
-            "prompt" | "input" | "query" | "documents" => self.prompt.cannot_read(self.field),
+            "prompt" | "input" | "query" | "documents" if self.key == self.field => {
+                self.prompt.cannot_read(self.field);
+            }
             // The tokens that were not chosen can spell a text of their own.
             "top_logprobs" | "logprobs" | "prompt_logprobs" if is_positive => {
                 self.prompt.unreadable_output = Some(self.field.to_owned());
             }
-            _ => {}
+            _ => self.flag(is_positive),
         }
     }
 }
@@ -127,7 +153,7 @@ impl<'de> DeserializeSeed<'de> for Walk<'_> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, json: D) -> Result<(), D::Error> {
-        if self.prompt.texts.len() + self.prompt.seams.len() > PARTS_MAX {
+        if self.prompt.parts > PARTS_MAX {
             return Err(D::Error::custom("it has more than 200,000 strings"));
         }
         json.deserialize_any(self)
@@ -142,10 +168,13 @@ impl<'de> Visitor<'de> for Walk<'_> {
     }
 
     fn visit_str<E>(self, text: &str) -> Result<(), E> {
-        if self.key == "type" && !self.is_free_form() && is_media(text) {
+        // Servers in Python take "1" for 1, and "yes" for true.
+        if self.depth == 1 && (self.field.ends_with("logprobs") || self.field.starts_with("return_")) {
+            self.number(true);
+        } else if self.key == "type" && !self.is_free_form() && (is_media(text) || text == "document") {
             self.prompt.cannot_read(self.field);
-        } else if !is_setting(self.key, text) {
-            self.prompt.add(text, self.key == "arguments");
+        } else if !is_setting(self.key, text) || self.is_free_form() && self.key != "type" {
+            self.prompt.add(text, self.key);
         }
         Ok(())
     }
@@ -168,8 +197,10 @@ impl<'de> Visitor<'de> for Walk<'_> {
             let lower = name.to_ascii_lowercase();
             let field = if depth == 0 { &lower } else { field };
             let key = if outer == "arguments" { outer } else { &lower };
-            if is_free_form {
-                prompt.add(&name, false);
+            let is_name =
+                name.len() <= 40 && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+            if is_free_form || !is_name {
+                prompt.add(&name, "");
             } else if depth == 0 && NOT_FOR_MODELS.contains(&key) {
                 object.next_value::<IgnoredAny>()?;
                 continue;
@@ -205,7 +236,8 @@ impl<'de> Visitor<'de> for Walk<'_> {
         Ok(())
     }
 
-    fn visit_bool<E>(self, _: bool) -> Result<(), E> {
+    fn visit_bool<E>(self, is_set: bool) -> Result<(), E> {
+        self.flag(is_set);
         Ok(())
     }
 
@@ -216,9 +248,13 @@ impl<'de> Visitor<'de> for Walk<'_> {
 
 /// Whether a key or the type of a part stands for input that is not text.
 fn is_media(name: &str) -> bool {
-    let stem = name.strip_prefix("input_").unwrap_or(name);
-    let stem = stem.split('_').next().unwrap_or(stem).trim_end_matches('s');
-    matches!(stem, "image" | "audio" | "video" | "file" | "mask" | "document") && name != "documents"
+    let is_about = name
+        .rsplit_once('_')
+        .is_some_and(|(_, last)| ["id", "name", "config", "s", "format"].contains(&last));
+    name.split('_')
+        .any(|word| ["image", "audio", "video", "file", "mask"].contains(&word.trim_end_matches('s')))
+        && !is_about
+        && !name.starts_with("return_")
         || name.ends_with("_embeds")
         || matches!(name, "input_ids" | "prompt_token_ids" | "token_ids" | "multi_modal_data")
 }
@@ -296,7 +332,10 @@ mod tests {
         ];
         assert_eq!(Vec::from_iter(prompt.texts()), texts);
         assert!(prompt.any(|text| text == "firstACME") && !prompt.any(|text| text.contains("Bfirst")));
+        assert!(prompt.any(|text| text == "A B") && !prompt.any(|text| text.contains("imagemy")));
         assert_eq!((prompt.unreadable_input, prompt.unreadable_output), (None, None));
+        let odd = read(r#"{"documents": [{"a key": "x"}], "tools": [{"data": "a.word"}]}"#);
+        assert_eq!(Vec::from_iter(odd.texts()), ["a key\nx", "data\na.word"]);
     }
 
     #[test]
@@ -311,7 +350,13 @@ mod tests {
             (r#""kv_transfer_params": {"prompt_token_ids": [1]}"#, Some("kv_transfer_params"), None),
             (r#""prompt_embeds": "AAAA""#, Some("prompt_embeds"), None),
             (r#""audio": {"voice": "a"}"#, Some("audio"), Some("audio")),
-            (r#""query": "q", "documents": ["a", {"text": "b"}]"#, None, None),
+            (
+                r#""query": "q", "documents": ["\ud83d", {"text": "b", "id": 1, "file_name": "c"}]"#,
+                None,
+                None,
+            ),
+            (r#""return_token_ids": true, "return_documents": true"#, None, Some("return_token_ids")),
+            (r#""top_logprobs": "2""#, None, Some("top_logprobs")),
         ] {
             let prompt = read(&format!("{{{json}}}"));
             assert_eq!(

@@ -5,17 +5,25 @@
 
 use std::time::Duration;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Share {
     /// Without [`BYTES_MIN`].
     window: usize,
     in_flight: usize,
+    /// What a call takes without a queue, as far as that is known.
+    fastest: Duration,
 }
 
 /// The part of a share that one call takes.
 #[derive(Debug)]
 #[must_use = "a part that is not given back is lost to its tenant"]
 pub struct Part(usize);
+
+impl Default for Share {
+    fn default() -> Self {
+        Self { window: 3 * BYTES_MIN, in_flight: 0, fastest: Duration::MAX }
+    }
+}
 
 impl Share {
     /// `None` if the call must wait for an earlier one.
@@ -34,10 +42,16 @@ impl Share {
         // A share that is not used says nothing about a larger one.
         let is_used = self.in_flight + bytes > whole / 2;
         self.in_flight -= bytes;
-        self.window = match took.filter(|took| *took <= timeout / 2) {
+        if let Some(took) = took {
+            // A model that is slow for the smallest share has become slow, or has moved away.
+            let drift = if self.window == 0 { timeout / 16 } else { Duration::ZERO };
+            self.fastest = self.fastest.saturating_add(drift).min(took).min(timeout * 3 / 4);
+        }
+        let spare = timeout.saturating_sub(self.fastest);
+        self.window = match took.map(|took| took - self.fastest).filter(|queued| *queued <= spare / 2) {
             None => self.window / 2,
             Some(_) if !is_used => self.window,
-            Some(took) if took > timeout / 8 => self.window + bytes * bytes / whole.max(bytes),
+            Some(queued) if queued > spare / 8 => self.window + bytes * bytes / whole.max(bytes),
             Some(_) => self.window + bytes,
         }
         .min(BYTES_MAX);
@@ -76,12 +90,12 @@ mod tests {
         for each in [1, 20, 500].map(Duration::from_millis) {
             let (longest, _) = flood(Duration::ZERO, each);
             assert!(
-                longest > Duration::from_millis(250) && longest <= Duration::from_millis(1500),
+                longest > Duration::from_millis(250) && longest <= Duration::from_millis(2000),
                 "{each:?}: {longest:?}"
             );
         }
         assert!(
-            flood(Duration::from_millis(700), Duration::from_millis(1)).1 > 50,
+            flood(Duration::from_millis(1100), Duration::from_millis(1)).1 > 50,
             "distance is no overload"
         );
     }

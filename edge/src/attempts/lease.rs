@@ -10,6 +10,7 @@ use crate::servers::Server;
 use rollout::tally::End;
 use routing::{Choice, InFlight, Node, Outcome, Place, Yields};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 use types::{LoadFrame, ModelVersion, NodeKey, Priority};
@@ -210,7 +211,9 @@ impl<'a> Lease<'a> {
         let is_waiting =
             self.observed.as_ref().is_some_and(|it| !it.attempt.has_begun && it.attempt.end.is_none());
         let is_lost = outcome == Outcome::Failed || is_waiting && self.is_hung();
-        if let Some(mut observed) = self.observed.take() {
+        if let Some(mut observed) =
+            self.observed.take().filter(|_| !self.admitted.is_stopped_by_guard.load(Relaxed))
+        {
             let Observed { attempt, rtt, .. } = &mut *observed;
             attempt.end = attempt.end.or(is_lost.then_some(End::Lost));
             if !attempt.has_begun {

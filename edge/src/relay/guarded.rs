@@ -13,6 +13,7 @@ use crate::screen::watch::Watch;
 use openai::Usage;
 use serde_json::{Value, json};
 use std::pin::pin;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// One guarded stream.
 pub(super) struct Stream<'a, 'r, 'e> {
@@ -34,6 +35,7 @@ impl Stream<'_, '_, '_> {
         self.sent = with_output(delivery.progress().delivered(), self.sent);
         self.record.delivered(self.sent, Ended::ClientGone);
         let relayed = self.until_complete(&mut delivery).await;
+        admitted.is_stopped_by_guard.store(matches!(relayed, Err(Stop::Refused(_))), Relaxed);
         let (node, all) = (delivery.node().clone(), delivery.progress().delivered());
         self.record.attempted(delivery.attempts(), Some(&node));
         if all.joins.count > 0 {
@@ -49,7 +51,7 @@ impl Stream<'_, '_, '_> {
                 return Ok(Some(lost));
             }
             Err(Stop::Refused(Refusal::Blocked { .. })) => {
-                // This cancels the request at its engine, and says nothing about its version.
+                // This cancels the request at its engine.
                 drop(delivery);
                 self.sent = with_output(all, self.sent);
                 self.record.blocked(all.completion_tokens.saturating_sub(self.sent.completion_tokens));

@@ -34,7 +34,7 @@ pub(crate) async fn relay_pass_through(
     // No comments can be sent before a response of unknown format.
     let mut keep_alive = KeepAlive::for_whole();
     let begun = keep_alive
-        .during(recipient, screen::beside(screen, Box::pin(attempts.begin_pass_through(request))))
+        .during(recipient, screen::beside(screen, admitted, Box::pin(attempts.begin_pass_through(request))))
         .await;
     record.attempted(attempts.count(), attempts.node());
     if begun.is_err() && attempts.is_worked_on() {

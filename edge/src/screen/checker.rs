@@ -153,9 +153,12 @@ impl Checker {
         self.guards.iter().map(|known| known.guard.name.as_str()).collect::<Vec<_>>().join(",")
     }
 
-    /// The client will send this output back with its next turn, and need not wait for it again.
+    /// The client will send this output back with its next turn, and need not wait for it again. A model that
+    /// answers chats judges the two by different rules.
     pub(crate) fn remember_as_input(&self, known: &Known, text: &str) {
-        if let Ok(version) = self.version(known) {
+        if let Ok(version) = self.version(known)
+            && dialect::path(known.guard.speaks).is_some()
+        {
             self.edge.verdicts.insert(known.key(&self.tenant, version, Side::Input, text), None);
         }
     }
@@ -306,10 +309,15 @@ impl Checker {
     ) -> (Vec<&'t str>, Result<Vec<Verdict>, Failure>) {
         let (guard, bytes) = (&known.guard, texts.iter().map(|text| text.len()).sum());
         let gate = self.entry.guard_gates.lock().entry(guard.name.clone()).or_default().clone();
-        let mut entered = gate.enter(bytes, guard.timeout()).await;
+        let Some(mut entered) = gate.enter(bytes, guard.timeout()).await else {
+            return (texts, Err(Failure::Late));
+        };
         let began = Instant::now();
         let response = (self.call)(self, known, version, dialect::request(guard, side, &texts).into()).await;
         entered.is_answered = matches!(response, Ok(_) | Err(Failure::Rejected(_)));
+        if response == Err(Failure::Late) {
+            gate.note_late();
+        }
         let metrics = &self.edge.metrics;
         metrics
             .guard_call_seconds

@@ -24,7 +24,9 @@ impl Seed {
 
     /// Without its model, the guard would fail every request, so the tenant then loses it.
     pub(super) fn guard_that_differs(&self, current: &Resources, batch: &mut Batch) {
-        let Some(mut tenant) = find::<Tenant>(current, &ResourceId::Tenant(tenant())).cloned() else { return };
+        let Some(mut tenant) = find::<Tenant>(current, &ResourceId::Tenant(tenant())).cloned() else {
+            return;
+        };
         let model = find::<Guard>(current, &ResourceId::Guard(name())).and_then(|guard| guard.model.as_ref());
         if model.is_some_and(|model| self.served.retired.contains(model)) {
             tenant.guards = Vec::from_iter(tenant.guards.iter().filter(|it| **it != name()).cloned()).into();

@@ -67,6 +67,25 @@ fn steps_double_and_thoughts_do_not_hold_up_what_follows_them() {
 }
 
 #[test]
+fn a_match_is_found_behind_an_escape_between_calls_and_beside_the_choices() {
+    let other_call = event(json!({"delta": {"tool_calls": [{"index": 0, "function": {"arguments": "{"}}]}}));
+    for events in [
+        vec![carrying(0, 0, r"ids:\nACME-123456 ")],
+        vec![carrying(0, 0, "id\u{200b}ACME-123456 ")],
+        vec![carrying(2, 0, "ACME-12"), other_call, carrying(2, 0, "3456 ")],
+        vec![b"data: {\"citations\": [\"\\ud83d\", \"ACME-123456\"]}\n\n".to_vec()],
+    ] {
+        let (mut hold, patterns) = (Hold::new(true, 1, false), patterns());
+        let is_blocked = events.iter().any(|event| {
+            assert!(hold.release().0.is_empty());
+            hold.push(event, ()).unwrap();
+            hold.search(&[&patterns]).is_some()
+        });
+        assert!(is_blocked, "{}", String::from_utf8_lossy(&events[0]));
+    }
+}
+
+#[test]
 fn what_cannot_be_read_is_never_released() {
     for events in ["data: text\n\n", "data: {}\ndata: {}\n\n", "data: {\"choices\": \"a\"}\n\n", "data: {}"] {
         assert_eq!(
