@@ -2,7 +2,7 @@
 
 use crate::intent::newest_version;
 use crate::subscriber::{Got, Options, Subscriber};
-use crate::world::{World, edge, put, region, tenant};
+use crate::world::{World, edge, operator, put, region, tenant};
 use types::ApiKey;
 use types::intent::{Guard, Key, Region, Resource, Tenant};
 
@@ -58,16 +58,19 @@ async fn an_older_edge_that_comes_later_accepts_no_key_that_a_guard_covers() {
     newest_version(&world).await;
     let tenants = [guarded(tenant("acme", 1)), tenant("open", 1), key(1, "acme"), key(2, "open")];
     let first = world.put([guard(), guarded(region("us-east"))].into_iter().chain(tenants)).await.0;
+    // Only a client that states its version may remove guards.
+    let operator = client::Operator::new(world.dialer(&operator()), vec![world.address(0)]);
+    let lift = async |resource| operator.write(vec![put(resource)], false).await.unwrap().revision.0;
     let mut old = old_edge(&world, 0, None).await;
     old.until(first).await;
     assert!(served(&old).is_empty(), "its own region is guarded");
-    old.until(world.put([region("us-east")]).await.0).await;
+    old.until(lift(region("us-east")).await).await;
     assert_eq!(served(&old), ["open"]);
     let got = old.until(world.put([key(3, "acme"), key(4, "open")]).await.0).await;
     assert_eq!((served(&old), got.contains(&Got::Snapshot)), (vec!["open"; 2], false));
 
     let has = (old.incarnation, old.revision);
-    let last = world.put([tenant("acme", 1)]).await.0;
+    let last = lift(tenant("acme", 1)).await;
     for mut edge in [old, old_edge(&world, 0, Some(has)).await] {
         edge.until(last).await;
         assert_eq!(served(&edge).len(), 4);
