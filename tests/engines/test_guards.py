@@ -19,6 +19,8 @@ class Judge(Stage):
 
     def __init__(self):
         self.texts, self.delay, self.says, self.awake, self.turn = [], lambda text: 0, None, threading.Event(), threading.Lock()
+        # The first of `deaths` counts down to the call that breaks off.
+        self.word, self.deaths, self.passed = INSULT, [], []
         self.awake.set()
         super().__init__(generate=self.judge)
 
@@ -28,7 +30,13 @@ class Judge(Stage):
         self.awake.wait(30)
         with self.turn:
             time.sleep(sum(map(self.delay, texts)))
-        flags = [INSULT in text for text in texts]
+        if self.deaths and "input" in body:
+            self.deaths[0] -= 1
+            if not self.deaths[0]:
+                self.deaths.clear()
+                raise ConnectionResetError
+        flags = [self.word in text for text in texts]
+        self.passed += [text for text, flag in zip(texts, flags) if not flag]
         if any(len(text.split()) + text.count("!") > 510 for text in texts):
             return 400, {"error": {"message": "This model's maximum context length is 512 tokens."}}
         said = "Safety: Unsafe\nCategories: Violent" if flags[0] else "Safety: Safe\nCategories: None"
@@ -239,21 +247,22 @@ def test_a_call_survives_a_server_that_hangs_and_keeps_to_residency(new_sandbox:
     assert sandbox.ask("rhumb-house", {}, resident).error == "guard_unavailable" and not guarded.sent()
 
 
-def test_no_unchecked_byte_arrives_while_streams_are_cut_100_times(sandbox: Sandbox) -> None:
-    guarded = Guarded(sandbox)
+def test_no_unchecked_byte_arrives_while_100_streams_and_100_calls_of_the_guard_break(sandbox: Sandbox) -> None:
+    guarded, deaths, resumed = Guarded(sandbox), [], 0
     model, plan = sandbox.model_with_cuts(sandbox.engine(step=0.002), sandbox.engine(step=0.002))
-    body = {"max_tokens": 60, "stream_options": {"include_usage": True}}
-    whole = text_of(sandbox.ask(model, body))
-    secret = next(whole[at:at + 16] for at in range(150, len(whole)) if whole.find(whole[at:at + 16]) == at)
-    guarded.change(patterns=["".join(f"\\x{{{ord(it):x}}}" for it in secret), f"mark-{guarded.revision + 1}-"])
-    resumed = 0
-    for cut in range(100):
-        plan.cuts = [2 + cut % 25]
+    for number in range(100):
+        body = {"max_tokens": 70, "messages": user(f"{number} is the question, {number}")}
+        whole = text_of(sandbox.ask(model, body))
+        secret = next(whole[at:at + 24] for at in range(150, len(whole)) if whole.find(whole[at:at + 24]) == at)
+        deaths.append(1 + number % 2)
+        for judge in guarded.judges:
+            judge.word, judge.deaths = secret, deaths
+        plan.cuts, plan.requests = [2 + number % 25], []
         plan.has_begun.set()
         response = sandbox.ask(model, body, guarded.key)
-        text, checked = text_of(response), guarded.sent()
-        assert ends(response) == ["content_filter"] and whole[:whole.index(secret)].startswith(text), (cut, response)
-        assert cut > 0 or any(window.startswith(text) for window in checked)
+        text = text_of(response)
+        passed = [window for judge in guarded.judges for window in judge.passed]
+        assert ends(response) == ["content_filter"] and secret not in text and not deaths, (number, response)
+        assert text and whole.startswith(text) and any(window.startswith(text) for window in passed), (number, text)
         resumed += len(plan.requests) > 1
-        plan.requests = []
     assert resumed >= 90
