@@ -148,7 +148,7 @@ impl Edge {
             record.operation = kind.operation();
         }
         self.check_certificate()?;
-        let caller = authenticate(&self.tenants, client, self.clock.wall())?;
+        let caller = self.caller(client)?;
         let traceparent = receive::traceparent(client);
         let decision = record.authenticated(&caller, traceparent.as_deref());
         check_suspension(&caller)?;
@@ -185,6 +185,15 @@ impl Edge {
         Ok(Some(Request { caller, decision, kind, body, held, content_type, session, traceparent }))
     }
 
+    /// The key is looked at first, so that a valid one works from an address that is being throttled.
+    fn caller(&self, client: &Client) -> Result<Caller, Refusal> {
+        authenticate(&self.tenants, client, self.clock.wall()).map_err(|refusal| {
+            let sender = client.address().filter(|_| matches!(refusal, Refusal::BadKey));
+            let wait = sender.and_then(|sender| self.wrong_keys.lock().count(sender.ip(), self.clock.now()));
+            wait.map_or(refusal, |retry_after| Refusal::TooManyBadKeys { retry_after })
+        })
+    }
+
     /// This depends on the control plane, so it counts in no objective.
     async fn answer_about_usage(&self, client: &mut Client) {
         let mut record = Record::own(self);
@@ -198,7 +207,7 @@ impl Edge {
                 return own_usage::page(client, id).await;
             }
             self.check_certificate()?;
-            let caller = authenticate(&self.tenants, client, self.clock.wall())?;
+            let caller = self.caller(client)?;
             check_suspension(&caller)?;
             own_usage::show(self, client, &caller, id).await
         };

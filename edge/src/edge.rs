@@ -19,6 +19,7 @@ use crate::quota::reserve::{Reservation, reserve};
 use crate::quota::store::Store;
 use crate::random;
 use crate::refusal::Refusal;
+use crate::request::wrong_keys::WrongKeys;
 use crate::response::resume_buffer::{RESUME_BYTES_MAX, ResumeBuffer};
 use crate::servers::Servers;
 use crate::tenant_table::{Caller, TenantTable};
@@ -49,6 +50,7 @@ pub(crate) struct Edge {
     pub(crate) dialer: Dialer,
     pub(crate) clock: Clock,
     pub(crate) tenants: TenantTable,
+    pub(crate) wrong_keys: Mutex<WrongKeys>,
     pub(crate) quotas: Arc<Quotas>,
     pub(crate) estimates: Estimates,
     /// `None` until the first one has been loaded.
@@ -119,6 +121,7 @@ impl Edge {
             region: config.region.clone(),
             clock: Clock::start(),
             tenants: TenantTable::default(),
+            wrong_keys: Mutex::default(),
             quotas: Arc::new(Quotas::open(config.data.join(SHARE), store)),
             estimates: Estimates::default(),
             routing_table: ArcSwapOption::empty(),

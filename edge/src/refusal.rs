@@ -35,6 +35,10 @@ pub(crate) enum Refusal {
     TwoKeys,
     #[error("the API key is not valid")]
     BadKey,
+    #[error(
+        "the API key is not valid, and this address has sent too many invalid keys; valid keys still work"
+    )]
+    TooManyBadKeys { retry_after: Duration },
     #[error("the API key has expired; use a new one")]
     ExpiredKey(TenantName, KeyId),
     #[error("the API key is not valid")]
@@ -131,6 +135,7 @@ impl Refusal {
             Self::BodyMalformed => (400, REQUEST, code::INVALID_BODY),
             Self::TooManyRequests
             | Self::TooManyBytes
+            | Self::TooManyBadKeys { .. }
             | Self::GuardBusy
             | Self::UsageReadTooOften { .. }
             | Self::ServersLimited { .. }
@@ -183,7 +188,7 @@ impl Refusal {
             (Self::OverLimit(over), _) if over.limit == Limit::BudgetPerMonth && over.wait.is_none() => {
                 Cause::Budget
             }
-            (_, 401) => Cause::InvalidKey,
+            (Self::TooManyBadKeys { .. }, _) | (_, 401) => Cause::InvalidKey,
             (_, 429) => Cause::RateLimit,
             (_, 500..) => Cause::NotReady,
             _ => Cause::InvalidRequest,
@@ -199,9 +204,9 @@ impl Refusal {
                 guessed(wait)
             }
             Self::NoRoute(NoRoute::RateLimited { wait }) => *wait,
-            Self::Starting { retry_after } | Self::UsageReadTooOften { retry_after } => {
-                Duration::from_secs(1).max(*retry_after)
-            }
+            Self::Starting { retry_after }
+            | Self::UsageReadTooOften { retry_after }
+            | Self::TooManyBadKeys { retry_after } => Duration::from_secs(1).max(*retry_after),
             Self::OverLimit(over) => over.wait?,
             Self::ServersLimited { retry_after } => retry_after.unwrap_or(Duration::from_secs(1)),
             Self::NoRoute(NoRoute::Residency) => return None,
@@ -223,7 +228,10 @@ impl Refusal {
     /// False if the same request would fail again. SDKs would otherwise retry 408 and 5xx.
     pub(crate) fn retry_helps(&self) -> bool {
         match self {
-            Self::NoRoute(NoRoute::Residency) | Self::BodyTooSlow(_) | Self::BodyStalled => false,
+            Self::NoRoute(NoRoute::Residency)
+            | Self::BodyTooSlow(_)
+            | Self::BodyStalled
+            | Self::TooManyBadKeys { .. } => false,
             Self::OverLimit(over) if over.wait.is_none() => false,
             // Some SDKs ignore a longer wait, and retry at once.
             _ => self.retry_after().is_none_or(|wait| wait <= RETRY_AFTER_MAX),

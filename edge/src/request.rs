@@ -5,6 +5,7 @@ pub(crate) mod body_bytes;
 pub(crate) mod cors;
 pub(crate) mod prefix;
 pub(crate) mod receive;
+pub(crate) mod wrong_keys;
 
 use crate::metrics::gen_ai::Operation;
 use openai::Endpoint;

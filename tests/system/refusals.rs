@@ -15,6 +15,7 @@ fn bad_input_is_refused() {
     a_prompt_beyond_the_context_is_refused(&world);
     broken_http_is_refused(&world);
     expect_100_continue_is_answered(&world);
+    many_wrong_keys_are_throttled(&world);
     assert_eq!(world.edge_metric(0, "rhumb_edge_panics_total", ""), 0.0);
     // An edge ends a request shortly after its client has read the response.
     eventually("no request is left", Duration::from_secs(10), || {
@@ -39,6 +40,14 @@ fn bad_keys_are_refused_before_the_body(world: &World) {
         let refusal = send(world.edge(0), &head, "{").refusal();
         assert_eq!(refusal, (401, "invalid_api_key".to_owned()), "{authorization}");
     }
+}
+
+fn many_wrong_keys_are_throttled(world: &World) {
+    let head = format!("POST {CHAT} HTTP/1.1\r\nhost: a\r\nauthorization: Bearer sk-1234\r\n");
+    // The count can start again once, at the end of a minute.
+    let mut refusals = (0..=200).map(|_| send(world.edge(0), &head, "{").refusal());
+    assert_eq!(refusals.find(|(status, _)| *status != 401), Some((429, "rate_limit_exceeded".to_owned())));
+    assert_eq!(world.hello(0).status, 200, "a valid key works from the same address");
 }
 
 fn bad_bodies_name_the_field(world: &World) {
