@@ -13,6 +13,7 @@ use crate::relay::relay;
 use crate::request_record::Record;
 use crate::screen::checker::{Checker, Failure};
 use bytes::Bytes;
+use daemon::sabotage;
 use futures_util::future::BoxFuture;
 use std::pin::pin;
 use std::time::Instant;
@@ -39,6 +40,9 @@ async fn hedged(
     let decision = Decision::unlisted(checker.tenant.clone());
     let ask = |avoided| Box::pin(once(checker, known, version, &decision, avoided, body.clone()));
     let mut first = ask(known.suspect());
+    if sabotage::is_off("second-calls") {
+        return first.await;
+    }
     let has_failed = match timeout(known.guard.timeout() * 3 / 5, &mut first).await {
         Ok(Err(Failure::Unreachable(_))) => true,
         Ok(answered) => return answered,

@@ -219,7 +219,7 @@ pub const FAULT_MAX: Time = Time::seconds(3_600);
 pub const LASTS_MAX: Time = Time::seconds(4 * 3_600);
 /// The load before the first fault shows what is usual.
 const QUIET_MIN: Time = Time::seconds(1);
-const COMMANDS: &str = "apply capacity deployment domain freeze get headroom key logs model node plan region rollout route split status tenant unfreeze usage";
+const COMMANDS: &str = "apply capacity deployment domain freeze get guard headroom key logs model node plan region rollout route split status tenant unfreeze usage";
 /// The runner keeps each request in memory.
 const RATE_MAX: u32 = 1_000;
 const FLOOD_MAX: u32 = 20_000;
