@@ -281,7 +281,7 @@ pub(crate) fn whole(refusal: Bytes) -> Bytes {
 pub(crate) fn in_band(refusal: &[u8]) -> String {
     #[derive(Serialize, Deserialize)]
     struct Body {
-        error: serde_json::Map<String, serde_json::Value>,
+        error: std::collections::BTreeMap<String, serde_json::Value>,
     }
     let error = ErrorObject::from_engine(refusal);
     let body = serde_json::from_slice(refusal).and_then(|body: Body| serde_json::to_string(&body));
