@@ -21,7 +21,7 @@ pub struct Part(usize);
 
 impl Default for Share {
     fn default() -> Self {
-        Self { window: 3 * BYTES_MIN, in_flight: 0, fastest: Duration::MAX }
+        Self { window: 2 * BYTES_MIN, in_flight: 0, fastest: Duration::MAX }
     }
 }
 
