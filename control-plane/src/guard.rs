@@ -247,7 +247,7 @@ impl Guard {
 
 /// Rollouts and splits deploy a version too. But a way back, and the revocation of a key, must not wait for a second operator.
 ///
-/// Guards count as policies too. Whoever could stop naming a guard would not need to change it.
+/// Guards count as policies too. An operator who could stop naming a guard would not need to change it.
 fn guarded_as(state: &State, change: &Change) -> Vec<Kind> {
     let operation = &change.operation;
     let names_others = named_guards(state, change).is_some_and(|[before, after]| before != after);

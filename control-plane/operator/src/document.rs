@@ -332,13 +332,20 @@ weights = { "us-east/e1" = 50 }
 networks = { "10.0.0.0/8" = "us-east" }
 records = [{ name = "@", type = "TXT", value = "a" }]
 acme = { directory = "https://ca.example/dir" }
+
+[[guard]]
+name = "standard"
+patterns = ['\bACME-\d{6}\b']
+model = "m"
+threshold = 0.8
+output = "score"
 "#;
 
     #[test]
     fn every_kind_is_written_and_read_back() {
         let document = Document::parse(WHOLE).unwrap();
         assert_eq!(document.kinds.len(), Kind::managed_by_operators().count());
-        assert_eq!(document.resources.len(), 15);
+        assert_eq!(document.resources.len(), 16);
         let text = write(Revision(7), document.resources.values()).unwrap();
         let document = Document { revision: Some(Revision(7)), ..document };
         assert_eq!(Document::parse(&text).unwrap(), document, "{text}");

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use types::intent::{Event, Key, Kind, Resource, ResourceId, Stored};
 use types::{RegionName, TenantName, UnixMs};
 
-/// Whom one such edge must not serve.
+/// The tenants that one such edge must not serve.
 #[derive(Debug)]
 pub(super) struct Barred {
-    /// That of the edge.
+    /// The edge's region.
     region: RegionName,
     is_region_guarded: bool,
     tenants: BTreeSet<TenantName>,

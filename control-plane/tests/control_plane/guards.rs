@@ -48,7 +48,7 @@ async fn no_guard_is_named_while_any_voter_knows_an_older_edge() {
         let found = world.write(vec![put(guarded(resource))]).await.unwrap_err()[0].to_string();
         assert!(found.contains(": guards: edge us-east/e1 runs a release without guards"), "{found}");
     }
-    // Those that have a guard can still be changed.
+    // Tenants that have a guard can still be changed.
     world.put([guarded(tenant("before", 2))]).await;
 }
 

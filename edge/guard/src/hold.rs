@@ -19,7 +19,7 @@ pub struct Hold<M> {
     choices: u64,
     channels: BTreeMap<Name, Channel>,
     held: VecDeque<Held<M>>,
-    /// Of the texts and of the held events.
+    /// The size of the texts and of the held events.
     bytes: usize,
     /// How much new text makes a check due. `None` without a model.
     step: Option<usize>,

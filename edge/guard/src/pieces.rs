@@ -34,7 +34,7 @@ pub fn fitting(pieces: &[&str], most: usize) -> usize {
     pieces.iter().take_while(fits).count().max(1)
 }
 
-/// The last offset up to `at` that follows a space, if there is one `within` so many bytes.
+/// The last offset up to `at` that follows a space, if one is at most `within` bytes away.
 fn before_word(text: &str, at: usize, within: usize) -> usize {
     let space = text.as_bytes()[at - within..at].iter().rposition(u8::is_ascii_whitespace);
     space.map_or_else(|| text.floor_char_boundary(at), |space| at - within + space + 1)

@@ -55,7 +55,7 @@ pub(crate) enum Failure {
     TooLong,
 }
 
-/// What is wanted of a model.
+/// The purpose of a call to a model.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Wanted {
     /// Only whether a text is flagged, which may be remembered.
@@ -347,7 +347,7 @@ impl Checker {
 const TEXT_BYTES_MAX: usize = 4 << 20;
 /// Verdicts are remembered, so a client that tries again continues where this has ended.
 const CHECK_MAX: Duration = Duration::from_secs(120);
-/// Of one check, so that the short texts of its tenant take turns with a long one.
+/// The calls of one check are limited, so that the short texts of its tenant take turns with a long one.
 const CALLS_MAX: usize = 8;
 /// Every model reads this many tokens.
 const PIECE_BYTES_MIN: usize = 128;
