@@ -23,7 +23,7 @@ use std::fmt;
 /// | 13 | fae3508 | `models`, `private_models`, `suspended` and `share_usage` of tenants; private models; names and creators of keys; API tokens end with their tenants; sign-outs; tenants and fields in the audit log |
 /// | 14 | 3604740 | a policy for each of a million tenants; 20,000 revoked certificates |
 /// | 15 | 0149947 | the scalers `gcp` and `azure`; drains of pods |
-/// | 16 | COMMIT16 | guards, and `guards` of tenants and regions |
+/// | 16 | a8f4246 | guards, and `guards` of tenants and regions |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
