@@ -66,7 +66,7 @@ pub const UNSUPPORTED_CONTENT_TYPE: &str = "unsupported_content_type";
 pub const WEBSOCKET_NOT_SUPPORTED: &str = "websocket_not_supported";
 /// 429: Wait for `retry-after`; `type` is `requests` or `tokens`. With `x-should-retry: false`, the request is larger
 /// than the limit ever allows. Without a limit, the tenant has too much in progress at this edge, or all servers are
-/// at their own limits.
+/// at their own limits. An address that has sent many invalid keys gets it for further ones.
 pub const RATE_LIMIT_EXCEEDED: &str = "rate_limit_exceeded";
 /// 429: The month's budget is used up, and no running request can return any of it. `type` is the same.
 pub const INSUFFICIENT_QUOTA: &str = "insufficient_quota";
