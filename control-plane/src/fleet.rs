@@ -85,6 +85,10 @@ impl Fleet {
         }
     }
 
+    pub(crate) fn history(&self) -> &History {
+        &self.0.history
+    }
+
     fn is_leader(&self) -> bool {
         self.0.raft.standing().borrow().is_leader
     }

@@ -17,7 +17,7 @@ use tonic::{Code, Status};
 use tracing::warn;
 use types::access::{Act, Action, Bearer, Digest, Holder, Level};
 use types::intent::{
-    Change, ClientId, Expect, Kind, Operation, Reason, Resource, RolloutState, Tenant, Write,
+    Change, ClientId, Expect, Key, Kind, Operation, Reason, Resource, RolloutState, Tenant, Write,
 };
 use types::{ClusterVersion, UnixMs};
 
@@ -265,11 +265,12 @@ fn guarded_as(state: &State, change: &Change) -> Vec<Kind> {
 
 /// A suspension is as urgent as a revocation. The expected revision proves that nothing else changes with it.
 fn only_suspends(state: &State, Change { expect, operation }: &Change) -> bool {
-    let (Operation::Put(Resource::Tenant(new)), Some(stored)) = (operation, state.get(&operation.id()))
-    else {
-        return false;
+    let (Operation::Put(new), Some(stored)) = (operation, state.get(&operation.id())) else { return false };
+    let is_suspended = match (&stored.resource, new) {
+        (Resource::Tenant(old), Resource::Tenant(new)) => *new == Tenant { suspended: true, ..old.clone() },
+        (Resource::Key(old), Resource::Key(new)) => *new == Key { suspended: true, ..old.clone() },
+        _ => false,
     };
-    let is_suspended = matches!(&stored.resource, Resource::Tenant(old) if *new == Tenant { suspended: true, ..old.clone() });
     is_suspended && *expect == Expect::Revision(stored.revision)
 }
 

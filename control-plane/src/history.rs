@@ -1,8 +1,10 @@
 //! What clients get, now and in the past. Each voter keeps its own, outside of Raft, from the reports of all edges.
 //!
-//! The package `telemetry` decides, and `series` stores. [`observer`] fills the journal of findings. A voter never fails
+//! The package `telemetry` decides, and `series` stores. [`observer`] fills the journal of findings, and
+//! [`keys`] looks for abuse. A voter never fails
 //! because of any of this: what it cannot write or read is a gap.
 
+pub(crate) mod keys;
 mod observer;
 
 use crate::fleet::Fleet;
@@ -42,6 +44,8 @@ struct Shared {
     /// Only blocking threads lock it, since it is held while the disk is written.
     past: Mutex<Past>,
     journal: Mutex<Journal>,
+    keys: Mutex<telemetry::abuse::Watch>,
+    keys_saved: Mutex<Instant>,
     readers: Semaphore,
 }
 
@@ -61,8 +65,19 @@ impl History {
             has_failed: false,
         };
         let (watch, journal, past) = (Mutex::default(), Mutex::default(), Mutex::new(past));
-        let history =
-            Self(Arc::new(Shared { raft, boards, directory, epoch, watch, past, journal, readers }));
+        let (keys, keys_saved) = (Mutex::default(), Mutex::new(epoch));
+        let history = Self(Arc::new(Shared {
+            raft,
+            boards,
+            directory,
+            epoch,
+            watch,
+            past,
+            journal,
+            keys,
+            keys_saved,
+            readers,
+        }));
         let _ = history.blocking(Shared::load).await;
         history
     }
@@ -85,15 +100,14 @@ impl History {
             let past = &mut *shared.past.lock();
             let frames = std::mem::take(&mut past.recorder).peek();
             past.write(frames);
+            shared.save_keys();
         };
         let _ = self.blocking(flush).await;
     }
 
     pub(crate) fn current(&self) -> Current {
-        Current {
-            troubles: self.0.watch.lock().troubles(self.0.now(), raft::now()),
-            findings: self.findings(),
-        }
+        let troubles = self.0.watch.lock().troubles(self.0.now(), raft::now());
+        Current { troubles, suspicions: self.suspicions(), findings: self.findings() }
     }
 
     pub(crate) fn findings(&self) -> Vec<Finding> {
@@ -124,7 +138,10 @@ impl Shared {
         let store = Store::open(&self.directory).map_err(|error| error.to_string());
         self.past.lock().store =
             store.inspect_err(|error| warn!(error, "cannot open the history; this voter keeps none"));
-        *self.journal.lock() = observer::load(&self.directory);
+        *self.journal.lock() = observer::load(&self.directory, observer::FILE);
+        self.load_keys();
+        // Keys that are created from now on are watched for all of their life.
+        self.watch_keys(&[], raft::now());
         let (until, by) = (raft::now(), Some(Split::Model));
         let from = UnixMs(until.0.saturating_sub(SERVED_WITHIN_MS));
         let groups = self
@@ -145,14 +162,15 @@ impl Shared {
             Vec::from_iter(reports.keys().map(|edge| state.access().host(edge).is_some()))
         };
         let (past, mut watch) = (&mut *self.past.lock(), self.watch.lock());
+        let mut slices = Vec::new();
         for ((edge, report), has_joined) in reports.iter().zip(joined) {
-            past.recorder
-                .add(edge, report, now, wall)
-                .into_iter()
-                .for_each(|it| watch.add(edge, has_joined, it, now));
+            let new = past.recorder.add(edge, report, now, wall);
+            new.iter().for_each(|it| watch.add(edge, has_joined, it, now));
+            slices.extend(new);
         }
         watch.round(now);
         drop(watch);
+        self.watch_keys(&slices, wall);
         let samples = occupancy
             .into_iter()
             .map(|((model, region), it)| ((Some(model), region), it.queued, it.replicas));

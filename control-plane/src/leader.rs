@@ -7,6 +7,7 @@ use crate::domains::orders::Orders;
 use crate::domains::publishing::Publishing;
 use crate::fleet::Fleet;
 use crate::fleet::job::Planning;
+use crate::history::keys::KeySuspension;
 use crate::hosts::expiry::HostExpiry;
 use crate::jobs::{Done, Job, JobError, Jobs, Writer};
 use crate::metrics::Metrics;
@@ -36,6 +37,7 @@ pub(crate) fn tasks(
         Some(jobs.task(Reminder(raft.clone()))),
         Some(jobs.task(Recall(cluster.clone()))),
         Some(jobs.task(HostExpiry::new(cluster.clone()))),
+        Some(jobs.task(KeySuspension { cluster: cluster.clone(), history: fleet.history().clone() })),
         Some(jobs.task(Planning::new(fleet.clone(), cluster.clone()))),
         Some(jobs.task(Frontends::new(cluster.clone()))),
         Some(jobs.task(Orders::new(raft.clone()))),

@@ -1,4 +1,5 @@
-//! Rejects a write that names a guard while an edge is too old for guards. That edge would turn the tenant away.
+//! Rejects a write that names a guard, or binds a key to networks, while an edge is too old for that. The edge would turn
+//! those clients away.
 
 use crate::cluster::Cluster;
 use futures_util::future::join_all;
@@ -13,25 +14,36 @@ use types::roll_up::EdgeId;
 use types::{ClusterVersion, GuardName};
 
 pub(crate) async fn fault(cluster: &Cluster, changes: &[Change]) -> Option<Fault> {
-    let subject = {
+    let (subject, (needed, field, what)) = {
         let state = cluster.raft.state();
-        let adds_guard = |change: &&Change| {
-            named_guards(&state, change)
-                .is_some_and(|[before, after]| after.iter().any(|it| !before.contains(it)))
-        };
-        changes.iter().find(adds_guard)?.operation.id().to_string()
+        let needs = changes.iter().filter_map(|change| Some((change, new_check(&state, change)?)));
+        let (change, need) = needs.max_by_key(|(_, (needed, ..))| *needed)?;
+        (change.operation.id().to_string(), need)
     };
-    let older = too_old(all_edges(cluster).await);
+    let older = too_old(all_edges(cluster).await, needed);
     let others = match older.len().checked_sub(1)? {
         0 => String::new(),
         more => format!(" (and {more} more)"),
     };
     let text = format!(
-        "edge {}{others} runs a release without guards; upgrade it first. One that is gone counts for an hour, or \
+        "edge {}{others} runs a release without {what}; upgrade it first. One that is gone counts for an hour, or \
          until its host is removed",
         older[0]
     );
-    Some(Fault { subject, field: "guards".to_owned(), reason: Reason::Malformed { text } })
+    Some(Fault { subject, field: field.to_owned(), reason: Reason::Malformed { text } })
+}
+
+/// The version that edges need for a check which the change adds, its field, and its name.
+fn new_check(state: &State, change: &Change) -> Option<(ClusterVersion, &'static str, &'static str)> {
+    let is_bound = |resource: &Resource| matches!(resource, Resource::Key(key) if key.networks.is_some());
+    if let Operation::Put(new) = &change.operation
+        && is_bound(new)
+        && !state.get(&new.id()).is_some_and(|before| is_bound(&before.resource))
+    {
+        return Some((ClusterVersion::RESTRICTS_KEYS, "networks", "networks of keys"));
+    }
+    let [before, after] = named_guards(state, change)?;
+    after.iter().any(|it| !before.contains(it)).then_some((ClusterVersion::GUARDS, "guards", "guards"))
 }
 
 /// The guards that a tenant or region names before and after it is written. `None` for other changes.
@@ -61,19 +73,15 @@ async fn all_edges(cluster: &Cluster) -> Vec<EdgeStatus> {
 }
 
 /// Voters also remember the subscriptions from before an upgrade, so only the latest of each edge counts.
-fn too_old(mut known: Vec<EdgeStatus>) -> Vec<EdgeId> {
+fn too_old(mut known: Vec<EdgeStatus>, needed: ClusterVersion) -> Vec<EdgeId> {
     known.retain(|it| it.kinds.contains(&Kind::Key) && (it.is_connected || it.silent < GONE_AFTER));
     known.sort_by_key(|it| (it.is_connected, std::cmp::Reverse(it.silent)));
     let mut latest = BTreeMap::new();
     latest.extend(known.into_iter().map(|it| (it.edge, it.newest_version)));
-    latest
-        .into_iter()
-        .filter(|(_, version)| *version < ClusterVersion::GUARDS)
-        .map(|(edge, _)| edge)
-        .collect()
+    latest.into_iter().filter(|(_, version)| *version < needed).map(|(edge, _)| edge).collect()
 }
 
-/// An edge that is cut off goes on serving. But one that was shut down must not keep guards away for a day.
+/// An edge that is cut off goes on serving. But one that was shut down must not hold up writes for a day.
 const GONE_AFTER: Duration = Duration::from_secs(3_600);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// All subscriptions that a voter remembers.
@@ -101,6 +109,9 @@ mod tests {
             ("a/rolled-back", 16, false, 90),
             ("a/gone", 15, false, 3_600),
         ];
-        assert_eq!(too_old(known.map(status).into()), ["a/rolled-back".parse().unwrap()]);
+        assert_eq!(
+            too_old(known.map(status).into(), ClusterVersion::GUARDS),
+            ["a/rolled-back".parse().unwrap()]
+        );
     }
 }

@@ -18,7 +18,7 @@ use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
 use crate::relay::pass_through::relay_pass_through;
 use crate::relay::relay;
-use crate::request::authenticate::{authenticate, check_suspension};
+use crate::request::authenticate::{authenticate, check_access};
 use crate::request::body_bytes::BodyBytes;
 use crate::request::receive::{self, Target};
 use crate::request::{Kind, cors, prefix};
@@ -151,7 +151,7 @@ impl Edge {
         let caller = self.caller(client)?;
         let traceparent = receive::traceparent(client);
         let decision = record.authenticated(&caller, traceparent.as_deref());
-        check_suspension(&caller)?;
+        check_access(&caller, client.address())?;
         let kind = match target {
             Target::Post(kind) => kind,
             Target::ListVoices => {
@@ -208,7 +208,7 @@ impl Edge {
             }
             self.check_certificate()?;
             let caller = self.caller(client)?;
-            check_suspension(&caller)?;
+            check_access(&caller, client.address())?;
             own_usage::show(self, client, &caller, id).await
         };
         if let Err(stop) = steps.await {
@@ -227,7 +227,7 @@ impl Edge {
         record.operation = kind.operation();
         self.check_certificate()?;
         let decision = record.authenticated(&caller, None);
-        check_suspension(&caller)?;
+        check_access(&caller, None)?;
         let held = BodyBytes::whole(caller.entry.clone(), body.len())?;
         Ok(Request {
             caller,

@@ -2,6 +2,7 @@
 
 use guard::dialect::Side;
 use guard::patterns::{BadPatterns, Patterns};
+use guard::prompt::Prompt;
 use guard::share::{Part, Share};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -69,9 +70,19 @@ impl Known {
         (!own.is_empty()).then(|| self.patterns.get_or_init(|| Patterns::new(own)).as_ref()).transpose()
     }
 
+    /// Unlike a model that answers chats, it takes lists of texts, and judges input and output alike.
+    pub(crate) fn is_classifier(&self) -> bool {
+        guard::dialect::path(self.guard.speaks).is_some()
+    }
+
+    /// `None` if it has no patterns.
+    pub(crate) fn matches(&self, prompt: &Prompt) -> Option<bool> {
+        self.patterns().ok().flatten().map(|patterns| prompt.any(|text| patterns.is_match(text)))
+    }
+
     /// With the tenant, so that the time of a response does not tell what others have sent.
     pub(crate) fn key(&self, tenant: &TenantName, version: ModelVersion, side: Side, text: &str) -> TextKey {
-        let side = if guard::dialect::path(self.guard.speaks).is_some() { Side::Input } else { side };
+        let side = if self.is_classifier() { Side::Input } else { side };
         let about = format!("{tenant} {} {} {version} {side} ", self.guard.name, self.revision.0);
         let mut key = TextKey::default();
         blake3::Hasher::new().update(about.as_bytes()).update(text.as_bytes()).finalize_xof().fill(&mut key);
@@ -93,7 +104,7 @@ impl Known {
     /// The category as the value of a label. Servers choose the names, so their number is bounded.
     pub(crate) fn label<'a>(&self, category: &'a str) -> &'a str {
         let mut counted = self.counted_categories.lock();
-        if counted.len() < CATEGORIES_MAX {
+        if counted.len() < CATEGORIES_MAX && !counted.contains(category) {
             counted.insert(category.to_owned());
         }
         if counted.contains(category) { category } else { "other" }

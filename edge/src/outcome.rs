@@ -61,6 +61,8 @@ pub(crate) enum Cause {
     InvalidRequest,
     InvalidKey,
     TenantSuspended,
+    KeySuspended,
+    AddressNotAllowed,
     ModelNotFound,
     ModelNotAllowed,
     NoAllowedRegion,
@@ -97,6 +99,8 @@ types::text_enum! { Cause {
     InvalidRequest: "invalid_request",
     InvalidKey: "invalid_api_key",
     TenantSuspended: "tenant_suspended",
+    KeySuspended: "key_suspended",
+    AddressNotAllowed: "ip_not_authorized",
     ModelNotFound: "model_not_found",
     ModelNotAllowed: "model_not_allowed",
     NoAllowedRegion: "no_allowed_region",
@@ -130,6 +134,8 @@ impl Cause {
             | Self::InvalidRequest
             | Self::InvalidKey
             | Self::TenantSuspended
+            | Self::KeySuspended
+            | Self::AddressNotAllowed
             | Self::ModelNotFound
             | Self::ModelNotAllowed
             | Self::NoAllowedRegion

@@ -12,6 +12,7 @@ use openai::{BadRequest, ErrorObject};
 use routing::NoRoute;
 use routing::fatal::Quarantine;
 use serde::{Deserialize, Serialize};
+use std::net::IpAddr;
 use std::time::Duration;
 use types::intent::Limit;
 use types::{KeyId, TenantName};
@@ -45,6 +46,10 @@ pub(crate) enum Refusal {
     RevokedKey(TenantName, KeyId),
     #[error("this tenant is suspended; contact the operator of this service")]
     Suspended,
+    #[error("this API key is suspended; contact the operator of this service")]
+    KeySuspended,
+    #[error("this API key may not be used from {}", .0.map_or("here".to_owned(), |address| address.to_string()))]
+    AddressNotAllowed(Option<IpAddr>),
     #[error(
         "usage cannot be read now, because this edge cannot reach the control plane; other requests are not affected"
     )]
@@ -125,6 +130,8 @@ impl Refusal {
                 (401, REQUEST, code::INVALID_API_KEY)
             }
             Self::Suspended => (403, REQUEST, code::TENANT_SUSPENDED),
+            Self::KeySuspended => (403, REQUEST, code::KEY_SUSPENDED),
+            Self::AddressNotAllowed(_) => (403, REQUEST, code::IP_NOT_AUTHORIZED),
             Self::UsageUnreachable => (503, SERVER, code::USAGE_UNAVAILABLE),
             Self::ModelNotAllowed { .. } => (403, REQUEST, code::MODEL_NOT_ALLOWED),
             Self::NotReady { .. } | Self::KeptResponsesUnreachable => (503, SERVER, code::NOT_READY),
@@ -173,6 +180,8 @@ impl Refusal {
         match (self, status) {
             (Self::UnknownModel { .. }, _) => Cause::ModelNotFound,
             (Self::Suspended, _) => Cause::TenantSuspended,
+            (Self::KeySuspended, _) => Cause::KeySuspended,
+            (Self::AddressNotAllowed(_), _) => Cause::AddressNotAllowed,
             (Self::ModelNotAllowed { .. }, _) => Cause::ModelNotAllowed,
             (Self::NoRoute(NoRoute::Residency), _) => Cause::NoAllowedRegion,
             (Self::ServersLimited { .. } | Self::NoRoute(NoRoute::RateLimited { .. }), _) => {

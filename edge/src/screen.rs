@@ -49,14 +49,7 @@ impl Screen {
         let searched = blocking.clone();
         let read = parse::read(body, move |body| {
             let prompt = Prompt::read(&content_type, body)?;
-            let is_match = |known: &Arc<Known>| {
-                known
-                    .patterns()
-                    .ok()
-                    .flatten()
-                    .is_some_and(|patterns| prompt.any(|text| patterns.is_match(text)))
-            };
-            let matched = searched.into_iter().find(is_match);
+            let matched = searched.into_iter().find(|known| known.matches(&prompt) == Some(true));
             Ok::<_, BadRequest>((Arc::new(prompt), matched))
         });
         let (prompt, matched) = match read.await {

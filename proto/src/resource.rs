@@ -59,6 +59,7 @@ impl From<&Resource> for v1::Resource {
                 keep_responses_seconds: policy.keep_responses_seconds,
                 fallbacks: policy.fallbacks,
                 engine_fields: policy.engine_fields,
+                suspend_suspicious_keys: policy.suspend_suspicious_keys,
             }),
             Resource::Tenant(tenant) => Wire::Tenant(v1::Tenant {
                 name: tenant.name.to_string(),
@@ -86,6 +87,8 @@ impl From<&Resource> for v1::Resource {
                 name: text(&key.name),
                 models: key.models.as_deref().map(names),
                 limits: limits_wire(&key.limits),
+                networks: key.networks.as_deref().map(names),
+                suspended: key.suspended,
             }),
             Resource::Model(model) => Wire::Model(v1::Model {
                 name: model.name.to_string(),
@@ -173,6 +176,7 @@ impl TryFrom<v1::Resource> for Resource {
                 keep_responses_seconds: policy.keep_responses_seconds,
                 fallbacks: policy.fallbacks,
                 engine_fields: policy.engine_fields,
+                suspend_suspicious_keys: policy.suspend_suspicious_keys,
             })),
             Wire::Tenant(tenant) => Ok(Self::Tenant(Tenant {
                 name: parse("name", &tenant.name)?,
@@ -193,6 +197,8 @@ impl TryFrom<v1::Resource> for Resource {
                 expires_unix_ms: key.expires_unix_ms.map(UnixMs).into(),
                 models: key.models.map(|models| parse_all("models", &models.names)).transpose()?.into(),
                 limits: limits(key.limits).into(),
+                networks: key.networks.map(|it| parse_all("networks", &it.names)).transpose()?.into(),
+                suspended: key.suspended,
             })),
             Wire::Model(model) => Ok(Self::Model(Model {
                 name: parse("name", &model.name)?,

@@ -167,6 +167,9 @@ pub struct Policy {
     /// Cluster version 12 or later.
     #[prost(bool, tag = "12")]
     pub engine_fields: bool,
+    /// Cluster version 17 or later.
+    #[prost(bool, tag = "13")]
+    pub suspend_suspicious_keys: bool,
 }
 /// An absent field means no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -269,6 +272,11 @@ pub struct Key {
     /// Cluster version 13 or later.
     #[prost(string, optional, tag = "7")]
     pub name: ::core::option::Option<::prost::alloc::string::String>,
+    /// Cluster version 17 or later, like the field below. Absent: all addresses.
+    #[prost(message, optional, tag = "8")]
+    pub networks: ::core::option::Option<Names>,
+    #[prost(bool, tag = "9")]
+    pub suspended: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Model {

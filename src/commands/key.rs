@@ -13,7 +13,7 @@ use terminal::table::table;
 use terminal::{duration, say, stdout};
 use types::id::BadId;
 use types::intent::{Limits, ResourceId};
-use types::{KeyId, KeyName, ModelName, TenantName};
+use types::{KeyId, KeyName, ModelName, Network, TenantName};
 
 #[derive(Debug, Subcommand)]
 pub enum Key {
@@ -21,25 +21,36 @@ pub enum Key {
     ///
     /// The key's limits apply in addition to the tenant's and cannot be higher.
     Create(Box<Create>),
-    /// Change a key's name, lifetime, models and limits; options that are not given keep their value
+    /// Change a key's name, lifetime, models, limits and networks; options that are not given keep their value
     Set(Box<Set>),
+    /// Reject the requests of a key until it is unsuspended; running ones finish
+    Suspend(One),
+    /// End a suspension
+    Unsuspend(One),
     /// List keys with their creators and last use, without their secrets
     List {
         /// Only keys of this tenant
         #[arg(long, value_name = "NAME")]
         tenant: Option<TenantName>,
+        /// Only keys that may have leaked: within the last day, their networks, tokens or blocked requests have been
+        /// five times their own weekly peak
+        #[arg(long)]
+        suspicious: bool,
         #[command(flatten)]
         at: ClusterOptions,
     },
     /// Revoke a key; connected edges reject it within two seconds, and others are named
     #[command(aliases = ["remove", "delete"])]
-    Revoke {
-        /// Key ID: the 16 characters after `rk_`
-        #[arg(value_parser = parse_id)]
-        id: KeyId,
-        #[command(flatten)]
-        at: ClusterOptions,
-    },
+    Revoke(One),
+}
+
+#[derive(Debug, Args)]
+pub struct One {
+    /// Key ID: the 16 characters after `rk_`
+    #[arg(value_parser = parse_id)]
+    id: KeyId,
+    #[command(flatten)]
+    at: ClusterOptions,
 }
 
 #[derive(Debug, Args)]
@@ -56,6 +67,9 @@ pub struct Create {
     /// Models that the key can use, separated by commas [default: all]
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     models: Option<Vec<ModelName>>,
+    /// Addresses and networks from which the key works, separated by commas, such as 203.0.113.0/24 [default: all]
+    #[arg(long, value_name = "CIDR", value_delimiter = ',', value_parser = network)]
+    from: Option<Vec<Source>>,
     #[command(flatten)]
     limits: limits::LimitOptions,
     #[command(flatten)]
@@ -76,6 +90,9 @@ pub struct Set {
     /// Models that the key can use, separated by commas, or all
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     models: Option<Vec<ModelName>>,
+    /// Addresses and networks from which the key works, separated by commas, or all
+    #[arg(long, value_name = "CIDR", value_delimiter = ',', value_parser = network)]
+    from: Option<Vec<Source>>,
     #[command(flatten)]
     limits: limits::LimitOptions,
     #[command(flatten)]
@@ -87,6 +104,10 @@ pub struct Set {
 /// `None` for `never`.
 #[derive(Debug, Clone, Copy)]
 struct Lifetime(Option<Duration>);
+
+/// `None` for `all`.
+#[derive(Debug, Clone, Copy)]
+struct Source(Option<Network>);
 
 /// What `key create --json` prints.
 #[derive(Debug, Serialize)]
@@ -100,11 +121,17 @@ impl Key {
         match self {
             Self::Create(create) => create.run().await,
             Self::Set(set) => set.run().await,
-            Self::List { tenant, at } => {
+            Self::Suspend(One { id, at }) => set(id, &suspension(true), &at).await,
+            Self::Unsuspend(One { id, at }) => set(id, &suspension(false), &at).await,
+            Self::List { tenant, suspicious: false, at } => {
                 let rows = key::list(&at.connect().await?, tenant.as_ref()).await?;
                 at.output.print(&rows, || render(&rows))
             }
-            Self::Revoke { id, at } => {
+            Self::List { tenant, suspicious: true, at } => {
+                let rows = key::list_suspicious(&at.connect().await?, tenant.as_ref()).await?;
+                at.output.print(&rows, || render_suspicious(&rows))
+            }
+            Self::Revoke(One { id, at }) => {
                 let (cluster, plan) = (at.connect().await?, key::plan_revoke(id, None));
                 let revision = match change::write(&cluster, &plan).await {
                     Err(gone @ Error::Rejected(_)) => {
@@ -126,6 +153,7 @@ impl Create {
         let cluster = self.at.connect().await?;
         note_unknown_models(&cluster, self.models.iter().flatten()).await?;
         let limits = self.limits.change(&RemovedLimits::default()).apply_to(Limits::NONE);
+        let networks = self.from.as_deref().map(networks).transpose()?.flatten();
         let create = async |seed: &Seed| {
             let (tenant, models, key) = (self.tenant.clone(), self.models.clone(), key::from_seed(seed));
             let new = NewKey {
@@ -134,6 +162,7 @@ impl Create {
                 expires_unix_ms: self.expires_in.map(|it| seed.now + it),
                 models,
                 limits,
+                networks: networks.clone(),
             };
             // A script sends its first request immediately, so this waits for the edges.
             cluster.apply(&new.plan(&key)).await.map(|_| key)
@@ -156,22 +185,32 @@ impl Create {
 
 impl Set {
     async fn run(self) -> anyhow::Result<()> {
-        let cluster = self.at.connect().await?;
         let name = self.name.map(|name| (!name.is_empty()).then(|| name.parse()).transpose()).transpose()?;
         let wanted = KeyChange {
             name,
             expires_unix_ms: self.expires_in.map(|Lifetime(lasts)| lasts.map(moment::from_now)),
             models: self.models.map(|models| names::unless("all", models)),
             limits: self.limits.change(&self.lifted),
+            networks: self.from.as_deref().map(networks).transpose()?,
+            suspended: None,
         };
-        let plan = key::plan_change(&cluster, self.id, &wanted, None).await?;
-        let revision = change::set(&cluster, &plan, ResourceId::Key(self.id)).await?;
-        let unconfirmed_edges = change::unconfirmed(&cluster, &plan, revision).await;
-        if self.at.output.json {
-            stdout::print_json(&Confirmed { change: key::get(&cluster, self.id).await?, unconfirmed_edges })?;
-        }
-        Ok(())
+        set(self.id, &wanted, &self.at).await
     }
+}
+
+fn suspension(is_suspended: bool) -> KeyChange {
+    KeyChange { suspended: Some(is_suspended), ..KeyChange::default() }
+}
+
+async fn set(id: KeyId, wanted: &KeyChange, at: &ClusterOptions) -> anyhow::Result<()> {
+    let cluster = at.connect().await?;
+    let plan = key::plan_change(&cluster, id, wanted, None).await?;
+    let revision = change::set(&cluster, &plan, ResourceId::Key(id)).await?;
+    let unconfirmed_edges = change::unconfirmed(&cluster, &plan, revision).await;
+    if at.output.json {
+        stdout::print_json(&Confirmed { change: key::get(&cluster, id).await?, unconfirmed_edges })?;
+    }
+    Ok(())
 }
 
 /// A model may be created later, but more often its name is misspelled.
@@ -193,6 +232,17 @@ fn lifetime(text: &str) -> Result<Lifetime, &'static str> {
     (text != "never").then(|| duration::parse_some(text)).transpose().map(Lifetime)
 }
 
+fn network(text: &str) -> Result<Source, types::BadNetwork> {
+    (text != "all").then(|| text.trim().parse()).transpose().map(Source)
+}
+
+/// `None` for all addresses.
+fn networks(given: &[Source]) -> anyhow::Result<Option<Vec<Network>>> {
+    let networks: Option<Vec<_>> = given.iter().map(|source| source.0).collect();
+    anyhow::ensure!(networks.is_some() || given.len() == 1, "--from: `all` cannot be combined with networks");
+    Ok(networks)
+}
+
 /// Reads the id of a key, also out of the whole key: people copy what they have.
 pub fn parse_id(text: &str) -> Result<KeyId, BadId> {
     let id = text.strip_prefix("rk_").unwrap_or(text);
@@ -200,7 +250,19 @@ pub fn parse_id(text: &str) -> Result<KeyId, BadId> {
 }
 
 pub fn render(rows: &[Row]) -> String {
-    let head = ["KEY", "TENANT", "NAME", "MODELS", "EXPIRES", "CREATED", "BY", "LAST USED", "LIMITS"];
+    let head = [
+        "KEY",
+        "TENANT",
+        "NAME",
+        "STATE",
+        "FROM",
+        "MODELS",
+        "EXPIRES",
+        "CREATED",
+        "BY",
+        "LAST USED",
+        "LIMITS",
+    ];
     let now = moment::now();
     let cells = |row: &Row| {
         let expires = match row.expires_unix_ms {
@@ -212,6 +274,14 @@ pub fn render(rows: &[Row]) -> String {
             row.id.to_string(),
             row.tenant.to_string(),
             row.name.as_ref().map_or("-".to_owned(), ToString::to_string),
+            state(row).to_owned(),
+            names::render(
+                "all",
+                row.networks
+                    .as_ref()
+                    .map(|all| Vec::from_iter(all.iter().map(Network::to_string)))
+                    .as_deref(),
+            ),
             names::render("all", row.models.as_deref()),
             expires,
             moment::shown(row.created_unix_ms),
@@ -221,6 +291,31 @@ pub fn render(rows: &[Row]) -> String {
         ]
     };
     table(head, rows.iter().map(cells))
+}
+
+fn render_suspicious(rows: &[Row]) -> String {
+    let cells = |row: &Row| {
+        let suspicion = row.suspicion.as_ref()?;
+        Some([
+            row.id.to_string(),
+            row.tenant.to_string(),
+            row.name.as_ref().map_or("-".to_owned(), ToString::to_string),
+            state(row).to_owned(),
+            moment::shown(suspicion.since_unix_ms),
+            moment::shown(suspicion.last_unix_ms),
+            suspicion.in_words(),
+        ])
+    };
+    table(["KEY", "TENANT", "NAME", "STATE", "SINCE", "LAST", "WHY"], rows.iter().filter_map(cells))
+}
+
+fn state(row: &Row) -> &'static str {
+    match row {
+        Row { suspended: true, .. } => "suspended",
+        Row { expires_unix_ms: Some(at), .. } if *at <= moment::now() => "expired",
+        Row { suspicion: Some(_), .. } => "suspicious",
+        _ => "active",
+    }
 }
 
 #[cfg(test)]

@@ -156,6 +156,9 @@ pub struct PolicyOptions {
     /// can stop an engine, and reach the data of other tenants [default: false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     engine_fields: Option<bool>,
+    /// Whether a key is suspended as soon as `rhumb key list --suspicious` would show it [default: false]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    suspend_suspicious_keys: Option<bool>,
 }
 
 /// `None` for `off`.
@@ -333,6 +336,7 @@ impl From<PolicyOptions> for TenantChange {
             keep_responses_seconds: options.keep_responses.map(Some),
             fallbacks: options.fallbacks,
             engine_fields: options.engine_fields,
+            suspend_suspicious_keys: options.suspend_suspicious_keys,
             ..Self::default()
         }
     }
@@ -414,6 +418,7 @@ fn render(row: &Row, limits_met: &[LimitMet]) -> String {
         line("keeps responses", &or_none(row.keep_responses_seconds.map(|seconds| format!("{seconds} s")))),
         line("fallbacks", &if row.fallbacks { "yes" } else { "no" }),
         line("engine fields", &if row.engine_fields { "yes" } else { "no" }),
+        line("suspicious keys", &if row.suspend_suspicious_keys { "suspended" } else { "only listed" }),
         line("shares usage", &if row.share_usage { "yes" } else { "no" }),
         line("created", &moment::shown(row.created_unix_ms)),
         line("revision", &row.revision),

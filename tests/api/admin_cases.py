@@ -122,8 +122,12 @@ def a_tenants_token_cannot_overrule_the_operator(sandbox):
     own.ok("PATCH", f"/keys/{made['id']}", {"limits": None})
     own.ok("PATCH", f"/keys/{given['id']}", {"name": "renamed", "limits": {"requests_per_minute": 8}})
     own.fails(403, "permission_denied", "PATCH", f"/keys/{given['id']}", {"limits": None})
+    shop.ok("PATCH", f"/keys/{given['id']}", {"suspended": True, "networks": ["10.0.0.0/8"]})
+    for change in {"suspended": False}, {"networks": ["0.0.0.0/0"]}:
+        own.fails(403, "permission_denied", "PATCH", f"/keys/{given['id']}", change)
+    assert own.all("/keys?suspicious=true") == []
     for change in [{"models": None}, {"private_models": ["a"]}, {"suspended": False}, {"share_usage": True}, {"engine_fields": True},
-                   {"guards": None}]:
+                   {"guards": None}, {"suspend_suspicious_keys": False}]:
         own.fails(403, "permission_denied", "PATCH", "/tenants/lodger", change)
 
     probes = [{"aliases": {"a": "secret"}}, {"model_limits": {"secret": {"tokens_per_day": 5}}}]
@@ -152,6 +156,10 @@ def guards_are_resources_that_tenants_name(sandbox):
     assert api.ok("GET", "/resources/guard/words")["resource"]["guard"].items() >= guard.items()
     assert api.ok("POST", "/tenants", {"name": "watched", "guards": ["words"]})["guards"] == ["words"]
     assert api.ok("PATCH", "/tenants/watched", {"priority": "batch"})["guards"] == ["words"]
+    own = Api(sandbox, "watched", "--level", "operator", "--tenant", "watched")
+    own.ok("PATCH", "/tenants/watched", {"regions": None})
+    sandbox.rhumb("guard", "set", "words", "--on-failure", "allow")
+    own.fails(403, "permission_denied", "PATCH", "/tenants/watched", {"regions": None})
     for used in "guard/words", "model/judge":
         api.fails(409, "conflict", "DELETE", f"/resources/{used}")
     assert api.ok("PATCH", "/tenants/watched", {"guards": None})["guards"] == []

@@ -49,6 +49,7 @@ STORIES = {
     # A tenant that floods a guard, and a guard that blocks much, are no faults.
     "GuardFails": [burning(CHECKS, 'outcome="failed"', 'outcome="passed"', count) for count in (110, 90)]
     + [{f'{CHECKS}{{outcome="{outcome}"}}': "0+100x90"} for outcome in ("over-share", "blocked")] + one(CHECKS + '{outcome="failed"}', "0+0x87 3 3 3"),
+    "SuspiciousKey": one("rhumb_suspicious_keys", 1, 0),
     "EnginesCrash": one("rhumb_agent_engine_exits_total", "0+1x90", "0+0x89 2"),
     "UsageLost": one("rhumb_edge_usage_too_old_total", "0+0x89 1", 5),
     "Panics": one("rhumb_edge_panics_total", "0+0x89 1", 5),

@@ -6,12 +6,13 @@ use super::input::{Body, IfMatch, Path, Query, in_future};
 use super::once::Create;
 use super::output::{Changed, Created, Page, PageSize, Versioned};
 use axum::Json;
-use operator::key::{self, KeyChange, NewKey, Row};
+use operator::key::{self, KeyChange, NewKey, Row, Suspicion};
 use operator::resources::{Fields, require};
 use operator::{Applied, Resources};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use state::State;
+use std::collections::BTreeMap;
 use std::slice::from_mut;
 use std::sync::Arc;
 use types::access::Holder;
@@ -28,6 +29,9 @@ pub(super) struct Id {
 pub(super) struct Selection {
     /// Only the keys of this tenant.
     tenant: Option<TenantName>,
+    /// Only the keys whose use has been far above their own peak within the last day.
+    #[serde(default)]
+    suspicious: bool,
     /// `next` of the previous page.
     after: Option<KeyId>,
     #[serde(default)]
@@ -47,7 +51,7 @@ pub(super) async fn list(
     caller: Caller<ReadTenants>,
     Query(selection): Query<Selection>,
 ) -> Result<Json<Page<Row>>> {
-    let Selection { tenant, after, limit } = selection;
+    let Selection { tenant, suspicious, after, limit } = selection;
     if let Some(tenant) = &tenant {
         caller.check_tenant(tenant)?;
         let id = ResourceId::Tenant(tenant.clone());
@@ -57,7 +61,18 @@ pub(super) async fn list(
     let row = |stored: &Arc<Stored>| {
         Key::from_resource(&stored.resource).map(|key| (key.id, Row::new((key, stored))))
     };
+    let suspicions = if suspicious { key::suspicions(&caller.cluster()).await? } else { BTreeMap::new() };
     let mut page = caller.read(|state| match tenants {
+        tenants if suspicious => {
+            let is_selected = |it: &Suspicion| {
+                Some(it.key) > after && tenants.as_ref().is_none_or(|all| all.contains(&it.tenant))
+            };
+            let keys = suspicions
+                .into_values()
+                .filter(is_selected)
+                .filter_map(|it| state.get(&ResourceId::Key(it.key)));
+            Page::new(keys.filter_map(row), limit)
+        }
         None => Page::new(
             state.by_kind_after(Kind::Key, after.map(ResourceId::Key).as_ref()).filter_map(row),
             limit,

@@ -181,7 +181,7 @@ fn routes() -> ApiRouter<Arc<Api>> {
             get_with "/v1/keys" keys::list, "listKeys", "List keys, without their secrets";
             post_with "/v1/keys" keys::create, "createKey", "Create a key";
             get_with "/v1/keys/{id}" keys::get, "getKey", "Get a key, without its secret";
-            patch_with "/v1/keys/{id}" keys::change, "changeKey", "Change a key's name, expiry, models and limits";
+            patch_with "/v1/keys/{id}" keys::change, "changeKey", "Change a key's name, expiry, models, limits and networks, or suspend it";
             delete_with "/v1/keys/{id}" keys::revoke, "revokeKey", "Revoke a key";
         }
         "usage" {

@@ -13,7 +13,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, de};
 use serde_json::{Map, Value};
 use state::State;
-use types::intent::{Fault, Kind, Model, Reason, Resource, ResourceId, Stored, Tenant};
+use types::intent::{
+    Fault, Guard, Kind, Model, OnFailure, Reason, Region, Resource, ResourceId, Stored, Tenant,
+};
 use types::{ModelName, TenantName};
 
 #[derive(Deserialize, JsonSchema)]
@@ -99,7 +101,10 @@ pub(super) async fn delete(
 fn check<P>(caller: &Caller<P>, name: &TenantName, change: &TenantChange) -> Result<()> {
     caller.check_change(name)?;
     if caller.is_tenants() {
-        if let Some(field) = operators_field(change) {
+        let evades = change.regions.is_some() && caller.read(|state| has_guard_that_fails_open(state, name));
+        if let Some(field) =
+            operators_field(change).or(evades.then_some("regions while a guard allows what it cannot check"))
+        {
             return Err(
                 caller.deny(&format!("a token that is limited to some tenants cannot choose their {field}"))
             );
@@ -121,10 +126,23 @@ fn operators_field(change: &TenantChange) -> Option<&'static str> {
         ("guards", change.guards.is_some()),
         ("suspended", change.suspended.is_some()),
         ("share_usage", change.share_usage.is_some()),
+        ("suspend_suspicious_keys", change.suspend_suspicious_keys.is_some()),
         // `lora_path` reaches any adapter of a server, private or not.
         ("engine_fields", change.engine_fields == Some(true)),
     ];
     fields.into_iter().find_map(|(field, is_set)| is_set.then_some(field))
+}
+
+/// The tenant could evade such a guard, by leaving out the regions of its model.
+fn has_guard_that_fails_open(state: &State, name: &TenantName) -> bool {
+    let tenant =
+        state.get(&ResourceId::Tenant(name.clone())).and_then(|it| Tenant::from_resource(&it.resource));
+    let regions = state.by_kind(Kind::Region).filter_map(|it| Region::from_resource(&it.resource));
+    let named =
+        regions.map(|it| &it.guards).chain(tenant.map(|it| &it.guards)).flat_map(|guards| guards.iter());
+    named
+        .filter_map(|name| Guard::from_resource(&state.get(&ResourceId::Guard(name.clone()))?.resource))
+        .any(|guard| guard.model.is_some() && guard.on_failure == OnFailure::Allow)
 }
 
 /// Rejects a missing model and a private one of others alike, so that the difference reveals nothing.

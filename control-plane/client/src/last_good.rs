@@ -105,10 +105,11 @@ struct Content {
     /// Only in a journal: the revision of the snapshot that it continues.
     #[prost(uint64, tag = "11")]
     base_revision: u64,
-    /// In place of `newest_version` if there are guards. Older releases then take the snapshot for incomplete, and so
-    /// replace it with a voter's even at the same revision. That one keeps guarded tenants away from them.
-    #[prost(uint32, tag = "12")]
-    newest_version_with_guards: u32,
+    /// In place of `newest_version` for rights. Releases before cluster version 17 then take the snapshot for incomplete,
+    /// and so replace it with a voter's even at the same revision. That one has the keys as expired that they would
+    /// check too little. Field 12 had this purpose for version 16.
+    #[prost(uint32, tag = "13")]
+    newest_version_of_rights: u32,
 }
 
 /// Saves a snapshot as the newest good one, as a follower does once it is in use.
@@ -314,7 +315,7 @@ impl LastGood {
         if head.cluster != self.cluster || head.region != self.region || saved.is_disjoint(&followed) {
             return Err(BadFile::Foreign);
         }
-        let newest_version = head.newest_version.max(head.newest_version_with_guards);
+        let newest_version = head.newest_version.max(head.newest_version_of_rights);
         let is_partial = !saved.is_superset(&followed) || newest_version < ClusterVersion::NEWEST.number();
         let position =
             Position { incarnation: Incarnation(head.incarnation), revision: Revision(head.revision) };
@@ -329,7 +330,7 @@ impl LastGood {
             self.kinds.iter().partition(|kind| !self.has_rights || rights::is_right(**kind));
         let (kinds, mut newer_kinds) = crate::versions::split(&listed);
         newer_kinds.extend(added.iter().map(ToString::to_string));
-        let (newest, has_guards) = (ClusterVersion::NEWEST.number(), snapshot.count(Kind::Guard) > 0);
+        let newest = ClusterVersion::NEWEST.number();
         Content {
             cluster: self.cluster.clone(),
             kinds,
@@ -338,8 +339,8 @@ impl LastGood {
             revision: snapshot.position.revision.0,
             shrink_revision: snapshot.shrink_revision.0,
             newer_kinds,
-            newest_version: if has_guards { 0 } else { newest },
-            newest_version_with_guards: if has_guards { newest } else { 0 },
+            newest_version: if self.has_rights { 0 } else { newest },
+            newest_version_of_rights: if self.has_rights { newest } else { 0 },
             ..Content::default()
         }
     }

@@ -2,16 +2,20 @@
 
 use crate::error::{Failure, Result};
 use crate::limits::LimitsChange;
-use crate::patch::{Patch, given};
+use crate::patch::{Patch, given, or_default};
 use crate::resources::{Resources, all, check_revision, require};
 use crate::seed::Seed;
 use crate::{Cluster, Plan};
 use client::operator::metering::{KEYS_MAX, KeyHistory};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::time::Duration;
+pub use telemetry::abuse::Suspicion;
+use telemetry::journal::Current;
 use types::access::Holder;
 use types::intent::{Expect, Key, Limit, Limits, Operation, Resource, ResourceId, Revision, Stored, Tenant};
-use types::{ApiKey, KeyId, KeyName, ModelName, TenantName, UnixMs};
+use types::{ApiKey, KeyId, KeyName, ModelName, Network, TenantName, UnixMs};
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -27,6 +31,8 @@ pub struct NewKey {
     /// They apply in addition to the tenant's limits, and cannot be higher.
     #[serde(default)]
     pub limits: Limits,
+    /// The addresses and networks from which the key works; all if absent.
+    pub networks: Option<Vec<Network>>,
 }
 
 /// An absent field keeps its value.
@@ -45,6 +51,12 @@ pub struct KeyChange {
     #[serde(deserialize_with = "LimitsChange::or_none")]
     #[schemars(with = "Option<LimitsChange>")]
     pub limits: LimitsChange,
+    /// The addresses and networks from which the key works; null for all.
+    #[serde(deserialize_with = "given")]
+    pub networks: Patch<Vec<Network>>,
+    /// Whether edges reject its requests.
+    #[serde(deserialize_with = "or_default")]
+    pub suspended: Option<bool>,
 }
 
 /// A key, without its secret.
@@ -63,6 +75,12 @@ pub struct Row {
     pub models: Option<Vec<ModelName>>,
     /// They apply in addition to the tenant's limits.
     pub limits: Limits,
+    /// The addresses and networks from which the key works; null for all.
+    pub networks: Option<Vec<Network>>,
+    /// Whether edges reject its requests.
+    pub suspended: bool,
+    /// Null unless its use has been far above its own peak within the last day.
+    pub suspicion: Option<Suspicion>,
     pub created_unix_ms: UnixMs,
     /// The operator or API token that has created the key; null if it is older than cluster version 13.
     pub created_by: Option<Holder>,
@@ -75,12 +93,12 @@ pub struct Row {
 impl NewKey {
     /// The write fails if a key with this id exists or was revoked.
     pub fn plan(&self, key: &ApiKey) -> Plan {
-        let Self { tenant, name, expires_unix_ms, models, limits } = self.clone();
-        let (name, expires_unix_ms, models, limits) =
-            (name.into(), expires_unix_ms.into(), models.into(), limits.into());
+        let Self { tenant, name, expires_unix_ms, models, limits, networks } = self.clone();
+        let (name, expires_unix_ms, models, limits, networks) =
+            (name.into(), expires_unix_ms.into(), models.into(), limits.into(), networks.into());
         Plan::put(
             &Resources::new(),
-            [Resource::Key(Key { name, expires_unix_ms, models, limits, ..Key::new(key, tenant) })],
+            [Resource::Key(Key { name, expires_unix_ms, models, limits, networks, ..Key::new(key, tenant) })],
         )
     }
 }
@@ -104,12 +122,18 @@ impl KeyChange {
         let has_more_models = before.models.as_ref().is_some_and(|allowed| {
             after.models.as_ref().is_none_or(|models| models.iter().any(|model| !allowed.contains(model)))
         });
+        let has_more_networks = before.networks.as_ref().is_some_and(|allowed| {
+            let is_new = |network: &Network| !allowed.iter().any(|it| it.covers(*network));
+            after.networks.as_ref().is_none_or(|networks| networks.iter().any(is_new))
+        });
         let [ends, will_end] = [before, &after].map(|key| key.expires_unix_ms.at().map(|at| at.0));
         let limits =
             Limit::ALL.map(|it| (it.field(), is_raised(before.limits.get(it), after.limits.get(it))));
         let others = [
             ("burst_seconds", has_burst && burst(&after) > burst(before)),
             ("models", has_more_models),
+            ("networks", has_more_networks),
+            ("suspended", before.suspended && !after.suspended),
             ("expires_unix_ms", is_raised(ends, will_end)),
         ];
         limits.into_iter().chain(others).find_map(|(field, is_looser)| is_looser.then_some(field))
@@ -121,13 +145,15 @@ impl KeyChange {
             expires_unix_ms: self.expires_unix_ms.map_or(kept.expires_unix_ms, Into::into),
             models: self.models.clone().map_or_else(|| kept.models.clone(), Into::into),
             limits: self.limits.apply_to(*kept.limits).into(),
+            networks: self.networks.clone().map_or_else(|| kept.networks.clone(), Into::into),
+            suspended: self.suspended.unwrap_or(kept.suspended),
             ..kept.clone()
         }
     }
 }
 
 impl Row {
-    /// Without creator and last use, which [`add_histories`] fills in.
+    /// Without creator, last use and suspicion, which [`add_histories`] fills in.
     pub fn new((key, stored): (&Key, &Stored)) -> Self {
         Self {
             id: key.id,
@@ -136,6 +162,9 @@ impl Row {
             expires_unix_ms: key.expires_unix_ms.at(),
             models: (*key.models).clone(),
             limits: *key.limits,
+            networks: (*key.networks).clone(),
+            suspended: key.suspended,
+            suspicion: None,
             created_unix_ms: stored.created_unix_ms,
             created_by: None,
             last_used_unix_ms: None,
@@ -170,8 +199,37 @@ pub async fn list(cluster: &Cluster, tenant: Option<&TenantName>) -> Result<Vec<
     add_histories(cluster, &mut rows).await.map(|()| rows)
 }
 
-/// Fills in who has created these keys, and when they were last used. Voters of an older release know neither.
+/// Reads only the keys that voters suspect.
+pub async fn list_suspicious(cluster: &Cluster, tenant: Option<&TenantName>) -> Result<Vec<Row>> {
+    let suspected =
+        suspicions(cluster).await?.into_values().filter(|it| tenant.is_none_or(|name| it.tenant == *name));
+    let id = tenant.cloned().map(ResourceId::Tenant);
+    let ids = Vec::from_iter(
+        suspected.map(|it| ResourceId::Key(it.key)).chain(id.clone()).map(|id| id.to_string()),
+    );
+    let mut known = Resources::new();
+    for ids in ids.chunks(READ_IDS_MAX) {
+        known.extend(cluster.read(&Vec::from_iter(ids.iter().map(String::as_str))).await?);
+    }
+    id.map(|id| require::<Tenant>(&known, &id)).transpose()?;
+    let mut rows = Vec::from_iter(rows(&known));
+    add_histories(cluster, &mut rows).await.map(|()| rows)
+}
+
+/// What any voter suspects, since one that is new knows less than the others.
+pub async fn suspicions(cluster: &Cluster) -> Result<BTreeMap<KeyId, Suspicion>> {
+    let all = match cluster.operator().show_each("findings", "", |_: &Current| OTHER_VOTERS_WITHIN).await {
+        Err(error) if error.is_unimplemented() => Vec::new(),
+        all => all?,
+    };
+    Ok(all.into_iter().rev().flat_map(|it| it.suspicions).map(|it| (it.key, it)).collect())
+}
+
+/// Fills in who has created these keys, when they were last used, and why they are suspicious. Voters of an older
+/// release know none of that.
 pub async fn add_histories(cluster: &Cluster, rows: &mut [Row]) -> Result<()> {
+    let mut suspicions = suspicions(cluster).await.unwrap_or_default();
+    rows.iter_mut().for_each(|row| row.suspicion = suspicions.remove(&row.id));
     let mut rows = Vec::from_iter(rows);
     rows.sort_by(|one, other| one.tenant.cmp(&other.tenant));
     for rows in rows.chunks_mut(KEYS_MAX) {
@@ -212,6 +270,10 @@ pub(crate) fn random<const N: usize>() -> Result<[u8; N]> {
     Ok(bytes)
 }
 
+/// What a voter accepts in one call.
+const READ_IDS_MAX: usize = 1_000;
+const OTHER_VOTERS_WITHIN: Duration = Duration::from_millis(50);
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -222,6 +284,7 @@ mod tests {
         let key: Key = from_value(json!({
             "id": "a".repeat(16), "tenant": "acme", "hash": "01".repeat(32),
             "expires_unix_ms": 50, "models": ["a", "b"], "limits": {"requests_per_minute": 10},
+            "networks": ["10.0.0.0/8"], "suspended": true,
         }))
         .unwrap();
         for (change, field) in [
@@ -229,6 +292,10 @@ mod tests {
                 json!({"name": "ci", "models": ["b"], "expires_unix_ms": 50, "limits": {"tokens_per_day": 1}}),
                 None,
             ),
+            (json!({"networks": ["10.1.0.0/16", "10.2.3.4"], "suspended": true}), None),
+            (json!({"networks": ["10.0.0.0/7"]}), Some("networks")),
+            (json!({"networks": null}), Some("networks")),
+            (json!({"suspended": null}), Some("suspended")),
             (json!({"models": null}), Some("models")),
             (json!({"models": ["c"]}), Some("models")),
             (json!({"expires_unix_ms": 51}), Some("expires_unix_ms")),

@@ -87,6 +87,9 @@ pub struct TenantChange {
     /// Whether requests may have the fields that engines accept from routers, such as `kv_transfer_params`.
     #[serde(deserialize_with = "or_default")]
     pub engine_fields: Option<bool>,
+    /// Whether the leader suspends a key whose use is suddenly far above its own peak.
+    #[serde(deserialize_with = "or_default")]
+    pub suspend_suspicious_keys: Option<bool>,
 }
 
 /// A tenant, with its policy and the defaults filled in.
@@ -118,6 +121,8 @@ pub struct Row {
     pub fallbacks: bool,
     /// Whether requests may have the fields that engines accept from routers, such as `kv_transfer_params`.
     pub engine_fields: bool,
+    /// Whether the leader suspends a key whose use is suddenly far above its own peak.
+    pub suspend_suspicious_keys: bool,
     /// For all regions, models and keys together.
     pub limits: Limits,
     /// Additional limits for single models.
@@ -254,6 +259,7 @@ impl TenantChange {
             keep_responses_seconds: keep_responses_seconds.filter(|seconds| *seconds > 0),
             fallbacks: self.fallbacks.unwrap_or(policy.fallbacks),
             engine_fields: self.engine_fields.unwrap_or(policy.engine_fields),
+            suspend_suspicious_keys: self.suspend_suspicious_keys.unwrap_or(policy.suspend_suspicious_keys),
         }
     }
 }
@@ -279,6 +285,7 @@ impl Row {
             keep_responses_seconds: policy.keep_responses_seconds,
             fallbacks: policy.fallbacks,
             engine_fields: policy.engine_fields,
+            suspend_suspicious_keys: policy.suspend_suspicious_keys,
             limits: *tenant.limits,
             model_limits: BTreeMap::clone(&tenant.model_limits),
             models: (*tenant.models).clone(),

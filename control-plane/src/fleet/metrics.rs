@@ -4,6 +4,7 @@ use super::Fleet;
 use prometheus::{GaugeVec, Opts, Registry, TextEncoder};
 use std::collections::BTreeMap;
 use telemetry::Finding;
+use telemetry::activity::Measure;
 use types::admin::fleet::RegionPlan;
 use types::intent::{Kind, Resource, RolloutState};
 use types::{Money, RegionName};
@@ -26,6 +27,14 @@ impl Fleet {
             findings
                 .with_label_values(&[&*kind, &subject, if is_fault { "fault" } else { "warning" }])
                 .set(1.0);
+        }
+
+        let help = "Keys whose use has been five times their weekly peak within the last day.";
+        let (suspicious, suspicions) =
+            (gauges("suspicious_keys", help, &["measure"])?, self.0.history.suspicions());
+        for measure in Measure::ALL {
+            let count = suspicions.iter().filter(|it| it.measure == measure).count();
+            suspicious.with_label_values(&[measure.as_str()]).set(count as f64);
         }
 
         let help = "Capacity over load after the worst loss of one region, by model and residency class.";

@@ -6,10 +6,11 @@ use crate::api_host::Observe;
 use client::operator::{Connections, Delegation, Principal};
 use client::{Dialer, Operator, VoterList};
 use disk::Readers;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::time::{Duration, Instant};
-use telemetry::journal::Journal;
 use tokio::time::sleep;
 use tracing::warn;
 use types::ClusterVersion;
@@ -37,7 +38,7 @@ impl History {
                     || has_findings && saved.elapsed() > SAVE_EVERY
                 {
                     saved = Instant::now();
-                    let _ = self.blocking(|shared| save(&shared.directory, &shared.journal)).await;
+                    let _ = self.blocking(|shared| save(&shared.directory, FILE, &shared.journal)).await;
                 }
             }
             sleep(EVERY + EVERY_PER_NODE * u32::try_from(nodes).unwrap_or(u32::MAX)).await;
@@ -45,24 +46,26 @@ impl History {
     }
 }
 
-pub(super) fn load(directory: &Path) -> Journal {
-    let parsed = match std::fs::read(directory.join(FILE)) {
-        Ok(json) => proto::json::parse(FILE, &json).map_err(|bad| bad.to_string()),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Journal::default()),
+pub(super) fn load<T: DeserializeOwned + Default>(directory: &Path, file: &'static str) -> T {
+    let parsed = match std::fs::read(directory.join(file)) {
+        Ok(json) => proto::json::parse(file, &json).map_err(|bad| bad.to_string()),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(T::default()),
         Err(error) => Err(error.to_string()),
     };
     parsed
-        .inspect_err(|error| warn!(error, "cannot read past findings; this voter starts without"))
+        .inspect_err(|error| {
+            warn!(file, error, "cannot read a part of the history; this voter starts without");
+        })
         .unwrap_or_default()
 }
 
-fn save(directory: &Path, journal: &parking_lot::Mutex<Journal>) {
-    let json = proto::json::text(&*journal.lock());
+pub(super) fn save(directory: &Path, file: &str, value: &parking_lot::Mutex<impl Serialize>) {
+    let json = proto::json::text(&*value.lock());
     // A full disk is a finding itself, and the next change tries again.
-    let _ = disk::write_atomically(&directory.join(FILE), json, Readers::Owner);
+    let _ = disk::write_atomically(&directory.join(file), json, Readers::Owner);
 }
 
-const FILE: &str = "findings.json";
+pub(super) const FILE: &str = "findings.json";
 /// Until then, agents and edges that this voter has not heard yet would count as down.
 const SETTLED_AFTER: Duration = Duration::from_secs(6);
 const EVERY: Duration = Duration::from_secs(3);

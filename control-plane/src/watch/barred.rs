@@ -1,43 +1,51 @@
-//! Keeps guarded tenants away from an edge that is too old for guards, and would serve them unchecked. Pure.
+//! Keeps requests away from an edge that is too old to check them: for guards, or for the networks and the suspension of
+//! a key. Pure.
 //!
-//! Such an edge gets their keys as expired. Every release enforces that, unlike a suspension, and none takes it for a
+//! Such an edge gets those keys as expired. Every release enforces that, unlike a suspension, and none takes it for a
 //! loss, unlike keys that are left out.
 
 use state::{State, Written};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use types::intent::{Event, Key, Kind, Resource, ResourceId, Stored};
-use types::{RegionName, TenantName, UnixMs};
+use types::{ClusterVersion, RegionName, TenantName, UnixMs};
 
-/// The tenants that one such edge must not serve.
+/// What one such edge must not serve.
 #[derive(Debug)]
 pub(super) struct Barred {
     /// The edge's region.
     region: RegionName,
+    knows_guards: bool,
     is_region_guarded: bool,
     tenants: BTreeSet<TenantName>,
 }
 
 impl Barred {
-    pub(super) fn new(state: &State, region: RegionName) -> Self {
-        let mut barred = Self { region, is_region_guarded: false, tenants: BTreeSet::new() };
-        for user in state.by_kind(Kind::Guard).flat_map(|it| state.referring_to(&it.resource.id(), None)) {
+    /// `None` if an edge that supports this version checks everything.
+    pub(super) fn new(state: &State, region: &RegionName, supported: ClusterVersion) -> Option<Self> {
+        if supported >= ClusterVersion::RESTRICTS_KEYS {
+            return None;
+        }
+        let (region, knows_guards) = (region.clone(), supported >= ClusterVersion::GUARDS);
+        let mut barred = Self { region, knows_guards, is_region_guarded: false, tenants: BTreeSet::new() };
+        let guards = state.by_kind(Kind::Guard).filter(|_| !knows_guards);
+        for user in guards.flat_map(|it| state.referring_to(&it.resource.id(), None)) {
             match user.resource.id() {
                 ResourceId::Tenant(name) => drop(barred.tenants.insert(name)),
                 ResourceId::Region(name) => barred.is_region_guarded |= name == barred.region,
                 _ => {}
             }
         }
-        barred
+        Some(barred)
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        !self.is_region_guarded && self.tenants.is_empty()
+    pub(super) fn covers(&self, resource: &Resource) -> bool {
+        matches!(resource, Resource::Key(key) if key.is_restricted() || self.is_region_guarded || self.tenants.contains(&key.tenant))
     }
 
     pub(super) fn shown(&self, stored: &Arc<Stored>) -> Arc<Stored> {
         match &stored.resource {
-            Resource::Key(key) if self.is_region_guarded || self.tenants.contains(&key.tenant) => {
+            Resource::Key(key) if self.covers(&stored.resource) => {
                 let expired = Key { expires_unix_ms: Some(UnixMs(1)).into(), ..key.clone() };
                 Arc::new(Stored { resource: Resource::Key(expired), ..**stored })
             }
@@ -58,6 +66,7 @@ impl Barred {
 
     fn holds_for(&self, resource: &Resource) -> bool {
         match resource {
+            _ if self.knows_guards => true,
             Resource::Tenant(tenant) => tenant.guards.is_empty() != self.tenants.contains(&tenant.name),
             Resource::Region(it) if it.name == self.region => it.guards.is_empty() != self.is_region_guarded,
             _ => true,

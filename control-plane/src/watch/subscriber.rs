@@ -75,7 +75,7 @@ struct Progress {
     /// The last revision that was checked for changes; at least `sent_revision`.
     checked: Revision,
     sent_at: Instant,
-    /// Only for an edge that is too old for guards.
+    /// Only for an edge that is too old to check all requests.
     barred: Option<Barred>,
 }
 
@@ -210,9 +210,8 @@ impl Subscriber {
 
     fn barred(&self, state: &State) -> Option<Barred> {
         let Interest { kinds, newest_version, .. } = &self.interest;
-        let ignores_guards =
-            self.edge.is_some() && kinds.contains(&Kind::Key) && *newest_version < ClusterVersion::GUARDS;
-        ignores_guards.then(|| Barred::new(state, self.name.region.clone()))
+        let accepts_keys = self.edge.is_some() && kinds.contains(&Kind::Key);
+        accepts_keys.then(|| Barred::new(state, &self.name.region, *newest_version)).flatten()
     }
 
     /// Waits until this voter has caught up with a subscriber that got newer updates elsewhere. Going back in time
@@ -295,8 +294,10 @@ impl Subscriber {
         let Some(mut snapshot) = snapshot else {
             return Err(Ended::Refused(Status::unavailable("this voter has no state yet")));
         };
-        if let Some(barred) = barred.as_ref().filter(|barred| !barred.is_empty()) {
-            warn!(subscriber = %self.name, "edge is too old for guards, so it rejects the keys of guarded tenants; upgrade it");
+        if let Some(barred) =
+            barred.as_ref().filter(|barred| snapshot.resources.iter().any(|it| barred.covers(&it.resource)))
+        {
+            warn!(subscriber = %self.name, "edge is too old for guards or networks of keys, so it rejects the keys that have any; upgrade it");
             snapshot.resources.iter_mut().for_each(|stored| *stored = barred.shown(stored));
         }
         let Position { incarnation, revision } = snapshot.position;

@@ -43,6 +43,9 @@ pub fn check(state: &State, write: &Write, client: ClusterVersion) -> Vec<Fault>
         if let Some(Resource::Tenant(tenant)) = resource {
             tenants::check(&mut others, &id.to_string(), tenant);
         }
+        if let Some(Resource::Key(key)) = resource {
+            tenants::check_key(&mut others, &id.to_string(), key);
+        }
         resource.iter().for_each(|resource| guards::check(&mut others, resource));
         versions::check(&mut others, &after, id);
         domains::check(&mut others, &after, id);
@@ -63,7 +66,8 @@ pub fn check_alone(resource: &Resource) -> Vec<Fault> {
     crate::check::fields(&mut faults, resource);
     // Only in these fields does a rule for new writes ask for something else to exist.
     let lacks_region = |fault: &Fault| {
-        ["weights", "networks"].contains(&fault.field.as_str())
+        resource.kind() == Kind::Domain
+            && ["weights", "networks"].contains(&fault.field.as_str())
             && matches!(fault.reason, Reason::Malformed { .. })
     };
     let others = check(&state, &write, state.version()).into_iter();

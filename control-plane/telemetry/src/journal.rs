@@ -1,6 +1,7 @@
 //! Remembers when each finding began and ended.
 
 use crate::Finding;
+use crate::abuse::Suspicion;
 use crate::watch::Trouble;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -27,6 +28,7 @@ pub struct Episode {
 #[serde(default)]
 pub struct Current {
     pub troubles: Vec<Trouble>,
+    pub suspicions: Vec<Suspicion>,
     /// As of its last look, for their dates.
     pub findings: Vec<Finding>,
 }

@@ -1,5 +1,6 @@
 //! What an edge tells the voters about its requests, as JSON. Readers skip what they do not know.
 
+use crate::activity::Activity;
 use crate::frame::Counts;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -31,6 +32,9 @@ pub struct Slice {
     pub tenants: BTreeMap<TenantName, Outcomes>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub failed_attempts: BTreeMap<NodeKey, u64>,
+    /// Some of the keys that were used in the last period, with all that they did in it.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub keys: BTreeMap<KeyId, Activity>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

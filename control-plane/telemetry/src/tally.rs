@@ -1,10 +1,12 @@
 //! Counts requests at an edge. Names come from its tables, never from a request, so a scanner adds nothing here.
 
+use crate::activity::Activities;
 use crate::frame::Counts;
 use crate::report::{Blame, Errors, ModelRow, Outcomes, Report, Slice, code};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
+use std::net::IpAddr;
 use std::time::Duration;
 use types::{KeyId, ModelName, Money, Monotonic, NodeKey, RegionName, TenantName};
 
@@ -19,6 +21,7 @@ pub struct Tally {
     /// When each model was last served.
     served: BTreeMap<ModelName, BTreeMap<RegionName, Monotonic>>,
     closed: VecDeque<Closed>,
+    keys: Activities,
 }
 
 /// A request that has ended.
@@ -55,8 +58,8 @@ struct Closed {
 
 impl Tally {
     pub fn new(boot: u64, now: Monotonic) -> Self {
-        let (number, models, tenants, failed_attempts, served, closed) = Default::default();
-        Self { boot, number, began: now, models, tenants, failed_attempts, served, closed }
+        let (number, models, tenants, failed_attempts, served, closed, keys) = Default::default();
+        Self { boot, number, began: now, models, tenants, failed_attempts, served, closed, keys }
     }
 
     pub fn count(&mut self, request: &Request<'_>) {
@@ -105,6 +108,11 @@ impl Tally {
             error.add_to(&mut outcomes.errors);
             *until = self.number + FOLLOWED_SLICES;
         }
+    }
+
+    /// For a request whose key was accepted.
+    pub fn count_for_key(&mut self, key: KeyId, client: Option<IpAddr>, tokens: u64, is_blocked: bool) {
+        self.keys.count(key, client, tokens, is_blocked);
     }
 
     pub fn count_failed_attempt(&mut self, node: &NodeKey) {
@@ -163,6 +171,7 @@ impl Tally {
             models,
             tenants,
             failed_attempts: take(&mut self.failed_attempts),
+            keys: self.keys.report(self.number),
         }
     }
 }

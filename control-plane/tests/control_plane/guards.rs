@@ -1,4 +1,4 @@
-//! Guards, and edges that are too old for them.
+//! Guards and restricted keys, and edges that are too old for them.
 
 use crate::intent::newest_version;
 use crate::subscriber::{Got, Options, Subscriber};
@@ -75,4 +75,24 @@ async fn an_older_edge_that_comes_later_accepts_no_key_that_a_guard_covers() {
         edge.until(last).await;
         assert_eq!(served(&edge).len(), 4);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_older_edge_accepts_no_key_that_is_suspended_or_bound_to_networks() {
+    let world = World::start().await;
+    newest_version(&world).await;
+    let changed = |number, change: fn(&mut Key)| {
+        let Resource::Key(mut key) = key(number, "acme") else { unreachable!() };
+        change(&mut key);
+        Resource::Key(key)
+    };
+    let bind: fn(&mut Key) = |key| key.networks = Some(vec!["10.0.0.0/8".parse().unwrap()]).into();
+    let first = world.put([tenant("acme", 1), key(1, "acme"), changed(2, bind)]).await.0;
+    let mut old = old_edge(&world, 0, None).await;
+    old.until(first).await;
+    assert_eq!(served(&old).len(), 1);
+    let found = world.write(vec![put(changed(1, bind))]).await.unwrap_err()[0].to_string();
+    assert!(found.contains(": networks: edge us-east/e1 runs a release without networks of keys"), "{found}");
+    old.until(world.put([changed(1, |key| key.suspended = true)]).await.0).await;
+    assert!(served(&old).is_empty(), "a suspension cannot wait for an upgrade");
 }

@@ -4,6 +4,7 @@ use crate::network::client::Client;
 use crate::refusal::Refusal;
 use crate::tenant_table::{Caller, KeyRefused, TenantTable};
 use http::header::{AUTHORIZATION, HeaderName};
+use std::net::SocketAddr;
 use types::{ApiKey, UnixMs};
 
 pub(crate) fn authenticate(tenants: &TenantTable, client: &Client, now: UnixMs) -> Result<Caller, Refusal> {
@@ -30,8 +31,16 @@ pub(crate) fn authenticate(tenants: &TenantTable, client: &Client, now: UnixMs) 
 }
 
 /// A step of its own, so that the rejection is recorded with its tenant.
-pub(crate) fn check_suspension(caller: &Caller) -> Result<(), Refusal> {
-    if caller.settings().suspended { Err(Refusal::Suspended) } else { Ok(()) }
+pub(crate) fn check_access(caller: &Caller, client: Option<SocketAddr>) -> Result<(), Refusal> {
+    // The address comes first, so that a thief learns nothing else.
+    if !caller.key().works_from(client.map(|it| it.ip())) {
+        return Err(Refusal::AddressNotAllowed(client.map(|it| it.ip().to_canonical())));
+    }
+    match (caller.settings().suspended, caller.key().suspended) {
+        (true, _) => Err(Refusal::Suspended),
+        (false, true) => Err(Refusal::KeySuspended),
+        (false, false) => Ok(()),
+    }
 }
 
 const X_API_KEY: HeaderName = HeaderName::from_static("x-api-key");

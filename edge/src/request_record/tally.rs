@@ -67,11 +67,23 @@ impl Record<'_> {
     }
 
     pub(super) fn add_to_tally(&self, request: &Finished) {
+        let (Origin { entry, key, missing, .. }, ending) = (&self.origin, self.ending(request));
+        let mut tally = self.edge.telemetry.lock();
+        // Otherwise addresses from which a key does not work could get it suspended for its owner.
+        let is_accepted = !matches!(request.cause, Some(Cause::InvalidKey | Cause::AddressNotAllowed));
+        if let Some(key) = key.filter(|_| is_accepted) {
+            let tokens = request.prompt_tokens.saturating_add(request.completion_tokens);
+            tally.count_for_key(
+                key,
+                self.client.map(|it| it.ip()),
+                tokens,
+                request.cause == Some(Cause::Blocked),
+            );
+        }
         // Polling the list of models is no success.
         if request.operation.is_none() && request.cause.is_none() {
             return;
         }
-        let (Origin { entry, key, missing, .. }, ending) = (&self.origin, self.ending(request));
         // Only a tenant that was served has its revoked keys remembered.
         let was_served = entry.as_ref().is_none_or(|entry| entry.was_served.load(Relaxed));
         if let (Some(entry), false, Ending::Served) = (entry, was_served, ending) {
@@ -79,7 +91,7 @@ impl Record<'_> {
         }
         let further_tokens = u32::try_from(request.completion_tokens.saturating_sub(1)).unwrap_or(u32::MAX);
         let streamed = request.first_token.filter(|_| request.cause.is_none());
-        self.edge.telemetry.lock().count(&Request {
+        tally.count(&Request {
             tenant: request.tenant.as_ref(),
             was_served,
             key: *key,

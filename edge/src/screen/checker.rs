@@ -157,7 +157,7 @@ impl Checker {
     /// answers chats judges the two by different rules.
     pub(crate) fn remember_as_input(&self, known: &Known, text: &str) {
         if let Ok(version) = self.version(known)
-            && dialect::path(known.guard.speaks).is_some()
+            && known.is_classifier()
         {
             self.edge.verdicts.insert(known.key(&self.tenant, version, Side::Input, text), None);
         }
@@ -204,8 +204,7 @@ impl Checker {
         wanted: Wanted,
     ) -> Result<Verdict, Failure> {
         let (own, texts) = (known.clone(), prompt.clone());
-        let search =
-            move |_: &[u8]| own.patterns().ok().flatten().map(|it| texts.any(|text| it.is_match(text)));
+        let search = move |_: &[u8]| own.matches(&texts);
         let mut verdict = match parse::read_as_large_as(prompt.bytes(), &Bytes::new(), search).await {
             Some(true) if wanted == Wanted::Flag => return Ok(Verdict::flagging(PATTERN)),
             Some(true) => Verdict::flagging(PATTERN),
@@ -267,8 +266,8 @@ impl Checker {
     ) -> Result<Verdict, Failure> {
         let mut waiting = VecDeque::new();
         while !pieces.is_empty() {
-            let takes_lists = dialect::path(known.guard.speaks).is_some();
-            let count = if takes_lists { pieces::fitting(pieces, known.guard.piece_bytes()) } else { 1 };
+            let count =
+                if known.is_classifier() { pieces::fitting(pieces, known.guard.piece_bytes()) } else { 1 };
             waiting.extend(pieces.split_off(..count).map(<[&str]>::to_vec));
         }
         let (mut running, mut all) = (FuturesUnordered::new(), Verdict::default());

@@ -137,6 +137,7 @@ fn resource() -> impl Strategy<Value = Resource> {
                     Resource::Policy(Policy {
                         fallbacks: near_limit.is_some(),
                         engine_fields: near_limit.is_none(),
+                        suspend_suspicious_keys: regions.is_some(),
                         keep_responses_seconds: near_limit.map(|near| near.from_percent.into()),
                         name,
                         regions,
@@ -193,6 +194,10 @@ fn resource() -> impl Strategy<Value = Resource> {
                     tenant,
                     hash: KeyHash::from_bytes(hash),
                     expires_unix_ms: expires.map(UnixMs).into(),
+                    networks: expires
+                        .map(|at| vec![std::net::IpAddr::V6(u128::from(at).into()).into()])
+                        .into(),
+                    suspended: models.is_none(),
                     name: name.into(),
                     models: models.into(),
                     limits: limits.into(),

@@ -24,6 +24,7 @@ use std::fmt;
 /// | 14 | 3604740 | a policy for each of a million tenants; 20,000 revoked certificates |
 /// | 15 | 0149947 | the scalers `gcp` and `azure`; drains of pods |
 /// | 16 | a8f4246 | guards, and `guards` of tenants and regions |
+/// | 17 | COMMIT17 | `networks` and `suspended` of keys; `suspend_suspicious_keys` of policies |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
@@ -77,8 +78,10 @@ impl ClusterVersion {
     pub const DRAINS_PODS: Self = Self(15);
     /// Guards check prompts and responses.
     pub const GUARDS: Self = Self(16);
+    /// Keys can be bound to networks, and suspended.
+    pub const RESTRICTS_KEYS: Self = Self(17);
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self(16);
+    pub const NEWEST: Self = Self(17);
     /// The first version in which members can be added and removed.
     pub const CHANGES_MEMBERS: Self = Self(2);
 

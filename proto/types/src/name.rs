@@ -1,9 +1,11 @@
 //! Names that operators choose. Each kind has its own type, so that a region cannot be passed where a node is expected.
+//!
+//! A name is one pointer, half of an `Arc<str>`, because each of a million keys has that of its tenant.
 
 use crate::text::text_form;
+use arcstr::ArcStr;
 use std::fmt;
 use std::str::FromStr;
-use std::sync::Arc;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{kind} name {name:?} must match {pattern}")]
@@ -18,7 +20,7 @@ macro_rules! names {
         #[doc = $doc]
         #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
         #[serde(try_from = "String", into = "String")]
-        pub struct $type(Arc<str>);
+        pub struct $type(ArcStr);
 
         impl $type {
             pub fn as_str(&self) -> &str {

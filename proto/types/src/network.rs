@@ -22,6 +22,11 @@ impl Network {
         Self(IpNet::new_assert(address, if address.is_ipv4() { 24 } else { 48 }).trunc())
     }
 
+    /// Whether all addresses of the other network are in this one.
+    pub fn covers(self, other: Self) -> bool {
+        self.0.contains(&other.0)
+    }
+
     pub fn contains(self, address: IpAddr) -> bool {
         self.0.contains(&address)
     }

@@ -211,9 +211,13 @@ resource "rhumb_key" "shop" {
     w.run("apply", "plan")
     key = (w.folder / "key").read_text().strip()
     assert chat_status(edge, key) == 200
-    w.edit("concurrent_requests = 4", "concurrent_requests = 8")
-    assert w.plan() == {"rhumb_key.shop": ["limits"]}
+    w.rhumb("key", "suspend", key)
+    w.edit("concurrent_requests = 4 }", 'concurrent_requests = 8 }\n  networks = ["127.0.0.0/8"]')
+    assert w.plan() == {"rhumb_key.shop": ["limits", "networks"]}
     w.run("apply", "plan")
+    assert chat_status(edge, key) == 403, "an apply lifts no suspension"
+    w.rhumb("key", "unsuspend", key)
+    assert chat_status(edge, key) == 200
     id = w.state()["rhumb_key.shop"]["id"]
     assert key.startswith(f"rk_{id}_") and w.has_stored(id)
     assert not any(map(w.has_stored, [first, key.rsplit("_", 1)[1], w.api.token, w.stored(f"key/{id}")["hash"]]))

@@ -125,18 +125,12 @@ fn saved_rights_list_the_kinds_that_older_releases_expect() {
     let dir = TempDir::new().unwrap();
     let kinds = vec![Kind::Policy, Kind::Tenant, Kind::Key, Kind::Model, Kind::Guard, Kind::Region];
     let kept = LastGood::open(dir.path(), &Interest { kinds, ..interest(&dir) }).unwrap();
-    let mut guarded = rights(1, &[1]);
-    let guard = Resource::Guard(types::intent::Guard::named("g".parse().unwrap()).into());
-    guarded.resources.insert(stored(guard, 1).into());
-    // Older releases must not resume a snapshot with guards.
-    for (snapshot, newest_version) in [(rights(1, &[1]), ClusterVersion::NEWEST.number()), (guarded, 0)] {
-        kept.store_golden(&snapshot).unwrap();
-        let path = dir.path().join(GOLDEN);
-        let head = Content::decode(&std::fs::read(&path).unwrap()[CONTENT_AT..]).unwrap();
-        assert_eq!(head.kinds, ["key", "policy", "tenant"]);
-        assert_eq!(head.newest_version, newest_version);
-        assert_eq!(kept.read(&path).unwrap(), snapshot);
-    }
+    let (snapshot, path) = (rights(1, &[1]), dir.path().join(GOLDEN));
+    kept.store_golden(&snapshot).unwrap();
+    let head = Content::decode(&std::fs::read(&path).unwrap()[CONTENT_AT..]).unwrap();
+    assert_eq!(head.kinds, ["key", "policy", "tenant"]);
+    assert_eq!(head.newest_version, 0, "they must not resume it, because they ignore guards and networks");
+    assert_eq!(kept.read(&path).unwrap(), snapshot);
 }
 
 #[test]

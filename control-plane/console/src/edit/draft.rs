@@ -24,6 +24,8 @@ pub(super) enum Edit {
     Delete(TenantName),
     NewKey(TenantName),
     Key(KeyId),
+    SuspendKey(KeyId),
+    UnsuspendKey(KeyId),
 }
 
 pub(super) struct Draft {
@@ -56,6 +58,8 @@ impl Edit {
             Self::Delete(name) => format!("Delete tenant {name}"),
             Self::NewKey(name) => format!("Create a key for {name}"),
             Self::Key(id) => format!("Change key {id}"),
+            Self::SuspendKey(id) => format!("Suspend key {id}"),
+            Self::UnsuspendKey(id) => format!("Unsuspend key {id}"),
         }
     }
 
@@ -69,10 +73,20 @@ impl Edit {
     ) -> Result<Draft> {
         let suspension =
             |is_on| Write::Tenant(TenantChange { suspended: Some(is_on), ..TenantChange::default() });
+        let key_suspension = |is_on| KeyChange { suspended: Some(is_on), ..KeyChange::default() };
         let (name, verb, effect, write) = match self {
             Self::NewTenant(suggested) => return new_tenant(cluster, form, suggested).await,
             Self::NewKey(tenant) => return new_key(cluster, form, tenant, opened, key).await,
-            Self::Key(id) => return changed_key(cluster, form, *id, opened).await,
+            Self::Key(id) => {
+                return changed_key(cluster, *id, "set", "", |row| key_inputs(form, Some(row), opened)).await;
+            }
+            Self::SuspendKey(id) => {
+                return changed_key(cluster, *id, "suspend", KEY_SUSPENDED, |_| key_suspension(true)).await;
+            }
+            Self::UnsuspendKey(id) => {
+                return changed_key(cluster, *id, "unsuspend", "It works again.", |_| key_suspension(false))
+                    .await;
+            }
             Self::Tenant(name) => (name, "set", String::new(), None),
             Self::Suspend(name) => (name, "suspend", SUSPENDED.to_owned(), Some(suspension(true))),
             Self::Unsuspend(name) => {
@@ -132,13 +146,14 @@ async fn new_key(
     key: ApiKey,
 ) -> Result<Draft> {
     let tenant = tenant::get(cluster, tenant).await?;
-    let KeyChange { name, expires_unix_ms, models, limits } = key_inputs(form, None, opened);
+    let KeyChange { name, expires_unix_ms, models, limits, networks, .. } = key_inputs(form, None, opened);
     let new = NewKey {
         tenant: tenant.name.clone(),
         name: name.flatten(),
         expires_unix_ms: expires_unix_ms.flatten(),
         models: models.flatten(),
         limits: limits.apply_to(Limits::NONE),
+        networks: networks.flatten(),
     };
     let suspended = if tenant.suspended { " It does not work while its tenant is suspended." } else { "" };
     Ok(Draft {
@@ -150,15 +165,21 @@ async fn new_key(
     })
 }
 
-async fn changed_key(cluster: &Cluster, form: &mut Form, id: KeyId, opened: UnixMs) -> Result<Draft> {
+async fn changed_key(
+    cluster: &Cluster,
+    id: KeyId,
+    verb: &str,
+    effect: &str,
+    change: impl FnOnce(&key::Row) -> KeyChange,
+) -> Result<Draft> {
     let resource = ResourceId::Key(id);
     let row = key::Row::new(require(&cluster.read(&[&resource.to_string()]).await?, &resource)?);
-    let write = Write::Key(id, key_inputs(form, Some(&row), opened));
+    let write = Write::Key(id, change(&row));
     Ok(Draft {
         tenant: Some(row.tenant),
         revision: row.revision,
-        command: format!("key set {id}"),
-        effect: String::new(),
+        command: format!("key {verb} {id}"),
+        effect: effect.to_owned(),
         write,
     })
 }
@@ -202,6 +223,13 @@ fn tenant_inputs(form: &mut Form, now: Option<&tenant::Row>) -> TenantChange {
             &[false, true],
             now.is_some_and(|it| it.share_usage),
         ),
+        suspend_suspicious_keys: form.choice(
+            "suspend-suspicious-keys",
+            "Suspend suspicious keys",
+            "Whether a key is suspended when its use is suddenly five times its own peak.",
+            &[false, true],
+            now.is_some_and(|it| it.suspend_suspicious_keys),
+        ),
         limits: form.limits(now.map_or(Limits::NONE, |it| it.limits)),
         ..TenantChange::default()
     }
@@ -231,11 +259,14 @@ fn key_inputs(form: &mut Form, now: Option<&key::Row>, opened: UnixMs) -> KeyCha
             lifetime,
         ),
         models: form.list("models", "Models", "all", now.and_then(|it| it.models.as_deref())),
+        networks: form.list("from", "Networks", "all", now.and_then(|it| it.networks.as_deref())),
         limits: form.limits(now.map_or(Limits::NONE, |it| it.limits)),
+        suspended: None,
     }
 }
 
 const SUSPENDED: &str = "All of its requests get 403 `tenant_suspended`, with any key; running ones finish. Its API tokens \
     can only read, and revoke keys.";
+const KEY_SUSPENDED: &str = "Its requests get 403 `key_suspended`; running ones finish.";
 const INHERITS: &str =
     "A tenant of this name existed before. Its usage counts for the new one, also towards limits.";

@@ -107,6 +107,9 @@ pub(crate) async fn show(
         timeout(USAGE_TIMEOUT, key::add_histories(&cluster, &mut keys.rows)),
         guards::card(&console, known, tenant.0)
     );
+    let suspicions =
+        keys.rows.iter().filter_map(|it| Some((it.id.to_string(), it.suspicion.as_ref()?.in_words())));
+    let suspicions = BTreeMap::from_iter(suspicions);
     let rows = by_key.iter().flat_map(|report| &report.by);
     let used: BTreeMap<&str, Amounts> =
         rows.filter_map(|row| Some((row.group.first()?.1.as_str(), row.amounts))).collect();
@@ -115,6 +118,7 @@ pub(crate) async fn show(
         tenant => Serde(tenant::Row::new(known, tenant)),
         met => met_by(met.rows(), &name),
         keys => Serde(keys),
+        suspicions => Serde(suspicions),
         has_histories => matches!(histories, Ok(Ok(()))),
         used_by_key => Serde(used),
         models => Serde(models),

@@ -1,8 +1,9 @@
 //! Puts into words what clients get: who is hit, why, and what ends it. Pure.
 
 use super::{Finding, Status};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
+use telemetry::abuse::Suspicion;
 use telemetry::report::{Errors, code};
 use telemetry::watch::{Kind, Trouble};
 use types::RegionName;
@@ -18,6 +19,25 @@ pub(super) fn findings(troubles: &[Trouble], status: &Status) -> Vec<Finding> {
         Some(Finding { is_fault: trouble.is_fault, cause, ..found }.since(Some(trouble.since_unix_ms)))
     };
     troubles.iter().filter_map(finding).collect()
+}
+
+/// One for each tenant. `suspicions` has the latest first.
+pub(super) fn suspicious_keys(suspicions: &[Suspicion]) -> Vec<Finding> {
+    let mut latest = BTreeMap::new();
+    for suspicion in suspicions {
+        if latest.len() < SUSPICIOUS_TENANTS_MAX {
+            latest.entry(&suspicion.tenant).or_insert(suspicion);
+        }
+    }
+    let finding = |it @ Suspicion { key, tenant, .. }: &Suspicion| {
+        let state = if it.was_suspended { "was suspended" } else { "may have leaked" };
+        let problem = format!("key {key} of {tenant} {state}: {}", it.in_words());
+        let next = format!(
+            "`rhumb key list --suspicious --tenant {tenant}` shows all such keys; if it has leaked, run `rhumb key revoke {key}`"
+        );
+        Finding::warning(problem, next).about("suspicious-key", tenant).since(Some(it.since_unix_ms))
+    };
+    latest.into_values().map(finding).collect()
 }
 
 fn describe(trouble: &Trouble, status: &Status, is_local: bool) -> Option<Finding> {
@@ -158,6 +178,13 @@ fn explain(Errors { code, tenant, model, key, .. }: &Errors, status: &Status) ->
         "tenant_suspended" => {
             ("it is suspended".into(), format!("`rhumb tenant unsuspend {tenant}` ends that"))
         }
+        "key_suspended" => {
+            (format!("its key{key} is suspended"), format!("`rhumb key unsuspend{key}` ends that"))
+        }
+        "ip_not_authorized" => (
+            format!("its key{key} is used from outside of its networks"),
+            format!("{examples}; `rhumb key set --help` shows how to change the networks"),
+        ),
         "model_not_allowed" | "model_not_found" | "no_allowed_region" => {
             ("it asks for a model that does not exist, or that it may not use".into(), examples)
         }
@@ -190,3 +217,4 @@ fn list(names: impl IntoIterator<Item: Display>, has_others: bool) -> String {
 }
 
 const NAMED_MAX: usize = 3;
+const SUSPICIOUS_TENANTS_MAX: usize = 20;

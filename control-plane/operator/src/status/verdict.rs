@@ -85,6 +85,7 @@ impl Status {
         let mut found = [findings::all(&status, &explained, now), reach_problems, resource_problems].concat();
         found.extend(facts.gpus.iter().map(findings::gpu_finding));
         found.extend(facts.approvals.iter().map(findings::approval_finding));
+        found.extend(clients::suspicious_keys(&facts.current.suspicions));
         // What clients get matters most. Its causes follow.
         status.findings = [clients::findings(&facts.current.troubles, &status), found].concat();
         status.findings.sort_by_key(|finding| !finding.is_fault);

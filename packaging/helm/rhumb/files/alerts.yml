@@ -197,6 +197,12 @@ groups:
         annotations:
           summary: "Guard {{ $labels.guard }} gives no verdicts, so requests fail or pass unchecked"
           runbook_url: file:///usr/share/doc/rhumb/operations.md#a-guard-fails
+      - alert: RhumbSuspiciousKey
+        expr: max by (measure) (rhumb_suspicious_keys) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "An API key may have leaked: {{ $labels.measure }} at five times its own peak"
+          runbook_url: file:///usr/share/doc/rhumb/operations.md#a-key-may-have-leaked
       - alert: RhumbEnginesCrash
         expr: increase(rhumb_agent_engine_exits_total[10m]) > 3
         labels: {severity: ticket}

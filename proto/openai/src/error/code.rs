@@ -40,6 +40,10 @@ pub const INVALID_API_KEY: &str = "invalid_api_key";
 pub const MODEL_NOT_ALLOWED: &str = "model_not_allowed";
 /// 403: The operator has suspended the tenant.
 pub const TENANT_SUSPENDED: &str = "tenant_suspended";
+/// 403: The key is suspended, by an operator or because its use was suspicious.
+pub const KEY_SUSPENDED: &str = "key_suspended";
+/// 403: The key only works from other addresses. The message has the one that the edge has seen.
+pub const IP_NOT_AUTHORIZED: &str = "ip_not_authorized";
 /// 403: The model should run in a region that the tenant may use, but no such region has a node. For a model that the
 /// planner scales, that is 503 `no_capacity`.
 pub const NO_ALLOWED_REGION: &str = "no_allowed_region";

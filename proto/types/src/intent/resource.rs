@@ -20,12 +20,14 @@ use crate::access::Role;
 use crate::api_key::{ApiKey, KeyHash};
 use crate::id::KeyId;
 use crate::name::{GuardName, KeyName, ModelName, PolicyName, RegionName, TenantName, ZoneName};
+use crate::network::Network;
 use crate::server_key::ServerKey;
 use crate::time::UnixMs;
 use crate::units::{Place, Priority};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -87,6 +89,9 @@ pub struct Policy {
     /// Requests may have the fields that engines accept from routers, such as `kv_transfer_params`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub engine_fields: bool,
+    /// The leader suspends a key whose use is suddenly far above its own peak.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub suspend_suspicious_keys: bool,
 }
 
 /// How a stream may continue after its engine failed.
@@ -152,6 +157,12 @@ pub struct Key {
     /// In addition to the tenant's limits.
     #[serde(default, skip_serializing_if = "Rare::is_nothing")]
     pub limits: Rare<Limits>,
+    /// The addresses and networks from which the key works. Absent: all.
+    #[serde(default, skip_serializing_if = "Rare::is_nothing")]
+    pub networks: Rare<Option<Vec<Network>>>,
+    /// Edges reject its requests. Unlike a revocation, that can be undone.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub suspended: bool,
 }
 
 /// A model name that clients request.
@@ -297,6 +308,7 @@ impl Policy {
             keep_responses_seconds: None,
             fallbacks: false,
             engine_fields: false,
+            suspend_suspicious_keys: false,
         }
     }
 
@@ -334,7 +346,20 @@ impl Key {
             expires_unix_ms: Expiry::NEVER,
             models: Rare::default(),
             limits: Rare::default(),
+            networks: Rare::default(),
+            suspended: false,
         }
+    }
+
+    /// An unknown address is in no network.
+    pub fn works_from(&self, address: Option<IpAddr>) -> bool {
+        let has = |network: &Network| address.is_some_and(|it| network.contains(it.to_canonical()));
+        self.networks.as_ref().is_none_or(|networks| networks.iter().any(has))
+    }
+
+    /// Whether an edge from before cluster version 17 would accept requests that it must not.
+    pub fn is_restricted(&self) -> bool {
+        self.suspended || self.networks.is_some()
     }
 }
 

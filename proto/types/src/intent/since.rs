@@ -119,6 +119,7 @@ impl Since {
             keep_responses_seconds,
             fallbacks,
             engine_fields,
+            suspend_suspicious_keys,
         } = policy;
         self.or(!aliases.is_empty(), "aliases", ClusterVersion::ADAPTS_REQUESTS)
             .or(*priority != EnginePriority::Omit, "engine_priority", ClusterVersion::ADAPTS_REQUESTS)
@@ -126,6 +127,17 @@ impl Since {
             .or(keep_responses_seconds.is_some(), "keep_responses_seconds", ClusterVersion::KEEPS_RESPONSES)
             .or(*fallbacks, "fallbacks", ClusterVersion::ROLLS_OUT)
             .or(*engine_fields, "engine_fields", ClusterVersion::TRUSTS_ROUTERS)
+            .or(*suspend_suspicious_keys, "suspend_suspicious_keys", ClusterVersion::RESTRICTS_KEYS)
+    }
+
+    fn key(self, key: &Key) -> Self {
+        let Key { id: _, tenant, name, hash: _, expires_unix_ms: _, models: _, limits, networks, suspended } =
+            key;
+        self.name("tenant", tenant.as_str())
+            .limits(limits)
+            .or(name.is_some(), "name", ClusterVersion::GOVERNS_TENANTS)
+            .or(networks.is_some(), "networks", ClusterVersion::RESTRICTS_KEYS)
+            .or(*suspended, "suspended", ClusterVersion::RESTRICTS_KEYS)
     }
 
     fn tenant(self, tenant: &Tenant) -> Self {
@@ -501,10 +513,7 @@ impl Resource {
             Self::Node(node) => since.node(node),
             Self::Policy(policy) => since.policy(policy),
             Self::Tenant(tenant) => since.tenant(tenant),
-            Self::Key(Key { id: _, tenant, name, hash: _, expires_unix_ms: _, models: _, limits }) => {
-                let since = since.name("tenant", tenant.as_str()).limits(limits);
-                since.or(name.is_some(), "name", ClusterVersion::GOVERNS_TENANTS)
-            }
+            Self::Key(key) => since.key(key),
             Self::Version(version) => since.version(version),
             Self::Deployment(deployment) => since.deployment(deployment),
             Self::Pool(pool) => since.pool(pool),

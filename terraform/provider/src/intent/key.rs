@@ -3,6 +3,7 @@
 //! The resource takes the key as a write-only attribute, and sends only its hash. The ephemeral resource of the same
 //! name makes keys.
 
+use super::plain::SUSPENDED;
 use super::{Kind, fields, rules};
 use crate::protocol::{self, Attribute, Diagnostic, Result, Schema, Source, Type, Value};
 use crate::provider::Provider;
@@ -25,25 +26,34 @@ impl Kind for Key {
     fn schema() -> Schema {
         let secret =
             "The whole key, or at least 32 random characters to derive it from. Only a create reads it.";
-        fields::schema_for::<Self>().replaced_by(&["tenant"]).without(&["id", "hash"]).with([
-            Attribute::computed("id", Type::String, "The public part of the key."),
-            Attribute::optional(SECRET, Type::String, secret).write_only(),
-            Attribute::required(
-                VERSION,
-                Type::Number,
-                "Change it together with the secret, to replace the key.",
-            ),
-        ])
+        fields::schema_for::<Self>()
+            .replaced_by(&["tenant"])
+            .adopting(&[SUSPENDED])
+            .without(&["id", "hash"])
+            .with([
+                Attribute::computed("id", Type::String, "The public part of the key."),
+                Attribute::optional(SECRET, Type::String, secret).write_only(),
+                Attribute::required(
+                    VERSION,
+                    Type::Number,
+                    "Change it together with the secret, to replace the key.",
+                ),
+            ])
     }
 
     fn changes(value: &Value, known: &Resources) -> Result<Plan> {
         let id = Self::id(value, known)?;
-        let (id, hash) = match (value["id"].as_str(), find::<Self>(known, &id)) {
+        let stored = find::<Self>(known, &id);
+        let (id, hash) = match (value["id"].as_str(), stored) {
             (Some(_), Some(stored)) => (stored.id, stored.hash),
             _ => key_of(value, SECRET).map(|key| (key.id(), key.hash()))?,
         };
         let mut json = fields::without(value, Self::SETTINGS);
         (json["id"], json["hash"]) = (json!(id), json!(hash));
+        // An apply that says nothing about a suspension must not lift it.
+        if !matches!(value[SUSPENDED], Value::Bool(_)) {
+            json[SUSPENDED] = json!(stored.is_some_and(|stored| stored.suspended));
+        }
         Ok(Plan::put(known, [Resource::Key(fields::parse(json)?)]))
     }
 
@@ -55,7 +65,10 @@ impl Kind for Key {
     }
 
     fn attributes(resource: &Resource, _: &Resources) -> Value {
-        fields::without(&operator::difference::inner(resource).into(), &["hash"]).into()
+        let mut value =
+            Value::from(fields::without(&operator::difference::inner(resource).into(), &["hash"]));
+        value.set(SUSPENDED, Value::Bool(matches!(resource, Resource::Key(key) if key.suspended)));
+        value
     }
 
     fn validate(config: &Value) -> Result<()> {

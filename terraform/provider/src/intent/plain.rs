@@ -88,4 +88,4 @@ pub(super) fn guards(value: &Value, stored: Option<&[GuardName]>) -> Result<Vec<
 }
 
 pub(super) const GUARDS: &str = "guards";
-const SUSPENDED: &str = "suspended";
+pub(super) const SUSPENDED: &str = "suspended";

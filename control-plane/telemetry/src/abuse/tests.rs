@@ -1,0 +1,129 @@
+use super::*;
+use crate::activity::Activities;
+use std::net::IpAddr;
+use std::ops::Range;
+
+/// Ten edges and a voter, which has watched since `START`.
+struct World {
+    edges: Vec<Activities>,
+    watch: Watch,
+    now: u64,
+    created: u64,
+    is_suspended: bool,
+}
+
+const START: u64 = 100 * DAY_MS;
+
+fn key(number: u32) -> KeyId {
+    KeyId::from_random(std::array::from_fn(|at| number.to_le_bytes()[at % 4]))
+}
+
+impl World {
+    fn new(created: u64) -> Self {
+        let edges = (0..10).map(|_| Activities::default()).collect();
+        let mut world = Self { edges, watch: Watch::default(), now: START, created, is_suspended: false };
+        world.run(1);
+        world
+    }
+
+    /// Key 0 sends a request from each network to each edge.
+    fn send(&mut self, networks: Range<u32>, tokens: u64, is_blocked: bool) -> &mut Self {
+        for (number, edge) in (0..).zip(&mut self.edges) {
+            for network in networks.clone() {
+                edge.count(key(0), Some(IpAddr::V4((network << 8 | number).into())), tokens, is_blocked);
+            }
+        }
+        self
+    }
+
+    fn run(&mut self, seconds: u64) -> &mut Self {
+        let (created, is_suspended) = (UnixMs(self.created), self.is_suspended);
+        let known = |_| Some(Known { tenant: "acme".parse().unwrap(), created, is_suspended });
+        for _ in 0..seconds {
+            self.now += 1_000;
+            self.watch.round(UnixMs(self.now), known);
+            for (key, activity) in self.edges.iter_mut().flat_map(|edge| edge.report(self.now / 1_000)) {
+                self.watch.add(key, &activity, known);
+            }
+        }
+        self
+    }
+
+    /// The voter also restarts, with what it has saved.
+    fn wait(&mut self, hours: u64) -> &mut Self {
+        self.run(20);
+        for _ in 0..hours {
+            self.now += HOUR_MS;
+            self.run(1);
+        }
+        self.watch = serde_json::from_str(&serde_json::to_string(&self.watch).unwrap()).unwrap();
+        self
+    }
+
+    /// The measure, and whether a suspension is due.
+    fn verdict(&mut self) -> Option<(Measure, bool)> {
+        let found = self.run(20).watch.suspicions().into_iter().find(|it| it.key == key(0))?;
+        Some((found.measure, found.calls_for_suspension(UnixMs(self.now))))
+    }
+}
+
+#[test]
+fn fifty_new_networks_are_listed_within_two_minutes_among_10_000_busy_keys() {
+    for phase in (0..60).step_by(7) {
+        let mut world = World::new(START + 1_000);
+        world.send(0..3, 1, false).wait(30).run(phase);
+        (1..10_000).for_each(|number| world.edges[0].count(key(number), None, 500, false));
+        for network in 100..150 {
+            world.edges[0].count(key(0), Some(IpAddr::V6((network << 80).into())), 1, false);
+            world.run(2);
+        }
+        assert_eq!(world.verdict(), Some((Measure::Networks, true)), "{phase}");
+    }
+}
+
+#[test]
+fn a_key_is_measured_against_its_own_past_week() {
+    for (measure, usual, burst) in [
+        (Measure::Networks, (0..15, 0, false), (0..90, 0, false)),
+        (Measure::Tokens, (0..1, 50_000, false), (0..1, 250_000, false)),
+        (Measure::Blocked, (0..2, 0, true), (0..10, 0, true)),
+    ] {
+        let after = |hours, (networks, tokens, is_blocked): (Range<u32>, _, _), times| {
+            let mut world = World::new(START + 1_000);
+            assert_eq!(
+                world.send(usual.0.clone(), usual.1, usual.2).verdict(),
+                None,
+                "it is below the floor"
+            );
+            world.wait(hours);
+            for time in 0..times {
+                let shift = if measure == Measure::Networks { time * 100 } else { 0 };
+                world.send(networks.start + shift..networks.end + shift, tokens, is_blocked);
+            }
+            world.verdict().map(|(measure, _)| measure)
+        };
+        assert_eq!(after(7 * 24, usual.clone(), 4), None, "{measure}");
+        assert_eq!(after(7 * 24, burst, 1), Some(measure));
+        assert_eq!(after(9 * 24, usual.clone(), 4), Some(measure), "the peak is forgotten");
+    }
+}
+
+#[test]
+fn a_voter_that_knows_too_little_of_a_key_does_not_suspend_it() {
+    let after = |hours| World::new(0).wait(hours).send(0..50, 0, false).verdict();
+    assert_eq!([after(1), after(3)], [None, Some((Measure::Networks, false))]);
+    assert_eq!(after(7 * 24), Some((Measure::Networks, true)));
+    let mut world = World::new(START + 1_000);
+    world.now += 2 * DAY_MS;
+    assert_eq!(world.send(0..50, 0, false).verdict(), None, "it was down for two days");
+}
+
+#[test]
+fn a_key_that_an_operator_has_unsuspended_stays_so() {
+    let mut world = World::new(START + 1_000);
+    assert_eq!(world.send(0..50, 0, false).verdict(), Some((Measure::Networks, true)));
+    world.is_suspended = true;
+    world.run(1).is_suspended = false;
+    assert_eq!(world.send(0..50, 0, false).verdict(), Some((Measure::Networks, false)));
+    assert_eq!(world.wait(24).send(0..50, 0, false).verdict(), None, "that is its peak now");
+}
