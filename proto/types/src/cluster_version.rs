@@ -24,7 +24,7 @@ use std::fmt;
 /// | 14 | 3604740 | a policy for each of a million tenants; 20,000 revoked certificates |
 /// | 15 | 0149947 | the scalers `gcp` and `azure`; drains of pods |
 /// | 16 | a8f4246 | guards, and `guards` of tenants and regions |
-/// | 17 | COMMIT17 | `networks` and `suspended` of keys; `suspend_suspicious_keys` of policies |
+/// | 17 | 610a8c6 | `networks` and `suspended` of keys; `suspend_suspicious_keys` of policies |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
