@@ -81,10 +81,13 @@ pub fn read(guard: &Guard, response: &[u8], count: usize) -> Result<Vec<Verdict>
             let all: Vec<Moderated> = serde_json::from_value(take("/results")).map_err(|_| NoVerdict)?;
             all.iter().map(|one| moderated(guard, one)).collect()
         }
-        Speaks::LlamaGuard | Speaks::Qwen3Guard => take("/choices/0/message/content")
-            .as_str()
-            .and_then(|text| said(guard, text))
-            .map(|one| vec![one]),
+        Speaks::LlamaGuard | Speaks::Qwen3Guard => {
+            let is_cut = take("/choices/0/finish_reason") == "length";
+            take("/choices/0/message/content")
+                .as_str()
+                .and_then(|text| said(guard, text, is_cut))
+                .map(|one| vec![one])
+        }
     };
     verdicts.filter(|verdicts| verdicts.len() == count).ok_or(NoVerdict)
 }
@@ -129,7 +132,7 @@ fn moderated(
 }
 
 /// Only the first line decides, so that a text that the model quotes cannot.
-fn said(guard: &Guard, text: &str) -> Option<Verdict> {
+fn said(guard: &Guard, text: &str, is_cut: bool) -> Option<Verdict> {
     let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     let (value, named) = match (guard.speaks, lines.next()?, lines.next().unwrap_or_default()) {
         (Speaks::LlamaGuard, "safe", _) | (Speaks::Qwen3Guard, "Safety: Safe", _) => {
@@ -145,7 +148,15 @@ fn said(guard: &Guard, text: &str) -> Option<Verdict> {
         // It may be one of those that count.
         None => Some((UNKNOWN.to_owned(), Score { value, is_flagged: is_high })),
     };
-    named.trim_start_matches("Categories:").split(',').map(score).collect::<Option<_>>().map(Verdict)
+    // Qwen3Guard goes on to say whether the response was a refusal. In any other case, a category may be missing.
+    let has_more = lines.next().map_or(is_cut, |line| !line.starts_with("Refusal:"));
+    named
+        .trim_start_matches("Categories:")
+        .split(',')
+        .chain(has_more.then_some(UNKNOWN))
+        .map(score)
+        .collect::<Option<_>>()
+        .map(Verdict)
 }
 
 fn scored(guard: &Guard, category: &str, value: f64, is_high: bool) -> (String, Score) {

@@ -27,6 +27,8 @@ pub struct Hold<M> {
     frame: Map<String, Value>,
     /// The last value of each field that a server has added to its chunks.
     extra: Map<String, Value>,
+    /// The last text of the choice that is being read.
+    joined: String,
     /// The choices of which the client has got something, and the end.
     begun: BTreeSet<u64>,
     ended: BTreeSet<u64>,
@@ -69,7 +71,19 @@ impl<M> Hold<M> {
     pub fn new(is_chat: bool, choices: u64, has_model: bool) -> Self {
         let (channels, held, frame, extra, ended, begun) = Default::default();
         let step = has_model.then_some(STEP_FIRST);
-        Self { is_chat, choices, channels, held, bytes: 0, step, frame, extra, begun, ended }
+        Self {
+            is_chat,
+            choices,
+            channels,
+            held,
+            bytes: 0,
+            step,
+            frame,
+            extra,
+            joined: String::new(),
+            begun,
+            ended,
+        }
     }
 
     /// Takes events as the edge writes them: each ends with an empty line, and has its data on one line.
@@ -194,7 +208,7 @@ impl<M> Hold<M> {
     fn for_models(&self) -> impl Iterator<Item = &Channel> + Clone {
         self.channels
             .iter()
-            .filter(|((.., reading), _)| *reading != Reading::Apart)
+            .filter(|((_, path, reading), _)| *reading != Reading::Apart && path != JOINED)
             .map(|(_, channel)| channel)
     }
 
@@ -226,6 +240,7 @@ impl<M> Hold<M> {
             }
             self.choices = self.choices.max(index + 1);
             let first = held.ends.len();
+            self.joined.clear();
             self.add((index, String::new()), "", choice, &mut held.ends);
             let ends = choice["finish_reason"].as_str().is_some_and(|reason| !reason.is_empty());
             let used: Vec<&Name> = held.ends[first..].iter().map(|(name, _)| name).collect();
@@ -275,8 +290,15 @@ impl<M> Hold<M> {
         match value {
             Value::String(text) if !text.is_empty() && !is_setting(key, text) => {
                 self.bytes += text.len();
-                for reading in [Reading::for_key(key), Reading::Apart] {
-                    let name = (choice, path.clone(), reading);
+                // Servers repeat a text under a second name, and in its tokens.
+                let is_new = choice != NO_CHOICE && !path.starts_with("/logprobs") && self.joined != *text;
+                let joined = is_new
+                    .then(|| text.clone_into(&mut self.joined))
+                    .map(|()| (JOINED, Reading::for_key(key)));
+                for (path, reading) in
+                    [(&*path, Reading::for_key(key)), (&path, Reading::Apart)].into_iter().chain(joined)
+                {
+                    let name = (choice, path.to_owned(), reading);
                     let new = || Channel { fold: Fold::new(reading), ..Channel::default() };
                     let channel = self.channels.entry(name.clone()).or_insert_with(new);
                     // Such as the entries of `citations`, which continue nothing.
@@ -285,6 +307,10 @@ impl<M> Hold<M> {
                     (channel.is_closed, channel.is_searched) = (false, false);
                     ends.push((name, channel.text.len() + usize::from(channel.fold.is_waiting())));
                 }
+            }
+            // Clients get them as JSON, with their keys.
+            Value::Object(_) | Value::Array(_) if key == "arguments" => {
+                self.add((choice, path), key, &Value::String(value.to_string()), ends);
             }
             Value::Array(list) => {
                 for (at, entry) in (0..).zip(list) {
@@ -331,6 +357,8 @@ const STEP_MAX: usize = 512;
 const BYTES_MAX: usize = 8 << 20;
 /// Eight texts in two readings for each of 128 choices.
 const CHANNELS_MAX: usize = 2048;
+/// For patterns, all texts of a choice are also one, because a server may go on with a text in another field.
+const JOINED: &str = "";
 
 #[cfg(test)]
 mod tests;

@@ -196,7 +196,12 @@ impl<'de> Visitor<'de> for Walk<'_> {
             // Servers in Go ignore the case of names.
             let lower = name.to_ascii_lowercase();
             let field = if depth == 0 { &lower } else { field };
-            let key = if outer == "arguments" { outer } else { &lower };
+            let key = match (outer, lower.as_str()) {
+                ("arguments", _) => outer,
+                // Only there is it encrypted.
+                (_, "data") if outer != "reasoning_details" => "",
+                (_, key) => key,
+            };
             let is_name =
                 name.len() <= 40 && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
             if is_free_form || !is_name {
@@ -334,6 +339,10 @@ mod tests {
         assert!(prompt.any(|text| text == "firstACME") && !prompt.any(|text| text.contains("Bfirst")));
         assert!(prompt.any(|text| text == "A B") && !prompt.any(|text| text.contains("imagemy")));
         assert_eq!((prompt.unreadable_input, prompt.unreadable_output), (None, None));
+        let data = read(
+            r#"{"documents": [{"data": "one"}], "messages": [{"reasoning_details": [{"data": "two"}]}]}"#,
+        );
+        assert_eq!(Vec::from_iter(data.texts()), ["one"]);
         let odd = read(r#"{"documents": [{"a key": "x"}], "tools": [{"data": "a.word"}]}"#);
         assert_eq!(Vec::from_iter(odd.texts()), ["a key\nx", "data\na.word"]);
     }

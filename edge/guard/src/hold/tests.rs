@@ -68,11 +68,17 @@ fn steps_double_and_thoughts_do_not_hold_up_what_follows_them() {
 
 #[test]
 fn a_match_is_found_behind_an_escape_between_calls_and_beside_the_choices() {
-    let other_call = event(json!({"delta": {"tool_calls": [{"index": 0, "function": {"arguments": "{"}}]}}));
+    let calling =
+        |arguments: Value| event(json!({"delta": {"tool_calls": [{"function": {"arguments": arguments}}]}}));
     for events in [
         vec![carrying(0, 0, r"ids:\nACME-123456 ")],
         vec![carrying(0, 0, "id\u{200b}ACME-123456 ")],
-        vec![carrying(2, 0, "ACME-12"), other_call, carrying(2, 0, "3456 ")],
+        vec![carrying(2, 0, "ACME-12"), calling(json!("{")), carrying(2, 0, "3456 ")],
+        vec![carrying(4, 0, "ACME-12"), carrying(0, 0, "3456 ")],
+        vec![carrying(1, 0, "ACME-12"), event(json!({"delta": {"thinking": "3456 "}}))],
+        vec![carrying(2, 0, "ACME-12"), calling(json!("3456 "))],
+        vec![calling(json!({"ACME-123456": 1}))],
+        vec![calling(json!({"id": "ACME-123456"}))],
         vec![b"data: {\"citations\": [\"\\ud83d\", \"ACME-123456\"]}\n\n".to_vec()],
     ] {
         let (mut hold, patterns) = (Hold::new(true, 1, false), patterns());
