@@ -23,6 +23,9 @@ pub struct Watch {
     recent: BTreeMap<KeyId, [Activity; 2]>,
     /// By hours since 1970; older ones count as the first of their day. Only for keys that have come near a floor.
     peaks: BTreeMap<KeyId, BTreeMap<u64, Amounts>>,
+    /// The highest among the keys of each tenant. A new key may take the place of any of them.
+    #[serde(default)]
+    peaks_of_tenants: BTreeMap<TenantName, BTreeMap<u64, Amounts>>,
     suspicions: BTreeMap<KeyId, Suspicion>,
 }
 
@@ -74,6 +77,10 @@ impl Watch {
                 age(peaks, now.0 / HOUR_MS);
                 !peaks.is_empty() && known(*key).is_some()
             });
+            self.peaks_of_tenants.retain(|_, peaks| {
+                age(peaks, now.0 / HOUR_MS);
+                !peaks.is_empty()
+            });
         }
         self.suspicions.retain(|key, suspicion| {
             let Some(known) = known(*key) else { return false };
@@ -94,10 +101,16 @@ impl Watch {
         let Some(Known { tenant, created, is_suspended }) = matters.then(|| known(key)).flatten() else {
             return;
         };
-        let (peaks, hour) = (self.peaks.entry(key).or_default(), now.0 / HOUR_MS);
-        raise(peaks.entry(hour).or_default(), amounts);
-        let mut peak = Amounts::default();
-        peaks.range(..hour.saturating_sub(1)).for_each(|(_, amounts)| raise(&mut peak, *amounts));
+        let (hour, mut peak) = (now.0 / HOUR_MS, Amounts::default());
+        let (own, of_tenant) =
+            (self.peaks.entry(key).or_default(), self.peaks_of_tenants.entry(tenant.clone()).or_default());
+        for (peaks, counts) in [(own, true), (of_tenant, now.0 < created.0.saturating_add(WEEK_MS))] {
+            raise(peaks.entry(hour).or_default(), amounts);
+            peaks
+                .range(..hour.saturating_sub(1))
+                .filter(|_| counts)
+                .for_each(|(_, amounts)| raise(&mut peak, *amounts));
+        }
 
         let is_excessive =
             |it: &Measure| amounts[*it as usize] >= it.floor().max(peak[*it as usize].saturating_mul(FACTOR));

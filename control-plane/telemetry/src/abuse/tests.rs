@@ -127,3 +127,17 @@ fn a_key_that_an_operator_has_unsuspended_stays_so() {
     assert_eq!(world.send(0..50, 0, false).verdict(), Some((Measure::Networks, false)));
     assert_eq!(world.wait(24).send(0..50, 0, false).verdict(), None, "that is its peak now");
 }
+
+#[test]
+fn a_new_key_may_do_what_the_key_that_it_replaces_has_done() {
+    let busy = |world: &mut World, number| {
+        world.edges[0].count(key(number), None, 2_000_000, false);
+        world.run(60).watch.suspicions().iter().any(|it| it.key == key(number))
+    };
+    let mut world = World::new(0);
+    assert!(!busy(&mut world, 1), "the voter has only just begun to watch");
+    world.run(3 * 3600);
+    assert!(busy(&mut world, 2), "an old key has its own past");
+    world.created = world.now;
+    assert!(!busy(&mut world, 3));
+}
