@@ -118,6 +118,12 @@ enum Command {
     /// Create, change, list and revoke API keys
     #[command(subcommand)]
     Key(commands::key::Key),
+    /// Accept the JSON Web Tokens of an identity provider in place of API keys
+    #[command(subcommand)]
+    Issuer(commands::issuer::Issuer),
+    /// Empty the response cache of a tenant
+    #[command(subcommand)]
+    Cache(commands::cache::Cache),
     /// Check prompts and responses with patterns and models
     #[command(subcommand)]
     Guard(commands::guard::Guard),
@@ -442,6 +448,8 @@ impl Cli {
             }
             Command::Load { destination, load } => return load.run(destination.resolve()?),
             Command::Drill(drill) => return drill.run(),
+            Command::Issuer(issuer) => block_on(issuer.run())?,
+            Command::Cache(cache) => block_on(cache.run())?,
             Command::Guard(guard) => block_on(guard.run())?,
             Command::Tenant(tenant) => block_on(tenant.run())?,
             Command::Key(key) => block_on(key.run())?,

@@ -21,13 +21,16 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     ("routing", "edge/routing", true, &["types"]),
     ("stock", "edge/stock", true, &["types", "openai"]),
     ("guard", "edge/guard", true, &["types", "openai"]),
+    ("cache", "edge/cache", true, &["openai"]),
+    ("jwt", "lib/jwt", true, &["types"]),
+    ("websocket", "lib/websocket", false, &[]),
     ("quota", "control-plane/quota", true, &["types"]),
     ("rollout", "control-plane/rollout", true, &["types"]),
     ("telemetry", "control-plane/telemetry", true, &["types"]),
     ("series", "control-plane/series", false, &["types", "telemetry"]),
     ("disk", "lib/disk", false, &[]),
     // It reports the checks of `rhumb doctor` in the form of all others.
-    ("outbound", "lib/outbound", false, &["types"]),
+    ("outbound", "lib/outbound", false, &["types", "jwt"]),
     ("daemon", "lib/daemon", false, &[]),
     ("geo", "dns/geo", true, &["types"]),
     ("steering", "dns/steering", true, &["types"]),
@@ -56,7 +59,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         false,
         &["types", "proto", "identity", "client", "delegation", "telemetry"],
     ),
-    ("state", "control-plane/state", true, &["types"]),
+    ("state", "control-plane/state", true, &["types", "jwt"]),
     ("metering", "control-plane/metering", true, &["types"]),
     ("planner", "control-plane/planner", true, &["types"]),
     ("scalers", "control-plane/scalers", false, &["types"]),
@@ -92,7 +95,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         "console",
         "control-plane/console",
         false,
-        &["types", "operator", "outbound", "terminal", "configuration"],
+        &["types", "operator", "outbound", "terminal", "configuration", "jwt"],
     ),
     (
         "edge",
@@ -100,7 +103,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         false,
         &[
             "types", "openai", "proto", "identity", "routing", "stock", "quota", "client", "usage", "daemon",
-            "rollout", "configuration", "quota-client", "telemetry", "guard",
+            "rollout", "configuration", "quota-client", "telemetry", "guard", "cache", "jwt", "websocket",
         ],
     ),
     // It reads the metrics of stock engines as edges do, to restart those that hang.
@@ -109,7 +112,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         "region-agent",
         false,
         &[
-            "types", "openai", "proto", "identity", "client", "stock", "daemon", "gpu", "weights",
+            "types", "openai", "proto", "identity", "client", "stock", "daemon", "gpu", "weights", "websocket",
             "configuration",
         ],
     ),
@@ -163,7 +166,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     ("consistency", "chaos/consistency", false, &["types", "client", "history"]),
     ("terminal", "lib/terminal", false, &["types"]),
     // It has the files of all roles, so that the sandbox writes them without the roles.
-    ("configuration", "lib/configuration", false, &["types", "identity"]),
+    ("configuration", "lib/configuration", false, &["types", "identity", "jwt"]),
     // It is a client like any other, and knows nothing of clusters.
     ("load", "chaos/load", false, &["types", "openai", "terminal"]),
     // It plans changes as the command line does, and reads durations and versions like it. Tokens name their CA.

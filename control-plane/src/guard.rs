@@ -248,6 +248,7 @@ impl Guard {
 /// Rollouts and splits deploy a version too. But a way back, and the revocation of a key, must not wait for a second operator.
 ///
 /// Guards count as policies too. An operator who could stop naming a guard would not need to change it.
+/// An issuer counts as a key, since its rules hand keys out.
 fn guarded_as(state: &State, change: &Change) -> Vec<Kind> {
     let operation = &change.operation;
     let names_others = named_guards(state, change).is_some_and(|[before, after]| before != after);
@@ -259,6 +260,7 @@ fn guarded_as(state: &State, change: &Change) -> Vec<Kind> {
         (_, kind @ (Kind::Rollout | Kind::Split)) => vec![kind, Kind::Deployment],
         (_, Kind::DnsKey | Kind::Certificate | Kind::Frontend | Kind::Acme) => vec![Kind::Domain],
         (_, kind) if kind == Kind::Guard || names_others => vec![kind, Kind::Guard, Kind::Policy],
+        (Operation::Put(_), Kind::Issuer) => vec![Kind::Issuer, Kind::Key],
         (_, kind) => vec![kind],
     }
 }

@@ -172,7 +172,7 @@ fn authorise(name: &Name, interest: &Interest) -> Result<(), Status> {
         return Err(Status::permission_denied(text));
     }
     let is_private = |kind: &&Kind| match kind {
-        Kind::Tenant | Kind::Key | Kind::Policy | Kind::Guard => true,
+        Kind::Tenant | Kind::Key | Kind::Policy | Kind::Guard | Kind::Issuer => true,
         Kind::Region
         | Kind::Zone
         | Kind::Node
@@ -237,7 +237,7 @@ mod tests {
         assert_eq!(refused(agent, &kinds, Some("us-east")), None);
         assert_eq!(refused(agent, &kinds, Some("eu-west")), Some(Code::PermissionDenied));
         assert_eq!(refused(agent, &kinds, None), Some(Code::PermissionDenied));
-        for kind in [Kind::Tenant, Kind::Key, Kind::Policy, Kind::Guard] {
+        for kind in [Kind::Tenant, Kind::Key, Kind::Policy, Kind::Guard, Kind::Issuer] {
             assert_eq!(refused(agent, &[kind], Some("us-east")), Some(Code::PermissionDenied), "{kind}");
         }
         assert_eq!(refused("spiffe://c1/us-east/edge/e1", &Kind::ALL, None), None);

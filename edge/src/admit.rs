@@ -7,7 +7,7 @@ use crate::Edge;
 use crate::admitted::{Admitted, Plan};
 use crate::losses::Losses;
 use crate::quota::charge::ExpectedUse;
-use crate::quota::estimate::Size;
+use crate::quota::estimate::{Expected, Size, Tokens};
 use crate::quota::headers::RateLimits;
 use crate::quota::reserve::Reservation;
 use crate::random;
@@ -52,15 +52,52 @@ pub(crate) struct Parameters<'a> {
     pub(crate) traceparent: Option<String>,
 }
 
-/// Admits the request, or says why it is refused. The client learns what is left of its limits.
-pub(crate) async fn admit(
+/// A request whose version is chosen, and that is yet to be admitted.
+pub(crate) struct Chosen {
+    pub(crate) admitted: Admitted,
+    /// The size of what an engine gets, and the tokens of the rest, which the cache has.
+    pub(crate) size: Size,
+    pub(crate) saved_tokens: Option<u64>,
+    max_tokens: Option<u64>,
+}
+
+impl<'a> Parameters<'a> {
+    /// For a request of which the edge knows only the model and the amount of work.
+    pub(crate) fn passed_through(
+        model: &'a str,
+        size: Size,
+        output: u64,
+        traceparent: Option<String>,
+    ) -> Self {
+        Self {
+            // Has no effect, because the response is not parsed.
+            endpoint: Endpoint::Chat,
+            model,
+            stream: false,
+            include_usage: false,
+            choices: 1,
+            max_tokens: Some(output),
+            size,
+            shape: Shape::default(),
+            fields: None,
+            is_translated: false,
+            has_policy_fields: true,
+            prefix: Prefix::default(),
+            first_turn: &[],
+            is_passed_through: true,
+            is_for_vectors: false,
+            traceparent,
+        }
+    }
+}
+
+pub(crate) fn choose(
     edge: &Edge,
-    recipient: &mut Recipient<'_>,
     caller: &Caller,
     parameters: Parameters<'_>,
     record: &mut Record<'_>,
-) -> Result<Admitted, Refusal> {
-    let Parameters { choices, max_tokens, size, is_for_vectors, .. } = parameters;
+) -> Result<Chosen, Refusal> {
+    let Parameters { max_tokens, size, is_for_vectors, .. } = parameters;
     let table = edge.routing_table()?;
     let first_turn = parameters.first_turn;
     let name = parameters.model;
@@ -81,27 +118,65 @@ pub(crate) async fn admit(
         admitted.plan = Some(Box::default());
     }
     record.version_chosen(&admitted, table.names.get(&admitted.version));
-    let tokens = edge.estimates.expected((admitted.version, &caller.tenant), size, max_tokens, choices);
-    admitted.usual_prompt = tokens.usual_prompt;
-    let model = admitted.model.as_str();
-    let reservation = edge.reserve(caller, ExpectedUse { model, tokens, price: admitted.price }).await?;
-    recipient.tell_limits(degrade(edge, caller, &mut admitted, &reservation));
-    admitted.count(edge, &table, caller.regions());
-    // With several choices, their lengths are known only as a sum.
-    let is_unbounded = max_tokens.is_none() && choices <= 1;
-    record.reserved(reservation, admitted.price, size, is_unbounded);
-    let opened = usage::Opened {
-        id: record.id,
-        tenant: caller.tenant.clone(),
-        key: caller.key_id(),
-        model: admitted.model.clone(),
-        version: admitted.version,
-        class: admitted.priority,
-        started_unix_ms: record.started,
-        price: admitted.price,
-    };
-    record.admitted(opened, !admitted.has_alternatives()).await?;
-    Ok(admitted)
+    Ok(Chosen { admitted, size, saved_tokens: None, max_tokens })
+}
+
+impl Chosen {
+    /// Admits the request, or says why it is refused. The client learns what is left of its limits.
+    pub(crate) async fn admit(
+        &mut self,
+        edge: &Edge,
+        recipient: &mut Recipient<'_>,
+        caller: &Caller,
+        record: &mut Record<'_>,
+    ) -> Result<(), Refusal> {
+        let Self { admitted, size, max_tokens, .. } = self;
+        let tokens =
+            edge.estimates.expected((admitted.version, &caller.tenant), *size, *max_tokens, admitted.choices);
+        admitted.usual_prompt = tokens.usual_prompt;
+        let expected =
+            ExpectedUse { model: admitted.model.as_str(), requests: 1, tokens, price: admitted.price };
+        let reservation = edge.reserve(caller, expected).await?;
+        recipient.tell_limits(degrade(edge, caller, admitted, &reservation));
+        admitted.count(edge, &*edge.routing_table()?, caller.regions());
+        // With several choices, their lengths are known only as a sum.
+        let is_unbounded = max_tokens.is_none() && admitted.choices <= 1;
+        record.reserved(reservation, admitted.price, *size, is_unbounded);
+        let is_final = !admitted.has_alternatives();
+        record.admitted(self.opened(caller, record), is_final).await
+    }
+
+    /// The same for a request that the cache answers. It needs no tokens, and is no demand for replicas.
+    pub(crate) async fn admit_hit(
+        &self,
+        edge: &Edge,
+        recipient: &mut Recipient<'_>,
+        caller: &Caller,
+        record: &mut Record<'_>,
+    ) -> Result<(), Refusal> {
+        let (model, tokens) =
+            (self.admitted.model.as_str(), Expected::exactly(Tokens { prompt: 0, output: 0 }));
+        let reservation =
+            edge.reserve(caller, ExpectedUse { model, requests: 1, tokens, price: None }).await?;
+        recipient.tell_limits(reservation.left());
+        record.reserved(reservation, None, self.size, false);
+        record.admitted(self.opened(caller, record), true).await
+    }
+
+    fn opened(&self, caller: &Caller, record: &Record<'_>) -> usage::Opened {
+        usage::Opened {
+            id: record.id,
+            tenant: caller.tenant.clone(),
+            key: caller.key_id(),
+            model: self.admitted.model.clone(),
+            version: self.admitted.version,
+            class: self.admitted.priority,
+            started_unix_ms: record.started,
+            price: self.admitted.price,
+            subject: caller.subject.as_ref().map(|subject| subject.id),
+            saved_tokens: self.saved_tokens,
+        }
+    }
 }
 
 /// Collects what all attempts of the request have in common.

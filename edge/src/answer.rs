@@ -1,12 +1,18 @@
 //! Answers a request. Each step is one call, with a file of its own.
 //!
 //! Only [`Edge::receive`] reads from a connection. Requests that have none enter at [`Edge::answer_without_client`].
+//! [`upgraded`] opens WebSockets, on which the [`turns`] of the Responses API are such requests.
+
+mod turns;
+mod upgraded;
 
 use crate::Edge;
-use crate::admit::{Parameters, admit, plan};
+use crate::admit::{Parameters, choose, plan};
 use crate::admitted::Admitted;
 use crate::attempts::Attempts;
 use crate::attempts::attempt::pass_through::{JSON, PassThroughRequest};
+use crate::cached::chat::Lookup;
+use crate::cached::{Looked, vectors};
 use crate::decision_log::Decision;
 use crate::network::client::{Api, Client, ClientGone};
 use crate::network::listen::Answer;
@@ -18,13 +24,14 @@ use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
 use crate::relay::pass_through::relay_pass_through;
 use crate::relay::relay;
-use crate::request::authenticate::{authenticate, check_access};
+use crate::request::authenticate::{check_access, credential};
 use crate::request::body_bytes::BodyBytes;
 use crate::request::receive::{self, Target};
 use crate::request::{Kind, cors, prefix};
 use crate::request_record::Record;
 use crate::screen::Screen;
 use crate::screen::checker::Checker;
+use crate::screen::watch::Watch;
 use crate::shadow::Shadow;
 use crate::tenant_table::Caller;
 use crate::{guard_call, models, moderations, own_usage, parse, translate};
@@ -33,11 +40,10 @@ use guard::moderation::Asked;
 use openai::messages::Purpose;
 use openai::pass_through::Summary;
 use openai::reply::Measures;
-use openai::view::Shape;
 use openai::{BadRequest, Endpoint, Outline, RequestView, multipart, pass_through};
 use std::mem::take;
+use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use stock::media::Work;
 use types::admin::dns::READY_PATH;
 
@@ -45,10 +51,19 @@ use types::admin::dns::READY_PATH;
 pub(crate) enum Sender<'a> {
     /// It is admitted, routed, resumed and billed as if the tenant had sent it over a connection.
     Tenant(Caller, Kind),
+    /// The same for a turn on a WebSocket, which is authenticated again each time.
+    Turn(&'a Opener, Kind),
     /// The edge itself, which has chosen the version. No limit counts the request, and nobody is billed.
     Edge(&'a Admitted),
     /// The same for a path whose requests are passed through.
     EdgeAt(&'a Admitted, &'static str),
+}
+
+/// What the turns of a WebSocket take from the request that has opened it.
+pub(crate) struct Opener {
+    credential: String,
+    address: Option<SocketAddr>,
+    session: Option<u64>,
 }
 
 /// A tenant's request that has arrived as a whole.
@@ -77,6 +92,9 @@ impl Answer for Arc<Edge> {
         }
         if matches!(client.path(), own_usage::PATH | own_usage::PAGE_PATH) {
             return Box::pin(self.answer_about_usage(client)).await;
+        }
+        if client.method() == "GET" && upgraded::is_asked_for(client) {
+            return Box::pin(self.answer_with_websocket(client)).await;
         }
         let mut record = Record::begin(self, client.address());
         let mut received = self.receive(client, &mut record).await;
@@ -108,6 +126,18 @@ impl Edge {
                 let mut record = Record::begin(self, None);
                 let outcome = match self.accept(caller, kind, body, &mut record) {
                     Ok(mut request) => Box::pin(self.steps(&mut request, &mut recipient, &mut record)).await,
+                    Err(refusal) => Err(refusal.into()),
+                };
+                (outcome, record)
+            }
+            Sender::Turn(Opener { credential, address, session }, kind) => {
+                let mut record = Record::begin(self, *address);
+                let caller = self.caller(credential, *address).await;
+                let outcome = match caller.and_then(|caller| self.accept(caller, kind, body, &mut record)) {
+                    Ok(request) => {
+                        let mut request = Request { session: *session, ..request };
+                        Box::pin(self.steps(&mut request, &mut recipient, &mut record)).await
+                    }
                     Err(refusal) => Err(refusal.into()),
                 };
                 (outcome, record)
@@ -148,7 +178,7 @@ impl Edge {
             record.operation = kind.operation();
         }
         self.check_certificate()?;
-        let caller = self.caller(client)?;
+        let caller = self.caller(credential(client)?, client.address()).await?;
         let traceparent = receive::traceparent(client);
         let decision = record.authenticated(&caller, traceparent.as_deref());
         check_access(&caller, client.address())?;
@@ -185,15 +215,6 @@ impl Edge {
         Ok(Some(Request { caller, decision, kind, body, held, content_type, session, traceparent }))
     }
 
-    /// The key is looked at first, so that a valid one works from an address that is being throttled.
-    fn caller(&self, client: &Client) -> Result<Caller, Refusal> {
-        authenticate(&self.tenants, client, self.clock.wall()).map_err(|refusal| {
-            let sender = client.address().filter(|_| matches!(refusal, Refusal::BadKey));
-            let wait = sender.and_then(|sender| self.wrong_keys.lock().count(sender.ip(), self.clock.now()));
-            wait.map_or(refusal, |retry_after| Refusal::TooManyBadKeys { retry_after })
-        })
-    }
-
     /// This depends on the control plane, so it counts in no objective.
     async fn answer_about_usage(&self, client: &mut Client) {
         let mut record = Record::own(self);
@@ -207,7 +228,7 @@ impl Edge {
                 return own_usage::page(client, id).await;
             }
             self.check_certificate()?;
-            let caller = self.caller(client)?;
+            let caller = self.caller(credential(client)?, client.address()).await?;
             check_access(&caller, client.address())?;
             own_usage::show(self, client, &caller, id).await
         };
@@ -227,7 +248,7 @@ impl Edge {
         record.operation = kind.operation();
         self.check_certificate()?;
         let decision = record.authenticated(&caller, None);
-        check_access(&caller, None)?;
+        check_access(&caller, record.client())?;
         let held = BodyBytes::whole(caller.entry.clone(), body.len())?;
         Ok(Request {
             caller,
@@ -264,6 +285,9 @@ impl Edge {
             Kind::Message => {
                 Box::pin(translate::message(recipient, record.id, take(body), held, Purpose::Respond)).await?
             }
+            Kind::WarmUp => {
+                return Box::pin(translate::warm_up(self, recipient, caller, take(body), record)).await;
+            }
             Kind::CountTokens => {
                 return Box::pin(translate::count_tokens(self, recipient, caller, take(body), held, record))
                     .await;
@@ -280,6 +304,11 @@ impl Edge {
                 );
             }
             (body, view, asked) = Box::pin(parse::read(&body, without_moderation)).await?;
+        }
+        let mut lookup = None;
+        if caller.has_cache() && *kind != Kind::Generate(Endpoint::Completions) {
+            let view = asked.is_none().then(|| view.clone());
+            lookup = Box::pin(Lookup::begin(self, caller, decision, recipient, &body, view)).await?;
         }
         if let Some(client) = recipient.client().filter(|_| view.stream) {
             client.forget_headers();
@@ -302,11 +331,19 @@ impl Edge {
             is_for_vectors: false,
             traceparent: request.traceparent.take(),
         };
-        let mut admitted = admit(self, recipient, caller, parameters, record).await?;
+        let (mut chosen, mut miss) = (choose(self, caller, parameters, record)?, None);
         drop(view);
+        if let Some(lookup) = lookup {
+            let Looked::Miss(missed) = Box::pin(lookup.look(&mut chosen, recipient, record)).await? else {
+                return Ok(());
+            };
+            miss = missed;
+        }
+        chosen.admit(self, recipient, caller, record).await?;
+        let admitted = &mut chosen.admitted;
         let mut screen =
             self.screen(caller, decision, asked, (admitted.endpoint.path(), JSON), &body).await?;
-        if let Some(shadow) = Shadow::new(self, &admitted, body.len()) {
+        if let Some(shadow) = Shadow::new(self, admitted, body.len()) {
             let (edge, body) = (self.clone(), body.clone());
             match &mut screen {
                 Some(screen) => screen.after_input(move || edge.send_shadow(shadow, body)),
@@ -318,13 +355,23 @@ impl Edge {
             let sent = if admitted.has_alternatives() { body.clone() } else { take(&mut body) };
             let relayed = relay(
                 recipient,
-                &mut Attempts::new(self, &admitted, decision, sent),
+                &mut Attempts::new(self, admitted, decision, sent),
                 screen.as_deref_mut(),
                 record,
             )
             .await;
-            let Err(stop) = relayed else { return Ok(()) };
-            Box::pin(plan::change(self, caller, &mut admitted, stop, record)).await?;
+            let Err(stop) = relayed else {
+                if let Some(miss) = miss {
+                    miss.store(admitted, recipient, record);
+                }
+                return Ok(());
+            };
+            match (Box::pin(plan::change(self, caller, admitted, stop, record)).await, &mut screen) {
+                (Err(stop), Some(screen)) => {
+                    return Err(Box::pin(Watch::check_stop(screen, admitted, stop)).await);
+                }
+                (changed, _) => changed?,
+            }
         }
     }
 
@@ -358,35 +405,40 @@ impl Edge {
         };
         caller.check_field(engine_field)?;
         let measured = work.map(|work| work.tokens(&Measures::default()));
+        let size =
+            measured.map_or_else(|| Size::measure(body, file_bytes), |(input, _)| Size::from_tokens(input));
+        let (output, is_for_vectors) =
+            (measured.map_or(0, |(_, output)| output), path == rollout::vectors::PATH);
         let parameters = Parameters {
-            // Has no effect, because the response is not parsed.
-            endpoint: Endpoint::Chat,
-            model: &model,
-            stream: false,
-            include_usage: false,
-            choices: 1,
-            max_tokens: Some(measured.map_or(0, |(_, output)| output)),
-            size: measured
-                .map_or_else(|| Size::measure(body, file_bytes), |(input, _)| Size::from_tokens(input)),
-            shape: Shape::default(),
-            fields: None,
-            is_translated: false,
-            has_policy_fields: true,
-            prefix: routing::Prefix::default(),
-            first_turn: &[],
-            is_passed_through: true,
-            is_for_vectors: path == rollout::vectors::PATH,
-            traceparent: traceparent.take(),
+            is_for_vectors,
+            ..Parameters::passed_through(&model, size, output, traceparent.take())
         };
-        let mut admitted = admit(self, recipient, caller, parameters, record).await?;
-        let mut screen = self.screen(caller, decision, None, (path, &content_type), body).await?;
+        let (mut chosen, mut miss) = (choose(self, caller, parameters, record)?, None);
+        if is_for_vectors && caller.has_cache() && !multipart::is_form(&content_type) {
+            let looked =
+                Box::pin(vectors::look((self, caller, decision), body, &mut chosen, recipient, record));
+            let Looked::Miss(missed) = looked.await? else { return Ok(()) };
+            miss = missed;
+        }
+        chosen.admit(self, recipient, caller, record).await?;
+        let (admitted, mut sent) =
+            (&mut chosen.admitted, miss.as_ref().map_or(&*body, |miss| &miss.body).clone());
+        let mut screen = self.screen(caller, decision, None, (path, &content_type), &sent).await?;
         let request = PassThroughRequest { path, content_type, model, work };
         loop {
-            let attempts = Attempts::new(self, &admitted, decision, body.clone());
-            let relayed =
-                relay_pass_through(recipient, attempts, &request, screen.as_deref_mut(), record).await;
-            let Err(stop) = relayed else { return Ok(()) };
-            plan::change(self, caller, &mut admitted, stop, record).await?;
+            let attempts = Attempts::new(self, admitted, decision, sent);
+            match (
+                relay_pass_through(recipient, attempts, &request, screen.as_deref_mut(), record).await,
+                miss.take(),
+            ) {
+                (Ok(()), Some(miss)) => return Box::pin(miss.finish(admitted, recipient, record)).await,
+                (Ok(()), None) => return Ok(()),
+                (Err(stop), _) => {
+                    // Vectors of two versions must not be mixed, so another one gets all inputs.
+                    (sent, recipient.tap) = (body.clone(), None);
+                    plan::change(self, caller, admitted, stop, record).await?;
+                }
+            }
         }
     }
 
@@ -413,13 +465,6 @@ impl Edge {
             let outcome = edge.answer_without_client(sender, body, Destination::Nowhere).await;
             shadow.ended(&edge, &outcome);
         }));
-    }
-
-    fn check_certificate(&self) -> Result<(), Refusal> {
-        match self.is_revoked.load(Relaxed) {
-            true => Err(Refusal::NotReady { missing: "valid certificate" }),
-            false => Ok(()),
-        }
     }
 }
 

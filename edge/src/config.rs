@@ -36,6 +36,7 @@ pub struct Config {
     pub handover: Option<PathBuf>,
     pub other_edges: Vec<SocketAddr>,
     pub slow_first_token: Duration,
+    pub cache_bytes: u64,
     pub metrics_tenants: Vec<TenantName>,
     pub traces: Option<TracesFile>,
     pub usage_dir: PathBuf,
@@ -206,6 +207,7 @@ impl TryFrom<File> for Config {
             slow_first_token: file
                 .slow_first_token_ms
                 .map_or(SLOW_FIRST_TOKEN, |ms| Duration::from_millis(ms.get().into())),
+            cache_bytes: file.cache_mib.map_or(CACHE_MIB, |mib| mib.get().into()) << 20,
             metrics_tenants: file.metrics_tenants.into_iter().collect(),
             traces: file.traces,
             handover: file.handover,
@@ -298,6 +300,7 @@ fn usage_options(bytes_max: u64) -> usage::Options {
 /// No model lets a request wait longer for its first event, so this value turns comments off.
 const KEEP_ALIVE_SECONDS_MAX: u64 = 600;
 const SLOW_FIRST_TOKEN: Duration = Duration::from_millis(2_500);
+const CACHE_MIB: u64 = 256;
 const METRICS_TENANTS_MAX: usize = 100;
 const PUBLIC_MAX: usize = 8;
 /// DNS answers are not cached for longer.

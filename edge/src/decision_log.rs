@@ -198,7 +198,7 @@ impl Decision {
             steps: progress
                 .steps
                 .iter()
-                .filter(|it| matches!(it.event, Event::Guarded { .. }))
+                .filter(|it| matches!(it.event, Event::Guarded { .. } | Event::Cached { .. }))
                 .cloned()
                 .collect(),
             steps_left_out: progress.steps_left_out,

@@ -7,6 +7,7 @@ use crate::decision_log::DecisionLog;
 use crate::demand::Flows;
 use crate::guards::Verdicts;
 use crate::held::Held;
+use crate::issuers::Issuers;
 use crate::ledger::Ledger;
 use crate::limits_met::LimitsMet;
 use crate::metrics::Metrics;
@@ -21,6 +22,7 @@ use crate::random;
 use crate::refusal::Refusal;
 use crate::request::wrong_keys::WrongKeys;
 use crate::response::resume_buffer::{RESUME_BYTES_MAX, ResumeBuffer};
+use crate::response_cache::ResponseCache;
 use crate::servers::Servers;
 use crate::tenant_table::{Caller, TenantTable};
 use crate::traces::Traces;
@@ -50,6 +52,7 @@ pub(crate) struct Edge {
     pub(crate) dialer: Dialer,
     pub(crate) clock: Clock,
     pub(crate) tenants: TenantTable,
+    pub(crate) issuers: Arc<Issuers>,
     pub(crate) wrong_keys: Mutex<WrongKeys>,
     pub(crate) quotas: Arc<Quotas>,
     pub(crate) estimates: Estimates,
@@ -77,6 +80,7 @@ pub(crate) struct Edge {
     /// The same for texts that guards score in the background.
     pub(crate) scoring_room: Arc<Semaphore>,
     pub(crate) verdicts: Verdicts,
+    pub(crate) cache: ResponseCache,
     pub(crate) resume_buffer: Arc<ResumeBuffer>,
     pub(crate) kept_responses: Mutex<client::responses::store::Store>,
     pub(crate) kept_at_voters: Remote,
@@ -92,6 +96,8 @@ pub(crate) struct Edge {
     pub(crate) usage_recorder: Arc<Recorder>,
     /// Cancelled when this edge is about to stop. It still serves, but `/readyz` reports that it is draining.
     pub(crate) leaving: CancellationToken,
+    /// Cancelled when it accepts no more connections.
+    pub(crate) drain: CancellationToken,
     /// The drain is over, so a request that ends now was not left by its client.
     pub(crate) is_cutting_off: AtomicBool,
     /// It knows that its certificate was revoked, and so will never learn of a revoked key.
@@ -121,6 +127,7 @@ impl Edge {
             region: config.region.clone(),
             clock: Clock::start(),
             tenants: TenantTable::default(),
+            issuers: Arc::new(Issuers::new(config.data.join(ISSUERS), metrics.clone())),
             wrong_keys: Mutex::default(),
             quotas: Arc::new(Quotas::open(config.data.join(SHARE), store)),
             estimates: Estimates::default(),
@@ -140,6 +147,7 @@ impl Edge {
             shadow_room: Arc::new(Semaphore::new(SHADOW_KIB_MAX)),
             scoring_room: Arc::new(Semaphore::new(SCORING_KIB_MAX)),
             verdicts: Verdicts::default(),
+            cache: ResponseCache::new(config.cache_bytes, &metrics),
             resume_buffer: ResumeBuffer::new(RESUME_BYTES_MAX),
             kept_responses: Mutex::default(),
             kept_at_voters: Remote::new(dialer.clone(), voters.clone()),
@@ -158,6 +166,7 @@ impl Edge {
             traces: None,
             usage_recorder,
             leaving: CancellationToken::new(),
+            drain: CancellationToken::new(),
             is_cutting_off: false.into(),
             is_revoked: identity.current().is_revoked().into(),
             in_demand: Mutex::default(),
@@ -289,6 +298,8 @@ impl Edge {
 
 /// The file in `data` with this edge's share of each limit, for when it has no contact with the control plane.
 const SHARE: &str = "quota-share";
+/// The directory in `data` with the public keys of issuers.
+const ISSUERS: &str = "issuers";
 /// A slow shadow version must not fill the edge's memory.
 const SHADOW_KIB_MAX: usize = 128 << 10;
 const SCORING_KIB_MAX: usize = 64 << 10;

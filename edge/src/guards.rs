@@ -23,7 +23,7 @@ pub(crate) struct GuardTable {
 #[derive(Debug)]
 pub(crate) struct Known {
     pub(crate) guard: Guard,
-    revision: Revision,
+    pub(crate) revision: Revision,
     /// Compiled for the first request, since an edge knows the guards of all tenants.
     patterns: OnceLock<Result<Patterns, BadPatterns>>,
     /// A node that has left a call unanswered which another one has answered, and when.

@@ -2,7 +2,7 @@
 //!
 //! The routing table and the tenant table are updated separately. So a new key does not wait for a routing table, and a
 //! rejected routing table does not keep a revoked key valid. Both know which models are private, so that a model is
-//! private whichever of them is behind. Guards come with the tenants, and so do the regions that name some.
+//! private whichever of them is behind. Issuers and guards come with the tenants, and so do the regions that name guards.
 
 use crate::Edge;
 use crate::config::Config;
@@ -57,7 +57,10 @@ pub(crate) fn open(
         Ok(())
     });
     let tenants = consumer(edge, TENANTS, |edge, snapshot, changed| {
-        edge.tenants.take(snapshot, changed).inspect(|()| edge.quotas.follow(changed))
+        edge.tenants.take(snapshot, changed).inspect(|()| {
+            edge.quotas.follow(changed);
+            edge.issuers.follow(snapshot, changed);
+        })
     });
     let followers = Followers {
         routing: Follower::open(
@@ -67,7 +70,15 @@ pub(crate) fn open(
         tenants: Follower::open(
             interest(
                 TENANTS,
-                &[Kind::Policy, Kind::Tenant, Kind::Key, Kind::Model, Kind::Guard, Kind::Region],
+                &[
+                    Kind::Policy,
+                    Kind::Tenant,
+                    Kind::Key,
+                    Kind::Model,
+                    Kind::Guard,
+                    Kind::Region,
+                    Kind::Issuer,
+                ],
             ),
             tenants,
         )?,

@@ -21,11 +21,12 @@ pub(crate) struct Keeper {
 
 impl Edge {
     /// Fetches the referenced responses that are still stored.
-    pub(crate) async fn earlier_responses(
+    pub(crate) async fn add_earlier_responses(
         &self,
         owner: &Owner,
         references: References,
-    ) -> Result<Earlier, Refusal> {
+        earlier: &mut Earlier,
+    ) -> Result<(), Refusal> {
         let id = |is_input| move |id: String| Some(ItemsId { response: id.parse().ok()?, is_input });
         let outputs = references.outputs.into_iter().filter_map(id(false));
         let mut ids: Vec<_> = references.previous.and_then(id(true)).into_iter().chain(outputs).collect();
@@ -38,12 +39,11 @@ impl Edge {
             let fetched = self.kept_at_voters.fetch(owner, &ids, residency.regions()).await;
             found.extend(fetched.map_err(|Unreachable| Refusal::KeptResponsesUnreachable)?);
         }
-        let mut earlier = Earlier::default();
         for (id, json) in found {
             let lists = if id.is_input { &mut earlier.inputs } else { &mut earlier.outputs };
             lists.insert(id.response.to_string(), json.into());
         }
-        Ok(earlier)
+        Ok(())
     }
 
     /// Erases what may no longer be kept. Never returns.

@@ -46,6 +46,12 @@ pub(crate) struct Metrics {
     pub(crate) fallbacks: IntCounterVec,
     pub(crate) rollout_attempts: IntCounterVec,
     pub(crate) shadow_requests: IntCounterVec,
+    pub(crate) cache_requests: IntCounterVec,
+    pub(crate) cache_saved_tokens: IntCounter,
+    pub(crate) cache_evictions: IntCounter,
+    pub(crate) cache_bytes: IntGauge,
+    pub(crate) issuer_fetches: IntCounterVec,
+    pub(crate) websockets: Gauge,
     pub(crate) guard_checks: IntCounterVec,
     pub(crate) guard_flags: IntCounterVec,
     pub(crate) guard_bytes: IntCounterVec,
@@ -123,7 +129,7 @@ pub(crate) struct UsageMetrics {
 /// A gauge that counts guards, so that it is lowered however a request ends.
 pub(crate) struct Gauge(IntGauge);
 
-pub(crate) struct GaugeGuard(IntGauge);
+pub(crate) struct GaugeGuard(IntGauge, i64);
 
 impl Finished {
     pub(crate) fn fault(&self) -> Fault {
@@ -134,7 +140,13 @@ impl Finished {
 impl Gauge {
     pub(crate) fn guard(&self) -> GaugeGuard {
         self.0.inc();
-        GaugeGuard(self.0.clone())
+        GaugeGuard(self.0.clone(), 1)
+    }
+
+    /// Undoes a guard of the caller for a while.
+    pub(crate) fn pause(&self) -> GaugeGuard {
+        self.0.dec();
+        GaugeGuard(self.0.clone(), -1)
     }
 
     pub(crate) fn get(&self) -> i64 {
@@ -144,7 +156,7 @@ impl Gauge {
 
 impl Drop for GaugeGuard {
     fn drop(&mut self) {
-        self.0.dec();
+        self.0.sub(self.1);
     }
 }
 
@@ -279,6 +291,26 @@ impl Metrics {
                 "Copies of requests for a shadow version, by outcome.",
                 &["model", "outcome"],
             ),
+            cache_requests: counters(
+                "rhumb_edge_cache_requests_total",
+                "Chats and embeddings of tenants with a response cache, by outcome: hit, partial, miss or bypass.",
+                "outcome",
+            ),
+            cache_saved_tokens: counter(
+                "rhumb_edge_cache_saved_tokens_total",
+                "Tokens of the prompts and responses that came from the response cache.",
+            ),
+            cache_evictions: counter(
+                "rhumb_edge_cache_evictions_total",
+                "Cached responses that were dropped before their time, for lack of memory.",
+            ),
+            cache_bytes: gauge("rhumb_edge_cache_bytes", "Size of the response cache."),
+            issuer_fetches: counters_by(
+                "rhumb_edge_issuer_fetches_total",
+                "Requests for the public keys of an issuer, by outcome: fetched or failed.",
+                &["issuer", "outcome"],
+            ),
+            websockets: Gauge(gauge("rhumb_edge_websockets", "Open WebSockets of clients.")),
             guard_checks: counters_by(
                 "rhumb_edge_guard_checks_total",
                 "Inputs and outputs by what a guard made of them: passed, flagged, blocked, failed, over-share or skipped.",

@@ -41,9 +41,11 @@ pub(crate) async fn answer(
     drop(table);
     let (prompts, size) = (prompts?, Size::measure(body, 0));
     let all = Tokens { prompt: size.tokens(), output: 0 };
-    let tokens = Expected { likely: all, least: all, usual_prompt: all.prompt };
-    let reservation =
-        edge.reserve(caller, ExpectedUse { model: "", tokens, price: None }).await.map_err(Refusal::from)?;
+    let tokens = Expected::exactly(all);
+    let reservation = edge
+        .reserve(caller, ExpectedUse { model: "", requests: 1, tokens, price: None })
+        .await
+        .map_err(Refusal::from)?;
     recipient.tell_limits(reservation.left());
     record.reserved(reservation, None, size, false);
     record.unbilled(all.prompt);

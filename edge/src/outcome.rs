@@ -63,6 +63,9 @@ pub(crate) enum Cause {
     TenantSuspended,
     KeySuspended,
     AddressNotAllowed,
+    NoMatchingRule,
+    /// Anybody can make up a token that gets it, so it must not count against objectives.
+    IssuerUnavailable,
     ModelNotFound,
     ModelNotAllowed,
     NoAllowedRegion,
@@ -101,6 +104,8 @@ types::text_enum! { Cause {
     TenantSuspended: "tenant_suspended",
     KeySuspended: "key_suspended",
     AddressNotAllowed: "ip_not_authorized",
+    NoMatchingRule: "no_matching_rule",
+    IssuerUnavailable: "issuer_unavailable",
     ModelNotFound: "model_not_found",
     ModelNotAllowed: "model_not_allowed",
     NoAllowedRegion: "no_allowed_region",
@@ -136,6 +141,8 @@ impl Cause {
             | Self::TenantSuspended
             | Self::KeySuspended
             | Self::AddressNotAllowed
+            | Self::NoMatchingRule
+            | Self::IssuerUnavailable
             | Self::ModelNotFound
             | Self::ModelNotAllowed
             | Self::NoAllowedRegion

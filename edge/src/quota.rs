@@ -4,6 +4,7 @@
 //! - [`charge`]: how much one request needs of each limit.
 //! - [`estimate`]: how many tokens a request will use.
 //! - [`waiting`]: a request that waits for credit.
+//! - [`subject`]: the limits of each subject of tokens, which this edge counts alone.
 //! - [`over_limit`]: the error that the client of a refused request sees.
 //! - [`headers`]: the headers that tell clients what is left.
 //! - [`store`]: where credit is taken from: this edge's own buckets, or those of its region in `redis`.
@@ -20,6 +21,7 @@ pub(crate) mod over_limit;
 pub(crate) mod redis;
 pub(crate) mod reserve;
 pub(crate) mod store;
+mod subject;
 mod waiting;
 
 #[cfg(test)]

@@ -2,6 +2,9 @@
 //!
 //! The steps of a request know only this, so they run with and without a client's connection.
 
+pub(crate) mod tap;
+pub(crate) mod turn;
+
 use crate::kept_responses::Keeper;
 use crate::network::client::{Api, Client, ClientGone};
 use crate::quota::headers::RateLimits;
@@ -12,10 +15,14 @@ use openai::sse::write_event;
 use openai::translate::Translation;
 use openai::{BrokenResponse, ErrorObject};
 use std::time::Duration;
+use tap::Tap;
+use turn::Turn;
 
 /// Where a response goes. Only a client gets headers, and comments while it waits.
 pub(crate) enum Destination<'a> {
     Client(&'a mut Client),
+    /// Only for the Responses API.
+    Turn(&'a mut Turn),
     /// A response beyond [`COLLECTED_BYTES_MAX`] ends as if its client had left.
     Memory(&'a mut Collected),
     Nowhere,
@@ -33,20 +40,25 @@ pub(crate) struct Recipient<'a> {
     /// Translates responses for requests of the Responses API and of Anthropic's.
     translation: Option<Box<Translation>>,
     keeper: Option<Box<Keeper>>,
+    pub(crate) tap: Option<Box<Tap>>,
     /// The form of errors without a client. A client has its own, from the head of its request.
     pub(crate) api: Api,
 }
 
 impl<'a> Recipient<'a> {
     pub(crate) fn new(destination: Destination<'a>) -> Self {
-        Self { destination, translation: None, keeper: None, api: Api::OpenAi }
+        Self { destination, translation: None, keeper: None, tap: None, api: Api::OpenAi }
     }
 
     pub(crate) fn client(&mut self) -> Option<&mut Client> {
         match &mut self.destination {
             Destination::Client(client) => Some(client),
-            Destination::Memory(_) | Destination::Nowhere => None,
+            Destination::Turn(_) | Destination::Memory(_) | Destination::Nowhere => None,
         }
+    }
+
+    pub(crate) fn turn(&mut self) -> Option<&mut Turn> {
+        if let Destination::Turn(turn) = &mut self.destination { Some(turn) } else { None }
     }
 
     /// Translates everything that is sent from now on.
@@ -67,7 +79,10 @@ impl<'a> Recipient<'a> {
     }
 
     /// Adds to what a server's dialect has adjusted the tools that the translation has left out. `None` if there is neither.
-    pub(crate) fn with_left_out(&self, adjusted: &str) -> Option<String> {
+    pub(crate) fn with_left_out(&mut self, adjusted: &str) -> Option<String> {
+        if let Some(Tap::Chat { adjusted: kept, .. }) = self.tap.as_deref_mut() {
+            adjusted.clone_into(kept);
+        }
         let tools =
             self.translation.iter().flat_map(|it| it.left_out()).map(|kind| format!("tools.{kind}=omitted"));
         let all: Vec<_> =
@@ -77,7 +92,11 @@ impl<'a> Recipient<'a> {
 
     /// Whether a client has the head of the response, so that its status can no longer change.
     pub(crate) fn has_begun(&self) -> bool {
-        matches!(&self.destination, Destination::Client(client) if client.has_begun())
+        match &self.destination {
+            Destination::Client(client) => client.has_begun(),
+            Destination::Turn(turn) => turn.has_begun,
+            Destination::Memory(_) | Destination::Nowhere => false,
+        }
     }
 
     /// The bytes that a client has received. A translation has none for some events.
@@ -118,6 +137,9 @@ impl<'a> Recipient<'a> {
         length: Option<u64>,
         request_id: &str,
     ) -> Result<(), ClientGone> {
+        if self.tap.as_mut().is_some_and(|tap| tap.begin(status)) {
+            return Ok(());
+        }
         match &mut self.destination {
             Destination::Client(client) => client.begin(status, content_type, length, request_id).await,
             other => other.collect(Some(status), &[]),
@@ -128,12 +150,21 @@ impl<'a> Recipient<'a> {
     pub(crate) async fn begin_events(&mut self, request_id: &str) -> Result<(), ClientGone> {
         match &mut self.destination {
             Destination::Client(client) => client.begin_events(request_id).await,
+            Destination::Turn(turn) => {
+                turn.has_begun = true;
+                Ok(())
+            }
             other => other.collect(Some(200), &[]),
         }
     }
 
     /// Sends a part of a stream.
     pub(crate) async fn write(&mut self, mut part: Bytes, last: bool) -> Result<(), ClientGone> {
+        if let Some(tap) = &mut self.tap
+            && tap.write(&part)
+        {
+            return Ok(());
+        }
         if let Some(translation) = &mut self.translation {
             part = translation.events(&part).into();
             self.keep_if_complete().await;
@@ -144,6 +175,7 @@ impl<'a> Recipient<'a> {
         }
         match &mut self.destination {
             Destination::Client(client) => client.write(part, last).await,
+            Destination::Turn(turn) => turn.write(&part).await,
             other => other.collect(None, &part),
         }
     }
@@ -157,6 +189,9 @@ impl<'a> Recipient<'a> {
 
     /// Translates a complete chat response if the request has another API.
     pub(crate) async fn translated(&mut self, chat: Bytes) -> Result<Bytes, BrokenResponse> {
+        if let Some(Tap::Chat { recording, .. }) = self.tap.as_deref_mut() {
+            recording.add(&chat);
+        }
         let Some(translation) = &mut self.translation else { return Ok(chat) };
         let response = translation.whole(&chat)?;
         self.keep_if_complete().await;
@@ -173,6 +208,11 @@ impl<'a> Recipient<'a> {
     ) -> Result<(), ClientGone> {
         match &mut self.destination {
             Destination::Client(client) => client.answer_json(status, request_id, headers, json).await,
+            // A turn always streams, so this is an error.
+            Destination::Turn(turn) => {
+                turn.fail(status, &[headers, &[("x-request-id", request_id)]].concat(), &json);
+                Ok(())
+            }
             other => other.collect(Some(status), &json),
         }
     }
@@ -214,6 +254,9 @@ impl<'a> Recipient<'a> {
         }
         if !refusal.retry_helps() {
             headers.push(("x-should-retry", "false"));
+        } else if let Refusal::UnknownSigner { .. } = refusal {
+            // Otherwise SDKs do not retry a 401.
+            headers.push(("x-should-retry", "true"));
         }
         let (status, body) =
             self.reworded(status, &error, request_id).unwrap_or_else(|| (status, error.to_json()));
@@ -234,10 +277,13 @@ impl<'a> Recipient<'a> {
     }
 
     async fn keep_if_complete(&mut self) {
-        if self.keeper.is_some()
-            && let Some(output) = self.translation.as_mut().and_then(|translation| translation.take_output())
-            && let Some(keeper) = self.keeper.take()
-        {
+        let is_wanted = self.keeper.is_some() || matches!(self.destination, Destination::Turn(_));
+        let translation = self.translation.as_mut().filter(|_| is_wanted);
+        let Some(output) = translation.and_then(|translation| translation.take_output()) else { return };
+        if let Some(own) = self.turn().and_then(|turn| turn.own.as_mut()) {
+            own.output = Some(output.clone());
+        }
+        if let Some(keeper) = self.keeper.take() {
             Box::pin(keeper.keep(output)).await;
         }
     }
@@ -262,7 +308,7 @@ fn retry_after(wait: Duration) -> [String; 2] {
 }
 
 /// Streams and responses that are passed through have no limit of their own.
-const COLLECTED_BYTES_MAX: usize = 64 << 20;
+pub(crate) const COLLECTED_BYTES_MAX: usize = 64 << 20;
 
 #[cfg(test)]
 mod tests {

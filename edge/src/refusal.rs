@@ -25,9 +25,12 @@ pub(crate) enum Refusal {
     UnknownPath { path: String },
     #[error("method not allowed; this path accepts {allowed}")]
     WrongMethod { allowed: &'static str },
-    /// Codex tries a WebSocket first. After any other status, it retries several times before it uses POST.
-    #[error("WebSockets are not supported; send the request with POST")]
+    #[error("only /v1/responses and /v1/realtime accept a WebSocket; send this request with POST")]
     WebSocket,
+    #[error("this is no valid request for a WebSocket: {0}")]
+    BadUpgrade(&'static str),
+    #[error("this WebSocket is about to be closed, because {0}; open a new one")]
+    ConnectionEnds(&'static str),
     #[error("anthropic-version must be a date, {} or later", openai::messages::OLDEST_VERSION)]
     AnthropicVersion,
     #[error("no API key was provided; send it as `Authorization: Bearer rk_…` or as `x-api-key`")]
@@ -44,6 +47,18 @@ pub(crate) enum Refusal {
     ExpiredKey(TenantName, KeyId),
     #[error("the API key is not valid")]
     RevokedKey(TenantName, KeyId),
+    #[error("the token is not valid: {0}")]
+    BadToken(String),
+    #[error("the token has expired; get a new one")]
+    ExpiredToken,
+    #[error(
+        "the token is not valid: no known key of its issuer has signed it; if that key is new, try again"
+    )]
+    UnknownSigner { retry_after: Duration },
+    #[error("the token is valid, but its claims match no rule of this service; contact its operator")]
+    NoMatchingRule,
+    #[error("this edge lacks the key that has signed the token, and cannot reach its issuer; try again")]
+    IssuerUnavailable,
     #[error("this tenant is suspended; contact the operator of this service")]
     Suspended,
     #[error("this API key is suspended; contact the operator of this service")]
@@ -122,13 +137,18 @@ impl Refusal {
         let (status, kind, code) = match self {
             Self::NoHost => (400, REQUEST, code::MISSING_HOST),
             Self::AnthropicVersion => (400, REQUEST, code::INVALID_VALUE),
-            Self::TwoKeys => (400, REQUEST, code::INVALID_HTTP),
+            Self::TwoKeys | Self::BadUpgrade(_) => (400, REQUEST, code::INVALID_HTTP),
             Self::UnknownPath { .. } => (404, REQUEST, code::UNKNOWN_URL),
             Self::WrongMethod { .. } => (405, REQUEST, code::METHOD_NOT_ALLOWED),
             Self::WebSocket => (426, REQUEST, code::WEBSOCKET_NOT_SUPPORTED),
             Self::NoKey | Self::BadKey | Self::ExpiredKey(..) | Self::RevokedKey(..) => {
                 (401, REQUEST, code::INVALID_API_KEY)
             }
+            Self::ConnectionEnds(_) => (400, REQUEST, code::WEBSOCKET_CONNECTION_LIMIT_REACHED),
+            Self::BadToken(_) | Self::UnknownSigner { .. } => (401, REQUEST, code::INVALID_API_KEY),
+            Self::ExpiredToken => (401, REQUEST, code::TOKEN_EXPIRED),
+            Self::NoMatchingRule => (403, REQUEST, code::NO_MATCHING_RULE),
+            Self::IssuerUnavailable => (503, SERVER, code::ISSUER_UNAVAILABLE),
             Self::Suspended => (403, REQUEST, code::TENANT_SUSPENDED),
             Self::KeySuspended => (403, REQUEST, code::KEY_SUSPENDED),
             Self::AddressNotAllowed(_) => (403, REQUEST, code::IP_NOT_AUTHORIZED),
@@ -182,6 +202,8 @@ impl Refusal {
             (Self::Suspended, _) => Cause::TenantSuspended,
             (Self::KeySuspended, _) => Cause::KeySuspended,
             (Self::AddressNotAllowed(_), _) => Cause::AddressNotAllowed,
+            (Self::NoMatchingRule, _) => Cause::NoMatchingRule,
+            (Self::IssuerUnavailable, _) => Cause::IssuerUnavailable,
             (Self::ModelNotAllowed { .. }, _) => Cause::ModelNotAllowed,
             (Self::NoRoute(NoRoute::Residency), _) => Cause::NoAllowedRegion,
             (Self::ServersLimited { .. } | Self::NoRoute(NoRoute::RateLimited { .. }), _) => {
@@ -215,6 +237,7 @@ impl Refusal {
             Self::NoRoute(NoRoute::RateLimited { wait }) => *wait,
             Self::Starting { retry_after }
             | Self::UsageReadTooOften { retry_after }
+            | Self::UnknownSigner { retry_after }
             | Self::TooManyBadKeys { retry_after } => Duration::from_secs(1).max(*retry_after),
             Self::OverLimit(over) => over.wait?,
             Self::ServersLimited { retry_after } => retry_after.unwrap_or(Duration::from_secs(1)),
@@ -223,6 +246,7 @@ impl Refusal {
             | Self::NotReady { .. }
             | Self::KeptResponsesUnreachable
             | Self::UsageUnreachable
+            | Self::IssuerUnavailable
             | Self::GuardUnavailable
             | Self::GuardBusy
             | Self::UsageLogFull => Duration::from_secs(2),
@@ -253,6 +277,12 @@ impl Refusal {
             Self::WebSocket => Some("POST"),
             _ => None,
         }
+    }
+}
+
+impl From<jwt::BadToken> for Refusal {
+    fn from(bad: jwt::BadToken) -> Self {
+        if bad == jwt::BadToken::Expired { Self::ExpiredToken } else { Self::BadToken(bad.to_string()) }
     }
 }
 

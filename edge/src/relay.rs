@@ -2,8 +2,9 @@
 
 mod delivery;
 mod guarded;
-mod keep_alive;
+pub(crate) mod keep_alive;
 pub(crate) mod pass_through;
+pub(crate) mod realtime;
 
 use crate::Edge;
 use crate::admitted::Admitted;
@@ -28,10 +29,8 @@ pub(crate) async fn relay(
     mut screen: Option<&mut Screen>,
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
-    let mut keep_alive = match attempts.admitted.stream && recipient.client().is_some() {
-        true => KeepAlive::for_stream(attempts.edge.keep_alive, record.request_id()),
-        false => KeepAlive::for_whole(),
-    };
+    let mut keep_alive =
+        KeepAlive::for_response(attempts.edge, attempts.admitted, recipient, record.request_id());
     loop {
         // Boxed until the response begins, because this future is several times larger than what a stream needs later.
         let begun = keep_alive
@@ -75,7 +74,7 @@ pub(crate) async fn relay(
 }
 
 /// Fixes model and version, because the response is about to begin, and tells them to the client.
-async fn fix_version(
+pub(crate) async fn fix_version(
     edge: &Edge,
     recipient: &mut Recipient<'_>,
     admitted: &Admitted,
@@ -102,7 +101,7 @@ async fn relay_events<'a>(
     let admitted = attempts.admitted;
     let mut delivery = match Delivery::begin(attempts, answering) {
         Ok(delivery) => delivery,
-        Err(lost) => return Box::pin(end_broken(recipient, Vec::new(), &lost, record)).await,
+        Err(lost) => return Box::pin(end_broken(recipient, Vec::new(), (&lost, None), record)).await,
     };
     if let Some(screen) = screen {
         let relayed = async {
@@ -111,7 +110,10 @@ async fn relay_events<'a>(
                 .relay(delivery, admitted)
                 .await?
             {
-                Some(lost) => end_broken(recipient, Vec::new(), &lost, record).await,
+                Some(lost) => {
+                    let instead = Watch::check_error(screen, admitted, lost.to_client().as_bytes()).await;
+                    end_broken(recipient, Vec::new(), (&lost, instead), record).await
+                }
                 None => Ok(()),
             }
         };
@@ -144,7 +146,7 @@ async fn relay_events<'a>(
             let node = delivery.node().clone();
             delivery.failed();
             record.attempted(attempts.count(), Some(&node));
-            Box::pin(end_broken(recipient, events, &lost, record)).await?;
+            Box::pin(end_broken(recipient, events, (&lost, None), record)).await?;
             record.delivered(delivered, Ended::Broken);
             return Ok(());
         }
@@ -154,7 +156,7 @@ async fn relay_events<'a>(
 async fn end_broken(
     recipient: &mut Recipient<'_>,
     events: Vec<u8>,
-    lost: &Lost,
+    (lost, error_instead): (&Lost, Option<String>),
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
     if !record.is_own() {
@@ -165,7 +167,7 @@ async fn end_broken(
     } else {
         Cause::StreamInterrupted
     });
-    recipient.end_events(events, &lost.to_client()).await?;
+    recipient.end_events(events, &error_instead.unwrap_or_else(|| lost.to_client())).await?;
     Ok(())
 }
 
@@ -220,4 +222,4 @@ async fn relay_whole<'a>(
 }
 
 /// Names what of the request was lowered or left out.
-const ADJUSTED: &str = "rhumb-adjusted";
+pub(crate) const ADJUSTED: &str = "rhumb-adjusted";

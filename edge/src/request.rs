@@ -5,6 +5,7 @@ pub(crate) mod body_bytes;
 pub(crate) mod cors;
 pub(crate) mod prefix;
 pub(crate) mod receive;
+pub(crate) mod upgrade;
 pub(crate) mod wrong_keys;
 
 use crate::metrics::gen_ai::Operation;
@@ -16,6 +17,8 @@ pub(crate) enum Kind {
     Generate(Endpoint),
     /// A chat in the form of the Responses API.
     Respond,
+    /// A turn on a WebSocket that asks no model.
+    WarmUp,
     /// A chat in the form of Anthropic's API.
     Message,
     CountTokens,
@@ -31,7 +34,7 @@ impl Kind {
             Self::Generate(Endpoint::Completions) => Some(Operation::TextCompletion),
             Self::PassThrough("/v1/embeddings") => Some(Operation::Embeddings),
             Self::PassThrough(_) => Some(Operation::Other),
-            Self::CountTokens => None,
+            Self::CountTokens | Self::WarmUp => None,
         }
     }
 }

@@ -9,8 +9,9 @@ use crate::decision_log::{Decision, Ending, Event};
 use crate::metrics::Finished;
 use crate::metrics::gen_ai::Operation;
 use crate::outcome::{Cause, Ended, Fault};
+use crate::quota::charge::Used;
 use crate::quota::estimate::Size;
-use crate::quota::reserve::{Reservation, Used};
+use crate::quota::reserve::Reservation;
 use crate::random;
 use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
@@ -73,6 +74,8 @@ struct Reserved {
     size: Size,
     /// The request is for one response, and the client set no limit on its length.
     is_unbounded: bool,
+    /// What other reservations have covered.
+    paid: Used,
 }
 
 impl<'a> Record<'a> {
@@ -163,7 +166,12 @@ impl<'a> Record<'a> {
         size: Size,
         is_unbounded: bool,
     ) {
-        self.reserved = Some(Reserved { reservation, price, size, is_unbounded });
+        self.reserved = Some(Reserved { reservation, price, size, is_unbounded, paid: Used::default() });
+    }
+
+    /// Notes how much of a long request has been taken from its limits already, besides what is reserved.
+    pub(crate) fn paid(&mut self, paid: Used) {
+        self.reserved.iter_mut().for_each(|reserved| reserved.paid = paid);
     }
 
     /// Gives all of the reserved quota back.
@@ -195,8 +203,8 @@ impl<'a> Record<'a> {
         self.decision.iter().for_each(|decision| decision.add(event.clone()));
         self.reserved.iter_mut().for_each(|reserved| reserved.price = admitted.price);
         if let Some(opened) = &mut self.unopened {
-            (opened.model, opened.version, opened.price) =
-                (admitted.model.clone(), admitted.version, admitted.price);
+            (opened.model, opened.version, opened.price, opened.saved_tokens) =
+                (admitted.model.clone(), admitted.version, admitted.price, None);
         }
     }
 
@@ -215,6 +223,14 @@ impl<'a> Record<'a> {
         if let Some(usage) = &self.usage {
             usage.served(self.served());
         }
+    }
+
+    pub(crate) fn so_far(&self) -> Delivered {
+        self.delivered
+    }
+
+    pub(crate) fn client(&self) -> Option<SocketAddr> {
+        self.client
     }
 
     /// How many resumes have been noted.
@@ -310,8 +326,8 @@ impl<'a> Record<'a> {
         self.all_failed = matches!(refusal, Refusal::AttemptsFailed { .. } | Refusal::ServersLimited { .. });
         if let Refusal::OverLimit(over) = refusal {
             self.edge.metrics.over_limit.with_label_values(&[over.limit.as_str()]).inc();
-            if let Some(tenant) = self.tenant.clone() {
-                let limit = LimitId { tenant, subject: over.subject.clone(), limit: over.limit };
+            if let Some((tenant, subject)) = self.tenant.clone().zip(over.subject.clone()) {
+                let limit = LimitId { tenant, subject, limit: over.limit };
                 self.edge.limits_met.note(limit, self.edge.clock.now());
             }
         }
@@ -342,7 +358,7 @@ impl Record<'_> {
     /// Settles the reserved quota by what was used, and improves the estimates for later requests. Returns the cost.
     fn settle(&mut self) -> Option<Money> {
         let reserved = self.reserved.take()?;
-        let Reserved { reservation, price, size, is_unbounded } = reserved;
+        let Reserved { reservation, price, size, is_unbounded, paid } = reserved;
         let (prompt_tokens, cached_tokens) = self.prompt_paid();
         let output_tokens = self.delivered.completion_tokens;
         let tokens = prompt_tokens.saturating_add(output_tokens).saturating_add(self.unbilled_tokens);
@@ -351,7 +367,8 @@ impl Record<'_> {
         // A request that failed on our side does not count against the client's limits.
         let is_our_fault = self.all_failed || self.status.is_none_or(|status| status >= 500);
         let requests = u64::from(is_served || !is_our_fault);
-        reservation.settle(Used { requests, tokens, cost: cost.unwrap_or_default() });
+        let unpaid = Money(cost.unwrap_or_default().0.saturating_sub(paid.cost.0));
+        reservation.settle(Used { requests, tokens: tokens.saturating_sub(paid.tokens), cost: unpaid });
         if let (Ended::Complete, Some(version), Some(tenant)) = (self.ended, self.version, &self.tenant) {
             let output = is_unbounded.then_some(output_tokens);
             let prompt = if self.delivered.is_prompt_estimated { 0 } else { self.prompt_tokens };

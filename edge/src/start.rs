@@ -87,7 +87,7 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
     let edge = Arc::new(Edge { traces, ..edge });
     let followers = intent::open(&edge, public.clone(), &config, &cluster)?;
     let (tried, settings) = (edge.clone(), config.clone());
-    let (drain, balancers) = (CancellationToken::new(), config.balancers.clone());
+    let (drain, balancers) = (edge.drain.clone(), config.balancers.clone());
     let listener = Listener::new(edge.clone(), metrics, drain, balancers, config.idle, workers);
     let pages = Pages {
         edge: edge.clone(),
@@ -154,6 +154,8 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
     background.spawn(receive_reports(edge.clone(), dialer.clone(), voters.clone(), stop.clone()));
     background.spawn(stop.clone().run_until_cancelled_owned(edge.clone().keep_sweeping_responses()));
     background.spawn(stop.clone().run_until_cancelled_owned(edge.clone().keep_refilling_voters()));
+    background.spawn(stop.clone().run_until_cancelled_owned(edge.clone().keep_sweeping_cache()));
+    background.spawn(stop.clone().run_until_cancelled_owned(edge.issuers.clone().keep_fetching(edge.clock)));
     let reporter = edge.clone();
     let statuses = move |short_since| reporter.server_statuses(short_since);
     background.spawn(client::signal::report_servers(dialer.clone(), voters.clone(), statuses, stop.clone()));

@@ -5,6 +5,7 @@
 
 pub(crate) mod buckets;
 mod row;
+pub(crate) mod subject;
 
 use crate::guards::{Gate, GuardTable, Known};
 use ::quota::Subject;
@@ -19,12 +20,13 @@ use std::ops::Deref;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use subtle::ConstantTimeEq;
 use types::intent::{
     EnginePriority, Key, Kind, Limits, NearLimit, OnStale, Policy, PromptCache, Resource, ResourceId, Resume,
-    Stored, Tenant,
+    Revision, Stored, Tenant,
 };
-use types::{ApiKey, GuardName, KeyId, ModelName, Priority, RegionName, TenantName, UnixMs};
+use types::{ApiKey, GuardName, KeyHash, KeyId, ModelName, Priority, RegionName, TenantName, UnixMs};
 
 #[derive(Debug, Default)]
 pub(crate) struct TenantTable {
@@ -70,6 +72,8 @@ pub(crate) type TenantEntries = Vec<(TenantName, Arc<TenantEntry>)>;
 pub(crate) struct Caller {
     pub(crate) tenant: TenantName,
     pub(crate) entry: Arc<TenantEntry>,
+    /// Set if a token stands for the key.
+    pub(crate) subject: Option<Arc<subject::Subject>>,
     row: TenantRow,
     policy: Option<PolicyRow>,
     key: KeyRow,
@@ -81,6 +85,9 @@ pub(crate) struct Caller {
 /// removed: then nothing says where its requests may go.
 #[derive(Debug)]
 pub(crate) struct Residency(Option<Option<PolicyRow>>);
+
+/// The revisions of a tenant and of its policy. No earlier tenant of the same name had them.
+pub(crate) type Stamp = [Revision; 2];
 
 /// Why a key is refused.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -110,15 +117,23 @@ impl TenantTable {
     /// Finds the tenant of a key. The secret is hashed and compared even if the id is unknown, so that the time of the
     /// response does not reveal which ids exist.
     pub(crate) fn owner(&self, shown: &ApiKey, now: UnixMs) -> Result<Caller, KeyRefused> {
-        let hash = shown.hash();
+        self.find(shown.id(), Some(&shown.hash()), now)
+    }
+
+    /// The same for a key that needs no secret, because a token stands for it.
+    pub(crate) fn owner_by_id(&self, id: KeyId, now: UnixMs) -> Result<Caller, KeyRefused> {
+        self.find(id, None, now)
+    }
+
+    fn find(&self, id: KeyId, hash: Option<&KeyHash>, now: UnixMs) -> Result<Caller, KeyRefused> {
         let (key, tenant, is_revoked, private_models, guards) = {
             let rows = self.rows.read();
             let rows = rows.as_ref().ok_or(KeyRefused::NoTable)?;
-            let key = rows.keys.get(&shown.id()).cloned();
+            let key = rows.keys.get(&id).cloned();
             let tenant = key.as_ref().and_then(|key| rows.tenant_of(key));
             let is_revoked = key.is_none();
             (
-                key.or_else(|| rows.revoked.get(&shown.id()).cloned()),
+                key.or_else(|| rows.revoked.get(&id).cloned()),
                 tenant,
                 is_revoked,
                 rows.private_models.clone(),
@@ -126,7 +141,7 @@ impl TenantTable {
             )
         };
         let kept = key.as_ref().map_or(&[0; 32], |key| key.hash.as_bytes());
-        let proven: bool = hash.as_bytes().ct_eq(kept).into();
+        let proven = hash.is_none_or(|hash| hash.as_bytes().ct_eq(kept).into());
         let key = key.filter(|_| proven).ok_or(KeyRefused::Unknown)?;
         if is_revoked {
             return Err(KeyRefused::Revoked(key.tenant.clone()));
@@ -137,7 +152,7 @@ impl TenantTable {
         let (row, policy, entry) = tenant.ok_or(KeyRefused::Unknown)?;
         let tenant = row.name.clone();
         let entry = entry.unwrap_or_else(|| self.add_entry(&tenant));
-        Ok(Caller { tenant, entry, row, policy, key, private_models, guards })
+        Ok(Caller { tenant, entry, subject: None, row, policy, key, private_models, guards })
     }
 
     fn add_entry(&self, tenant: &TenantName) -> Arc<TenantEntry> {
@@ -213,6 +228,13 @@ impl TenantTable {
         let rows = self.rows.read();
         let rows = rows.as_ref()?;
         rows.policy_of(rows.tenants.get(&owner.tenant).filter(|tenant| tenant.owner() == *owner)?)?
+    }
+
+    /// `None` unless the tenant exists and has a policy.
+    pub(crate) fn stamp(&self, tenant: &TenantName) -> Option<Stamp> {
+        let rows = self.rows.read();
+        let tenant = rows.as_ref()?.tenants.get(tenant)?;
+        Some(tenant.stamp(&rows.as_ref()?.policy_of(tenant)??))
     }
 
     pub(crate) fn has_key(&self, tenant: &TenantName, id: KeyId) -> bool {
@@ -397,6 +419,16 @@ impl Caller {
 
     pub(crate) fn takes_fallbacks(&self) -> bool {
         self.policy().is_some_and(|policy| policy.fallbacks)
+    }
+
+    pub(crate) fn has_cache(&self) -> bool {
+        self.policy.as_ref().is_some_and(|policy| policy.cache_seconds.is_some())
+    }
+
+    /// How long an edge in this region may cache its responses, and for which state of the tenant.
+    pub(crate) fn cache_in(&self, region: &RegionName) -> Option<(Duration, Stamp)> {
+        let policy = self.policy.as_ref()?;
+        Some((policy.caches_in(region)?, self.row.stamp(policy)))
     }
 
     /// `None` unless the tenant keeps responses.

@@ -7,6 +7,7 @@ use crate::kept_responses::Keeper;
 use crate::parse;
 use crate::quota::estimate::Size;
 use crate::recipient::Recipient;
+use crate::recipient::turn::Remembered;
 use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
 use crate::request::body_bytes::{BODY_BYTES_MAX, BodyBytes};
@@ -14,9 +15,10 @@ use crate::request::prefix;
 use crate::request_record::Record;
 use crate::tenant_table::Caller;
 use bytes::Bytes;
+use client::responses::Owner;
 use openai::RequestView;
 use openai::messages::{self, Purpose};
-use openai::responses::{Earlier, References, ResponsesRequest};
+use openai::responses::{Earlier, References, ResponsesRequest, WarmUp};
 use openai::translate::Translated;
 use std::sync::Arc;
 use types::RequestId;
@@ -32,22 +34,74 @@ pub(crate) async fn response(
     body: Bytes,
     held: &mut BodyBytes,
 ) -> Result<Chat, Refusal> {
-    let owner = caller.owner_of_responses();
-    let earlier = match &owner {
-        Some(owner) => {
-            Some(edge.earlier_responses(owner, parse::read(&body, References::parse).await?).await?)
-        }
-        None => None,
+    let (owner, is_turn) = (caller.owner_of_responses(), recipient.turn().is_some());
+    let earlier = match owner.is_some() || is_turn {
+        true => Some(earlier(edge, recipient, owner.as_ref(), &body).await?),
+        false => None,
     };
-    let bytes = body.len() + earlier.as_ref().map_or(0, Earlier::bytes);
+    let (bytes, can_keep) = (body.len() + earlier.as_ref().map_or(0, Earlier::bytes), owner.is_some());
     held.grow(bytes)?;
-    let parse = move |body: &[u8]| ResponsesRequest::parse(body, &id.to_string(), earlier.as_ref());
-    let ResponsesRequest { translated, input_to_keep } = parse::read_as_large_as(bytes, &body, parse).await?;
-    if let Some((owner, input)) = owner.zip(input_to_keep) {
+    let parse = move |body: &[u8]| match &earlier {
+        Some(earlier) if is_turn => ResponsesRequest::parse_turn(body, &id.to_string(), earlier, can_keep),
+        earlier => ResponsesRequest::parse(body, &id.to_string(), earlier.as_ref()),
+    };
+    let ResponsesRequest { translated, input_to_keep, is_stored } =
+        parse::read_as_large_as(bytes, &body, parse).await?;
+    if let Some(mut input) = input_to_keep {
         held.grow(input.len() + translated.chat.len())?;
-        recipient.keep_response(Keeper { edge: edge.clone(), owner, id, input });
+        if let Some(turn) = recipient.turn() {
+            let input = if is_stored { input.clone() } else { std::mem::take(&mut input) };
+            turn.own = Some(Remembered { id: id.to_string(), input, output: None });
+        }
+        if let Some(owner) = owner.filter(|_| is_stored) {
+            recipient.keep_response(Keeper { edge: edge.clone(), owner, id, input });
+        }
     }
     into_chat(recipient, &body, translated, held).await
+}
+
+/// Answers a turn with `generate: false`, from which the next one can continue.
+pub(crate) async fn warm_up(
+    edge: &Edge,
+    recipient: &mut Recipient<'_>,
+    caller: &Caller,
+    body: Bytes,
+    record: &mut Record<'_>,
+) -> Result<(), Stop> {
+    let earlier = earlier(edge, recipient, caller.owner_of_responses().as_ref(), &body).await?;
+    let (bytes, id, created) = (body.len() + earlier.bytes(), record.id.to_string(), record.started.0 / 1000);
+    let parse = move |body: &[u8]| ResponsesRequest::warm_up(body, &id, &earlier, created);
+    let WarmUp { model, events, input } = parse::read_as_large_as(bytes, &body, parse).await?;
+    admit::model(&*edge.routing_table()?, caller, &model)?;
+    if let Some(turn) = recipient.turn() {
+        turn.own = Some(Remembered { id: record.id.to_string(), input, output: Some("[]".to_owned()) });
+        turn.write(&events).await?;
+    }
+    record.complete();
+    Ok(())
+}
+
+/// The responses that a request refers to: those that its WebSocket remembers, and those that its tenant keeps.
+async fn earlier(
+    edge: &Edge,
+    recipient: &mut Recipient<'_>,
+    owner: Option<&Owner>,
+    body: &Bytes,
+) -> Result<Earlier, Refusal> {
+    let (mut references, mut earlier) = (parse::read(body, References::parse).await?, Earlier::default());
+    for remembered in recipient.turn().map(|turn| std::mem::take(&mut turn.earlier)).unwrap_or_default() {
+        let Remembered { id, input, output } = &*remembered;
+        if references.previous.take_if(|previous| previous == id).is_some() {
+            earlier.inputs.insert(id.clone(), input.clone().into());
+        }
+        if references.outputs.remove(id) {
+            earlier.outputs.insert(id.clone(), output.clone().unwrap_or_default().into());
+        }
+    }
+    if let Some(owner) = owner {
+        edge.add_earlier_responses(owner, references, &mut earlier).await?;
+    }
+    Ok(earlier)
 }
 
 pub(crate) async fn message(

@@ -90,6 +90,7 @@ ALL = [
         Panel("Flagged by guards", "Inputs and outputs by category, whether they were blocked or only scored.", "ops",
               rate("rhumb_edge_guard_flags_total", by="guard, of, category"), "{{guard}}, {{of}}: {{category}}", "Nothing flagged"),
         Panel("Guard calls, p95", "Each delays the text that it checks.", "s", quantile(0.95, "rhumb_edge_guard_call_seconds", "", "guard"), "{{guard}}", "No guard has a model"),
+        Panel("Response cache", "Requests of the tenants that have one.", "reqps", rate("rhumb_edge_cache_requests_total", by="outcome"), "{{outcome}}", "No tenant has a cache"),
     ]),
     dashboard("Region", ["region"], summary(REGION, REGION), [
         Panel("Failed attempts", "At this region's nodes, as the edges of each region see them.", "reqps", rate("rhumb_edge_failed_attempts_total", f"to_{REGION}", by="region"), "from {{region}}"),

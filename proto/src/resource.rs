@@ -3,6 +3,7 @@
 mod deployment;
 mod domain;
 mod guard;
+mod issuer;
 mod node;
 mod version;
 
@@ -60,6 +61,7 @@ impl From<&Resource> for v1::Resource {
                 fallbacks: policy.fallbacks,
                 engine_fields: policy.engine_fields,
                 suspend_suspicious_keys: policy.suspend_suspicious_keys,
+                cache_seconds: policy.cache_seconds,
             }),
             Resource::Tenant(tenant) => Wire::Tenant(v1::Tenant {
                 name: tenant.name.to_string(),
@@ -77,6 +79,7 @@ impl From<&Resource> for v1::Resource {
                 private_models: texts(&tenant.private_models),
                 suspended: tenant.suspended,
                 share_usage: tenant.share_usage,
+                cache_generation: tenant.cache_generation,
                 guards: texts(&tenant.guards),
             }),
             Resource::Key(key) => Wire::Key(v1::Key {
@@ -112,6 +115,7 @@ impl From<&Resource> for v1::Resource {
             Resource::Certificate(it) => Wire::Certificate((&**it).into()),
             Resource::Acme(it) => Wire::Acme((&**it).into()),
             Resource::Guard(it) => Wire::Guard((&**it).into()),
+            Resource::Issuer(it) => Wire::Issuer((&**it).into()),
             Resource::Drain(drain) => Wire::Drain(v1::Drain {
                 scope: drain.scope.to_string(),
                 reason: drain.reason.clone(),
@@ -177,6 +181,7 @@ impl TryFrom<v1::Resource> for Resource {
                 fallbacks: policy.fallbacks,
                 engine_fields: policy.engine_fields,
                 suspend_suspicious_keys: policy.suspend_suspicious_keys,
+                cache_seconds: policy.cache_seconds,
             })),
             Wire::Tenant(tenant) => Ok(Self::Tenant(Tenant {
                 name: parse("name", &tenant.name)?,
@@ -187,6 +192,7 @@ impl TryFrom<v1::Resource> for Resource {
                 private_models: parse_all("private_models", &tenant.private_models)?.into(),
                 suspended: tenant.suspended,
                 share_usage: tenant.share_usage,
+                cache_generation: tenant.cache_generation,
                 guards: parse_all("guards", &tenant.guards)?.into(),
             })),
             Wire::Key(key) => Ok(Self::Key(Key {
@@ -222,6 +228,7 @@ impl TryFrom<v1::Resource> for Resource {
             Wire::Certificate(it) => Ok(Self::Certificate(Box::new(it.try_into()?))),
             Wire::Acme(it) => Ok(Self::Acme(Box::new(it.try_into()?))),
             Wire::Guard(it) => Ok(Self::Guard(Box::new(it.try_into()?))),
+            Wire::Issuer(it) => Ok(Self::Issuer(Box::new(it.try_into()?))),
             Wire::Drain(drain) => Ok(Self::Drain(Drain {
                 scope: parse("scope", &drain.scope)?,
                 reason: drain.reason,

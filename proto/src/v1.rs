@@ -170,6 +170,9 @@ pub struct Policy {
     /// Cluster version 17 or later.
     #[prost(bool, tag = "13")]
     pub suspend_suspicious_keys: bool,
+    /// Cluster version 18 or later.
+    #[prost(uint32, optional, tag = "14")]
+    pub cache_seconds: ::core::option::Option<u32>,
 }
 /// An absent field means no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -219,6 +222,35 @@ pub struct Tenant {
     /// Cluster version 16 or later.
     #[prost(string, repeated, tag = "12")]
     pub guards: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Cluster version 18 or later.
+    #[prost(uint32, tag = "13")]
+    pub cache_generation: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Issuer {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub url: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub audience: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "4")]
+    pub jwks_url: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "5")]
+    pub jwks: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "6")]
+    pub rules: ::prost::alloc::vec::Vec<IssuerRule>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct IssuerRule {
+    #[prost(string, tag = "1")]
+    pub claim: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub has: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub key: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "4")]
+    pub subject_limits: ::core::option::Option<Limits>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Guard {
@@ -868,7 +900,7 @@ pub struct AcmeState {
 pub struct Resource {
     #[prost(
         oneof = "resource::Resource",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21"
     )]
     pub resource: ::core::option::Option<resource::Resource>,
 }
@@ -916,6 +948,8 @@ pub mod resource {
         Acme(super::AcmeState),
         #[prost(message, tag = "20")]
         Guard(super::Guard),
+        #[prost(message, tag = "21")]
+        Issuer(super::Issuer),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -105,6 +105,23 @@ pub async fn remove(
     at.output.print(&Confirmed { change, unconfirmed_edges }, String::new)
 }
 
+/// Like [`remove`], for a plan that could not be made if the resource is gone already.
+pub async fn remove_unless_gone(
+    at: &ClusterOptions,
+    cluster: &Cluster,
+    plan: operator::Result<Plan>,
+    id: ResourceId,
+    yes: bool,
+) -> anyhow::Result<()> {
+    let plan = match plan {
+        Err(gone @ operator::Error::NotFound(_)) => return removed_before(at, cluster, gone, id).await,
+        plan => plan?,
+    };
+    cluster.check(&plan).await?;
+    say!("{plan}");
+    remove(at, cluster, &plan, id, yes).await
+}
+
 /// Gives an order, and says that it is done.
 pub async fn order(at: &ClusterOptions, order: &Order, done: &str) -> anyhow::Result<()> {
     let cluster = at.connect().await?;

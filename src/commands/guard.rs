@@ -6,8 +6,8 @@ use crate::commands::{ClusterOptions, names};
 use clap::{Args, Subcommand};
 use operator::guard::{self, GuardChange, Row};
 use std::fmt::Display;
+use terminal::stdout;
 use terminal::table::table;
-use terminal::{say, stdout};
 use types::intent::{self, GuardMode, OnFailure, ResourceId, Speaks, Threshold};
 use types::{GuardName, ModelName};
 
@@ -116,16 +116,9 @@ impl Guard {
                 at.output.print(&row, || render(&row))
             }
             Self::Remove { name, yes, at } => {
-                let (cluster, id) = (at.connect().await?, ResourceId::Guard(name.clone()));
-                let plan = match guard::plan_remove(&cluster, &name).await {
-                    Err(gone @ operator::Error::NotFound(_)) => {
-                        return change::removed_before(&at, &cluster, gone, id).await;
-                    }
-                    plan => plan?,
-                };
-                cluster.check(&plan).await?;
-                say!("{plan}");
-                change::remove(&at, &cluster, &plan, id, yes).await
+                let cluster = at.connect().await?;
+                let plan = guard::plan_remove(&cluster, &name).await;
+                change::remove_unless_gone(&at, &cluster, plan, ResourceId::Guard(name), yes).await
             }
         }
     }

@@ -70,6 +70,9 @@ pub struct Create {
     /// Addresses and networks from which the key works, separated by commas, such as 203.0.113.0/24 [default: all]
     #[arg(long, value_name = "CIDR", value_delimiter = ',', value_parser = network)]
     from: Option<Vec<Source>>,
+    /// Give it no secret, and print its ID; only tokens can stand for it, after `rhumb issuer allow`
+    #[arg(long)]
+    no_secret: bool,
     #[command(flatten)]
     limits: limits::LimitOptions,
     #[command(flatten)]
@@ -112,7 +115,8 @@ struct Source(Option<Network>);
 /// What `key create --json` prints.
 #[derive(Debug, Serialize)]
 struct Created {
-    key: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<String>,
     id: KeyId,
 }
 
@@ -163,6 +167,7 @@ impl Create {
                 models,
                 limits,
                 networks: networks.clone(),
+                no_secret: self.no_secret,
             };
             // A script sends its first request immediately, so this waits for the edges.
             cluster.apply(&new.plan(&key)).await.map(|_| key)
@@ -176,7 +181,13 @@ impl Create {
                 say!("note: tenant/{} may not use {model}, so the key cannot either", self.tenant);
             }
         }
-        self.at.output.print(&Created { key: key.reveal(), id: key.id() }, || {
+        if self.no_secret {
+            return self.at.output.print(&Created { key: None, id: key.id() }, || {
+                say!("created a key without a secret; name its ID in `rhumb issuer allow`:");
+                format!("{}\n", key.id())
+            });
+        }
+        self.at.output.print(&Created { key: Some(key.reveal()), id: key.id() }, || {
             say!("created key/{}; save it, it cannot be shown again:", key.id());
             format!("{}\n", key.reveal())
         })

@@ -159,6 +159,10 @@ pub struct PolicyOptions {
     /// Whether a key is suspended as soon as `rhumb key list --suspicious` would show it [default: false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     suspend_suspicious_keys: Option<bool>,
+    /// How long edges answer a repeated request from their cache, free of charge, such as 10m; 0 turns that off
+    /// [default: 0]
+    #[arg(long, value_name = "TIME", value_parser = seconds)]
+    cache: Option<u32>,
 }
 
 /// `None` for `off`.
@@ -337,6 +341,7 @@ impl From<PolicyOptions> for TenantChange {
             fallbacks: options.fallbacks,
             engine_fields: options.engine_fields,
             suspend_suspicious_keys: options.suspend_suspicious_keys,
+            cache_seconds: options.cache.map(Some),
             ..Self::default()
         }
     }
@@ -416,6 +421,7 @@ fn render(row: &Row, limits_met: &[LimitMet]) -> String {
         line("engine priority", &row.engine_priority),
         line("prompt cache", &row.prompt_cache),
         line("keeps responses", &or_none(row.keep_responses_seconds.map(|seconds| format!("{seconds} s")))),
+        line("response cache", &or_none(row.cache_seconds.map(|seconds| format!("{seconds} s")))),
         line("fallbacks", &if row.fallbacks { "yes" } else { "no" }),
         line("engine fields", &if row.engine_fields { "yes" } else { "no" }),
         line("suspicious keys", &if row.suspend_suspicious_keys { "suspended" } else { "only listed" }),

@@ -41,7 +41,7 @@ pub(super) struct Selection {
 /// A new key.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct KeyWithSecret {
-    /// The whole key, for the tenant. Only a repetition of this request returns it again.
+    /// The whole key, for the tenant. Only a repetition of this request returns it again. Empty with `no_secret`.
     key: String,
     #[serde(flatten)]
     row: Row,
@@ -115,7 +115,8 @@ pub(super) async fn create(
     let has_origin = caller.read(|state| state.version() >= ClusterVersion::GOVERNS_TENANTS);
     let created_by = has_origin.then(|| Holder::Operator(caller.token.name.operator().clone()));
     let row = Row { created_by, ..row(&written.resources(&plan), key.id())? };
-    Ok(written.confirmed(&caller, &plan, KeyWithSecret { key: key.reveal(), row }).await)
+    let key = if new.no_secret { String::new() } else { key.reveal() };
+    Ok(written.confirmed(&caller, &plan, KeyWithSecret { key, row }).await)
 }
 
 pub(super) async fn change(

@@ -127,6 +127,8 @@ fn operators_field(change: &TenantChange) -> Option<&'static str> {
         ("suspended", change.suspended.is_some()),
         ("share_usage", change.share_usage.is_some()),
         ("suspend_suspicious_keys", change.suspend_suspicious_keys.is_some()),
+        // Hits are free.
+        ("cache_seconds", change.cache_seconds.is_some()),
         // `lora_path` reaches any adapter of a server, private or not.
         ("engine_fields", change.engine_fields == Some(true)),
     ];

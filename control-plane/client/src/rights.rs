@@ -1,4 +1,4 @@
-//! The rights of tenants: keys, tenants, policies and guards. They never go back to an older state.
+//! The rights of tenants: keys, tenants, policies, guards and issuers. They never go back to an older state.
 //!
 //! An older snapshot is a remedy for routes that crash their process. For permissions, it would undo what operators
 //! decided since: a revoked key would open again, and a tenant could leave its regions. So older rights are only a
@@ -12,7 +12,7 @@ use crate::resources::Resources;
 use types::intent::{Kind, Resource, ResourceId, Stored, Tenant};
 
 pub(crate) fn is_right(kind: Kind) -> bool {
-    matches!(kind, Kind::Policy | Kind::Tenant | Kind::Key | Kind::Guard)
+    matches!(kind, Kind::Policy | Kind::Tenant | Kind::Key | Kind::Guard | Kind::Issuer)
 }
 
 pub(crate) fn is_private_model(resource: &Resource) -> bool {

@@ -138,8 +138,10 @@ impl Knowledge {
 
     /// Tenants, with their policies and keys, and the guards with the regions that name them.
     pub(crate) async fn customers(&self, read_timeout: Duration) -> Seen<Resources> {
-        let (cluster, kinds) =
-            (self.cluster(), [Kind::Tenant, Kind::Policy, Kind::Key, Kind::Guard, Kind::Region]);
+        let (cluster, kinds) = (
+            self.cluster(),
+            [Kind::Tenant, Kind::Policy, Kind::Key, Kind::Guard, Kind::Region, Kind::Issuer],
+        );
         self.customers.get(read_timeout, async move { cluster.read_without_leader(&kinds).await }).await
     }
 

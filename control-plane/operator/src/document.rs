@@ -108,6 +108,7 @@ pub fn write<'a>(
             Resource::Certificate(it) => entry("certificate", it),
             Resource::Acme(it) => entry("acme", it),
             Resource::Guard(it) => entry("guard", it),
+            Resource::Issuer(it) => entry("issuer", it),
         }?;
         text.push('\n');
         text += &one;
@@ -165,6 +166,7 @@ fn resource(kind: Kind, table: Spanned<DeValue<'_>>) -> Result<Resource, toml::d
         Kind::Certificate => Deserialize::deserialize(table).map(Resource::Certificate),
         Kind::Acme => Deserialize::deserialize(table).map(Resource::Acme),
         Kind::Guard => Deserialize::deserialize(table).map(Resource::Guard),
+        Kind::Issuer => Deserialize::deserialize(table).map(Resource::Issuer),
     }
 }
 
@@ -339,13 +341,19 @@ patterns = ['\bACME-\d{6}\b']
 model = "m"
 threshold = 0.8
 output = "score"
+
+[[issuer]]
+name = "corp"
+url = "https://login.example.com"
+audience = "rhumb"
+rules = [{ claim = "groups", has = "ml", key = "aaaaaaaaaaaaaaaa", subject_limits = { requests_per_minute = 5 } }]
 "#;
 
     #[test]
     fn every_kind_is_written_and_read_back() {
         let document = Document::parse(WHOLE).unwrap();
         assert_eq!(document.kinds.len(), Kind::managed_by_operators().count());
-        assert_eq!(document.resources.len(), 16);
+        assert_eq!(document.resources.len(), 17);
         let text = write(Revision(7), document.resources.values()).unwrap();
         let document = Document { revision: Some(Revision(7)), ..document };
         assert_eq!(Document::parse(&text).unwrap(), document, "{text}");

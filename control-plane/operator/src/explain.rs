@@ -112,6 +112,9 @@ pub fn in_words(event: &Event) -> (String, String) {
         Event::Resumed { position, exactness, gap_ms } => {
             format!("{exactness}, after token {position}, {gap_ms} ms gap")
         }
+        Event::Cached { saved_tokens, age_seconds } => {
+            format!("saved {saved_tokens} tokens, with a response from {age_seconds} s ago")
+        }
         Event::Guarded { guard, of, outcome, why } => match &**outcome {
             "blocked" | "flagged" => format!("guard {guard} {outcome} the {of}: {why}"),
             _ => format!("guard {guard} gave no verdict on the {of} ({outcome}): {why}"),

@@ -15,7 +15,7 @@ pub use telemetry::abuse::Suspicion;
 use telemetry::journal::Current;
 use types::access::Holder;
 use types::intent::{Expect, Key, Limit, Limits, Operation, Resource, ResourceId, Revision, Stored, Tenant};
-use types::{ApiKey, KeyId, KeyName, ModelName, Network, TenantName, UnixMs};
+use types::{ApiKey, KeyHash, KeyId, KeyName, ModelName, Network, TenantName, UnixMs};
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -33,6 +33,9 @@ pub struct NewKey {
     pub limits: Limits,
     /// The addresses and networks from which the key works; all if absent.
     pub networks: Option<Vec<Network>>,
+    /// The key has no secret, so only the tokens of an issuer can stand for it.
+    #[serde(default)]
+    pub no_secret: bool,
 }
 
 /// An absent field keeps its value.
@@ -79,6 +82,8 @@ pub struct Row {
     pub networks: Option<Vec<Network>>,
     /// Whether edges reject its requests.
     pub suspended: bool,
+    /// Whether only the tokens of an issuer can stand for it.
+    pub no_secret: bool,
     /// Null unless its use has been far above its own peak within the last day.
     pub suspicion: Option<Suspicion>,
     pub created_unix_ms: UnixMs,
@@ -93,12 +98,21 @@ pub struct Row {
 impl NewKey {
     /// The write fails if a key with this id exists or was revoked.
     pub fn plan(&self, key: &ApiKey) -> Plan {
-        let Self { tenant, name, expires_unix_ms, models, limits, networks } = self.clone();
+        let Self { tenant, name, expires_unix_ms, models, limits, networks, no_secret } = self.clone();
+        let hash = if no_secret { KeyHash::NO_SECRET } else { key.hash() };
         let (name, expires_unix_ms, models, limits, networks) =
             (name.into(), expires_unix_ms.into(), models.into(), limits.into(), networks.into());
         Plan::put(
             &Resources::new(),
-            [Resource::Key(Key { name, expires_unix_ms, models, limits, networks, ..Key::new(key, tenant) })],
+            [Resource::Key(Key {
+                name,
+                hash,
+                expires_unix_ms,
+                models,
+                limits,
+                networks,
+                ..Key::new(key, tenant)
+            })],
         )
     }
 }
@@ -164,6 +178,7 @@ impl Row {
             limits: *key.limits,
             networks: (*key.networks).clone(),
             suspended: key.suspended,
+            no_secret: key.hash == KeyHash::NO_SECRET,
             suspicion: None,
             created_unix_ms: stored.created_unix_ms,
             created_by: None,

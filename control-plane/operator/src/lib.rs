@@ -8,7 +8,7 @@
 //! - [`resources`], [`difference`], [`plan`]: what exists, and what would change; [`document`]: resources as TOML
 //! - [`places`], with `review`: the clients that a plan would hurt
 //! - [`apply`]: gets and applies resources of any kind
-//! - [`tenant`], [`key`], with [`limits`] and [`patch`]; [`guard`]; [`usage`]
+//! - [`tenant`], [`key`], with [`limits`] and [`patch`]; [`guard`]; [`issuer`]; [`usage`]
 //! - [`model`], [`price`], [`deployment`]; [`region`]; [`node`], [`drain`]
 //! - [`domain`]: the global name, with its keys and certificates
 //! - [`member`], [`cluster_version`], [`upgrade`]; [`access`], [`invitation`], [`join_token`], [`api_token`], [`audit`], [`drills`]
@@ -36,6 +36,7 @@ pub mod guard;
 pub mod history;
 pub mod hosts;
 pub mod invitation;
+pub mod issuer;
 pub mod join_token;
 pub mod key;
 pub mod limits;

@@ -151,7 +151,7 @@ fn place_in_order(change: &Change) -> isize {
         Kind::Policy => 10,
         Kind::Tenant => 12,
         Kind::Key => 14,
-        Kind::Deployment => 16,
+        Kind::Deployment | Kind::Issuer => 16,
         Kind::Drain | Kind::Pool | Kind::Split | Kind::Rollout | Kind::Freeze | Kind::Domain => 18,
         Kind::Frontend | Kind::DnsKey | Kind::Certificate | Kind::Acme => 20,
     };

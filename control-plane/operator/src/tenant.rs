@@ -51,6 +51,8 @@ pub struct TenantChange {
     /// The guards that check its requests and responses.
     #[serde(deserialize_with = "or_default")]
     pub guards: Option<Vec<GuardName>>,
+    /// True empties its response cache at all edges, as every change of a tenant does.
+    pub clear_cache: bool,
     /// An existing policy, such as that of a plan, in place of the following fields; null for none.
     #[serde(deserialize_with = "given")]
     pub policy: Patch<PolicyName>,
@@ -90,6 +92,9 @@ pub struct TenantChange {
     /// Whether the leader suspends a key whose use is suddenly far above its own peak.
     #[serde(deserialize_with = "or_default")]
     pub suspend_suspicious_keys: Option<bool>,
+    /// How long edges answer a repeated request from their cache; null or 0 empties it and turns it off.
+    #[serde(deserialize_with = "given")]
+    pub cache_seconds: Patch<u32>,
 }
 
 /// A tenant, with its policy and the defaults filled in.
@@ -123,6 +128,8 @@ pub struct Row {
     pub engine_fields: bool,
     /// Whether the leader suspends a key whose use is suddenly far above its own peak.
     pub suspend_suspicious_keys: bool,
+    /// How long edges answer a repeated request from their cache; null if they never do.
+    pub cache_seconds: Option<u32>,
     /// For all regions, models and keys together.
     pub limits: Limits,
     /// Additional limits for single models.
@@ -203,6 +210,7 @@ impl TenantChange {
                 suspended: self.suspended,
                 share_usage: self.share_usage,
                 guards: self.guards.clone(),
+                clear_cache: self.clear_cache,
                 policy: self.policy.clone(),
                 ..Self::default()
             }
@@ -231,6 +239,7 @@ impl TenantChange {
             suspended: self.suspended.unwrap_or(tenant.suspended),
             share_usage: self.share_usage.unwrap_or(tenant.share_usage),
             guards: self.guards.clone().map_or(tenant.guards, Into::into),
+            cache_generation: tenant.cache_generation.wrapping_add(self.clear_cache.into()),
         };
         let policy = policy.map(|policy| Resource::Policy(self.apply_to_policy(policy)));
         policy.into_iter().chain([Resource::Tenant(tenant)]).collect()
@@ -260,6 +269,7 @@ impl TenantChange {
             fallbacks: self.fallbacks.unwrap_or(policy.fallbacks),
             engine_fields: self.engine_fields.unwrap_or(policy.engine_fields),
             suspend_suspicious_keys: self.suspend_suspicious_keys.unwrap_or(policy.suspend_suspicious_keys),
+            cache_seconds: self.cache_seconds.unwrap_or(policy.cache_seconds).filter(|seconds| *seconds > 0),
         }
     }
 }
@@ -286,6 +296,7 @@ impl Row {
             fallbacks: policy.fallbacks,
             engine_fields: policy.engine_fields,
             suspend_suspicious_keys: policy.suspend_suspicious_keys,
+            cache_seconds: policy.cache_seconds,
             limits: *tenant.limits,
             model_limits: BTreeMap::clone(&tenant.model_limits),
             models: (*tenant.models).clone(),

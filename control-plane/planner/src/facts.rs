@@ -114,7 +114,8 @@ impl Intent {
                 | Resource::DnsKey(_)
                 | Resource::Certificate(_)
                 | Resource::Acme(_)
-                | Resource::Guard(_) => {}
+                | Resource::Guard(_)
+                | Resource::Issuer(_) => {}
             }
         }
         intent.models = parts.into_iter().flat_map(|(name, parts)| parts.divide(name, &versions)).collect();

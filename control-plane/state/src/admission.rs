@@ -4,6 +4,7 @@
 mod after;
 mod domains;
 mod guards;
+mod issuers;
 mod scaling;
 mod tenants;
 mod versions;
@@ -46,6 +47,9 @@ pub fn check(state: &State, write: &Write, client: ClusterVersion) -> Vec<Fault>
         if let Some(Resource::Key(key)) = resource {
             tenants::check_key(&mut others, &id.to_string(), key);
         }
+        if let Some(Resource::Issuer(issuer)) = resource {
+            issuers::check(&mut others, &after, issuer);
+        }
         resource.iter().for_each(|resource| guards::check(&mut others, resource));
         versions::check(&mut others, &after, id);
         domains::check(&mut others, &after, id);
@@ -70,8 +74,12 @@ pub fn check_alone(resource: &Resource) -> Vec<Fault> {
             && ["weights", "networks"].contains(&fault.field.as_str())
             && matches!(fault.reason, Reason::Malformed { .. })
     };
+    let lacks_key =
+        |fault: &Fault| resource.kind() == Kind::Issuer && matches!(fault.reason, Reason::Unknown { .. });
     let others = check(&state, &write, state.version()).into_iter();
-    faults.0.extend(others.filter(|fault| Some(fault) != too_new.as_ref() && !lacks_region(fault)));
+    faults.0.extend(
+        others.filter(|fault| Some(fault) != too_new.as_ref() && !lacks_region(fault) && !lacks_key(fault)),
+    );
     faults.0
 }
 
@@ -145,7 +153,8 @@ fn free_text(resource: &Resource) -> Option<(&'static str, &str)> {
         | Resource::DnsKey(_)
         | Resource::Certificate(_)
         | Resource::Acme(_)
-        | Resource::Guard(_) => None,
+        | Resource::Guard(_)
+        | Resource::Issuer(_) => None,
     }
 }
 

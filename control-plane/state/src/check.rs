@@ -163,6 +163,7 @@ pub(crate) fn fields(faults: &mut Faults, resource: &Resource) {
         | Resource::Certificate(_)
         | Resource::Acme(_)
         | Resource::Guard(_) => {}
+        Resource::Issuer(issuer) => limits::issuer_fields(faults, &subject, issuer),
     }
 }
 
@@ -262,6 +263,9 @@ fn policy_fields(faults: &mut Faults, subject: &str, policy: &Policy) {
     if let Some(seconds) = policy.keep_responses_seconds {
         // As long as OpenAI keeps them.
         faults.range(subject, "keep_responses_seconds", seconds.into(), 1, 30 * 24 * 3600);
+    }
+    if let Some(seconds) = policy.cache_seconds {
+        faults.range(subject, "cache_seconds", seconds.into(), 1, 7 * 24 * 3600);
     }
     limits::policy_fields(faults, subject, policy);
 }
@@ -471,7 +475,7 @@ fn count_max(kind: Kind, version: ClusterVersion) -> usize {
         Kind::Key => 10_000_000,
         Kind::Model | Kind::Deployment | Kind::Split | Kind::Rollout => 10_000,
         Kind::Freeze => 1,
-        Kind::Guard => 1_000,
+        Kind::Guard | Kind::Issuer => 1_000,
         Kind::Version | Kind::Pool => 100_000,
         Kind::Drain => 50_256,
         Kind::Domain | Kind::Acme => 16,

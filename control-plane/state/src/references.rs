@@ -17,6 +17,8 @@ pub fn from_resource(resource: &Resource) -> Vec<Reference> {
     let one = |field: &str, to| vec![Reference { field: field.to_owned(), to }];
     match resource {
         Resource::Pool(_) | Resource::Freeze(_) => Vec::new(),
+        // A reference would be in the way when its key must be revoked.
+        Resource::Issuer(_) => Vec::new(),
         Resource::Region(region) => guards(&region.guards).collect(),
         Resource::Guard(guard) => {
             guard.model.iter().flat_map(|model| one("model", ResourceId::Model(model.clone()))).collect()

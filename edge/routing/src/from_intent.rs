@@ -98,7 +98,8 @@ impl<'a> Builder<'a> {
             | Resource::DnsKey(_)
             | Resource::Certificate(_)
             | Resource::Acme(_)
-            | Resource::Guard(_) => {}
+            | Resource::Guard(_)
+            | Resource::Issuer(_) => {}
         }
     }
 

@@ -135,7 +135,8 @@ pub(crate) async fn change(
         record.release();
         let tokens =
             edge.estimates.expected((admitted.version, &caller.tenant), size, max_tokens, admitted.choices);
-        let expected = ExpectedUse { model: admitted.model.as_str(), tokens, price: admitted.price };
+        let expected =
+            ExpectedUse { model: admitted.model.as_str(), requests: 1, tokens, price: admitted.price };
         if let Ok(reservation) = edge.reserve(caller, expected).await {
             admitted.usual_prompt = tokens.usual_prompt;
             record.reserved(reservation, admitted.price, size, max_tokens.is_none() && admitted.choices <= 1);

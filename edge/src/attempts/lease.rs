@@ -75,6 +75,13 @@ impl<'a> Lease<'a> {
         }
     }
 
+    /// The name by which its server knows the model. `None` for the built-in engine.
+    pub(crate) fn served_name(&self) -> Option<String> {
+        let server = self.server.as_ref()?;
+        let name = server.config.served_name(&self.admitted.model);
+        Some(server.run().as_ref().map_or(name, |run| run.listing.request_name(name)).to_owned())
+    }
+
     /// Lets routing preempt a batch request at a known engine. Returns what tells of that.
     pub(super) fn start_yielding(&mut self, yields: Yields) -> Option<CancellationToken> {
         let id = self.held.as_ref()?.batch_id().filter(|_| yields != Yields::Never)?;

@@ -1,6 +1,7 @@
 //! One request of a client, and the response to it.
 
 mod in_place;
+mod upgrade;
 
 use super::balancers::Balancers;
 use crate::alarm::timeout;

@@ -329,6 +329,10 @@ impl Exchange {
         self.connection.read_past_buffer(left, into).await
     }
 
+    pub(super) fn into_duplex(self) -> Box<dyn websocket::Duplex> {
+        self.connection.into_duplex()
+    }
+
     /// Tells the server to stop, as dropping does.
     pub(super) fn close(&self) {
         self.connection.close();

@@ -145,6 +145,12 @@ impl Connection {
         socket2::SockRef::from(tcp).shutdown(std::net::Shutdown::Both).ok();
     }
 
+    /// The connection after status 101, with what has arrived behind that.
+    pub(super) fn into_duplex(mut self) -> Box<dyn websocket::Duplex> {
+        let (unread, (reader, writer)) = (self.read.split_off(self.taken), tokio::io::split(self.stream));
+        Box::new(tokio::io::join(io::Cursor::new(unread).chain(reader), writer))
+    }
+
     /// Whether the connection is still open, and has received nothing since the last response.
     pub(super) fn is_alive(&mut self) -> bool {
         self.stream.read(&mut [0]).now_or_never().is_none()
@@ -222,7 +228,9 @@ impl Connection {
             };
             let head_bytes = scanned + end + 4;
             let head = parse_head(&self.read[..head_bytes])?;
-            if (100..200).contains(&head.status) {
+            let is_asked_for =
+                || head.status == 101 && memchr::memmem::find(&self.written, b"\nupgrade:").is_some();
+            if (100..200).contains(&head.status) && !is_asked_for() {
                 self.read.drain(..head_bytes);
                 scanned = 0;
                 continue;

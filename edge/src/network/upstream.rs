@@ -1,5 +1,7 @@
 //! Sends requests to nodes, and reads the responses event by event.
 
+mod duplex;
+
 use super::agents::{Agents, Opened};
 use super::plain::{self, Plain};
 use super::tunnels::Tunnels;
@@ -230,7 +232,11 @@ async fn exchange(
     head: RequestHeader,
     body: &[Bytes],
 ) -> Result<(), Box<pingora_core::Error>> {
+    let stays_open = head.method == header::UPGRADE_METHOD;
     session.write_request_header(Box::new(head), false)?;
+    if stays_open {
+        return session.read_response_header().await;
+    }
     let Err(unwritten) = write(session, body).await else { return session.read_response_header().await };
     // A node that refuses a request early stops reading, so its response counts more than the failed write. A response
     // that comes much later is ignored, because it would be based on half a request.
@@ -366,7 +372,9 @@ fn request_head(
     if length > 0 {
         head.insert_header("content-type", "application/json").expect("a header value");
     }
-    head.insert_header("content-length", length.to_string()).expect("digits are a header value");
+    if method != header::UPGRADE_METHOD {
+        head.insert_header("content-length", length.to_string()).expect("digits are a header value");
+    }
     for (name, value) in headers {
         head.insert_header(*name, *value).expect("ids, names and numbers are visible ASCII");
     }

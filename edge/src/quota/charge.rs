@@ -3,9 +3,9 @@
 use super::estimate::{Expected, Tokens};
 use crate::tenant_table::Caller;
 use crate::tenant_table::buckets::{Bucket, Scope};
-use ::quota::{CREDIT_MAX, Credit, LimitSpec, LocalBucket, Request, UNIT, units};
+use ::quota::{CREDIT_MAX, Credit, LimitSpec, LocalBucket, Request, Subject, units};
 use std::time::Duration;
-use types::intent::Limit;
+use types::intent::{Limit, Limits};
 use types::{Money, Price, UnixMs};
 
 /// What one request takes from one limit.
@@ -22,13 +22,35 @@ pub(crate) struct Charge {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ExpectedUse<'a> {
     pub(crate) model: &'a str,
+    /// Zero for more tokens of a request that is running.
+    pub(crate) requests: u64,
     pub(crate) tokens: Expected,
     pub(crate) price: Option<Price>,
+}
+
+/// What a request has used.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Used {
+    pub(crate) requests: u64,
+    pub(crate) tokens: u64,
+    /// The cost in the request's usage record, so that a budget and the ledger agree.
+    pub(crate) cost: Money,
 }
 
 impl Charge {
     pub(super) fn request(&self, arrived: Duration) -> Request {
         Request { arrived, need: self.need }
+    }
+
+    /// What it comes to in the end.
+    pub(super) fn used(&self, used: Used) -> Credit {
+        match self.scope.1 {
+            Limit::TokensPerMinute | Limit::TokensPerDay => units(used.tokens),
+            // The slot comes back.
+            Limit::ConcurrentRequests => 0,
+            Limit::BudgetPerMonth => nanos(used.cost),
+            Limit::RequestsPerMinute => units(used.requests),
+        }
     }
 
     pub(super) fn new_bucket(&self) -> Box<Bucket> {
@@ -38,26 +60,46 @@ impl Charge {
 
 /// The charges of all limits that apply: those of the tenant, of the tenant for the model, and of the key.
 pub(super) fn charges(caller: &Caller, expected: ExpectedUse<'_>, now: UnixMs) -> Vec<Charge> {
-    let tokens = Need::new(expected.tokens, |tokens| units(tokens.total()));
-    let cost = Need::new(expected.tokens, |tokens| expected.price.map_or(0, |price| cost(price, tokens)));
-    let needs = [
-        (Limit::RequestsPerMinute, Need::exactly(UNIT)),
-        (Limit::TokensPerMinute, tokens),
-        (Limit::TokensPerDay, tokens),
-        (Limit::ConcurrentRequests, Need::exactly(UNIT)),
-        (Limit::BudgetPerMonth, cost),
-    ];
-    let mut charges = Vec::new();
-    caller.each_limits(expected.model, |subject, limits| {
+    let (needs, mut charges) = (Needs::new(expected), Vec::new());
+    caller.each_limits(expected.model, |subject, limits| needs.add(&mut charges, subject, limits, now));
+    charges
+}
+
+pub(super) struct Needs([(Limit, Need); 5]);
+
+impl Needs {
+    pub(super) fn new(expected: ExpectedUse<'_>) -> Self {
+        let requests = Need::exactly(units(expected.requests));
+        let tokens = Need::new(expected.tokens, |tokens| units(tokens.total()));
+        let cost = Need::new(expected.tokens, |tokens| expected.price.map_or(0, |price| cost(price, tokens)));
+        Self([
+            (Limit::RequestsPerMinute, requests),
+            (Limit::TokensPerMinute, tokens),
+            (Limit::TokensPerDay, tokens),
+            (Limit::ConcurrentRequests, requests),
+            (Limit::BudgetPerMonth, cost),
+        ])
+    }
+
+    pub(super) fn add(
+        &self,
+        charges: &mut Vec<Charge>,
+        subject: &dyn Fn() -> Subject,
+        limits: &Limits,
+        now: UnixMs,
+    ) {
+        // Most have none.
+        if limits.is_empty() {
+            return;
+        }
         // A request that costs nothing needs no budget.
-        for (limit, need) in needs.into_iter().filter(|(_, need)| need.likely > 0) {
+        for (limit, need) in self.0.into_iter().filter(|(_, need)| need.likely > 0) {
             if let Some(spec) = LimitSpec::from_limits(limits, limit, now) {
                 let need = need.within(&spec);
                 charges.push(Charge { scope: (subject(), limit), spec, need, is_waived: false });
             }
         }
-    });
-    charges
+    }
 }
 
 /// At least the smallest amount of money, unless the model is free. The tokens of an image are known only at the end,
@@ -90,7 +132,7 @@ impl Need {
 }
 
 /// Credit of a budget is money in its smallest unit.
-pub(super) fn nanos(money: Money) -> Credit {
+fn nanos(money: Money) -> Credit {
     Credit::try_from(money.0).unwrap_or(CREDIT_MAX).min(CREDIT_MAX)
 }
 

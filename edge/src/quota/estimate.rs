@@ -68,6 +68,12 @@ pub(crate) struct Tokens {
     pub(crate) output: u64,
 }
 
+impl Expected {
+    pub(crate) fn exactly(tokens: Tokens) -> Self {
+        Self { likely: tokens, least: tokens, usual_prompt: tokens.prompt }
+    }
+}
+
 impl Tokens {
     pub(crate) fn total(self) -> u64 {
         self.prompt.saturating_add(self.output)

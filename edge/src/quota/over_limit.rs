@@ -1,7 +1,8 @@
 //! The error that the client of a refused request sees: which limit was reached, and what to do.
 
+use super::charge::Charge;
 use super::headers::{RateLimits, shown};
-use ::quota::Subject;
+use ::quota::{Credit, Subject, UNIT};
 use std::time::Duration;
 use types::intent::Limit;
 
@@ -10,7 +11,8 @@ use types::intent::Limit;
 #[error("{}", self.message())]
 pub(crate) struct OverLimit {
     pub(crate) limit: Limit,
-    pub(crate) subject: Subject,
+    /// `None` for a limit of the subject of a token.
+    pub(crate) subject: Option<Subject>,
     pub(super) amount: u64,
     pub(super) requested: u64,
     /// When to try again; `None` if waiting does not help.
@@ -19,12 +21,29 @@ pub(crate) struct OverLimit {
 }
 
 impl OverLimit {
+    pub(super) fn new(charge: &Charge, wait: Option<Duration>, left: RateLimits) -> Self {
+        let (subject, limit) = charge.scope.clone();
+        // Money is shown in its smallest unit, everything else in whole units.
+        let whole =
+            |credit: Credit| (credit / if limit == Limit::BudgetPerMonth { 1 } else { UNIT }).unsigned_abs();
+        let amount = if charge.spec.is_rate() { charge.spec.per_minute } else { charge.spec.capacity };
+        Self {
+            limit,
+            subject: Some(subject),
+            amount: whole(amount),
+            requested: whole(charge.need),
+            wait,
+            left,
+        }
+    }
+
     /// SDKs and people match the beginning of these sentences, up to `(RPM)`, `(TPM)` and the like.
     fn message(&self) -> String {
         let owner = match &self.subject {
-            Subject::Tenant => "your organization".to_owned(),
-            Subject::Model(model) => format!("your organization for the model {model}"),
-            Subject::Key(_) => "this API key".to_owned(),
+            Some(Subject::Tenant) => "your organization".to_owned(),
+            Some(Subject::Model(model)) => format!("your organization for the model {model}"),
+            Some(Subject::Key(_)) => "this API key".to_owned(),
+            None => "this user".to_owned(),
         };
         let limit = match self.limit {
             Limit::RequestsPerMinute => "requests per min (RPM)",
@@ -59,7 +78,8 @@ mod tests {
     fn messages_keep_the_words_that_clients_match() {
         let message = |limit, wait| {
             let left = RateLimits::default();
-            OverLimit { limit, subject: Subject::Tenant, amount: 60, requested: 1, wait, left }.to_string()
+            OverLimit { limit, subject: Some(Subject::Tenant), amount: 60, requested: 1, wait, left }
+                .to_string()
         };
         let wait = Some(Duration::from_secs(6));
         assert_eq!(

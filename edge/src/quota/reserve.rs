@@ -1,16 +1,17 @@
 //! Reserves credit for one request, and settles what it used.
 
 use super::Quotas;
-use super::charge::{Charge, ExpectedUse, charges, nanos};
+use super::charge::{Charge, ExpectedUse, Used, charges};
 use super::headers::RateLimits;
 use super::over_limit::OverLimit;
 use super::store::{Claim, Conditions, QuotaStore};
+use super::subject::Taken;
 use super::waiting::Waiting;
 use crate::clock::Clock;
 use crate::metrics::Metrics;
 use crate::tenant_table::{Caller, TenantEntry};
 use ::quota::wait::RETRY_AFTER_UNANSWERED;
-use ::quota::{Contact, Kind, LocalBucket, Shortage, UNIT, Wait, Window, units};
+use ::quota::{Contact, LocalBucket, Shortage, Wait, Window};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -23,15 +24,7 @@ use types::intent::{Limit, OnStale};
 pub(crate) struct Reservation {
     entry: Option<Arc<TenantEntry>>,
     charges: Vec<Charge>,
-}
-
-/// What a request has used.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Used {
-    pub(crate) requests: u64,
-    pub(crate) tokens: u64,
-    /// The cost in the request's usage record, so that a budget and the ledger agree.
-    pub(crate) cost: Money,
+    of_subject: Option<Box<Taken>>,
 }
 
 /// Reserves what a request is expected to use, or says which limit has no room for it. It waits only for the
@@ -43,9 +36,13 @@ pub(crate) async fn reserve(
     caller: &Caller,
     expected: ExpectedUse<'_>,
 ) -> Result<Reservation, Box<OverLimit>> {
+    let of_subject = match &caller.subject {
+        Some(subject) => Taken::take(subject, expected, clock.uptime(), clock.wall())?,
+        None => None,
+    };
     let charges = charges(caller, expected, clock.wall());
     if charges.is_empty() || daemon::sabotage::is_off("limits") {
-        return Ok(Reservation::default());
+        return Ok(Reservation { entry: None, charges: Vec::new(), of_subject });
     }
     let quota = caller.entry.quota();
     let fails_open = caller.on_stale() == OnStale::Open;
@@ -58,7 +55,7 @@ pub(crate) async fn reserve(
         answered.as_mut().enable();
         let conditions = pending.conditions();
         let Some((at, shortage)) = quotas.store().take(&mut pending.claim, conditions).await else {
-            return Ok(pending.reservation());
+            return Ok(pending.reservation(of_subject));
         };
         match shortage {
             Shortage::TooLarge => return Err(pending.over_limit(at, None)),
@@ -83,7 +80,7 @@ pub(crate) async fn reserve(
         }
         let conditions = pending.conditions();
         return match pending.claim.take_locally(LocalBucket::take_alone, conditions) {
-            None => Ok(pending.reservation()),
+            None => Ok(pending.reservation(of_subject)),
             Some((at, Shortage::RetryAfter(wait))) => Err(pending.over_limit(at, Some(wait))),
             Some((at, _)) => Err(pending.over_limit(at, Some(RETRY_AFTER_UNANSWERED))),
         };
@@ -115,11 +112,11 @@ impl Pending<'_> {
         Wait::decide(self.claim.charges.iter().map(|charge| &charge.spec), contact, self.claim.arrived, now)
     }
 
-    fn reservation(self) -> Reservation {
+    fn reservation(self, of_subject: Option<Box<Taken>>) -> Reservation {
         if !self.quotas.contact().is_connected(self.clock.uptime()) {
             self.metrics.paid_alone.inc();
         }
-        Reservation { entry: Some(self.caller.entry.clone()), charges: self.claim.charges }
+        Reservation { entry: Some(self.caller.entry.clone()), charges: self.claim.charges, of_subject }
     }
 
     /// When a limit that is used up has room again; `None` if clients should not wait that long.
@@ -144,17 +141,7 @@ impl Pending<'_> {
         if let Some(bucket) = self.claim.quota.buckets().get_mut(&charge.scope) {
             bucket.local.reject(charge.need, &charge.spec);
         }
-        let (subject, limit) = charge.scope.clone();
-        // Money is shown in its smallest unit, everything else in whole units.
-        let unit = if limit == Limit::BudgetPerMonth { 1 } else { UNIT };
-        let left = left(&self.caller.entry, &self.claim.charges);
-        let requested = (charge.need / unit).unsigned_abs();
-        let amount = match charge.spec.kind {
-            Kind::Rate => charge.spec.per_minute,
-            Kind::Concurrency | Kind::Period { .. } => charge.spec.capacity,
-        };
-        let amount = (amount / unit).unsigned_abs();
-        Box::new(OverLimit { limit, subject, amount, requested, wait, left })
+        Box::new(OverLimit::new(charge, wait, left(&self.caller.entry, &self.claim.charges)))
     }
 }
 
@@ -163,11 +150,19 @@ impl Reservation {
     pub(crate) fn settle(mut self, used: Used) {
         self.settle_charges(used);
         self.charges.clear();
+        if let Some(taken) = &mut self.of_subject {
+            taken.settle(used);
+        }
     }
 
     /// What is left of the tightest limits, to tell the client.
     pub(crate) fn left(&self) -> RateLimits {
-        self.entry.as_ref().map_or_else(RateLimits::default, |entry| left(entry, &self.charges))
+        let mut limits =
+            self.entry.as_ref().map_or_else(RateLimits::default, |entry| left(entry, &self.charges));
+        if let Some(taken) = &self.of_subject {
+            taken.add_left(&mut limits);
+        }
+        limits
     }
 
     fn settle_charges(&self, used: Used) {
@@ -176,13 +171,7 @@ impl Reservation {
         let mut buckets = quota.buckets();
         let mut can_serve_waiting = false;
         for charge in &self.charges {
-            let used = match charge.scope.1 {
-                Limit::TokensPerMinute | Limit::TokensPerDay => units(used.tokens),
-                // The slot comes back.
-                Limit::ConcurrentRequests => 0,
-                Limit::BudgetPerMonth => nanos(used.cost),
-                Limit::RequestsPerMinute => units(used.requests),
-            };
+            let used = charge.used(used);
             // If the bucket was dropped meanwhile, it was empty and had no debt.
             if (used != charge.need || !charge.spec.is_rate()) && !charge.is_waived {
                 let bucket = buckets.entry(charge.scope.clone()).or_insert_with(|| charge.new_bucket());
@@ -221,7 +210,7 @@ fn left(entry: &TenantEntry, charges: &[Charge]) -> RateLimits {
 mod tests {
     use super::*;
     use crate::quota::store::{Embedded, Store};
-    use ::quota::{Credit, Grant, LimitId, LimitSpec, Share, Subject};
+    use ::quota::{Credit, Grant, LimitId, LimitSpec, Share, Subject, units};
     use std::path::PathBuf;
     use types::intent::Limits;
     use types::{TenantName, UnixMs};
@@ -252,7 +241,7 @@ mod tests {
             claim.take_locally(LocalBucket::take, Conditions { contact, now: SECOND, left: SECOND }),
             None
         );
-        Reservation { entry: Some(entry.clone()), charges: claim.charges }
+        Reservation { entry: Some(entry.clone()), charges: claim.charges, of_subject: None }
     }
 
     /// What buckets return to the allocator in the next ten seconds.

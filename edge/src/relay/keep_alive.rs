@@ -8,6 +8,8 @@
 //! The head is not sent at once, because SDKs only retry by status: after the head, they do not retry a failed request.
 //! Most failures show within the first interval.
 
+use crate::Edge;
+use crate::admitted::Admitted;
 use crate::alarm::Alarm;
 use crate::network::client::ClientGone;
 use crate::recipient::Recipient;
@@ -25,8 +27,20 @@ pub(crate) struct KeepAlive {
 }
 
 impl KeepAlive {
-    pub(crate) fn for_stream(interval: Duration, request_id: &str) -> Self {
-        Self { interval: Some(interval), request_id: request_id.to_owned(), ..Self::for_whole() }
+    pub(crate) fn for_response(
+        edge: &Edge,
+        admitted: &Admitted,
+        recipient: &mut Recipient<'_>,
+        request_id: &str,
+    ) -> Self {
+        match admitted.stream && recipient.client().is_some() {
+            true => Self {
+                interval: Some(edge.keep_alive),
+                request_id: request_id.to_owned(),
+                ..Self::for_whole()
+            },
+            false => Self::for_whole(),
+        }
     }
 
     /// For a whole response, nothing can be sent before it.

@@ -1,13 +1,12 @@
-//! Finds the tenant by the API key, before any of the body is read.
+//! Reads the API key or token of a request, before any of its body.
 
 use crate::network::client::Client;
 use crate::refusal::Refusal;
-use crate::tenant_table::{Caller, KeyRefused, TenantTable};
+use crate::tenant_table::Caller;
 use http::header::{AUTHORIZATION, HeaderName};
 use std::net::SocketAddr;
-use types::{ApiKey, UnixMs};
 
-pub(crate) fn authenticate(tenants: &TenantTable, client: &Client, now: UnixMs) -> Result<Caller, Refusal> {
+pub(crate) fn credential(client: &Client) -> Result<&str, Refusal> {
     // Anthropic's clients send the second. Some send both, with a placeholder there.
     let name = if client.header(AUTHORIZATION).is_some() { AUTHORIZATION } else { X_API_KEY };
     let header = client.header(&name).ok_or(Refusal::NoKey)?;
@@ -16,18 +15,11 @@ pub(crate) fn authenticate(tenants: &TenantTable, client: &Client, now: UnixMs) 
         return Err(Refusal::TwoKeys);
     }
     let header = std::str::from_utf8(header).map_err(|_| Refusal::BadKey)?;
-    let key = match header.split_once(' ') {
-        _ if name == X_API_KEY => header,
-        Some((scheme, key)) if scheme.eq_ignore_ascii_case("bearer") => key,
-        _ => return Err(Refusal::NoKey),
-    };
-    let key = ApiKey::parse(key.trim()).map_err(|_| Refusal::BadKey)?;
-    tenants.owner(&key, now).map_err(|refused| match refused {
-        KeyRefused::Unknown => Refusal::BadKey,
-        KeyRefused::Expired(tenant) => Refusal::ExpiredKey(tenant, key.id()),
-        KeyRefused::Revoked(tenant) => Refusal::RevokedKey(tenant, key.id()),
-        KeyRefused::NoTable => Refusal::NotReady { missing: "tenant table" },
-    })
+    match header.split_once(' ') {
+        _ if name == X_API_KEY => Ok(header.trim()),
+        Some((scheme, key)) if scheme.eq_ignore_ascii_case("bearer") => Ok(key.trim()),
+        _ => Err(Refusal::NoKey),
+    }
 }
 
 /// A step of its own, so that the rejection is recorded with its tenant.

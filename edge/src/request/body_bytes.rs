@@ -37,6 +37,22 @@ impl BodyBytes {
         // Counted until the drop in either case, so that the sum stays right.
         if before + more > TENANT_BODY_BYTES_MAX { Err(Refusal::TooManyBytes) } else { Ok(()) }
     }
+
+    /// The same for a WebSocket, which also gives bytes back.
+    pub(crate) fn set(&mut self, total: usize) -> Result<(), Refusal> {
+        if total > self.held {
+            return self.grow(total);
+        }
+        if total < self.held {
+            self.tenant.body_bytes.fetch_sub(std::mem::replace(&mut self.held, total) - total, Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Whether the tenant can spare these bytes for something that it can do without.
+    pub(crate) fn can_spare(&self, bytes: usize) -> bool {
+        self.tenant.body_bytes.load(Relaxed) + bytes <= TENANT_BODY_BYTES_MAX / 2
+    }
 }
 
 impl Drop for BodyBytes {

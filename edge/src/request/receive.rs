@@ -52,7 +52,7 @@ pub(crate) fn head_of_read(client: &Client) -> Result<(), Refusal> {
     }
 }
 
-fn asks_for_websocket(client: &Client) -> bool {
+pub(crate) fn asks_for_websocket(client: &Client) -> bool {
     let mut protocols = client.header("upgrade").unwrap_or_default().split(|byte| *byte == b',');
     client.method() == "GET" && protocols.any(|name| name.trim_ascii().eq_ignore_ascii_case(b"websocket"))
 }
@@ -72,6 +72,9 @@ pub(crate) fn target(method: &str, path: &str) -> Result<Target, Refusal> {
         "/v1/responses" => post(Kind::Respond),
         "/v1/messages" => post(Kind::Message),
         "/v1/messages/count_tokens" => post(Kind::CountTokens),
+        openai::realtime::PATH => {
+            Err(Refusal::BadUpgrade("it must be a GET with `upgrade: websocket`, over HTTP/1.1"))
+        }
         "/v1/models" => get(Target::ListModels),
         openai::pass_through::VOICES => get(Target::ListVoices),
         _ if let Some(path) = openai::pass_through::path(path) => post(Kind::PassThrough(path)),

@@ -5,6 +5,7 @@ use super::checker::Failure;
 use crate::admitted::Admitted;
 use crate::guards::Known;
 use crate::refusal::Refusal;
+use crate::refusal::stop::Stop;
 use crate::response::progress::Delivered;
 use guard::dialect::Side;
 use guard::hold::{Hold, Unreadable};
@@ -12,6 +13,8 @@ use guard::prompt::Prompt;
 use guard::verdict::PATTERN;
 use guard::{moderation, pieces};
 use openai::Endpoint;
+use openai::ErrorObject;
+use openai::error::code;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
@@ -96,6 +99,42 @@ impl<'a> Watch<'a> {
         Ok(())
     }
 
+    /// The body of a server's error, which may quote the response. Unless it passes as output, only its code is left.
+    pub(crate) async fn check_error(
+        screen: &'a mut Screen,
+        admitted: &Admitted,
+        body: &[u8],
+    ) -> Option<String> {
+        let mut watch = Self::new(screen, admitted);
+        // Under this name, the escapes of JSON are read too.
+        let text = serde_json::json!({ "arguments": String::from_utf8_lossy(body) }).to_string();
+        if watch.blocking.is_empty()
+            || watch.push_whole(text.as_bytes()).is_ok() && watch.check(true).await.is_ok()
+        {
+            return None;
+        }
+        let is_too_long = ErrorObject::from_engine(body).is_context_exceeded();
+        let code = if is_too_long { code::CONTEXT_LENGTH_EXCEEDED } else { code::REJECTED_BY_SERVER };
+        Some(ErrorObject::new(WITHHELD, "invalid_request_error", code).to_json())
+    }
+
+    /// The same for whatever has stopped a request.
+    pub(crate) async fn check_stop(screen: &'a mut Screen, admitted: &Admitted, mut stop: Stop) -> Stop {
+        match &mut stop {
+            Stop::Engine { body, .. } => {
+                *body =
+                    Self::check_error(screen, admitted, body).await.map_or_else(|| body.clone(), Into::into);
+            }
+            Stop::Refused(Refusal::AttemptsFailed { said: Some(said), .. }) => {
+                if Self::check_error(screen, admitted, said.as_bytes()).await.is_some() {
+                    WITHHELD.clone_into(said);
+                }
+            }
+            Stop::Refused(_) | Stop::ClientGone => {}
+        }
+        stop
+    }
+
     /// Waits until a check is due although no more text has come.
     pub(crate) fn overdue(&self) -> impl Future<Output = ()> + use<> {
         let due = self.due;
@@ -147,3 +186,4 @@ impl Drop for Watch<'_> {
 
 /// So a slow stream still moves.
 const WAIT_MAX: Duration = Duration::from_secs(1);
+const WITHHELD: &str = "a server has reported an error whose text has not passed a guard";

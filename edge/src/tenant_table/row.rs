@@ -60,6 +60,10 @@ rows! {
 }
 
 impl TenantRow {
+    pub(super) fn stamp(&self, policy: &PolicyRow) -> super::Stamp {
+        [self.0.revision, policy.0.revision]
+    }
+
     pub(super) fn owner(&self) -> Owner {
         Owner { tenant: self.name.clone(), created: self.0.created_unix_ms }
     }

@@ -145,6 +145,9 @@ impl Trace<'_> {
                 vec![number("position", *position), text("exactness", exactness), number("gap_ms", *gap_ms)],
             ),
             Event::Lost { why } => ("lost", vec![text("why", why)]),
+            Event::Cached { saved_tokens, age_seconds } => {
+                ("cached", vec![number("saved_tokens", *saved_tokens), number("age_seconds", *age_seconds)])
+            }
             Event::Guarded { guard, of, outcome, why } => (
                 "guarded",
                 vec![text("guard", guard), text("of", of), text("outcome", outcome), text("why", why)],

@@ -118,6 +118,8 @@ mod tests {
 
     fn record(sequence: u64, key: u8, tokens: u64) -> Entry {
         let item = Item::Record(std::sync::Arc::new(Record {
+            subject: None,
+            saved_tokens: None,
             id: RequestId::from_random([1; 16]),
             tenant: "acme".parse().unwrap(),
             key: KeyId::from_random([key; 10]),

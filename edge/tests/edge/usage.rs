@@ -162,6 +162,8 @@ async fn a_request_of_a_killed_edge_is_counted_once_and_at_most_for_what_was_sen
 fn leave_log(scene: &Scene, number: u32) -> types::roll_up::LogId {
     let log = log(scene, number);
     let opened = Opened {
+        subject: None,
+        saved_tokens: None,
         id: RequestId::from_random([1; 16]),
         tenant: "anyone".parse().unwrap(),
         key: KeyId::from_random([1; 10]),

@@ -125,6 +125,7 @@ impl Scene {
             forwarded_for_from: Vec::new(),
             cors_origins: Vec::new(),
             slow_first_token_ms: None,
+            cache_mib: None,
             metrics_tenants: Default::default(),
             traces: None,
             handover: None,

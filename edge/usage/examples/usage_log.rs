@@ -91,6 +91,8 @@ fn open(directory: &Path) -> UsageLog {
 
 fn opened() -> Opened {
     Opened {
+        subject: None,
+        saved_tokens: None,
         id: RequestId::from_random([7; 16]),
         tenant: "acme".parse().unwrap(),
         key: KeyId::from_random([1; 10]),

@@ -336,7 +336,8 @@ impl UsageLog {
     }
 
     fn record(&self, opened: Opened) -> Record {
-        let Opened { id, tenant, key, model, version, class, started_unix_ms, price } = opened;
+        let Opened { id, tenant, key, model, version, class, started_unix_ms, price, subject, saved_tokens } =
+            opened;
         Record {
             id,
             tenant,
@@ -356,6 +357,8 @@ impl UsageLog {
             resumed: 0,
             price,
             witness: None,
+            subject,
+            saved_tokens,
         }
     }
 

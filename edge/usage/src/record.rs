@@ -4,7 +4,9 @@ mod wire;
 mod write;
 
 use types::roll_up::EdgeId;
-use types::{KeyId, ModelName, ModelVersion, Price, Priority, RegionName, RequestId, TenantName, UnixMs};
+use types::{
+    KeyId, ModelName, ModelVersion, Price, Priority, RegionName, RequestId, SubjectId, TenantName, UnixMs,
+};
 
 pub use wire::BadRecord;
 pub(crate) use wire::{ClosedBody, RecordBody, ServedBody, TallyBody};
@@ -42,6 +44,12 @@ pub struct Record {
     pub price: Option<Price>,
     /// Completion tokens as counted by the region agent.
     pub witness: Option<u64>,
+    /// Who sent it, if a token stood for the key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subject: Option<SubjectId>,
+    /// The tokens of what came from the response cache. They are in no other count.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub saved_tokens: Option<u64>,
 }
 
 /// A request that was admitted.
@@ -55,6 +63,8 @@ pub struct Opened {
     pub class: Priority,
     pub started_unix_ms: UnixMs,
     pub price: Option<Price>,
+    pub subject: Option<SubjectId>,
+    pub saved_tokens: Option<u64>,
 }
 
 /// What is known once a node has begun to answer.

@@ -73,7 +73,7 @@ impl ConsoleFile {
         check(
             "oidc.issuer",
             self.oidc.as_ref().map(|it| &it.issuer),
-            is_secure,
+            jwt::is_secure,
             "https://login.example.net, with https",
         );
         let Some(OidcFile { client_id, viewers, operators, scopes, groups_claim, client_secret, .. }) =
@@ -105,11 +105,6 @@ impl ConsoleFile {
         }
         problems
     }
-}
-
-/// Whether secrets may be sent there.
-pub fn is_secure(url: &Url) -> bool {
-    url.scheme() == "https" || url.scheme() == "http" && url.host_str().is_some_and(is_loopback)
 }
 
 pub fn is_loopback(host: &str) -> bool {

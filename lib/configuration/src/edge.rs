@@ -77,6 +77,10 @@ pub struct File {
     /// its trace is kept. Raise it if prompts are long. Default: 2500.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slow_first_token_ms: Option<NonZeroU32>,
+    /// The memory for cached responses, of which one tenant gets at most a quarter. Raise it if
+    /// `rhumb_edge_cache_evictions_total` rises. Default: 256.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cache_mib: Option<NonZeroU32>,
     /// Up to 100 tenants that get metrics of their own, `rhumb_edge_tenant_*`. `rhumb usage` has all tenants.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub metrics_tenants: BTreeSet<TenantName>,
@@ -229,6 +233,7 @@ pub fn file(site: Site, name: NodeName, voters: &[Voter]) -> File {
         forwarded_for_from: Vec::new(),
         cors_origins: Vec::new(),
         slow_first_token_ms: None,
+        cache_mib: None,
         metrics_tenants: Default::default(),
         traces: None,
         handover: None,
@@ -289,6 +294,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("handover", "\"/run/rhumb/edge.sock\""),
     ("other_edges", "[\"10.1.0.5:9101\"]"),
     ("slow_first_token_ms", "2500"),
+    ("cache_mib", "256"),
     ("metrics_tenants", "[\"acme\"]"),
     ("traces", "{ endpoint = \"http://10.1.0.40:4318\", sample_ratio = 0.01 }"),
     ("traces.protocol", "\"grpc\""),

@@ -4,6 +4,7 @@
 //! - `buckets`: the same for object stores.
 //! - `store`: opens a [`Destination`], which is a directory or a bucket.
 //! - `aws`: signed requests to the APIs of AWS.
+//! - [`oidc`]: the endpoints and keys of identity providers.
 //! - [`webhook`]: signed messages to the operator's own services.
 //! - [`response`]: bodies, excerpts and `retry-after` of what such services respond.
 //! - [`probe`]: one request to a role, an engine or a server, on a direct connection to a [`Server`].
@@ -20,6 +21,7 @@ mod aws_profile;
 pub mod buckets;
 mod client;
 mod destination;
+pub mod oidc;
 pub mod preflight;
 pub mod probe;
 pub mod response;

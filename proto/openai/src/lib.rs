@@ -11,6 +11,7 @@
 //! | [`responses`], [`messages`] | the Responses API and Anthropic's Messages API |
 //! | [`translate`] | what both need to become chats, and to be answered by them |
 //! | [`pass_through`], [`multipart`] | pass-through endpoints, and the forms that some of them use |
+//! | [`realtime`] | what the edge reads and changes in the messages of a realtime session |
 //! | [`error`], [`models`] | errors, and the list of models |
 //! | [`sse`], [`scan`] | server-sent events, and one fast pass over JSON |
 
@@ -24,6 +25,7 @@ pub mod models;
 pub mod multipart;
 pub mod outline;
 pub mod pass_through;
+pub mod realtime;
 pub mod reply;
 pub mod request;
 pub mod responses;

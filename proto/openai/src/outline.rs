@@ -127,7 +127,7 @@ impl Outline {
 }
 
 impl Field {
-    pub(crate) fn name<'a>(&self, body: &'a [u8]) -> Cow<'a, [u8]> {
+    pub fn name<'a>(&self, body: &'a [u8]) -> Cow<'a, [u8]> {
         scan::string(&body[self.name.clone()])
     }
 }

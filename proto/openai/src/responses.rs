@@ -2,15 +2,16 @@
 //!
 //! [`request`] translates a request, with its [`input`] and its [`tools`], some of which are [`built_in`]. [`earlier`]
 //! replaces what it refers to by the items of kept responses.
-//! [`writer`] writes the response, in the shapes of [`wire`].
+//! [`writer`] writes the response, in the shapes of [`wire`]. A [`turn`] is a request on a WebSocket.
 
 mod built_in;
 mod earlier;
 mod input;
 mod request;
 mod tools;
+pub mod turn;
 mod wire;
 mod writer;
 
 pub use earlier::{Earlier, References};
-pub use request::ResponsesRequest;
+pub use request::{ResponsesRequest, WarmUp};

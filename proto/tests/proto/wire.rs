@@ -138,6 +138,7 @@ fn resource() -> impl Strategy<Value = Resource> {
                         fallbacks: near_limit.is_some(),
                         engine_fields: near_limit.is_none(),
                         suspend_suspicious_keys: regions.is_some(),
+                        cache_seconds: regions.as_ref().map(|_| 600),
                         keep_responses_seconds: near_limit.map(|near| near.from_percent.into()),
                         name,
                         regions,
@@ -175,6 +176,7 @@ fn resource() -> impl Strategy<Value = Resource> {
                         private_models,
                         suspended,
                         share_usage,
+                        cache_generation: suspended.into(),
                         guards,
                     })
                 }

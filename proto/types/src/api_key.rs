@@ -62,6 +62,9 @@ impl fmt::Debug for ApiKey {
 }
 
 impl KeyHash {
+    /// No secret has this hash, so only the tokens of an issuer can stand for such a key.
+    pub const NO_SECRET: Self = Self([0; 32]);
+
     pub fn from_bytes(bytes: [u8; 32]) -> Self {
         Self(bytes)
     }

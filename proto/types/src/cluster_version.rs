@@ -25,6 +25,7 @@ use std::fmt;
 /// | 15 | 0149947 | the scalers `gcp` and `azure`; drains of pods |
 /// | 16 | a8f4246 | guards, and `guards` of tenants and regions |
 /// | 17 | 610a8c6 | `networks` and `suspended` of keys; `suspend_suspicious_keys` of policies |
+/// | 18 | COMMIT18 | issuers; `cache_seconds` of policies; `cache_generation` of tenants |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
@@ -80,8 +81,12 @@ impl ClusterVersion {
     pub const GUARDS: Self = Self(16);
     /// Keys can be bound to networks, and suspended.
     pub const RESTRICTS_KEYS: Self = Self(17);
+    /// The tokens of issuers can stand for API keys.
+    pub const ACCEPTS_TOKENS: Self = Self(18);
+    /// Tenants can have a response cache.
+    pub const CACHES: Self = Self(18);
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self(17);
+    pub const NEWEST: Self = Self(18);
     /// The first version in which members can be added and removed.
     pub const CHANGES_MEMBERS: Self = Self(2);
 

@@ -57,6 +57,9 @@ pub const RESUME_PATH: &str = "/rhumb/v1/resume";
 
 /// Followed by the name of a server that the agent hosts, and by the path at that server.
 pub const SERVERS_PATH: &str = "/rhumb/v1/servers/";
+/// With this method, an agent opens a WebSocket to a server. After status 200, the bodies of request and response are its
+/// two directions.
+pub const UPGRADE_METHOD: &str = "UPGRADE";
 /// In a probe: asks the agent for the state of its servers too. It adds a line that begins with this name.
 pub const SERVERS: &str = "rhumb-servers";
 /// At a hosted server: its agent responds itself, with a list of [`crate::fleet::Exit`].

@@ -1,4 +1,4 @@
-//! Ids that Rhumb generates: for requests, API keys and replicas.
+//! Ids that Rhumb generates: for requests, API keys, subjects of tokens and replicas.
 
 use crate::name::{BadName, NodeName, RegionName};
 use crate::text::{debug_as_text, text_form};
@@ -33,6 +33,25 @@ impl FromStr for RequestId {
         from_hex(text)
             .map(Self)
             .ok_or(BadId { kind: "request id", shape: "32 lower-case hexadecimal digits" })
+    }
+}
+
+/// Stands for the person or workload that a token is about: the first half of the SHA-256 of `<issuer's url> <sub>`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct SubjectId(pub [u8; 16]);
+
+impl fmt::Display for SubjectId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write_hex(f, &self.0)
+    }
+}
+
+impl FromStr for SubjectId {
+    type Err = BadId;
+
+    fn from_str(text: &str) -> Result<Self, BadId> {
+        from_hex(text).map(Self).ok_or(BadId { kind: "subject", shape: "32 lower-case hexadecimal digits" })
     }
 }
 
@@ -121,8 +140,8 @@ impl FromStr for ReplicaId {
     }
 }
 
-text_form! { RequestId KeyId }
-debug_as_text! { RequestId KeyId ReplicaId }
+text_form! { RequestId SubjectId KeyId }
+debug_as_text! { RequestId SubjectId KeyId ReplicaId }
 
 /// A text that is not a valid id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -8,6 +8,7 @@
 //! | [`pool`] | the replicas that the planner has decided on |
 //! | [`domain`], [`dns_record`], [`domain_keys`] | the global name, its zone, and its keys and certificates |
 //! | [`guard`] | what checks prompts and responses |
+//! | [`issuer`] | whose tokens stand for API keys |
 //! | [`resource_id`] | how a resource is named, for example `tenant/acme` |
 //! | [`limits`], [`treatment`] | limits, and the choices of a policy |
 //! | [`since`] | the cluster version that each kind and field needs |
@@ -24,6 +25,7 @@ pub mod domain_keys;
 pub mod expiry;
 pub mod guard;
 pub mod hosted;
+pub mod issuer;
 pub mod limits;
 pub mod node;
 pub mod pool;
@@ -50,6 +52,7 @@ pub use domain_keys::{AcmeState, Certificate, DnsKey, Proof};
 pub use expiry::Expiry;
 pub use guard::{Guard, GuardMode, OnFailure, Speaks, Threshold};
 pub use hosted::{Hosted, Launch, Supervision};
+pub use issuer::{Issuer, Rule};
 pub use limits::{BadLimit, Limit, Limits};
 pub use node::{Agent, Location, Node, NodeKind, OpenAiServer};
 pub use pool::{External, Learned, Pool, Replica, ReplicaSpec, ReplicaState};

@@ -71,15 +71,15 @@ pub use event::{EventId, PrefixHash, StreamBroken, StreamPosition};
 pub use failure::Failure;
 pub use field_order::field_order;
 pub use host_port::{BadHostPort, HostPort};
-pub use id::{KeyId, ReplicaId, RequestId};
+pub use id::{KeyId, ReplicaId, RequestId, SubjectId};
 pub use intent::NodeKey;
 pub use limit_id::{CREDIT_PER_TOKEN, Draw, LimitId, Subject};
 pub use load::{LoadFrame, LoadState};
 pub use majority::{VOTERS_RTT_MAX, loss_of_voters};
 pub use money::{BadAmount, Money, PerMillion, Price};
 pub use name::{
-    BadName, EngineRelease, GuardName, KeyName, ModelName, NodeName, PolicyName, RegionName, ResidencyName,
-    SecretName, ServedName, TenantName, VersionName, ZoneName,
+    BadName, EngineRelease, GuardName, IssuerName, KeyName, ModelName, NodeName, PolicyName, RegionName,
+    ResidencyName, SecretName, ServedName, TenantName, VersionName, ZoneName,
 };
 pub use network::{BadNetwork, Network};
 pub use resume::{BadResume, ResumeLine};

@@ -4,7 +4,9 @@
 
 use crate::text::text_form;
 use arcstr::ArcStr;
+use std::cmp::Ordering;
 use std::fmt;
+use std::hash::{Hash, Hasher};
 use std::str::FromStr;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -15,16 +17,50 @@ pub struct BadName {
     pub pattern: &'static str,
 }
 
+/// Derived methods are compiled in the package that calls them, which development builds may not optimise. These are not.
+#[derive(Eq)]
+struct Text(ArcStr);
+
+impl Clone for Text {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
+}
+
+impl PartialEq for Text {
+    fn eq(&self, other: &Self) -> bool {
+        self.0 == other.0
+    }
+}
+
+impl Ord for Text {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.0.cmp(&other.0)
+    }
+}
+
+impl PartialOrd for Text {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Hash for Text {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.0.hash(state);
+    }
+}
+
 macro_rules! names {
     ($(#[doc = $doc:literal] $type:ident, $kind:literal, $pattern:literal, $fits:path;)*) => {$(
         #[doc = $doc]
         #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
         #[serde(try_from = "String", into = "String")]
-        pub struct $type(ArcStr);
+        pub struct $type(Text);
 
         impl $type {
             pub fn as_str(&self) -> &str {
-                &self.0
+                &self.0.0
             }
         }
 
@@ -33,7 +69,7 @@ macro_rules! names {
 
             fn from_str(name: &str) -> Result<Self, BadName> {
                 if $fits(name) {
-                    Ok(Self(name.into()))
+                    Ok(Self(Text(name.into())))
                 } else {
                     let name = name.chars().take(NAME_SHOWN_MAX).collect();
                     Err(BadName { kind: $kind, name, pattern: $pattern })
@@ -46,19 +82,19 @@ macro_rules! names {
 
         impl fmt::Display for $type {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str(&self.0)
+                f.write_str(self.as_str())
             }
         }
 
         impl fmt::Debug for $type {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                fmt::Debug::fmt(&self.0, f)
+                fmt::Debug::fmt(self.as_str(), f)
             }
         }
 
         impl std::borrow::Borrow<str> for $type {
             fn borrow(&self) -> &str {
-                &self.0
+                &self.0.0
             }
         }
     )*};
@@ -77,6 +113,8 @@ names! {
     PolicyName, "policy", "[A-Za-z0-9][A-Za-z0-9._-]{0,63}", is_account;
     /// What checks prompts and responses.
     GuardName, "guard", "[A-Za-z0-9][A-Za-z0-9._-]{0,63}", is_account;
+    /// An identity provider whose tokens edges accept.
+    IssuerName, "issuer", "[A-Za-z0-9][A-Za-z0-9._-]{0,63}", is_account;
     /// A customer, whose usage is counted and billed.
     TenantName, "tenant", "[A-Za-z0-9][A-Za-z0-9._-]{0,63}", is_account;
     /// The name that clients request. A deployment maps it to a model version.

@@ -1,5 +1,7 @@
 //! Passes a request of an edge to a hosted server, and the response back, both as they are.
 
+mod upgrade;
+
 use crate::forward::refusal::visible;
 use crate::forward::upload::Upload;
 use crate::node::Node;
@@ -47,35 +49,38 @@ fn is_allowed(method: &Method, path: &str) -> bool {
             true
         }
         (&Method::POST, path) => openai::pass_through::path(path).is_some_and(|path| path != VOICES),
-        _ => false,
+        _ => method == header::UPGRADE_METHOD && path == openai::realtime::PATH,
     }
 }
 
 async fn exchange(node: &Node, server: &Server, path: &str, request: Request<Incoming>) -> Response<Body> {
     // Before the state is read, so that a drain either refuses this request or waits for it.
     let tokens =
-        (request.method() == Method::POST).then(|| (node.in_flight.token(), server.in_flight.token()));
+        (request.method() != Method::GET).then(|| (node.in_flight.token(), server.in_flight.token()));
     let state = server.state().clone();
     let (Condition::Serving, Some(address)) = (state.condition, state.address) else {
         return unavailable(state.condition, &state.detail);
     };
     let (head, body) = request.into_parts();
-    let Ok((body, _)) = Upload::new(body) else {
-        return text(StatusCode::PAYLOAD_TOO_LARGE, "the body is too long");
-    };
-    let mut forwarded = Request::new(body);
-    *forwarded.method_mut() = head.method;
+    let mut forwarded = Request::new(());
     // llama.cpp's router reads there which model is meant, and that it must not be loaded.
     let query = head.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     *forwarded.uri_mut() = format!("{path}{query}").parse().expect("both are parts of a URI");
     *forwarded.headers_mut() = only(&head.headers, &TO_SERVER);
     forwarded.headers_mut().insert(HOST, visible(&address));
-
+    let unconnected =
+        |error| unavailable(Condition::Stopped, &format!("its agent cannot connect to it: {error}"));
+    if head.method == header::UPGRADE_METHOD {
+        return Box::pin(upgrade::open(address, forwarded, body, tokens)).await.unwrap_or_else(unconnected);
+    }
+    let Ok((body, _)) = Upload::new(body) else {
+        return text(StatusCode::PAYLOAD_TOO_LARGE, "the body is too long");
+    };
+    *forwarded.method_mut() = head.method;
+    let forwarded = forwarded.map(|()| body);
     let (mut sender, connection) = match connect(address).await {
         Ok(connected) => connected,
-        Err(error) => {
-            return unavailable(Condition::Stopped, &format!("its agent cannot connect to it: {error}"));
-        }
+        Err(error) => return unconnected(error),
     };
     if let Some(id) = head.headers.get("x-request-id") {
         *server.last_request.lock() = Some(id.clone());
@@ -97,9 +102,12 @@ async fn exchange(node: &Node, server: &Server, path: &str, request: Request<Inc
 }
 
 /// A connection for each request: on loopback that takes microseconds, and none can have been closed while idle.
-async fn connect(
+async fn connect<B>(
     address: SocketAddr,
-) -> std::io::Result<(http1::SendRequest<Upload>, http1::Connection<TokioIo<TcpStream>, Upload>)> {
+) -> std::io::Result<(http1::SendRequest<B>, http1::Connection<TokioIo<TcpStream>, B>)>
+where
+    B: hyper::body::Body<Data: Send, Error: Into<Box<dyn std::error::Error + Send + Sync>>> + 'static,
+{
     let stream = tokio::time::timeout(CONNECT_MAX, TcpStream::connect(address)).await??;
     stream.set_nodelay(true)?;
     http1::handshake(TokioIo::new(stream)).await.map_err(std::io::Error::other)

@@ -358,6 +358,8 @@ mod tests {
                 output: PerMillion::from_nanos(2),
             }),
             witness,
+            subject: None,
+            saved_tokens: None,
         }
     }
 

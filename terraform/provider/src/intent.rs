@@ -34,6 +34,7 @@ pub fn add_to(catalog: Catalog) -> Catalog {
     let catalog = add::<intent::Tenant>(catalog, "rhumb_tenant");
     let catalog = add::<intent::Policy>(catalog, "rhumb_policy");
     let catalog = add::<intent::Guard>(catalog, "rhumb_guard");
+    let catalog = add::<intent::Issuer>(catalog, "rhumb_issuer");
     let catalog = add::<intent::Key>(catalog, "rhumb_key");
     let catalog = add::<intent::Region>(catalog, "rhumb_region");
     let catalog = add::<intent::Node>(catalog, "rhumb_node");

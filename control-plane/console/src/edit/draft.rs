@@ -154,6 +154,7 @@ async fn new_key(
         models: models.flatten(),
         limits: limits.apply_to(Limits::NONE),
         networks: networks.flatten(),
+        no_secret: false,
     };
     let suspended = if tenant.suspended { " It does not work while its tenant is suspended." } else { "" };
     Ok(Draft {

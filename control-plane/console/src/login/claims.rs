@@ -3,11 +3,11 @@
 use crate::Person;
 use configuration::console::OidcFile;
 use data_encoding::HEXLOWER;
-use serde_json::{Map, Value};
+pub(super) use jwt::Claims;
+use jwt::texts;
+use serde_json::Value;
 use types::UnixMs;
 use types::access::Level;
-
-pub(super) type Claims = Map<String, Value>;
 
 /// Why a person may not sign in, although the provider knows them. Each has their display name.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -68,15 +68,6 @@ pub(super) fn person(claims: &Claims, settings: &OidcFile, now: UnixMs) -> Resul
 }
 
 /// A claim with one value need not be a list.
-pub(super) fn texts(claim: &Value) -> Vec<&str> {
-    claim
-        .as_array()
-        .map_or(std::slice::from_ref(claim), Vec::as_slice)
-        .iter()
-        .filter_map(Value::as_str)
-        .collect()
-}
-
 fn level(settings: &OidcFile, groups: &[&str], email: Option<&str>) -> Option<Level> {
     let is_meant = |who: &String| match who.split_once(':') {
         Some(("group", group)) => groups.contains(&group),

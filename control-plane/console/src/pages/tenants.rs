@@ -1,5 +1,6 @@
 //! Tenants, with their limits, keys, usage and cost.
 
+mod cache;
 mod guards;
 pub(crate) mod over_time;
 
@@ -25,7 +26,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use types::TenantName;
 use types::admin::limits::LimitMet;
-use types::intent::{Key, ResourceId, Stored, Tenant};
+use types::intent::{Issuer, Key, ResourceId, Rule, Stored, Tenant};
 use types::roll_up::Dimension;
 
 /// Tenants that meet a limit come first, then those that cost most. The id of a key finds its tenant.
@@ -103,19 +104,27 @@ pub(crate) async fn show(
     let mut keys = Vec::from_iter(all::<Key>(known).filter(|(key, _)| key.tenant == name && is_meant(key)));
     keys.sort_by_key(|(_, stored)| Reverse(stored.created_unix_ms));
     let mut keys = search.paged(keys, key::Row::new);
-    let (histories, guards) = tokio::join!(
+    let row = tenant::Row::new(known, tenant);
+    let (histories, cache, guards) = tokio::join!(
         timeout(USAGE_TIMEOUT, key::add_histories(&cluster, &mut keys.rows)),
+        cache::card(&console, &row),
         guards::card(&console, known, tenant.0)
     );
     let suspicions =
         keys.rows.iter().filter_map(|it| Some((it.id.to_string(), it.suspicion.as_ref()?.in_words())));
     let suspicions = BTreeMap::from_iter(suspicions);
+    let mut rules = BTreeMap::<String, Vec<String>>::new();
+    for (issuer, _) in all::<Issuer>(known) {
+        for Rule { claim, has, key, .. } in &issuer.rules {
+            rules.entry(key.to_string()).or_default().push(format!("{} with {claim}={has}", issuer.name));
+        }
+    }
     let rows = by_key.iter().flat_map(|report| &report.by);
     let used: BTreeMap<&str, Amounts> =
         rows.filter_map(|row| Some((row.group.first()?.1.as_str(), row.amounts))).collect();
     let content = context! {
         name => name.as_str(),
-        tenant => Serde(tenant::Row::new(known, tenant)),
+        tenant => Serde(row),
         met => met_by(met.rows(), &name),
         keys => Serde(keys),
         suspicions => Serde(suspicions),
@@ -125,6 +134,8 @@ pub(crate) async fn show(
         days => Serde(days),
         past,
         guards,
+        cache,
+        rules => Serde(rules),
     };
     console.page("tenant.html", &visitor, &[&customers.staleness], content)
 }

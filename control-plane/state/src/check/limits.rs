@@ -9,7 +9,7 @@ use super::{After, Faults, after_write};
 use crate::state::State;
 use std::collections::BTreeMap;
 use types::intent::{
-    Key, Kind, Limit, Limits, NearAction, NearLimit, Policy, Reason, Resource, ResourceId, Tenant,
+    Issuer, Key, Kind, Limit, Limits, NearAction, NearLimit, Policy, Reason, Resource, ResourceId, Tenant,
 };
 use types::{PerMillion, Price, Priority};
 
@@ -71,6 +71,12 @@ pub(super) fn tenant_fields(faults: &mut Faults, subject: &str, tenant: &Tenant)
             );
             faults.add(subject, &format!("{path}.{}", limit.field()), Reason::Contradicts { other, why });
         }
+    }
+}
+
+pub(super) fn issuer_fields(faults: &mut Faults, subject: &str, issuer: &Issuer) {
+    for (at, rule) in issuer.rules.iter().enumerate() {
+        fields(faults, subject, &format!("rules[{at}].subject_limits"), &rule.subject_limits);
     }
 }
 

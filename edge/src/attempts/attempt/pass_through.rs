@@ -115,6 +115,9 @@ impl<'a> Attempt<'a> {
         let internal = self.headers(left);
         let mut headers = vec![("content-type", request.content_type.as_str())];
         headers.extend(internal.iter().map(|(name, value)| (*name, value.as_str())));
+        if request.path == openai::realtime::PATH {
+            return Box::pin(self.upgrade(&headers[1..], left)).await;
+        }
         let entry = &self.lease.entry;
         let body = match &self.lease.server {
             Some(server) => {
@@ -151,6 +154,36 @@ impl<'a> Attempt<'a> {
             return Err(self.failure_by_error(server, error.into(), Stage::Head, None));
         }
         Ok((sent, First { part: part.into(), has_ended }))
+    }
+
+    /// Opens a WebSocket for a realtime session.
+    async fn upgrade(
+        &self,
+        headers: &[(&'static str, &str)],
+        left: Duration,
+    ) -> Result<(Upstream, First), Failed> {
+        let lacks_path = || {
+            let failed =
+                NodeFailed::new("it has no realtime API".to_owned(), Stage::NoHead, Outcome::Unknown);
+            Failed::node(NodeFailed { rejection: Some(Rejection::NoPath), ..failed })
+        };
+        let name = self.lease.served_name().ok_or_else(lacks_path)?;
+        let url = reqwest::Url::parse_with_params("ws://server", [("model", name)]).expect("it is a URL");
+        let path = format!("{}?{}", openai::realtime::PATH, url.query().unwrap_or_default());
+        let sent = self
+            .lease
+            .edge
+            .upstreams
+            .upgrade(&self.lease.entry, &path, headers, left.min(UPGRADE_MAX))
+            .await?;
+        if sent.is_upgraded() {
+            return Ok((sent, First { part: Bytes::new(), has_ended: false }));
+        }
+        // For a path that they lack, servers send all kinds of statuses. That of vLLM is 403, which is not about its key.
+        if matches!(sent.status(), 401 | 429 | 502..) {
+            self.check_pass_through(sent).await?;
+        }
+        Err(lacks_path())
     }
 
     /// Tells a response from a refusal and from a failure of the node.
@@ -227,6 +260,8 @@ fn is_unknown_path(body: &[u8]) -> bool {
 
 /// The time that a large image may take, including the queue.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
+/// A server has nothing to compute before it accepts a WebSocket.
+const UPGRADE_MAX: Duration = Duration::from_secs(10);
 /// The longest pause between two parts of a response. Audio and images arrive in one piece or steadily.
 const STALL_MAX: Duration = Duration::from_secs(60);
 /// Enough for some hundred embeddings. The rest of a longer response is passed on as it arrives.

@@ -31,11 +31,7 @@ impl Client {
             body.extend_from_slice(&self.read_body().await?.ok_or(BodyError::Malformed)?);
         }
         let (head, keepalive) = (self.session.req_header().clone(), self.session.get_keepalive());
-        let absent = ServerSession::new_http1(Box::new(Cursor::new(Vec::new())));
-        let ServerSession::H1(session) = mem::replace(&mut *self.session, absent) else {
-            unreachable!("only HTTP/1 has bytes that were read ahead");
-        };
-        let mut stream = session.into_inner();
+        let mut stream = self.take_stream();
         let read = timeout(within, self.fill(&mut body, length, &mut stream)).await;
         let read = read.unwrap_or(Err(BodyError::TooSlow(within)));
 
@@ -49,6 +45,15 @@ impl Client {
         self.session.set_keepalive(keepalive.filter(|_| read.is_ok()));
         self.lost_track = read.is_err();
         read.map(|()| body.into())
+    }
+
+    /// Ends the session, and leaves one without a connection in its place.
+    pub(super) fn take_stream(&mut self) -> Stream {
+        let absent = ServerSession::new_http1(Box::new(Cursor::new(Vec::new())));
+        let ServerSession::H1(session) = mem::replace(&mut *self.session, absent) else {
+            unreachable!("only HTTP/1 has bytes that were read ahead");
+        };
+        session.into_inner()
     }
 
     /// Never reads beyond the body, where the next request begins.

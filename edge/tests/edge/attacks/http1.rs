@@ -97,7 +97,10 @@ fn attacks() -> Vec<(&'static str, Vec<u8>)> {
         ("CONNECT", head("CONNECT test:443 HTTP/1.1\r\n")),
         ("TRACE", head("TRACE /v1/models HTTP/1.1\r\n")),
         ("an unknown method", head("BREW /v1/models HTTP/1.1\r\n")),
-        ("a WebSocket", head("GET /v1/responses HTTP/1.1\r\nconnection: Upgrade\r\nupgrade: WebSocket\r\n")),
+        (
+            "a WebSocket",
+            head("GET /v1/chat/completions HTTP/1.1\r\nconnection: Upgrade\r\nupgrade: WebSocket\r\n"),
+        ),
         (
             "an upgrade, and a second request before its answer",
             [post(&format!("{exact}connection: upgrade\r\nupgrade: websocket\r\n"), &json), request("")]

@@ -116,6 +116,8 @@ const COLUMNS: &[(&str, Column)] = {
         ("price_input_picos", Number(|row| Some(record(row)?.price?.input.0))),
         ("price_cached_input_picos", Number(|row| Some(record(row)?.price?.cached_input.0))),
         ("price_output_picos", Number(|row| Some(record(row)?.price?.output.0))),
+        ("subject", Text(|row| Some(record(row)?.subject.as_ref()?))),
+        ("saved_tokens", Number(|row| record(row)?.saved_tokens)),
     ]
 };
 
@@ -265,6 +267,8 @@ impl Cells<'_> {
             resumed: self.number("resumed")?.try_into().map_err(|_| self.bad("resumed"))?,
             price,
             witness: self.optional_number("witness")?,
+            subject: self.optional("subject")?,
+            saved_tokens: self.optional_number("saved_tokens")?,
         })
     }
 

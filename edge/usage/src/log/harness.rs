@@ -60,6 +60,8 @@ pub(crate) fn request(id: u64) -> RequestId {
 
 pub(crate) fn opened(id: u64) -> Opened {
     Opened {
+        subject: None,
+        saved_tokens: None,
         id: request(id),
         tenant: "acme".parse().unwrap(),
         key: KeyId::from_random([1; 10]),

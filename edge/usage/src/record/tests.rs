@@ -28,6 +28,8 @@ pub(crate) fn longest() -> Record {
             output: PerMillion(u64::MAX),
         }),
         witness: Some(u64::MAX),
+        subject: Some(types::SubjectId([255; 16])),
+        saved_tokens: Some(u64::MAX),
     }
 }
 
@@ -54,6 +56,8 @@ pub(crate) fn usual(id: u64) -> Record {
         resumed: 0,
         price: Some(price()),
         witness: Some(256),
+        subject: None,
+        saved_tokens: None,
     }
 }
 
@@ -81,6 +85,8 @@ pub(crate) fn any_record() -> impl Strategy<Value = Record> {
             completion_tokens: numbers[4],
             first_token_ms: options.0,
             witness: options.1,
+            subject: options.1.map(|it| types::SubjectId([it as u8; 16])),
+            saved_tokens: options.1,
             price: price.map(|(input, cached, output)| Price {
                 input: PerMillion(input),
                 cached_input: PerMillion(cached),

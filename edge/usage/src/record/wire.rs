@@ -4,7 +4,7 @@
 use crate::record::{Closed, Outcome, Record, Served};
 use crate::tally::{Tally, TallyOf};
 use types::roll_up::{EdgeId, Sums};
-use types::{KeyId, ModelVersion, PerMillion, Price, Priority, RequestId, UnixMs};
+use types::{KeyId, ModelVersion, PerMillion, Price, Priority, RequestId, SubjectId, UnixMs};
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct RecordBody {
@@ -46,6 +46,10 @@ pub(crate) struct RecordBody {
     price: Option<PriceBody>,
     #[prost(uint64, optional, tag = "18")]
     witness: Option<u64>,
+    #[prost(bytes = "vec", optional, tag = "19")]
+    subject: Option<Vec<u8>>,
+    #[prost(uint64, optional, tag = "20")]
+    saved_tokens: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -166,6 +170,13 @@ impl TryFrom<RecordBody> for Record {
                 output: PerMillion::from_parts(price.output, price.output_picos),
             }),
             witness: body.witness,
+            subject: body
+                .subject
+                .map(TryInto::try_into)
+                .transpose()
+                .map_err(|_| field("subject"))?
+                .map(SubjectId),
+            saved_tokens: body.saved_tokens,
         })
     }
 }

@@ -41,6 +41,8 @@ impl Fields<'_> {
             });
         }
         self.optional(18, record.witness);
+        record.subject.iter().for_each(|subject| self.bytes(19, &subject.0));
+        self.optional(20, record.saved_tokens);
     }
 
     pub(crate) fn served(&mut self, served: &Served) {

@@ -17,7 +17,18 @@ pub fn open(directory: &Path, options: Options) -> (UsageLog, Recovered) {
 pub fn opened(number: u128) -> Opened {
     let TallyOf { tenant, key, model, version } = tally_of("house/small");
     let (id, started_unix_ms) = (RequestId::from_random(number.to_be_bytes()), UnixMs(1_795_000_000_000));
-    Opened { id, tenant, key, model, version, class: Priority::Standard, started_unix_ms, price: None }
+    Opened {
+        id,
+        tenant,
+        key,
+        model,
+        version,
+        class: Priority::Standard,
+        started_unix_ms,
+        price: None,
+        subject: None,
+        saved_tokens: None,
+    }
 }
 
 pub fn completed(completion_tokens: u64, served: Served) -> Closed {

@@ -197,6 +197,13 @@ groups:
         annotations:
           summary: "Guard {{ $labels.guard }} gives no verdicts, so requests fail or pass unchecked"
           runbook_url: file:///usr/share/doc/rhumb/operations.md#a-guard-fails
+      - alert: RhumbIssuerUnreachable
+        expr: sum by (region, issuer) (rate(rhumb_edge_issuer_fetches_total{outcome="failed"}[5m])) > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "Edges in {{ $labels.region }} cannot fetch the keys of issuer {{ $labels.issuer }}"
+          runbook_url: file:///usr/share/doc/rhumb/operations.md#an-issuer-cannot-be-reached
       - alert: RhumbSuspiciousKey
         expr: max by (measure) (rhumb_suspicious_keys) > 0
         labels: {severity: ticket}

@@ -34,8 +34,15 @@ pub const CONTENT_POLICY_VIOLATION: &str = "content_policy_violation";
 pub const PREVIOUS_RESPONSE_NOT_FOUND: &str = "previous_response_not_found";
 /// 404: The item is no longer stored. Send all of it.
 pub const ITEM_NOT_FOUND: &str = "item_not_found";
-/// 401: The key is missing, unknown, revoked or expired.
+/// 400, on a WebSocket: The connection is about to be closed. Open a new one, and send the whole conversation.
+pub const WEBSOCKET_CONNECTION_LIMIT_REACHED: &str = "websocket_connection_limit_reached";
+/// 401: The key is missing, unknown, revoked or expired, or the token is not valid. With `x-should-retry: true`, the edge
+/// fetches the keys of the token's issuer again after `retry-after`.
 pub const INVALID_API_KEY: &str = "invalid_api_key";
+/// 401: Get a new token from its issuer.
+pub const TOKEN_EXPIRED: &str = "token_expired";
+/// 403: The token is valid, but no rule of its issuer lets it in. `rhumb issuer test` shows its claims.
+pub const NO_MATCHING_RULE: &str = "no_matching_rule";
 /// 403: The key or its tenant may only use other models.
 pub const MODEL_NOT_ALLOWED: &str = "model_not_allowed";
 /// 403: The operator has suspended the tenant.
@@ -66,7 +73,7 @@ pub const REQUEST_TOO_LARGE: &str = "request_too_large";
 pub const UNSUPPORTED_CONTENT_ENCODING: &str = "unsupported_content_encoding";
 /// 415: Send a valid `content-type`.
 pub const UNSUPPORTED_CONTENT_TYPE: &str = "unsupported_content_type";
-/// 426: Send the request with POST. Codex does so automatically.
+/// 426: This path has no WebSocket. Send the request with POST.
 pub const WEBSOCKET_NOT_SUPPORTED: &str = "websocket_not_supported";
 /// 429: Wait for `retry-after`; `type` is `requests` or `tokens`. With `x-should-retry: false`, the request is larger
 /// than the limit ever allows. Without a limit, the tenant has too much in progress at this edge, or all servers are
@@ -88,6 +95,8 @@ pub const NOT_READY: &str = "not_ready";
 pub const MODEL_STARTING: &str = "model_starting";
 /// 503, or as an event: A guard has given no verdict. Retry after `retry-after`.
 pub const GUARD_UNAVAILABLE: &str = "guard_unavailable";
+/// 503: The edge lacks the key that has signed the token, and cannot reach its issuer. Retry after `retry-after`.
+pub const ISSUER_UNAVAILABLE: &str = "issuer_unavailable";
 /// 503: The edge cannot record usage, and is set to reject requests then. Retry after `retry-after`.
 pub const USAGE_LOG_FULL: &str = "usage_log_full";
 /// 503: Only `/v1/usage` fails so, while the edge cannot reach the control plane.

@@ -22,8 +22,18 @@ use std::borrow::Cow;
 /// A parsed request.
 pub struct ResponsesRequest {
     pub translated: Translated,
-    /// All items of the conversation so far as a JSON list, if the response is to be kept.
+    /// All items of the conversation so far as a JSON list, if the response is to be kept, or its connection remembers it.
     pub input_to_keep: Option<String>,
+    /// Whether the response is to be kept for other connections.
+    pub is_stored: bool,
+}
+
+/// The response to a turn that asks no model.
+pub struct WarmUp {
+    pub model: String,
+    pub events: Vec<u8>,
+    /// All items of the conversation so far, as a JSON list.
+    pub input: String,
 }
 
 /// The fields of the request that the response repeats.
@@ -53,22 +63,40 @@ impl ResponsesRequest {
     /// `id` is that of the request, and all ids of the response contain it. `earlier` is `None` if the tenant keeps no
     /// responses.
     pub fn parse(body: &[u8], id: &str, earlier: Option<&Earlier>) -> Result<Self, BadRequest> {
+        Self::parse_any(body, id, earlier, earlier.is_some(), false)
+    }
+
+    /// The same for a turn on a WebSocket, whose connection remembers responses even if the tenant keeps none.
+    pub fn parse_turn(body: &[u8], id: &str, earlier: &Earlier, can_keep: bool) -> Result<Self, BadRequest> {
+        Self::parse_any(body, id, Some(earlier), can_keep, true)
+    }
+
+    /// Answers a turn with `generate: false`, which asks no model.
+    pub fn warm_up(body: &[u8], id: &str, earlier: &Earlier, created: u64) -> Result<WarmUp, BadRequest> {
+        let (wire, _) = parse_outlined::<Wire<'_>>(body)?;
+        wire.refuse_unsupported(true)?;
+        let as_item = wire.text_as_item();
+        let (input, model) =
+            (to_list(&wire.items(as_item.as_deref(), Some(earlier))?), wire.model.to_string());
+        let events = ResponseWriter::new(id, wire.into_echo(false), Mode::Plain)
+            .without_output(created, model.clone());
+        Ok(WarmUp { model, events, input })
+    }
+
+    fn parse_any(
+        body: &[u8],
+        id: &str,
+        earlier: Option<&Earlier>,
+        can_keep: bool,
+        is_turn: bool,
+    ) -> Result<Self, BadRequest> {
         let (wire, outline) = parse_outlined::<Wire<'_>>(body)?;
-        wire.refuse_unsupported(earlier.is_some())?;
-        let previous = wire.previous_response_id.as_deref();
-        let as_item;
-        let items = match &wire.input {
-            Some(TextOr::Text(text)) => {
-                as_item = to_raw_value(&json!({ "role": "user", "content": text }))
-                    .expect("strings always serialise");
-                let mut items = earlier::resolve(previous, &[], earlier)?;
-                items.push((Origin::Field("input"), &as_item));
-                items
-            }
-            Some(TextOr::List(items)) => earlier::resolve(previous, items, earlier)?,
-            None if previous.is_some() => earlier::resolve(previous, &[], earlier)?,
-            None => return Err(BadRequest::missing("input")),
-        };
+        wire.refuse_unsupported(can_keep)?;
+        if wire.input.is_none() && wire.previous_response_id.is_none() {
+            return Err(BadRequest::missing("input"));
+        }
+        let as_item = wire.text_as_item();
+        let items = wire.items(as_item.as_deref(), earlier)?;
         let mut input = Input::default();
         if let Some(instructions) = wire.instructions.as_deref() {
             input.conversation.say(
@@ -103,13 +131,21 @@ impl ResponsesRequest {
         let (session, (chat, outline)) =
             (outline.session, Chat { messages, tools, ..settings }.into_body(body));
 
-        let store = earlier.is_some() && wire.store != Some(false);
-        let input_to_keep = store.then(|| to_json(&items.iter().map(|(_, item)| item).collect::<Vec<_>>()));
+        let store = can_keep && wire.store != Some(false);
+        let input_to_keep = (store || is_turn).then(|| to_list(&items));
         let writer = ResponseWriter::new(id, wire.into_echo(store), mode);
         let translation =
             Translation::new(Reader::new(id, names, ids), writer, FieldNames { fields: FIELDS, origins });
-        Ok(Self { translated: Translated { chat, outline, translation, session }, input_to_keep })
+        Ok(Self {
+            translated: Translated { chat, outline, translation, session },
+            input_to_keep,
+            is_stored: store,
+        })
     }
+}
+
+fn to_list(items: &[(Origin, &RawValue)]) -> String {
+    to_json(&items.iter().map(|(_, item)| item).collect::<Vec<_>>())
 }
 
 /// The fields of a request. Unknown fields are ignored, and so are those that concern only storage, caching or billing.
@@ -174,6 +210,26 @@ struct Wire<'a> {
 }
 
 impl<'a> Wire<'a> {
+    fn text_as_item(&self) -> Option<Box<RawValue>> {
+        let Some(TextOr::Text(text)) = &self.input else { return None };
+        Some(to_raw_value(&json!({ "role": "user", "content": text })).expect("strings always serialise"))
+    }
+
+    /// All items of the conversation. `text` is the input, if that is no list.
+    fn items<'s>(
+        &self,
+        text: Option<&'s RawValue>,
+        earlier: Option<&'s Earlier>,
+    ) -> Result<Vec<(Origin, &'s RawValue)>, BadRequest>
+    where
+        'a: 's,
+    {
+        let listed = if let Some(TextOr::List(items)) = &self.input { &items[..] } else { &[] };
+        let mut items = earlier::resolve(self.previous_response_id.as_deref(), listed, earlier)?;
+        items.extend(text.map(|item| (Origin::Field("input"), item)));
+        Ok(items)
+    }
+
     fn refuse_unsupported(&self, can_keep: bool) -> Result<(), BadRequest> {
         for (is_asked, param, reason) in [
             (self.store == Some(true) && !can_keep, "store", NOT_KEPT),

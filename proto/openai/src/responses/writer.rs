@@ -185,6 +185,16 @@ impl ResponseWriter {
         }
     }
 
+    /// All events of a response that no model has written.
+    pub(super) fn without_output(mut self, created: u64, model: String) -> Vec<u8> {
+        let mut out = Vec::new();
+        self.head = Some((created, model));
+        self.write_state("response.created", None, &mut out);
+        self.status = Status::Completed;
+        self.write_state("response.completed", None, &mut out);
+        out
+    }
+
     /// Adds text to the last part, or to `new` if that is of another kind. Returns the index of its item.
     fn append(&mut self, new: Part, more: &str, out: &mut Vec<u8>) -> usize {
         let (prefix, body) = match new {

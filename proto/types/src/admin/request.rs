@@ -88,6 +88,8 @@ pub enum Event {
     /// A guard has `blocked` or `flagged` the `input` or the `output`, or has `failed`. `why` is a category or a cause,
     /// and never quotes the text.
     Guarded { guard: String, of: Word, outcome: Word, why: String },
+    /// The response, or some of its embeddings, came from the cache of the edge.
+    Cached { saved_tokens: u64, age_seconds: u64 },
     /// An event of a newer edge, with all its fields.
     #[serde(untagged)]
     Other(serde_json::Map<String, serde_json::Value>),

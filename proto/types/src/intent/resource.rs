@@ -6,6 +6,7 @@ use super::domain_keys::{AcmeState, Certificate, DnsKey};
 use super::expiry::Expiry;
 use super::guard::Guard;
 use super::is_default;
+use super::issuer::Issuer;
 use super::limits::Limits;
 use super::node::Node;
 use super::pool::Pool;
@@ -92,6 +93,9 @@ pub struct Policy {
     /// The leader suspends a key whose use is suddenly far above its own peak.
     #[serde(default, skip_serializing_if = "is_default")]
     pub suspend_suspicious_keys: bool,
+    /// How long edges answer a request from their cache, if it is the same as an earlier one. Absent: never.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cache_seconds: Option<u32>,
 }
 
 /// How a stream may continue after its engine failed.
@@ -136,6 +140,9 @@ pub struct Tenant {
     /// They check its requests and responses, at every edge.
     #[serde(default, skip_serializing_if = "Rare::is_nothing")]
     pub guards: Rare<Vec<GuardName>>,
+    /// `rhumb cache clear` raises it. Any change of a tenant empties its response cache, and this one does nothing else.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub cache_generation: u32,
 }
 
 /// An API key of a tenant. Only a hash of its secret is stored.
@@ -240,6 +247,7 @@ pub enum Resource {
     Certificate(Box<Certificate>),
     Acme(Box<AcmeState>),
     Guard(Box<Guard>),
+    Issuer(Box<Issuer>),
 }
 
 /// A resource with the metadata that the control plane adds.
@@ -309,13 +317,23 @@ impl Policy {
             fallbacks: false,
             engine_fields: false,
             suspend_suspicious_keys: false,
+            cache_seconds: None,
         }
     }
 
     /// How long a process in this region may keep responses; `None` if it may not have any.
     pub fn keeps_responses_in(&self, region: &RegionName) -> Option<Duration> {
+        self.time_in(region, self.keep_responses_seconds?)
+    }
+
+    /// The same for the response cache of an edge.
+    pub fn caches_in(&self, region: &RegionName) -> Option<Duration> {
+        self.time_in(region, self.cache_seconds?)
+    }
+
+    fn time_in(&self, region: &RegionName, seconds: u32) -> Option<Duration> {
         let is_allowed = self.regions.as_ref().is_none_or(|regions| regions.contains(region));
-        self.keep_responses_seconds.filter(|_| is_allowed).map(|seconds| Duration::from_secs(seconds.into()))
+        is_allowed.then(|| Duration::from_secs(seconds.into()))
     }
 }
 
@@ -331,6 +349,7 @@ impl Tenant {
             suspended: false,
             share_usage: false,
             guards: Rare::default(),
+            cache_generation: 0,
         }
     }
 }
@@ -414,6 +433,7 @@ impl Resource {
             Self::Certificate(certificate) => ResourceId::Certificate(certificate.name.clone()),
             Self::Acme(state) => ResourceId::Acme(state.domain.clone()),
             Self::Guard(guard) => ResourceId::Guard(guard.name.clone()),
+            Self::Issuer(issuer) => ResourceId::Issuer(issuer.name.clone()),
         }
     }
 
@@ -439,6 +459,7 @@ impl Resource {
             Self::Certificate(_) => Kind::Certificate,
             Self::Acme(_) => Kind::Acme,
             Self::Guard(_) => Kind::Guard,
+            Self::Issuer(_) => Kind::Issuer,
         }
     }
 }

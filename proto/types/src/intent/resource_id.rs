@@ -2,7 +2,7 @@
 
 use crate::domain_name::DomainName;
 use crate::id::KeyId;
-use crate::name::{GuardName, ModelName, NodeName, PolicyName, RegionName, TenantName, ZoneName};
+use crate::name::{GuardName, IssuerName, ModelName, NodeName, PolicyName, RegionName, TenantName, ZoneName};
 use crate::text::text_form;
 use crate::version::ModelVersion;
 use schemars::JsonSchema;
@@ -35,6 +35,7 @@ pub enum Kind {
     Certificate,
     Acme,
     Guard,
+    Issuer,
 }
 
 /// Names one resource.
@@ -64,6 +65,7 @@ pub enum ResourceId {
     Certificate(DomainName),
     Acme(DomainName),
     Guard(GuardName),
+    Issuer(IssuerName),
 }
 
 /// The replicas of one model in one region: `<region>/<model>`, with `~<track>` unless that is 0.
@@ -120,6 +122,7 @@ crate::text_enum! { Kind {
     Certificate: "certificate",
     Acme: "acme",
     Guard: "guard",
+    Issuer: "issuer",
 } }
 
 impl Kind {
@@ -159,6 +162,7 @@ impl ResourceId {
             Self::Certificate(_) => Kind::Certificate,
             Self::Acme(_) => Kind::Acme,
             Self::Guard(_) => Kind::Guard,
+            Self::Issuer(_) => Kind::Issuer,
         }
     }
 }
@@ -173,6 +177,7 @@ impl fmt::Display for ResourceId {
             Self::Policy(name) => name.fmt(f),
             Self::Tenant(name) => name.fmt(f),
             Self::Guard(name) => name.fmt(f),
+            Self::Issuer(name) => name.fmt(f),
             Self::Key(id) => id.fmt(f),
             Self::Model(name) | Self::Deployment(name) | Self::Split(name) | Self::Rollout(name) => {
                 name.fmt(f)
@@ -224,6 +229,7 @@ impl FromStr for ResourceId {
             Kind::Certificate => parse(name).map(Self::Certificate),
             Kind::Acme => parse(name).map(Self::Acme),
             Kind::Guard => parse(name).map(Self::Guard),
+            Kind::Issuer => parse(name).map(Self::Issuer),
         };
         id.map_err(bad)
     }
@@ -340,6 +346,7 @@ mod tests {
             "certificate/api.example.com",
             "acme/api.example.com",
             "guard/standard",
+            "issuer/standard",
         ];
         for text in texts {
             let id: ResourceId = text.parse().unwrap();

@@ -10,11 +10,11 @@ use super::scaler::{Aws, Azure, Gcp, Keda, Kubernetes, Webhook};
 use super::{
     Acme, AcmeState, Agent, Certificate, Challenge, Deployment, Dialect, DnsKey, DnsRecord, Domain, Drain,
     DrainScope, EngineKind, EnginePriority, EngineSettings, Evaluation, External, Fault, Finding, Fixed,
-    Freeze, Frontend, Golden, Guard, GuardMode, Hosted, Key, Kind, Launch, Learned, Limits, Location,
+    Freeze, Frontend, Golden, Guard, GuardMode, Hosted, Issuer, Key, Kind, Launch, Learned, Limits, Location,
     Milestone, Model, ModelFile, NearAction, NearLimit, Needs, Node, NodeKey, NodeKind, OnFailure, OnStale,
     OpenAiServer, Operation, Placement, Policy, Pool, PoolKey, PromptCache, Proof, Reason, RecordKind,
     Region, Replica, ReplicaSpec, ReplicaState, Resource, ResourceId, Resume, Rollout, RolloutSettings,
-    RolloutState, Scaler, Scaling, Share, Speaks, Split, Supervision, Tenant, Version, VersionEngine,
+    RolloutState, Rule, Scaler, Scaling, Share, Speaks, Split, Supervision, Tenant, Version, VersionEngine,
     Weights, Zone,
 };
 use crate::name::is_label;
@@ -120,6 +120,7 @@ impl Since {
             fallbacks,
             engine_fields,
             suspend_suspicious_keys,
+            cache_seconds,
         } = policy;
         self.or(!aliases.is_empty(), "aliases", ClusterVersion::ADAPTS_REQUESTS)
             .or(*priority != EnginePriority::Omit, "engine_priority", ClusterVersion::ADAPTS_REQUESTS)
@@ -128,6 +129,7 @@ impl Since {
             .or(*fallbacks, "fallbacks", ClusterVersion::ROLLS_OUT)
             .or(*engine_fields, "engine_fields", ClusterVersion::TRUSTS_ROUTERS)
             .or(*suspend_suspicious_keys, "suspend_suspicious_keys", ClusterVersion::RESTRICTS_KEYS)
+            .or(cache_seconds.is_some(), "cache_seconds", ClusterVersion::CACHES)
     }
 
     fn key(self, key: &Key) -> Self {
@@ -151,6 +153,7 @@ impl Since {
             suspended,
             share_usage,
             guards,
+            cache_generation,
         } = tenant;
         let since = policy.as_ref().map_or(self, |policy| self.name("policy", policy.as_str()));
         let since = model_limits.values().fold(since.limits(limits), Self::limits);
@@ -160,6 +163,14 @@ impl Since {
             .or(!private_models.is_empty(), "private_models", ClusterVersion::GOVERNS_TENANTS)
             .or(*share_usage, "share_usage", ClusterVersion::GOVERNS_TENANTS)
             .or(!guards.is_empty(), "guards", ClusterVersion::GUARDS)
+            .or(*cache_generation > 0, "cache_generation", ClusterVersion::CACHES)
+    }
+
+    fn issuer(self, issuer: &Issuer) -> Self {
+        let Issuer { name: _, url: _, audience: _, jwks_url: _, jwks: _, rules } = issuer;
+        rules.iter().fold(self, |since, Rule { claim: _, has: _, key: _, subject_limits }| {
+            since.limits(subject_limits)
+        })
     }
 
     fn guard(self, guard: &Guard) -> Self {
@@ -456,6 +467,7 @@ impl Kind {
             | Self::Drain => ClusterVersion::FIRST,
             Self::Pool => ClusterVersion::SCALES,
             Self::Guard => ClusterVersion::GUARDS,
+            Self::Issuer => ClusterVersion::ACCEPTS_TOKENS,
             Self::Split | Self::Rollout | Self::Freeze => ClusterVersion::ROLLS_OUT,
             Self::Domain | Self::Frontend | Self::DnsKey | Self::Certificate | Self::Acme => {
                 ClusterVersion::SERVES_DNS
@@ -489,6 +501,7 @@ impl ResourceId {
             | Self::Certificate(_)
             | Self::Acme(_)
             | Self::Guard(_)
+            | Self::Issuer(_)
             | Self::Drain(DrainScope::Region(_) | DrainScope::Node(_)) => since,
         }
     }
@@ -502,6 +515,7 @@ impl Resource {
                 since.or(!guards.is_empty(), "guards", ClusterVersion::GUARDS)
             }
             Self::Guard(guard) => since.guard(guard),
+            Self::Issuer(issuer) => since.issuer(issuer),
             Self::Zone(Zone { region: _, name: _ })
             | Self::Freeze(Freeze { reason: _, until_unix_ms: _ }) => since,
             Self::Drain(Drain { scope: _, reason: _, until_unix_ms: _, pod }) => {

@@ -4,14 +4,17 @@ use super::{Kind, fields};
 use crate::protocol::{Diagnostic, Result, Schema, Value};
 use operator::resources::{Fields, find};
 use operator::{Plan, Resources};
-use types::intent::{self, Guard, Model, Policy, Resource, ResourceId, Tenant};
+use types::intent::{self, Guard, Issuer, Model, Policy, Resource, ResourceId, Tenant};
 use types::{GuardName, ModelVersion};
 
 impl Kind for Tenant {
     const KIND: intent::Kind = intent::Kind::Tenant;
 
     fn schema() -> Schema {
-        fields::schema_for::<Self>().replaced_by(&["name"]).adopting(&[SUSPENDED, GUARDS])
+        fields::schema_for::<Self>()
+            .replaced_by(&["name"])
+            .adopting(&[SUSPENDED, GUARDS])
+            .without(&[CACHE_GENERATION])
     }
 
     /// An apply that says nothing about a suspension or guards must not lift them.
@@ -23,11 +26,13 @@ impl Kind for Tenant {
             _ => stored.is_some_and(|stored| stored.suspended),
         };
         tenant.guards = guards(value, stored.map(|it| &it.guards[..]))?.into();
+        tenant.cache_generation = stored.map_or(0, |stored| stored.cache_generation);
         Ok(Plan::put(known, [Resource::Tenant(tenant)]))
     }
 
     fn attributes(resource: &Resource, _: &Resources) -> Value {
-        let mut value = Value::from(operator::difference::inner(resource));
+        let mut value =
+            Value::from(fields::without(&operator::difference::inner(resource).into(), &[CACHE_GENERATION]));
         value.set(SUSPENDED, Value::Bool(Self::from_resource(resource).is_some_and(|it| it.suspended)));
         let named = Self::from_resource(resource).into_iter().flat_map(|it| it.guards.iter());
         value.set(GUARDS, Value::from_iter(named.map(GuardName::as_str)));
@@ -56,6 +61,18 @@ impl Kind for Guard {
 
     fn changes(value: &Value, known: &Resources) -> Result<Plan> {
         Ok(Plan::put(known, [Resource::Guard(fields::parse(value.to_json())?)]))
+    }
+}
+
+impl Kind for Issuer {
+    const KIND: intent::Kind = intent::Kind::Issuer;
+
+    fn schema() -> Schema {
+        fields::schema_for::<Self>().replaced_by(&["name"])
+    }
+
+    fn changes(value: &Value, known: &Resources) -> Result<Plan> {
+        Ok(Plan::put(known, [Resource::Issuer(fields::parse(value.to_json())?)]))
     }
 }
 
@@ -88,4 +105,5 @@ pub(super) fn guards(value: &Value, stored: Option<&[GuardName]>) -> Result<Vec<
 }
 
 pub(super) const GUARDS: &str = "guards";
+const CACHE_GENERATION: &str = "cache_generation";
 pub(super) const SUSPENDED: &str = "suspended";

@@ -1,0 +1,129 @@
+//! Chats in the response cache.
+
+use super::{BYPASS, Looked, MISS, Visit, is_as_asked, tell};
+use crate::admit::Chosen;
+use crate::admitted::Admitted;
+use crate::decision_log::Decision;
+use crate::recipient::Recipient;
+use crate::recipient::tap::Tap;
+use crate::refusal::Refusal;
+use crate::refusal::stop::Stop;
+use crate::relay::ADJUSTED;
+use crate::relay::keep_alive::KeepAlive;
+use crate::request_record::Record;
+use crate::response::progress::Exactness;
+use crate::response_cache::{Cached, Content, Flight};
+use crate::tenant_table::Caller;
+use crate::{Edge, parse};
+use bytes::Bytes;
+use cache::Key;
+use openai::RequestView;
+use types::ModelVersion;
+
+/// A chat that may be cached, before its version is known.
+pub(crate) struct Lookup<'a> {
+    visit: Visit<'a>,
+    body: Key,
+}
+
+/// A chat whose response is being recorded.
+pub(crate) struct Miss<'a> {
+    visit: Visit<'a>,
+    key: Key,
+    version: ModelVersion,
+}
+
+impl<'a> Lookup<'a> {
+    /// `view` is `None` for a request that asks for a guard's scores, which are not stored.
+    pub(crate) async fn begin(
+        edge: &'a Edge,
+        caller: &'a Caller,
+        decision: &'a Decision,
+        recipient: &mut Recipient<'_>,
+        body: &Bytes,
+        view: Option<RequestView>,
+    ) -> Result<Option<Box<Self>>, Stop> {
+        if let Some((visit, view)) = Visit::begin(edge, caller, decision, recipient).zip(view)
+            && let Some(body) = parse::read(body, move |body| cache::chat::key(body, &view)).await
+        {
+            return Ok(Some(Box::new(Self { visit, body })));
+        }
+        Ok(tell(edge, recipient, BYPASS).await.map(|()| None)?)
+    }
+
+    pub(crate) async fn look(
+        self: Box<Self>,
+        chosen: &mut Chosen,
+        recipient: &mut Recipient<'_>,
+        record: &mut Record<'_>,
+    ) -> Result<Looked<Miss<'a>>, Stop> {
+        let (Self { mut visit, body }, admitted) = (*self, &chosen.admitted);
+        let Some(mut scope) = visit.scope(admitted, admitted.endpoint.path()) else {
+            return Ok(tell(visit.edge, recipient, BYPASS).await.map(|()| Looked::Miss(None))?);
+        };
+        scope.add(&body);
+        let key = scope.key();
+        let mut found = visit.get(&key);
+        if found.is_none() {
+            let keep_alive = KeepAlive::for_response(visit.edge, admitted, recipient, record.request_id());
+            visit.take_turn(key, recipient, keep_alive).await?;
+            found = visit.get(&key);
+        }
+        if let Some(cached) = found {
+            return send(&visit, &cached, chosen, recipient, record).await.map(|()| Looked::Hit);
+        }
+        tell(visit.edge, recipient, MISS).await?;
+        recipient.tap = Some(Box::new(Tap::Chat { recording: Default::default(), adjusted: String::new() }));
+        Ok(Looked::Miss(Some(Box::new(Miss { visit, key, version: admitted.version }))))
+    }
+}
+
+impl Miss<'_> {
+    pub(crate) fn store(self, admitted: &Admitted, recipient: &mut Recipient<'_>, record: &Record<'_>) {
+        let (Self { visit, key, version }, delivered) = (self, record.so_far());
+        let is_degraded =
+            admitted.max_tokens.is_some() || delivered.joins.exactness == Some(Exactness::Approximate);
+        if let Some(Tap::Chat { recording, adjusted }) = recipient.tap.take().map(|tap| *tap)
+            && is_as_asked(version, admitted, record)
+            && !is_degraded
+            && let Some(entry) = recording.finish(delivered.prompt_tokens, delivered.completion_tokens)
+        {
+            let tokens = delivered.prompt_tokens.saturating_add(delivered.completion_tokens);
+            visit.put(key, Content::Chat { entry, tokens, adjusted });
+        }
+        visit.flight.into_iter().for_each(Flight::land);
+    }
+}
+
+async fn send(
+    visit: &Visit<'_>,
+    cached: &Cached,
+    chosen: &mut Chosen,
+    recipient: &mut Recipient<'_>,
+    record: &mut Record<'_>,
+) -> Result<(), Stop> {
+    let Content::Chat { entry, tokens, adjusted } = &cached.content else {
+        unreachable!("its key has the path of chats")
+    };
+    visit.admit_hit(chosen, (*tokens, visit.age(cached)), recipient, record).await?;
+    if let Some(adjusted) = recipient.with_left_out(adjusted) {
+        recipient.tell(ADJUSTED, &adjusted).await?;
+    }
+    let (admitted, id) = (&chosen.admitted, record.request_id());
+    let created = admitted.created.0 / 1000;
+    recipient.expect_prompt(entry.prompt_tokens);
+    if admitted.stream {
+        recipient.begin_events(id).await?;
+        recipient.write(entry.events(id, created, admitted.include_usage).into(), true).await?;
+    } else {
+        let json = recipient.translated(entry.whole(id, created).into()).await;
+        let failed = |error: openai::BrokenResponse| Refusal::AttemptsFailed {
+            attempts: 0,
+            retry_after: None,
+            said: Some(error.to_string()),
+        };
+        recipient.write_json(200, id, &[], json.map_err(failed)?).await?;
+    }
+    record.complete();
+    Ok(())
+}

@@ -1,0 +1,145 @@
+//! Embeddings in the response cache. An engine gets only the inputs that have no entry.
+
+use super::{BYPASS, Looked, MISS, PARTIAL, Visit, is_as_asked, tell};
+use crate::admit::Chosen;
+use crate::admitted::Admitted;
+use crate::decision_log::Decision;
+use crate::quota::estimate::Size;
+use crate::recipient::tap::Tap;
+use crate::recipient::{COLLECTED_BYTES_MAX, Collected, Recipient};
+use crate::refusal::Refusal;
+use crate::refusal::stop::Stop;
+use crate::relay::keep_alive::KeepAlive;
+use crate::request_record::Record;
+use crate::response_cache::{Cached, Content, Flight};
+use crate::tenant_table::Caller;
+use crate::{Edge, parse};
+use bytes::Bytes;
+use cache::ENTRY_BYTES_MAX;
+use cache::embeddings::{self, Inputs, Vector};
+use rollout::vectors::PATH;
+use std::sync::Arc;
+use std::time::Duration;
+use types::ModelVersion;
+
+/// A request for which the cache has not all vectors.
+pub(crate) struct Miss<'a> {
+    visit: Visit<'a>,
+    inputs: Arc<Inputs>,
+    found: Vec<Option<Arc<Cached>>>,
+    version: ModelVersion,
+    /// The request for the others.
+    pub(crate) body: Bytes,
+}
+
+pub(crate) async fn look<'a>(
+    (edge, caller, decision): (&'a Edge, &'a Caller, &'a Decision),
+    body: &Bytes,
+    chosen: &mut Chosen,
+    recipient: &mut Recipient<'_>,
+    record: &mut Record<'_>,
+) -> Result<Looked<Miss<'a>>, Stop> {
+    let visit = Visit::begin(edge, caller, decision, recipient);
+    let scope = visit.as_ref().and_then(|visit| visit.scope(&chosen.admitted, PATH));
+    let Some((mut visit, inputs)) = visit.zip(parse::read(body, |body| Inputs::read(scope?, body)).await)
+    else {
+        return Ok(tell(edge, recipient, BYPASS).await.map(|()| Looked::Miss(None))?);
+    };
+    let find = |visit: &Visit<'_>| Vec::from_iter(inputs.keys.iter().map(|key| visit.get(key)));
+    let mut found = find(&visit);
+    if found.iter().any(Option::is_none) {
+        visit.take_turn(inputs.key, recipient, KeepAlive::for_whole()).await?;
+        found = find(&visit);
+    }
+    // A response that is put together must fit into memory.
+    if vectors(&found).next().is_some_and(|vector| vector.bytes() * found.len() > COLLECTED_BYTES_MAX / 4 * 3)
+    {
+        found.fill(None);
+    }
+    let (missing, mut body) = (missing(&found), body.clone());
+    if missing.is_empty() {
+        visit.admit_hit(chosen, saved(&visit, &found), recipient, record).await?;
+        recipient.write_json(200, record.request_id(), &[], response(&found)).await?;
+        record.complete();
+        return Ok(Looked::Hit);
+    }
+    let is_partial = missing.len() < found.len();
+    if is_partial {
+        body = inputs.request_for(&body, &missing).into();
+        (chosen.size, chosen.saved_tokens) = (Size::measure(&body, 0), Some(saved(&visit, &found).0));
+    }
+    tell(edge, recipient, if is_partial { PARTIAL } else { MISS }).await?;
+    recipient.tap = Some(Box::new(Tap::Bytes { response: Collected::default(), is_held: is_partial }));
+    Ok(Looked::Miss(Some(Box::new(Miss {
+        visit,
+        inputs: Arc::new(inputs),
+        found,
+        version: chosen.admitted.version,
+        body,
+    }))))
+}
+
+impl Miss<'_> {
+    /// Stores the new vectors. If the response was held back, the client gets it now, with those from the cache.
+    pub(crate) async fn finish(
+        self,
+        admitted: &Admitted,
+        recipient: &mut Recipient<'_>,
+        record: &Record<'_>,
+    ) -> Result<(), Stop> {
+        let Self { mut visit, inputs, mut found, version, .. } = self;
+        let Some(Tap::Bytes { response: Collected { status, body }, is_held }) =
+            recipient.tap.take().map(|tap| *tap)
+        else {
+            return Ok(());
+        };
+        let (body, missing, (saved_tokens, age)) =
+            (Bytes::from(body), missing(&found), saved(&visit, &found));
+        if status == 200 && is_as_asked(version, admitted, record) {
+            let (sent, places, tokens) = (inputs.clone(), missing.clone(), record.so_far().prompt_tokens);
+            let new = parse::read(&body, move |body| sent.split(&places, body, tokens)).await;
+            for (at, vector) in missing.into_iter().zip(new.into_iter().flatten()) {
+                found[at] = (vector.bytes() <= ENTRY_BYTES_MAX)
+                    .then(|| visit.put(inputs.keys[at], Content::Vector(vector)));
+            }
+        }
+        visit.flight.take().into_iter().for_each(Flight::land);
+        let (status, body) = match status {
+            _ if !is_held => return Ok(()),
+            400.. => (status, body),
+            _ if found.iter().all(Option::is_some) => {
+                visit.count_saved(saved_tokens, age);
+                (200, response(&found))
+            }
+            _ => {
+                let said = Some("the server has not sent one embedding for each input".to_owned());
+                return Err(Refusal::AttemptsFailed { attempts: 1, retry_after: None, said }.into());
+            }
+        };
+        Ok(recipient.write_json(status, record.request_id(), &[], body).await?)
+    }
+}
+
+fn vectors(found: &[Option<Arc<Cached>>]) -> impl Iterator<Item = &Vector> {
+    found.iter().flatten().filter_map(|cached| match &cached.content {
+        Content::Vector(vector) => Some(vector),
+        Content::Chat { .. } => None,
+    })
+}
+
+fn missing(found: &[Option<Arc<Cached>>]) -> Vec<usize> {
+    (0..found.len()).filter(|at| found[*at].is_none()).collect()
+}
+
+/// Their tokens, and the age of the oldest.
+fn saved(visit: &Visit<'_>, found: &[Option<Arc<Cached>>]) -> (u64, Duration) {
+    let oldest = found.iter().flatten().min_by_key(|cached| cached.stored);
+    (
+        vectors(found).map(|vector| vector.tokens).fold(0, u64::saturating_add),
+        oldest.map_or(Duration::ZERO, |it| visit.age(it)),
+    )
+}
+
+fn response(found: &[Option<Arc<Cached>>]) -> Bytes {
+    embeddings::response(&Vec::from_iter(vectors(found))).into()
+}

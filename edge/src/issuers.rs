@@ -1,0 +1,131 @@
+//! The issuers that this edge knows, and the tokens that it has verified.
+//!
+//! A signature takes as long as a whole request, so a token is remembered by its hash. It is verified again once any issuer
+//! or its [`keys`] have changed.
+
+mod keys;
+
+use crate::clock::Clock;
+use crate::metrics::Metrics;
+use crate::refusal::Refusal;
+use crate::tenant_table::subject::{Debts, Subject};
+use arc_swap::ArcSwapOption;
+use client::{Changed, Event, Snapshot};
+use jwt::{BadToken, Token};
+use keys::{Fetcher, Keys};
+use moka::policy::EvictionPolicy;
+use moka::sync::Cache;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+use tokio::sync::Notify;
+use types::intent::{Issuer, Kind, Resource};
+use types::{KeyId, SubjectId, UnixMs};
+
+pub(crate) struct Issuers {
+    /// `None` until there is a tenant table.
+    known: ArcSwapOption<Vec<(Issuer, Arc<Keys>)>>,
+    changed: Notify,
+    fetcher: Arc<Fetcher>,
+    verified: Cache<blake3::Hash, Verified>,
+    debts: Cache<(KeyId, SubjectId), Arc<Debts>>,
+}
+
+#[derive(Clone)]
+struct Verified {
+    subject: Arc<Subject>,
+    ends: UnixMs,
+    epoch: u64,
+}
+
+impl Issuers {
+    pub(crate) fn new(directory: PathBuf, metrics: Arc<Metrics>) -> Self {
+        Self {
+            known: ArcSwapOption::empty(),
+            changed: Notify::new(),
+            fetcher: Arc::new(Fetcher::new(directory, metrics)),
+            verified: Cache::builder().max_capacity(TOKENS_MAX).time_to_live(REMEMBERED_MAX).build(),
+            // The default policy might never admit a new subject, which would then have no limits.
+            debts: Cache::builder()
+                .max_capacity(TOKENS_MAX)
+                .eviction_policy(EvictionPolicy::lru())
+                .time_to_idle(DAY + REMEMBERED_MAX)
+                .build(),
+        }
+    }
+
+    /// Reads small files.
+    pub(crate) fn follow(&self, snapshot: &Snapshot, changed: Changed<'_>) {
+        let is_about_issuer = |event: &Event| match event {
+            Event::Put(stored) => stored.resource.kind() == Kind::Issuer,
+            Event::Delete(id) => id.kind() == Kind::Issuer,
+        };
+        let before = self.known.load_full();
+        if before.is_some()
+            && matches!(changed, Changed::These(events) if !events.iter().any(is_about_issuer))
+        {
+            return;
+        }
+        let mut all_keys =
+            Vec::from_iter(before.iter().flat_map(|before| before.iter().map(|(_, keys)| keys.clone())));
+        let mut known = Vec::new();
+        for stored in snapshot.resources() {
+            let Resource::Issuer(issuer) = &stored.resource else { continue };
+            let keys = all_keys.iter().find(|keys| keys.are_of(issuer)).cloned();
+            let keys = keys.unwrap_or_else(|| Arc::new(Keys::open(issuer, self.fetcher.clone())));
+            all_keys.push(keys.clone());
+            known.push(((**issuer).clone(), keys));
+        }
+        let is_gone = |keys: &&Arc<Keys>| !known.iter().any(|(_, kept)| Arc::ptr_eq(keys, kept));
+        all_keys.iter().filter(is_gone).for_each(|keys| keys.forget());
+        self.known.store(Some(Arc::new(known)));
+        self.fetcher.epoch.fetch_add(1, SeqCst);
+        self.changed.notify_one();
+    }
+
+    /// Keeps the keys of all issuers current. Never returns.
+    pub(crate) async fn keep_fetching(self: Arc<Self>, clock: Clock) {
+        loop {
+            for (_, keys) in self.known.load_full().iter().flat_map(|known| known.iter()) {
+                keys.fetch_if_due(clock);
+            }
+            let _ = tokio::time::timeout(RETRY_EVERY, self.changed.notified()).await;
+        }
+    }
+
+    pub(crate) async fn subject(&self, token: &str, clock: Clock) -> Result<Arc<Subject>, Refusal> {
+        // The epoch is read first, so that a change during the verification outdates its result.
+        let (hash, epoch) = (blake3::hash(token.as_bytes()), self.fetcher.epoch.load(SeqCst));
+        if let Some(verified) =
+            self.verified.get(&hash).filter(|it| it.epoch == epoch && clock.wall() < it.ends)
+        {
+            return Ok(verified.subject);
+        }
+        let (subject, ends) = Box::pin(self.verify(token, clock)).await?;
+        self.verified.insert(hash, Verified { subject: subject.clone(), ends, epoch });
+        Ok(subject)
+    }
+
+    async fn verify(&self, token: &str, clock: Clock) -> Result<(Arc<Subject>, UnixMs), Refusal> {
+        let known = self.known.load_full().ok_or(Refusal::NotReady { missing: "tenant table" })?;
+        let token = Token::parse(token)?;
+        let with_url = || known.iter().filter(|(issuer, _)| token.is_from(&issuer.url));
+        let found =
+            with_url().find(|(issuer, _)| token.is_for(&issuer.audience)).or_else(|| with_url().next());
+        let (issuer, keys) = found.ok_or(BadToken::Claim("iss"))?;
+        let valid = token.check(&issuer.url, &issuer.audience, clock.wall())?;
+        keys.check(&token, clock).await?;
+        let rule = token.first_rule(&issuer.rules).ok_or(Refusal::NoMatchingRule)?;
+        let (id, key, limits) = (valid.subject, rule.key, rule.subject_limits);
+        let used = (!limits.is_empty()).then(|| self.debts.get_with((key, id), Arc::default));
+        Ok((Arc::new(Subject { id, key, limits, used }), valid.ends))
+    }
+}
+
+/// With their subjects, they take about 100 MB.
+const TOKENS_MAX: u64 = 200_000;
+const REMEMBERED_MAX: Duration = Duration::from_secs(3600);
+const DAY: Duration = Duration::from_secs(24 * 3600);
+/// While an issuer is down, its new tokens may be rejected, so it is asked often.
+const RETRY_EVERY: Duration = Duration::from_secs(5);

@@ -1,0 +1,196 @@
+//! What the edge reads and changes in the messages of a realtime session: the model, the length of audio, and usage.
+//!
+//! The edge counts the audio itself, because vLLM's usage covers only its first chunk.
+
+use crate::error::{BadRequest, parse};
+use serde::Deserialize;
+use serde_json::Value;
+use std::borrow::Cow;
+
+pub const PATH: &str = "/v1/realtime";
+
+pub struct Session {
+    /// The name that the client has used.
+    model: String,
+    served_name: String,
+    audio_bytes_per_second: u64,
+    audio_microseconds: u64,
+    /// What a model that converses has reported, which includes its context.
+    reported_input: u64,
+    reported_output: u64,
+    /// Since the last usage. Each counts as a token, in case the client leaves before the next one.
+    deltas: u64,
+}
+
+/// The fields are named here so that duplicates are rejected: a server might read the other one.
+#[derive(Deserialize)]
+#[serde(expecting = "an object")]
+struct Event<'a> {
+    #[serde(rename = "type", borrow)]
+    kind: Cow<'a, str>,
+    #[serde(borrow)]
+    audio: Option<Text<'a>>,
+}
+
+#[derive(Deserialize)]
+struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
+
+impl Session {
+    pub fn new(model: String, served_name: String) -> Self {
+        let (audio_microseconds, reported_input, reported_output, deltas) = Default::default();
+        Self {
+            model,
+            served_name,
+            audio_bytes_per_second: VLLM_BYTES_PER_SECOND,
+            audio_microseconds,
+            reported_input,
+            reported_output,
+            deltas,
+        }
+    }
+
+    /// The input and output tokens so far.
+    pub fn tokens(&self, per_second: u64) -> (u64, u64) {
+        let counted = self.audio_microseconds.saturating_mul(per_second).div_ceil(1_000_000);
+        (counted.max(self.reported_input), self.reported_output.saturating_add(self.deltas))
+    }
+
+    /// Counts a message of the client. Returns what the server gets instead, unless it gets the message as it is.
+    pub fn read_client(&mut self, message: &[u8]) -> Result<Option<String>, BadRequest> {
+        let event: Event<'_> = parse(message)?;
+        if event.kind == "input_audio_buffer.append" {
+            self.count(&event.audio.ok_or_else(|| BadRequest::missing("audio"))?.0);
+            return Ok(None);
+        }
+        // It is written again, so that the server reads exactly what the edge has read.
+        let mut event: Value = parse(message)?;
+        for pointer in MODELS {
+            let Some(model) = event.pointer_mut(pointer).filter(|model| !model.is_null()) else { continue };
+            if *model != self.model && *model != self.served_name {
+                return Err(BadRequest::not_offered(
+                    pointer[1..].replace('/', "."),
+                    "a session keeps the model of its URL",
+                ));
+            }
+            *model = self.served_name.as_str().into();
+        }
+        let parts = event["item"]["content"].as_array().into_iter().flatten();
+        parts.filter_map(|part| part["audio"].as_str()).for_each(|audio| self.count(audio));
+        // Only the server can make audio cheaper, since it may ignore what the client says.
+        self.audio_bytes_per_second =
+            self.audio_bytes_per_second.min(bytes_per_second(&event["session"]).unwrap_or(u64::MAX));
+        Ok(Some(event.to_string()))
+    }
+
+    pub fn read_server(&mut self, message: &[u8]) {
+        #[derive(Deserialize)]
+        struct Head<'a> {
+            #[serde(rename = "type", borrow)]
+            kind: Cow<'a, str>,
+        }
+        let Ok(Head { kind }) = serde_json::from_slice(message) else { return };
+        if kind.ends_with(".delta") {
+            self.deltas += 1;
+            return;
+        }
+        let event: Value = serde_json::from_slice(message).unwrap_or_default();
+        if kind.contains("session.") && event["session"].is_object() {
+            self.audio_bytes_per_second =
+                bytes_per_second(&event["session"]).unwrap_or(OPENAI_BYTES_PER_SECOND);
+        }
+        let (usage, of_response) = (&event["usage"], &event["response"]["usage"]);
+        self.reported_input =
+            self.reported_input.saturating_add(of_response["input_tokens"].as_u64().unwrap_or(0));
+        let counts = [&usage["completion_tokens"], &usage["output_tokens"], &of_response["output_tokens"]];
+        if let Some(output) = counts.into_iter().find_map(Value::as_u64) {
+            (self.reported_output, self.deltas) = (self.reported_output.saturating_add(output), 0);
+        }
+    }
+
+    fn count(&mut self, base64: &str) {
+        let bytes = base64.trim_end_matches('=').len() as u64 * 3 / 4;
+        self.audio_microseconds += (bytes * 1_000_000).div_ceil(self.audio_bytes_per_second);
+    }
+}
+
+/// `None` if the session names no format.
+fn bytes_per_second(session: &Value) -> Option<u64> {
+    let format = &session["audio"]["input"]["format"];
+    match format["type"].as_str().or(session["input_audio_format"].as_str()) {
+        Some("audio/pcmu" | "audio/pcma" | "g711_ulaw" | "g711_alaw") => Some(8_000),
+        _ => format["rate"].as_u64().map(|rate| 2 * rate.clamp(8_000, 48_000)),
+    }
+}
+
+/// Where the events of clients name a model: those of vLLM, and the three generations of OpenAI's.
+const MODELS: [&str; 5] = [
+    "/model",
+    "/session/model",
+    "/session/audio/input/transcription/model",
+    "/session/input_audio_transcription/model",
+    "/response/model",
+];
+/// Samples have 16 bits. vLLM describes no session, and expects 16 kHz.
+const VLLM_BYTES_PER_SECOND: u64 = 32_000;
+const OPENAI_BYTES_PER_SECOND: u64 = 48_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn session() -> Session {
+        Session::new("speech".to_owned(), "org/voxtral".to_owned())
+    }
+
+    #[test]
+    fn only_the_server_decides_that_a_second_has_more_bytes() {
+        let rate = |rate: u64| json!({"type": "session.updated", "session": {"audio": {"input": {"format": {"rate": rate}}}}});
+        let append = json!({"type": "input_audio_buffer.append", "audio": "A".repeat(128_000)});
+        for (server, client, seconds) in [
+            (json!({"type": "session.created", "id": "s"}), rate(48_000), 3),
+            (json!({"type": "session.created", "session": {}}), rate(48_000), 2),
+            (rate(48_000), json!({"type": "input_audio_buffer.commit"}), 1),
+            (rate(48_000), rate(16_000), 3),
+            (rate(48_000), rate(0), 6),
+            (
+                rate(48_000),
+                json!({"type": "session.update", "session": {"input_audio_format": "g711_ulaw"}}),
+                12,
+            ),
+        ] {
+            let mut session = session();
+            session.read_server(server.to_string().as_bytes());
+            session.read_client(client.to_string().as_bytes()).unwrap();
+            assert_eq!(session.read_client(append.to_string().as_bytes()), Ok(None));
+            assert_eq!(session.tokens(1), (seconds, 0), "{server} {client}");
+        }
+    }
+
+    #[test]
+    fn a_server_reads_no_other_model_and_no_other_audio_than_the_edge() {
+        let read = |message: &str| session().read_client(message.as_bytes()).ok();
+        let served = Some(Some(r#"{"model":"org/voxtral","type":"session.update"}"#.to_owned()));
+        assert_eq!(read(r#"{"model":"other","model":"speech","type":"session.update"}"#), served);
+        for bad in [
+            r#"{"type":"session.update","\u006dodel":"other"}"#,
+            r#"{"type":"session.update","session":{"audio":{"input":{"transcription":{"model":["other"]}}}}}"#,
+            r#"{"type":"input_audio_buffer.append","audio":"","audio":"AAAA"}"#,
+            r#"{"type":"input_audio_buffer.append","audio":[1]}"#,
+            r#"{"type":"input_audio_buffer.append","type":"session.update","model":"other","audio":""}"#,
+        ] {
+            assert_eq!(read(bad), None, "{bad}");
+        }
+    }
+
+    #[test]
+    fn deltas_count_until_the_server_reports_its_usage() {
+        let (mut session, delta) = (session(), json!({"type": "transcription.delta"}));
+        let done =
+            json!({"type": "transcription.done", "usage": {"prompt_tokens": 39, "completion_tokens": 5}});
+        [&delta, &delta, &done, &delta]
+            .iter()
+            .for_each(|event| session.read_server(event.to_string().as_bytes()));
+        assert_eq!(session.tokens(50), (0, 6));
+    }
+}
