@@ -55,6 +55,7 @@ pub struct InFlight {
     at: Monotonic,
     begun: bool,
     is_complete: bool,
+    is_session: bool,
 }
 
 impl Health {
@@ -183,7 +184,16 @@ impl Health {
         if let Some(node) = self.slot(slot) {
             self.refresh_later(slot, load_changed(node, cost.version), now);
         }
-        InFlight { cost, permit, batch_id, place, at: now, begun: false, is_complete: false }
+        InFlight {
+            cost,
+            permit,
+            batch_id,
+            place,
+            at: now,
+            begun: false,
+            is_complete: false,
+            is_session: false,
+        }
     }
 
     /// Records whether a batch request at a server can be preempted. At first it cannot.
@@ -211,6 +221,14 @@ impl Health {
             held.place.into_iter().for_each(|place| node.queue.left(place));
             held.prefilled(node);
         });
+    }
+
+    /// Records that a request has become a realtime session, which may be silent for as long as its client is.
+    pub fn session_begun(&mut self, key: &NodeKey, held: &mut InFlight) {
+        if let Some(node) = self.node_mut(key) {
+            node.sessions += 1;
+            held.is_session = true;
+        }
     }
 
     /// Records that a request which had ended with [`Outcome::Unknown`] was the node's fault after all.
@@ -274,6 +292,7 @@ impl Health {
         let version = held.cost.version;
         self.change_load(key, version, now, |node| {
             node.in_flight = node.in_flight.saturating_sub(1);
+            node.sessions = node.sessions.saturating_sub(held.is_session.into());
             node.classes.end(held.batch_id, now);
             held.place.into_iter().for_each(|place| node.queue.left(place));
             if held.is_complete {

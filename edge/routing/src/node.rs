@@ -22,6 +22,8 @@ pub struct NodeHealth {
     pub proof: Proof,
     /// This edge's own requests that run there. Always exact, unlike load reports.
     pub in_flight: u32,
+    /// Those of them that are realtime sessions.
+    pub(crate) sessions: u32,
     /// Prompt tokens of those requests whose responses have not begun.
     pub in_flight_prefill_tokens: u64,
     /// The part of them that it probably has cached. They are no load, but a node may take the time for them before it
@@ -132,6 +134,7 @@ impl NodeHealth {
             breaker: Breaker::default(),
             proof: Proof::new(false),
             in_flight: 0,
+            sessions: 0,
             in_flight_prefill_tokens: 0,
             in_flight_cached_tokens: 0,
             key,
@@ -339,7 +342,16 @@ impl NodeHealth {
     }
 
     pub(crate) fn observe(&mut self, seen: &Observation, now: Monotonic) {
-        self.liveness.observe(seen, self.in_flight, self.in_flight_prefill_tokens, now);
+        // A session gives a server no work while its client is silent, so only a mute server has left it waiting.
+        let working = self.in_flight.saturating_sub(if seen.is_probe_late { 0 } else { self.sessions });
+        self.liveness.observe(seen, working, self.in_flight_prefill_tokens, now);
+        // vLLM counts a session that waits for audio as queued, although it has a slot.
+        let paused = seen.waiting.unwrap_or(0).min(self.sessions);
+        let seen = &Observation {
+            running: seen.running.map(|running| running.saturating_add(paused)),
+            waiting: seen.waiting.map(|waiting| waiting - paused),
+            ..*seen
+        };
         self.classes.observe(seen, now);
         self.queue.observe(seen, self.in_flight, now);
         self.engine_load = EngineLoad {

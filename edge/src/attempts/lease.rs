@@ -139,6 +139,10 @@ impl<'a> Lease<'a> {
         }
     }
 
+    pub(crate) fn session_begun(&mut self) {
+        self.held.iter_mut().for_each(|held| self.edge.health().session_begun(&self.node, held));
+    }
+
     /// Records that the node has completed a response, which shows that it works.
     pub(crate) fn completed(&mut self, path: &str) {
         self.held.iter_mut().for_each(InFlight::complete);

@@ -28,7 +28,8 @@ use futures_util::future::join;
 use openai::BadRequest;
 use openai::realtime::{self, Session};
 use openai::responses::turn::Lane;
-use routing::Outcome;
+use rollout::tally::End;
+use routing::{NodeHealth, Outcome};
 use std::future::poll_fn;
 use std::pin::pin;
 use std::task::{Context, Poll};
@@ -76,7 +77,8 @@ pub(crate) async fn relay_realtime(
     let begun =
         KeepAlive::for_whole().during(recipient, Box::pin(attempts.begin_pass_through(&request))).await;
     record.attempted(attempts.count(), attempts.node());
-    let PassThroughResponse { lease, upstream, .. } = begun??;
+    let PassThroughResponse { mut lease, upstream, .. } = begun??;
+    lease.session_begun();
     if admitted.plan.is_some() {
         fix_version(edge, recipient, admitted, record).await?;
     }
@@ -104,6 +106,12 @@ pub(crate) async fn relay_realtime(
     let Relay { client, server, .. } = relay;
     if record.ended() != Ended::Broken && code != CloseCode::Abnormal {
         record.delivered(record.so_far(), Ended::Complete);
+    }
+    if record.ended() == Ended::Broken {
+        lease.judge(End::Lost);
+    } else if record.so_far().completion_tokens > 0 {
+        lease.completed(realtime::PATH);
+        lease.judge(End::Good);
     }
     // A client may be able to make a server hang up. Probes find out whether it is broken.
     lease.end(if record.ended() == Ended::Broken { Outcome::Unknown } else { Outcome::Served });
@@ -248,6 +256,9 @@ impl Relay<'_, '_> {
         };
         if !may_stay().map_err(|refusal| self.refuse(&refusal))? {
             return Err(Closing::new(CloseCode::Restart, "the server is being drained"));
+        }
+        if edge.health().node(node).is_some_and(NodeHealth::is_frozen) {
+            return Err(self.lost());
         }
         if self.began.elapsed() >= CONNECTION_MAX {
             return Err(Closing { code: CloseCode::Normal, ..self.refuse(&TOO_OLD) });

@@ -71,6 +71,7 @@ async fn exchange(node: &Node, server: &Server, path: &str, request: Request<Inc
     let unconnected =
         |error| unavailable(Condition::Stopped, &format!("its agent cannot connect to it: {error}"));
     if head.method == header::UPGRADE_METHOD {
+        let tokens = (tokens, server.sessions.token());
         return Box::pin(upgrade::open(address, forwarded, body, tokens)).await.unwrap_or_else(unconnected);
     }
     let Ok((body, _)) = Upload::new(body) else {

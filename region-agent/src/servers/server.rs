@@ -24,6 +24,8 @@ pub(crate) struct Server {
     pub(crate) name: NodeName,
     /// Holds a token for each request until its response has ended. Probes have none.
     pub(crate) in_flight: TaskTracker,
+    /// Holds another one for each realtime session, which gives the engine no work while its client is silent.
+    pub(super) sessions: TaskTracker,
     /// The id of the last request that its engine got.
     pub(crate) last_request: Mutex<Option<HeaderValue>>,
     pub(super) relay: Relay,
@@ -81,6 +83,7 @@ impl Servers {
         let server = Arc::new(Server {
             name: name.clone(),
             in_flight: TaskTracker::new(),
+            sessions: TaskTracker::new(),
             last_request: Mutex::default(),
             relay: Relay::default(),
             state: Mutex::new(state),
@@ -120,7 +123,9 @@ impl Server {
     /// `waiting` is what its metrics say. They may be garbage, so the agent's own count bounds them.
     pub(crate) fn measure(&self, waiting: Option<u32>) {
         let all = self.in_flight.len() as u32;
-        let queued = waiting.unwrap_or(0).min(all.saturating_sub(1));
+        // vLLM counts a session that waits for audio as queued, although it has a slot.
+        let queued =
+            waiting.unwrap_or(0).saturating_sub(self.sessions.len() as u32).min(all.saturating_sub(1));
         self.state().load = Some(Occupancy { running: all - queued, queued });
     }
 

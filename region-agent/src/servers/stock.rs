@@ -116,7 +116,7 @@ impl Kind for StockEngine {
                 sleep_until(next).await;
                 return Event::ProbeAnswered;
             }
-            let has_requests = !self.server.in_flight.is_empty();
+            let has_requests = self.server.in_flight.len() > self.server.sessions.len();
             // Reading its metrics would wake llama.cpp, or keep it awake.
             let rests = self.launch.engine == Engine::LlamaCpp && watchdog.is_unused() && !has_requests;
             let rests = rests && !(self.member.is_some() && self.server.state().is_shared);
