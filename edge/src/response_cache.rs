@@ -40,11 +40,18 @@ pub(crate) enum Content {
     Vector(cache::embeddings::Vector),
 }
 
-/// The entries of one tenant, oldest first, with their sizes and ends.
+/// The entries of one tenant, oldest first.
 #[derive(Default)]
 struct Share {
-    entries: VecDeque<(Key, u32, Monotonic)>,
+    entries: VecDeque<Queued>,
     bytes: u64,
+}
+
+struct Queued {
+    key: Key,
+    bytes: u32,
+    stored: Monotonic,
+    ends: Monotonic,
 }
 
 /// The request that equal ones wait for.
@@ -77,17 +84,22 @@ impl ResponseCache {
     }
 
     pub(crate) fn put(&self, owner: &Owner, key: Key, cached: Arc<Cached>, ends: Monotonic) {
-        let bytes = cached.bytes();
+        let (bytes, stored) = (cached.bytes(), cached.stored);
         self.entries.insert(key, cached);
         let oldest = {
             let mut shares = self.shares.lock();
             let share = shares.entry(owner.clone()).or_default();
-            share.entries.push_back((key, bytes, ends));
+            share.entries.push_back(Queued { key, bytes, stored, ends });
             share.bytes += u64::from(bytes);
             share.take_while(|share_bytes, _| share_bytes > self.share_bytes_max)
         };
-        self.evictions.inc_by(oldest.len() as u64);
-        oldest.iter().for_each(|key| self.entries.invalidate(key));
+        self.evictions.inc_by(self.erase(&oldest));
+    }
+
+    /// Spares the entries that have been computed again since. Returns how many it has erased.
+    fn erase(&self, queued: &[Queued]) -> u64 {
+        let is_same = |it: &&Queued| self.get(&it.key).is_some_and(|cached| cached.stored == it.stored);
+        queued.iter().filter(is_same).map(|it| self.entries.remove(&it.key).is_some()).map(u64::from).sum()
     }
 
     /// Returns what to wait for if another request is computing this entry.
@@ -113,14 +125,14 @@ impl ResponseCache {
             let Some(share) = shares.get_mut(&owner) else { continue };
             let gone = share.take_while(|_, ends| !is_current || ends <= now);
             if is_bloated {
-                share.entries.retain(|(key, ..)| self.entries.contains_key(key));
-                share.bytes = share.entries.iter().map(|(_, bytes, _)| u64::from(*bytes)).sum();
+                share.entries.retain(|it| self.entries.contains_key(&it.key));
+                share.bytes = share.entries.iter().map(|it| u64::from(it.bytes)).sum();
             }
             if share.entries.is_empty() {
                 shares.remove(&owner);
             }
             drop(shares);
-            gone.iter().for_each(|key| self.entries.invalidate(key));
+            self.erase(&gone);
         }
         self.entries.run_pending_tasks();
         self.bytes.set(self.entries.weighted_size().cast_signed());
@@ -139,14 +151,13 @@ impl Cached {
 
 impl Share {
     /// Takes the oldest keys out. The condition gets the size of the share, and the end of its oldest entry.
-    fn take_while(&mut self, condition: impl Fn(u64, Monotonic) -> bool) -> Vec<Key> {
-        let mut keys = Vec::new();
-        while let Some((key, bytes, _)) = self.entries.pop_front_if(|(.., ends)| condition(self.bytes, *ends))
-        {
-            self.bytes -= u64::from(bytes);
-            keys.push(key);
+    fn take_while(&mut self, condition: impl Fn(u64, Monotonic) -> bool) -> Vec<Queued> {
+        let mut taken = Vec::new();
+        while let Some(oldest) = self.entries.pop_front_if(|it| condition(self.bytes, it.ends)) {
+            self.bytes -= u64::from(oldest.bytes);
+            taken.push(oldest);
         }
-        keys
+        taken
     }
 }
 
@@ -179,20 +190,22 @@ mod tests {
             Monotonic::default() + Duration::from_secs(seconds)
         });
         let [small, large] = ["small", "large"].map(|name| (name.parse().unwrap(), [Revision(1); 2]));
-        let put = |owner: &Owner, number: u8| {
+        let put = |owner: &Owner, number: u8, seconds: u64| {
             let mut recording = cache::chat::Recording::default();
             recording.add(br#"{"choices":[{"message":{},"finish_reason":"stop"}]}"#);
             let entry = recording.finish(1, 1).unwrap();
             let adjusted = "a".repeat(1000 - OVERHEAD_BYTES - entry.bytes());
-            let cached = Cached { content: Content::Chat { entry, tokens: 2, adjusted }, stored: at(0) };
-            cache.put(owner, [number; 32], Arc::new(cached), at(number.into()));
+            let cached =
+                Cached { content: Content::Chat { entry, tokens: 2, adjusted }, stored: at(seconds) };
+            cache.put(owner, [number; 32], Arc::new(cached), at(seconds + u64::from(number)));
         };
         let kept = || Vec::from_iter((0..=255).filter(|number| cache.get(&[*number; 32]).is_some()));
-        put(&small, 255);
-        (1..=200).for_each(|number| put(&large, number));
+        put(&small, 255, 0);
+        (1..=200).for_each(|number| put(&large, number, 0));
         assert_eq!(kept(), Vec::from_iter((191..=200).chain([255])));
+        put(&large, 195, 197);
         cache.sweep(|_| true, at(198));
-        assert_eq!(kept(), [199, 200, 255]);
+        assert_eq!(kept(), [195, 199, 200, 255]);
         cache.sweep(|owner| *owner == small, at(198));
         assert_eq!((kept(), cache.bytes.get()), (vec![255], 1000));
     }

@@ -113,7 +113,7 @@ impl Recording {
                 match name.as_str() {
                     "index" => (value == 0).then_some(())?,
                     "message" | "logprobs" | "token_ids" => {
-                        append(self.choice.entry(name).or_insert(Value::Null), value, &mut self.bytes);
+                        append(self.choice.entry(name).or_insert(Value::Null), value, &mut self.bytes)?;
                     }
                     _ if value.is_null() => {}
                     _ => drop(self.choice.insert(name, value)),
@@ -163,7 +163,8 @@ fn fields(object: &Object) -> String {
 }
 
 /// Texts and lists grow, and items with the same `index` are one. `bytes` counts about what has been added.
-fn append(so_far: &mut Value, more: Value, bytes: &mut usize) {
+/// `None` if a field is a text in one chunk and a list in another, which no single message can hold.
+fn append(so_far: &mut Value, more: Value, bytes: &mut usize) -> Option<()> {
     match (so_far, more) {
         (_, Value::Null) => {}
         (Value::String(text), Value::String(more)) => {
@@ -175,18 +176,23 @@ fn append(so_far: &mut Value, more: Value, bytes: &mut usize) {
                 let so_far = fields.entry(&name).or_insert(Value::Null);
                 // Some servers repeat these in each chunk.
                 if !(REPEATED.contains(&name.as_str()) && *so_far == value) {
-                    append(so_far, value, bytes);
+                    append(so_far, value, bytes)?;
                 }
             }
         }
         (Value::Array(items), Value::Array(more)) => {
             for item in more {
                 let is_same = |it: &&mut Value| {
-                    it["index"] == item["index"] && (item["type"].is_null() || it["type"] == item["type"])
+                    // Some servers give all calls the index 0, and only their ids tell them apart.
+                    let differs = |name| {
+                        matches!([&it[name], &item[name]].map(Value::as_str), [Some(one), Some(other)]
+                            if !one.is_empty() && !other.is_empty() && one != other)
+                    };
+                    it["index"] == item["index"] && !differs("type") && !differs("id")
                 };
                 let at = item["index"].is_number().then(|| items.iter_mut().rfind(is_same)).flatten();
                 match at {
-                    Some(so_far) => append(so_far, item, bytes),
+                    Some(so_far) => append(so_far, item, bytes)?,
                     None => {
                         *bytes += item.to_string().len();
                         items.push(item);
@@ -194,16 +200,19 @@ fn append(so_far: &mut Value, more: Value, bytes: &mut usize) {
                 }
             }
         }
+        (Value::String(text), Value::Array(_)) if !text.is_empty() => return None,
+        (Value::Array(_), Value::String(text)) => text.is_empty().then_some(())?,
         // A list goes the long way, since its own items may belong together.
         (so_far, Value::Array(more)) => {
             *so_far = json!([]);
-            append(so_far, Value::Array(more), bytes);
+            append(so_far, Value::Array(more), bytes)?;
         }
         (so_far, more) => {
             *bytes += more.to_string().len();
             *so_far = more;
         }
     }
+    Some(())
 }
 
 const REPEATED: [&str; 5] = ["role", "type", "id", "name", "format"];

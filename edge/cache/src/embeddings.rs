@@ -3,9 +3,9 @@
 use crate::{Key, Scope};
 use openai::Outline;
 use openai::outline::FIELDS_MAX;
-use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ pub struct Inputs {
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Vector {
-    /// A list of numbers or a text in Base64, as JSON.
+    /// `embedding` and whatever else the server says about this input, as fields with a comma before each.
     json: Box<str>,
     /// Its share of the tokens of its request, by its length. Servers count only the sum.
     pub tokens: u64,
@@ -77,33 +77,28 @@ impl Inputs {
 
     /// Takes the response to that request apart. `None` unless it has exactly one vector for each input.
     pub fn split(&self, places: &[usize], response: &[u8], tokens: u64) -> Option<Vec<Vector>> {
-        #[derive(Deserialize)]
-        struct Item<'a> {
-            index: usize,
-            #[serde(borrow)]
-            embedding: &'a RawValue,
-        }
         let fields = Outline::from_body(response).fields;
         let value = |name: &[u8]| {
             Some(&response[fields.iter().find(|it| *it.name(response) == *name)?.value.clone()])
         };
-        let mut items: Vec<Item<'_>> = serde_json::from_slice(value(b"data")?).ok()?;
-        items.sort_by_key(|item| item.index);
-        let is_vector =
-            |item: &Item<'_>| item.embedding.get().starts_with(['"', '[']) && item.embedding.get().len() > 2;
-        (items.iter().map(|item| item.index).eq(0..places.len()) && items.iter().all(is_vector))
-            .then_some(())?;
+        let items: Vec<BTreeMap<String, &RawValue>> = serde_json::from_slice(value(b"data")?).ok()?;
+        let mut items: Vec<_> = items.into_iter().map(numbered).collect::<Option<_>>()?;
+        items.sort_by_key(|(index, _)| *index);
+        // Some servers leave the numbers out or make them all 0, and their clients go by the order.
+        let is_in_order = items.iter().enumerate().all(|(at, (index, _))| *index == at)
+            || items.iter().all(|(index, _)| *index == 0);
+        (items.len() == places.len() && is_in_order).then_some(())?;
         let model: Value =
             value(b"model").and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default();
         let head: Arc<str> = format!(r#""object":"list","model":{model},"#).into();
         let mut left = (tokens, places.iter().map(|at| self.items[*at].len() as u64).sum::<u64>());
-        let vector = |(item, at): (&Item<'_>, &usize)| {
+        let vector = |((_, json), at): ((usize, Box<str>), &usize)| {
             let bytes = self.items[*at].len() as u64;
             let tokens = left.0.saturating_mul(bytes) / left.1;
             left = (left.0 - tokens, left.1 - bytes);
-            Vector { json: item.embedding.get().into(), tokens, head: head.clone() }
+            Vector { json, tokens, head: head.clone() }
         };
-        Some(items.iter().zip(places).map(vector).collect())
+        Some(items.into_iter().zip(places).map(vector).collect())
     }
 }
 
@@ -123,16 +118,17 @@ pub fn response(vectors: &[&Vector]) -> String {
     json.extend(["{", vectors.first().map_or("", |vector| &vector.head), r#""data":["#]);
     for (at, vector) in vectors.iter().enumerate() {
         let comma = if at > 0 { "," } else { "" };
-        json.extend([
-            comma,
-            r#"{"object":"embedding","index":"#,
-            &at.to_string(),
-            r#","embedding":"#,
-            &vector.json,
-            "}",
-        ]);
+        json.extend([comma, r#"{"object":"embedding","index":"#, &at.to_string(), &vector.json, "}"]);
     }
     json + &format!(r#"],"usage":{}}}"#, Value::Object(usage))
+}
+
+/// The index of an item of a response, and its other fields. `None` unless it has a list of numbers or a text in Base64.
+fn numbered(mut item: BTreeMap<String, &RawValue>) -> Option<(usize, Box<str>)> {
+    item.get("embedding").filter(|it| it.get().starts_with(['"', '[']) && it.get().len() > 2)?;
+    let index = item.remove("index").map_or(Some(0), |index| index.get().parse().ok())?;
+    item.remove("object");
+    Some((index, item.iter().map(|(name, value)| format!(",{}:{value}", json!(name))).collect()))
 }
 
 /// OpenAI accepts 2,048.

@@ -76,6 +76,17 @@ fn one_entry_serves_a_stream_and_a_whole_response() {
 }
 
 #[test]
+fn calls_with_one_index_and_different_ids_stay_apart() {
+    let call =
+        |id, arguments| json!({"tool_calls": [{"index": 0, "id": id, "function": {"arguments": arguments}}]});
+    let deltas = [call("a", "{}"), call("b", "["), call("", "]")];
+    let events = String::from_iter(deltas.map(|delta| chunk(delta, json!("tool_calls"))));
+    let whole: Value = from_str(&recorded(&events).unwrap().whole("id", 1)).unwrap();
+    let calls = [("a", "{}"), ("b", "[]")].map(|(id, it)| json!({"id": id, "function": {"arguments": it}}));
+    assert_eq!(whole["choices"][0]["message"]["tool_calls"], json!(calls));
+}
+
+#[test]
 fn a_response_that_is_incomplete_filtered_or_large_is_not_stored() {
     let (text, end) = (chunk(json!({"content": "a"}), Value::Null), |reason| chunk(json!({}), json!(reason)));
     assert!(recorded(&(text.clone() + &end("length"))).is_some());
@@ -84,6 +95,7 @@ fn a_response_that_is_incomplete_filtered_or_large_is_not_stored() {
         String::new(),
         end("content_filter"),
         end("abort"),
+        chunk(json!({"content": [{"type": "text", "text": "b"}]}), json!("stop")),
         end("stop") + "data: {\"error\":{}}\n\n",
         long + &end("stop"),
     ] {
@@ -119,7 +131,7 @@ fn each_input_of_embeddings_has_its_own_key_and_its_share_of_the_tokens() {
         let data = Vec::from_iter(indexes.iter().map(|index| json!({"index": index, "embedding": [index]})));
         inputs.split(&[0, 1], json!({"model": "m", "data": data}).to_string().as_bytes(), 9)
     };
-    assert!(split(&[0]).is_none() && split(&[0, 0]).is_none() && split(&[0, 1, 2]).is_none());
+    assert!(split(&[0]).is_none() && split(&[1, 1]).is_none() && split(&[0, 1, 2]).is_none());
     let vectors = split(&[1, 0]).unwrap();
     assert_eq!([vectors[0].tokens, vectors[1].tokens], [2, 7]);
     let response: Value = from_str(&embeddings::response(&[&vectors[1], &vectors[0]])).unwrap();

@@ -99,8 +99,11 @@ impl Miss<'_> {
             let (sent, places, tokens) = (inputs.clone(), missing.clone(), record.so_far().prompt_tokens);
             let new = parse::read(&body, move |body| sent.split(&places, body, tokens)).await;
             for (at, vector) in missing.into_iter().zip(new.into_iter().flatten()) {
-                found[at] = (vector.bytes() <= ENTRY_BYTES_MAX)
-                    .then(|| visit.put(inputs.keys[at], Content::Vector(vector)));
+                let (fits, content) = (vector.bytes() <= ENTRY_BYTES_MAX, Content::Vector(vector));
+                found[at] = Some(match fits {
+                    true => visit.put(inputs.keys[at], content),
+                    false => Arc::new(Cached { content, stored: visit.edge.clock.now() }),
+                });
             }
         }
         visit.flight.take().into_iter().for_each(Flight::land);
