@@ -1,4 +1,4 @@
-//! The public keys of one issuer. They are fetched every hour and when a token needs a new one, and the last good ones are
+//! The public keys of one issuer. They are fetched at the start, every hour and when a token needs a new one, and the last good ones are
 //! kept on disk, so that an edge can start while the issuer is down.
 
 use crate::clock::Clock;
@@ -43,6 +43,7 @@ struct Fetched {
 struct Fetches {
     /// When a token last caused one.
     asked: Option<Monotonic>,
+    succeeded: Option<Monotonic>,
     has_failed: bool,
 }
 
@@ -64,6 +65,7 @@ impl Keys {
         let keys = Self { issuer, fetcher, current: ArcSwapOption::empty(), fetches: Arc::default() };
         let file = match keys.issuer.jwks.clone() {
             Some(jwks) => Some(File { fetched_unix_ms: UnixMs(u64::MAX), jwks }),
+            None if daemon::sabotage::is_off("saved-keys") => None,
             None => std::fs::read(keys.path()).ok().and_then(|json| serde_json::from_slice(&json).ok()),
         };
         let fetched = file.and_then(|file| {
@@ -113,14 +115,16 @@ impl Keys {
         fetches.asked = Some(clock.now());
         // In a task of its own, so that a client cannot use the fetch up by leaving.
         match tokio::spawn(self.clone().fetch(fetches, clock)).await {
-            Ok(true) => is_signed().then_some(()).ok_or(BadToken::Signature.into()),
+            // A CDN may have sent an old key set, so a later try can still succeed.
+            Ok(true) => is_signed().then_some(()).ok_or(Refusal::UnknownSigner { retry_after: ASKED_EVERY }),
             Ok(false) | Err(_) => Err(Refusal::IssuerUnavailable),
         }
     }
 
     pub(super) fn fetch_if_due(self: &Arc<Self>, clock: Clock) {
         let Ok(fetches) = self.fetches.clone().try_lock_owned() else { return };
-        let is_old = self.current.load().as_ref().is_none_or(|keys| keys.age(clock) >= FETCHED_EVERY);
+        // Keys from the disk count as old, since one may have been withdrawn while the edge was down.
+        let is_old = fetches.succeeded.is_none_or(|at| clock.now().since(at) >= FETCHED_EVERY);
         if self.issuer.jwks.is_none() && (is_old || fetches.has_failed) {
             tokio::spawn(self.clone().fetch(fetches, clock));
         }
@@ -140,6 +144,7 @@ impl Keys {
                 return false;
             }
         };
+        fetches.succeeded = Some(clock.now());
         let (at, is_same) = (clock.wall(), self.current.load().as_ref().is_some_and(|keys| keys.set == set));
         self.current.store(Some(Arc::new(Fetched { set, at })));
         self.fetcher.epoch.fetch_add(u64::from(!is_same), SeqCst);
