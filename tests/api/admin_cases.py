@@ -167,6 +167,26 @@ def guards_are_resources_that_tenants_name(sandbox):
         api.ok("DELETE", path)
 
 
+def issuers_and_caches_are_for_the_operator_to_set(sandbox):
+    api = Api(sandbox, "federator", "--level", "operator", "--scope", "cluster")
+    assert api.ok("POST", "/tenants", {"name": "federated", "cache_seconds": 600})["cache_seconds"] == 600
+    key = api.ok("POST", "/keys", {"tenant": "federated", "no_secret": True})
+    rule = {"claim": "groups", "has": "ml", "key": key["id"], "subject_limits": {"requests_per_minute": 9}}
+    issuer = {"name": "corp", "url": "http://127.0.0.1:1", "audience": "rhumb", "rules": [rule]}
+    for wrong in {"url": "ftp://127.0.0.1"}, {"audience": ""}, {"jwks": "{}"}, {"rules": [rule, rule]}:
+        api.fails(422, "invalid_value", "POST", "/resources", {"issuer": issuer | wrong})
+    own = Api(sandbox, "federated", "--level", "operator", "--tenant", "federated")
+    own.fails(403, "permission_denied", "POST", "/resources", {"issuer": issuer})
+    own.fails(403, "permission_denied", "PATCH", "/tenants/federated", {"cache_seconds": 6000})
+    api.ok("POST", "/resources", {"issuer": issuer})
+    assert api.ok("GET", "/resources/issuer/corp")["resource"]["issuer"] == issuer and not key["key"]
+    before = api.ok("GET", "/tenants/federated")["revision"]
+    assert own.ok("PATCH", "/tenants/federated", {"clear_cache": True})["revision"] > before
+    assert api.ok("PATCH", "/tenants/federated", {"cache_seconds": None})["cache_seconds"] is None
+    for path in f"/keys/{key['id']}", "/resources/issuer/corp", "/tenants/federated":
+        api.ok("DELETE", path)
+
+
 def a_repeated_create_gets_the_first_result(sandbox):
     api = Api(sandbox, "repeats", "--level", "operator")
     tenant = {"name": "repeated", "priority": "batch"}
@@ -389,6 +409,7 @@ def a_voter_without_a_majority_changes_nothing(sandbox):
 
 
 ALL = [tokens_are_checked, a_token_sees_only_its_tenants, a_tenants_token_cannot_overrule_the_operator,
-       guards_are_resources_that_tenants_name, a_repeated_create_gets_the_first_result, revisions_guard_changes,
+       guards_are_resources_that_tenants_name, issuers_and_caches_are_for_the_operator_to_set,
+       a_repeated_create_gets_the_first_result, revisions_guard_changes,
        null_restores_each_default, bad_bodies_get_typed_errors, join_tokens_are_created_renewed_and_withdrawn,
        only_admins_manage_hosts, approvals_apply_to_tokens, a_voter_without_a_majority_changes_nothing]

@@ -2,6 +2,7 @@
 
 import codecs
 import json
+import re
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -157,6 +158,23 @@ def test_flagged_text_is_blocked_on_each_api_and_in_each_place(sandbox: Sandbox)
             ("/v1/responses", {"input": prompt}), ("/v1/messages", {"max_tokens": 999, "messages": user(prompt)})))
         assert "incomplete" in response and "content_filter" in response and "refusal" in message, (response, message)
         assert INSULT not in response + message
+
+
+@pytest.mark.short
+def test_an_error_that_quotes_flagged_output_does_not_reach_the_client(sandbox: Sandbox) -> None:
+    guarded = Guarded(sandbox)
+    assert guarded.ask(user("a"), documents=[{"data": SECRET}]).error == "content_policy_violation"
+    for word in ("quiet", SECRET, INSULT):
+        error = {"error": {"message": f"Failed to parse: {word}", "failed_generation": word, "code": 400, "type": "invalid_request_error"}}
+        event, begun = f"data: {json.dumps(error)}\n\n", stream({"content": HARMLESS}).split("\n\n")[0] + "\n\n"
+        call = {"index": 0, "id": "c", "type": "function", "function": {"name": "f", "arguments": {"data": word}}}
+        parts = stream({"content": [{"type": "text", "text": word[:5]}]}, {"content": word[5:]})
+        for reply in (400, error), (200, event), (200, begun + event), (200, stream({"tool_calls": [call]})), (200, parts):
+            guarded.model.generate = lambda _, reply=reply: reply
+            for path, body in {"/v1/chat/completions": {"messages": user("a")}, "/v1/responses": {"input": "a"},
+                               "/v1/messages": {"max_tokens": 99, "messages": user("a")}}.items():
+                text = str(guarded.post(path, {"model": "parrot", "stream": True} | body))
+                assert bool(re.search(rf"\b{word[-6:]}\b", text)) == (word == "quiet"), (path, reply, text)
 
 
 def test_each_dialect_judges_and_what_it_cannot_is_no_pass(sandbox: Sandbox) -> None:

@@ -144,6 +144,41 @@ def every_kind_is_applied_changed_imported_and_destroyed(w: Workspace) -> None:
 
 
 @case()
+def an_issuer_has_rules_and_a_cleared_cache_is_no_drift(w: Workspace) -> None:
+    w.write("""
+resource "rhumb_policy" "it" {
+  name          = "federated"
+  cache_seconds = 600
+}
+resource "rhumb_tenant" "it" {
+  name   = "federated"
+  policy = rhumb_policy.it.name
+}
+ephemeral "rhumb_key" "random" {}
+resource "rhumb_key" "it" {
+  tenant            = rhumb_tenant.it.name
+  secret_wo         = ephemeral.rhumb_key.random.key
+  secret_wo_version = 1
+}
+resource "rhumb_issuer" "it" {
+  name     = "corp"
+  url      = "http://127.0.0.1:1"
+  audience = "rhumb"
+  rules    = [{ claim = "groups", has = "ml", key = rhumb_key.it.id, subject_limits = { requests_per_minute = 9 } }]
+}""")
+    w.apply()
+    [rule] = w.stored("issuer/corp")["rules"]
+    assert w.stored(f"key/{rule['key']}")["tenant"] == "federated" and rule["subject_limits"] == {"requests_per_minute": 9}
+    assert w.stored("policy/federated")["cache_seconds"] == 600
+    w.rhumb("cache", "clear", "--tenant", "federated")
+    w.has_no_drift()
+    w.rhumb("issuer", "disallow", "corp", "groups=ml")
+    w.apply()
+    assert w.stored("issuer/corp")["rules"] == [rule]
+    w.destroy()
+
+
+@case()
 def guards_stay_unless_the_configuration_names_others(w: Workspace) -> None:
     w.write("""
 resource "rhumb_model" "judge" { name = "judge" }
