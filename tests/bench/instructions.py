@@ -4,7 +4,7 @@ Each cost belongs to the innermost frame of its call chain that names a phase. W
 each request is left out, so the counts do not depend on how long valgrind takes.
 """
 
-import collections, functools, http.client, http.server, json, re, subprocess, threading
+import collections, functools, http.client, http.server, json, re, socket, subprocess, threading
 
 import answers, histories, peers
 
@@ -121,7 +121,31 @@ def event(api, edge, connections, rounds=1):
     return tokens
 
 
+def response_event(is_websocket, edge, connections=None, rounds=1):
+    """The client is the same for both transports, so that it paces the events alike."""
+    body = json.dumps({"type": "response.create", "model": Vllm.model, "input": "hi", "stream": True, "max_output_tokens": EVENTS})
+    head = f"/v1/responses HTTP/1.1\r\nhost: edge\r\nauthorization: {edge.headers['authorization']}\r\n"
+    with socket.create_connection(edge.address.split(":"), timeout=120) as connection:
+        if is_websocket:
+            upgrade = f"connection: upgrade\r\nupgrade: websocket\r\nsec-websocket-version: 13\r\nsec-websocket-key: {'A' * 22}==\r\n"
+            connection.sendall(f"GET {head}{upgrade}\r\n".encode())
+            connection.recv(4096)
+            connection.sendall(bytes([0x81, 0x80 | len(body), 0, 0, 0, 0]) + body.encode())
+        else:
+            connection.sendall(f"POST {head}content-length: {len(body)}\r\n\r\n{body}".encode())
+        tokens = 0
+        while b"response.completed" not in (part := connection.recv(1 << 20)):
+            if not part or b'"error":{' in part:
+                raise Refused(part)
+            if b'"delta":' in part:
+                tokens += 1
+                Vllm.turn.release()
+    assert tokens == EVENTS, tokens
+    return tokens
+
+
 CASES = {"1 KB": small, "event": functools.partial(event, "chat"), "event, messages": functools.partial(event, "messages")}
+CASES |= {"event, responses": functools.partial(response_event, False), "event, WebSocket": functools.partial(response_event, True)}
 CASES |= {f"{size} {api}": functools.partial(history, api, size) for size in histories.SIZES for api in histories.PATHS}
 
 

@@ -5,17 +5,20 @@ What an agent sends depends on the name of the model, so each runs with its defa
 
 import itertools
 import json
+import multiprocessing
 import os
+import signal
 import subprocess
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
+from http.server import ThreadingHTTPServer
 from pathlib import Path
 
 import puppet
 from cases import case, equal, run_cases
-from script import DONE, MODEL, Script, Turns
-from world import World
+from script import DONE, MODEL, Script, Turns, turns_of
+from world import World, eventually
 
 WORLD = World(os.environ["RHUMB_CLIENTS_WORLD"])
 MODULES = Path(os.environ["RHUMB_CLIENTS_MODULES"])
@@ -104,6 +107,50 @@ def codex_finishes_a_task_with_a_search_for_tools() -> None:
 def codex_finishes_a_task_with_a_model_that_it_does_not_know() -> None:
     with task() as note:
         codex(note.parent, ["--model", MODEL], [[shell("cat note.txt"), shell("ls")], [shell("sed -i s/south/north/ note.txt")]])
+
+
+class Doomed(Script):
+    """A vLLM in a process of its own. The first one to get a turn is killed in the middle of its call."""
+
+    model, kills, websockets = "doomed", multiprocessing.Value("i"), multiprocessing.Value("i")
+
+    def do_GET(self) -> None:
+        self.send(200, {"data": [{"id": self.model, "owned_by": "vllm", "root": "example/weights"}]})
+
+    def turn(self, number: int) -> dict:
+        """Without the fields that vLLM lacks."""
+        calls = [{field: call[field] for field in ("id", "type", "function")} for call in super().turn(number).get("tool_calls", [])]
+        return {"tool_calls": calls} if calls else {"content": DONE}
+
+    def deltas(self, chat: dict) -> Iterator[dict]:
+        turn = self.turn(number := len(turns_of(chat)))
+        if "content" in turn:
+            yield turn
+            return
+        [call] = turn["tool_calls"]
+        name, arguments = call["function"]["name"], call["function"]["arguments"]
+        yield {"tool_calls": [call | {"index": 0, "function": {"name": name, "arguments": arguments[:10]}}]}
+        if self.kills.value == number:
+            self.websockets.value += int(WORLD.metric("rhumb_edge_websockets"))
+            self.kills.value += 1
+            os.kill(os.getpid(), signal.SIGKILL)
+        yield {"tool_calls": [{"index": 0, "function": {"arguments": arguments[10:]}}]}
+
+
+@case
+def codex_finishes_a_task_over_a_websocket_while_its_engines_are_killed() -> None:
+    turns = [[shell("cat note.txt")], [shell("sed -i s/south/north/ note.txt")]]
+    Script.turns, Script.rejections = [*turns, []], []
+    for _ in Script.turns:
+        with ThreadingHTTPServer(("127.0.0.1", 0), Doomed) as server:
+            multiprocessing.get_context("fork").Process(target=server.serve_forever, daemon=True).start()
+        WORLD.rhumb("node", "add", f"http://127.0.0.1:{server.server_port}/v1")
+    eventually("all servers serve", 30, lambda: {server["state"] for server in WORLD.status()["servers"]} == {"serving"})
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as directory:
+        (note := Path(directory, "note.txt")).write_text("south\n")
+        codex(note.parent, ["--model", Doomed.model, "--config", "model_providers.rhumb-edge.supports_websockets=true"], turns)
+        equal(note.read_text(), "north\n")
+    equal((Doomed.kills.value, Doomed.websockets.value, WORLD.metric("rhumb_edge_resumes_total", "exact")), (2, 2, 2))
 
 
 @case

@@ -177,6 +177,7 @@ def main() -> int:
         Suite("schemas", python("conformance.py"), has_puppet=True),
         Suite("engine", python("engine.py"), wanted=["sdk_"] if "--short" in sys.argv else []),
         Suite("guards", python("guards.py")),
+        Suite("sockets", python("sockets.py"), has_puppet=True),
     ]
     if "--oldest" in sys.argv:
         others.append(Suite("old python", python("frameworks.py", "oldest"), has_puppet=True))
