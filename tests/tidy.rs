@@ -168,7 +168,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     // It has the files of all roles, so that the sandbox writes them without the roles.
     ("configuration", "lib/configuration", false, &["types", "identity", "jwt"]),
     // It is a client like any other, and knows nothing of clusters.
-    ("load", "chaos/load", false, &["types", "openai", "terminal"]),
+    ("load", "chaos/load", false, &["types", "openai", "terminal", "websocket"]),
     // It plans changes as the command line does, and reads durations and versions like it. Tokens name their CA.
     // A plan applies the voters' own rules, since the cluster may not exist yet.
     (

@@ -110,6 +110,9 @@ pub struct Load {
     /// Request non-streaming responses instead of streams; there are no first-token times then
     #[arg(long, help_heading = REQUESTS)]
     no_stream: bool,
+    /// Send turns of the Responses API over WebSockets instead of chats; each connection carries one turn at a time
+    #[arg(long, conflicts_with = "no_stream", help_heading = REQUESTS)]
+    websocket: bool,
     /// Time limit for a request
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = duration::parse_some)]
     #[arg(help_heading = REQUESTS)]
@@ -160,6 +163,7 @@ impl Load {
             authorization: destination.authorization,
             model: destination.model,
             streams: !self.no_stream,
+            websocket: self.websocket,
             ignore_eos: !self.let_end,
             timeout: self.timeout,
         };

@@ -79,6 +79,32 @@ struct Refused {
     error: ServerError,
 }
 
+/// An event of the Responses API.
+#[derive(Deserialize)]
+struct TurnEvent {
+    #[serde(rename = "type")]
+    kind: String,
+    delta: Option<String>,
+    response: Option<TurnResponse>,
+    /// Only an error that has one rejects the turn; any other breaks it.
+    status: Option<u16>,
+    error: Option<ServerError>,
+    code: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct TurnResponse {
+    id: Option<String>,
+    usage: Option<TurnUsage>,
+    error: Option<ServerError>,
+}
+
+#[derive(Deserialize)]
+struct TurnUsage {
+    input_tokens: Option<u64>,
+    output_tokens: Option<u64>,
+}
+
 impl Stream {
     /// `now` counts from the start of the run.
     pub fn read(&mut self, bytes: &[u8], seen: &mut Received, now: Duration) -> Step {
@@ -110,7 +136,6 @@ impl Stream {
             if choices.iter().any(Choice::has_text) {
                 self.count_text(seen, now);
                 let texts = choices.iter().filter_map(|it| it.delta.as_ref()?.content.as_deref());
-                let mix = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(FNV_PRIME);
                 seen.text_hash = texts.flat_map(str::bytes).fold(seen.text_hash, mix);
             }
             if let Some(code) = choices.iter().find_map(Choice::failure) {
@@ -118,6 +143,42 @@ impl Stream {
             }
         }
         Step::GoOn
+    }
+
+    /// The same for a message on a WebSocket. Returns the result of the turn, once it has one.
+    pub fn read_turn(&mut self, message: &[u8], seen: &mut Received, now: Duration) -> Option<Outcome> {
+        let broke = |seen: &Received, code: &str| Some(Outcome::from_early_end(seen, Some(UPGRADED), code));
+        let Ok(TurnEvent { kind, delta, response, status, mut error, code }) =
+            serde_json::from_slice(message)
+        else {
+            return broke(seen, "bad_event");
+        };
+        if let Some(response) = response {
+            seen.request_id = response.id.as_deref().map(word);
+            if let Some(TurnUsage { input_tokens, output_tokens }) = response.usage {
+                Usage { prompt_tokens: input_tokens, completion_tokens: output_tokens }.note(seen);
+            }
+            error = error.or(response.error);
+        }
+        if let Some(text) = delta.filter(|text| !text.is_empty()) {
+            self.count_text(seen, now);
+            seen.text_hash = text.bytes().fold(seen.text_hash, mix);
+        }
+        match kind.as_str() {
+            // A response that reaches its number of tokens is incomplete.
+            "response.completed" | "response.incomplete" if seen.first_token.is_some() => {
+                Some(Outcome::Served)
+            }
+            "response.completed" | "response.incomplete" => broke(seen, "empty"),
+            "response.failed" | "error" => {
+                let code = error.map_or_else(|| word(&code.unwrap_or_default()), |error| error.code());
+                match status.filter(|_| seen.first_token.is_none()) {
+                    Some(status) => Some(Outcome::from_status(status, code)),
+                    None => broke(seen, &code),
+                }
+            }
+            _ => None,
+        }
     }
 
     fn count_text(&mut self, seen: &mut Received, now: Duration) {
@@ -203,6 +264,12 @@ pub fn word(text: &str) -> String {
     if word.is_empty() { "error".to_owned() } else { word }
 }
 
+fn mix(hash: u64, byte: u8) -> u64 {
+    (hash ^ u64::from(byte)).wrapping_mul(FNV_PRIME)
+}
+
+/// The status of a request that opens a WebSocket, and so of the turns that begin on it.
+pub const UPGRADED: u16 = 101;
 /// In longer streams, later gaps are not measured.
 const GAPS_MAX: usize = 1 << 16;
 const FNV_PRIME: u64 = 0x100_0000_01b3;
@@ -330,6 +397,38 @@ mod tests {
         let refusal = refused(429, br#"{"error":{"code":"rate_limit_exceeded","type":"tokens"}}"#);
         assert_eq!(refusal, Outcome::from_status(429, "rate_limit_exceeded".to_owned()));
         assert_eq!(refused(502, b"<html>"), Outcome::from_status(502, "none".to_owned()));
+    }
+
+    #[test]
+    fn a_turn_is_served_by_its_last_event_alone() {
+        let turn = |events: &[&str]| {
+            let (mut stream, mut seen) = (Stream::default(), Received::default());
+            let outcome =
+                events.iter().find_map(|it| stream.read_turn(it.as_bytes(), &mut seen, Duration::ZERO));
+            (
+                outcome.map(|it| (it.kind(), it.cause().map(|cause| cause.code.clone()).unwrap_or_default())),
+                seen,
+            )
+        };
+        let is = |kind, code: &str| Some((kind, code.to_owned()));
+        let text = r#"{"type":"response.output_text.delta","delta":"a\n"}"#;
+        let end = r#"{"type":"response.incomplete","response":{"id":"r","usage":{"input_tokens":9,"output_tokens":4}}}"#;
+        let (outcome, seen) = turn(&[text, text, end]);
+        assert_eq!((outcome, seen.prompt_tokens, seen.output_tokens), (is(Kind::Served, ""), 9, 4));
+        assert_eq!(seen.text_hash, read(&[TEXT, TEXT]).1.text_hash);
+        let failed = r#"{"type":"response.failed","response":{"error":{"code":"c"}}}"#;
+        let refusal = r#"{"type":"error","status":429,"error":{"code":"c"}}"#;
+        for (events, expected) in [
+            (&[text][..], None),
+            (&[end], is(Kind::Failed, "empty")),
+            (&[text, failed, end], is(Kind::Broken, "c")),
+            (&[text, r#"{"type":"error","code":"c"}"#, end], is(Kind::Broken, "c")),
+            (&[text, "{", end], is(Kind::Broken, "bad_event")),
+            (&[refusal], is(Kind::Refused, "c")),
+            (&[text, refusal], is(Kind::Broken, "c")),
+        ] {
+            assert_eq!(turn(events).0, expected, "{events:?}");
+        }
     }
 
     #[test]

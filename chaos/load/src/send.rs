@@ -1,11 +1,14 @@
 //! Sends one request and watches its response.
 
+mod turn;
+
 use crate::arrivals::Arrival;
 use crate::record::{Outcome, Received, Record};
 use crate::response::{self, Step, Stream};
 use crate::target::{Connection, Target, code_and_reason};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue, USER_AGENT};
-use http::{Request, Response};
+use http::request::Builder;
+use http::{Method, Request, Response};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Bytes, Incoming};
 use serde::Serialize;
@@ -20,10 +23,20 @@ pub struct Client {
     pub authorization: Option<HeaderValue>,
     pub model: String,
     pub streams: bool,
+    /// Send turns of the Responses API over WebSockets, instead of chats.
+    pub websocket: bool,
     /// Ask for outputs of exactly the planned length.
     pub ignore_eos: bool,
     /// From sending the request to the end of the response.
     pub timeout: Duration,
+}
+
+/// What one request has of its own.
+pub struct Content {
+    /// That of a chat, or a `response.create` for a WebSocket.
+    pub body: Bytes,
+    /// In place of the client's. A WebSocket keeps the one that has opened it.
+    pub authorization: Option<HeaderValue>,
 }
 
 #[derive(Serialize)]
@@ -61,22 +74,23 @@ struct Watched {
 impl Client {
     /// `began`: the start of the run. Returns what was received, even if the run is stopped.
     pub async fn send(&self, arrival: Arrival, began: Instant, stop: &CancellationToken) -> Record {
-        self.post(arrival.target, arrival.at, self.body(&arrival), began, stop).await
+        let body = if self.websocket { self.turn_body(&arrival) } else { self.body(&arrival) };
+        self.post(arrival.target, arrival.at, Content { body, authorization: None }, began, stop).await
     }
 
-    /// The same for the body of any chat.
+    /// The same for any content.
     pub async fn post(
         &self,
         target: usize,
         scheduled: Duration,
-        body: Bytes,
+        content: Content,
         began: Instant,
         stop: &CancellationToken,
     ) -> Record {
         let sent = began.elapsed();
         let mut watched = Watched { began, seen: Received::default(), status: None, ended: None };
         let outcome = tokio::select! {
-            exchanged = timeout(self.timeout, self.exchange(&self.targets[target], body, &mut watched)) => exchanged.ok(),
+            exchanged = timeout(self.timeout, self.exchange(&self.targets[target], content, &mut watched)) => exchanged.ok(),
             () = stop.cancelled() => Some(Outcome::Abandoned),
         };
         let Watched { seen, status, ended, .. } = watched;
@@ -87,8 +101,13 @@ impl Client {
         Record { target, scheduled, sent: Some(sent), end, outcome, seen }
     }
 
-    async fn exchange(&self, target: &Target, body: Bytes, watched: &mut Watched) -> Outcome {
-        let request = self.request(target, body);
+    async fn exchange(&self, target: &Target, content: Content, watched: &mut Watched) -> Outcome {
+        if self.websocket {
+            return Box::pin(self.take_turn(target, content, watched)).await;
+        }
+        let head = self.head(target, "chat/completions", content.authorization);
+        let head = head.method(Method::POST).header(CONTENT_TYPE, "application/json");
+        let request = head.body(Full::new(content.body)).expect("host and path come from a URL");
         let (connection, response) = match answered(target, request).await {
             Ok(answered) => answered,
             Err(code) => return Outcome::from_early_end(&watched.seen, None, code),
@@ -126,15 +145,14 @@ impl Client {
         serde_json::to_vec(&body).expect("plain data serialises").into()
     }
 
-    fn request(&self, target: &Target, body: Bytes) -> Request<Full<Bytes>> {
-        let mut request = Request::post(&target.path)
+    fn head(&self, target: &Target, endpoint: &str, authorization: Option<HeaderValue>) -> Builder {
+        let head = Request::get(format!("{}/{endpoint}", target.path))
             .header(HOST, &target.server.authority)
-            .header(USER_AGENT, concat!("rhumb-load/", env!("CARGO_PKG_VERSION")))
-            .header(CONTENT_TYPE, "application/json");
-        if let Some(authorization) = &self.authorization {
-            request = request.header(AUTHORIZATION, authorization);
+            .header(USER_AGENT, concat!("rhumb-load/", env!("CARGO_PKG_VERSION")));
+        match authorization.as_ref().or(self.authorization.as_ref()) {
+            Some(authorization) => head.header(AUTHORIZATION, authorization),
+            None => head,
         }
-        request.body(Full::new(body)).expect("host and path come from a URL")
     }
 }
 
@@ -232,12 +250,13 @@ pub mod tests {
             authorization: None,
             model: "m".to_owned(),
             streams: true,
+            websocket: false,
             ignore_eos: true,
             timeout: Duration::from_secs(5),
         }
     }
 
-    fn arrival() -> Arrival {
+    pub fn arrival() -> Arrival {
         let prompt = Prompt { tokens: 8, blocks: Vec::new(), block_tokens: 1, seed: 0, number: 0 };
         Arrival { at: Duration::ZERO, target: 0, prompt, output_tokens: 1 }
     }

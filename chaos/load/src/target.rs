@@ -1,5 +1,6 @@
 //! The servers that get the requests, and the connections to them.
 
+use futures_util::FutureExt;
 use http::Uri;
 use http_body_util::Full;
 use hyper::body::Bytes;
@@ -7,29 +8,32 @@ use hyper::client::conn::http1::SendRequest;
 use outbound::{ConnectError, Server, Trust};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
+use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::net::{TcpStream, lookup_host};
+use tokio_rustls::TlsConnector;
+use websocket::{Duplex, WebSocket};
 
 /// An endpoint and its idle connections.
 pub struct Target {
     /// None for a URL.
     pub region: Option<String>,
+    /// The path of its base URL.
     pub path: String,
     pub server: Server,
     /// Maximum number of idle connections.
     pub idle_max: usize,
-    /// The last used connection is at the end and is taken first, so that unneeded ones get old and are closed.
-    idle: Mutex<VecDeque<Idle>>,
+    idle: Idle<SendRequest<Full<Bytes>>>,
+    idle_sockets: Idle<WebSocket>,
     reasons: Mutex<Reasons>,
 }
 
 /// The first error message for each of this client's own codes.
 pub type Reasons = BTreeMap<&'static str, String>;
 
-struct Idle {
-    sender: SendRequest<Full<Bytes>>,
-    since: Instant,
-}
+/// The last used connection is at the end and is taken first, so that unneeded ones get old and are closed.
+struct Idle<T>(Mutex<VecDeque<(T, Instant)>>);
 
 /// A connection, for one request at a time.
 pub struct Connection {
@@ -80,10 +84,11 @@ impl Target {
         });
         Ok(Self {
             region,
-            path: format!("{}/chat/completions", uri.path().trim_end_matches('/')),
+            path: uri.path().trim_end_matches('/').to_owned(),
             server: Server { authority: authority.to_string(), host, port, tls, server_name: None },
             idle_max: usize::MAX,
-            idle: Mutex::default(),
+            idle: Idle(Mutex::default()),
+            idle_sockets: Idle(Mutex::default()),
             reasons: Mutex::default(),
         })
     }
@@ -94,8 +99,8 @@ impl Target {
 
     /// An idle connection that is still open, or a new one.
     pub async fn connection(&self) -> Result<Connection, ConnectError> {
-        while let Some(Idle { mut sender, since }) = self.pop() {
-            if since.elapsed() < IDLE_MAX && sender.ready().await.is_ok() {
+        while let Some(mut sender) = self.idle.take() {
+            if sender.ready().await.is_ok() {
                 return Ok(Connection { sender, is_used: true });
             }
         }
@@ -103,11 +108,29 @@ impl Target {
     }
 
     pub async fn connect(&self) -> Result<Connection, ConnectError> {
-        let (sender, _) = self.server.connect().await.inspect_err(|error| {
-            let (code, reason) = code_and_reason(error);
-            self.reasons.lock().entry(code).or_insert_with(|| reason.to_string());
-        })?;
+        let (sender, _) = self.server.connect().await.inspect_err(|error| self.note(error))?;
         Ok(Connection { sender, is_used: false })
+    }
+
+    /// An idle WebSocket that is still open. Looking at it answers the pings that have come meanwhile.
+    pub fn socket(&self) -> Option<WebSocket> {
+        std::iter::from_fn(|| self.idle_sockets.take())
+            .find_map(|mut socket| socket.next().now_or_never().is_none().then_some(socket))
+    }
+
+    /// A new connection that speaks no HTTP yet. Those of [`Server::connect`] cannot be upgraded.
+    pub async fn stream(&self) -> Result<Box<dyn Duplex>, ConnectError> {
+        let Server { host, port, tls, .. } = &self.server;
+        let opening = async {
+            let addresses = lookup_host((host.as_str(), *port)).await.map_err(ConnectError::LookUp)?;
+            let addresses = Vec::from_iter(addresses);
+            let stream = TcpStream::connect(addresses.as_slice()).await.map_err(ConnectError::Tcp)?;
+            stream.set_nodelay(true).map_err(ConnectError::Tcp)?;
+            let Some(tls) = tls.clone() else { return Ok(Box::new(stream) as Box<dyn Duplex>) };
+            let name = host.clone().try_into().map_err(|bad| ConnectError::Tls(io::Error::other(bad)))?;
+            Ok(Box::new(TlsConnector::from(tls).connect(name, stream).await.map_err(ConnectError::Tls)?))
+        };
+        opening.await.inspect_err(|error| self.note(error))
     }
 
     pub fn reasons(&self) -> Reasons {
@@ -116,19 +139,36 @@ impl Target {
 
     /// Returns a connection whose response was read to the end.
     pub fn give_back(&self, connection: Connection) {
-        let mut idle = self.idle.lock();
-        let is_full = idle.len() >= self.idle_max;
+        self.idle.keep(connection.sender, self.idle_max);
+    }
+
+    /// Returns a WebSocket whose turn has ended.
+    pub fn give_back_socket(&self, socket: WebSocket) {
+        self.idle_sockets.keep(socket, self.idle_max);
+    }
+
+    fn note(&self, error: &ConnectError) {
+        let (code, reason) = code_and_reason(error);
+        self.reasons.lock().entry(code).or_insert_with(|| reason.to_string());
+    }
+}
+
+impl<T> Idle<T> {
+    fn keep(&self, connection: T, most: usize) {
+        let mut idle = self.0.lock();
+        let is_full = idle.len() >= most;
         if is_full {
             idle.pop_front();
         }
-        while idle.front().is_some_and(|oldest| oldest.since.elapsed() >= IDLE_MAX) {
+        while idle.front().is_some_and(|(_, since)| since.elapsed() >= IDLE_MAX) {
             idle.pop_front();
         }
-        idle.push_back(Idle { sender: connection.sender, since: Instant::now() });
+        idle.push_back((connection, Instant::now()));
     }
 
-    fn pop(&self) -> Option<Idle> {
-        self.idle.lock().pop_back()
+    fn take(&self) -> Option<T> {
+        let (connection, since) = self.0.lock().pop_back()?;
+        (since.elapsed() < IDLE_MAX).then_some(connection)
     }
 }
 
@@ -162,7 +202,7 @@ mod tests {
             (path, authority, host, port)
         };
         let expected = |authority: &str, host: &str, port| {
-            ("/v1/chat/completions".to_owned(), authority.to_owned(), host.to_owned(), port)
+            ("/v1".to_owned(), authority.to_owned(), host.to_owned(), port)
         };
         assert_eq!(parts("http://127.0.0.1:8080/v1"), expected("127.0.0.1:8080", "127.0.0.1", 8080));
         assert_eq!(parts("http://example.com/v1/"), expected("example.com", "example.com", 80));
@@ -185,7 +225,7 @@ mod tests {
         for _ in 0..5 {
             target.give_back(target.connect().await.unwrap());
         }
-        assert_eq!(target.idle.lock().len(), 2);
+        assert_eq!(target.idle.0.lock().len(), 2);
     }
 
     #[test]

@@ -1,14 +1,16 @@
 //! The clients of a drill: their tenants, their requests, and the responses that they would get without faults.
 
+use crate::issuer::Issuer;
 use crate::site;
 use crate::stage::{self, OTHER_WEIGHTS, Stage};
 use anyhow::Context;
 use futures_util::future::join_all;
+use http::HeaderValue;
 use load::prompt::Prompt;
 use load::record::{Outcome, Received};
-use load::send::Client;
+use load::send::{Client, Content};
 use scenario::Drill;
-use scenario::drill::{Command, Tenant};
+use scenario::drill::{Command, Load, Tenant};
 use scenario::observation::{End, Known};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -24,6 +26,8 @@ pub struct Clients {
     placeholders: Vec<(String, String)>,
     /// The drill's tenants, and last the one that asks for undisturbed responses.
     tenants: Vec<Created>,
+    /// If a tenant has `jwt`.
+    pub issuer: Option<Issuer>,
     pub chats: Vec<Chat>,
     pub is_deterministic: bool,
 }
@@ -31,6 +35,7 @@ pub struct Clients {
 struct Created {
     name: TenantName,
     exists: bool,
+    has_tokens: bool,
     /// Its id and the key itself, and the connections that use it.
     key: Option<(String, String, Client)>,
 }
@@ -50,19 +55,30 @@ impl Clients {
             file.regions.iter().zip(&stage.regions).map(|(own, real)| (own.to_string(), real.to_string()));
         let placeholders =
             tenants.chain(regions).chain([("model".to_owned(), stage.model.to_string())]).collect();
-        Self { prefix, placeholders, tenants: Vec::new(), chats: Vec::new(), is_deterministic: false }
+        Self {
+            prefix,
+            placeholders,
+            tenants: Vec::new(),
+            issuer: None,
+            chats: Vec::new(),
+            is_deterministic: false,
+        }
     }
 
     /// Creates the tenants, runs the drill's setup, and waits until every edge serves.
     pub async fn prepare(&mut self, drill: &Drill, stage: &Stage) -> anyhow::Result<()> {
         let own = drill.tenants.iter().map(|it| (format!("{}-{}", self.prefix, it.name), policy(it)));
         let (names, policies): (Vec<_>, Vec<_>) = own.chain([(self.prefix.clone(), String::new())]).unzip();
-        for name in names {
-            self.tenants.push(Created { name: name.parse()?, exists: false, key: None });
+        for (at, name) in names.iter().enumerate() {
+            let has_tokens = drill.tenants.get(at).is_some_and(|it| it.jwt);
+            self.tenants.push(Created { name: name.parse()?, exists: false, has_tokens, key: None });
         }
         let creations =
             self.tenants.iter_mut().zip(&policies).map(|(it, policy)| it.create(policy, drill, stage));
         join_all(creations).await.into_iter().collect::<anyhow::Result<()>>()?;
+        if drill.has_issuer() {
+            self.issuer = Some(self.start_issuer(stage).await?);
+        }
         if stage.is_new() {
             let paths = stage.site.paths();
             self.placeholders.push(("cloud".to_owned(), format!("http://{}/scale", site::cloud(&paths)?)));
@@ -79,7 +95,7 @@ impl Clients {
             anyhow::ensure!(Instant::now() < deadline, "`rhumb status` shows a problem after the setup");
             sleep(RETRY).await;
         }
-        self.chats = (0..CHATS).map(|number| Chat::new(number, stage, drill.load.tokens)).collect();
+        self.chats = (0..CHATS).map(|number| Chat::new(number, stage, &drill.load)).collect();
         let first = self.ask_all(0, drill, deadline).await?;
         let second = self.ask_all(1, drill, deadline).await?;
         self.is_deterministic = first.iter().zip(&second).all(|(first, second)| is_same(first, second));
@@ -87,13 +103,26 @@ impl Clients {
         Ok(())
     }
 
+    /// Each tenant's tokens have its name as their subject, and stand for its key.
+    async fn start_issuer(&self, stage: &Stage) -> anyhow::Result<Issuer> {
+        let issuer = Issuer::start().await.context("cannot start an issuer")?;
+        let set = format!("issuer set drill --url {} --audience {}", issuer.url(), Issuer::AUDIENCE);
+        let rules = self.tenants.iter().filter(|it| it.has_tokens).filter_map(|it| {
+            Some(format!("issuer allow drill sub={} --key {}", it.name, it.key.as_ref()?.0))
+        });
+        for command in std::iter::once(set).chain(rules) {
+            stage.site.succeed(&Command(command), None).await?;
+        }
+        Ok(issuer)
+    }
+
     /// The undisturbed response to each chat. `turn` decides which edge gets which.
     async fn ask_all(&self, turn: usize, drill: &Drill, deadline: Instant) -> anyhow::Result<Vec<Received>> {
         let client = self.client(self.tenants.len() - 1);
         let ask = async |(number, chat): (usize, &Chat)| loop {
             let (edge, never) = ((number + turn) % client.targets.len(), CancellationToken::new());
-            let record =
-                client.post(edge, Duration::ZERO, chat.body.to_string().into(), Instant::now(), &never).await;
+            let content = Content { body: chat.body.to_string().into(), authorization: None };
+            let record = client.post(edge, Duration::ZERO, content, Instant::now(), &never).await;
             match end(&record.outcome) {
                 End::Served => return Ok(record.seen),
                 // Only a model that the setup creates can still appear.
@@ -113,6 +142,13 @@ impl Clients {
         &self.tenants[tenant].key.as_ref().expect("all tenants have keys after `prepare`").2
     }
 
+    /// For one request of a tenant with `jwt`.
+    pub fn token(&self, tenant: usize) -> Option<HeaderValue> {
+        let Created { name, has_tokens, .. } = &self.tenants[tenant];
+        let token = self.issuer.as_ref().filter(|_| *has_tokens)?.sign(name.as_str());
+        Some(format!("Bearer {token}").try_into().expect("a token is ASCII"))
+    }
+
     /// The name of a tenant of the drill. The number after the last is the tenant that sent the undisturbed requests.
     pub fn name(&self, tenant: usize) -> &TenantName {
         &self.tenants[tenant].name
@@ -126,10 +162,11 @@ impl Clients {
         }
     }
 
-    /// What no log may contain: the secret part of each key, and the start of each prompt.
+    /// What no log may contain: the secret part of each key, and the start of each token and prompt.
     pub fn secrets(&self) -> Vec<String> {
         let keys =
             self.tenants.iter().filter_map(|it| Some(it.key.as_ref()?.1.rsplit('_').next()?.to_owned()));
+        let keys = keys.chain(self.issuer.iter().flat_map(Issuer::token_headers));
         keys.chain(self.chats.iter().map(|chat| chat.prompt.trim().chars().take(32).collect())).collect()
     }
 
@@ -173,9 +210,10 @@ impl Created {
             key["id"].as_str().zip(key["key"].as_str()).context("`rhumb key create` printed no key")?;
         let client = Client {
             targets: stage.entrances(&drill.load)?,
-            authorization: Some(format!("Bearer {key}").try_into()?),
+            authorization: (!self.has_tokens).then_some(format!("Bearer {key}").try_into()?),
             model: stage.model.to_string(),
             streams: true,
+            websocket: drill.load.websocket,
             ignore_eos: true,
             timeout: TIMEOUT,
         };
@@ -186,14 +224,21 @@ impl Created {
 
 impl Chat {
     /// Greedy, sampled and penalised ones in turn, since each kind is resumed in its own way.
-    fn new(number: usize, stage: &Stage, tokens: u32) -> Self {
+    fn new(number: usize, stage: &Stage, load: &Load) -> Self {
         let prompt =
             Prompt { tokens: 32, blocks: Vec::new(), block_tokens: 0, seed: 0, number: number as u64 }.text();
-        let mut body = json!({
-            "model": stage.model, "messages": [{"role": "user", "content": prompt}], "max_tokens": tokens,
-            "ignore_eos": true, "seed": number, "temperature": ([0.0, 1.0, 0.8][number % 3]),
-            "stream": true, "stream_options": {"include_usage": true},
-        });
+        let mut body = if load.websocket {
+            json!({"type": "response.create", "input": prompt, "max_output_tokens": load.tokens, "store": false})
+        } else {
+            json!({
+                "messages": [{"role": "user", "content": prompt}], "max_tokens": load.tokens,
+                "stream": true, "stream_options": {"include_usage": true},
+            })
+        };
+        body["model"] = json!(stage.model);
+        body["ignore_eos"] = true.into();
+        body["seed"] = number.into();
+        body["temperature"] = [0.0, 1.0, 0.8][number % 3].into();
         if number % 3 == 2 {
             body["frequency_penalty"] = 0.7.into();
         }

@@ -66,7 +66,9 @@ pub async fn make(site: &Site, order: &Order, end: &CancellationToken) -> anyhow
         }
         Fault::Gpu { problem } => fleet::break_gpu(it, *problem).await,
         Fault::NoCapacity {} => fleet::reject_scaling(it).await,
-        Fault::Flood { .. } => Err(anyhow::anyhow!("the runner makes floods itself")),
+        Fault::Flood { .. } | Fault::IssuerOutage {} | Fault::IssuerRotation {} => {
+            Err(anyhow::anyhow!("the runner makes this fault itself"))
+        }
     };
     let mut left = Vec::new();
     for undo in it.undo.take().into_iter().rev() {

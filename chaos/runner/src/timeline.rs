@@ -76,6 +76,10 @@ async fn apply(running: &Running<'_>, step: &Step, seed: u64) -> anyhow::Result<
     };
     let (number, outcome) = match step.fault {
         Fault::Flood { .. } => (began(running.now()), floods::flood(running, &order).await?),
+        Fault::IssuerOutage {} | Fault::IssuerRotation {} => {
+            let issuer = running.clients.issuer.as_ref().context("no tenant has `jwt`")?;
+            (began(running.now()), issuer.carry_out(&order, &running.abort).await?)
+        }
         _ => {
             let injector = running.stage.injector(&order, permit.as_ref()).await?;
             let number = began(running.now());

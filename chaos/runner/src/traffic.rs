@@ -6,6 +6,7 @@ use fastrand::Rng;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use load::record::{Outcome, Record};
+use load::send::Content;
 use scenario::checks::UNWRITTEN;
 use scenario::observation::{Request, Tokens};
 use std::time::Duration;
@@ -56,8 +57,9 @@ async fn request(
     // Each is a conversation of its own, to routing and to the judge of rollouts.
     let mut body = body.clone();
     body["prompt_cache_key"] = at.as_nanos().to_string().into();
+    let content = Content { body: body.to_string().into(), authorization: running.clients.token(tenant) };
     let Record { seen, end: ended, outcome, .. } =
-        client.post(edge, at, body.to_string().into(), running.began, &running.abort).await;
+        client.post(edge, at, content, running.began, &running.abort).await;
     let gaps = || seen.gaps.iter().map(|gap| Duration::from_micros((*gap).into()));
     let times = seen.first_token.into_iter().chain(gaps()).scan(Duration::ZERO, |at, gap| {
         *at += gap;

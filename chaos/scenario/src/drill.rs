@@ -65,7 +65,7 @@ pub struct Drill {
 pub enum Promise {
     /// Requests behind a living edge go on when an engine, a node or a region dies.
     NoStreamLost,
-    /// Edges, agents and name servers serve without the control plane, Redis and the usage store.
+    /// Edges, agents and name servers serve without the control plane, Redis, the usage store and issuers.
     StaticStability,
     /// A limit holds over all regions together.
     OneLimit,
@@ -102,6 +102,9 @@ pub struct Load {
     pub through: Entrance,
     /// In a sandbox, use HTTPS.
     pub tls: bool,
+    /// Send them as turns of the Responses API, over WebSockets that later turns use again.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub websocket: bool,
     /// Other clients write, read and subscribe at the voters, and all that they see must be linearizable. Needs a new
     /// sandbox.
     pub history: bool,
@@ -137,6 +140,9 @@ pub struct Tenant {
     /// While a fault lasts, its requests may fail, if they say so with an error.
     #[serde(default)]
     pub may_fail: bool,
+    /// Each of its requests has a new token from the drill's own issuer, in place of a key. Needs a new sandbox.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub jwt: bool,
 }
 
 /// Ends the drill early, and reverts all faults.
@@ -228,6 +234,10 @@ impl Drill {
         self.faults_end() + self.load.then.0
     }
 
+    pub fn has_issuer(&self) -> bool {
+        self.tenants.iter().any(|tenant| tenant.jwt)
+    }
+
     pub fn commands(&self) -> impl Iterator<Item = &Command> {
         let fault_commands = self.steps.iter().flat_map(|step| match &step.fault {
             Fault::Command { run, undo, .. } => [Some(run), undo.as_ref()],
@@ -277,6 +287,7 @@ impl Default for Load {
             tokens: 16,
             through: Entrance::EveryEdge,
             tls: false,
+            websocket: false,
             history: false,
             then: Time::seconds(2),
         }
@@ -309,6 +320,7 @@ fn one_tenant() -> Vec<Tenant> {
         regions: Vec::new(),
         requests_per_minute: None,
         may_fail: false,
+        jwt: false,
     }]
 }
 

@@ -129,6 +129,9 @@ fn check_settings(step: &Step, drill: &Drill) -> Vec<String> {
             within("by", *by, Time::millis(1)..=Time::seconds(60))
         }
         Fault::Clock { by, .. } => within("by", *by, Time::seconds(5)..=Time::seconds(3_650 * 86_400)),
+        Fault::IssuerOutage {} | Fault::IssuerRotation {} => {
+            unless(drill.has_issuer(), "it needs a tenant with `jwt = true`")
+        }
         Fault::Flood { of, rate, tenant } => {
             let is_known = |name: &String| drill.tenants.iter().any(|it| it.name == *name);
             let mut problems = within("rate", *rate, 1..=FLOOD_MAX);

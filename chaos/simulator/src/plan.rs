@@ -227,6 +227,7 @@ impl Plan {
             regions: Vec::new(),
             requests_per_minute: None,
             may_fail: false,
+            jwt: false,
         };
         let regions = ["us-east", "eu-west", "ap-south"].into_iter().enumerate();
         Self {

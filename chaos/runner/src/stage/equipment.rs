@@ -50,6 +50,9 @@ pub fn check(drill: &Drill, is_new: bool) -> Result<(), Unable> {
     if !is_new && (drill.load.history || drill.voters.is_some() || drill.certificate_life.is_some()) {
         return Err(Unable("`history`, `voters` and `certificate_life` need a new sandbox".to_owned()));
     }
+    if !is_new && drill.has_issuer() {
+        return Err(Unable("a tenant with `jwt` needs a new sandbox".to_owned()));
+    }
     for fault in drill.steps.iter().map(|step| &step.fault) {
         let missing = match (need(fault), fault) {
             (Some(_), _) if !is_new => Some("a new sandbox"),

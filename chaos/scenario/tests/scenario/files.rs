@@ -24,6 +24,7 @@ fn a_bad_fault_says_what_is_wrong() {
         ("'kill'", "'partition'", "partition takes links"),
         ("'kill'", "'drain'", "drain takes region-agent/REGION, not `edge/us-east`"),
         ("'kill'", "'redis-outage'", "takes no targets"),
+        ("'kill', targets=['edge/us-east']", "'issuer-outage'", "needs a tenant with `jwt = true`"),
         ("'kill'", "'cpu-limit', percent=100", "percent must be 1 to 99, not 100"),
         ("'kill'", "'flood', of='requests', rate=5, tenant='x'", "`tenant` must name one"),
         ("'edge/us-east'", "", "kill needs `targets`"),

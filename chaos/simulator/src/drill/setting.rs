@@ -27,6 +27,12 @@ pub(super) fn plan(drill: &Drill, options: &Options, seed: u64) -> Result<Plan, 
     if drill.certificate_life.is_some() {
         return Err("the simulator has no model of certificates".to_owned());
     }
+    if drill.load.websocket {
+        return Err("the simulator has no model of WebSockets".to_owned());
+    }
+    if drill.has_issuer() {
+        return Err("the simulator has no model of issuers and their tokens".to_owned());
+    }
     let node = NodePlan { slots: SLOTS, chunk_tokens: CHUNK_TOKENS, ..NodePlan::default() };
     let mut deployed = Deployed { node, scaling: None, regions: None };
     for command in &drill.setup {
