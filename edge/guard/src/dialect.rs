@@ -148,8 +148,9 @@ fn said(guard: &Guard, text: &str, is_cut: bool) -> Option<Verdict> {
         // It may be one of those that count.
         None => Some((UNKNOWN.to_owned(), Score { value, is_flagged: is_high })),
     };
-    // Qwen3Guard goes on to say whether the response was a refusal. In any other case, a category may be missing.
-    let has_more = lines.next().map_or(is_cut, |line| !line.starts_with("Refusal:"));
+    // Qwen3Guard goes on with fields of other names. In any other case, a category may be missing.
+    let is_other_field = |line: &str| line.starts_with("Refusal:") || line.starts_with("Safety:");
+    let has_more = lines.next().map_or(is_cut, |line| !is_other_field(line));
     named
         .trim_start_matches("Categories:")
         .split(',')
