@@ -47,7 +47,7 @@ class Socket(ClientConnection):
 
 
 def open_socket(sandbox: Sandbox, key: str | None, path: str = "/v1/responses", url: str | None = None, **options: object) -> Socket:
-    options = {"max_size": None, "ping_interval": None, "close_timeout": 1, "open_timeout": 60} | options
+    options = {"max_size": None, "ping_interval": None, "close_timeout": 0.1, "open_timeout": 60} | options
     headers = {"authorization": f"Bearer {key}"} if key else {}
     return sandbox.enter_context(connect(f"{url or f'ws://{sandbox.edge}'}{path}", additional_headers=headers, proxy=None,
                                          create_connection=Socket, **options))

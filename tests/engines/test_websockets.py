@@ -49,6 +49,8 @@ def talker(sandbox: Sandbox, gate: threading.Event | None = None):
             case "call":
                 call = {"index": 0, "id": "call_1", "type": "function", "function": {"name": "f", "arguments": "{}"}}
                 return 200, stream({"reasoning_content": "Hm."}, {"tool_calls": [call]}, usage=USAGE)
+            case "break":
+                return 200, stream({"content": "Hi"}).partition("\n\n")[0] + "\n\n"
             case "flood":
                 return 200, stream(*[{"content": "x" * 1000}] * 3000, usage=USAGE)
         return 200, stream({"content": "Hi\n"}, {"content": "🧭"}, usage=USAGE)
@@ -87,6 +89,10 @@ def test_turns_are_ordinary_requests_that_continue_each_other(sandbox: Sandbox) 
     assert {event["stream_id"] for event in client.until(*ENDS)} == {"b"}
     gate.set()
     assert [client.until(*ENDS)[-1]["response"]["metadata"]["text"] for _ in range(2)] == ["wait", "Hi"]
+
+    # Clients take whatever follows the end of a turn for the next one.
+    broken = open_socket(sandbox, sandbox.key)
+    assert [broken.turn(model="m", input=text)[-1]["type"] for text in ("break", "Hi")] == ["response.failed", "response.completed"]
 
     for message in ["{", "[]", '{"type": "response.steer"}', '{"type": "response.create"}']:
         client.send(message)

@@ -16,6 +16,7 @@ pub(crate) struct Turn {
     /// The turn itself, from when it has been parsed.
     pub(crate) own: Option<Remembered>,
     pub(super) has_begun: bool,
+    has_failed: bool,
 }
 
 /// The items of a response and of its whole conversation, as JSON lists.
@@ -29,11 +30,17 @@ pub(crate) struct Remembered {
 
 impl Turn {
     pub(crate) fn new(outbox: Arc<Outbox>, lane: Lane, earlier: Vec<Arc<Remembered>>) -> Self {
-        Self { outbox, lane, earlier, own: None, has_begun: false }
+        Self { outbox, lane, earlier, own: None, has_begun: false, has_failed: false }
     }
 
     pub(crate) async fn write(&mut self, events: &[u8]) -> Result<(), ClientGone> {
-        self.lane.messages(events, |parts| self.outbox.text(parts));
+        self.lane.messages(events, |parts| {
+            // In a stream, an `error` follows this event. Here, clients would take that for the end of their next turn.
+            if !self.has_failed {
+                self.has_failed = parts.last().is_some_and(|fields| fields.starts_with(FAILED));
+                self.outbox.text(parts);
+            }
+        });
         match self.outbox.has_room() {
             true => Ok(()),
             false => Box::pin(timeout(ROOM_WAIT_MAX, self.outbox.room())).await.map_err(|_| ClientGone),
@@ -51,5 +58,6 @@ impl Remembered {
     }
 }
 
+const FAILED: &[u8] = br#""type":"response.failed""#;
 /// A full outbox takes this long at the slowest pace that a stream over HTTP may have.
 const ROOM_WAIT_MAX: Duration = Duration::from_secs(90);

@@ -52,6 +52,8 @@ struct Relay<'a, 'r> {
     paid: Tokens,
     began: Instant,
     heard: Instant,
+    /// When the server has last sent a message, or did not look frozen.
+    server_alive: Instant,
 }
 
 enum Event {
@@ -101,6 +103,7 @@ pub(crate) async fn relay_realtime(
         paid,
         began,
         heard: began,
+        server_alive: began,
     };
     let Closing { code, reason } = relay.run().await;
     let Relay { client, server, .. } = relay;
@@ -185,6 +188,7 @@ impl Relay<'_, '_> {
             }
             Event::Client(Err(closing)) => return Err(closing),
             Event::Server(Ok(Message::Text(text))) => {
+                self.server_alive = self.heard;
                 self.session.read_server(text.as_bytes());
                 self.client.outbox().text(&[Bytes::from(text).as_ref()]);
                 self.pay().await?;
@@ -257,7 +261,9 @@ impl Relay<'_, '_> {
         if !may_stay().map_err(|refusal| self.refuse(&refusal))? {
             return Err(Closing::new(CloseCode::Restart, "the server is being drained"));
         }
-        if edge.health().node(node).is_some_and(NodeHealth::is_frozen) {
+        if !edge.health().node(node).is_some_and(NodeHealth::is_frozen) {
+            self.server_alive = Instant::now();
+        } else if self.server_alive.elapsed() >= FROZEN_MAX {
             return Err(self.lost());
         }
         if self.began.elapsed() >= CONNECTION_MAX {
@@ -291,5 +297,7 @@ pub(crate) const RESERVED_TOKENS: u64 = 10 * TOKENS_PER_SECOND;
 pub(crate) const CONNECTION_MAX: Duration = Duration::from_secs(3600);
 pub(crate) const TOO_OLD: Refusal = Refusal::ConnectionEnds("it is 60 minutes old");
 const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// A session cannot be resumed, so a server that is only overloaded gets more time than for a stream.
+const FROZEN_MAX: Duration = Duration::from_secs(10);
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 const UNCHECKED: &str = "a guard of this tenant or region cannot check audio";
