@@ -46,7 +46,7 @@ pub enum BadToken {
 impl<'a> Token<'a> {
     /// Whether the text is meant as a token, rather than as an API key.
     pub fn is_meant(text: &str) -> bool {
-        text.bytes().filter(|byte| *byte == b'.').count() == 2
+        text.matches('.').count() == 2
     }
 
     pub fn parse(text: &'a str) -> Result<Self, BadToken> {

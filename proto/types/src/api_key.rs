@@ -62,8 +62,8 @@ impl fmt::Debug for ApiKey {
 }
 
 impl KeyHash {
-    /// No secret has this hash, so only the tokens of an issuer can stand for such a key.
-    pub const NO_SECRET: Self = Self([0; 32]);
+    /// No secret has this hash, so only the tokens of an issuer can stand for such a key. Voters reject all zeros.
+    pub const NO_SECRET: Self = Self([0xff; 32]);
 
     pub fn from_bytes(bytes: [u8; 32]) -> Self {
         Self(bytes)
