@@ -121,6 +121,9 @@ enum Command {
     /// Accept the JSON Web Tokens of an identity provider in place of API keys
     #[command(subcommand)]
     Issuer(commands::issuer::Issuer),
+    /// List, show and cancel the batches of tenants
+    #[command(subcommand)]
+    Batch(commands::batch::Batch),
     /// Empty the response cache of a tenant
     #[command(subcommand)]
     Cache(commands::cache::Cache),
@@ -154,7 +157,7 @@ enum Command {
     /// Explain the number of replicas of each scaled model
     #[command(subcommand)]
     Plan(commands::fleet::Plan),
-    /// List, drain and undrain regions, and set their guards
+    /// List, drain and undrain regions, and set their guards and stores
     #[command(subcommand)]
     Region(commands::region::Region),
     /// Set up the one name that clients use, and steer it
@@ -449,6 +452,7 @@ impl Cli {
             Command::Load { destination, load } => return load.run(destination.resolve()?),
             Command::Drill(drill) => return drill.run(),
             Command::Issuer(issuer) => block_on(issuer.run())?,
+            Command::Batch(batch) => block_on(batch.run())?,
             Command::Cache(cache) => block_on(cache.run())?,
             Command::Guard(guard) => block_on(guard.run())?,
             Command::Tenant(tenant) => block_on(tenant.run())?,

@@ -8,6 +8,7 @@ pub mod apply;
 pub mod approval;
 pub mod audit;
 pub mod backup;
+pub mod batch;
 pub mod cache;
 pub mod certificate;
 pub mod change;

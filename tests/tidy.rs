@@ -21,6 +21,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     ("routing", "edge/routing", true, &["types"]),
     ("stock", "edge/stock", true, &["types", "openai"]),
     ("guard", "edge/guard", true, &["types", "openai"]),
+    ("batch", "edge/batch", true, &["types", "openai"]),
     ("cache", "edge/cache", true, &["openai"]),
     ("jwt", "lib/jwt", true, &["types"]),
     ("websocket", "lib/websocket", false, &[]),
@@ -103,7 +104,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         false,
         &[
             "types", "openai", "proto", "identity", "routing", "stock", "quota", "client", "usage", "daemon",
-            "rollout", "configuration", "quota-client", "telemetry", "guard", "cache", "jwt", "websocket",
+            "rollout", "configuration", "quota-client", "telemetry", "guard", "batch", "cache", "jwt", "websocket",
         ],
     ),
     // It reads the metrics of stock engines as edges do, to restart those that hang.

@@ -1,5 +1,6 @@
 //! The pages for operators: health, metrics, and why a request went where it went. Clients must not reach this port.
 
+mod batches;
 mod checkup;
 pub(crate) mod other_edges;
 pub(crate) mod route_page;
@@ -21,6 +22,7 @@ use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
+use types::admin::batches::{BATCHES_PATH, Selection};
 use types::admin::dns::ROUND_TRIPS_PATH;
 use types::admin::limits::LIMITS_PATH;
 use types::admin::request::{Filter, Only, REQUESTS_PATH};
@@ -56,6 +58,7 @@ pub(crate) fn routes(pages: Pages) -> Router {
         .route(REQUESTS_PATH, get(requests))
         .route("/requests/{id}", get(request))
         .route(LIMITS_PATH, get(limits))
+        .route(BATCHES_PATH, get(batches))
         .route("/route", get(route))
         .route("/running", get(running))
         .route("/unreachable", get(unreachable))
@@ -101,6 +104,18 @@ async fn requests(
     match tokio::task::spawn_blocking(move || proto::json::text(&list())).await {
         Ok(page) => json(StatusCode::OK, page),
         Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
+    }
+}
+
+async fn batches(
+    State(pages): State<Arc<Pages>>,
+    selection: Result<Query<Selection>, QueryRejection>,
+) -> Response {
+    match selection {
+        Ok(Query(selection)) => {
+            json(StatusCode::OK, proto::json::text(&batches::page(&pages.edge, &selection).await))
+        }
+        Err(unreadable) => refused(StatusCode::BAD_REQUEST, unreadable.body_text(), "invalid_query"),
     }
 }
 

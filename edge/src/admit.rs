@@ -104,6 +104,7 @@ pub(crate) fn choose(
     let prepared = prepare(edge, &table, caller, parameters, record);
     let mut admitted = prepared
         .inspect_err(|refusal| record.found_no_model(refusal, &table, caller, caller.resolve(name)))?;
+    admitted.set_price(&table);
     if table.traffic.contains_key(&admitted.model) {
         let conversation = prefix::conversation(&caller.tenant, &admitted.prefix, first_turn);
         let mut plan = Box::new(Plan { conversation, size, is_for_vectors, max_tokens, ..Plan::default() });
@@ -195,6 +196,7 @@ fn prepare(
         is_aliased: name.as_str() != parameters.model,
         hold: table.scaled.get(&name).map(|scaled| scaled.hold),
         is_own: false,
+        line: caller.line.clone(),
         counted: None,
         is_at_engine: false.into(),
         is_stopped_by_guard: false.into(),
@@ -202,7 +204,7 @@ fn prepare(
         plan: None,
         model: name,
         version,
-        price: table.prices.get(&version).copied(),
+        price: None,
         waits: model.waits,
         priority: if sabotage::is_off("classes") { Priority::Standard } else { caller.priority() },
         resume: if sabotage::is_off("resumes") { Resume::Off } else { caller.resume() },

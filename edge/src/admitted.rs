@@ -7,6 +7,7 @@ use crate::quota::estimate::Size;
 use crate::random;
 use crate::refusal::Refusal;
 use crate::tenant_table::Caller;
+use crate::tenant_table::line::Line;
 use openai::Endpoint;
 use openai::outline::Field;
 use openai::view::Shape;
@@ -66,6 +67,8 @@ pub(crate) struct Admitted {
     pub(crate) hold: Option<Duration>,
     /// It is a shadow copy or a golden prompt, which the metrics about clients leave out.
     pub(crate) is_own: bool,
+    /// Set if it is a line of a batch.
+    pub(crate) line: Option<Arc<Line>>,
     /// Set once it is within its tenant's limits.
     pub(crate) counted: Option<Counted>,
     /// An engine has its prompt, and has neither rejected nor failed it.
@@ -141,6 +144,7 @@ impl Admitted {
             max_tokens: None,
             hold: None,
             is_own: true,
+            line: None,
             counted: None,
             is_at_engine: AtomicBool::new(false),
             is_stopped_by_guard: AtomicBool::new(false),
@@ -160,6 +164,7 @@ impl Admitted {
             fields: self.fields.clone(),
             traceparent: None,
             is_own: true,
+            line: None,
             counted: None,
             is_at_engine: AtomicBool::new(false),
             is_stopped_by_guard: AtomicBool::new(false),
@@ -192,8 +197,23 @@ impl Admitted {
             (table.scaled.get(&name).map(|scaled| scaled.hold), model.waits, name);
     }
 
+    /// Looks up the price of its version.
+    pub(crate) fn set_price(&mut self, table: &RoutingTable) {
+        self.price = table.prices.get(&self.version).copied();
+        if self.line.is_some()
+            && let Some(percent) = table.batch_percents.get(&self.model)
+        {
+            self.price = self.price.map(|price| price.share(*percent));
+        }
+    }
+
     /// Counts it as demand for its version.
     pub(crate) fn count(&mut self, edge: &Edge, table: &RoutingTable, residency: Option<&[RegionName]>) {
+        if let Some(line) = &self.line
+            && !line.is_demand
+        {
+            return;
+        }
         let regions = table.regions_for(self.model.as_str(), &self.tenant, residency);
         let is_deployed = |model: &Model| model.version == self.version || model.former == Some(self.version);
         let is_other = self.plan.is_some() && !table.models.get(&self.model).is_some_and(is_deployed);

@@ -34,7 +34,7 @@ use crate::screen::checker::Checker;
 use crate::screen::watch::Watch;
 use crate::shadow::Shadow;
 use crate::tenant_table::Caller;
-use crate::{guard_call, models, moderations, own_usage, parse, translate};
+use crate::{guard_call, models, moderations, own_usage, parse, stored, translate};
 use bytes::Bytes;
 use guard::moderation::Asked;
 use openai::messages::Purpose;
@@ -202,6 +202,9 @@ impl Edge {
             }
             Target::ListModels => {
                 return Box::pin(models::list(self, client, &caller, record)).await.map(|()| None);
+            }
+            Target::Stored(call) => {
+                return Box::pin(stored::answer(self, client, &caller, record, *call)).await.map(|()| None);
             }
             Target::ShowModel(model) => {
                 return Box::pin(models::show(self, client, &caller, record, &model)).await.map(|()| None);

@@ -37,6 +37,7 @@ pub struct Config {
     pub other_edges: Vec<SocketAddr>,
     pub slow_first_token: Duration,
     pub cache_bytes: u64,
+    pub shared_stores: Option<PathBuf>,
     pub metrics_tenants: Vec<TenantName>,
     pub traces: Option<TracesFile>,
     pub usage_dir: PathBuf,
@@ -207,6 +208,7 @@ impl TryFrom<File> for Config {
             slow_first_token: file
                 .slow_first_token_ms
                 .map_or(SLOW_FIRST_TOKEN, |ms| Duration::from_millis(ms.get().into())),
+            shared_stores: file.shared_stores,
             cache_bytes: file.cache_mib.map_or(CACHE_MIB, |mib| mib.get().into()) << 20,
             metrics_tenants: file.metrics_tenants.into_iter().collect(),
             traces: file.traces,

@@ -24,6 +24,7 @@ use crate::request::wrong_keys::WrongKeys;
 use crate::response::resume_buffer::{RESUME_BYTES_MAX, ResumeBuffer};
 use crate::response_cache::ResponseCache;
 use crate::servers::Servers;
+use crate::stores::Stores;
 use crate::tenant_table::{Caller, TenantTable};
 use crate::traces::Traces;
 use crate::usage_log::Recorder;
@@ -81,6 +82,7 @@ pub(crate) struct Edge {
     pub(crate) scoring_room: Arc<Semaphore>,
     pub(crate) verdicts: Verdicts,
     pub(crate) cache: ResponseCache,
+    pub(crate) stores: Stores,
     pub(crate) resume_buffer: Arc<ResumeBuffer>,
     pub(crate) kept_responses: Mutex<client::responses::store::Store>,
     pub(crate) kept_at_voters: Remote,
@@ -148,6 +150,7 @@ impl Edge {
             scoring_room: Arc::new(Semaphore::new(SCORING_KIB_MAX)),
             verdicts: Verdicts::default(),
             cache: ResponseCache::new(config.cache_bytes, &metrics),
+            stores: Stores::new(config, &identity.current().name().cluster, metrics.clone()),
             resume_buffer: ResumeBuffer::new(RESUME_BYTES_MAX),
             kept_responses: Mutex::default(),
             kept_at_voters: Remote::new(dialer.clone(), voters.clone()),

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 use tokio::sync::Notify;
-use types::intent::{Issuer, Kind, Resource};
+use types::intent::{Issuer, Kind, Limits, Resource};
 use types::{KeyId, SubjectId, UnixMs};
 
 pub(crate) struct Issuers {
@@ -117,9 +117,12 @@ impl Issuers {
         let valid = token.check(&issuer.url, &issuer.audience, clock.wall())?;
         keys.check(&token, clock).await?;
         let rule = token.first_rule(&issuer.rules).ok_or(Refusal::NoMatchingRule)?;
-        let (id, key, limits) = (valid.subject, rule.key, rule.subject_limits);
+        Ok((self.limited(valid.subject, rule.key, rule.subject_limits), valid.ends))
+    }
+
+    pub(crate) fn limited(&self, id: SubjectId, key: KeyId, limits: Limits) -> Arc<Subject> {
         let used = (!limits.is_empty()).then(|| self.debts.get_with((key, id), Arc::default));
-        Ok((Arc::new(Subject { id, key, limits, used }), valid.ends))
+        Arc::new(Subject { id, key, limits, used })
     }
 }
 

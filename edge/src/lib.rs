@@ -12,6 +12,7 @@ mod evaluation;
 mod fleet_report;
 mod golden;
 mod handle;
+mod jobs;
 mod own_request;
 mod preflight;
 mod prepare;
@@ -34,6 +35,7 @@ mod ready;
 mod relay;
 mod screen;
 mod shadow;
+mod stored;
 mod translate;
 
 // What the steps hand to each other: their decisions, the way to the client, and the record that settles it all.
@@ -60,6 +62,7 @@ mod losses;
 mod response;
 mod response_cache;
 mod servers;
+mod stores;
 mod traces;
 mod usage_log;
 mod waking;

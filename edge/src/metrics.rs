@@ -52,6 +52,10 @@ pub(crate) struct Metrics {
     pub(crate) cache_bytes: IntGauge,
     pub(crate) issuer_fetches: IntCounterVec,
     pub(crate) websockets: Gauge,
+    pub(crate) batches: Gauge,
+    pub(crate) batch_lines: IntCounterVec,
+    pub(crate) batch_takeovers: IntCounter,
+    pub(crate) store_requests: IntCounterVec,
     pub(crate) guard_checks: IntCounterVec,
     pub(crate) guard_flags: IntCounterVec,
     pub(crate) guard_bytes: IntCounterVec,
@@ -311,6 +315,21 @@ impl Metrics {
                 &["issuer", "outcome"],
             ),
             websockets: Gauge(gauge("rhumb_edge_websockets", "Open WebSockets of clients.")),
+            batches: Gauge(gauge("rhumb_edge_batches", "Batches that this edge runs.")),
+            batch_lines: counters(
+                "rhumb_edge_batch_lines_total",
+                "Lines of batches whose result is stored, by outcome: completed or failed.",
+                "outcome",
+            ),
+            batch_takeovers: counter(
+                "rhumb_edge_batch_takeovers_total",
+                "Batches that this edge has taken over from one that had fallen silent.",
+            ),
+            store_requests: counters_by(
+                "rhumb_edge_store_requests_total",
+                "Requests to the stores of files and batches, by region and outcome: ok or failed.",
+                &["store", "outcome"],
+            ),
             guard_checks: counters_by(
                 "rhumb_edge_guard_checks_total",
                 "Inputs and outputs by what a guard made of them: passed, flagged, blocked, failed, over-share or skipped.",

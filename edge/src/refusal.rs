@@ -5,6 +5,7 @@ pub(crate) mod stop;
 
 use crate::outcome::Cause;
 use crate::quota::over_limit::OverLimit;
+use batch::names::Kind;
 use bytes::Bytes;
 use openai::error::code;
 use openai::reply::ServerError;
@@ -124,6 +125,18 @@ pub(crate) enum Refusal {
     GuardBusy,
     #[error("the text is longer than {max} bytes, which is the most that a guard checks")]
     TooMuchText { max: usize },
+    #[error("this tenant may not keep files; contact the operator of this service")]
+    FilesNotAllowed,
+    #[error("this edge has no store for files in the tenant's regions; contact the operator of this service")]
+    NoStore,
+    #[error("this edge cannot reach the store for files and batches; try again")]
+    StoreUnavailable,
+    #[error("there is no such {}; it may have expired", if *.0 == Kind::File { "file" } else { "batch" })]
+    NotFound(Kind),
+    #[error("this tenant already has {0}")]
+    StorageFull(&'static str),
+    #[error("the batch cannot be cancelled, because its status is {0}")]
+    NotCancellable(&'static str),
     /// The log has the edge's reasons. Clients do not get them, because they name regions; only what a server has `said`.
     #[error("no engine responded in {attempts} attempt(s); try again{}", last_error(said.as_deref()))]
     AttemptsFailed { attempts: u32, retry_after: Option<Duration>, said: Option<String> },
@@ -187,6 +200,11 @@ impl Refusal {
             Self::CrashesEngines => (400, REQUEST, code::REQUEST_CRASHES_ENGINES),
             Self::Blocked { .. } => (400, REQUEST, code::CONTENT_POLICY_VIOLATION),
             Self::GuardUnavailable => (503, SERVER, code::GUARD_UNAVAILABLE),
+            Self::FilesNotAllowed | Self::NoStore => (403, REQUEST, code::FILES_NOT_ALLOWED),
+            Self::StoreUnavailable => (503, SERVER, code::STORE_UNAVAILABLE),
+            Self::NotFound(_) => (404, REQUEST, code::NOT_FOUND),
+            Self::StorageFull(_) => (429, REQUEST, code::STORAGE_FULL),
+            Self::NotCancellable(_) => (409, REQUEST, code::BATCH_NOT_CANCELLABLE),
             Self::UsageLogFull => (503, SERVER, code::USAGE_LOG_FULL),
         };
         let error = ErrorObject::new(self.to_string(), kind, code);
@@ -247,6 +265,7 @@ impl Refusal {
             | Self::KeptResponsesUnreachable
             | Self::UsageUnreachable
             | Self::IssuerUnavailable
+            | Self::StoreUnavailable
             | Self::GuardUnavailable
             | Self::GuardBusy
             | Self::UsageLogFull => Duration::from_secs(2),
@@ -264,6 +283,8 @@ impl Refusal {
             Self::NoRoute(NoRoute::Residency)
             | Self::BodyTooSlow(_)
             | Self::BodyStalled
+            | Self::StorageFull(_)
+            | Self::NotCancellable(_)
             | Self::TooManyBadKeys { .. } => false,
             Self::OverLimit(over) if over.wait.is_none() => false,
             // Some SDKs ignore a longer wait, and retry at once.

@@ -17,6 +17,7 @@ use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
 use crate::response::progress::{Delivered, Exactness};
 use crate::tenant_table::Caller;
+use crate::tenant_table::line::Line;
 use crate::usage_log::OpenRecord;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -38,6 +39,7 @@ pub(crate) struct Record<'a> {
     pub(crate) started: UnixMs,
     tenant: Option<TenantName>,
     origin: tally::Origin,
+    line: Option<Arc<Line>>,
     /// Set once the client's key is known, or the request is refused.
     decision: Option<Arc<Decision>>,
     pub(crate) operation: Option<Operation>,
@@ -91,6 +93,7 @@ impl<'a> Record<'a> {
             started: edge.clock.wall(),
             tenant: None,
             origin: tally::Origin::default(),
+            line: None,
             decision: None,
             operation: None,
             model: None,
@@ -139,6 +142,9 @@ impl<'a> Record<'a> {
     pub(crate) fn authenticated(&mut self, caller: &Caller, traceparent: Option<&str>) -> Arc<Decision> {
         let tenant = caller.tenant.clone();
         self.origin.authenticated(caller);
+        if let Some(line) = &caller.line {
+            self.line.insert(line.clone()).id.get_or_init(|| self.id);
+        }
         let context =
             self.edge.traces.as_ref().map(|it| it.context(self.id, traceparent, &tenant, self.started));
         let decision = self.edge.decisions.begin(self.id, tenant.clone(), self.started, context);
@@ -186,6 +192,9 @@ impl<'a> Record<'a> {
         // Near a limit, its class may have been lowered.
         self.is_batch = opened.class == Priority::Batch;
         match is_final {
+            true if let Some(line) = &self.line => {
+                self.usage = Some(OpenRecord::Deferred(opened.into(), line.clone()))
+            }
             true => self.usage = Some(self.edge.usage_recorder.begin(opened).await?),
             false => self.unopened = Some(Box::new(opened)),
         }
@@ -382,7 +391,10 @@ impl Record<'_> {
     /// Closes the usage record.
     fn close(&mut self) {
         // If the log is full, nothing has been delivered that it would miss.
-        let begin = || self.edge.usage_recorder.begin_now(*self.unopened.take()?).ok();
+        let begin = || match &self.line {
+            Some(line) => Some(OpenRecord::Deferred(self.unopened.take()?, line.clone())),
+            None => self.edge.usage_recorder.begin_now(*self.unopened.take()?).ok(),
+        };
         let Some(usage) = self.usage.take().or_else(begin) else { return };
         let outcome = match self.ended {
             _ if std::thread::panicking() => Outcome::Failed,

@@ -5,6 +5,7 @@ use crate::admin::server_tests::ServerTests;
 use crate::admin::{self, Pages};
 use crate::config::Config;
 use crate::evaluation::Evaluations;
+use crate::jobs::Jobs;
 use crate::metrics::Metrics;
 use crate::network::admin_port::AdminPort;
 use crate::network::listen::Listener;
@@ -97,6 +98,8 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
         public: public.clone(),
         distances: listener.distances.clone(),
     };
+    let [_, (_, tenants)] = followers.states();
+    let jobs = Jobs::new(edge.clone(), pages.name.clone(), tenants, listener.connections.clone());
     let (stop, background) = (CancellationToken::new(), TaskTracker::new());
     // Also ends the background tasks if this start fails.
     let stop_on_drop = stop.clone().drop_guard();
@@ -156,6 +159,7 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
     background.spawn(stop.clone().run_until_cancelled_owned(edge.clone().keep_refilling_voters()));
     background.spawn(stop.clone().run_until_cancelled_owned(edge.clone().keep_sweeping_cache()));
     background.spawn(stop.clone().run_until_cancelled_owned(edge.issuers.clone().keep_fetching(edge.clock)));
+    background.spawn(stop.clone().run_until_cancelled_owned(jobs.keep_running()));
     let reporter = edge.clone();
     let statuses = move |short_since| reporter.server_statuses(short_since);
     background.spawn(client::signal::report_servers(dialer.clone(), voters.clone(), statuses, stop.clone()));

@@ -4,6 +4,7 @@
 //! for each request, so a policy of many tenants changes in one place.
 
 pub(crate) mod buckets;
+pub(crate) mod line;
 mod row;
 pub(crate) mod subject;
 
@@ -74,6 +75,8 @@ pub(crate) struct Caller {
     pub(crate) entry: Arc<TenantEntry>,
     /// Set if a token stands for the key.
     pub(crate) subject: Option<Arc<subject::Subject>>,
+    /// Set if the request is a line of a batch.
+    pub(crate) line: Option<Arc<line::Line>>,
     row: TenantRow,
     policy: Option<PolicyRow>,
     key: KeyRow,
@@ -152,7 +155,7 @@ impl TenantTable {
         let (row, policy, entry) = tenant.ok_or(KeyRefused::Unknown)?;
         let tenant = row.name.clone();
         let entry = entry.unwrap_or_else(|| self.add_entry(&tenant));
-        Ok(Caller { tenant, entry, subject: None, row, policy, key, private_models, guards })
+        Ok(Caller { tenant, entry, subject: None, line: None, row, policy, key, private_models, guards })
     }
 
     fn add_entry(&self, tenant: &TenantName) -> Arc<TenantEntry> {
@@ -361,7 +364,11 @@ impl Caller {
     }
 
     pub(crate) fn priority(&self) -> Priority {
-        self.policy().map_or(Priority::default(), |policy| policy.priority)
+        match (&self.line, &self.policy) {
+            (Some(_), _) => Priority::Batch,
+            (None, Some(policy)) => policy.priority,
+            (None, None) => Priority::default(),
+        }
     }
 
     /// Whether and how a broken stream is resumed.
@@ -429,6 +436,15 @@ impl Caller {
     pub(crate) fn cache_in(&self, region: &RegionName) -> Option<(Duration, Stamp)> {
         let policy = self.policy.as_ref()?;
         Some((policy.caches_in(region)?, self.row.stamp(policy)))
+    }
+
+    pub(crate) fn keeps_files(&self) -> bool {
+        self.policy().is_some_and(|policy| policy.keep_files_seconds.is_some())
+    }
+
+    /// How long the store of this region may keep its files.
+    pub(crate) fn keeps_files_in(&self, region: &RegionName) -> Option<Duration> {
+        self.policy()?.keeps_files_in(region)
     }
 
     /// `None` unless the tenant keeps responses.

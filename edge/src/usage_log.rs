@@ -15,10 +15,11 @@ pub(crate) mod spool;
 use crate::config::WhenFull;
 use crate::metrics::Metrics;
 use crate::refusal::Refusal;
+use crate::tenant_table::line::Line;
 use export::Destinations;
 use spool::{Spool, SpoolError};
 use std::sync::Arc;
-use usage::{Closed, EdgeId, Opened, Served, Sums, Ticket, UsageLog};
+use usage::{Closed, EdgeId, Held, Opened, Served, Sums, Ticket, UsageLog};
 
 /// Writes the usage records of this process.
 pub(crate) struct Recorder {
@@ -35,6 +36,8 @@ pub(crate) enum OpenRecord {
     Recorded(Ticket),
     /// The log had no room for a record: the request is only added to a sum.
     Counted(Box<Opened>),
+    /// The job of this line decides whether it counts.
+    Deferred(Box<Opened>, Arc<Line>),
 }
 
 impl Recorder {
@@ -70,8 +73,9 @@ impl Recorder {
     }
 
     pub(crate) fn close(&self, record: OpenRecord, closed: Closed) {
-        self.metrics.usage.records.with_label_values(&[closed.outcome.as_str()]).inc();
+        let outcome = closed.outcome;
         match record {
+            OpenRecord::Deferred(opened, line) => return *line.usage.lock() = Some((*opened, closed)),
             OpenRecord::Recorded(ticket) => ticket.close(closed),
             OpenRecord::Counted(opened) => {
                 let Opened { tenant, key, model, version, started_unix_ms, price, .. } = *opened;
@@ -80,6 +84,25 @@ impl Recorder {
                 let tally = usage::TallyOf { tenant, key, model, version };
                 self.log.count_without_detail(tally, started_unix_ms, sums);
             }
+        }
+        self.metrics.usage.records.with_label_values(&[outcome.as_str()]).inc();
+    }
+
+    /// Bills the lines of a batch. They have run, so a full log can only add them to a sum.
+    pub(crate) async fn count(&self, held: Held) {
+        for record in self.log.count(held).await {
+            let sums = Sums::for_request(
+                record.price,
+                record.prompt_tokens,
+                record.cached_tokens,
+                record.completion_tokens,
+            );
+            let usage::Record { tenant, key, model, version, started_unix_ms, .. } = record;
+            self.log.count_without_detail(
+                usage::TallyOf { tenant, key, model, version },
+                started_unix_ms,
+                sums,
+            );
         }
     }
 

@@ -27,6 +27,7 @@ impl From<&Resource> for v1::Resource {
                 latitude_e6: region.latitude_e6,
                 longitude_e6: region.longitude_e6,
                 guards: texts(&region.guards),
+                store: region.store.clone(),
             }),
             Resource::Zone(zone) => {
                 Wire::Zone(v1::Zone { region: zone.region.to_string(), name: zone.name.to_string() })
@@ -62,6 +63,8 @@ impl From<&Resource> for v1::Resource {
                 engine_fields: policy.engine_fields,
                 suspend_suspicious_keys: policy.suspend_suspicious_keys,
                 cache_seconds: policy.cache_seconds,
+                keep_files_seconds: policy.keep_files_seconds,
+                scale_for_batches: policy.scale_for_batches,
             }),
             Resource::Tenant(tenant) => Wire::Tenant(v1::Tenant {
                 name: tenant.name.to_string(),
@@ -81,6 +84,7 @@ impl From<&Resource> for v1::Resource {
                 share_usage: tenant.share_usage,
                 cache_generation: tenant.cache_generation,
                 guards: texts(&tenant.guards),
+                cancelled_batches: texts(&tenant.cancelled_batches),
             }),
             Resource::Key(key) => Wire::Key(v1::Key {
                 id: key.id.to_string(),
@@ -100,6 +104,7 @@ impl From<&Resource> for v1::Resource {
                 fallbacks: texts(&model.fallbacks),
                 long_context: text(&model.long_context),
                 private: model.private,
+                batch_price_percent: model.batch_price_percent,
             }),
             Resource::Version(version) => Wire::Version((&**version).into()),
             Resource::Split(split) => Wire::Split((&**split).into()),
@@ -138,6 +143,7 @@ impl TryFrom<v1::Resource> for Resource {
                 latitude_e6: region.latitude_e6,
                 longitude_e6: region.longitude_e6,
                 guards: parse_all("guards", &region.guards)?.into(),
+                store: region.store,
             })),
             Wire::Zone(zone) => Ok(Self::Zone(Zone {
                 region: parse("region", &zone.region)?,
@@ -182,6 +188,8 @@ impl TryFrom<v1::Resource> for Resource {
                 engine_fields: policy.engine_fields,
                 suspend_suspicious_keys: policy.suspend_suspicious_keys,
                 cache_seconds: policy.cache_seconds,
+                keep_files_seconds: policy.keep_files_seconds,
+                scale_for_batches: policy.scale_for_batches,
             })),
             Wire::Tenant(tenant) => Ok(Self::Tenant(Tenant {
                 name: parse("name", &tenant.name)?,
@@ -194,6 +202,7 @@ impl TryFrom<v1::Resource> for Resource {
                 share_usage: tenant.share_usage,
                 cache_generation: tenant.cache_generation,
                 guards: parse_all("guards", &tenant.guards)?.into(),
+                cancelled_batches: parse_all("cancelled_batches", &tenant.cancelled_batches)?.into(),
             })),
             Wire::Key(key) => Ok(Self::Key(Key {
                 id: parse("id", &key.id)?,
@@ -213,6 +222,7 @@ impl TryFrom<v1::Resource> for Resource {
                 fallbacks: parse_all("fallbacks", &model.fallbacks)?.into(),
                 long_context: optional("long_context", model.long_context)?,
                 private: model.private,
+                batch_price_percent: model.batch_price_percent,
             })),
             Wire::Version(version) => Ok(Self::Version(Box::new(version.try_into()?))),
             Wire::Split(split) => Ok(Self::Split(Box::new(split.try_into()?))),

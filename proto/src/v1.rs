@@ -10,6 +10,9 @@ pub struct Region {
     /// Cluster version 16 or later.
     #[prost(string, repeated, tag = "4")]
     pub guards: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Cluster version 19 or later.
+    #[prost(string, optional, tag = "5")]
+    pub store: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Zone {
@@ -173,6 +176,11 @@ pub struct Policy {
     /// Cluster version 18 or later.
     #[prost(uint32, optional, tag = "14")]
     pub cache_seconds: ::core::option::Option<u32>,
+    /// Cluster version 19 or later.
+    #[prost(uint32, optional, tag = "15")]
+    pub keep_files_seconds: ::core::option::Option<u32>,
+    #[prost(bool, tag = "16")]
+    pub scale_for_batches: bool,
 }
 /// An absent field means no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -225,6 +233,9 @@ pub struct Tenant {
     /// Cluster version 18 or later.
     #[prost(uint32, tag = "13")]
     pub cache_generation: u32,
+    /// Cluster version 19 or later.
+    #[prost(string, repeated, tag = "14")]
+    pub cancelled_batches: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Issuer {
@@ -327,6 +338,9 @@ pub struct Model {
     /// Cluster version 13 or later.
     #[prost(bool, tag = "6")]
     pub private: bool,
+    /// Cluster version 19 or later.
+    #[prost(uint32, optional, tag = "7")]
+    pub batch_price_percent: ::core::option::Option<u32>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Version {

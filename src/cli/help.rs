@@ -23,7 +23,7 @@ pub fn template() -> String {
 /// In the order in which a newcomer needs them.
 const HEADINGS: &[(&str, &[&str])] = &[
     ("Sandbox", &["up", "down", "sandbox"]),
-    ("Tenants and usage", &["tenant", "key", "issuer", "guard", "cache", "usage"]),
+    ("Tenants and usage", &["tenant", "key", "issuer", "guard", "cache", "batch", "usage"]),
     ("Models and capacity", &["model", "deployment", "node", "region", "capacity", "headroom", "plan"]),
     ("Versions", &["rollout", "split", "freeze", "unfreeze"]),
     ("Global name", &["domain", "tls", "dnssec", "geo"]),

@@ -38,6 +38,9 @@ pub enum Model {
         /// Model for their prompts that exceed its context; `none` removes it
         #[arg(long, value_name = "MODEL")]
         long_context: Option<ModelName>,
+        /// What the lines of batches pay, as a percentage of its price [default: 100]
+        #[arg(long, value_name = "PERCENT")]
+        batch_price: Option<u32>,
         #[command(flatten)]
         timeouts: TimeoutOptions,
         #[command(flatten)]
@@ -105,12 +108,13 @@ impl Model {
         match self {
             Self::Add(add) => add.run().await,
             Self::Prefetch(prefetch) => prefetch.run().await,
-            Self::Set { name, fallbacks, long_context, timeouts, at } => {
+            Self::Set { name, fallbacks, long_context, batch_price, timeouts, at } => {
                 let cluster = context::connect(&at.file()?).await?;
                 let is_some = |name: &ModelName| name.as_str() != "none";
                 let others = model::Alternatives {
                     fallbacks: fallbacks.map(|names| names.into_iter().filter(is_some).collect()),
                     long_context: long_context.map(|name| Some(name).filter(is_some)),
+                    batch_price_percent: batch_price,
                 };
                 let plan = model::plan_change(&cluster, &name, timeouts.into(), others).await?;
                 change::set(&cluster, &plan, format!("model/{name}")).await?;
@@ -252,5 +256,8 @@ fn render(model: &Row) -> String {
         );
     }
     text.extend(model.long_context.iter().map(|other| format!("long context: {other}\n")));
+    if model.batch_price_percent != 100 {
+        text += &format!("batches pay: {} %\n", model.batch_price_percent);
+    }
     text
 }

@@ -1,4 +1,4 @@
-//! `rhumb region`: lists and drains regions, and sets their guards.
+//! `rhumb region`: lists and drains regions, and sets their guards and stores.
 
 use crate::commands::change::{self, Confirmed};
 use crate::commands::drain::{self, DrainOptions};
@@ -17,13 +17,17 @@ pub enum Region {
         #[command(flatten)]
         at: ClusterOptions,
     },
-    /// Set the guards of a region
+    /// Set the guards and the store of a region
     Set {
         /// Name of the region
         name: RegionName,
         /// The guards that check all requests at its edges, separated by commas, or none
-        #[arg(long, value_name = "NAMES", value_delimiter = ',', required = true)]
-        guards: Vec<GuardName>,
+        #[arg(long, value_name = "NAMES", value_delimiter = ',', required_unless_present = "store")]
+        guards: Option<Vec<GuardName>>,
+        /// Where it keeps files and batches: s3://BUCKET/PREFIX, gs://…, az://…, file:///DIR, or none for a directory of its
+        /// edge. What the former store has is neither moved nor erased
+        #[arg(long, value_name = "URL")]
+        store: Option<String>,
         #[command(flatten)]
         at: ClusterOptions,
     },
@@ -52,8 +56,9 @@ impl Region {
                 let rows = region::list(&at.connect().await?).await?;
                 at.output.print(&rows, || render(&rows))
             }
-            Self::Set { name, guards, at } => {
-                set(&name, names::unless("none", guards).unwrap_or_default(), &at).await
+            Self::Set { name, guards, store, at } => {
+                let guards = guards.map(|it| names::unless("none", it).unwrap_or_default());
+                set(&name, guards, store.map(|url| Some(url).filter(|url| url != "none")), &at).await
             }
             Self::Drain { name, how, at } => drain::begin(DrainScope::Region(name), how, &at).await,
             Self::Undrain { name, at } => drain::lift(DrainScope::Region(name), &at).await,
@@ -61,9 +66,14 @@ impl Region {
     }
 }
 
-async fn set(name: &RegionName, guards: Vec<GuardName>, at: &ClusterOptions) -> anyhow::Result<()> {
+async fn set(
+    name: &RegionName,
+    guards: Option<Vec<GuardName>>,
+    store: Option<Option<String>>,
+    at: &ClusterOptions,
+) -> anyhow::Result<()> {
     let cluster = at.connect().await?;
-    let plan = region::plan_guards(&cluster, name, guards).await?;
+    let plan = region::plan_change(&cluster, name, guards, store).await?;
     let revision = change::set(&cluster, &plan, format!("region/{name}")).await?;
     let unconfirmed_edges = change::unconfirmed(&cluster, &plan, revision).await;
     if at.output.json {

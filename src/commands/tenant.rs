@@ -163,6 +163,12 @@ pub struct PolicyOptions {
     /// [default: 0]
     #[arg(long, value_name = "TIME", value_parser = seconds)]
     cache: Option<u32>,
+    /// How long the files of its batches are kept, such as 30d; 0 erases all files and batches, and allows none [default: 0]
+    #[arg(long, value_name = "TIME", value_parser = seconds)]
+    keep_files: Option<u32>,
+    /// Whether the planner adds replicas for a batch that would otherwise miss its window [default: false]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    scale_for_batches: Option<bool>,
 }
 
 /// `None` for `off`.
@@ -342,6 +348,8 @@ impl From<PolicyOptions> for TenantChange {
             engine_fields: options.engine_fields,
             suspend_suspicious_keys: options.suspend_suspicious_keys,
             cache_seconds: options.cache.map(Some),
+            keep_files_seconds: options.keep_files.map(Some),
+            scale_for_batches: options.scale_for_batches,
             ..Self::default()
         }
     }
@@ -422,6 +430,8 @@ fn render(row: &Row, limits_met: &[LimitMet]) -> String {
         line("prompt cache", &row.prompt_cache),
         line("keeps responses", &or_none(row.keep_responses_seconds.map(|seconds| format!("{seconds} s")))),
         line("response cache", &or_none(row.cache_seconds.map(|seconds| format!("{seconds} s")))),
+        line("keeps files", &or_none(row.keep_files_seconds.map(|seconds| format!("{seconds} s")))),
+        line("late batches", &if row.scale_for_batches { "get replicas" } else { "expire" }),
         line("fallbacks", &if row.fallbacks { "yes" } else { "no" }),
         line("engine fields", &if row.engine_fields { "yes" } else { "no" }),
         line("suspicious keys", &if row.suspend_suspicious_keys { "suspended" } else { "only listed" }),

@@ -24,6 +24,7 @@ def one(series, *values):
 
 DAY, NO_NODES = 86400, {"rhumb_edge_nodes_serving": "0+0x90"}
 CHECKS, FETCHES = "rhumb_edge_guard_checks_total", "rhumb_edge_issuer_fetches_total"
+STORE = "rhumb_edge_store_requests_total"
 STORIES = {
     "RequestsFail": [failing(7), failing(5), *one('rhumb_edge_model_requests_total{fault="edge"}', "0+0x87 3 3 3")],
     "ErrorBudgetBurns": [failing(2), failing(0.9)],
@@ -50,6 +51,7 @@ STORIES = {
     "GuardFails": [burning(CHECKS, 'outcome="failed"', 'outcome="passed"', count) for count in (110, 90)]
     + [{f'{CHECKS}{{outcome="{outcome}"}}': "0+100x90"} for outcome in ("over-share", "blocked")] + one(CHECKS + '{outcome="failed"}', "0+0x87 3 3 3"),
     "IssuerUnreachable": one(FETCHES + '{outcome="failed"}', "0+12x90", "0+0x84 12+12x5") + one(FETCHES + '{outcome="fetched"}', "0+1x90"),
+    "StoreFails": one(STORE + '{outcome="failed"}', "0+12x90", "0+0x84 12+12x5") + one(STORE + '{outcome="ok"}', "0+1x90"),
     "SuspiciousKey": one("rhumb_suspicious_keys", 1, 0),
     "EnginesCrash": one("rhumb_agent_engine_exits_total", "0+1x90", "0+0x89 2"),
     "UsageLost": one("rhumb_edge_usage_too_old_total", "0+0x89 1", 5),

@@ -135,6 +135,7 @@ def the_chart_fits_the_clouds() -> None:
     helm_clouds.no_balancer_cuts_a_response(render)
     helm_clouds.the_policy_allows_what_the_manual_asks(render)
     helm_clouds.engines_get_shared_memory_once(render)
+    helm_clouds.edges_share_a_claim_only_on_request(render)
 
 
 def build_image(binary: Path, folder: Path) -> Path:

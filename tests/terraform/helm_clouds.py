@@ -169,3 +169,11 @@ def engines_get_shared_memory_once(render: Render) -> None:
         pod = parse(render({"agent": {"enabled": True} | values}))["DaemonSet", "rhumb-agent"]["spec"]["template"]["spec"]
         [name] = [it["name"] for it in pod["containers"][0]["volumeMounts"] if it["mountPath"] == "/dev/shm"]
         assert {"name": name, "emptyDir": {"medium": "Memory"}} in pod["volumes"]
+
+
+def edges_share_a_claim_only_on_request(render: Render) -> None:
+    assert "stores" not in render({})
+    pod = parse(render({"edge": {"sharedStoresClaim": "files"}}))["Deployment", "rhumb-edge"]["spec"]["template"]
+    directory = json.loads(pod["metadata"]["annotations"]["rhumb/settings"])["shared_stores"]
+    [name] = [it["name"] for it in pod["spec"]["containers"][0]["volumeMounts"] if it["mountPath"] == directory]
+    assert {"name": name, "persistentVolumeClaim": {"claimName": "files"}} in pod["spec"]["volumes"]

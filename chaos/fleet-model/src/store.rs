@@ -23,6 +23,7 @@ impl Store {
             latitude_e6,
             longitude_e6,
             guards: Default::default(),
+            store: None,
         }));
         for zone in ZONES {
             self.put(Resource::Zone(Zone { region: region.clone(), name: name(zone) }));

@@ -92,6 +92,11 @@ impl Paths {
         self.data.join("usage")
     }
 
+    /// The files and batches of all regions.
+    pub fn stores(&self) -> PathBuf {
+        self.data.join("stores")
+    }
+
     /// An edge's certificate for clients.
     pub fn public_certificate(&self, instance: &Instance) -> PathBuf {
         self.role_dir(instance).join("public")

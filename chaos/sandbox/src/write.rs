@@ -241,6 +241,7 @@ fn edge_file(instance: &Instance, host: &Host, layout: &Layout, paths: &Paths) -
         drain_seconds: DRAIN_SECONDS,
         proxy_v2_from: vec![layout.balancer().into()],
         other_edges: layout.hosts().filter(|other| other != host).map(|other| other.edge_admin()).collect(),
+        shared_stores: Some(paths.stores()),
         // An edge rejects settings that it was built without.
         usage: UsageFile { export: cfg!(feature = "export").then_some(export), ..UsageFile::default() },
         ..edge::file(site, host.process(instance.role), &voters)

@@ -9,6 +9,7 @@ use operator::status::Status;
 use operator::{api_token, explain, fleet, preflight, requests, rollout};
 use schemars::JsonSchema;
 use serde::Deserialize;
+use types::admin::batches::{Batches, Selection};
 use types::admin::fleet::{Capacity, Headroom, ModelPlan};
 use types::admin::request::{Filter, RequestTrace};
 use types::admin::route::{Route, RouteQuery};
@@ -62,6 +63,13 @@ pub(super) async fn requests(
     Query(filter): Query<Filter>,
 ) -> Result<Json<requests::List>> {
     Ok(Json(requests::list(&caller.cluster(), &filter).await?))
+}
+
+pub(super) async fn batches(
+    caller: Caller<Diagnose>,
+    Query(selection): Query<Selection>,
+) -> Result<Json<Batches>> {
+    Ok(Json(operator::batch::list(&caller.cluster(), &selection).await))
 }
 
 pub(super) async fn capacity(caller: Caller<Diagnose>) -> Result<Json<Capacity>> {

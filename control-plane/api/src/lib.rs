@@ -226,6 +226,7 @@ fn routes() -> ApiRouter<Arc<Api>> {
             get_with "/v1/explain/routes/{region}" diagnosis::route, "explainRoute", "Explain where a request would go now";
             get_with "/v1/explain/requests/{id}" diagnosis::request, "explainRequest", "Explain where a request went";
             get_with "/v1/requests" diagnosis::requests, "listRequests", "Get the latest requests that match a filter";
+            get_with "/v1/batches" diagnosis::batches, "listBatches", "Get the batches that have not ended, or the latest of a tenant";
             get_with "/v1/capacity" diagnosis::capacity, "getCapacity", "Get the used and free GPUs of each region";
             get_with "/v1/headroom" diagnosis::headroom, "getHeadroom", "Get whether the loss of a region would be survived";
             get_with "/v1/rollouts" diagnosis::rollouts, "listRollouts", "Get the latest rollout of each model, with its evidence";

@@ -129,6 +129,8 @@ fn operators_field(change: &TenantChange) -> Option<&'static str> {
         ("suspend_suspicious_keys", change.suspend_suspicious_keys.is_some()),
         // Hits are free.
         ("cache_seconds", change.cache_seconds.is_some()),
+        ("keep_files_seconds", change.keep_files_seconds.is_some()),
+        ("scale_for_batches", change.scale_for_batches.is_some()),
         // `lora_path` reaches any adapter of a server, private or not.
         ("engine_fields", change.engine_fields == Some(true)),
     ];

@@ -199,6 +199,7 @@ mod tests {
                     latitude_e6: 0,
                     longitude_e6: 0,
                     guards,
+                    store: None,
                 }),
                 revision,
             )

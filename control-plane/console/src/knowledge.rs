@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use types::TenantName;
 use types::access::AuditEntry;
+use types::admin::batches::{self, Batches};
 use types::admin::dns::EdgeSeen;
 use types::admin::fleet::{Capacity, Headroom};
 use types::admin::limits::{LIMITS_PATH, LimitMet};
@@ -53,6 +54,7 @@ pub(crate) struct Knowledge {
     edges_seen: Latest<BTreeMap<NodeKey, Vec<EdgeSeen>>>,
     series: LatestBy<(Period, Selection, Option<Split>), Series>,
     events: LatestBy<Period, Events>,
+    batches: LatestBy<TenantName, Batches>,
     usage_over_time: LatestBy<(TenantName, Period, Dimension), Report>,
 }
 
@@ -77,6 +79,7 @@ impl Knowledge {
             places: Latest::large(RARELY),
             domains: Latest::new(RARELY),
             edges_seen: Latest::new(SOMETIMES),
+            batches: LatestBy::new(SOMETIMES),
             series: LatestBy::new(RARELY),
             events: LatestBy::new(RARELY),
             usage_over_time: LatestBy::new(RARELY),
@@ -176,6 +179,15 @@ impl Knowledge {
         let site = self.site.clone();
         let read = async move { Ok(limits_met::from_pages(&site.ask_edges(LIMITS_PATH).await)) };
         self.limits_met.get(read_timeout, read).await
+    }
+
+    pub(crate) async fn batches(&self, read_timeout: Duration, tenant: &TenantName) -> Seen<Batches> {
+        let (site, path) = (
+            self.site.clone(),
+            operator::batch::path(&batches::Selection { tenant: Some(tenant.clone()), id: None }),
+        );
+        let read = async move { Ok(operator::batch::from_pages(&site.ask_edges(&path).await)) };
+        self.batches.about(tenant.clone()).get(read_timeout, read).await
     }
 
     pub(crate) async fn capacity(&self, read_timeout: Duration) -> Seen<Capacity> {

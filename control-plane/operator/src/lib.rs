@@ -8,7 +8,7 @@
 //! - [`resources`], [`difference`], [`plan`]: what exists, and what would change; [`document`]: resources as TOML
 //! - [`places`], with `review`: the clients that a plan would hurt
 //! - [`apply`]: gets and applies resources of any kind
-//! - [`tenant`], [`key`], with [`limits`] and [`patch`]; [`guard`]; [`issuer`]; [`usage`]
+//! - [`tenant`], [`key`], with [`limits`] and [`patch`]; [`guard`]; [`issuer`]; [`batch`]; [`usage`]
 //! - [`model`], [`price`], [`deployment`]; [`region`]; [`node`], [`drain`]
 //! - [`domain`]: the global name, with its keys and certificates
 //! - [`member`], [`cluster_version`], [`upgrade`]; [`access`], [`invitation`], [`join_token`], [`api_token`], [`audit`], [`drills`]
@@ -19,6 +19,7 @@ pub mod access;
 pub mod api_token;
 pub mod apply;
 pub mod audit;
+pub mod batch;
 pub mod cluster;
 pub mod cluster_version;
 pub mod context;

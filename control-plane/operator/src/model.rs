@@ -42,11 +42,12 @@ pub struct NewVersion {
     pub files: BTreeMap<String, ModelFile>,
 }
 
-/// The models that may respond in place of one. An absent field keeps its value.
+/// The models that may respond in place of one, and its price for batches. An absent field keeps its value.
 #[derive(Debug, Clone, Default)]
 pub struct Alternatives {
     pub fallbacks: Option<Vec<ModelName>>,
     pub long_context: Option<Option<ModelName>>,
+    pub batch_price_percent: Option<u32>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -59,6 +60,7 @@ pub struct Row {
     pub stall_seconds: u32,
     pub fallbacks: Vec<ModelName>,
     pub long_context: Option<ModelName>,
+    pub batch_price_percent: u32,
     /// It exists only for the tenants that have it in `private_models`.
     pub private: bool,
     pub created_unix_ms: UnixMs,
@@ -134,6 +136,7 @@ impl Row {
             stall_seconds: model.stall_seconds.unwrap_or(Model::STALL_SECONDS),
             fallbacks: model.fallbacks.to_vec(),
             long_context: model.long_context.clone(),
+            batch_price_percent: model.batch_price_percent.unwrap_or(100),
             private: model.private,
             created_unix_ms: stored.created_unix_ms,
             revision: stored.revision,
@@ -217,7 +220,13 @@ pub async fn plan_change(
     require::<Model>(&known, &ResourceId::Model(name.clone()))?;
     let kept = timeouts.apply_to(&known, name);
     let fallbacks = others.fallbacks.map_or(kept.fallbacks, Into::into);
-    let model = Model { fallbacks, long_context: others.long_context.unwrap_or(kept.long_context), ..kept };
+    let batch_price_percent = others.batch_price_percent.or(kept.batch_price_percent).filter(|it| *it != 100);
+    let model = Model {
+        fallbacks,
+        batch_price_percent,
+        long_context: others.long_context.unwrap_or(kept.long_context),
+        ..kept
+    };
     Ok(Plan::put(&known, [Resource::Model(model)]))
 }
 

@@ -1,5 +1,6 @@
 //! Regions and their zones.
 
+use crate::patch::Patch;
 use crate::resources::{all, find, require};
 use crate::{Cluster, Plan, Result};
 use serde::Serialize;
@@ -19,6 +20,8 @@ pub struct Row {
     pub drain: Option<Drain>,
     /// They check all requests that arrive at its edges.
     pub guards: Vec<GuardName>,
+    /// Where it keeps files and batches; null for a directory of its edge.
+    pub store: Option<String>,
     /// The write that last changed the region.
     pub revision: Revision,
 }
@@ -32,15 +35,24 @@ pub async fn list(cluster: &Cluster) -> Result<Vec<Row>> {
         nodes: all::<Node>(&known).filter(|(node, _)| node.key.region == region.name).count(),
         drain: find(&known, &ResourceId::Drain(DrainScope::Region(region.name.clone()))).cloned(),
         guards: region.guards.to_vec(),
+        store: region.store.clone(),
         revision: stored.revision,
     };
     Ok(all(&known).map(row).collect())
 }
 
-pub async fn plan_guards(cluster: &Cluster, name: &RegionName, guards: Vec<GuardName>) -> Result<Plan> {
+/// What is absent keeps its value.
+pub async fn plan_change(
+    cluster: &Cluster,
+    name: &RegionName,
+    guards: Option<Vec<GuardName>>,
+    store: Patch<String>,
+) -> Result<Plan> {
     let known = cluster.read(&["region"]).await?;
-    let (region, _) = require::<Region>(&known, &ResourceId::Region(name.clone()))?;
-    Ok(Plan::put(&known, [Resource::Region(Region { guards: guards.into(), ..region.clone() })]))
+    let kept = require::<Region>(&known, &ResourceId::Region(name.clone()))?.0.clone();
+    let region =
+        Region { guards: guards.map_or(kept.guards, Into::into), store: store.unwrap_or(kept.store), ..kept };
+    Ok(Plan::put(&known, [Resource::Region(region)]))
 }
 
 /// Adds a zone if it is missing, and its region too. `locate` is only called for a new region.

@@ -15,7 +15,10 @@ use types::intent::{
     EnginePriority, Limits, NearLimit, OnStale, Policy, PromptCache, Resource, ResourceId, Resume, Revision,
     Stored, Tenant,
 };
-use types::{GuardName, ModelName, PolicyName, Priority, RegionName, TenantName, UnixMs};
+use types::{GuardName, ModelName, PolicyName, Priority, RegionName, StoredId, TenantName, UnixMs};
+
+/// As many as a tenant can have running.
+const CANCELLED_MAX: usize = 100;
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -53,6 +56,8 @@ pub struct TenantChange {
     pub guards: Option<Vec<GuardName>>,
     /// True empties its response cache at all edges, as every change of a tenant does.
     pub clear_cache: bool,
+    /// Cancels one of its batches.
+    pub cancel_batch: Option<StoredId>,
     /// An existing policy, such as that of a plan, in place of the following fields; null for none.
     #[serde(deserialize_with = "given")]
     pub policy: Patch<PolicyName>,
@@ -95,6 +100,12 @@ pub struct TenantChange {
     /// How long edges answer a repeated request from their cache; null or 0 empties it and turns it off.
     #[serde(deserialize_with = "given")]
     pub cache_seconds: Patch<u32>,
+    /// How long the files of batches are kept; null or 0 erases all files and batches, and allows none.
+    #[serde(deserialize_with = "given")]
+    pub keep_files_seconds: Patch<u32>,
+    /// Whether the planner adds replicas for a batch that would otherwise miss its window.
+    #[serde(deserialize_with = "or_default")]
+    pub scale_for_batches: Option<bool>,
 }
 
 /// A tenant, with its policy and the defaults filled in.
@@ -130,6 +141,10 @@ pub struct Row {
     pub suspend_suspicious_keys: bool,
     /// How long edges answer a repeated request from their cache; null if they never do.
     pub cache_seconds: Option<u32>,
+    /// How long the files of batches are kept; null if it can have no files and no batches.
+    pub keep_files_seconds: Option<u32>,
+    /// Whether the planner adds replicas for a batch that would otherwise miss its window.
+    pub scale_for_batches: bool,
     /// For all regions, models and keys together.
     pub limits: Limits,
     /// Additional limits for single models.
@@ -211,6 +226,7 @@ impl TenantChange {
                 share_usage: self.share_usage,
                 guards: self.guards.clone(),
                 clear_cache: self.clear_cache,
+                cancel_batch: self.cancel_batch.clone(),
                 policy: self.policy.clone(),
                 ..Self::default()
             }
@@ -226,6 +242,9 @@ impl TenantChange {
             let limits = change.map(|change| change.apply_to(kept)).filter(|limits| !limits.is_empty());
             model_limits.extend(limits.map(|limits| (model.clone(), limits)));
         }
+        let mut cancelled = tenant.cancelled_batches.to_vec();
+        cancelled.extend(self.cancel_batch.clone().filter(|id| !tenant.cancelled_batches.contains(id)));
+        cancelled.drain(..cancelled.len().saturating_sub(CANCELLED_MAX));
         let tenant = Tenant {
             name: tenant.name,
             policy: policy
@@ -240,6 +259,7 @@ impl TenantChange {
             share_usage: self.share_usage.unwrap_or(tenant.share_usage),
             guards: self.guards.clone().map_or(tenant.guards, Into::into),
             cache_generation: tenant.cache_generation.wrapping_add(self.clear_cache.into()),
+            cancelled_batches: cancelled.into(),
         };
         let policy = policy.map(|policy| Resource::Policy(self.apply_to_policy(policy)));
         policy.into_iter().chain([Resource::Tenant(tenant)]).collect()
@@ -270,6 +290,11 @@ impl TenantChange {
             engine_fields: self.engine_fields.unwrap_or(policy.engine_fields),
             suspend_suspicious_keys: self.suspend_suspicious_keys.unwrap_or(policy.suspend_suspicious_keys),
             cache_seconds: self.cache_seconds.unwrap_or(policy.cache_seconds).filter(|seconds| *seconds > 0),
+            keep_files_seconds: self
+                .keep_files_seconds
+                .unwrap_or(policy.keep_files_seconds)
+                .filter(|seconds| *seconds > 0),
+            scale_for_batches: self.scale_for_batches.unwrap_or(policy.scale_for_batches),
         }
     }
 }
@@ -297,6 +322,8 @@ impl Row {
             engine_fields: policy.engine_fields,
             suspend_suspicious_keys: policy.suspend_suspicious_keys,
             cache_seconds: policy.cache_seconds,
+            keep_files_seconds: policy.keep_files_seconds,
+            scale_for_batches: policy.scale_for_batches,
             limits: *tenant.limits,
             model_limits: BTreeMap::clone(&tenant.model_limits),
             models: (*tenant.models).clone(),

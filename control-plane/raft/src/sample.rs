@@ -24,6 +24,7 @@ pub(crate) fn resources() -> Vec<Resource> {
             latitude_e6: 40_700_000,
             longitude_e6: -74_000_000,
             guards: Default::default(),
+            store: None,
         }),
         Resource::Zone(Zone { region: region(), name: "a".parse().unwrap() }),
         Resource::Node(Box::new(Node {

@@ -195,6 +195,7 @@ mod tests {
             latitude_e6: 0,
             longitude_e6: 0,
             guards: Default::default(),
+            store: None,
         };
         assert_eq!(models.filter(&put(Resource::Region(region))), None);
         assert_eq!(models.filter(&put(deployment(&["us-east"]))), None);

@@ -268,6 +268,7 @@ mod tests {
                 latitude_e6: 0,
                 longitude_e6: 0,
                 guards: Default::default(),
+                store: None,
             })
         };
         let mut resources = vec![region("us-east"), region("eu-west")];

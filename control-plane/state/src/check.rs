@@ -168,6 +168,9 @@ pub(crate) fn fields(faults: &mut Faults, resource: &Resource) {
 }
 
 fn region_fields(faults: &mut Faults, subject: &str, region: &Region) {
+    if let Some(Err(bad)) = region.store.as_deref().map(str::parse::<types::destination::StoreUrl>) {
+        faults.add(subject, "store", Reason::Malformed { text: bad.to_string() });
+    }
     for (field, value, most) in
         [("latitude_e6", region.latitude_e6, 90_000_000), ("longitude_e6", region.longitude_e6, 180_000_000)]
     {
@@ -264,6 +267,9 @@ fn policy_fields(faults: &mut Faults, subject: &str, policy: &Policy) {
         // As long as OpenAI keeps them.
         faults.range(subject, "keep_responses_seconds", seconds.into(), 1, 30 * 24 * 3600);
     }
+    if let Some(seconds) = policy.keep_files_seconds {
+        faults.range(subject, "keep_files_seconds", seconds.into(), 3600, 365 * 24 * 3600);
+    }
     if let Some(seconds) = policy.cache_seconds {
         faults.range(subject, "cache_seconds", seconds.into(), 1, 7 * 24 * 3600);
     }
@@ -309,6 +315,9 @@ fn version_fields(faults: &mut Faults, subject: &str, version: &Version) {
 }
 
 fn model_fields(faults: &mut Faults, subject: &str, model: &Model) {
+    if let Some(percent) = model.batch_price_percent {
+        faults.range(subject, "batch_price_percent", percent.into(), 0, 100);
+    }
     let Model { first_token_seconds, stall_seconds, .. } = model;
     for (field, seconds) in [("first_token_seconds", first_token_seconds), ("stall_seconds", stall_seconds)] {
         if let Some(seconds) = seconds {

@@ -256,6 +256,7 @@ pub fn region(name: &str) -> Resource {
         latitude_e6: 1_000_000,
         longitude_e6: -2_000_000,
         guards: Default::default(),
+        store: None,
     })
 }
 

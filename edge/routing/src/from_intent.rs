@@ -135,6 +135,9 @@ impl<'a> Builder<'a> {
                 }
             }
         }
+        let percents =
+            self.models.values().filter_map(|(it, _)| Some((it.name.clone(), it.batch_price_percent?)));
+        self.table.batch_percents.extend(percents);
         let private = self.models.values().filter(|(model, _)| model.private);
         self.table.private.extend(private.map(|(model, _)| model.name.clone()));
         // A pool outlives its model for a moment, and may then only finish its requests.
@@ -254,6 +257,7 @@ mod tests {
             latitude_e6: 1_500_000,
             longitude_e6: 0,
             guards: Default::default(),
+            store: None,
         })
     }
 

@@ -28,6 +28,8 @@ pub struct RoutingTable {
     pub placed: BTreeSet<(ModelVersion, RegionName)>,
     /// Prices of the versions that have one.
     pub prices: BTreeMap<ModelVersion, Price>,
+    /// What the lines of batches pay, for the models where that is less.
+    pub batch_percents: BTreeMap<ModelName, u32>,
     pub names: BTreeMap<ModelVersion, VersionName>,
     /// The model of each version that a server states.
     pub stated: BTreeMap<ModelVersion, ModelName>,

@@ -89,6 +89,7 @@ mod tests {
                     latitude_e6: 0,
                     longitude_e6,
                     guards: Default::default(),
+                    store: None,
                 }),
                 Resource::Zone(types::intent::Zone {
                     region: region.parse().unwrap(),

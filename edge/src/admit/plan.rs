@@ -58,7 +58,7 @@ impl Plan {
             self.is_tentative = self.stand_in == Some(deployed);
             self.shadow = traffic.shadow(request).filter(|version| *version != admitted.version);
         }
-        admitted.price = table.prices.get(&admitted.version).copied();
+        admitted.set_price(table);
         admitted.plan = Some(self);
     }
 
@@ -105,7 +105,8 @@ pub(crate) async fn change(
     if let Some(version) = stand_in.filter(|_| lacks_capacity || was_tentative && !is_fatal) {
         // The new version stands in only if it can right now; the old one may just need a moment.
         (plan.trial, plan.is_tentative) = (None, !was_tentative);
-        (admitted.version, admitted.price) = (version, table.prices.get(&version).copied());
+        admitted.version = version;
+        admitted.set_price(&table);
         admitted.plan = Some(plan);
         changed(edge, &table, caller, admitted, "other-version", record);
         return Ok(());

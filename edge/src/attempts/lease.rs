@@ -56,6 +56,10 @@ impl<'a> Lease<'a> {
         if server.is_some() && choice.cost.class != Priority::Batch {
             edge.held.preempt(health.preempt(&node, now));
         }
+        // An agent has a queue of its own, so there only a first event shows that a line has a slot.
+        if let (Some(line), Some(_)) = (&admitted.line, &server) {
+            line.stop_waiting();
+        }
         let is_unseen = server.is_some() && health.is_unseen(&node);
         let (sent, held) = (Instant::now(), Some(held));
         Self {
@@ -125,6 +129,9 @@ impl<'a> Lease<'a> {
 
     /// Records that the node has delivered a first event.
     pub(super) fn begun(&mut self) {
+        if let Some(line) = &self.admitted.line {
+            line.stop_waiting();
+        }
         if let Some(Observed { attempt, rtt, .. }) = self.observed.as_deref_mut() {
             (attempt.first_token, attempt.has_begun) = (self.sent.elapsed().saturating_sub(*rtt), true);
         }

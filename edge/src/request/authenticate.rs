@@ -24,8 +24,8 @@ pub(crate) fn credential(client: &Client) -> Result<&str, Refusal> {
 
 /// A step of its own, so that the rejection is recorded with its tenant.
 pub(crate) fn check_access(caller: &Caller, client: Option<SocketAddr>) -> Result<(), Refusal> {
-    // The address comes first, so that a thief learns nothing else.
-    if !caller.key().works_from(client.map(|it| it.ip())) {
+    // The address comes first, so that a thief learns nothing else. For a batch, it was checked at its creation.
+    if !caller.key().works_from(client.map(|it| it.ip())) && caller.line.is_none() {
         return Err(Refusal::AddressNotAllowed(client.map(|it| it.ip().to_canonical())));
     }
     match (caller.settings().suspended, caller.key().suspended) {

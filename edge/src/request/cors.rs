@@ -18,7 +18,7 @@ pub(crate) async fn allow(origins: &[String], client: &mut Client, request_id: &
     }
     // SDKs send many headers of their own, and `*` does not stand for `authorization`.
     client.add_header("access-control-allow-headers", "*, authorization");
-    client.add_header("access-control-allow-methods", "GET, POST");
+    client.add_header("access-control-allow-methods", "GET, POST, DELETE");
     client.add_header("access-control-max-age", "600");
     client.begin(204, None, None, request_id).await?;
     client.write(bytes::Bytes::new(), true).await?;

@@ -6,6 +6,7 @@ use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
 use crate::request::Kind;
 use crate::request::body_bytes::{BODY_BYTES_MAX, BodyBytes};
+use batch::call::Call;
 use bytes::{Bytes, BytesMut};
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, HeaderName, TRANSFER_ENCODING};
 use openai::Endpoint;
@@ -18,6 +19,7 @@ pub(crate) enum Target {
     ListModels,
     ListVoices,
     ShowModel(String),
+    Stored(Box<Call>),
 }
 
 /// Finds the operation. Paths are never normalised: only the exact spelling is accepted, so authorisation and routing
@@ -78,6 +80,9 @@ pub(crate) fn target(method: &str, path: &str) -> Result<Target, Refusal> {
         "/v1/models" => get(Target::ListModels),
         openai::pass_through::VOICES => get(Target::ListVoices),
         _ if let Some(path) = openai::pass_through::path(path) => post(Kind::PassThrough(path)),
+        _ if let Some(call) = Call::parse(method, path) => {
+            call.map(|call| Target::Stored(call.into())).map_err(|allowed| Refusal::WrongMethod { allowed })
+        }
         _ => match path.strip_prefix("/v1/models/").and_then(percent_decoded) {
             Some(model) if !model.is_empty() => get(Target::ShowModel(model)),
             _ => Err(Refusal::UnknownPath { path: path.chars().take(PATH_SHOWN_MAX).collect() }),
@@ -104,8 +109,11 @@ pub(crate) fn percent_decoded(text: &str) -> Option<String> {
 }
 
 pub(crate) fn model_in_query(client: &Client) -> Result<String, Refusal> {
-    let named = client.query().split('&').find_map(|pair| pair.strip_prefix("model="));
-    Ok(named.and_then(percent_decoded).ok_or(openai::BadRequest::NoModel)?)
+    Ok(in_query(client.query(), "model").ok_or(openai::BadRequest::NoModel)?)
+}
+
+pub(crate) fn in_query(query: &str, name: &str) -> Option<String> {
+    percent_decoded(query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))?)
 }
 
 pub(crate) fn content_type(client: &Client) -> Result<Option<String>, Refusal> {
@@ -136,16 +144,7 @@ pub(crate) fn retries(client: &Client) -> u32 {
 
 /// Receives the whole body in one piece, because a later attempt may have to send it again.
 pub(crate) async fn body(client: &mut Client, mut held: BodyBytes) -> Result<(Bytes, BodyBytes), Stop> {
-    if let Some(encoding) = client.header(CONTENT_ENCODING).filter(|encoding| *encoding != b"identity") {
-        let encoding = String::from_utf8_lossy(encoding).chars().take(ENCODING_SHOWN_MAX).collect();
-        return Err(Refusal::Encoded { encoding }.into());
-    }
-    let codings = client.header(TRANSFER_ENCODING);
-    if let Some(codings) = codings.filter(|codings| !codings.eq_ignore_ascii_case(b"chunked")) {
-        let encoding = String::from_utf8_lossy(codings).chars().take(ENCODING_SHOWN_MAX).collect();
-        return Err(Refusal::Encoded { encoding }.into());
-    }
-    let announced = announced_length(client);
+    let announced = announced_length(client)?;
     if announced > BODY_BYTES_MAX {
         return Err(TOO_LARGE.into());
     }
@@ -178,10 +177,20 @@ pub(crate) async fn body(client: &mut Client, mut held: BodyBytes) -> Result<(By
     Ok((body, held))
 }
 
-fn announced_length(client: &Client) -> usize {
+/// Zero if there is none. It fails for a body that is encoded.
+pub(crate) fn announced_length(client: &Client) -> Result<usize, Refusal> {
+    if let Some(encoding) = client.header(CONTENT_ENCODING).filter(|encoding| *encoding != b"identity") {
+        let encoding = String::from_utf8_lossy(encoding).chars().take(ENCODING_SHOWN_MAX).collect();
+        return Err(Refusal::Encoded { encoding });
+    }
+    let codings = client.header(TRANSFER_ENCODING);
+    if let Some(codings) = codings.filter(|codings| !codings.eq_ignore_ascii_case(b"chunked")) {
+        let encoding = String::from_utf8_lossy(codings).chars().take(ENCODING_SHOWN_MAX).collect();
+        return Err(Refusal::Encoded { encoding });
+    }
     let length = client.header(CONTENT_LENGTH).and_then(|length| std::str::from_utf8(length).ok());
     // A length that does not fit into a number is too long in any case.
-    length.map_or(0, |length| length.trim().parse().unwrap_or(usize::MAX))
+    Ok(length.map_or(0, |length| length.trim().parse().unwrap_or(usize::MAX)))
 }
 
 const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");

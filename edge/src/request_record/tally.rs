@@ -71,7 +71,8 @@ impl Record<'_> {
         let mut tally = self.edge.telemetry.lock();
         // Otherwise addresses from which a key does not work could get it suspended for its owner.
         let is_accepted = !matches!(request.cause, Some(Cause::InvalidKey | Cause::AddressNotAllowed));
-        if let Some(key) = key.filter(|_| is_accepted) {
+        // A batch is far above any peak, and is meant to be.
+        if let Some(key) = key.filter(|_| is_accepted && self.line.is_none()) {
             let tokens = request.prompt_tokens.saturating_add(request.completion_tokens);
             tally.count_for_key(
                 key,

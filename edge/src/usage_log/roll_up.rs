@@ -120,6 +120,7 @@ mod tests {
         let item = Item::Record(std::sync::Arc::new(Record {
             subject: None,
             saved_tokens: None,
+            batch: None,
             id: RequestId::from_random([1; 16]),
             tenant: "acme".parse().unwrap(),
             key: KeyId::from_random([key; 10]),

@@ -140,8 +140,12 @@ impl Shipper {
     async fn adopt(&mut self) {
         if self.adopted.is_none() && self.adopt_at <= Instant::now() {
             self.adopt_at = Instant::now() + ADOPT_EACH;
-            let spool = self.recorder.spool.clone();
-            match spawn_blocking(move || spool.adopt(Instant::now())).await {
+            let recorder = self.recorder.clone();
+            match spawn_blocking(move || {
+                recorder.spool.adopt(Instant::now()).inspect(|adopted| inherit(&recorder, adopted.as_ref()))
+            })
+            .await
+            {
                 Ok(Ok(adopted)) => {
                     self.adopted = adopted.map(|adopted| {
                         let log = adopted.log.clone();
@@ -221,6 +225,13 @@ impl Shipper {
         }
         let adopted = self.adopted.iter_mut().flat_map(|(_, shipment)| &mut shipment.exports);
         self.own.exports.iter_mut().chain(adopted).for_each(|export| export.measure(metrics));
+    }
+}
+
+/// The lines of batches that another log holds may be decided after it is gone.
+fn inherit(recorder: &Recorder, adopted: Option<&Adopted>) {
+    if let Some(Err(error)) = adopted.map(|adopted| recorder.log.inherit(&adopted.log)) {
+        tracing::error!(%error, "failed to take over the usage of batches from an earlier process");
     }
 }
 

@@ -126,6 +126,7 @@ impl Scene {
             cors_origins: Vec::new(),
             slow_first_token_ms: None,
             cache_mib: None,
+            shared_stores: None,
             metrics_tenants: Default::default(),
             traces: None,
             handover: None,

@@ -16,7 +16,7 @@ pub mod tally;
 pub mod topic;
 
 pub use log::{
-    Batch, Entry, Full, FullSince, Item, NotDurable, OpenError, Options, REFUSED, ReadError, Recovered,
+    Batch, Entry, Full, FullSince, Held, Item, NotDurable, OpenError, Options, REFUSED, ReadError, Recovered,
     Status, Ticket, UsageLog,
 };
 pub use record::{Closed, Opened, Outcome, Record, Served};

@@ -66,6 +66,7 @@
 //! | `<number>-<first sequence>-<log id>.usage` | a segment. Its name survives damage to the content: no sequence in this or later segments is lower than the first one |
 //! | `reserve` | two halves of 132 KiB, written in turn. Each has one frame with all tallies and a generation. If the sync of a half fails, the same half is written again, since only the other one is known to be valid |
 //! | `journal` | events that are in no segment yet: frames of kind 6, each with its position, in a ring buffer |
+//! | `<id>.held` | records that count only if something else has happened: see `held` |
 //! | `lock` | empty |
 //! | `refused` | empty; exists if the ledger has refused the log |
 //!
@@ -92,6 +93,7 @@
 mod batch;
 mod disk;
 mod frame;
+mod held;
 mod journal;
 mod journal_entry;
 mod read;
@@ -135,6 +137,7 @@ use types::roll_up::{EdgeId, LogId, Sums};
 use writer::{Start, Writer};
 
 pub use batch::{Batch, Entry, Item};
+pub use held::Held;
 pub use ship::ReadError;
 pub use status::{Full, FullSince, NotDurable, Options, Status};
 pub use ticket::Ticket;
@@ -147,6 +150,8 @@ pub struct UsageLog {
     /// One for each reader.
     next_batches: Mutex<Vec<ship::NextBatch>>,
     first_own_segment: u64,
+    /// What earlier processes have left held.
+    orphans: Mutex<Vec<Held>>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -228,11 +233,14 @@ impl UsageLog {
             Reserve::open(&disk).map_err(failed("create the usage log's reserve file"))?;
 
         let names = disk.names().map_err(failed("list the files of the usage log"))?;
-        let (mut found, mut unknown_files) = (Vec::new(), 0);
+        let (mut found, mut orphans, mut unknown_files) = (Vec::new(), Vec::new(), 0);
         for name in names {
             match name.parse::<SegmentName>() {
                 Ok(name) => found.push(name),
-                Err(_) if ["lock", "reserve", journal::NAME, REFUSED].contains(&name.as_str()) => {}
+                Err(_)
+                    if ["lock", "reserve", journal::NAME, held::UNFINISHED, REFUSED]
+                        .contains(&name.as_str()) => {}
+                Err(_) if let Some(held) = Held::read(&directory.join(&name)) => orphans.push(held),
                 Err(_) => unknown_files += 1,
             }
         }
@@ -247,7 +255,7 @@ impl UsageLog {
         found.retain(|name| name.log == log);
 
         let heads = found.into_iter().map(|name| Found { name, head: head_of(&disk, name) }).collect();
-        let mut recovery = Recovery::default();
+        let mut recovery = Recovery::missing(orphans.iter().flat_map(Held::ids));
         for (name, limit) in recover::chain(heads) {
             let file = disk.read(&name.to_string()).map_err(failed("read the usage log"))?;
             let length = file.metadata().map_err(failed("read the usage log"))?.len();
@@ -267,7 +275,10 @@ impl UsageLog {
             let waiting = closed.saturating_add(unwritten as u64);
             return Err(OpenError::OtherEdge { directory: directory.to_owned(), edge: other, waiting });
         }
-        let edge_lost = recovery.open.len() as u64;
+        for held in &mut orphans {
+            held.keep_only(&recovery.missing).map_err(failed("update the held records of the usage log"))?;
+        }
+        let edge_lost = recovery.open.values().filter(|(record, _)| record.batch.is_none()).count() as u64;
         let recovered = Recovered {
             log,
             is_new: newest.is_none(),
@@ -282,11 +293,11 @@ impl UsageLog {
         };
         let mut unwritten = recovery.ended;
         let lost = recovery.open.into_iter();
-        unwritten.extend(
-            lost.map(|(number, (record, base))| {
-                (number, Record { outcome: Outcome::EdgeLost, ..record }, base)
-            }),
-        );
+        unwritten.extend(lost.map(|(number, (record, base))| {
+            // That of a batch is complete when it begins.
+            let outcome = if record.batch.is_some() { record.outcome } else { Outcome::EdgeLost };
+            (number, Record { outcome, ..record }, base)
+        }));
         let mut segments = Segments::default();
         recovery.segments.into_iter().for_each(|segment| segments.push(segment));
         let mut tallies = Tallies::default();
@@ -316,7 +327,14 @@ impl UsageLog {
         };
         let writer = Writer::new(shared.clone(), disk.clone(), reserve, start);
         let next_batches = Mutex::new(Vec::new());
-        let log = Self { shared, disk, next_batches, first_own_segment: next_segment, thread: None };
+        let log = Self {
+            shared,
+            disk,
+            next_batches,
+            first_own_segment: next_segment,
+            orphans: orphans.into(),
+            thread: None,
+        };
         Ok((log, writer, recovered))
     }
 
@@ -359,6 +377,7 @@ impl UsageLog {
             witness: None,
             subject,
             saved_tokens,
+            batch: None,
         }
     }
 

@@ -50,6 +50,9 @@ pub struct Record {
     /// The tokens of what came from the response cache. They are in no other count.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub saved_tokens: Option<u64>,
+    /// The digits in the id of the batch that it is a line of.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub batch: Option<RequestId>,
 }
 
 /// A request that was admitted.

@@ -81,6 +81,10 @@ pub struct File {
     /// `rhumb_edge_cache_evictions_total` rises. Default: 256.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache_mib: Option<NonZeroU32>,
+    /// A directory that the edges of all regions share, for the files and batches of regions that have no `store`. Without
+    /// it, only the edge's own region can do without one, and has them in `data`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shared_stores: Option<PathBuf>,
     /// Up to 100 tenants that get metrics of their own, `rhumb_edge_tenant_*`. `rhumb usage` has all tenants.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub metrics_tenants: BTreeSet<TenantName>,
@@ -234,6 +238,7 @@ pub fn file(site: Site, name: NodeName, voters: &[Voter]) -> File {
         cors_origins: Vec::new(),
         slow_first_token_ms: None,
         cache_mib: None,
+        shared_stores: None,
         metrics_tenants: Default::default(),
         traces: None,
         handover: None,
@@ -295,6 +300,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("other_edges", "[\"10.1.0.5:9101\"]"),
     ("slow_first_token_ms", "2500"),
     ("cache_mib", "256"),
+    ("shared_stores", "\"/mnt/rhumb-stores\""),
     ("metrics_tenants", "[\"acme\"]"),
     ("traces", "{ endpoint = \"http://10.1.0.40:4318\", sample_ratio = 0.01 }"),
     ("traces.protocol", "\"grpc\""),

@@ -63,6 +63,7 @@ fn edges() -> [edge::File; 2] {
         cors_origins: vec!["*".to_owned()],
         handover: Some("/handover".into()),
         slow_first_token_ms: 900.try_into().ok(),
+        shared_stores: Some("/stores".into()),
         cache_mib: 64.try_into().ok(),
         metrics_tenants: ["acme".parse().unwrap()].into(),
         traces: toml::from_str("endpoint = 'http://collector:4317'\nprotocol = 'grpc'").ok(),

@@ -15,11 +15,19 @@ pub(crate) struct Connector(HttpClient);
 
 /// With the settings and credentials of the environment, or else as the instance. Does not connect yet.
 pub fn open(cloud: Cloud, bucket: &str) -> Result<Arc<dyn ObjectStore>> {
+    open_at(cloud, bucket, None)
+}
+
+/// `location` replaces the region of AWS or the account of Azure that the environment names.
+pub(crate) fn open_at(cloud: Cloud, bucket: &str, location: Option<&str>) -> Result<Arc<dyn ObjectStore>> {
     Ok(match cloud {
-        Cloud::Aws => Arc::new(s3(bucket)?.with_retry(RETRY).build()?),
+        Cloud::Aws => Arc::new(
+            location.into_iter().fold(s3(bucket)?, AmazonS3Builder::with_region).with_retry(RETRY).build()?,
+        ),
         Cloud::Google => Arc::new(google(bucket)?.with_retry(RETRY).build()?),
         Cloud::Azure => {
             let azure = MicrosoftAzureBuilder::from_env().with_container_name(bucket);
+            let azure = location.into_iter().fold(azure, MicrosoftAzureBuilder::with_account);
             if azure.get_config_value(&AzureConfigKey::AccountName).is_none()
                 && azure.get_config_value(&AzureConfigKey::UseEmulator).is_none_or(|it| it == "false")
             {

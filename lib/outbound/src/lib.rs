@@ -2,7 +2,7 @@
 //!
 //! - [`client`]: `reqwest`, for services outside the cluster. It uses the [`Proxies`] of the environment.
 //! - `buckets`: the same for object stores.
-//! - `store`: opens a [`Destination`], which is a directory or a bucket.
+//! - [`store`]: opens a [`Destination`], which is a directory or a bucket.
 //! - `aws`: signed requests to the APIs of AWS.
 //! - [`oidc`]: the endpoints and keys of identity providers.
 //! - [`webhook`]: signed messages to the operator's own services.
@@ -20,22 +20,20 @@ mod aws_profile;
 #[cfg(feature = "buckets")]
 pub mod buckets;
 mod client;
-mod destination;
 pub mod oidc;
 pub mod preflight;
 pub mod probe;
 pub mod response;
 mod server;
-#[cfg(feature = "buckets")]
 pub mod store;
 mod trust;
 mod unverified;
 pub mod webhook;
 
 pub use client::{BadProxy, Proxies, client};
-pub use destination::{BadDestination, Cloud, Destination};
 pub use server::{ConnectError, Server};
 pub use trust::{Trust, TrustError};
+pub use types::destination::{BadDestination, Cloud, Destination};
 pub use unverified::{Shown, Witness};
 
 /// An environment variable. As in the clouds' SDKs, an empty one counts as not set.

@@ -104,6 +104,9 @@ edge:
     enabled: false
     size: 2Gi
     storageClass: ""
+  # A ReadWriteMany claim of yours, for the files and batches of regions without a store. The edges of all regions must
+  # mount the same volume. With neither, each pod sees only the files that were uploaded to it.
+  sharedStoresClaim: ""
   # How long a stopping edge accepts connections, until load balancers have noticed. Null: 60 with a LoadBalancer or an
   # Ingress, and otherwise 10.
   noticeSeconds: null

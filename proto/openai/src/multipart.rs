@@ -3,6 +3,8 @@
 //! Forms that lenient parsers read in different ways are rejected, because the server behind the edge must find the
 //! same value.
 
+pub mod stream;
+
 use crate::error::BadRequest;
 use memchr::memmem;
 
@@ -63,7 +65,7 @@ impl<'a> Form<'a> {
             let part = &part[..content_end];
             let head = &part[..part.len().min(PART_HEAD_BYTES_MAX)];
             let head_end = memmem::find(head, b"\r\n\r\n").ok_or_else(|| broken("a part has no headers"))?;
-            found.push((name_of(&head[..head_end])?.unwrap_or_default(), &part[head_end + 4..]));
+            found.push((parameter(&head[..head_end], "name")?.unwrap_or_default(), &part[head_end + 4..]));
         }
     }
 }
@@ -95,8 +97,8 @@ fn unquoted(value: &str) -> &str {
     value.strip_prefix('"').and_then(|value| value.strip_suffix('"')).unwrap_or(value)
 }
 
-/// The name of the field, from the headers of a part.
-fn name_of(head: &[u8]) -> Result<Option<&str>, BadRequest> {
+/// The name of the field or of its file, from the headers of a part.
+fn parameter<'a>(head: &'a [u8], wanted: &str) -> Result<Option<&'a str>, BadRequest> {
     let head = std::str::from_utf8(head).map_err(|_| broken("the headers of a part are not valid UTF-8"))?;
     let mut dispositions = head.split("\r\n").filter_map(|line| {
         let (name, value) = line.split_once(':')?;
@@ -117,7 +119,9 @@ fn name_of(head: &[u8]) -> Result<Option<&str>, BadRequest> {
         };
         rest = after;
         match key.trim().to_ascii_lowercase().as_str() {
-            "name" if name.replace(value).is_some() => return Err(broken("a part has two names")),
+            key if key == wanted && name.replace(value).is_some() => {
+                return Err(broken("a part has two names"));
+            }
             // An alternative spelling, which only some parsers support.
             key if key.starts_with("name*") => return Err(broken("encoded field names are not supported")),
             _ => {}

@@ -68,7 +68,13 @@ fn resource() -> impl Strategy<Value = Resource> {
     prop_oneof![
         (name(), any::<i32>(), any::<i32>(), guards()).prop_map(
             |(name, latitude_e6, longitude_e6, guards)| {
-                Resource::Region(Region { name, latitude_e6, longitude_e6, guards })
+                Resource::Region(Region {
+                    name,
+                    latitude_e6,
+                    longitude_e6,
+                    guards,
+                    store: (latitude_e6 > 0).then(|| "s3://files/eu".to_owned()),
+                })
             }
         ),
         (name(), name()).prop_map(|(region, name)| Resource::Zone(Zone { region, name })),
@@ -139,6 +145,8 @@ fn resource() -> impl Strategy<Value = Resource> {
                         engine_fields: near_limit.is_none(),
                         suspend_suspicious_keys: regions.is_some(),
                         cache_seconds: regions.as_ref().map(|_| 600),
+                        keep_files_seconds: regions.as_ref().map(|_| 3600),
+                        scale_for_batches: regions.is_none(),
                         keep_responses_seconds: near_limit.map(|near| near.from_percent.into()),
                         name,
                         regions,
@@ -177,6 +185,10 @@ fn resource() -> impl Strategy<Value = Resource> {
                         suspended,
                         share_usage,
                         cache_generation: suspended.into(),
+                        cancelled_batches: Vec::from_iter(
+                            share_usage.then(|| format!("{:032}-eu", 7).parse().unwrap()),
+                        )
+                        .into(),
                         guards,
                     })
                 }
@@ -304,6 +316,8 @@ fn versions_and_their_traffic_round_trip() {
         "golden": [{"prompt": "p", "expect": "e"}], "mix_vectors": true,
     });
     let finding = json!({"measure": "m", "new_bad": 10, "new_attempts": 11, "old_bad": 12, "old_attempts": 13, "verdict": "v"});
+    let rule =
+        json!({"claim": "c", "has": "h", "key": "a".repeat(16), "subject_limits": {"tokens_per_day": 1}});
     for resource in [
         json!({"version": {
             "version": one, "model": "m", "name": "n", "source": "s", "origin": "o", "prefetch": ["r"], "engine": engine,
@@ -319,7 +333,8 @@ fn versions_and_their_traffic_round_trip() {
             "shadow": {"version": two, "percent": 20}, "pins": {"t": one},
         }}),
         json!({"freeze": {"reason": "r", "until_unix_ms": 21}}),
-        json!({"model": {"name": "m", "fallbacks": ["b", "a"], "long_context": "c"}}),
+        json!({"model": {"name": "m", "fallbacks": ["b", "a"], "long_context": "c", "batch_price_percent": 50}}),
+        json!({"issuer": {"name": "i", "url": "u", "audience": "a", "jwks": "k", "rules": [rule]}}),
         json!({"node": {"node": "r/n", "zone": "z", "kind": "openai", "base_url": "http://a/v1", "models": ["m"], "version": one}}),
     ] {
         let resource: Resource = from_value(resource).unwrap();

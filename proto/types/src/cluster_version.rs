@@ -25,7 +25,8 @@ use std::fmt;
 /// | 15 | 0149947 | the scalers `gcp` and `azure`; drains of pods |
 /// | 16 | a8f4246 | guards, and `guards` of tenants and regions |
 /// | 17 | 610a8c6 | `networks` and `suspended` of keys; `suspend_suspicious_keys` of policies |
-/// | 18 | COMMIT18 | issuers; `cache_seconds` of policies; `cache_generation` of tenants |
+/// | 18 | ee67ad3 | issuers; `cache_seconds` of policies; `cache_generation` of tenants |
+/// | 19 | next | `store` of regions; `keep_files_seconds` and `scale_for_batches` of policies; `cancelled_batches` of tenants; `batch_price_percent` of models |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
@@ -85,8 +86,10 @@ impl ClusterVersion {
     pub const ACCEPTS_TOKENS: Self = Self(18);
     /// Tenants can have a response cache.
     pub const CACHES: Self = Self(18);
+    /// Tenants can have files and batches.
+    pub const RUNS_BATCHES: Self = Self(19);
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self(18);
+    pub const NEWEST: Self = Self(19);
     /// The first version in which members can be added and removed.
     pub const CHANGES_MEMBERS: Self = Self(2);
 

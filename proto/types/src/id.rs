@@ -1,7 +1,8 @@
-//! Ids that Rhumb generates: for requests, API keys, subjects of tokens and replicas.
+//! Ids that Rhumb generates: for requests, API keys, subjects of tokens, files, batches and replicas.
 
 use crate::name::{BadName, NodeName, RegionName};
 use crate::text::{debug_as_text, text_form};
+use crate::time::UnixMs;
 use std::fmt;
 use std::str::FromStr;
 
@@ -54,6 +55,50 @@ impl FromStr for SubjectId {
         from_hex(text).map(Self).ok_or(BadId { kind: "subject", shape: "32 lower-case hexadecimal digits" })
     }
 }
+
+/// Names a file or a batch: `<32 hex digits>-<region of its store>`. The digits begin with the time of its creation, so ids
+/// sort by age.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct StoredId {
+    pub digits: RequestId,
+    pub region: RegionName,
+}
+
+impl StoredId {
+    pub fn new(region: RegionName, now: UnixMs, random: [u8; 10]) -> Self {
+        let time = now.0.to_be_bytes();
+        Self {
+            digits: RequestId(std::array::from_fn(|at| if at < 6 { time[at + 2] } else { random[at - 6] })),
+            region,
+        }
+    }
+
+    pub fn created(&self) -> UnixMs {
+        UnixMs(self.digits.0[..6].iter().fold(0, |time, byte| time << 8 | u64::from(*byte)))
+    }
+}
+
+impl fmt::Display for StoredId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.digits, self.region)
+    }
+}
+
+impl FromStr for StoredId {
+    type Err = BadId;
+
+    fn from_str(text: &str) -> Result<Self, BadId> {
+        let parse = |(digits, region): (&str, &str)| {
+            Some(Self { digits: digits.parse().ok()?, region: region.parse().ok()? })
+        };
+        text.split_once('-')
+            .and_then(parse)
+            .ok_or(BadId { kind: "id", shape: "32 hexadecimal digits, a hyphen and a region" })
+    }
+}
+
+crate::schema::text_schemas! { StoredId, "[0-9a-f]{32}-[a-z][a-z0-9-]{0,31}", " The id of a batch, without `batch_`."; }
 
 /// The public half of an API key: 16 characters of base32 (`a-z2-7`).
 ///
@@ -140,8 +185,8 @@ impl FromStr for ReplicaId {
     }
 }
 
-text_form! { RequestId SubjectId KeyId }
-debug_as_text! { RequestId SubjectId KeyId ReplicaId }
+text_form! { StoredId RequestId SubjectId KeyId }
+debug_as_text! { StoredId RequestId SubjectId KeyId ReplicaId }
 
 /// A text that is not a valid id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

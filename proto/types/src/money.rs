@@ -40,6 +40,15 @@ pub enum BadAmount {
     TooLarge,
 }
 
+impl Price {
+    /// This percentage of it, rounded down.
+    #[must_use]
+    pub fn share(self, percent: u32) -> Self {
+        let share = |rate: PerMillion| PerMillion(rate.0.saturating_mul(percent.into()) / 100);
+        Self { input: share(self.input), cached_input: share(self.cached_input), output: share(self.output) }
+    }
+}
+
 impl Money {
     pub const UNIT: Self = Self(1_000_000_000);
     /// The largest budget, chosen so that the sum of eighteen still fits.

@@ -360,6 +360,7 @@ mod tests {
             witness,
             subject: None,
             saved_tokens: None,
+            batch: None,
         }
     }
 

@@ -39,6 +39,7 @@ module "us" {
   operator_cidr_blocks = var.operator_cidr_blocks
   backup_recipients    = var.backup_recipients
   deletion_protection  = local.deletion_protection
+  store                = var.stores
 }
 
 module "eu" {
@@ -52,6 +53,7 @@ module "eu" {
   operator_cidr_blocks = var.operator_cidr_blocks
   backup_recipients    = var.backup_recipients
   deletion_protection  = local.deletion_protection
+  store                = var.stores
   weights_bucket       = module.us.weights_bucket
   usage_bucket         = module.us.usage_bucket
 }
@@ -67,6 +69,7 @@ module "ap" {
   operator_cidr_blocks = var.operator_cidr_blocks
   backup_recipients    = var.backup_recipients
   deletion_protection  = local.deletion_protection
+  store                = var.stores
   weights_bucket       = module.us.weights_bucket
   usage_bucket         = module.us.usage_bucket
 }

@@ -28,6 +28,14 @@ output "usage_bucket" {
   value       = "s3://${module.us.usage_bucket.name}/rhumb"
 }
 
+output "set_stores" {
+  description = "With `stores`, the commands that put them to use. Run them in the shell of a voter."
+  value = !var.stores ? null : join("\n", [
+    for name, url in { (module.us.region.name) = module.us.store, (module.eu.region.name) = module.eu.store, (module.ap.region.name) = module.ap.store } :
+    "sudo rhumb region set ${name} --store '${url}'"
+  ])
+}
+
 output "shell" {
   description = "Opens a shell on a voter, where `sudo rhumb login` makes you an admin."
   value       = "aws ssm start-session --region ${module.us.region.name} --target ${module.us.voter_instance_ids[0]}"

@@ -28,3 +28,9 @@ variable "backup_recipients" {
   description = "Public keys of `age-keygen`, for which backups are encrypted."
   type        = list(string)
 }
+
+variable "stores" {
+  description = "Give each region a bucket for tenants' files and batches."
+  type        = bool
+  default     = false
+}

@@ -4,6 +4,9 @@ locals {
   usage      = "${local.arn}:s3:::${local.usage_bucket.name}"
   group_arns = "${local.arn}:autoscaling:*:${local.account}:autoScalingGroup:*:autoScalingGroupName"
 
+  # Every edge uses the stores of all regions. A pattern covers them, so that no region has to refer to another.
+  stores = var.store ? ["${local.arn}:s3:::${var.name}-store-*"] : []
+
   secret_arns = {
     voter = [for it in aws_secretsmanager_secret.voter : it.arn]
     edge  = [aws_secretsmanager_secret.group["edge"].arn]
@@ -82,6 +85,19 @@ locals {
         Condition = { StringEquals = { "kms:ViaService" = "s3.${local.usage_bucket.region}.amazonaws.com" } }
       },
       { Action = ["autoscaling:CompleteLifecycleAction"], Resource = ["${local.group_arns}/${var.name}-edge"] },
+      {
+        Action    = ["s3:ListBucket", "s3:GetObject", "s3:PutObject", "s3:DeleteObject", "s3:AbortMultipartUpload"]
+        Resource  = local.stores
+        Condition = { StringEquals = { "s3:ResourceAccount" = local.account } }
+      },
+      {
+        Action   = ["kms:Decrypt", "kms:GenerateDataKey"]
+        Resource = var.store ? ["${local.arn}:kms:*:${local.account}:key/*"] : []
+        Condition = {
+          StringEquals = { "aws:ResourceTag/rhumb:cluster" = var.name }
+          StringLike   = { "kms:ViaService" = "s3.*.amazonaws.com", "kms:EncryptionContext:aws:s3:arn" = local.stores }
+        }
+      },
     ]
     agent = concat(local.read_weights, [
       {

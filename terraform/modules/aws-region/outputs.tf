@@ -62,6 +62,14 @@ output "usage_bucket" {
   value       = local.usage_bucket
 }
 
+output "store" {
+  description = "With `store`, the URL for `rhumb region set --store`."
+  value       = var.store ? "s3://${aws_s3_bucket.this["store"].id}?region=${var.region}" : null
+
+  # Edges use a store as soon as their region names it.
+  depends_on = [aws_s3_bucket_server_side_encryption_configuration.this, aws_iam_role_policy.this]
+}
+
 output "buckets" {
   description = "The names of this region's buckets, by purpose."
   value       = { for name, it in aws_s3_bucket.this : name => it.id }

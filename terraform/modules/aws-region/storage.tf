@@ -32,7 +32,7 @@ resource "aws_kms_key" "this" {
 }
 
 resource "aws_s3_bucket" "this" {
-  for_each = toset(concat(["packages", "usage", "backups"], var.weights_bucket == null ? ["weights"] : []))
+  for_each = toset(concat(["packages", "usage", "backups"], var.weights_bucket == null ? ["weights"] : [], var.store ? ["store"] : []))
 
   region        = var.region
   bucket_prefix = "${var.name}-${each.key}-"
@@ -93,6 +93,25 @@ resource "aws_s3_bucket_lifecycle_configuration" "this" {
 
     noncurrent_version_expiration {
       noncurrent_days = 30
+    }
+  }
+}
+
+# An edge that dies during an upload leaves parts behind, which no listing shows.
+resource "aws_s3_bucket_lifecycle_configuration" "store" {
+  count = var.store ? 1 : 0
+
+  region = var.region
+  bucket = aws_s3_bucket.this["store"].id
+
+  rule {
+    id     = "abort-uploads"
+    status = "Enabled"
+
+    filter {}
+
+    abort_incomplete_multipart_upload {
+      days_after_initiation = 1
     }
   }
 }

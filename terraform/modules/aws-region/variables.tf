@@ -297,6 +297,13 @@ variable "usage_bucket" {
   }
 }
 
+variable "store" {
+  description = "Create a bucket for tenants' files and batches, and let this region's edges use those of all regions in the account. Set it in all regions or in none."
+  type        = bool
+  default     = false
+  nullable    = false
+}
+
 variable "secrets" {
   description = "Secret environment variables, by role and name, such as `{ region-agent = { HF_TOKEN = ARN } }`. Each is the ARN of a plain-text secret in Secrets Manager, in any region. Only hosts of that role may read it."
   type        = map(map(string))

@@ -103,6 +103,16 @@ resource "azurerm_role_assignment" "usage" {
   principal_type     = "ServicePrincipal"
 }
 
+# Like backups, files are deleted in batches, which needs this role.
+resource "azurerm_role_assignment" "store" {
+  for_each = var.store ? merge(var.other_edges, { (var.region) = azurerm_user_assigned_identity.this["edge"].principal_id }) : {}
+
+  scope                = azurerm_storage_container.store[0].id
+  role_definition_name = "Storage Blob Data Contributor"
+  principal_id         = each.value
+  principal_type       = "ServicePrincipal"
+}
+
 resource "azurerm_role_definition" "scaler" {
   count = length(local.scaled_groups) > 0 ? 1 : 0
 

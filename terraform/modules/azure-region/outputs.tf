@@ -70,6 +70,14 @@ output "weights_bucket" {
   value       = local.weights_bucket
 }
 
+output "store" {
+  description = "With `store`, the URL for `rhumb region set --store`."
+  value       = var.store ? "az://${azurerm_storage_container.store[0].name}?account=${azurerm_storage_account.store[0].name}" : null
+
+  # Edges use a store as soon as their region names it.
+  depends_on = [azurerm_role_assignment.store]
+}
+
 output "storage_account_name" {
   description = "The account that has this region's containers, such as `usage` and `backups`."
   value       = azurerm_storage_account.this.name

@@ -94,6 +94,44 @@ resource "azurerm_storage_container" "this" {
   name               = each.key
 }
 
+# A store must really erase, and soft delete applies to a whole account. So it has an account of its own.
+resource "azurerm_storage_account" "store" {
+  count = var.store ? 1 : 0
+
+  location                        = var.region
+  resource_group_name             = local.resource_group
+  name                            = substr(replace("${var.name}s${terraform_data.unique.id}", "-", ""), 0, 24)
+  account_tier                    = "Standard"
+  account_replication_type        = "ZRS"
+  allow_nested_items_to_be_public = false
+  local_user_enabled              = false
+  default_to_oauth_authentication = true
+  shared_access_key_enabled       = false
+  tags                            = local.tags
+
+  identity {
+    type         = "UserAssigned"
+    identity_ids = [azurerm_user_assigned_identity.encryption.id]
+  }
+
+  # With this block, an apply also turns off soft delete that was turned on elsewhere.
+  blob_properties {
+    versioning_enabled = false
+  }
+
+  customer_managed_key {
+    key_vault_key_id          = azurerm_key_vault_key.this.versionless_id
+    user_assigned_identity_id = azurerm_user_assigned_identity.encryption.id
+  }
+}
+
+resource "azurerm_storage_container" "store" {
+  count = var.store ? 1 : 0
+
+  storage_account_id = azurerm_storage_account.store[0].id
+  name               = "store"
+}
+
 # Each region has the package source, so that its hosts can start while another region is down.
 resource "azurerm_storage_blob" "package" {
   for_each = var.cluster.packages.files

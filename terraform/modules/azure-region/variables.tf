@@ -367,6 +367,25 @@ variable "usage_bucket" {
   }
 }
 
+variable "store" {
+  description = "Create a storage account for tenants' files and batches. With several regions, also set `other_edges`."
+  type        = bool
+  default     = false
+  nullable    = false
+}
+
+variable "other_edges" {
+  description = "The output `principal_ids.edge` of each other region, by region. With `store`, they may use this region's."
+  type        = map(string)
+  default     = {}
+  nullable    = false
+
+  validation {
+    condition     = alltrue([for it in var.other_edges : can(regex("^[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}$", it))])
+    error_message = "These must be object IDs, which are UUIDs."
+  }
+}
+
 variable "deployer_id" {
   description = "The object ID of the identity that runs Terraform, which may write this region's secrets and blobs. By default, the caller. If there are several, give a group."
   type        = string

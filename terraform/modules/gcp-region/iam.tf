@@ -29,6 +29,12 @@ locals {
     length(local.scaled_groups) == 0 ? {} : {
       scaler = ["compute.instanceGroupManagers.get", "compute.instanceGroupManagers.update", "compute.regionOperations.get"]
     },
+    !var.store ? {} : {
+      store = [
+        "storage.objects.create", "storage.objects.delete", "storage.objects.get", "storage.objects.list",
+        "storage.multipartUploads.abort", "storage.multipartUploads.create",
+      ]
+    },
   )
 }
 
@@ -92,6 +98,14 @@ resource "google_storage_bucket_iam_member" "usage" {
   bucket = local.usage_bucket.name
   role   = google_project_iam_custom_role.this["usage"].name
   member = google_service_account.this["edge"].member
+}
+
+resource "google_storage_bucket_iam_member" "store" {
+  for_each = var.store ? merge(var.other_edges, { (var.region) = google_service_account.this["edge"].email }) : {}
+
+  bucket = google_storage_bucket.this["store"].name
+  role   = google_project_iam_custom_role.this["store"].name
+  member = "serviceAccount:${each.value}"
 }
 
 resource "google_project_iam_member" "edge" {

@@ -83,6 +83,14 @@ output "weights_bucket" {
   value       = local.weights_bucket
 }
 
+output "store" {
+  description = "With `store`, the URL for `rhumb region set --store`."
+  value       = var.store ? "gs://${google_storage_bucket.this["store"].name}" : null
+
+  # Edges use a store as soon as their region names it.
+  depends_on = [google_storage_bucket_iam_member.store]
+}
+
 output "buckets" {
   description = "The names of this region's buckets, by purpose."
   value       = { for name, it in google_storage_bucket.this : name => it.name }

@@ -54,7 +54,7 @@ resource "google_secret_manager_secret" "this" {
 }
 
 resource "google_storage_bucket" "this" {
-  for_each = toset(concat(["packages", "usage", "backups"], var.weights_bucket == null ? ["weights"] : []))
+  for_each = toset(concat(["packages", "usage", "backups"], var.weights_bucket == null ? ["weights"] : [], var.store ? ["store"] : []))
 
   location                    = upper(var.region)
   name                        = "${var.name}-${each.key}-${local.unique}"
@@ -67,18 +67,19 @@ resource "google_storage_bucket" "this" {
     default_kms_key_name = google_kms_crypto_key.this.id
   }
 
-  # Voters may delete old backups, and edges could overwrite usage. Neither can destroy what is kept here.
+  # Voters may delete old backups, and edges could overwrite usage. Neither can destroy what is kept here. A store must
+  # really erase, and Google's default would keep deleted files for a week.
   dynamic "soft_delete_policy" {
-    for_each = contains(["usage", "backups"], each.key) ? [30] : []
+    for_each = lookup({ usage = [30], backups = [30], store = [0] }, each.key, [])
 
     content {
       retention_duration_seconds = soft_delete_policy.value * 24 * 3600
     }
   }
 
-  # A leader that dies during a backup leaves parts behind, which no listing shows.
+  # A process that dies during an upload leaves parts behind, which no listing shows.
   dynamic "lifecycle_rule" {
-    for_each = each.key == "backups" ? [1] : []
+    for_each = contains(["backups", "store"], each.key) ? [1] : []
 
     content {
       action {

@@ -335,6 +335,25 @@ variable "usage_bucket" {
   }
 }
 
+variable "store" {
+  description = "Create a bucket for tenants' files and batches. With several regions, also set `other_edges`."
+  type        = bool
+  default     = false
+  nullable    = false
+}
+
+variable "other_edges" {
+  description = "The output `service_accounts.edge` of each other region, by region. With `store`, they may use this region's."
+  type        = map(string)
+  default     = {}
+  nullable    = false
+
+  validation {
+    condition     = alltrue([for it in var.other_edges : can(regex("^[^:@]+@[^@]+\\.gserviceaccount\\.com$", it))])
+    error_message = "These must be the email addresses of service accounts."
+  }
+}
+
 variable "deletion_protection" {
   description = "Keep `terraform destroy` from deleting the load balancer's addresses, and buckets that have objects."
   type        = bool

@@ -105,8 +105,13 @@ pub(crate) async fn show(
     keys.sort_by_key(|(_, stored)| Reverse(stored.created_unix_ms));
     let mut keys = search.paged(keys, key::Row::new);
     let row = tenant::Row::new(known, tenant);
-    let (histories, cache, guards) = tokio::join!(
+    let batches = async {
+        row.keep_files_seconds?;
+        Some(context! { found => Serde(console.knowledge.batches(USAGE_TIMEOUT, &name).await.value()) })
+    };
+    let (histories, batches, cache, guards) = tokio::join!(
         timeout(USAGE_TIMEOUT, key::add_histories(&cluster, &mut keys.rows)),
+        batches,
         cache::card(&console, &row),
         guards::card(&console, known, tenant.0)
     );
@@ -134,6 +139,7 @@ pub(crate) async fn show(
         days => Serde(days),
         past,
         guards,
+        batches,
         cache,
         rules => Serde(rules),
     };

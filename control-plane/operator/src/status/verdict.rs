@@ -404,6 +404,7 @@ mod tests {
             latitude_e6: 0,
             longitude_e6: 0,
             guards: Default::default(),
+            store: None,
         };
         stored(Resource::Region(region))
     }

@@ -9,6 +9,9 @@ pub(super) fn check(faults: &mut Faults, subject: &str, tenant: &Tenant) {
         let text = "is empty; leave it out for all models, or suspend the tenant".to_owned();
         faults.add(subject, "models", Reason::Malformed { text });
     }
+    if tenant.cancelled_batches.len() > ENTRIES_MAX {
+        faults.add(subject, "cancelled_batches", Reason::TooMany { most: ENTRIES_MAX as u64 });
+    }
     let lists = [
         ("models", tenant.models.as_deref().unwrap_or_default()),
         ("private_models", &tenant.private_models[..]),

@@ -73,6 +73,7 @@ pub fn region(name: &str) -> Resource {
         latitude_e6: 1,
         longitude_e6: -1,
         guards: Default::default(),
+        store: None,
     })
 }
 

@@ -118,6 +118,7 @@ const COLUMNS: &[(&str, Column)] = {
         ("price_output_picos", Number(|row| Some(record(row)?.price?.output.0))),
         ("subject", Text(|row| Some(record(row)?.subject.as_ref()?))),
         ("saved_tokens", Number(|row| record(row)?.saved_tokens)),
+        ("batch", Text(|row| Some(record(row)?.batch.as_ref()?))),
     ]
 };
 
@@ -269,6 +270,7 @@ impl Cells<'_> {
             witness: self.optional_number("witness")?,
             subject: self.optional("subject")?,
             saved_tokens: self.optional_number("saved_tokens")?,
+            batch: self.optional("batch")?,
         })
     }
 

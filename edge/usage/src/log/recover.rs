@@ -6,6 +6,7 @@ use crate::log::read::{Piece, SegmentReader};
 use crate::log::segments::{Base, Segment, SegmentName};
 use crate::record::Record;
 use std::collections::{BTreeMap, HashSet};
+use types::RequestId;
 use types::roll_up::EdgeId;
 
 /// A segment and its first frame, if that is valid.
@@ -38,6 +39,8 @@ pub(crate) struct Recovery {
     /// next segment may open a closed record again, but no later one does.
     closed: HashSet<u64>,
     closed_before: HashSet<u64>,
+    /// The ids that were asked for, and that no record so far has.
+    pub(crate) missing: HashSet<RequestId>,
     pub(crate) records: u64,
     pub(crate) shipped: u64,
     pub(crate) drained: u64,
@@ -49,6 +52,10 @@ pub(crate) struct Recovery {
 }
 
 impl Recovery {
+    pub(crate) fn missing(ids: impl Iterator<Item = RequestId>) -> Self {
+        Self { missing: ids.collect(), ..Self::default() }
+    }
+
     /// Reads a segment. Call it from the oldest to the newest. `limit` is the valid length, if known.
     pub(crate) fn read(&mut self, name: SegmentName, mut reader: SegmentReader, limit: Option<u64>) {
         self.closed_before = std::mem::take(&mut self.closed);
@@ -90,6 +97,7 @@ impl Recovery {
         match event {
             // The record in the segment is the same or newer.
             JournalEvent::Opened(record) => {
+                self.missing.remove(&record.id);
                 self.edge.get_or_insert_with(|| record.edge.clone());
                 self.open.entry(number).or_insert((*record, None));
             }
@@ -128,6 +136,7 @@ impl Recovery {
 
     fn apply(&mut self, frame: Frame, bytes: u64, segment: &mut Segment) {
         if let Frame::Open { record, .. } | Frame::Close { record, .. } = &frame {
+            self.missing.remove(&record.id);
             // Older releases did not store the owner in the head frame, and let other edges continue the log.
             self.edge.get_or_insert_with(|| record.edge.clone());
         }

@@ -30,6 +30,7 @@ pub(crate) fn longest() -> Record {
         witness: Some(u64::MAX),
         subject: Some(types::SubjectId([255; 16])),
         saved_tokens: Some(u64::MAX),
+        batch: Some(RequestId::from_random([255; 16])),
     }
 }
 
@@ -58,6 +59,7 @@ pub(crate) fn usual(id: u64) -> Record {
         witness: Some(256),
         subject: None,
         saved_tokens: None,
+        batch: None,
     }
 }
 
@@ -87,6 +89,7 @@ pub(crate) fn any_record() -> impl Strategy<Value = Record> {
             witness: options.1,
             subject: options.1.map(|it| types::SubjectId([it as u8; 16])),
             saved_tokens: options.1,
+            batch: options.1.map(|it| RequestId::from_random([it as u8; 16])),
             price: price.map(|(input, cached, output)| Price {
                 input: PerMillion(input),
                 cached_input: PerMillion(cached),

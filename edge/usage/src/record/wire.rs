@@ -50,6 +50,8 @@ pub(crate) struct RecordBody {
     subject: Option<Vec<u8>>,
     #[prost(uint64, optional, tag = "20")]
     saved_tokens: Option<u64>,
+    #[prost(bytes = "vec", optional, tag = "21")]
+    batch: Option<Vec<u8>>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -177,6 +179,12 @@ impl TryFrom<RecordBody> for Record {
                 .map_err(|_| field("subject"))?
                 .map(SubjectId),
             saved_tokens: body.saved_tokens,
+            batch: body
+                .batch
+                .map(TryInto::try_into)
+                .transpose()
+                .map_err(|_| field("batch"))?
+                .map(RequestId::from_random),
         })
     }
 }

@@ -43,6 +43,7 @@ impl Fields<'_> {
         self.optional(18, record.witness);
         record.subject.iter().for_each(|subject| self.bytes(19, &subject.0));
         self.optional(20, record.saved_tokens);
+        record.batch.iter().for_each(|batch| self.bytes(21, batch.as_bytes()));
     }
 
     pub(crate) fn served(&mut self, served: &Served) {

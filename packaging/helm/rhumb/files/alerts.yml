@@ -204,6 +204,13 @@ groups:
         annotations:
           summary: "Edges in {{ $labels.region }} cannot fetch the keys of issuer {{ $labels.issuer }}"
           runbook_url: file:///usr/share/doc/rhumb/operations.md#an-issuer-cannot-be-reached
+      - alert: RhumbStoreFails
+        expr: sum by (region, store) (rate(rhumb_edge_store_requests_total{outcome="failed"}[5m])) > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "Edges in {{ $labels.region }} cannot use the store of {{ $labels.store }}, so its batches wait"
+          runbook_url: file:///usr/share/doc/rhumb/operations.md#a-store-fails
       - alert: RhumbSuspiciousKey
         expr: max by (measure) (rhumb_suspicious_keys) > 0
         labels: {severity: ticket}

@@ -119,6 +119,9 @@ spec:
         {{- if .certificate }}
         - {name: tls, mountPath: /tls, readOnly: true}
         {{- end }}
+        {{- if .values.sharedStoresClaim }}
+        - {name: rhumb-stores, mountPath: /rhumb-stores}
+        {{- end }}
         {{- with .values.extraVolumeMounts }}{{ toYaml . | nindent 8 }}{{ end }}
   volumes:
     {{- if not .hasClaim }}
@@ -140,6 +143,9 @@ spec:
         items: [{path: settings.json, fieldRef: {fieldPath: "metadata.annotations['rhumb/settings']"}}]
     {{- with .certificate }}
     - {name: tls, secret: {secretName: {{ quote . }}}}
+    {{- end }}
+    {{- with .values.sharedStoresClaim }}
+    - {name: rhumb-stores, persistentVolumeClaim: {claimName: {{ quote . }}}}
     {{- end }}
     {{- with .values.extraVolumes }}{{ toYaml . | nindent 4 }}{{ end }}
 {{- end -}}

@@ -20,6 +20,9 @@
 {{- $_ := set $settings "listen" "[::]:8080" }}
 {{- $_ := set $ports "http" 8080 }}
 {{- end }}
+{{- if $values.sharedStoresClaim }}
+{{- $_ := set $settings "shared_stores" "/rhumb-stores" }}
+{{- end }}
 {{- $pod := dict "root" . "component" "edge" "role" "edge" "values" $values "token" "edge.token" "args" $args "ports" $ports }}
 {{- $pod = merge $pod (dict "settings" $settings "hasClaim" $hasClaim "certificate" $values.tls.secretName) }}
 {{- /* With this policy, a node drops what its balancer still sends as soon as the node's last edge is not ready. */}}

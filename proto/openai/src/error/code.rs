@@ -45,6 +45,8 @@ pub const TOKEN_EXPIRED: &str = "token_expired";
 pub const NO_MATCHING_RULE: &str = "no_matching_rule";
 /// 403: The key or its tenant may only use other models.
 pub const MODEL_NOT_ALLOWED: &str = "model_not_allowed";
+/// 403: The operator must allow the tenant to keep files, with `rhumb tenant set --keep-files`.
+pub const FILES_NOT_ALLOWED: &str = "files_not_allowed";
 /// 403: The operator has suspended the tenant.
 pub const TENANT_SUSPENDED: &str = "tenant_suspended";
 /// 403: The key is suspended, by an operator or because its use was suspicious.
@@ -57,6 +59,8 @@ pub const NO_ALLOWED_REGION: &str = "no_allowed_region";
 /// 404: `/v1/models` lists the names. A model that runs only outside of the tenant's regions, or is private to
 /// others, is not found either.
 pub const MODEL_NOT_FOUND: &str = "model_not_found";
+/// 404: The tenant has no such file or batch. It may have expired.
+pub const NOT_FOUND: &str = "not_found";
 /// 404: Check the path.
 pub const UNKNOWN_URL: &str = "unknown_url";
 /// 404: The model's engine does not serve this endpoint.
@@ -67,7 +71,9 @@ pub const METHOD_NOT_ALLOWED: &str = "method_not_allowed";
 pub const BODY_TIMEOUT: &str = "body_timeout";
 /// 408: The headers arrived too slowly.
 pub const HEAD_TIMEOUT: &str = "head_timeout";
-/// 413: The body is larger than 32 MiB, or has more text than a guard checks.
+/// 409: The batch has ended, or is writing its files.
+pub const BATCH_NOT_CANCELLABLE: &str = "batch_not_cancellable";
+/// 413: The body is larger than 32 MiB or a file than 200 MB, or it has more text than a guard checks.
 pub const REQUEST_TOO_LARGE: &str = "request_too_large";
 /// 415: Send the body uncompressed.
 pub const UNSUPPORTED_CONTENT_ENCODING: &str = "unsupported_content_encoding";
@@ -81,6 +87,8 @@ pub const WEBSOCKET_NOT_SUPPORTED: &str = "websocket_not_supported";
 pub const RATE_LIMIT_EXCEEDED: &str = "rate_limit_exceeded";
 /// 429: The month's budget is used up, and no running request can return any of it. `type` is the same.
 pub const INSUFFICIENT_QUOTA: &str = "insufficient_quota";
+/// 429: The tenant has 10 GiB or 10,000 files in a region, or 100 batches that have not ended. Delete files, or wait.
+pub const STORAGE_FULL: &str = "storage_full";
 /// 431: The headers are larger than 64 KiB, or more than 128.
 pub const HEAD_TOO_LARGE: &str = "head_too_large";
 /// 500: Retry, and report it.
@@ -97,6 +105,8 @@ pub const MODEL_STARTING: &str = "model_starting";
 pub const GUARD_UNAVAILABLE: &str = "guard_unavailable";
 /// 503: The edge lacks the key that has signed the token, and cannot reach its issuer. Retry after `retry-after`.
 pub const ISSUER_UNAVAILABLE: &str = "issuer_unavailable";
+/// 503: The edge cannot reach the store with the file or batch. Retry after `retry-after`.
+pub const STORE_UNAVAILABLE: &str = "store_unavailable";
 /// 503: The edge cannot record usage, and is set to reject requests then. Retry after `retry-after`.
 pub const USAGE_LOG_FULL: &str = "usage_log_full";
 /// 503: Only `/v1/usage` fails so, while the edge cannot reach the control plane.

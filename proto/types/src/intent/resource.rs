@@ -19,7 +19,7 @@ use super::treatment::{EnginePriority, NearLimit, OnStale, PromptCache};
 use super::version::Version;
 use crate::access::Role;
 use crate::api_key::{ApiKey, KeyHash};
-use crate::id::KeyId;
+use crate::id::{KeyId, StoredId};
 use crate::name::{GuardName, KeyName, ModelName, PolicyName, RegionName, TenantName, ZoneName};
 use crate::network::Network;
 use crate::server_key::ServerKey;
@@ -44,6 +44,10 @@ pub struct Region {
     /// They check all requests that arrive at its edges, wherever those are served.
     #[serde(default, skip_serializing_if = "Rare::is_nothing")]
     pub guards: Rare<Vec<GuardName>>,
+    /// Where it keeps the files and batches of tenants: `s3://`, `gs://`, `az://` or `file://`. All edges must reach it.
+    /// Absent: a directory on the host of its edge.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store: Option<String>,
 }
 
 /// A part of a region that can fail independently.
@@ -96,6 +100,12 @@ pub struct Policy {
     /// How long edges answer a request from their cache, if it is the same as an earlier one. Absent: never.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache_seconds: Option<u32>,
+    /// How long the files of batches are kept. Absent: there can be no files and no batches.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_files_seconds: Option<u32>,
+    /// The planner adds replicas for a batch that would otherwise miss its window.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub scale_for_batches: bool,
 }
 
 /// How a stream may continue after its engine failed.
@@ -143,6 +153,9 @@ pub struct Tenant {
     /// `rhumb cache clear` raises it. Any change of a tenant empties its response cache, and this one does nothing else.
     #[serde(default, skip_serializing_if = "is_default")]
     pub cache_generation: u32,
+    /// The batches that an operator has cancelled most recently.
+    #[serde(default, skip_serializing_if = "Rare::is_nothing")]
+    pub cancelled_batches: Rare<Vec<StoredId>>,
 }
 
 /// An API key of a tenant. Only a hash of its secret is stored.
@@ -194,6 +207,9 @@ pub struct Model {
     /// It exists only for the tenants that have it in `private_models`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub private: bool,
+    /// The lines of batches cost this percentage of its price; 100 if absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub batch_price_percent: Option<u32>,
 }
 
 /// Stops new requests to a region or node; running ones finish.
@@ -292,6 +308,7 @@ impl Region {
             name,
             latitude_e6: e6(place.latitude),
             longitude_e6: e6(place.longitude),
+            store: None,
             guards: Rare::default(),
         }
     }
@@ -318,6 +335,8 @@ impl Policy {
             engine_fields: false,
             suspend_suspicious_keys: false,
             cache_seconds: None,
+            keep_files_seconds: None,
+            scale_for_batches: false,
         }
     }
 
@@ -329,6 +348,11 @@ impl Policy {
     /// The same for the response cache of an edge.
     pub fn caches_in(&self, region: &RegionName) -> Option<Duration> {
         self.time_in(region, self.cache_seconds?)
+    }
+
+    /// The same for files in the store of this region.
+    pub fn keeps_files_in(&self, region: &RegionName) -> Option<Duration> {
+        self.time_in(region, self.keep_files_seconds?)
     }
 
     fn time_in(&self, region: &RegionName, seconds: u32) -> Option<Duration> {
@@ -350,6 +374,7 @@ impl Tenant {
             share_usage: false,
             guards: Rare::default(),
             cache_generation: 0,
+            cancelled_batches: Rare::default(),
         }
     }
 }
@@ -396,6 +421,7 @@ impl Model {
             fallbacks: Rare::default(),
             long_context: None,
             private: false,
+            batch_price_percent: None,
         }
     }
 }

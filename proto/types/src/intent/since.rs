@@ -121,6 +121,8 @@ impl Since {
             engine_fields,
             suspend_suspicious_keys,
             cache_seconds,
+            keep_files_seconds,
+            scale_for_batches,
         } = policy;
         self.or(!aliases.is_empty(), "aliases", ClusterVersion::ADAPTS_REQUESTS)
             .or(*priority != EnginePriority::Omit, "engine_priority", ClusterVersion::ADAPTS_REQUESTS)
@@ -130,6 +132,8 @@ impl Since {
             .or(*engine_fields, "engine_fields", ClusterVersion::TRUSTS_ROUTERS)
             .or(*suspend_suspicious_keys, "suspend_suspicious_keys", ClusterVersion::RESTRICTS_KEYS)
             .or(cache_seconds.is_some(), "cache_seconds", ClusterVersion::CACHES)
+            .or(keep_files_seconds.is_some(), "keep_files_seconds", ClusterVersion::RUNS_BATCHES)
+            .or(*scale_for_batches, "scale_for_batches", ClusterVersion::RUNS_BATCHES)
     }
 
     fn key(self, key: &Key) -> Self {
@@ -154,6 +158,7 @@ impl Since {
             share_usage,
             guards,
             cache_generation,
+            cancelled_batches,
         } = tenant;
         let since = policy.as_ref().map_or(self, |policy| self.name("policy", policy.as_str()));
         let since = model_limits.values().fold(since.limits(limits), Self::limits);
@@ -164,6 +169,7 @@ impl Since {
             .or(*share_usage, "share_usage", ClusterVersion::GOVERNS_TENANTS)
             .or(!guards.is_empty(), "guards", ClusterVersion::GUARDS)
             .or(*cache_generation > 0, "cache_generation", ClusterVersion::CACHES)
+            .or(!cancelled_batches.is_empty(), "cancelled_batches", ClusterVersion::RUNS_BATCHES)
     }
 
     fn issuer(self, issuer: &Issuer) -> Self {
@@ -194,11 +200,19 @@ impl Since {
     }
 
     fn model(self, model: &Model) -> Self {
-        let Model { name: _, first_token_seconds: _, stall_seconds: _, fallbacks, long_context, private } =
-            model;
+        let Model {
+            name: _,
+            first_token_seconds: _,
+            stall_seconds: _,
+            fallbacks,
+            long_context,
+            private,
+            batch_price_percent,
+        } = model;
         self.or(!fallbacks.is_empty(), "fallbacks", ClusterVersion::ROLLS_OUT)
             .or(long_context.is_some(), "long_context", ClusterVersion::ROLLS_OUT)
             .or(*private, "private", ClusterVersion::GOVERNS_TENANTS)
+            .or(batch_price_percent.is_some(), "batch_price_percent", ClusterVersion::RUNS_BATCHES)
     }
 
     fn version(self, version: &Version) -> Self {
@@ -511,9 +525,9 @@ impl Resource {
     pub fn since(&self) -> Since {
         let since = self.id().since();
         match self {
-            Self::Region(Region { name: _, latitude_e6: _, longitude_e6: _, guards }) => {
-                since.or(!guards.is_empty(), "guards", ClusterVersion::GUARDS)
-            }
+            Self::Region(Region { name: _, latitude_e6: _, longitude_e6: _, guards, store }) => since
+                .or(!guards.is_empty(), "guards", ClusterVersion::GUARDS)
+                .or(store.is_some(), "store", ClusterVersion::RUNS_BATCHES),
             Self::Guard(guard) => since.guard(guard),
             Self::Issuer(issuer) => since.issuer(issuer),
             Self::Zone(Zone { region: _, name: _ })

@@ -12,6 +12,10 @@ mock_provider "aws" {
     defaults = { supported_architectures = ["x86_64"] }
   }
 
+  mock_data "aws_partition" {
+    defaults = { partition = "aws" }
+  }
+
   mock_data "aws_ami" {
     defaults = {
       architecture          = "x86_64"
@@ -85,6 +89,49 @@ run "a_network_of_yours_with_route_53_and_few_clients" {
   assert {
     condition     = aws_lb_listener.this["edge"].tcp_idle_timeout_seconds > 590
     error_message = "The balancer must keep a connection for as long as an edge waits for a response."
+  }
+
+  assert {
+    condition     = output.store == null && !contains(keys(output.buckets), "store") && length(local.stores) == 0
+    error_message = "There must be no store, and no right to one, by default."
+  }
+}
+
+run "a_store" {
+  command = plan
+
+  variables {
+    zone_count = 2
+    store      = true
+  }
+
+  override_resource {
+    target          = aws_s3_bucket.this["store"]
+    override_during = plan
+    values          = { id = "rhumb-store-1" }
+  }
+
+  assert {
+    condition     = output.store == "s3://rhumb-store-1?region=eu-west-1"
+    error_message = "Edges of other regions need the bucket's region in its URL."
+  }
+
+  assert {
+    condition     = aws_s3_bucket_lifecycle_configuration.store[0].rule[0].abort_incomplete_multipart_upload[0].days_after_initiation == 1
+    error_message = "A store must not keep the parts of failed uploads."
+  }
+
+  assert {
+    condition     = !can(aws_s3_bucket_versioning.this["store"].region)
+    error_message = "A store must not keep deleted files."
+  }
+
+  assert {
+    condition = anytrue([
+      for it in local.statements.edge : it.Resource[0] == "arn:aws:s3:::${aws_s3_bucket.this["store"].bucket_prefix}*"
+      if contains(it.Action, "s3:DeleteObject")
+    ])
+    error_message = "Edges must be able to use the stores of all regions."
   }
 }
 

@@ -418,3 +418,36 @@ run "changes_leave_voters_alone" {
     error_message = "Terraform would restart or replace voters."
   }
 }
+
+run "a_store" {
+  variables {
+    store       = true
+    other_edges = { westeurope = "22222222-2222-2222-2222-222222222222" }
+  }
+
+  override_resource {
+    target = azurerm_storage_container.store[0]
+    values = { id = "/subscriptions/0/resourceGroups/g/providers/Microsoft.Storage/storageAccounts/s/blobServices/default/containers/store" }
+  }
+
+  assert {
+    condition     = run.a_region.store == null && output.store == "az://store?account=${azurerm_storage_account.store[0].name}"
+    error_message = "There must be a store only on request."
+  }
+
+  assert {
+    condition = azurerm_storage_account.store[0].name != output.storage_account_name && alltrue([
+      for it in azurerm_storage_account.store[0].blob_properties :
+      !it.versioning_enabled && length(it.delete_retention_policy) + length(it.container_delete_retention_policy) == 0
+    ])
+    error_message = "A store needs an account of its own, which keeps no deleted files."
+  }
+
+  assert {
+    condition = (
+      toset([for it in azurerm_role_assignment.store : it.principal_id if basename(it.scope) == "store"]) ==
+      toset([output.principal_ids.edge, var.other_edges.westeurope])
+    )
+    error_message = "The edges of all regions, and no other hosts, must be able to use the store."
+  }
+}

@@ -320,3 +320,31 @@ run "changes_leave_voters_alone" {
     error_message = "Terraform would restart or replace voters."
   }
 }
+
+run "a_store" {
+  variables {
+    store       = true
+    other_edges = { europe-west3 = "far-edge@example.iam.gserviceaccount.com" }
+  }
+
+  assert {
+    condition     = run.a_region.store == null && output.store == "gs://${output.buckets.store}"
+    error_message = "There must be a store only on request."
+  }
+
+  assert {
+    condition = (
+      google_storage_bucket.this["store"].soft_delete_policy[0].retention_duration_seconds == 0 &&
+      one(one(google_storage_bucket.this["store"].lifecycle_rule).action).type == "AbortIncompleteMultipartUpload"
+    )
+    error_message = "A store must keep neither deleted files nor the parts of failed uploads."
+  }
+
+  assert {
+    condition = (
+      toset([for it in google_storage_bucket_iam_member.store : it.member if it.bucket == output.buckets.store]) ==
+      toset(["serviceAccount:edge@example.com", "serviceAccount:far-edge@example.iam.gserviceaccount.com"])
+    )
+    error_message = "The edges of all regions, and no other hosts, must be able to use the store."
+  }
+}

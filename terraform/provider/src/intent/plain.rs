@@ -14,7 +14,7 @@ impl Kind for Tenant {
         fields::schema_for::<Self>()
             .replaced_by(&["name"])
             .adopting(&[SUSPENDED, GUARDS])
-            .without(&[CACHE_GENERATION])
+            .without(&BY_COMMANDS)
     }
 
     /// An apply that says nothing about a suspension or guards must not lift them.
@@ -27,12 +27,13 @@ impl Kind for Tenant {
         };
         tenant.guards = guards(value, stored.map(|it| &it.guards[..]))?.into();
         tenant.cache_generation = stored.map_or(0, |stored| stored.cache_generation);
+        tenant.cancelled_batches = stored.map(|stored| stored.cancelled_batches.clone()).unwrap_or_default();
         Ok(Plan::put(known, [Resource::Tenant(tenant)]))
     }
 
     fn attributes(resource: &Resource, _: &Resources) -> Value {
         let mut value =
-            Value::from(fields::without(&operator::difference::inner(resource).into(), &[CACHE_GENERATION]));
+            Value::from(fields::without(&operator::difference::inner(resource).into(), &BY_COMMANDS));
         value.set(SUSPENDED, Value::Bool(Self::from_resource(resource).is_some_and(|it| it.suspended)));
         let named = Self::from_resource(resource).into_iter().flat_map(|it| it.guards.iter());
         value.set(GUARDS, Value::from_iter(named.map(GuardName::as_str)));
@@ -105,5 +106,6 @@ pub(super) fn guards(value: &Value, stored: Option<&[GuardName]>) -> Result<Vec<
 }
 
 pub(super) const GUARDS: &str = "guards";
-const CACHE_GENERATION: &str = "cache_generation";
+/// Commands write these fields of a tenant, which configure nothing.
+const BY_COMMANDS: [&str; 2] = ["cache_generation", "cancelled_batches"];
 pub(super) const SUSPENDED: &str = "suspended";

@@ -37,7 +37,7 @@ impl Kind for Region {
                     "How long a destroy waits for running requests; `10m` if absent.",
                 ),
             ]);
-        schema.adopting(&["latitude", "longitude", GUARDS])
+        schema.adopting(&["latitude", "longitude", GUARDS, "store"])
     }
 
     fn changes(value: &Value, known: &Resources) -> Result<Plan> {
@@ -52,16 +52,17 @@ impl Kind for Region {
         let latitude = degrees("latitude", default.latitude, 90.0)?;
         let longitude = degrees("longitude", default.longitude, 180.0)?;
         let guards = guards(value, stored.map(|it| &it.guards[..]))?.into();
+        let store = value["store"].as_str().map(str::to_owned).or_else(|| stored?.store.clone());
         Ok(Plan::put(
             known,
-            [Resource::Region(Self { guards, ..Self::at(name, Place { latitude, longitude }) })],
+            [Resource::Region(Self { guards, store, ..Self::at(name, Place { latitude, longitude }) })],
         ))
     }
 
     fn attributes(resource: &Resource, _: &Resources) -> Value {
         let Resource::Region(region) = resource else { return Value::Null };
         let Place { latitude, longitude } = region.place();
-        json!({"name": region.name, "latitude": latitude, "longitude": longitude, GUARDS: region.guards})
+        json!({"name": region.name, "latitude": latitude, "longitude": longitude, GUARDS: region.guards, "store": region.store})
             .into()
     }
 

@@ -1,4 +1,4 @@
-//! Destinations for raw usage records and for backups, as written in settings.
+//! Destinations for raw usage records, backups and the files of tenants, as written in settings.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -15,6 +15,14 @@ pub enum Destination {
         /// Without slashes at both ends. Empty for the whole bucket.
         prefix: String,
     },
+}
+
+/// The store of a region. An edge uses those of all regions, so its environment cannot say where each bucket is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoreUrl {
+    pub destination: Destination,
+    /// From `?region=` for S3, and from `?account=` for Azure.
+    pub location: Option<String>,
 }
 
 /// Whose object store a bucket is in.
@@ -36,6 +44,8 @@ pub enum BadDestination {
     Bucket(String, Cloud),
     #[error("the prefix in {0:?} has a control character, or a segment that is empty, . or ..")]
     Prefix(String),
+    #[error("{0:?} may only end with ?region=NAME for s3://, or ?account=NAME for az://")]
+    Query(String),
 }
 
 impl FromStr for Destination {
@@ -63,6 +73,29 @@ impl FromStr for Destination {
             return Err(BadDestination::Prefix(text.to_owned()));
         }
         Ok(Self::Bucket { cloud, name: bucket.to_owned(), prefix: prefix.to_owned() })
+    }
+}
+
+impl FromStr for StoreUrl {
+    type Err = BadDestination;
+
+    fn from_str(text: &str) -> Result<Self, BadDestination> {
+        let Some((url, query)) = text.split_once('?') else {
+            return Ok(Self { destination: text.parse()?, location: None });
+        };
+        let destination = url.parse()?;
+        let location = match destination {
+            Destination::Bucket { cloud: Cloud::Aws, .. } => query.strip_prefix("region="),
+            Destination::Bucket { cloud: Cloud::Azure, .. } => query.strip_prefix("account="),
+            _ => None,
+        };
+        // It becomes part of a host name.
+        let is_name = |name: &&str| {
+            (1..=63).contains(&name.len())
+                && name.bytes().all(|it| matches!(it, b'a'..=b'z' | b'0'..=b'9' | b'-'))
+        };
+        let location = location.filter(is_name).ok_or_else(|| BadDestination::Query(text.to_owned()))?;
+        Ok(Self { destination, location: Some(location.to_owned()) })
     }
 }
 

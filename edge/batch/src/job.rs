@@ -1,0 +1,303 @@
+//! A batch as edges run it: its [`Order`], which never changes, and its [`State`].
+//!
+//! A job is a numbered series of entries in a store, each of which has the whole state. An entry can only be created, never
+//! replaced. So of two edges that write the same number, one learns that it has lost, without Raft or equal clocks.
+//!
+//! ```text
+//! validating ──▶ in_progress ──▶ finalizing ──▶ completed or expired
+//!   │   └──────────────┴───────▶ cancelling ──▶ cancelled
+//!   └──▶ failed
+//! ```
+
+use crate::file::{self, ExpiresAfter};
+use crate::lines::Fault;
+use openai::BadRequest;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use types::admin::batches::Batch;
+use types::intent::Revision;
+use types::{KeyId, StoredId, SubjectId, TenantName, UnixMs};
+
+/// The stored form, like [`State`]. Fields may be added.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Order {
+    pub id: StoredId,
+    pub key: KeyId,
+    /// An edge whose intent is older may not know the key yet, and would take it for revoked.
+    pub revision: Revision,
+    /// The subject of the token that stood for the key, and its tokens per day.
+    pub subject: Option<(SubjectId, Option<u64>)>,
+    pub endpoint: String,
+    pub input: StoredId,
+    pub metadata: Option<BTreeMap<String, String>>,
+    pub output_lifetime: Option<Duration>,
+    /// The last entry, once the job has ended. It spares readers the search for that.
+    pub end: Option<State>,
+}
+
+/// What a client sends.
+#[derive(Debug, Deserialize)]
+#[serde(expecting = "an object")]
+pub struct NewBatch {
+    pub input_file_id: String,
+    endpoint: String,
+    completion_window: String,
+    metadata: Option<BTreeMap<String, String>>,
+    output_expires_after: Option<ExpiresAfter>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Status {
+    #[default]
+    Validating,
+    InProgress,
+    Finalizing,
+    Cancelling,
+    Failed,
+    Completed,
+    Expired,
+    Cancelled,
+}
+
+types::text_enum! { Status {
+    Validating: "validating",
+    InProgress: "in_progress",
+    Finalizing: "finalizing",
+    Cancelling: "cancelling",
+    Failed: "failed",
+    Completed: "completed",
+    Expired: "expired",
+    Cancelled: "cancelled",
+} }
+
+/// A random number for each time that an edge takes a job over or cancels it.
+pub type Author = u64;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct State {
+    pub number: u64,
+    pub status: Status,
+    /// When it reached each status.
+    pub times: BTreeMap<Status, UnixMs>,
+    /// `None` while any edge may take it at once.
+    pub runner: Option<Author>,
+    pub edge: Option<String>,
+    pub takeovers: u32,
+    /// The number from which on each author has written the entries.
+    pub authors: Vec<(u64, Author)>,
+    pub lines: u32,
+    pub model: Option<String>,
+    pub faults: Vec<Fault>,
+    /// The lines that have a result, as sorted ranges that do not touch.
+    pub done: Vec<[u32; 2]>,
+    pub completed: u32,
+    pub failed: u32,
+    /// Some of them have not run, because the window has ended.
+    pub is_expired: bool,
+    /// Input, cached input and output.
+    pub tokens: [u64; 3],
+    pub result_bytes: u64,
+    pub waits_for: Option<String>,
+    pub expected_end: Option<UnixMs>,
+    /// The ids for the file of outputs and that of errors, once all lines have a result.
+    pub files: Option<[StoredId; 2]>,
+}
+
+impl NewBatch {
+    /// The order has the id of its input, until the caller has one for it.
+    pub fn into_order(self, input: StoredId, key: KeyId, revision: Revision) -> Result<Order, BadRequest> {
+        let Self { endpoint, completion_window, metadata, output_expires_after, .. } = self;
+        let fits =
+            |(name, value): (&String, &String)| name.chars().count() <= 64 && value.chars().count() <= 512;
+        for (holds, param, expected) in [
+            (
+                ENDPOINTS.contains(&endpoint.as_str()),
+                "endpoint",
+                "/v1/chat/completions, /v1/completions, /v1/responses or /v1/embeddings",
+            ),
+            (completion_window == "24h", "completion_window", "24h"),
+            (
+                metadata.iter().all(|it| it.len() <= 16 && it.iter().all(fits)),
+                "metadata",
+                "at most 16 pairs, with keys of up to 64 characters and values of up to 512",
+            ),
+        ] {
+            holds.then_some(()).ok_or(BadRequest::OutOfRange { param, expected })?;
+        }
+        let output_lifetime =
+            output_expires_after.map(|it| it.lifetime("output_expires_after")).transpose()?;
+        Ok(Order {
+            id: input.clone(),
+            key,
+            revision,
+            subject: None,
+            endpoint,
+            input,
+            metadata,
+            output_lifetime,
+            end: None,
+        })
+    }
+}
+
+impl Order {
+    pub fn expires(&self) -> UnixMs {
+        self.id.created() + WINDOW
+    }
+
+    pub fn for_client(&self, state: &State) -> Value {
+        let file = |id: &StoredId| format!("{}{id}", file::PREFIX);
+        let files = state.files.as_ref().filter(|_| state.status.has_ended());
+        let [input, cached, output] = state.tokens;
+        let mut batch = json!({
+            "id": format!("{PREFIX}{}", self.id),
+            "object": "batch",
+            "endpoint": self.endpoint,
+            "model": state.model,
+            "errors": (!state.faults.is_empty()).then(|| json!({"object": "list", "data": state.faults})),
+            "input_file_id": file(&self.input),
+            "completion_window": "24h",
+            "status": state.status,
+            "output_file_id": files.filter(|_| state.completed > 0).map(|[id, _]| file(id)),
+            "error_file_id": files.filter(|_| state.failed > 0).map(|[_, id]| file(id)),
+            "created_at": self.id.created().0 / 1000,
+            "expires_at": self.expires().0 / 1000,
+            "request_counts": {"total": state.lines, "completed": state.completed, "failed": state.failed},
+            "usage": {
+                "input_tokens": input,
+                "input_tokens_details": {"cached_tokens": cached},
+                "output_tokens": output,
+                "output_tokens_details": {"reasoning_tokens": 0},
+                "total_tokens": input.saturating_add(output),
+            },
+            "metadata": self.metadata,
+        });
+        for status in &Status::ALL[1..] {
+            batch[format!("{status}_at")] = json!(state.times.get(status).map(|at| at.0 / 1000));
+        }
+        batch
+    }
+
+    pub fn for_operator(&self, tenant: TenantName, state: State) -> Batch {
+        let is_running = state.status == Status::InProgress;
+        Batch {
+            id: self.id.clone(),
+            tenant,
+            endpoint: self.endpoint.clone(),
+            model: state.model,
+            status: state.status.as_str().into(),
+            lines: state.lines,
+            completed: state.completed,
+            failed: state.failed,
+            input_tokens: state.tokens[0],
+            output_tokens: state.tokens[2],
+            edge: state.edge,
+            takeovers: state.takeovers,
+            waits_for: state.waits_for.filter(|_| is_running),
+            expected_end_unix_ms: state.expected_end.filter(|_| is_running),
+            expires_unix_ms: self.expires(),
+        }
+    }
+}
+
+impl Status {
+    pub fn has_ended(self) -> bool {
+        self >= Self::Failed
+    }
+}
+
+impl State {
+    /// Goes on to this status, unless it is past that. So a cancellation cannot be undone by the runner.
+    pub fn advance(&mut self, status: Status, now: UnixMs) {
+        let can_be_cancelled = self.status < Status::Finalizing || status != Status::Cancelling;
+        if self.status < status && !self.status.has_ended() && can_be_cancelled {
+            self.status = status;
+            self.times.insert(status, now);
+        }
+    }
+
+    /// How it ends once its files are written.
+    pub fn ending(&self) -> Status {
+        match self.status {
+            Status::Cancelling => Status::Cancelled,
+            _ if self.is_expired => Status::Expired,
+            _ => Status::Completed,
+        }
+    }
+
+    /// Whether it would end too close to its deadline, or after it.
+    pub fn is_late(&self, order: &Order) -> bool {
+        self.expected_end.is_some_and(|end| end + MARGIN > order.expires())
+    }
+
+    /// Makes it the entry after the one that it is.
+    pub fn sign(&mut self, author: Author) {
+        self.number += 1;
+        if self.author_of(self.number) != Some(author) {
+            self.authors.push((self.number, author));
+        }
+    }
+
+    pub fn author_of(&self, number: u64) -> Option<Author> {
+        self.authors[..self.authors.partition_point(|(from, _)| *from <= number)]
+            .last()
+            .map(|(_, author)| *author)
+    }
+
+    /// Goes on from an entry that another edge has written first, which can only have cancelled the job.
+    pub fn follow(&mut self, theirs: &Self) {
+        (self.number, self.authors) = (theirs.number, theirs.authors.clone());
+        if let Some(at) = theirs.times.get(&Status::Cancelling).filter(|_| !self.status.has_ended()) {
+            self.status = Status::Cancelling;
+            self.times.insert(Status::Cancelling, *at);
+        }
+    }
+
+    pub fn is_done(&self, line: u32) -> bool {
+        self.done
+            .get(self.done.partition_point(|[_, end]| *end <= line))
+            .is_some_and(|[start, _]| *start <= line)
+    }
+
+    /// Notes the result of a line that has had none.
+    pub fn add(&mut self, line: u32, is_success: bool, bytes: usize) {
+        *if is_success { &mut self.completed } else { &mut self.failed } += 1;
+        self.result_bytes += bytes as u64;
+        let at = self.done.partition_point(|[start, _]| *start < line);
+        let end = if self.done.get(at).is_some_and(|[start, _]| *start == line + 1) {
+            self.done.remove(at)[1]
+        } else {
+            line + 1
+        };
+        match self.done[..at].last_mut() {
+            Some([_, before]) if *before == line => *before = end,
+            _ => self.done.insert(at, [line, end]),
+        }
+    }
+
+    pub fn results(&self) -> u32 {
+        self.completed + self.failed
+    }
+
+    /// Estimates the end from the results of the last `elapsed`.
+    pub fn estimate(&mut self, results: u32, elapsed: Duration, now: UnixMs) {
+        let left = (results > 0).then(|| elapsed * self.lines.saturating_sub(self.results()) / results);
+        self.expected_end = left.map(|left| now + left);
+    }
+}
+
+pub fn parse_id(text: &str) -> Option<StoredId> {
+    text.strip_prefix(PREFIX)?.parse().ok()
+}
+
+pub const PREFIX: &str = "batch_";
+pub const WINDOW: Duration = Duration::from_secs(24 * 3600);
+/// The batches of a tenant in one store that have not ended.
+pub const ACTIVE_MAX: usize = 100;
+/// Time for new replicas to start, and for the next peak of interactive requests.
+const MARGIN: Duration = Duration::from_secs(2 * 3600);
+const ENDPOINTS: [&str; 4] = ["/v1/chat/completions", "/v1/completions", "/v1/responses", "/v1/embeddings"];

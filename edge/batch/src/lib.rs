@@ -1,0 +1,14 @@
+//! The files of batches, and the states of their jobs. Pure.
+//!
+//! A tenant uploads a [`file`] of [`lines`], and creates a batch, which is a [`job`] for edges. [`names`] says where a store
+//! has all that, [`page`] lists it, and [`call`] has its paths in the API.
+
+pub mod call;
+pub mod file;
+pub mod job;
+pub mod lines;
+pub mod names;
+pub mod page;
+
+#[cfg(test)]
+mod tests;

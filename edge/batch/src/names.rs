@@ -1,0 +1,143 @@
+//! Where a store has what. `OWNER` is `<tenant>.<when it was created>`, so that a later tenant of the same name finds nothing.
+//!
+//! | Name | Content |
+//! |---|---|
+//! | `index/OWNER/KIND.ID.UNTIL.REVISION` | nothing. It is written before all else of a file or job, and deleted last |
+//! | `files/OWNER/ID/data`, `about` | a file. It exists once it has the second |
+//! | `jobs/OWNER/ID/order` | what its client has asked for, and how it has ended |
+//! | `jobs/OWNER/ID/log/N` | its entries, which are only ever created |
+//! | `jobs/OWNER/ID/work/…` | a copy of its input, and the results of each entry, until it has ended |
+//! | `active/OWNER/ID` | nothing. Edges look here for jobs to run |
+
+use crate::job::Author;
+use std::fmt;
+use std::hash::{Hash, Hasher};
+use std::time::Duration;
+use types::intent::{Policy, Revision};
+use types::{StoredId, TenantName, UnixMs};
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Owner {
+    pub tenant: TenantName,
+    pub created: UnixMs,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    File,
+    Job,
+}
+
+/// A file or a job.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Item {
+    pub owner: Owner,
+    pub kind: Kind,
+    pub id: StoredId,
+}
+
+/// An item in the index. It may have several; the first that is due erases it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Marker {
+    pub item: Item,
+    pub until: UnixMs,
+    /// The intent by which it was allowed.
+    pub revision: Revision,
+}
+
+types::text_enum! { Kind {
+    File: "files",
+    Job: "jobs",
+} }
+
+impl Owner {
+    fn parse(name: &str) -> Option<Self> {
+        let (tenant, created) = name.rsplit_once('.')?;
+        Some(Self { tenant: tenant.parse().ok()?, created: UnixMs(created.parse().ok()?) })
+    }
+}
+
+impl fmt::Display for Owner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.tenant, self.created.0)
+    }
+}
+
+impl Hash for Item {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.id.hash(state);
+    }
+}
+
+impl Item {
+    pub fn directory(&self) -> String {
+        format!("{}/{}/{}", self.kind, self.owner, self.id)
+    }
+
+    pub fn name(&self, name: &str) -> String {
+        format!("{}/{name}", self.directory())
+    }
+
+    pub fn entry(&self, number: u64) -> String {
+        self.name(&format!("log/{number:08}"))
+    }
+
+    /// The results of an entry. They count only if this author has written it.
+    pub fn part(&self, number: u64, author: Author, results: &str) -> String {
+        self.name(&format!("{WORK}/{number:08}-{author:016x}.{results}"))
+    }
+
+    pub fn active(&self) -> String {
+        format!("{ACTIVE}/{}/{}", self.owner, self.id)
+    }
+
+    pub fn from_active(name: &str) -> Option<Self> {
+        let (owner, id) = name.strip_prefix(ACTIVE)?.strip_prefix('/')?.split_once('/')?;
+        Some(Self { owner: Owner::parse(owner)?, kind: Kind::Job, id: id.parse().ok()? })
+    }
+
+    /// When it is gone, if its tenant keeps files for this long.
+    pub fn end(&self, keep: Duration) -> UnixMs {
+        // A job outlives its window, in which it may still be running.
+        self.id.created() + keep + if self.kind == Kind::Job { crate::job::WINDOW } else { Duration::ZERO }
+    }
+}
+
+impl Marker {
+    pub fn name(&self) -> String {
+        let Self { item: Item { owner, kind, id }, until, revision } = self;
+        format!("{INDEX}/{owner}/{kind}.{id}.{}.{}", until.0, revision.0)
+    }
+
+    pub fn parse(name: &str) -> Option<Self> {
+        let (owner, rest) = name.strip_prefix(INDEX)?.strip_prefix('/')?.split_once('/')?;
+        let [kind, id, until, revision] = Vec::from_iter(rest.split('.'))[..] else { return None };
+        let kind = Kind::ALL.into_iter().find(|it| it.as_str() == kind)?;
+        let item = Item { owner: Owner::parse(owner)?, kind, id: id.parse().ok()? };
+        Some(Self { item, until: UnixMs(until.parse().ok()?), revision: Revision(revision.parse().ok()?) })
+    }
+
+    /// `known` is the revision of the intent that has this policy for its owner, or none. An edge that is behind the one
+    /// which has stored the item would take a new tenant for a removed one.
+    pub fn is_due(&self, policy: Option<&Policy>, known: Option<Revision>, now: UnixMs) -> bool {
+        let keep = policy.and_then(|policy| policy.keeps_files_in(&self.item.id.region));
+        self.until <= now
+            || known >= Some(self.revision) && keep.is_none_or(|keep| self.item.end(keep) <= now)
+    }
+}
+
+/// The number of the entry that a part claims to belong to.
+pub fn number_of_part(name: &str) -> Option<u64> {
+    name.rsplit_once('/')?.1.split_once('-')?.0.parse().ok()
+}
+
+/// The two kinds of results, in the order of [`State::files`](crate::job::State::files).
+pub const RESULTS: [&str; 2] = ["output", "error"];
+pub const FILES: &str = "files";
+pub const INDEX: &str = "index";
+pub const ACTIVE: &str = "active";
+pub const DATA: &str = "data";
+pub const ABOUT: &str = "about";
+pub const ORDER: &str = "order";
+pub const WORK: &str = "work";
+pub const INPUT: &str = "work/input";

@@ -1,0 +1,128 @@
+use crate::job::{State, Status};
+use crate::lines::{self, Splitter, Validation};
+use crate::names::{Item, Kind, Marker, Owner};
+use proptest::prelude::*;
+use serde_json::{Value, json};
+use types::intent::{Policy, Revision};
+use types::{StoredId, UnixMs};
+
+const URL: &str = "/v1/embeddings";
+
+fn line(id: &str) -> String {
+    json!({"custom_id": id, "method": "POST", "url": URL, "body": {"model": "m"}}).to_string()
+}
+
+/// The number of lines, or each fault with its line.
+fn validate(file: &[u8], at_once: usize) -> Result<u32, Vec<String>> {
+    let (mut splitter, mut validation, mut goes_on) = (Splitter::default(), Validation::default(), true);
+    for piece in file.chunks(at_once).map(Some).chain([None]) {
+        match piece {
+            Some(piece) => splitter.push(piece),
+            None => splitter.finish(),
+        }
+        while let Some(line) = splitter.next_line() {
+            goes_on = goes_on && validation.add(&line, URL);
+        }
+    }
+    let shown = |fault: lines::Fault| format!("{} {}", fault.line.unwrap_or(0), fault.code);
+    validation.finish().map(|(lines, _)| lines).map_err(|faults| faults.into_iter().map(shown).collect())
+}
+
+#[test]
+fn each_fault_names_its_line() {
+    let (good, other) = (line("a"), |old, new| line("b").replace(old, new).into_bytes());
+    for (second, fault) in [
+        (good.clone().into_bytes(), "duplicate_custom_id"),
+        (other(URL, "/v1/completions"), "mismatched_url"),
+        (other("POST", "GET"), "invalid_method"),
+        (other(r#""model":"m""#, r#""model":"m","stream":true"#), "invalid_value"),
+        (other(r#""model":"m""#, ""), "missing_required_parameter"),
+        (other(r#"{"model":"m"}"#, r#"["m",false]"#), "invalid_json_line"),
+        (other(r#""b""#, "7"), "invalid_json_line"),
+        ([&other("}}", r#","a":""#), &b"\xe4\"}}"[..]].concat(), "invalid_json_line"),
+        (vec![b'a'; 33 << 20], "line_too_long"),
+    ] {
+        let file = [good.as_bytes(), b"\n\n", &second, b"\n", line("c").as_bytes()].concat();
+        assert_eq!(validate(&file, 1 << 20), Err(vec![format!("3 {fault}")]));
+    }
+    assert_eq!(validate(b"\xef\xbb\xbf \r\n", 2), Err(vec!["0 empty_file".to_owned()]));
+    assert_eq!(validate(&b"no\n".repeat(200), 9).unwrap_err().len(), 100);
+    let many = |count| String::from_iter((0..count).map(|at: u32| line(&at.to_string()) + "\n"));
+    assert_eq!(validate(many(50_001).as_bytes(), 1 << 20), Err(vec!["50001 too_many_lines".to_owned()]));
+}
+
+#[test]
+fn a_result_is_one_line_whatever_a_server_sends() {
+    for (body, read) in
+        [(&b"{\r\n \"a\": \"b\\n\"\n}"[..], json!({"a": "b\n"})), (b"<h1>\n\xff", json!("<h1>\n\u{fffd}"))]
+    {
+        let line = lines::response("a\"\n", "7", 200, None, body);
+        assert_eq!(line.iter().position(|byte| *byte == b'\n'), Some(line.len() - 1));
+        assert_eq!(serde_json::from_slice::<Value>(&line).unwrap()["response"]["body"], read);
+    }
+}
+
+#[test]
+fn a_cancellation_holds_whatever_the_runner_was_about_to_write() {
+    let mut written = State::default();
+    written.advance(Status::InProgress, UnixMs(1));
+    written.sign(7);
+    let (mut theirs, mut ours) = (written.clone(), written);
+    theirs.advance(Status::Cancelling, UnixMs(2));
+    theirs.sign(8);
+    ours.advance(Status::Finalizing, UnixMs(3));
+    let mut too_late = ours.clone();
+    ours.follow(&theirs);
+    ours.advance(Status::Finalizing, UnixMs(4));
+    ours.sign(7);
+    assert_eq!(
+        (ours.ending(), [0, 1, 2, 3].map(|at| ours.author_of(at))),
+        (Status::Cancelled, [None, Some(7), Some(8), Some(7)])
+    );
+    too_late.advance(Status::Cancelling, UnixMs(5));
+    assert_eq!(too_late.ending(), Status::Completed);
+}
+
+#[test]
+fn only_an_edge_that_knows_enough_erases_before_the_time() {
+    let id = StoredId::new("eu-1".parse().unwrap(), UnixMs(5), [255; 10]);
+    let item =
+        Item { owner: Owner { tenant: "a.b".parse().unwrap(), created: UnixMs(1) }, kind: Kind::File, id };
+    let marker = Marker { item, until: UnixMs(9_000), revision: Revision(20) };
+    assert_eq!(Marker::parse(&marker.name()).as_ref(), Some(&marker));
+    for (policy, known, now, is_due) in [
+        (json!(null), Some(19), 8_999, false),
+        (json!(null), None, 8_999, false),
+        (json!(null), None, 9_000, true),
+        (json!(null), Some(20), 6, true),
+        (json!({"name": "p", "keep_files_seconds": 2}), Some(20), 2_004, false),
+        (json!({"name": "p", "keep_files_seconds": 2}), Some(20), 2_005, true),
+        (json!({"name": "p", "keep_files_seconds": 2, "regions": ["us"]}), Some(21), 6, true),
+    ] {
+        let read: Option<Policy> = serde_json::from_value(policy.clone()).unwrap();
+        assert_eq!(
+            marker.is_due(read.as_ref(), known.map(Revision), UnixMs(now)),
+            is_due,
+            "{policy} {known:?} {now}"
+        );
+    }
+}
+
+proptest! {
+    #[test]
+    fn line_ends_and_reads_change_nothing(gaps in prop::collection::vec("[ \r]{0,2}\n([ \t\r]?\n){0,2}\u{feff}?", 0..5), at_once in 1..200usize) {
+        let rest = gaps.iter().enumerate().map(|(at, gap)| gap.clone() + &line(&at.to_string()));
+        let file = format!("\u{feff}{}{}", line("first"), String::from_iter(rest));
+        prop_assert_eq!(validate(file.as_bytes(), at_once), Ok(gaps.len() as u32 + 1));
+    }
+
+    #[test]
+    fn results_may_come_in_any_order(order in Just(Vec::from_iter(0..12)).prop_shuffle()) {
+        let mut state = State::default();
+        for (at, line) in order.iter().enumerate() {
+            state.add(*line, true, 1);
+            prop_assert!((0..13).all(|line| state.is_done(line) == order[..=at].contains(&line)));
+        }
+        prop_assert_eq!(state.done, [[0, 12]]);
+    }
+}

@@ -1,0 +1,205 @@
+//! Sends the lines of a job as requests of its tenant, as fast as they find free slots.
+//!
+//! Only a few lines wait for a slot at any time. So batches take turns, and the queues of an edge stay short.
+
+use super::input::Input;
+use super::{Done, Job, Left};
+use crate::answer::Sender;
+use crate::recipient::{Collected, Destination};
+use crate::refusal::Refusal;
+use crate::refusal::stop::Stop;
+use crate::request::authenticate::check_access;
+use crate::request::receive::{self, Target};
+use crate::tenant_table::line::Line;
+use crate::{Edge, random};
+use batch::job::{Order, State};
+use batch::lines::{self, Request};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use routing::NoRoute;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::task::JoinSet;
+use types::RequestId;
+use types::intent::Limits;
+
+pub(super) struct Feed {
+    edge: Arc<Edge>,
+    order: Order,
+    /// A permit lets a line wait for a slot.
+    turns: Arc<Semaphore>,
+    /// One line at a time is demand, so that the planner keeps a replica. All are once it `needs_replicas`.
+    demand: Semaphore,
+    pub(super) needs_replicas: AtomicBool,
+    pub(super) waits_for: Mutex<Option<String>>,
+}
+
+/// Why lines get a result without having run: a code and its message.
+pub(super) type Reason = (&'static str, &'static str);
+
+impl Feed {
+    pub(super) fn new(edge: &Arc<Edge>, job: &Job) -> Arc<Self> {
+        let (turns, demand) = (Arc::new(Semaphore::new(WAITING_MAX)), Semaphore::new(1));
+        Arc::new(Self {
+            edge: edge.clone(),
+            order: job.order.clone(),
+            turns,
+            demand,
+            needs_replicas: false.into(),
+            waits_for: Mutex::default(),
+        })
+    }
+
+    /// Gives each line a result that has none in `state`.
+    pub(super) async fn send_lines(
+        self: &Arc<Self>,
+        job: &Job,
+        state: &State,
+        reason: Option<Reason>,
+        results: mpsc::UnboundedSender<Done>,
+    ) -> Result<(), Left> {
+        let (mut input, mut running, room) =
+            (Input::open(job).await?, JoinSet::new(), Arc::new(Semaphore::new(ROOM)));
+        for line in 0..state.lines {
+            let parse =
+                |text: lines::Line<'_>| (!state.is_done(line)).then(|| text.parse(&self.order.endpoint));
+            let Some(request) = input.next(parse).await?.ok_or(Left)? else { continue };
+            let request = request.map_err(|_| Left)?;
+            let size =
+                if reason.is_some() { 1 } else { request.body.len().div_ceil(ROOM_BYTES).clamp(1, ROOM) };
+            let _room = room.clone().acquire_many_owned(size as u32).await.map_err(|_| Left)?;
+            if let Some(reason) = reason {
+                let text = lines::unrun(&request.custom_id, &new_id().to_string(), reason);
+                let _ = results.send(Done { line, is_success: false, text, record: None, _room });
+                continue;
+            }
+            let (feed, turn, results) = (self.clone(), self.turn().await, results.clone());
+            let run = async move {
+                let (is_success, text, record) = feed.run(request, turn).await;
+                let _ = results.send(Done { line, is_success, text, record, _room });
+            };
+            running.spawn_on(run, self.edge.workers.by_turn(line as usize));
+            while let Some(ended) = running.try_join_next() {
+                ended.map_err(|_| Left)?;
+            }
+        }
+        // After a panic, the line has no result, and the next runner tries it again.
+        while running.join_next().await.transpose().map_err(|_| Left)?.is_some() {}
+        Ok(())
+    }
+
+    async fn turn(&self) -> OwnedSemaphorePermit {
+        self.turns.clone().acquire_owned().await.expect("it is never closed")
+    }
+
+    /// Sends a line until it has a result. Only that try is billed.
+    async fn run(
+        &self,
+        Request { custom_id, body, .. }: Request,
+        mut turn: OwnedSemaphorePermit,
+    ) -> (bool, Vec<u8>, Option<usage::Record>) {
+        let (edge, body, mut failures) = (&self.edge, Bytes::from(body), 0);
+        loop {
+            let demand = self.demand.try_acquire().ok();
+            let line = Arc::new(Line::new(turn, demand.is_some() || self.needs_replicas.load(Relaxed)));
+            let mut response = Collected::default();
+            let ended = match self.sender(&line) {
+                Ok(sender) => {
+                    edge.answer_without_client(sender, body.clone(), Destination::Memory(&mut response)).await
+                }
+                Err(refusal) => Err(refusal.into()),
+            };
+            let pause = match &ended {
+                Err(Stop::Refused(refusal)) => {
+                    pause_after(refusal, &mut failures).map(|pause| (pause, refusal.to_string()))
+                }
+                _ => None,
+            };
+            let Some((pause, why)) = pause else {
+                self.waits_for.lock().take();
+                let record = line.usage.lock().take().map(|(opened, closed)| {
+                    edge.usage_recorder.log.record_of_line(self.order.id.digits, opened, closed)
+                });
+                let id = line.id.get().copied().unwrap_or_else(new_id).to_string();
+                if matches!(ended, Err(Stop::ClientGone)) {
+                    return (
+                        false,
+                        lines::unrun(
+                            &custom_id,
+                            &id,
+                            ("response_too_large", "the response is larger than 64 MiB"),
+                        ),
+                        record,
+                    );
+                }
+                let name = |it: &usage::Record| {
+                    edge.routing_table()
+                        .ok()
+                        .and_then(|table| Some(table.names.get(&it.version)?.to_string()))
+                };
+                let version =
+                    record.as_ref().map(|record| name(record).unwrap_or_else(|| record.version.to_string()));
+                return (
+                    response.status < 400,
+                    lines::response(&custom_id, &id, response.status, version.as_deref(), &response.body),
+                    record,
+                );
+            };
+            *self.waits_for.lock() = Some(why);
+            turn = match line.stop_waiting() {
+                Some(turn) => turn,
+                None => self.turn().await,
+            };
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    /// The key is looked up for each try, so that changes of the tenant apply in mid-batch.
+    fn sender(&self, line: &Arc<Line>) -> Result<Sender<'static>, Refusal> {
+        let Order { key, subject, endpoint, .. } = &self.order;
+        let mut caller = self.edge.caller_with(*key)?;
+        caller.line = Some(line.clone());
+        caller.subject = subject.map(|(id, tokens_per_day)| {
+            self.edge.issuers.limited(id, *key, Limits { tokens_per_day, ..Limits::NONE })
+        });
+        check_access(&caller, None)?;
+        let Ok(Target::Post(kind)) = receive::target("POST", endpoint) else {
+            return Err(Refusal::NotReady { missing: "upgrade" });
+        };
+        Ok(Sender::Tenant(caller, kind))
+    }
+}
+
+/// `None` if this is the result of the line. What passes with time holds it up until the window ends.
+fn pause_after(refusal: &Refusal, failures: &mut u32) -> Option<Duration> {
+    let pause = match refusal {
+        Refusal::AttemptsFailed { .. } | Refusal::GuardUnavailable => {
+            *failures += 1;
+            return (*failures < FAILURES_MAX).then(|| Duration::from_secs(1 << *failures));
+        }
+        // Without its key, the job is about to be cancelled.
+        Refusal::Suspended
+        | Refusal::KeySuspended
+        | Refusal::BadKey
+        | Refusal::RevokedKey(..)
+        | Refusal::ExpiredKey(..) => Duration::from_secs(1),
+        Refusal::NoRoute(NoRoute::Residency) => return None,
+        _ => refusal.retry_after()?,
+    };
+    // An operator may raise the limit before it has room again.
+    Some(pause.min(PAUSE_MAX))
+}
+
+fn new_id() -> RequestId {
+    RequestId::from_random(random::bytes())
+}
+
+/// Enough to fill free slots across an ocean.
+const WAITING_MAX: usize = 16;
+/// The lines of a job that run or are not yet stored. A long one counts once for each [`ROOM_BYTES`].
+const ROOM: usize = 1024;
+const ROOM_BYTES: usize = 16 << 10;
+const FAILURES_MAX: u32 = 6;
+const PAUSE_MAX: Duration = Duration::from_secs(10);

@@ -1,0 +1,42 @@
+//! Reads the lines of a job from its store, a chunk at a time.
+
+use super::journal::patiently;
+use super::{Job, Left};
+use crate::stores::store::{CHUNK_BYTES, Store};
+use batch::lines::{Line, Splitter};
+use batch::names::INPUT;
+
+pub(super) struct Input<'a> {
+    store: &'a Store,
+    name: String,
+    size: u64,
+    /// `None` after the end.
+    offset: Option<u64>,
+    splitter: Splitter,
+}
+
+impl<'a> Input<'a> {
+    pub(super) async fn open(Job { store, item, .. }: &'a Job) -> Result<Self, Left> {
+        let name = item.name(INPUT);
+        let size = patiently(|| store.size(&name)).await.ok_or(Left)?;
+        Ok(Self { store, name, size, offset: Some(0), splitter: Splitter::default() })
+    }
+
+    /// `None` at the end.
+    pub(super) async fn next<T>(&mut self, read: impl FnOnce(Line<'_>) -> T) -> Result<Option<T>, Left> {
+        loop {
+            if let Some(line) = self.splitter.next_line() {
+                return Ok(Some(read(line)));
+            }
+            let Some(start) = self.offset else { return Ok(None) };
+            let end = self.size.min(start + CHUNK_BYTES);
+            self.offset = (start < end).then_some(end);
+            match self.offset {
+                Some(_) => self
+                    .splitter
+                    .push(&patiently(|| self.store.get_range(&self.name, start..end)).await.ok_or(Left)?),
+                None => self.splitter.finish(),
+            }
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Writes the entries of a job. Results and bills count if their entry does, and only then.
+
+use super::{Done, Job, Left};
+use crate::stores::store::Unavailable;
+use crate::{Edge, random};
+use batch::job::{Author, State};
+use batch::names::RESULTS;
+use bytes::Bytes;
+use daemon::sabotage;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+use types::RequestId;
+use usage::{Held, Record};
+
+pub(super) struct Journal<'a> {
+    pub(super) edge: &'a Edge,
+    pub(super) job: &'a Job,
+    pub(super) author: Author,
+    /// The latest entry, with the changes that the next one will have.
+    pub(super) state: State,
+    pub(super) written_at: Instant,
+}
+
+impl Journal<'_> {
+    /// Writes the next entry, and waits for the store as long as that takes.
+    pub(super) async fn commit(&mut self, results: Vec<Done>) -> Result<(), Left> {
+        let (mut parts, mut records) = ([Vec::new(), Vec::new()], Vec::new());
+        for Done { line, is_success, text, record, .. } in &results {
+            self.state.add(*line, *is_success, text.len());
+            parts[usize::from(!is_success)].extend(text);
+            records.extend(record.clone());
+        }
+        for Record { prompt_tokens, cached_tokens, completion_tokens, .. } in &records {
+            let tokens = self.state.tokens.iter_mut().zip([prompt_tokens, cached_tokens, completion_tokens]);
+            tokens.for_each(|(sum, tokens)| *sum = sum.saturating_add(*tokens));
+        }
+        let (Job { store, item, .. }, parts) = (self.job, parts.map(Bytes::from));
+        loop {
+            self.state.sign(self.author);
+            let number = self.state.number;
+            let parts = RESULTS.iter().zip(&parts).filter(|(_, part)| !part.is_empty());
+            let parts: Vec<_> =
+                parts.map(|(kind, part)| (item.part(number, self.author, kind), part)).collect();
+            for (name, part) in &parts {
+                patiently(|| store.put(name, Bytes::clone(part))).await;
+            }
+            let held = self.hold(&records).await?;
+            let entry = patiently(|| store.append(item, &self.state)).await;
+            if entry.author_of(number) == Some(self.author) || sabotage::is_off("fencing") {
+                if let Some(held) = held {
+                    self.edge.usage_recorder.count(held).await;
+                }
+                break;
+            }
+            held.into_iter().for_each(Held::discard);
+            for (name, _) in &parts {
+                let _ = store.delete(name).await;
+            }
+            if entry.runner != Some(self.author) {
+                tracing::info!(batch = %item.id, edge = entry.edge, "another edge runs this batch");
+                return Err(Left);
+            }
+            self.state.follow(&entry);
+        }
+        for done in results {
+            self.edge
+                .metrics
+                .batch_lines
+                .with_label_values(&[if done.is_success { "completed" } else { "failed" }])
+                .inc();
+        }
+        self.written_at = Instant::now();
+        Ok(())
+    }
+
+    /// Shows other edges that this one is alive until `work` is done.
+    pub(super) async fn beside<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Left> {
+        let mut work = std::pin::pin!(work);
+        loop {
+            match tokio::time::timeout_at(self.written_at + HEARTBEAT, &mut work).await {
+                Ok(done) => return Ok(done),
+                Err(_) => self.commit(Vec::new()).await?,
+            }
+        }
+    }
+
+    async fn hold(&self, records: &[Record]) -> Result<Option<Held>, Left> {
+        if records.is_empty() {
+            return Ok(None);
+        }
+        let condition = format!("{} {} {}", self.job.item.active(), self.state.number, self.author);
+        let (log, records) = (self.edge.usage_recorder.log.clone(), records.to_vec());
+        let held = tokio::task::spawn_blocking(move || {
+            log.hold(RequestId::from_random(random::bytes()), condition, records)
+        });
+        held.await.unwrap_or_else(|error| Err(error.into())).map(Some).map_err(|error| {
+            tracing::error!(batch = %self.job.item.id, %error, "cannot record the usage of a batch; leaving it to another edge");
+            Left
+        })
+    }
+}
+
+/// The store has logged why it fails.
+pub(super) async fn patiently<T, F: Future<Output = Result<T, Unavailable>>>(call: impl Fn() -> F) -> T {
+    loop {
+        match call().await {
+            Ok(done) => return done,
+            Err(_) => sleep(RETRY_AFTER).await,
+        }
+    }
+}
+
+pub(super) const HEARTBEAT: Duration = Duration::from_secs(3);
+const RETRY_AFTER: Duration = Duration::from_secs(1);
