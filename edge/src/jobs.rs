@@ -17,6 +17,7 @@ use crate::stores::store::{AT_ONCE, Store};
 use batch::job::{Order, State, Status};
 use batch::names::{Item, Owner};
 use client::FollowerState;
+use daemon::sabotage;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -127,6 +128,9 @@ impl Jobs {
             }
             since.elapsed()
         };
+        if state.runner.is_some() && sabotage::is_off("takeovers") {
+            return;
+        }
         let is_near = store.region == self.edge.region;
         let patience = state.runner.map_or(Duration::ZERO, |_| SILENCE_MAX)
             + if is_near { Duration::ZERO } else { LOOK_EACH };

@@ -111,41 +111,28 @@ impl Feed {
                 }
                 Err(refusal) => Err(refusal.into()),
             };
-            let pause = match &ended {
+            let record = line.usage.lock().take().map(|(opened, closed)| {
+                edge.usage_recorder.log.record_of_line(self.order.id.digits, opened, closed)
+            });
+            let id = line.id.get().copied().unwrap_or_else(new_id).to_string();
+            let pause = match ended {
                 Err(Stop::Refused(refusal)) => {
-                    pause_after(refusal, &mut failures).map(|pause| (pause, refusal.to_string()))
+                    // While no node serves its version, a failure says nothing about the line.
+                    let is_outage = record
+                        .as_ref()
+                        .is_some_and(|it| !edge.health().is_served(it.version, None, edge.clock.now()));
+                    pause_after(&refusal, &mut failures, is_outage).map(|pause| (pause, refusal.to_string()))
                 }
-                _ => None,
+                Err(Stop::ClientGone) => return (false, lines::unrun(&custom_id, &id, TOO_LARGE), record),
+                Ok(_) | Err(Stop::Engine { .. }) => None,
             };
             let Some((pause, why)) = pause else {
                 self.waits_for.lock().take();
-                let record = line.usage.lock().take().map(|(opened, closed)| {
-                    edge.usage_recorder.log.record_of_line(self.order.id.digits, opened, closed)
-                });
-                let id = line.id.get().copied().unwrap_or_else(new_id).to_string();
-                if matches!(ended, Err(Stop::ClientGone)) {
-                    return (
-                        false,
-                        lines::unrun(
-                            &custom_id,
-                            &id,
-                            ("response_too_large", "the response is larger than 64 MiB"),
-                        ),
-                        record,
-                    );
-                }
-                let name = |it: &usage::Record| {
-                    edge.routing_table()
-                        .ok()
-                        .and_then(|table| Some(table.names.get(&it.version)?.to_string()))
-                };
                 let version =
-                    record.as_ref().map(|record| name(record).unwrap_or_else(|| record.version.to_string()));
-                return (
-                    response.status < 400,
-                    lines::response(&custom_id, &id, response.status, version.as_deref(), &response.body),
-                    record,
-                );
+                    record.as_ref().and_then(|it| Some(edge.routing_table().ok()?.label(it.version)));
+                let text =
+                    lines::response(&custom_id, &id, response.status, version.as_deref(), &response.body);
+                return (response.status < 400, text, record);
             };
             *self.waits_for.lock() = Some(why);
             turn = match line.stop_waiting() {
@@ -173,10 +160,10 @@ impl Feed {
 }
 
 /// `None` if this is the result of the line. What passes with time holds it up until the window ends.
-fn pause_after(refusal: &Refusal, failures: &mut u32) -> Option<Duration> {
+fn pause_after(refusal: &Refusal, failures: &mut u32, is_outage: bool) -> Option<Duration> {
     let pause = match refusal {
         Refusal::AttemptsFailed { .. } | Refusal::GuardUnavailable => {
-            *failures += 1;
+            *failures += u32::from(!is_outage);
             return (*failures < FAILURES_MAX).then(|| Duration::from_secs(1 << *failures));
         }
         // Without its key, the job is about to be cancelled.
@@ -196,6 +183,7 @@ fn new_id() -> RequestId {
     RequestId::from_random(random::bytes())
 }
 
+const TOO_LARGE: Reason = ("response_too_large", "the response is larger than 64 MiB");
 /// Enough to fill free slots across an ocean.
 const WAITING_MAX: usize = 16;
 /// The lines of a job that run or are not yet stored. A long one counts once for each [`ROOM_BYTES`].

@@ -42,7 +42,8 @@ impl Journal<'_> {
             let parts: Vec<_> =
                 parts.map(|(kind, part)| (item.part(number, self.author, kind), part)).collect();
             for (name, part) in &parts {
-                patiently(|| store.put(name, Bytes::clone(part))).await;
+                let put = || store.put(name, Bytes::clone(part));
+                if sabotage::is_off("store-retries") { drop(put().await) } else { patiently(put).await }
             }
             let held = self.hold(&records).await?;
             let entry = patiently(|| store.append(item, &self.state)).await;
