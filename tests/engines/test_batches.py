@@ -42,10 +42,11 @@ def test_a_batch_runs_is_billed_and_is_erased_with_its_tenant(sandbox: Sandbox) 
     first = api.call("GET", "batches?limit=1")
     rest = api.call("GET", f"batches?after={first['last_id']}")
     assert (first["data"], first["has_more"], rest["data"], rest["has_more"]) == ([batch], True, [faulty], False)
-    assert [one["status"] for one in sandbox.json("batch", "list", "--tenant", tenant)["items"]] == ["completed", "failed"]
+    assert [one["status"] for one in sandbox.json("batch", "list", "--tenant", tenant)] == ["completed", "failed"]
 
     assert sandbox.files_with("private-7")
-    sandbox.run("tenant", "remove", tenant, "--yes")
+    sandbox.run("key", "revoke", api.key.split("_")[1])
+    sandbox.run("tenant", "delete", tenant, "--yes")
     eventually("nothing is left", lambda: not sandbox.files_with("private-7"))
 
 
@@ -59,7 +60,7 @@ def test_a_batch_waits_for_its_tenant_and_keeps_its_finished_lines_when_it_is_ca
 
     sandbox.run("tenant", "suspend", tenant)
     sandbox.until_said("suspended", "batch", "show", batches[0])
-    sandbox.run("tenant", "resume", tenant)
+    sandbox.run("tenant", "unsuspend", tenant)
     eventually("it may call again", lambda: api.send("GET", "files")[0] == 200)
     before = api.completed(batches[0])
     eventually("it goes on", lambda: api.completed(batches[0]) > before + 20)
