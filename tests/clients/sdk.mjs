@@ -310,7 +310,7 @@ CASES.malformed_parameter_is_named = async () => {
 };
 
 CASES.unknown_path_is_not_found = async () => {
-  const error = await rejects(OpenAI.NotFoundError, client().files.list());
+  const error = await rejects(OpenAI.NotFoundError, client().fineTuning.jobs.list());
   assert.deepEqual([error.status, error.code], [404, "unknown_url"]);
 };
 

@@ -313,7 +313,7 @@ def malformed_parameter_is_named():
 
 @case
 def unknown_path_is_not_found():
-    error = raises(openai.NotFoundError, lambda: client().files.list())
+    error = raises(openai.NotFoundError, lambda: client().fine_tuning.jobs.list())
     equal((error.status_code, error.code), (404, "unknown_url"))
 
 

@@ -178,6 +178,7 @@ def main() -> int:
         Suite("engine", python("engine.py"), wanted=["sdk_"] if "--short" in sys.argv else []),
         Suite("guards", python("guards.py")),
         Suite("sockets", python("sockets.py"), has_puppet=True),
+        Suite("batches", python("batches.py")),
     ]
     if "--oldest" in sys.argv:
         others.append(Suite("old python", python("frameworks.py", "oldest"), has_puppet=True))
