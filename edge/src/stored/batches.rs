@@ -29,7 +29,7 @@ impl Shelf<'_> {
                 "100 batches that have not ended; wait for some, or cancel them",
             ));
         }
-        let located @ Located { store, item: job, .. } = &self.add(Kind::Job, input.store.clone()).await?;
+        let Located { store, item: job, .. } = &self.add(Kind::Job, input.store.clone()).await?;
         let subject = self.caller.subject.as_ref().map(|subject| (subject.id, subject.limits.tokens_per_day));
         let order = Order { id: job.id.clone(), subject, ..order };
         let created = async {
@@ -39,8 +39,9 @@ impl Shelf<'_> {
             Ok(store.write(&job.name(ORDER), &order).await?)
         };
         if let Err(refusal) = created.await {
-            // The order may have been written, and its client is about to send another.
-            let _ = self.remove(located).await;
+            // The order may have been written, and its client is about to send another. The marker stays, because a
+            // write without a response may still arrive.
+            let _ = store.erase(job).await;
             return Err(refusal);
         }
         self.edge.stores.job_created.notify_waiters();
@@ -54,7 +55,7 @@ impl Shelf<'_> {
         for _ in 0..TRIES_MAX {
             match state.status {
                 Status::Validating | Status::InProgress => {
-                    state.advance(Status::Cancelling, self.edge.clock.wall())
+                    state.advance(Status::Cancelling, self.edge.clock.wall());
                 }
                 Status::Cancelling | Status::Cancelled => return Ok(order.for_client(&state)),
                 status => return Err(Refusal::NotCancellable(status.as_str())),

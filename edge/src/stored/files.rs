@@ -35,9 +35,11 @@ impl Shelf<'_> {
             Ok(file.for_client())
         };
         let stored = stored.await;
-        if stored.is_err() {
-            // Otherwise its marker has it erased in time.
-            let _ = self.remove(located).await;
+        match &stored {
+            // A write without a response may still arrive, so its marker stays to have it erased in time.
+            Err(Stop::Refused(Refusal::StoreUnavailable)) => drop(store.erase(item).await),
+            Err(_) => drop(self.remove(located).await),
+            Ok(_) => {}
         }
         stored
     }
@@ -75,7 +77,7 @@ impl Shelf<'_> {
         Ok(json!({"id": format!("{}{id}", file::PREFIX), "object": "file", "deleted": true}))
     }
 
-    pub(super) async fn remove(&self, Located { store, item, .. }: &Located) -> Result<(), Unavailable> {
+    async fn remove(&self, Located { store, item, .. }: &Located) -> Result<(), Unavailable> {
         store.erase(item).await?;
         for marker in store.markers(Some(&self.owner)).await? {
             if marker.item == *item {

@@ -11,12 +11,14 @@ use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode};
 use prometheus::IntCounterVec;
+use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::OnceCell;
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use types::RegionName;
 use types::destination::{Destination, StoreUrl};
@@ -127,6 +129,13 @@ impl Store {
     }
 
     pub(crate) async fn delete_all(&self, directory: &str) -> Result<(), Unavailable> {
+        // Lists hide the files that a dead process has not finished, and those have prompts too.
+        if let Destination::Directory(root) = &self.url.destination {
+            let name = Path::from(format!("{}/{directory}", self.prefix.join("/")));
+            let path = root.join(name.as_ref());
+            let remove = async { Ok::<_, AnyError>(spawn_blocking(move || remove_tree(&path)).await??) };
+            return self.call(LONG, remove).await;
+        }
         let names = futures_util::stream::iter(self.list(directory).await?).map(Ok);
         names.try_for_each_concurrent(AT_ONCE, |(name, _)| async move { self.delete(&name).await }).await
     }
@@ -139,8 +148,7 @@ impl Store {
     async fn objects(&self) -> Result<&Arc<dyn ObjectStore>, Unavailable> {
         let open = async {
             let url = self.url.clone();
-            let (objects, prefix) =
-                tokio::task::spawn_blocking(move || outbound::store::create_at(&url)).await??;
+            let (objects, prefix) = spawn_blocking(move || outbound::store::create_at(&url)).await??;
             let prefix =
                 Path::from_iter(prefix.parts().chain(self.prefix.iter().map(|part| part.as_str().into())));
             let objects: Arc<dyn ObjectStore> = Arc::new(PrefixStore::new(objects, prefix));
@@ -217,6 +225,16 @@ fn found<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
         Err(Error::NotFound { .. }) => Ok(None),
         other => other.map(Some),
     }
+}
+
+fn remove_tree(path: &std::path::Path) -> io::Result<()> {
+    match std::fs::remove_dir_all(path) {
+        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    // Its parent may be named after a tenant. It stays unless it is empty.
+    let _ = path.parent().map(std::fs::remove_dir);
+    Ok(())
 }
 
 /// The ranges in which large objects are read. No connection then has to last as long as its reader.
