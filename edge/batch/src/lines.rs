@@ -109,9 +109,14 @@ impl Line<'_> {
         if matches!(text, [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, ..] | [_, 0, ..]) {
             return Err(self.fault(NOT_JSON, None, "the file is in UTF-16; save it as UTF-8"));
         }
+        // serde would also read the fields from a list.
+        if !text.trim_ascii_start().starts_with(b"{") {
+            return Err(self.fault(NOT_JSON, None, "each line must be one whole JSON object"));
+        }
         let unreadable = |bad: openai::BadRequest| {
             let ErrorObject { message, param, .. } = bad.to_error();
-            self.fault(NOT_JSON, param.as_deref(), &message.replacen("the body", "the line", 1))
+            let message = message.replacen("the body", "the line", 1).replace("line 1 column", "column");
+            self.fault(NOT_JSON, param.as_deref(), &message)
         };
         let wire: Wire<'_> = openai::error::parse(text).map_err(unreadable)?;
         let missing = |param| {
@@ -121,10 +126,10 @@ impl Line<'_> {
             wire.custom_id.ok_or_else(|| missing("custom_id"))?,
             wire.body.ok_or_else(|| missing("body"))?.get(),
         );
-        // serde would also read the fields from a list.
-        let is_object = text.trim_ascii_start().starts_with(b"{") && json.starts_with('{');
-        let body: Body =
-            openai::error::parse(if is_object { json.as_bytes() } else { b"0" }).map_err(unreadable)?;
+        if !json.starts_with('{') {
+            return Err(self.fault(NOT_JSON, Some("body"), "body must be an object"));
+        }
+        let body: Body = openai::error::parse(json.as_bytes()).map_err(unreadable)?;
         for (holds, code, param, message) in [
             (
                 (1..=ID_BYTES_MAX).contains(&custom_id.len()),
