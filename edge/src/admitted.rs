@@ -209,16 +209,16 @@ impl Admitted {
 
     /// Counts it as demand for its version.
     pub(crate) fn count(&mut self, edge: &Edge, table: &RoutingTable, residency: Option<&[RegionName]>) {
-        if let Some(line) = &self.line
-            && !line.is_demand
-        {
-            return;
-        }
         let regions = table.regions_for(self.model.as_str(), &self.tenant, residency);
         let is_deployed = |model: &Model| model.version == self.version || model.former == Some(self.version);
         let is_other = self.plan.is_some() && !table.models.get(&self.model).is_some_and(is_deployed);
         let version = is_other.then_some(self.version);
-        self.counted = Some(edge.flows.count(&self.model, version, regions.as_deref(), self.priority));
+        let regions = match &self.line {
+            // It needs a replica in no region.
+            Some(line) if !line.is_demand => Some(&[][..]),
+            _ => regions.as_deref(),
+        };
+        self.counted = Some(edge.flows.count(&self.model, version, regions, self.priority));
     }
 
     /// Applies the tenant's policy for requests near a limit.

@@ -23,13 +23,15 @@ pub(crate) struct Memory {
     pub(crate) classes: BTreeMap<Option<Vec<RegionName>>, Class>,
     pub(crate) rates: Rates,
     pub(crate) sizing: Sizing,
-    /// Requests at engines and in their queues.
+    /// Requests at engines and in their queues, without those that only fill idle slots.
     pub(crate) occupied: Mean,
     /// Positive if they are clearly more than the edges report.
     pub(crate) unreported: Mean,
     pub(crate) waiting: u32,
     /// Time since the model had a request, or since the planner has known it.
     pub(crate) idle: Duration,
+    /// Time since an edge had a request that only fills idle slots.
+    filler_idle: Duration,
     /// Whether all edges and agents have reported.
     pub(crate) is_complete: bool,
     pub(crate) known_since: Monotonic,
@@ -61,6 +63,7 @@ impl Memory {
             unreported: Mean::default(),
             waiting: 0,
             idle: Duration::ZERO,
+            filler_idle: Duration::MAX,
             is_complete: false,
             known_since: now,
             woken_at: None,
@@ -93,18 +96,23 @@ impl Memory {
         self.sizing = sizing(model, &self.rates, &self.sites);
         let queued: u32 = sites.iter().map(|site| site.load.queued).sum();
         let occupied = queued + sites.iter().map(|site| site.load.running).sum::<u32>();
-        self.occupied.add(occupied.into(), elapsed, self.sizing.scale_down / 5);
+        let (fillers, demand): (Vec<_>, Vec<_>) =
+            arrivals.samples.iter().partition(|sample| is_filler(sample));
+        let filled: f64 = fillers.iter().copied().map(at_engines).sum();
+        self.filler_idle =
+            fillers.iter().map(|it| Duration::from_millis(it.flow.idle_ms)).min().unwrap_or(Duration::MAX);
+        self.occupied.add((f64::from(occupied) - filled).max(0.0), elapsed, self.sizing.scale_down / 5);
         let sent: f64 = arrivals.samples.iter().map(at_engines).sum();
         self.unreported.add(
             f64::from(occupied) - REPORTS_DIFFER_BY * sent,
             elapsed,
             self.sizing.scale_down / 5,
         );
-        self.waiting =
-            arrivals.samples.iter().map(|sample| sample.flow.held).fold(queued, u32::saturating_add);
+        self.waiting = demand.iter().map(|sample| sample.flow.held).fold(queued, u32::saturating_add);
         self.observe_classes(sites, arrivals.samples, queued, elapsed, now);
         let own = if occupied > 0 { Duration::ZERO } else { self.idle + elapsed };
-        self.idle = self.classes.values().map(|class| class.idle).fold(own, Duration::min);
+        self.idle =
+            self.classes.values().map(|class| class.idle).fold(own.min(self.filler_idle), Duration::min);
     }
 
     fn observe_classes(
@@ -116,7 +124,10 @@ impl Memory {
         now: Monotonic,
     ) {
         let mut by_class: BTreeMap<_, Vec<&Sample<'_>>> = BTreeMap::new();
-        samples.iter().for_each(|sample| by_class.entry(&sample.flow.regions).or_default().push(sample));
+        samples
+            .iter()
+            .filter(|sample| !is_filler(sample))
+            .for_each(|sample| by_class.entry(&sample.flow.regions).or_default().push(sample));
         let is_new = now.since(self.known_since) > FIRST_REPORTS;
         for regions in by_class.keys() {
             if !self.classes.contains_key(*regions) && self.classes.len() < CLASSES_MAX {
@@ -150,7 +161,7 @@ impl Memory {
         let idle =
             self.classes.values().map(|class| class.idle).fold(now.since(self.known_since), Duration::min);
         match model.scaling() {
-            Some(scaling) => self.is_complete && idle >= self.idle_time(&scaling),
+            Some(scaling) => self.is_complete && idle.min(self.filler_idle) >= self.idle_time(&scaling),
             None => !model.is_deployed,
         }
     }
@@ -167,6 +178,11 @@ impl Memory {
             self.rates.forget_slots();
         }
     }
+}
+
+/// The lines of a batch need a replica in no region. Edges report them only so that the load of engines is explained.
+fn is_filler(sample: &Sample<'_>) -> bool {
+    sample.flow.regions.as_ref().is_some_and(Vec::is_empty)
 }
 
 fn at_engines(sample: &Sample<'_>) -> f64 {

@@ -22,6 +22,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 use types::RequestId;
 use types::intent::Limits;
 
@@ -30,8 +31,9 @@ pub(super) struct Feed {
     order: Order,
     /// A permit lets a line wait for a slot.
     turns: Arc<Semaphore>,
-    /// One line at a time is demand, so that the planner keeps a replica. All are once it `needs_replicas`.
+    /// While no results come, one line is demand, so that the planner wakes a replica. All are once it `needs_replicas`.
     demand: Semaphore,
+    result_at: Mutex<Option<Instant>>,
     pub(super) needs_replicas: AtomicBool,
     pub(super) waits_for: Mutex<Option<String>>,
 }
@@ -47,6 +49,7 @@ impl Feed {
             order: job.order.clone(),
             turns,
             demand,
+            result_at: Mutex::default(),
             needs_replicas: false.into(),
             waits_for: Mutex::default(),
         })
@@ -102,7 +105,8 @@ impl Feed {
     ) -> (bool, Vec<u8>, Option<usage::Record>) {
         let (edge, body, mut failures) = (&self.edge, Bytes::from(body), 0);
         loop {
-            let demand = self.demand.try_acquire().ok();
+            let is_stalled = self.result_at.lock().is_none_or(|at| at.elapsed() > STALLED_AFTER);
+            let demand = self.demand.try_acquire().ok().filter(|_| is_stalled);
             let line = Arc::new(Line::new(turn, demand.is_some() || self.needs_replicas.load(Relaxed)));
             let mut response = Collected::default();
             let ended = match self.sender(&line) {
@@ -127,7 +131,7 @@ impl Feed {
                 Ok(_) | Err(Stop::Engine { .. }) => None,
             };
             let Some((pause, why)) = pause else {
-                self.waits_for.lock().take();
+                (*self.waits_for.lock(), *self.result_at.lock()) = (None, Some(Instant::now()));
                 let version =
                     record.as_ref().and_then(|it| Some(edge.routing_table().ok()?.label(it.version)));
                 let text =
@@ -189,5 +193,6 @@ const WAITING_MAX: usize = 16;
 /// The lines of a job that run or are not yet stored. A long one counts once for each [`ROOM_BYTES`].
 const ROOM: usize = 1024;
 const ROOM_BYTES: usize = 16 << 10;
+const STALLED_AFTER: Duration = Duration::from_secs(30);
 const FAILURES_MAX: u32 = 6;
 const PAUSE_MAX: Duration = Duration::from_secs(10);

@@ -8,7 +8,7 @@ use crate::stores::store::{Unavailable, Upload, chunks};
 use crate::{Edge, random};
 use batch::file::{File, TENANT_BYTES_MAX};
 use batch::job::{Order, PREFIX, State, Status};
-use batch::lines::Validation;
+use batch::lines::{Fault, Validation};
 use batch::names::{ABOUT, DATA, Item, Kind, ORDER, RESULTS, WORK, number_of_part};
 use std::pin::pin;
 use std::sync::Arc;
@@ -17,6 +17,14 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use types::StoredId;
+
+#[derive(Debug, thiserror::Error)]
+enum Unjoined {
+    #[error("it has {0} lines")]
+    Short(u32),
+    #[error(transparent)]
+    Store(#[from] Unavailable),
+}
 
 pub(super) async fn run(edge: &Arc<Edge>, name: &str, job: &Job, state: State) {
     let mut journal = Journal { edge, job, author: random::seed(), state, written_at: Instant::now() };
@@ -155,21 +163,35 @@ async fn finalize(journal: &mut Journal<'_>) -> Result<(), Left> {
     let keep = policy_of(edge, &job.item.owner)
         .and_then(|policy| policy.keeps_files_in(&job.store.region))
         .ok_or(Left)?;
-    for ((id, results), lines) in ids.into_iter().zip(RESULTS).zip([state.completed, state.failed]) {
+    for ((id, results), mut lines) in ids.into_iter().zip(RESULTS).zip([state.completed, state.failed]) {
         let file = Item { owner: job.item.owner.clone(), kind: Kind::File, id };
         let expires = file.end(job.order.output_lifetime.map_or(keep, |lifetime| lifetime.min(keep)));
-        let write = || async {
-            job.store.mark(&file, expires, job.order.revision).await?;
-            let mut upload = job.store.upload(&file.name(DATA)).await?;
-            let joined = join_parts(job, &state, results, lines, &mut upload).await;
-            let (bytes, filename) =
-                (upload.end(joined).await?, format!("{PREFIX}{}_{results}.jsonl", job.item.id));
-            let about =
-                File { id: file.id.clone(), filename, purpose: "batch_output".to_owned(), bytes, expires };
-            job.store.write(&file.name(ABOUT), &about).await
-        };
-        if lines > 0 {
-            journal.beside(patiently(write)).await?;
+        while lines > 0 {
+            let write = || async {
+                job.store.mark(&file, expires, job.order.revision).await?;
+                let mut upload = job.store.upload(&file.name(DATA)).await?;
+                let joined = join_parts(job, &state, results, lines, &mut upload).await;
+                let bytes = match upload.end(joined).await {
+                    Ok(bytes) => bytes,
+                    Err(Unjoined::Short(found)) => return Ok(Some(found)),
+                    Err(Unjoined::Store(unavailable)) => return Err(unavailable),
+                };
+                let (id, filename) = (file.id.clone(), format!("{PREFIX}{}_{results}.jsonl", job.item.id));
+                let about = File { id, filename, purpose: "batch_output".to_owned(), bytes, expires };
+                job.store.write(&file.name(ABOUT), &about).await.map(|()| None)
+            };
+            let Some(found) = journal.beside(patiently(write)).await? else { break };
+            // An edge that was frozen finds the parts deleted. This commit fails then, so it cannot replace the whole file.
+            let message = format!("the store has lost {} lines of the {results} file", lines.abs_diff(found));
+            journal.state.faults.push(Fault {
+                code: "results_lost".to_owned(),
+                message,
+                param: None,
+                line: None,
+            });
+            journal.commit(Vec::new()).await?;
+            tracing::error!(batch = %job.item.id, found, lines, "results of a batch are missing from its store");
+            lines = found;
         }
     }
     journal.state.advance(journal.state.ending(), edge.clock.wall());
@@ -177,15 +199,14 @@ async fn finalize(journal: &mut Journal<'_>) -> Result<(), Left> {
     journal.commit(Vec::new()).await
 }
 
-/// Returns the length of the file. It fails unless that has all of its `lines`: an edge that was frozen finds the parts
-/// deleted, and must not replace the complete file.
+/// Returns the length of the file, if that has all of its `lines`.
 async fn join_parts(
     job: &Job,
     state: &State,
     results: &str,
     lines: u32,
     upload: &mut Upload<'_>,
-) -> Result<u64, Unavailable> {
+) -> Result<u64, Unjoined> {
     let counts = |name: &str| {
         let number = number_of_part(name).filter(|number| *number <= state.number);
         number
@@ -200,11 +221,7 @@ async fn join_parts(
             upload.write(&chunk).await?;
         }
     }
-    if found != lines as usize {
-        tracing::warn!(batch = %job.item.id, found, lines, "results of a batch are missing from its store");
-        return Err(Unavailable("results are missing".to_owned()));
-    }
-    Ok(bytes)
+    if found == lines as usize { Ok(bytes) } else { Err(Unjoined::Short(found as u32)) }
 }
 
 const EXPIRED: Reason = ("batch_expired", "this line could not run within the completion window");

@@ -8,7 +8,7 @@ use usage::{Closed, Opened};
 
 #[derive(Debug)]
 pub(crate) struct Line {
-    /// Whether the planner hears of it.
+    /// Whether the planner may add replicas for it.
     pub(crate) is_demand: bool,
     pub(crate) id: OnceLock<RequestId>,
     /// It is billed only once its result is in the store.
