@@ -19,6 +19,10 @@ def ollama() -> Path:
     return from_conda("ollama", "ollama=0.24.0=cpu*")
 
 
+def seaweedfs() -> Path:
+    return cache.conda("seaweedfs", "seaweedfs=4.18") / "bin/weed"
+
+
 def from_conda(name: str, package: str) -> Path:
     return Path(shutil.which(name) or cache.conda(name, package) / "bin" / name)
 
