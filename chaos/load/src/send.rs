@@ -101,6 +101,25 @@ impl Client {
         Record { target, scheduled, sent: Some(sent), end, outcome, seen }
     }
 
+    /// Calls another endpoint of the API, and returns the status and body of its response, or this client's code for a
+    /// failure. Content with a type is posted.
+    pub async fn call(
+        &self,
+        target: usize,
+        endpoint: &str,
+        content_type: Option<&str>,
+        content: Content,
+    ) -> Result<(u16, Bytes), &'static str> {
+        let (target, Content { body, authorization }) = (&self.targets[target], content);
+        let mut head = self.head(target, endpoint, authorization);
+        if let Some(content_type) = content_type {
+            head = head.method(Method::POST).header(CONTENT_TYPE, content_type);
+        }
+        let (_connection, response) =
+            answered(target, head.body(Full::new(body)).map_err(|_| "bad_path")?).await?;
+        Ok((response.status().as_u16(), whole(response.into_body(), WHOLE_BYTES_MAX).await?))
+    }
+
     async fn exchange(&self, target: &Target, content: Content, watched: &mut Watched) -> Outcome {
         if self.websocket {
             return Box::pin(self.take_turn(target, content, watched)).await;

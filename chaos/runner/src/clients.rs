@@ -41,7 +41,7 @@ struct Created {
 }
 
 pub struct Chat {
-    prompt: String,
+    pub prompt: String,
     pub body: Value,
     pub undisturbed: Received,
 }
@@ -250,6 +250,9 @@ fn policy(tenant: &Tenant) -> String {
     let mut options = format!("--priority {}", tenant.priority);
     if let Some(limit) = tenant.requests_per_minute {
         options += &format!(" --requests-per-minute {limit} --burst {}s", Tenant::BURST_SECONDS);
+    }
+    if tenant.batch_lines.is_some() {
+        options += " --keep-files 1d";
     }
     if !tenant.regions.is_empty() {
         options += &format!(

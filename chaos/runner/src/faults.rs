@@ -60,6 +60,7 @@ pub async fn make(site: &Site, order: &Order, end: &CancellationToken) -> anyhow
         Fault::RedisOutage {} => services::stop_redis(it).await,
         Fault::RedisWipe {} => services::wipe_redis(it).await,
         Fault::ObjectStoreOutage {} => services::block_object_store(it).await,
+        Fault::FileStoreOutage {} => services::block_file_stores(it).await,
         Fault::Drain {} => operators::drain(it).await,
         Fault::Command { run, input, undo, rejected } => {
             operators::command(it, run, input.as_deref(), undo.as_ref(), rejected.as_deref()).await

@@ -4,7 +4,7 @@
 //! - [`cli`]: the commands
 //! - `run`: one drill from start to end; `simulate`: the same files in the simulator
 //! - `timeline` starts the faults, `floods` are those that the runner makes itself, and `watch` looks on
-//! - `traffic`: the load; `running`: what all of these share; `live` shows it; `cpu`: what the host gives it
+//! - `traffic`, `batches`: the load; `running`: what all of these share; `live` shows it; `cpu`: what the host gives it
 //! - `clients`: tenants and their undisturbed responses; `history`: the load of the voters, and its checks
 //! - `issuer`: signs the tokens of clients, and has faults of its own
 //! - `stage`: the sandbox or cluster
@@ -13,6 +13,7 @@
 //! - `faults`: the library of faults; [`misbehave`]: those of engines
 //! - `order`: which fault to make; `site`: how it reaches processes and files
 
+mod batches;
 pub mod cli;
 mod clients;
 mod cpu;

@@ -6,7 +6,7 @@ use crate::history::History;
 use crate::options::Options;
 use crate::running::Running;
 use crate::stage::{Stage, Unable};
-use crate::{cpu, timeline, traffic, watch};
+use crate::{batches, cpu, timeline, traffic, watch};
 use futures_util::future::join_all;
 use operator::moment;
 use scenario::report::Run;
@@ -133,12 +133,16 @@ async fn observe(running: Running<'_>) -> Observation {
             running.abort.run_until_cancelled(watch::recovery(&running)),
             running.abort.run_until_cancelled(history),
         );
-        running.over.cancel();
         let (more_checks, timed_checks) = history.flatten().unwrap_or_default();
         (healthy_at.flatten(), more_checks, [timed_checks, expectations].concat())
     };
-    let (((healthy_at, more_checks, timed_checks), cpu), (), work, resumed, lookups, ()) = tokio::join!(
-        cpu::during(running.stage.sandbox_pid(), run_timeline),
+    let run_to_end = async {
+        let seen = tokio::join!(run_timeline, batches::run_all(&running));
+        running.over.cancel();
+        seen
+    };
+    let ((((healthy_at, more_checks, timed_checks), batches), cpu), (), work, resumed, lookups, ()) = tokio::join!(
+        cpu::during(running.stage.sandbox_pid(), run_to_end),
         traffic::send_load(&running),
         watch::work(&running),
         watch::resumes(&running),
@@ -156,13 +160,14 @@ async fn observe(running: Running<'_>) -> Observation {
     }
     let ledger = match aborted {
         Some(_) => Err("the drill was aborted".to_owned()),
-        None => watch::ledger(&running).await,
+        None => watch::ledger(&running, &batches).await,
     };
     running.live.end();
     Observation {
         comparison: running.clients.comparison(),
         leaks: running.stage.logs_with(&running.clients.secrets()).await,
         requests: running.requests.into_inner(),
+        batches,
         faults: running.faults.into_inner(),
         ledger,
         lookups,

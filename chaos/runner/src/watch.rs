@@ -5,7 +5,7 @@ use futures_util::future::join_all;
 use operator::usage::{self, Query};
 use scenario::checks::{UNWRITTEN, billable};
 use scenario::drill::Expectation;
-use scenario::observation::{Applied, Billed, Known, Lookups};
+use scenario::observation::{Applied, Batch, Billed, Known, Lookups};
 use scenario::report::{Check, Counts};
 use scenario::target::{Role, Victim};
 use std::collections::BTreeMap;
@@ -141,9 +141,10 @@ pub async fn lookups(running: &Running<'_>) -> Known<Lookups> {
 
 /// Waits until the ledger has all that it must have, and then until it stays the same, which a record that is sent twice
 /// would change.
-pub async fn ledger(running: &Running<'_>) -> Known<Vec<Billed>> {
+pub async fn ledger(running: &Running<'_>, batches: &[Batch]) -> Known<Vec<Billed>> {
     let tenants = 0..running.drill.tenants.len();
-    let least = |tenant| billable(tenant, &running.requests.borrow(), &running.faults.borrow())[0].clone();
+    let least =
+        |tenant| billable(tenant, &running.requests.borrow(), batches, &running.faults.borrow())[0].clone();
     let least = Vec::from_iter(tenants.clone().map(least));
     let (deadline, mut before) = (Instant::now() + LEDGER_WITHIN, None);
     loop {

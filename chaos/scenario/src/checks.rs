@@ -2,7 +2,7 @@
 
 use crate::drill::{Drill, Tenant};
 use crate::fault::Fault;
-use crate::observation::{Applied, Billed, End, Known, Observation, Request};
+use crate::observation::{Applied, Batch, Billed, End, Known, Observation, Request};
 use crate::report::{Check, CheckResult};
 use crate::starvation;
 use crate::target::{Process, Role, Victim};
@@ -40,6 +40,10 @@ pub fn all(drill: &Drill, seen: &Observation) -> Vec<Check> {
     ];
     if seen.more_checks.iter().all(|it| it.name != HISTORY) {
         findings.push((HISTORY, Err("no history of the voters was recorded".to_owned())));
+    }
+    for batch in &seen.batches {
+        findings.push(("the batch completed", completion(seen, batch)));
+        findings.push(("one result per line", results(drill, batch)));
     }
     let within = |limit: Time, measured: Option<Duration>| {
         let measured = measured.ok_or("no request was served then")?;
@@ -120,10 +124,39 @@ fn streams(seen: &Observation) -> Finding {
     Ok(((different == 0).into(), format!("{different} of {served} differ")))
 }
 
+fn completion(seen: &Observation, batch: &Batch) -> Finding {
+    if seen.aborted.is_some() {
+        return Err("the drill was aborted".to_owned());
+    }
+    let when = format!("at {:.1} s", batch.ended.as_secs_f64());
+    Ok(match &batch.output {
+        Ok(_) => (CheckResult::Passed, when),
+        Err(why) => (timed(seen, false), format!("{when}, {why}")),
+    })
+}
+
+fn results(drill: &Drill, batch: &Batch) -> Finding {
+    let output = batch.output.as_ref().map_err(|_| INCOMPLETE)?;
+    let lines = drill.tenants[batch.tenant].batch_lines.unwrap_or(0) as usize;
+    let ids = BTreeSet::from_iter(output.iter().map(|it| &it.custom_id));
+    let missing = (0..lines).filter(|line| !ids.contains(&line.to_string())).count();
+    Ok((
+        (missing == 0 && output.len() == lines).into(),
+        format!("{} results; {missing} of {lines} lines have none", output.len()),
+    ))
+}
+
 /// The least and the most that the ledger may have of a tenant. They are equal if all its requests were served or
 /// limited, and no edge died.
-pub fn billable(tenant: usize, requests: &[Request], faults: &[Applied]) -> [Billed; 2] {
-    let [mut least, mut most] = [Billed::default(), Billed::default()];
+pub fn billable(tenant: usize, requests: &[Request], batches: &[Batch], faults: &[Applied]) -> [Billed; 2] {
+    // No fault changes what a batch costs.
+    let mut least = Billed::default();
+    for line in batches.iter().filter(|it| it.tenant == tenant).flat_map(|it| &it.output).flatten() {
+        least.requests += 1;
+        least.prompt_tokens += line.prompt_tokens;
+        least.tokens += line.tokens;
+    }
+    let mut most = least.clone();
     for request in requests.iter().filter(|it| it.tenant == tenant && it.end != End::Limited) {
         let deaths =
             faults.iter().filter(|it| it.fault.is_fatal() && hits_edge(it, request) && overlaps(it, request));
@@ -149,11 +182,15 @@ pub fn billable(tenant: usize, requests: &[Request], faults: &[Applied]) -> [Bil
 
 fn ledger(drill: &Drill, seen: &Observation) -> Finding {
     let (ledger, mut short) = (seen.ledger.as_ref()?, None);
-    // An edge that waits for a core writes its records late, and so loses more of them when it dies.
+    if seen.batches.iter().any(|it| it.output.is_err()) {
+        return Err(INCOMPLETE.to_owned());
+    }
+    // An edge that waits for a core writes its records late, and so loses more of them when it dies. It loses
+    // none of a batch.
     let is_edge_lost = seen.faults.iter().any(|it| it.fault.is_fatal() && edges(it).next().is_some());
     for (at, tenant) in drill.tenants.iter().enumerate() {
         let billed = ledger.get(at).cloned().unwrap_or_default();
-        let [least, most] = billable(at, &seen.requests, &seen.faults);
+        let [least, most] = billable(at, &seen.requests, &seen.batches, &seen.faults);
         for (what, billed, least, most) in [
             ("requests", billed.requests, least.requests, most.requests),
             ("output tokens", billed.tokens, least.tokens, most.tokens),
@@ -163,7 +200,7 @@ fn ledger(drill: &Drill, seen: &Observation) -> Finding {
                 let counted = if least == most { least.to_string() } else { format!("{least} to {most}") };
                 let detail =
                     format!("it has {billed} {what} of {}, whose clients count {counted}", tenant.name);
-                if billed > most || !is_edge_lost {
+                if billed > most || !is_edge_lost || seen.requests.iter().all(|it| it.tenant != at) {
                     return Ok((CheckResult::Failed, detail));
                 }
                 short.get_or_insert(detail);
@@ -317,6 +354,7 @@ pub(crate) fn percentile(values: &mut [Duration], percent: usize) -> Option<Dura
 pub const HISTORY: &str = "no write lost, no read stale";
 /// The cause of a request that was limited although its tenant has no limit.
 pub(crate) const UNLIMITED: &str = "429 without a limit";
+const INCOMPLETE: &str = "a batch has not completed";
 /// Edges notice within two rounds of probes that a fault has ended.
 const AFTERMATH: Duration = Duration::from_secs(2);
 /// An edge has tokens on disk after 250 ms. The rest is for their way to the client, and for a busy host.

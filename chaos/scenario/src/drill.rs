@@ -126,7 +126,7 @@ pub enum Entrance {
 #[serde(deny_unknown_fields)]
 pub struct Tenant {
     pub name: String,
-    /// Its part of the load, relative to the others. With 0, it only sends floods.
+    /// Its part of the load, relative to the others. With 0, it only sends floods and its batch.
     #[serde(default = "one")]
     pub weight: u32,
     #[serde(default)]
@@ -143,6 +143,10 @@ pub struct Tenant {
     /// Each of its requests has a new token from the drill's own issuer, in place of a key. Needs a new sandbox.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub jwt: bool,
+    /// When the load begins, it creates a batch of this many chats in the first region. That must complete within
+    /// `recovery` after the last fault. Needs a new sandbox.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub batch_lines: Option<u32>,
 }
 
 /// Ends the drill early, and reverts all faults.
@@ -238,6 +242,10 @@ impl Drill {
         self.tenants.iter().any(|tenant| tenant.jwt)
     }
 
+    pub fn has_batches(&self) -> bool {
+        self.tenants.iter().any(|tenant| tenant.batch_lines.is_some())
+    }
+
     pub fn commands(&self) -> impl Iterator<Item = &Command> {
         let fault_commands = self.steps.iter().flat_map(|step| match &step.fault {
             Fault::Command { run, undo, .. } => [Some(run), undo.as_ref()],
@@ -321,6 +329,7 @@ fn one_tenant() -> Vec<Tenant> {
         requests_per_minute: None,
         may_fail: false,
         jwt: false,
+        batch_lines: None,
     }]
 }
 

@@ -122,6 +122,8 @@ pub enum Fault {
     RedisWipe {},
     /// The store for usage records rejects all writes.
     ObjectStoreOutage {},
+    /// The stores for files and batches fail all reads and writes.
+    FileStoreOutage {},
     /// Edges cannot reach the issuer of the tenants with `jwt`. Clients still have tokens.
     IssuerOutage {},
     /// That issuer publishes a new key, which signs half of the tokens while this lasts, and all of them afterwards.
@@ -309,7 +311,8 @@ impl Fault {
             Self::Partition {} | Self::BlackHole {} | Self::Reset {} => return Hits::Links,
             Self::Delay { .. } | Self::Loss { .. } => return Hits::Links,
             Self::RedisOutage {} | Self::RedisWipe {} | Self::ObjectStoreOutage {} => return Hits::Nothing,
-            Self::IssuerOutage {} | Self::IssuerRotation {} | Self::Command { .. } => return Hits::Nothing,
+            Self::FileStoreOutage {} | Self::Command { .. } => return Hits::Nothing,
+            Self::IssuerOutage {} | Self::IssuerRotation {} => return Hits::Nothing,
             Self::Kill { engines: Some(_) } => &[Engine],
             Self::Kill { .. } | Self::Terminate {} | Self::Pause {} | Self::CrashLoop {} => &Role::ALL,
             Self::CpuLimit { .. } | Self::MemoryLimit { .. } => &Role::ALL,

@@ -14,6 +14,7 @@ pub type Known<T> = Result<T, String>;
 #[derive(Debug, Clone)]
 pub struct Observation {
     pub requests: Vec<Request>,
+    pub batches: Vec<Batch>,
     pub faults: Vec<Applied>,
     /// Why responses cannot be compared with undisturbed ones, if they cannot.
     pub comparison: Known<()>,
@@ -79,6 +80,25 @@ pub struct Tokens {
     pub most: u64,
     /// At least this many came so long before the end that an edge has them on disk.
     pub durable: u64,
+}
+
+/// The batch of a tenant with `batch_lines`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Batch {
+    /// Its position in the drill.
+    pub tenant: usize,
+    /// When its client had the output, or gave up.
+    pub ended: Duration,
+    /// Its output file, or why it has not completed.
+    pub output: Known<Vec<BatchLine>>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BatchLine {
+    /// The position of its request in the input file, from 0.
+    pub custom_id: String,
+    pub prompt_tokens: u64,
+    pub tokens: u64,
 }
 
 /// One occurrence of a fault.

@@ -287,6 +287,9 @@ fn verdict(drill: &Drill, seen: &Observation, checks: &[Check]) -> (Verdict, Opt
             Some(format!("only {} of {} faults began", seen.faults.len(), drill.steps.len())),
         );
     }
+    if seen.batches.iter().any(|batch| seen.faults.iter().all(|it| batch.ended < it.began)) {
+        return (Verdict::Invalid, Some("a batch ended before the first fault".to_owned()));
+    }
     // If a fault is repeated, one occurrence must bite.
     let has_bitten =
         |fault: &Fault| seen.faults.iter().any(|it| it.fault == *fault && it.outcome.bite.is_some());

@@ -69,6 +69,7 @@ fn check_tenant(tenant: &Tenant, drill: &Drill) -> Vec<String> {
     problems.extend(unless(is_free, &format!("in commands, {{{}}} has another meaning", tenant.name)));
     problems.extend(within("weight", tenant.weight, 0..=RATE_MAX));
     problems.extend(within("requests_per_minute", tenant.requests_per_minute.unwrap_or(12), 12..=u32::MAX));
+    problems.extend(within("batch_lines", tenant.batch_lines.unwrap_or(1), 1..=BATCH_LINES_MAX));
     problems.extend(tenant.regions.iter().flat_map(|region| known(region, drill)));
     problems
 }
@@ -132,6 +133,7 @@ fn check_settings(step: &Step, drill: &Drill) -> Vec<String> {
         Fault::IssuerOutage {} | Fault::IssuerRotation {} => {
             unless(drill.has_issuer(), "it needs a tenant with `jwt = true`")
         }
+        Fault::FileStoreOutage {} => unless(drill.has_batches(), "it needs a tenant with `batch_lines`"),
         Fault::Flood { of, rate, tenant } => {
             let is_known = |name: &String| drill.tenants.iter().any(|it| it.name == *name);
             let mut problems = within("rate", *rate, 1..=FLOOD_MAX);
@@ -222,11 +224,13 @@ pub const FAULT_MAX: Time = Time::seconds(3_600);
 pub const LASTS_MAX: Time = Time::seconds(4 * 3_600);
 /// The load before the first fault shows what is usual.
 const QUIET_MIN: Time = Time::seconds(1);
-const COMMANDS: &str = "apply capacity deployment domain freeze get guard headroom key logs model node plan region rollout route split status tenant unfreeze usage";
+const COMMANDS: &str = "apply batch capacity deployment domain freeze get guard headroom key logs model node plan region rollout route split status tenant unfreeze usage";
 /// The runner keeps each request in memory.
 const RATE_MAX: u32 = 1_000;
 const FLOOD_MAX: u32 = 20_000;
 const TOKENS_MAX: u32 = 4_096;
+/// The most that edges accept.
+const BATCH_LINES_MAX: u32 = 50_000;
 const REGIONS_MAX: usize = 64;
 const TENANTS_MAX: usize = 16;
 const NAME_BYTES_MAX: usize = 16;

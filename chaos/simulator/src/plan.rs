@@ -228,6 +228,7 @@ impl Plan {
             requests_per_minute: None,
             may_fail: false,
             jwt: false,
+            batch_lines: None,
         };
         let regions = ["us-east", "eu-west", "ap-south"].into_iter().enumerate();
         Self {

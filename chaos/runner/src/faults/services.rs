@@ -1,8 +1,9 @@
-//! Faults of what edges use beside the cluster: Redis, and the store for usage records.
+//! Faults of what edges use beside the cluster: Redis, and the stores for usage records and for files.
 
 use super::making::{Bite, Making, counted};
 use super::processes;
 use crate::site::{REDIS, equipment_of};
+use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use nix::unistd::Pid;
 use sandbox::layout::{Instance, Role};
 use sandbox::view::metrics;
@@ -58,7 +59,8 @@ fn redis_servers(it: &Making<'_>) -> anyhow::Result<Vec<(i32, SocketAddr)>> {
 
 /// A sandbox exports to a directory. With a file in its place, no write succeeds.
 pub async fn block_object_store(it: &Making<'_>) -> Bite {
-    let (store, before) = (it.site.paths().raw_usage(), complaints(it)?);
+    const COMPLAINT: &str = "cannot export raw usage records";
+    let (store, before) = (it.site.paths().raw_usage(), complaints(it, COMPLAINT)?);
     let aside = store.with_extension("aside");
     fs::create_dir_all(&store)?;
     fs::rename(&store, &aside)?;
@@ -69,13 +71,27 @@ pub async fn block_object_store(it: &Making<'_>) -> Bite {
     });
     fs::write(store, "")?;
     it.hold().await;
-    counted("failed", complaints(it)? - before, ("export", "exports"))
+    counted("failed", complaints(it, COMPLAINT)? - before, ("export", "exports"))
 }
 
-/// An edge exports when it stops, so its metrics would be gone.
-fn complaints(it: &Making<'_>) -> anyhow::Result<usize> {
+/// These are directories too. A file takes their place in one step, because a missing directory is an empty store.
+pub async fn block_file_stores(it: &Making<'_>) -> Bite {
+    const COMPLAINT: &str = "cannot use a store";
+    let (stores, before) = (it.site.paths().stores(), complaints(it, COMPLAINT)?);
+    let aside = stores.with_extension("aside");
+    fs::create_dir_all(&stores)?;
+    fs::write(&aside, "")?;
+    let exchange = move || renameat2(AT_FDCWD, &stores, AT_FDCWD, &aside, RenameFlags::RENAME_EXCHANGE);
+    exchange()?;
+    it.undo(async move { Ok(exchange()?) });
+    it.hold().await;
+    counted("caused", complaints(it, COMPLAINT)? - before, ("warning of an edge", "warnings of edges"))
+}
+
+/// Logs outlast their edge, which exports when it stops. Its metrics would be gone.
+fn complaints(it: &Making<'_>, words: &str) -> anyhow::Result<usize> {
     let log = |edge: &Instance| fs::read_to_string(it.site.paths().log(edge)).unwrap_or_default();
-    Ok(edges(it)?.iter().map(|edge| log(edge).matches("cannot export raw usage records").count()).sum())
+    Ok(edges(it)?.iter().map(|edge| log(edge).matches(words).count()).sum())
 }
 
 fn edges(it: &Making<'_>) -> anyhow::Result<Vec<Instance>> {

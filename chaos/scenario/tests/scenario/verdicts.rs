@@ -4,7 +4,7 @@ use crate::world::{World, ms, region};
 use scenario::Verdict;
 use scenario::checks::HISTORY;
 use scenario::fault::Repeat;
-use scenario::observation::{End, Lookups, Request};
+use scenario::observation::{Batch, BatchLine, End, Lookups, Request};
 use scenario::report::{Check, CheckResult, Run, Stage};
 use scenario::starvation::{self, CpuSample};
 use std::collections::BTreeSet;
@@ -158,6 +158,33 @@ fn a_sandbox_that_does_not_start_is_invalid_only_on_a_starved_host() {
     for (world, verdict) in [(world(), Verdict::Aborted), (starved(world()), Verdict::Invalid)] {
         let run = Run { name: "test", drill: &world.drill, stage: Stage::Sandbox, seed: 1 };
         assert_eq!(run.unstarted("why".to_owned(), &world.seen.cpu).verdict, verdict);
+    }
+}
+
+#[test]
+fn a_batch_must_meet_a_fault_and_have_one_result_and_one_bill_for_each_line() {
+    const RESULTS: &str = "one result per line";
+    for (ids, billed, ended, verdict, reason) in [
+        (Some("1 0"), 2, 20_000, Verdict::Passed, ""),
+        (Some("1 0"), 2, 9_000, Verdict::Invalid, "a batch ended before"),
+        (Some("1 0"), 1, 20_000, Verdict::Failed, LEDGER),
+        (Some("1 0"), 3, 20_000, Verdict::Failed, LEDGER),
+        (Some("0"), 1, 20_000, Verdict::Failed, RESULTS),
+        (Some("0 0"), 2, 20_000, Verdict::Failed, RESULTS),
+        (Some("0 1 1"), 3, 20_000, Verdict::Failed, RESULTS),
+        (None, 1, 20_000, Verdict::Failed, "the batch completed"),
+    ] {
+        let mut world = world();
+        let line = |id: &str| BatchLine { custom_id: id.to_owned(), prompt_tokens: 3, tokens: 7 };
+        let output = ids.map(|ids| ids.split(' ').map(line).collect()).ok_or_else(String::new);
+        world.drill.tenants[0].batch_lines = Some(2);
+        world.seen.batches.push(Batch { tenant: 0, ended: ms(ended), output });
+        world.billed().requests += billed;
+        world.billed().prompt_tokens += 3 * billed;
+        world.billed().tokens += 7 * billed;
+        let report = world.report();
+        assert_eq!(report.verdict, verdict, "{ids:?} {billed}");
+        assert!(report.reason.unwrap_or_default().starts_with(reason), "{ids:?} {billed}");
     }
 }
 

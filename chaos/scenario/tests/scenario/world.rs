@@ -45,6 +45,7 @@ impl World {
             Billed { requests: 30, prompt_tokens: 150, tokens: 300, regions: vec![region("us-east")] };
         let seen = Observation {
             requests: (0..30).map(request).collect(),
+            batches: Vec::new(),
             faults: applied.collect(),
             comparison: Ok(()),
             ledger: Ok(vec![billed]),

@@ -167,6 +167,7 @@ impl<'p> Play<'p> {
         });
         Observation {
             requests: observed().map(|(number, request)| seen(world.plan, number, request, start)).collect(),
+            batches: Vec::new(),
             faults: self.applied,
             comparison: Err("simulated engines send no text".to_owned()),
             ledger: Ok(ledger),

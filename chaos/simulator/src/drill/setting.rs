@@ -33,6 +33,9 @@ pub(super) fn plan(drill: &Drill, options: &Options, seed: u64) -> Result<Plan, 
     if drill.has_issuer() {
         return Err("the simulator has no model of issuers and their tokens".to_owned());
     }
+    if drill.has_batches() {
+        return Err("the simulator has no model of batches and their stores".to_owned());
+    }
     let node = NodePlan { slots: SLOTS, chunk_tokens: CHUNK_TOKENS, ..NodePlan::default() };
     let mut deployed = Deployed { node, scaling: None, regions: None };
     for command in &drill.setup {

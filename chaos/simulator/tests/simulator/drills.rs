@@ -210,6 +210,7 @@ fn what_has_no_model_is_not_pretended() {
         ("", "kind = 'engine', does = 'wrong-weights'", "engine/*", "wrong-weights"),
         ("load.websocket = true", "kind = 'kill'", "edge/*", "WebSockets"),
         ("tenant = [{ name = 'a', jwt = true }]", "kind = 'kill'", "edge/*", "issuers"),
+        ("tenant = [{ name = 'a', batch_lines = 9 }]", "kind = 'kill'", "edge/*", "batches"),
         ("setup = ['freeze']", "kind = 'kill'", "edge/*", "rhumb freeze"),
         ("setup = ['deployment apply --slots 0']", "kind = 'kill'", "edge/*", "--slots 0"),
         ("tenant = [{ name = 'a' }, { name = 'b' }]", flood, "edge/*", "fair shares"),
