@@ -24,9 +24,11 @@ resource "rhumb_region" "north" {
   name      = "eu-north"
   latitude  = 59.3293235
   longitude = 18.0686
+  store     = "file:///dev/null/store"
 }
 resource "rhumb_model" "chat" {
   name                = "meta/chat:8b"
+  batch_price_percent = 50
   first_token_seconds = 20
 }
 resource "rhumb_model_version" "v1" {
