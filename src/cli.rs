@@ -118,7 +118,7 @@ enum Command {
     /// Create, change, list and revoke API keys
     #[command(subcommand)]
     Key(commands::key::Key),
-    /// Accept the JSON Web Tokens of an identity provider in place of API keys
+    /// Accept the JWTs of an identity provider as API keys
     #[command(subcommand)]
     Issuer(commands::issuer::Issuer),
     /// List, show and cancel the batches of tenants

@@ -196,6 +196,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
             "types",
             "openai",
             "proto",
+            "jwt",
             "identity",
             "routing",
             // `rhumb rollout start` checks the cases of an evaluation as edges do.

@@ -132,9 +132,9 @@ impl Jobs {
             return;
         }
         let is_near = store.region == self.edge.region;
-        let patience = state.runner.map_or(Duration::ZERO, |_| SILENCE_MAX)
+        let timeout = state.runner.map_or(Duration::ZERO, |_| SILENCE_MAX)
             + if is_near { Duration::ZERO } else { LOOK_EACH };
-        if unchanged >= patience
+        if unchanged >= timeout
             && job.order.revision <= self.edge.stores.revision()
             && (self.has_room(&job.item) || self.is_over(&job, &state))
         {

@@ -193,7 +193,7 @@ impl<'a> Record<'a> {
         self.is_batch = opened.class == Priority::Batch;
         match is_final {
             true if let Some(line) = &self.line => {
-                self.usage = Some(OpenRecord::Deferred(opened.into(), line.clone()))
+                self.usage = Some(OpenRecord::Deferred(opened.into(), line.clone()));
             }
             true => self.usage = Some(self.edge.usage_recorder.begin(opened).await?),
             false => self.unopened = Some(Box::new(opened)),

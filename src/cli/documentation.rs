@@ -154,6 +154,8 @@ const PLACEHOLDERS: &[(&str, &str)] = &[
     ("${ACME_KEY:3:16}", "aaaaaaaaaaaaaaaa"),
     ("ADMIN-ADDRESS", "127.0.0.1:9101"),
     ("KEY-ID", "aaaaaaaaaaaaaaaa"),
+    ("{key_id}", "aaaaaaaaaaaaaaaa"),
+    ("BATCH-ID", "batch_00000000000000000000000000000000-us-east"),
     ("DAY", "2026-01-01"),
     ("MODEL", "name"),
     ("NAME", "name"),

@@ -23,7 +23,7 @@ pub enum Issuer {
     Set(Set),
     /// Add or change a rule: tokens with a claim stand for a key. The first rule that matches applies
     ///
-    /// The limits are for each subject (`sub`), in addition to the key's. Every edge counts them by itself.
+    /// The limits are for each subject (`sub`), in addition to the key's. Every edge counts them separately.
     Allow(Box<Allow>),
     /// Remove a rule
     Disallow {
@@ -42,7 +42,7 @@ pub enum Issuer {
     },
     /// Show an issuer and its rules
     Show(One),
-    /// Remove an issuer; edges reject its tokens at once
+    /// Remove an issuer; edges reject its tokens immediately
     #[command(alias = "delete")]
     Remove {
         #[command(flatten)]

@@ -25,7 +25,7 @@ pub enum Region {
         #[arg(long, value_name = "NAMES", value_delimiter = ',', required_unless_present = "store")]
         guards: Option<Vec<GuardName>>,
         /// Where it keeps files and batches: s3://BUCKET/PREFIX, gs://…, az://…, file:///DIR, or none for a directory of its
-        /// edge. What the former store has is neither moved nor erased
+        /// edge. What the previous store has is neither moved nor erased
         #[arg(long, value_name = "URL")]
         store: Option<String>,
         #[command(flatten)]

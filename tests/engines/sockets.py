@@ -74,5 +74,5 @@ class SpeechServer:
         eventually("the server is up", lambda: self.process.assert_running() or get(self.address, "/v1/models")[0] == 200)
 
     def seconds(self) -> float:
-        """Of the audio that has reached it."""
+        """The length of the audio that has reached it."""
         return metric(self.address, "test_audio_bytes") / BYTES_PER_SECOND

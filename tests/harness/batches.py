@@ -69,5 +69,5 @@ def parsed(status: int, body: bytes) -> Any:
 
 
 def tokens(results: dict[str, Json]) -> list[int]:
-    """Those of prompts and of completions."""
+    """The tokens of prompts and of completions."""
     return [sum(one["response"]["body"]["usage"][f"{part}_tokens"] for one in results.values()) for part in ("prompt", "completion")]

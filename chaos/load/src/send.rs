@@ -33,7 +33,7 @@ pub struct Client {
 
 /// What one request has of its own.
 pub struct Content {
-    /// That of a chat, or a `response.create` for a WebSocket.
+    /// The body of a chat, or a `response.create` for a WebSocket.
     pub body: Bytes,
     /// In place of the client's. A WebSocket keeps the one that has opened it.
     pub authorization: Option<HeaderValue>,

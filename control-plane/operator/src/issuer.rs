@@ -79,7 +79,7 @@ impl RuleChange {
                 let at = if is_first { 0 } else { place.unwrap_or(issuer.rules.len()) };
                 issuer.rules.insert(at, Rule { claim, has, key, subject_limits });
             }
-            // A typing error must not look like the end of somebody's access.
+            // A typing error must not look like the end of a group's access.
             None if kept.is_none() => {
                 return Err(Invalid::Request(format!("issuer/{name} has no rule for {claim}={has}")).into());
             }

@@ -16,7 +16,7 @@ use types::{KeyId, TenantName, UnixMs};
 pub struct Watch {
     /// Nothing is known of the time before.
     since: UnixMs,
-    /// Of the last round.
+    /// The result of the last round.
     now: UnixMs,
     /// In this minute, and together with the last.
     #[serde(skip)]

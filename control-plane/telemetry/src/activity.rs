@@ -84,7 +84,7 @@ impl Activities {
         activity.blocked += u64::from(is_blocked);
     }
 
-    /// Of more keys than a period has room for, those that are furthest from a floor are left out.
+    /// If a period has too many keys, those that are furthest from a floor are left out.
     pub(crate) fn report(&mut self, slice: u64) -> BTreeMap<KeyId, Activity> {
         if slice.is_multiple_of(PERIOD_SLICES) {
             self.unreported = std::mem::take(&mut self.counted).into_iter().collect();

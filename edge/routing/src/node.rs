@@ -22,7 +22,7 @@ pub struct NodeHealth {
     pub proof: Proof,
     /// This edge's own requests that run there. Always exact, unlike load reports.
     pub in_flight: u32,
-    /// Those of them that are realtime sessions.
+    /// The realtime sessions among them.
     pub(crate) sessions: u32,
     /// Prompt tokens of those requests whose responses have not begun.
     pub in_flight_prefill_tokens: u64,

@@ -294,7 +294,7 @@ impl UsageLog {
         let mut unwritten = recovery.ended;
         let lost = recovery.open.into_iter();
         unwritten.extend(lost.map(|(number, (record, base))| {
-            // That of a batch is complete when it begins.
+            // The record of a line is complete when it begins.
             let outcome = if record.batch.is_some() { record.outcome } else { Outcome::EdgeLost };
             (number, Record { outcome, ..record }, base)
         }));

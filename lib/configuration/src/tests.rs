@@ -156,7 +156,7 @@ fn each_optional_setting_can_be_uncommented() {
             switched_on(&control_planes[at], &control_plane::settings()),
         ]
     };
-    assert_eq!(off(0), [17, 7, 8]);
+    assert_eq!(off(0), [19, 7, 8]);
     assert_eq!(off(1), [0, 0, 0]);
 }
 

@@ -33,7 +33,8 @@ pub(super) fn suspicious_keys(suspicions: &[Suspicion]) -> Vec<Finding> {
         let state = if it.was_suspended { "was suspended" } else { "may have leaked" };
         let problem = format!("key {key} of {tenant} {state}: {}", it.in_words());
         let next = format!(
-            "`rhumb key list --suspicious --tenant {tenant}` shows all such keys; if it has leaked, run `rhumb key revoke {key}`"
+            "`rhumb key list --suspicious --tenant {tenant}` shows all such keys; if it has leaked, run `rhumb key revoke {key_id}`",
+            key_id = key
         );
         Finding::warning(problem, next).about("suspicious-key", tenant).since(Some(it.since_unix_ms))
     };
@@ -179,7 +180,7 @@ fn explain(Errors { code, tenant, model, key, .. }: &Errors, status: &Status) ->
             ("it is suspended".into(), format!("`rhumb tenant unsuspend {tenant}` ends that"))
         }
         "key_suspended" => {
-            (format!("its key{key} is suspended"), format!("`rhumb key unsuspend{key}` ends that"))
+            (format!("its key{key} is suspended"), "`rhumb key unsuspend` with its ID ends that".into())
         }
         "ip_not_authorized" => (
             format!("its key{key} is used from outside of its networks"),

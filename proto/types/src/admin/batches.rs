@@ -29,7 +29,7 @@ pub struct Batch {
     pub id: StoredId,
     pub tenant: TenantName,
     pub endpoint: String,
-    /// That of its first line.
+    /// The model of its first line.
     pub model: Option<String>,
     /// As in OpenAI's API.
     pub status: Word,

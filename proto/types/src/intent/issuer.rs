@@ -37,7 +37,7 @@ pub struct Rule {
     pub has: String,
     /// The key whose tenant, models, limits and networks apply.
     pub key: KeyId,
-    /// Further limits for each `sub`. Every edge counts them by itself, so there can be no budget.
+    /// Further limits for each `sub`. Every edge counts them separately, so there can be no budget.
     #[serde(default, skip_serializing_if = "Limits::is_empty")]
     pub subject_limits: Limits,
 }
