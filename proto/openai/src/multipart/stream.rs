@@ -76,6 +76,9 @@ impl Reader {
                 Err(broken("a part has no headers"))
             };
         };
+        if memmem::find(&self.unread[..end + 2], &self.delimiter).is_some() {
+            return Err(broken("a part has no headers"));
+        }
         let text = |name| Ok(parameter(&head[..end], name)?.map(str::to_owned));
         let part = Piece::Part { name: text("name")?.unwrap_or_default(), filename: text("filename")? };
         self.unread.drain(..end + 6);
@@ -94,7 +97,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_finds_what_the_whole_form_has(contents in prop::collection::vec("(\r|\n|-|b|\r\n--b|x){0,8}", 0..3), at_once in 1..30usize) {
+        fn it_finds_what_the_whole_form_has(contents in prop::collection::vec("(\r|\n|-|b|\r\n--|x){0,8}", 0..3), at_once in 1..30usize) {
+            // Senders choose a boundary that no content has.
+            prop_assume!(!contents.iter().any(|content| format!("\r\n{content}").contains("\r\n--b")));
             let part = |content: &String| format!("--b\r\nContent-Disposition: form-data; name=\"f\"; filename=\"a;b\"\r\n\r\n{content}\r\n");
             let body = String::from_iter(contents.iter().map(part)) + "--b--";
             let read = || {
