@@ -157,7 +157,7 @@ enum Command {
     /// Explain the number of replicas of each scaled model
     #[command(subcommand)]
     Plan(commands::fleet::Plan),
-    /// List, drain and undrain regions, and set their guards and stores
+    /// List and drain regions, and set their guards and stores
     #[command(subcommand)]
     Region(commands::region::Region),
     /// Set up the one name that clients use, and steer it

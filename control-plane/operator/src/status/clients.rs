@@ -32,9 +32,9 @@ pub(super) fn suspicious_keys(suspicions: &[Suspicion]) -> Vec<Finding> {
     let finding = |it @ Suspicion { key, tenant, .. }: &Suspicion| {
         let state = if it.was_suspended { "was suspended" } else { "may have leaked" };
         let problem = format!("key {key} of {tenant} {state}: {}", it.in_words());
+        let key_id = key;
         let next = format!(
-            "`rhumb key list --suspicious --tenant {tenant}` shows all such keys; if it has leaked, run `rhumb key revoke {key_id}`",
-            key_id = key
+            "`rhumb key list --suspicious --tenant {tenant}` shows all such keys; if it has leaked, run `rhumb key revoke {key_id}`"
         );
         Finding::warning(problem, next).about("suspicious-key", tenant).since(Some(it.since_unix_ms))
     };
