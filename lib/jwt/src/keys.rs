@@ -57,7 +57,8 @@ impl KeySet {
 
 impl Key {
     fn from_json(key: &Value) -> Option<Self> {
-        let part = |name: &str| from_base64(key[name].as_str()?);
+        // Some issuers publish standard Base64.
+        let part = |name: &str| from_base64(&key[name].as_str()?.replace('+', "-").replace('/', "_"));
         let public = match (key["kty"].as_str()?, key["crv"].as_str()) {
             ("RSA", _) => {
                 let (mut n, e) = (part("n")?, part("e")?);

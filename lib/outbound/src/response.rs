@@ -1,17 +1,28 @@
 //! Reads what a service outside the cluster responds, with limits.
 
 use chrono::DateTime;
+use flate2::read::GzDecoder;
 use http::HeaderMap;
-use http::header::RETRY_AFTER;
+use http::header::{CONTENT_ENCODING, RETRY_AFTER};
+use std::io::Read;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The body as text, cut off after `bytes_max`.
 pub async fn text(mut response: reqwest::Response, bytes_max: usize) -> reqwest::Result<String> {
+    // Buckets and CDNs send a file as it was stored, whatever the request accepts.
+    let is_gzip = response
+        .headers()
+        .get(CONTENT_ENCODING)
+        .is_some_and(|it| it.as_bytes().eq_ignore_ascii_case(b"gzip"));
     let mut body = Vec::new();
     while body.len() < bytes_max
         && let Some(chunk) = response.chunk().await.map_err(reqwest::Error::without_url)?
     {
         body.extend_from_slice(&chunk);
+    }
+    if is_gzip {
+        // A damaged body is read as far as it goes, like one that is cut off.
+        let _ = GzDecoder::new(&std::mem::take(&mut body)[..]).take(bytes_max as u64).read_to_end(&mut body);
     }
     body.truncate(bytes_max);
     Ok(String::from_utf8_lossy(&body).into_owned())
