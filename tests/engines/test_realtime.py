@@ -84,7 +84,7 @@ def test_a_budget_ends_a_session_before_the_server_gets_more_audio(sandbox: Sand
         for _ in range(300):
             client.speak(1)
     events, code = client.rest()
-    assert (events[-1]["status"], code) == (429, 1008) and "budget per month" in events[-1]["error"]["message"]
+    assert (events[-1]["status"], code) == (429, 1008) and events[-1]["error"]["code"] == "insufficient_quota"
     eventually("what has reached the server is billed", lambda: sandbox.billed(tenant)[0] == server.seconds() * TOKENS_PER_SECOND)
     print(f"a budget for 100 s has ended the session after {server.seconds()} s")
     assert 80 <= server.seconds() <= 100

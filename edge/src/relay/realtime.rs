@@ -35,7 +35,7 @@ use std::pin::pin;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 use types::Money;
-use types::intent::GuardMode;
+use types::intent::{GuardMode, Limit};
 use types::money::TOKENS_PER_SECOND;
 use websocket::{Broken, CloseCode, Message, Role, WebSocket};
 
@@ -221,8 +221,11 @@ impl Relay<'_, '_> {
             tokens: Expected::exactly(unpaid),
             price,
         };
-        let reservation =
-            self.edge.reserve(self.caller, expected).await.map_err(|over| self.refuse(&over.into()))?;
+        let reservation = self.edge.reserve(self.caller, expected).await.map_err(|mut over| {
+            // The reservation that it could wait for is this session's own.
+            over.wait.take_if(|_| over.limit == Limit::BudgetPerMonth);
+            self.refuse(&over.into())
+        })?;
         let used = |tokens: Tokens| {
             let cost = price.map_or(Money(0), |price| price.cost(tokens.prompt, 0, tokens.output));
             Used { requests: 0, tokens: tokens.total(), cost }
