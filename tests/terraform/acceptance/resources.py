@@ -159,6 +159,7 @@ resource "rhumb_tenant" "it" {
 ephemeral "rhumb_key" "random" {}
 resource "rhumb_key" "it" {
   tenant            = rhumb_tenant.it.name
+  no_secret         = true
   secret_wo         = ephemeral.rhumb_key.random.key
   secret_wo_version = 1
 }

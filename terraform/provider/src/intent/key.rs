@@ -11,8 +11,8 @@ use async_trait::async_trait;
 use operator::resources::find;
 use operator::{Plan, Resources};
 use serde_json::json;
-use types::ApiKey;
 use types::intent::{self, Fault, Key, Resource, ResourceId};
+use types::{ApiKey, KeyHash};
 
 /// The ephemeral resource.
 pub struct FullKey;
@@ -26,6 +26,8 @@ impl Kind for Key {
     fn schema() -> Schema {
         let secret =
             "The whole key, or at least 32 random characters to derive it from. Only a create reads it.";
+        let only_tokens =
+            "Only the tokens of an issuer can stand for the key. Its secret only decides its id.";
         fields::schema_for::<Self>()
             .replaced_by(&["tenant"])
             .adopting(&[SUSPENDED])
@@ -38,7 +40,9 @@ impl Kind for Key {
                     Type::Number,
                     "Change it together with the secret, to replace the key.",
                 ),
+                Attribute::optional(NO_SECRET, Type::Bool, only_tokens).forces_replacement(),
             ])
+            .adopting(&[NO_SECRET])
     }
 
     fn changes(value: &Value, known: &Resources) -> Result<Plan> {
@@ -46,9 +50,10 @@ impl Kind for Key {
         let stored = find::<Self>(known, &id);
         let (id, hash) = match (value["id"].as_str(), stored) {
             (Some(_), Some(stored)) => (stored.id, stored.hash),
+            _ if value[NO_SECRET] == Value::Bool(true) => (key_of(value, SECRET)?.id(), KeyHash::NO_SECRET),
             _ => key_of(value, SECRET).map(|key| (key.id(), key.hash()))?,
         };
-        let mut json = fields::without(value, Self::SETTINGS);
+        let mut json = fields::without(value, &[SECRET, VERSION, NO_SECRET]);
         (json["id"], json["hash"]) = (json!(id), json!(hash));
         // An apply that says nothing about a suspension must not lift it.
         if !matches!(value[SUSPENDED], Value::Bool(_)) {
@@ -68,6 +73,10 @@ impl Kind for Key {
         let mut value =
             Value::from(fields::without(&operator::difference::inner(resource).into(), &["hash"]));
         value.set(SUSPENDED, Value::Bool(matches!(resource, Resource::Key(key) if key.suspended)));
+        value.set(
+            NO_SECRET,
+            Value::Bool(matches!(resource, Resource::Key(key) if key.hash == KeyHash::NO_SECRET)),
+        );
         value
     }
 
@@ -144,6 +153,7 @@ fn key_of(value: &Value, attribute: &str) -> Result<ApiKey> {
 }
 
 const SECRET: &str = "secret_wo";
+const NO_SECRET: &str = "no_secret";
 const VERSION: &str = "secret_wo_version";
 /// The id is public and the hash is fast, so a short secret could be guessed.
 const SECRET_CHARS_MIN: usize = 32;
