@@ -1,7 +1,7 @@
 //! Makes requests of class `batch` yield at servers without an agent, whose engines serve in the order of arrival.
 //!
 //! A batch request is sent only where it finds a free slot, and leaves a tenth of the slots to the higher classes. Until
-//! then it waits at the edge. If the others need more, the youngest batch requests that can be continued or started over
+//! then it waits at the edge. If the others take half of those, the youngest batch requests that can be continued or started over
 //! are preempted. While there are no others, such requests may use the spare slots too.
 
 use crate::capacity::{Capacity, Slots};
@@ -113,8 +113,10 @@ impl Classes {
             Slots::Probing { likely: Some(slots), .. } if self.higher > 0 => slots.min(limit),
             Slots::Probing { .. } | Slots::Unknown => limit,
         };
-        // The other spare slots come back as batch requests end, which wastes no work.
-        let needed = self.higher.max(u32::from(!is_quiet && slots > 1));
+        // A preempted stream ends only at its next event, so the slots for the next arrivals are freed ahead of them. The
+        // other spare slots come back as batch requests end, which wastes no work.
+        let ahead = if self.higher > 0 { slots / (2 * SPARE_SHARE) } else { 0 };
+        let needed = (self.higher + ahead).max(u32::from(!is_quiet && slots > 1));
         let staying = self.batch.saturating_sub(self.leaving.len() as u32);
         let excess = (staying + needed).saturating_sub(slots);
         let chosen: Vec<BatchId> = (0..excess).map_while(|_| Some(self.yielding.pop_last()?.0)).collect();

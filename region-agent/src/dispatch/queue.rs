@@ -118,6 +118,9 @@ impl Queue {
             },
         };
         actions.extend(self.preempt(now));
+        if class > Priority::Batch && !self.preemptible.is_empty() {
+            actions.extend(self.preempt_ahead(now));
+        }
         (decision, actions)
     }
 
@@ -274,12 +277,27 @@ impl Queue {
                 preempted.insert(found);
             }
         }
-        for candidate @ (_, ticket) in &preempted {
-            self.preemptible_from.remove(candidate);
-            self.preemptible.remove(ticket);
-            self.preempted.insert(*ticket, now);
-        }
-        preempted.into_iter().map(|(_, ticket)| Action::Preempt { ticket }).collect()
+        preempted.into_iter().map(|candidate| self.mark_preempted(candidate, now)).collect()
+    }
+
+    /// A preempted stream ends only at its next event, so slots for the next arrivals are freed ahead of them.
+    fn preempt_ahead(&mut self, now: Monotonic) -> Option<Action> {
+        let Slots { total, free, .. } = self.slots();
+        let is_short = free + (self.preempted.len() as u32) < (total / AHEAD_SHARE).min(RESERVED_MAX / 2);
+        let youngest =
+            *self.preemptible_from.range((Reverse(now), Ticket(0))..).next().filter(|_| is_short)?;
+        Some(self.mark_preempted(youngest, now))
+    }
+
+    fn mark_preempted(
+        &mut self,
+        candidate @ (_, ticket): (Reverse<Monotonic>, Ticket),
+        now: Monotonic,
+    ) -> Action {
+        self.preemptible_from.remove(&candidate);
+        self.preemptible.remove(&ticket);
+        self.preempted.insert(ticket, now);
+        Action::Preempt { ticket }
     }
 
     pub(super) fn status(&self) -> QueueStatus {
@@ -348,8 +366,9 @@ impl Queue {
         let reserved_max = reserved_max(slots.total);
         let free =
             if waiting.preemptible { slots.free } else { slots.free.saturating_add(slots.preemptible) };
-        // A resumed stream never waits for requests that may come.
-        if waiting.is_resume || free > reserved_max {
+        // A resumed stream waits for requests that may come only if its slot was freed for them.
+        let is_patient = waiting.preemptible && now < waiting.urgent_at && slots.total >= AHEAD_SHARE;
+        if waiting.is_resume && !is_patient || free > reserved_max {
             return false;
         }
         let shares = slots.shares.get_or_insert_with(|| self.tenants.shares(slots.total, now));
@@ -484,6 +503,8 @@ pub(super) const STANDARD_SHARE: u32 = 8;
 /// 6 % of 64.
 const RESERVED_SHARE: u32 = 4;
 const RESERVED_MAX: u32 = 4;
+/// A smaller node would waste too much of its work.
+const AHEAD_SHARE: u32 = 20;
 /// From this many waiting requests on, a tenant's own start rate predicts its wait better than the queue order.
 const OWN_QUEUE_MIN: u64 = 4;
 /// The prompt of a preempted stream has to be computed again, so the stream should produce something before.
