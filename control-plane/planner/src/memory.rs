@@ -91,7 +91,8 @@ impl Memory {
         self.is_complete = arrivals.is_complete && members.all(|member| member.health != Health::Unknown);
         if self.is_complete {
             let served = arrivals.samples.iter().map(|sample| sample.served_per_second).sum();
-            self.rates.learn(sites, served, elapsed);
+            let has_fillers = arrivals.samples.iter().any(|it| is_filler(it) && at_engines(it) > 0.0);
+            self.rates.learn(sites, served, has_fillers, elapsed);
         }
         self.sizing = sizing(model, &self.rates, &self.sites);
         let queued: u32 = sites.iter().map(|site| site.load.queued).sum();

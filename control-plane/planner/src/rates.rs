@@ -40,8 +40,19 @@ impl Rates {
         }
     }
 
-    pub(crate) fn learn(&mut self, sites: &[Site<'_>], served_per_second: f64, elapsed: Duration) {
-        self.learn_seconds(sites.iter().map(|site| site.load.running).sum(), served_per_second, elapsed);
+    pub(crate) fn learn(
+        &mut self,
+        sites: &[Site<'_>],
+        served_per_second: f64,
+        has_batch: bool,
+        elapsed: Duration,
+    ) {
+        // Engines do not tell the lines of a batch from the requests that replicas are sized for.
+        if has_batch && self.request_seconds.is_some() {
+            self.running_before = None;
+        } else {
+            self.learn_seconds(sites.iter().map(|site| site.load.running).sum(), served_per_second, elapsed);
+        }
         self.learn_slots(sites.iter().flat_map(|site| &site.engines), elapsed);
     }
 
