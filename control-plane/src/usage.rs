@@ -226,6 +226,7 @@ fn group((group, sums): (Group, Sums)) -> v1::UsageGroup {
         model: group.model.map(Into::into),
         version: group.version.map(Into::into),
         region: group.region.map(Into::into),
+        mode: group.mode.map(|mode| mode.to_string()),
         day: group.day,
         hour: group.hour,
         sums: Some((&sums).into()),

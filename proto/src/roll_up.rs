@@ -3,7 +3,7 @@
 use crate::bad::{BadMessage, parse, required};
 use crate::v1;
 use types::ModelVersion;
-use types::roll_up::{Dimension, EdgeId, LogId, RollUp, RollUpRefusal, RolledUp, Sums, UsageLine};
+use types::roll_up::{Dimension, EdgeId, LogId, Mode, RollUp, RollUpRefusal, RolledUp, Sums, UsageLine};
 
 impl From<&RollUp> for v1::RollUpRequest {
     fn from(roll_up: &RollUp) -> Self {
@@ -43,6 +43,7 @@ impl From<&UsageLine> for v1::UsageLine {
             version: line.version.digest().to_vec().into(),
             region: line.region.to_string(),
             hour: line.hour,
+            mode: mode_to_wire(line.mode),
             sums: Some((&line.sums).into()),
         }
     }
@@ -61,6 +62,7 @@ impl TryFrom<v1::UsageLine> for UsageLine {
             version: ModelVersion::from_digest(version),
             region: parse("region", &wire.region)?,
             hour: wire.hour,
+            mode: Mode::ALL.into_iter().find(|mode| mode.as_str() == wire.mode).unwrap_or_default(),
             sums: required("sums", wire.sums)?.into(),
         })
     }
@@ -75,6 +77,7 @@ impl From<&Sums> for v1::UsageSums {
             completion_tokens: sums.completion_tokens,
             cost_nanos: sums.cost_nanos,
             unpriced_requests: sums.unpriced_requests,
+            saved_tokens: sums.saved_tokens,
         }
     }
 }
@@ -88,6 +91,7 @@ impl From<v1::UsageSums> for Sums {
             completion_tokens: wire.completion_tokens,
             cost_nanos: wire.cost_nanos,
             unpriced_requests: wire.unpriced_requests,
+            saved_tokens: wire.saved_tokens,
         }
     }
 }
@@ -162,6 +166,7 @@ impl From<Dimension> for v1::UsageDimension {
             Dimension::Region => Self::Region,
             Dimension::Day => Self::Day,
             Dimension::Hour => Self::Hour,
+            Dimension::Mode => Self::Mode,
         }
     }
 }
@@ -179,8 +184,14 @@ impl TryFrom<v1::UsageDimension> for Dimension {
             v1::UsageDimension::Region => Self::Region,
             v1::UsageDimension::Day => Self::Day,
             v1::UsageDimension::Hour => Self::Hour,
+            v1::UsageDimension::Mode => Self::Mode,
         })
     }
+}
+
+/// The default takes no bytes, so voters of earlier releases write the same rows.
+pub fn mode_to_wire(mode: Mode) -> String {
+    if mode == Mode::default() { String::new() } else { mode.to_string() }
 }
 
 /// Converts the id of a usage log.

@@ -4184,6 +4184,9 @@ pub struct UsageSums {
     /// Requests to versions without a price.
     #[prost(uint64, tag = "6")]
     pub unpriced_requests: u64,
+    /// The tokens of what came from the response cache.
+    #[prost(uint64, tag = "7")]
+    pub saved_tokens: u64,
 }
 /// Usage of one key with one model version in one region during one hour.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4205,6 +4208,9 @@ pub struct UsageLine {
     pub hour: u32,
     #[prost(message, optional, tag = "7")]
     pub sums: ::core::option::Option<UsageSums>,
+    /// "batch" or "cached". Anything else counts as online.
+    #[prost(string, tag = "8")]
+    pub mode: ::prost::alloc::string::String,
 }
 /// The sums of the records from `first` to `last` of a usage log. Records are numbered from 1, without gaps.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4440,6 +4446,8 @@ pub struct UsageGroup {
     pub hour: ::core::option::Option<u32>,
     #[prost(message, optional, tag = "8")]
     pub sums: ::core::option::Option<UsageSums>,
+    #[prost(string, optional, tag = "9")]
+    pub mode: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeysRequest {
@@ -4473,6 +4481,7 @@ pub enum UsageDimension {
     Region = 5,
     Day = 6,
     Hour = 7,
+    Mode = 8,
 }
 impl UsageDimension {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -4489,6 +4498,7 @@ impl UsageDimension {
             Self::Region => "USAGE_DIMENSION_REGION",
             Self::Day => "USAGE_DIMENSION_DAY",
             Self::Hour => "USAGE_DIMENSION_HOUR",
+            Self::Mode => "USAGE_DIMENSION_MODE",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -4502,6 +4512,7 @@ impl UsageDimension {
             "USAGE_DIMENSION_REGION" => Some(Self::Region),
             "USAGE_DIMENSION_DAY" => Some(Self::Day),
             "USAGE_DIMENSION_HOUR" => Some(Self::Hour),
+            "USAGE_DIMENSION_MODE" => Some(Self::Mode),
             _ => None,
         }
     }

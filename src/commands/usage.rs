@@ -143,6 +143,12 @@ impl Show {
         }
         stdout::print(&if csv { report.to_csv(&query.by) } else { render(&report, &query.by) })?;
         say!("{} to {} (UTC), ledger revision {}", report.from, report.to, report.revision);
+        if report.totals.saved_tokens > 0 {
+            say!(
+                "note: the response cache has saved {} tokens; `--by mode` shows its hits",
+                report.totals.saved_tokens
+            );
+        }
         let unpriced = report.totals.unpriced_requests;
         if unpriced > 0 {
             let plural = if unpriced == 1 { "request" } else { "requests" };

@@ -85,6 +85,8 @@ def test_one_entry_serves_both_forms_of_each_api_and_a_hit_is_free(sandbox: Sand
     assert len(engine.calls) == 6
     eventually("all are billed", lambda: sandbox.json("usage", "--tenant", tenant)["requests"] == 18)
     assert (sandbox.billed(tenant), sandbox.metric("cache_saved_tokens_total")) == ([30, 12], 12 * 7)
+    modes = sandbox.json("usage", "--tenant", tenant, "--by", "mode")["by"]
+    assert [(it["mode"], it["requests"], it["saved_tokens"]) for it in modes] == [("cached", 12, 12 * 7), ("online", 6, 0)]
 
     ask = lambda control=None, **more: post(sandbox.edge, key, question(**more), control=control)
     replies = [ask(), ask("no-store"), ask(), ask("no-cache"), ask("max-age=600"), ask(temperature=1), ask(user="u"), ask(unknown=[1])]

@@ -11,7 +11,7 @@ use crate::usage::Snapshot;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use types::intent::Limit;
-use types::roll_up::{RollUp, RollUpRefusal, RolledUp, Sums, UsageLine};
+use types::roll_up::{Mode, RollUp, RollUpRefusal, RolledUp, Sums, UsageLine};
 use types::{CREDIT_PER_TOKEN, ClusterVersion, Draw, LimitId, TenantName, UnixMs};
 
 /// The replicated state.
@@ -168,7 +168,12 @@ impl Ledger {
     }
 
     fn add(&mut self, line: &UsageLine) -> Record {
-        let (place, series) = (self.head.detail.row_for(line.hour), Series::from_line(line));
+        let (place, mut series, mut sums) =
+            (self.head.detail.row_for(line.hour), Series::from_line(line), line.sums);
+        if self.head.version < ClusterVersion::COUNTS_MODES {
+            // Voters of earlier releases do not read these fields.
+            (series.mode, sums.saved_tokens) = (Mode::default(), 0);
+        }
         let has = |rows: &Arc<Rows>| rows.has(place.0, place.1, &series);
         let has_room = self.rows < self.rows_max || self.tenants.get(&line.tenant).is_some_and(has);
         let ((grain, at), series) = match has_room {
@@ -177,7 +182,7 @@ impl Ledger {
             false => (Detail::month_of(line.hour), Series::unknown()),
         };
         let id = RowId { tenant: line.tenant.clone(), grain, at, of: self.series.get(series) };
-        let sums = self.add_row(&id, &line.sums);
+        let sums = self.add_row(&id, &sums);
         Record::Row(id, sums)
     }
 
@@ -368,7 +373,7 @@ const AHEAD_HOURS_MAX: u32 = 24;
 const LEAP_HOURS_MAX: u32 = 48;
 /// One message of a few hundred kilobytes. An edge with more lines sends several.
 pub const LINES_MAX: usize = 1_000;
-/// Each takes 64 bytes, plus its series: about half a gigabyte in total.
+/// Each takes 72 bytes, plus its series: about half a gigabyte in total.
 pub const ROWS_MAX: usize = 4_000_000;
 /// An eighth of the rows stays free, so that new usage never waits until old rows are summed up.
 const SPARE_PART: usize = 8;

@@ -1,6 +1,6 @@
 //! The usage of one tenant by hour and, for older usage, by day or month.
 //!
-//! Rows are in sorted lists. Each takes 64 bytes, and its series takes about 200 bytes once, in however many rows it
+//! Rows are in sorted lists. Each takes 72 bytes, and its series takes about 200 bytes once, in however many rows it
 //! appears. New rows nearly always belong to the current hour, which is near the end of the list, so adding one moves
 //! little.
 
@@ -198,4 +198,4 @@ fn first_hour(day: u32) -> u32 {
 /// Folded hours become days or months, so those come after them.
 const FINEST_FIRST: [Grain; 3] = [Grain::Hour, Grain::Day, Grain::Month];
 
-const _: () = assert!(size_of::<Row>() == 64, "the comment at the top states the size of a row");
+const _: () = assert!(size_of::<Row>() == 72, "the comment at the top states the size of a row");

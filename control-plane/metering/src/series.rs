@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
-use types::roll_up::{UNKNOWN, UsageLine};
+use types::roll_up::{Mode, UNKNOWN, UsageLine};
 use types::{KeyId, ModelName, ModelVersion, RegionName};
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -13,6 +13,7 @@ pub struct Series {
     pub model: ModelName,
     pub version: ModelVersion,
     pub region: RegionName,
+    pub mode: Mode,
 }
 
 /// One copy of each series. It may hold some that no row uses any more.
@@ -25,8 +26,8 @@ pub struct Interner {
 
 impl Series {
     pub fn from_line(line: &UsageLine) -> Self {
-        let UsageLine { key, model, version, region, .. } = line;
-        Self { key: *key, model: model.clone(), version: *version, region: region.clone() }
+        let UsageLine { key, model, version, region, mode, .. } = line;
+        Self { key: *key, model: model.clone(), version: *version, region: region.clone(), mode: *mode }
     }
 
     /// Stands for all series if the ledger is full.
@@ -38,6 +39,7 @@ impl Series {
             model,
             version,
             region: UNKNOWN.parse().expect("a fixed name"),
+            mode: Mode::default(),
         }
     }
 }

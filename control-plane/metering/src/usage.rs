@@ -89,6 +89,7 @@ fn group(by: &BTreeSet<Dimension>, tenant: &TenantName, grain: Grain, at: u32, o
             Dimension::Model => group.model = Some(of.model.clone()),
             Dimension::Version => group.version = Some(of.version),
             Dimension::Region => group.region = Some(of.region.clone()),
+            Dimension::Mode => group.mode = Some(of.mode),
             Dimension::Day => group.day = Some(day),
             Dimension::Hour => group.hour = Some(hour),
         }

@@ -10,7 +10,7 @@ use metering::{Command, Ledger, Question, Record, Reply, RowId, Stamped, StockId
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 use types::intent::Limit;
-use types::roll_up::{Dimension, LogId, RollUp, RollUpRefusal, RolledUp, Sums, UsageLine};
+use types::roll_up::{Dimension, LogId, Mode, RollUp, RollUpRefusal, RolledUp, Sums, UsageLine};
 use types::{CREDIT_PER_TOKEN, Draw, KeyId, LimitId, ModelVersion, Month, Subject, UnixMs};
 
 /// A morning in 2026.
@@ -99,6 +99,7 @@ impl World {
 fn line(hour: u32, tenant: u8, key: u8, tokens: u64) -> UsageLine {
     let sums = Sums { requests: 1, completion_tokens: tokens, cost_nanos: 2 * tokens, ..Sums::default() };
     UsageLine {
+        mode: Mode::Online,
         tenant: format!("t{tenant}").parse().unwrap(),
         key: KeyId::from_random([key; 10]),
         model: if key.is_multiple_of(2) { "even" } else { "odd" }.parse().unwrap(),
@@ -565,6 +566,7 @@ fn stock_is_deleted_only_after_its_day() {
     let log = LogId([3; 16]);
     let edge = "us-east/e1".parse().unwrap();
     let line = UsageLine {
+        mode: Mode::Online,
         tenant: "acme".parse().unwrap(),
         key: KeyId::from_random([1; 10]),
         model: "m".parse().unwrap(),
@@ -575,5 +577,24 @@ fn stock_is_deleted_only_after_its_day() {
     };
     let _ = world.roll_up(later, RollUp { log, edge, first: 1, last: 1, lines: vec![line] });
     assert_eq!(world.stocks.len(), 0, "the stock of a past day is deleted");
+    world.assert_consistent();
+}
+
+#[test]
+fn modes_are_counted_only_once_all_voters_know_them() {
+    let mut world = World::default();
+    let hit = UsageLine {
+        mode: Mode::Cached,
+        sums: Sums { requests: 1, saved_tokens: 7, ..Sums::default() },
+        ..line(NOW, 1, 1, 0)
+    };
+    let _ = world.roll_up(NOW, one(1, 1, hit.clone()));
+    let _ = world.apply(NOW, Command::RaiseVersion(types::ClusterVersion::COUNTS_MODES));
+    let _ = world.roll_up(NOW, one(1, 2, hit));
+    let groups = world.usage(0..u32::MAX, &[Dimension::Mode]).groups;
+    let counted = Vec::from_iter(
+        groups.iter().map(|(group, sums)| (group.mode.unwrap(), sums.requests, sums.saved_tokens)),
+    );
+    assert_eq!(counted, [(Mode::Online, 1, 0), (Mode::Cached, 1, 7)]);
     world.assert_consistent();
 }

@@ -31,7 +31,7 @@ pub struct Query {
     pub from: Option<Hour>,
     /// The day or hour (UTC) that is no longer included; the end of the month by default.
     pub to: Option<Hour>,
-    /// What to group and sort the rows by, separated by commas: tenant, key, model, version, region, day, hour.
+    /// What to group and sort the rows by, separated by commas: tenant, key, model, version, region, day, hour, mode.
     #[serde(deserialize_with = "from_list")]
     #[schemars(with = "Option<String>")]
     pub by: Vec<Dimension>,
@@ -84,6 +84,8 @@ pub struct Amounts {
     pub cost: Money,
     /// Requests for versions without a price, which cost nothing.
     pub unpriced_requests: u64,
+    /// Tokens that the response cache has saved. They are in no other count.
+    pub saved_tokens: u64,
 }
 
 pub async fn report(cluster: &Cluster, query: &Query) -> Result<Report> {
@@ -212,6 +214,7 @@ impl From<Sums> for Amounts {
             cached_tokens: sums.cached_tokens,
             cost: Money(sums.cost_nanos),
             unpriced_requests: sums.unpriced_requests,
+            saved_tokens: sums.saved_tokens,
         }
     }
 }
@@ -223,6 +226,7 @@ fn value(by: Dimension, group: &Group) -> String {
         Dimension::Model => group.model.as_ref().map(ToString::to_string),
         Dimension::Version => group.version.as_ref().map(ToString::to_string),
         Dimension::Region => group.region.as_ref().map(ToString::to_string),
+        Dimension::Mode => group.mode.as_ref().map(ToString::to_string),
         Dimension::Day => group.day.map(moment::day),
         Dimension::Hour => group.hour.map(moment::hour),
     };
@@ -285,6 +289,7 @@ mod tests {
                 completion_tokens: 7,
                 cost_nanos,
                 unpriced_requests: u64::from(cost_nanos == 0),
+                saved_tokens: 0,
             };
             (group, sums)
         };
@@ -320,13 +325,13 @@ mod tests {
             json,
             serde_json::json!({
                 "requests": 4, "prompt_tokens": 400, "completion_tokens": 14, "cached_tokens": 4,
-                "cost": "1.5", "unpriced_requests": 1,
+                "cost": "1.5", "unpriced_requests": 1, "saved_tokens": 0,
                 "from": "2026-11-01T00", "to": "2026-12-01T00", "revision": 42,
                 "by": [
                     {"model": "large", "requests": 1, "prompt_tokens": 100, "completion_tokens": 7,
-                     "cached_tokens": 1, "cost": "0", "unpriced_requests": 1},
+                     "cached_tokens": 1, "cost": "0", "unpriced_requests": 1, "saved_tokens": 0},
                     {"model": "small", "requests": 3, "prompt_tokens": 300, "completion_tokens": 7,
-                     "cached_tokens": 3, "cost": "1.5", "unpriced_requests": 0},
+                     "cached_tokens": 3, "cost": "1.5", "unpriced_requests": 0, "saved_tokens": 0},
                 ],
             })
         );

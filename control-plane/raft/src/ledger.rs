@@ -9,12 +9,13 @@ use metering::{
 };
 use prost::Message;
 use proto::limit_id::draws;
+use proto::roll_up::{log_id, mode_to_wire};
 use proto::v1::propose_reply::Metering;
 use proto::v1::propose_request::Ask;
 use proto::v1::snapshot_record::Record as RecordBytes;
-use proto::{BadMessage, roll_up::log_id, v1};
+use proto::{BadMessage, v1};
 use std::sync::Arc;
-use types::roll_up::{LogId, RollUpRefusal, RolledUp, Sums, UsageLine};
+use types::roll_up::{LogId, Mode, RollUpRefusal, RolledUp, Sums, UsageLine};
 use types::{ClusterVersion, Draw, LimitId, Subject, TenantName, UnixMs};
 
 impl Replicated for Ledger {
@@ -238,7 +239,7 @@ fn reply_to_wire(metering: Metering) -> v1::ProposeReply {
 }
 
 fn line_to_wire(id: &RowId, sums: &Sums) -> v1::UsageLine {
-    let Series { key, model, version, region } = &*id.of;
+    let Series { key, model, version, region, mode } = &*id.of;
     v1::UsageLine {
         tenant: id.tenant.to_string(),
         key: key.to_string(),
@@ -246,6 +247,7 @@ fn line_to_wire(id: &RowId, sums: &Sums) -> v1::UsageLine {
         version: version.digest().to_vec().into(),
         region: region.to_string(),
         hour: id.at,
+        mode: mode_to_wire(*mode),
         sums: Some(sums.into()),
     }
 }
@@ -255,7 +257,7 @@ fn line_to_wire(id: &RowId, sums: &Sums) -> v1::UsageLine {
 /// Time comes first because nearly all writes are for the current hour. The rest follows the order of the ledger, so
 /// that loading the image only appends.
 fn row_key(id: &RowId) -> Key {
-    let Series { key, model, version, region } = &*id.of;
+    let Series { key, model, version, region, mode } = &*id.of;
     let grain = match id.grain {
         Grain::Day => 0,
         Grain::Hour => 1,
@@ -269,6 +271,10 @@ fn row_key(id: &RowId) -> Key {
     }
     bytes.extend(version.digest());
     bytes.extend(region.as_str().as_bytes());
+    if *mode != Mode::default() {
+        bytes.push(0);
+        bytes.extend(mode.as_str().as_bytes());
+    }
     Key { table: ROWS, key: bytes }
 }
 
@@ -319,6 +325,7 @@ mod tests {
             version: ModelVersion::from_digest([7; 32]),
             region: "us-east".parse().unwrap(),
             hour,
+            mode: Mode::Online,
             sums: Sums { completion_tokens: 5, cost_nanos: 1_000, unpriced_requests: 1, ..sums },
         };
         let edge = "us-east/e1".parse().unwrap();

@@ -11,7 +11,7 @@ use proto::v1::metering_client::MeteringClient;
 use std::time::Duration;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
-use types::roll_up::{Dimension, EdgeId, LogId, RollUp, RollUpRefusal, RolledUp, Sums, UsageLine};
+use types::roll_up::{Dimension, EdgeId, LogId, Mode, RollUp, RollUpRefusal, RolledUp, Sums, UsageLine};
 use types::{KeyId, ModelVersion};
 
 /// One edge and its usage log. Record `n` is one request with `n` tokens.
@@ -35,6 +35,7 @@ impl Edge {
             let (requests, completion_tokens) =
                 of.fold((0, 0), |(count, sum), record| (count + 1, sum + record));
             UsageLine {
+                mode: Mode::Online,
                 tenant: format!("t{tenant}").parse().unwrap(),
                 key: KeyId::from_random([tenant as u8; 10]),
                 model: "m".parse().unwrap(),

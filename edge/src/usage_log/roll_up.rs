@@ -1,7 +1,7 @@
-//! Sums closed usage records into roll-ups for the ledger: one line per tenant, key, model, version, region and hour.
+//! Sums closed usage records into roll-ups for the ledger: one line per tenant, key, model, version, region, hour and mode.
 
 use std::collections::BTreeMap;
-use types::roll_up::{RollUp, Sums, UNKNOWN, UsageLine};
+use types::roll_up::{Mode, RollUp, Sums, UNKNOWN, UsageLine};
 use types::{KeyId, ModelName, ModelVersion, RegionName, TenantName};
 use usage::{Batch, EdgeId, Item, Record, Tally};
 
@@ -28,7 +28,7 @@ pub(crate) struct Summed {
     pub(crate) oldest_ms: Option<u64>,
 }
 
-type LineKey = (TenantName, KeyId, ModelName, ModelVersion, RegionName, u32);
+type LineKey = (TenantName, KeyId, ModelName, ModelVersion, RegionName, u32, Mode);
 
 /// Sums as much of the batch as fits into one roll-up, at least its first entry.
 pub(crate) fn sum(batch: &Batch, options: &SumOptions<'_>) -> Summed {
@@ -65,7 +65,8 @@ pub(crate) fn sum(batch: &Batch, options: &SumOptions<'_>) -> Summed {
     if is_whole {
         last = last.max(batch.last);
     }
-    let line = |((tenant, key, model, version, region, hour), sums)| UsageLine {
+    let line = |((tenant, key, model, version, region, hour, mode), sums)| UsageLine {
+        mode,
         tenant,
         key,
         model,
@@ -89,19 +90,19 @@ fn record_key(record: &Record, options: &SumOptions<'_>) -> LineKey {
     let hour = record.ended_hour().min(options.newest_hour);
     // A request that no region served counts for the edge's own.
     let region = record.region.clone().unwrap_or_else(|| options.edge.region.clone());
-    (record.tenant.clone(), record.key, record.model.clone(), record.version, region, hour)
+    (record.tenant.clone(), record.key, record.model.clone(), record.version, region, hour, record.mode())
 }
 
 fn tally_key(tally: &Tally, options: &SumOptions<'_>) -> LineKey {
     let hour = u32::try_from(tally.hour).unwrap_or(u32::MAX).min(options.newest_hour);
     let region = options.edge.region.clone();
     match &tally.of {
-        Some(of) => (of.tenant.clone(), of.key, of.model.clone(), of.version, region, hour),
+        Some(of) => (of.tenant.clone(), of.key, of.model.clone(), of.version, region, hour, Mode::default()),
         None => {
             let model: ModelName = UNKNOWN.parse().expect("a fixed name");
             let tenant = UNKNOWN.parse().expect("a fixed name");
             let version = ModelVersion::for_servers(&model);
-            (tenant, KeyId::from_random([0; 10]), model, version, region, hour)
+            (tenant, KeyId::from_random([0; 10]), model, version, region, hour, Mode::default())
         }
     }
 }

@@ -3,7 +3,7 @@
 mod wire;
 mod write;
 
-use types::roll_up::EdgeId;
+use types::roll_up::{EdgeId, Mode, Sums};
 use types::{
     KeyId, ModelName, ModelVersion, Price, Priority, RegionName, RequestId, SubjectId, TenantName, UnixMs,
 };
@@ -50,7 +50,7 @@ pub struct Record {
     /// The tokens of what came from the response cache. They are in no other count.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub saved_tokens: Option<u64>,
-    /// The digits in the id of the batch that it is a line of.
+    /// The digits in the id of the batch that it is a line of, or of a background response with a completion window.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub batch: Option<RequestId>,
 }
@@ -127,6 +127,21 @@ impl Record {
     pub fn cost_nanos(&self) -> Option<u64> {
         let price = self.price?;
         Some(price.cost(self.prompt_tokens, self.cached_tokens, self.completion_tokens).0)
+    }
+
+    /// What it adds to the ledger.
+    pub fn sums(&self) -> Sums {
+        let sums =
+            Sums::for_request(self.price, self.prompt_tokens, self.cached_tokens, self.completion_tokens);
+        Sums { saved_tokens: self.saved_tokens.unwrap_or(0), ..sums }
+    }
+
+    pub fn mode(&self) -> Mode {
+        match (self.saved_tokens, self.prompt_tokens, self.batch) {
+            (Some(_), 0, _) => Mode::Cached,
+            (.., Some(_)) => Mode::Batch,
+            (.., None) => Mode::Online,
+        }
     }
 
     /// The hour in which the request ended, by the edge's clock, in hours since 1970. Usage is counted for this hour.

@@ -4,18 +4,21 @@ use crate::wire::name;
 use proptest::prelude::*;
 use prost::Message;
 use proto::v1;
-use types::roll_up::{Dimension, EdgeId, LogId, RollUp, RollUpRefusal, RolledUp, Sums, UsageLine};
+use types::roll_up::{Dimension, EdgeId, LogId, Mode, RollUp, RollUpRefusal, RolledUp, Sums, UsageLine};
 use types::{KeyId, ModelVersion};
 
 fn sums() -> impl Strategy<Value = Sums> {
-    any::<[u64; 6]>().prop_map(|[requests, prompt, cached, completion, cost_nanos, unpriced_requests]| Sums {
-        requests,
-        prompt_tokens: prompt,
-        cached_tokens: cached,
-        completion_tokens: completion,
-        cost_nanos,
-        unpriced_requests,
-    })
+    any::<[u64; 7]>().prop_map(
+        |[requests, prompt, cached, completion, cost_nanos, unpriced_requests, saved_tokens]| Sums {
+            requests,
+            prompt_tokens: prompt,
+            cached_tokens: cached,
+            completion_tokens: completion,
+            cost_nanos,
+            unpriced_requests,
+            saved_tokens,
+        },
+    )
 }
 
 fn edge() -> impl Strategy<Value = EdgeId> {
@@ -31,6 +34,7 @@ fn line() -> impl Strategy<Value = UsageLine> {
             version: ModelVersion::from_digest(version),
             region,
             hour,
+            mode: Mode::ALL[hour as usize % 3],
             sums,
         },
     )
@@ -82,6 +86,7 @@ fn malformed_fields_are_named() {
         first: 1,
         last: 1,
         lines: vec![v1::UsageLine {
+            mode: String::new(),
             tenant: "acme".to_owned(),
             key: "a".repeat(16),
             model: "m".to_owned(),

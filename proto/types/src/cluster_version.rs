@@ -27,6 +27,7 @@ use std::fmt;
 /// | 17 | 610a8c6 | `networks` and `suspended` of keys; `suspend_suspicious_keys` of policies |
 /// | 18 | ee67ad3 | issuers; `cache_seconds` of policies; `cache_generation` of tenants |
 /// | 19 | 8e7b6ee | `store` of regions; `keep_files_seconds` and `scale_for_batches` of policies; `cancelled_batches` of tenants; `batch_price_percent` of models |
+/// | 20 | 0000000 | the mode of usage and its saved tokens, in the ledger |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
@@ -88,8 +89,10 @@ impl ClusterVersion {
     pub const CACHES: Self = Self(18);
     /// Tenants can have files and batches.
     pub const RUNS_BATCHES: Self = Self(19);
+    /// The ledger counts batches and hits of the response cache separately.
+    pub const COUNTS_MODES: Self = Self(20);
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self(19);
+    pub const NEWEST: Self = Self(20);
     /// The first version in which members can be added and removed.
     pub const CHANGES_MEMBERS: Self = Self(2);
 

@@ -43,8 +43,26 @@ pub struct UsageLine {
     pub region: RegionName,
     /// Hours since 1970.
     pub hour: u32,
+    pub mode: Mode,
     pub sums: Sums,
 }
+
+/// How requests were served.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Mode {
+    #[default]
+    Online,
+    /// As lines of a batch, or as background responses with a completion window.
+    Batch,
+    /// From the response cache alone.
+    Cached,
+}
+
+crate::text_enum! { Mode {
+    Online: "online",
+    Batch: "batch",
+    Cached: "cached",
+} }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize, JsonSchema)]
 pub struct Sums {
@@ -58,6 +76,9 @@ pub struct Sums {
     /// Requests to versions without a price.
     #[serde(rename = "unpriced")]
     pub unpriced_requests: u64,
+    /// The tokens of what came from the response cache. They are in no other count, and no tally has any.
+    #[serde(skip)]
+    pub saved_tokens: u64,
 }
 
 /// The ledger's response to a roll-up.
@@ -107,6 +128,7 @@ pub enum Dimension {
     Region,
     Day,
     Hour,
+    Mode,
 }
 
 crate::text_enum! { Dimension {
@@ -117,10 +139,11 @@ crate::text_enum! { Dimension {
     Region: "region",
     Day: "day",
     Hour: "hour",
+    Mode: "mode",
 } or BadDimension }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("must be tenant, key, model, version, region, day or hour")]
+#[error("must be tenant, key, model, version, region, day, hour or mode")]
 pub struct BadDimension;
 
 /// In place of the tenant, model and other names, for usage that was counted without details because the log was full.
@@ -141,6 +164,7 @@ impl Sums {
             completion_tokens,
             cost_nanos: cost.unwrap_or(0),
             unpriced_requests: u64::from(cost.is_none()),
+            saved_tokens: 0,
         }
     }
 
@@ -166,16 +190,29 @@ impl Sums {
         self
     }
 
-    fn all(&self) -> [u64; 6] {
-        let Self { requests, prompt_tokens, cached_tokens, completion_tokens, cost_nanos, unpriced_requests } =
-            *self;
-        [requests, prompt_tokens, cached_tokens, completion_tokens, cost_nanos, unpriced_requests]
+    fn all(mut self) -> [u64; 7] {
+        self.all_mut().map(|sum| *sum)
     }
 
-    fn all_mut(&mut self) -> [&mut u64; 6] {
-        let Self { requests, prompt_tokens, cached_tokens, completion_tokens, cost_nanos, unpriced_requests } =
-            self;
-        [requests, prompt_tokens, cached_tokens, completion_tokens, cost_nanos, unpriced_requests]
+    fn all_mut(&mut self) -> [&mut u64; 7] {
+        let Self {
+            requests,
+            prompt_tokens,
+            cached_tokens,
+            completion_tokens,
+            cost_nanos,
+            unpriced_requests,
+            saved_tokens,
+        } = self;
+        [
+            requests,
+            prompt_tokens,
+            cached_tokens,
+            completion_tokens,
+            cost_nanos,
+            unpriced_requests,
+            saved_tokens,
+        ]
     }
 }
 

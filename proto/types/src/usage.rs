@@ -3,7 +3,7 @@
 use crate::access::Holder;
 use crate::id::KeyId;
 use crate::name::{ModelName, RegionName, TenantName};
-use crate::roll_up::{Dimension, Sums};
+use crate::roll_up::{Dimension, Mode, Sums};
 use crate::version::ModelVersion;
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -55,6 +55,7 @@ pub struct Group {
     pub model: Option<ModelName>,
     pub version: Option<ModelVersion>,
     pub region: Option<RegionName>,
+    pub mode: Option<Mode>,
 }
 
 /// What voters know of an API key besides its fields.

@@ -170,7 +170,7 @@ impl Counted {
                 continue;
             };
             counted.models.entry(version).or_default().extend(model.map(String::from));
-            counted.sums.entry(Key { hour, tenant, version }).or_default().add(&sums);
+            counted.sums.entry(Key { hour, tenant, version }).or_default().add(&billed(sums));
         }
         counted
     }
@@ -190,7 +190,7 @@ impl Counted {
                 (UNKNOWN.parse().expect("a fixed name"), version)
             }
         };
-        self.sums.entry(Key { hour: row.hour(), tenant, version }).or_default().add(&row.item.sums());
+        self.sums.entry(Key { hour: row.hour(), tenant, version }).or_default().add(&billed(row.item.sums()));
     }
 
     fn total(&self) -> Sums {
@@ -221,6 +221,11 @@ impl Witness {
             }
         }
     }
+}
+
+/// The ledger has saved tokens only from cluster version 20 on.
+fn billed(sums: Sums) -> Sums {
+    Sums { saved_tokens: 0, ..sums }
 }
 
 fn differences(ledger: &Counted, raw: &Counted) -> Vec<Difference> {
@@ -383,14 +388,8 @@ mod tests {
             ..Group::default()
         };
         let (prompt_tokens, cached_tokens) = (10 * requests, 4 * requests);
-        let sums = Sums {
-            requests,
-            prompt_tokens,
-            cached_tokens,
-            completion_tokens,
-            cost_nanos,
-            unpriced_requests: 0,
-        };
+        let sums =
+            Sums { requests, prompt_tokens, cached_tokens, completion_tokens, cost_nanos, ..Sums::default() };
         ledger_of(group, sums)
     }
 
@@ -411,7 +410,7 @@ mod tests {
             cached_tokens: 8,
             completion_tokens: 1,
             cost_nanos: 9,
-            unpriced_requests: 0,
+            ..Sums::default()
         };
         Item::Tally(Tally { of: Some(of), hour: HOUR.into(), sums })
     }

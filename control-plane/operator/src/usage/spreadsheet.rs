@@ -30,11 +30,21 @@ impl Report {
             let name = if *by == Dimension::Key { &row.key_name } else { &row.version_name };
             [Some(value.as_str()), has_name(*by).then(|| name.as_deref().unwrap_or_default())]
         });
-        let Amounts { requests, prompt_tokens, cached_tokens, completion_tokens, cost, unpriced_requests } =
-            row.amounts;
+        let Amounts {
+            requests,
+            prompt_tokens,
+            cached_tokens,
+            completion_tokens,
+            cost,
+            unpriced_requests,
+            saved_tokens,
+        } = row.amounts;
         let counts = [requests, unpriced_requests, prompt_tokens, cached_tokens, completion_tokens];
         let texts = [self.from.as_str(), &self.to].into_iter().chain(groups.flatten()).map(as_text);
-        texts.chain(counts.map(|count| count.to_string())).chain([cost.to_string()]).collect()
+        texts
+            .chain(counts.map(|count| count.to_string()))
+            .chain([cost.to_string(), saved_tokens.to_string()])
+            .collect()
     }
 }
 
@@ -55,8 +65,15 @@ fn as_text(cell: &str) -> String {
 const BYTE_ORDER_MARK: &str = "\u{feff}";
 const FORMULA_STARTS: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
 const PERIOD: [&str; 2] = ["from", "to"];
-const AMOUNTS: [&str; 6] =
-    ["requests", "unpriced_requests", "prompt_tokens", "cached_tokens", "completion_tokens", "cost"];
+const AMOUNTS: [&str; 7] = [
+    "requests",
+    "unpriced_requests",
+    "prompt_tokens",
+    "cached_tokens",
+    "completion_tokens",
+    "cost",
+    "saved_tokens",
+];
 
 #[cfg(test)]
 mod tests {
@@ -83,7 +100,7 @@ mod tests {
         let expected = ["'=1+1", "' @SUM(A1)", "a;'-2", "Zoë, \"\"ci\"\""];
         assert_eq!(
             Vec::from_iter(lines),
-            expected.map(|name| format!(r#""f","t","k","{name}",2,0,0,0,0,1.5"#))
+            expected.map(|name| format!(r#""f","t","k","{name}",2,0,0,0,0,1.5,0"#))
         );
     }
 }

@@ -220,6 +220,7 @@ fn large_cluster_is_restored() {
     let mut ledger = Ledger::default();
     for tenant in 0..TENANTS {
         let of = Arc::new(Series {
+            mode: types::roll_up::Mode::Online,
             key: KeyId::from_random(random(tenant)),
             model: "llama".parse().unwrap(),
             version: ModelVersion::from_digest([7; 32]),

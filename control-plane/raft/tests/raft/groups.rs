@@ -3,11 +3,12 @@
 use crate::group::{Group, has_tenant, tenant};
 use kit::blocking::eventually;
 use metering::{Command, Question, Reply};
-use types::roll_up::{LogId, RollUp, RolledUp, Sums, UsageLine};
+use types::roll_up::{LogId, Mode, RollUp, RolledUp, Sums, UsageLine};
 use types::{KeyId, ModelVersion};
 
 fn roll_up(sequence: u64) -> Command {
     let line = UsageLine {
+        mode: Mode::Online,
         tenant: "acme".parse().unwrap(),
         key: KeyId::from_random([1; 10]),
         model: "m".parse().unwrap(),

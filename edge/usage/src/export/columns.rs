@@ -292,6 +292,7 @@ impl Cells<'_> {
                 completion_tokens: self.number("completion_tokens")?,
                 cost_nanos: self.number("cost_nanos")?,
                 unpriced_requests: self.number("unpriced_requests")?,
+                saved_tokens: 0,
             },
         })
     }
@@ -375,8 +376,15 @@ mod tests {
     fn tallied(numbers: [u64; 6], of: Option<TallyOf>, hour: u64) -> Item {
         let [requests, prompt_tokens, cached_tokens, completion_tokens, cost_nanos, unpriced_requests] =
             numbers;
-        let sums =
-            Sums { requests, prompt_tokens, cached_tokens, completion_tokens, cost_nanos, unpriced_requests };
+        let sums = Sums {
+            requests,
+            prompt_tokens,
+            cached_tokens,
+            completion_tokens,
+            cost_nanos,
+            unpriced_requests,
+            saved_tokens: 0,
+        };
         Item::Tally(Tally { of, hour, sums })
     }
 

@@ -37,10 +37,7 @@ impl Item {
     /// What it adds to the ledger.
     pub fn sums(&self) -> Sums {
         match self {
-            Self::Record(record) => {
-                let Record { price, prompt_tokens, cached_tokens, completion_tokens, .. } = **record;
-                Sums::for_request(price, prompt_tokens, cached_tokens, completion_tokens)
-            }
+            Self::Record(record) => record.sums(),
             Self::Tally(tally) => tally.sums,
         }
     }

@@ -301,6 +301,7 @@ mod tests {
             completion_tokens: most,
             cost_nanos: most,
             unpriced_requests: most,
+            saved_tokens: 0,
         };
         let mut tallies = Tallies::default();
         for number in 0..=tally::ROWS_MAX as u64 {

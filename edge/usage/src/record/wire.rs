@@ -260,6 +260,7 @@ impl TryFrom<TallyBody> for Tally {
                 completion_tokens: body.completion_tokens,
                 cost_nanos: body.cost_nanos,
                 unpriced_requests: body.unpriced,
+                saved_tokens: 0,
             },
         })
     }
