@@ -27,7 +27,7 @@ use std::fmt;
 /// | 17 | 610a8c6 | `networks` and `suspended` of keys; `suspend_suspicious_keys` of policies |
 /// | 18 | ee67ad3 | issuers; `cache_seconds` of policies; `cache_generation` of tenants |
 /// | 19 | 8e7b6ee | `store` of regions; `keep_files_seconds` and `scale_for_batches` of policies; `cancelled_batches` of tenants; `batch_price_percent` of models |
-/// | 20 | 0000000 | the mode of usage and its saved tokens, in the ledger |
+/// | 20 | 89205be | the mode of usage and its saved tokens, in the ledger |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
