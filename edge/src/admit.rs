@@ -105,7 +105,15 @@ pub(crate) fn choose(
     let mut admitted = prepared
         .inspect_err(|refusal| record.found_no_model(refusal, &table, caller, caller.resolve(name)))?;
     admitted.set_price(&table);
-    if table.traffic.contains_key(&admitted.model) {
+    if let Some(head) = caller.continues() {
+        let unknown = || Refusal::UnknownModel { model: head.model.to_string() };
+        let (name, model) = model_named(&table, caller, head.model.as_str()).ok_or_else(unknown)?;
+        admitted.is_aliased |= name != admitted.model;
+        admitted.aim_at(edge, &table, caller, name, model);
+        (admitted.version, admitted.seed) = (head.version, head.seed);
+        admitted.set_price(&table);
+        admitted.plan = Some(Box::default());
+    } else if table.traffic.contains_key(&admitted.model) {
         let conversation = prefix::conversation(&caller.tenant, &admitted.prefix, first_turn);
         let mut plan = Box::new(Plan { conversation, size, is_for_vectors, max_tokens, ..Plan::default() });
         plan.allow_fallbacks(&table, caller, &admitted.model);

@@ -67,7 +67,7 @@ pub(crate) struct Admitted {
     pub(crate) hold: Option<Duration>,
     /// It is a shadow copy or a golden prompt, which the metrics about clients leave out.
     pub(crate) is_own: bool,
-    /// Set if it is a line of a batch.
+    /// Set if it is the line of a job.
     pub(crate) line: Option<Arc<Line>>,
     /// Set once it is within its tenant's limits.
     pub(crate) counted: Option<Counted>,
@@ -174,6 +174,11 @@ impl Admitted {
         }
     }
 
+    /// Set for a background response.
+    pub(crate) fn draft(&self) -> Option<&parking_lot::Mutex<crate::draft::Draft>> {
+        self.line.as_ref()?.draft.as_ref()
+    }
+
     pub(crate) fn has_alternatives(&self) -> bool {
         self.plan.as_ref().is_some_and(|plan| plan.has_alternatives())
     }
@@ -200,7 +205,7 @@ impl Admitted {
     /// Looks up the price of its version.
     pub(crate) fn set_price(&mut self, table: &RoutingTable) {
         self.price = table.prices.get(&self.version).copied();
-        if self.line.is_some()
+        if self.line.as_ref().is_some_and(|line| line.is_batch)
             && let Some(percent) = table.batch_percents.get(&self.model)
         {
             self.price = self.price.map(|price| price.share(*percent));

@@ -274,7 +274,7 @@ impl Edge {
     ) -> Result<(), Stop> {
         let Request { caller, decision, kind, body, held, .. } = request;
         let (mut body, mut view, session) = match *kind {
-            Kind::Generate(_) => {
+            Kind::Generate(_) | Kind::Background => {
                 // Its texts are checked for valid UTF-8 later, by whatever has to read them anyway.
                 let view =
                     parse::read(body, |body| RequestView::with_outline(body, Outline::from_body(body)))
@@ -283,7 +283,10 @@ impl Edge {
                 (take(body), view, None)
             }
             Kind::Respond => {
-                Box::pin(translate::response(self, recipient, caller, record.id, take(body), held)).await?
+                let chat =
+                    Box::pin(translate::response(self, recipient, caller, record, take(body), held)).await?;
+                let Some(chat) = chat else { return Ok(()) };
+                chat
             }
             Kind::Message => {
                 Box::pin(translate::message(recipient, record.id, take(body), held, Purpose::Respond)).await?
@@ -309,7 +312,10 @@ impl Edge {
             (body, view, asked) = Box::pin(parse::read(&body, without_moderation)).await?;
         }
         let mut lookup = None;
-        if caller.has_cache() && *kind != Kind::Generate(Endpoint::Completions) {
+        if caller.has_cache()
+            && *kind != Kind::Generate(Endpoint::Completions)
+            && caller.continues().is_none()
+        {
             let view = asked.is_none().then(|| view.clone());
             lookup = Box::pin(Lookup::begin(self, caller, decision, recipient, &body, view)).await?;
         }
@@ -326,7 +332,7 @@ impl Edge {
             size: Size::measure(&body, view.file_bytes()),
             shape: view.shape,
             fields: Some(take(&mut view.outline.fields).into()),
-            is_translated: matches!(kind, Kind::Respond | Kind::Message),
+            is_translated: matches!(kind, Kind::Respond | Kind::Background | Kind::Message),
             has_policy_fields: view.has_policy_fields,
             prefix: prefix::keys(&caller.tenant, request.session.or(session), &view.outline, &body),
             first_turn: prefix::first_turn(&view.outline, &body),

@@ -121,6 +121,9 @@ impl<'a> Attempts<'a> {
     /// Makes attempts until a response begins. The response is boxed, because each future that it passes through would
     /// otherwise reserve space for it.
     pub(crate) async fn begin(&mut self) -> Result<Box<Answering<'a>>, Stop> {
+        if let Some(stored) = self.admitted.line.as_ref().and_then(|line| line.stored.as_ref()) {
+            return Box::pin(self.continue_from(stored)).await;
+        }
         let stop = loop {
             let attempt = match self.next_attempt().await {
                 Ok(attempt) => attempt,

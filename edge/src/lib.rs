@@ -82,6 +82,7 @@ mod network;
 // These use no other module. `clock` and `random` are the only sources of time and randomness for decisions.
 mod alarm;
 mod clock;
+mod draft;
 mod outcome;
 mod parse;
 mod random;

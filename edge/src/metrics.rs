@@ -53,6 +53,7 @@ pub(crate) struct Metrics {
     pub(crate) issuer_fetches: IntCounterVec,
     pub(crate) websockets: Gauge,
     pub(crate) batches: Gauge,
+    pub(crate) background_responses: Gauge,
     pub(crate) batch_lines: IntCounterVec,
     pub(crate) batch_takeovers: IntCounter,
     pub(crate) store_requests: IntCounterVec,
@@ -316,6 +317,10 @@ impl Metrics {
             ),
             websockets: Gauge(gauge("rhumb_edge_websockets", "Open WebSockets of clients.")),
             batches: Gauge(gauge("rhumb_edge_batches", "Batches that this edge runs.")),
+            background_responses: Gauge(gauge(
+                "rhumb_edge_background_responses",
+                "Background responses that this edge runs.",
+            )),
             batch_lines: counters(
                 "rhumb_edge_batch_lines_total",
                 "Lines of batches whose result is stored, by outcome: completed or failed.",

@@ -81,6 +81,7 @@ pub(crate) enum Cause {
     UpstreamFailed,
     StreamInterrupted,
     GuardUnavailable,
+    StoreUnavailable,
     NotReady,
     UsageLogFull,
     /// It was still running when the drain of its edge ended.
@@ -120,6 +121,7 @@ types::text_enum! { Cause {
     UpstreamFailed: "upstream_failed",
     StreamInterrupted: "stream_interrupted",
     GuardUnavailable: "guard_unavailable",
+    StoreUnavailable: "store_unavailable",
     NotReady: "not_ready",
     UsageLogFull: "usage_log_full",
     EdgeStopped: "edge_stopped",
@@ -151,7 +153,11 @@ impl Cause {
             Self::RateLimit | Self::Budget | Self::NoSpareCapacity => Fault::Limit,
             Self::NoCapacity | Self::ModelStarting | Self::ServersLimited => Fault::Capacity,
             Self::UpstreamFailed | Self::StreamInterrupted | Self::GuardUnavailable => Fault::Engine,
-            Self::NotReady | Self::UsageLogFull | Self::EdgeStopped | Self::Panic => Fault::Edge,
+            Self::StoreUnavailable
+            | Self::NotReady
+            | Self::UsageLogFull
+            | Self::EdgeStopped
+            | Self::Panic => Fault::Edge,
         }
     }
 }

@@ -5,6 +5,7 @@
 pub(crate) mod tap;
 pub(crate) mod turn;
 
+use crate::draft::{Draft, Full};
 use crate::kept_responses::Keeper;
 use crate::network::client::{Api, Client, ClientGone};
 use crate::quota::headers::RateLimits;
@@ -14,6 +15,7 @@ use bytes::Bytes;
 use openai::sse::write_event;
 use openai::translate::Translation;
 use openai::{BrokenResponse, ErrorObject};
+use parking_lot::Mutex;
 use std::time::Duration;
 use tap::Tap;
 use turn::Turn;
@@ -25,6 +27,8 @@ pub(crate) enum Destination<'a> {
     Turn(&'a mut Turn),
     /// A response beyond [`COLLECTED_BYTES_MAX`] ends as if its client had left.
     Memory(&'a mut Collected),
+    /// The stream of a background response. Its job learns of an error from the result of the request.
+    Draft(&'a Mutex<Draft>),
     Nowhere,
 }
 
@@ -53,7 +57,9 @@ impl<'a> Recipient<'a> {
     pub(crate) fn client(&mut self) -> Option<&mut Client> {
         match &mut self.destination {
             Destination::Client(client) => Some(client),
-            Destination::Turn(_) | Destination::Memory(_) | Destination::Nowhere => None,
+            Destination::Turn(_) | Destination::Memory(_) | Destination::Draft(_) | Destination::Nowhere => {
+                None
+            }
         }
     }
 
@@ -95,7 +101,7 @@ impl<'a> Recipient<'a> {
         match &self.destination {
             Destination::Client(client) => client.has_begun(),
             Destination::Turn(turn) => turn.has_begun,
-            Destination::Memory(_) | Destination::Nowhere => false,
+            Destination::Memory(_) | Destination::Draft(_) | Destination::Nowhere => false,
         }
     }
 
@@ -176,6 +182,7 @@ impl<'a> Recipient<'a> {
         match &mut self.destination {
             Destination::Client(client) => client.write(part, last).await,
             Destination::Turn(turn) => turn.write(&part).await,
+            Destination::Draft(draft) => draft.lock().write(&part).map_err(|Full| ClientGone),
             other => other.collect(None, &part),
         }
     }

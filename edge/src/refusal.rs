@@ -131,7 +131,7 @@ pub(crate) enum Refusal {
     NoStore,
     #[error("this edge cannot reach the store for files and batches; try again")]
     StoreUnavailable,
-    #[error("there is no such {}; it may have expired", if *.0 == Kind::File { "file" } else { "batch" })]
+    #[error("there is no such {}; it may have expired", match .0 { Kind::File => "file", Kind::Job => "batch", Kind::Response => "response" })]
     NotFound(Kind),
     #[error("this tenant already has {0}")]
     StorageFull(&'static str),
@@ -233,6 +233,7 @@ impl Refusal {
             (Self::CrashesEngines, _) => Cause::RejectedByServer,
             (Self::Blocked { .. }, _) => Cause::Blocked,
             (Self::GuardUnavailable, _) => Cause::GuardUnavailable,
+            (Self::StoreUnavailable, _) => Cause::StoreUnavailable,
             (Self::UsageLogFull, _) => Cause::UsageLogFull,
             (Self::OverLimit(over), _) if over.limit == Limit::BudgetPerMonth && over.wait.is_none() => {
                 Cause::Budget
@@ -305,6 +306,10 @@ impl From<jwt::BadToken> for Refusal {
     fn from(bad: jwt::BadToken) -> Self {
         if bad == jwt::BadToken::Expired { Self::ExpiredToken } else { Self::BadToken(bad.to_string()) }
     }
+}
+
+pub(crate) fn cut_off() -> ErrorObject {
+    ErrorObject::new("the response was cut off before its end", "server_error", code::STREAM_INTERRUPTED)
 }
 
 fn last_error(said: Option<&str>) -> String {

@@ -17,6 +17,8 @@ pub(crate) enum Kind {
     Generate(Endpoint),
     /// A chat in the form of the Responses API.
     Respond,
+    /// The chat of a background response, which its job has translated.
+    Background,
     /// A turn on a WebSocket that asks no model.
     WarmUp,
     /// A chat in the form of Anthropic's API.
@@ -30,7 +32,9 @@ impl Kind {
     /// `None` if no engine is needed.
     pub(crate) fn operation(self) -> Option<Operation> {
         match self {
-            Self::Generate(Endpoint::Chat) | Self::Respond | Self::Message => Some(Operation::Chat),
+            Self::Generate(Endpoint::Chat) | Self::Respond | Self::Background | Self::Message => {
+                Some(Operation::Chat)
+            }
             Self::Generate(Endpoint::Completions) => Some(Operation::TextCompletion),
             Self::PassThrough("/v1/embeddings") => Some(Operation::Embeddings),
             Self::PassThrough(_) => Some(Operation::Other),

@@ -279,7 +279,7 @@ impl<'a> Record<'a> {
         self.ended = ended;
         self.status = Some(200);
         if let Some(usage) = &self.usage {
-            usage.progress(delivered.completion_tokens);
+            usage.progress(delivered.completion_tokens, || self.closed(Outcome::CutOff));
         }
     }
 
@@ -407,16 +407,17 @@ impl Record<'_> {
             }
             Ended::Refused => Outcome::RefusedByEngine,
         };
-        self.edge.usage_recorder.close(
-            usage,
-            Closed {
-                outcome,
-                ended_ms: self.edge.clock.now().since(self.began).as_millis() as u64,
-                completion_tokens: self.delivered.completion_tokens,
-                witness: self.delivered.witness,
-                served: self.served(),
-            },
-        );
+        self.edge.usage_recorder.close(usage, self.closed(outcome));
+    }
+
+    fn closed(&self, outcome: Outcome) -> Closed {
+        Closed {
+            outcome,
+            ended_ms: self.edge.clock.now().since(self.began).as_millis() as u64,
+            completion_tokens: self.delivered.completion_tokens,
+            witness: self.delivered.witness,
+            served: self.served(),
+        }
     }
 
     /// The billed tokens of the prompt, and how many of them came from a cache. A refused request costs nothing, even

@@ -336,6 +336,16 @@ impl Run {
         Arc::new(Self { listing, self_test: OnceLock::new(), lessons: Arc::default() })
     }
 
+    /// A server that another edge has seen, of which nothing else is known.
+    pub(crate) fn with_fingerprint(fingerprint: Option<String>) -> Arc<Self> {
+        let self_test = SelfTest { fingerprint, refuses_extensions: false }.into();
+        Arc::new(Self { listing: Listing::empty(Default::default()), self_test, lessons: Arc::default() })
+    }
+
+    pub(crate) fn fingerprint(&self) -> Option<&str> {
+        self.self_test.get()?.fingerprint.as_deref()
+    }
+
     /// The engine, if requests may use its extensions.
     pub(crate) fn engine(&self) -> Option<Engine> {
         self.listing.engine.filter(|_| !self.self_test.get().is_some_and(|test| test.refuses_extensions))
@@ -343,8 +353,7 @@ impl Run {
 
     /// Whether the two engines are known to have different versions or settings.
     pub(crate) fn differs_from(&self, other: &Self) -> bool {
-        let [own, other] = [self, other].map(|run| run.self_test.get()?.fingerprint.as_ref());
-        own.zip(other).is_some_and(|(own, other)| own != other)
+        self.fingerprint().zip(other.fingerprint()).is_some_and(|(own, other)| own != other)
     }
 }
 

@@ -1,7 +1,8 @@
-//! Answers `/v1/files` and `/v1/batches`. Any edge can, because all that they need is in the stores.
+//! Answers the calls about files, batches and background responses. Any edge can, because all that they need is in the stores.
 
 mod batches;
 mod files;
+pub(crate) mod responses;
 
 use crate::network::client::Client;
 use crate::refusal::Refusal;
@@ -51,20 +52,30 @@ pub(crate) async fn answer(
         return Err(Refusal::FilesNotAllowed.into());
     }
     // This bounds the calls that a tenant has at once, and so its share of the stores.
-    let mut held = BodyBytes::whole(caller.entry.clone(), CHUNK_BYTES as usize)?;
-    let shelf =
-        Shelf { edge, caller, owner: Owner { tenant: caller.tenant.clone(), created: caller.created() } };
+    let bytes = if let Call::About(Kind::Response, ..) = call {
+        responses::READER_BYTES
+    } else {
+        CHUNK_BYTES as usize
+    };
+    let (mut held, shelf) = (BodyBytes::whole(caller.entry.clone(), bytes)?, Shelf::new(edge, caller));
     let response = match call {
         Call::Create(Kind::File) => shelf.upload(client, &mut held).await?,
-        Call::Create(Kind::Job) => shelf.create_batch(&receive::body(client, held).await?.0).await?,
+        Call::Create(_) => shelf.create_batch(&receive::body(client, held).await?.0).await?,
         Call::List(kind) => shelf.list(kind, client.query()).await?,
         Call::About(kind, id, action) => {
             let located = shelf.locate(kind, id)?.ok_or(Refusal::NotFound(kind))?;
-            match action {
-                Action::Show => shelf.show(&located).await?.ok_or(Refusal::NotFound(kind))?,
-                Action::Delete => shelf.delete(&located).await?,
-                Action::Cancel => shelf.cancel(&located).await?,
-                Action::Download => return shelf.download(&located, client, record).await,
+            match (kind, action) {
+                (Kind::Response, Action::Show)
+                    if let Some(from) = responses::first_event(client.query())? =>
+                {
+                    return shelf.stream(&located, from, client, record).await;
+                }
+                (_, Action::Show) => shelf.show(&located).await?.ok_or(Refusal::NotFound(kind))?,
+                (Kind::Response, Action::Delete) => shelf.delete_response(&located).await?,
+                (_, Action::Delete) => shelf.delete_file(&located).await?,
+                (Kind::Response, Action::Cancel) => shelf.cancel_response(&located).await?,
+                (_, Action::Cancel) => shelf.cancel(&located).await?,
+                (_, Action::Download) => return shelf.download(&located, client, record).await,
             }
         }
     };
@@ -73,7 +84,11 @@ pub(crate) async fn answer(
     Ok(())
 }
 
-impl Shelf<'_> {
+impl<'a> Shelf<'a> {
+    fn new(edge: &'a Edge, caller: &'a Caller) -> Self {
+        Self { edge, caller, owner: Owner { tenant: caller.tenant.clone(), created: caller.created() } }
+    }
+
     /// `None` if the tenant may not have it there, or not any more.
     fn locate(&self, kind: Kind, id: Option<StoredId>) -> Result<Option<Located>, Unavailable> {
         let Some((keep, id)) = id.and_then(|id| Some((self.caller.keeps_files_in(&id.region)?, id))) else {
@@ -93,17 +108,31 @@ impl Shelf<'_> {
         {
             return Err(Refusal::StorageFull("10 GiB or 10,000 files; delete some"));
         }
+        let located = self.place(kind, store);
+        located.store.mark(&located.item, located.end, self.edge.stores.revision()).await?;
+        Ok(located)
+    }
+
+    /// Gives a new item its id.
+    fn place(&self, kind: Kind, store: Arc<Store>) -> Located {
         let id = StoredId::new(store.region.clone(), self.edge.clock.wall(), random::bytes());
         let item = Item { owner: self.owner.clone(), kind, id };
         let end = item.end(self.caller.keeps_files_in(&store.region).unwrap_or(Duration::ZERO));
-        store.mark(&item, end, self.edge.stores.revision()).await?;
-        Ok(Located { store, item, end })
+        Located { store, item, end }
+    }
+
+    async fn remove(&self, Located { store, item, .. }: &Located) -> Result<(), Unavailable> {
+        store.erase(item).await?;
+        for marker in store.markers(Some(&self.owner), |marker| marker.item == *item).await? {
+            store.delete(&marker.name()).await?;
+        }
+        Ok(())
     }
 
     async fn show(&self, located: &Located) -> Result<Option<Value>, Unavailable> {
         Ok(match located.item.kind {
             Kind::File => self.file(located).await?.map(|file| file.for_client()),
-            Kind::Job => {
+            Kind::Job | Kind::Response => {
                 located.store.job(&located.item).await?.map(|(order, state)| order.for_client(&state))
             }
         })
@@ -113,16 +142,16 @@ impl Shelf<'_> {
         let get = |name: &str| receive::in_query(query, name);
         let page = match kind {
             Kind::File => Page::parse(get, file::PREFIX, [10_000, 10_000])?,
-            Kind::Job => Page::parse(get, job::PREFIX, [20, 100])?,
+            Kind::Job | Kind::Response => Page::parse(get, job::PREFIX, [20, 100])?,
         };
         let mut stores = self.edge.stores.in_use();
         stores.retain(|store| self.caller.keeps_files_in(&store.region).is_some());
-        let markers = try_join_all(
-            stores.into_iter().map(|store| async move { store.markers(Some(&self.owner)).await }),
-        )
-        .await?;
-        let ids =
-            markers.into_iter().flatten().filter(|it| it.item.kind == kind).map(|it| it.item.id).collect();
+        let markers =
+            try_join_all(stores.into_iter().map(|store| async move {
+                store.markers(Some(&self.owner), |it| it.item.kind == kind).await
+            }))
+            .await?;
+        let ids = markers.into_iter().flatten().map(|it| it.item.id).collect();
         let show = |id| async move {
             let Some(located) = self.locate(kind, Some(id))? else { return Ok(None) };
             self.show(&located).await

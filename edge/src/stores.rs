@@ -7,13 +7,14 @@ pub(crate) mod store;
 
 use crate::config::Config;
 use crate::metrics::Metrics;
+use batch::names::Item;
 use client::{Changed, Event, Snapshot};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use store::{Store, Unavailable};
-use tokio::sync::Notify;
+use tokio::sync::broadcast;
 use types::destination::{Destination, StoreUrl};
 use types::intent::{Region, Resource, ResourceId, Revision};
 use types::{Place, RegionName};
@@ -26,8 +27,8 @@ pub(crate) struct Stores {
     is_shared: bool,
     metrics: Arc<Metrics>,
     table: Mutex<Table>,
-    /// Notified when this edge has created a job, so that it begins at once.
-    pub(crate) job_created: Notify,
+    /// The jobs that this edge has created or cancelled, so that they need not wait for its next look at their store.
+    pub(crate) changed: broadcast::Sender<Item>,
 }
 
 #[derive(Default)]
@@ -45,7 +46,7 @@ impl Stores {
             is_shared: config.shared_stores.is_some(),
             metrics,
             table: Mutex::default(),
-            job_created: Notify::new(),
+            changed: broadcast::Sender::new(CHANGES_MAX),
         }
     }
 
@@ -125,3 +126,5 @@ impl Stores {
         stores.min_by_key(|(distance, _)| *distance).map(|(_, store)| store.clone())
     }
 }
+
+const CHANGES_MAX: usize = 256;

@@ -364,11 +364,20 @@ impl Caller {
     }
 
     pub(crate) fn priority(&self) -> Priority {
-        match (&self.line, &self.policy) {
-            (Some(_), _) => Priority::Batch,
-            (None, Some(policy)) => policy.priority,
-            (None, None) => Priority::default(),
+        match &self.policy {
+            _ if self.is_batch() => Priority::Batch,
+            Some(policy) => policy.priority,
+            None => Priority::default(),
         }
+    }
+
+    pub(crate) fn is_batch(&self) -> bool {
+        self.line.as_ref().is_some_and(|line| line.is_batch)
+    }
+
+    /// The beginning of the background response that its request continues.
+    pub(crate) fn continues(&self) -> Option<&crate::draft::Head> {
+        self.line.as_ref()?.stored.as_ref()?.head.as_ref()
     }
 
     /// Whether and how a broken stream is resumed.

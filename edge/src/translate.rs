@@ -13,9 +13,9 @@ use crate::refusal::stop::Stop;
 use crate::request::body_bytes::{BODY_BYTES_MAX, BodyBytes};
 use crate::request::prefix;
 use crate::request_record::Record;
+use crate::stored;
 use crate::tenant_table::Caller;
 use bytes::Bytes;
-use client::responses::Owner;
 use openai::RequestView;
 use openai::messages::{self, Purpose};
 use openai::responses::{Earlier, References, ResponsesRequest, WarmUp};
@@ -26,24 +26,34 @@ use types::RequestId;
 /// Its body and view, and a hash of the session that the original names.
 type Chat = (Bytes, RequestView, Option<u64>);
 
+/// Returns `None` for a background response, which has become a job and has been answered here.
 pub(crate) async fn response(
     edge: &Arc<Edge>,
     recipient: &mut Recipient<'_>,
     caller: &Caller,
-    id: RequestId,
+    record: &mut Record<'_>,
     body: Bytes,
     held: &mut BodyBytes,
-) -> Result<Chat, Refusal> {
-    let (owner, is_turn) = (caller.owner_of_responses(), recipient.turn().is_some());
-    let earlier = match owner.is_some() || is_turn {
-        true => Some(earlier(edge, recipient, owner.as_ref(), &body).await?),
-        false => None,
+) -> Result<Option<Chat>, Stop> {
+    let (id, owner, is_turn) = (record.id, caller.owner_of_responses(), recipient.turn().is_some());
+    let (earlier, is_background) = match owner.is_some() || is_turn || caller.keeps_files() {
+        true => earlier(edge, recipient, caller, &body)
+            .await
+            .map(|(earlier, is_background)| (Some(earlier), is_background))?,
+        false => (None, false),
     };
     let (bytes, can_keep) = (body.len() + earlier.as_ref().map_or(0, Earlier::bytes), owner.is_some());
     held.grow(bytes)?;
-    let parse = move |body: &[u8]| match &earlier {
-        Some(earlier) if is_turn => ResponsesRequest::parse_turn(body, &id.to_string(), earlier, can_keep),
-        earlier => ResponsesRequest::parse(body, &id.to_string(), earlier.as_ref()),
+    if let Some(client) = recipient.client().filter(|_| is_background && caller.keeps_files()) {
+        let request = (body, earlier.unwrap_or_default());
+        return Box::pin(stored::responses::create(edge, client, caller, record, request, held))
+            .await
+            .map(|()| None);
+    }
+    // Without any, errors say how responses can be kept.
+    let earlier = earlier.filter(|earlier| can_keep || is_turn || earlier.bytes() > 0);
+    let parse = move |body: &[u8]| {
+        ResponsesRequest::parse_with(body, &id.to_string(), earlier.as_ref(), can_keep, is_turn)
     };
     let ResponsesRequest { translated, input_to_keep, is_stored } =
         parse::read_as_large_as(bytes, &body, parse).await?;
@@ -57,7 +67,7 @@ pub(crate) async fn response(
             recipient.keep_response(Keeper { edge: edge.clone(), owner, id, input });
         }
     }
-    into_chat(recipient, &body, translated, held).await
+    Ok(Some(into_chat(recipient, &body, translated, held).await?))
 }
 
 /// Answers a turn with `generate: false`, from which the next one can continue.
@@ -68,7 +78,7 @@ pub(crate) async fn warm_up(
     body: Bytes,
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
-    let earlier = earlier(edge, recipient, caller.owner_of_responses().as_ref(), &body).await?;
+    let (earlier, _) = earlier(edge, recipient, caller, &body).await?;
     let (bytes, id, created) = (body.len() + earlier.bytes(), record.id.to_string(), record.started.0 / 1000);
     let parse = move |body: &[u8]| ResponsesRequest::warm_up(body, &id, &earlier, created);
     let WarmUp { model, events, input } = parse::read_as_large_as(bytes, &body, parse).await?;
@@ -81,13 +91,14 @@ pub(crate) async fn warm_up(
     Ok(())
 }
 
-/// The responses that a request refers to: those that its WebSocket remembers, and those that its tenant keeps.
+/// The responses that a request refers to: those that its WebSocket remembers, and those that its tenant keeps. And
+/// whether it asks for a background response.
 async fn earlier(
     edge: &Edge,
     recipient: &mut Recipient<'_>,
-    owner: Option<&Owner>,
+    caller: &Caller,
     body: &Bytes,
-) -> Result<Earlier, Refusal> {
+) -> Result<(Earlier, bool), Refusal> {
     let (mut references, mut earlier) = (parse::read(body, References::parse).await?, Earlier::default());
     for remembered in recipient.turn().map(|turn| std::mem::take(&mut turn.earlier)).unwrap_or_default() {
         let Remembered { id, input, output } = &*remembered;
@@ -98,10 +109,14 @@ async fn earlier(
             earlier.outputs.insert(id.clone(), output.clone().unwrap_or_default().into());
         }
     }
-    if let Some(owner) = owner {
-        edge.add_earlier_responses(owner, references, &mut earlier).await?;
+    if caller.keeps_files() {
+        Box::pin(stored::responses::add_earlier(edge, caller, &references, &mut earlier)).await?;
     }
-    Ok(earlier)
+    let is_background = references.is_background;
+    if let Some(owner) = caller.owner_of_responses() {
+        edge.add_earlier_responses(&owner, references, &mut earlier).await?;
+    }
+    Ok((earlier, is_background))
 }
 
 pub(crate) async fn message(

@@ -77,33 +77,25 @@ impl Recorder {
         match record {
             OpenRecord::Deferred(opened, line) => return *line.usage.lock() = Some((*opened, closed)),
             OpenRecord::Recorded(ticket) => ticket.close(closed),
-            OpenRecord::Counted(opened) => {
-                let Opened { tenant, key, model, version, started_unix_ms, price, .. } = *opened;
-                let Served { prompt_tokens, cached_tokens, .. } = closed.served;
-                let sums = Sums::for_request(price, prompt_tokens, cached_tokens, closed.completion_tokens);
-                let tally = usage::TallyOf { tenant, key, model, version };
-                self.log.count_without_detail(tally, started_unix_ms, sums);
-            }
+            OpenRecord::Counted(opened) => self.tally(self.log.closed_record(None, *opened, closed)),
         }
         self.metrics.usage.records.with_label_values(&[outcome.as_str()]).inc();
     }
 
-    /// Bills the lines of a batch. They have run, so a full log can only add them to a sum.
+    /// Bills the lines of a job. They have run, so a full log can only add them to a sum.
     pub(crate) async fn count(&self, held: Held) {
-        for record in self.log.count(held).await {
-            let sums = Sums::for_request(
-                record.price,
-                record.prompt_tokens,
-                record.cached_tokens,
-                record.completion_tokens,
-            );
-            let usage::Record { tenant, key, model, version, started_unix_ms, .. } = record;
-            self.log.count_without_detail(
-                usage::TallyOf { tenant, key, model, version },
-                started_unix_ms,
-                sums,
-            );
+        for record in held.records() {
+            self.metrics.usage.records.with_label_values(&[record.outcome.as_str()]).inc();
         }
+        for record in self.log.count(held).await {
+            self.tally(record);
+        }
+    }
+
+    fn tally(&self, record: usage::Record) {
+        let sums = Sums { saved_tokens: 0, ..record.sums() };
+        let usage::Record { tenant, key, model, version, started_unix_ms, .. } = record;
+        self.log.count_without_detail(usage::TallyOf { tenant, key, model, version }, started_unix_ms, sums);
     }
 
     /// Updates the metrics from the state of the log.
@@ -119,10 +111,12 @@ impl OpenRecord {
         }
     }
 
-    /// Notes how many tokens the client has.
-    pub(crate) fn progress(&self, completion_tokens: u64) {
-        if let Self::Recorded(ticket) = self {
-            ticket.progress(completion_tokens);
+    /// Notes how many tokens the client has. A job stores with them what it bills if this edge dies `now`.
+    pub(crate) fn progress(&self, completion_tokens: u64, now: impl FnOnce() -> Closed) {
+        match self {
+            Self::Recorded(ticket) => ticket.progress(completion_tokens),
+            Self::Deferred(opened, line) => *line.usage.lock() = Some((Opened::clone(opened), now())),
+            Self::Counted(_) => {}
         }
     }
 }

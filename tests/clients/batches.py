@@ -1,4 +1,4 @@
-"""Files and batches with the official Python SDK."""
+"""Files, batches and background responses with the official Python SDK."""
 
 import json
 import os
@@ -127,6 +127,24 @@ def batch_is_cancelled_with_a_result_for_each_line():
     equal(client.batches.cancel(batch.id).status, "cancelled")
     output = client.files.retrieve(batch.output_file_id)
     equal(output.expires_at - output.created_at, 7200)
+
+
+@case
+def batch_of_one_is_a_background_response_as_in_the_guide_of_openai():
+    client, body = customer("background"), {"model": WORLD.model, "input": "What is Rhumb?", "temperature": 0, "max_output_tokens": 24}
+    queued, expected = client.responses.create(**body, background=True), client.responses.create(**body).output_text
+    equal(Response.model_validate(queued.to_dict()).status, "queued")
+    eventually("it has ended", 30, lambda: client.responses.retrieve(queued.id).status not in ("queued", "in_progress"))
+    equal(client.responses.cancel(queued.id).output_text, expected)
+
+    with client.responses.create(**body, background=True, stream=True) as stream:
+        first = [event for _, event in zip(range(7), stream)]
+    rest = [*client.responses.retrieve(first[0].response.id, stream=True, starting_after=first[-1].sequence_number)]
+    equal("".join(event.delta for event in first + rest if event.type == "response.output_text.delta"), expected)
+    with client.responses.stream(response_id=queued.id, starting_after=4) as stream:
+        equal(next(iter(stream)).sequence_number, 5)
+    client.responses.delete(queued.id)
+    raises(NotFoundError, lambda: client.responses.retrieve(queued.id))
 
 
 run_cases()

@@ -38,6 +38,7 @@ def test_a_batch_runs_is_billed_and_is_erased_with_its_tenant(sandbox: Sandbox) 
     assert len(results) == 100 and errors["lost"]["response"]["body"]["error"]["code"] == "model_not_found"
     assert tokens(results) == [batch["usage"]["input_tokens"], batch["usage"]["output_tokens"]]
     eventually("the ledger has each line", lambda: sandbox.billed(tenant) == tokens(results))
+    assert [(it["mode"], it["requests"]) for it in sandbox.json("usage", "--tenant", tenant, "--by", "mode")["by"]] == [("batch", 100)]
     assert (other.call("GET", f"batches/{batch['id']}"), api.call("POST", f"batches/{batch['id']}/cancel")) == ("not_found", "batch_not_cancellable")
     first = api.call("GET", "batches?limit=1")
     rest = api.call("GET", f"batches?after={first['last_id']}")

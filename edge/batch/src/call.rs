@@ -1,7 +1,7 @@
-//! The paths of files and batches.
+//! The paths of files, batches and background responses.
 
 use crate::names::Kind;
-use crate::{file, job};
+use crate::{file, job, response};
 use types::StoredId;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,6 +27,10 @@ impl Call {
         let (kind, parse_id): (_, fn(&str) -> _) = match parts.next()? {
             "files" => (Kind::File, file::parse_id),
             "batches" => (Kind::Job, job::parse_id),
+            // Other responses cannot be read.
+            "responses" if response::parse_id(parts.clone().next()?).is_some() => {
+                (Kind::Response, response::parse_id)
+            }
             _ => return None,
         };
         let action = match (kind, parts.next(), parts.next(), method) {
@@ -34,12 +38,12 @@ impl Call {
             (_, None, _, "POST") => return Some(Ok(Self::Create(kind))),
             (_, None, ..) => Err("GET, POST"),
             (_, Some(id), None, "GET") => Ok((id, Action::Show)),
-            (Kind::File, Some(id), None, "DELETE") => Ok((id, Action::Delete)),
+            (Kind::File | Kind::Response, Some(id), None, "DELETE") => Ok((id, Action::Delete)),
             (Kind::File, Some(id), Some("content"), "GET") => Ok((id, Action::Download)),
-            (Kind::Job, Some(id), Some("cancel"), "POST") => Ok((id, Action::Cancel)),
-            (Kind::File, _, None, _) => Err("GET, DELETE"),
+            (Kind::Job | Kind::Response, Some(id), Some("cancel"), "POST") => Ok((id, Action::Cancel)),
+            (Kind::File | Kind::Response, _, None, _) => Err("GET, DELETE"),
             (Kind::Job, _, None, _) | (Kind::File, _, Some("content"), _) => Err("GET"),
-            (Kind::Job, _, Some("cancel"), _) => Err("POST"),
+            (Kind::Job | Kind::Response, _, Some("cancel"), _) => Err("POST"),
             _ => return None,
         };
         Some(action.map(|(id, action)| Self::About(kind, parse_id(id), action)))

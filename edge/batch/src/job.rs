@@ -1,4 +1,4 @@
-//! A batch as edges run it: its [`Order`], which never changes, and its [`State`].
+//! A batch or a background response as edges run it: its [`Order`], which never changes, and its [`State`].
 //!
 //! A job is a numbered series of entries in a store, each of which has the whole state. An entry can only be created, never
 //! replaced. So of two edges that write the same number, one learns that it has lost, without Raft or equal clocks.
@@ -11,6 +11,7 @@
 
 use crate::file::{self, ExpiresAfter};
 use crate::lines::Fault;
+use crate::response::{Part, Terms};
 use openai::BadRequest;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -33,6 +34,8 @@ pub struct Order {
     pub input: StoredId,
     pub metadata: Option<BTreeMap<String, String>>,
     pub output_lifetime: Option<Duration>,
+    /// Set for a background response, whose input has its own id.
+    pub response: Option<Terms>,
     /// The last entry, once the job has ended. It spares readers the search for that.
     pub end: Option<State>,
 }
@@ -105,6 +108,10 @@ pub struct State {
     pub expected_end: Option<UnixMs>,
     /// The ids for the file of outputs and that of errors, once all lines have a result.
     pub files: Option<[StoredId; 2]>,
+    /// For a background response, the `sequence_number` after its last stored event.
+    pub events: u64,
+    /// Unlike all other fields, this is not copied to the next entry.
+    pub part: Option<Part>,
 }
 
 impl NewBatch {
@@ -139,17 +146,37 @@ impl NewBatch {
             input,
             metadata,
             output_lifetime,
+            response: None,
             end: None,
         })
     }
 }
 
 impl Order {
+    pub fn for_response(id: StoredId, key: KeyId, revision: Revision, terms: Terms) -> Self {
+        let (endpoint, input, response) = ("/v1/responses".to_owned(), id.clone(), Some(terms));
+        Self {
+            id,
+            key,
+            revision,
+            subject: None,
+            endpoint,
+            input,
+            metadata: None,
+            output_lifetime: None,
+            response,
+            end: None,
+        }
+    }
+
     pub fn expires(&self) -> UnixMs {
-        self.id.created() + WINDOW
+        self.id.created() + self.response.as_ref().map_or(WINDOW, Terms::wait_max)
     }
 
     pub fn for_client(&self, state: &State) -> Value {
+        if let Some(terms) = &self.response {
+            return terms.for_client(state);
+        }
         let file = |id: &StoredId| format!("{}{id}", file::PREFIX);
         let files = state.files.as_ref().filter(|_| state.status.has_ended());
         let [input, cached, output] = state.tokens;

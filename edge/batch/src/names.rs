@@ -7,7 +7,8 @@
 //! | `jobs/OWNER/ID/order` | what its client has asked for, and how it has ended |
 //! | `jobs/OWNER/ID/log/N` | its entries, which are only ever created |
 //! | `jobs/OWNER/ID/work/…` | a copy of its input, and the results of each entry, until it has ended |
-//! | `active/OWNER/ID` | nothing. Edges look here for jobs to run |
+//! | `responses/OWNER/ID/…` | a background response, like a job. `data` has its input for later requests |
+//! | `active/OWNER/ID`, `…/responses.ID` | nothing. Edges look here for jobs to run |
 
 use crate::job::Author;
 use std::fmt;
@@ -26,9 +27,10 @@ pub struct Owner {
 pub enum Kind {
     File,
     Job,
+    Response,
 }
 
-/// A file or a job.
+/// A file, a batch or a background response.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Item {
     pub owner: Owner,
@@ -48,6 +50,7 @@ pub struct Marker {
 types::text_enum! { Kind {
     File: "files",
     Job: "jobs",
+    Response: "responses",
 } }
 
 impl Owner {
@@ -88,18 +91,24 @@ impl Item {
     }
 
     pub fn active(&self) -> String {
-        format!("{ACTIVE}/{}/{}", self.owner, self.id)
+        format!(
+            "{ACTIVE}/{}/{}{}",
+            self.owner,
+            if self.kind == Kind::Response { RESPONSE } else { "" },
+            self.id
+        )
     }
 
     pub fn from_active(name: &str) -> Option<Self> {
         let (owner, id) = name.strip_prefix(ACTIVE)?.strip_prefix('/')?.split_once('/')?;
-        Some(Self { owner: Owner::parse(owner)?, kind: Kind::Job, id: id.parse().ok()? })
+        let (kind, id) = id.strip_prefix(RESPONSE).map_or((Kind::Job, id), |id| (Kind::Response, id));
+        Some(Self { owner: Owner::parse(owner)?, kind, id: id.parse().ok()? })
     }
 
     /// When it is gone, if its tenant keeps files for this long.
     pub fn end(&self, keep: Duration) -> UnixMs {
         // A job outlives its window, in which it may still be running.
-        self.id.created() + keep + if self.kind == Kind::Job { crate::job::WINDOW } else { Duration::ZERO }
+        self.id.created() + keep + if self.kind == Kind::File { Duration::ZERO } else { crate::job::WINDOW }
     }
 }
 
@@ -141,3 +150,4 @@ pub const ABOUT: &str = "about";
 pub const ORDER: &str = "order";
 pub const WORK: &str = "work";
 pub const INPUT: &str = "work/input";
+const RESPONSE: &str = "responses.";

@@ -27,7 +27,12 @@ async fn in_store(store: &Store, selection: &Selection) -> Result<Vec<Batch>, Un
     let mut jobs = match selection {
         Selection { id: Some(id), .. } if id.region != store.region => Vec::new(),
         Selection { tenant: None, id: None } => store.active(None).await?,
-        Selection { .. } => store.markers(None).await?.into_iter().map(|marker| marker.item).collect(),
+        Selection { .. } => store
+            .markers(None, |it| it.item.kind == Kind::Job)
+            .await?
+            .into_iter()
+            .map(|marker| marker.item)
+            .collect(),
     };
     let Selection { tenant, id } = selection;
     jobs.retain(|job| {

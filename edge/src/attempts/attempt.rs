@@ -13,7 +13,7 @@ use crate::edge::PAUSE_MAX;
 use crate::losses::Sign;
 use crate::network::upstream::{Upstream, UpstreamError, retry_after};
 use crate::outcome::NotResumable;
-use crate::response::progress::{Exactness, Origin};
+use crate::response::progress::{Exactness, Origin, Progress};
 use crate::response::stream::{Stream, StreamError};
 use bytes::Bytes;
 use openai::reply::ServerError;
@@ -72,6 +72,8 @@ pub(crate) struct Answering<'a> {
     pub(crate) origin: Option<Result<Origin, NotResumable>>,
     /// The client's hints and limits that were lowered or left out.
     pub(crate) adjusted: String,
+    /// The stored part of a background response, which this continues.
+    pub(crate) restored: Option<Box<Progress>>,
 }
 
 /// A node's failure to begin a response.
@@ -178,6 +180,7 @@ impl<'a> Attempt<'a> {
             replica,
             origin,
             adjusted,
+            restored: None,
         }))
     }
 

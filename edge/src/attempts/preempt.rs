@@ -3,6 +3,7 @@
 
 use super::Attempts;
 use super::attempt::{Answering, Attempt, Failed};
+use super::lease::Lease;
 use crate::decision_log::Event;
 use crate::parse;
 use crate::response::progress::Progress;
@@ -37,9 +38,9 @@ impl<'a> Attempts<'a> {
     }
 
     /// Tells routing whether a stream can be preempted. If it has been, this closes it and returns true. Call it between
-    /// two events, if [`super::lease::Lease::may_have_to_yield`].
+    /// two events, if [`Lease::may_have_to_yield`].
     pub(crate) async fn pause(&self, answering: &mut Answering<'a>, progress: &Progress) -> bool {
-        let can_pause = self.can_pause(progress).await;
+        let can_pause = self.can_pause(&answering.lease, progress).await;
         if !answering.lease.keep_yielding(can_pause) {
             return false;
         }
@@ -48,10 +49,12 @@ impl<'a> Attempts<'a> {
     }
 
     /// A resume that may fail is worth trying after a failure, but not worth causing one.
-    async fn can_pause(&self, progress: &Progress) -> bool {
-        let Some((origin, transcript)) = progress.transcript() else { return false };
+    async fn can_pause(&self, lease: &Lease<'_>, progress: &Progress) -> bool {
+        let Some((_, transcript)) = progress.transcript() else { return false };
         let is_due = self.preemptions_left() > 0 && !progress.has_finished() && transcript.is_plain_ids();
-        let Some(engine) = origin.run.engine().filter(|_| is_due) else { return false };
+        let Some(engine) = lease.server.as_ref().filter(|_| is_due).and_then(|it| it.run()?.engine()) else {
+            return false;
+        };
         let endpoint = self.admitted.endpoint;
         parse::read(&self.body, move |body| stock::can_pause(engine, endpoint, body)).await
     }

@@ -4,8 +4,10 @@ use super::Attempts;
 use crate::Edge;
 use crate::attempts::attempt::{Answering, Failed};
 use crate::decision_log::Event;
+use crate::draft::Checkpoint;
 use crate::outcome::NotResumable;
-use crate::refusal::Refusal;
+use crate::refusal::stop::Stop;
+use crate::refusal::{Refusal, cut_off};
 use crate::response::progress::{Delivered, Origin, Progress};
 use crate::response::resume_buffer::Kept;
 use bytes::Bytes;
@@ -150,6 +152,30 @@ impl<'a> Attempts<'a> {
                 Err(Failed::Request { .. }) => return Err(self.unsaved()),
             }
         }
+    }
+
+    /// Continues a background response from its store, as if its stream had just broken.
+    pub(super) async fn continue_from(&mut self, stored: &Checkpoint) -> Result<Box<Answering<'a>>, Stop> {
+        let progress = self.keep().ok().and_then(|kept| stored.restore(kept));
+        let progress =
+            progress.ok_or_else(|| Stop::Engine { status: 500, body: cut_off().to_json().into() })?;
+        // It may well have been preempted, and no client is waiting.
+        let round = match self.admitted.priority {
+            Priority::Batch => for_its_family(
+                Round::preempted(tokens(&progress), self.admitted.waits, self.edge.clock.now()),
+                &progress,
+            ),
+            _ => self.resume_round(&progress, None, None),
+        };
+        let mut answering = self.resume(round, &progress).await.map_err(|unsaved| match unsaved {
+            Unsaved::Fatal => Refusal::CrashesEngines,
+            Unsaved::NoRoute(refused) => refused.into(),
+            Unsaved::Budget => NoRoute::Busy.into(),
+            _ => Refusal::AttemptsFailed { attempts: self.count, retry_after: None, said: None },
+        })?;
+        (answering.prompt_tokens, answering.restored) =
+            (progress.delivered().prompt_tokens, Some(Box::new(progress)));
+        Ok(answering)
     }
 
     async fn for_agents(&mut self, kept: &Kept, progress: &Progress) -> Result<Resumed, Unsaved> {

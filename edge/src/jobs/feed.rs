@@ -3,12 +3,12 @@
 //! Only a few lines wait for a slot at any time. So batches take turns, and the queues of an edge stay short.
 
 use super::input::Input;
+use super::tries::{self, TOO_LARGE, pause_after};
 use super::{Done, Job, Left};
 use crate::answer::Sender;
 use crate::recipient::{Collected, Destination};
 use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
-use crate::request::authenticate::check_access;
 use crate::request::receive::{self, Target};
 use crate::tenant_table::line::Line;
 use crate::{Edge, random};
@@ -16,7 +16,6 @@ use batch::job::{Order, State};
 use batch::lines::{self, Request};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use routing::NoRoute;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -24,7 +23,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use types::RequestId;
-use types::intent::Limits;
 
 pub(super) struct Feed {
     edge: Arc<Edge>,
@@ -107,7 +105,7 @@ impl Feed {
         loop {
             let is_stalled = self.result_at.lock().is_none_or(|at| at.elapsed() > STALLED_AFTER);
             let demand = self.demand.try_acquire().ok().filter(|_| is_stalled);
-            let line = Arc::new(Line::new(turn, demand.is_some() || self.needs_replicas.load(Relaxed)));
+            let line = Arc::new(Line::for_batch(turn, demand.is_some() || self.needs_replicas.load(Relaxed)));
             let mut response = Collected::default();
             let ended = match self.sender(&line) {
                 Ok(sender) => {
@@ -115,16 +113,11 @@ impl Feed {
                 }
                 Err(refusal) => Err(refusal.into()),
             };
-            let record = line.usage.lock().take().map(|(opened, closed)| {
-                edge.usage_recorder.log.record_of_line(self.order.id.digits, opened, closed)
-            });
+            let record = tries::bill(edge, &self.order, &line);
             let id = line.id.get().copied().unwrap_or_else(new_id).to_string();
             let pause = match ended {
                 Err(Stop::Refused(refusal)) => {
-                    // While no node serves its version, a failure says nothing about the line.
-                    let is_outage = record
-                        .as_ref()
-                        .is_some_and(|it| !edge.health().is_served(it.version, None, edge.clock.now()));
+                    let is_outage = tries::is_outage(edge, record.as_ref());
                     pause_after(&refusal, &mut failures, is_outage).map(|pause| (pause, refusal.to_string()))
                 }
                 Err(Stop::ClientGone) => return (false, lines::unrun(&custom_id, &id, TOO_LARGE), record),
@@ -147,52 +140,21 @@ impl Feed {
         }
     }
 
-    /// The key is looked up for each try, so that changes of the tenant apply in mid-batch.
     fn sender(&self, line: &Arc<Line>) -> Result<Sender<'static>, Refusal> {
-        let Order { key, subject, endpoint, .. } = &self.order;
-        let mut caller = self.edge.caller_with(*key)?;
-        caller.line = Some(line.clone());
-        caller.subject = subject.map(|(id, tokens_per_day)| {
-            self.edge.issuers.limited(id, *key, Limits { tokens_per_day, ..Limits::NONE })
-        });
-        check_access(&caller, None)?;
-        let Ok(Target::Post(kind)) = receive::target("POST", endpoint) else {
+        let Ok(Target::Post(kind)) = receive::target("POST", &self.order.endpoint) else {
             return Err(Refusal::NotReady { missing: "upgrade" });
         };
-        Ok(Sender::Tenant(caller, kind))
+        Ok(Sender::Tenant(tries::caller(&self.edge, &self.order, line)?, kind))
     }
-}
-
-/// `None` if this is the result of the line. What passes with time holds it up until the window ends.
-fn pause_after(refusal: &Refusal, failures: &mut u32, is_outage: bool) -> Option<Duration> {
-    let pause = match refusal {
-        Refusal::AttemptsFailed { .. } | Refusal::GuardUnavailable => {
-            *failures += u32::from(!is_outage);
-            return (*failures < FAILURES_MAX).then(|| Duration::from_secs(1 << *failures));
-        }
-        // Without its key, the job is about to be cancelled.
-        Refusal::Suspended
-        | Refusal::KeySuspended
-        | Refusal::BadKey
-        | Refusal::RevokedKey(..)
-        | Refusal::ExpiredKey(..) => Duration::from_secs(1),
-        Refusal::NoRoute(NoRoute::Residency) => return None,
-        _ => refusal.retry_after()?,
-    };
-    // An operator may raise the limit before it has room again.
-    Some(pause.min(PAUSE_MAX))
 }
 
 fn new_id() -> RequestId {
     RequestId::from_random(random::bytes())
 }
 
-const TOO_LARGE: Reason = ("response_too_large", "the response is larger than 64 MiB");
 /// Enough to fill free slots across an ocean.
 const WAITING_MAX: usize = 16;
 /// The lines of a job that run or are not yet stored. A long one counts once for each [`ROOM_BYTES`].
 const ROOM: usize = 1024;
 const ROOM_BYTES: usize = 16 << 10;
 const STALLED_AFTER: Duration = Duration::from_secs(30);
-const FAILURES_MAX: u32 = 6;
-const PAUSE_MAX: Duration = Duration::from_secs(10);

@@ -5,6 +5,7 @@ use crate::stores::store::Unavailable;
 use crate::{Edge, random};
 use batch::job::{Author, State};
 use batch::names::RESULTS;
+use batch::response::Part;
 use bytes::Bytes;
 use daemon::sabotage;
 use std::time::Duration;
@@ -22,7 +23,7 @@ pub(super) struct Journal<'a> {
 }
 
 impl Journal<'_> {
-    /// Writes the next entry, and waits for the store as long as that takes.
+    /// Writes the next entry with these results of a batch.
     pub(super) async fn commit(&mut self, results: Vec<Done>) -> Result<(), Left> {
         let (mut parts, mut records) = ([Vec::new(), Vec::new()], Vec::new());
         for Done { line, is_success, text, record, .. } in &results {
@@ -34,7 +35,33 @@ impl Journal<'_> {
             let tokens = self.state.tokens.iter_mut().zip([prompt_tokens, cached_tokens, completion_tokens]);
             tokens.for_each(|(sum, tokens)| *sum = sum.saturating_add(*tokens));
         }
-        let (Job { store, item, .. }, parts) = (self.job, parts.map(Bytes::from));
+        self.write(parts.map(Bytes::from), &records).await?;
+        for done in results {
+            self.edge
+                .metrics
+                .batch_lines
+                .with_label_values(&[if done.is_success { "completed" } else { "failed" }])
+                .inc();
+        }
+        Ok(())
+    }
+
+    /// Writes the next entry of a background response.
+    pub(super) async fn commit_part(&mut self, part: Part, bill: Option<Record>) -> Result<(), Left> {
+        (self.state.events, self.state.part) = (part.events.next(), Some(part));
+        self.write(Default::default(), bill.as_slice()).await?;
+        self.state.part.take_if(|_| !self.state.status.has_ended());
+        Ok(())
+    }
+
+    /// Whether other edges need a sign of life before this time has passed.
+    pub(super) fn is_due_within(&self, time: Duration) -> bool {
+        self.written_at.elapsed() + time > HEARTBEAT
+    }
+
+    /// Waits for the store as long as that takes.
+    async fn write(&mut self, parts: [Bytes; 2], records: &[Record]) -> Result<(), Left> {
+        let Job { store, item, .. } = self.job;
         loop {
             self.state.sign(self.author);
             let number = self.state.number;
@@ -45,7 +72,7 @@ impl Journal<'_> {
                 let put = || store.put(name, Bytes::clone(part));
                 if sabotage::is_off("store-retries") { drop(put().await) } else { patiently(put).await }
             }
-            let held = self.hold(&records).await?;
+            let held = self.hold(records).await?;
             let entry = patiently(|| store.append(item, &self.state)).await;
             if entry.author_of(number) == Some(self.author) || sabotage::is_off("fencing") {
                 if let Some(held) = held {
@@ -58,17 +85,10 @@ impl Journal<'_> {
                 let _ = store.delete(name).await;
             }
             if entry.runner != Some(self.author) {
-                tracing::info!(batch = %item.id, edge = entry.edge, "another edge runs this batch");
+                tracing::info!(job = %item.id, edge = entry.edge, "another edge runs this job");
                 return Err(Left);
             }
             self.state.follow(&entry);
-        }
-        for done in results {
-            self.edge
-                .metrics
-                .batch_lines
-                .with_label_values(&[if done.is_success { "completed" } else { "failed" }])
-                .inc();
         }
         self.written_at = Instant::now();
         Ok(())
@@ -95,7 +115,7 @@ impl Journal<'_> {
             log.hold(RequestId::from_random(random::bytes()), condition, records)
         });
         held.await.unwrap_or_else(|error| Err(error.into())).map(Some).map_err(|error| {
-            tracing::error!(batch = %self.job.item.id, %error, "cannot record the usage of a batch; leaving it to another edge");
+            tracing::error!(job = %self.job.item.id, %error, "cannot record the usage of a job; leaving it to another edge");
             Left
         })
     }

@@ -3,13 +3,14 @@
 use super::feed::{Feed, Reason};
 use super::input::Input;
 use super::journal::{HEARTBEAT, Journal, patiently};
-use super::{Job, Left, may_run, policy_of};
+use super::{Job, Left, may_read, may_run, policy_of, response};
 use crate::stores::store::{Unavailable, Upload, chunks};
 use crate::{Edge, random};
 use batch::file::{File, TENANT_BYTES_MAX};
 use batch::job::{Order, PREFIX, State, Status};
 use batch::lines::{Fault, Validation};
 use batch::names::{ABOUT, DATA, Item, Kind, ORDER, RESULTS, WORK, number_of_part};
+use batch::response::UNSTORED_KEPT;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -29,7 +30,9 @@ enum Unjoined {
 pub(super) async fn run(edge: &Arc<Edge>, name: &str, job: &Job, state: State) {
     let mut journal = Journal { edge, job, author: random::seed(), state, written_at: Instant::now() };
     let is_barred = async {
-        while may_run(edge, &job.item) {
+        // A response that cannot be handed over may use the drain of its edge.
+        let may_stay = if job.item.kind == Kind::Response { may_read } else { may_run };
+        while may_stay(edge, &job.item) {
             sleep(COMMIT_EACH).await;
         }
         // It has this long to hand the job over.
@@ -51,26 +54,37 @@ async fn steps(edge: &Arc<Edge>, name: &str, journal: &mut Journal<'_>) -> Resul
         let is_takeover = journal.state.runner.replace(journal.author).is_some();
         let former = journal.state.edge.replace(name.to_owned());
         journal.state.takeovers += u32::from(is_takeover);
+        journal.state.part = None;
         journal.commit(Vec::new()).await?;
         edge.metrics.batch_takeovers.inc_by(is_takeover.into());
-        tracing::info!(batch = %item.id, tenant = %item.owner.tenant, former, is_takeover, "running a batch");
-    }
-    if journal.state.lines == 0 && !journal.state.status.has_ended() {
-        validate(journal).await?;
-    }
-    while journal.state.results() < journal.state.lines {
-        run_lines(edge, journal).await?;
-    }
-    if !journal.state.status.has_ended() {
-        finalize(journal).await?;
+        if is_takeover || item.kind == Kind::Job {
+            tracing::info!(job = %item.id, tenant = %item.owner.tenant, former, is_takeover, "running a job");
+        }
+        match &order.response {
+            Some(terms) => response::run(edge, journal, terms).await?,
+            None => run_batch(edge, journal).await?,
+        }
     }
     let ended = Order { end: Some(journal.state.clone()), ..order.clone() };
     let close = async {
+        if order.response.as_ref().is_some_and(|terms| !terms.is_stored) {
+            store.mark(item, edge.clock.wall() + UNSTORED_KEPT, order.revision).await?;
+        }
         store.write(&item.name(ORDER), &ended).await?;
         store.delete_all(&item.name(WORK)).await?;
         store.delete(&item.active()).await
     };
     close.await.map_err(|_| Left)
+}
+
+async fn run_batch(edge: &Arc<Edge>, journal: &mut Journal<'_>) -> Result<(), Left> {
+    if journal.state.lines == 0 {
+        validate(journal).await?;
+    }
+    while journal.state.results() < journal.state.lines {
+        run_lines(edge, journal).await?;
+    }
+    if journal.state.status.has_ended() { Ok(()) } else { finalize(journal).await }
 }
 
 async fn validate(journal: &mut Journal<'_>) -> Result<(), Left> {
@@ -118,7 +132,7 @@ async fn run_lines(edge: &Arc<Edge>, journal: &mut Journal<'_>) -> Result<(), Le
             state.runner.take_if(|_| is_leaving);
             let may_scale = policy_of(edge, &job.item.owner).is_some_and(|policy| policy.scale_for_batches);
             feed.needs_replicas.store(may_scale && state.is_late(&job.order), Relaxed);
-            if is_leaving || !results.is_empty() || journal.written_at.elapsed() + COMMIT_EACH > HEARTBEAT {
+            if is_leaving || !results.is_empty() || journal.is_due_within(COMMIT_EACH) {
                 journal.commit(std::mem::take(&mut results)).await?;
             }
             if is_leaving {

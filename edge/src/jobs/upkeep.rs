@@ -4,7 +4,7 @@ use super::policy_of;
 use crate::Edge;
 use crate::stores::store::{Store, Unavailable};
 use batch::job::State;
-use batch::names::{Item, ORDER};
+use batch::names::{Item, Marker, ORDER};
 use client::FollowerState;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,11 +31,11 @@ pub(super) async fn keep_sweeping(
 }
 
 async fn sweep(edge: &Edge, store: &Store, known: Option<Revision>) -> Result<(), Unavailable> {
-    for marker in store.markers(None).await? {
-        if marker.is_due(policy_of(edge, &marker.item.owner).as_deref(), known, edge.clock.wall()) {
-            store.erase(&marker.item).await?;
-            store.delete(&marker.name()).await?;
-        }
+    let is_due =
+        |it: &Marker| it.is_due(policy_of(edge, &it.item.owner).as_deref(), known, edge.clock.wall());
+    for marker in store.markers(None, is_due).await? {
+        store.erase(&marker.item).await?;
+        store.delete(&marker.name()).await?;
     }
     Ok(())
 }

@@ -11,13 +11,13 @@ use crate::attempts::lease::Lease;
 use crate::attempts::resume::Unsaved;
 use crate::attempts::stall_timeout::StallTimeout;
 use crate::decision_log::{Decision, Event};
+use crate::draft::{Head, Source, Step};
 use crate::outcome::NotResumable;
-use crate::refusal::{self, Refusal};
-use crate::response::progress::Progress;
+use crate::refusal::{self, Refusal, cut_off};
+use crate::response::progress::{Exactness, Progress};
 use crate::response::stream::StreamError;
-use openai::error::code;
+use openai::BrokenResponse;
 use openai::reply::{Cause, ServerError};
-use openai::{BrokenResponse, ErrorObject};
 use prometheus::Histogram;
 use rollout::tally::End;
 use routing::{Outcome, Purpose};
@@ -67,22 +67,9 @@ impl<'a, 'b> Delivery<'a, 'b> {
         attempts: &'b mut Attempts<'a>,
         mut answering: Box<Answering<'a>>,
     ) -> Result<Self, Lost> {
-        let admitted = attempts.admitted;
-        let origin = answering.origin.take();
-        let kept = if let Some(Err(reason)) = origin { Err(reason) } else { attempts.keep() };
-        if let Err(reason) = &kept {
-            not_resumable(attempts, *reason);
-        }
-        let Answering { start, prompt_tokens, .. } = *answering;
-        let progress = match admitted.stream {
-            true => Progress::streamed(admitted.endpoint, admitted.include_usage, start, prompt_tokens, kept),
-            false if origin.is_some() => Progress::json(admitted.endpoint, start, prompt_tokens),
-            false => Progress::whole(admitted.endpoint, start, prompt_tokens, kept),
-        };
-        let progress = match origin {
-            None => progress.finishing_alone(admitted.choices <= 1),
-            Some(origin) => progress.finishing_alone(origin.is_ok()).on_server(origin.ok()),
-        };
+        let restored = answering.restored.take();
+        let is_restored = restored.is_some();
+        let progress = restored.map_or_else(|| new_progress(attempts, &mut answering), |progress| *progress);
         let (stall_timeout, waiting_since) = (StallTimeout::default(), Instant::now());
         let mut delivery = Self {
             attempts,
@@ -93,6 +80,9 @@ impl<'a, 'b> Delivery<'a, 'b> {
             alarm: Alarm::default(),
             gaps: None,
         };
+        if is_restored {
+            delivery.joined();
+        }
         delivery.take_over()?;
         Ok(delivery)
     }
@@ -307,21 +297,28 @@ impl<'a, 'b> Delivery<'a, 'b> {
     }
 
     fn join(&mut self, answering: Box<Answering<'a>>, outcome_of_last: Outcome) -> Result<(), Lost> {
+        std::mem::replace(&mut self.answering, answering).lease.end(outcome_of_last);
         let gap = self.waiting_since.elapsed();
-        let Answering { start, exactness, .. } = *answering;
-        let edge = self.attempts.edge;
-        edge.metrics.resumes.with_label_values(&[exactness.as_str()]).inc();
-        edge.metrics.resume_gap_seconds.observe(gap.as_secs_f64());
+        self.attempts.edge.metrics.resume_gap_seconds.observe(gap.as_secs_f64());
         self.count_gap(gap);
+        self.joined();
+        self.take_over()
+    }
+
+    /// Notes that the present stream continues the response.
+    fn joined(&mut self) {
+        let (gap, Answering { start, exactness, .. }) = (self.waiting_since.elapsed(), &*self.answering);
+        self.attempts.edge.metrics.resumes.with_label_values(&[exactness.as_str()]).inc();
         self.attempts.decision.add(Event::Resumed {
             position: start.position(),
             exactness: exactness.as_str().into(),
             gap_ms: u64::try_from(gap.as_millis()).unwrap_or(u64::MAX),
         });
         self.attempts.answered();
-        std::mem::replace(&mut self.answering, answering).lease.end(outcome_of_last);
-        self.progress.joined(start, exactness, gap, self.attempts.expected_gap());
-        self.take_over()
+        self.progress.joined(*start, *exactness, gap, self.attempts.expected_gap());
+        if let (Some(draft), Exactness::Approximate) = (self.attempts.admitted.draft(), exactness) {
+            draft.lock().resumed_approximately();
+        }
     }
 
     fn count_gap(&mut self, gap: Duration) {
@@ -335,7 +332,17 @@ impl<'a, 'b> Delivery<'a, 'b> {
     }
 
     fn take_over(&mut self) -> Result<(), Lost> {
+        let draft = self.attempts.admitted.draft();
+        let part = draft.and_then(|_| self.answering.stream.part().cloned().map(Box::new));
         let batch = self.answering.stream.take(self.progress.transcript_mut());
+        if let Some(draft) = draft {
+            let is_last = batch.finish_at.is_some() || self.answering.stream.is_done();
+            draft.lock().note(
+                Step::new(&batch, part.map(|part| *part)),
+                is_last,
+                self.progress.kept().is_ok(),
+            );
+        }
         self.answering.lease.observed.iter_mut().for_each(|observed| observed.read(&batch.events));
         let no_more = self.progress.take(batch)?;
         if let Some(reason) = no_more {
@@ -345,6 +352,35 @@ impl<'a, 'b> Delivery<'a, 'b> {
             self.progress.finish();
         }
         Ok(())
+    }
+}
+
+fn new_progress(attempts: &mut Attempts<'_>, answering: &mut Answering<'_>) -> Progress {
+    let admitted = attempts.admitted;
+    let origin = answering.origin.take();
+    let kept = if let Some(Err(reason)) = origin { Err(reason) } else { attempts.keep() };
+    if let Err(reason) = &kept {
+        not_resumable(attempts, *reason);
+    }
+    let Answering { start, prompt_tokens, .. } = *answering;
+    let progress = match admitted.stream {
+        true => Progress::streamed(admitted.endpoint, admitted.include_usage, start, prompt_tokens, kept),
+        false if origin.is_some() => Progress::json(admitted.endpoint, start, prompt_tokens),
+        false => Progress::whole(admitted.endpoint, start, prompt_tokens, kept),
+    };
+    if let Some(draft) = admitted.draft() {
+        let (model, source) = (admitted.model.clone(), Source::from_origin(origin.as_ref()));
+        draft.lock().begin(Head {
+            model,
+            version: admitted.version,
+            seed: admitted.seed,
+            prompt_tokens,
+            source,
+        });
+    }
+    match origin {
+        None => progress.finishing_alone(admitted.choices <= 1),
+        Some(origin) => progress.finishing_alone(origin.is_ok()).on_server(origin.ok()),
     }
 }
 
@@ -398,10 +434,6 @@ impl Lost {
         }
         error.to_json()
     }
-}
-
-pub(crate) fn cut_off() -> ErrorObject {
-    ErrorObject::new("the response was cut off before its end", "server_error", code::STREAM_INTERRUPTED)
 }
 
 /// After the last token. The usage and `[DONE]` follow at once or not at all.

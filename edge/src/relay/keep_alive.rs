@@ -34,13 +34,13 @@ impl KeepAlive {
         request_id: &str,
     ) -> Self {
         match admitted.stream && recipient.client().is_some() {
-            true => Self {
-                interval: Some(edge.keep_alive),
-                request_id: request_id.to_owned(),
-                ..Self::for_whole()
-            },
+            true => Self::for_stream(edge, request_id),
             false => Self::for_whole(),
         }
+    }
+
+    pub(crate) fn for_stream(edge: &Edge, request_id: &str) -> Self {
+        Self { interval: Some(edge.keep_alive), request_id: request_id.to_owned(), ..Self::for_whole() }
     }
 
     /// For a whole response, nothing can be sent before it.

@@ -8,8 +8,8 @@ use crate::attempts::attempt::pass_through::{
 use crate::outcome::Ended;
 use crate::parse;
 use crate::recipient::Recipient;
+use crate::refusal::cut_off;
 use crate::refusal::stop::Stop;
-use crate::relay::delivery::cut_off;
 use crate::relay::keep_alive::KeepAlive;
 use crate::request_record::Record;
 use crate::response::progress::Delivered;

@@ -232,6 +232,11 @@ impl Stream {
         self.last_load
     }
 
+    /// What the next [`Self::take`] adds to the transcript.
+    pub(crate) fn part(&self) -> Option<&Transcript> {
+        if let Kind::Events(response) = &self.kind { response.part() } else { None }
+    }
+
     /// Returns the events since the last call, and adds them to the transcript if the response has one.
     pub(crate) fn take(&mut self, transcript: Option<&mut Transcript>) -> Batch {
         if let Kind::Events(response) = &mut self.kind {

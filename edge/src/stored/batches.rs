@@ -1,9 +1,9 @@
-//! Creates and cancels batches. `jobs` runs them.
+//! Creates batches, and starts and cancels jobs. `jobs` runs them.
 
 use super::{Located, Shelf};
 use crate::random;
 use crate::refusal::Refusal;
-use crate::stores::store::Unavailable;
+use crate::stores::store::{Store, Unavailable};
 use batch::file;
 use batch::job::{ACTIVE_MAX, NewBatch, Order, State, Status};
 use batch::names::{DATA, INPUT, Kind, ORDER};
@@ -24,17 +24,35 @@ impl Shelf<'_> {
         }
         let order =
             new.into_order(input.item.id.clone(), self.caller.key_id(), self.edge.stores.revision())?;
-        if input.store.active(Some(&self.owner)).await?.len() >= ACTIVE_MAX {
+        if self.active(&input.store, Kind::Job).await? >= ACTIVE_MAX {
             return Err(Refusal::StorageFull(
                 "100 batches that have not ended; wait for some, or cancel them",
             ));
         }
-        let Located { store, item: job, .. } = &self.add(Kind::Job, input.store.clone()).await?;
-        let subject = self.caller.subject.as_ref().map(|subject| (subject.id, subject.limits.tokens_per_day));
-        let order = Order { id: job.id.clone(), subject, ..order };
+        let job = self.add(Kind::Job, input.store.clone()).await?;
+        // The copy lets its client delete the file at once.
+        let copy = async {
+            job.store.copy(&input.item.name(DATA), &job.item.name(INPUT)).await?.then_some(()).ok_or(no_file)
+        };
+        self.start(&job, Order { id: job.item.id.clone(), ..order }, copy).await
+    }
+
+    /// How many jobs of this kind have not ended.
+    pub(super) async fn active(&self, store: &Store, kind: Kind) -> Result<usize, Unavailable> {
+        Ok(store.active(Some(&self.owner)).await?.iter().filter(|job| job.kind == kind).count())
+    }
+
+    /// Makes a job known to edges, once `input` has been written. Returns it as its client sees it.
+    pub(super) async fn start(
+        &self,
+        Located { store, item: job, .. }: &Located,
+        mut order: Order,
+        input: impl Future<Output = Result<(), Refusal>>,
+    ) -> Result<Value, Refusal> {
+        order.subject =
+            self.caller.subject.as_ref().map(|subject| (subject.id, subject.limits.tokens_per_day));
         let created = async {
-            // The copy lets its client delete the file at once.
-            store.copy(&input.item.name(DATA), &job.name(INPUT)).await?.then_some(()).ok_or(no_file)?;
+            input.await?;
             store.put(&job.active(), Bytes::new()).await?;
             Ok(store.write(&job.name(ORDER), &order).await?)
         };
@@ -44,22 +62,26 @@ impl Shelf<'_> {
             let _ = store.erase(job).await;
             return Err(refusal);
         }
-        self.edge.stores.job_created.notify_waiters();
+        let _ = self.edge.stores.changed.send(job.clone());
         Ok(order.for_client(&State::default()))
     }
 
     /// Writes the next entry of the job. Its runner finds that when it tries to write the same number.
     pub(super) async fn cancel(&self, Located { store, item: job, .. }: &Located) -> Result<Value, Refusal> {
         let ((order, mut state), author) =
-            (store.job(job).await?.ok_or(Refusal::NotFound(Kind::Job))?, random::seed());
+            (store.job(job).await?.ok_or(Refusal::NotFound(job.kind))?, random::seed());
         for _ in 0..TRIES_MAX {
             match state.status {
                 Status::Validating | Status::InProgress => {
                     state.advance(Status::Cancelling, self.edge.clock.wall());
                 }
-                Status::Cancelling | Status::Cancelled => return Ok(order.for_client(&state)),
+                Status::Cancelling | Status::Cancelled => {
+                    let _ = self.edge.stores.changed.send(job.clone());
+                    return Ok(order.for_client(&state));
+                }
                 status => return Err(Refusal::NotCancellable(status.as_str())),
             }
+            state.part = None;
             state.sign(author);
             state = store.append(job, &state).await?;
         }

@@ -71,20 +71,10 @@ impl Shelf<'_> {
         Ok(())
     }
 
-    pub(super) async fn delete(&self, located: &Located) -> Result<Value, Refusal> {
+    pub(super) async fn delete_file(&self, located: &Located) -> Result<Value, Refusal> {
         let File { id, .. } = self.file(located).await?.ok_or(Refusal::NotFound(Kind::File))?;
         self.remove(located).await?;
         Ok(json!({"id": format!("{}{id}", file::PREFIX), "object": "file", "deleted": true}))
-    }
-
-    async fn remove(&self, Located { store, item, .. }: &Located) -> Result<(), Unavailable> {
-        store.erase(item).await?;
-        for marker in store.markers(Some(&self.owner)).await? {
-            if marker.item == *item {
-                store.delete(&marker.name()).await?;
-            }
-        }
-        Ok(())
     }
 }
 

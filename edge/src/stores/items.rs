@@ -1,12 +1,15 @@
 //! Files and jobs in a store. [`batch::names`] has their layout.
 
-use super::store::{Store, Unavailable};
+use super::store::{AT_ONCE, Store, Unavailable};
 use batch::file::File;
 use batch::job::{Order, State};
 use batch::names::{ABOUT, ACTIVE, INDEX, Item, Kind, Marker, ORDER, Owner};
 use bytes::Bytes;
+use futures_util::{Stream, StreamExt, stream};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use types::UnixMs;
 use types::intent::Revision;
 
@@ -22,13 +25,26 @@ impl Store {
     }
 
     /// `None` lists all owners.
-    pub(crate) async fn markers(&self, owner: Option<&Owner>) -> Result<Vec<Marker>, Unavailable> {
-        Ok(self
-            .list(&below(INDEX, owner))
-            .await?
-            .iter()
-            .filter_map(|(name, _)| Marker::parse(name))
-            .collect())
+    pub(crate) async fn markers(
+        &self,
+        owner: Option<&Owner>,
+        is_wanted: impl Fn(&Marker) -> bool,
+    ) -> Result<Vec<Marker>, Unavailable> {
+        let names = self
+            .list_if(&below(INDEX, owner), |name| Marker::parse(name).is_some_and(|it| is_wanted(&it)))
+            .await?;
+        Ok(names.iter().filter_map(|(name, _)| Marker::parse(name)).collect())
+    }
+
+    /// Counts one more item of a tenant, and returns how many it had. Those of other edges count a minute later.
+    pub(crate) async fn count_item(&self, owner: &Owner) -> Result<u64, Unavailable> {
+        let directory = below(INDEX, Some(owner));
+        if let Some(count) = self.item_counts.get(&directory) {
+            return Ok(count.fetch_add(1, Relaxed));
+        }
+        let count = self.list(&directory).await?.len() as u64;
+        self.item_counts.insert(directory, Arc::new((count + 1).into()));
+        Ok(count)
     }
 
     /// The jobs that have not ended, oldest first.
@@ -70,6 +86,26 @@ impl Store {
         Ok(self.read(&job.entry(number)).await?.unwrap_or_default())
     }
 
+    /// The entries of a background response, in order: from the first that has this event or a later one, up to `latest`.
+    pub(crate) async fn entries_from<'a>(
+        &'a self,
+        job: &'a Item,
+        event: u64,
+        latest: &State,
+    ) -> Result<impl Stream<Item = Result<State, Unavailable>> + use<'a>, Unavailable> {
+        let read = move |number| async move {
+            let name = job.entry(number);
+            self.read::<State>(&name).await?.ok_or_else(|| Unavailable(format!("{name} is missing")))
+        };
+        let (mut first, mut end) =
+            (if latest.events > event { 1 } else { latest.number + 1 }, latest.number + 1);
+        while first < end {
+            let middle = first.midpoint(end);
+            if read(middle).await?.events > event { end = middle } else { first = middle + 1 }
+        }
+        Ok(stream::iter(first..=latest.number).map(read).buffered(AT_ONCE))
+    }
+
     /// Tries to write this entry, and returns the one that has its number. Calling it again after an error is safe.
     pub(crate) async fn append(&self, job: &Item, entry: &State) -> Result<State, Unavailable> {
         let name = job.entry(entry.number);
@@ -87,7 +123,7 @@ impl Store {
     /// Erases all but its markers. It is out of sight after the first steps.
     pub(crate) async fn erase(&self, item: &Item) -> Result<(), Unavailable> {
         self.delete(&item.name(if item.kind == Kind::File { ABOUT } else { ORDER })).await?;
-        if item.kind == Kind::Job {
+        if item.kind != Kind::File {
             self.delete(&item.active()).await?;
         }
         self.delete_all(&item.directory()).await

@@ -14,7 +14,7 @@ use prometheus::IntCounterVec;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::OnceCell;
@@ -31,6 +31,8 @@ pub(crate) struct Store {
     objects: OnceCell<Arc<dyn ObjectStore>>,
     /// The highest entry that this edge has seen of each job.
     pub(super) known_entries: Cache<Item, u64>,
+    /// How many items each tenant has. Counting them takes a list, which is too slow for each background response.
+    pub(super) item_counts: Cache<String, Arc<AtomicU64>>,
     requests: IntCounterVec,
     is_failing: AtomicBool,
 }
@@ -60,6 +62,7 @@ impl Store {
             url,
             objects: OnceCell::new(),
             known_entries: Cache::new(KNOWN_JOBS_MAX),
+            item_counts: Cache::builder().max_capacity(KNOWN_JOBS_MAX).time_to_live(COUNTED_EACH).build(),
             requests: metrics.store_requests.clone(),
             is_failing: false.into(),
         }
@@ -120,10 +123,28 @@ impl Store {
 
     /// The names and sizes at any depth, in order.
     pub(crate) async fn list(&self, directory: &str) -> Result<Vec<(String, u64)>, Unavailable> {
-        let listed = self.objects().await?.list(Some(&directory.into())).take(LISTED_MAX);
-        let mut all: Vec<_> = self
-            .call(LONG, listed.map_ok(|object| (object.location.into(), object.size)).try_collect())
-            .await?;
+        self.list_if(directory, |_| true).await
+    }
+
+    /// The same for the wanted names, so that others cannot use up the limit of a list.
+    pub(crate) async fn list_if(
+        &self,
+        directory: &str,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> Result<Vec<(String, u64)>, Unavailable> {
+        let mut listed = self.objects().await?.list(Some(&directory.into()));
+        let read = async {
+            let mut all = Vec::new();
+            while all.len() < LISTED_MAX
+                && let Some(object) = listed.try_next().await?
+            {
+                all.extend(
+                    is_wanted(object.location.as_ref()).then(|| (object.location.into(), object.size)),
+                );
+            }
+            Ok::<_, Error>(all)
+        };
+        let mut all = self.call(LONG, read).await?;
         all.sort();
         Ok(all)
     }
@@ -251,4 +272,5 @@ const SHORT: Duration = Duration::from_secs(10);
 const LONG: Duration = Duration::from_secs(120);
 const LISTED_MAX: usize = 1_000_000;
 const KNOWN_JOBS_MAX: u64 = 10_000;
+const COUNTED_EACH: Duration = Duration::from_secs(60);
 const PROBE: &str = "probe";

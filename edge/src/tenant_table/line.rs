@@ -1,24 +1,37 @@
-//! What a request that is the line of a batch shares with its job.
+//! What a request shares with the job whose line it is: a batch, or a background response.
 
+use crate::draft::{Checkpoint, Draft};
 use parking_lot::Mutex;
 use std::sync::OnceLock;
 use tokio::sync::OwnedSemaphorePermit;
 use types::RequestId;
 use usage::{Closed, Opened};
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Line {
+    /// Whether it has the class, the price and the limits of a batch.
+    pub(crate) is_batch: bool,
     /// Whether the planner may add replicas for it.
     pub(crate) is_demand: bool,
     pub(crate) id: OnceLock<RequestId>,
     /// It is billed only once its result is in the store.
     pub(crate) usage: Mutex<Option<(Opened, Closed)>>,
+    /// Set for a background response.
+    pub(crate) draft: Option<Mutex<Draft>>,
+    /// Set if it continues one that has stored events.
+    pub(crate) stored: Option<Checkpoint>,
     turn: Mutex<Option<OwnedSemaphorePermit>>,
 }
 
 impl Line {
-    pub(crate) fn new(turn: OwnedSemaphorePermit, is_demand: bool) -> Self {
-        Self { is_demand, id: OnceLock::new(), usage: Mutex::default(), turn: Mutex::new(Some(turn)) }
+    pub(crate) fn for_batch(turn: OwnedSemaphorePermit, is_demand: bool) -> Self {
+        Self { is_batch: true, is_demand, turn: Mutex::new(Some(turn)), ..Self::default() }
+    }
+
+    pub(crate) fn for_response(terms: &batch::response::Terms, stored: &Checkpoint, is_demand: bool) -> Self {
+        let draft = Some(Mutex::new(Draft::new(stored, terms.is_streamed)));
+        let stored = stored.head.is_some().then(|| stored.clone());
+        Self { is_batch: terms.window.is_some(), is_demand, draft, stored, ..Self::default() }
     }
 
     /// Dropping the result lets the next line wait for a slot.

@@ -133,6 +133,10 @@ impl Editor {
         !matches!(&self.start, Start::Replay(replay) if !replay.has_caught_up())
     }
 
+    pub(crate) fn part(&self) -> &Transcript {
+        &self.part
+    }
+
     /// Records that the emitted chunks are being delivered, in the transcript if one is kept.
     pub(crate) fn commit(&mut self, transcript: Option<&mut Transcript>) {
         match transcript {

@@ -7,7 +7,8 @@ use openai::sse::Memory;
 use std::ops::Range;
 
 /// A list as JSON, or nothing.
-#[derive(Debug, Clone, Default, Eq)]
+#[derive(Debug, Clone, Default, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(from = "String", into = "String")]
 pub(crate) struct PromptIds {
     memory: Option<Memory>,
     place: Range<usize>,
@@ -60,6 +61,18 @@ impl PromptIds {
 
     pub(crate) fn bytes(&self) -> usize {
         self.memory.as_ref().map_or(0, |memory| memory.capacity())
+    }
+}
+
+impl From<String> for PromptIds {
+    fn from(json: String) -> Self {
+        Self::from_json(&json, None)
+    }
+}
+
+impl From<PromptIds> for String {
+    fn from(ids: PromptIds) -> Self {
+        Self::from_utf8_lossy(ids.json()).into_owned()
     }
 }
 

@@ -170,6 +170,11 @@ impl Response {
         self.editor.as_ref().is_some_and(|editor| !editor.has_caught_up())
     }
 
+    /// What the next [`Self::commit`] adds to a transcript.
+    pub fn part(&self) -> Option<&Transcript> {
+        self.editor.as_ref().map(|editor| editor.part())
+    }
+
     /// Records that the emitted chunks are being delivered, in the transcript if one is kept.
     pub fn commit(&mut self, transcript: Option<&mut Transcript>) {
         if let Some(editor) = &mut self.editor {

@@ -1,20 +1,24 @@
 //! What a client has received of a response: all that another server needs to continue it.
 
 use crate::prompt_ids::PromptIds;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::collections::BTreeMap;
 
-/// A response from its start, or the part of it that some chunks have added.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+/// A response from its start, or the part of it that some chunks have added. Background responses store their parts.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transcript {
-    /// The fields that name the response in each chunk, as JSON.
+    /// The fields that name the response in each chunk, as JSON. The events of a background response have none of them.
+    #[serde(skip)]
     pub(crate) names: Vec<(&'static str, String)>,
     /// Empty if the engine does not report the ids of the prompt.
+    #[serde(default, skip_serializing_if = "PromptIds::is_empty")]
     pub(crate) prompt: PromptIds,
     /// The position of the first of `ids` in the response.
     from: usize,
     pub(crate) ids: Vec<u32>,
     pub(crate) content: String,
     /// All other text, such as reasoning and tool calls.
+    #[serde(serialize_with = "to_pairs", deserialize_with = "from_pairs")]
     pub(crate) other: BTreeMap<Channel, String>,
     /// The end of the last chunk with content.
     pub(crate) mark: Option<Mark>,
@@ -23,7 +27,7 @@ pub struct Transcript {
 }
 
 /// A text that clients join from the pieces in chunks.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Channel {
     Content,
     /// Another field of the delta, such as `reasoning`.
@@ -34,7 +38,7 @@ pub(crate) enum Channel {
 }
 
 /// A position from which a response might be continued.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Mark {
     pub(crate) ids: usize,
     /// The last id released text. Otherwise it may be the first part of a character.
@@ -62,7 +66,7 @@ impl Transcript {
     }
 
     /// Moves the contents of `part` here, and leaves it ready for the next chunks.
-    pub(crate) fn append(&mut self, part: &mut Self) {
+    pub fn append(&mut self, part: &mut Self) {
         // A server that continues a response generates the last ids again if their text was not delivered.
         self.ids.truncate(part.from);
         self.ids.extend_from_slice(&part.ids);
@@ -107,6 +111,15 @@ impl Transcript {
         let other: usize = self.other.values().map(String::capacity).sum();
         self.prompt.bytes() + size_of::<u32>() * self.ids.capacity() + self.content.capacity() + other
     }
+}
+
+/// The keys of JSON can only be text.
+fn to_pairs<S: Serializer>(texts: &BTreeMap<Channel, String>, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(texts)
+}
+
+fn from_pairs<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<Channel, String>, D::Error> {
+    Vec::deserialize(deserializer).map(BTreeMap::from_iter)
 }
 
 /// Enough for more than a hundred tool calls in one response.

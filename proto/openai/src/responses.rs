@@ -14,4 +14,4 @@ mod wire;
 mod writer;
 
 pub use earlier::{Earlier, References};
-pub use request::{ResponsesRequest, WarmUp};
+pub use request::{Background, ResponsesRequest, WarmUp};

@@ -53,6 +53,8 @@ pub(crate) trait Writer: Send + Sync {
     fn add(&mut self, piece: Piece<'_>, out: &mut Vec<u8>);
     fn finish(&mut self, end: End, out: &mut Vec<u8>) -> Result<(), BrokenResponse>;
     fn fail(&mut self, error: &ErrorObject, out: &mut Vec<u8>);
+    /// Only background responses can be cancelled.
+    fn cancel(&mut self, _out: &mut Vec<u8>) {}
     /// The response as one object, after `finish`.
     fn whole(&self) -> String;
     /// The items that later requests can refer to, as a JSON list. Once, and only after `finish`.
@@ -94,6 +96,15 @@ impl Translation {
             }
         }
         self.events = events;
+        out
+    }
+
+    /// The last event of a background response that is cancelled, unless it has ended.
+    pub fn cancel(&mut self) -> Vec<u8> {
+        let mut out = Vec::new();
+        if !std::mem::replace(&mut self.has_ended, true) {
+            self.writer.cancel(&mut out);
+        }
         out
     }
 

@@ -170,6 +170,9 @@ fn explain(Errors { code, tenant, model, key, .. }: &Errors, status: &Status) ->
             "engines fail".into(),
             format!("`rhumb status` names nodes that are not healthy, and {examples}"),
         ),
+        "store_unavailable" => {
+            ("a store for files is down".into(), "`rhumb batch list` says which, and why".into())
+        }
         "rejected_by_server" => (
             "servers reject the requests".into(),
             format!("{examples}; `rhumb node test --help` shows how to test a server"),

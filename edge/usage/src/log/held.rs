@@ -31,9 +31,9 @@ struct HeldBody {
 }
 
 impl UsageLog {
-    /// The record of a line of a batch. It is in no log yet.
-    pub fn record_of_line(&self, batch: RequestId, opened: Opened, closed: Closed) -> Record {
-        let mut record = Record { batch: Some(batch), ..self.record(opened) };
+    /// A record that is in no log.
+    pub fn closed_record(&self, batch: Option<RequestId>, opened: Opened, closed: Closed) -> Record {
+        let mut record = Record { batch, ..self.record(opened) };
         closed.write_to(&mut record);
         record
     }
@@ -88,6 +88,10 @@ impl UsageLog {
 }
 
 impl Held {
+    pub fn records(&self) -> &[Record] {
+        &self.records
+    }
+
     pub fn discard(self) {
         let _ = fs::remove_file(self.path);
     }
@@ -138,7 +142,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let open = || UsageLog::open(directory.path(), "eu/e1".parse().unwrap(), Options::default()).unwrap();
         let (log, batch) = (open().0, RequestId::from_random([7; 16]));
-        let records = [1, 2, 3].map(|id| log.record_of_line(batch, opened(id), closed(10)));
+        let records = [1, 2, 3].map(|id| log.closed_record(Some(batch), opened(id), closed(10)));
         drop(log.hold(batch, "entry 5".to_owned(), records.to_vec()).unwrap());
         // It dies between the two steps of the first record.
         let ticket = log.shared.begin(records[0].clone());

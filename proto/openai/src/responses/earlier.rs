@@ -15,6 +15,8 @@ pub struct References {
     /// Its input is needed too.
     pub previous: Option<String>,
     pub outputs: BTreeSet<String>,
+    /// The request has `background: true`. That is read in this pass, because it decides the id of its response.
+    pub is_background: bool,
 }
 
 /// Lists of items as JSON, by the ids of their requests.
@@ -38,6 +40,7 @@ impl References {
             #[serde(borrow)]
             input: Option<TextOr<'a, &'a RawValue>>,
             previous_response_id: Option<Cow<'a, str>>,
+            background: Option<bool>,
         }
         let wire: Wire<'_> = parse(body)?;
         let previous = wire.previous_response_id.and_then(|id| Some(id.strip_prefix(RESPONSE)?.to_owned()));
@@ -48,7 +51,7 @@ impl References {
                 outputs.extend(id.and_then(|id| Some(place_of(&id)?.0.to_owned())));
             }
         }
-        Ok(Self { previous, outputs })
+        Ok(Self { previous, outputs, is_background: wire.background == Some(true) })
     }
 }
 
@@ -127,7 +130,7 @@ fn place_of(item_id: &str) -> Option<(&str, usize)> {
 }
 
 fn shown(id: &str) -> String {
-    id.chars().take(64).collect()
+    id.chars().take(80).collect()
 }
 
 pub(super) const RESPONSE: &str = "resp_";

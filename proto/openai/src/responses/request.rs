@@ -4,6 +4,7 @@ use super::earlier::{self, Earlier, NOT_KEPT};
 use super::input::Input;
 use super::tools;
 use super::writer::{Mode, ResponseWriter};
+use crate::Outline;
 use crate::error::{BadRequest, parse_outlined, parse_within};
 use crate::translate::chat::{Chat, Format, Sampling, Schema, Stream};
 use crate::translate::conversation::Finished;
@@ -18,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use serde_json::value::{RawValue, to_raw_value};
 use std::borrow::Cow;
+use std::time::Duration;
 
 /// A parsed request.
 pub struct ResponsesRequest {
@@ -34,6 +36,18 @@ pub struct WarmUp {
     pub events: Vec<u8>,
     /// All items of the conversation so far, as a JSON list.
     pub input: String,
+}
+
+/// A request with `background: true`. Its chat is always streamed.
+pub struct Background {
+    pub request: ResponsesRequest,
+    pub model: String,
+    /// Whether its client has asked for a stream.
+    pub is_streamed: bool,
+    /// How long it may wait for idle capacity.
+    pub window: Option<Duration>,
+    /// The events that it has before any engine begins.
+    pub opening: Vec<u8>,
 }
 
 /// The fields of the request that the response repeats.
@@ -63,12 +77,38 @@ impl ResponsesRequest {
     /// `id` is that of the request, and all ids of the response contain it. `earlier` is `None` if the tenant keeps no
     /// responses.
     pub fn parse(body: &[u8], id: &str, earlier: Option<&Earlier>) -> Result<Self, BadRequest> {
-        Self::parse_any(body, id, earlier, earlier.is_some(), false)
+        Self::parse_with(body, id, earlier, earlier.is_some(), false)
     }
 
-    /// The same for a turn on a WebSocket, whose connection remembers responses even if the tenant keeps none.
-    pub fn parse_turn(body: &[u8], id: &str, earlier: &Earlier, can_keep: bool) -> Result<Self, BadRequest> {
-        Self::parse_any(body, id, Some(earlier), can_keep, true)
+    /// A tenant that keeps no responses may still have `earlier` ones: from the background, or on its WebSocket.
+    pub fn parse_with(
+        body: &[u8],
+        id: &str,
+        earlier: Option<&Earlier>,
+        can_keep: bool,
+        is_turn: bool,
+    ) -> Result<Self, BadRequest> {
+        let (wire, outline) = parse_outlined::<Wire<'_>>(body)?;
+        wire.refuse_unsupported(can_keep)?;
+        let is_stored = can_keep && wire.store != Some(false);
+        Self::translate((body, wire, outline), id, earlier, (is_stored, is_turn), |_| {})
+    }
+
+    /// The same arguments give the same translation, so another edge can continue the events of this one.
+    pub fn parse_background(
+        body: &[u8],
+        id: &str,
+        created: u64,
+        earlier: &Earlier,
+    ) -> Result<Background, BadRequest> {
+        let (mut wire, outline) = parse_outlined::<Wire<'_>>(body)?;
+        let (is_streamed, model) = (wire.stream.replace(true) == Some(true), wire.model.to_string());
+        wire.background = None;
+        wire.refuse_unsupported(true)?;
+        let (is_stored, window, mut opening) = (wire.store != Some(false), wire.window()?, Vec::new());
+        let queue = |writer: &mut ResponseWriter| opening = writer.queue(created, model.clone());
+        let request = Self::translate((body, wire, outline), id, Some(earlier), (is_stored, false), queue)?;
+        Ok(Background { request, model, is_streamed, window, opening })
     }
 
     /// Answers a turn with `generate: false`, which asks no model.
@@ -83,15 +123,13 @@ impl ResponsesRequest {
         Ok(WarmUp { model, events, input })
     }
 
-    fn parse_any(
-        body: &[u8],
+    fn translate(
+        (body, wire, outline): (&[u8], Wire<'_>, Outline),
         id: &str,
         earlier: Option<&Earlier>,
-        can_keep: bool,
-        is_turn: bool,
+        (is_stored, is_turn): (bool, bool),
+        prepare: impl FnOnce(&mut ResponseWriter),
     ) -> Result<Self, BadRequest> {
-        let (wire, outline) = parse_outlined::<Wire<'_>>(body)?;
-        wire.refuse_unsupported(can_keep)?;
         if wire.input.is_none() && wire.previous_response_id.is_none() {
             return Err(BadRequest::missing("input"));
         }
@@ -131,16 +169,13 @@ impl ResponsesRequest {
         let (session, (chat, outline)) =
             (outline.session, Chat { messages, tools, ..settings }.into_body(body));
 
-        let store = can_keep && wire.store != Some(false);
-        let input_to_keep = (store || is_turn).then(|| to_list(&items));
-        let writer = ResponseWriter::new(id, wire.into_echo(store), mode);
-        let translation =
-            Translation::new(Reader::new(id, names, ids), writer, FieldNames { fields: FIELDS, origins });
-        Ok(Self {
-            translated: Translated { chat, outline, translation, session },
-            input_to_keep,
-            is_stored: store,
-        })
+        let input_to_keep = (is_stored || is_turn).then(|| to_list(&items));
+        let mut writer = ResponseWriter::new(id, wire.into_echo(is_stored), mode);
+        prepare(&mut writer);
+        // The ids of calls must be short, so they leave out the region of a background response.
+        let reader = Reader::new(id.split_once('-').map_or(id, |(digits, _)| digits), names, ids);
+        let translation = Translation::new(reader, writer, FieldNames { fields: FIELDS, origins });
+        Ok(Self { translated: Translated { chat, outline, translation, session }, input_to_keep, is_stored })
     }
 }
 
@@ -181,8 +216,10 @@ struct Wire<'a> {
     previous_response_id: Option<Cow<'a, str>>,
     #[serde(borrow)]
     moderation: Option<&'a RawValue>,
-    // Refused.
     background: Option<bool>,
+    #[serde(borrow)]
+    background_options: Option<&'a RawValue>,
+    // Refused.
     conversation: Option<IgnoredAny>,
     prompt: Option<IgnoredAny>,
     context_management: Option<IgnoredAny>,
@@ -241,7 +278,7 @@ impl<'a> Wire<'a> {
             (
                 self.background == Some(true),
                 "background",
-                "the response is always sent on the same connection",
+                "it needs `rhumb tenant set NAME --keep-files 1d`, and works neither in a batch nor on a WebSocket",
             ),
             (self.prompt.is_some(), "prompt", "prompt templates are not stored"),
             (self.context_management.is_some(), "context_management", "the input is always used unchanged"),
@@ -256,6 +293,27 @@ impl<'a> Wire<'a> {
             }
         }
         Ok(())
+    }
+
+    fn window(&self) -> Result<Option<Duration>, BadRequest> {
+        #[derive(Deserialize)]
+        #[serde(expecting = "an object")]
+        struct Options {
+            completion_window: Option<String>,
+        }
+        let options = self
+            .background_options
+            .map(|it| parse_within::<Options>(it, "background_options"))
+            .transpose()?;
+        match options.and_then(|it| it.completion_window).as_deref() {
+            None => Ok(None),
+            Some("2h") => Ok(Some(Duration::from_hours(2))),
+            Some("8h") => Ok(Some(Duration::from_hours(8))),
+            Some(_) => Err(BadRequest::OutOfRange {
+                param: "background_options.completion_window",
+                expected: "2h or 8h",
+            }),
+        }
     }
 
     /// The chat without its messages and tools.

@@ -31,10 +31,12 @@ pub(super) struct Response<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Status {
+    Queued,
     InProgress,
     Completed,
     Incomplete,
     Failed,
+    Cancelled,
 }
 
 #[derive(Serialize)]
@@ -102,7 +104,7 @@ pub(super) enum Part {
 
 #[derive(Serialize)]
 pub(super) struct Failed<'a> {
-    pub(super) code: &'static str,
+    pub(super) code: &'a str,
     pub(super) message: &'a str,
 }
 

@@ -49,14 +49,19 @@ pub(super) struct ResponseWriter {
     status: Status,
     end: End,
     is_output_taken: bool,
+    is_background: bool,
 }
 
 impl Writer for ResponseWriter {
     fn add(&mut self, piece: Piece<'_>, out: &mut Vec<u8>) {
         match piece {
             Piece::Begin { created, model, .. } => {
-                self.head = Some((created, model.to_owned()));
-                self.write_state("response.created", None, out);
+                let queued_at = self.head.take().map(|(created, _)| created);
+                (self.head, self.status) =
+                    (Some((queued_at.unwrap_or(created), model.to_owned())), Status::InProgress);
+                if queued_at.is_none() {
+                    self.write_state("response.created", None, out);
+                }
                 self.write_state("response.in_progress", None, out);
             }
             Piece::Text { text, .. } if self.mode == Mode::Compaction => self.carrier.text.push_str(text),
@@ -141,20 +146,24 @@ impl Writer for ResponseWriter {
 
     /// Writes `response.failed`, followed by an `error` event, which SDKs raise as an exception.
     fn fail(&mut self, error: &ErrorObject, out: &mut Vec<u8>) {
-        self.status = Status::Failed;
-        for item in self.items.iter_mut().filter(|item| item.status == Status::InProgress) {
-            item.status = Status::Incomplete;
-        }
+        self.break_off(Status::Failed);
         let ErrorObject { message, param, code, .. } = error;
         if self.head.is_some() {
-            // The API has only few codes for a failed response. The `error` event has the exact one.
-            self.write_state("response.failed", Some(Failed { code: "server_error", message }), out);
+            // The API has only few codes for a failed response. The `error` event has the exact one, but a client that
+            // polls never sees that.
+            let code = code.as_deref().filter(|_| self.is_background).unwrap_or("server_error");
+            self.write_state("response.failed", Some(Failed { code, message }), out);
         }
         self.write(
             "error",
             Fields::Error { code: code.as_deref(), message, param: param.as_deref(), error },
             out,
         );
+    }
+
+    fn cancel(&mut self, out: &mut Vec<u8>) {
+        self.break_off(Status::Cancelled);
+        self.write_state("response.cancelled", None, out);
     }
 
     fn whole(&self) -> String {
@@ -182,6 +191,7 @@ impl ResponseWriter {
             status: Status::InProgress,
             end: End::default(),
             is_output_taken: false,
+            is_background: false,
         }
     }
 
@@ -193,6 +203,22 @@ impl ResponseWriter {
         self.status = Status::Completed;
         self.write_state("response.completed", None, &mut out);
         out
+    }
+
+    /// Makes it a background response. Returns the events that it has before any engine begins.
+    pub(super) fn queue(&mut self, created: u64, model: String) -> Vec<u8> {
+        let mut out = Vec::new();
+        (self.head, self.status, self.is_background) = (Some((created, model)), Status::Queued, true);
+        self.write_state("response.created", None, &mut out);
+        self.write_state("response.queued", None, &mut out);
+        out
+    }
+
+    fn break_off(&mut self, status: Status) {
+        self.status = status;
+        for item in self.items.iter_mut().filter(|item| item.status == Status::InProgress) {
+            item.status = Status::Incomplete;
+        }
     }
 
     /// Adds text to the last part, or to `new` if that is of another kind. Returns the index of its item.
@@ -332,7 +358,7 @@ impl ResponseWriter {
             object: "response",
             created_at: *created_at,
             status: self.status,
-            background: false,
+            background: self.is_background,
             error,
             incomplete_details: (self.status == Status::Incomplete).then_some(Incomplete { reason }),
             model,

@@ -1,0 +1,133 @@
+//! A background response, which is a [job](crate::job) of one line.
+//!
+//! Each entry has the next [`Events`], and what another edge needs to continue after them. Clients get only events that are
+//! in an entry, so a takeover cannot contradict them.
+
+use crate::job::{State, Status};
+use openai::BadRequest;
+use openai::responses::{Background, Earlier, ResponsesRequest};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use types::StoredId;
+
+/// What its order says about it. Like all types here, this is a stored form. Fields may be added.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Terms {
+    /// With one, it has the class and the price of a batch.
+    pub window: Option<Duration>,
+    pub is_streamed: bool,
+    pub is_stored: bool,
+    /// The size of its [`Input`].
+    pub bytes: usize,
+    pub opening: Events,
+}
+
+/// Its request, with the earlier responses that this refers to. So it needs no voter later.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Input {
+    body: String,
+    inputs: BTreeMap<String, String>,
+    outputs: BTreeMap<String, String>,
+}
+
+/// What one entry adds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Part {
+    pub events: Events,
+    /// Only runners read this.
+    pub checkpoint: Value,
+}
+
+/// Consecutive events, as clients get them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Events {
+    /// The `sequence_number` of the first.
+    first: u64,
+    text: String,
+}
+
+impl Terms {
+    /// How long it waits for an engine to begin.
+    pub fn wait_max(&self) -> Duration {
+        self.window.unwrap_or(WAIT_MAX)
+    }
+
+    /// The same for one that has begun, and has lost its engine.
+    pub fn pause_max(&self) -> Duration {
+        self.window.unwrap_or(PAUSE_MAX)
+    }
+
+    /// A cancellation shows only once the runner has ended the response, which may have completed it instead.
+    pub fn for_client(&self, state: &State) -> Value {
+        let last = state.part.as_ref().filter(|_| state.status.has_ended());
+        last.and_then(|part| part.events.response()).unwrap_or_else(|| {
+            let mut response = self.opening.response().unwrap_or_default();
+            if let (Some(status), true) =
+                (response.get_mut("status"), state.times.contains_key(&Status::InProgress))
+            {
+                *status = "in_progress".into();
+            }
+            response
+        })
+    }
+}
+
+impl Input {
+    pub fn new(body: &[u8], Earlier { inputs, outputs }: &Earlier) -> Self {
+        let text = |json: &[u8]| String::from_utf8_lossy(json).into_owned();
+        let [inputs, outputs] =
+            [inputs, outputs].map(|lists| lists.iter().map(|(id, json)| (id.clone(), text(json))).collect());
+        Self { body: text(body), inputs, outputs }
+    }
+
+    pub fn parse(self, id: &StoredId) -> Result<Background, BadRequest> {
+        let [inputs, outputs] = [self.inputs, self.outputs]
+            .map(|lists| lists.into_iter().map(|(id, json)| (id, json.into())).collect());
+        parse(self.body.as_bytes(), id, &Earlier { inputs, outputs })
+    }
+}
+
+impl Events {
+    /// Leaves out the comments of a translated stream.
+    pub fn new(first: u64, stream: &[u8]) -> Self {
+        let stream = String::from_utf8_lossy(stream);
+        Self { first, text: stream.split_inclusive(END).filter(|event| !event.starts_with(':')).collect() }
+    }
+
+    /// The `sequence_number` that follows.
+    pub fn next(&self) -> u64 {
+        self.first + self.text.matches(END).count() as u64
+    }
+
+    /// Those with at least this `sequence_number`.
+    pub fn starting_at(&self, number: u64) -> &str {
+        let before = usize::try_from(number.saturating_sub(self.first)).unwrap_or(usize::MAX);
+        &self.text[self.text.split_inclusive(END).take(before).map(str::len).sum()..]
+    }
+
+    /// The response as the last event that has it shows it.
+    fn response(&self) -> Option<Value> {
+        let mut data = self.text.rsplit('\n').filter_map(|line| line.strip_prefix("data: "));
+        data.find_map(|event| Some(serde_json::from_str::<Value>(event).ok()?.get_mut("response")?.take()))
+    }
+}
+
+pub fn parse(body: &[u8], id: &StoredId, earlier: &Earlier) -> Result<Background, BadRequest> {
+    ResponsesRequest::parse_background(body, &id.to_string(), id.created().0 / 1000, earlier)
+}
+
+pub fn parse_id(text: &str) -> Option<StoredId> {
+    text.strip_prefix(PREFIX)?.parse().ok()
+}
+
+pub const PREFIX: &str = "resp_";
+/// These two are for each tenant in each store: those that have not ended, and all.
+pub const ACTIVE_MAX: usize = 1_000;
+pub const TENANT_ITEMS_MAX: u64 = 100_000;
+/// With `store: false`, its client has this long after the end to read it.
+pub const UNSTORED_KEPT: Duration = Duration::from_mins(10);
+const WAIT_MAX: Duration = Duration::from_hours(1);
+const PAUSE_MAX: Duration = Duration::from_mins(10);
+const END: &str = "\n\n";

@@ -1,0 +1,188 @@
+//! Runs a background response: sends its chat, and stores the events that come back, with a checkpoint.
+//!
+//! Each try begins at the last checkpoint, so a lost engine is handled like a lost edge. The job translates the chat itself,
+//! and only what it stores. So another one arrives at the same events, with the same numbers.
+
+use super::journal::{Journal, patiently};
+use super::tries::{self, TOO_LARGE};
+use super::{Job, Left, may_run};
+use crate::Edge;
+use crate::answer::Sender;
+use crate::draft::Checkpoint;
+use crate::outcome::Ended;
+use crate::recipient::Destination;
+use crate::refusal::stop::Stop;
+use crate::refusal::{self, cut_off};
+use crate::request::Kind;
+use crate::tenant_table::line::Line;
+use batch::job::Status;
+use batch::names::INPUT;
+use batch::response::{Events, Input, Part, Terms};
+use bytes::Bytes;
+use futures_util::TryStreamExt;
+use openai::ErrorObject;
+use openai::error::code;
+use openai::sse::write_event;
+use openai::translate::Translation;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+use types::UnixMs;
+
+struct Response<'a, 'j> {
+    edge: &'a Arc<Edge>,
+    journal: &'a mut Journal<'j>,
+    terms: &'a Terms,
+    chat: Bytes,
+    /// It has read all that is `stored`.
+    translation: Translation,
+    stored: Checkpoint,
+    /// After this, it waits for no further engine.
+    deadline: UnixMs,
+}
+
+pub(super) async fn run(edge: &Arc<Edge>, journal: &mut Journal<'_>, terms: &Terms) -> Result<(), Left> {
+    let (job, mut response) = (journal.job, Response::restore(edge, journal, terms).await?);
+    let (mut pause, mut failures, mut is_outage) = (Duration::ZERO, 0, false);
+    loop {
+        // With a completion window it takes only idle slots, but it wakes a model from zero.
+        let line = Arc::new(Line::for_response(terms, &response.stored, terms.window.is_none() || is_outage));
+        let ended = response.send(&line, pause).await?;
+        is_outage = tries::is_outage(edge, tries::bill(edge, &job.order, &line).as_ref());
+        let again = match &ended {
+            Some(Err(Stop::Refused(refusal))) => tries::pause_after(refusal, &mut failures, is_outage),
+            Some(Ok(Ended::Broken))
+                if line.draft.as_ref().is_some_and(|draft| draft.lock().may_try_again()) =>
+            {
+                failures += 1;
+                tries::pause_after_failures(failures)
+            }
+            _ => None,
+        };
+        match again.filter(|_| edge.clock.wall() < response.deadline) {
+            Some(again) => pause = again,
+            None => return response.end(&line, ended).await,
+        }
+    }
+}
+
+impl<'a, 'j> Response<'a, 'j> {
+    async fn restore(
+        edge: &'a Arc<Edge>,
+        journal: &'a mut Journal<'j>,
+        terms: &'a Terms,
+    ) -> Result<Self, Left> {
+        let (Job { store, item, order }, latest) = (journal.job, journal.state.clone());
+        let read = || async {
+            let input = store.read::<Input>(&item.name(INPUT)).await?;
+            let entries = store.entries_from(item, terms.opening.next(), &latest).await?;
+            let parts = entries
+                .try_filter_map(|entry| std::future::ready(Ok(entry.part.map(|part| part.checkpoint))));
+            Ok((input, parts.try_collect::<Vec<_>>().await?))
+        };
+        let ((input, parts), id) = (journal.beside(patiently(read)).await?, item.id.clone());
+        let parse = move || {
+            let (mut translated, mut stored) =
+                (input?.parse(&id).ok()?.request.translated, Checkpoint::default());
+            for part in parts {
+                stored.append(serde_json::from_value(part).ok()?);
+            }
+            translated.translation.events(&stored.chat());
+            Some((translated, stored))
+        };
+        let Ok(Some((translated, stored))) = journal.beside(tokio::task::spawn_blocking(parse)).await? else {
+            tracing::error!(job = %item.id, "cannot read a background response from its store; leaving it to another edge");
+            return Err(Left);
+        };
+        journal.state.events = journal.state.events.max(terms.opening.next());
+        let deadline =
+            if stored.head.is_some() { edge.clock.wall() + terms.pause_max() } else { order.expires() };
+        Ok(Self {
+            edge,
+            journal,
+            terms,
+            chat: translated.chat.into(),
+            translation: translated.translation,
+            stored,
+            deadline,
+        })
+    }
+
+    /// Makes one try, after a pause. Returns `None` if the response is cancelled.
+    async fn send(&mut self, line: &Arc<Line>, pause: Duration) -> Result<Option<Result<Ended, Stop>>, Left> {
+        let (edge, job) = (self.edge, self.journal.job);
+        let (order, chat, shared, sender) =
+            (job.order.clone(), self.chat.clone(), line.clone(), edge.clone());
+        // In a task of its own, so that a slow store does not hold up its stream.
+        let mut request = AbortOnDropHandle::new(tokio::spawn(async move {
+            sleep(pause).await;
+            let (caller, draft) =
+                (tries::caller(&sender, &order, &shared)?, shared.draft.as_ref().ok_or(Stop::ClientGone)?);
+            sender
+                .answer_without_client(
+                    Sender::Tenant(caller, Kind::Background),
+                    chat,
+                    Destination::Draft(draft),
+                )
+                .await
+        }));
+        loop {
+            if job.is_cancelled(edge) && may_run(edge, &job.item) {
+                self.journal.state.advance(Status::Cancelling, edge.clock.wall());
+            }
+            if self.journal.state.status == Status::Cancelling {
+                request.abort();
+                // Its usage is known once it has been dropped.
+                return Ok(request.await.ok());
+            }
+            if let Ok(ended) = timeout(COMMIT_EACH, &mut request).await {
+                let panicked = |_| Err(Stop::Engine { status: 500, body: cut_off().to_json().into() });
+                return Ok(Some(ended.unwrap_or_else(panicked)));
+            }
+            self.commit(line).await?;
+        }
+    }
+
+    async fn commit(&mut self, line: &Line) -> Result<(), Left> {
+        let (edge, job) = (self.edge, self.journal.job);
+        let (taken, is_resumable) =
+            line.draft.as_ref().map(|it| it.lock()).map(|mut it| (it.take(), it.is_resumable)).ok_or(Left)?;
+        let is_leaving = is_resumable && !may_run(edge, &job.item);
+        self.journal.state.runner.take_if(|_| is_leaving);
+        if let Some((chat, checkpoint)) = taken {
+            let checkpoint = Checkpoint { bill: tries::bill(edge, &job.order, line), ..checkpoint };
+            let events = Events::new(self.journal.state.events, &self.translation.events(&chat));
+            let part = Part { events, checkpoint: serde_json::to_value(&checkpoint).map_err(|_| Left)? };
+            self.journal.state.advance(Status::InProgress, edge.clock.wall());
+            self.journal.commit_part(part, None).await?;
+            self.stored.append(checkpoint);
+            self.deadline = edge.clock.wall() + self.terms.pause_max();
+        } else if is_leaving || self.journal.is_due_within(COMMIT_EACH) {
+            self.journal.commit(Vec::new()).await?;
+        }
+        if is_leaving { Err(Left) } else { Ok(()) }
+    }
+
+    /// Writes the last entry, which has the one bill.
+    async fn end(mut self, line: &Line, ended: Option<Result<Ended, Stop>>) -> Result<(), Left> {
+        let mut chat = line.draft.as_ref().map(|draft| draft.lock().take_rest()).unwrap_or_default();
+        let error = match ended {
+            Some(Err(Stop::Refused(refusal))) => Some(refusal.to_client().1.to_json()),
+            Some(Err(Stop::Engine { body, .. })) => Some(refusal::in_band(&body)),
+            Some(Err(Stop::ClientGone)) => {
+                Some(ErrorObject::new(TOO_LARGE.1, "server_error", code::STREAM_INTERRUPTED).to_json())
+            }
+            Some(Ok(_)) | None => None,
+        };
+        error.iter().for_each(|error| write_event(&mut chat, None, error.as_bytes()));
+        let stream = [self.translation.events(&chat), self.translation.cancel()].concat();
+        let (state, bill) = (&mut self.journal.state, tries::bill(self.edge, &self.journal.job.order, line));
+        state.advance(state.ending(), self.edge.clock.wall());
+        state.runner = None;
+        let part = Part { events: Events::new(state.events, &stream), checkpoint: serde_json::Value::Null };
+        self.journal.commit_part(part, self.stored.larger_bill(bill)).await
+    }
+}
+
+const COMMIT_EACH: Duration = Duration::from_millis(250);

@@ -1,0 +1,66 @@
+//! The line of a job is sent until it has a result. This says as whom, when again, and what is billed.
+
+use crate::Edge;
+use crate::refusal::Refusal;
+use crate::request::authenticate::check_access;
+use crate::tenant_table::Caller;
+use crate::tenant_table::line::Line;
+use batch::job::Order;
+use routing::NoRoute;
+use std::sync::Arc;
+use std::time::Duration;
+use types::intent::Limits;
+use usage::Record;
+
+/// The key is looked up for each try, so that changes of the tenant apply to a job that runs.
+pub(super) fn caller(
+    edge: &Edge,
+    Order { key, subject, .. }: &Order,
+    line: &Arc<Line>,
+) -> Result<Caller, Refusal> {
+    let mut caller = edge.caller_with(*key)?;
+    caller.line = Some(line.clone());
+    caller.subject = subject.map(|(id, tokens_per_day)| {
+        edge.issuers.limited(id, *key, Limits { tokens_per_day, ..Limits::NONE })
+    });
+    check_access(&caller, None).map(|()| caller)
+}
+
+/// The usage of a try so far.
+pub(super) fn bill(edge: &Edge, order: &Order, line: &Line) -> Option<Record> {
+    let (opened, closed) = line.usage.lock().clone()?;
+    Some(edge.usage_recorder.log.closed_record(line.is_batch.then_some(order.id.digits), opened, closed))
+}
+
+/// While no node serves its version, a failure says nothing about a line.
+pub(super) fn is_outage(edge: &Edge, bill: Option<&Record>) -> bool {
+    bill.is_some_and(|it| !edge.health().is_served(it.version, None, edge.clock.now()))
+}
+
+/// `None` if this is the result of the line. What passes with time holds it up until the window ends.
+pub(super) fn pause_after(refusal: &Refusal, failures: &mut u32, is_outage: bool) -> Option<Duration> {
+    let pause = match refusal {
+        Refusal::AttemptsFailed { .. } | Refusal::GuardUnavailable => {
+            *failures += u32::from(!is_outage);
+            return pause_after_failures(*failures);
+        }
+        // Without its key, the job is about to be cancelled.
+        Refusal::Suspended
+        | Refusal::KeySuspended
+        | Refusal::BadKey
+        | Refusal::RevokedKey(..)
+        | Refusal::ExpiredKey(..) => Duration::from_secs(1),
+        Refusal::NoRoute(NoRoute::Residency) => return None,
+        _ => refusal.retry_after()?,
+    };
+    // An operator may raise the limit before it has room again.
+    Some(pause.min(PAUSE_MAX))
+}
+
+pub(super) fn pause_after_failures(failures: u32) -> Option<Duration> {
+    (failures < FAILURES_MAX).then(|| Duration::from_secs(1 << failures))
+}
+
+pub(super) const TOO_LARGE: (&str, &str) = ("response_too_large", "the response is larger than 64 MiB");
+const FAILURES_MAX: u32 = 6;
+const PAUSE_MAX: Duration = Duration::from_secs(10);
