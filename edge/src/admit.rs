@@ -6,7 +6,7 @@ pub(crate) mod plan;
 use crate::Edge;
 use crate::admitted::{Admitted, Plan};
 use crate::losses::Losses;
-use crate::quota::charge::ExpectedUse;
+use crate::quota::charge::{ExpectedUse, Used};
 use crate::quota::estimate::{Expected, Size, Tokens};
 use crate::quota::headers::RateLimits;
 use crate::quota::reserve::Reservation;
@@ -140,8 +140,10 @@ impl Chosen {
         record: &mut Record<'_>,
     ) -> Result<(), Refusal> {
         let Self { admitted, size, max_tokens, .. } = self;
-        let tokens =
+        let mut tokens =
             edge.estimates.expected((admitted.version, &caller.tenant), *size, *max_tokens, admitted.choices);
+        let before = caller.line.as_ref().and_then(|line| line.used_before());
+        before.iter().for_each(|before| tokens.continue_after(before.completion_tokens));
         admitted.usual_prompt = tokens.usual_prompt;
         let expected =
             ExpectedUse { model: admitted.model.as_str(), requests: 1, tokens, price: admitted.price };
@@ -151,6 +153,15 @@ impl Chosen {
         // With several choices, their lengths are known only as a sum.
         let is_unbounded = max_tokens.is_none() && admitted.choices <= 1;
         record.reserved(reservation, admitted.price, *size, is_unbounded);
+        if let Some(&usage::Record { prompt_tokens, cached_tokens, completion_tokens, .. }) = before {
+            let cost =
+                admitted.price.map(|price| price.cost(prompt_tokens, cached_tokens, completion_tokens));
+            record.paid(Used {
+                requests: 0,
+                tokens: prompt_tokens + completion_tokens,
+                cost: cost.unwrap_or_default(),
+            });
+        }
         let is_final = !admitted.has_alternatives();
         record.admitted(self.opened(caller, record), is_final).await
     }

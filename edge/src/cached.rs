@@ -54,7 +54,10 @@ impl<'a> Visit<'a> {
         recipient: &mut Recipient<'_>,
     ) -> Option<Self> {
         let (lifetime, stamp) = caller.cache_in(&edge.region)?;
-        let header = recipient.client().and_then(|client| client.header("cache-control"));
+        let header = match &caller.line {
+            Some(line) => line.cache_control.as_deref().map(str::as_bytes),
+            None => recipient.client().and_then(|client| client.header("cache-control")),
+        };
         let directives = Some(Directives::parse(header.unwrap_or_default())).filter(|it| it.may_store)?;
         Some(Self {
             edge,

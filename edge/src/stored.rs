@@ -133,7 +133,13 @@ impl<'a> Shelf<'a> {
         Ok(match located.item.kind {
             Kind::File => self.file(located).await?.map(|file| file.for_client()),
             Kind::Job | Kind::Response => {
-                located.store.job(&located.item).await?.map(|(order, state)| order.for_client(&state))
+                let Some((order, mut state)) = located.store.job(&located.item).await? else {
+                    return Ok(None);
+                };
+                if order.expires() + responses::TAKEN_WITHIN < self.edge.clock.wall() {
+                    state = self.end_untaken(located, &order, state).await?;
+                }
+                Some(order.for_client(&state))
             }
         })
     }

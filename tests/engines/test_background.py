@@ -11,6 +11,7 @@ from argparse import Namespace
 import pytest
 from harness import Cluster, Sandbox, eventually, request, throughout
 from harness.batches import Batches
+from harness.issuer import Issuer
 from harness.processes import send
 from harness.web import metric
 
@@ -116,6 +117,53 @@ def test_a_response_waits_for_its_limits_and_for_its_only_engine(sandbox: Sandbo
     engine.start()
     assert [said([*api.after(name)]) for name in names] == [text(expected)] * 2
     eventually("each is billed once", lambda: sandbox.billed(tenant) == [3 * count for count in usage(expected)])
+
+
+def test_a_response_keeps_to_the_limits_of_its_subject_and_to_its_cache_control(sandbox: Sandbox) -> None:
+    sandbox.offer({"m": [(engine := sandbox.engine(step=0)).address]})
+    (tenant, api), issuer = customer(sandbox, "--cache", "10m"), sandbox.enter_context(Issuer())
+    for header, calls in ("", 1), ("", 0), ("no-cache", 1):
+        engine.control()
+        with request(sandbox.edge, "/v1/responses", question(8, background=True), {"cache-control": header}, key=api.key) as response:
+            api.ended(json.load(response)["id"])
+        assert len(engine.control()) == calls
+    issuer.admit(sandbox, tenant, "--requests-per-minute", 3)
+    ann = Responses(sandbox.edge, issuer.token(sub="ann2"))
+    names = [ann.begin(3)["id"] for _ in range(8)]
+
+    def waiting():
+        return sum(ann.call("GET", f"responses/{it}")["status"] == "queued" for it in names)
+
+    eventually("three have run", lambda: waiting() <= 5)
+    throughout("the others wait", lambda: waiting() >= 4, 2)
+    assert ann.call("POST", "responses", question(3, previous_response_id=names[-1])) in ("invalid_value", "rate_limit_exceeded")
+
+
+def test_a_response_that_loses_its_engine_ends_whatever_it_has_drawn_or_reserved(sandbox: Sandbox) -> None:
+    sandbox.offer({"m": [(engine := sandbox.engine(step=0.005)).address]})
+    (_, api), (tenant, poor) = customer(sandbox), customer(sandbox, "--tokens-per-day", "800")
+    sampled = [{"tools": [{"type": "function", "name": "f", "parameters": {}}]}, {"reasoning": {"effort": "low"}}]
+    names, tight = [api.begin(600, temperature=1, **more)["id"] for more in sampled], poor.begin(600)["id"]
+    assert len([*zip(range(300), poor.after(tight))]) == 300
+    engine.kill()
+    engine.start()
+    assert [api.ended(it)["error"] for it in names] == [None, None] and usage(poor.ended(tight))[1] == 600
+    eventually("it is billed once", lambda: sandbox.billed(tenant) == usage(poor.ended(tight)))
+
+
+def test_a_response_ends_without_its_input_and_without_an_edge_in_its_regions(cluster: Cluster) -> None:
+    for region in "us-east", "eu-west":
+        cluster.run("region", "set", region, "--store", f"file://{cluster.directory}/{region}")
+        cluster.until_server(cluster.add(cluster.engine(step=0.02).address, "--region", region), state="serving")
+    (_, api), (_, far) = customer(cluster), customer(cluster, "--regions", "eu-west")
+    name, untaken = api.begin(900)["id"], far.begin(3)["id"]
+    assert len([*zip(range(20), api.after(name))]) == 20
+    cluster.hosts["c1"].kill("edge")
+    next(cluster.directory.glob(f"us-east/**/{name[5:]}/work/input")).unlink()
+    cluster.hosts["c1"].start("edge")
+    eventually("the edge is back", lambda: api.send("GET", "files")[0] == 200)
+    assert far.call("POST", f"responses/{untaken}/cancel")["status"] == "cancelled" and far.call("DELETE", f"responses/{untaken}")["deleted"]
+    assert "can no longer be read" in api.ended(name)["error"]["message"] and said([*api.after(name)])
 
 
 def test_the_built_in_engine_draws_the_same_tokens_after_its_whole_region_is_lost(new_sandbox: Sandbox) -> None:

@@ -7,10 +7,11 @@ use crate::job::{State, Status};
 use openai::BadRequest;
 use openai::responses::{Background, Earlier, ResponsesRequest};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use types::StoredId;
+use types::intent::Limits;
 
 /// What its order says about it. Like all types here, this is a stored form. Fields may be added.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,6 +23,9 @@ pub struct Terms {
     /// The size of its [`Input`].
     pub bytes: usize,
     pub opening: Events,
+    /// All limits of its subject. With a window, only those of a batch apply.
+    pub subject_limits: Option<Limits>,
+    pub cache_control: Option<String>,
 }
 
 /// Its request, with the earlier responses that this refers to. So it needs no voter later.
@@ -57,6 +61,25 @@ impl Terms {
     /// The same for one that has begun, and has lost its engine.
     pub fn pause_max(&self) -> Duration {
         self.window.unwrap_or(PAUSE_MAX)
+    }
+
+    /// Its last event, for an edge that does not have its input. It fails with `error` unless it is being cancelled.
+    pub fn last_without_input(&self, state: &State, (code, message): (&str, &str)) -> Part {
+        let (status, error) = match state.status {
+            Status::Cancelling => ("cancelled", Value::Null),
+            _ => ("failed", json!({"code": code, "message": message})),
+        };
+        let (mut response, first) =
+            (self.opening.response().unwrap_or_default(), state.events.max(self.opening.next()));
+        if let Some(fields) = response.as_object_mut() {
+            fields.extend([("status".into(), status.into()), ("error".into(), error)]);
+        }
+        let event =
+            json!({"type": format!("response.{status}"), "sequence_number": first, "response": response});
+        Part {
+            events: Events { first, text: format!("event: response.{status}\ndata: {event}{END}") },
+            checkpoint: Value::Null,
+        }
     }
 
     /// A cancellation shows only once the runner has ended the response, which may have completed it instead.

@@ -54,6 +54,13 @@ impl Journal<'_> {
         Ok(())
     }
 
+    /// Writes its last one.
+    pub(super) async fn end_with(&mut self, part: Part, bill: Option<Record>) -> Result<(), Left> {
+        self.state.advance(self.state.ending(), self.edge.clock.wall());
+        self.state.runner = None;
+        self.commit_part(part, bill).await
+    }
+
     /// Whether other edges need a sign of life before this time has passed.
     pub(super) fn is_due_within(&self, time: Duration) -> bool {
         self.written_at.elapsed() + time > HEARTBEAT

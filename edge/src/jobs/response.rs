@@ -26,6 +26,7 @@ use openai::sse::write_event;
 use openai::translate::Translation;
 use std::sync::Arc;
 use std::time::Duration;
+use stock::Continuable;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use types::UnixMs;
@@ -35,6 +36,7 @@ struct Response<'a, 'j> {
     journal: &'a mut Journal<'j>,
     terms: &'a Terms,
     chat: Bytes,
+    continuable: Continuable,
     /// It has read all that is `stored`.
     translation: Translation,
     stored: Checkpoint,
@@ -43,11 +45,13 @@ struct Response<'a, 'j> {
 }
 
 pub(super) async fn run(edge: &Arc<Edge>, journal: &mut Journal<'_>, terms: &Terms) -> Result<(), Left> {
-    let (job, mut response) = (journal.job, Response::restore(edge, journal, terms).await?);
+    let job = journal.job;
+    let Some(mut response) = Response::restore(edge, journal, terms).await? else { return Ok(()) };
     let (mut pause, mut failures, mut is_outage) = (Duration::ZERO, 0, false);
     loop {
         // With a completion window it takes only idle slots, but it wakes a model from zero.
-        let line = Arc::new(Line::for_response(terms, &response.stored, terms.window.is_none() || is_outage));
+        let is_demand = terms.window.is_none() || is_outage;
+        let line = Arc::new(Line::for_response(terms, &response.stored, response.continuable, is_demand));
         let ended = response.send(&line, pause).await?;
         is_outage = tries::is_outage(edge, tries::bill(edge, &job.order, &line).as_ref());
         let again = match &ended {
@@ -68,11 +72,12 @@ pub(super) async fn run(edge: &Arc<Edge>, journal: &mut Journal<'_>, terms: &Ter
 }
 
 impl<'a, 'j> Response<'a, 'j> {
+    /// Ends the response and returns `None` if its store has lost what it needs.
     async fn restore(
         edge: &'a Arc<Edge>,
         journal: &'a mut Journal<'j>,
         terms: &'a Terms,
-    ) -> Result<Self, Left> {
+    ) -> Result<Option<Self>, Left> {
         let (Job { store, item, order }, latest) = (journal.job, journal.state.clone());
         let read = || async {
             let input = store.read::<Input>(&item.name(INPUT)).await?;
@@ -82,31 +87,43 @@ impl<'a, 'j> Response<'a, 'j> {
             Ok((input, parts.try_collect::<Vec<_>>().await?))
         };
         let ((input, parts), id) = (journal.beside(patiently(read)).await?, item.id.clone());
+        let is_lost = input.is_none();
         let parse = move || {
-            let (mut translated, mut stored) =
-                (input?.parse(&id).ok()?.request.translated, Checkpoint::default());
-            for part in parts {
-                stored.append(serde_json::from_value(part).ok()?);
-            }
-            translated.translation.events(&stored.chat());
-            Some((translated, stored))
+            let mut stored = Checkpoint::default();
+            let is_whole = parts
+                .into_iter()
+                .all(|part| serde_json::from_value(part).map(|it| stored.append(it)).is_ok());
+            let translated = input.filter(|_| is_whole).and_then(|input| {
+                let mut translated = input.parse(&id).ok()?.request.translated;
+                translated.translation.events(&stored.chat());
+                Some((Continuable::new(translated.chat.as_ref()), translated))
+            });
+            (translated, stored)
         };
-        let Ok(Some((translated, stored))) = journal.beside(tokio::task::spawn_blocking(parse)).await? else {
-            tracing::error!(job = %item.id, "cannot read a background response from its store; leaving it to another edge");
-            return Err(Left);
+        let (translated, stored) =
+            journal.beside(tokio::task::spawn_blocking(parse)).await?.map_err(|_| Left)?;
+        let Some((continuable, translated)) = translated else {
+            tracing::error!(job = %item.id, is_lost, "cannot read a background response from its store");
+            // Otherwise a newer edge may be able to read it.
+            if !is_lost && journal.state.status != Status::Cancelling && edge.clock.wall() < order.expires() {
+                return Err(Left);
+            }
+            let part = terms.last_without_input(&journal.state, LOST);
+            return journal.end_with(part, stored.bill).await.map(|()| None);
         };
         journal.state.events = journal.state.events.max(terms.opening.next());
         let deadline =
             if stored.head.is_some() { edge.clock.wall() + terms.pause_max() } else { order.expires() };
-        Ok(Self {
+        Ok(Some(Self {
             edge,
             journal,
             terms,
+            continuable,
             chat: translated.chat.into(),
             translation: translated.translation,
             stored,
             deadline,
-        })
+        }))
     }
 
     /// Makes one try, after a pause. Returns `None` if the response is cancelled.
@@ -177,12 +194,14 @@ impl<'a, 'j> Response<'a, 'j> {
         };
         error.iter().for_each(|error| write_event(&mut chat, None, error.as_bytes()));
         let stream = [self.translation.events(&chat), self.translation.cancel()].concat();
-        let (state, bill) = (&mut self.journal.state, tries::bill(self.edge, &self.journal.job.order, line));
-        state.advance(state.ending(), self.edge.clock.wall());
-        state.runner = None;
-        let part = Part { events: Events::new(state.events, &stream), checkpoint: serde_json::Value::Null };
-        self.journal.commit_part(part, self.stored.larger_bill(bill)).await
+        let bill = tries::bill(self.edge, &self.journal.job.order, line);
+        let part = Part {
+            events: Events::new(self.journal.state.events, &stream),
+            checkpoint: serde_json::Value::Null,
+        };
+        self.journal.end_with(part, self.stored.larger_bill(bill)).await
     }
 }
 
+const LOST: (&str, &str) = ("server_error", "its input can no longer be read from the store");
 const COMMIT_EACH: Duration = Duration::from_millis(250);

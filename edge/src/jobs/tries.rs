@@ -15,13 +15,14 @@ use usage::Record;
 /// The key is looked up for each try, so that changes of the tenant apply to a job that runs.
 pub(super) fn caller(
     edge: &Edge,
-    Order { key, subject, .. }: &Order,
+    Order { key, subject, response, .. }: &Order,
     line: &Arc<Line>,
 ) -> Result<Caller, Refusal> {
     let mut caller = edge.caller_with(*key)?;
     caller.line = Some(line.clone());
     caller.subject = subject.map(|(id, tokens_per_day)| {
-        edge.issuers.limited(id, *key, Limits { tokens_per_day, ..Limits::NONE })
+        let all = response.as_ref().and_then(|terms| terms.subject_limits);
+        edge.issuers.limited(id, *key, all.unwrap_or(Limits { tokens_per_day, ..Limits::NONE }))
     });
     check_access(&caller, None).map(|()| caller)
 }

@@ -72,6 +72,13 @@ impl Expected {
     pub(crate) fn exactly(tokens: Tokens) -> Self {
         Self { likely: tokens, least: tokens, usual_prompt: tokens.prompt }
     }
+
+    /// Leaves out the prompt and the output that an earlier try has paid for.
+    pub(crate) fn continue_after(&mut self, output: u64) {
+        for tokens in [&mut self.likely, &mut self.least] {
+            *tokens = Tokens { prompt: 0, output: tokens.output.saturating_sub(output) };
+        }
+    }
 }
 
 impl Tokens {

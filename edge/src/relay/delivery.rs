@@ -337,11 +337,12 @@ impl<'a, 'b> Delivery<'a, 'b> {
         let batch = self.answering.stream.take(self.progress.transcript_mut());
         if let Some(draft) = draft {
             let is_last = batch.finish_at.is_some() || self.answering.stream.is_done();
-            draft.lock().note(
-                Step::new(&batch, part.map(|part| *part)),
-                is_last,
-                self.progress.kept().is_ok(),
-            );
+            let (line, transcript) = (self.attempts.admitted.line.as_ref(), self.progress.transcript());
+            let is_resumable = self.progress.kept().is_ok()
+                && line
+                    .zip(transcript)
+                    .is_none_or(|(line, (_, transcript))| line.continuable.after(transcript));
+            draft.lock().note(Step::new(&batch, part.map(|part| *part)), is_last, is_resumable);
         }
         self.answering.lease.observed.iter_mut().for_each(|observed| observed.read(&batch.events));
         let no_more = self.progress.take(batch)?;

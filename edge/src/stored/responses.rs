@@ -11,9 +11,9 @@ use crate::request::receive::in_query;
 use crate::request_record::Record;
 use crate::stores::store::Unavailable;
 use crate::tenant_table::Caller;
-use crate::{Edge, admit, parse};
+use crate::{Edge, admit, parse, random};
 use batch::job::{Order, State};
-use batch::names::{DATA, INPUT, Kind, ORDER};
+use batch::names::{DATA, INPUT, Kind};
 use batch::response::{ACTIVE_MAX, Events, Input, PREFIX, TENANT_ITEMS_MAX, Terms};
 use bytes::Bytes;
 use futures_util::TryStreamExt;
@@ -57,7 +57,10 @@ pub(crate) async fn create(
         }
         Ok(())
     };
-    let terms = Terms { window, is_streamed, is_stored, bytes, opening: Events::new(0, &opening) };
+    let subject_limits = caller.subject.as_ref().filter(|_| window.is_none()).map(|subject| subject.limits);
+    let cache_control = client.header("cache-control").map(|it| String::from_utf8_lossy(it).into_owned());
+    let opening = Events::new(0, &opening);
+    let terms = Terms { window, is_streamed, is_stored, bytes, opening, subject_limits, cache_control };
     let order = Order::for_response(item.id.clone(), caller.key_id(), edge.stores.revision(), terms);
     let response = shelf.start(located, order, write).await?;
     drop(input);
@@ -82,13 +85,18 @@ pub(crate) async fn add_earlier(
     for (text, id) in ids.take(REFERENCES_MAX) {
         let Some(located) = shelf.locate(Kind::Response, Some(id))? else { continue };
         let response = shelf.show(&located).await?.unwrap_or_default();
+        let is_previous = references.previous.as_ref() == Some(text);
         if response["store"] != true
             || !matches!(response["status"].as_str(), Some("completed" | "incomplete"))
         {
+            if is_previous && !response.is_null() {
+                let expected = "a response that has completed, and was not created with `store: false`";
+                return Err(BadRequest::OutOfRange { param: "previous_response_id", expected }.into());
+            }
             continue;
         }
         earlier.outputs.insert(text.clone(), response["output"].to_string().into());
-        if references.previous.as_ref() == Some(text) {
+        if is_previous {
             let input = located.store.get(&located.item.name(DATA)).await?;
             earlier.inputs.extend(input.map(|items| (text.clone(), items.into())));
         }
@@ -169,7 +177,7 @@ impl Shelf<'_> {
     /// Waits for the next entry, also while the store is down, as its runner does.
     async fn entry_after(
         &self,
-        Located { store, item, .. }: &Located,
+        located @ Located { store, item, .. }: &Located,
         number: u64,
     ) -> Result<State, Refusal> {
         let (name, mut checked) = (item.entry(number + 1), Instant::now());
@@ -179,7 +187,7 @@ impl Shelf<'_> {
             }
             if checked.elapsed() > ERASED_CHECK_EACH {
                 checked = Instant::now();
-                if let Ok(None) = store.size(&item.name(ORDER)).await {
+                if let Ok(None) = self.show(located).await {
                     return Err(NOT_FOUND);
                 }
             }
@@ -193,18 +201,39 @@ impl Shelf<'_> {
         self.show(located).await?.ok_or(NOT_FOUND)
     }
 
-    /// It has to end first, or its tokens would be free. One that has never begun can go at once.
+    /// Ends a response that no edge has taken, for example because its tenant's regions have none.
+    pub(super) async fn end_untaken(
+        &self,
+        Located { store, item, .. }: &Located,
+        order: &Order,
+        mut state: State,
+    ) -> Result<State, Unavailable> {
+        let Some(terms) =
+            order.response.as_ref().filter(|_| state.edge.is_none() && !state.status.has_ended())
+        else {
+            return Ok(state);
+        };
+        let part = terms.last_without_input(&state, UNTAKEN);
+        state.advance(state.ending(), self.edge.clock.wall());
+        (state.events, state.part) = (part.events.next(), Some(part));
+        state.sign(random::seed());
+        store.append(item, &state).await
+    }
+
+    /// It has to end first, or its tokens would be free.
     pub(super) async fn delete_response(&self, located: &Located) -> Result<Value, Refusal> {
-        if !self.end(located).await? && located.store.latest(&located.item).await?.edge.is_some() {
+        if !self.end(located).await? {
             return Err(Unavailable("its runner has not ended it".to_owned()).into());
         }
+        // Its streams get this long to read its last event.
+        sleep(3 * POLL_EACH).await;
         self.remove(located).await?;
         Ok(
             json!({"id": format!("{PREFIX}{}", located.item.id), "object": "response.deleted", "deleted": true}),
         )
     }
 
-    /// Cancels it, and returns whether a runner has ended it in time.
+    /// Cancels it, and returns whether it has ended in time.
     async fn end(&self, located: &Located) -> Result<bool, Refusal> {
         match self.cancel(located).await {
             Ok(_) | Err(Refusal::NotCancellable(_)) => {}
@@ -212,6 +241,12 @@ impl Shelf<'_> {
         }
         let (active, began) = (located.item.active(), Instant::now());
         while located.store.size(&active).await?.is_some() {
+            if began.elapsed() > TAKEN_WITHIN
+                && let Some((order, state)) = located.store.job(&located.item).await?
+                && self.end_untaken(located, &order, state).await?.edge.is_none()
+            {
+                break;
+            }
             if began.elapsed() > END_WAIT_MAX {
                 return Ok(false);
             }
@@ -229,5 +264,8 @@ const REFERENCES_MAX: usize = 256;
 const POLL_EACH: Duration = Duration::from_millis(100);
 /// Longer than the pause between two heartbeats.
 const ERASED_CHECK_EACH: Duration = Duration::from_secs(5);
+/// An edge in another region takes a job after two of its rounds.
+pub(super) const TAKEN_WITHIN: Duration = Duration::from_secs(6);
+const UNTAKEN: (&str, &str) = ("server_error", "no edge in the tenant's regions could run it in time");
 /// Enough for a takeover.
 const END_WAIT_MAX: Duration = Duration::from_secs(20);

@@ -3,6 +3,7 @@
 use crate::draft::{Checkpoint, Draft};
 use parking_lot::Mutex;
 use std::sync::OnceLock;
+use stock::Continuable;
 use tokio::sync::OwnedSemaphorePermit;
 use types::RequestId;
 use usage::{Closed, Opened};
@@ -20,6 +21,8 @@ pub(crate) struct Line {
     pub(crate) draft: Option<Mutex<Draft>>,
     /// Set if it continues one that has stored events.
     pub(crate) stored: Option<Checkpoint>,
+    pub(crate) continuable: Continuable,
+    pub(crate) cache_control: Option<String>,
     turn: Mutex<Option<OwnedSemaphorePermit>>,
 }
 
@@ -28,10 +31,21 @@ impl Line {
         Self { is_batch: true, is_demand, turn: Mutex::new(Some(turn)), ..Self::default() }
     }
 
-    pub(crate) fn for_response(terms: &batch::response::Terms, stored: &Checkpoint, is_demand: bool) -> Self {
+    pub(crate) fn for_response(
+        terms: &batch::response::Terms,
+        stored: &Checkpoint,
+        continuable: Continuable,
+        is_demand: bool,
+    ) -> Self {
         let draft = Some(Mutex::new(Draft::new(stored, terms.is_streamed)));
         let stored = stored.head.is_some().then(|| stored.clone());
-        Self { is_batch: terms.window.is_some(), is_demand, draft, stored, ..Self::default() }
+        let (is_batch, cache_control) = (terms.window.is_some(), terms.cache_control.clone());
+        Self { is_batch, is_demand, draft, stored, continuable, cache_control, ..Self::default() }
+    }
+
+    /// The usage of earlier tries, which limits have counted already.
+    pub(crate) fn used_before(&self) -> Option<&usage::Record> {
+        self.stored.as_ref()?.bill.as_ref()
     }
 
     /// Dropping the result lets the next line wait for a slot.

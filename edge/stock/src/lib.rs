@@ -61,7 +61,7 @@ pub use redact::redact;
 pub use replay::Differs;
 pub use request::Obstacle;
 pub use response::Response;
-pub use resume::can_pause;
+pub use resume::{Continuable, can_pause};
 pub use self_test::SelfTest;
 pub use terms::{Call, Terms};
 pub use transcript::Transcript;

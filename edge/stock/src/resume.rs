@@ -22,6 +22,34 @@ struct Cut {
     unsent: String,
 }
 
+/// When another server can be expected to continue a chat. A replay fails unless it draws the same tokens again.
+#[derive(Debug, Clone, Copy, Default)]
+pub enum Continuable {
+    #[default]
+    Always,
+    /// Until it has reasoning or tool calls.
+    WhilePlain,
+    Never,
+}
+
+impl Continuable {
+    pub fn new(chat: &[u8]) -> Self {
+        let Ok(body) = serde_json::from_slice(chat) else { return Self::Never };
+        let request = Request::new(Engine::Vllm, Endpoint::Chat, body, false);
+        if request.body.get("temperature") == Some(0.0) || request.body.is_set("seed") {
+            Self::Always
+        } else if request.has_state() {
+            Self::Never
+        } else {
+            Self::WhilePlain
+        }
+    }
+
+    pub fn after(self, transcript: &Transcript) -> bool {
+        matches!(self, Self::Always) || matches!(self, Self::WhilePlain) && transcript.is_plain_ids()
+    }
+}
+
 /// Whether the stream of this request can be closed at any token and continued, as long as it is plain text.
 pub fn can_pause(engine: Engine, endpoint: Endpoint, body: &[u8]) -> bool {
     serde_json::from_slice(body).is_ok_and(|body| Request::new(engine, endpoint, body, false).can_pause())
