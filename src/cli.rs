@@ -133,6 +133,9 @@ enum Command {
     /// Register models and their versions, and set prices
     #[command(subcommand)]
     Model(commands::model::Model),
+    /// Add, list and remove the LoRA adapters of tenants
+    #[command(subcommand)]
+    Adapter(commands::adapter::Adapter),
     /// Deploy models to regions, and set how they scale
     #[command(subcommand)]
     Deployment(commands::deployment::Deployment),
@@ -458,6 +461,7 @@ impl Cli {
             Command::Tenant(tenant) => block_on(tenant.run())?,
             Command::Key(key) => block_on(key.run())?,
             Command::Model(model) => block_on(model.run())?,
+            Command::Adapter(adapter) => block_on(adapter.run())?,
             Command::Deployment(deployment) => block_on(deployment.run())?,
             Command::Rollout(rollout) => return block_on(rollout.run()),
             Command::Split(split) => block_on(split.run())?,

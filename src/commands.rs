@@ -3,6 +3,7 @@
 //! What they share: [`context`] says which cluster, [`change`] writes a change, and [`hints`] adds to an error what to do
 //! next.
 
+pub mod adapter;
 pub mod api_token;
 pub mod apply;
 pub mod approval;

@@ -184,7 +184,10 @@ fn render_route(route: &route::Route) -> String {
             prefill,
             memory,
             it.in_flight.to_string(),
-            it.state.to_string(),
+            match it.forgets_after_seconds {
+                Some(seconds) => format!("{}; forgets prompts after {seconds} s", it.state),
+                None => it.state.to_string(),
+            },
         ]
     });
     let vetoes = route.vetoes.iter();

@@ -1,5 +1,5 @@
-//! Rejects a write that names a guard, or binds a key to networks, while an edge is too old for that. The edge would turn
-//! those clients away.
+//! Rejects a write that names a guard, binds a key to networks or adds a prefill server, while an edge is too old for that.
+//! The edge would turn those clients away, or send whole requests to the prefill server.
 
 use crate::cluster::Cluster;
 use futures_util::future::join_all;
@@ -35,12 +35,23 @@ pub(crate) async fn fault(cluster: &Cluster, changes: &[Change]) -> Option<Fault
 
 /// The version that edges need for a check which the change adds, its field, and its name.
 fn new_check(state: &State, change: &Change) -> Option<(ClusterVersion, &'static str, &'static str)> {
-    let is_bound = |resource: &Resource| matches!(resource, Resource::Key(key) if key.networks.is_some());
+    let need = |resource: &Resource| match resource {
+        Resource::Key(key) if key.networks.is_some() => {
+            Some((ClusterVersion::RESTRICTS_KEYS, "networks", "networks of keys"))
+        }
+        Resource::Node(node) if node.server().is_some_and(|it| it.role.is_some()) => {
+            Some((ClusterVersion::DISAGGREGATES, "role", "prefill servers"))
+        }
+        Resource::Deployment(it) if it.prefill.is_some() => {
+            Some((ClusterVersion::DISAGGREGATES, "prefill", "prefill servers"))
+        }
+        _ => None,
+    };
     if let Operation::Put(new) = &change.operation
-        && is_bound(new)
-        && !state.get(&new.id()).is_some_and(|before| is_bound(&before.resource))
+        && let Some(needed) = need(new)
+        && state.get(&new.id()).is_none_or(|before| need(&before.resource).is_none())
     {
-        return Some((ClusterVersion::RESTRICTS_KEYS, "networks", "networks of keys"));
+        return Some(needed);
     }
     let [before, after] = named_guards(state, change)?;
     after.iter().any(|it| !before.contains(it)).then_some((ClusterVersion::GUARDS, "guards", "guards"))

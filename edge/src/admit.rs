@@ -108,7 +108,7 @@ pub(crate) fn choose(
     if let Some(head) = caller.continues() {
         let unknown = || Refusal::UnknownModel { model: head.model.to_string() };
         let (name, model) = model_named(&table, caller, head.model.as_str()).ok_or_else(unknown)?;
-        admitted.is_aliased |= name != admitted.model;
+        admitted.is_aliased |= name != *admitted.name();
         admitted.aim_at(edge, &table, caller, name, model);
         (admitted.version, admitted.seed) = (head.version, head.seed);
         admitted.set_price(&table);
@@ -116,7 +116,10 @@ pub(crate) fn choose(
     } else if table.traffic.contains_key(&admitted.model) {
         let conversation = prefix::conversation(&caller.tenant, &admitted.prefix, first_turn);
         let mut plan = Box::new(Plan { conversation, size, is_for_vectors, max_tokens, ..Plan::default() });
-        plan.allow_fallbacks(&table, caller, &admitted.model);
+        // The fallbacks of its base know nothing of what an adapter has learned.
+        if admitted.adapter.is_none() {
+            plan.allow_fallbacks(&table, caller, &admitted.model);
+        }
         plan.draw(edge, &table, caller, &mut admitted);
     } else if let Some(other) =
         (!is_for_vectors).then(|| plan::other_version(edge, &table, &admitted)).flatten()
@@ -146,7 +149,7 @@ impl Chosen {
         before.iter().for_each(|before| tokens.continue_after(before.completion_tokens));
         admitted.usual_prompt = tokens.usual_prompt;
         let expected =
-            ExpectedUse { model: admitted.model.as_str(), requests: 1, tokens, price: admitted.price };
+            ExpectedUse { model: admitted.name().as_str(), requests: 1, tokens, price: admitted.price };
         let reservation = edge.reserve(caller, expected).await?;
         recipient.tell_limits(degrade(edge, caller, admitted, &reservation));
         admitted.count(edge, &*edge.routing_table()?, caller.regions());
@@ -175,7 +178,7 @@ impl Chosen {
         record: &mut Record<'_>,
     ) -> Result<(), Refusal> {
         let (model, tokens) =
-            (self.admitted.model.as_str(), Expected::exactly(Tokens { prompt: 0, output: 0 }));
+            (self.admitted.name().as_str(), Expected::exactly(Tokens { prompt: 0, output: 0 }));
         let reservation =
             edge.reserve(caller, ExpectedUse { model, requests: 1, tokens, price: None }).await?;
         recipient.tell_limits(reservation.left());
@@ -188,8 +191,8 @@ impl Chosen {
             id: record.id,
             tenant: caller.tenant.clone(),
             key: caller.key_id(),
-            model: self.admitted.model.clone(),
-            version: self.admitted.version,
+            model: self.admitted.name().clone(),
+            version: self.admitted.billed_version(),
             class: self.admitted.priority,
             started_unix_ms: record.started,
             price: self.admitted.price,
@@ -208,11 +211,16 @@ fn prepare(
     record: &Record<'_>,
 ) -> Result<Admitted, Refusal> {
     let (name, model) = model(table, caller, parameters.model)?;
+    let (is_aliased, adapter) = (name.as_str() != parameters.model, table.adapters.get(&name).cloned());
+    if adapter.is_some() && parameters.is_passed_through {
+        return Err(Refusal::NotServed { path: "this endpoint", model: name.to_string() });
+    }
+    let name = adapter.as_ref().map_or(name, |adapter| adapter.base.clone());
     let regions = table.regions_for(name.as_str(), &caller.tenant, caller.regions());
     let version = routing::version(&mut edge.health(), model, regions.as_deref(), edge.clock.now());
     Ok(Admitted {
         endpoint: parameters.endpoint,
-        is_aliased: name.as_str() != parameters.model,
+        is_aliased,
         hold: table.scaled.get(&name).map(|scaled| scaled.hold),
         is_own: false,
         line: caller.line.clone(),
@@ -235,7 +243,8 @@ fn prepare(
         is_translated: parameters.is_translated,
         prompt_tokens: parameters.size.tokens(),
         usual_prompt: parameters.size.tokens(),
-        prefix: parameters.prefix,
+        prefix: Prefix { adapter: adapter.as_ref().map(|adapter| adapter.key()), ..parameters.prefix },
+        adapter,
         stream: parameters.stream,
         include_usage: parameters.include_usage,
         choices: parameters.choices,
@@ -285,6 +294,13 @@ pub(crate) fn model_named(table: &RoutingTable, caller: &Caller, name: &str) -> 
 }
 
 fn placed(table: &RoutingTable, caller: &Caller, name: &str) -> Option<(ModelName, Model)> {
+    if let Some(adapter) = table.adapters.get(name) {
+        let regions = table.regions_for(adapter.base.as_str(), &caller.tenant, caller.regions());
+        let base =
+            table.models.get(&adapter.base).filter(|base| table.is_placed(base, regions.as_deref()))?;
+        let model = Model { created: adapter.created, ..*base };
+        return (adapter.tenant == caller.tenant).then(|| (adapter.name.clone(), model));
+    }
     let regions = table.regions_for(name, &caller.tenant, caller.regions());
     let model =
         table.models.get_key_value(name).filter(|(_, model)| table.is_placed(model, regions.as_deref()));

@@ -12,7 +12,7 @@ use openai::Endpoint;
 use openai::outline::Field;
 use openai::view::Shape;
 use rollout::tally::Draw;
-use routing::{Model, Prefix, RoutingTable, Waits};
+use routing::{Adapter, Model, Prefix, RoutingTable, Waits};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -23,7 +23,9 @@ use types::{ModelName, ModelVersion, NodeKey, Price, Priority, RegionName, Reque
 /// An admitted request: what all its attempts have in common.
 pub(crate) struct Admitted {
     pub(crate) endpoint: Endpoint,
+    /// The model whose replicas serve it. Its client knows it by [`Self::name`].
     pub(crate) model: ModelName,
+    pub(crate) adapter: Option<Arc<Adapter>>,
     /// Whether the body names the model by an alias of the tenant.
     pub(crate) is_aliased: bool,
     pub(crate) version: ModelVersion,
@@ -117,6 +119,7 @@ impl Admitted {
         Self {
             endpoint: Endpoint::Chat,
             model,
+            adapter: None,
             is_aliased: false,
             version,
             price: None,
@@ -158,6 +161,7 @@ impl Admitted {
         let (model, prefix, tenant) = (self.model.clone(), self.prefix.clone(), self.tenant.clone());
         Self {
             model,
+            adapter: self.adapter.clone(),
             prefix,
             tenant,
             id: RequestId::from_random(random::bytes()).to_string(),
@@ -172,6 +176,15 @@ impl Admitted {
             plan: None,
             ..*self
         }
+    }
+
+    /// The model for its client, its limits and its bill.
+    pub(crate) fn name(&self) -> &ModelName {
+        self.adapter.as_ref().map_or(&self.model, |adapter| &adapter.name)
+    }
+
+    pub(crate) fn billed_version(&self) -> ModelVersion {
+        self.adapter.as_ref().map_or(self.version, |adapter| adapter.version)
     }
 
     /// Set for a background response.
@@ -196,17 +209,22 @@ impl Admitted {
         name: ModelName,
         model: Model,
     ) {
+        self.adapter = table.adapters.get(&name).cloned();
+        self.prefix.adapter = self.adapter.as_ref().map(|adapter| adapter.key());
+        let name = self.adapter.as_ref().map_or(name, |adapter| adapter.base.clone());
         let regions = table.regions_for(name.as_str(), &caller.tenant, caller.regions());
         self.version = routing::version(&mut edge.health(), model, regions.as_deref(), edge.clock.now());
         (self.hold, self.waits, self.model) =
             (table.scaled.get(&name).map(|scaled| scaled.hold), model.waits, name);
     }
 
-    /// Looks up the price of its version.
+    /// Looks up the price of its version. An adapter without one costs the same as its base.
     pub(crate) fn set_price(&mut self, table: &RoutingTable) {
-        self.price = table.prices.get(&self.version).copied();
+        let own = self.adapter.as_ref().and_then(|adapter| table.prices.get(&adapter.version));
+        self.price = own.or(table.prices.get(&self.version)).copied();
         if self.line.as_ref().is_some_and(|line| line.is_batch)
-            && let Some(percent) = table.batch_percents.get(&self.model)
+            && let Some(percent) =
+                table.batch_percents.get(self.name()).or(table.batch_percents.get(&self.model))
         {
             self.price = self.price.map(|price| price.share(*percent));
         }

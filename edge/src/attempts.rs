@@ -5,11 +5,13 @@
 //! what pays for them. [`race`] runs a second attempt beside a slow one, and [`resume`] continues a response that broke
 //! off. Batch requests [`hold`] back and [`preempt`] for others, and those for a [`cold`] model wait for a replica.
 //! [`blame`] decides whether an error is the fault of a server or of the request, and [`crashes`] stops one that is fatal.
+//! One attempt can use a [`pair`] of a prefill server and a decode server.
 
 pub(crate) mod ask;
 pub(crate) mod attempt;
 pub(crate) mod blame;
 pub(crate) mod lease;
+pub(crate) mod pair;
 pub(crate) mod stall_timeout;
 
 mod cold;
@@ -22,7 +24,9 @@ pub(crate) mod resume;
 
 use crate::Edge;
 use crate::admitted::Admitted;
-use crate::attempts::attempt::{Answering, Attempt, Failed, NodeFailed, Rejection, purpose_as_str};
+use crate::attempts::attempt::{
+    Answering, Attempt, Failed, NodeFailed, Prompt, Rejection, Setback, purpose_as_str,
+};
 use crate::attempts::blame::{Suspect, Suspects};
 use crate::attempts::lease::Lease;
 use crate::attempts::observed::Observed;
@@ -36,6 +40,7 @@ use daemon::sabotage;
 use openai::ErrorObject;
 use openai::reply::{Cause, ServerError};
 use resume::Resumed;
+use routing::prefill::route_in_pairs;
 use routing::round::{ATTEMPTS_MAX, GaveUp, RESTARTS_MAX, Round, Stage};
 use routing::{Family, NoRoute, Node, Outcome, Purpose, RouteRequest, RoutingTable, is_elsewhere, route};
 use std::borrow::Cow;
@@ -239,6 +244,10 @@ impl<'a> Attempts<'a> {
 
     /// Records a failure that the client has not noticed. Returns an error if there may be no further attempt.
     pub(crate) fn failed(&mut self, failed: NodeFailed) -> Result<(), Stop> {
+        // The next node would have to begin the same fetch.
+        if let Some(Setback::Adapter) = failed.setback {
+            return Err(Refusal::Starting { retry_after: ADAPTER_RETRY_AFTER }.into());
+        }
         let stage = if self.note_miss(&failed) { Stage::NotReached } else { failed.stage };
         let (edge, replica) = (self.edge, failed.replica.as_ref());
         let outcome = self.round.failed(stage, replica, &mut edge.budgets(), edge.clock.now());
@@ -298,7 +307,7 @@ impl<'a> Attempts<'a> {
             self.rejected.len() == self.count as usize
                 && self.rejected.iter().all(|rejected| kinds.contains(&rejected.rejection))
         };
-        let model = self.admitted.model.to_string();
+        let model = self.admitted.name().to_string();
         // What every node says is the response. Clients choose their fallbacks by its status.
         if all(&[Rejection::NoModel, Rejection::NoPath]) && !self.has_unasked_server() {
             match all(&[Rejection::NoModel]) {
@@ -322,7 +331,7 @@ impl<'a> Attempts<'a> {
         let residency = self.edge.tenants.residency(&self.admitted.tenant);
         let regions = allowed(&table, self.admitted, &residency);
         let is_unasked = |(key, node): (&NodeKey, &Node)| {
-            matches!(&node.kind, NodeKind::OpenAi(server) if server.models.contains(&self.admitted.model))
+            matches!(&node.kind, NodeKind::OpenAi(server) if server.models.contains(&self.admitted.model) && !server.is_prefill())
                 && regions.as_ref().is_none_or(|regions| regions.contains(&key.region))
                 && !table.is_drained(key)
                 && !self.round.tried().contains(key)
@@ -369,7 +378,7 @@ impl<'a> Attempts<'a> {
     ) -> Result<Box<Attempt<'a>>, Refusal> {
         let (edge, admitted, now) = (self.edge, self.admitted, self.edge.clock.now());
         let residency = edge.tenants.residency(&admitted.tenant);
-        let (mut lease, choice) = {
+        let (mut lease, choice, from_tokens) = {
             // The table only changes under this lock, so both belong together.
             let mut health = edge.health();
             let table = edge.routing_table()?;
@@ -382,7 +391,15 @@ impl<'a> Attempts<'a> {
                 purpose,
                 self.round.family(),
             );
-            let choice = route(&table, &mut health, &edge.region, request, now, fastrand::u64(..));
+            let (from_tokens, random) = (table.prefill.get(&admitted.model).copied(), fastrand::u64(..));
+            let is_dependent =
+                |key: &NodeKey| edge.servers.all().get(key).is_some_and(|it| it.is_dependent());
+            let choice = match from_tokens {
+                None => route(&table, &mut health, &edge.region, request, now, random),
+                Some(_) => {
+                    route_in_pairs(&table, &mut health, &edge.region, request, is_dependent, (now, random))
+                }
+            };
             if health.has_watch_changed() {
                 edge.watch_changed.notify_one();
             }
@@ -404,7 +421,7 @@ impl<'a> Attempts<'a> {
                 return Err(NoRoute::Full.into());
             }
             let entry = table.nodes.get(&choice.node).ok_or(NoRoute::NoNodes)?.clone();
-            (Lease::take(edge, admitted, &mut health, &choice, entry), choice)
+            (Lease::take(edge, admitted, &mut health, &choice, entry), choice, from_tokens)
         };
         if self.count == 0 {
             // Only this one was drawn at random.
@@ -447,6 +464,11 @@ impl<'a> Attempts<'a> {
             from,
             interrupted,
             earlier: self.suspects.last_error().cloned().map(Box::new),
+            prompt: from_tokens.map(|least| Prompt {
+                tokens: choice.cost.prefill_tokens,
+                is_long: choice.cost.uncached_tokens() >= least,
+                queue: Duration::from_micros(choice.predicted.slot_us),
+            }),
         }))
     }
 
@@ -510,4 +532,5 @@ fn route_request<'a>(
     }
 }
 
+const ADAPTER_RETRY_AFTER: Duration = Duration::from_secs(5);
 const UNLIMITED: &str = "max_tokens=omitted";

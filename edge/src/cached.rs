@@ -75,7 +75,8 @@ impl<'a> Visit<'a> {
         let (Self { edge, caller, owner: (tenant, stamp), .. }, mut scope) = (self, Scope::default());
         let subject = caller.subject.as_ref().map_or(&[][..], |subject| &subject.id.0);
         let [of_tenant, of_policy] = stamp.map(|revision| revision.0.to_le_bytes());
-        let (model, version) = (admitted.model.as_str().as_bytes(), &admitted.version.digest()[..]);
+        let (model, version) = (admitted.name().as_str().as_bytes(), &admitted.version.digest()[..]);
+        admitted.adapter.iter().for_each(|adapter| scope.add(adapter.version.digest()));
         let api = [u8::from(admitted.is_translated)];
         for part in [
             tenant.as_str().as_bytes(),

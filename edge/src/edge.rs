@@ -266,6 +266,16 @@ impl Edge {
         }
     }
 
+    /// Ends a request at a node, and counts what it has shown about the node's cache.
+    pub(crate) fn end_at(&self, node: &NodeKey, held: routing::InFlight, outcome: routing::Outcome) {
+        let now = self.clock.now();
+        let hit = self.health().end(node, held, outcome, now);
+        if let Some(routing::CacheHit { expected, found }) = hit {
+            self.metrics.expected_cached_tokens.inc_by(expected);
+            self.metrics.found_cached_tokens.inc_by(found);
+        }
+    }
+
     /// Waits until probes find the node down while another one could take over, so that a request that hangs there does
     /// not have to wait for its own deadline. Without another node, all it can do is wait for this one.
     pub(crate) async fn until_lost(&self, node: &NodeKey, is_elsewhere: impl Fn() -> bool) {

@@ -37,6 +37,9 @@ pub(crate) struct Metrics {
     pub(crate) not_resumable: IntCounterVec,
     pub(crate) usage_estimated: IntCounter,
     pub(crate) asked_again: IntCounter,
+    pub(crate) prefills: IntCounterVec,
+    pub(crate) expected_cached_tokens: IntCounter,
+    pub(crate) found_cached_tokens: IntCounter,
     pub(crate) kept_response_bytes: IntGauge,
     pub(crate) responses_not_copied: IntCounter,
     pub(crate) held_requests: Gauge,
@@ -263,6 +266,19 @@ impl Metrics {
             asked_again: counter(
                 "rhumb_edge_asked_again_total",
                 "Requests sent to a server again, without something that it had rejected.",
+            ),
+            prefills: counters(
+                "rhumb_edge_prefills_total",
+                "Prompts for a prefill server, by whether it handed them over, failed, or there was none.",
+                "outcome",
+            ),
+            expected_cached_tokens: counter(
+                "rhumb_edge_affinity_expected_tokens_total",
+                "Prompt tokens that nodes were expected to have cached, because they had had them before.",
+            ),
+            found_cached_tokens: counter(
+                "rhumb_edge_affinity_found_tokens_total",
+                "Prompt tokens that nodes reported as cached for the same requests.",
             ),
             usage_estimated: counter(
                 "rhumb_edge_usage_estimated_total",

@@ -20,7 +20,13 @@ pub(crate) async fn list(
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
     let table = edge.routing_table()?;
-    let names: BTreeSet<_> = table.models.keys().chain(caller.aliases()).map(ModelName::as_str).collect();
+    let names: BTreeSet<_> = table
+        .models
+        .keys()
+        .chain(table.adapters.keys())
+        .chain(caller.aliases())
+        .map(ModelName::as_str)
+        .collect();
     let listed = |name| Some((name, admit::model(&table, caller, name).ok()?.1.created));
     let models = names.into_iter().filter_map(listed);
     match client.api {

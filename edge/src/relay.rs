@@ -81,8 +81,8 @@ pub(crate) async fn fix_version(
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
     record.open_usage().await?;
-    let version = edge.routing_table()?.label(admitted.version);
-    recipient.tell("rhumb-model", admitted.model.as_str()).await?;
+    let version = edge.routing_table()?.label(admitted.billed_version());
+    recipient.tell("rhumb-model", admitted.name().as_str()).await?;
     Ok(recipient.tell("rhumb-version", &version).await?)
 }
 

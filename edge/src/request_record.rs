@@ -157,10 +157,10 @@ impl<'a> Record<'a> {
     }
 
     pub(crate) fn version_chosen(&mut self, admitted: &Admitted, name: Option<&VersionName>) {
-        (self.model, self.version) = (Some(admitted.model.clone()), Some(admitted.version));
+        (self.model, self.version) = (Some(admitted.name().clone()), Some(admitted.version));
         (self.is_batch, self.is_paced) = (admitted.priority == Priority::Batch, admitted.stream);
         if let Some(decision) = &self.decision {
-            decision.version_chosen(admitted.model.clone(), admitted.version, name.cloned());
+            decision.version_chosen(admitted.name().clone(), admitted.version, name.cloned());
         }
     }
 
@@ -213,7 +213,7 @@ impl<'a> Record<'a> {
         self.reserved.iter_mut().for_each(|reserved| reserved.price = admitted.price);
         if let Some(opened) = &mut self.unopened {
             (opened.model, opened.version, opened.price, opened.saved_tokens) =
-                (admitted.model.clone(), admitted.version, admitted.price, None);
+                (admitted.name().clone(), admitted.billed_version(), admitted.price, None);
         }
     }
 

@@ -8,6 +8,7 @@ pub(crate) use uses::Use;
 
 use crate::network::upstream::key_of;
 use arc_swap::ArcSwap;
+use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use routing::{NodeHealth, RoutingTable};
 use std::collections::BTreeMap;
@@ -18,7 +19,7 @@ use stock::dialect::{Lesson, Lessons, Pinned};
 use stock::{Gauges, Listing, SelfTest};
 use tokio::sync::Semaphore;
 use types::briefing::Reading;
-use types::intent::{NodeKind, OpenAiServer};
+use types::intent::{Adapter, NodeKind, OpenAiServer};
 use types::{Condition, Engine, ModelName, ModelVersion, Monotonic, NodeKey, ServerKey, ServerStatus};
 
 #[derive(Default)]
@@ -124,13 +125,16 @@ impl Servers {
     }
 
     pub(crate) fn has_several(&self, model: &ModelName) -> bool {
-        self.by_key.load().values().filter(|server| server.config.models.contains(model)).nth(1).is_some()
+        let serves = |config: &OpenAiServer| config.models.contains(model) && !config.is_prefill();
+        self.by_key.load().values().filter(|server| serves(&server.config)).nth(1).is_some()
     }
 
     /// How many other servers could continue a stream of this one exactly.
     pub(crate) fn count_alike(&self, key: &NodeKey, model: &ModelName) -> usize {
         let weights = |server: &Arc<Server>| {
-            let run = server.run().filter(|_| server.config.models.contains(model))?;
+            let run = server
+                .run()
+                .filter(|_| server.config.models.contains(model) && !server.config.is_prefill())?;
             Some((run.listing.weights(server.config.served_name(model))?, run))
         };
         let all = self.all();
@@ -170,6 +174,28 @@ impl Server {
 
     pub(crate) fn run(&self) -> Option<Arc<Run>> {
         self.facts().run.clone()
+    }
+
+    /// What a request must call the model, or this adapter of it.
+    pub(crate) fn request_name(&self, model: &ModelName, adapter: Option<ModelVersion>) -> String {
+        let (run, name) = (self.run(), self.config.served_name(model));
+        let name = run.as_ref().map_or(name, |run| run.listing.request_name(name));
+        match (adapter.map(Adapter::served_name), run.as_ref().and_then(|run| run.listing.engine)) {
+            (None, _) => name.to_owned(),
+            (Some(adapter), Some(Engine::Vllm)) => adapter,
+            // SGLang would respond to a name without a colon with the base model. An unknown engine may be SGLang.
+            (Some(adapter), _) => format!("{name}:{adapter}"),
+        }
+    }
+
+    /// Whether it is SGLang in one of its two modes, which generates nothing without a server in the other.
+    pub(crate) fn is_dependent(&self) -> bool {
+        self.config.role.is_some() && self.run().is_some_and(|run| run.listing.engine == Some(Engine::Sglang))
+    }
+
+    /// A request of the edge's own for such a server.
+    pub(crate) fn without_partner(body: &[u8]) -> Bytes {
+        stock::prefill::with_fields(body, &stock::prefill::no_room(fastrand::u64(..))).into()
     }
 
     /// Records that a response has advanced.

@@ -72,6 +72,13 @@ pub struct OpenAiServer {
     /// Cluster version 8 or later.
     #[prost(string, optional, tag = "10")]
     pub version: ::core::option::Option<::prost::alloc::string::String>,
+    /// Cluster version 21 or later, like the fields below.
+    #[prost(string, optional, tag = "11")]
+    pub role: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint32, optional, tag = "12")]
+    pub from_tokens: ::core::option::Option<u32>,
+    #[prost(uint32, optional, tag = "13")]
+    pub bootstrap_port: ::core::option::Option<u32>,
 }
 /// A server on the host of a region agent.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -364,6 +371,18 @@ pub struct Version {
     pub engine: ::core::option::Option<VersionEngine>,
     #[prost(message, repeated, tag = "9")]
     pub files: ::prost::alloc::vec::Vec<ModelFile>,
+    /// Cluster version 21 or later.
+    #[prost(message, optional, tag = "10")]
+    pub adapter: ::core::option::Option<Adapter>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Adapter {
+    #[prost(string, tag = "1")]
+    pub base: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub tenant: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "3")]
+    pub rank: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VersionEngine {
@@ -605,6 +624,22 @@ pub struct Deployment {
     pub needs: ::core::option::Option<Needs>,
     #[prost(message, optional, tag = "6")]
     pub scaling: ::core::option::Option<Scaling>,
+    /// Cluster version 21 or later.
+    #[prost(message, optional, tag = "7")]
+    pub prefill: ::core::option::Option<Prefill>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Prefill {
+    #[prost(uint32, tag = "1")]
+    pub max: u32,
+    #[prost(uint32, tag = "2")]
+    pub min: u32,
+    #[prost(uint32, optional, tag = "3")]
+    pub gpus: ::core::option::Option<u32>,
+    #[prost(string, repeated, tag = "4")]
+    pub args: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint32, optional, tag = "5")]
+    pub from_tokens: ::core::option::Option<u32>,
 }
 /// Cluster version 7 or later.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -649,6 +684,9 @@ pub struct ReplicaSpec {
     pub engine: ::core::option::Option<EngineSettings>,
     #[prost(message, optional, tag = "5")]
     pub needs: ::core::option::Option<Needs>,
+    /// Cluster version 21 or later.
+    #[prost(string, optional, tag = "6")]
+    pub role: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Replica {

@@ -29,6 +29,7 @@ pub struct Metrics {
     pub engine_starts: IntCounter,
     pub engine_exits: IntCounter,
     pub probes_missed: IntCounter,
+    pub(crate) adapter_loads: IntCounterVec,
     pub(crate) weights: weights::Metrics,
     waiting: IntGaugeVec,
     waiting_tenants: IntGaugeVec,
@@ -157,6 +158,11 @@ impl Metrics {
             ),
             engine_starts: counter("rhumb_agent_engine_starts_total", "Engine processes started."),
             engine_exits: counter("rhumb_agent_engine_exits_total", "Engine processes that exited."),
+            adapter_loads: counters(
+                "rhumb_agent_adapter_loads_total",
+                "Adapters that servers were asked to load, by outcome (loaded or failed).",
+                &["outcome"],
+            ),
             probes_missed: counter(
                 "rhumb_agent_probes_missed_total",
                 "Probes to which serving engines did not respond in time.",

@@ -24,7 +24,10 @@ pub fn template() -> String {
 const HEADINGS: &[(&str, &[&str])] = &[
     ("Sandbox", &["up", "down", "sandbox"]),
     ("Tenants and usage", &["tenant", "key", "issuer", "guard", "cache", "batch", "usage"]),
-    ("Models and capacity", &["model", "deployment", "node", "region", "capacity", "headroom", "plan"]),
+    (
+        "Models and capacity",
+        &["model", "adapter", "deployment", "node", "region", "capacity", "headroom", "plan"],
+    ),
     ("Versions", &["rollout", "split", "freeze", "unfreeze"]),
     ("Global name", &["domain", "tls", "dnssec", "geo"]),
     ("Resources as files", &["get", "apply"]),

@@ -1,7 +1,7 @@
 //! `rhumb model`: models and their versions.
 
 mod add;
-mod files;
+pub(super) mod files;
 mod prefetch;
 
 use crate::commands::context::{self, ContextOptions};

@@ -85,9 +85,10 @@ impl Node {
 }
 
 fn render(rows: &[Row]) -> String {
-    let cells = |Row { name, kind, zone, state, address, models, .. }: &Row| {
+    let cells = |Row { name, kind, zone, state, address, models, role, .. }: &Row| {
         let models = Vec::from_iter(models.iter().map(ToString::to_string)).join(", ");
-        [name.to_string(), (*kind).to_owned(), zone.to_string(), state.to_string(), address.clone(), models]
+        let kind = role.map_or((*kind).to_owned(), |role| format!("{role} {kind}"));
+        [name.to_string(), kind, zone.to_string(), state.to_string(), address.clone(), models]
     };
     table(["NODE", "KIND", "ZONE", "STATE", "ADDRESS", "MODELS"], rows.iter().map(cells))
 }

@@ -25,6 +25,7 @@ pub(crate) fn deployment(model: &ModelName, slots: u32, scaling: Scaling) -> Dep
         engine: EngineSettings { slots, ..EngineSettings::new(EngineKind::Vllm) },
         needs: Needs { gpus: 1, ..Needs::default() },
         scaling: Some(scaling),
+        prefill: None,
     }
 }
 

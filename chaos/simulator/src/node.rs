@@ -50,7 +50,7 @@ pub(crate) struct Prefill {
     pub(crate) attempt: usize,
     pub(crate) takes: Duration,
     pub(crate) blocks_hit: usize,
-    pub(crate) blocks: usize,
+    pub(crate) blocks: Rc<[u64]>,
 }
 
 impl Node {
@@ -103,7 +103,7 @@ impl Node {
             attempt: work.attempt,
             takes: Duration::from_secs_f64(compute / rate),
             blocks_hit,
-            blocks: work.blocks.len(),
+            blocks: work.blocks.clone(),
         };
         self.prefilling = Some(work);
         Some(started)
@@ -114,6 +114,10 @@ impl Node {
         let Some(work) = self.prefilling.take_if(|work| work.attempt == attempt) else { return false };
         self.cache.keep(&work.blocks);
         self.running.insert(attempt)
+    }
+
+    pub(crate) fn cached_blocks(&self, blocks: &[u64]) -> usize {
+        self.cache.hits(blocks)
     }
 
     pub(crate) fn runs(&self, attempt: usize) -> bool {

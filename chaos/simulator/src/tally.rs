@@ -14,6 +14,8 @@ pub struct Tally {
     pub resumes: u64,
     pub blocks: u64,
     pub blocks_hit: u64,
+    /// The same if each prompt had gone to the node that had most of it, however busy that was.
+    pub blocks_anywhere: u64,
     pub work: Work,
     regions: usize,
 }

@@ -2,7 +2,7 @@
 
 mod change;
 
-pub use change::{DeploymentChange, EngineChange, NeedsChange, RegionChange, ScalingChange};
+pub use change::{DeploymentChange, EngineChange, NeedsChange, PrefillChange, RegionChange, ScalingChange};
 
 use crate::error::{Conflict, Result};
 use crate::model::deployed;

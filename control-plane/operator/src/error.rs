@@ -84,6 +84,10 @@ pub enum Invalid {
     /// In the words of a voter.
     #[error("{0}")]
     Request(String),
+    #[error("the deployment has no prefill replicas yet; give their maximum")]
+    NoPrefillMaximum,
+    #[error(transparent)]
+    Adapter(#[from] crate::adapter::Unusable),
     #[error("{:?} must be a kind or KIND/NAME; the kinds are {}", .0, Kind::ALL.map(Kind::as_str).join(", "))]
     Selection(String),
     #[error("{0:?} is not a request ID; a request ID looks like chatcmpl-0123456789abcdef0123456789abcdef")]

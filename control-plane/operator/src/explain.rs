@@ -109,6 +109,10 @@ pub fn in_words(event: &Event) -> (String, String) {
         Event::Began { attempt, queue_us: Some(queue_us) } => {
             format!("attempt {attempt}, after {} in the queue", millis(*queue_us))
         }
+        Event::Prefill { attempt, node, took_us, why, .. } => match why.as_str() {
+            "" => format!("attempt {attempt}: {node} computed the prompt in {}", millis(*took_us)),
+            why => format!("attempt {attempt}: {node} failed after {}: {why}", millis(*took_us)),
+        },
         Event::Resumed { position, exactness, gap_ms } => {
             format!("{exactness}, after token {position}, {gap_ms} ms gap")
         }

@@ -9,13 +9,14 @@
 //! - [`places`], with `review`: the clients that a plan would hurt
 //! - [`apply`]: gets and applies resources of any kind
 //! - [`tenant`], [`key`], with [`limits`] and [`patch`]; [`guard`]; [`issuer`]; [`batch`]; [`usage`]
-//! - [`model`], [`price`], [`deployment`]; [`region`]; [`node`], [`drain`]
+//! - [`model`], [`adapter`], [`price`], [`deployment`]; [`region`]; [`node`], [`drain`]
 //! - [`domain`]: the global name, with its keys and certificates
 //! - [`member`], [`cluster_version`], [`upgrade`]; [`access`], [`invitation`], [`join_token`], [`api_token`], [`audit`], [`drills`]
 //! - [`status`], with [`hosts`]; [`history`]; [`explain`], [`requests`]; [`fleet`]; [`traffic`]
 //! - [`moment`]: the clock, and times as text
 
 pub mod access;
+pub mod adapter;
 pub mod api_token;
 pub mod apply;
 pub mod audit;

@@ -205,6 +205,7 @@ impl<'a> Places<'a> {
         };
         for node in self.nodes.values().copied().filter(serves) {
             match node.server() {
+                Some(server) if server.is_prefill() => {}
                 Some(server) => {
                     // A server of another version gets only what a rollout or a split gives it.
                     let is_deployed = |model: &&ModelName| {

@@ -157,6 +157,8 @@ fn place_in_order(change: &Change) -> isize {
     };
     match &change.operation {
         Operation::Put(Resource::Node(node)) if node.host().is_some() => place + 1,
+        // An adapter needs its tenant, and the deployment of its base.
+        Operation::Put(Resource::Version(version)) if version.adapter.is_some() => 17,
         Operation::Put(_) => place,
         Operation::Delete(_) => isize::MAX - place,
     }

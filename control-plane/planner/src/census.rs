@@ -65,6 +65,8 @@ pub(crate) struct Member {
     pub(crate) is_fetching: bool,
     /// Its agent reports, but responds to no edge.
     pub(crate) is_unreachable: bool,
+    /// The decode replicas of its zone have no other prefill replica.
+    pub(crate) is_relied_on: bool,
     /// How long it has been like this.
     pub(crate) age: Duration,
 }
@@ -315,6 +317,7 @@ impl Member {
             is_held_up,
             is_fetching: false,
             is_unreachable: false,
+            is_relied_on: false,
             age,
         }
     }

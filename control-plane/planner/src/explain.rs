@@ -7,6 +7,7 @@ use crate::reconcile::{Draft, Floor, Obstacle, Reconciler};
 use crate::regions::RegionSet;
 use types::Money;
 use types::admin::fleet::{ModelPlan, RegionPlan, ReplicaPlan};
+use types::intent::Role;
 
 pub(crate) fn plan(round: &Reconciler<'_, '_>) -> ModelPlan {
     let (memory, drafts) = (&*round.memory, &round.drafts);
@@ -17,6 +18,11 @@ pub(crate) fn plan(round: &Reconciler<'_, '_>) -> ModelPlan {
         model: round.track.model.clone(),
         version: (!round.model.is_alone).then_some(round.model.version),
         version_name: round.model.version_name.clone(),
+        role: if round.model.is_prefill {
+            Some(Role::Prefill)
+        } else {
+            round.model.spec.as_ref().and_then(|it| it.role)
+        },
         engine: round.model.deployment().map(|deployment| deployment.engine.kind).unwrap_or_default(),
         wanted: drafts.iter().map(|draft| draft.target).sum(),
         reason: model_reason(round),
@@ -112,6 +118,7 @@ fn model_reason(round: &Reconciler<'_, '_>) -> String {
         None if round.need > 0.0 => "servers that the planner does not control carry the load".to_owned(),
         None if !round.memory.is_complete => "no requests are known, but reports are missing".to_owned(),
         None => "no recent requests".to_owned(),
+        Some(Cause::RegionMin) if round.model.is_prefill => FOR_DECODERS.to_owned(),
         Some(Cause::RegionMin) if !round.model.is_deployed => FOR_ROLLOUT.to_owned(),
         Some(Cause::RegionMin) => "the `min` of its placements".to_owned(),
         Some(cause) => general(round, cause),
@@ -128,6 +135,7 @@ fn region_reason(round: &Reconciler<'_, '_>, at: usize) -> String {
             "other regions are preferred, or have the replicas".to_owned()
         }
         None => model_reason(round),
+        Some(Cause::RegionMin) if round.model.is_prefill => FOR_DECODERS.to_owned(),
         Some(Cause::RegionMin) if !round.model.is_deployed => FOR_ROLLOUT.to_owned(),
         Some(Cause::RegionMin) => "the `min` of its placement".to_owned(),
         Some(Cause::Demand(set)) if set != RegionSet::all(round.sites.len()) => {
@@ -149,6 +157,7 @@ fn region_reason(round: &Reconciler<'_, '_>, at: usize) -> String {
 /// Why the demand does not count at all.
 fn overriding(round: &Reconciler<'_, '_>) -> Option<String> {
     match round.model.scaling() {
+        None if round.model.is_prefill => Some("no decode replica needs them any more".to_owned()),
         None if !round.model.is_deployed => Some("this version gets no more requests".to_owned()),
         None => Some("the model is no longer scaled".to_owned()),
         Some(scaling) => scaling.paused.then(|| "scaling is paused".to_owned()),
@@ -168,6 +177,7 @@ fn general(round: &Reconciler<'_, '_>, cause: Cause) -> String {
         }
         (Cause::Spare(lost), _) => format!("headroom for the loss of {}", round.sites[lost].region),
         (_, Floor::Min) if scaling.fixed.is_some() => "its part of the fixed number".to_owned(),
+        (_, Floor::Min) if round.model.is_prefill => format!("`prefill.min` is {}", scaling.min),
         (_, Floor::Min) => format!("the deployment's `min` is {}", scaling.min),
         (_, Floor::NotIdle) => format!("the model has not been idle for {idle} s yet"),
         (_, Floor::Unknown) => "reports of edges or agents are missing, so nothing is removed".to_owned(),
@@ -224,10 +234,14 @@ fn named(round: &Reconciler<'_, '_>, limit: Limit) -> Option<String> {
     let budget = round.model.scaling().and_then(|it| it.budget_per_hour).unwrap_or_default();
     Some(match limit {
         Limit::Max if round.scaling.fixed.is_some() => "the number is fixed".to_owned(),
+        Limit::Max if round.model.is_prefill => format!("`prefill.max` is {}", round.scaling.max),
         Limit::Max => format!("`max` is {}", round.scaling.max),
         Limit::Budget if lost > 0 => format!(
             "the budget is {budget} an hour, and counts lost replicas ({lost}) until their nodes are drained"
         ),
+        Limit::Budget if round.model.is_prefill => {
+            format!("the budget is {budget} an hour, and decode replicas come first")
+        }
         Limit::Budget if !round.model.is_alone => {
             format!("the budget is {budget} an hour for all versions together")
         }
@@ -246,5 +260,6 @@ fn rounded(value: f64) -> f64 {
 }
 
 const FOR_ROLLOUT: &str = "the rollout needs them for its share of the traffic";
+const FOR_DECODERS: &str = "they keep pace with the decode replicas, in each of their zones";
 const NEED_SHOWN_MIN: f64 = 0.05;
 const PROBLEMS_MAX: usize = 10;

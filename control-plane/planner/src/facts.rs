@@ -1,5 +1,6 @@
 //! What a round is decided from.
 
+use crate::prefill::Decoders;
 use crate::rollouts::Progress;
 use crate::tracks::{Parts, Track};
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,8 +44,13 @@ pub(crate) struct Model {
     pub(crate) version: ModelVersion,
     /// The model's name stands for this version.
     pub(crate) is_deployed: bool,
-    /// The model has no other track.
+    /// The model runs no other version.
     pub(crate) is_alone: bool,
+    pub(crate) is_prefill: bool,
+    /// Only for prefill replicas.
+    pub(crate) decoders: BTreeMap<RegionName, Decoders>,
+    /// What decode replicas must leave of the budget, for a prefill replica that they depend on.
+    pub(crate) reserve: u64,
     pub(crate) version_name: Option<VersionName>,
     /// The model's rollout, while that is active.
     pub(crate) rollout: Option<Progress>,
@@ -91,7 +97,13 @@ impl Intent {
                         for model in &server.models {
                             let own =
                                 Server { key: node.key.clone(), agent: node.host(), slots: server.slots };
-                            parts.entry(model).or_default().servers.push((own, server.version));
+                            let parts = parts.entry(model).or_default();
+                            let servers = if server.is_prefill() {
+                                &mut parts.prefill.servers
+                            } else {
+                                &mut parts.servers
+                            };
+                            servers.push((own, server.version));
                         }
                     }
                 },
@@ -103,7 +115,9 @@ impl Intent {
                 Resource::Rollout(it) => parts.entry(&it.model).or_default().rollout = Some((it, *revision)),
                 Resource::Split(it) => parts.entry(&it.model).or_default().split = Some(it),
                 Resource::Pool(pool) => {
-                    let pools = &mut parts.entry(&pool.key.model).or_default().pools;
+                    let parts = parts.entry(&pool.key.model).or_default();
+                    let pools =
+                        if pool.key.is_prefill() { &mut parts.prefill.pools } else { &mut parts.pools };
                     pools.entry(pool.key.track).or_default().push((pool, *revision));
                 }
                 Resource::Drain(drain) => drop(intent.drains.insert(drain.scope.clone())),
@@ -118,7 +132,10 @@ impl Intent {
                 | Resource::Issuer(_) => {}
             }
         }
-        intent.models = parts.into_iter().flat_map(|(name, parts)| parts.divide(name, &versions)).collect();
+        intent.models = parts
+            .into_iter()
+            .flat_map(|(name, parts)| parts.divide(name, &versions, &intent.agents))
+            .collect();
         intent
     }
 
@@ -151,12 +168,28 @@ impl Model {
     pub(crate) fn new(version: ModelVersion) -> Self {
         let (is_deployed, is_alone, version_name, rollout, cost, deployment, spec, pools, servers) =
             Default::default();
-        Self { version, is_deployed, is_alone, version_name, rollout, cost, deployment, spec, pools, servers }
+        let (is_prefill, decoders, reserve) = Default::default();
+        Self {
+            version,
+            is_deployed,
+            is_alone,
+            is_prefill,
+            decoders,
+            reserve,
+            version_name,
+            rollout,
+            cost,
+            deployment,
+            spec,
+            pools,
+            servers,
+        }
     }
 
     /// Whether a report is about this track. Only the deployed version may go unnamed.
     pub(crate) fn has(&self, version: Option<ModelVersion>) -> bool {
         match version {
+            Some(version) if self.is_prefill => version == self.version.for_prefill() && !self.is_left_over(),
             Some(version) => version == self.version && (self.is_deployed || !self.is_left_over()),
             None => self.is_deployed,
         }
@@ -189,9 +222,10 @@ impl Model {
     }
 
     pub(crate) fn is_current(&self, spec: &ReplicaSpec) -> bool {
-        let ReplicaSpec { id: _, version, source, engine, needs } = spec;
+        let ReplicaSpec { id: _, version, source, engine, needs, role } = spec;
         let is_same = |it: &ReplicaSpec| {
-            (&it.version, &it.source, &it.engine, &it.needs) == (version, source, engine, needs)
+            (&it.version, &it.source, &it.engine, &it.needs, &it.role)
+                == (version, source, engine, needs, role)
         };
         self.spec.as_ref().is_some_and(is_same)
     }

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | [`facts`] | the intent, and what agents, edges and scalers report |
 //! | [`tracks`] | one for each version that runs; the following steps treat it as a model |
+//! | [`prefill`] | one more for its prefill replicas |
 //! | [`census`] | the state of each replica, by its agent and by the requests of edges, and the queues at the engines |
 //! | [`arrivals`] | requests per second at the edges, by residency class |
 //! | [`memory`] | what is kept between rounds, such as the regions that had no capacity |
@@ -36,6 +37,7 @@ mod forecast;
 mod headroom;
 mod memory;
 mod occupancy;
+mod prefill;
 mod rates;
 mod reconcile;
 mod regions;
@@ -98,9 +100,11 @@ impl Planner {
             // The versions of a model share its budget.
             let mut spent = tracks.iter().map(|(_, model)| model.cost).fold(0, u64::saturating_add);
             let (name, mut changes) = (&tracks[0].0.model, Vec::new());
+            // What decode replicas lack of the budget, prefill replicas have to give up. Their tracks come last.
+            let mut lacking = 0;
             let mut handover =
                 rollouts::is_ending(tracks).then(|| handovers.remove(name).unwrap_or_default());
-            let is_idle = tracks.iter().all(|(track, model)| {
+            let is_idle = tracks.iter().filter(|(_, model)| !model.is_prefill).all(|(track, model)| {
                 self.models.get(track).is_some_and(|it| it.has_no_clients(model, facts.now))
             });
             for &(track, model) in tracks {
@@ -117,17 +121,25 @@ impl Planner {
                 if model.is_deployed {
                     round.headroom.extend(headroom::rows(name, &sites, memory));
                 }
-                let orders = Orders::new(name, model, is_idle, handover.as_mut(), facts);
+                let orders = match model.is_prefill {
+                    true => Orders::default(),
+                    false => Orders::new(name, model, is_idle, handover.as_mut(), facts),
+                };
                 let (mut plan, mut cramped) = (None, Vec::new());
                 if model.scaling().is_some() || !model.pools.is_empty() {
                     let elsewhere = spent.saturating_sub(model.cost);
                     let outcome = Reconciler::new(track, model, facts, &sites, memory, &mut rooms)
-                        .run(elsewhere, &orders);
+                        .run(elsewhere.saturating_add(if model.is_prefill { lacking } else { 0 }), &orders);
+                    lacking = outcome.lacking.saturating_add(lacking);
                     spent =
                         spent.max(elsewhere.saturating_add(outcome.plan.cost_per_hour.unwrap_or_default().0));
                     changes.extend(outcome.changes.into_iter().chain(end_of_fixed(model, facts)));
                     round.gone_hosts.extend(outcome.gone_hosts);
                     (plan, cramped) = (Some(outcome.plan), outcome.cramped);
+                }
+                if model.is_prefill {
+                    round.plans.extend(plan);
+                    continue;
                 }
                 let decided = supply::Decided { plan: plan.as_ref(), cramped: &cramped, orders: &orders };
                 let supply = Vec::from_iter(supply::for_model(name, model, &sites, (memory, decided), facts));

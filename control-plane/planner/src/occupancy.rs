@@ -34,7 +34,7 @@ pub fn occupancy<'a>(
             (*is_serving, *queued) = (*is_serving || view.is_serving, view.queued.unwrap_or(0).max(*queued));
         }
     }
-    for (track, model) in &intent.models {
+    for (track, model) in intent.models.iter().filter(|(_, model)| !model.is_prefill) {
         let planned =
             model.pools.values().flat_map(|(pool, _)| pool.replicas.iter().map(|it| pool.node(&it.name)));
         for node in model.servers.iter().map(|server| server.key.clone()).chain(planned) {

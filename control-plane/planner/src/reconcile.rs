@@ -10,12 +10,13 @@ mod scaler;
 mod shrink;
 mod standby;
 mod target;
+mod zones;
 
 pub(crate) use draft::Draft;
 pub(crate) use grow::Obstacle;
 pub(crate) use target::Floor;
 
-use crate::allocate::{Allocation, Limit};
+use crate::allocate::{Allocation, Cause, Limit};
 use crate::census::{Health, Member, SILENCE_MAX, Site};
 use crate::explain;
 use crate::facts::{Facts, Model};
@@ -24,7 +25,7 @@ use crate::rollouts::Orders;
 use crate::room::Rooms;
 use crate::tracks::Track;
 use types::admin::fleet::ModelPlan;
-use types::intent::{Change, Scaling};
+use types::intent::{Change, Deployment, Scaling};
 use types::{Money, NodeKey, RegionName};
 
 pub(crate) struct Reconciler<'r, 'a> {
@@ -52,6 +53,8 @@ pub(crate) struct Outcome {
     pub(crate) plan: ModelPlan,
     /// The regions that lack the room for their minimum.
     pub(crate) cramped: Vec<RegionName>,
+    /// What its clients need beyond the budget, in nanos per hour, if prefill replicas could make way for that.
+    pub(crate) lacking: u64,
 }
 
 /// What some replicas take of `max` and of the budget.
@@ -102,8 +105,13 @@ impl<'r, 'a> Reconciler<'r, 'a> {
         self.is_resting = orders.is_resting;
         self.drafts.iter_mut().for_each(|draft| draft.follow(orders));
         // If the budget is lowered, the deployed version is the last to give way.
-        let kept = if self.model.is_deployed { self.model.cost } else { 0 };
-        let own = |all: Money| Money(all.0.saturating_sub(spent).max(kept.min(all.0)));
+        let Model { is_deployed, is_prefill, cost, reserve, .. } = *self.model;
+        let kept = |all: u64| match (is_deployed, is_prefill) {
+            (true, _) => cost.min(all.saturating_sub(reserve)),
+            (_, true) => reserve.min(self.committed().cost),
+            _ => 0,
+        };
+        let own = |all: Money| Money(all.0.saturating_sub(spent).max(kept(all.0)));
         self.scaling.budget_per_hour = self.scaling.budget_per_hour.map(own);
         if self.is_held() {
             self.memory.held_at = Some(self.facts.now);
@@ -121,7 +129,28 @@ impl<'r, 'a> Reconciler<'r, 'a> {
         let plan = explain::plan(&self);
         let cramped = self.drafts.iter().filter(|draft| draft.lacks_room() && !self.scaling.paused);
         let cramped = cramped.map(|draft| draft.site.region.clone()).collect();
-        Outcome { changes: self.finish(), gone_hosts, plan, cramped }
+        Outcome { lacking: self.lacking(), changes: self.finish(), gone_hosts, plan, cramped }
+    }
+
+    fn lacking(&self) -> u64 {
+        let can_do_without =
+            !self.model.is_prefill && !self.model.deployment().is_some_and(Deployment::depends_on_prefill);
+        let shortfall = self.allocation.shortfall.filter(|it| {
+            can_do_without
+                && it.limit == Limit::Budget
+                && (self.model.is_deployed || it.cause != Cause::RegionMin)
+        });
+        shortfall.map_or(0, |it| {
+            let prices = it
+                .regions
+                .iter()
+                .map(|at| &self.drafts[at])
+                .filter(|it| it.target < it.max)
+                .map(|it| it.price);
+            prices.min().unwrap_or(0).saturating_mul(
+                it.missing.min(self.scaling.max.saturating_sub(self.committed().count)).into(),
+            )
+        })
     }
 
     fn decide(&mut self) {
@@ -130,6 +159,9 @@ impl<'r, 'a> Reconciler<'r, 'a> {
             draft.remove_unproven();
             draft.evict_from_faulty_gpus();
             draft.hold_off();
+        }
+        if self.model.is_prefill {
+            self.follow_decoders();
         }
         self.allocate();
         // What a new scaler has may be enough already, and counts towards the limits.

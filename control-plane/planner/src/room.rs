@@ -8,7 +8,7 @@ use crate::memory::SiteMemory;
 use host::{Guest, Host, Misfit};
 use std::collections::{BTreeMap, BTreeSet};
 use types::intent::{Needs, Replica, ReplicaSpec, ReplicaState};
-use types::{NodeName, RegionName};
+use types::{NodeName, RegionName, ZoneName};
 
 /// What is left on the nodes of each region, as this round hands it out. Most rounds look at few regions.
 pub(crate) struct Rooms<'a> {
@@ -49,7 +49,7 @@ impl<'a> Rooms<'a> {
     /// The nodes for up to `count` more members of a pool. Nothing is taken yet.
     pub(crate) fn find(
         &mut self,
-        region: &RegionName,
+        (region, allows): (&RegionName, impl Fn(&ZoneName) -> bool),
         members: &[Member],
         spec: &ReplicaSpec,
         memory: &SiteMemory,
@@ -58,6 +58,7 @@ impl<'a> Rooms<'a> {
         let (hosts, count, size) =
             (&*self.hosts(region), count as usize, usize::from(spec.needs.nodes.max(1)));
         let (mut zones, mut places) = (survey(hosts, members, &spec.needs, memory), Vec::new());
+        zones.retain(|zone| zone.candidates.first().is_some_and(|it| allows(hosts[it.host].zone_name)));
         zones
             .iter_mut()
             .for_each(|zone| zone.shortlist(count * size, |at| hosts[at].room(spec, |_| false).ok()));
@@ -117,7 +118,7 @@ impl<'a> Rooms<'a> {
         self.regions.entry(region.clone()).or_insert_with(|| {
             let agents = in_region(&facts.intent.agents, region.clone());
             let zones = Vec::from_iter(BTreeSet::from_iter(agents.clone().map(|(_, zone)| zone)));
-            let host = |(key, zone)| Host::new(key, zones.binary_search(&zone).ok()?, &facts);
+            let host = |(key, zone)| Host::new(key, (zones.binary_search(&zone).ok()?, zone), &facts);
             let mut hosts: Vec<Host<'a>> = agents.filter_map(host).collect();
             for (pool, _) in facts.intent.models.values().filter_map(|model| model.pools.get(region)) {
                 for (replica, spec) in pool.replicas.iter().filter_map(|it| Some((it, pool.spec(it)?))) {

@@ -4,13 +4,14 @@
 //! takes over the track of the previous one, whose replicas are then replaced one by one.
 
 use crate::facts::{Model, Server};
+use crate::prefill;
 use crate::rollouts::Progress;
 use std::collections::{BTreeMap, BTreeSet};
 use types::intent::{
-    Deployment, Placement, Pool, ReplicaSpec, ReplicaState, Revision, Rollout, RolloutState, Scaling, Split,
-    Traffic, Version,
+    Deployment, Placement, Pool, PoolKey, ReplicaSpec, ReplicaState, Revision, Rollout, RolloutState,
+    Scaling, Split, Traffic, Version,
 };
-use types::{ModelName, ModelVersion, Money, RegionName};
+use types::{ModelName, ModelVersion, Money, NodeKey, RegionName, ZoneName};
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Track {
@@ -27,6 +28,7 @@ pub(crate) struct Parts<'a> {
     pub(crate) pools: BTreeMap<u8, Vec<(&'a Pool, Revision)>>,
     /// With the version that each states.
     pub(crate) servers: Vec<(Server, Option<ModelVersion>)>,
+    pub(crate) prefill: prefill::Parts<'a>,
 }
 
 impl Parts<'_> {
@@ -34,6 +36,7 @@ impl Parts<'_> {
         self,
         name: &ModelName,
         versions: &BTreeMap<ModelVersion, &Version>,
+        zones: &BTreeMap<NodeKey, ZoneName>,
     ) -> impl Iterator<Item = (Track, Model)> {
         let deployed = self.deployment.map_or(ModelVersion::for_servers(name), |(it, _)| it.served_version());
         let traffic = Traffic { rollout: self.rollout.map(|(rollout, _)| rollout), split: self.split };
@@ -82,6 +85,8 @@ impl Parts<'_> {
             model.spec = model.deployment().map(|deployment| ReplicaSpec::new(0, deployment, version));
             model.cost = self.deployment.map_or(0, |(deployment, _)| cost(model, deployment));
         }
+        let deployment = self.deployment.map(|(deployment, _)| deployment);
+        self.prefill.add_tracks(&mut tracks, (deployment, traffic.rollout), versions, zones);
         tracks.into_iter().map(|(number, model)| (Track { model: name.clone(), number }, model))
     }
 
@@ -96,8 +101,9 @@ impl Parts<'_> {
         numbers.insert(main, deployed);
         for version in others {
             if !numbers.values().any(|it| *it == version) {
-                numbers
-                    .extend((0..=u8::MAX).find(|it| !numbers.contains_key(it)).map(|free| (free, version)));
+                numbers.extend(
+                    (0..PoolKey::PREFILL).find(|it| !numbers.contains_key(it)).map(|free| (free, version)),
+                );
             }
         }
         numbers
@@ -120,7 +126,9 @@ impl Parts<'_> {
             (staying(number) * if is_exact && is_promoted { 3 } else { 1 }, is_exact)
         };
         let free = self.pools.keys().copied().filter(|number| self.stamp(*number).is_none_or(is_free));
-        free.max_by_key(rank).or_else(|| (0..=u8::MAX).find(|it| !self.pools.contains_key(it))).unwrap_or(0)
+        free.max_by_key(rank)
+            .or_else(|| (0..PoolKey::PREFILL).find(|it| !self.pools.contains_key(it)))
+            .unwrap_or(0)
     }
 
     fn stamp(&self, number: u8) -> Option<ModelVersion> {
@@ -161,7 +169,7 @@ fn beside(
 }
 
 /// The replicas and servers in each region.
-fn sizes(model: &Model) -> BTreeMap<RegionName, u32> {
+pub(crate) fn sizes(model: &Model) -> BTreeMap<RegionName, u32> {
     let pools = model.pools.values().map(|(pool, _)| pool);
     let replicas = pools.flat_map(|pool| {
         // The replicas of a webhook are among the servers.
@@ -186,7 +194,7 @@ pub(crate) fn price_in(deployment: &Deployment, region: &RegionName) -> Option<M
 }
 
 /// In nanos per hour.
-fn cost(model: &Model, deployment: &Deployment) -> u64 {
+pub(crate) fn cost(model: &Model, deployment: &Deployment) -> u64 {
     let pool_cost = |(pool, _): &(Pool, Revision)| {
         let size = pool.wanted.unwrap_or(0).max(pool.replicas.len() as u32);
         price_in(deployment, &pool.key.region).unwrap_or_default().0.saturating_mul(size.into())

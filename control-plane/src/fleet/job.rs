@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tracing::{info, warn};
 use types::access::{Action, Order};
+use types::intent::Role;
 use types::intent::{Change, Fault, Operation, Reason, Resource, RolloutState, is_large_loss};
 use types::{ModelName, ModelVersion, NodeKey};
 
@@ -18,7 +19,7 @@ pub(crate) struct Planning {
     writer: Writer,
     drivers: Drivers,
     /// The numbers that were last logged.
-    wanted: BTreeMap<(ModelName, Option<ModelVersion>), u32>,
+    wanted: BTreeMap<(ModelName, Option<ModelVersion>, bool), u32>,
 }
 
 impl Planning {
@@ -81,9 +82,9 @@ impl Planning {
     fn log_numbers(&mut self) {
         let before = std::mem::take(&mut self.wanted);
         for plan in &self.fleet.latest().plans {
-            let key = (plan.model.clone(), plan.version);
+            let key = (plan.model.clone(), plan.version, plan.is_prefill());
             if before.get(&key) != Some(&plan.wanted) {
-                info!(model = %plan.model, version = plan.version.map(|it| it.short()), replicas = plan.wanted, reason = plan.reason, limit = plan.limit, "planned replicas changed");
+                info!(model = %plan.model, version = plan.version.map(|it| it.short()), role = plan.role.map(Role::as_str), replicas = plan.wanted, reason = plan.reason, limit = plan.limit, "planned replicas changed");
             }
             self.wanted.insert(key, plan.wanted);
         }

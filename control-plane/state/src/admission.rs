@@ -1,6 +1,7 @@
 //! Rules for new writes alone. A voter checks them when it receives a write from an operator, before the write enters
 //! the log. So they may change with any release, unlike those in [`check`](crate::check), which also judge old logs.
 
+mod adapters;
 mod after;
 mod domains;
 mod guards;
@@ -31,6 +32,7 @@ pub fn check(state: &State, write: &Write, client: ClusterVersion) -> Vec<Fault>
         let (field, text) = invisible_text(state, resource)
             .or_else(|| drops_field(state, resource, client))
             .or_else(|| bad_quirks(resource))
+            .or_else(|| field_without_role(resource))
             .or_else(|| unknown_pod(state, resource))
             .or_else(|| host_is_no_agent(state, &written_nodes, as_node(resource)?))?;
         Some(malformed(&resource.id(), field, text))
@@ -52,6 +54,7 @@ pub fn check(state: &State, write: &Write, client: ClusterVersion) -> Vec<Fault>
         }
         resource.iter().for_each(|resource| guards::check(&mut others, resource));
         versions::check(&mut others, &after, id);
+        adapters::check(&mut others, &after, id);
         domains::check(&mut others, &after, id);
     }
     let pools = write.changes.iter().map(|change| change.operation.id()).filter(|id| id.kind() == Kind::Pool);
@@ -76,10 +79,10 @@ pub fn check_alone(resource: &Resource) -> Vec<Fault> {
     };
     let lacks_key =
         |fault: &Fault| resource.kind() == Kind::Issuer && matches!(fault.reason, Reason::Unknown { .. });
+    let lacks_other =
+        |fault: &Fault| lacks_region(fault) || lacks_key(fault) || fault.field == "adapter.base";
     let others = check(&state, &write, state.version()).into_iter();
-    faults.0.extend(
-        others.filter(|fault| Some(fault) != too_new.as_ref() && !lacks_region(fault) && !lacks_key(fault)),
-    );
+    faults.0.extend(others.filter(|fault| Some(fault) != too_new.as_ref() && !lacks_other(fault)));
     faults.0
 }
 
@@ -105,6 +108,13 @@ fn drops_field(state: &State, resource: &Resource, client: ClusterVersion) -> Op
 
 fn bad_quirks(resource: &Resource) -> Option<(&'static str, String)> {
     Some(("quirks", check_quirks(&as_node(resource)?.server()?.quirks).err()?.to_string()))
+}
+
+fn field_without_role(resource: &Resource) -> Option<(&'static str, String)> {
+    let server = as_node(resource)?.server().filter(|server| !server.is_prefill())?;
+    let field =
+        server.from_tokens.map(|_| "from_tokens").or(server.bootstrap_port.map(|_| "bootstrap_port"))?;
+    Some((field, "is only for the role prefill".to_owned()))
 }
 
 fn unknown_pod(state: &State, resource: &Resource) -> Option<(&'static str, String)> {

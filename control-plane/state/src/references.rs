@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 use types::GuardName;
-use types::intent::{DrainScope, NodeKind, Resource, ResourceId};
+use types::intent::{Adapter, DrainScope, NodeKind, Resource, ResourceId};
 
 /// A reference to another resource, and the field that holds it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -94,7 +94,14 @@ pub fn from_resource(resource: &Resource) -> Vec<Reference> {
         Resource::Version(version) => {
             let regions =
                 version.prefetch.iter().flat_map(|it| one("prefetch", ResourceId::Region(it.clone())));
-            one("model", ResourceId::Model(version.model.clone())).into_iter().chain(regions).collect()
+            let mut references = one("model", ResourceId::Model(version.model.clone()));
+            references.extend(regions);
+            if let Some(Adapter { base, tenant, .. }) = version.adapter.clone() {
+                references.extend(one("adapter.base", ResourceId::Model(base)));
+                // Otherwise a later tenant of the same name would inherit it.
+                references.extend(one("adapter.tenant", ResourceId::Tenant(tenant)));
+            }
+            references
         }
         Resource::Deployment(deployment) => {
             let mut references = one("model", ResourceId::Model(deployment.model.clone()));

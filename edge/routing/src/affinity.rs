@@ -8,10 +8,14 @@
 //! A conversation that this edge does not know is placed by a hash of its id or first turn, so that edges agree without
 //! communication. Hashes alone are uneven: of 64 conversations, one of four nodes can get 25. So each node has a token
 //! bucket for each shared start, which is filled by the conversations that go to other nodes.
+//!
+//! All conversations with one adapter have the same hash and no bucket, so that few nodes have to load it.
 
 use crate::hash::mix;
 use crate::recent::Recent;
-use crate::request::{Purpose, RouteRequest};
+use crate::request::{Cost, Purpose, RouteRequest};
+use crate::retention::Recalled;
+use types::Monotonic;
 
 /// What is known of a prompt without reading it. All keys are salted by tenant.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -24,6 +28,8 @@ pub struct Prefix {
     pub has_history: bool,
     /// The shortest first. Empty if the prompt is too short to be worth a detour.
     pub cuts: Vec<Cut>,
+    /// The key of its adapter.
+    pub adapter: Option<u64>,
 }
 
 /// A start of a prompt.
@@ -38,7 +44,7 @@ pub struct Cut {
 
 #[derive(Debug, Default)]
 pub(crate) struct Affinity {
-    /// 1 MiB, enough for the conversations of a few minutes.
+    /// 1.5 MiB, enough for the conversations of a few minutes.
     cuts: Recent<Seen, 65_536>,
     sessions: Recent<Seen, 16_384>,
     /// For each group, the number of its conversations. For each node of a group, the number at which its bucket is full
@@ -54,6 +60,7 @@ struct Seen {
     branches: u16,
     /// A part of the key of the session that sent it.
     session: u16,
+    at_seconds: u32,
 }
 
 /// What the edge remembers of one prompt.
@@ -67,8 +74,10 @@ pub(crate) struct Recall {
     known: Option<usize>,
     /// It is the next turn of a conversation, and not a new one.
     is_next_turn: bool,
-    /// Conversations that are spread together.
-    group: u64,
+    /// Conversations that are spread together; `None` if they stay together.
+    group: Option<u64>,
+    /// The node that has had the longest start, whether or not it still has that.
+    pub(crate) last: Option<(u32, Recalled)>,
 }
 
 /// The node that probably has the start of a prompt cached.
@@ -84,13 +93,14 @@ pub(crate) struct Holder {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Shares<'a> {
     affinity: &'a Affinity,
-    group: u64,
+    group: Option<u64>,
     nodes: u64,
     count: u64,
 }
 
 impl Prefix {
-    pub const NONE: &'static Self = &Self { session: None, opening: 0, has_history: false, cuts: Vec::new() };
+    pub const NONE: &'static Self =
+        &Self { session: None, opening: 0, has_history: false, cuts: Vec::new(), adapter: None };
 
     /// The numbers of blocks after which a text of `blocks` is cut, in ascending order: the first, and one for each power
     /// of two. They are dense near the end, and the same text with a few more blocks has most of them too.
@@ -105,10 +115,10 @@ impl Prefix {
 }
 
 impl Affinity {
-    pub(crate) fn recall(&self, request: &RouteRequest<'_>) -> Recall {
-        let Prefix { session, opening, has_history, ref cuts } = *request.prefix;
+    pub(crate) fn recall(&self, request: &RouteRequest<'_>, now: Monotonic) -> Recall {
+        let Prefix { session, opening, has_history, ref cuts, adapter } = *request.prefix;
         if session.is_none() && cuts.is_empty() {
-            return Recall::default();
+            return Recall { seed: adapter, has_history: adapter.is_some(), ..Recall::default() };
         }
         let get = |key| self.cuts.get(key_for_version(key, request));
         let longest =
@@ -137,18 +147,22 @@ impl Affinity {
             cuts.first().filter(|cut| (session.is_none() || longest.is_some()) && !cut.ends_turn);
         Recall {
             holder,
-            seed: id.or((!cuts.is_empty()).then_some(opening)),
-            has_history,
+            seed: adapter.or(id).or((!cuts.is_empty()).then_some(opening)),
+            has_history: has_history || adapter.is_some(),
             known: longest.map(|(index, ..)| index),
             is_next_turn: own.is_some_and(|(_, cut, _)| is_turn(cut)),
-            group: key_for_version(first_block.map_or(0, |cut| cut.key), request),
+            group: adapter.is_none().then(|| key_for_version(first_block.map_or(0, |cut| cut.key), request)),
+            last: longest.map(|(_, cut, seen)| {
+                let age_seconds = seconds(now).saturating_sub(seen.at_seconds);
+                (seen.slot, Recalled { permille: cut.permille, age_seconds })
+            }),
         }
     }
 
     /// `nodes` is the number of healthy nodes that this edge uses in the region.
     pub(crate) fn shares(&self, recall: &Recall, region: usize, nodes: u64) -> Shares<'_> {
-        let group = mix(recall.group, region as u64);
-        Shares { affinity: self, group, nodes, count: self.shares.get(group).unwrap_or(0) }
+        let group = recall.group.map(|group| mix(group, region as u64));
+        Shares { affinity: self, group, nodes, count: group.and_then(|it| self.shares.get(it)).unwrap_or(0) }
     }
 
     /// Records that a request goes to the node `slot`, one of `nodes` in its region.
@@ -157,15 +171,15 @@ impl Affinity {
         request: &RouteRequest<'_>,
         recall: &Recall,
         slot: u32,
-        region: usize,
-        nodes: u64,
+        (region, nodes): (usize, u64),
+        now: Monotonic,
     ) {
         let Prefix { session, ref cuts, .. } = *request.prefix;
         let is_first = request.purpose == Purpose::First;
         let is_new = is_first && !recall.is_next_turn;
         let note = |seen: &mut Seen, is_branch| {
             let branches = seen.branches.saturating_add(u16::from(is_branch));
-            *seen = Seen { slot, branches, session: tag(session) };
+            *seen = Seen { slot, branches, session: tag(session), at_seconds: seconds(now) };
         };
         for (index, cut) in cuts.iter().enumerate().skip(recall.known.unwrap_or(0)) {
             note(self.cuts.entry(key_for_version(cut.key, request)), is_first && recall.known == Some(index));
@@ -173,8 +187,10 @@ impl Affinity {
         if let Some(session) = session {
             note(self.sessions.entry(key_for_version(session, request)), is_new);
         }
-        if is_new && recall.seed.is_some() {
-            let Shares { group, count, .. } = self.shares(recall, region, nodes);
+        if is_new
+            && recall.seed.is_some()
+            && let Shares { group: Some(group), count, .. } = self.shares(recall, region, nodes)
+        {
             *self.shares.entry(group) = count + TICK;
             let full_at = self.shares.entry(mix(group, u64::from(slot) + 1));
             *full_at = (*full_at).clamp(count, count + DEBT_MAX * nodes * PRICE) + nodes * PRICE;
@@ -182,10 +198,28 @@ impl Affinity {
     }
 }
 
+impl Recall {
+    /// The node has evicted the prompt, so it is no better than another.
+    pub(crate) fn forget(&mut self, slot: u32) {
+        // An adapter stays loaded for longer than a prompt stays cached.
+        self.has_history &= self.group.is_none();
+        self.holder.take_if(|holder| holder.slot == slot);
+    }
+
+    pub(crate) fn cost_at(&self, slot: u32, request: &RouteRequest<'_>) -> Cost {
+        Cost {
+            cached_tokens: self.holder.filter(|holder| holder.slot == slot).map_or(0, |holder| holder.tokens),
+            recalled: self.last.filter(|(last, _)| *last == slot).map(|(_, recalled)| recalled),
+            ..Cost::uncached(request.version, request.priority, request.prompt_tokens)
+        }
+    }
+}
+
 impl Shares<'_> {
     /// Whether a node may get one more new conversation.
     pub(crate) fn has_room(&self, slot: u32) -> bool {
-        let full_at = self.affinity.shares.get(mix(self.group, u64::from(slot) + 1)).unwrap_or(0);
+        let full_at = self.group.and_then(|it| self.affinity.shares.get(mix(it, u64::from(slot) + 1)));
+        let full_at = full_at.unwrap_or(0);
         full_at <= self.count + (BURST - 1) * self.nodes * PRICE
     }
 
@@ -197,10 +231,14 @@ impl Shares<'_> {
     }
 }
 
-/// Each model version has caches of its own.
+/// Each model version and each adapter has caches of its own.
 fn key_for_version(key: u64, request: &RouteRequest<'_>) -> u64 {
     let version = request.version.digest().first_chunk().map_or(0, |first| u64::from_le_bytes(*first));
-    mix(key, version)
+    mix(key, version ^ request.prefix.adapter.unwrap_or(0))
+}
+
+fn seconds(now: Monotonic) -> u32 {
+    now.since(Monotonic::default()).as_secs() as u32
 }
 
 fn tag(session: Option<u64>) -> u16 {

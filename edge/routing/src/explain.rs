@@ -47,6 +47,7 @@ pub struct Candidate {
     pub predicted: Prediction,
     /// Requests of this edge that are running there.
     pub in_flight: u32,
+    pub forgets_after_seconds: Option<u32>,
     /// Attempts of this request that went there.
     pub tries: usize,
     /// Why it is avoided while there are better nodes.
@@ -93,6 +94,7 @@ pub fn explain(
                 node: node.key.clone(),
                 predicted: predict(&member.load, &view.usual, member.rtt_us, request.prompt_tokens, 0),
                 in_flight: node.in_flight,
+                forgets_after_seconds: node.retention.forgets_after_seconds(),
                 tries: request.tried.iter().filter(|tried| **tried == node.key).count(),
                 veto,
                 state: veto.map_or("eligible", Veto::as_str),

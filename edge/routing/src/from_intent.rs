@@ -3,11 +3,13 @@
 mod pools;
 
 use crate::traffic::Traffic;
-use crate::{Model, Node, Region, RoutingTable, Via};
+use crate::{Adapter, Model, Node, Region, RoutingTable, Via};
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 use types::intent::{
-    self, Deployment, Drain, DrainScope, Kind, NodeKind, Pool, Resource, ResourceId, RolloutState, Stored,
+    self, Deployment, Drain, DrainScope, Kind, NodeKind, Pool, Prefill, Resource, ResourceId, RolloutState,
+    Stored,
 };
 use types::{ModelName, ModelVersion, NodeKey, RegionName, UnixMs};
 
@@ -49,6 +51,7 @@ struct Builder<'a> {
     pools: Vec<&'a Pool>,
     /// Servers, and the agents that host them.
     hosted: Vec<(NodeKey, NodeKey)>,
+    private_ips: BTreeMap<NodeKey, IpAddr>,
 }
 
 impl<'a> Builder<'a> {
@@ -61,6 +64,7 @@ impl<'a> Builder<'a> {
             Resource::Node(node) => {
                 let mut row = Node::new(node.zone.clone(), node.kind.clone());
                 if let NodeKind::Agent(agent) = &mut row.kind {
+                    self.private_ips.insert(node.key.clone(), agent.ingress.ip());
                     agent.ingress =
                         agent.public_ingress.filter(|_| node.key.region != *here).unwrap_or(agent.ingress);
                 }
@@ -79,6 +83,12 @@ impl<'a> Builder<'a> {
             Resource::Version(version) => {
                 self.table.prices.extend(version.price.map(|price| (version.version, price)));
                 self.table.names.extend(version.name.clone().map(|name| (version.version, name)));
+                if let Some(intent::Adapter { base, tenant, .. }) = version.adapter.clone() {
+                    let (name, created) = (version.model.clone(), stored.created_unix_ms);
+                    let adapter =
+                        Adapter { name: name.clone(), version: version.version, base, tenant, created };
+                    self.table.adapters.insert(name, Arc::new(adapter));
+                }
                 self.versions.insert(stored.resource.id(), &stored.resource);
             }
             Resource::Deployment(deployment) => self.deployments.push(deployment),
@@ -151,7 +161,8 @@ impl<'a> Builder<'a> {
                 node.drained = true;
             }
         }
-        reach_through_agents(&mut self.table.nodes, self.hosted);
+        reach_through_agents(&mut self.table.nodes, self.hosted, &self.private_ips);
+        add_roles(&mut self.table, &self.deployments);
         let mut others = Vec::new();
         let deployed: BTreeMap<ModelName, ModelVersion> = self
             .deployments
@@ -218,14 +229,15 @@ impl<'a> Builder<'a> {
                     waits: model.into(),
                 });
                 let place = (model.version, key.region.clone());
-                if !node.is_planned && !node.drained {
+                if !node.is_planned && !node.drained && !server.is_prefill() {
                     self.table.idle.remove(&place);
                 }
                 self.table.placed.insert(place);
             }
         }
         let names = self.models.values().map(|(model, _)| &model.name);
-        self.table.unplaced = names.filter(|name| !self.table.models.contains_key(*name)).cloned().collect();
+        let is_placed = |name| self.table.models.contains_key(name) || self.table.adapters.contains_key(name);
+        self.table.unplaced = names.filter(|name| !is_placed(*name)).cloned().collect();
         problems.extend(others);
         (self.table, problems)
     }
@@ -233,14 +245,39 @@ impl<'a> Builder<'a> {
 
 /// Gives hosted servers the address and the drain of their agent. A server whose host is no agent cannot be reached, and
 /// its probes say so.
-fn reach_through_agents(nodes: &mut BTreeMap<NodeKey, Node>, hosted: Vec<(NodeKey, NodeKey)>) {
+fn reach_through_agents(
+    nodes: &mut BTreeMap<NodeKey, Node>,
+    hosted: Vec<(NodeKey, NodeKey)>,
+    private_ips: &BTreeMap<NodeKey, IpAddr>,
+) {
     for (key, host) in hosted {
         let Some(Node { kind: NodeKind::Agent(agent), drained, .. }) = nodes.get(&host).cloned() else {
             continue;
         };
         let Some(server) = nodes.get_mut(&key) else { continue };
-        server.via = Some(Arc::new(Via { agent, server: key.node.clone() }));
+        let private_ip = private_ips.get(&host).copied().unwrap_or(agent.ingress.ip());
+        server.via = Some(Arc::new(Via { agent, server: key.node.clone(), private_ip }));
         server.drained |= drained;
+    }
+}
+
+/// The lowest threshold of a model counts. A deployment has one even without a prefill replica, so that the planner
+/// learns when it needs the first.
+fn add_roles(table: &mut RoutingTable, deployments: &[&Deployment]) {
+    let mut lower = |model: &ModelName, tokens: u64| {
+        let lowest = table.prefill.entry(model.clone()).or_insert(tokens);
+        *lowest = tokens.min(*lowest);
+    };
+    let or_default = |tokens: Option<u32>| u64::from(tokens.unwrap_or(Prefill::FROM_TOKENS));
+    for Deployment { model, prefill, .. } in deployments {
+        prefill.iter().for_each(|prefill| lower(model, or_default(prefill.from_tokens)));
+    }
+    for (key, node) in &table.nodes {
+        let NodeKind::OpenAi(server) = &node.kind else { continue };
+        let tokens =
+            if server.is_prefill() && !node.is_planned { or_default(server.from_tokens) } else { u64::MAX };
+        server.models.iter().filter(|_| server.role.is_some()).for_each(|model| lower(model, tokens));
+        table.prefill_servers.extend(server.is_prefill().then(|| key.clone()));
     }
 }
 

@@ -6,7 +6,7 @@
 //! A decision must not walk over thousands of nodes. So each signal updates one node, and with it the node's entry in
 //! the [`Pool`] of each model version in use.
 
-use crate::affinity::Affinity;
+use crate::affinity::{Affinity, Recall};
 use crate::batch::{BatchId, Yields};
 use crate::breaker::{Outcome, Permit};
 use crate::engine_queue::Place;
@@ -15,7 +15,7 @@ use crate::liveness::Observation;
 use crate::node::{NodeHealth, Pause, Sight};
 use crate::pool::Pool;
 use crate::proof::{Proof, Test};
-use crate::request::Cost;
+use crate::request::{Cost, RouteRequest};
 use crate::signals::{LoadReport, Readiness};
 use crate::table::RoutingTable;
 use crate::watch::Watch;
@@ -56,6 +56,15 @@ pub struct InFlight {
     begun: bool,
     is_complete: bool,
     is_session: bool,
+    /// The tokens of the prompt, and how many of them were cached, if its response has said so.
+    counted: Option<(u64, u64)>,
+}
+
+/// The cached tokens of one prompt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CacheHit {
+    pub expected: u64,
+    pub found: u64,
 }
 
 impl Health {
@@ -193,6 +202,7 @@ impl Health {
             begun: false,
             is_complete: false,
             is_session: false,
+            counted: None,
         }
     }
 
@@ -231,11 +241,19 @@ impl Health {
         }
     }
 
-    /// Records that a request which had ended with [`Outcome::Unknown`] was the node's fault after all.
-    pub fn failed_earlier(&mut self, key: &NodeKey, now: Monotonic) {
+    /// Records that a request at the node begins or ceases to wait for something else than its engine. Until then, the
+    /// engine's silence does not show that it hangs.
+    pub fn set_away(&mut self, key: &NodeKey, is_away: bool) {
+        if let Some(node) = self.node_mut(key) {
+            node.away = if is_away { node.away + 1 } else { node.away.saturating_sub(1) };
+        }
+    }
+
+    /// Records the true outcome of a request that had ended with [`Outcome::Unknown`].
+    pub fn settled(&mut self, key: &NodeKey, outcome: Outcome, now: Monotonic) {
         self.change(key, now, |node| {
             if let Ok(permit) = node.breaker.admit(now) {
-                node.breaker.record(permit, Outcome::Failed, now);
+                node.breaker.record(permit, outcome, now);
             }
             Changed::Node
         });
@@ -287,10 +305,22 @@ impl Health {
         });
     }
 
-    /// Records the end of a request that [`Self::begin`] counted.
-    pub fn end(&mut self, key: &NodeKey, mut held: InFlight, outcome: Outcome, now: Monotonic) {
-        let version = held.cost.version;
+    /// Records the end of a request that [`Self::begin`] counted. Returns what it has shown about the node's cache.
+    pub fn end(
+        &mut self,
+        key: &NodeKey,
+        mut held: InFlight,
+        outcome: Outcome,
+        now: Monotonic,
+    ) -> Option<CacheHit> {
+        let (version, mut hit) = (held.cost.version, None);
         self.change_load(key, version, now, |node| {
+            if let Some((recalled, (prompt, found))) = held.cost.recalled.zip(held.counted)
+                && node.retention.learn(recalled, prompt, found)
+            {
+                let expected = if held.cost.cached_tokens > 0 { recalled.tokens(prompt) } else { 0 };
+                hit = Some(CacheHit { expected, found });
+            }
             node.in_flight = node.in_flight.saturating_sub(1);
             node.sessions = node.sessions.saturating_sub(held.is_session.into());
             node.classes.end(held.batch_id, now);
@@ -308,6 +338,7 @@ impl Health {
         });
         // The node may have left the table while its last stream was still running.
         self.forget_if_done(key);
+        hit
     }
 
     /// Records the response to a probe, which has the load of every version on the node and came after `rtt`.
@@ -409,6 +440,17 @@ impl Health {
         if !self.index.knows(version) {
             self.index.add_version(version, &self.nodes, &Vec::from_iter(self.watch.slots()), now);
         }
+    }
+
+    /// Which node probably has the start of a prompt cached.
+    pub(crate) fn recall(&self, request: &RouteRequest<'_>, now: Monotonic) -> Recall {
+        let mut recall = self.affinity.recall(request, now);
+        if let Some((slot, recalled)) = recall.last
+            && self.slot(slot).is_some_and(|node| node.retention.has_forgotten(recalled.age_seconds))
+        {
+            recall.forget(slot);
+        }
+        recall
     }
 
     pub(crate) fn slot(&self, slot: u32) -> Option<&NodeHealth> {
@@ -522,6 +564,11 @@ impl InFlight {
     /// Notes that the node has completed the response. A rejection does not show that it works.
     pub fn complete(&mut self) {
         self.is_complete = true;
+    }
+
+    /// Notes the node's own count of the prompt.
+    pub fn counted(&mut self, prompt_tokens: u64, cached_tokens: u64) {
+        self.counted = Some((prompt_tokens, cached_tokens));
     }
 
     fn prefilled(&mut self, node: &mut NodeHealth) {

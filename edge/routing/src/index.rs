@@ -104,8 +104,9 @@ impl Index {
             table.traffic.iter().filter_map(|(name, it)| Some(it.others(table.models.get(name)?.version)));
         let deployed = table.models.values().flat_map(|model| [Some(model.version), model.former]).flatten();
         let in_use: BTreeSet<ModelVersion> = deployed.chain(others.flatten()).collect();
-        let kept =
-            std::mem::take(&mut self.versions).into_iter().filter(|(version, _)| in_use.contains(version));
+        let is_kept =
+            |version: &ModelVersion| in_use.contains(version) || in_use.contains(&version.for_prefill());
+        let kept = std::mem::take(&mut self.versions).into_iter().filter(|(version, _)| is_kept(version));
         for (version, pools) in kept.collect::<Vec<_>>() {
             let mut known: BTreeMap<RegionName, Pool> = before.iter().cloned().zip(pools).collect();
             let pools = self.regions.iter().map(|region| {

@@ -17,7 +17,9 @@
 //! - [`index`] and [`pool`]: sums over nodes, so that a decision does not have to look at each of them.
 //! - [`watch`]: which nodes an edge probes, by [`sample`] and [`duty`]; [`width`] is how many a remote pool needs.
 //! - [`shift`] and [`slow_start`]: how fast traffic moves between regions and returns to recovered nodes.
-//! - [`affinity`]: which node has which conversation cached, in tables of [`recent`] keys.
+//! - [`affinity`]: which node has which conversation cached, in tables of [`recent`] keys; [`retention`] is how long
+//!   a node keeps one.
+//! - [`prefill`]: the server that computes a prompt for the chosen one.
 //! - [`batch`]: when batch requests wait or make room at a server, whose slots [`capacity`] learns.
 //! - [`wake`]: which replica a request waits for while its model has none that is ready.
 //! - [`geography`]: distances between regions.
@@ -47,11 +49,13 @@ pub mod node;
 mod pick;
 mod pool;
 mod predict;
+pub mod prefill;
 mod proof;
 mod recent;
 mod region;
 pub mod request;
 mod resume_queue;
+mod retention;
 pub mod round;
 pub mod route;
 mod sample;
@@ -72,17 +76,18 @@ pub use breaker::{Breaker, Outcome};
 pub use budgets::Budgets;
 pub use engine_queue::Place;
 pub use explain::{Candidate, Explanation, RegionSeen, explain};
-pub use health::{Health, InFlight};
+pub use health::{CacheHit, Health, InFlight};
 pub use liveness::Observation;
 pub use node::{NodeHealth, NodeState, Pause};
 pub use proof::{Proof, Test};
 pub use request::{Choice, Cost, Family, NoRoute, Prediction, Purpose, Reason, RouteRequest, Veto};
 pub use resume_queue::{Ticket, Turn};
+pub use retention::Recalled;
 pub use route::{is_elsewhere, route};
 pub use signals::Readiness;
 pub use table::{
-    BadTable, LearnedSlots, Model, Node, Region, RoutingTable, ScaledModel, ScaledPool, ScaledReplica, Via,
-    Waits,
+    Adapter, BadTable, LearnedSlots, Model, Node, Region, RoutingTable, ScaledModel, ScaledPool,
+    ScaledReplica, Via, Waits,
 };
 pub use version::version;
 

@@ -7,6 +7,7 @@ use crate::liveness::{Liveness, Observation};
 use crate::predict::Load;
 use crate::proof::{Proof, Test};
 use crate::request::Family;
+use crate::retention::Retention;
 use crate::signals::{LOAD_AGE_MAX, LoadReport, Readiness, Signals};
 use crate::table::LearnedSlots;
 use std::collections::BTreeMap;
@@ -24,6 +25,8 @@ pub struct NodeHealth {
     pub in_flight: u32,
     /// The realtime sessions among them.
     pub(crate) sessions: u32,
+    /// Those that wait for something else than its engine: a prefill server, or the files of an adapter.
+    pub(crate) away: u32,
     /// Prompt tokens of those requests whose responses have not begun.
     pub in_flight_prefill_tokens: u64,
     /// The part of them that it probably has cached. They are no load, but a node may take the time for them before it
@@ -57,6 +60,7 @@ pub struct NodeHealth {
     /// The hash of engine and weights for each version whose responses a server without an agent can continue.
     pub(crate) weights: Vec<(ModelVersion, u64)>,
     pub(crate) liveness: Liveness,
+    pub(crate) retention: Retention,
     pub(crate) classes: Classes,
     engine_load: EngineLoad,
     pub(crate) versions: BTreeMap<ModelVersion, Signals>,
@@ -135,6 +139,7 @@ impl NodeHealth {
             proof: Proof::new(false),
             in_flight: 0,
             sessions: 0,
+            away: 0,
             in_flight_prefill_tokens: 0,
             in_flight_cached_tokens: 0,
             key,
@@ -153,6 +158,7 @@ impl NodeHealth {
             serves_only: None,
             weights: Vec::new(),
             liveness: Liveness::default(),
+            retention: Retention::default(),
             classes: Classes::default(),
             engine_load: EngineLoad::default(),
             versions: BTreeMap::new(),
@@ -343,7 +349,8 @@ impl NodeHealth {
 
     pub(crate) fn observe(&mut self, seen: &Observation, now: Monotonic) {
         // A session gives a server no work while its client is silent, so only a mute server has left it waiting.
-        let working = self.in_flight.saturating_sub(if seen.is_probe_late { 0 } else { self.sessions });
+        let idle = if seen.is_probe_late { 0 } else { self.sessions + self.away };
+        let working = self.in_flight.saturating_sub(idle);
         self.liveness.observe(seen, working, self.in_flight_prefill_tokens, now);
         // vLLM counts a session that waits for audio as queued, although it has a slot.
         let paused = seen.waiting.unwrap_or(0).min(self.sessions);
@@ -540,6 +547,7 @@ impl NodeHealth {
     pub(crate) fn address_changed(&mut self) {
         self.forget_probes();
         self.paused.clear();
+        self.retention = Retention::default();
         self.proof = Proof::new(self.is_planned);
         (self.rtt_us, self.was_well, self.weights, self.classes.capacity) = Default::default();
         // Time zero lies in the past, so it may be tried at once.

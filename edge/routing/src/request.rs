@@ -1,6 +1,7 @@
 //! The input of a routing decision, and its result.
 
 use crate::affinity::Prefix;
+use crate::retention::Recalled;
 use std::time::Duration;
 use types::{ModelVersion, Monotonic, NodeKey, Priority, RegionName};
 
@@ -65,10 +66,16 @@ pub struct Cost {
     pub prefill_tokens: u64,
     /// The part of them that it probably has cached.
     pub cached_tokens: u64,
+    /// Set if it has had the start of the prompt before.
+    pub recalled: Option<Recalled>,
 }
 
 impl Cost {
-    pub(crate) fn uncached_tokens(&self) -> u64 {
+    pub const fn uncached(version: ModelVersion, class: Priority, prefill_tokens: u64) -> Self {
+        Self { version, class, prefill_tokens, cached_tokens: 0, recalled: None }
+    }
+
+    pub fn uncached_tokens(&self) -> u64 {
         self.prefill_tokens.saturating_sub(self.cached_tokens)
     }
 }

@@ -49,7 +49,13 @@ pub fn route(
         pool.shift.moved(request.prompt_tokens, now);
     }
     if request.purpose != Purpose::Hedge {
-        health.affinity.remember(&request, &context.recall, decided.slot, decided.region, decided.nodes);
+        health.affinity.remember(
+            &request,
+            &context.recall,
+            decided.slot,
+            (decided.region, decided.nodes),
+            now,
+        );
     }
     Ok(decided.choice)
 }
@@ -165,13 +171,7 @@ impl Context {
         }
         views.sort_unstable_by_key(View::order);
         let is_panic = good * 2 < members;
-        Self {
-            views,
-            tried,
-            recall: health.affinity.recall(&request),
-            is_panic,
-            is_lost: is_lost || is_panic,
-        }
+        Self { views, tried, recall: health.recall(&request, now), is_panic, is_lost: is_lost || is_panic }
     }
 }
 
@@ -271,8 +271,7 @@ pub(crate) fn decide(
         _ => decided(health, view, member, predicted, reason, spilled, request),
     };
     let mut picked = picked.ok_or_else(no_node)?;
-    let holder = context.recall.holder.filter(|holder| holder.slot == picked.slot);
-    picked.choice.cost.cached_tokens = holder.map_or(0, |holder| holder.tokens);
+    picked.choice.cost = context.recall.cost_at(picked.slot, &request);
     Ok(picked)
 }
 
@@ -303,12 +302,7 @@ fn decided(
     request: RouteRequest<'_>,
 ) -> Option<Decided> {
     let node = health.slot(member.slot)?.key.clone();
-    let cost = Cost {
-        version: request.version,
-        class: request.priority,
-        prefill_tokens: request.prompt_tokens,
-        cached_tokens: 0,
-    };
+    let cost = Cost::uncached(request.version, request.priority, request.prompt_tokens);
     let choice = Choice { node, cost, predicted, reason, spilled };
     Some(Decided { choice, region: view.region, slot: member.slot, nodes: view.good, spilled })
 }

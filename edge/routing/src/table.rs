@@ -5,6 +5,7 @@
 use crate::traffic::Traffic;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use types::base_url::is_host_name;
@@ -43,6 +44,21 @@ pub struct RoutingTable {
     pub idle: BTreeSet<(ModelVersion, RegionName)>,
     /// The models that every agent of a region runs.
     pub per_node: BTreeMap<RegionName, Vec<ModelName>>,
+    /// The models whose servers have roles, and from how many uncached tokens on a prompt goes to a prefill server.
+    pub prefill: BTreeMap<ModelName, u64>,
+    /// The prefill servers of all models.
+    pub prefill_servers: Vec<NodeKey>,
+    pub adapters: BTreeMap<ModelName, Arc<Adapter>>,
+}
+
+/// A model of one tenant that runs on the replicas of another model.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Adapter {
+    pub name: ModelName,
+    pub version: ModelVersion,
+    pub base: ModelName,
+    pub tenant: TenantName,
+    pub created: UnixMs,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -111,6 +127,15 @@ pub struct Via {
     pub agent: Agent,
     /// The name by which the agent knows the server.
     pub server: NodeName,
+    /// The agent's address for the other hosts of its region.
+    pub private_ip: IpAddr,
+}
+
+impl Adapter {
+    /// For [`Prefix::adapter`](crate::Prefix).
+    pub fn key(&self) -> u64 {
+        crate::hash::bytes(&[self.version.digest()])
+    }
 }
 
 impl ScaledModel {
@@ -197,6 +222,12 @@ impl RoutingTable {
             || self.regions.get(&key.region).is_some_and(|region| region.drained)
     }
 
+    /// Whether two nodes are in one zone.
+    pub fn are_neighbours(&self, one: &NodeKey, other: &NodeKey) -> bool {
+        let zone = |key| self.nodes.get(key).map(|node| &node.zone);
+        one.region == other.region && zone(one) == zone(other)
+    }
+
     /// The regions where a tenant may use a model: those of its `residency` that are not reserved for others. `None`
     /// means all.
     pub fn regions_for<'a>(
@@ -242,9 +273,9 @@ impl RoutingTable {
         let stated =
             server.version.filter(|it| server.models.len() == 1 || self.stated.get(it) == Some(name));
         let deployed = self.models.get(name).filter(|_| stated.is_none());
-        [stated, deployed.map(|model| model.version), deployed.and_then(|model| model.former)]
-            .into_iter()
-            .flatten()
+        let versions = [stated, deployed.map(|model| model.version), deployed.and_then(|model| model.former)];
+        let is_prefill = server.is_prefill();
+        versions.into_iter().flatten().map(move |it| if is_prefill { it.for_prefill() } else { it })
     }
 
     /// The name of a version, or else its digest.

@@ -5,23 +5,26 @@
 
 use crate::attempts::ask::{Asked, Question, Unanswered};
 use crate::attempts::attempt::pass_through::JSON;
+use crate::attempts::pair::Pair;
 use crate::network::upstream::UpstreamError;
 use crate::probe::server::ServerProbe;
 use crate::probe::server::proof::Reply;
 use crate::response::stream::StreamError;
-use crate::servers::{Run, Use};
+use crate::servers::{Run, Server, Use};
 use futures_util::future::join_all;
 use openai::reply::Cause;
+use routing::NodeHealth;
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 use stock::Transcript;
 use stock::checkup::{
     Check, Checkup, Exchange, Failure, Finding, Outcome, Prompt, Resumed, Software, Verdict, counting_chat,
+    transfer_chat,
 };
 use tokio::time::{Instant, timeout_at};
-use types::ModelName;
 use types::error::chain;
+use types::{ModelName, ModelVersion, NodeKey};
 
 #[derive(Clone, Copy)]
 pub(crate) struct Examiner<'a> {
@@ -48,6 +51,50 @@ impl<'a> Examiner<'a> {
 
     /// One finding for each check.
     pub(crate) async fn findings(self) -> Vec<Finding> {
+        let (mut findings, transfer) = tokio::join!(Box::pin(self.alone()), Box::pin(self.transfer()));
+        findings.extend(transfer);
+        findings
+    }
+
+    /// Sends a prompt through this server and one of the other role. `None` unless the model has prefill servers.
+    async fn transfer(self) -> Option<Finding> {
+        let ServerProbe { edge, key, server, .. } = self.to;
+        let table = edge.routing_table().ok().filter(|table| table.prefill.contains_key(self.model))?;
+        let (servers, is_prefill) = (edge.servers.all(), server.config.is_prefill());
+        let versions = |it: &Server| table.versions_at(&it.config, self.model).next();
+        let is_partner = |(other, it): &(&NodeKey, &Arc<Server>)| {
+            it.config.models.contains(self.model)
+                && versions(it).map(ModelVersion::for_prefill) == versions(server)
+                && table.are_neighbours(key, other)
+        };
+        let is_well =
+            |(other, _): &(&NodeKey, _)| edge.health().node(other).is_some_and(NodeHealth::may_work);
+        let Some((other, partner)) = servers.iter().filter(is_partner).max_by_key(is_well) else {
+            return Some(self.checkup.no_partner(is_prefill));
+        };
+        let partner = ServerProbe { edge, key: other, node: table.nodes.get(other)?, server: partner };
+        let (prefill, decode) = if is_prefill { (self.to, partner) } else { (partner, self.to) };
+        let pair = Pair::new(edge, prefill.key.clone(), prefill.node.clone())?;
+        let examiner = Examiner { to: decode, ..self };
+        let transferred = async {
+            decode.run().await.map_err(|fault| Failure::Broken(fault.detail))?;
+            let before = decode.received_tokens().await;
+            let chat = transfer_chat(&decode.server.request_name(self.model, None), fastrand::u64(..));
+            let question = Question { pair: Some(&pair), ..examiner.question(chat)? };
+            self.receive(question.ask()).await?;
+            // Its metrics follow a moment later.
+            for _ in 0..METRICS_POLLS {
+                if before.is_none() || decode.received_tokens().await > before {
+                    return Ok(true);
+                }
+                tokio::time::sleep(METRICS_PAUSE).await;
+            }
+            Ok(false)
+        };
+        Some(self.checkup.transfer(prefill.key, decode.key, &transferred.await))
+    }
+
+    async fn alone(self) -> Vec<Finding> {
         let checkup = self.checkup;
         // Alone, because it may have to load the model. The others run together, so that a slow model ends in time.
         let first = Self { deadline: self.deadline - AFTER_FIRST, ..self };
@@ -154,7 +201,7 @@ impl<'a> Examiner<'a> {
         let long = self.question(counting_chat(self.served_name(), 2 * CUT_AFTER_TOKENS))?;
         let long = Question { replayed: Some(transcript.clone()), ..long };
         let (dialect, post) =
-            (long.negotiation(Some(self.run)).await.dialect(), |path, body| self.to.post(path, body));
+            (long.negotiation(Some(self.run)).await.dialect(), |path, body| self.to.post(path, &[], body));
         let call =
             timeout_at(self.deadline, long.terms.by_ids(&long.body, &dialect, &transcript, post)).await;
         let by_ids = match call.map_err(|_| Failure::Late)? {
@@ -220,6 +267,8 @@ fn failure(unanswered: Unanswered) -> Failure {
 
 /// The time that the first request must leave for the others.
 const AFTER_FIRST: Duration = Duration::from_secs(15);
+const METRICS_POLLS: u32 = 10;
+const METRICS_PAUSE: Duration = Duration::from_millis(200);
 const CUT_AFTER_TOKENS: u64 = 12;
 /// Many times what the longest response of a test needs.
 const BODY_BYTES_MAX: usize = 2 << 20;

@@ -24,7 +24,9 @@ pub(crate) enum CannotExplain {
 /// The decision, and everything that it is based on, as JSON.
 pub(crate) fn explained(edge: &Edge, query: &RouteQuery) -> Result<String, CannotExplain> {
     let table = edge.routing_table.load_full().ok_or(CannotExplain::NoTable)?;
-    let model = table.models.get(&query.model).copied();
+    // An adapter goes to the same nodes as its base.
+    let base = table.adapters.get(&query.model).map_or(&query.model, |adapter| &adapter.base);
+    let model = table.models.get(base).copied();
     let model = model.ok_or_else(|| CannotExplain::UnknownModel(query.model.clone()))?;
     let (regions, usual) = match &query.tenant {
         Some(name) => {
@@ -34,7 +36,7 @@ pub(crate) fn explained(edge: &Edge, query: &RouteQuery) -> Result<String, Canno
         None => (None, Priority::default()),
     };
     let regions = match &query.tenant {
-        Some(tenant) => table.regions_for(query.model.as_str(), tenant, regions.as_deref()),
+        Some(tenant) => table.regions_for(base.as_str(), tenant, regions.as_deref()),
         None => None,
     };
     let priority = query.priority.unwrap_or(usual);
@@ -113,8 +115,14 @@ fn seen(seen: RegionSeen) -> RouteRegion {
 }
 
 fn candidacy(candidate: routing::Candidate) -> Candidate {
-    let routing::Candidate { node, in_flight, state, .. } = candidate;
-    Candidate { node, state: state.into(), in_flight, predicted: predicted(candidate.predicted) }
+    let routing::Candidate { node, in_flight, state, forgets_after_seconds, .. } = candidate;
+    Candidate {
+        node,
+        state: state.into(),
+        in_flight,
+        predicted: predicted(candidate.predicted),
+        forgets_after_seconds,
+    }
 }
 
 pub(super) fn learned(

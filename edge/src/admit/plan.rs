@@ -112,9 +112,9 @@ pub(crate) async fn change(
         return Ok(());
     }
     // A fallback may lack what the request needs, so its rejection is not the client's fault.
-    let is_fallback = plan.asked.as_ref().is_some_and(|(model, _)| *model != admitted.model);
+    let is_fallback = plan.asked.as_ref().is_some_and(|(model, _)| model != admitted.name());
     if let (Stop::Refused(refusal), None) = (&stop, &plan.asked) {
-        plan.asked = Some((admitted.model.clone(), refusal.clone()));
+        plan.asked = Some((admitted.name().clone(), refusal.clone()));
     }
     let why = if is_too_long && !is_fallback { "long-context" } else { "fallback" };
     loop {
@@ -127,7 +127,10 @@ pub(crate) async fn change(
             let first = plan.asked.filter(|_| is_fallback && is_too_long);
             return Err(first.map_or(stop, |(_, refusal)| refusal.into()));
         };
-        let Some((name, model)) = admit::model_named(&table, caller, next.as_str()) else { continue };
+        let is_usable = |_: &_| !(admitted.is_passed_through && table.adapters.contains_key(&next));
+        let Some((name, model)) = admit::model_named(&table, caller, next.as_str()).filter(is_usable) else {
+            continue;
+        };
         admitted.aim_at(edge, &table, caller, name, model);
         (admitted.is_aliased, plan.has_turned) = (true, true);
         let (size, max_tokens) = (plan.size, plan.max_tokens);
@@ -137,7 +140,7 @@ pub(crate) async fn change(
         let tokens =
             edge.estimates.expected((admitted.version, &caller.tenant), size, max_tokens, admitted.choices);
         let expected =
-            ExpectedUse { model: admitted.model.as_str(), requests: 1, tokens, price: admitted.price };
+            ExpectedUse { model: admitted.name().as_str(), requests: 1, tokens, price: admitted.price };
         if let Ok(reservation) = edge.reserve(caller, expected).await {
             admitted.usual_prompt = tokens.usual_prompt;
             record.reserved(reservation, admitted.price, size, max_tokens.is_none() && admitted.choices <= 1);
@@ -158,7 +161,7 @@ fn changed(
 ) {
     edge.metrics.fallbacks.with_label_values(&[why]).inc();
     admitted.count(edge, table, caller.regions());
-    let (model, version) = (admitted.model.clone(), table.label(admitted.version));
+    let (model, version) = (admitted.name().clone(), table.label(admitted.version));
     record.turned_to(
         admitted,
         table.names.get(&admitted.version),

@@ -3,6 +3,7 @@
 //! `stock` writes the bodies and decides what to try. Routing, retries and blame are the caller's business.
 
 use crate::alarm::timeout;
+use crate::attempts::pair::{Pair, PrefillFailed};
 use crate::decision_log::{Decision, Event};
 use crate::network::upstream::{Upstream, UpstreamError, retry_after};
 use crate::parse;
@@ -17,6 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use stock::adapt::Uneditable;
 use stock::dialect::{Adjusted, Dialect, Lessons, Negotiation, Probe, Prober, Reply, Trial};
+use stock::hosted::LOADS_ADAPTER;
 use stock::{Call, Listing, Obstacle, Terms, Transcript};
 use types::ModelName;
 
@@ -37,6 +39,7 @@ pub(crate) struct Question<'a> {
     pub(crate) decision: Option<&'a Decision>,
     /// Cleared while the server has rejected the request.
     pub(crate) is_at_engine: Option<&'a AtomicBool>,
+    pub(crate) pair: Option<&'a Pair<'a>>,
 }
 
 /// A stream with its first event, or a whole response.
@@ -57,9 +60,17 @@ pub(crate) enum Unanswered {
     Upstream(#[from] UpstreamError),
     #[error(transparent)]
     Broken(StreamError),
+    #[error(transparent)]
+    Prefill(#[from] PrefillFailed),
     /// `has_head` says that it came in a response with status 200, so the server may have done some work.
     #[error("{error}")]
     Error { error: Box<ServerError>, has_head: bool, retry_after: Option<Duration> },
+}
+
+impl Unanswered {
+    pub(crate) fn is_loading_adapter(&self) -> bool {
+        matches!(self, Self::Upstream(UpstreamError::Unavailable { detail, .. }) if detail == LOADS_ADAPTER)
+    }
 }
 
 impl<'a> Question<'a> {
@@ -82,6 +93,7 @@ impl<'a> Question<'a> {
             replayed: None,
             decision: None,
             is_at_engine: None,
+            pair: None,
         })
     }
 
@@ -137,10 +149,23 @@ impl<'a> Question<'a> {
     }
 
     /// Sends one call.
-    pub(crate) async fn send(&self, call: Call) -> Result<Asked, Unanswered> {
+    pub(crate) async fn send(&self, mut call: Call) -> Result<Asked, Unanswered> {
+        let mut edited = call.body.take().map(|edited| edited.slices(&self.body));
+        if self.pair.is_some() || self.to.server.is_dependent() {
+            let body = edited.take().map_or_else(|| self.body.clone(), |slices| slices.concat().into());
+            match self.pair {
+                Some(pair) => return Box::pin(pair.send(self, call, body)).await,
+                // Only requests of the edge's own get here.
+                None => edited = Some(vec![Server::without_partner(&body)]),
+            }
+        }
+        self.exchange(call, edited).await
+    }
+
+    /// `edited` replaces the body.
+    pub(super) async fn exchange(&self, call: Call, edited: Option<Vec<Bytes>>) -> Result<Asked, Unanswered> {
         let ServerProbe { edge, node, .. } = self.to;
-        let Call { endpoint, body, response, adjusted, obstacle } = call;
-        let edited = body.map(|edited| edited.slices(&self.body));
+        let Call { endpoint, response, adjusted, obstacle, .. } = call;
         let body = edited.as_deref().unwrap_or(std::slice::from_ref(&self.body));
         self.is_at_engine.inspect(|it| it.store(true, Relaxed));
         let sent =
@@ -225,7 +250,7 @@ impl<'a> Question<'a> {
         }
     }
 
-    fn left(&self) -> Duration {
+    pub(super) fn left(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
     }
 }

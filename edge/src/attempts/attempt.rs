@@ -2,11 +2,13 @@
 
 pub(crate) mod pass_through;
 mod server;
+mod setbacks;
 
 use crate::admitted::Admitted;
 use crate::alarm::{self, Alarm};
 use crate::attempts::blame::Suspect;
 use crate::attempts::lease::Lease;
+use crate::attempts::pair::PrefillFailed;
 use crate::attempts::resume::Interrupted;
 use crate::decision_log::{Decision, Event};
 use crate::edge::PAUSE_MAX;
@@ -54,6 +56,25 @@ pub(crate) struct Attempt<'a> {
     pub(crate) interrupted: Option<Arc<Interrupted>>,
     /// The unsettled error of an earlier attempt.
     pub(crate) earlier: Option<Box<ServerError>>,
+    /// Set if the model has prefill servers.
+    pub(crate) prompt: Option<Prompt>,
+}
+
+/// A prompt that a prefill server may compute.
+#[derive(Clone, Copy)]
+pub(crate) struct Prompt {
+    pub(crate) tokens: u64,
+    /// Enough of it is uncached at the attempt's node.
+    pub(crate) is_long: bool,
+    /// How long it is expected to wait there.
+    pub(crate) queue: Duration,
+}
+
+/// A failure after which the same server is asked again.
+pub(crate) enum Setback {
+    Prefill(PrefillFailed),
+    /// Its agent is still loading the adapter.
+    Adapter,
 }
 
 /// A response that has begun, or continues on another node.
@@ -102,6 +123,7 @@ pub(crate) struct NodeFailed {
     pub(crate) said: Option<String>,
     /// Set if it is not settled whose fault it is.
     pub(crate) suspect: Option<Box<Suspect>>,
+    pub(crate) setback: Option<Setback>,
 }
 
 /// Why a node does not take a request that another may take.
@@ -138,6 +160,8 @@ struct Head {
     replica: Option<ReplicaId>,
     origin: Option<Result<Origin, NotResumable>>,
     adjusted: String,
+    /// A prefill server has computed the prompt.
+    is_paired: bool,
 }
 
 impl<'a> Attempt<'a> {
@@ -165,7 +189,8 @@ impl<'a> Attempt<'a> {
         };
         let may_pause = self.may_pause();
         let queue_us = outcome.as_ref().ok().and_then(|(_, head)| head.queue_us);
-        let (lease, (mut stream, head)) = self.opened(outcome, queue_us)?;
+        let (mut lease, (mut stream, head)) = self.opened(outcome, queue_us)?;
+        lease.is_paired = head.is_paired;
         if may_pause {
             stream.expect_pauses();
         }
@@ -303,7 +328,8 @@ impl<'a> Attempt<'a> {
             let id = [("x-request-id", admitted.id.clone())];
             let own = self.decision.context.map(|context| context.traceparent(self.place_in_log));
             let trace = own.or_else(|| admitted.traceparent.clone()).map(|trace| ("traceparent", trace));
-            return id.into_iter().chain(trace).collect();
+            let adapter = admitted.adapter.as_ref().map(|it| (header::ADAPTER, it.version.to_string()));
+            return id.into_iter().chain(trace).chain(adapter).collect();
         }
         let mut headers = vec![
             (header::PROTOCOL, header::PROTOCOL_VERSION.to_owned()),
@@ -426,6 +452,7 @@ impl<'a> Attempt<'a> {
                 replica,
                 origin: None,
                 adjusted: String::new(),
+                is_paired: false,
             },
         ))
     }
@@ -457,6 +484,7 @@ impl NodeFailed {
             node: None,
             said: None,
             suspect: None,
+            setback: None,
         }
     }
 

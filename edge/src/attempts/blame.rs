@@ -13,7 +13,7 @@ use crate::servers::{Rejections, Server, Use};
 use futures_util::future::join_all;
 use openai::Endpoint;
 use openai::reply::{Cause, ServerError};
-use routing::Node;
+use routing::{Node, Outcome};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use types::{NodeKey, TenantName};
@@ -104,7 +104,7 @@ impl Suspect {
     fn blame(&self, edge: &Edge) {
         self.server.note_error(self.error.status, &self.error.body);
         let (mut health, now) = (edge.health(), edge.clock.now());
-        health.failed_earlier(&self.key, now);
+        health.settled(&self.key, Outcome::Failed, now);
         health.note_error(&self.key, Some(&self.tenant), now);
     }
 }

@@ -26,6 +26,8 @@ pub(crate) struct Lease<'a> {
     pub(crate) server: Option<Arc<Server>>,
     /// It is a server that this edge has only just begun to watch.
     pub(super) is_unseen: bool,
+    /// Its cached tokens are those of a prefill server.
+    pub(super) is_paired: bool,
     version: ModelVersion,
     sent: Instant,
     /// `None` after the lease was returned.
@@ -69,6 +71,7 @@ impl<'a> Lease<'a> {
             entry,
             server,
             is_unseen,
+            is_paired: false,
             version,
             sent,
             held,
@@ -157,6 +160,13 @@ impl<'a> Lease<'a> {
         self.server.iter().filter(|_| !self.admitted.is_own).for_each(|server| server.note_use(path));
     }
 
+    /// Records how much of the prompt the node had cached.
+    pub(crate) fn counted(&mut self, prompt_tokens: u64, cached_tokens: u64) {
+        if let Some(held) = self.held.as_mut().filter(|_| !self.is_paired) {
+            held.counted(prompt_tokens, cached_tokens);
+        }
+    }
+
     /// Records that the attempt has failed as it would if its engine had crashed.
     pub(crate) fn lost(&self, sign: Sign, had_begun: bool) {
         let Some(server) = self.server.clone().filter(|_| self.entry.via.is_some() || sign == Sign::Said)
@@ -243,8 +253,7 @@ impl<'a> Lease<'a> {
             if outcome == Outcome::Failed {
                 self.note_error(true);
             }
-            let now = self.edge.clock.now();
-            self.edge.health().end(&self.node, held, outcome, now);
+            self.edge.end_at(&self.node, held, outcome);
             if self.server.is_some() {
                 self.edge.held.slot_freed.notify_waiters();
             }

@@ -83,12 +83,17 @@ impl Breakdown {
     }
 
     pub(crate) fn follow(&self, table: &RoutingTable) {
-        let names = table.models.keys().filter(|name| name.as_str() != OTHER).take(MODELS_MAX);
+        let names = table
+            .models
+            .keys()
+            .chain(table.adapters.keys())
+            .filter(|name| name.as_str() != OTHER)
+            .take(MODELS_MAX);
         follow(&self.models, names, |name| Model::new(name.as_str()));
         follow(&self.regions, table.regions.keys(), |name| Region::new(name.as_str()));
-        self.error_durations
-            .lock()
-            .retain(|(model, ..), _| model.as_ref().is_none_or(|it| table.models.contains_key(it)));
+        self.error_durations.lock().retain(|(model, ..), _| {
+            model.as_ref().is_none_or(|it| table.models.contains_key(it) || table.adapters.contains_key(it))
+        });
     }
 
     pub(crate) fn count(&self, request: &Finished) {

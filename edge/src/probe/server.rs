@@ -183,9 +183,20 @@ impl ServerProbe<'_> {
     }
 
     /// Returns the response if its status is 200.
-    pub(crate) async fn post(self, path: &'static str, body: String) -> Option<Vec<u8>> {
-        let (status, response) = self.fetch(path, Some(body), RESPONSE_TIMEOUT).await.ok()?;
+    pub(crate) async fn post(
+        self,
+        path: &str,
+        headers: &[(&'static str, &str)],
+        body: String,
+    ) -> Option<Vec<u8>> {
+        let (status, response) =
+            self.exchange("POST", path, headers, body.into(), RESPONSE_TIMEOUT).await.ok()?;
         (status == 200).then(|| response.into())
+    }
+
+    /// The prompt tokens that it has got from prefill servers, if it counts them.
+    pub(crate) async fn received_tokens(self) -> Option<f64> {
+        stock::prefill::received_tokens(&self.fetch("/metrics", None, RESPONSE_TIMEOUT).await.ok()?.1)
     }
 
     /// When and why its engine has ended lately, the earliest first; `None` if its agent does not tell.
@@ -220,6 +231,8 @@ impl ServerProbe<'_> {
         body: Bytes,
         within: Duration,
     ) -> Result<(u16, Bytes), UpstreamError> {
+        let is_half = path.ends_with("/completions") && self.server.is_dependent();
+        let body = if is_half { Server::without_partner(&body) } else { body };
         let mut response =
             self.edge.upstreams.send(self.node, method, path, headers, &[body], within).await?;
         let (status, body) = (response.status(), response.read_all(PAGE_BYTES_MAX, within).await?);

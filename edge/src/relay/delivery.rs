@@ -14,7 +14,7 @@ use crate::decision_log::{Decision, Event};
 use crate::draft::{Head, Source, Step};
 use crate::outcome::NotResumable;
 use crate::refusal::{self, Refusal, cut_off};
-use crate::response::progress::{Exactness, Progress};
+use crate::response::progress::{Delivered, Exactness, Progress};
 use crate::response::stream::StreamError;
 use openai::BrokenResponse;
 use openai::reply::{Cause, ServerError};
@@ -174,6 +174,11 @@ impl<'a, 'b> Delivery<'a, 'b> {
     pub(crate) fn served(self) -> Progress {
         let Answering { mut lease, stream, .. } = *self.answering;
         lease.observed.iter_mut().for_each(|observed| observed.completed(&self.progress));
+        let Delivered { prompt_tokens, cached_tokens, is_prompt_estimated, joins, .. } =
+            self.progress.delivered();
+        if !is_prompt_estimated && joins.count == 0 {
+            lease.counted(prompt_tokens, cached_tokens);
+        }
         lease.completed(self.attempts.admitted.endpoint.path());
         if stream.is_done() {
             let load = stream.last_load();
@@ -326,7 +331,7 @@ impl<'a, 'b> Delivery<'a, 'b> {
         if !self.progress.has_finished() && !self.attempts.admitted.is_own {
             let Attempts { edge, admitted, .. } = &*self.attempts;
             self.gaps
-                .get_or_insert_with(|| edge.metrics.breakdown.token_gaps(&admitted.model))
+                .get_or_insert_with(|| edge.metrics.breakdown.token_gaps(admitted.name()))
                 .observe(gap.as_secs_f64());
         }
     }
@@ -370,7 +375,7 @@ fn new_progress(attempts: &mut Attempts<'_>, answering: &mut Answering<'_>) -> P
         false => Progress::whole(admitted.endpoint, start, prompt_tokens, kept),
     };
     if let Some(draft) = admitted.draft() {
-        let (model, source) = (admitted.model.clone(), Source::from_origin(origin.as_ref()));
+        let (model, source) = (admitted.name().clone(), Source::from_origin(origin.as_ref()));
         draft.lock().begin(Head {
             model,
             version: admitted.version,

@@ -48,6 +48,7 @@ pub(crate) fn keys(tenant: &TenantName, session: Option<u64>, outline: &Outline,
         opening: cuts.iter().zip(ends).find(|(_, (end, _))| *end == opening).map_or(0, |(cut, _)| cut.key),
         has_history: !outline.turn_ends.is_empty(),
         cuts,
+        adapter: None,
     }
 }
 

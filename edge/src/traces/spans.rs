@@ -136,6 +136,10 @@ impl Trace<'_> {
             Event::Held => ("held", vec![]),
             Event::Turned { model, why, .. } => ("turned", vec![text("model", model), text("why", why)]),
             Event::AskedAgain { status, .. } => ("asked-again", vec![number("status", (*status).into())]),
+            Event::Prefill { node, outcome, took_us, .. } => {
+                ("prefill", vec![text("node", node), text("outcome", outcome), number("took_us", *took_us)])
+            }
+            Event::LoadsAdapter { .. } => ("loads-adapter", vec![]),
             Event::Refused { why } => ("refused", vec![text("why", why)]),
             Event::Suspected { why, .. } => ("suspected", vec![text("why", why)]),
             Event::FalseAlarm => ("false-alarm", vec![]),

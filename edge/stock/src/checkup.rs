@@ -7,12 +7,12 @@
 mod exchange;
 mod remedies;
 
-pub use exchange::{Exchange, Failure, Prompt, Reply, counting_chat};
+pub use exchange::{Exchange, Failure, Prompt, Reply, counting_chat, transfer_chat};
 pub use remedies::Software;
 
 use remedies::Symptom;
 use serde::Serialize;
-use types::Condition;
+use types::{Condition, NodeKey};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
@@ -25,7 +25,7 @@ pub enum Check {
     Images,
     Reasoning,
     Resume,
-    /// This and the rest are for servers that do not chat.
+    /// This and the next six are for servers that do not chat.
     Completions,
     Embeddings,
     Rerank,
@@ -33,6 +33,8 @@ pub enum Check {
     Transcriptions,
     Speech,
     ImageGeneration,
+    /// Only for models with prefill servers.
+    Transfer,
 }
 
 types::text_enum! { Check {
@@ -51,6 +53,7 @@ types::text_enum! { Check {
     Transcriptions: "transcriptions",
     Speech: "speech",
     ImageGeneration: "image-generation",
+    Transfer: "transfer",
 } or UnknownCheck }
 
 impl Check {
@@ -235,6 +238,27 @@ impl Checkup {
                 found(Verdict::Works, &format!("{ways}, but no other server is alike"), Symptom::Alone)
             }
             (true, _) => self.works(Check::Resume, ways),
+        }
+    }
+
+    pub fn no_partner(self, is_prefill: bool) -> Finding {
+        let other = if is_prefill { "decode" } else { "prefill" };
+        let detail = format!("no {other} server has its zone and version");
+        self.finding(Check::Transfer, Verdict::Unsupported, detail, None)
+    }
+
+    /// The outcome is false if the decode server counts the tokens that it receives, and has received none.
+    pub fn transfer(self, prefill: &NodeKey, decode: &NodeKey, outcome: &Result<bool, Failure>) -> Finding {
+        let way = format!("from {prefill} to {decode}");
+        let why = match outcome {
+            Ok(true) => return self.works(Check::Transfer, &way),
+            Ok(false) => "the decode server has computed the prompt itself".to_owned(),
+            Err(failure) => failure.to_string(),
+        };
+        let fix = "give both servers the same weights and KV connector, and open the ports between them";
+        Finding {
+            fix: Some(fix),
+            ..self.finding(Check::Transfer, Verdict::Fails, format!("{way}: {why}"), None)
         }
     }
 

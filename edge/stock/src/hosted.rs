@@ -27,3 +27,5 @@ pub struct Hosted {
 
 /// The detail of a server that is missing.
 pub const NOT_STARTED: &str = "its agent has not started it yet";
+/// The detail for a request that should be sent to the same server again.
+pub const LOADS_ADAPTER: &str = "it is loading the adapter";

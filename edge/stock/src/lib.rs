@@ -18,6 +18,7 @@
 //! - [`terms`] writes the request, with the fields that clients must not choose ([`adapt`]), in the server's [`dialect`].
 //!   The result is [`Edited`], not copied.
 //! - [`response`] turns the server's response into the client's.
+//! - [`prefill`] divides a request between two servers.
 //! - [`media`] measures the work that is not counted in tokens.
 //!
 //! How a stream survives its server:
@@ -42,6 +43,7 @@ pub mod listing;
 pub mod media;
 pub mod metrics;
 mod pattern;
+pub mod prefill;
 mod prompt_ids;
 pub mod readings;
 mod redact;

@@ -5,7 +5,7 @@ use crate::sleep::Residence;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use types::Engine;
-use types::intent::Dialect;
+use types::intent::{Adapter, Dialect};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Listing {
@@ -39,7 +39,10 @@ impl Listing {
     /// Returns `None` if the body is not a list of models. A pinned dialect overrides what the list says of its server.
     pub fn parse(body: &[u8], pinned: Dialect) -> Option<Self> {
         let page: Object<'_> = serde_json::from_slice(body).ok()?;
-        let entries: Vec<Object<'_>> = page.get("data")?;
+        let mut entries: Vec<Object<'_>> = page.get("data")?;
+        // Agents load and unload these all the time, and each belongs to one tenant.
+        entries
+            .retain(|entry| !entry.get("id").is_some_and(|id: &str| id.starts_with(Adapter::SERVED_PREFIX)));
         let engine = entries.first().and_then(engine_of);
         // A gateway may list the models of several engines.
         let engine = engine.filter(|_| entries.iter().all(|entry| engine_of(entry) == engine));

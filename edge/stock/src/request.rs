@@ -64,24 +64,23 @@ impl<'a> Request<'a> {
         EngineCall { endpoint: self.endpoint, editor: Box::new(self.editor()), body: self.body }
     }
 
-    pub(crate) fn obstacle(&self, shape: Shape) -> Option<Obstacle> {
-        let is_plural = |name| self.body.get::<u64>(name).is_some_and(|count| count > 1);
-        let is_several = ["n", "best_of", "n_cmpl"].into_iter().any(is_plural);
-        if is_several || self.body.is_set("use_beam_search") || self.has_several_prompts() {
-            return Some(Obstacle::SeveralChoices);
-        }
-        let has_media =
-            shape.has_media || ["audio", "prompt_embeds"].into_iter().any(|name| self.body.is_set(name));
-        has_media.then_some(Obstacle::Media)
-    }
-
     pub(crate) fn editor(&self) -> Editor {
         Editor::new(self.engine, self.added)
     }
+}
 
-    fn has_several_prompts(&self) -> bool {
-        let prompts: Vec<&RawValue> = self.body.get("prompt").unwrap_or_default();
-        // A list of numbers is one prompt.
-        prompts.len() > 1 && prompts[0].get().starts_with(['"', '[', '{'])
+pub(crate) fn obstacle(body: &Object<'_>, shape: Shape) -> Option<Obstacle> {
+    let is_plural = |name| body.get::<u64>(name).is_some_and(|count| count > 1);
+    let is_several = ["n", "best_of", "n_cmpl"].into_iter().any(is_plural);
+    if is_several || body.is_set("use_beam_search") || has_several_prompts(body) {
+        return Some(Obstacle::SeveralChoices);
     }
+    let has_media = shape.has_media || ["audio", "prompt_embeds"].into_iter().any(|name| body.is_set(name));
+    has_media.then_some(Obstacle::Media)
+}
+
+fn has_several_prompts(body: &Object<'_>) -> bool {
+    let prompts: Vec<&RawValue> = body.get("prompt").unwrap_or_default();
+    // A list of numbers is one prompt.
+    prompts.len() > 1 && prompts[0].get().starts_with(['"', '[', '{'])
 }

@@ -161,6 +161,11 @@ impl Response {
         Ok(edited.unwrap_or(body))
     }
 
+    /// Older releases of vLLM call all tokens cached that a prefill server has computed. `cached_tokens` are that one's.
+    pub fn prefilled_elsewhere(&mut self, cached_tokens: u64) {
+        self.relay.reader.meter.fix_cached(cached_tokens);
+    }
+
     pub fn meter(&self) -> &Meter {
         &self.relay.reader.meter
     }
@@ -312,7 +317,9 @@ fn set_usage(response: &mut Object<'_>, billed: Billed) {
         usage.set("prompt_tokens", billed.prompt);
         usage.set("completion_tokens", billed.completion);
         usage.set("total_tokens", billed.prompt + billed.completion);
-        if billed.cached > 0 {
+        let said =
+            usage.get::<Object<'_>>("prompt_tokens_details").is_some_and(|it| it.is_set("cached_tokens"));
+        if billed.cached > 0 || said {
             edit_inside(usage, "prompt_tokens_details", |details| {
                 details.set("cached_tokens", billed.cached);
             });

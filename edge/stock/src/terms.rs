@@ -5,7 +5,7 @@ use crate::adapt::{Adapter, Uneditable};
 use crate::dialect::{Adjusted, Dialect, Kind};
 use crate::edited::Edited;
 use crate::json::Object;
-use crate::request::{EngineCall, Obstacle, Request};
+use crate::request::{EngineCall, Obstacle, Request, obstacle};
 use crate::response::{Response, Shown};
 use crate::transcript::Transcript;
 use openai::outline::Field;
@@ -112,7 +112,7 @@ impl Terms {
         };
         if let Some(engine) = engine {
             let request = Request::new(engine, self.endpoint, edited, lacks_usage);
-            let obstacle = request.obstacle(self.shape);
+            let obstacle = obstacle(&request.body, self.shape);
             let call = match replayed {
                 Some(transcript) => request.replay(transcript),
                 None => request.begin(),

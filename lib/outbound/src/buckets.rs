@@ -19,7 +19,7 @@ pub fn open(cloud: Cloud, bucket: &str) -> Result<Arc<dyn ObjectStore>> {
 }
 
 /// `location` replaces the region of AWS or the account of Azure that the environment names.
-pub(crate) fn open_at(cloud: Cloud, bucket: &str, location: Option<&str>) -> Result<Arc<dyn ObjectStore>> {
+pub fn open_at(cloud: Cloud, bucket: &str, location: Option<&str>) -> Result<Arc<dyn ObjectStore>> {
     Ok(match cloud {
         Cloud::Aws => Arc::new(
             location.into_iter().fold(s3(bucket)?, AmazonS3Builder::with_region).with_retry(RETRY).build()?,

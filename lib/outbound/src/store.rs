@@ -1,11 +1,11 @@
 //! Opens a [`Destination`] as an object store.
 
 use crate::Destination;
-use object_store::ObjectStore;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use std::fs::DirBuilder;
-use std::io;
+use object_store::{ObjectStore, ObjectStoreExt, WriteMultipart};
+use std::fs::{DirBuilder, File};
+use std::io::{self, Read};
 use std::os::unix::fs::DirBuilderExt;
 use std::sync::Arc;
 use types::destination::StoreUrl;
@@ -41,6 +41,25 @@ pub fn open(destination: &Destination) -> Result<Connected, OpenError> {
     open_at(&StoreUrl { destination: destination.clone(), location: None })
 }
 
+/// Copies a file into a store, in parts. It blocks while it reads, so it is only for commands.
+pub async fn upload((store, prefix): &Connected, name: &str, file: &std::path::Path) -> io::Result<()> {
+    let (mut file, mut part) = (File::open(file)?, vec![0; PART_BYTES]);
+    let mut upload = WriteMultipart::new(store.put_multipart(&prefix.clone().join(name)).await?);
+    while let length @ 1.. = file.read(&mut part)? {
+        upload.wait_for_capacity(PARTS_AT_ONCE).await?;
+        upload.write(&part[..length]);
+    }
+    Ok(upload.finish().await.map(drop)?)
+}
+
+/// Succeeds if there is no such object.
+pub async fn delete((store, prefix): &Connected, name: &str) -> io::Result<()> {
+    match store.delete(&prefix.clone().join(name)).await {
+        Err(object_store::Error::NotFound { .. }) => Ok(()),
+        other => Ok(other?),
+    }
+}
+
 fn open_at(url: &StoreUrl) -> Result<Connected, OpenError> {
     let destination = &url.destination;
     let failed = |source| OpenError::Open { destination: destination.clone(), source: Box::new(source) };
@@ -59,3 +78,6 @@ fn open_at(url: &StoreUrl) -> Result<Connected, OpenError> {
         }
     }
 }
+
+const PART_BYTES: usize = 1 << 20;
+const PARTS_AT_ONCE: usize = 4;

@@ -5,8 +5,8 @@ use crate::bad::{BadMessage, parse, parse_all, required};
 use crate::v1;
 use types::intent::scaler::{Aws, Azure, Gcp, Keda, Kubernetes, Webhook};
 use types::intent::{
-    Deployment, EngineSettings, External, Fixed, Learned, Needs, Placement, Pool, Replica, ReplicaSpec,
-    Scaler, Scaling, Weights,
+    Deployment, EngineSettings, External, Fixed, Learned, Needs, Placement, Pool, Prefill, Replica,
+    ReplicaSpec, Scaler, Scaling, Weights,
 };
 use types::{ModelVersion, Money, UnixMs};
 
@@ -19,6 +19,7 @@ impl From<&Deployment> for v1::Deployment {
             engine: Some(engine_wire(&deployment.engine)),
             needs: needs_wire(&deployment.needs),
             scaling: deployment.scaling.map(scaling_wire),
+            prefill: deployment.prefill.clone().map(prefill_wire),
         }
     }
 }
@@ -37,6 +38,7 @@ impl TryFrom<v1::Deployment> for Deployment {
             engine,
             needs: needs(wire.needs)?,
             scaling: wire.scaling.map(scaling),
+            prefill: wire.prefill.map(prefill).transpose()?,
         })
     }
 }
@@ -45,12 +47,13 @@ impl From<&Pool> for v1::Pool {
     fn from(
         Pool { key, version, scaler, wanted, tenants, is_blocked, learned, specs, replicas }: &Pool,
     ) -> Self {
-        let spec = |ReplicaSpec { id, version, source, engine, needs }: &_| v1::ReplicaSpec {
+        let spec = |ReplicaSpec { id, version, source, engine, needs, role }: &_| v1::ReplicaSpec {
             id: *id,
             version: version.to_string(),
             source: source.clone(),
             engine: Some(engine_wire(engine)),
             needs: needs_wire(needs),
+            role: text(role),
         };
         let replica = |Replica { name, state, spec, nodes, external }: &_| v1::Replica {
             name: name.to_string(),
@@ -88,6 +91,7 @@ impl TryFrom<v1::Pool> for Pool {
                 source: wire.source,
                 engine: engine(wire.engine)?,
                 needs: needs(wire.needs)?,
+                role: optional("role", wire.role)?,
             })
         };
         let replica = |wire: v1::Replica| {
@@ -198,6 +202,15 @@ fn needs(wire: Option<v1::Needs>) -> Result<Needs, BadMessage> {
         labels: aliases("needs.labels", &wire.labels)?,
         files: wire.files,
     })
+}
+
+fn prefill_wire(Prefill { max, min, gpus, args, from_tokens }: Prefill) -> v1::Prefill {
+    v1::Prefill { max, min, gpus: gpus.map(u32::from), args, from_tokens }
+}
+
+fn prefill(v1::Prefill { max, min, gpus, args, from_tokens }: v1::Prefill) -> Result<Prefill, BadMessage> {
+    let gpus = gpus.map(|gpus| short("prefill.gpus", gpus)).transpose()?;
+    Ok(Prefill { max, min, gpus, args, from_tokens })
 }
 
 fn scaling_wire(scaling: Scaling) -> v1::Scaling {

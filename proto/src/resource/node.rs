@@ -1,6 +1,6 @@
 //! Converts nodes.
 
-use super::{aliases, aliases_wire, choice, choice_wire, optional, text};
+use super::{aliases, aliases_wire, choice, choice_wire, optional, short, text};
 use crate::bad::{BadMessage, parse, parse_all, required};
 use crate::v1;
 use std::sync::Arc;
@@ -37,6 +37,9 @@ impl From<&Node> for v1::Node {
                     dialect: choice_wire(server.dialect),
                     quirks: server.quirks.clone(),
                     version: text(&server.version),
+                    role: text(&server.role),
+                    from_tokens: server.from_tokens,
+                    bootstrap_port: server.bootstrap_port.map(u32::from),
                 });
             }
         }
@@ -82,6 +85,9 @@ fn server(wire: v1::OpenAiServer) -> Result<OpenAiServer, BadMessage> {
         dialect: choice("dialect", wire.dialect)?,
         quirks: wire.quirks,
         version: optional("version", wire.version)?,
+        role: optional("role", wire.role)?,
+        from_tokens: wire.from_tokens,
+        bootstrap_port: wire.bootstrap_port.map(|port| short("bootstrap_port", port)).transpose()?,
     })
 }
 

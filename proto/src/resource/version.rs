@@ -6,14 +6,14 @@ use crate::v1;
 use std::fmt::Display;
 use std::str::FromStr;
 use types::intent::{
-    Evaluation, Finding, Golden, Milestone, ModelFile, Rollout, RolloutSettings, Share, Split, Version,
-    VersionEngine,
+    Adapter, Evaluation, Finding, Golden, Milestone, ModelFile, Rollout, RolloutSettings, Share, Split,
+    Version, VersionEngine,
 };
 use types::{PerMillion, Price, UnixMs};
 
 impl From<&Version> for v1::Version {
     fn from(
-        Version { version, model, name, source, origin, prefetch, price, engine, files }: &Version,
+        Version { version, model, name, source, origin, prefetch, price, engine, files, adapter }: &Version,
     ) -> Self {
         let file = |(path, ModelFile { bytes, digest }): (&String, &_)| v1::ModelFile {
             path: path.clone(),
@@ -46,6 +46,11 @@ impl From<&Version> for v1::Version {
                 }
             }),
             files: files.iter().map(file).collect(),
+            adapter: adapter.as_ref().map(|Adapter { base, tenant, rank }| v1::Adapter {
+                base: base.to_string(),
+                tenant: tenant.to_string(),
+                rank: *rank,
+            }),
         }
     }
 }
@@ -56,6 +61,13 @@ impl TryFrom<v1::Version> for Version {
     fn try_from(wire: v1::Version) -> Result<Self, BadMessage> {
         let file = |v1::ModelFile { path, bytes, digest }| {
             Ok((path, ModelFile { bytes, digest: parse("digest", &digest)? }))
+        };
+        let adapter = |v1::Adapter { base, tenant, rank }| -> Result<_, BadMessage> {
+            Ok(Adapter {
+                base: parse("adapter.base", &base)?,
+                tenant: parse("adapter.tenant", &tenant)?,
+                rank,
+            })
         };
         Ok(Self {
             version: parse("version", &wire.version)?,
@@ -74,6 +86,7 @@ impl TryFrom<v1::Version> for Version {
             }),
             engine: wire.engine.map(engine).transpose().map_err(|bad| bad.within("engine"))?,
             files: each("files", wire.files, file)?.into_iter().collect(),
+            adapter: wire.adapter.map(adapter).transpose()?,
         })
     }
 }

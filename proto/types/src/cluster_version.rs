@@ -28,6 +28,7 @@ use std::fmt;
 /// | 18 | ee67ad3 | issuers; `cache_seconds` of policies; `cache_generation` of tenants |
 /// | 19 | 8e7b6ee | `store` of regions; `keep_files_seconds` and `scale_for_batches` of policies; `cancelled_batches` of tenants; `batch_price_percent` of models |
 /// | 20 | 89205be | the mode of usage and its saved tokens, in the ledger |
+/// | 21 | COMMIT21 | `role` of servers; `prefill` of deployments; `adapter` of versions |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
@@ -91,8 +92,12 @@ impl ClusterVersion {
     pub const RUNS_BATCHES: Self = Self(19);
     /// The ledger counts batches and hits of the response cache separately.
     pub const COUNTS_MODES: Self = Self(20);
+    /// Prompts can be computed by prefill servers.
+    pub const DISAGGREGATES: Self = Self(21);
+    /// Tenants can have LoRA adapters.
+    pub const SERVES_ADAPTERS: Self = Self(21);
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self(20);
+    pub const NEWEST: Self = Self(21);
     /// The first version in which members can be added and removed.
     pub const CHANGES_MEMBERS: Self = Self(2);
 

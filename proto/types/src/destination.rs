@@ -99,6 +99,32 @@ impl FromStr for StoreUrl {
     }
 }
 
+impl StoreUrl {
+    /// The directory with this relative path in it.
+    #[must_use]
+    pub fn join(mut self, path: &str) -> Self {
+        match &mut self.destination {
+            Destination::Directory(directory) => directory.push(path),
+            Destination::Bucket { prefix, .. } => {
+                *prefix = format!("{prefix}/{path}").trim_start_matches('/').to_owned();
+            }
+        }
+        self
+    }
+}
+
+impl fmt::Display for StoreUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let is_azure = matches!(self.destination, Destination::Bucket { cloud: Cloud::Azure, .. });
+        match &self.location {
+            Some(location) => {
+                write!(f, "{}?{}={location}", self.destination, if is_azure { "account" } else { "region" })
+            }
+            None => self.destination.fmt(f),
+        }
+    }
+}
+
 impl fmt::Display for Destination {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -64,6 +64,8 @@ pub const UPGRADE_METHOD: &str = "UPGRADE";
 pub const SERVERS: &str = "rhumb-servers";
 /// At a hosted server: its agent responds itself, with a list of [`crate::fleet::Exit`].
 pub const EXITS_PATH: &str = "/rhumb/exits";
+/// To a hosted server: the version of the adapter that the body names. The agent has the engine load it first.
+pub const ADAPTER: &str = "rhumb-adapter";
 /// A [`crate::Condition`]: why the agent did not pass a request on to a server that it hosts. The body has the details.
 pub const CONDITION: &str = "rhumb-condition";
 

@@ -5,6 +5,8 @@
 //! | [`resource`], [`node`], [`hosted`], [`dialect`] | the kinds of resources and their fields |
 //! | [`deployment`], [`scaling`], [`scaler`] | what runs a model, how many replicas, and who starts them |
 //! | [`version`], [`rollout`], [`split`] | the versions of a model, and which traffic each gets |
+//! | [`prefill`] | servers that compute prompts for others |
+//! | [`adapter`] | a tenant's LoRA adapter |
 //! | [`pool`] | the replicas that the planner has decided on |
 //! | [`domain`], [`dns_record`], [`domain_keys`] | the global name, its zone, and its keys and certificates |
 //! | [`guard`] | what checks prompts and responses |
@@ -17,6 +19,7 @@
 //! | [`removal`] | what the control plane remembers of removed resources |
 //! | [`revision`], [`restore`] | versions of the whole configuration, and how they go on after a restore |
 
+pub mod adapter;
 pub mod deployment;
 pub mod dialect;
 pub mod dns_record;
@@ -29,6 +32,7 @@ pub mod issuer;
 pub mod limits;
 pub mod node;
 pub mod pool;
+pub mod prefill;
 pub mod rare;
 pub mod removal;
 pub mod resource;
@@ -44,6 +48,7 @@ pub mod treatment;
 pub mod version;
 pub mod write;
 
+pub use adapter::Adapter;
 pub use deployment::{Deployment, EngineKind, EngineSettings, Needs, Placement};
 pub use dialect::Dialect;
 pub use dns_record::{DnsRecord, RecordKind, RecordValue};
@@ -56,6 +61,7 @@ pub use issuer::{Issuer, Rule};
 pub use limits::{BadLimit, Limit, Limits};
 pub use node::{Agent, Location, Node, NodeKind, OpenAiServer};
 pub use pool::{External, Learned, Pool, Replica, ReplicaSpec, ReplicaState};
+pub use prefill::{Prefill, Role};
 pub use rare::Rare;
 pub use removal::Removal;
 pub use resource::{Drain, Freeze, Key, Model, Policy, Region, Resource, Resume, Stored, Tenant, Zone};

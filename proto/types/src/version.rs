@@ -30,6 +30,14 @@ impl ModelVersion {
         crate::access::Digest(self.0).short()
     }
 
+    /// The version as which its prefill servers count, so that they form pools and have a demand of their own. Applied
+    /// twice, it gives the version itself.
+    #[must_use]
+    pub const fn for_prefill(mut self) -> Self {
+        self.0[0] ^= 1;
+        self
+    }
+
     /// The version of a model that is served only by servers without a region agent. Their manifest is unknown, so this
     /// is derived from the model's name. No real manifest has this digest.
     pub fn for_servers(model: &ModelName) -> Self {

@@ -38,6 +38,9 @@ pub struct Stock {
     pub rank: Option<usize>,
     /// The other nodes of its group.
     pub others: Vec<NodeName>,
+    pub adapters_max: u32,
+    /// Where decode replicas look for it, if it is a prefill replica of SGLang.
+    pub bootstrap: Option<SocketAddr>,
 }
 
 /// `None` if the replica is not on this node, or cannot run: the planner then finds it stalled. `agents` are those of
@@ -63,6 +66,14 @@ pub(crate) fn work(
             SocketAddr::new(agents.get(&replica.nodes[0])?.ingress.ip(), rendezvous_port(&replica.name));
         launch.args.extend(group_flags(launch.engine, replica.nodes.len(), rank, leader));
     }
+    let own_ip = agents.get(node).map(|agent| agent.ingress.ip());
+    if let Some(ip) = own_ip.filter(|_| spec.role.is_some() && launch.engine == Engine::Vllm) {
+        launch.env.entry(SIDE_CHANNEL_HOST.to_owned()).or_insert(ip.to_string());
+    }
+    let port = spec.bootstrap_port(&replica.name);
+    launch.args.extend(
+        port.iter().flat_map(|port| ["--disaggregation-bootstrap-port".to_owned(), port.to_string()]),
+    );
     let served_name = spec.engine.flag(spec.engine.name_flags()).unwrap_or(model.as_str()).to_owned();
     Some(Work::Stock(Arc::new(Stock {
         model: model.clone(),
@@ -75,6 +86,8 @@ pub(crate) fn work(
         sleeps: spec.engine.sleep,
         rank,
         others: replica.nodes.iter().filter(|name| *name != node).cloned().collect(),
+        adapters_max: spec.engine.adapters_max(),
+        bootstrap: own_ip.zip(port).filter(|_| rank.is_none_or(|rank| rank == 0)).map(SocketAddr::from),
     })))
 }
 
@@ -96,5 +109,7 @@ fn rendezvous_port(replica: &NodeName) -> u16 {
     FIRST_PORT + u16::from(Digest::from_content(replica.as_str().as_bytes()).0[0] % 50) * 10
 }
 
+/// Where other replicas of vLLM reach this one for a transfer. By default that is loopback.
+pub(crate) const SIDE_CHANNEL_HOST: &str = "VLLM_NIXL_SIDE_CHANNEL_HOST";
 /// PyTorch's default.
 const FIRST_PORT: u16 = 29_500;

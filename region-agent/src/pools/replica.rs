@@ -10,6 +10,7 @@ use super::assignment::Stock;
 use super::{Host, sleep};
 use crate::engine_logs;
 use crate::gpus::Claim;
+use crate::servers::bootstrap;
 use crate::servers::server::{Server, State};
 use crate::servers::stock::{PoolMember, StockEngine};
 use crate::supervisor;
@@ -171,6 +172,7 @@ impl Replica {
     /// Runs the engine once. If it ends without an order, this also waits until it may start again.
     async fn serve(&mut self, mut gpus: Claim, launch: Launch, files: Option<Lease>) {
         let (host, server) = (self.host.clone(), self.host.node.servers.add(&self.name));
+        server.state().adapters_max = self.stock.adapters_max;
         let (devices, program) = (gpus.devices(), self.stock.program.clone());
         let uuids = devices.uuids.clone();
         let member = Some(PoolMember { devices, program, is_worker: self.is_worker() });
@@ -180,6 +182,7 @@ impl Replica {
         self.set_starting("");
         let drain = async {
             tokio::select! {
+                () = self.relay_bootstrap() => {}
                 () = self.obey(&server, &mut gpus) => {}
                 () = self.until_dead(&server, &uuids) => {}
             }
@@ -195,6 +198,15 @@ impl Replica {
         self.failures = life.retries;
         let detail = server.state().detail.clone();
         self.back_off(delay, detail).await;
+    }
+
+    /// Never returns.
+    async fn relay_bootstrap(&self) {
+        let own = self.host.config.engines_first.ip();
+        match self.stock.bootstrap.filter(|public| public.ip() != own && !own.is_unspecified()) {
+            Some(public) => bootstrap::relay(public, SocketAddr::new(own, public.port())).await,
+            None => std::future::pending().await,
+        }
     }
 
     /// Returns when a GPU is lost and the engine has stopped computing. It then starts again on others, also without a

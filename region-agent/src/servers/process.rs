@@ -2,6 +2,7 @@
 //! keep its accelerator's memory, and the next start would fail.
 
 use crate::gpus::{Devices, VISIBLE};
+use crate::pools::assignment::SIDE_CHANNEL_HOST;
 use crate::processes::{Process, Processes, Purpose};
 use crate::replicas::launch::{self, LOG_MAX};
 use std::ffi::{OsStr, OsString};
@@ -13,7 +14,7 @@ use std::sync::Arc;
 use tokio::process::Command;
 use types::NodeName;
 use types::access::Digest;
-use types::intent::Launch;
+use types::intent::{Adapter, Launch};
 
 /// `command` is the program and its first arguments.
 pub(super) fn start(
@@ -51,6 +52,7 @@ pub(super) fn start(
         .args(metrics_flag(launch))
         .envs(std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_inherited)))
         .envs(std::env::var_os("PATH").map(|path| ("PATH", search_path(program.as_ref(), &path))))
+        .envs(own_variables(launch)?)
         .envs(&launch.env)
         // CUDA then counts as NVML does.
         .envs(
@@ -80,6 +82,22 @@ fn search_path(program: &Path, inherited: &OsStr) -> OsString {
     // A known directory keeps its place. Otherwise `/usr/bin/env` would change which programs are found.
     all.retain(|directory| !known.contains(directory));
     std::env::join_paths(all.iter().chain(&known)).unwrap_or_else(|_| inherited.to_owned())
+}
+
+/// They are not among the settings by which the next agent recognises the engine.
+fn own_variables(launch: &Launch) -> io::Result<Vec<(&'static str, String)>> {
+    let mut variables = Vec::new();
+    if launch.engine == types::Engine::Vllm && Adapter::are_enabled(&launch.args) {
+        // It listens on loopback, and its agent passes these paths on for nobody.
+        variables.push(("VLLM_ALLOW_RUNTIME_LORA_UPDATING", "1".to_owned()));
+    }
+    if let Some(host) = launch.env.get(SIDE_CHANNEL_HOST).and_then(|host| host.parse::<IpAddr>().ok()) {
+        variables.push((
+            "VLLM_NIXL_SIDE_CHANNEL_PORT",
+            TcpListener::bind((host, 0))?.local_addr()?.port().to_string(),
+        ));
+    }
+    Ok(variables)
 }
 
 /// Without metrics, neither load nor a hang could be seen.

@@ -5,6 +5,7 @@ mod upgrade;
 use crate::forward::refusal::visible;
 use crate::forward::upload::Upload;
 use crate::node::Node;
+use crate::servers::adapters::{self, NotLoaded};
 use crate::servers::server::Server;
 use bytes::Bytes;
 use http::header::HOST;
@@ -16,14 +17,16 @@ use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use openai::pass_through::VOICES;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
+use stock::hosted::LOADS_ADAPTER;
 use tokio::net::TcpStream;
 use tokio_util::task::AbortOnDropHandle;
 use types::{Condition, header};
 
 pub(crate) type Body = UnsyncBoxBody<Bytes, hyper::Error>;
 
-pub(crate) async fn pass_on(node: &Node, request: Request<Incoming>) -> Response<Body> {
+pub(crate) async fn pass_on(node: &Arc<Node>, request: Request<Incoming>) -> Response<Body> {
     let target = request.uri().path().strip_prefix(header::SERVERS_PATH).unwrap_or_default().to_owned();
     let (name, path) = target.split_at(target.find('/').unwrap_or(target.len()));
     let mut response = match node.servers.get(name) {
@@ -53,7 +56,12 @@ fn is_allowed(method: &Method, path: &str) -> bool {
     }
 }
 
-async fn exchange(node: &Node, server: &Server, path: &str, request: Request<Incoming>) -> Response<Body> {
+async fn exchange(
+    node: &Arc<Node>,
+    server: &Arc<Server>,
+    path: &str,
+    request: Request<Incoming>,
+) -> Response<Body> {
     // Before the state is read, so that a drain either refuses this request or waits for it.
     let tokens =
         (request.method() != Method::GET).then(|| (node.in_flight.token(), server.in_flight.token()));
@@ -74,6 +82,17 @@ async fn exchange(node: &Node, server: &Server, path: &str, request: Request<Inc
         let tokens = (tokens, server.sessions.token());
         return Box::pin(upgrade::open(address, forwarded, body, tokens)).await.unwrap_or_else(unconnected);
     }
+    let adapter = head.headers.get(header::ADAPTER).and_then(|it| it.to_str().ok()?.parse().ok());
+    let in_use = match adapter {
+        None => None,
+        Some(version) => match Box::pin(adapters::ready(node, server, version)).await {
+            Ok(in_use) => Some(in_use),
+            Err(NotLoaded::Yet) => return unavailable(Condition::Loading, LOADS_ADAPTER),
+            Err(NotLoaded::Failed(why)) => {
+                return unavailable(Condition::WrongModel, &format!("it cannot load the adapter: {why}"));
+            }
+        },
+    };
     let Ok((body, _)) = Upload::new(body) else {
         return text(StatusCode::PAYLOAD_TOO_LARGE, "the body is too long");
     };
@@ -91,10 +110,15 @@ async fn exchange(node: &Node, server: &Server, path: &str, request: Request<Inc
     let Ok(response) = sender.send_request(forwarded).await else {
         return text(StatusCode::BAD_GATEWAY, "the engine closed the connection before it responded");
     };
+    // Something else has unloaded it.
+    if let Some(version) = adapter.filter(|_| response.status() == StatusCode::NOT_FOUND) {
+        server.adapters.forget(version);
+        return unavailable(Condition::Loading, LOADS_ADAPTER);
+    }
     let (mut head, body) = response.into_parts();
     head.headers = only(&head.headers, &TO_EDGE);
     // When the edge leaves, the body is dropped and the connection closes, which makes the engine stop.
-    let held = (connection, tokens);
+    let held = (connection, tokens, in_use);
     let body = body.map_frame(move |frame| {
         let _ = &held;
         frame

@@ -1,5 +1,6 @@
 //! The state of each hosted server: written by its supervisor, read by requests and by operators.
 
+use super::adapters::Adapters;
 use super::exits::Exits;
 use super::relay::{Relay, keep_listing};
 use http::HeaderValue;
@@ -29,6 +30,7 @@ pub(crate) struct Server {
     /// The id of the last request that its engine got.
     pub(crate) last_request: Mutex<Option<HeaderValue>>,
     pub(super) relay: Relay,
+    pub(super) adapters: Adapters,
     state: Mutex<State>,
 }
 
@@ -52,6 +54,9 @@ pub(crate) struct State {
     /// It may still have requests of the previous agent, which only its metrics show.
     #[serde(skip)]
     pub(crate) is_shared: bool,
+    /// How many adapters its engine keeps in memory.
+    #[serde(skip)]
+    pub(crate) adapters_max: u32,
     /// At the last probe. Its metrics and the agent's own count must be of the same moment.
     #[serde(skip)]
     load: Option<Occupancy>,
@@ -78,6 +83,7 @@ impl Servers {
             start: None,
             missed_probes: 0,
             is_shared: false,
+            adapters_max: 1,
             load: None,
         };
         let server = Arc::new(Server {
@@ -86,6 +92,7 @@ impl Servers {
             sessions: TaskTracker::new(),
             last_request: Mutex::default(),
             relay: Relay::default(),
+            adapters: Adapters::default(),
             state: Mutex::new(state),
         });
         tokio::spawn(keep_listing(Arc::downgrade(&server)));

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use types::admin::preflight::Check;
+use types::destination::{Destination, StoreUrl};
 use types::intent::Version;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,6 +19,8 @@ pub struct Bucket {
     name: String,
     /// Without slashes at its ends.
     prefix: String,
+    /// As in the URL of a region's store.
+    location: Option<String>,
 }
 
 /// The sizes of files, by their names.
@@ -26,6 +29,8 @@ pub(crate) type Sizes = BTreeMap<String, u64>;
 impl Bucket {
     pub(crate) fn parse(scheme: &str, rest: &str) -> Result<Self, BadOrigin> {
         let cloud = Cloud::from_scheme(scheme).ok_or(BadOrigin::Scheme)?;
+        let location = format!("{scheme}://{rest}").parse().ok().and_then(|url: StoreUrl| url.location);
+        let rest = rest.split_once('?').filter(|_| location.is_some()).map_or(rest, |(rest, _)| rest);
         let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         let prefix = prefix.trim_end_matches('/');
         let is_name = name.starts_with(|first: char| first.is_ascii_alphanumeric())
@@ -33,7 +38,7 @@ impl Bucket {
         if !is_name || !(prefix.is_empty() || prefix.split('/').all(Version::is_file_name)) {
             return Err(BadOrigin::Bucket(cloud.scheme()));
         }
-        Ok(Self { cloud, name: name.to_owned(), prefix: prefix.to_owned() })
+        Ok(Self { cloud, name: name.to_owned(), prefix: prefix.to_owned(), location })
     }
 }
 
@@ -83,7 +88,7 @@ impl Bucket {
 
 impl fmt::Display for Bucket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let slash = if self.prefix.is_empty() { "" } else { "/" };
-        write!(f, "{}://{}{slash}{}", self.cloud.scheme(), self.name, self.prefix)
+        let Self { cloud, name, prefix, location } = self.clone();
+        StoreUrl { destination: Destination::Bucket { cloud, name, prefix }, location }.fmt(f)
     }
 }

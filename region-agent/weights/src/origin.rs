@@ -53,7 +53,13 @@ mod tests {
 
     #[test]
     fn origins_are_read_back_and_name_no_other_host() {
-        for good in ["upload", "hf://a/b@main", "s3://models", "gs://my_models/a b/c", "az://models/llama"] {
+        for good in [
+            "upload",
+            "hf://a/b@main",
+            "s3://models",
+            "gs://my_models/a b/c",
+            "az://models/llama?account=eu1",
+        ] {
             assert_eq!(good.parse::<Origin>().unwrap().to_string(), good);
         }
         for bad in

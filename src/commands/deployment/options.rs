@@ -2,7 +2,9 @@
 
 use anyhow::Context;
 use clap::Args;
-use operator::deployment::{DeploymentChange, EngineChange, NeedsChange, RegionChange, ScalingChange};
+use operator::deployment::{
+    DeploymentChange, EngineChange, NeedsChange, PrefillChange, RegionChange, ScalingChange,
+};
 use std::time::Duration;
 use terminal::duration;
 use types::intent::EngineKind;
@@ -89,12 +91,41 @@ pub struct Options {
     /// Keep enough replicas to survive the loss of any one region
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", help_heading = SCALING)]
     headroom: Option<bool>,
+
+    /// The most replicas that only compute long prompts, besides --max; turns them on
+    #[arg(long, value_name = "N", allow_negative_numbers = true, help_heading = PREFILL)]
+    prefill_max: Option<u32>,
+    /// The fewest, while the model has other replicas [default: 0]
+    #[arg(long, value_name = "N", allow_negative_numbers = true, help_heading = PREFILL)]
+    prefill_min: Option<u32>,
+    /// GPUs on each node of a prefill replica [default: as in --gpus]
+    #[arg(long, value_name = "N", allow_negative_numbers = true, help_heading = PREFILL)]
+    prefill_gpus: Option<u16>,
+    /// An argument that follows the engine's; can be repeated
+    #[arg(long, value_name = "ARG", allow_hyphen_values = true, help_heading = PREFILL)]
+    prefill_arg: Option<Vec<String>>,
+    /// With vLLM, prompts with fewer uncached tokens stay at the decode replica [default: 2048]
+    #[arg(long, value_name = "N", allow_negative_numbers = true, help_heading = PREFILL)]
+    prefill_from_tokens: Option<u32>,
+    /// Remove the prefill replicas
+    #[arg(long, help_heading = PREFILL)]
+    #[arg(conflicts_with_all = ["prefill_max", "prefill_min", "prefill_gpus", "prefill_arg", "prefill_from_tokens"])]
+    no_prefill: bool,
 }
 
 impl Options {
     pub fn change(self) -> DeploymentChange {
         let prices = self.price.iter().cloned();
+        let prefill = PrefillChange {
+            max: self.prefill_max,
+            min: self.prefill_min,
+            gpus: self.prefill_gpus,
+            args: self.prefill_arg,
+            from_tokens: self.prefill_from_tokens,
+        };
+        let prefill = Some(prefill).filter(|it| *it != PrefillChange::default());
         DeploymentChange {
+            prefill: (self.no_prefill || prefill.is_some()).then_some(prefill),
             version: None,
             regions: self.regions,
             price: prices.clone().rfind(|(region, _)| region.is_none()).map(|(_, price)| price),
@@ -160,6 +191,7 @@ const ENGINE: &str = "Engine";
 const BUILT_IN: &str = "Built-in engine";
 const NEEDS: &str = "What a replica needs";
 const SCALING: &str = "Autoscaling";
+const PREFILL: &str = "Prefill replicas";
 
 #[cfg(test)]
 mod tests {

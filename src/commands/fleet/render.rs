@@ -62,7 +62,8 @@ pub fn plans(plans: &[ModelPlan], with_replicas: bool) -> String {
 fn plan(plan: &ModelPlan, with_replicas: bool) -> String {
     let ModelPlan { model, wanted, reason, requests_per_second, waiting, slots, .. } = plan;
     let version = plan.label().map(|label| format!(", version {label}")).unwrap_or_default();
-    let mut summary = format!("{model}{version}: {wanted} wanted: {}\n", printable(reason));
+    let role = plan.role.map(|role| format!(", {role}")).unwrap_or_default();
+    let mut summary = format!("{model}{version}{role}: {wanted} wanted: {}\n", printable(reason));
     summary.extend(plan.limit.iter().map(|limit| format!("  limit:  {}\n", printable(limit))));
     summary += &format!("  demand: {requests_per_second} requests/s, {waiting} waiting");
     summary.extend(

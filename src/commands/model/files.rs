@@ -10,7 +10,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use types::ModelVersion;
 use types::intent::{ModelFile, VersionEngine};
-use weights::listing::Listing;
+use weights::listing::{ListError, Listing};
 use weights::origin::Origin;
 use weights::{Digests, arguments, select};
 
@@ -46,6 +46,13 @@ impl Place {
         }
     }
 
+    pub async fn list(self, settings: &Settings) -> Result<Listing, ListError> {
+        match self {
+            Self::Local(path) => Listing::local(&path, settings.digests()),
+            Self::Remote(origin) => Listing::remote(origin, settings).await,
+        }
+    }
+
     pub fn is_local(&self) -> bool {
         matches!(self, Self::Local(_))
     }
@@ -73,10 +80,7 @@ pub async fn stock_version(
 ) -> anyhow::Result<Files> {
     let (settings, context) = (Settings::from_environment(), format!("cannot use the model {place}"));
     let found = async {
-        let listing = match place {
-            Place::Local(path) => Listing::local(&path, settings.digests())?,
-            Place::Remote(origin) => Listing::remote(origin, &settings).await?,
-        };
+        let listing = place.list(&settings).await?;
         let names = select::choose(&listing.names, engine.kind, include)?;
         // Before gigabytes are read.
         let unread = ModelFile { bytes: 0, digest: ModelVersion::from_digest([0; 32]) };
@@ -136,7 +140,7 @@ async fn in_bucket(origin: Origin) -> anyhow::Result<(Manifest, Files)> {
     Ok((manifest, Files { origin: Some(listing.origin.to_string()), files, ..Files::default() }))
 }
 
-async fn describe(
+pub async fn describe(
     listing: &Listing,
     names: &[String],
     copy: Option<&Path>,
@@ -147,7 +151,7 @@ async fn describe(
     Ok(files?)
 }
 
-fn url(directory: &Path) -> anyhow::Result<String> {
+pub fn url(directory: &Path) -> anyhow::Result<String> {
     let path =
         directory.to_str().with_context(|| format!("the path {} is not UTF-8", directory.display()))?;
     Ok(format!("file://{path}"))

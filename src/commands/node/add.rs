@@ -52,6 +52,15 @@ pub struct Add {
     /// The version that it serves, for rollouts; a new name is registered [default: the deployed one]
     #[arg(long, value_name = "NAME")]
     version: Option<String>,
+    /// Its part where prefill runs apart from decode, or none [default: none]
+    #[arg(long, value_parser = ["prefill", "decode", "none"])]
+    role: Option<String>,
+    /// For a prefill server of vLLM: prompts with fewer uncached tokens stay at the decode server [default: 2048]
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    from_tokens: Option<u32>,
+    /// For a prefill server of SGLang: its --disaggregation-bootstrap-port [default: 8998]
+    #[arg(long, value_name = "PORT", allow_negative_numbers = true)]
+    bootstrap_port: Option<u16>,
     /// CA by which this command verifies an https:// server [default: this host's and the cluster's, like an edge]
     #[arg(long, value_name = "FILE")]
     cacert: Option<PathBuf>,
@@ -77,9 +86,37 @@ impl Add {
         let trust = self.cacert.as_deref().map_or(Trust::SystemAnd(&cluster_ca), Trust::Only);
         let inspector = Inspector { key: key.as_ref(), trust };
         let (url, list) = inspector.inspect(&self.url).await?;
-        let Self { region, zone, name, model: models, slots, dialect, quirk, version, .. } = self;
+        let Self {
+            region,
+            zone,
+            name,
+            model: models,
+            slots,
+            dialect,
+            quirk,
+            version,
+            from_tokens,
+            bootstrap_port,
+            ..
+        } = self;
+        let role = self.role.map(|role| role.parse().ok());
         let quirks = quirk.map(|names| if names == ["none"] { Vec::new() } else { names });
-        let new = NewServer { url, region, home, zone, name, models, key, slots, dialect, quirks, version };
+        let new = NewServer {
+            url,
+            region,
+            home,
+            zone,
+            name,
+            models,
+            key,
+            slots,
+            dialect,
+            quirks,
+            version,
+            role,
+            from_tokens,
+            bootstrap_port,
+        };
         let known = cluster.read(NewServer::KINDS).await?;
         let listing = Listing::parse(&list, new.dialect(&known)).unwrap_or_default();
         let offered = offers(&new.models, &listing, new.existing(&known).and_then(Node::server));

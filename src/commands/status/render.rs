@@ -140,7 +140,7 @@ fn scaled(plans: &[ModelPlan]) -> Option<String> {
         let why = printable(problem.or(plan.limit.as_ref()).unwrap_or(&plan.reason));
         let version = plan.label().map(|label| format!(" {label}")).unwrap_or_default();
         [
-            format!("{}{version}", plan.model),
+            format!("{}{version}{}", plan.model, if plan.is_prefill() { " (prefill)" } else { "" }),
             plan.wanted.to_string(),
             sum(|it| it.serving),
             sum(|it| it.starting),

@@ -3,8 +3,9 @@
 use super::attempts::{Attempt, Failure};
 use super::network::Message;
 use super::{Event, Part, World};
+use crate::arrivals::BLOCK_TOKENS;
 use crate::node::Work;
-use crate::plan::{Life, Process};
+use crate::plan::{Arrivals, Life, Process};
 use routing::round::Stage;
 use scenario::fault::Misbehaviour;
 use std::time::Duration;
@@ -46,8 +47,16 @@ impl World<'_> {
 
     fn begin_next(&mut self, node: usize) {
         let Some(prefill) = self.nodes[node].prefill() else { return };
-        self.tally.blocks += prefill.blocks as u64;
-        self.tally.blocks_hit += prefill.blocks_hit as u64;
+        let (blocks, hit) = (prefill.blocks.len() as u64, prefill.blocks_hit as u64);
+        (self.tally.blocks, self.tally.blocks_hit) =
+            (self.tally.blocks + blocks, self.tally.blocks_hit + hit);
+        if let Arrivals::Trace(_) = self.plan.arrivals {
+            let anywhere = self.nodes.iter().map(|node| node.cached_blocks(&prefill.blocks)).max();
+            self.tally.blocks_anywhere += anywhere.unwrap_or(0) as u64;
+        }
+        if let Some(held) = &mut self.attempts[prefill.attempt].held {
+            held.counted(blocks * BLOCK_TOKENS, hit * BLOCK_TOKENS);
+        }
         self.after(prefill.takes, Event::Prefilled(prefill.attempt));
     }
 

@@ -203,6 +203,21 @@ fn conversations_return_to_the_node_with_their_prefix() {
     assert!(node_lost > 0.8 * affinity, "{node_lost:.3} after a node's loss");
 }
 
+/// An index of the engines' KV events could not know more.
+#[test]
+fn perfect_knowledge_of_the_caches_would_add_few_hits() {
+    for cache_blocks in [200, 1_000, 20_000] {
+        let mut plan = trace_plan(invented_trace(1, 400), 4);
+        plan.node.cache_blocks = cache_blocks;
+        let tally = run(&plan);
+        let (rate, perfect) = (tally.hit_rate(), tally.blocks_anywhere as f64 / tally.blocks as f64);
+        eprintln!(
+            "{cache_blocks} blocks: {rate:.3} of the prompts were cached, and {perfect:.3} at some node"
+        );
+        assert!(perfect >= rate && perfect < rate + 0.05);
+    }
+}
+
 #[test]
 fn a_recorded_trace_finds_its_prefixes() {
     let Ok(directory) = std::env::var("RHUMB_TRACES") else {
@@ -212,7 +227,8 @@ fn a_recorded_trace_finds_its_prefixes() {
     let path = std::path::Path::new(&directory).join("mooncake_conversation.jsonl");
     let trace = read_trace(&std::fs::read_to_string(path).unwrap()).unwrap();
     let ideal = ideal_hits(&trace);
-    let rates = hits(&trace_plan(trace, 9));
+    let (tally, rates) = (run(&trace_plan(trace.clone(), 9)), hits(&trace_plan(trace, 9)));
+    eprintln!("at some node: {:.3}", tally.blocks_anywhere as f64 / tally.blocks as f64);
     eprintln!("ideal {ideal:.3}, affinity, none, edge restarted, node lost: {rates:.3?}");
     let [affinity, none, restarted, node_lost] = rates;
     assert!(affinity > 0.85 * ideal && none < 0.7 * affinity);

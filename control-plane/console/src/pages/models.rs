@@ -16,7 +16,7 @@ use operator::status::{self, Finding, Status};
 use operator::{Resources, version};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use types::intent::{Deployment, Model, Node, ResourceId};
+use types::intent::{Adapter, Deployment, Model, Node, ResourceId, Version};
 use types::{ModelName, NodeKey, RegionName};
 
 /// Where models run.
@@ -24,6 +24,7 @@ struct Layout<'a> {
     known: &'a Resources,
     status: &'a Status,
     servers: BTreeMap<&'a ModelName, Vec<&'a NodeKey>>,
+    adapters: BTreeMap<&'a ModelName, &'a Adapter>,
 }
 
 pub(crate) async fn list(
@@ -82,7 +83,11 @@ pub(crate) async fn show(
     let mut nodes = Vec::from_iter(layout.nodes(&name).filter(|it| search.matches(&it.name.to_string())));
     nodes.sort_by_key(|node| !node.state.is_fault());
     let node = |node: &status::Node| context! { server => Serde(layout.status.server(&node.name)), ..Value::from(Serde(node)) };
+    let adapters = Vec::from_iter(layout.adapters.iter().filter(|(_, adapter)| adapter.base == name));
+    let adapter =
+        |(name, it): (&&ModelName, &&Adapter)| context! { name => name.as_str(), ..Value::from(Serde(it)) };
     let content = context! {
+        adapters => Serde(search.paged(adapters, adapter)),
         problems => Serde(Vec::from_iter(about(&findings, &name))),
         nodes => Serde(search.paged(nodes, node)),
         plans => Vec::from_iter(plans),
@@ -101,7 +106,8 @@ impl<'a> Layout<'a> {
             let models = node.server().into_iter().flat_map(|server| &server.models);
             models.for_each(|model| servers.entry(model).or_default().push(&node.key));
         }
-        Self { known, status, servers }
+        let adapters = all::<Version>(known).filter_map(|(it, _)| Some((&it.model, it.adapter.as_ref()?)));
+        Self { known, status, servers, adapters: adapters.collect() }
     }
 
     fn summary(&self, name: &ModelName) -> Value {
@@ -115,6 +121,7 @@ impl<'a> Layout<'a> {
         let plans = || self.status.plans.iter().filter(|plan| plan.model == *name);
         context! {
             name => name.as_str(),
+            adapter => Serde(self.adapters.get(name)),
             regions => Serde(regions),
             version => deployment.map(|it| version::label(self.known, it.served_version())),
             engine => deployment.map(|it| Value::from(Serde(it.engine.kind))),

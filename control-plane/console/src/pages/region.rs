@@ -55,7 +55,7 @@ pub(crate) async fn show(
         let mut here = plan.regions.iter().find(|it| it.region == *name)?.clone();
         here.replicas.sort_by_key(|replica| replica.state == "serving");
         let left_out = here.replicas.drain(here.replicas.len().min(LISTED_MAX)..).count();
-        Some(context! { model => plan.model.as_str(), left_out, ..Value::from(Serde(here)) })
+        Some(context! { model => plan.model.as_str(), role => Serde(plan.role), left_out, ..Value::from(Serde(here)) })
     });
     let gpus = capacity.value().into_iter().flat_map(|it| &it.rows).filter(|row| row.region == *name);
     let voters = status.voters.iter().filter(|voter| voter.name.split('/').next() == Some(name.as_str()));

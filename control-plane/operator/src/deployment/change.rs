@@ -6,7 +6,9 @@ use crate::patch::{Patch, given};
 use crate::resources::{Resources, find};
 use serde::Deserialize;
 use std::collections::BTreeMap;
-use types::intent::{Deployment, EngineKind, EngineSettings, Needs, Placement, ResourceId, Scaling, Version};
+use types::intent::{
+    Deployment, EngineKind, EngineSettings, Needs, Placement, Prefill, ResourceId, Scaling, Version,
+};
 use types::{ModelName, ModelVersion, Money, RegionName};
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -22,6 +24,20 @@ pub struct DeploymentChange {
     pub engine: EngineChange,
     pub needs: NeedsChange,
     pub scaling: ScalingChange,
+    /// Null removes the prefill replicas.
+    #[serde(deserialize_with = "given")]
+    pub prefill: Patch<PrefillChange>,
+}
+
+/// See [`Prefill`]. New prefill replicas need `max`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PrefillChange {
+    pub max: Option<u32>,
+    pub min: Option<u32>,
+    pub gpus: Option<u16>,
+    pub args: Option<Vec<String>>,
+    pub from_tokens: Option<u32>,
 }
 
 #[derive(Debug, Clone, Deserialize)]
@@ -95,6 +111,10 @@ impl DeploymentChange {
             engine: kept_engine,
             needs: kept.map(|kept| kept.needs.clone()).unwrap_or_default(),
             scaling: scaling.map(|scaling| self.scaling.applied(scaling)),
+            prefill: match (self.prefill.clone(), kept.and_then(|kept| kept.prefill.clone())) {
+                (None, kept) => kept,
+                (Some(change), kept) => change.map(|change| change.applied(kept)).transpose()?,
+            },
         };
         let described = |version| find::<Version>(known, &ResourceId::Version(version));
         if let Some(new) = version.and_then(described) {
@@ -164,6 +184,20 @@ impl NeedsChange {
             labels: self.labels.unwrap_or(kept.labels),
             ..kept
         }
+    }
+}
+
+impl PrefillChange {
+    fn applied(self, kept: Option<Prefill>) -> Result<Prefill, Invalid> {
+        let max = self.max.or(kept.as_ref().map(|kept| kept.max)).ok_or(Invalid::NoPrefillMaximum)?;
+        let kept = kept.unwrap_or_default();
+        Ok(Prefill {
+            max,
+            min: self.min.unwrap_or(kept.min),
+            gpus: self.gpus.or(kept.gpus),
+            args: self.args.unwrap_or(kept.args),
+            from_tokens: self.from_tokens.or(kept.from_tokens),
+        })
     }
 }
 

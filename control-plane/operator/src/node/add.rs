@@ -8,7 +8,7 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::str::FromStr;
 use types::intent::{
-    Deployment, Dialect, Model, Node, NodeKey, NodeKind, OpenAiServer, Resource, ResourceId, Version,
+    Deployment, Dialect, Model, Node, NodeKey, NodeKind, OpenAiServer, Resource, ResourceId, Role, Version,
 };
 use types::{BadName, BaseUrl, Engine, ModelName, NodeName, RegionName, ServedName, ServerKey, ZoneName};
 
@@ -35,6 +35,11 @@ pub struct NewServer {
     pub quirks: Option<Vec<String>>,
     /// The version that it serves. A new name is registered as one.
     pub version: Option<String>,
+    /// `Some(None)` removes its role.
+    pub role: Option<Option<Role>>,
+    /// These two are only for prefill servers.
+    pub from_tokens: Option<u32>,
+    pub bootstrap_port: Option<u16>,
 }
 
 /// A model of the server, and the name that clients request it by.
@@ -135,6 +140,10 @@ impl NewServer {
         server.models = offers.iter().map(|offer| offer.name.clone()).collect();
         server.slots = self.slots.unwrap_or(server.slots);
         server.quirks = self.quirks.clone().unwrap_or(server.quirks);
+        server.role = self.role.unwrap_or(server.role);
+        let keeps = server.is_prefill();
+        server.from_tokens = self.from_tokens.or(server.from_tokens.filter(|_| keeps));
+        server.bootstrap_port = self.bootstrap_port.or(server.bootstrap_port.filter(|_| keeps));
         if self.key.is_some() {
             (server.key, server.secret) = (self.key.clone(), None);
         }

@@ -5,7 +5,7 @@ use crate::status::{self, State};
 use crate::{Cluster, Result};
 use serde::Serialize;
 use std::collections::BTreeMap;
-use types::intent::{Location, Node, NodeKind, Revision, Stored};
+use types::intent::{Location, Node, NodeKind, Revision, Role, Stored};
 use types::{ModelName, NodeKey, ZoneName};
 
 #[derive(Debug, Clone, Serialize)]
@@ -19,6 +19,9 @@ pub struct Row {
     pub address: String,
     /// The models of a server. An agent runs what is deployed to its region.
     pub models: Vec<ModelName>,
+    /// Only for a server that does a part of each request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub role: Option<Role>,
     /// The write that last changed it.
     pub revision: Revision,
 }
@@ -41,6 +44,7 @@ pub async fn list(cluster: &Cluster) -> Result<Vec<Row>> {
             state: states.get(&node.key).copied().unwrap_or(State::Unknown),
             address,
             models: node.server().map(|server| server.models.clone()).unwrap_or_default(),
+            role: node.server().and_then(|server| server.role),
             revision: stored.revision,
         }
     };

@@ -19,7 +19,9 @@ pub async fn obstacles(cluster: &Cluster, known: &Resources, version: &Version) 
 
 fn from_plans(old: &Deployment, version: &Version, plans: &[ModelPlan], capacity: &Capacity) -> Vec<String> {
     let (new, mut obstacles) = (old.with_version(version), Vec::new());
-    let Some(plan) = plans.iter().find(|plan| plan.version.is_none_or(|it| it == old.served_version()))
+    let Some(plan) = plans
+        .iter()
+        .find(|plan| !plan.is_prefill() && plan.version.is_none_or(|it| it == old.served_version()))
     else {
         return obstacles;
     };

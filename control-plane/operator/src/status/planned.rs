@@ -4,6 +4,7 @@ use super::{Finding, Node, Server, State};
 use std::collections::BTreeMap;
 use types::NodeKey;
 use types::admin::fleet::ModelPlan;
+use types::intent::EngineKind;
 
 /// Agents report load only for the built-in engine. A stock engine counts at its agent, and a pod is a node of its own.
 /// `servers` are the nodes that operators have added, whose load edges report.
@@ -38,11 +39,21 @@ pub(super) fn findings(plan: &ModelPlan) -> impl Iterator<Item = Finding> {
     let (model, is_served) =
         (&plan.model, plan.regions.iter().any(|it| it.serving + it.starting + it.unmanaged > 0));
     let next = format!("`rhumb plan explain {model}` says more");
-    let limit =
-        plan.limit.iter().map(move |limit| (!is_served, model.to_string(), format!("{model}: {limit}")));
+    // vLLM's decode replicas compute prompts themselves.
+    let (is_needed, role) = match plan.is_prefill() {
+        true => (plan.engine == EngineKind::Sglang, ", prefill"),
+        false => (true, ""),
+    };
+    let limit = plan
+        .limit
+        .iter()
+        .map(move |limit| (is_needed && !is_served, model.to_string(), format!("{model}{role}: {limit}")));
     let problems = plan.regions.iter().flat_map(move |region| {
         let subject = format!("{model} in {}", region.region);
-        region.problems.iter().map(move |problem| (true, subject.clone(), format!("{subject}: {problem}")))
+        region
+            .problems
+            .iter()
+            .map(move |problem| (true, subject.clone(), format!("{subject}{role}: {problem}")))
     });
     limit.chain(problems).map(move |(is_fault, subject, problem)| {
         Finding { is_fault, ..Finding::warning(problem, &next) }.about("plan", subject)

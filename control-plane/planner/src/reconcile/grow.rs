@@ -88,13 +88,11 @@ impl Reconciler<'_, '_> {
     }
 
     pub(super) fn find_nodes(&mut self, at: usize, count: u32) -> Found {
-        let draft = &self.drafts[at];
-        match &self.model.spec {
-            Some(spec) if draft.pool.scaler.is_none() => {
-                self.rooms.find(draft.site.region, &draft.members, spec, &draft.memory, count)
-            }
-            _ => Found { places: vec![Vec::new(); count as usize], lack: None },
-        }
+        let model = self.model;
+        let decoders = model.decoders.get(self.sites[at].region);
+        let found = self.find_in(at, count, |zone| decoders.is_none_or(|it| it.contains_key(zone)));
+        let place = if decoders.is_some() { " in a zone with decode replicas" } else { "" };
+        Found { lack: found.lack.map(|lack| lack + place), ..found }
     }
 
     pub(super) fn add(&mut self, at: usize, nodes: Vec<NodeName>, state: ReplicaState) {

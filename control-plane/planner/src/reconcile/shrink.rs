@@ -127,7 +127,17 @@ impl Draft<'_> {
 
     fn surplus(&self) -> Vec<Victim> {
         let surplus = self.capacity().saturating_sub(self.target) as usize;
-        if surplus == 0 { Vec::new() } else { self.victims().into_iter().take(surplus).collect() }
+        if surplus == 0 {
+            return Vec::new();
+        }
+        // It is no part of the target, which only counts replicas with the current settings.
+        let stays = |index: &usize| {
+            self.members[*index].is_relied_on && self.members[*index].is_outdated && self.target > 0
+        };
+        let (kept, mut victims): (Vec<_>, Vec<_>) =
+            self.victims().into_iter().partition(|it| matches!(it, Victim::Member(index) if stays(index)));
+        victims.truncate(surplus.saturating_sub(kept.len()));
+        victims
     }
 
     /// In the order in which they go: outdated ones, then the emptiest.
@@ -139,8 +149,8 @@ impl Draft<'_> {
         victims.reverse();
         if !self.removes_last {
             victims.sort_by_key(|index| {
-                let Member { is_outdated, load, .. } = &self.members[*index];
-                (!is_outdated, load.running + load.queued)
+                let Member { is_outdated, is_relied_on, load, .. } = &self.members[*index];
+                (*is_relied_on, !is_outdated, load.running + load.queued)
             });
         }
         victims.into_iter().map(Victim::Member).collect()

@@ -3,12 +3,13 @@
 use crate::facts::Facts;
 use types::fleet::{GpuReport, Inventory, Phase};
 use types::intent::{Needs, Replica, ReplicaSpec, ReplicaState};
-use types::{NodeKey, NodeName};
+use types::{NodeKey, NodeName, ZoneName};
 
 pub(super) struct Host<'a> {
     pub(super) name: &'a NodeName,
     /// Its index among those of the region.
     pub(super) zone: usize,
+    pub(super) zone_name: &'a ZoneName,
     pub(super) has_faulty_gpu: bool,
     /// Free GPUs of any type, less those that are promised.
     free_gpus: i64,
@@ -46,13 +47,18 @@ pub(super) enum Misfit<'a> {
 
 impl<'a> Host<'a> {
     /// `None` if it does not report.
-    pub(super) fn new(key: &'a NodeKey, zone: usize, facts: &Facts<'a>) -> Option<Self> {
+    pub(super) fn new(
+        key: &'a NodeKey,
+        (zone, zone_name): (usize, &'a ZoneName),
+        facts: &Facts<'a>,
+    ) -> Option<Self> {
         let inventory = facts.nodes.get(key)?;
         let is_drained = inventory.is_draining || facts.intent.is_drained(key);
         let gpus = || inventory.gpus.iter();
         Some(Self {
             name: &key.node,
             zone,
+            zone_name,
             has_faulty_gpu: gpus().any(|gpu| gpu.fault.is_some()),
             free_gpus: gpus()
                 .filter(|gpu| gpu.fault.is_none() && !gpu.is_foreign && gpu.user.is_none())

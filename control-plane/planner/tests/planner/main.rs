@@ -4,6 +4,7 @@
 
 mod faults;
 mod placing;
+mod prefill;
 mod random;
 mod replacing;
 mod reports;

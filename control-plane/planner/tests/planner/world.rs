@@ -12,12 +12,12 @@ pub use traffic::Traffic;
 
 use fleet_model::{Fleet, Store};
 use planner::{Facts, Intent, Planner, Round};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use types::admin::fleet::{Capacity, ModelPlan, RegionPlan};
 use types::fleet::{Demand, Inventory, Phase, ScalerReport};
 use types::intent::{Deployment, Operation, Pool, PoolKey, ReplicaState, Resource};
-use types::{Monotonic, NodeKey, UnixMs};
+use types::{ModelVersion, Monotonic, NodeKey, UnixMs};
 
 /// The model of most tests.
 pub const CHAT: &str = "chat";
@@ -264,6 +264,28 @@ impl World {
         self.store.pool(&name(&format!("{region}/{CHAT}"))).unwrap()
     }
 
+    /// The nodes of the prefill replicas of all versions, sorted.
+    pub fn prefill_nodes(&self) -> Vec<String> {
+        let pools = self.store.pools().filter(|pool| pool.key.is_prefill());
+        let nodes = pools.flat_map(|pool| pool.replicas.iter().map(|it| pool.node(&it.nodes[0]).to_string()));
+        let mut nodes = Vec::from_iter(nodes);
+        nodes.sort_unstable();
+        nodes
+    }
+
+    /// The zone and the version of each replica that serves in this role.
+    pub fn serving_as(&self, is_prefill: bool) -> BTreeSet<(bool, ModelVersion)> {
+        let servers = traffic::servers(self);
+        let pools = self.store.pools().filter(|pool| pool.key.is_prefill() == is_prefill);
+        let replicas = pools.flat_map(|pool| pool.replicas.iter().map(move |replica| (pool, replica)));
+        let serving = replicas.filter(|(pool, it)| {
+            servers.iter().any(|server| server.is_ready() && server.key == pool.node(&it.name))
+        });
+        serving
+            .map(|(pool, it)| (it.nodes[0].as_str().ends_with(['0', '2']), pool.spec(it).unwrap().version))
+            .collect()
+    }
+
     pub fn states(&self, region: &str) -> Vec<ReplicaState> {
         self.pool(region).replicas.iter().map(|replica| replica.state).collect()
     }
@@ -278,7 +300,10 @@ impl World {
 
     /// The engines that really take requests for `chat`.
     pub fn serving(&self) -> usize {
-        traffic::servers(self).iter().filter(|it| it.model.as_str() == CHAT && it.is_ready()).count()
+        traffic::servers(self)
+            .iter()
+            .filter(|it| it.model.as_str() == CHAT && it.is_ready() && !it.is_prefill)
+            .count()
     }
 
     pub fn serving_in(&self, region: &str, model: &str) -> usize {

@@ -1,9 +1,11 @@
 //! The resources as they would be after a write.
 
 use crate::state::State;
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use types::intent::{
-    Deployment, Kind, OpenAiServer, Operation, Pool, Resource, ResourceId, Rollout, Split, Version, Write,
+    Adapter, Deployment, Kind, OpenAiServer, Operation, Pool, Resource, ResourceId, Rollout, Split, Version,
+    Write,
 };
 use types::{ModelName, ModelVersion};
 
@@ -11,6 +13,7 @@ pub(super) struct After<'a> {
     pub(super) state: &'a State,
     /// `None` for those that it deletes.
     pub(super) written: BTreeMap<ResourceId, Option<&'a Resource>>,
+    adapters: OnceCell<Vec<(&'a Version, &'a Adapter)>>,
 }
 
 macro_rules! same_kind {
@@ -28,7 +31,8 @@ impl<'a> After<'a> {
             Operation::Put(resource) => (resource.id(), Some(resource)),
             Operation::Delete(id) => (id.clone(), None),
         };
-        Self { state, written: write.changes.iter().map(|change| entry(&change.operation)).collect() }
+        let written = write.changes.iter().map(|change| entry(&change.operation)).collect();
+        Self { state, written, adapters: OnceCell::new() }
     }
 
     pub(super) fn get(&self, id: &ResourceId) -> Option<&'a Resource> {
@@ -57,6 +61,20 @@ impl<'a> After<'a> {
 
     pub(super) fn rollout_before(&self, model: &ModelName) -> Option<&'a Rollout> {
         same_kind!(Rollout, self.stored(&ResourceId::Rollout(model.clone())))
+    }
+
+    pub(super) fn deployment_before(&self, model: &ModelName) -> Option<&'a Deployment> {
+        same_kind!(Deployment, self.stored(&ResourceId::Deployment(model.clone())))
+    }
+
+    pub(super) fn version_before(&self, version: ModelVersion) -> Option<&'a Version> {
+        same_kind!(Version, self.stored(&ResourceId::Version(version)))
+    }
+
+    pub(super) fn adapters(&self) -> impl Iterator<Item = (&'a Version, &'a Adapter)> {
+        let versions = self.all(Kind::Version).filter_map(|resource| same_kind!(Version, Some(resource)));
+        let find = || versions.filter_map(|version| Some((version, version.adapter.as_ref()?))).collect();
+        self.adapters.get_or_init(find).iter().copied()
     }
 
     pub(super) fn deployments(&self) -> impl Iterator<Item = &'a Deployment> {

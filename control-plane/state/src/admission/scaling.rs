@@ -3,7 +3,9 @@
 use super::After;
 use crate::check::{Faults, hosted};
 use types::intent::scaler::{Aws, Azure, Gcp, Kubernetes, Webhook};
-use types::intent::{Deployment, EngineKind, Needs, Placement, Reason, ReplicaSpec, Scaler, Scaling};
+use types::intent::{
+    Deployment, EngineKind, Needs, Placement, Prefill, Reason, ReplicaSpec, Scaler, Scaling,
+};
 use types::{Money, base_url};
 
 /// The faults of one deployment.
@@ -22,6 +24,7 @@ pub(super) fn check(faults: &mut Faults, subject: &str, deployment: &Deployment,
     let mut check = Check { faults, subject, deployment, has_files };
     check.engine();
     check.needs(&deployment.needs);
+    deployment.prefill.iter().for_each(|prefill| check.prefill(prefill));
     let Some(scaling) = &deployment.scaling else { return check.without_scaling() };
     check.scaling(scaling);
     let all: Vec<&Deployment> = after.deployments().collect();
@@ -75,6 +78,39 @@ impl Check<'_> {
         );
         let picks_gpus = engine.env.contains_key("CUDA_VISIBLE_DEVICES");
         self.reject(picks_gpus, "engine.env", "must not have CUDA_VISIBLE_DEVICES; set `needs.gpus`");
+    }
+
+    fn prefill(&mut self, prefill: &Prefill) {
+        let Deployment { model, engine, placements, scaling, .. } = self.deployment;
+        let can_transfer = matches!(engine.kind, EngineKind::Vllm | EngineKind::Sglang);
+        self.reject(!can_transfer, "prefill", "only vLLM and SGLang can hand a KV cache over");
+        let text =
+            "needs region agents; add the prefill servers of a scaler with `rhumb node add --role prefill`";
+        self.reject(placements.iter().any(|it| it.scaler.is_some()), "prefill", text);
+        let is_needed = self.deployment.depends_on_prefill();
+        self.range("prefill.max", prefill.max, is_needed.into(), Scaling::REPLICAS_MAX);
+        self.range("prefill.min", prefill.min, 0, prefill.max);
+        self.range("prefill.gpus", prefill.gpus.unwrap_or(1), 1, GPUS_MAX);
+        let text = "has no effect, because SGLang needs a prefill replica for each request";
+        self.reject(is_needed && prefill.from_tokens.is_some(), "prefill.from_tokens", text);
+        let Some(own) = self.deployment.for_prefill() else { return };
+        if let Some(launch) =
+            ReplicaSpec::new(0, &own, None).launch(model).filter(|_| !prefill.args.is_empty())
+        {
+            hosted::launch_fields(self.faults, self.subject, "prefill.", &launch);
+        }
+        let prices = placements.iter().zip(&own.placements);
+        let pair = prices
+            .filter_map(|(one, other)| Some(one.price_per_hour?.0.saturating_add(other.price_per_hour?.0)));
+        let is_too_low = scaling
+            .and_then(|it| it.budget_per_hour)
+            .zip(pair.min())
+            .is_some_and(|(budget, pair)| budget.0 < pair);
+        self.reject(
+            is_needed && is_too_low,
+            "scaling.budget_per_hour",
+            "is less than one replica of each role costs",
+        );
     }
 
     fn needs(&mut self, needs: &Needs) {

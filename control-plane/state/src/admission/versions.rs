@@ -10,10 +10,10 @@ use types::intent::{
 use types::{ModelName, ModelVersion};
 
 /// The faults of one resource.
-struct Check<'a> {
-    faults: &'a mut Faults,
+struct Check<'c, 'a> {
+    faults: &'c mut Faults,
     subject: String,
-    after: &'a After<'a>,
+    after: &'c After<'a>,
     before: Option<&'a Resource>,
 }
 
@@ -34,7 +34,7 @@ pub(super) fn check(faults: &mut Faults, after: &After<'_>, id: &ResourceId) {
     }
 }
 
-impl Check<'_> {
+impl Check<'_, '_> {
     fn reject(&mut self, is_wrong: bool, field: &str, text: &str) {
         if is_wrong {
             self.faults.add(&self.subject, field, Reason::Malformed { text: text.to_owned() });

@@ -37,6 +37,10 @@ pub(super) fn add(
             }
             continue;
         };
+        // No request waits for these.
+        if pool.key.is_prefill() {
+            continue;
+        }
         let deployment = deployments.iter().find(|deployment| deployment.model == pool.key.model);
         let start = pool.learned.start_ms.map(|ms| Duration::from_millis(ms.into()));
         let is_other = |version: &ModelVersion| deployment.is_some_and(|it| it.served_version() != *version);
@@ -65,7 +69,8 @@ pub(super) fn former(deployment: &Deployment, pools: &[&Pool]) -> Option<ModelVe
     let deployed = deployment.served_version();
     let own = pools
         .iter()
-        .filter(|it| it.key.model == deployment.model && it.version.is_none_or(|it| it == deployed));
+        .filter(|it| it.key.model == deployment.model && !it.key.is_prefill())
+        .filter(|it| it.version.is_none_or(|it| it == deployed));
     let active = own.flat_map(|pool| {
         pool.replicas
             .iter()

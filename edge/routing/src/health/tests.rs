@@ -7,7 +7,7 @@ use types::intent::{Agent, NodeKind};
 const RTT: Duration = Duration::from_millis(1);
 
 fn cost() -> Cost {
-    Cost { version: version(1), class: types::Priority::Standard, prefill_tokens: 100, cached_tokens: 0 }
+    Cost::uncached(version(1), types::Priority::Standard, 100)
 }
 
 fn version(byte: u8) -> ModelVersion {

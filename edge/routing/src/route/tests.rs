@@ -11,12 +11,12 @@ use types::{LoadFrame, LoadState, ModelVersion, Place, Priority, UnixMs};
 
 mod batch;
 mod far;
+mod prefill;
 mod servers;
 mod sessions;
 
 const VERSION: ModelVersion = ModelVersion::from_digest([1; 32]);
-const COST: Cost =
-    Cost { version: VERSION, class: Priority::Standard, prefill_tokens: 100, cached_tokens: 0 };
+const COST: Cost = Cost::uncached(VERSION, Priority::Standard, 100);
 const PLACES: [(&str, f64, f64); 3] =
     [("us-east", 39.0, -77.5), ("eu-west", 53.3, -6.3), ("ap-south", 19.1, 72.9)];
 

@@ -1,8 +1,9 @@
 //! Attempts at servers without an agent: what they are asked, and what their errors mean for the next attempt.
 
-use super::{Attempt, Failed, Head, NodeFailed, Rejection};
+use super::{Attempt, Failed, Head, NodeFailed, Rejection, Setback};
 use crate::attempts::ask::{Asked, Question, Unanswered};
 use crate::attempts::blame::Suspect;
+use crate::attempts::pair::Pair;
 use crate::attempts::resume::Interrupted;
 use crate::decision_log::Event;
 use crate::losses::Sign;
@@ -22,6 +23,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use stock::adapt::Adapter;
 use stock::{Obstacle, Terms};
+use types::Condition;
 use types::intent::Resume;
 
 impl Attempt<'_> {
@@ -31,14 +33,30 @@ impl Attempt<'_> {
         server: &Arc<Server>,
         deadline: Instant,
     ) -> Result<(Box<Stream>, Head), Failed> {
-        let (admitted, lease, headers) = (self.admitted, &self.lease, self.headers(Duration::ZERO));
-        let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, value.as_str())).collect();
-        let to = ServerProbe { edge: lease.edge, key: &lease.node, node: &lease.entry, server };
+        let lease = &self.lease;
         // A resume goes by the weights that it lists, and they may have changed while nobody watched. Boxed, because that
         // is rare.
         if lease.is_unseen {
-            let _ = Box::pin(tokio::time::timeout_at(deadline.into(), to.run())).await;
+            let _ = Box::pin(tokio::time::timeout_at(deadline.into(), self.probe(server).run())).await;
         }
+        if self.prompt.is_some() || self.admitted.adapter.is_some() {
+            return Box::pin(self.ask_after_setbacks(server, deadline)).await;
+        }
+        self.ask_once(server, None, deadline).await
+    }
+
+    fn probe<'s>(&'s self, server: &'s Arc<Server>) -> ServerProbe<'s> {
+        ServerProbe { edge: self.lease.edge, key: &self.lease.node, node: &self.lease.entry, server }
+    }
+
+    pub(super) async fn ask_once(
+        &self,
+        server: &Arc<Server>,
+        pair: Option<&Pair<'_>>,
+        deadline: Instant,
+    ) -> Result<(Box<Stream>, Head), Failed> {
+        let (admitted, to, headers) = (self.admitted, self.probe(server), self.headers(Duration::ZERO));
+        let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, value.as_str())).collect();
         let question = Question {
             to,
             model: &admitted.model,
@@ -51,6 +69,7 @@ impl Attempt<'_> {
             replayed: self.interrupted.as_ref().map(|interrupted| interrupted.transcript.clone()),
             decision: Some(self.decision),
             is_at_engine: Some(&admitted.is_at_engine),
+            pair,
         };
         if let Some(interrupted) = &self.interrupted {
             let left = deadline.saturating_duration_since(Instant::now());
@@ -73,7 +92,10 @@ impl Attempt<'_> {
         let name = server.config.served_name(&admitted.model);
         let name = run.as_ref().map_or(name, |run| run.listing.request_name(name));
         Adapter {
-            model: (admitted.is_aliased || name != admitted.model.as_str()).then(|| name.to_owned()),
+            model: match &admitted.adapter {
+                Some(adapter) => Some(server.request_name(&admitted.model, Some(adapter.version))),
+                None => (admitted.is_aliased || name != admitted.model.as_str()).then(|| name.to_owned()),
+            },
             tenant: admitted.tenant.clone(),
             class: admitted.priority,
             engine_priority: admitted.engine_priority,
@@ -96,7 +118,7 @@ impl Attempt<'_> {
             is_translated: admitted.is_translated,
             has_policy_fields: admitted.has_policy_fields,
             policy,
-            shown_model: is_renamed.then(|| admitted.model.to_string()),
+            shown_model: is_renamed.then(|| admitted.name().to_string()),
             prompt_tokens: delivered.map_or(admitted.usual_prompt, |delivered| delivered.prompt_tokens),
             completion_tokens: delivered.map_or(0, |delivered| delivered.completion_tokens),
         }
@@ -128,7 +150,7 @@ impl Attempt<'_> {
     ) -> Result<(Box<Stream>, Head), Failed> {
         let (run, exactness) = self.check_alike(question.to, interrupted).await?;
         let dialect = question.negotiation(Some(&run)).await.dialect();
-        let post = |path, body| question.to.post(path, body);
+        let post = |path, body| question.to.post(path, question.headers, body);
         let by_ids = match question.terms.by_ids(&self.body, &dialect, &interrupted.transcript, post).await {
             Some(call) => Some(question.send(call).await),
             None => None,
@@ -180,6 +202,13 @@ impl Attempt<'_> {
                 unsuitable("the server cannot be asked for token ids".to_owned())
             }
             Unanswered::Uneditable(error) => uneditable(error),
+            Unanswered::Prefill(failed) => {
+                set_back(format!("its prefill server failed: {failed}"), Setback::Prefill(failed))
+            }
+            loading if loading.is_loading_adapter() => set_back(loading.to_string(), Setback::Adapter),
+            Unanswered::Upstream(UpstreamError::Unavailable { condition: Condition::WrongModel, detail }) => {
+                unsuitable(detail)
+            }
             Unanswered::Upstream(error) if self.is_silent_to_the_end() => Failed::after_sending(error),
             Unanswered::Upstream(error) => error.into(),
             Unanswered::Broken(error) => Failed::node(NodeFailed::broken(&error, None)),
@@ -243,6 +272,7 @@ impl Attempt<'_> {
             replica: None,
             origin: None,
             adjusted: String::new(),
+            is_paired: false,
         }
     }
 }
@@ -252,12 +282,17 @@ pub(super) fn uneditable(error: stock::adapt::Uneditable) -> Failed {
     Failed::Request { status: 400, body: error.to_json().into(), suspect: None }
 }
 
-/// A server that cannot continue this response, and has done no work for it.
-fn unsuitable(reason: String) -> Failed {
-    Failed::node(NodeFailed {
-        is_gone: false,
-        ..NodeFailed::new(reason, Stage::NotReached, Outcome::Unknown)
-    })
+/// A server that cannot serve this request, and has done no work for it.
+pub(super) fn unsuitable(reason: String) -> Failed {
+    Failed::node(idle(reason))
+}
+
+fn set_back(reason: String, setback: Setback) -> Failed {
+    Failed::node(NodeFailed { setback: Some(setback), ..idle(reason) })
+}
+
+fn idle(reason: String) -> NodeFailed {
+    NodeFailed { is_gone: false, ..NodeFailed::new(reason, Stage::NotReached, Outcome::Unknown) }
 }
 
 /// Servers do not report how long a step takes, and many pause their streams for each new prompt. With this, a stream

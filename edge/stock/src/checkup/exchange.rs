@@ -132,6 +132,13 @@ pub fn counting_chat(model: &str, tokens: u64) -> String {
     chat.to_string()
 }
 
+/// A prompt of a few blocks that no server has cached.
+pub fn transfer_chat(model: &str, random: u64) -> String {
+    let content = format!("{random}. {}Say OK.", "The ship holds her course. ".repeat(30));
+    let messages = [json!({ "role": "user", "content": content })];
+    json!({ "model": model, "messages": messages, "max_tokens": 4, "stream": true }).to_string()
+}
+
 impl Reply {
     pub(super) fn is_cut_off(&self) -> bool {
         self.response["status"] == "incomplete"

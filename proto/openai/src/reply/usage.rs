@@ -26,6 +26,8 @@ pub struct Meter {
     /// The estimates of the prompt, and of all that has come.
     estimated: Billed,
     has_ids: bool,
+    /// The cached tokens, whatever the server reports.
+    fixed_cached: Option<u64>,
     /// What a client reads in the last `usage`: prompt, cached and completion.
     told: Option<[u64; 3]>,
 }
@@ -98,6 +100,10 @@ impl Meter {
         }
     }
 
+    pub fn fix_cached(&mut self, tokens: u64) {
+        self.fixed_cached = Some(tokens);
+    }
+
     /// Bills no more of the completion than the client has allowed and received.
     pub fn cap(&mut self, limit: u64) {
         self.counted.completion = self.counted.completion.min(limit);
@@ -136,7 +142,8 @@ impl Meter {
         if is_counted && !(goes_on && completion == self.counted.completion) {
             (self.counted.completion, self.uncounted) = (completion, 0);
         }
-        self.counted.cached = cached.max(self.counted.cached).min(self.counted.prompt);
+        self.counted.cached =
+            self.fixed_cached.unwrap_or(cached.max(self.counted.cached)).min(self.counted.prompt);
         self.counted.reasoning = reasoning.max(self.counted.reasoning).min(self.counted.completion);
         if is_in_place {
             let cached = usage.prompt_tokens_details.0.unwrap_or_default().cached_tokens;

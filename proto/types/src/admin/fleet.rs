@@ -66,6 +66,9 @@ pub struct ModelPlan {
     /// The name of its version, if that has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version_name: Option<VersionName>,
+    /// Only for a deployment with prefill replicas, which have a plan of their own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub role: Option<crate::intent::Role>,
     pub engine: EngineKind,
     pub wanted: u32,
     /// Why that number.
@@ -122,6 +125,10 @@ pub struct ReplicaPlan {
 }
 
 impl ModelPlan {
+    pub fn is_prefill(&self) -> bool {
+        self.role == Some(crate::intent::Role::Prefill)
+    }
+
     /// What to call its version, unless that has no name and is the only one.
     pub fn label(&self) -> Option<String> {
         self.version_name.as_ref().map(ToString::to_string).or(self.version.map(|version| version.short()))

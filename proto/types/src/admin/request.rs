@@ -58,6 +58,11 @@ pub enum Event {
     Turned { model: ModelName, version: String, why: Word },
     /// An attempt was sent.
     Sent { attempt: u32, node: NodeKey, purpose: Word, reason: Word, predicted: Predicted },
+    /// A prefill server was asked for the prompt of the attempt. The outcome is `handed-over` or `failed`; `why` is empty
+    /// unless it has failed.
+    Prefill { attempt: u32, node: NodeKey, outcome: Word, took_us: u64, why: String },
+    /// The attempt waits while its server loads the adapter.
+    LoadsAdapter { attempt: u32 },
     /// The first event of the attempt arrived.
     Began {
         attempt: u32,

@@ -85,6 +85,9 @@ pub struct Candidate {
     /// Requests of this edge that are running there.
     pub in_flight: u32,
     pub predicted: Predicted,
+    /// The age from which its responses show that it no longer has a prompt cached.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub forgets_after_seconds: Option<u32>,
 }
 
 /// A node that cannot get the request.

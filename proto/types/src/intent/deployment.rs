@@ -3,6 +3,7 @@
 use super::hosted::Launch;
 use super::is_default;
 use super::node::OpenAiServer;
+use super::prefill::Prefill;
 use super::scaler::Scaler;
 use super::scaling::Scaling;
 use super::version::Version;
@@ -28,6 +29,9 @@ pub struct Deployment {
     /// Absent: only `replicas_per_node` run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scaling: Option<Scaling>,
+    /// Replicas that compute long prompts for the others. Only with vLLM or SGLang under region agents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub prefill: Option<Prefill>,
 }
 
 /// A region in which a model runs.
@@ -164,7 +168,7 @@ impl Deployment {
     /// With the default engine and without scaling.
     pub fn new(model: ModelName, version: ModelVersion, placements: Vec<Placement>) -> Self {
         let (engine, needs) = Default::default();
-        Self { model, version: Some(version), placements, engine, needs, scaling: None }
+        Self { model, version: Some(version), placements, engine, needs, scaling: None, prefill: None }
     }
 
     /// The version under which edges route and bill the model.
@@ -248,10 +252,15 @@ impl EngineSettings {
         }
     }
 
-    /// The weights of a stock engine, if its arguments name them by an absolute path.
+    /// The weights of a stock engine, if its arguments name them.
+    pub fn weights_name(&self) -> Option<&str> {
+        let first = self.args.first().map(String::as_str).filter(|arg| !arg.starts_with('-'));
+        self.flag(&["-m", "--model", "--model-path"]).or(first)
+    }
+
+    /// The same if that is an absolute path.
     pub fn model_path(&self) -> Option<&str> {
-        let first = self.args.first().map(String::as_str);
-        self.flag(&["-m", "--model", "--model-path"]).or(first).filter(|path| path.starts_with('/'))
+        self.weights_name().filter(|path| path.starts_with('/'))
     }
 }
 

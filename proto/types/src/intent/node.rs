@@ -4,6 +4,7 @@ mod fields;
 
 use super::dialect::Dialect;
 use super::hosted::Hosted;
+use super::prefill::Role;
 use super::rare::Rare;
 use super::resource_id::{DrainScope, NodeKey};
 use crate::base_url::BaseUrl;
@@ -65,6 +66,12 @@ pub struct OpenAiServer {
     pub quirks: Vec<String>,
     /// The version that it has of one of its models. Without it, it counts as the deployed version of each.
     pub version: Option<ModelVersion>,
+    /// Without one, it decodes, and can do without a prefill server.
+    pub role: Option<Role>,
+    /// For a prefill server of vLLM: prompts with fewer uncached tokens stay at the decode server.
+    pub from_tokens: Option<u32>,
+    /// For a prefill server of SGLang: where decode servers find it.
+    pub bootstrap_port: Option<u16>,
 }
 
 /// Where a server is.
@@ -88,7 +95,25 @@ impl OpenAiServer {
     pub fn new(base_url: BaseUrl, models: Vec<ModelName>) -> Self {
         let (location, served_as) = (Location::Url(base_url), Rare::default());
         let (secret, key, dialect, quirks, version) = Default::default();
-        Self { location, models, served_as, slots: Self::SLOTS, secret, key, dialect, quirks, version }
+        let (slots, role, from_tokens, bootstrap_port) = (Self::SLOTS, None, None, None);
+        Self {
+            location,
+            models,
+            served_as,
+            slots,
+            secret,
+            key,
+            dialect,
+            quirks,
+            version,
+            role,
+            from_tokens,
+            bootstrap_port,
+        }
+    }
+
+    pub fn is_prefill(&self) -> bool {
+        self.role == Some(Role::Prefill)
     }
 
     pub fn base_url(&self) -> Option<&BaseUrl> {

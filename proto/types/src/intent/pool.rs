@@ -4,6 +4,7 @@
 use super::deployment::{Deployment, EngineSettings, Needs};
 use super::hosted::{Hosted, Launch, Supervision};
 use super::node::{Location, OpenAiServer};
+use super::prefill::{Prefill, Role};
 use super::resource_id::{NodeKey, PoolKey};
 use super::scaler::Scaler;
 use super::{Dialect, Rare, Version};
@@ -70,6 +71,9 @@ pub struct ReplicaSpec {
     pub source: String,
     pub engine: EngineSettings,
     pub needs: Needs,
+    /// Absent unless its deployment has prefill replicas.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub role: Option<Role>,
 }
 
 /// One engine, or a group of processes that serves as one.
@@ -182,6 +186,9 @@ impl Pool {
             dialect: Dialect::Auto,
             quirks: Vec::new(),
             version: Some(spec.version),
+            role: spec.role,
+            from_tokens: None,
+            bootstrap_port: spec.bootstrap_port(&replica.name),
         })
     }
 }
@@ -199,7 +206,14 @@ impl ReplicaSpec {
             source,
             engine: engine.clone(),
             needs: needs.clone(),
+            role: deployment.prefill.as_ref().map(|_| Role::Decode),
         }
+    }
+
+    /// Only for a prefill replica of SGLang.
+    pub fn bootstrap_port(&self, replica: &NodeName) -> Option<u16> {
+        let has_one = self.role == Some(Role::Prefill) && self.engine.kind.stock() == Some(Engine::Sglang);
+        has_one.then(|| Prefill::bootstrap_port(replica))
     }
 
     /// The paths that a node must have.
@@ -220,6 +234,10 @@ impl ReplicaSpec {
         };
         if settings.flag(settings.name_flags()).is_none() {
             launch.args.extend([settings.name_flags()[0].to_owned(), model.to_string()]);
+        }
+        let role = self.role.and_then(|role| role.flag(launch.engine));
+        if let Some(flag) = role.filter(|[name, _]| settings.flag(&[name]).is_none()) {
+            launch.args.extend(flag.map(str::to_owned));
         }
         if settings.sleep && launch.engine == Engine::Vllm {
             launch.args.push("--enable-sleep-mode".to_owned());

@@ -74,8 +74,17 @@ pub enum ResourceId {
 pub struct PoolKey {
     pub region: RegionName,
     pub model: ModelName,
-    /// Versions that run side by side each have one. A version keeps its number when it is promoted.
+    /// Versions that run side by side each have one. A version keeps its number when it is promoted. Its prefill
+    /// replicas have that number plus [`Self::PREFILL`].
     pub track: u8,
+}
+
+impl PoolKey {
+    pub const PREFILL: u8 = 128;
+
+    pub fn is_prefill(&self) -> bool {
+        self.track >= Self::PREFILL
+    }
 }
 
 /// Node names are unique within a region only.

@@ -8,14 +8,14 @@
 
 use super::scaler::{Aws, Azure, Gcp, Keda, Kubernetes, Webhook};
 use super::{
-    Acme, AcmeState, Agent, Certificate, Challenge, Deployment, Dialect, DnsKey, DnsRecord, Domain, Drain,
-    DrainScope, EngineKind, EnginePriority, EngineSettings, Evaluation, External, Fault, Finding, Fixed,
-    Freeze, Frontend, Golden, Guard, GuardMode, Hosted, Issuer, Key, Kind, Launch, Learned, Limits, Location,
-    Milestone, Model, ModelFile, NearAction, NearLimit, Needs, Node, NodeKey, NodeKind, OnFailure, OnStale,
-    OpenAiServer, Operation, Placement, Policy, Pool, PoolKey, PromptCache, Proof, Reason, RecordKind,
-    Region, Replica, ReplicaSpec, ReplicaState, Resource, ResourceId, Resume, Rollout, RolloutSettings,
-    RolloutState, Rule, Scaler, Scaling, Share, Speaks, Split, Supervision, Tenant, Version, VersionEngine,
-    Weights, Zone,
+    Acme, AcmeState, Adapter, Agent, Certificate, Challenge, Deployment, Dialect, DnsKey, DnsRecord, Domain,
+    Drain, DrainScope, EngineKind, EnginePriority, EngineSettings, Evaluation, External, Fault, Finding,
+    Fixed, Freeze, Frontend, Golden, Guard, GuardMode, Hosted, Issuer, Key, Kind, Launch, Learned, Limits,
+    Location, Milestone, Model, ModelFile, NearAction, NearLimit, Needs, Node, NodeKey, NodeKind, OnFailure,
+    OnStale, OpenAiServer, Operation, Placement, Policy, Pool, PoolKey, Prefill, PromptCache, Proof, Reason,
+    RecordKind, Region, Replica, ReplicaSpec, ReplicaState, Resource, ResourceId, Resume, Role, Rollout,
+    RolloutSettings, RolloutState, Rule, Scaler, Scaling, Share, Speaks, Split, Supervision, Tenant, Version,
+    VersionEngine, Weights, Zone,
 };
 use crate::name::is_label;
 use crate::{ClusterVersion, Engine, Price, Priority};
@@ -61,6 +61,9 @@ impl Since {
             dialect,
             quirks,
             version,
+            role,
+            from_tokens,
+            bootstrap_port,
         } = match kind {
             NodeKind::Agent(Agent { ingress: _, server_name: _, public_ingress, dials_out }) => {
                 return self
@@ -97,6 +100,14 @@ impl Since {
             .or(is_pinned, "dialect", ClusterVersion::PINS_DIALECTS)
             .or(!quirks.is_empty(), "quirks", ClusterVersion::PINS_DIALECTS)
             .or(version.is_some(), "version", ClusterVersion::ROLLS_OUT)
+            .role(*role)
+            .or(from_tokens.is_some(), "from_tokens", ClusterVersion::DISAGGREGATES)
+            .or(bootstrap_port.is_some(), "bootstrap_port", ClusterVersion::DISAGGREGATES)
+    }
+
+    fn role(self, role: Option<Role>) -> Self {
+        let (None | Some(Role::Prefill | Role::Decode)) = role;
+        self.or(role.is_some(), "role", ClusterVersion::DISAGGREGATES)
     }
 
     fn policy(self, policy: &Policy) -> Self {
@@ -216,8 +227,19 @@ impl Since {
     }
 
     fn version(self, version: &Version) -> Self {
-        let Version { version: _, model: _, name, source: _, origin, prefetch, price, engine, files } =
-            version;
+        let Version {
+            version: _,
+            model: _,
+            name,
+            source: _,
+            origin,
+            prefetch,
+            price,
+            engine,
+            files,
+            adapter,
+        } = version;
+        let is_adapter = adapter.iter().any(|Adapter { base: _, tenant: _, rank: _ }| true);
         let price @ Price { input: _, cached_input: _, output: _ } = price.unwrap_or_default();
         let (None
         | Some(VersionEngine {
@@ -235,6 +257,7 @@ impl Since {
             .or(!prefetch.is_empty(), "prefetch", ClusterVersion::ROLLS_OUT)
             .or(engine.is_some(), "engine", ClusterVersion::ROLLS_OUT)
             .or(has_files, "files", ClusterVersion::ROLLS_OUT)
+            .or(is_adapter, "adapter", ClusterVersion::SERVES_ADAPTERS)
     }
 
     fn split(self, Split { model: _, shares, by_tenant: _, shadow, pins: _ }: &Split) -> Self {
@@ -285,8 +308,11 @@ impl Since {
     }
 
     fn deployment(self, deployment: &Deployment) -> Self {
-        let Deployment { model: _, version: _, placements, engine, needs, scaling } = deployment;
+        let Deployment { model: _, version: _, placements, engine, needs, scaling, prefill } = deployment;
+        let has_prefill =
+            prefill.iter().any(|Prefill { max: _, min: _, gpus: _, args: _, from_tokens: _ }| true);
         let since = scaling.iter().fold(self, Self::scaling).engine(engine).needs(needs);
+        let since = since.or(has_prefill, "prefill", ClusterVersion::DISAGGREGATES);
         placements.iter().fold(since, Self::placement)
     }
 
@@ -443,8 +469,8 @@ impl Since {
             specs,
             replicas,
         } = pool;
-        let spec = |since: Self, ReplicaSpec { id: _, version: _, source: _, engine, needs }: &_| {
-            since.engine(engine).needs(needs)
+        let spec = |since: Self, ReplicaSpec { id: _, version: _, source: _, engine, needs, role }: &_| {
+            since.engine(engine).needs(needs).role(*role)
         };
         let replica = |since: Self, replica: &Replica| {
             let Replica {

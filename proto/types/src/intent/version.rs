@@ -1,5 +1,6 @@
 //! A version of a model: its files, and the engine that serves them.
 
+use super::adapter::Adapter;
 use super::is_default;
 use crate::{Engine, EngineRelease, ModelName, ModelVersion, Price, RegionName, VersionName};
 use schemars::JsonSchema;
@@ -7,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 
-/// A version of a model. Its model, source, files and engine never change.
+/// A version of a model. Its model, source, files, engine and adapter never change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Version {
@@ -36,6 +37,9 @@ pub struct Version {
     /// By their relative paths.
     #[serde(default, skip_serializing_if = "is_default")]
     pub files: BTreeMap<String, ModelFile>,
+    /// Set if its files are a LoRA adapter of another model.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub adapter: Option<Adapter>,
 }
 
 /// One file of a version.
@@ -75,8 +79,8 @@ impl Version {
     pub const UPLOAD: &'static str = "upload";
 
     pub fn new(version: ModelVersion, model: ModelName, source: String) -> Self {
-        let (name, origin, prefetch, price, engine, files) = Default::default();
-        Self { version, model, name, source, origin, prefetch, price, engine, files }
+        let (name, origin, prefetch, price, engine, files, adapter) = Default::default();
+        Self { version, model, name, source, origin, prefetch, price, engine, files, adapter }
     }
 
     /// The digest of a version with a stock engine. That of the built-in engine is the digest of its manifest.
@@ -108,7 +112,7 @@ impl Version {
 }
 
 /// Maps are ordered and defaults are left out, so new fields do not change existing digests.
-fn digest(content: &impl Serialize) -> ModelVersion {
+pub(super) fn digest(content: &impl Serialize) -> ModelVersion {
     let json = serde_json::to_vec(content).expect("plain data serialises");
     ModelVersion::from_digest(Sha256::digest(json).into())
 }

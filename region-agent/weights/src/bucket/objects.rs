@@ -23,7 +23,11 @@ impl Objects {
     pub(super) fn open(bucket: &Bucket) -> Result<Self, SourceError> {
         let unusable = |error: Error| SourceError::Lasting(error.to_string());
         let prefix = Path::parse(&bucket.prefix).map_err(|error| unusable(error.into()))?;
-        Ok(Self { store: buckets::open(bucket.cloud, &bucket.name).map_err(unusable)?, prefix })
+        Ok(Self {
+            store: buckets::open_at(bucket.cloud, &bucket.name, bucket.location.as_deref())
+                .map_err(unusable)?,
+            prefix,
+        })
     }
 
     pub(super) async fn list(&self) -> Result<Sizes, SourceError> {

@@ -19,7 +19,7 @@ impl Kind for Version {
         // A version without a price gets that of the deployed one when it first gets traffic.
         let mut schema = fields::schema_for::<Self>().replaced_by(&["model"]).adopting(&["version", "price"]);
         schema.attribute("version").description =
-            "Its digest. Set it only for the built-in engine; otherwise it follows from `engine` and `files`, or from `name`.".to_owned();
+            "Its digest. Set it only for the built-in engine; otherwise it follows from `files` and `engine` or `adapter`, or from `name`.".to_owned();
         schema
     }
 
@@ -54,7 +54,8 @@ impl Kind for Version {
             return Ok(());
         }
         if config["version"].is_null() {
-            let content = ["model", "name", "engine", "files"].map(|name| (name, config[name].clone()));
+            let content =
+                ["model", "name", "engine", "files", "adapter"].map(|name| (name, config[name].clone()));
             let content = Value::object(content);
             let digest = content.is_known().then(|| parse(&content)).transpose()?;
             planned.set("version", digest.map_or(Value::Unknown, |it| it.version.to_string().into()));
@@ -74,6 +75,7 @@ fn parse(value: &Value) -> Result<Version> {
     json["version"] = json!(ModelVersion::from_digest([0; 32]));
     let parsed: Version = fields::parse(json)?;
     let version = match &parsed {
+        Version { files, adapter: Some(adapter), .. } => adapter.digest(files),
         Version { model, files, engine: Some(engine), .. } => Version::digest_of(model, files, engine),
         Version { model, files, source, name: Some(name), .. } if files.is_empty() && source.is_empty() => {
             Version::digest_of_name(model, name)

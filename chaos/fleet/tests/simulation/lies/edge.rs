@@ -231,7 +231,7 @@ impl Edge {
                 (Some(flaw), Prompt::Good) => {
                     self.health.response_begun(&node, &mut held, Duration::ZERO, now);
                     for suspect in &suspects {
-                        self.health.failed_earlier(suspect, now);
+                        self.health.settled(suspect, routing::Outcome::Failed, now);
                         self.health.note_error(suspect, Some(&request.tenant), now);
                     }
                     let ends = world.second + if flaw.is_some() { 6 } else { 2 };

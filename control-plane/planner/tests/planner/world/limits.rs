@@ -46,7 +46,10 @@ fn runs(state: Option<ReplicaState>) -> bool {
 fn check_numbers(world: &World, grown: &Pool) {
     let deployment = world.deployment(grown.key.model.as_str()).unwrap();
     let pools = || world.store.pools().filter(|pool| pool.key.model == grown.key.model);
-    let price = |pool: &Pool| deployment.placement(&pool.key.region).and_then(|it| it.price_per_hour);
+    let prefill = deployment.for_prefill();
+    let own = |pool: &Pool| prefill.as_ref().filter(|_| pool.key.is_prefill()).unwrap_or(deployment);
+    let price = |pool: &Pool| own(pool).placement(&pool.key.region).and_then(|it| it.price_per_hour);
+    let deployment = own(grown);
     let cost: u64 = pools().map(|pool| u64::from(size(pool)) * price(pool).unwrap_or_default().0).sum();
     let alive = |pool: &Pool| size(pool) - lost(world, pool);
     let placement = deployment.placement(&grown.key.region).expect("no replica is added outside placements");

@@ -46,6 +46,7 @@ struct Request {
 pub(super) struct Server {
     pub(super) key: NodeKey,
     pub(super) model: ModelName,
+    pub(super) is_prefill: bool,
     phase: Phase,
     is_drained: bool,
     has_agent: bool,
@@ -62,6 +63,16 @@ impl World {
     /// Requests for `chat` that may go anywhere.
     pub fn load(&mut self, origin: &str, per_second: u32) {
         self.load_of(CHAT, origin, &[], Priority::Standard, per_second);
+    }
+
+    /// Long prompts for decode replicas in this region. They do not wait for a prefill replica.
+    pub fn load_prefill(&mut self, region: &str, per_second: u32) {
+        self.load_of(CHAT, region, &[region], Priority::Interactive, per_second);
+        let version = self.deployment(CHAT).unwrap().served_version().for_prefill();
+        let streams = self.traffic.streams.iter_mut();
+        streams
+            .filter(|it| it.flow.priority == Priority::Interactive)
+            .for_each(|it| it.flow.version = Some(version));
     }
 
     /// No `regions` stands for all.
@@ -126,6 +137,7 @@ impl Traffic {
         let ready: Vec<&NodeKey> = servers
             .iter()
             .filter(|it| it.is_ready() && stream.may_use(&it.model, &it.key.region))
+            .filter(|it| it.is_prefill == stream.flow.version.is_some())
             .map(|it| &it.key)
             .collect();
         for _ in stream.held.drain(..if ready.is_empty() { 0 } else { stream.held.len() }) {
@@ -202,8 +214,13 @@ pub(super) fn step(world: &mut World) -> BTreeMap<NodeKey, Arc<Demand>> {
 /// Wakes a standby unless a replica starts. Returns false if no replica can be expected.
 fn wake(world: &mut World, at: usize) -> bool {
     let (stream, store) = (&world.traffic.streams[at], &world.store);
-    let mut pools: Vec<&Pool> =
-        store.pools().filter(|it| stream.may_use(&it.key.model, &it.key.region)).collect();
+    if stream.flow.version.is_some() {
+        return false;
+    }
+    let mut pools: Vec<&Pool> = store
+        .pools()
+        .filter(|it| !it.key.is_prefill() && stream.may_use(&it.key.model, &it.key.region))
+        .collect();
     pools.sort_by_key(|pool| pool.key.region != stream.origin);
     let is_up = |node: NodeKey| {
         !store.is_drained(&node) && world.fleet.agents.get(&node).is_some_and(|it| !it.is_down)
@@ -230,13 +247,22 @@ pub(super) fn servers(world: &World) -> Vec<Server> {
         pool.replicas.iter().find(|replica| replica.name == key.node)
     };
     let mut add = |key: NodeKey, model: &ModelName, phase, agent: Option<&NodeKey>, engines| {
-        let replica = replica(model, &key);
+        let mut prefill = store.pools().filter(|pool| pool.key.is_prefill()).flat_map(|pool| &pool.replicas);
+        let prefill = prefill.find(|replica| replica.name == key.node);
+        let (is_prefill, replica) = (prefill.is_some(), prefill.or(replica(model, &key)));
         let is_worker = replica.zip(agent).is_some_and(|(replica, agent)| replica.nodes[0] != agent.node);
         let is_drained = replica.is_some_and(|replica| replica.state.is_leaving())
             || store.is_drained(&key)
             || agent.is_some_and(|agent| store.is_drained(agent));
-        let server =
-            Server { key, model: model.clone(), phase, is_drained, has_agent: agent.is_some(), engines };
+        let server = Server {
+            key,
+            model: model.clone(),
+            is_prefill,
+            phase,
+            is_drained,
+            has_agent: agent.is_some(),
+            engines,
+        };
         servers.extend((!is_worker).then_some(server));
     };
     let phase = |is_up| if is_up { Phase::Serving } else { Phase::Starting };

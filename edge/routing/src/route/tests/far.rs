@@ -90,7 +90,9 @@ fn it_uses_as_many_as_its_requests_need_and_lets_them_go_afterwards() {
     assert_eq!((far.watched("eu-west").len(), most), (64, Some(2)), "none has to queue");
     (1..200).for_each(|second| far.second(second));
     assert!(sent.iter().all(|(node, _)| far.watched("eu-west").contains(node)), "a stream must be watched");
-    sent.into_iter().for_each(|(node, held)| far.world.health.end(&node, held, Outcome::Served, at(200)));
+    for (node, held) in sent {
+        far.world.health.end(&node, held, Outcome::Served, at(200));
+    }
     (200..203).for_each(|second| far.second(second));
     assert_eq!(far.watched("eu-west").len(), 2);
     assert!(!far.world.health.index.pools(VERSION).iter().any(|pool| pool.is_lost_or_recovering(at(203))));

@@ -48,6 +48,7 @@ fn prefix(ids: Ids, session: u64, turn: u64) -> Prefix {
         opening: mix(session, first),
         has_history: turn > first,
         cuts: blocks.chain(turns).collect(),
+        adapter: None,
     }
 }
 
@@ -92,8 +93,9 @@ fn run(world: &mut World, ids: Ids, order: Order, seed: u64) -> (u64, usize) {
         }
     }
     for (nodes, held) in served.iter().zip(running) {
-        held.into_iter()
-            .for_each(|held| world.health.end(nodes.last().unwrap(), held, Outcome::Served, at(0)));
+        if let Some(held) = held {
+            world.health.end(nodes.last().unwrap(), held, Outcome::Served, at(0));
+        }
     }
     let at_node = |node| served.iter().flatten().filter(|known| *known == node).count() as u64;
     let moved = served.iter().flat_map(|nodes| nodes.windows(2)).filter(|pair| pair[0] != pair[1]).count();
@@ -148,7 +150,9 @@ fn a_session_leaves_an_overloaded_server_and_stays_at_the_new_one() {
     let held: Vec<_> = (0..200).map(|_| world.health.begin(&home, COST, at(0))).collect();
     let new = world.node(turn(&prefix(Ids::Own, 1000, 1)), 0, 0);
     assert_ne!(new, home.to_string());
-    held.into_iter().for_each(|held| world.health.end(&home, held, Outcome::Served, at(0)));
+    for held in held {
+        world.health.end(&home, held, Outcome::Served, at(0));
+    }
     assert_eq!(world.node(turn(&prefix(Ids::Own, 1000, 2)), 0, 0), new);
 }
 

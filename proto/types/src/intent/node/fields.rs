@@ -1,7 +1,7 @@
 //! A node as operators write it in TOML or JSON.
 
 use super::{Agent, Location, Node, NodeKind, OpenAiServer};
-use crate::intent::{Dialect, Hosted, Launch, NodeKey, Supervision};
+use crate::intent::{Dialect, Hosted, Launch, NodeKey, Role, Supervision};
 use crate::{
     BaseUrl, Engine, ModelName, ModelVersion, NodeName, SecretName, ServedName, ServerKey, ZoneName,
 };
@@ -77,6 +77,15 @@ pub(super) struct NodeFields {
     /// The version that it serves. Absent: the deployed one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     version: Option<ModelVersion>,
+    /// `prefill` computes prompts for the servers of its zone. `decode` is for SGLang in its decode mode.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    role: Option<Role>,
+    /// For a prefill server of vLLM: prompts with fewer uncached tokens stay at the decode server; 2048 if absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    from_tokens: Option<u32>,
+    /// For a prefill server of SGLang: its `--disaggregation-bootstrap-port`; 8998 if absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    bootstrap_port: Option<u16>,
 }
 
 /// An entry of `models`: `"chat"`, or `{ name = "chat", served_as = "/data/qwen" }`.
@@ -165,6 +174,9 @@ impl TryFrom<NodeFields> for Node {
             dialect: fields.dialect.unwrap_or_default(),
             quirks: fields.quirks.unwrap_or_default(),
             version: fields.version,
+            role: fields.role,
+            from_tokens: fields.from_tokens,
+            bootstrap_port: fields.bootstrap_port,
         };
         Ok(Self { key: fields.node, zone: fields.zone, kind: NodeKind::OpenAi(server) })
     }
@@ -194,6 +206,9 @@ impl NodeFields {
             ("dialect", self.dialect.is_some(), !is_agent),
             ("quirks", self.quirks.is_some(), !is_agent),
             ("version", self.version.is_some(), !is_agent),
+            ("role", self.role.is_some(), !is_agent),
+            ("from_tokens", self.from_tokens.is_some(), !is_agent),
+            ("bootstrap_port", self.bootstrap_port.is_some(), !is_agent),
         ];
         fields.into_iter().find(|(_, is_set, belongs)| *is_set && !belongs).map(|(field, ..)| field)
     }
@@ -266,6 +281,9 @@ impl From<Node> for NodeFields {
             dialect: None,
             quirks: None,
             version: None,
+            role: None,
+            from_tokens: None,
+            bootstrap_port: None,
         };
         match kind {
             NodeKind::Agent(Agent { ingress, server_name, public_ingress, dials_out }) => {
@@ -283,8 +301,12 @@ impl From<Node> for NodeFields {
                 dialect,
                 quirks,
                 version,
+                role,
+                from_tokens,
+                bootstrap_port,
             }) => {
-                fields.version = version;
+                (fields.version, fields.role) = (version, role);
+                (fields.from_tokens, fields.bootstrap_port) = (from_tokens, bootstrap_port);
                 let field = |name| match served_as.get(&name).cloned() {
                     Some(served_as) => ModelField::Renamed(Renamed { name, served_as }),
                     None => ModelField::Name(name),

@@ -1,0 +1,114 @@
+//! Prefill replicas, which follow their own demand and the decode replicas.
+
+use crate::world::World;
+use types::ModelVersion;
+
+const NEW: ModelVersion = ModelVersion::from_digest([2; 32]);
+
+/// `us` and `eu` have two zones with a node of eight GPUs each. A GPU costs 1 an hour.
+fn world(engine: &str, scaling: &str, prefill: &str) -> World {
+    let mut world = World::with_nodes(&["us", "eu"], 2, 8);
+    world.agents_in("us").for_each(|it| it.inventory.engines.extend([types::Engine::Sglang]));
+    world.deploy(&format!(
+        "placements = [{{ region = 'us', price_per_hour = '1' }}, {{ region = 'eu', price_per_hour = '1' }}]
+         engine = {{ kind = '{engine}', args = ['--model', 'org/chat'], slots = 8 }}
+         scaling = {{ max = 8{scaling} }}\nprefill = {{ max = 6{prefill} }}"
+    ));
+    world.put("version", &format!("version = '{NEW}'\nmodel = 'chat'\nengine = {{ kind = '{engine}', args = ['--model', 'org/new'] }}"));
+    world
+}
+
+fn has_all_partners(world: &World) -> bool {
+    world.serving_as(false).is_subset(&world.serving_as(true))
+}
+
+#[test]
+fn each_role_follows_its_own_demand_down_to_zero() {
+    let mut world = world("vllm", "", "");
+    world.load("us", 2);
+    world.run(900);
+    assert_eq!((world.serving(), world.prefill_nodes().len()), (3, 0), "{}", world.explain());
+    world.load_prefill("us", 3);
+    world.run(1_200);
+    assert_eq!((world.serving(), world.prefill_nodes().len()), (3, 5), "{}", world.explain());
+    assert!(has_all_partners(&world) && world.prefill_nodes().iter().all(|node| node.starts_with("us/")));
+    world.rests(300);
+    world.load_prefill("us", 0);
+    world.until(1_800, |world| world.prefill_nodes().is_empty());
+    assert_eq!(world.serving(), 3);
+}
+
+#[test]
+fn prefill_replicas_move_with_the_decode_replica_to_another_zone() {
+    let mut world = world("vllm", ", min = 1", ", min = 2");
+    world.edit(|it| it.placements.truncate(1));
+    world.run(100);
+    assert_eq!((world.nodes("us"), world.prefill_nodes()), (vec!["n0"], vec!["us/n0".to_owned(); 2]));
+    world.agent("us/n0").inventory.labels = [("role".into(), "old".into())].into();
+    world.agent("us/n1").inventory.labels = [("role".into(), "new".into())].into();
+    world.edit(|it| it.needs.labels = [("role".into(), "new".into())].into());
+    world.until(200, |world| world.prefill_nodes() == ["us/n1"; 2] && world.nodes("us") == ["n1"]);
+}
+
+#[test]
+fn decode_replicas_take_the_budget_back_and_keep_it() {
+    let mut world = world("vllm", ", budget_per_hour = '7'", ", gpus = 2, min = 3");
+    world.load("us", 1);
+    world.run(900);
+    assert_eq!((world.serving(), world.prefill_nodes().len()), (2, 2), "{}", world.explain());
+    world.load("us", 3);
+    world.run(1_200);
+    assert_eq!((world.serving(), world.prefill_nodes().len()), (5, 1), "{}", world.explain());
+    assert!(world.explain().contains("decode replicas come first"));
+    world.rests(600);
+}
+
+#[test]
+fn sglang_keeps_a_prefill_replica_in_each_zone_while_its_version_is_replaced() {
+    let mut world = world("sglang", ", min = 4", "");
+    world.edit(|it| it.placements.truncate(1));
+    world.run(400);
+    assert_eq!(world.prefill_nodes(), ["us/n0", "us/n1"], "{}", world.explain());
+    world.edit(|it| (it.version, it.scaling.as_mut().unwrap().max) = (Some(NEW), 4));
+    let is_old = |it: &(bool, ModelVersion)| it.1 != NEW;
+    world.always(400, |world| {
+        world.serving_as(false).iter().filter(|it| is_old(it)).all(|it| world.serving_as(true).contains(it))
+    });
+    assert!(has_all_partners(&world) && !world.serving_as(true).iter().any(is_old), "{}", world.explain());
+    world.rests(300);
+}
+
+#[test]
+fn sglang_leaves_the_price_of_a_prefill_replica_in_its_budget() {
+    let mut world = world("sglang", ", min = 8, budget_per_hour = '5'", ", gpus = 2");
+    world.edit(|it| it.placements.truncate(1));
+    world.run(200);
+    assert_eq!((world.serving(), world.prefill_nodes().len()), (3, 1), "{}", world.explain());
+    world.rests(300);
+}
+
+#[test]
+fn a_rollout_moves_both_roles_and_a_removed_role_drains() {
+    let mut world = world("vllm", ", min = 4", ", min = 4");
+    world.edit(|it| it.placements.truncate(1));
+    world.run(400);
+    let from = ModelVersion::for_servers(&"chat".parse().unwrap());
+    let roll = |world: &mut World, state: &str, stage: u32| {
+        let fields = format!(
+            "from = '{from}'\nto = '{NEW}'\nstate = '{state}'\nstage = {stage}\nsettings.steps = [50]"
+        );
+        world.put("rollout", &format!("model = 'chat'\nregions = ['us']\nstarted_unix_ms = 1\n{fields}"));
+    };
+    for (stage, replicas) in [(0, 6), (1, 8)] {
+        roll(&mut world, "running", stage);
+        world.run(100);
+        assert!(world.prefill_nodes().len() == replicas && has_all_partners(&world), "{}", world.explain());
+    }
+    let starts = world.starts();
+    roll(&mut world, "promoted", 1);
+    world.edit(|it| (it.version, it.engine.args[1]) = (Some(NEW), "org/new".to_owned()));
+    world.run(600);
+    assert_eq!((world.prefill_nodes().len(), world.starts()), (4, starts), "{}", world.explain());
+    world.edit(|it| it.prefill = None);
+    world.until(200, |world| world.prefill_nodes().is_empty() && world.round.plans.len() == 1);
+}

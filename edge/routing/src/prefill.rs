@@ -1,0 +1,108 @@
+//! Chooses the prefill server for a request that goes to a decode server: one in the same zone, with the same version and
+//! weights. So residency and rollouts hold, and no KV cache crosses a zone.
+
+use crate::health::Health;
+use crate::node::{NodeHealth, NodeState};
+use crate::pick::{Criteria, pick};
+use crate::pool::Member;
+use crate::request::{Choice, Cost, Family, NoRoute, RouteRequest};
+use crate::route::route;
+use crate::table::RoutingTable;
+use types::{Monotonic, NodeKey, RegionName};
+
+/// A decode server that wants a prompt computed.
+#[derive(Debug, Clone, Copy)]
+pub struct Decode<'a> {
+    pub node: &'a NodeKey,
+    /// It cannot compute the prompt itself, so a doubtful prefill server is better than none.
+    pub is_dependent: bool,
+}
+
+/// `request.tried` are the prefill servers that have failed it. Pass the cost to [`Health::begin`].
+pub fn choose(
+    table: &RoutingTable,
+    health: &mut Health,
+    decode: Decode<'_>,
+    request: RouteRequest<'_>,
+    now: Monotonic,
+    random: u64,
+) -> Option<(NodeKey, Cost)> {
+    let (region, usable) = usable(table, health, decode.node, request, now)?;
+    let request = RouteRequest { version: request.version.for_prefill(), ..request };
+    let (pool, recall) = (health.index.pools(request.version).get(region)?, health.recall(&request, now));
+    let (own, others): (Vec<&Member>, Vec<_>) = pool.members.iter().partition(|it| usable.contains(&it.slot));
+    let is = |member: &Member, test: &dyn Fn(&NodeHealth) -> bool| health.slot(member.slot).is_some_and(test);
+    let criteria = Criteria {
+        prompt_tokens: request.prompt_tokens,
+        recall,
+        shares: health.affinity.shares(&recall, region, own.len() as u64),
+        tried: &Vec::from_iter(others.iter().map(|member| member.slot)),
+        family: None,
+        needs_room: false,
+        readmitted: &[],
+        random,
+        now,
+    };
+    // Nothing else would close its circuit breaker. One that hangs gets the edge's own requests instead.
+    let is_due = |node: &NodeHealth| node.may_work() && node.would_admit(now).is_ok();
+    let on_trial = own.iter().find(|it| it.state == NodeState::Broken && is(it, &is_due)).copied();
+    let picked = || Some(pick(pool, &pool.sums.usual(0), &criteria)?.0);
+    let doubtful = || own.iter().find(|it| decode.is_dependent && is(it, &NodeHealth::may_work)).copied();
+    let (slot, nodes) = (on_trial.or_else(picked).or_else(doubtful)?.slot, own.len() as u64);
+    health.affinity.remember(&request, &recall, slot, (region, nodes), now);
+    Some((health.slot(slot)?.key.clone(), recall.cost_at(slot, &request)))
+}
+
+/// Like [`route()`], but it passes over the servers that depend on a prefill server and have none.
+pub fn route_in_pairs(
+    table: &RoutingTable,
+    health: &mut Health,
+    here: &RegionName,
+    request: RouteRequest<'_>,
+    is_dependent: impl Fn(&NodeKey) -> bool,
+    (now, random): (Monotonic, u64),
+) -> Result<Choice, NoRoute> {
+    let mut avoided = request.tried.to_vec();
+    for _ in 0..ZONES_TRIED_MAX {
+        let choice = route(table, health, here, RouteRequest { tried: &avoided, ..request }, now, random)?;
+        if !is_dependent(&choice.node) {
+            return Ok(choice);
+        }
+        let found = usable(table, health, &choice.node, RouteRequest { tried: &[], ..request }, now);
+        let may_work = |slot: &u32| health.slot(*slot).is_some_and(NodeHealth::may_work);
+        if found.is_some_and(|(_, slots)| slots.iter().any(may_work)) {
+            return Ok(choice);
+        }
+        // Those of other zones may have one.
+        let alike =
+            table.nodes.keys().filter(|key| table.are_neighbours(key, &choice.node) && is_dependent(key));
+        avoided.extend(alike.cloned());
+    }
+    Err(NoRoute::NotReady)
+}
+
+/// The region of a decode server, and the slots of the prefill servers that fit it, well or not.
+fn usable(
+    table: &RoutingTable,
+    health: &mut Health,
+    decode: &NodeKey,
+    request: RouteRequest<'_>,
+    now: Monotonic,
+) -> Option<(usize, Vec<u32>)> {
+    let (version, node) = (request.version.for_prefill(), health.node(decode)?);
+    let (region, family) = (node.region, node.family(request.version));
+    let is_near = |key: &NodeKey| table.are_neighbours(key, decode) && !request.tried.contains(key);
+    let near = Vec::from_iter(
+        table.prefill_servers.iter().filter(|key| is_near(key)).filter_map(|key| health.find(key)),
+    );
+    // The edge compares the weights again before it sends anything, so unknown ones are worth a try.
+    let fits = |member: &Member| {
+        near.contains(&member.slot) && family.is_none_or(|family: Family| member.continues(family))
+    };
+    health.catch_up(version, now);
+    health.prepare(version, Some(std::slice::from_ref(&decode.region)), fits, |_| false, now);
+    let members = health.index.pools(version).get(region)?.members.iter();
+    Some((region, members.filter(|member| fits(member)).map(|member| member.slot).collect()))
+}
+
+const ZONES_TRIED_MAX: usize = 8;

@@ -1,0 +1,109 @@
+//! Prefill servers, adapters, and nodes that forget.
+
+use super::*;
+use crate::affinity::Cut;
+use crate::prefill::{Decode, choose, route_in_pairs};
+use types::intent::Role;
+
+/// Names begin with the role, and end with the zone. All have the same weights.
+fn world(names: &[&str]) -> World {
+    let mut world = World::with_table(table(names));
+    world.add_model();
+    for (key, node) in &mut world.table.nodes {
+        let NodeKind::OpenAi(server) = server(8) else { unreachable!() };
+        let role = key.node.as_str().starts_with('p').then_some(Role::Prefill);
+        world.table.prefill_servers.extend(role.map(|_| key.clone()));
+        node.kind = NodeKind::OpenAi(OpenAiServer { role, ..server });
+        node.zone = key.node.as_str().rsplit('-').next().unwrap().parse().unwrap();
+    }
+    world.follow();
+    names.iter().for_each(|name| list(&mut world, name, 7));
+    world
+}
+
+fn list(world: &mut World, name: &str, weights: u64) {
+    let version = if name.contains("/p") { VERSION.for_prefill() } else { VERSION };
+    world.health.probe_answered(&key(name), &[(version, frame())], Duration::from_millis(1), at(0));
+    world.health.server_listed(&key(name), vec![(version, weights)], at(0));
+}
+
+fn partners(world: &mut World, is_dependent: bool, seconds: u64) -> Vec<String> {
+    let decode = Decode { node: &key("us-east/d-a"), is_dependent };
+    let chosen = (0..50)
+        .filter_map(|random| choose(&world.table, &mut world.health, decode, request(), at(seconds), random));
+    BTreeSet::from_iter(chosen.map(|(key, _)| key.node.to_string())).into_iter().collect()
+}
+
+#[test]
+fn a_prefill_server_has_the_zone_and_the_weights_of_its_decode_server() {
+    let mut world = world(&["us-east/d-a", "us-east/p1-a", "us-east/p2-a", "us-east/p3-b", "eu-west/p4-a"]);
+    assert!((0..50).all(|random| world.node(request(), 0, random) == "us-east/d-a"));
+    assert_eq!(partners(&mut world, false, 0), ["p1-a", "p2-a"]);
+    list(&mut world, "us-east/p2-a", 8);
+    assert_eq!(partners(&mut world, true, 0), ["p1-a"]);
+    (0..5).for_each(|_| world.health.settled(&key("us-east/p1-a"), Outcome::Failed, at(0)));
+    assert_eq!((partners(&mut world, false, 0).len(), partners(&mut world, true, 0).len()), (0, 1));
+    assert_eq!(partners(&mut world, false, 100), ["p1-a"], "it gets a trial");
+    world.change("us-east/d-a", |node| node.drained = true);
+    assert!(world.route(request(), 0, 0).is_err(), "only prefill servers are left");
+}
+
+#[test]
+fn a_server_that_depends_on_a_prefill_server_gets_no_request_without_one() {
+    let mut world = world(&["us-east/d-a", "us-east/d2-a", "us-east/d-b", "us-east/p-b"]);
+    let routed = |world: &mut World, random| {
+        let choice = route_in_pairs(
+            &world.table,
+            &mut world.health,
+            &world.here,
+            request(),
+            |_| true,
+            (at(0), random),
+        );
+        choice.map(|choice| choice.node.to_string())
+    };
+    assert!((0..50).all(|random| routed(&mut world, random).unwrap() == "us-east/d-b"));
+    (0..3).for_each(|_| world.health.probe_missed(&key("us-east/p-b"), at(0)));
+    assert_eq!(routed(&mut world, 0), Err(NoRoute::NotReady));
+}
+
+fn conversation(key: u64, adapter: Option<u64>) -> Prefix {
+    let cuts = vec![Cut { key: mix(key, 1), permille: 900, ends_turn: true }];
+    Prefix { opening: mix(key, 2), has_history: true, cuts, adapter, session: None }
+}
+
+#[test]
+fn an_adapter_stays_on_one_node_and_spreads_under_load() {
+    let names = Vec::from_iter((0..8).map(|number| format!("us-east/d{number}-a")));
+    let mut world = world(&Vec::from_iter(names.iter().map(String::as_str)));
+    let mut used = |adapter, is_lasting: bool| {
+        let nodes = (0..30).map(|number| {
+            let prefix = conversation(number, Some(mix(adapter, 0)));
+            let choice =
+                world.route(RouteRequest { prefix: &prefix, ..request() }, 0, mix(number, adapter)).unwrap();
+            let _held = is_lasting.then(|| world.health.begin(&choice.node, choice.cost, at(0)));
+            choice.node
+        });
+        BTreeSet::from_iter(nodes)
+    };
+    let homes = Vec::from_iter((1..=20).map(|adapter| used(adapter, false)));
+    assert!(homes.iter().all(|nodes| nodes.len() == 1) && BTreeSet::from_iter(&homes).len() > 4, "{homes:?}");
+    assert!(used(21, true).len() > 2);
+}
+
+#[test]
+fn no_hit_is_expected_of_a_node_that_has_been_seen_to_forget() {
+    let mut world = world(&["us-east/d-a"]);
+    let mut expected = |number: u64, pause: u64, cached| {
+        let (prefix, first) = (conversation(number, None), number * 1_000);
+        let turn = RouteRequest { prefix: &prefix, prompt_tokens: 1_000, ..request() };
+        world.route(turn, first, 0).unwrap();
+        let Choice { node, cost, .. } = world.route(turn, first + pause, 0).unwrap();
+        let mut held = world.health.begin(&node, cost, at(first + pause));
+        held.counted(2_000, cached);
+        world.health.end(&node, held, Outcome::Served, at(first + pause)).unwrap().expected
+    };
+    assert_eq!(expected(1, 5, 1_792), 1_800);
+    assert_eq!([2, 3, 4, 5, 6].map(|number| expected(number, 100, 0)), [1_800, 1_800, 1_800, 1_800, 0]);
+    assert_eq!([expected(7, 500, 0), expected(8, 5, 1_792)], [0, 1_800]);
+}

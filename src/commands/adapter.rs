@@ -1,0 +1,207 @@
+//! `rhumb adapter`: the LoRA adapters of tenants.
+
+use crate::commands::ClusterOptions;
+use crate::commands::change::{self, Confirmed};
+use crate::commands::model::files::{Place, describe, url};
+use anyhow::Context;
+use clap::{Args, Subcommand};
+use models::Settings;
+use operator::adapter::{self, NewAdapter, Row};
+use operator::{Cluster, Resources, model};
+use outbound::{Destination, store};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use terminal::say;
+use terminal::table::{printable, table};
+use types::destination::StoreUrl;
+use types::intent::Adapter as Lora;
+use types::intent::{ModelFile, ResourceId, Version};
+use types::{ModelName, RegionName, TenantName, VersionName};
+use weights::listing::Listing;
+
+#[derive(Debug, Subcommand)]
+pub enum Adapter {
+    /// Add a LoRA adapter for one tenant, and print the name of its model
+    ///
+    /// The replicas of its base load it on demand. They need vLLM or SGLang with --enable-lora, under region agents.
+    Add(Box<Add>),
+    /// List adapters
+    List {
+        /// Only those of this tenant
+        #[arg(long, value_name = "NAME")]
+        tenant: Option<TenantName>,
+        /// Only those of this base model
+        #[arg(long, value_name = "MODEL")]
+        base: Option<ModelName>,
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
+    /// Remove an adapter, and its files if they were copied to a store
+    #[command(alias = "delete")]
+    Remove {
+        /// Name of its model, such as ft:qwen:acme:otter:7c1e40b2
+        name: ModelName,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct Add {
+    /// A short name, which becomes a part of the model's
+    name: VersionName,
+    /// A directory, OWNER/NAME on Hugging Face, or a URL with s3://, gs:// or az://
+    source: PathBuf,
+    /// The model that it was trained on
+    #[arg(long, value_name = "MODEL")]
+    base: ModelName,
+    /// The tenant that may use it
+    #[arg(long, value_name = "NAME")]
+    tenant: TenantName,
+    /// Nodes read the directory under the same path; otherwise it is copied to the store of one of the tenant's regions
+    #[arg(long)]
+    in_place: bool,
+    /// Accept it although its configuration names other weights than those of the base
+    #[arg(long)]
+    trust_base: bool,
+    #[command(flatten)]
+    at: ClusterOptions,
+}
+
+impl Adapter {
+    pub async fn run(self) -> anyhow::Result<()> {
+        match self {
+            Self::Add(add) => add.run().await,
+            Self::List { tenant, base, at } => {
+                let mut rows = adapter::list(&at.connect().await?).await?;
+                rows.retain(|row| tenant.as_ref().is_none_or(|it| *it == row.adapter.tenant));
+                rows.retain(|row| base.as_ref().is_none_or(|it| *it == row.adapter.base));
+                at.output.print(&rows, || render(&rows))
+            }
+            Self::Remove { name, yes, at } => remove(name, yes, &at).await,
+        }
+    }
+}
+
+impl Add {
+    async fn run(self) -> anyhow::Result<()> {
+        let (cluster, place) = (self.at.connect().await?, Place::parse(&self.source)?);
+        let (known, context) =
+            (cluster.read(adapter::KINDS).await?, format!("cannot use the adapter {place}"));
+        let (listing, config, files) = read(place).await.context(context.clone())?;
+        let (name, base, tenant) = (self.name.clone(), self.base.clone(), self.tenant.clone());
+        let new = NewAdapter { name, base, tenant, trusts_base: self.trust_base };
+        let mut version =
+            new.version(&known, &config, files).map_err(operator::Error::from).context(context)?;
+        let copy = self.locate(&cluster, &known, &listing, &mut version).await?;
+        let (name, plan) = (version.model.clone(), adapter::plan_add(&known, version));
+        if let Some((directory, url)) = copy {
+            // Voters know whether the base can serve it.
+            cluster.check(&plan).await?;
+            upload(directory, &url).await.with_context(|| format!("cannot copy the adapter to {url}"))?;
+        }
+        let revision = change::approved(|| cluster.commit(&plan)).await?;
+        match revision {
+            Some(revision) => say!("added {name} at revision {revision}"),
+            None => say!("nothing to do: {name} exists"),
+        }
+        let unconfirmed_edges = change::unconfirmed(&cluster, &plan, revision).await;
+        let added = Confirmed { change: adapter::get(&cluster, &name).await?, unconfirmed_edges };
+        self.at.output.print(&added, || format!("{name}\n"))
+    }
+
+    /// Says where the files of a new version are. Returns what has to be copied for that.
+    async fn locate<'a>(
+        &self,
+        cluster: &Cluster,
+        known: &Resources,
+        listing: &'a Listing,
+        version: &mut Version,
+    ) -> anyhow::Result<Option<(&'a Path, StoreUrl)>> {
+        let is_new = version.origin.is_none() && version.source.is_empty();
+        match (listing.directory(), version.adapter.as_ref().filter(|_| is_new)) {
+            (_, None) => {}
+            (None, _) => version.origin = Some(listing.origin.to_string()),
+            (Some(directory), _) if self.in_place => version.source = url(directory)?,
+            (Some(directory), Some(lora)) => {
+                let by_default = |region: &RegionName| self.store_of_sandbox(region);
+                let url =
+                    adapter::place_in_store(cluster, known, (lora, version.version), by_default).await?;
+                match url.destination {
+                    Destination::Directory(_) => version.source = url.to_string(),
+                    Destination::Bucket { .. } => version.origin = Some(url.to_string()),
+                }
+                return Ok(Some((directory, url)));
+            }
+        }
+        Ok(None)
+    }
+
+    fn store_of_sandbox(&self, region: &RegionName) -> Option<StoreUrl> {
+        let paths = self.at.context.named().is_none().then(|| self.at.context.sandbox().ok())??;
+        let directory = std::path::absolute(paths.stores().join(region.as_str())).ok()?;
+        sandbox::kept_layout(&paths)
+            .is_ok()
+            .then_some(StoreUrl { destination: Destination::Directory(directory), location: None })
+    }
+}
+
+/// Returns the text of its configuration too.
+async fn read(place: Place) -> anyhow::Result<(Listing, String, BTreeMap<String, ModelFile>)> {
+    let (listing, copy) = (place.list(&Settings::from_environment()).await?, tempfile::tempdir()?);
+    adapter::check_names(&listing.names).map_err(operator::Error::from)?;
+    let mut files = describe(&listing, &[Lora::CONFIG.to_owned()], Some(copy.path())).await?;
+    let config = disk::files::read_text(
+        &listing.directory().unwrap_or(copy.path()).join(Lora::CONFIG),
+        CONFIG_BYTES_MAX,
+    );
+    let config = config.with_context(|| format!("cannot read its {}", Lora::CONFIG))?;
+    files.extend(describe(&listing, &[Lora::WEIGHTS.to_owned()], None).await?);
+    Ok((listing, config, files))
+}
+
+async fn upload(directory: &Path, url: &StoreUrl) -> anyhow::Result<()> {
+    // The agents of a shared directory may run as other users.
+    if let Destination::Directory(copy) = &url.destination {
+        std::fs::create_dir_all(copy)?;
+    }
+    let connected = store::create_at(url)?;
+    for name in [Lora::WEIGHTS, Lora::CONFIG] {
+        store::upload(&connected, name, &directory.join(name)).await?;
+    }
+    Ok(())
+}
+
+async fn remove(name: ModelName, yes: bool, at: &ClusterOptions) -> anyhow::Result<()> {
+    let (cluster, id) = (at.connect().await?, ResourceId::Model(name.clone()));
+    let row = match adapter::get(&cluster, &name).await {
+        Err(gone @ operator::Error::NotFound(_)) => {
+            return change::removed_before(at, &cluster, gone, id).await;
+        }
+        row => row?,
+    };
+    change::remove_unless_gone(at, &cluster, model::plan_remove(&cluster, &name).await, id, yes).await?;
+    // The operator may have declined.
+    let is_gone = matches!(adapter::get(&cluster, &name).await, Err(operator::Error::NotFound(_)));
+    let Some(url) = row.in_store().filter(|_| is_gone) else { return Ok(()) };
+    let erased = async {
+        let connected = store::create_at(&url)?;
+        for name in [Lora::WEIGHTS, Lora::CONFIG] {
+            store::delete(&connected, name).await?;
+        }
+        anyhow::Ok(())
+    };
+    erased.await.with_context(|| format!("the adapter is removed, but its files are still in {url}"))
+}
+
+fn render(rows: &[Row]) -> String {
+    let cells = |Row { name, adapter: Lora { base, tenant, rank }, location, .. }: &Row| {
+        [name.to_string(), base.to_string(), tenant.to_string(), rank.to_string(), printable(location)]
+    };
+    table(["ADAPTER", "BASE", "TENANT", "RANK", "FILES"], rows.iter().map(cells))
+}
+
+const CONFIG_BYTES_MAX: u64 = 1 << 20;
