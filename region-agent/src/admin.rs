@@ -161,6 +161,7 @@ async fn replicas(State(pages): State<Pages>) -> impl IntoResponse {
             starts: replica.starts,
             running: running(replica).unwrap_or(0),
             slots: replica.spec.slots,
+            role: None,
         })
         .chain(stock.into_iter().map(|(replica, _)| replica))
         .collect();
@@ -204,6 +205,7 @@ fn planned(Pages { node, intent, .. }: &Pages) -> (u32, Vec<(Replica, u32)>) {
             starts: state.starts,
             running: load.running,
             slots: stock.slots,
+            role: stock.role,
         };
         Some((replica, load.queued))
     });

@@ -101,4 +101,13 @@ def vllm() -> Command:
     return Command("vllm", [tools.vllm()], ["serve"], args, env)
 
 
-COMMANDS: dict[str, Callable[[], Command]] = {"imitation": imitation, "llama.cpp": llama_cpp, "ollama": ollama, "vllm": vllm}
+def vllm_with_nixl(role: str) -> Command:
+    command = vllm()
+    connector = ["--kv-transfer-config", json.dumps({"kv_connector": "NixlConnector", "kv_role": role})]
+    env = {"UCX_TLS": "tcp,self", "UCX_NET_DEVICES": "lo", "VLLM_NIXL_SIDE_CHANNEL_HOST": "127.0.0.1", "VLLM_NIXL_SIDE_CHANNEL_PORT": str(free_port())}
+    return command._replace(args=[*command.args, *connector], env=command.env | env)
+
+
+COMMANDS: dict[str, Callable[[], Command]] = {
+    "imitation": imitation, "llama.cpp": llama_cpp, "ollama": ollama, "vllm": vllm,
+    "vllm-prefill": lambda: vllm_with_nixl("kv_producer"), "vllm-decode": lambda: vllm_with_nixl("kv_consumer")}

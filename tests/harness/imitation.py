@@ -3,6 +3,7 @@
 The next token follows from the tokens before it, so two imitations agree. It has the habits that make resumes hard:
 characters of several tokens, text that is held back for stop strings, a prompt that is repeated if it ends inside a
 character, and seeds, penalties and parsers that start again with each request.
+It can hand a prompt to another one, also as SGLang does, and load adapters, each of which changes its tokens.
 On SIGTERM it ends all requests, and new ones too, with `finish_reason: "abort"` and `[DONE]`, and exits a moment later.
 
 `POST /control` changes any of `Settings`, and returns the requests since its last call.
@@ -21,6 +22,7 @@ import time
 import zlib
 from collections.abc import Iterator
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 # Other suites copy this file to their hosts, so it imports nothing of the harness.
@@ -63,6 +65,15 @@ class Settings:
     dies_of: tuple[str, int] | None = None
     # The text of each chat that is not streamed.
     says: str | None = None
+    # Seconds for each token of a prompt, in which no stream goes on. If it is set, four bytes of a prompt are a token.
+    prefill: float | None = None
+    # Seconds for which it remembers how a prompt began. If it is set, it reports cached tokens.
+    remembers: float | None = None
+    # It has vLLM's connector, or this role of SGLang.
+    transfers: bool = False
+    mode: str | None = None
+    # What it returns instead of its `kv_transfer_params`.
+    hands_over: object = None
 
 
 def decode(ids: list[int]) -> str:
@@ -74,7 +85,7 @@ def tokens(prompt: list[int], request: Json) -> Iterator[int]:
     answer: list[int] = []
 
     def score(token: int) -> float:
-        logit = zlib.crc32(repr((last, token)).encode()) % 1000 / 300 + request.get("logit_bias", {}).get(str(token), 0)
+        logit = zlib.crc32(repr((last, token)).encode(), request.get("adapter", 0)) % 1000 / 300 + request.get("logit_bias", {}).get(str(token), 0)
         count = answer.count(token)
         logit -= request.get("frequency_penalty", 0) * count + request.get("presence_penalty", 0) * bool(count)
         return float(logit + request.get("temperature", 1) * 4 * dice.random())
@@ -129,6 +140,12 @@ class Imitation:
         self.requests: list[Json] = []
         self.queued, self.slots = 0, functools.cache(lambda count: asyncio.Semaphore(count or 10**6))
         self.stopping, self.can_sleep, self.is_asleep = asyncio.Event(), False, False
+        self.host, self.port, self.received, self.computing = "", 0, 0, asyncio.Lock()
+        # The prompts that wait for a decode server, and when and with how many tokens each beginning was seen.
+        self.handed: dict[int, list[int]] = {}
+        self.seen: dict[str, tuple[float, int]] = {}
+        # A checksum of the weights of each adapter. `None` without `--enable-lora`.
+        self.adapters: dict[str, int] | None = None
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(ConnectionError, asyncio.IncompleteReadError, asyncio.CancelledError), contextlib.closing(writer):
@@ -160,13 +177,21 @@ class Imitation:
                 return settings.list_error
             case "/v1/models":
                 model = {"id": settings.name, "owned_by": settings.owned_by, "root": settings.root}
-                return 200, {"object": "list", "data": [model | {"max_model_len": CONTEXT}]}
+                adapters = [model | {"id": name, "parent": settings.name} for name in self.adapters or {}]
+                return 200, {"object": "list", "data": [model | {"max_model_len": CONTEXT}, *adapters]}
+            case "/v1/load_lora_adapter" | "/v1/unload_lora_adapter" if os.environ.get("VLLM_ALLOW_RUNTIME_LORA_UPDATING"):
+                return self.change_adapter(request)
+            case "/kv":
+                while settings.mode and request["id"] not in self.handed:
+                    await asyncio.sleep(0.005)
+                return (200, self.handed.pop(request["id"])) if request["id"] in self.handed else (404, "The blocks are freed.")
             case "/metrics" if settings.metrics:
                 return 200, settings.metrics[0] * settings.metrics[1]
             case "/metrics":
                 self.generated += settings.waiting
                 values = {"num_requests_running": self.running + 2 * bool(settings.waiting),
                           "num_requests_waiting": settings.waiting + self.queued, "generation_tokens_total": self.generated}
+                values |= {"external_prefix_cache_hits_total": self.received} if settings.transfers else {}
                 return 200, "".join(f'vllm:{name}{{engine="0"}} {value}.0\n' for name, value in values.items())
             case "/sleep?level=1" | "/wake_up" if os.environ.get("VLLM_SERVER_DEV_MODE") == "1":
                 self.is_asleep = self.can_sleep and path != "/wake_up"
@@ -179,8 +204,10 @@ class Imitation:
             case "/v1/chat/completions" | "/v1/completions":
                 if "x-request-id" in headers:
                     self.requests.append(request)
-                if request.get("model") != settings.name:
+                if request.get("model") not in (settings.name, *(self.adapters or {})):
                     return 404, "The model does not exist."
+                if settings.mode and "bootstrap_room" not in request:
+                    return 400, "Disaggregated request received without bootstrap room id."
                 if settings.is_old and (unknown := request.keys() & {"return_token_ids", "cache_salt"}):
                     return 400, f"Extra inputs are not permitted: {unknown}"
                 self.queued += 1
@@ -196,17 +223,74 @@ class Imitation:
                     self.slots(settings.slots).release()
         return 404, "Not Found"
 
+    def change_adapter(self, request: Json) -> tuple[int, str]:
+        name, adapters = request["lora_name"], self.adapters
+        assert adapters is not None
+        if "lora_path" not in request:
+            return (404, "The adapter cannot be found.") if adapters.pop(name, None) is None else (200, "Success")
+        if name in adapters:
+            return 400, f"The lora adapter '{name}' has already been loaded."
+        if (weights := Path(request["lora_path"], "adapter_model.safetensors").read_bytes())[8:9] != b"{":
+            return 500, "Error while deserializing header"
+        adapters[name] = zlib.crc32(weights)
+        return 200, "Success"
+
+    async def receive(self, request: Json) -> list[int] | None:
+        """The prompt that a prefill server has computed, or `None` if this one has to. It waits without any limit."""
+        params = request.get("kv_transfer_params") or {}
+        if self.settings.mode == "decode" and request["bootstrap_host"] != "2.2.2.2":
+            host, port, number = (request[f"bootstrap_{it}"] for it in ("host", "port", "room"))
+        elif self.settings.transfers and params.get("do_remote_prefill"):
+            host, port, number = (params[f"remote_{it}"] for it in ("host", "port", "request_id"))
+        else:
+            return None
+        self.queued, self.running = self.queued + 1, self.running - 1
+        try:
+            (reader, writer), body = await asyncio.open_connection(host, port), json.dumps({"id": number}).encode()
+            with contextlib.closing(writer):
+                writer.write(b"POST /kv HTTP/1.0\r\ncontent-length: %d\r\n\r\n%s" % (len(body), body))
+                prompt = [int(token) for token in json.loads((await reader.read()).partition(b"\r\n\r\n")[2])]
+        finally:
+            self.queued, self.running = self.queued - 1, self.running + 1
+        self.received += len(prompt)
+        return prompt
+
+    async def compute(self, request: Json, prompt: list[int]) -> Json:
+        """Returns what its response and its usage say about the prompt."""
+        settings, start, now = self.settings, json.dumps(request.get("messages"))[:200], time.monotonic()
+        at, known = self.seen.get(start, (now, 0))
+        cached = min(known, len(prompt)) if now - at < (settings.remembers or 0) else 0
+        self.seen |= {start: (now, len(prompt))} if settings.remembers is not None else {}
+        if settings.prefill:
+            async with self.computing:
+                await asyncio.sleep(settings.prefill * (len(prompt) - cached))
+        said: Json = {} if settings.remembers is None else {"prompt_tokens_details": {"cached_tokens": cached}}
+        if settings.mode == "prefill" and request["bootstrap_host"] != "2.2.2.2":
+            self.handed[request["bootstrap_room"]] = prompt
+            while request["bootstrap_room"] in self.handed:
+                await asyncio.sleep(0.005)
+        elif settings.transfers and (request.get("kv_transfer_params") or {}).get("do_remote_decode"):
+            self.handed[number := random.getrandbits(60)] = prompt
+            params = {"do_remote_prefill": True, "remote_host": self.host, "remote_port": self.port, "remote_request_id": number}
+            said["kv_transfer_params"] = settings.hands_over or params
+        return said
+
     async def generate(self, request: Json, writer: asyncio.StreamWriter) -> tuple[int, object] | None:
         is_chat, settings = "messages" in request, self.settings
         prompt = json.dumps(request["messages"]) if is_chat else request["prompt"]
         dies_after = settings.dies_of[1] if settings.dies_of and settings.dies_of[0] in prompt else None
         if dies_after == 0:
             os._exit(1)
-        prompt = list(f"{zlib.crc32(prompt.encode()):08x}".encode()) if isinstance(prompt, str) else prompt
+        if isinstance(prompt, str):
+            prompt = list(f"{zlib.crc32(prompt.encode()):08x}".rjust(0 if settings.prefill is None else len(prompt) // 4).encode())
+        if request.get("min_tokens", 0) > request.get("max_tokens", CONTEXT):
+            return 400, "min_tokens must be less than or equal to max_tokens"
+        request = request | {"adapter": (self.adapters or {}).get(request["model"], 0)}
+        limit = 1 if settings.mode == "prefill" else None
         if max(prompt) >= len(VOCABULARY):
             return 400, "Token id is out of vocabulary"
-        limit = request.get("max_completion_tokens") or request.get("max_tokens", CONTEXT - len(prompt) if is_chat else 16)
-        names = {"id": f"cmpl-{random.getrandbits(64):x}", "created": int(time.time()), "model": settings.name,
+        limit = limit or request.get("max_completion_tokens") or request.get("max_tokens", CONTEXT - len(prompt) if is_chat else 16)
+        names = {"id": f"cmpl-{random.getrandbits(64):x}", "created": int(time.time()), "model": request["model"],
                  "object": "chat.completion.chunk" if is_chat else "text_completion"}
         last = {"system_fingerprint": settings.fingerprint}
         wants_usage = settings.reports_usage and request.get("stream_options", {}).get("include_usage")
@@ -221,6 +305,17 @@ class Imitation:
 
         if request.get("stream"):
             writer.write(b"HTTP/1.0 200 OK\r\ncontent-type: text/event-stream\r\n\r\n")
+        try:
+            received = await self.receive(request)
+        except (OSError, ValueError):
+            error = {"error": {"message": "Internal server error", "type": "InternalServerError", "code": 500}}
+            if not request.get("stream"):
+                return 500, error["error"]["message"]
+            writer.write(f"data: {json.dumps(error)}\n\ndata: [DONE]\n\n".encode())
+            return None
+        # Like old releases, it calls all that it has received cached.
+        said = {"prompt_tokens_details": {"cached_tokens": len(received)}} if received else await self.compute(request, prompt)
+        prompt, last = received or prompt, last | {name: said.pop(name) for name in said.keys() & {"kv_transfer_params"}}
         if is_chat:
             send([{"index": 0, "delta": {"role": "assistant", "content": ""}}], prompt_token_ids=shown(prompt))
         ids: list[int] = []
@@ -228,6 +323,8 @@ class Imitation:
         whole, count = "", 0
         for position, (token, text, reason) in enumerate(steps(prompt, request, limit)):
             await asyncio.sleep(settings.step)
+            while self.computing.locked():
+                await asyncio.sleep(settings.step)
             if position == dies_after:
                 os._exit(1)
             while self.settings.hangs:
@@ -248,7 +345,7 @@ class Imitation:
             send([choice], **last if reason and not wants_usage else {})
             ids, pieces = [], []
             await writer.drain()
-        usage = {"prompt_tokens": len(prompt), "completion_tokens": count, "total_tokens": len(prompt) + count}
+        usage = {"prompt_tokens": len(prompt), "completion_tokens": count, "total_tokens": len(prompt) + count} | said
         if not request.get("stream"):
             choice = {"index": 0, "message": {"content": settings.says or whole}, "finish_reason": reason}
             return 200, names | last | {"choices": [choice], "usage": usage}
@@ -282,12 +379,15 @@ async def main() -> None:
     parser.add_argument("--served-model-name")
     parser.add_argument("--enable-sleep-mode", action="store_true")
     parser.add_argument("--max-model-len", type=int)
+    parser.add_argument("--enable-lora", action="store_true")
+    parser.add_argument("--kv-transfer-config", type=json.loads)
     parser.add_argument("--headless", action="store_true")
     parser.add_argument("--master-addr")
-    for name, default in [("--nnodes", 1), ("--node-rank", 0), ("--master-port", 29500)]:
+    for name, default in [("--nnodes", 1), ("--node-rank", 0), ("--master-port", 29500), ("--max-loras", 1), ("--max-lora-rank", 16)]:
         parser.add_argument(name, type=int, default=default)
     options = parser.parse_args()
-    imitation.settings = Settings(**{"name": options.served_model_name or "m"} | options.settings)
+    imitation.settings = Settings(**{"name": options.served_model_name or "m", "transfers": bool(options.kv_transfer_config)} | options.settings)
+    imitation.host, imitation.port, imitation.adapters = options.host, options.port, {} if options.enable_lora else None
     imitation.can_sleep = options.enable_sleep_mode
     await asyncio.sleep(options.load_seconds)
     _connections = await join_group(options) if options.nnodes > 1 else []

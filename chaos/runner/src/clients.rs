@@ -36,6 +36,8 @@ struct Created {
     name: TenantName,
     exists: bool,
     has_tokens: bool,
+    /// The name of its adapter, for which the model's name is an alias.
+    adapter: Option<String>,
     /// Its id and the key itself, and the connections that use it.
     key: Option<(String, String, Client)>,
 }
@@ -71,7 +73,13 @@ impl Clients {
         let (names, policies): (Vec<_>, Vec<_>) = own.chain([(self.prefix.clone(), String::new())]).unzip();
         for (at, name) in names.iter().enumerate() {
             let has_tokens = drill.tenants.get(at).is_some_and(|it| it.jwt);
-            self.tenants.push(Created { name: name.parse()?, exists: false, has_tokens, key: None });
+            self.tenants.push(Created {
+                name: name.parse()?,
+                exists: false,
+                has_tokens,
+                adapter: None,
+                key: None,
+            });
         }
         let creations =
             self.tenants.iter_mut().zip(&policies).map(|(it, policy)| it.create(policy, drill, stage));
@@ -182,11 +190,19 @@ impl Clients {
 
     /// Usage stays in the ledger.
     pub async fn remove(&self, stage: &Stage) {
-        for Created { name, key, .. } in
+        for Created { name, key, adapter, .. } in
             self.tenants.iter().filter(|it| it.exists && !stage.is_new() && !stage.is_gone())
         {
             let revoke = key.as_ref().map(|(id, ..)| format!("key revoke {id}"));
-            for command in revoke.into_iter().chain([format!("tenant delete {name} --yes")]).map(Command) {
+            let adapter = adapter.iter().flat_map(|adapter| {
+                [
+                    format!("tenant set {name} --alias {}= --yes", stage.model),
+                    format!("adapter remove {adapter} --yes"),
+                ]
+            });
+            for command in
+                revoke.into_iter().chain(adapter).chain([format!("tenant delete {name} --yes")]).map(Command)
+            {
                 if stage.site.succeed(&command, None).await.is_err() {
                     say!("note: cannot clean up; run `{command}` later");
                 }
@@ -200,6 +216,12 @@ impl Created {
         let name = &self.name;
         stage.site.succeed(&Command(format!("tenant create {name} {policy}")), None).await?;
         self.exists = true;
+        if let Some(source) = &drill.load.adapter {
+            let add = Command(format!("adapter add drill {source} --base {} --tenant {name}", stage.model));
+            let adapter = self.adapter.insert(stage.site.succeed(&add, None).await?.trim().to_owned());
+            let alias = Command(format!("tenant set {name} --alias {}={adapter} --yes", stage.model));
+            stage.site.succeed(&alias, None).await?;
+        }
         // Should this process be killed, the key ends by itself.
         let life = (drill.lasts() + drill.objectives.recovery.0 + KEY_MARGIN).as_secs();
         let expiry = if stage.is_new() { String::new() } else { format!("--expires-in {life}s") };

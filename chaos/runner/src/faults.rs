@@ -34,7 +34,7 @@ pub async fn make(site: &Site, order: &Order, end: &CancellationToken) -> anyhow
     let (undo, violation) = Default::default();
     let it = &Making { site, order, deadline: Instant::now() + order.lasts.0, end, undo, violation };
     let bite = match &order.fault {
-        Fault::Kill { engines } => processes::kill(it, *engines).await,
+        Fault::Kill { engines, .. } => processes::kill(it, *engines).await,
         Fault::Terminate {} => processes::terminate(it).await,
         Fault::Pause {} => processes::pause(it).await,
         Fault::CrashLoop {} => processes::crash_loop(it).await,

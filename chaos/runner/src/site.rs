@@ -18,6 +18,8 @@ use std::time::Duration;
 use terminal::say;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::time::timeout;
+use types::admin::replicas::Replica;
+use types::intent;
 use types::{NodeKey, RegionName, access};
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -61,13 +63,28 @@ impl Site {
 
     /// The ids of the process, or of all engines of its host. Empty if it does not run.
     pub async fn pids(&self, process: &Process) -> anyhow::Result<Vec<Pid>> {
+        self.pids_in_role(process, None).await
+    }
+
+    /// With a `role`, other engines are left out.
+    pub async fn pids_in_role(
+        &self,
+        process: &Process,
+        role: Option<intent::Role>,
+    ) -> anyhow::Result<Vec<Pid>> {
+        let is_meant = |replica: &&Replica| role.is_none() || replica.role == role;
         if self.is_host() {
-            return units::pids(process.role).await;
+            return units::pids(process.role, is_meant).await;
         }
         let pids = match (process.role, self.ask(&Question::Processes)?) {
             (Role::Engine, _) => {
                 let replicas = sandbox::replicas::fetch(&self.host(process)?).await.map(|it| it.replicas);
-                replicas.unwrap_or_default().iter().filter_map(|replica| replica.pid).collect()
+                replicas
+                    .unwrap_or_default()
+                    .iter()
+                    .filter(is_meant)
+                    .filter_map(|replica| replica.pid)
+                    .collect()
             }
             (role, Reply::Processes { processes }) => {
                 let own =

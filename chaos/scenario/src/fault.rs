@@ -46,6 +46,9 @@ pub enum Fault {
         /// Only this many engines of each host.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         engines: Option<u32>,
+        /// Only engines with this role.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        role: Option<types::intent::Role>,
     },
     /// SIGTERM. The process is started again at the end.
     Terminate {},
@@ -313,7 +316,7 @@ impl Fault {
             Self::RedisOutage {} | Self::RedisWipe {} | Self::ObjectStoreOutage {} => return Hits::Nothing,
             Self::FileStoreOutage {} | Self::Command { .. } => return Hits::Nothing,
             Self::IssuerOutage {} | Self::IssuerRotation {} => return Hits::Nothing,
-            Self::Kill { engines: Some(_) } => &[Engine],
+            Self::Kill { engines: Some(_), .. } | Self::Kill { role: Some(_), .. } => &[Engine],
             Self::Kill { .. } | Self::Terminate {} | Self::Pause {} | Self::CrashLoop {} => &Role::ALL,
             Self::CpuLimit { .. } | Self::MemoryLimit { .. } => &Role::ALL,
             Self::SlowStart {} | Self::Clock { .. } | Self::PowerLoss {} => SERVICES,

@@ -122,7 +122,7 @@ fn check_targets(step: &Step, drill: &Drill) -> Vec<String> {
 
 fn check_settings(step: &Step, drill: &Drill) -> Vec<String> {
     match &step.fault {
-        Fault::Kill { engines: Some(engines) } => within("engines", *engines, 1..=u32::MAX),
+        Fault::Kill { engines: Some(engines), .. } => within("engines", *engines, 1..=u32::MAX),
         Fault::CpuLimit { percent } | Fault::Loss { percent } => within("percent", *percent, 1..=99),
         Fault::Engine { percent, .. } => within("percent", *percent, 1..=100),
         Fault::MemoryLimit { mib } => within("mib", *mib, 1..=u32::MAX),

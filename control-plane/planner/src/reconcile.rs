@@ -179,7 +179,10 @@ impl<'r, 'a> Reconciler<'r, 'a> {
         self.remove_useless();
         self.shrink();
         self.make_room();
-        self.keep_standbys();
+        // No edge would wake a prefill replica.
+        if !self.model.is_prefill {
+            self.keep_standbys();
+        }
     }
 
     /// Whether replicas stay although the demand falls. A rollback needs all of the old ones.

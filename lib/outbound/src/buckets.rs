@@ -14,12 +14,8 @@ use std::time::Duration;
 pub(crate) struct Connector(HttpClient);
 
 /// With the settings and credentials of the environment, or else as the instance. Does not connect yet.
-pub fn open(cloud: Cloud, bucket: &str) -> Result<Arc<dyn ObjectStore>> {
-    open_at(cloud, bucket, None)
-}
-
 /// `location` replaces the region of AWS or the account of Azure that the environment names.
-pub fn open_at(cloud: Cloud, bucket: &str, location: Option<&str>) -> Result<Arc<dyn ObjectStore>> {
+pub fn open(cloud: Cloud, bucket: &str, location: Option<&str>) -> Result<Arc<dyn ObjectStore>> {
     Ok(match cloud {
         Cloud::Aws => Arc::new(
             location.into_iter().fold(s3(bucket)?, AmazonS3Builder::with_region).with_retry(RETRY).build()?,

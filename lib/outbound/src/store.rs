@@ -74,7 +74,7 @@ fn open_at(url: &StoreUrl) -> Result<Connected, OpenError> {
         #[cfg(feature = "buckets")]
         Destination::Bucket { cloud, name, prefix } => {
             let prefix = Path::parse(prefix).map_err(|error| failed(error.into()))?;
-            Ok((crate::buckets::open_at(*cloud, name, url.location.as_deref()).map_err(failed)?, prefix))
+            Ok((crate::buckets::open(*cloud, name, url.location.as_deref()).map_err(failed)?, prefix))
         }
     }
 }

@@ -39,6 +39,7 @@ pub struct Stock {
     /// The other nodes of its group.
     pub others: Vec<NodeName>,
     pub adapters_max: u32,
+    pub role: Option<types::intent::Role>,
     /// Where decode replicas look for it, if it is a prefill replica of SGLang.
     pub bootstrap: Option<SocketAddr>,
 }
@@ -86,6 +87,7 @@ pub(crate) fn work(
         sleeps: spec.engine.sleep,
         rank,
         others: replica.nodes.iter().filter(|name| *name != node).cloned().collect(),
+        role: spec.role,
         adapters_max: spec.engine.adapters_max(),
         bootstrap: own_ip.zip(port).filter(|_| rank.is_none_or(|rank| rank == 0)).map(SocketAddr::from),
     })))

@@ -87,7 +87,7 @@ impl Listing {
         }
     }
 
-    /// Reads the files whose digests are not known. Remote ones that it reads are also written to `copy`. `progress` gets
+    /// Reads the files whose digests are not known. With `copy`, it writes all remote ones there. `progress` gets
     /// the bytes that were read, and all that must be.
     pub async fn describe(
         &self,
@@ -97,7 +97,7 @@ impl Listing {
     ) -> Result<BTreeMap<String, ModelFile>, ListError> {
         let known = stream::iter(names).map(|name| self.look_up(name)).buffered(AT_ONCE);
         let known: Vec<(u64, Option<ModelVersion>)> = known.try_collect().await?;
-        let unknown = known.iter().filter(|(_, digest)| digest.is_none());
+        let unknown = known.iter().filter(|(_, digest)| digest.is_none() || copy.is_some());
         let (total, done) = (unknown.map(|(bytes, _)| *bytes).fold(0, u64::saturating_add), Cell::new(0));
         let read = |bytes| {
             done.set(done.get() + bytes);
@@ -105,15 +105,13 @@ impl Listing {
         };
         let describe = async |(name, (bytes, digest)): (&String, (u64, Option<ModelVersion>))| {
             let digest = match (digest, &self.place) {
-                (Some(digest), _) => digest,
-                (None, Place::Directory(directory, digests)) => {
+                (Some(digest), _) if copy.is_none() => digest,
+                (_, Place::Directory(directory, digests)) => {
                     let path = directory.join(name);
                     digests.with_progress(&path, &read).map_err(unusable(&path))?
                 }
-                (None, Place::Hub(hub)) => digest_of(hub.as_ref(), name, bytes, copy, &read).await?,
-                (None, Place::Bucket(bucket, _)) => {
-                    digest_of(bucket.as_ref(), name, bytes, copy, &read).await?
-                }
+                (_, Place::Hub(hub)) => digest_of(hub.as_ref(), name, bytes, copy, &read).await?,
+                (_, Place::Bucket(bucket, _)) => digest_of(bucket.as_ref(), name, bytes, copy, &read).await?,
             };
             Ok((name.clone(), ModelFile { bytes, digest }))
         };

@@ -100,7 +100,8 @@ pub async fn find(it: &Making<'_>, engines: Option<u32>) -> anyhow::Result<Vec<P
 
 /// All are found before the first one is hit, since only their agents know the engines.
 async fn find_each(it: &Making<'_>, engines: Option<u32>) -> anyhow::Result<Vec<Vec<Pid>>> {
-    let mut found = try_join_all(it.processes().map(|process| it.site.pids(process))).await?;
+    let role = if let scenario::Fault::Kill { role, .. } = it.order.fault { role } else { None };
+    let mut found = try_join_all(it.processes().map(|process| it.site.pids_in_role(process, role))).await?;
     found.iter_mut().for_each(|pids| pids.truncate(engines.map_or(usize::MAX, |most| most as usize)));
     Ok(found)
 }

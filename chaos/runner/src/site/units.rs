@@ -7,10 +7,10 @@ use scenario::target::Role;
 use std::net::SocketAddr;
 use std::process::Command;
 use std::time::{Duration, Instant};
-use types::admin::replicas::Replicas;
+use types::admin::replicas::{Replica, Replicas};
 
 /// Empty if it does not run.
-pub async fn pids(role: Role) -> anyhow::Result<Vec<Pid>> {
+pub async fn pids(role: Role, is_meant: impl Fn(&&Replica) -> bool) -> anyhow::Result<Vec<Pid>> {
     if role != Role::Engine {
         return Ok(Vec::from_iter(main_pid(role)?));
     }
@@ -21,7 +21,8 @@ pub async fn pids(role: Role) -> anyhow::Result<Vec<Pid>> {
         let cgroups = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
         cgroups.lines().any(|line| line.ends_with(&format!("/system.slice/{}", unit(role))))
     };
-    let pids = listed.into_iter().flat_map(|it| it.replicas).filter_map(|it| it.pid).filter(is_in_unit);
+    let pids =
+        listed.iter().flat_map(|it| &it.replicas).filter(is_meant).filter_map(|it| it.pid).filter(is_in_unit);
     Ok(pids.map(|pid| Pid::from_raw(pid.cast_signed())).collect())
 }
 

@@ -95,7 +95,7 @@ impl Cast {
                 drill.tenants.iter().position(|it| Some(&it.name) == tenant.as_ref()).map(Part::Flood)
             }
             // The engines of a sandbox's host are the nodes of a region here.
-            (Victim::Process(it), Fault::Kill { engines: Some(engines) }) => match self.0[it] {
+            (Victim::Process(it), Fault::Kill { engines: Some(engines), .. }) => match self.0[it] {
                 Part::Engine(node) if node - plan.nodes_of(number(&it.region)).start >= *engines as usize => {
                     None
                 }
@@ -134,7 +134,7 @@ pub(super) fn script(
                 _ => None,
             }
         }
-        (Part::Engine(node), Fault::Kill { .. }) => once(EngineDies(node), None),
+        (Part::Engine(node), Fault::Kill { role: None, .. }) => once(EngineDies(node), None),
         (Part::Engine(node), Fault::CrashLoop {}) => {
             Some(Script { faults: each(CRASH_EVERY).map(|at| (at, EngineDies(node))).collect(), end: None })
         }

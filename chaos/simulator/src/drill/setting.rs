@@ -30,6 +30,9 @@ pub(super) fn plan(drill: &Drill, options: &Options, seed: u64) -> Result<Plan, 
     if drill.load.websocket {
         return Err("the simulator has no model of WebSockets".to_owned());
     }
+    if drill.load.adapter.is_some() {
+        return Err("the simulator has no model of adapters".to_owned());
+    }
     if drill.has_issuer() {
         return Err("the simulator has no model of issuers and their tokens".to_owned());
     }

@@ -1,6 +1,7 @@
 //! `GET /replicas` of a region agent.
 
 use super::Word;
+use crate::intent::Role;
 use crate::{ModelVersion, NodeName, RegionName};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -41,6 +42,9 @@ pub struct Replica {
     pub starts: u32,
     pub running: u32,
     pub slots: u32,
+    /// Only if its deployment has prefill replicas.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub role: Option<Role>,
 }
 
 impl Replicas {

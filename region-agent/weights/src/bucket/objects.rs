@@ -24,8 +24,7 @@ impl Objects {
         let unusable = |error: Error| SourceError::Lasting(error.to_string());
         let prefix = Path::parse(&bucket.prefix).map_err(|error| unusable(error.into()))?;
         Ok(Self {
-            store: buckets::open_at(bucket.cloud, &bucket.name, bucket.location.as_deref())
-                .map_err(unusable)?,
+            store: buckets::open(bucket.cloud, &bucket.name, bucket.location.as_deref()).map_err(unusable)?,
             prefix,
         })
     }
