@@ -10,6 +10,8 @@ use operator::adapter::{self, NewAdapter, Row};
 use operator::{Cluster, Resources, model};
 use outbound::{Destination, store};
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use terminal::say;
 use terminal::table::{printable, table};
@@ -149,17 +151,26 @@ impl Add {
     }
 }
 
-/// Returns the text of its configuration too.
-async fn read(place: Place) -> anyhow::Result<(Listing, String, BTreeMap<String, ModelFile>)> {
+/// Returns the content of its configuration too.
+async fn read(place: Place) -> anyhow::Result<(Listing, Vec<u8>, BTreeMap<String, ModelFile>)> {
     let (listing, copy) = (place.list(&Settings::from_environment()).await?, tempfile::tempdir()?);
     adapter::check_names(&listing.names).map_err(operator::Error::from)?;
     let mut files = describe(&listing, &[Lora::CONFIG.to_owned()], Some(copy.path())).await?;
-    let config = disk::files::read_text(
-        &listing.directory().unwrap_or(copy.path()).join(Lora::CONFIG),
-        CONFIG_BYTES_MAX,
-    );
-    let config = config.with_context(|| format!("cannot read its {}", Lora::CONFIG))?;
-    files.extend(describe(&listing, &[Lora::WEIGHTS.to_owned()], None).await?);
+    let start_of = |name: &str, most: u64| {
+        let (path, mut start) = (listing.directory().unwrap_or(copy.path()).join(name), Vec::new());
+        let read = File::open(path).and_then(|file| file.take(most).read_to_end(&mut start));
+        read.map(|_| start).with_context(|| format!("cannot read its {name}"))
+    };
+    let (config, weights) = (start_of(Lora::CONFIG, SMALL_BYTES)?, [Lora::WEIGHTS.to_owned()]);
+    files.extend(describe(&listing, &weights, None).await?);
+    // Large remote weights are not downloaded for this. The usual mistakes are small.
+    let bytes = files[Lora::WEIGHTS].bytes;
+    if bytes < SMALL_BYTES || listing.directory().is_some() {
+        if listing.directory().is_none() {
+            describe(&listing, &weights, Some(copy.path())).await?;
+        }
+        adapter::check_weights(&start_of(Lora::WEIGHTS, 16)?, bytes).map_err(operator::Error::from)?;
+    }
     Ok((listing, config, files))
 }
 
@@ -204,4 +215,5 @@ fn render(rows: &[Row]) -> String {
     table(["ADAPTER", "BASE", "TENANT", "RANK", "FILES"], rows.iter().map(cells))
 }
 
-const CONFIG_BYTES_MAX: u64 = 1 << 20;
+/// No configuration is longer.
+const SMALL_BYTES: u64 = 1 << 20;

@@ -3,6 +3,7 @@
 import base64
 import collections
 import contextlib
+import gzip
 import hashlib
 import hmac
 import http.client
@@ -163,6 +164,20 @@ def test_a_bad_key_set_leaves_the_last_keys_valid(cluster: Cluster) -> None:
             eventually("the edge asks", lambda issuer=issuer: issuer.fetches > 1)
             assert outcome(cluster, issuer.token(sub="bob")) == OK and not (name == "slow" and unknown.done()), name
             assert unknown.result() == UNAVAILABLE, name
+
+
+def test_a_key_set_may_be_compressed_and_in_standard_base64(sandbox: Sandbox) -> None:
+    issuer = sandbox.enter_context(Issuer(Signer("r", "RS256")))
+    key = issuer.signers[0].jwk
+    body = gzip.compress(json.dumps({"keys": [key | {"n": base64.b64encode(base64.urlsafe_b64decode(key["n"] + "==")).decode()}]}).encode())
+
+    def respond(exchange):
+        exchange.begin(200, {"content-encoding": "gzip", "content-length": len(body)})
+        exchange.wfile.write(body)
+
+    issuer.instead = respond
+    issuer.admit(sandbox, sandbox.tenant().name)
+    assert outcome(sandbox, issuer.token()) == OK
 
 
 def test_each_subject_has_its_own_limits_and_usage(sandbox: Sandbox) -> None:

@@ -100,8 +100,18 @@ def test_a_prefill_server_of_another_zone_is_not_used_and_serves_nothing_alone(s
     offer(sandbox, [prefill], [decode], "--zone", "b", "--from-tokens", 100)
     prefill.control()
     assert sandbox.ask("m", long()).is_done and sandbox.metric('prefills_total{outcome="no-server"}') and not prefill.control()
+    assert "has no decode server for m in its zone" in sandbox.attempt("status").stdout
     decode.kill()
     assert [sandbox.ask("m", long()).status for _ in range(3)] == [503] * 3 and not prefill.control()
+
+
+def test_a_slow_prefill_server_is_not_taken_for_one_that_hangs(sandbox: Sandbox) -> None:
+    prefill, decode = imitations(sandbox, 2)
+    offer(sandbox, [prefill], [decode])
+    until_paired(sandbox)
+    before = handed_over(sandbox)
+    prefill.control(prefill=0.02)
+    assert sandbox.ask("m", long(2)).is_done and handed_over(sandbox) == before + 1
 
 
 @pytest.mark.parametrize("kind", ["vllm", "sglang"])
@@ -113,12 +123,17 @@ def test_no_request_fails_while_either_role_is_killed_or_stopped(sandbox: Sandbo
     nodes, tenant, alone = offer(sandbox, [*engines][:2], [*engines][2:], *[kind] * (kind == "sglang")), sandbox.tenant("--resume", "approximate"), sandbox.engine(step=0, prefill=0)
     faults = itertools.cycle(itertools.product([signal.SIGKILL, signal.SIGSTOP], [[*engines][:2], [*engines][2:]]))
 
-    def restart(engine):
+    def restart(engine, _):
         engine.kill()
         engine.start()
         engine.control(**engines[engine])
+        return True
 
     disturb(sandbox, tenant, alone, nodes, [(how, dice.choice(of)) for _, (how, of) in zip(range(max(options.kills, 4)), faults)], restart)
+
+
+def prompts(engine):
+    return metric(engine.address, "vllm:prompt_tokens_total")
 
 
 def disturb(sandbox, tenant, alone, nodes, faults, restart, clients=4, **more):
@@ -137,15 +152,16 @@ def disturb(sandbox, tenant, alone, nodes, faults, restart, clients=4, **more):
 
             running = [pool.submit(client) for _ in range(clients)]
             try:
-                eventually(f"{nodes[engine]} has work", engine.running, 120)
+                # A real prefill server takes one step for a prompt, so it never shows a running request.
+                eventually(f"{nodes[engine]} has work", lambda engine=engine, before=prompts(engine): engine.running() or prompts(engine) > before, 120)
                 send(how, engine.process.pids())
             finally:
                 is_hit.set()
             for body, response in itertools.chain(*(it.result() for it in running)):
                 bodies.append(body)
                 responses.append(response)
-            restart(engine)
-            sandbox.until_server(nodes[engine], 600, state="serving")
+            if restart(engine, how):
+                sandbox.until_server(nodes[engine], 600, state="serving")
     expected = [said(ask(alone.address, body)) for body in bodies]
     assert [*map(said, responses)] == expected
     eventually("the ledger is exact", lambda: sandbox.billed(tenant.name) == [sum(usage[part] for _, usage in expected) for part in (0, 1)])
@@ -161,8 +177,20 @@ def test_two_real_servers_give_the_tokens_of_one_while_they_are_killed(sandbox: 
     until_paired(sandbox, length=600)
     print(found := transfer(sandbox, nodes[prefill]))
     assert found["result"] == "works"
-    faults = [(signal.SIGKILL, prefill), (signal.SIGKILL, first), (signal.SIGSTOP, prefill), (signal.SIGSTOP, second), (signal.SIGKILL, prefill)]
-    disturb(sandbox, tenant, first, nodes, faults, lambda engine: (engine.kill(), engine.start()), length=600)
+    faults = [(signal.SIGSTOP, prefill), (signal.SIGSTOP, second), (signal.SIGKILL, prefill), (signal.SIGKILL, first), (signal.SIGKILL, prefill)]
+    # A start takes minutes.
+    starts = [prefill]
+
+    def restart(engine, how):
+        if how == signal.SIGSTOP:
+            send(signal.SIGCONT, engine.process.pids())
+        elif engine in starts:
+            starts.pop().start()
+        else:
+            return False
+        return True
+
+    disturb(sandbox, tenant, second, nodes, faults, restart, length=600)
 
 
 @pytest.mark.alone

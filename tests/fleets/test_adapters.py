@@ -101,6 +101,7 @@ def test_an_adapter_serves_only_its_tenant_from_its_regions_at_its_price(cluster
     assert "is not an adapter" in cluster.attempt("adapter", "remove", "m", "--yes").stderr
     cluster.run("adapter", "remove", name, "--yes")
     assert cluster.ask(name, BODY, acme.key).status == 404 and not [*(cluster.directory / "eu-west").rglob("adapter_*")]
+    eventually("its engine has unloaded it", lambda: not any(loaded(far).values()))
 
 
 def test_an_adapter_that_cannot_work_is_refused_and_its_base_keeps_its_weights(cluster: Cluster) -> None:
@@ -109,13 +110,17 @@ def test_an_adapter_that_cannot_work_is_refused_and_its_base_keeps_its_weights(c
     acme = cluster.tenant()
     for source, words in [(save(cluster, "pickle", "adapter_model.bin"), "pickle"), (base, "has no adapter_config.json"),
                           (save(cluster, "rank", rank_pattern={"q_proj": 64}), "raise --max-lora-rank"), (save(cluster, "ia3", peft_type="IA3"), "IA3"),
+                          (save(cluster, "head", modules_to_save=["lm_head"]), "modules_to_save"),
                           (foreign := save(cluster, "foreign", base_model_name_or_path="org/Smol-Instruct"), "--trust-base")]:
         assert words in refusal(cluster, acme, source)
     assert not [*(cluster.directory / "us-east").rglob("adapter_*")]
-    (torn := save(cluster, "torn") / "adapter_model.safetensors").write_bytes(b"\x80\x04 a pickle by another name")
+    (torn := save(cluster, "torn") / "adapter_model.safetensors").write_bytes(b"version https://git-lfs.github.com/spec/v1\n")
+    (marked := save(cluster, "marked") / "adapter_config.json").write_text('{"r": 8}', "utf-8-sig")
+    assert "Git LFS" in refusal(cluster, acme, torn.parent) and "byte order mark" in refusal(cluster, acme, marked.parent)
+    torn.write_bytes(b"\2\0\0\0\0\0\0\0{ and then it breaks off")
     names = [add(cluster, acme, it, "--trust-base", "--in-place", name=it.name)["name"] for it in (torn.parent, foreign, save(cluster, "changed"))]
     (cluster.directory / "adapters/changed/adapter_model.safetensors").write_bytes((foreign / "adapter_model.safetensors").read_bytes())
-    assert [cluster.ask(name, BODY, acme.key).status for name in [names[0], names[2]] * 4] == [503] * 8
+    assert [cluster.ask(name, BODY, acme.key).error for name in [names[0], names[2]] * 4] == ["upstream_failed"] * 8
     assert (text(cluster, names[1], acme.key), text(cluster, "m", acme.key)) == (expected(foreign), expected())
 
     for args in [str(cluster.directory), *LORA], [str(base)]:
@@ -146,7 +151,7 @@ def test_an_adapter_of_a_hub_wakes_its_base_and_follows_a_rollout(new_cluster: C
     assert text(cluster, name, acme.key) == expected(otter)
 
 
-def test_many_adapters_never_get_mixed_up_while_engines_and_their_agent_are_killed(cluster: Cluster, options: Namespace) -> None:
+def test_many_adapters_never_get_mixed_up_while_engines_are_killed(cluster: Cluster, options: Namespace) -> None:
     print(f"--seed {options.seed}")
     [host], acme, dice = serve(cluster, 3), cluster.tenant(), random.Random(options.seed)
     directories = [save(cluster, f"a{number}") for number in range(options.streams)]

@@ -230,8 +230,8 @@ class Imitation:
             return (404, "The adapter cannot be found.") if adapters.pop(name, None) is None else (200, "Success")
         if name in adapters:
             return 400, f"The lora adapter '{name}' has already been loaded."
-        if (weights := Path(request["lora_path"], "adapter_model.safetensors").read_bytes())[8:9] != b"{":
-            return 500, "Error while deserializing header"
+        if (weights := Path(request["lora_path"], "adapter_model.safetensors").read_bytes())[8:10] != b"{}":
+            return 500, "Error while deserializing header; 2 GiB already allocated"
         adapters[name] = zlib.crc32(weights)
         return 200, "Success"
 
@@ -314,7 +314,7 @@ class Imitation:
             writer.write(f"data: {json.dumps(error)}\n\ndata: [DONE]\n\n".encode())
             return None
         # Like old releases, it calls all that it has received cached.
-        said = {"prompt_tokens_details": {"cached_tokens": len(received)}} if received else await self.compute(request, prompt)
+        said = {"prompt_tokens_details": {"cached_tokens": len(received) * settings.transfers}} if received else await self.compute(request, prompt)
         prompt, last = received or prompt, last | {name: said.pop(name) for name in said.keys() & {"kv_transfer_params"}}
         if is_chat:
             send([{"index": 0, "delta": {"role": "assistant", "content": ""}}], prompt_token_ids=shown(prompt))

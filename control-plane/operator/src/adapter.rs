@@ -5,6 +5,7 @@ use crate::model::deployed;
 use crate::resources::{Resources, all, find, require};
 use crate::{Cluster, Error, Plan, Result, tenant};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use std::collections::BTreeMap;
 use types::access::Digest;
 use types::destination::StoreUrl;
@@ -43,6 +44,8 @@ pub enum Unusable {
         Adapter::WEIGHTS
     )]
     Pickle,
+    #[error("its {} is empty, a pointer of Git LFS, or in another format", Adapter::WEIGHTS)]
+    Weights,
     #[error("it has no {0}; name the directory in which PEFT has saved the adapter")]
     Lacks(&'static str),
     #[error("its {file} is not that of a LoRA adapter: {0}", file = Adapter::CONFIG)]
@@ -70,8 +73,9 @@ struct Config {
     peft_type: Option<String>,
     r: Option<u32>,
     rank_pattern: Option<BTreeMap<String, u32>>,
-    use_dora: Option<bool>,
     base_model_name_or_path: Option<String>,
+    #[serde(flatten)]
+    others: serde_json::Map<String, Value>,
 }
 
 pub const KINDS: &[&str] = &["model", "version", "deployment", "region"];
@@ -87,16 +91,26 @@ pub fn check_names(names: &[String]) -> Result<(), Unusable> {
     }
 }
 
+/// `start` is the beginning of the weights. Safetensors have the length of their header there, and then that.
+pub fn check_weights(start: &[u8], bytes: u64) -> Result<(), Unusable> {
+    let (length, header) = start.split_first_chunk().ok_or(Unusable::Weights)?;
+    (u64::from_le_bytes(*length) < bytes && header.starts_with(b"{")).then_some(()).ok_or(Unusable::Weights)
+}
+
 impl NewAdapter {
     /// The version that exists already, or a new one that lacks the place of its files.
     pub fn version(
         self,
         known: &Resources,
-        config: &str,
+        config: &[u8],
         files: BTreeMap<String, ModelFile>,
     ) -> Result<Version, Unusable> {
+        // Engines get the same bytes, and read no other encoding.
+        if [&b"\xef\xbb\xbf"[..], b"\xff\xfe", b"\xfe\xff"].iter().any(|mark| config.starts_with(mark)) {
+            return Err(Unusable::Config("save it as UTF-8 without a byte order mark".to_owned()));
+        }
         let config: Config =
-            serde_json::from_str(config).map_err(|error| Unusable::Config(error.to_string()))?;
+            serde_json::from_slice(config).map_err(|error| Unusable::Config(error.to_string()))?;
         let rank = config.rank().map_err(Unusable::Config)?;
         if let Some(trained) = config.base_model_name_or_path.filter(|it| !it.is_empty() && !self.trusts_base)
         {
@@ -136,8 +150,14 @@ impl Config {
         if let Some(kind) = self.peft_type.as_ref().filter(|kind| *kind != "LORA") {
             return Err(format!("its peft_type is {kind:?}"));
         }
-        if self.use_dora == Some(true) {
-            return Err("it has use_dora, which engines do not support".to_owned());
+        let is_off = |value: &Value| {
+            value.is_null()
+                || *value == false
+                || value == "none"
+                || value.as_array().is_some_and(Vec::is_empty)
+        };
+        if let Some(name) = UNSUPPORTED.iter().find(|name| !self.others.get(**name).is_none_or(is_off)) {
+            return Err(format!("it has {name}, which engines do not support"));
         }
         let rank = self.r.filter(|rank| *rank > 0).ok_or("it has no rank `r`")?;
         Ok(self.rank_pattern.iter().flat_map(BTreeMap::values).copied().fold(rank, u32::max))
@@ -225,6 +245,8 @@ impl From<Unusable> for Error {
     }
 }
 
+const UNSUPPORTED: [&str; 6] =
+    ["use_dora", "bias", "lora_bias", "modules_to_save", "layer_replication", "alora_invocation_tokens"];
 const NAME_DIGITS: usize = 8;
 
 #[cfg(test)]
@@ -245,7 +267,9 @@ mod tests {
     fn the_rank_is_the_highest_of_any_layer_and_other_methods_have_none() {
         let rank = |json| serde_json::from_str::<Config>(json).unwrap().rank().ok();
         assert_eq!(
-            rank(r#"{"peft_type": "LORA", "r": 8, "rank_pattern": {"q_proj": 64}, "use_dora": false}"#),
+            rank(
+                r#"{"peft_type": "LORA", "r": 8, "rank_pattern": {"q_proj": 64}, "use_dora": false, "bias": "none"}"#
+            ),
             Some(64)
         );
         assert_eq!(

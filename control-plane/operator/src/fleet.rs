@@ -35,6 +35,10 @@ pub async fn headroom(
 pub async fn plans(cluster: &Cluster, model: Option<&ModelName>) -> Result<Vec<ModelPlan>> {
     let mut plans = call(cluster.operator().plans()).await?;
     let Some(model) = model else { return Ok(plans) };
+    // An adapter has the replicas of its base.
+    let has_plan = plans.iter().any(|plan| plan.model == *model);
+    let adapter = if has_plan { None } else { crate::adapter::get(cluster, model).await.ok() };
+    let model = adapter.as_ref().map_or(model, |row| &row.adapter.base);
     plans.retain(|plan| plan.model == *model);
     if plans.is_empty() {
         let known = cluster.read(&["deployment"]).await?;

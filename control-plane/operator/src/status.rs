@@ -9,6 +9,7 @@ mod findings;
 mod firsthand;
 mod planned;
 mod reach;
+mod roles;
 mod verdict;
 mod versions;
 

@@ -196,6 +196,13 @@ impl<'a> Pair<'a> {
             while self.may_work() {
                 sleep(CHECK_EVERY).await;
             }
+            // While it responds to probes, it may only be slower than was known.
+            let given_up = began.elapsed() * SUSPECT_WAITS;
+            while self.is(|it| it.may_work() || it.hangs() && !it.is_frozen() && !it.is_down())
+                && began.elapsed() < given_up
+            {
+                sleep(CHECK_EVERY).await;
+            }
         };
         tokio::select! {
             biased;
@@ -227,7 +234,11 @@ impl<'a> Pair<'a> {
     }
 
     fn may_work(&self) -> bool {
-        self.edge.health().node(&self.key).is_none_or(NodeHealth::may_work)
+        self.is(NodeHealth::may_work)
+    }
+
+    fn is(&self, test: impl Fn(&NodeHealth) -> bool) -> bool {
+        self.edge.health().node(&self.key).is_none_or(test)
     }
 
     /// Only the transfer shows whether the server works, so its circuit breaker is told later.
@@ -282,6 +293,8 @@ fn blameless(why: impl ToString) -> PrefillFailed {
 const HANGS: &str = "it is down or hangs";
 /// A transfer of gigabytes takes less than a second, even over TCP.
 const TRANSFER_MAX: Duration = Duration::from_secs(5);
+/// A prompt gets this multiple of the time after which its server was suspected to hang.
+const SUSPECT_WAITS: u32 = 4;
 const CHECK_EVERY: Duration = Duration::from_millis(200);
 const LOSS_SHOWS_IN: Duration = Duration::from_millis(100);
 /// The ids of the blocks of ten million tokens.

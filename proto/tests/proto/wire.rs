@@ -277,6 +277,7 @@ fn scaled_deployments_and_pools_round_trip() {
         "hold_seconds": 14, "drain_seconds": 15, "warm": 16, "headroom": true, "paused": true,
         "weights": {"price": 17, "distance": 18, "energy": 19}, "fixed": {"replicas": 20, "until_unix_ms": 21},
     });
+    let prefill = json!({"max": 31, "min": 32, "gpus": 33, "args": ["-p"], "from_tokens": 34});
     for scaler in [
         json!({"kind": "kubernetes", "context": "c", "namespace": "n", "deployment": "d", "leader_worker_set": "l", "port": 22,
                "served_as": "s", "secret": "RHUMB_SECRET_A", "keda": true}),
@@ -289,12 +290,12 @@ fn scaled_deployments_and_pools_round_trip() {
         let placement = json!({
             "region": "a", "min": 23, "max": 24, "price_per_hour": "0.25", "energy": 26, "tenants": ["t"], "scaler": scaler,
         });
-        let deployment = json!({"model": "o/m", "placements": [placement], "engine": engine, "needs": needs, "scaling": scaling});
+        let deployment = json!({"model": "o/m", "placements": [placement], "engine": engine, "needs": needs, "scaling": scaling, "prefill": prefill});
         let replica = |state| json!({"name": "r", "state": state, "spec": 27, "nodes": ["n"], "external": {"id": "i", "url": "http://p/v1"}});
         let pool = json!({
             "pool": "a/o/m~2", "version": ModelVersion::from_digest([2; 32]), "scaler": scaler, "wanted": 0, "tenants": ["t"], "is_blocked": true,
             "learned": {"start_ms": 28, "request_ms": 29, "slots": 30},
-            "specs": [{"id": 27, "version": ModelVersion::from_digest([1; 32]), "source": "s", "engine": engine, "needs": needs}],
+            "specs": [{"id": 27, "version": ModelVersion::from_digest([1; 32]), "source": "s", "engine": engine, "needs": needs, "role": "decode"}],
             "replicas": (["active", "warming", "standby", "draining", "stopping"].map(replica)),
         });
         for resource in
@@ -321,7 +322,7 @@ fn versions_and_their_traffic_round_trip() {
     for resource in [
         json!({"version": {
             "version": one, "model": "m", "name": "n", "source": "s", "origin": "o", "prefetch": ["r"], "engine": engine,
-            "files": {"a/b": {"bytes": 14, "digest": two}},
+            "files": {"a/b": {"bytes": 14, "digest": two}}, "adapter": {"base": "b", "tenant": "t", "rank": 22},
         }}),
         json!({"rollout": {
             "model": "m", "from": one, "to": two, "regions": ["r"], "started_unix_ms": 15, "state": "rolled-back", "stage": 16,
@@ -335,7 +336,8 @@ fn versions_and_their_traffic_round_trip() {
         json!({"freeze": {"reason": "r", "until_unix_ms": 21}}),
         json!({"model": {"name": "m", "fallbacks": ["b", "a"], "long_context": "c", "batch_price_percent": 50}}),
         json!({"issuer": {"name": "i", "url": "u", "audience": "a", "jwks": "k", "rules": [rule]}}),
-        json!({"node": {"node": "r/n", "zone": "z", "kind": "openai", "base_url": "http://a/v1", "models": ["m"], "version": one}}),
+        json!({"node": {"node": "r/n", "zone": "z", "kind": "openai", "base_url": "http://a/v1", "models": ["m"], "version": one,
+                        "role": "prefill", "from_tokens": 23, "bootstrap_port": 24}}),
     ] {
         let resource: Resource = from_value(resource).unwrap();
         assert_eq!(Resource::try_from(v1::Resource::from(&resource)), Ok(resource));

@@ -9,10 +9,10 @@ use outbound::probe::Probe;
 use parking_lot::Mutex;
 use serde_json::json;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 use types::error::chain;
@@ -23,7 +23,7 @@ use types::{Engine, ModelVersion};
 #[derive(Default)]
 pub(crate) struct Adapters {
     entries: Mutex<BTreeMap<ModelVersion, Entry>>,
-    /// Held during each call to the engine, so that a load cannot overtake the unload of the same adapter.
+    /// Held while adapters are unloaded, so that a load cannot overtake the unload of the same adapter.
     turn: tokio::sync::Mutex<()>,
 }
 
@@ -48,21 +48,24 @@ pub(super) enum NotLoaded {
 impl Adapters {
     /// After the engine has said that it lacks the adapter.
     pub(super) fn forget(&self, version: ModelVersion) {
-        self.entries.lock().remove(&version);
+        // An engine that only pretends to load it must not be asked all the time.
+        self.entries.lock().retain(|own, entry| *own != version || entry.began.elapsed() < HOLD_MAX);
     }
 
-    /// Takes out the idle adapters that were removed, and those that are in the way of one more.
-    fn take_surplus(&self, node: &Node, most: usize) -> Vec<(ModelVersion, Entry)> {
+    fn is_idle(&self, version: ModelVersion) -> bool {
+        self.entries.lock().get(&version).is_none_or(|entry| Arc::strong_count(&entry.loaded) == 1)
+    }
+
+    /// Takes out the idle adapters that are in the way of one more.
+    fn take_surplus(&self, most: usize) -> Vec<(ModelVersion, Entry)> {
         let mut entries = self.entries.lock();
         let is_loaded = |entry: &Entry| *entry.loaded.borrow() == Some(Ok(()));
         entries.retain(|_, entry| is_loaded(entry) || entry.used.elapsed() < ABANDONED_AFTER);
         let surplus = (entries.values().filter(|it| is_loaded(it)).count() + 1).saturating_sub(most);
         let idle = entries.iter().filter(|(_, it)| is_loaded(it) && Arc::strong_count(&it.loaded) == 1);
-        let exists = |version: &ModelVersion| node.files.version(*version).is_some();
-        let mut idle = Vec::from_iter(idle.map(|(version, entry)| (exists(version), entry.used, *version)));
+        let mut idle = Vec::from_iter(idle.map(|(version, entry)| (entry.used, *version)));
         idle.sort_unstable();
-        let gone = idle.iter().enumerate().filter(|(nth, (exists, ..))| *nth < surplus || !exists);
-        gone.filter_map(|(_, (.., version))| entries.remove_entry(version)).collect()
+        idle.iter().take(surplus).filter_map(|(_, version)| entries.remove_entry(version)).collect()
     }
 }
 
@@ -99,25 +102,23 @@ pub(super) async fn ready(
 
 async fn keep_loaded(
     node: Arc<Node>,
-    server: std::sync::Weak<Server>,
+    weak: Weak<Server>,
     version: ModelVersion,
     loaded: watch::Sender<Option<Result<(), String>>>,
 ) {
-    let Some((files, server)) = node.files.provide(version).await.zip(server.upgrade()) else { return };
-    let result = {
-        let _turn = server.adapters.turn.lock().await;
-        let most = server.state().adapters_max as usize;
-        for (other, _files) in server.adapters.take_surplus(&node, most) {
-            // If this fails, the engine evicts it itself.
-            let _ = call(&server, "unload_lora_adapter", json!({ "lora_name": Adapter::served_name(other) }))
-                .await;
-        }
-        let body = json!({ "lora_name": Adapter::served_name(version), "lora_path": files.directory().to_string_lossy() });
-        // The agent before this one may have loaded it.
-        call(&server, "load_lora_adapter", body)
-            .await
-            .or_else(|why| why.contains("already").then_some(()).ok_or(why))
-    };
+    let Some((files, server)) = node.files.provide(version).await.zip(weak.upgrade()) else { return };
+    let (turn, most) = (server.adapters.turn.lock().await, server.state().adapters_max as usize);
+    for (other, _files) in server.adapters.take_surplus(most) {
+        unload(&server, other).await;
+    }
+    drop(turn);
+    let body = json!({ "lora_name": Adapter::served_name(version), "lora_path": files.directory().to_string_lossy() });
+    // The agent before this one may have loaded it.
+    let is_loaded =
+        |why: &str| ["already been loaded", "already loaded"].iter().any(|words| why.contains(words));
+    let result = call(&server, "load_lora_adapter", body)
+        .await
+        .or_else(|why| is_loaded(&why).then_some(()).ok_or(why));
     node.metrics.adapter_loads.with_label_values(&[if result.is_ok() { "loaded" } else { "failed" }]).inc();
     match &result {
         Ok(()) => info!(server = %server.name, adapter = %version, "adapter loaded"),
@@ -125,7 +126,20 @@ async fn keep_loaded(
     }
     loaded.send_replace(Some(result));
     drop(server);
-    std::future::pending::<()>().await;
+    loop {
+        sleep(REMOVAL_CHECK_EACH).await;
+        let Some(server) = weak.upgrade() else { return };
+        if node.files.version(version).is_none() && server.adapters.is_idle(version) {
+            let _turn = server.adapters.turn.lock().await;
+            let _own = server.adapters.entries.lock().remove(&version);
+            return unload(&server, version).await;
+        }
+    }
+}
+
+/// If this fails, the engine evicts it itself.
+async fn unload(server: &Server, version: ModelVersion) {
+    let _ = call(server, "unload_lora_adapter", json!({ "lora_name": Adapter::served_name(version) })).await;
 }
 
 async fn call(server: &Server, name: &str, body: serde_json::Value) -> Result<(), String> {
@@ -147,8 +161,9 @@ async fn call(server: &Server, name: &str, body: serde_json::Value) -> Result<()
 
 /// Then the edge asks again, and knows meanwhile that the engine does not hang.
 const HOLD_MAX: Duration = Duration::from_secs(1);
-/// An engine loads between two steps, and a large adapter has gigabytes.
-const CALL_MAX: Duration = Duration::from_secs(60);
+/// An engine loads between two steps, and a large adapter has gigabytes. A request still has the time to try another.
+const CALL_MAX: Duration = Duration::from_secs(30);
+const REMOVAL_CHECK_EACH: Duration = Duration::from_secs(2);
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 /// Longer than a request waits, so that the client's next one finds the fetch further on.
 const ABANDONED_AFTER: Duration = Duration::from_secs(900);

@@ -182,6 +182,37 @@ resource "rhumb_issuer" "it" {
 
 
 @case()
+def a_deployment_has_prefill_replicas_and_a_tenant_an_adapter(w: Workspace) -> None:
+    w.write("""
+resource "rhumb_tenant" "it" { name = "tuned" }
+resource "rhumb_model" "all" {
+  for_each = toset(["base", "otter"])
+  name     = each.key
+  private  = each.key == "otter"
+}
+resource "rhumb_deployment" "it" {
+  model      = rhumb_model.all["base"].name
+  engine     = { kind = "vllm", args = ["org/base", "--enable-lora"] }
+  placements = [{ region = "us-east" }]
+  scaling    = { max = 2 }
+  prefill    = { max = 3, from_tokens = 500 }
+}
+resource "rhumb_model_version" "it" {
+  model   = rhumb_model.all["otter"].name
+  origin  = "s3://models/otter"
+  adapter = { base = rhumb_deployment.it.model, tenant = rhumb_tenant.it.name, rank = 8 }
+  files   = { for name in ["adapter_config.json", "adapter_model.safetensors"] : name => { bytes = 9, digest = "sha256:${sha256(name)}" } }
+}""")
+    w.apply()
+    assert w.stored("deployment/base")["prefill"] == {"max": 3, "from_tokens": 500} and "s3://models/otter" in w.rhumb("adapter", "list")
+    w.has_no_drift()
+    w.edit("rank = 8", "rank = 16")
+    w.apply()
+    assert w.stored(f"version/{w.state()['rhumb_model_version.it']['version']}")["adapter"]["rank"] == 16
+    w.destroy()
+
+
+@case()
 def guards_stay_unless_the_configuration_names_others(w: Workspace) -> None:
     w.write("""
 resource "rhumb_model" "judge" { name = "judge" }

@@ -114,6 +114,7 @@ impl Status {
         let (mut regions, mut intended, mut drains) = (Vec::new(), Vec::new(), Vec::<Drain>::new());
         // Versions with only the planner's replicas in a region. It is no fault if these start or drain.
         let mut scaled = BTreeSet::new();
+        let mut deployed = BTreeSet::new();
         for stored in stored {
             match stored.resource {
                 Resource::Region(region) => regions.push(region.name),
@@ -123,6 +124,7 @@ impl Status {
                     let planned = deployment.placements.iter().filter(|it| it.replicas_per_node == 0);
                     let planned = planned.filter(|_| deployment.scaling.is_some());
                     scaled.extend(planned.map(|it| (it.region.clone(), deployment.served_version())));
+                    deployed.insert(deployment.model);
                 }
                 _ => {}
             }
@@ -131,7 +133,10 @@ impl Status {
         let scopes: BTreeSet<&DrainScope> = drains.iter().map(|drain| &drain.scope).collect();
         let seen: BTreeMap<_, _> = seen.iter().map(|server| (&server.node, server)).collect();
         let heard: Option<BTreeMap<_, _>> = reports.map(|all| all.iter().map(|it| (&it.node, it)).collect());
-        let mut nodes = BTreeMap::new();
+        let (mut nodes, unpaired) = (
+            BTreeMap::new(),
+            super::roles::findings(&Vec::from_iter(intended.iter().map(AsRef::as_ref)), &deployed),
+        );
         for node in intended {
             let drained = node.drain_scopes().any(|scope| scopes.contains(&scope));
             let found = match node.kind {
@@ -150,7 +155,8 @@ impl Status {
             );
         }
         planned::add_stock_engines(&mut nodes, &self.servers, &self.plans);
-        let (mut explained, findings) = reach::apply(views, &mut nodes);
+        let (mut explained, mut findings) = reach::apply(views, &mut nodes);
+        findings.extend(unpaired);
         let vanished =
             BTreeSet::from_iter(self.hosts.0.iter().filter(|it| it.has_vanished()).map(|it| &it.name));
         let nodes = Vec::from_iter(nodes.into_values());

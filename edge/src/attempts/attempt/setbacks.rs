@@ -32,6 +32,10 @@ impl<'a> Attempt<'a> {
             let may_pair = tried.is_empty() || server.is_dependent() && tried.len() < PREFILL_TRIES_MAX;
             let (pair, sent) = (may_pair.then(|| self.pair(server, &tried)).flatten(), Instant::now());
             if pair.is_none() && server.is_dependent() {
+                // Once a probe has shown why, the request waits like one for a replica that starts.
+                if self.number > 1 {
+                    tokio::time::sleep(PROBE_SHOWS_IN).await;
+                }
                 break Err(unsuitable("no prefill server of its zone and version works".to_owned()));
             }
             let mut asked =
@@ -136,6 +140,7 @@ impl<'a> Attempt<'a> {
 }
 
 const PREFILL_TRIES_MAX: usize = 3;
+const PROBE_SHOWS_IN: Duration = Duration::from_millis(400);
 /// The agent has held the request for a while already.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(20);
 /// Most adapters load within this time, even if nobody would wait for a replica.
