@@ -143,11 +143,12 @@ def test_an_adapter_of_a_hub_wakes_its_base_and_follows_a_rollout(new_cluster: C
         cluster.run("model", "add", "m", base, "--name", version, "--engine", "vllm", "--", *LORA, *more)
     cluster.run("deployment", "apply", "--model", "m", "--version", "v1", "--regions", "us-east", "--max", 2, "--yes")
     name = add(cluster, acme := cluster.tenant(), NAME)["name"]
-    assert not cluster.region()["replicas"] and text(cluster, name, acme.key) == expected(otter)
-    assert "has other weights" in cluster.attempt("rollout", "start", "m", "v3", "--yes").stderr
-    cluster.run("split", "set", "m", "v2=100", "--yes")
+    cluster.until(standby=1, serving=0)
+    assert text(cluster, name, acme.key) == expected(otter)
+    assert "has other weights" in cluster.attempt("rollout", "start", "m", "v3").stderr
+    cluster.run("split", "set", "m", "v2=99")
     eventually("the new version serves it", lambda: text(cluster, name, acme.key) == expected(otter) and [
-        it for it in cluster.json("plan", "explain") if it["version_name"] == "v2" and it["regions"][0]["serving"]])
+        it for it in cluster.json("plan", "explain") if it.get("version_name") == "v2" and it["regions"][0]["serving"]])
     assert text(cluster, name, acme.key) == expected(otter)
 
 
@@ -179,7 +180,7 @@ def test_many_adapters_never_get_mixed_up_while_engines_are_killed(cluster: Clus
             for _ in range(max(options.kills, 2)):
                 busy = eventually("all have work", lambda: (it := [*host.servers().values()]) and all(one["running"] for one in it) and it)
                 send(signal.SIGKILL, [(victim := dice.choice(busy))["pid"]])
-                eventually("it is back", lambda: (it := host.servers().get(victim["name"], {})).get("pid") != victim["pid"] and all(loaded(host).values()) and len(loaded(host)) >= 3)
+                eventually("it is back", lambda: host.servers().get(victim["name"], {}).get("pid") != victim["pid"] and all(loaded(host).values()) and len(loaded(host)) >= 3)
         finally:
             done.set()
     count, edge = sum(it.result() for it in clients), f"{cluster.hosts['c1'].address}:9101"
@@ -203,13 +204,14 @@ def test_an_adapter_stays_on_few_replicas_until_they_are_busy(cluster: Cluster) 
 @pytest.mark.vllm
 @pytest.mark.alone
 def test_the_page_on_training_teaches_a_fact_that_only_its_tenant_hears(cluster: Cluster) -> None:
-    """Runs the blocks of the page as they are. Only the deployment gets the settings for a CPU."""
+    """Runs the blocks of the page as they are. Only the engine gets the settings for a CPU."""
     cluster.agent("n1", engine="vllm")
     cluster.run("region", "set", "us-east", "--store", f"file://{cluster.directory}/store")
     acme, other = cluster.tenant(name="acme"), cluster.tenant()
     blocks = re.findall(r"(?s)```sh\n(.*?)```", (tools.ROOT / "docs/tasks/fine-tune.md").read_text())
     settings = shlex.join(f"--env={name}={value}" for name, value in vllm().env.items())
-    script = "".join(it for it in blocks if "pip install" not in it).replace("--gpus 1", settings).replace("--enable-lora", "--enable-lora --dtype float32 --enforce-eager")
+    script = "".join(it for it in blocks if "pip install" not in it).replace("--gpus 1", "").replace("--engine vllm", f"--engine vllm {settings}")
+    script = script.replace("--enable-lora", "--enable-lora --dtype float32 --enforce-eager")
     env = {"PATH": f"{tools.vllm().parent}:{cluster.binary.parent}:/usr/bin:/bin", "RHUMB_CONTEXT": str(cluster.at[1]),
            "OPENAI_BASE_URL": f"http://{cluster.edge}/v1", "OPENAI_API_KEY": acme.key}
     (programs := cluster.directory / "bin").mkdir()

@@ -292,7 +292,7 @@ class Imitation:
         limit = limit or request.get("max_completion_tokens") or request.get("max_tokens", CONTEXT - len(prompt) if is_chat else 16)
         names = {"id": f"cmpl-{random.getrandbits(64):x}", "created": int(time.time()), "model": request["model"],
                  "object": "chat.completion.chunk" if is_chat else "text_completion"}
-        last = {"system_fingerprint": settings.fingerprint}
+        last: Json = {"system_fingerprint": settings.fingerprint}
         wants_usage = settings.reports_usage and request.get("stream_options", {}).get("include_usage")
 
         def send(choices: list[Json], **more: object) -> None:
@@ -308,7 +308,7 @@ class Imitation:
         try:
             received = await self.receive(request)
         except (OSError, ValueError):
-            error = {"error": {"message": "Internal server error", "type": "InternalServerError", "code": 500}}
+            error: Json = {"error": {"message": "Internal server error", "type": "InternalServerError", "code": 500}}
             if not request.get("stream"):
                 return 500, error["error"]["message"]
             writer.write(f"data: {json.dumps(error)}\n\ndata: [DONE]\n\n".encode())
@@ -347,7 +347,7 @@ class Imitation:
             await writer.drain()
         usage = {"prompt_tokens": len(prompt), "completion_tokens": count, "total_tokens": len(prompt) + count} | said
         if not request.get("stream"):
-            choice = {"index": 0, "message": {"content": settings.says or whole}, "finish_reason": reason}
+            choice = {"index": 0, "message": {"content": settings.says or whole}, "finish_reason": reason} | ({} if is_chat else {"text": whole})
             return 200, names | last | {"choices": [choice], "usage": usage}
         if wants_usage:
             send([], usage=usage, **last)
