@@ -59,6 +59,8 @@ pub(crate) struct Chosen {
     pub(crate) size: Size,
     pub(crate) saved_tokens: Option<u64>,
     max_tokens: Option<u64>,
+    /// The table that it was chosen by, until it is admitted. A long response must not keep that alive.
+    table: Option<Arc<RoutingTable>>,
 }
 
 impl<'a> Parameters<'a> {
@@ -130,7 +132,7 @@ pub(crate) fn choose(
         admitted.plan = Some(Box::default());
     }
     record.version_chosen(&admitted, table.names.get(&admitted.version));
-    Ok(Chosen { admitted, size, saved_tokens: None, max_tokens })
+    Ok(Chosen { admitted, size, saved_tokens: None, max_tokens, table: Some(table) })
 }
 
 impl Chosen {
@@ -142,7 +144,7 @@ impl Chosen {
         caller: &Caller,
         record: &mut Record<'_>,
     ) -> Result<(), Refusal> {
-        let Self { admitted, size, max_tokens, .. } = self;
+        let Self { admitted, size, max_tokens, table, .. } = self;
         let mut tokens =
             edge.estimates.expected((admitted.version, &caller.tenant), *size, *max_tokens, admitted.choices);
         let before = caller.line.as_ref().and_then(|line| line.used_before());
@@ -152,7 +154,7 @@ impl Chosen {
             ExpectedUse { model: admitted.name().as_str(), requests: 1, tokens, price: admitted.price };
         let reservation = edge.reserve(caller, expected).await?;
         recipient.tell_limits(degrade(edge, caller, admitted, &reservation));
-        admitted.count(edge, &*edge.routing_table()?, caller.regions());
+        admitted.count(edge, &*table.take().map_or_else(|| edge.routing_table(), Ok)?, caller.regions());
         // With several choices, their lengths are known only as a sum.
         let is_unbounded = max_tokens.is_none() && admitted.choices <= 1;
         record.reserved(reservation, admitted.price, *size, is_unbounded);

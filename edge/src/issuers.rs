@@ -29,6 +29,8 @@ pub(crate) struct Issuers {
     changed: Notify,
     fetcher: Arc<Fetcher>,
     verified: Cache<blake3::Hash, Verified>,
+    /// Some of those with their text, because to compare a token takes a tenth of the time to hash it.
+    recent: Vec<ArcSwapOption<(Box<str>, Verified)>>,
     debts: Cache<(KeyId, SubjectId), Arc<Debts>>,
 }
 
@@ -46,6 +48,7 @@ impl Issuers {
             changed: Notify::new(),
             fetcher: Arc::new(Fetcher::new(directory, metrics)),
             verified: Cache::builder().max_capacity(TOKENS_MAX).time_to_live(REMEMBERED_MAX).build(),
+            recent: (0..RECENT).map(|_| ArcSwapOption::empty()).collect(),
             // The default policy might never admit a new subject, which would then have no limits.
             debts: Cache::builder()
                 .max_capacity(TOKENS_MAX)
@@ -96,10 +99,19 @@ impl Issuers {
 
     pub(crate) async fn subject(&self, token: &str, clock: Clock) -> Result<Arc<Subject>, Refusal> {
         // The epoch is read first, so that a change during the verification outdates its result.
-        let (hash, epoch) = (blake3::hash(token.as_bytes()), self.fetcher.epoch.load(SeqCst));
-        if let Some(verified) =
-            self.verified.get(&hash).filter(|it| it.epoch == epoch && clock.wall() < it.ends)
+        let epoch = self.fetcher.epoch.load(SeqCst);
+        let is_valid = |it: &Verified| it.epoch == epoch && clock.wall() < it.ends;
+        // A token ends with its signature, which is as good as random.
+        let place = token.bytes().rev().take(4).fold(0, |sum, byte| sum * 61 + usize::from(byte)) % RECENT;
+        if let Some((text, verified)) = self.recent[place].load().as_deref()
+            && is_same(text, token)
+            && is_valid(verified)
         {
+            return Ok(verified.subject.clone());
+        }
+        let hash = blake3::hash(token.as_bytes());
+        if let Some(verified) = self.verified.get(&hash).filter(is_valid) {
+            self.recent[place].store(Some(Arc::new((token.into(), verified.clone()))));
             return Ok(verified.subject);
         }
         let (subject, ends) = Box::pin(self.verify(token, clock)).await?;
@@ -126,6 +138,13 @@ impl Issuers {
     }
 }
 
+/// Its time does not tell where they differ.
+fn is_same(one: &str, other: &str) -> bool {
+    one.len() == other.len()
+        && one.bytes().zip(other.bytes()).fold(0, |bits, (one, other)| bits | (one ^ other)) == 0
+}
+
+const RECENT: usize = 1024;
 /// With their subjects, they take about 100 MB.
 const TOKENS_MAX: u64 = 200_000;
 const REMEMBERED_MAX: Duration = Duration::from_secs(3600);

@@ -325,11 +325,15 @@ impl<'a> Attempt<'a> {
         let admitted = self.admitted;
         if let NodeKind::OpenAi(_) = self.lease.entry.kind {
             // By which its log and traces can be matched with those of the edge and the client.
-            let id = [("x-request-id", admitted.id.clone())];
+            let mut headers = vec![("x-request-id", admitted.id.clone())];
             let own = self.decision.context.map(|context| context.traceparent(self.place_in_log));
-            let trace = own.or_else(|| admitted.traceparent.clone()).map(|trace| ("traceparent", trace));
-            let adapter = admitted.adapter.as_ref().map(|it| (header::ADAPTER, it.version.to_string()));
-            return id.into_iter().chain(trace).chain(adapter).collect();
+            if let Some(trace) = own.or_else(|| admitted.traceparent.clone()) {
+                headers.push(("traceparent", trace));
+            }
+            if let Some(adapter) = &admitted.adapter {
+                headers.push((header::ADAPTER, adapter.version.to_string()));
+            }
+            return headers;
         }
         let mut headers = vec![
             (header::PROTOCOL, header::PROTOCOL_VERSION.to_owned()),
