@@ -124,7 +124,7 @@ impl Events {
         self.first + self.text.matches(END).count() as u64
     }
 
-    /// Those with at least this `sequence_number`.
+    /// The events with at least this `sequence_number`.
     pub fn starting_at(&self, number: u64) -> &str {
         let before = usize::try_from(number.saturating_sub(self.first)).unwrap_or(usize::MAX);
         &self.text[self.text.split_inclusive(END).take(before).map(str::len).sum()..]

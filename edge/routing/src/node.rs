@@ -25,7 +25,7 @@ pub struct NodeHealth {
     pub in_flight: u32,
     /// The realtime sessions among them.
     pub(crate) sessions: u32,
-    /// Those that wait for something else than its engine: a prefill server, or the files of an adapter.
+    /// Requests that wait for something other than its engine: a prefill server, or the files of an adapter.
     pub(crate) away: u32,
     /// Prompt tokens of those requests whose responses have not begun.
     pub in_flight_prefill_tokens: u64,

@@ -73,7 +73,7 @@ pub fn route_in_pairs(
         if found.is_some_and(|(_, slots)| slots.iter().any(may_work)) {
             return Ok(choice);
         }
-        // Those of other zones may have one.
+        // The servers of other zones may have one.
         let alike =
             table.nodes.keys().filter(|key| table.are_neighbours(key, &choice.node) && is_dependent(key));
         avoided.extend(alike.cloned());

@@ -69,7 +69,7 @@ const TOKENS_MIN: u64 = 128;
 const SAMPLES_MIN: u8 = 4;
 /// So the mean follows a change of the load within a dozen requests.
 const SAMPLES_MAX: u8 = 8;
-/// A miss costs less than a lost hit, so a node has the benefit of the doubt.
+/// A miss costs less than a lost hit, so a node counts as forgetful only below this share.
 const KEPT_PERMILLE_MIN: u16 = 200;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The line of a job is sent until it has a result. This says as whom, when again, and what is billed.
+//! The line of a job is sent until it has a result. This decides its caller, its pauses and its bill.
 
 use crate::Edge;
 use crate::refusal::Refusal;

@@ -92,5 +92,5 @@ impl Deployment {
     }
 }
 
-/// That of vLLM. SGLang needs the flag.
+/// This is vLLM's default. SGLang needs the flag.
 const RANK_DEFAULT: u32 = 16;

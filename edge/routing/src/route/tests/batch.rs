@@ -125,8 +125,16 @@ fn the_slots_of_an_engine_are_found_again_when_they_change() {
     assert_eq!(server.run(3)[2], 10);
     server.slots = Some(100);
     assert_eq!(server.run(40)[39], 100);
-    assert_eq!((server.interactive(), server.run(20)[19]), (Ok(1), 90));
-    assert_eq!([(); 9].map(|()| server.interactive().unwrap()), [0; 9], "the spare slots");
+    assert_eq!(
+        (server.interactive(), server.run(20)[19]),
+        (Ok(6), 90),
+        "its own slot, and half of the spare ones"
+    );
+    assert_eq!(
+        [(); 9].map(|()| server.interactive().unwrap()),
+        [0, 0, 0, 0, 1, 1, 1, 1, 1],
+        "half stay free"
+    );
 }
 
 #[test]
