@@ -44,9 +44,8 @@ fn prefill_replicas_move_with_the_decode_replica_to_another_zone() {
     world.edit(|it| it.placements.truncate(1));
     world.run(100);
     assert_eq!((world.nodes("us"), world.prefill_nodes()), (vec!["n0"], vec!["us/n0".to_owned(); 2]));
-    world.agent("us/n0").inventory.labels = [("role".into(), "old".into())].into();
-    world.agent("us/n1").inventory.labels = [("role".into(), "new".into())].into();
-    world.edit(|it| it.needs.labels = [("role".into(), "new".into())].into());
+    let decode = world.pool("us").replicas[0].name.clone();
+    world.put("drain", &format!("scope = 'us/{decode}'"));
     world.until(200, |world| world.prefill_nodes() == ["us/n1"; 2] && world.nodes("us") == ["n1"]);
 }
 
