@@ -7,6 +7,14 @@ locals {
   # Every edge uses the stores of all regions. A pattern covers them, so that no region has to refer to another.
   stores = var.store ? ["${local.arn}:s3:::${var.name}-store-*"] : []
 
+  keys_of_stores = {
+    Resource = var.store ? ["${local.arn}:kms:*:${local.account}:key/*"] : []
+    Condition = {
+      StringEquals = { "aws:ResourceTag/rhumb:cluster" = var.name }
+      StringLike   = { "kms:ViaService" = "s3.*.amazonaws.com", "kms:EncryptionContext:aws:s3:arn" = local.stores }
+    }
+  }
+
   secret_arns = {
     voter = [for it in aws_secretsmanager_secret.voter : it.arn]
     edge  = [aws_secretsmanager_secret.group["edge"].arn]
@@ -90,20 +98,20 @@ locals {
         Resource  = local.stores
         Condition = { StringEquals = { "s3:ResourceAccount" = local.account } }
       },
-      {
-        Action   = ["kms:Decrypt", "kms:GenerateDataKey"]
-        Resource = var.store ? ["${local.arn}:kms:*:${local.account}:key/*"] : []
-        Condition = {
-          StringEquals = { "aws:ResourceTag/rhumb:cluster" = var.name }
-          StringLike   = { "kms:ViaService" = "s3.*.amazonaws.com", "kms:EncryptionContext:aws:s3:arn" = local.stores }
-        }
-      },
+      merge(local.keys_of_stores, { Action = ["kms:Decrypt", "kms:GenerateDataKey"] }),
     ]
     agent = concat(local.read_weights, [
       {
         Action   = ["autoscaling:CompleteLifecycleAction"]
         Resource = [for name in keys(var.agent_groups) : "${local.group_arns}/${var.name}-${name}"]
       },
+      # An adapter is kept in one of its tenant's regions, and served in all of them.
+      {
+        Action    = ["s3:GetObject"]
+        Resource  = [for it in local.stores : "${it}/rhumb-adapters/*"]
+        Condition = { StringEquals = { "s3:ResourceAccount" = local.account } }
+      },
+      merge(local.keys_of_stores, { Action = ["kms:Decrypt"] }),
     ])
   }
 

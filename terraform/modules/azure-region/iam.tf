@@ -113,6 +113,22 @@ resource "azurerm_role_assignment" "store" {
   principal_type       = "ServicePrincipal"
 }
 
+# An adapter is kept in one of its tenant's regions, and served in all of them.
+resource "azurerm_role_assignment" "adapters" {
+  for_each = var.store ? merge(var.other_agents, { (var.region) = azurerm_user_assigned_identity.this["agent"].principal_id }) : {}
+
+  scope                = azurerm_storage_container.store[0].id
+  role_definition_name = "Storage Blob Data Reader"
+  principal_id         = each.value
+  principal_type       = "ServicePrincipal"
+
+  condition_version = "2.0"
+  condition = join(" OR ", [
+    "(!(ActionMatches{'Microsoft.Storage/storageAccounts/blobServices/containers/blobs/read'}))",
+    "(@Resource[Microsoft.Storage/storageAccounts/blobServices/containers/blobs:path] StringStartsWith 'rhumb-adapters/')",
+  ])
+}
+
 resource "azurerm_role_definition" "scaler" {
   count = length(local.scaled_groups) > 0 ? 1 : 0
 

@@ -368,7 +368,7 @@ variable "usage_bucket" {
 }
 
 variable "store" {
-  description = "Create a storage account for tenants' files and batches. With several regions, also set `other_edges`."
+  description = "Create a storage account for tenants' files and batches. With several regions, also set `other_edges` and `other_agents`."
   type        = bool
   default     = false
   nullable    = false
@@ -382,6 +382,18 @@ variable "other_edges" {
 
   validation {
     condition     = alltrue([for it in var.other_edges : can(regex("^[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}$", it))])
+    error_message = "These must be object IDs, which are UUIDs."
+  }
+}
+
+variable "other_agents" {
+  description = "The output `principal_ids.agent` of each other region, by region. With `store`, they may read the adapters in this region's."
+  type        = map(string)
+  default     = {}
+  nullable    = false
+
+  validation {
+    condition     = alltrue([for it in var.other_agents : can(regex("^[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}$", it))])
     error_message = "These must be object IDs, which are UUIDs."
   }
 }

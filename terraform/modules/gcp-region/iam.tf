@@ -108,6 +108,20 @@ resource "google_storage_bucket_iam_member" "store" {
   member = "serviceAccount:${each.value}"
 }
 
+# An adapter is kept in one of its tenant's regions, and served in all of them.
+resource "google_storage_bucket_iam_member" "adapters" {
+  for_each = var.store ? merge(var.other_agents, { (var.region) = google_service_account.this["agent"].email }) : {}
+
+  bucket = google_storage_bucket.this["store"].name
+  role   = "roles/storage.objectViewer"
+  member = "serviceAccount:${each.value}"
+
+  condition {
+    title      = "Only adapters"
+    expression = "resource.name.startsWith(\"projects/_/buckets/${google_storage_bucket.this["store"].name}/objects/rhumb-adapters/\")"
+  }
+}
+
 resource "google_project_iam_member" "edge" {
   project = local.project
   role    = google_project_iam_custom_role.this["edge"].name

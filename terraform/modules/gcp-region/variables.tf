@@ -336,7 +336,7 @@ variable "usage_bucket" {
 }
 
 variable "store" {
-  description = "Create a bucket for tenants' files and batches. With several regions, also set `other_edges`."
+  description = "Create a bucket for tenants' files and batches. With several regions, also set `other_edges` and `other_agents`."
   type        = bool
   default     = false
   nullable    = false
@@ -350,6 +350,18 @@ variable "other_edges" {
 
   validation {
     condition     = alltrue([for it in var.other_edges : can(regex("^[^:@]+@[^@]+\\.gserviceaccount\\.com$", it))])
+    error_message = "These must be the email addresses of service accounts."
+  }
+}
+
+variable "other_agents" {
+  description = "The output `service_accounts.agent` of each other region, by region. With `store`, they may read the adapters in this region's."
+  type        = map(string)
+  default     = {}
+  nullable    = false
+
+  validation {
+    condition     = alltrue([for it in var.other_agents : can(regex("^[^:@]+@[^@]+\\.gserviceaccount\\.com$", it))])
     error_message = "These must be the email addresses of service accounts."
   }
 }

@@ -133,6 +133,14 @@ run "a_store" {
     ])
     error_message = "Edges must be able to use the stores of all regions."
   }
+
+  assert {
+    condition = flatten([
+      for it in local.statements.agent : [for action in it.Action : [for arn in it.Resource : "${action} ${arn}"] if startswith(action, "s3:")]
+      if can(it.Condition.StringEquals["s3:ResourceAccount"])
+    ]) == ["s3:GetObject arn:aws:s3:::${aws_s3_bucket.this["store"].bucket_prefix}*/rhumb-adapters/*"]
+    error_message = "Agents must be able to read the adapters in all stores, and nothing else there."
+  }
 }
 
 run "fewer_zones_than_asked_for_are_rejected" {

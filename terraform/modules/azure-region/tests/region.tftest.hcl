@@ -421,8 +421,9 @@ run "changes_leave_voters_alone" {
 
 run "a_store" {
   variables {
-    store       = true
-    other_edges = { westeurope = "22222222-2222-2222-2222-222222222222" }
+    store        = true
+    other_edges  = { westeurope = "22222222-2222-2222-2222-222222222222" }
+    other_agents = { westeurope = "33333333-3333-3333-3333-333333333333" }
   }
 
   override_resource {
@@ -449,5 +450,13 @@ run "a_store" {
       toset([output.principal_ids.edge, var.other_edges.westeurope])
     )
     error_message = "The edges of all regions, and no other hosts, must be able to use the store."
+  }
+
+  assert {
+    condition = (
+      toset([for it in azurerm_role_assignment.adapters : it.principal_id if strcontains(it.condition, "StringStartsWith 'rhumb-adapters/'")]) ==
+      toset([output.principal_ids.agent, var.other_agents.westeurope])
+    )
+    error_message = "The agents of all regions must be able to read adapters, and nothing else in the store."
   }
 }

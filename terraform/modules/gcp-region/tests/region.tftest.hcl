@@ -323,8 +323,9 @@ run "changes_leave_voters_alone" {
 
 run "a_store" {
   variables {
-    store       = true
-    other_edges = { europe-west3 = "far-edge@example.iam.gserviceaccount.com" }
+    store        = true
+    other_edges  = { europe-west3 = "far-edge@example.iam.gserviceaccount.com" }
+    other_agents = { europe-west3 = "far-agent@example.iam.gserviceaccount.com" }
   }
 
   assert {
@@ -346,5 +347,13 @@ run "a_store" {
       toset(["serviceAccount:edge@example.com", "serviceAccount:far-edge@example.iam.gserviceaccount.com"])
     )
     error_message = "The edges of all regions, and no other hosts, must be able to use the store."
+  }
+
+  assert {
+    condition = toset([
+      for it in google_storage_bucket_iam_member.adapters : it.member
+      if strcontains(one(it.condition).expression, "/buckets/${output.buckets.store}/objects/rhumb-adapters/")
+    ]) == toset(["serviceAccount:${output.service_accounts.agent}", "serviceAccount:${var.other_agents.europe-west3}"])
+    error_message = "The agents of all regions must be able to read adapters, and nothing else in the store."
   }
 }
