@@ -15,13 +15,24 @@ class Process:
 
     def __init__(self, command: Iterable[object], log: Path, env: Mapping[str, str] = {}, cwd: Path | None = None,
                  stdout: Path | None = None) -> None:
-        with open(log, "ab") as errors, open(stdout or log, "ab") as output:
-            self.child = subprocess.Popen(list(map(str, command)), stdin=subprocess.DEVNULL, stdout=output, stderr=errors,
-                                          start_new_session=True, cwd=cwd, env={**os.environ, **env})
-        self.log, self.pid = log, self.child.pid
         # Its pipe closes when this interpreter ends, even by SIGKILL.
-        self.guard = subprocess.Popen(["sh", "-c", f"read _; kill -s KILL -- -{self.pid}"], stdin=subprocess.PIPE,
+        self.guard = subprocess.Popen(["/bin/sh", "-c", "read pid && { read _; kill -s KILL -- -$pid; }"], stdin=subprocess.PIPE,
                                       stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, start_new_session=True)
+        pipe = self.guard.stdin
+        assert pipe
+
+        def tell_guard() -> None:
+            """The child does this itself, so that it never runs unguarded."""
+            os.write(pipe.fileno(), b"%d\n" % os.getpid())
+
+        try:
+            with open(log, "ab") as errors, open(stdout or log, "ab") as output:
+                self.child = subprocess.Popen(list(map(str, command)), stdin=subprocess.DEVNULL, stdout=output, stderr=errors,
+                                              start_new_session=True, preexec_fn=tell_guard, cwd=cwd, env={**os.environ, **env})
+        except OSError:
+            self.guard.communicate()
+            raise
+        self.log, self.pid = log, self.child.pid
 
     def pids(self) -> list[int]:
         return [pid for pid in map(int, filter(str.isdigit, os.listdir("/proc"))) if is_alive(pid, session=self.pid)]
