@@ -12,33 +12,14 @@ import random
 import re
 import signal
 import subprocess
-import tempfile
 from pathlib import Path
 
 import pytest
-from harness import Sandbox, eventually, get, request, throughout, tools
+from harness import Sandbox, eventually, request, throughout, tools
 from harness.batches import Batches, line, tokens
 from harness.processes import send
+from harness.seaweedfs import CREDENTIALS, SeaweedFS
 from harness.servers import Exchange, Server
-
-CREDENTIALS = {"AWS_ACCESS_KEY_ID": "rhumb", "AWS_SECRET_ACCESS_KEY": "a key for tests"}
-
-
-class SeaweedFS:
-    """It has fixed ports, so its case needs a network of its own."""
-
-    address = "127.0.0.1:8333"
-
-    def __init__(self, sandbox):
-        self.sandbox, self.data = sandbox, Path(sandbox.enter_context(tempfile.TemporaryDirectory(prefix="rhumb-")))
-        self.start()
-        subprocess.run([tools.seaweedfs(), "shell", "-master=127.0.0.1:9333"], input=b"s3.bucket.create -name files", check=True, capture_output=True)
-
-    def start(self):
-        options = ["-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-s3", "-s3.port.iceberg=0", "-master.telemetry=false", "-master.volumeSizeLimitMB=64",
-                   "-volume.max=100", "-volume.port=8334", f"-filer.localSocket={self.data}/filer.sock", f"-s3.localSocket={self.data}/s3.sock"]
-        self.process = self.sandbox.spawn("weed", [tools.seaweedfs(), "server", f"-dir={self.data}", *options], CREDENTIALS)
-        eventually("SeaweedFS is up", lambda: '"fid"' in get("127.0.0.1:9333", "/dir/assign?collection=files")[1] and get(self.address, "/")[0], 120)
 
 
 def with_bucket(sandbox, address):
