@@ -101,8 +101,20 @@ def test_a_prefill_server_of_another_zone_is_not_used_and_serves_nothing_alone(s
     prefill.control()
     assert sandbox.ask("m", long()).is_done and sandbox.metric('prefills_total{outcome="no-server"}') and not prefill.control()
     assert "has no decode server for m in its zone" in sandbox.attempt("status").stdout
+    assert "a prefill server" in sandbox.run("route", "explain", "--model", "m", "--from", "us-east")
     decode.kill()
     assert [sandbox.ask("m", long()).status for _ in range(3)] == [503] * 3 and not prefill.control()
+
+
+def test_the_drain_of_the_last_prefill_server_of_sglang_is_an_outage_and_that_of_vllm_is_none(sandbox: Sandbox) -> None:
+    halves = [sandbox.engine(owned_by="sglang", mode=role) for role in ("prefill", "decode")]
+    needed = offer(sandbox, halves[:1], halves[1:], "sglang")[halves[0]]
+    prefill, decode = imitations(sandbox, 2)
+    spare = offer(sandbox, [prefill], [decode], model="v")[prefill]
+    assert "warning" not in sandbox.attempt("node", "drain", spare).stderr and sandbox.attempt("status").returncode == 0
+    assert "nothing else serves m," in sandbox.attempt("node", "drain", needed).stderr
+    assert "serves nothing without a prefill server for m" in sandbox.attempt("status").stdout
+    assert (sandbox.ask("m", long()).status, sandbox.ask("v", long()).status) == (503, 200)
 
 
 def test_a_slow_prefill_server_is_not_taken_for_one_that_hangs(sandbox: Sandbox) -> None:

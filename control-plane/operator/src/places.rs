@@ -7,7 +7,7 @@
 mod tests;
 
 use crate::Resources;
-use crate::status::{State, Status};
+use crate::status::{State, Status, roles};
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +22,8 @@ pub struct Places<'a> {
     deployments: BTreeMap<&'a ModelName, &'a Deployment>,
     drained: BTreeSet<&'a DrainScope>,
     down: BTreeSet<&'a NodeKey>,
+    /// Servers that run SGLang, whose decode servers generate nothing without a prefill server.
+    sglang: BTreeSet<&'a NodeKey>,
     policies: BTreeMap<&'a PolicyName, &'a Policy>,
     tenants: BTreeMap<&'a TenantName, &'a Tenant>,
     private: BTreeSet<&'a ModelName>,
@@ -91,9 +93,10 @@ impl<'a> Places<'a> {
         Self::new(known.values().map(|stored| &stored.resource))
     }
 
-    /// Takes into account that the nodes which are down serve nobody.
+    /// Takes into account what only edges know: which nodes are down, and which engine a server runs.
     #[must_use]
-    pub fn with_status(self, status: &'a Status) -> Self {
+    pub fn with_status(mut self, status: &'a Status) -> Self {
+        self.sglang.extend(roles::with_sglang(status.servers.iter().map(|server| &server.status)));
         let down = status.nodes.iter().flatten().filter(|node| node.state == State::Down);
         self.with_down(down.map(|node| &node.name))
     }
@@ -203,7 +206,8 @@ impl<'a> Places<'a> {
             let reserved_for = scaled.and_then(|it| it.placement(region)).map_or(&[][..], |it| &it.tenants);
             offers.entry(model).or_default().insert(Offer { region, reserved_for });
         };
-        for node in self.nodes.values().copied().filter(serves) {
+        let serving = Vec::from_iter(self.nodes.values().copied().filter(serves));
+        for &node in &serving {
             match node.server() {
                 Some(server) if server.is_prefill() => {}
                 Some(server) => {
@@ -212,7 +216,13 @@ impl<'a> Places<'a> {
                         let deployed = self.deployments.get(model).and_then(|it| it.version);
                         server.version.zip(deployed).is_none_or(|(stated, deployed)| stated == deployed)
                     };
-                    server.models.iter().filter(is_deployed).for_each(|model| offer(model, &node.key.region));
+                    let can_generate = |model: &&ModelName| {
+                        !self.sglang.contains(&node.key)
+                            || self.deployments.get(model).is_some_and(|it| it.prefill.is_some())
+                            || !roles::lacks_prefill(node, model, &serving)
+                    };
+                    let models = server.models.iter().filter(is_deployed).filter(can_generate);
+                    models.for_each(|model| offer(model, &node.key.region));
                 }
                 None => drop(with_agent.insert(&node.key.region)),
             }

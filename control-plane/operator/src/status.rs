@@ -9,7 +9,7 @@ mod findings;
 mod firsthand;
 mod planned;
 mod reach;
-mod roles;
+pub(crate) mod roles;
 mod verdict;
 mod versions;
 

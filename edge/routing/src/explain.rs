@@ -131,6 +131,7 @@ impl Veto {
             Self::Residency => "region not allowed by the tenant's policy",
             Self::Drained => "drained",
             Self::Unwatched => "not among the nodes of its region that this edge uses",
+            Self::Prefill => "a prefill server, which gets no requests of its own",
             Self::NotReady => "no ready replica of this version",
             Self::Draining => "shutting down",
             Self::Full => "at its request limit",

@@ -156,6 +156,8 @@ pub enum Veto {
     Drained,
     /// It is one of many in a remote region, and this edge uses others.
     Unwatched,
+    /// It only computes prompts for decode servers.
+    Prefill,
     /// No replica of this version is ready on the node.
     NotReady,
     /// The node reports that it is shutting down and takes no new requests.

@@ -459,6 +459,9 @@ pub(crate) fn veto(
         return Some(Veto::Unwatched);
     }
     match health.readiness(slot, request.version, now) {
+        Readiness::NotReady if table.prefill_servers.binary_search(key).is_ok() => {
+            return Some(Veto::Prefill);
+        }
         Readiness::NotReady => return Some(Veto::NotReady),
         Readiness::Draining => return Some(Veto::Draining),
         Readiness::Ready | Readiness::Unknown => {}
@@ -492,7 +495,7 @@ fn refusal(table: &RoutingTable, health: &Health, request: RouteRequest<'_>, now
         None => NoRoute::NoNodes,
         Some(Veto::Residency) => NoRoute::Residency,
         Some(Veto::Drained) => NoRoute::Drained,
-        Some(Veto::Unwatched | Veto::NotReady) => NoRoute::NotReady,
+        Some(Veto::Unwatched | Veto::Prefill | Veto::NotReady) => NoRoute::NotReady,
         Some(Veto::Draining) => NoRoute::Draining,
         Some(Veto::Full) => {
             let full =

@@ -46,7 +46,7 @@ pub struct RoutingTable {
     pub per_node: BTreeMap<RegionName, Vec<ModelName>>,
     /// The models whose servers have roles, and from how many uncached tokens on a prompt goes to a prefill server.
     pub prefill: BTreeMap<ModelName, u64>,
-    /// The prefill servers of all models.
+    /// The prefill servers of all models, sorted.
     pub prefill_servers: Vec<NodeKey>,
     pub adapters: BTreeMap<ModelName, Arc<Adapter>>,
 }

@@ -131,14 +131,14 @@ impl Status {
         }
         intended.sort_by(|one, other| one.key.cmp(&other.key));
         let scopes: BTreeSet<&DrainScope> = drains.iter().map(|drain| &drain.scope).collect();
+        let is_drained = |node: &intent::Node| node.drain_scopes().any(|scope| scopes.contains(&scope));
+        let all = Vec::from_iter(intended.iter().map(AsRef::as_ref));
+        let unpaired = super::roles::findings(&all, is_drained, seen, &deployed);
         let seen: BTreeMap<_, _> = seen.iter().map(|server| (&server.node, server)).collect();
         let heard: Option<BTreeMap<_, _>> = reports.map(|all| all.iter().map(|it| (&it.node, it)).collect());
-        let (mut nodes, unpaired) = (
-            BTreeMap::new(),
-            super::roles::findings(&Vec::from_iter(intended.iter().map(AsRef::as_ref)), &deployed),
-        );
+        let mut nodes = BTreeMap::new();
         for node in intended {
-            let drained = node.drain_scopes().any(|scope| scopes.contains(&scope));
+            let drained = is_drained(&node);
             let found = match node.kind {
                 intent::NodeKind::Agent(_) => agent_node(node.key, heard.as_ref(), &scaled),
                 intent::NodeKind::OpenAi(_) => {
