@@ -226,6 +226,12 @@ impl TenantTable {
         Some(policy.map_or_else(Default::default, |policy| (policy.regions.clone(), policy.priority)))
     }
 
+    pub(crate) fn has_private_model(&self, tenant: &TenantName, model: &ModelName) -> bool {
+        let rows = self.rows.read();
+        let tenant = rows.as_ref().and_then(|rows| rows.tenants.get(tenant));
+        tenant.is_some_and(|tenant| tenant.private_models.contains(model))
+    }
+
     /// The policy that a tenant has now. `None` if it has none or was removed.
     pub(crate) fn policy_of_owner(&self, owner: &Owner) -> Option<impl Deref<Target = Policy> + use<>> {
         let rows = self.rows.read();

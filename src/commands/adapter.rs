@@ -78,9 +78,11 @@ impl Adapter {
         match self {
             Self::Add(add) => add.run().await,
             Self::List { tenant, base, at } => {
-                let mut rows = adapter::list(&at.connect().await?).await?;
+                let cluster = at.connect().await?;
+                let mut rows = adapter::list(&cluster).await?;
                 rows.retain(|row| tenant.as_ref().is_none_or(|it| *it == row.adapter.tenant));
                 rows.retain(|row| base.as_ref().is_none_or(|it| *it == row.adapter.base));
+                warn_of_misplaced(&cluster, &rows).await;
                 at.output.print(&rows, || render(&rows))
             }
             Self::Remove { name, yes, at } => remove(name, yes, &at).await,
@@ -206,6 +208,17 @@ async fn remove(name: ModelName, yes: bool, at: &ClusterOptions) -> anyhow::Resu
         anyhow::Ok(())
     };
     erased.await.with_context(|| format!("the adapter is removed, but its files are still in {url}"))
+}
+
+/// Names the adapters whose files have stayed in a region that their tenant has lost.
+pub async fn warn_of_misplaced(cluster: &Cluster, rows: &[Row]) {
+    // A tenant's own token may not read regions.
+    for (Row { name, adapter, .. }, region) in adapter::misplaced(cluster, rows).await.unwrap_or_default() {
+        let tenant = &adapter.tenant;
+        say!(
+            "warning: the files of {name} are in {region}, which tenant/{tenant} may not use; remove it and add it again"
+        );
+    }
 }
 
 fn render(rows: &[Row]) -> String {

@@ -4,6 +4,7 @@ import json
 import random
 import re
 import shlex
+import shutil
 import signal
 import statistics
 import subprocess
@@ -17,6 +18,7 @@ import pytest
 from harness import Cluster, eventually, get, imitation, request, tools
 from harness.engines import vllm
 from harness.processes import send
+from harness.seaweedfs import CREDENTIALS, SeaweedFS
 from harness.web import metric
 from harness.weights import NAME, Hub
 
@@ -98,10 +100,19 @@ def test_an_adapter_serves_only_its_tenant_from_its_regions_at_its_price(cluster
 
     eventually("its usage is its own", lambda: costs() == {name: 40, "m": 0})
     assert [it["name"] for it in cluster.json("adapter", "list", "--tenant", "acme")] == [name] and not cluster.json("adapter", "list", "--base", "x")
+    assert "private to: acme" in cluster.run("model", "show", name) and "only tenant/acme" in cluster.attempt("model", "publish", name).stderr
+    explain = "route", "explain", "--model", name, "--from", "us-east"
+    assert cluster.json(*explain)["choice"]["node"].startswith("eu-west/") and "is private" in cluster.attempt(*explain, "--tenant", other.name).stderr
+    assert not cluster.attempt("adapter", "list").stderr
+    for command in ("tenant", "set", "acme", "--regions", "us-east"), ("adapter", "list"):
+        assert f"the files of {name} are in eu-west" in cluster.attempt(*command).stderr
     assert "is not an adapter" in cluster.attempt("adapter", "remove", "m", "--yes").stderr
     cluster.run("adapter", "remove", name, "--yes")
     assert cluster.ask(name, BODY, acme.key).status == 404 and not [*(cluster.directory / "eu-west").rglob("adapter_*")]
     eventually("its engine has unloaded it", lambda: not any(loaded(far).values()))
+    cluster.run("model", "restrict", "m", "--tenants", "acme")
+    explained = [cluster.attempt("route", "explain", "--model", "m", "--from", "us-east", "--tenant", it.name) for it in (acme, other)]
+    assert ["is private" in it.stderr for it in explained] == [False, True]
 
 
 def test_an_adapter_that_cannot_work_is_refused_and_its_base_keeps_its_weights(cluster: Cluster) -> None:
@@ -150,6 +161,21 @@ def test_an_adapter_of_a_hub_wakes_its_base_and_follows_a_rollout(new_cluster: C
     eventually("the new version serves it", lambda: text(cluster, name, acme.key) == expected(otter) and [
         it for it in cluster.json("plan", "explain") if it.get("version_name") == "v2" and it["regions"][0]["serving"]])
     assert text(cluster, name, acme.key) == expected(otter)
+
+
+@pytest.mark.isolated(needs=[tools.seaweedfs])
+def test_a_directory_reaches_agents_through_the_bucket_of_a_region(new_cluster: Cluster) -> None:
+    store = SeaweedFS(new_cluster)
+    new_cluster.export(CREDENTIALS | {"AWS_ENDPOINT": f"http://{store.address}", "AWS_ALLOW_HTTP": "true"})
+    serve(cluster := new_cluster.start())
+    cluster.run("region", "set", "us-east", "--store", "s3://files/a/prefix?region=us-east-1")
+    acme, otter = cluster.tenant(name="acme"), save(cluster, "otter")
+    added, wanted = add(cluster, acme, otter), expected(otter)
+    shutil.rmtree(otter)
+    assert added["location"].startswith("s3://files/a/prefix/rhumb-adapters/acme/") and text(cluster, added["name"], acme.key) == wanted
+    assert store.listing().count("adapter_") == 2
+    cluster.run("adapter", "remove", added["name"], "--yes")
+    assert "adapter_" not in store.listing()
 
 
 def test_many_adapters_never_get_mixed_up_while_engines_are_killed(cluster: Cluster, options: Namespace) -> None:

@@ -64,6 +64,10 @@ pub enum Unusable {
     NoStore(TenantName),
     #[error("model/{0} is not an adapter")]
     NoAdapter(ModelName),
+    #[error(
+        "{name} is an adapter, which only tenant/{owner} can have; add its files again for another tenant"
+    )]
+    Shared { name: ModelName, owner: TenantName },
 }
 
 /// What PEFT writes.
@@ -223,6 +227,32 @@ pub fn plan_add(known: &Resources, version: Version) -> Plan {
     let kept = find(known, &ResourceId::Model(version.model.clone())).cloned();
     let model = kept.unwrap_or_else(|| Model { private: true, ..Model::named(version.model.clone()) });
     Plan::put(known, [Resource::Model(model), Resource::Version(version.into())])
+}
+
+/// The tenant of a model, if that is an adapter.
+pub(crate) fn owner<'a>(known: &'a Resources, model: &ModelName) -> Option<&'a TenantName> {
+    let mut versions = all::<Version>(known).filter(|(version, _)| version.model == *model);
+    versions.find_map(|(version, _)| Some(&version.adapter.as_ref()?.tenant))
+}
+
+/// Those of the adapters that were copied to the store of a region which their tenant may no longer use, each with that
+/// region.
+pub async fn misplaced<'a>(cluster: &Cluster, rows: &'a [Row]) -> Result<Vec<(&'a Row, RegionName)>> {
+    if rows.iter().all(|row| row.in_store().is_none()) {
+        return Ok(Vec::new());
+    }
+    let known = cluster.read(&["region", "tenant", "policy"]).await?;
+    let allowed = BTreeMap::from_iter(tenant::rows(&known).into_iter().map(|it| (it.name, it.regions)));
+    let outside = |row: &'a Row| {
+        let (place, allowed) = (row.in_store()?, allowed.get(&row.adapter.tenant)?.as_ref()?);
+        let has_it = |store: StoreUrl| store.join(&path_in_store(&row.adapter, row.version)) == place;
+        let holders = all::<Region>(&known)
+            .filter(|(it, _)| it.store.as_ref().and_then(|url| url.parse().ok()).is_some_and(has_it));
+        // Regions may share a store.
+        let holder = holders.map(|(region, _)| &region.name).max_by_key(|name| allowed.contains(name))?;
+        (!allowed.contains(holder)).then(|| (row, holder.clone()))
+    };
+    Ok(rows.iter().filter_map(outside).collect())
 }
 
 pub async fn list(cluster: &Cluster) -> Result<Vec<Row>> {

@@ -4,7 +4,7 @@ use crate::Edge;
 use crate::decision_log::predicted;
 use crate::servers::Server;
 use openai::ErrorObject;
-use routing::{Explanation, NoRoute, Purpose, RegionSeen, RouteRequest, explain};
+use routing::{Explanation, NoRoute, Prefix, Purpose, RegionSeen, RouteRequest, explain};
 use stock::dialect::Lesson;
 use types::admin::route::{Candidate, Choice, Learned, Pinned, Route, RouteQuery, RouteRegion, Veto};
 use types::intent::Dialect;
@@ -19,26 +19,35 @@ pub(crate) enum CannotExplain {
     UnknownModel(ModelName),
     #[error("tenant {0} does not exist")]
     UnknownTenant(TenantName),
+    #[error("model {0} is private, and tenant {1} does not have it")]
+    Private(ModelName, TenantName),
 }
 
 /// The decision, and everything that it is based on, as JSON.
 pub(crate) fn explained(edge: &Edge, query: &RouteQuery) -> Result<String, CannotExplain> {
     let table = edge.routing_table.load_full().ok_or(CannotExplain::NoTable)?;
-    // An adapter goes to the same nodes as its base.
-    let base = table.adapters.get(&query.model).map_or(&query.model, |adapter| &adapter.base);
+    // An adapter runs on the nodes of its base, and only for its tenant.
+    let adapter = table.adapters.get(&query.model);
+    let base = adapter.map_or(&query.model, |adapter| &adapter.base);
+    let tenant = query.tenant.as_ref().or(adapter.map(|adapter| &adapter.tenant));
     let model = table.models.get(base).copied();
     let model = model.ok_or_else(|| CannotExplain::UnknownModel(query.model.clone()))?;
-    let (regions, usual) = match &query.tenant {
+    let (regions, usual) = match tenant {
         Some(name) => {
             let policy = edge.tenants.policy_of(name);
-            policy.ok_or_else(|| CannotExplain::UnknownTenant(name.clone()))?
+            let policy = policy.ok_or_else(|| CannotExplain::UnknownTenant(name.clone()))?;
+            let has_it = match adapter {
+                Some(adapter) => adapter.tenant == *name,
+                None => !table.private.contains(base) || edge.tenants.has_private_model(name, base),
+            };
+            has_it
+                .then_some(policy)
+                .ok_or_else(|| CannotExplain::Private(query.model.clone(), name.clone()))?
         }
         None => (None, Priority::default()),
     };
-    let regions = match &query.tenant {
-        Some(tenant) => table.regions_for(base.as_str(), tenant, regions.as_deref()),
-        None => None,
-    };
+    let regions = tenant.and_then(|tenant| table.regions_for(base.as_str(), tenant, regions.as_deref()));
+    let prefix = Prefix { adapter: adapter.map(|adapter| adapter.key()), ..Prefix::NONE.clone() };
     let priority = query.priority.unwrap_or(usual);
     let prompt_tokens = query.prompt_tokens.unwrap_or(PROMPT_TOKENS_USUAL);
     let now = edge.clock.now();
@@ -50,20 +59,20 @@ pub(crate) fn explained(edge: &Edge, query: &RouteQuery) -> Result<String, Canno
             regions: regions.as_deref(),
             priority,
             prompt_tokens,
-            prefix: routing::Prefix::NONE,
+            prefix: &prefix,
             tried: &[],
             purpose: Purpose::First,
             family: routing::Family::Agents,
         };
         (version, explain(&table, &mut health, &edge.region, request, now, fastrand::u64(..)))
     };
-    let is_scaled = edge.routing_table().is_ok_and(|table| table.scaled.contains_key(query.model.as_str()));
+    let is_scaled = edge.routing_table().is_ok_and(|table| table.scaled.contains_key(base));
     let Explanation { outcome, is_panic, regions, candidates, vetoes } = explanation;
     let page = Route {
         from: edge.region.clone(),
         model: query.model.clone(),
         version: version.to_string(),
-        tenant: query.tenant.clone(),
+        tenant: tenant.cloned(),
         priority: priority.as_str().into(),
         prompt_tokens,
         refusal: outcome.as_ref().err().map(|refused| match refused {

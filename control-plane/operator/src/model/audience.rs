@@ -5,7 +5,7 @@
 
 use crate::moment::{HOURS_A_DAY, Hour};
 use crate::resources::{Resources, all, require};
-use crate::{Cluster, Plan, Result, usage};
+use crate::{Cluster, Plan, Result, adapter, usage};
 use types::intent::{Model, Resource, ResourceId, Tenant};
 use types::roll_up::Dimension;
 use types::{ModelName, TenantName};
@@ -22,6 +22,9 @@ pub async fn plan_change(
 /// The tenants that have a private model.
 pub async fn tenants(cluster: &Cluster, model: &ModelName) -> Result<Vec<TenantName>> {
     let known = read(cluster, model).await?;
+    if let Some(owner) = adapter::owner(&known, model) {
+        return Ok(vec![owner.clone()]);
+    }
     let having = all::<Tenant>(&known).filter(|(tenant, _)| tenant.private_models.contains(model));
     Ok(having.map(|(tenant, _)| tenant.name.clone()).collect())
 }
@@ -36,11 +39,17 @@ pub async fn recent_users(cluster: &Cluster, model: &ModelName) -> Result<Vec<Te
 }
 
 async fn read(cluster: &Cluster, model: &ModelName) -> Result<Resources> {
-    cluster.read(&[&ResourceId::Model(model.clone()).to_string(), "tenant"]).await
+    cluster.read(&[&ResourceId::Model(model.clone()).to_string(), "tenant", "version"]).await
 }
 
 fn plan(known: &Resources, name: &ModelName, tenants: Option<&[TenantName]>) -> Result<Plan> {
     let (model, _) = require::<Model>(known, &ResourceId::Model(name.clone()))?;
+    if let Some(owner) = adapter::owner(known, name) {
+        return match tenants {
+            Some([only]) if only == owner => Ok(Plan::default()),
+            _ => Err(adapter::Unusable::Shared { name: name.clone(), owner: owner.clone() }.into()),
+        };
+    }
     let model = Resource::Model(Model { private: tenants.is_some(), ..model.clone() });
     let tenants = tenants.unwrap_or_default();
     for tenant in tenants {
