@@ -235,8 +235,7 @@ pub(crate) fn owner<'a>(known: &'a Resources, model: &ModelName) -> Option<&'a T
     versions.find_map(|(version, _)| Some(&version.adapter.as_ref()?.tenant))
 }
 
-/// Those of the adapters that were copied to the store of a region which their tenant may no longer use, each with that
-/// region.
+/// Finds the adapters that were copied to the store of a region which their tenant may no longer use, and that region.
 pub async fn misplaced<'a>(cluster: &Cluster, rows: &'a [Row]) -> Result<Vec<(&'a Row, RegionName)>> {
     if rows.iter().all(|row| row.in_store().is_none()) {
         return Ok(Vec::new());
