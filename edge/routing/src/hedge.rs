@@ -82,7 +82,7 @@ impl Histogram {
             _ => 0,
         };
         let total: u64 = (0..SIZES).map(counts).sum();
-        if total < SAMPLES_MIN {
+        if total < HEDGE_SAMPLES_MIN {
             return None;
         }
         let mut below = 0;
@@ -138,7 +138,7 @@ const SIZES: usize = 70;
 /// Samples are dropped after one to two minutes.
 const PERIOD_S: u64 = 60;
 /// With fewer samples, the 95th percentile is just the largest one.
-const SAMPLES_MIN: u64 = 20;
+pub const HEDGE_SAMPLES_MIN: u64 = 20;
 /// Ten regions with a hundred versions. Beyond that, the least recently used entry is dropped.
 const HISTOGRAMS_MAX: usize = 1_000;
 /// About 50 ms of an accelerator. A longer prompt costs more than the wait that it might save.

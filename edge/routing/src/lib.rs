@@ -77,6 +77,7 @@ pub use budgets::Budgets;
 pub use engine_queue::Place;
 pub use explain::{Candidate, Explanation, RegionSeen, explain};
 pub use health::{CacheHit, Health, InFlight};
+pub use hedge::HEDGE_SAMPLES_MIN;
 pub use liveness::Observation;
 pub use node::{NodeHealth, NodeState, Pause};
 pub use proof::{Proof, Test};

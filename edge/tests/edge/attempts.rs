@@ -4,7 +4,6 @@ use crate::node::{Act, TEXTS};
 use crate::world::{Got, SOON, STREAM, Scene, World, body};
 use kit::free_addresses;
 use kit::intent;
-use std::time::Duration;
 use types::intent::Kind;
 use types::{Failure, header};
 
@@ -147,10 +146,11 @@ async fn a_request_is_cancelled_when_its_client_leaves() {
     tokio::time::timeout(SOON, left).await.expect("the node was told").unwrap();
 }
 
-/// A world whose edge has seen enough responses to know which one is late.
+/// A world whose edge has seen just enough responses of the near node to know which one is late. Any further one might
+/// be late on a busy host, and spend the budget for hedges.
 async fn with_known_latency() -> World {
     let world = World::start().await;
-    for _ in 0..30 {
+    while (world.near.seen().len() as u64) < routing::HEDGE_SAMPLES_MIN {
         assert_eq!(world.ask(STREAM).await.status, 200);
     }
     world
@@ -158,34 +158,22 @@ async fn with_known_latency() -> World {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_late_first_token_causes_a_second_attempt_and_the_loser_is_cancelled() {
-    let world = with_known_latency().await;
-    world.near.will([Act::HangAfter(0)]);
-    world.far.will([]);
-    let left = world.near.left();
-    // On a busy host the near node may seem slower for a moment, and then gets no request.
-    while world.near.seen().is_empty() {
-        let began = std::time::Instant::now();
-        let got = world.ask(STREAM).await;
-        assert!(got.body.ends_with("data: [DONE]\n\n"), "{got:?}");
-        assert!(began.elapsed() < Duration::from_secs(1), "{:?}", began.elapsed());
-    }
-    tokio::time::timeout(SOON, left).await.expect("the late node was left").unwrap();
-
-    world.near.will([Act::Later(Box::new(Act::Serve))]);
-    world.far.will([Act::HangAfter(0)]);
-    let left = world.far.left();
-    let response = world.begin("anyone", STREAM);
-    let first_wins = async {
-        world.far.until_asked().await;
-        world.near.go_on();
-    };
-    let (response, ()) = tokio::join!(response, first_wins);
-    assert_eq!(response.0, 200);
-    tokio::time::timeout(SOON, left).await.expect("the second node was left").unwrap();
-    let metrics = world.admin("/metrics").await.body;
     for winner in ["first", "second"] {
-        let line = format!("rhumb_edge_hedges_total{{winner=\"{winner}\"}} 1\n");
-        assert!(metrics.contains(&line), "{metrics}");
+        let world = with_known_latency().await;
+        let (wins, loses) =
+            if winner == "first" { (&world.near, &world.far) } else { (&world.far, &world.near) };
+        wins.will([Act::Later(Box::new(Act::Serve))]);
+        loses.will([Act::HangAfter(0)]);
+        let left = loses.left();
+        let both_are_asked = async {
+            tokio::join!(wins.until_asked(), loses.until_asked());
+            wins.go_on();
+        };
+        let (got, ()) = tokio::join!(world.ask(STREAM), both_are_asked);
+        assert!(got.body.ends_with("data: [DONE]\n\n"), "{got:?}");
+        tokio::time::timeout(SOON, left).await.expect("the loser was cancelled").unwrap();
+        let hedges = format!(r#"rhumb_edge_hedges_total{{winner="{winner}"}}"#);
+        assert_eq!(world.metric(&hedges).await, Some(1.0));
     }
 }
 
