@@ -66,12 +66,15 @@ async fn world(
         }
         #[cfg(feature = "redis")]
         Kind::Redis => {
+            // A paused clock stands still while a blocking task runs, so no call times out on a busy host.
+            let (keeps_clock_still, until_dropped) = std::sync::mpsc::channel::<()>();
+            tokio::task::spawn_blocking(move || until_dropped.recv());
             let servers: Vec<_> = (0..voters).map(|_| server::Server::start(&[])).collect();
             let world = World::new(seed, voters, edges, limits, &|voter| servers[voter].store());
             for redis in world.redis() {
                 assert!(redis.connect_if_lost().await);
             }
-            (world, Box::new(servers))
+            (world, Box::new((servers, keeps_clock_still)))
         }
     }
 }
@@ -121,7 +124,7 @@ fn is_long() -> bool {
     std::env::var_os("RHUMB_LONG").is_some()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_admitted_rate_is_the_limit_whatever_the_skew() {
     let (seconds, rates): (u32, &[u64]) = if is_long() { (320, &[600, 6_000]) } else { (50, &[1_800]) };
     let shapes: &[_] = if is_long() { &[(1, 1), (1, 3), (3, 1), (3, 4), (1, 12)] } else { &[(1, 3), (3, 4)] };
@@ -150,7 +153,7 @@ async fn the_admitted_rate_is_the_limit_whatever_the_skew() {
 }
 
 /// All credit that is unspent during a pause counts, once.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn after_a_pause_one_bucket_is_admitted_and_no_more() {
     for kind in KINDS.iter().copied() {
         for (voters, edges) in [(1, 12), (3, 4)] {
@@ -173,7 +176,7 @@ async fn after_a_pause_one_bucket_is_admitted_and_no_more() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_limit_of_one_a_minute_admits_one_in_each_minute() {
     for kind in KINDS.iter().copied() {
         let (mut world, _servers) = world(kind, 3, 1, 12, &[requests(1, 60)]).await;
@@ -186,7 +189,7 @@ async fn a_limit_of_one_a_minute_admits_one_in_each_minute() {
 }
 
 /// Requests reserve a thousand tokens and use fewer or more.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn used_tokens_count_not_reserved_ones() {
     for kind in KINDS.iter().copied() {
         for used in [400, 1_600] {
@@ -211,7 +214,7 @@ async fn used_tokens_count_not_reserved_ones() {
 }
 
 /// The second limit refuses many requests. The first must lose no credit to them.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_that_one_limit_refuses_costs_the_others_nothing() {
     for kind in KINDS.iter().copied() {
         let limits = [requests(6_000, 10), tokens(600_000, 1)];
@@ -232,7 +235,7 @@ async fn a_request_that_one_limit_refuses_costs_the_others_nothing() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_limit_that_is_deleted_and_created_again_has_new_credit() {
     for kind in KINDS.iter().copied() {
         let (mut world, _servers) = world(kind, 9, 1, 3, &[requests(6_000, 10)]).await;
@@ -250,7 +253,7 @@ async fn a_limit_that_is_deleted_and_created_again_has_new_credit() {
 }
 
 /// Each of these limits is asked for at the leader, far away, and no edge keeps credit of them.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn small_limits_together_admit_what_each_allows() {
     let slots = (Limit::ConcurrentRequests, LimitSpec::concurrency(5));
     let limits = [requests(30, 60), slots, tokens(15_000, 60)];
@@ -268,7 +271,7 @@ async fn small_limits_together_admit_what_each_allows() {
 }
 
 /// The debt is larger than any bucket.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn requests_that_use_more_than_a_bucket_do_not_block_others_for_ever() {
     for (per_minute, every) in [(2_000, 3), (60_000, 1)] {
         let limits = [tokens(per_minute, 60)];
