@@ -82,7 +82,14 @@ impl Adapter {
                 let mut rows = adapter::list(&cluster).await?;
                 rows.retain(|row| tenant.as_ref().is_none_or(|it| *it == row.adapter.tenant));
                 rows.retain(|row| base.as_ref().is_none_or(|it| *it == row.adapter.base));
-                warn_of_misplaced(&cluster, &rows).await;
+                match adapter::stranded_now(&cluster, &rows).await {
+                    Ok(stranded) => stranded.iter().for_each(|it| say!("warning: {}", it.warning())),
+                    // A tenant's own token may not read regions.
+                    Err(operator::Error::PermissionDenied(_)) => {}
+                    Err(why) => {
+                        say!("note: cannot tell whether their files are in their tenants' regions: {why}");
+                    }
+                }
                 at.output.print(&rows, || render(&rows))
             }
             Self::Remove { name, yes, at } => remove(name, yes, &at).await,
@@ -208,17 +215,6 @@ async fn remove(name: ModelName, yes: bool, at: &ClusterOptions) -> anyhow::Resu
         anyhow::Ok(())
     };
     erased.await.with_context(|| format!("the adapter is removed, but its files are still in {url}"))
-}
-
-/// Names the adapters whose files have stayed in a region that their tenant has lost.
-pub async fn warn_of_misplaced(cluster: &Cluster, rows: &[Row]) {
-    // A tenant's own token may not read regions.
-    for (Row { name, adapter, .. }, region) in adapter::misplaced(cluster, rows).await.unwrap_or_default() {
-        let tenant = &adapter.tenant;
-        say!(
-            "warning: the files of {name} are in {region}, which tenant/{tenant} may not use; remove it and add it again"
-        );
-    }
 }
 
 fn render(rows: &[Row]) -> String {

@@ -2,7 +2,7 @@
 
 use crate::commands::change::{self, Confirmed, Reviewed};
 use crate::commands::limits::{self, RemovedLimits};
-use crate::commands::{ClusterOptions, adapter, key, names};
+use crate::commands::{ClusterOptions, key, names};
 use clap::{Args, Subcommand};
 use operator::tenant::history::{History, Inherited};
 use operator::tenant::{self, NewTenant, Row, TenantChange, limits_met};
@@ -308,11 +308,6 @@ async fn set(name: &TenantName, wanted: &TenantChange, yes: bool, at: &ClusterOp
     }
     let revision = change::set(&cluster, &plan, format!("tenant/{name}")).await?;
     let unconfirmed_edges = change::unconfirmed(&cluster, &plan, revision).await;
-    if wanted.regions.is_some() || wanted.policy.is_some() {
-        let mut adapters = operator::adapter::list(&cluster).await.unwrap_or_default();
-        adapters.retain(|row| row.adapter.tenant == *name);
-        adapter::warn_of_misplaced(&cluster, &adapters).await;
-    }
     if at.output.json {
         let change = Confirmed { change: get(&cluster, name).await?, unconfirmed_edges };
         stdout::print_json(&Reviewed { change, stranded })?;

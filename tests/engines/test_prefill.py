@@ -115,6 +115,9 @@ def test_the_drain_of_the_last_prefill_server_of_sglang_is_an_outage_and_that_of
     assert "nothing else serves m," in sandbox.attempt("node", "drain", needed).stderr
     assert "serves nothing without a prefill server for m" in sandbox.attempt("status").stdout
     assert (sandbox.ask("m", long()).status, sandbox.ask("v", long()).status) == (503, 200)
+    # A deployment without prefill replicas does not help it.
+    sandbox.apply("[[deployment]]\nmodel = 'm'\nengine = { kind = 'sglang', args = ['m'] }\nscaling = { max = 1 }\nplacements = [{ region = 'us-east' }]\n")
+    assert "serves nothing without a prefill server for m" in sandbox.attempt("status").stdout
 
 
 def test_a_slow_prefill_server_is_not_taken_for_one_that_hangs(sandbox: Sandbox) -> None:

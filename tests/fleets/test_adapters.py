@@ -104,8 +104,11 @@ def test_an_adapter_serves_only_its_tenant_from_its_regions_at_its_price(cluster
     explain = "route", "explain", "--model", name, "--from", "us-east"
     assert cluster.json(*explain)["choice"]["node"].startswith("eu-west/") and "is private" in cluster.attempt(*explain, "--tenant", other.name).stderr
     assert not cluster.attempt("adapter", "list").stderr
-    for command in ("tenant", "set", "acme", "--regions", "us-east"), ("adapter", "list"):
-        assert f"the files of {name} are in eu-west" in cluster.attempt(*command).stderr
+    moves = [cluster.json("tenant", "set", "acme", "--regions", it).get("stranded") for it in ("us-east", "eu-west")]
+    assert moves[0]["adapters"] == [{"name": name, "tenant": "acme", "region": "eu-west"}] and not moves[1]
+    (policy := cluster.directory / "policy.toml").write_text("[[policy]]\nname = 'acme'\nregions = ['us-east']\n")
+    for command in ("apply", "-f", policy, "--yes"), ("adapter", "list"):
+        assert f"the files of {name} stay in eu-west" in cluster.attempt(*command).stderr
     assert "is not an adapter" in cluster.attempt("adapter", "remove", "m", "--yes").stderr
     cluster.run("adapter", "remove", name, "--yes")
     assert cluster.ask(name, BODY, acme.key).status == 404 and not [*(cluster.directory / "eu-west").rglob("adapter_*")]

@@ -2,11 +2,12 @@
 
 use crate::error::Invalid;
 use crate::model::deployed;
+use crate::places::{Places, StrandedAdapter};
 use crate::resources::{Resources, all, find, require};
 use crate::{Cluster, Error, Plan, Result, tenant};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use types::access::Digest;
 use types::destination::StoreUrl;
 use types::intent::{Adapter, Model, ModelFile, Region, Resource, ResourceId, Revision, Stored, Version};
@@ -235,23 +236,33 @@ pub(crate) fn owner<'a>(known: &'a Resources, model: &ModelName) -> Option<&'a T
     versions.find_map(|(version, _)| Some(&version.adapter.as_ref()?.tenant))
 }
 
-/// Finds the adapters that were copied to the store of a region which their tenant may no longer use, and that region.
-pub async fn misplaced<'a>(cluster: &Cluster, rows: &'a [Row]) -> Result<Vec<(&'a Row, RegionName)>> {
-    if rows.iter().all(|row| row.in_store().is_none()) {
+/// Finds the adapters among `rows` whose files have stayed in a region that their tenant has lost.
+pub async fn stranded_now(cluster: &Cluster, rows: &[Row]) -> Result<Vec<StrandedAdapter>> {
+    let stored = BTreeSet::from_iter(rows.iter().filter(|row| row.in_store().is_some()).map(|row| &row.name));
+    if stored.is_empty() {
         return Ok(Vec::new());
     }
-    let known = cluster.read(&["region", "tenant", "policy"]).await?;
-    let allowed = BTreeMap::from_iter(tenant::rows(&known).into_iter().map(|it| (it.name, it.regions)));
-    let outside = |row: &'a Row| {
-        let (place, allowed) = (row.in_store()?, allowed.get(&row.adapter.tenant)?.as_ref()?);
-        let has_it = |store: StoreUrl| store.join(&path_in_store(&row.adapter, row.version)) == place;
-        let holders = all::<Region>(&known)
-            .filter(|(it, _)| it.store.as_ref().and_then(|url| url.parse().ok()).is_some_and(has_it));
+    let known = cluster.read(&["region", "version", "tenant", "policy"]).await?;
+    Ok(stranded(&known, &Places::from_known(&known)).filter(|it| stored.contains(&it.name)).collect())
+}
+
+/// `known` has the regions and versions, and `places` the residency of tenants.
+pub(crate) fn stranded(known: &Resources, places: &Places<'_>) -> impl Iterator<Item = StrandedAdapter> {
+    let stores =
+        all::<Region>(known).filter_map(|(it, _)| Some((&it.name, it.store.as_ref()?.parse().ok()?)));
+    let stores: Vec<(_, StoreUrl)> = stores.collect();
+    all(known).filter_map(Row::new).filter_map(move |row| {
+        let (place, allowed) = (row.in_store()?, places.regions_of(&row.adapter.tenant)?);
+        let path = path_in_store(&row.adapter, row.version);
+        let holders = stores.iter().filter(|(_, store)| store.clone().join(&path) == place);
         // Regions may share a store.
-        let holder = holders.map(|(region, _)| &region.name).max_by_key(|name| allowed.contains(name))?;
-        (!allowed.contains(holder)).then(|| (row, holder.clone()))
-    };
-    Ok(rows.iter().filter_map(outside).collect())
+        let region = holders.map(|(region, _)| *region).max_by_key(|region| allowed.contains(region))?;
+        (!allowed.contains(region)).then(|| StrandedAdapter {
+            name: row.name,
+            tenant: row.adapter.tenant,
+            region: region.clone(),
+        })
+    })
 }
 
 pub async fn list(cluster: &Cluster) -> Result<Vec<Row>> {

@@ -38,6 +38,19 @@ pub struct Stranded {
     pub tenants: Vec<StrandedTenant>,
     /// How many more such tenants there are.
     pub more_tenants: usize,
+    /// Adapters whose files stay in a region that their tenant loses. At most 100.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub adapters: Vec<StrandedAdapter>,
+}
+
+/// An adapter that was copied to the store of a region which its tenant may not use.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+pub struct StrandedAdapter {
+    /// What its tenant sends as `model`.
+    pub name: ModelName,
+    pub tenant: TenantName,
+    /// Where its files are.
+    pub region: RegionName,
 }
 
 /// A tenant whose residency, or a reservation for others, keeps it from the places that are left.
@@ -139,21 +152,29 @@ impl<'a> Places<'a> {
     /// Whether these operations change any place or any residency. If not, tenants need not be read.
     pub(crate) fn is_moved_by(&self, operations: impl IntoIterator<Item = &'a Operation>) -> bool {
         let after = self.after(operations);
+        self.offers() != after.offers()
+            || self.has_other_residency(&after)
+            || after.tenants.values().any(|tenant| self.has_other_models(tenant))
+    }
+
+    pub(crate) fn has_other_residency(&self, after: &Self) -> bool {
         let has_other_regions =
             |old: &&Policy| after.policies.get(&old.name).is_some_and(|new| new.regions != old.regions);
         let has_other_policy =
             |old: &&Tenant| after.tenants.get(&old.name).is_some_and(|new| new.policy != old.policy);
-        self.offers() != after.offers()
-            || self.policies.values().any(has_other_regions)
-            || self.tenants.values().any(has_other_policy)
-            || after.tenants.values().any(|tenant| self.has_other_models(tenant))
+        self.policies.values().any(has_other_regions) || self.tenants.values().any(has_other_policy)
+    }
+
+    /// The regions that may serve a tenant. `None` if all may, or if there is no such tenant.
+    pub(crate) fn regions_of(&self, tenant: &TenantName) -> Option<&'a [RegionName]> {
+        self.reach(self.tenants.get(tenant)?, &BTreeSet::new()).regions
     }
 
     fn has_other_models(&self, tenant: &Tenant) -> bool {
         self.tenants.get(&tenant.name).is_some_and(|known| known.models != tenant.models)
     }
 
-    fn after(&self, operations: impl IntoIterator<Item = &'a Operation>) -> Self {
+    pub(crate) fn after(&self, operations: impl IntoIterator<Item = &'a Operation>) -> Self {
         let mut after = self.clone();
         for operation in operations {
             match operation {
@@ -217,9 +238,9 @@ impl<'a> Places<'a> {
                         server.version.zip(deployed).is_none_or(|(stated, deployed)| stated == deployed)
                     };
                     let can_generate = |model: &&ModelName| {
+                        let deployment = self.deployments.get(model).copied();
                         !self.sglang.contains(&node.key)
-                            || self.deployments.get(model).is_some_and(|it| it.prefill.is_some())
-                            || !roles::lacks_prefill(node, model, &serving)
+                            || !roles::lacks_prefill(node, model, &serving, deployment)
                     };
                     let models = server.models.iter().filter(is_deployed).filter(can_generate);
                     models.for_each(|model| offer(model, &node.key.region));
@@ -263,7 +284,7 @@ fn compare<'a>(
         let (reach, listed) = (after.reach(tenant, &holders), tenant.models.as_deref().unwrap_or_default());
         let models = Vec::from_iter(listed.iter().filter(|model| has.0.contains_key(model)).cloned());
         let is_named = stranded.tenants.iter().any(|it| it.name == tenant.name);
-        let has_room = stranded.tenants.len() < TENANTS_MAX;
+        let has_room = stranded.tenants.len() < LISTED_MAX;
         if !models.is_empty() && !is_named && has_room && !has.within(reach).any(|it| listed.contains(it)) {
             let regions = reach.regions.map(<[_]>::to_vec);
             stranded.tenants.push(StrandedTenant { name: tenant.name.clone(), models, regions });
@@ -319,7 +340,7 @@ impl Stranded {
             if tenant.suspended || models.peek().is_none() {
                 continue;
             }
-            if stranded.tenants.len() == TENANTS_MAX {
+            if stranded.tenants.len() == LISTED_MAX {
                 stranded.more_tenants += 1;
                 continue;
             }
@@ -333,7 +354,7 @@ impl Stranded {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.models.is_empty() && self.tenants.is_empty()
+        self.models.is_empty() && self.tenants.is_empty() && self.adapters.is_empty()
     }
 
     /// What a change would do, in a few sentences without a full stop.
@@ -349,7 +370,19 @@ impl Stranded {
         });
         let more = self.tenants.len().saturating_sub(NAMED_MAX) + self.more_tenants;
         let more = (more > 0).then(|| format!("the same holds for {more} more tenants"));
-        models.into_iter().chain(tenants).chain(more).collect()
+        let adapters = self.adapters.iter().take(NAMED_MAX).map(StrandedAdapter::warning);
+        let more_adapters = (self.adapters.len() > NAMED_MAX)
+            .then(|| "the same holds for more adapters, which `rhumb adapter list` will name".to_owned());
+        models.into_iter().chain(tenants).chain(more).chain(adapters).chain(more_adapters).collect()
+    }
+}
+
+impl StrandedAdapter {
+    pub fn warning(&self) -> String {
+        let Self { name, tenant, region } = self;
+        format!(
+            "the files of {name} stay in {region}, which tenant {tenant} may not use; remove it and add it again"
+        )
     }
 }
 
@@ -362,6 +395,6 @@ fn listed(names: &[impl Display]) -> String {
 }
 
 /// Keeps a response small although a million tenants may share one residency.
-const TENANTS_MAX: usize = 100;
+pub(crate) const LISTED_MAX: usize = 100;
 /// As many as a person reads before a confirmation.
 const NAMED_MAX: usize = 10;

@@ -1,12 +1,13 @@
 //! Finds out which clients a plan would hurt, before it is written. [`Places`] decides; this reads no more than that needs.
 
-use crate::places::{Places, Stranded};
-use crate::{Cluster, Plan, Result, status};
+use crate::places::{LISTED_MAX, Places, Stranded};
+use crate::{Cluster, Plan, Result, adapter, status};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::timeout;
 use types::intent::{Change, Expect, Kind, Operation};
 
-/// The models and tenants that lose their last place by the whole plan, also if it takes several writes.
+/// The models, tenants and adapters that lose their place by the whole plan, also if it takes several writes.
 pub async fn stranded_by(cluster: &Cluster, plan: &Plan) -> Result<Stranded> {
     let changes = || plan.differences.iter().map(|difference| &difference.change);
     if !changes().any(may_strand) {
@@ -38,7 +39,15 @@ pub async fn stranded_by(cluster: &Cluster, plan: &Plan) -> Result<Stranded> {
         return Ok(Stranded::default());
     }
     let known = if first == all { known } else { cluster.read(&all).await? };
-    Ok(Places::from_known(&known).with_status(&status).stranded_by(operations))
+    let before = Places::from_known(&known).with_status(&status);
+    let (mut stranded, after) = (before.stranded_by(operations.iter().copied()), before.after(operations));
+    if before.has_other_residency(&after) {
+        let stored = cluster.read(&["region", "version"]).await?;
+        let earlier = BTreeSet::from_iter(adapter::stranded(&stored, &before).map(|it| it.name));
+        let new = adapter::stranded(&stored, &after).filter(|it| !earlier.contains(&it.name));
+        stranded.adapters = new.take(LISTED_MAX).collect();
+    }
+    Ok(stranded)
 }
 
 fn may_strand(Change { expect, operation }: &Change) -> bool {

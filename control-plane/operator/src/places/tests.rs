@@ -111,7 +111,7 @@ fn many_tenants_are_counted() {
         String::from_iter((0..150).map(|at| format!("[[tenant]]\nname = 't{at}'\npolicy = 'globex'\n")));
     let known = known(&(two_regions() + &tenants));
     let stranded = Places::from_known(&known).stranded_by_drain(&"eu".parse().unwrap());
-    assert_eq!((stranded.tenants.len(), stranded.more_tenants), (TENANTS_MAX, 51));
+    assert_eq!((stranded.tenants.len(), stranded.more_tenants), (LISTED_MAX, 51));
     let warnings = stranded.warnings();
     assert_eq!(warnings[0], "tenant globex may only use eu, so its requests for chat will fail");
     assert_eq!(warnings[NAMED_MAX..], ["the same holds for 141 more tenants"]);

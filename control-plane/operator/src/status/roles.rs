@@ -1,29 +1,29 @@
 //! Finds prefill and decode servers that lack a partner. Pure.
 
 use super::Finding;
-use std::collections::BTreeSet;
-use types::intent::Node;
+use std::collections::{BTreeMap, BTreeSet};
+use types::intent::{Deployment, Node};
 use types::{Engine, ModelName, NodeKey, ServerStatus};
 
-/// `deployed` models may have replicas of either role anywhere.
+/// The replicas of a deployment may run in any zone, so they count as partners in all.
 pub(super) fn findings(
     nodes: &[&Node],
     is_drained: impl Fn(&Node) -> bool,
     seen: &[ServerStatus],
-    deployed: &BTreeSet<ModelName>,
+    deployed: &BTreeMap<ModelName, Deployment>,
 ) -> Vec<Finding> {
     let sglang = BTreeSet::from_iter(with_sglang(seen));
     let open = Vec::from_iter(nodes.iter().copied().filter(|node| !is_drained(node)));
     let finding = |node: &Node, model: &ModelName| {
-        let key = &node.key;
+        let (key, deployment) = (&node.key, deployed.get(model));
         if node.server()?.is_prefill() {
             let others = Vec::from_iter(in_role(nodes, model, false));
             let problem = format!("the prefill server {key} has no decode server for {model} in its zone");
             let finding =
                 Finding::warning(problem, "add one with `rhumb node add --role decode`, or remove it");
-            (!others.iter().any(|other| share_zone(node, other)))
+            (deployment.is_none() && !others.iter().any(|other| share_zone(node, other)))
                 .then_some(Finding { is_fault: others.is_empty(), ..finding })
-        } else if sglang.contains(key) && !is_drained(node) && lacks_prefill(node, model, &open) {
+        } else if sglang.contains(key) && !is_drained(node) && lacks_prefill(node, model, &open, deployment) {
             let problem = format!(
                 "{key} runs SGLang, and serves nothing without a prefill server for {model} in its zone"
             );
@@ -35,8 +35,10 @@ pub(super) fn findings(
         }
     };
     let offers = nodes.iter().filter_map(|node| Some(node.server()?.models.iter().map(move |it| (node, it))));
-    let offers = offers.flatten().filter(|(_, model)| !deployed.contains(*model));
-    offers.filter_map(|(node, model)| Some(finding(node, model)?.about("role", &node.key))).collect()
+    offers
+        .flatten()
+        .filter_map(|(node, model)| Some(finding(node, model)?.about("role", &node.key)))
+        .collect()
 }
 
 pub(crate) fn with_sglang<'a>(
@@ -46,9 +48,15 @@ pub(crate) fn with_sglang<'a>(
     servers.map(|it| &it.node)
 }
 
-/// Whether it is a decode server, and none of `nodes` can compute its prompts.
-pub(crate) fn lacks_prefill(node: &Node, model: &ModelName, nodes: &[&Node]) -> bool {
+/// Whether it is a decode server, and neither one of `nodes` nor the model's deployment can compute its prompts.
+pub(crate) fn lacks_prefill(
+    node: &Node,
+    model: &ModelName,
+    nodes: &[&Node],
+    deployment: Option<&Deployment>,
+) -> bool {
     node.server().is_some_and(|server| server.role.is_some())
+        && deployment.is_none_or(|it| it.prefill.is_none())
         && !in_role(nodes, model, true).any(|other| share_zone(node, other))
 }
 

@@ -114,7 +114,7 @@ impl Status {
         let (mut regions, mut intended, mut drains) = (Vec::new(), Vec::new(), Vec::<Drain>::new());
         // Versions with only the planner's replicas in a region. It is no fault if these start or drain.
         let mut scaled = BTreeSet::new();
-        let mut deployed = BTreeSet::new();
+        let mut deployed = BTreeMap::new();
         for stored in stored {
             match stored.resource {
                 Resource::Region(region) => regions.push(region.name),
@@ -124,7 +124,7 @@ impl Status {
                     let planned = deployment.placements.iter().filter(|it| it.replicas_per_node == 0);
                     let planned = planned.filter(|_| deployment.scaling.is_some());
                     scaled.extend(planned.map(|it| (it.region.clone(), deployment.served_version())));
-                    deployed.insert(deployment.model);
+                    deployed.insert(deployment.model.clone(), *deployment);
                 }
                 _ => {}
             }
