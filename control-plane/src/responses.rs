@@ -5,7 +5,7 @@ use crate::metrics::Metrics;
 use client::addresses::random;
 use client::responses::remote::Remote;
 use client::responses::store::Store;
-use client::responses::{MESSAGE_BYTES_MAX, Owner, SWEEP_EVERY, id_of, items_of, items_wire, owner_of};
+use client::responses::{MESSAGE_BYTES_MAX, SWEEP_EVERY, id_of, items_of, items_wire, owner_of};
 use parking_lot::Mutex;
 use proto::v1;
 use proto::v1::responses_server::ResponsesServer;
@@ -14,9 +14,9 @@ use state::State;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tonic::{Request, Response, Status};
-use types::RegionName;
 use types::access::Role;
 use types::intent::{Resource, ResourceId};
+use types::{Owner, RegionName};
 
 /// Cheap to clone.
 #[derive(Clone)]

@@ -18,14 +18,13 @@ mod upkeep;
 use crate::Edge;
 use crate::stores::store::{AT_ONCE, Store};
 use batch::job::{Order, State, Status};
-use batch::names::{Item, Kind, Owner};
+use batch::names::{Item, Kind};
 use client::FollowerState;
 use daemon::sabotage;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::ops::Deref;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -240,11 +239,8 @@ fn may_read(edge: &Edge, job: &Item) -> bool {
     let allows = |policy: &Policy| {
         [&edge.region, &job.id.region].iter().all(|region| policy.keeps_files_in(region).is_some())
     };
-    edge.check_certificate().is_ok() && policy_of(edge, &job.owner).is_some_and(|policy| allows(&policy))
-}
-
-fn policy_of(edge: &Edge, Owner { tenant, created }: &Owner) -> Option<impl Deref<Target = Policy> + use<>> {
-    edge.tenants.policy_of_owner(&client::responses::Owner { tenant: tenant.clone(), created: *created })
+    edge.check_certificate().is_ok()
+        && edge.tenants.policy_of_owner(&job.owner).is_some_and(|policy| allows(&policy))
 }
 
 const LOOK_EACH: Duration = Duration::from_secs(2);

@@ -5,11 +5,11 @@
 use crate::Edge;
 use crate::refusal::Refusal;
 use client::responses::remote::Unreachable;
-use client::responses::{ItemsId, Owner, SWEEP_EVERY};
+use client::responses::{ItemsId, SWEEP_EVERY};
 use openai::responses::{Earlier, References};
 use std::sync::Arc;
 use std::time::Duration;
-use types::RequestId;
+use types::{Owner, RequestId};
 
 /// A response that is to be kept when it is complete.
 pub(crate) struct Keeper {

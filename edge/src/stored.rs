@@ -16,7 +16,7 @@ use crate::{Edge, random};
 use batch::call::{Action, Call};
 use batch::file::{self, TENANT_BYTES_MAX, TENANT_FILES_MAX};
 use batch::job;
-use batch::names::{DATA, FILES, Item, Kind, Owner};
+use batch::names::{DATA, FILES, Item, Kind};
 use batch::page::Page;
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -24,7 +24,7 @@ use serde_json::Value;
 use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
-use types::{StoredId, UnixMs};
+use types::{Owner, StoredId, UnixMs};
 
 /// What one tenant has in the stores.
 struct Shelf<'a> {

@@ -11,7 +11,6 @@ pub(crate) mod subject;
 use crate::guards::{Gate, GuardTable, Known};
 use ::quota::Subject;
 use buckets::TenantQuota;
-use client::responses::Owner;
 use client::{Changed, Event, Snapshot};
 use parking_lot::{Mutex, RwLock};
 use row::{KeyRow, PolicyRow, TenantRow};
@@ -27,7 +26,7 @@ use types::intent::{
     EnginePriority, Key, Kind, Limits, NearLimit, OnStale, Policy, PromptCache, Resource, ResourceId, Resume,
     Revision, Stored, Tenant,
 };
-use types::{ApiKey, GuardName, KeyHash, KeyId, ModelName, Priority, RegionName, TenantName, UnixMs};
+use types::{ApiKey, GuardName, KeyHash, KeyId, ModelName, Owner, Priority, RegionName, TenantName, UnixMs};
 
 #[derive(Debug, Default)]
 pub(crate) struct TenantTable {
@@ -226,10 +225,11 @@ impl TenantTable {
         Some(policy.map_or_else(Default::default, |policy| (policy.regions.clone(), policy.priority)))
     }
 
-    pub(crate) fn has_private_model(&self, tenant: &TenantName, model: &ModelName) -> bool {
+    /// Like [`Caller::may_know`], for any key of the tenant.
+    pub(crate) fn may_know(&self, tenant: &TenantName, model: &str, routed: &BTreeSet<ModelName>) -> bool {
         let rows = self.rows.read();
-        let tenant = rows.as_ref().and_then(|rows| rows.tenants.get(tenant));
-        tenant.is_some_and(|tenant| tenant.private_models.contains(model))
+        let Some(rows) = rows.as_ref() else { return false };
+        rows.tenants.get(tenant).is_some_and(|tenant| may_know(tenant, model, routed, &rows.private_models))
     }
 
     /// The policy that a tenant has now. `None` if it has none or was removed.
@@ -503,14 +503,17 @@ impl Caller {
 
     /// False for a private model of others. `routed` has the private models of the routing table.
     pub(crate) fn may_know(&self, model: &str, routed: &BTreeSet<ModelName>) -> bool {
-        let is_private =
-            routed.contains(model) || self.private_models.as_ref().is_some_and(|it| it.contains(model));
-        !is_private || is_among(&self.row.private_models, model)
+        may_know(&self.row, model, routed, &self.private_models)
     }
 
     fn policy(&self) -> Option<&Policy> {
         self.policy.as_deref()
     }
+}
+
+fn may_know(tenant: &Tenant, model: &str, routed: &BTreeSet<ModelName>, private: &PrivateModels) -> bool {
+    let is_private = routed.contains(model) || private.as_ref().is_some_and(|it| it.contains(model));
+    !is_private || is_among(&tenant.private_models, model)
 }
 
 fn is_among(models: &[ModelName], model: &str) -> bool {

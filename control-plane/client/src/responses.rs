@@ -10,14 +10,7 @@ use bytes::Bytes;
 use proto::v1;
 use std::time::Duration;
 use tonic::Status;
-use types::{RequestId, TenantName, UnixMs};
-
-/// A tenant. A later one with the same name is another owner.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Owner {
-    pub tenant: TenantName,
-    pub created: UnixMs,
-}
+use types::{Owner, RequestId, UnixMs};
 
 /// Names a list of items.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,16 +23,14 @@ pub struct ItemsId {
 /// A list as JSON, and its name.
 pub type Items = (ItemsId, Bytes);
 
-impl From<&Owner> for v1::ResponseOwner {
-    fn from(owner: &Owner) -> Self {
-        Self { tenant: owner.tenant.to_string(), created_unix_ms: owner.created.0 }
-    }
-}
-
 impl From<ItemsId> for v1::ItemsId {
     fn from(id: ItemsId) -> Self {
         Self { response: id.response.to_string(), is_input: id.is_input }
     }
+}
+
+fn owner_wire(owner: &Owner) -> v1::ResponseOwner {
+    v1::ResponseOwner { tenant: owner.tenant.to_string(), created_unix_ms: owner.created.0 }
 }
 
 pub fn owner_of(wire: Option<v1::ResponseOwner>) -> Result<Owner, Status> {

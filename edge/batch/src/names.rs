@@ -11,17 +11,10 @@
 //! | `active/OWNER/ID`, `…/responses.ID` | nothing. Edges look here for jobs to run |
 
 use crate::job::Author;
-use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::time::Duration;
 use types::intent::{Policy, Revision};
-use types::{StoredId, TenantName, UnixMs};
-
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Owner {
-    pub tenant: TenantName,
-    pub created: UnixMs,
-}
+use types::{Owner, StoredId, UnixMs};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
@@ -52,19 +45,6 @@ types::text_enum! { Kind {
     Job: "jobs",
     Response: "responses",
 } }
-
-impl Owner {
-    fn parse(name: &str) -> Option<Self> {
-        let (tenant, created) = name.rsplit_once('.')?;
-        Some(Self { tenant: tenant.parse().ok()?, created: UnixMs(created.parse().ok()?) })
-    }
-}
-
-impl fmt::Display for Owner {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.tenant, self.created.0)
-    }
-}
 
 impl Hash for Item {
     fn hash<H: Hasher>(&self, state: &mut H) {

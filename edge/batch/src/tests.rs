@@ -1,10 +1,10 @@
 use crate::job::{State, Status};
 use crate::lines::{self, Splitter, Validation};
-use crate::names::{Item, Kind, Marker, Owner};
+use crate::names::{Item, Kind, Marker};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 use types::intent::{Policy, Revision};
-use types::{StoredId, UnixMs};
+use types::{Owner, StoredId, UnixMs};
 
 const URL: &str = "/v1/embeddings";
 

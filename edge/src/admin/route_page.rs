@@ -38,7 +38,7 @@ pub(crate) fn explained(edge: &Edge, query: &RouteQuery) -> Result<String, Canno
             let policy = policy.ok_or_else(|| CannotExplain::UnknownTenant(name.clone()))?;
             let has_it = match adapter {
                 Some(adapter) => adapter.tenant == *name,
-                None => !table.private.contains(base) || edge.tenants.has_private_model(name, base),
+                None => edge.tenants.may_know(name, base.as_str(), &table.private),
             };
             has_it
                 .then_some(policy)
@@ -66,7 +66,7 @@ pub(crate) fn explained(edge: &Edge, query: &RouteQuery) -> Result<String, Canno
         };
         (version, explain(&table, &mut health, &edge.region, request, now, fastrand::u64(..)))
     };
-    let is_scaled = edge.routing_table().is_ok_and(|table| table.scaled.contains_key(base));
+    let is_scaled = table.scaled.contains_key(base);
     let Explanation { outcome, is_panic, regions, candidates, vetoes } = explanation;
     let page = Route {
         from: edge.region.clone(),

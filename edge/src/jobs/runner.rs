@@ -3,7 +3,7 @@
 use super::feed::{Feed, Reason};
 use super::input::Input;
 use super::journal::{HEARTBEAT, Journal, patiently};
-use super::{Job, Left, may_read, may_run, policy_of, response};
+use super::{Job, Left, may_read, may_run, response};
 use crate::stores::store::{Unavailable, Upload, chunks};
 use crate::{Edge, random};
 use batch::file::{File, TENANT_BYTES_MAX};
@@ -130,7 +130,8 @@ async fn run_lines(edge: &Arc<Edge>, journal: &mut Journal<'_>) -> Result<(), Le
             state.estimate(state.results() - before.results(), began.elapsed(), edge.clock.wall());
             state.waits_for = feed.waits_for.lock().clone();
             state.runner.take_if(|_| is_leaving);
-            let may_scale = policy_of(edge, &job.item.owner).is_some_and(|policy| policy.scale_for_batches);
+            let may_scale =
+                edge.tenants.policy_of_owner(&job.item.owner).is_some_and(|policy| policy.scale_for_batches);
             feed.needs_replicas.store(may_scale && state.is_late(&job.order), Relaxed);
             if is_leaving || !results.is_empty() || journal.is_due_within(COMMIT_EACH) {
                 journal.commit(std::mem::take(&mut results)).await?;
@@ -174,7 +175,9 @@ async fn finalize(journal: &mut Journal<'_>) -> Result<(), Left> {
     journal.state.advance(Status::Finalizing, edge.clock.wall());
     journal.commit(Vec::new()).await?;
     let state = journal.state.clone();
-    let keep = policy_of(edge, &job.item.owner)
+    let keep = edge
+        .tenants
+        .policy_of_owner(&job.item.owner)
         .and_then(|policy| policy.keeps_files_in(&job.store.region))
         .ok_or(Left)?;
     for ((id, results), mut lines) in ids.into_iter().zip(RESULTS).zip([state.completed, state.failed]) {

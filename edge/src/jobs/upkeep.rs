@@ -1,6 +1,5 @@
 //! Erases what has expired, and bills the lines that a dead process has left undecided.
 
-use super::policy_of;
 use crate::Edge;
 use crate::stores::store::{Store, Unavailable};
 use batch::job::State;
@@ -31,8 +30,9 @@ pub(super) async fn keep_sweeping(
 }
 
 async fn sweep(edge: &Edge, store: &Store, known: Option<Revision>) -> Result<(), Unavailable> {
-    let is_due =
-        |it: &Marker| it.is_due(policy_of(edge, &it.item.owner).as_deref(), known, edge.clock.wall());
+    let is_due = |it: &Marker| {
+        it.is_due(edge.tenants.policy_of_owner(&it.item.owner).as_deref(), known, edge.clock.wall())
+    };
     for marker in store.markers(None, is_due).await? {
         store.erase(&marker.item).await?;
         store.delete(&marker.name()).await?;

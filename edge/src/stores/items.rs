@@ -3,15 +3,15 @@
 use super::store::{AT_ONCE, Store, Unavailable};
 use batch::file::File;
 use batch::job::{Order, State};
-use batch::names::{ABOUT, ACTIVE, INDEX, Item, Kind, Marker, ORDER, Owner};
+use batch::names::{ABOUT, ACTIVE, INDEX, Item, Kind, Marker, ORDER};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use types::UnixMs;
 use types::intent::Revision;
+use types::{Owner, UnixMs};
 
 impl Store {
     /// Comes before anything else of an item, so that what a crash leaves behind is erased in time.

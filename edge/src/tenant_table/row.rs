@@ -1,12 +1,11 @@
 //! The rows of the tenant table. Each is a pointer into the snapshot, and is found by the id or name of its resource.
 
-use client::responses::Owner;
 use std::borrow::Borrow;
 use std::hash::{Hash, Hasher};
 use std::ops::Deref;
 use std::sync::Arc;
 use types::intent::{Key, Policy, Resource, Stored, Tenant};
-use types::{KeyId, PolicyName, TenantName};
+use types::{KeyId, Owner, PolicyName, TenantName};
 
 macro_rules! rows {
     ($($type:ident: $kind:ident by $field:ident: $by:ident;)*) => {$(

@@ -1,10 +1,30 @@
-//! Ids that Rhumb generates: for requests, API keys, subjects of tokens, files, batches and replicas.
+//! Ids that Rhumb generates: for requests, API keys, subjects of tokens, files, batches, their owners, and replicas.
 
-use crate::name::{BadName, NodeName, RegionName};
+use crate::name::{BadName, NodeName, RegionName, TenantName};
 use crate::text::{debug_as_text, text_form};
 use crate::time::UnixMs;
 use std::fmt;
 use std::str::FromStr;
+
+/// The tenant that has stored something. A later one with the same name is another owner.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Owner {
+    pub tenant: TenantName,
+    pub created: UnixMs,
+}
+
+impl Owner {
+    pub fn parse(text: &str) -> Option<Self> {
+        let (tenant, created) = text.rsplit_once('.')?;
+        Some(Self { tenant: tenant.parse().ok()?, created: UnixMs(created.parse().ok()?) })
+    }
+}
+
+impl fmt::Display for Owner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.tenant, self.created.0)
+    }
+}
 
 /// Identifies a request from the edge to the usage ledger. The edge generates it from 16 random bytes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]

@@ -1,7 +1,7 @@
 //! Copies responses to the voters, and fetches them from there.
 
 use super::store::Held;
-use super::{Items, ItemsId, MESSAGE_BYTES_MAX, Owner, items_of, items_wire};
+use super::{Items, ItemsId, MESSAGE_BYTES_MAX, items_of, items_wire, owner_wire};
 use crate::{Dialer, VoterAddress, VoterList};
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
-use types::RegionName;
+use types::{Owner, RegionName};
 
 pub struct Remote {
     dialer: Dialer,
@@ -49,7 +49,7 @@ impl Remote {
         wait: Duration,
     ) -> bool {
         let request = v1::KeepRequest {
-            owner: Some(owner.into()),
+            owner: Some(owner_wire(owner)),
             items: items.iter().cloned().map(items_wire).collect(),
             age_ms: 0,
         };
@@ -75,8 +75,10 @@ impl Remote {
         ids: &[ItemsId],
         regions: Option<&[RegionName]>,
     ) -> Result<Vec<Items>, Unreachable> {
-        let request =
-            v1::FetchRequest { owner: Some(owner.into()), ids: ids.iter().map(|id| (*id).into()).collect() };
+        let request = v1::FetchRequest {
+            owner: Some(owner_wire(owner)),
+            ids: ids.iter().map(|id| (*id).into()).collect(),
+        };
         let ask = |(name, mut voter): (String, ResponsesClient<Channel>)| {
             let request = request.clone();
             async move { Some((name, timeout(CALL_MAX, voter.fetch(request)).await.ok()?.ok()?)) }
@@ -144,7 +146,7 @@ async fn send_all(voter: &ResponsesClient<Channel>, all: Vec<Held>) -> Option<()
     for Held { owner, items, age } in all {
         let (mut voter, age_ms) = (voter.clone(), age.as_millis().try_into().unwrap_or(u64::MAX));
         let request =
-            v1::KeepRequest { owner: Some((&owner).into()), items: vec![items_wire(items)], age_ms };
+            v1::KeepRequest { owner: Some(owner_wire(&owner)), items: vec![items_wire(items)], age_ms };
         sending.push(async move { timeout(CALL_MAX, voter.keep(request)).await.ok()?.ok() });
         if sending.len() >= REFILLS_MAX {
             sending.next().await??;

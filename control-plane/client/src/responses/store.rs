@@ -3,11 +3,11 @@
 //! This is no cache from a library, because those evict and invalidate eventually. Here an erased response is gone, and
 //! a tenant that keeps much cannot push out those of a tenant that keeps little.
 
-use super::{Items, ItemsId, MESSAGE_BYTES_MAX, Owner};
+use super::{Items, ItemsId, MESSAGE_BYTES_MAX};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
-use types::RequestId;
+use types::{Owner, RequestId};
 
 /// Times are since any start.
 pub struct Store {
