@@ -89,6 +89,7 @@ def test_a_prefill_server_that_is_of_no_use_fails_no_request(sandbox: Sandbox) -
         sandbox.add(prefill.address, "--model", f"m{number}=m", "--role", "prefill", "--from-tokens", 100)
         node = sandbox.add(decode.address, "--model", f"m{number}=m", "--role", "decode")
         eventually(f"{what}: it is served", lambda: sandbox.ask(f"m{number}").is_done)
+        eventually(f"{what}: an edge has reported on it", lambda: sandbox.server(node)["state"] != "unknown")
         for body in [long() for _ in range(8)]:
             assert said(sandbox.ask(f"m{number}", body)) == said(ask(decode.address, body)), what
         assert (handed_over(sandbox), sandbox.server(node)["state"]) == (0, "serving"), what

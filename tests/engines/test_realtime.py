@@ -99,6 +99,7 @@ def test_a_session_goes_only_where_it_may_and_can(sandbox: Sandbox) -> None:
         client.close()
     for model in ["deaf", "hosted", "rhumb-house"]:
         assert refusal(sandbox, sandbox.key, f"/v1/realtime?model={model}") == (404, "unsupported_endpoint"), model
+    eventually("an edge has reported on all", lambda: all(sandbox.server(one)["state"] != "unknown" for one in lacking + others))
     assert {sandbox.server(one)["state"] for one in lacking + others} == {"serving"}
     assert refusal(sandbox, sandbox.key, "/v1/realtime?model=missing") == (404, "model_not_found")
     assert refusal(sandbox, sandbox.key, "/v1/realtime")[0] == 400
