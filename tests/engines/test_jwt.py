@@ -110,7 +110,8 @@ def test_a_rotation_rejects_nothing_and_an_edge_restarts_alone(cluster: Cluster)
     assert (outcomes, issuer.fetches, outcome(cluster, withdrawn)) == ({OK}, 2, INVALID)
 
     issuer.instead = lambda exchange: exchange.send(503)
-    eventually("the rule is on disk", lambda: any(b"groups" in it.read_bytes() for it in (host.root / "var/lib/rhumb/edge").rglob("*") if it.is_file()))
+    eventually("the rule is on disk", lambda: any(
+        it.is_file() and it.suffix != ".unfinished" and b"groups" in it.read_bytes() for it in (host.root / "var/lib/rhumb/edge").rglob("*")))
     host.kill()
     host.start("edge")
     eventually("the edge accepts a new token", lambda: outcome(cluster, issuer.token(sub="bob")) == OK)
