@@ -3,7 +3,6 @@
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "a measurement fails by panicking, and prints")]
 
 mod canned_worker;
-mod network_bench;
 mod sse_client;
 
 use bytes::BytesMut;
@@ -13,9 +12,8 @@ use tokio::net::TcpStream;
 fn main() -> anyhow::Result<()> {
     match std::env::args().nth(1).as_deref() {
         Some("canned-worker") => canned_worker::main(),
-        Some("network-bench") => network_bench::main(),
         Some("sse-client") => sse_client::main(),
-        _ => anyhow::bail!("usage: tools canned-worker|network-bench|sse-client …"),
+        _ => anyhow::bail!("usage: tools canned-worker|sse-client …"),
     }
     Ok(())
 }
