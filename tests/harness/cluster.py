@@ -17,9 +17,10 @@ QUICK = {"scale_down_seconds": 3, "idle_seconds": 6}
 
 
 class Host:
-    def __init__(self, cluster: "Cluster", name: str) -> None:
+    def __init__(self, cluster: "Cluster", name: str, address: str | None = None) -> None:
         self.cluster, self.name, self.root = cluster, name, cluster.directory / name
-        self.address, self.gpus = f"{cluster.subnet}.{len(cluster.hosts) + 1}", self.root / "gpus"
+        self.address = address or f"{cluster.subnet}.{len(cluster.hosts) + 1}"
+        self.gpus = self.root / "gpus"
         self.options = ["--name", name, "--address", self.address, "--root", self.root]
         self.processes: dict[str, Process] = {}
         cluster.hosts[name] = self

@@ -30,6 +30,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     add("--streams", type=int, default=40, help="streams in all, while engines are killed or stopped")
     add("--at-once", type=int, default=8, help="how many of them run concurrently")
     add("--kills", type=int, default=1, help="how often an engine is killed or stopped")
+    add("--pictures", type=Path, metavar="DIR", help="saves each page of the console that is checked")
 
 
 def pytest_report_header(config: pytest.Config) -> str:
@@ -60,6 +61,14 @@ def new_sandbox(pytestconfig: pytest.Config, directory: Path) -> Iterator[Sandbo
 def sandbox(new_sandbox: Sandbox) -> Sandbox:
     """A running sandbox with the one region us-east."""
     return new_sandbox.start()
+
+
+@pytest.fixture(scope="module")
+def shared_sandbox(request: pytest.FixtureRequest) -> Iterator[Sandbox]:
+    """A sandbox that a fixture of the file starts once for all its cases. The marker `xdist_group` keeps them in one worker."""
+    with tempfile.TemporaryDirectory(prefix="rhumb-") as path, Sandbox(request.config.option.binary.resolve(), Path(path)) as sandbox:
+        request.node.stash[DIRECTORY] = sandbox.directory
+        yield sandbox
 
 
 @pytest.fixture
@@ -121,7 +130,10 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     report = without_skip((yield))
-    if report.failed and (path := item.stash.get(DIRECTORY, None)):
+    directories = [node.stash[DIRECTORY] for node in item.listchain() if DIRECTORY in node.stash]
+    if report.failed and directories:
+        # The case's own directory, or else that of its file's shared sandbox.
+        path = directories[-1]
         for log in sorted(path.rglob("*.log")):
             lines = log.read_text(errors="replace").splitlines()[-LOG_LINES:]
             report.sections.append((str(log.relative_to(path)), "\n".join(line[:260] for line in lines)))

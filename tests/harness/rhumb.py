@@ -64,8 +64,16 @@ class Rhumb(contextlib.ExitStack):
     def json(self, *arguments: object) -> Any:
         return json.loads(self.run(*arguments, "--json"))
 
-    def show(self, *arguments: object) -> None:
-        print(f"$ rhumb {' '.join(map(str, arguments))}\n{self.attempt(*arguments).stdout}")
+    def fails(self, words: str, *arguments: object) -> None:
+        """Runs a command that must fail, with these words in its output."""
+        done = self.attempt(*arguments)
+        assert done.returncode and words in done.stdout + done.stderr, done
+
+    def show(self, *arguments: object) -> str:
+        """Prints a command and all its output, which it returns too."""
+        done = self.attempt(*arguments)
+        print(f"$ rhumb {' '.join(map(str, arguments))}\n{done.stderr}{done.stdout}")
+        return done.stderr + done.stdout
 
     def file(self, intent: str | Json) -> Path:
         """Writes a file for `rhumb apply`."""

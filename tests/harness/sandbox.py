@@ -3,14 +3,16 @@
 import json
 import os
 import shlex
+import signal
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
+from .admin_api import AdminApi
 from .engines import COMMANDS, Engine
-from .processes import is_alive
+from .processes import is_alive, send
 from .rhumb import Rhumb
 from .servers import Cutter, Plan, Server, Stage
 from .waiting import eventually
@@ -26,6 +28,8 @@ class Sandbox(Rhumb):
         self.data, self.programs = directory / "data", directory / "bin"
         self.programs.mkdir()
         self.at = ["--data", self.data]
+        self.authority = self.data / "ca/ca.pem"
+        self.operator_context = self.data / "operator.toml"
 
     def start(self, *options: str) -> "Sandbox":
         """By default, with the one region us-east."""
@@ -37,10 +41,23 @@ class Sandbox(Rhumb):
         options, report = options or ("--regions", "us-east", "--rtt", "0"), self.directory / "up.json"
         up = self.spawn("up", [self.binary, "up", "--json", "--subnet", "auto", *self.at, *options], self.env, report)
         eventually("the sandbox is ready", is_ready, 300)
-        facts = json.loads(report.read_text())
-        self.edge, self.admin = (facts["regions"][0][name].split("/")[2] for name in ("edge", "admin"))
-        self.key = facts["api_key"]
+        self.facts: Json = json.loads(report.read_text())
+        self.edge, self.admin = (self.facts["regions"][0][name].split("/")[2] for name in ("edge", "admin"))
+        self.key = self.facts["api_key"]
         return self
+
+    def pids(self, *roles: str, regions: Collection[str] = ("us-east",)) -> list[int]:
+        return [one["pid"] for one in self.json("sandbox", "ps") if one["role"] in roles and one["region"] in regions]
+
+    def kill(self, *roles: str, regions: Collection[str] = ("us-east",), how: signal.Signals = signal.SIGKILL) -> None:
+        """Sends the signal, and does not wait for its effect."""
+        pids = self.pids(*roles, regions=regions)
+        assert pids, f"none of {roles} runs in {regions}"
+        send(how, pids)
+
+    def admin_api(self, name: str, *options: str) -> AdminApi:
+        """A client with a new token, which has these options of `rhumb api-token create`."""
+        return AdminApi(self.run("api-token", "create", name, *options).strip(), self.facts, self.authority)
 
     def stage(self, *arguments: Any, **options: Any) -> Stage:
         return self.enter_context(Stage(*arguments, **options))

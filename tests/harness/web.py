@@ -65,6 +65,12 @@ def get(address: str, path: str) -> tuple[int, str]:
         return response.status, response.read().decode()
 
 
+def key_status(edge: str, key: str) -> int:
+    """The status with which the edge at this URL lists models for the key."""
+    with request(edge.split("/")[2], "/v1/models", key=key, timeout=10) as response:
+        return response.status
+
+
 def metric(address: str, *names: str) -> float:
     """The sum of the series that begin with one of these names."""
     return sum(float(line.split()[-1]) for line in get(address, "/metrics")[1].splitlines() if line.startswith(names))
