@@ -68,10 +68,10 @@ ruff:
 	ruff=$$(scripts/cache.py --pip ruff ruff==0.17.8)/bin/ruff && \
 	{ git ls-files '*.py'; git grep --files-with-matches '^#!/usr/bin/env python3'; } | xargs "$$ruff" check --no-cache --select E9,F
 
-# For the scripts that run on hosts, those that generate files, and the test harness.
+# For the scripts that run on hosts, those that generate files, the test harness and the upgrade tests.
 mypy:
 	mypy=$$(scripts/cache.py --pip mypy mypy==2.5.0 $$(grep -o 'pytest==[0-9.]*' scripts/pytest))/bin/mypy && \
-	"$$mypy" --strict --scripts-are-modules --ignore-missing-imports --cache-dir=/dev/null terraform/modules/*/files/*.py packaging/monitoring/*.py packaging/monitoring/generate scripts/unify-features scripts/lock-engines scripts/cache.py tests/harness && \
+	"$$mypy" --strict --scripts-are-modules --ignore-missing-imports --cache-dir=/dev/null terraform/modules/*/files/*.py packaging/monitoring/*.py packaging/monitoring/generate scripts/unify-features scripts/lock-engines scripts/cache.py tests/harness tests/upgrade && \
 	"$$mypy" --strict --scripts-are-modules --cache-dir=/dev/null scripts/reference/*.py scripts/reference/generate
 
 deny: prepare ## Check the licences, bans and sources of dependencies
@@ -135,7 +135,7 @@ api: program ## Test the admin API with schemathesis and curl
 	RHUMB=$(RHUMB) tests/api/run --long
 
 upgrade: program ## Run earlier releases alongside this one, upgrade, and roll back
-	tests/upgrade --binary $(RHUMB)
+	scripts/pytest tests/upgrade -m upgrade -n0 --binary $(RHUMB)
 
 hosts: program ## Install each package format, and follow the manual on hosts with systemd (needs root)
 	$$([ $$(id -u) = 0 ] || echo sudo) tests/hosts/run --binary $(RHUMB)

@@ -16,7 +16,7 @@ from .tools import ROOT
 
 Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
 DIRECTORY = pytest.StashKey[Path]()
-ON_REQUEST = ["vllm", "stores"]
+ON_REQUEST = ["vllm", "stores", "upgrade"]
 LOG_LINES = 12
 
 

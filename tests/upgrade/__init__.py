@@ -1,0 +1,1 @@
+"""Upgrades from each earlier release, process by process, and rollbacks until the cluster version is raised."""

@@ -1,0 +1,150 @@
+"""Builds a release from the git history, once, and keeps its binary in the cache.
+
+  python3 -m upgrade.build [COMMIT]    builds a release, by default the latest, and prints the path of its binary
+  python3 -m upgrade.build --missing   prints why the latest release cannot be built, or nothing
+
+Both need `tests` and `scripts` in PYTHONPATH.
+"""
+
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+import tomllib
+from pathlib import Path
+
+import cache
+from harness.rhumb import toml
+from harness.tools import ROOT
+
+from .releases import FIRST, LATEST, RELEASES, Release, since
+
+TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
+FIRST_VOTER = Path(__file__).with_name("first_voter.rs")
+FIRST_VOTER_USES = ["control-plane", "identity", "time", "tokio", "tokio-util", "toml"]
+HACK = "lib/workspace-hack"
+# The first release that has the workspace hack. Its lock file has each crate of the earlier ones, in the same version.
+WITH_HACK = since(21)[0]
+PROFILES = "\n[profile.dev]\n"
+FETCH_SECONDS_MAX = 300
+
+
+def binary(release: Release) -> Path:
+    """The `rhumb` of a release, or the voter of the first one. Raises `cache.CannotInstall`."""
+    return cache.cached(*cache_key(release), lambda entry: build(release, entry / "rhumb")) / "rhumb"
+
+
+def cache_key(release: Release) -> tuple[str, str]:
+    program = FIRST_VOTER.read_text() if release == FIRST else ""
+    return f"release-{release}", release.commit + program
+
+
+def missing(release: Release) -> str | None:
+    """Why the source of a release is unavailable. A shallow clone fetches it first."""
+    def git(*arguments: str) -> subprocess.CompletedProcess[str]:
+        return subprocess.run(["timeout", str(FETCH_SECONDS_MAX), "git", "-C", ROOT, *arguments], capture_output=True, text=True,
+                              env=os.environ | {"GIT_TERMINAL_PROMPT": "0"}, check=False)
+
+    if git("cat-file", "-e", release.commit).returncode == 0:
+        return None
+    reason = f"the git history lacks the release {release}"
+    if git("rev-parse", "--is-shallow-repository").stdout.strip() != "true":
+        return reason
+    if git("fetch", "--quiet", "--depth=1", "origin", release.commit).returncode:
+        return f"{reason}, and `git fetch origin {release.commit}` fails"
+    return None
+
+
+def build(release: Release, destination: Path) -> None:
+    """Uses a target directory of its own, so that it neither waits for cargo's lock nor holds it."""
+    TARGET.mkdir(exist_ok=True)
+    with tempfile.TemporaryDirectory(prefix="release-", dir=TARGET) as temporary:
+        source = Path(temporary)
+        extract(release, source)
+        if not (source / HACK).exists():
+            extract(WITH_HACK, source, HACK, "Cargo.lock")
+            add_member(source, HACK)
+        name = add_first_voter(source) if release == FIRST else "rhumb"
+        set_profiles(source)
+        borrow_dependencies(source / "target/debug")
+        # `--workspace` builds no more than the binary needs, but with the features that this checkout's builds have.
+        command = ["cargo", "build", "--workspace", "--bin", name, "--target-dir", "target"]
+        subprocess.run(command, cwd=source, env=os.environ | {"CARGO_INCREMENTAL": "0"}, stdout=sys.stderr, check=True)
+        shutil.move(source / "target/debug" / name, destination)
+
+
+def extract(release: Release, directory: Path, *paths: str) -> None:
+    if reason := missing(release):
+        raise FileNotFoundError(reason)
+    archive = subprocess.check_output(["git", "-C", ROOT, "archive", release.commit, *paths])
+    subprocess.run(["tar", "-x", "-C", directory], input=archive, check=True)
+
+
+def add_member(source: Path, member: str) -> None:
+    manifest = source / "Cargo.toml"
+    manifest.write_text(manifest.read_text().replace("\nmembers = [", f'\nmembers = ["{member}",', 1))
+
+
+def add_first_voter(source: Path) -> str:
+    """Adds a package for `first_voter.rs`, and returns its name."""
+    name = "first-voter"
+    (source / name / "src").mkdir(parents=True)
+    shutil.copy(FIRST_VOTER, source / name / "src/main.rs")
+    dependencies = dict.fromkeys(FIRST_VOTER_USES, {"workspace": True})
+    (source / name / "Cargo.toml").write_text(toml({"package": {"name": name, "edition": "2024"}, "dependencies": dependencies}))
+    add_member(source, name)
+    return name
+
+
+def set_profiles(source: Path) -> None:
+    """Gives dependencies the profile of this checkout, so that their builds fit, and optimises only the release's engine."""
+    profile = tomllib.loads((ROOT / "Cargo.toml").read_text())["profile"]["dev"]
+    for package in tomllib.loads((source / "Cargo.lock").read_text())["package"]:
+        if "source" not in package and package["name"] != "rhumb-engine":
+            profile["package"][package["name"]] = {"opt-level": 0}
+    manifest = source / "Cargo.toml"
+    manifest.write_text(toml({"profile": {"dev": profile}}) + manifest.read_text().split(PROFILES)[0])
+
+
+def borrow_dependencies(debug: Path) -> None:
+    """Copies the compiled crates of the registry from this checkout's build. Cargo compiles those that do not fit."""
+    ours = TARGET / "debug"
+    # Each file of a compilation has its hash in the name.
+    units = {unit.name.rsplit("-", 1)[-1] for unit in ours.glob(".fingerprint/*") if not unit.name.startswith("rhumb-")}
+    for part in ".fingerprint", "build", "deps":
+        (debug / part).mkdir(parents=True)
+        for path in ours.glob(f"{part}/*"):
+            if path.name.rsplit("-", 1)[-1].split(".")[0] not in units:
+                continue
+            copy = debug / part / path.name
+            if path.is_dir():
+                # CMake would reject its own cache for having moved.
+                shutil.copytree(path, copy, symlinks=True, ignore=shutil.ignore_patterns("CMakeCache.txt"))
+            elif path.suffix in (".rlib", ".rmeta"):
+                # These are most of the bytes, and rustc never changes them in place.
+                copy.hardlink_to(path)
+            else:
+                shutil.copy2(path, copy)
+
+
+def main(arguments: list[str]) -> None:
+    by_name = {str(release): release for release in RELEASES}
+    match arguments:
+        case ["--missing"]:
+            is_built = cache.entry_of(*cache_key(LATEST)).with_suffix(".used").exists()
+            if not is_built:
+                print(missing(LATEST) or "", end="")
+        case []:
+            print(binary(LATEST))
+        case [name] if name in by_name:
+            print(binary(by_name[name]))
+        case _:
+            sys.exit(__doc__)
+
+
+if __name__ == "__main__":
+    try:
+        main(sys.argv[1:])
+    except cache.CannotInstall as error:
+        sys.exit(str(error))
