@@ -101,9 +101,9 @@ fleets: program ## Scale llama.cpp under agents and in Kubernetes, and break fak
 stores: program ## Use emulators of S3, GCS and Azure, and fetch models from Hugging Face
 	scripts/pytest tests/fleets -m stores --binary $(RHUMB)
 
-dns: program ## Test the global name with a validating resolver, an ACME CA, moto and OpenAI's SDK
+dns: program ## Test the global name with a validating resolver, an ACME CA, moto and OpenAI's SDK (needs root)
 	@scripts/prepare dig=bind9-dnsutils pebble faketime ip=iproute2 openssl curl
-	tests/dns/run --binary $(RHUMB)
+	scripts/pytest -m dns -n2 --binary $(RHUMB)
 
 drills: program ## Run all drills, also with the imitation of vLLM, and for longer under random faults
 	@scripts/prepare faketime redis-server jq
@@ -123,16 +123,15 @@ edge-speed: program ## Compare what a request costs an edge with the recorded fi
 
 monitoring: program ## Test alerts, dashboards and traces with Prometheus, Alertmanager and an OTLP receiver
 	@scripts/prepare prometheus prometheus-alertmanager
-	RHUMB=$(RHUMB) tests/monitoring/run
+	scripts/pytest -m monitoring -n0 --binary $(RHUMB)
 
 console: program ## Test the console in Chromium, with axe-core and an OIDC provider
 	@scripts/prepare chromium
-	RHUMB=$(RHUMB) tests/console/run
-	RHUMB=$(RHUMB) tests/console/drills
+	scripts/pytest -m console -n0 --binary $(RHUMB)
 
 api: program ## Test the admin API with schemathesis and curl
 	@scripts/prepare curl jq
-	RHUMB=$(RHUMB) tests/api/run --long
+	scripts/pytest -m api -n0 --binary $(RHUMB)
 
 upgrade: program ## Run earlier releases alongside this one, upgrade, and roll back
 	scripts/pytest tests/upgrade -m upgrade -n0 --binary $(RHUMB)

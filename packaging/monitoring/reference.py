@@ -1,6 +1,6 @@
 """Lists the metrics from their declarations, because a running process exports only those of the features in use.
 
-tests/monitoring/run compares the result with what a sandbox exports.
+tests/monitoring compares the result with what a sandbox exports.
 """
 
 import re

@@ -1,101 +1,67 @@
-"""What the admin API promises, tried as a program would."""
+"""What the admin API promises, tried as a program would. The cases share a sandbox, and run in this order."""
 
-import http.client
 import json
-import os
-import signal
+import re
 import socket
-import ssl
 import subprocess
 import urllib.parse
-import urllib.request
+from argparse import Namespace
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from world import RHUMB, eventually
+import pytest
+
+from harness import Sandbox, eventually, tools
+from harness.web import Json, key_status
+
+pytestmark = [pytest.mark.api, pytest.mark.xdist_group("api")]
 
 
-class Api:
-    """A client with a new token."""
-
-    def __init__(self, sandbox, name, *options):
-        self.token = sandbox.rhumb("api-token", "create", name, *options).strip()
-        self.urls = [region["admin_api"] for region in sandbox.facts["regions"]]
-        self.url, self.tls = self.urls[0], ssl.create_default_context(cafile=sandbox.authority)
-        self.tls.verify_flags |= ssl.VERIFY_X509_STRICT
-
-    def send(self, method, path, body=None, voter=0, **headers):
-        """Returns the connection, without waiting for the response."""
-        url = urllib.parse.urlparse(self.urls[voter])
-        connection = http.client.HTTPSConnection(url.hostname, url.port, context=self.tls, timeout=40)
-        headers = {"authorization": f"Bearer {self.token}", **headers}
-        headers = {name.replace("_", "-"): value for name, value in headers.items() if value is not None}
-        connection.request(method, url.path + path, json.dumps(body) if isinstance(body, dict) else body, headers)
-        return connection
-
-    def call(self, *request, **options):
-        response = self.send(*request, **options).getresponse()
-        return response.status, json.loads(response.read() or "null"), response.headers
-
-    def ok(self, *request, **options):
-        status, body, _ = self.call(*request, **options)
-        assert status < 300, (request, status, body)
-        return body
-
-    def fails(self, status, code, *request, **options):
-        found, body, _ = self.call(*request, **options)
-        assert (found, body.get("error", {}).get("code")) == (status, code), (request[:2], found, body)
-        return body["error"]
-
-    def is_served_by(self, voter):
-        try:
-            return self.call("GET", "/token", voter=voter)[0] == 200
-        except OSError:
-            return False
-
-    def all(self, path):
-        items, after = [], ""
-        while True:
-            page = self.ok("GET", path + after)
-            items += page["items"]
-            if page["next"] is None:
-                return items
-            after = f"&after={page['next']}"
+@pytest.fixture(scope="module")
+def sandbox(shared_sandbox: Sandbox) -> Sandbox:
+    return shared_sandbox.start("--rtt", "0")
 
 
-def chat_status(edge, key):
-    request = urllib.request.Request(f"{edge}/models", headers={"authorization": f"Bearer {key}"})
-    try:
-        return urllib.request.urlopen(request, timeout=10).status
-    except urllib.error.HTTPError as error:
-        return error.code
-
-
-def first_result(response):
+def first_result(response: Json) -> Json:
     """Without the one field that depends on when it was asked."""
     return {**response, "unconfirmed_edges": None}
 
 
-def tokens_are_checked(sandbox):
-    brief, viewer = Api(sandbox, "brief", "--expires-in", "1s"), Api(sandbox, "viewer")
+@pytest.mark.short
+def test_the_commands_of_its_page_work_as_printed(sandbox: Sandbox) -> None:
+    script = "\n".join(re.findall(r"```sh\n(.*?)```", (tools.ROOT / "docs/tasks/admin-api.md").read_text(), re.S))
+    # Only the subnet differs, so that other sandboxes may run.
+    subnet = re.search(r"127\.\d+\.", sandbox.edge)[0]
+    script = f'rhumb() {{ "{sandbox.binary}" "$@"; }}\n' + re.sub(r"127\.0\.(?=\d+\.\d)", subnet, script)
+    (sandbox.directory / ".rhumb").symlink_to(sandbox.data)
+    done = subprocess.run(["bash", "-euxo", "pipefail", "-c", script], cwd=sandbox.directory, text=True,
+                          stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=120)
+    assert done.returncode == 0 and '"chat.completion"' in done.stdout, done.stdout
+
+
+@pytest.mark.short
+def test_tokens_are_checked(sandbox: Sandbox) -> None:
+    brief = sandbox.admin_api("brief", "--expires-in", "1s")
+    viewer = sandbox.admin_api("viewer")
     viewer.fails(401, "missing_token", "GET", "/tenants", authorization=None)
     other_secret = viewer.token.rsplit("_", 1)[0] + "_" + brief.token.rsplit("_", 1)[1]
     for wrong in ["", f"Basic {viewer.token}", f"Bearer {sandbox.key}", f"Bearer {other_secret}"]:
         viewer.fails(401, "invalid_token", "GET", "/tenants", authorization=wrong)
     viewer.fails(403, "permission_denied", "POST", "/tenants", {"name": "never"})
     viewer.fails(403, "permission_denied", "GET", "/resources")
-    eventually("the token expires", 10, lambda: brief.call("GET", "/token")[0] != 200)
+    eventually("the token expires", lambda: brief.call("GET", "/token")[0] != 200, 10)
     brief.fails(401, "expired_token", "GET", "/token")
     viewer.ok("GET", "/tenants", voter=2)
-    sandbox.rhumb("api-token", "revoke", "viewer")
+    sandbox.run("api-token", "revoke", "viewer")
     viewer.fails(401, "invalid_token", "GET", "/tenants", voter=2)
     assert "operator/api-viewer  refused: this needs a token of level operator" in " ".join(
-        "  ".join([entry["by"], entry["what"]]) for entry in json.loads(sandbox.rhumb("audit", "list", "--json")))
+        "  ".join([entry["by"], entry["what"]]) for entry in sandbox.json("audit", "list"))
 
 
-def a_token_sees_only_its_tenants(sandbox):
-    shop = Api(sandbox, "all-tenants", "--level", "operator")
-    portal = Api(sandbox, "portal", "--level", "operator", "--scope", "keys", "--tenant", "mine,mine-too")
+@pytest.mark.short
+def test_a_token_sees_only_its_tenants(sandbox: Sandbox) -> None:
+    shop = sandbox.admin_api("all-tenants", "--level", "operator")
+    portal = sandbox.admin_api("portal", "--level", "operator", "--scope", "keys", "--tenant", "mine,mine-too")
     keys = {}
     for tenant in ["mine", "mine-too", "theirs"]:
         shop.ok("POST", "/tenants", {"name": tenant})
@@ -112,9 +78,10 @@ def a_token_sees_only_its_tenants(sandbox):
     portal.ok("DELETE", f"/keys/{keys['mine'][0]}")
 
 
-def a_tenants_token_cannot_overrule_the_operator(sandbox):
-    shop = Api(sandbox, "landlord", "--level", "operator", "--scope", "cluster")
-    own = Api(sandbox, "lodger", "--level", "admin", "--scope", "tenants", "--tenant", "lodger")
+@pytest.mark.short
+def test_a_tenants_token_cannot_overrule_the_operator(sandbox: Sandbox) -> None:
+    shop = sandbox.admin_api("landlord", "--level", "operator", "--scope", "cluster")
+    own = sandbox.admin_api("lodger", "--level", "admin", "--scope", "tenants", "--tenant", "lodger")
     shop.ok("POST", "/tenants", {"name": "lodger"})
     given = shop.ok("POST", "/keys", {"tenant": "lodger", "limits": {"requests_per_minute": 9}})
     made = own.ok("POST", "/keys", {"tenant": "lodger", "name": "=1+1", "limits": {"requests_per_minute": 9}})
@@ -137,7 +104,7 @@ def a_tenants_token_cannot_overrule_the_operator(sandbox):
     assert replies() == unknown
 
     shop.ok("PATCH", "/tenants/lodger", {"suspended": True})
-    eventually("the edge rejects the tenant", 10, lambda: chat_status(sandbox.edge, made["key"]) == 403)
+    eventually("the edge rejects the tenant", lambda: key_status(sandbox.facts["regions"][0]["edge"], made["key"]) == 403, 10)
     for request in [("POST", "/keys", {"tenant": "lodger"}), ("PATCH", f"/keys/{made['id']}", {}), ("DELETE", "/tenants/lodger")]:
         own.fails(403, "permission_denied", *request)
     for key in (given, made):
@@ -147,8 +114,9 @@ def a_tenants_token_cannot_overrule_the_operator(sandbox):
     own.fails(401, "invalid_token", "GET", "/token")
 
 
-def guards_are_resources_that_tenants_name(sandbox):
-    api = Api(sandbox, "warden", "--level", "operator", "--scope", "cluster")
+@pytest.mark.short
+def test_guards_are_resources_that_tenants_name(sandbox: Sandbox) -> None:
+    api = sandbox.admin_api("warden", "--level", "operator", "--scope", "cluster")
     api.fails(422, "invalid_value", "POST", "/resources", {"guard": {"name": "words", "patterns": ["("]}})
     api.ok("POST", "/resources", {"model": {"name": "judge"}})
     guard = {"name": "words", "patterns": ["secret"], "model": "judge", "threshold": 0.7}
@@ -156,9 +124,9 @@ def guards_are_resources_that_tenants_name(sandbox):
     assert api.ok("GET", "/resources/guard/words")["resource"]["guard"].items() >= guard.items()
     assert api.ok("POST", "/tenants", {"name": "watched", "guards": ["words"]})["guards"] == ["words"]
     assert api.ok("PATCH", "/tenants/watched", {"priority": "batch"})["guards"] == ["words"]
-    own = Api(sandbox, "watched", "--level", "operator", "--tenant", "watched")
+    own = sandbox.admin_api("watched", "--level", "operator", "--tenant", "watched")
     own.ok("PATCH", "/tenants/watched", {"regions": None})
-    sandbox.rhumb("guard", "set", "words", "--on-failure", "allow")
+    sandbox.run("guard", "set", "words", "--on-failure", "allow")
     own.fails(403, "permission_denied", "PATCH", "/tenants/watched", {"regions": None})
     for used in "guard/words", "model/judge":
         api.fails(409, "conflict", "DELETE", f"/resources/{used}")
@@ -167,15 +135,16 @@ def guards_are_resources_that_tenants_name(sandbox):
         api.ok("DELETE", path)
 
 
-def issuers_and_caches_are_for_the_operator_to_set(sandbox):
-    api = Api(sandbox, "federator", "--level", "operator", "--scope", "cluster")
+@pytest.mark.short
+def test_issuers_and_caches_are_for_the_operator_to_set(sandbox: Sandbox) -> None:
+    api = sandbox.admin_api("federator", "--level", "operator", "--scope", "cluster")
     assert api.ok("POST", "/tenants", {"name": "federated", "cache_seconds": 600})["cache_seconds"] == 600
     key = api.ok("POST", "/keys", {"tenant": "federated", "no_secret": True})
     rule = {"claim": "groups", "has": "ml", "key": key["id"], "subject_limits": {"requests_per_minute": 9}}
     issuer = {"name": "corp", "url": "http://127.0.0.1:1", "audience": "rhumb", "rules": [rule]}
     for wrong in {"url": "ftp://127.0.0.1"}, {"audience": ""}, {"jwks": "{}"}, {"rules": [rule, rule]}:
         api.fails(422, "invalid_value", "POST", "/resources", {"issuer": issuer | wrong})
-    own = Api(sandbox, "federated", "--level", "operator", "--tenant", "federated")
+    own = sandbox.admin_api("federated", "--level", "operator", "--tenant", "federated")
     own.fails(403, "permission_denied", "POST", "/resources", {"issuer": issuer})
     own.fails(403, "permission_denied", "PATCH", "/tenants/federated", {"cache_seconds": 6000})
     api.ok("POST", "/resources", {"issuer": issuer})
@@ -187,8 +156,9 @@ def issuers_and_caches_are_for_the_operator_to_set(sandbox):
         api.ok("DELETE", path)
 
 
-def a_repeated_create_gets_the_first_result(sandbox):
-    api = Api(sandbox, "repeats", "--level", "operator")
+@pytest.mark.short
+def test_a_repeated_create_gets_the_first_result(sandbox: Sandbox) -> None:
+    api = sandbox.admin_api("repeats", "--level", "operator")
     tenant = {"name": "repeated", "priority": "batch"}
     first = api.ok("POST", "/tenants", tenant, idempotency_key="t")
     api.ok("PATCH", "/tenants/repeated", {"priority": "standard"})
@@ -201,27 +171,28 @@ def a_repeated_create_gets_the_first_result(sandbox):
     # The response is lost, and then all voters get the request concurrently.
     create = "POST", "/keys", {"tenant": "repeated"}
     lost = api.send(*create, idempotency_key="lost")
-    eventually("the key exists", 10, lambda: api.all("/keys?tenant=repeated"))
+    eventually("the key exists", lambda: api.all("/keys?tenant=repeated"), 10)
     lost.close()
     for name in ["lost", "raced"]:
         with ThreadPoolExecutor(6) as pool:
             key, *others = pool.map(lambda at: api.ok(*create, voter=at % 3, idempotency_key=name), range(6))
         assert all(first_result(other) == first_result(key) for other in others), (key, others)
         late = [edge["edge"].split("/")[0] for edge in key["unconfirmed_edges"]]
-        assert all(chat_status(it["edge"], key["key"]) == 200 for it in sandbox.facts["regions"] if it["name"] not in late)
+        assert all(key_status(it["edge"], key["key"]) == 200 for it in sandbox.facts["regions"] if it["name"] not in late)
     assert len(api.all("/keys?tenant=repeated")) == 2
 
     api.ok("DELETE", f"/keys/{key['id']}")
-    eventually("the edge rejects the key", 10, lambda: chat_status(sandbox.edge, key["key"]) == 401)
-    assert first_result(api.ok(*create, idempotency_key="raced")) == first_result(key) and chat_status(sandbox.edge, key["key"]) == 401
-    assert Api(sandbox, "stranger", "--level", "operator").ok(*create, idempotency_key="raced")["id"] != key["id"]
-    secrets = [key["key"].rsplit("_", 1)[1].encode(), api.token.rsplit("_", 1)[1].encode()]
-    for file in filter(Path.is_file, Path(sandbox.data).rglob("*")):
-        assert not any(secret in file.read_bytes() for secret in secrets), file
+    edge = sandbox.facts["regions"][0]["edge"]
+    eventually("the edge rejects the key", lambda: key_status(edge, key["key"]) == 401, 10)
+    assert first_result(api.ok(*create, idempotency_key="raced")) == first_result(key) and key_status(edge, key["key"]) == 401
+    assert sandbox.admin_api("stranger", "--level", "operator").ok(*create, idempotency_key="raced")["id"] != key["id"]
+    for token in key["key"], api.token:
+        assert not sandbox.files_with(token.rsplit("_", 1)[1])
 
 
-def revisions_guard_changes(sandbox):
-    api = Api(sandbox, "revisions", "--level", "operator", "--scope", "cluster")
+@pytest.mark.short
+def test_revisions_guard_changes(sandbox: Sandbox) -> None:
+    api = sandbox.admin_api("revisions", "--level", "operator", "--scope", "cluster")
     etag = api.call("POST", "/tenants", {"name": "guarded", "priority": "batch"})[2]["etag"]
     # Only its policy changes.
     _, changed, headers = api.call("PATCH", "/tenants/guarded", {"priority": "standard"}, if_match=etag)
@@ -250,8 +221,10 @@ def revisions_guard_changes(sandbox):
     assert api.all("/resources?limit=7") == api.all("/resources?limit=1000")
 
 
-def null_restores_each_default(sandbox):
-    api, model = Api(sandbox, "nulls", "--level", "operator", "--scope", "cluster"), sandbox.model
+@pytest.mark.short
+def test_null_restores_each_default(sandbox: Sandbox) -> None:
+    api = sandbox.admin_api("nulls", "--level", "operator", "--scope", "cluster")
+    model = sandbox.facts["model"]
     settings = {"limits": {"tokens_per_day": 9}, "model_limits": {model: {"tokens_per_day": 5}}, "regions": ["eu-west"],
                 "priority": "interactive", "resume": "off", "on_stale": "open", "aliases": {"chat": model},
                 "near_limit": {"from_percent": 80, "action": "lower-class"}, "engine_priority": "class",
@@ -271,8 +244,9 @@ def null_restores_each_default(sandbox):
     assert api.ok("PATCH", "/tenants/special", {"priority": "batch"})["policy"] == "special"
 
 
-def bad_bodies_get_typed_errors(sandbox):
-    api = Api(sandbox, "bodies", "--level", "operator", "--scope", "cluster")
+@pytest.mark.short
+def test_bad_bodies_get_typed_errors(sandbox: Sandbox) -> None:
+    api = sandbox.admin_api("bodies", "--level", "operator", "--scope", "cluster")
     for body in [b" " * (2 << 20), b" " * (40 << 20), iter([b" " * (1 << 16)] * 40)]:
         api.fails(413, "body_too_large", "POST", "/tenants", body)
     for body in [b"", b"{", b"[]", b"\xff", b'{"name": "a"} 1', b'{"name":' * 100_000, b'{"name":' + b"[" * 500_000]:
@@ -301,8 +275,10 @@ def new_join_token(digit, **fields):
             "terms": {"valid_seconds": 600, "uses": 5}, **fields}
 
 
-def join_tokens_are_created_renewed_and_withdrawn(sandbox):
-    api, path = Api(sandbox, "inviter", "--level", "admin", "--scope", "cluster"), "/join-tokens/" + "a" * 12
+@pytest.mark.short
+def test_join_tokens_are_created_renewed_and_withdrawn(sandbox: Sandbox) -> None:
+    api = sandbox.admin_api("inviter", "--level", "admin", "--scope", "cluster")
+    path = "/join-tokens/" + "a" * 12
     first = api.ok("POST", "/join-tokens", new_join_token("a"))
     assert (first["reusable"], first["uses"], first["expire_after_seconds"]) == (True, 5, 3600), first
     assert api.ok("GET", "/resources/region/sa-east-1")["resource"]["region"]["latitude_e6"] == -23_550_000
@@ -315,12 +291,12 @@ def join_tokens_are_created_renewed_and_withdrawn(sandbox):
     renewed = api.ok("PUT", path, {"valid_seconds": 6000, "uses": 9, "expire_after_seconds": None})
     assert (renewed["uses"], renewed["expire_after_seconds"]) == (9, None), renewed
     assert renewed["expires_unix_ms"] > first["expires_unix_ms"] + 5_000_000
-    once = json.loads(sandbox.rhumb("invite", "--region", sandbox.name, "--json"))["id"]
+    once = sandbox.json("invite", "--region", "us-east")["id"]
     api.fails(409, "conflict", "PUT", f"/join-tokens/{once}", {"valid_seconds": 60, "uses": 1})
     assert [token["id"] for token in api.all("/join-tokens?limit=1")] == sorted([first["id"], once])
     api.ok("DELETE", path)
     api.fails(404, "not_found", "PUT", path, {"valid_seconds": 60, "uses": 5})
-    last = json.loads(sandbox.rhumb("audit", "list", "--json"))[-1]
+    last = sandbox.json("audit", "list")[-1]
     assert (last["by"], last["what"]) == ("operator/api-inviter", f"withdraw token {first['id']}"), last
     with ThreadPoolExecutor(6) as pool:
         create = lambda at: api.ok("POST", "/join-tokens", new_join_token(str(at), region="af-south", zone="ab"[at % 2]))
@@ -329,8 +305,9 @@ def join_tokens_are_created_renewed_and_withdrawn(sandbox):
     api.ok("POST", "/writes", {"changes": [{"delete": {"id": it}} for it in added], "expect_shrink": True})
 
 
-def only_admins_manage_hosts(sandbox):
-    api = Api(sandbox, "upgrader", "--level", "admin", "--scope", "cluster")
+@pytest.mark.short
+def test_only_admins_manage_hosts(sandbox: Sandbox) -> None:
+    api = sandbox.admin_api("upgrader", "--level", "admin", "--scope", "cluster")
     voters, hosts = api.ok("GET", "/voters"), api.ok("GET", "/hosts")
     assert [(it["votes"], it["healthy"]) for it in voters["members"]] == [(True, True)] * 3, voters
     assert api.ok("POST", "/cluster-version/raise")["now"] == voters["supported_version"]
@@ -344,30 +321,31 @@ def only_admins_manage_hosts(sandbox):
                   for method, operation in methods.items() if operation["tags"][0] in ("hosts", "join-tokens")]
     assert len(operations) == 11, operations
     for level, scope in [("operator", "cluster"), ("admin", "tenants")]:
-        lesser = Api(sandbox, f"{level}-{scope}", "--level", level, "--scope", scope)
+        lesser = sandbox.admin_api(f"{level}-{scope}", "--level", level, "--scope", scope)
         for operation in operations:
             lesser.fails(403, "permission_denied", *operation)
 
 
-def approvals_apply_to_tokens(sandbox):
-    api, context = Api(sandbox, "approved", "--level", "operator"), f"{sandbox.data}/grace.toml"
-    invitation = json.loads(sandbox.rhumb("operator", "invite", "grace", "--level", "admin", "--json"))
-    grace = lambda *words: subprocess.run([RHUMB, *words, "--context", context], check=True, capture_output=True)
+@pytest.mark.short
+def test_approvals_apply_to_tokens(sandbox: Sandbox) -> None:
+    api = sandbox.admin_api("approved", "--level", "operator")
+    invitation = sandbox.json("operator", "invite", "grace", "--level", "admin")
+    grace = lambda *words: sandbox.run(*words, "--context", sandbox.data / "grace.toml")
     grace("login", invitation["voter"], invitation["token"])
-    admin = Api(sandbox, "approved-admin", "--level", "admin", "--scope", "cluster")
-    token = admin.ok("POST", "/join-tokens", new_join_token("c", region=sandbox.name))
-    sandbox.rhumb("guard", "set", "approved", "--pattern", "a")
-    sandbox.rhumb("approval", "require", "key,policy")
+    admin = sandbox.admin_api("approved-admin", "--level", "admin", "--scope", "cluster")
+    token = admin.ok("POST", "/join-tokens", new_join_token("c", region="us-east"))
+    sandbox.run("guard", "set", "approved", "--pattern", "a")
+    sandbox.run("approval", "require", "key,policy")
     create = "POST", "/keys", {"tenant": sandbox.facts["tenant"]}
     try:
         api.fails(400, "invalid_request", *create)
         request = api.fails(409, "approval_required", *create, idempotency_key="a")["approval"]
-        own = subprocess.run([RHUMB, "approval", "give", request, "--yes", "--data", sandbox.data], capture_output=True)
-        assert b"API token that you created" in own.stderr, own
+        own = sandbox.attempt("approval", "give", request, "--yes")
+        assert "API token that you created" in own.stderr, own
         grace("approval", "give", request, "--yes")
         api.fails(409, "approval_required", *create, idempotency_key="b")
         key = api.ok(*create, voter=1, idempotency_key="a")
-        last = json.loads(sandbox.rhumb("audit", "list", "--json"))[-1]
+        last = sandbox.json("audit", "list")[-1]
         assert (last["by"], last["what"]) == ("operator/api-approved", f"put key/{key['id']}"), last
         admin.fails(409, "approval_required", "DELETE", "/resources/guard/approved")
         admin.fails(409, "approval_required", "PATCH", f"/tenants/{key['tenant']}", {"guards": ["approved"]})
@@ -379,18 +357,18 @@ def approvals_apply_to_tokens(sandbox):
         grace("approval", "give", request, "--yes")
         assert admin.ok(*renew)["uses"] == 2
     finally:
-        with subprocess.Popen([RHUMB, "approval", "off", "--data", sandbox.data], stdout=subprocess.DEVNULL,
+        with subprocess.Popen([sandbox.binary, "approval", "off", *sandbox.at], stdout=subprocess.DEVNULL,
                               stderr=subprocess.PIPE) as off:
             grace("approval", "give", off.stderr.readline().decode().split("give ")[1][:12], "--yes")
 
 
-def a_voter_without_a_majority_changes_nothing(sandbox):
-    api = Api(sandbox, "minority", "--level", "operator", "--scope", "cluster")
+@pytest.mark.short
+def test_a_voter_without_a_majority_changes_nothing(sandbox: Sandbox) -> None:
+    api = sandbox.admin_api("minority", "--level", "operator", "--scope", "cluster")
     create = "POST", "/keys", {"tenant": sandbox.facts["tenant"]}
-    key, processes = api.ok(*create, idempotency_key="before"), json.loads(sandbox.rhumb("sandbox", "ps", "--json"))
-    others = [it for it in processes if it["role"] == "control-plane" and it["region"] != sandbox.name]
-    for voter in others:
-        os.kill(voter["pid"], signal.SIGKILL)
+    key = api.ok(*create, idempotency_key="before")
+    others = ["eu-west", "ap-south"]
+    sandbox.kill("control-plane", regions=others)
     try:
         with ThreadPoolExecutor(2) as pool:
             status = pool.submit(api.ok, "GET", "/status")
@@ -398,18 +376,31 @@ def a_voter_without_a_majority_changes_nothing(sandbox):
             assert status.result()["healthy"] is False
         assert any(api.ok("GET", "/history/series?by=region")["seconds"])
         is_noted = lambda events: not events["has_all_marks"] and "voter" in {it["kind"] for it in events["findings"]}
-        eventually("the history has the lost voters", 30, lambda: is_noted(api.ok("GET", "/history/events")))
+        eventually("the history has the lost voters", lambda: is_noted(api.ok("GET", "/history/events")), 30)
         api.fails(422, "invalid_value", "GET", "/history/series?from_unix_ms=0")
     finally:
-        for voter in others:
-            sandbox.rhumb("sandbox", "start", "control-plane", voter["region"])
-    eventually("all voters serve again", 60, lambda: all(api.is_served_by(voter) for voter in range(3)))
+        for region in others:
+            sandbox.run("sandbox", "start", "control-plane", region)
+    eventually("all voters serve again", lambda: all(api.call("GET", "/token", voter=voter)[0] == 200 for voter in range(3)))
     api.fails(404, "not_found", "GET", "/tenants/minority", voter=2)
     assert first_result(api.ok(*create, voter=2, idempotency_key="before")) == first_result(key)
 
 
-ALL = [tokens_are_checked, a_token_sees_only_its_tenants, a_tenants_token_cannot_overrule_the_operator,
-       guards_are_resources_that_tenants_name, issuers_and_caches_are_for_the_operator_to_set,
-       a_repeated_create_gets_the_first_result, revisions_guard_changes,
-       null_restores_each_default, bad_bodies_get_typed_errors, join_tokens_are_created_renewed_and_withdrawn,
-       only_admins_manage_hosts, approvals_apply_to_tokens, a_voter_without_a_majority_changes_nothing]
+def run_schemathesis(sandbox: Sandbox, seed: int, examples: int, phases: str) -> None:
+    """Sends what the OpenAPI description allows, and what it does not. That may change anything, so these cases come last."""
+    api = sandbox.admin_api(f"fuzz-{examples}", "--level", "admin", "--scope", "cluster")
+    description = json.dumps(api.ok("GET", "/openapi.json"))
+    subprocess.run([tools.schemathesis() / "openapi-spec-validator", "-"], input=description, text=True, check=True)
+    subprocess.run([tools.schemathesis() / "schemathesis", "--config-file", Path(__file__).with_name("schemathesis.toml"), "run",
+                    f"{api.url}/openapi.json", "--tls-verify", sandbox.authority, "--seed", str(seed),
+                    "--header", f"Authorization: Bearer {api.token}", "--max-examples", str(examples), "--phases", phases],
+                   cwd=sandbox.data, check=True)
+
+
+@pytest.mark.short
+def test_it_follows_its_description_in_a_few_examples(sandbox: Sandbox) -> None:
+    run_schemathesis(sandbox, seed=1, examples=5, phases="fuzzing")
+
+
+def test_it_follows_its_description_in_all_phases_of_schemathesis(sandbox: Sandbox, options: Namespace) -> None:
+    run_schemathesis(sandbox, seed=options.seed, examples=100, phases="coverage,fuzzing,stateful")

@@ -1,26 +1,29 @@
-#!/usr/bin/env python3
-"""Measures how soon the console's first page stops saying "All is well": tests/console/drills [DRILL…]
+"""How soon the console's first page stops saying "All is well". Each drill runs in its own sandbox."""
 
-Runs each drill in its own sandbox, by default those in which some clients get errors. Exits with 1 if the page is
-green for 10 s after the first of them. `RHUMB` names the binary; target/debug/rhumb by default.
-"""
+import json
+import re
+import subprocess
+import time
+import urllib.request
 
-import json, os, re, subprocess, sys, tempfile, time, urllib.request
-from pathlib import Path
+import pytest
 
-RHUMB = os.environ.get("RHUMB", Path(__file__).resolve().parents[2] / "target/debug/rhumb")
+from harness import Sandbox
+
+pytestmark = [pytest.mark.console, pytest.mark.alone, pytest.mark.xdist_group("console")]
+# Those in which some clients get errors.
 DRILLS = ["control-plane-gone-72h", "edge-crash", "edge-disk-full", "edge-power-loss", "everything-restarts",
           "limit-in-partition", "noisy-tenant", "overload", "redis-outage", "redis-wipe", "region-blackout", "residency",
           "resolver-outage", "cloudflare-2017-01-01", "datadog-2023-03-08", "fly-2024-09-01", "google-2025-06-12",
           "openai-2025-06-10"]
 
 
-def console_in(directory):
-    [data] = directory.glob("rhumb-drill-*")
-    return re.search(r"http://\S+", subprocess.check_output([RHUMB, "console", "--data", data], text=True))[0]
+def console_of_drill(sandbox: Sandbox) -> str:
+    [data] = sandbox.directory.glob("rhumb-drill-*")
+    return re.search(r"http://\S+", subprocess.check_output([sandbox.binary, "console", "--data", data], text=True))[0]
 
 
-def is_green(console):
+def is_green(console: str) -> bool:
     try:
         return "All is well" in urllib.request.urlopen(console, timeout=10).read().decode()
     except OSError:
@@ -28,17 +31,20 @@ def is_green(console):
         return True
 
 
-def seconds_until_shown(drill, directory):
+def seconds_until_shown(sandbox: Sandbox, drill: str) -> float | None:
     """From the start of the second in which the first request without a response was sent. `None` if there is none."""
-    printed, log, shown, fault_began = directory / "report.json", directory / "log", [], None
-    with subprocess.Popen([RHUMB, "drill", "run", drill, "--json"], stdout=printed.open("w"), stderr=log.open("w"),
-                          env=os.environ | {"TMPDIR": str(directory)}) as running:
-        while running.poll() is None:
-            if fault_began is None and re.search(rb"\d s  ", log.read_bytes()):
-                fault_began, console = time.monotonic(), console_in(directory)
-            if fault_began and not is_green(console):
-                shown.append(time.monotonic())
-            time.sleep(0.25)
+    printed = sandbox.directory / "report.json"
+    running = sandbox.spawn("drill", [sandbox.binary, "drill", "run", drill, "--json"], {"TMPDIR": str(sandbox.directory)}, printed)
+    shown = []
+    fault_began = None
+    while running.child.poll() is None:
+        if fault_began is None and re.search(rb"\d s  ", running.log.read_bytes()):
+            fault_began = time.monotonic()
+            console = console_of_drill(sandbox)
+        if fault_began and not is_green(console):
+            shown.append(time.monotonic())
+        # The interval between two samples.
+        time.sleep(0.25)
     [report] = json.loads(printed.read_text())
     errors = [at for at, it in enumerate(report["seconds"]) if it["limited"] + it["tolerated"] + it["edge_lost"] + it["failed"]]
     assert fault_began, report["reason"]
@@ -48,10 +54,8 @@ def seconds_until_shown(drill, directory):
     return min((at - first for at in shown if at >= first), default=float("inf"))
 
 
-late = 0
-for drill in sys.argv[1:] or DRILLS:
-    with tempfile.TemporaryDirectory(prefix="rhumb-") as directory:
-        seconds = seconds_until_shown(drill, Path(directory))
-    late += seconds is not None and seconds > 10
-    print(f"{drill}: {'no client got an error' if seconds is None else f'{seconds:.1f} s'}", flush=True)
-sys.exit(1 if late else 0)
+@pytest.mark.parametrize("drill", DRILLS)
+def test_the_first_page_shows_errors_of_clients_within_ten_seconds(new_sandbox: Sandbox, drill: str) -> None:
+    seconds = seconds_until_shown(new_sandbox, drill)
+    print("no client got an error" if seconds is None else f"shown after {seconds:.1f} s")
+    assert seconds is None or seconds <= 10

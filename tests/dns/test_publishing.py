@@ -8,9 +8,13 @@ import threading
 import urllib.request
 from xml.etree import ElementTree
 
-from harness import eventually, tools
-from world import AP, EU, NAME, US, World, needs
+import pytest
 
+from harness import Cluster, eventually, tools
+
+from .domain import AP, EU, NAME, US, found, set_up, until_doctor_says
+
+pytestmark = pytest.mark.dns
 MOTO, SECRET = "http://127.0.0.1:5000", b"0123456789abcdef0123456789abcdef"
 
 
@@ -42,35 +46,33 @@ def receiver(pictures: list) -> http.server.HTTPServer:
     return http.server.HTTPServer(("127.0.0.1", 5001), Handler)
 
 
-@needs(tools.moto)
-def weights_and_health_reach_route53_and_a_webhook(world: World) -> None:
-    world.env = {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test", "AWS_ENDPOINT_URL_ROUTE_53": MOTO,
-                 "RHUMB_SECRET_DNS": "whsec_" + base64.b64encode(SECRET).decode()}
-    world.spawn(("moto",), tools.moto(), "-H", "127.0.0.1", "-p", 5000)
-    world.found("control-plane,edge")
+@pytest.mark.isolated(needs=[tools.moto])
+def test_weights_and_health_reach_route53_and_a_webhook(new_cluster: Cluster) -> None:
+    cluster = new_cluster
+    env = {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test", "AWS_ENDPOINT_URL_ROUTE_53": MOTO,
+           "RHUMB_SECRET_DNS": "whsec_" + base64.b64encode(SECRET).decode()}
+    found(cluster, "control-plane,edge", env=env)
+    cluster.spawn("moto", [tools.moto(), "-H", "127.0.0.1", "-p", 5000], env)
     eventually("moto is up", lambda: route53("hostedzone") is not None, 120)
     zone = route53("hostedzone", '<CreateHostedZoneRequest xmlns="https://route53.amazonaws.com/doc/2013-04-01/"><Name>rhumb.test</Name>'
                                  "<CallerReference>1</CallerReference></CreateHostedZoneRequest>").findtext(".//{*}Id")
-    world.set_up("--route53-zone", zone, "--residency", "eu=eu-west", "--webhook", "http://127.0.0.1:5001/", "--webhook-secret", "RHUMB_SECRET_DNS")
+    set_up(cluster, "--route53-zone", zone, "--residency", "eu=eu-west", "--webhook", "http://127.0.0.1:5001/", "--webhook-secret", "RHUMB_SECRET_DNS")
     zone, pictures = zone.split("/")[-1], []
     eventually("all edges are published", lambda: published(zone, NAME) == {US, EU, AP})
-    world.until_doctor_says("cannot publish")
+    until_doctor_says(cluster, "cannot publish")
     threading.Thread(target=receiver(pictures).serve_forever, daemon=True).start()
 
-    world.kill("eu-west", "edge")
-    world.run("domain", "weight", "ap-south", 0)
+    cluster.hosts["eu-west"].kill("edge")
+    cluster.run("domain", "weight", "ap-south", 0)
     eventually("only one is left", lambda: published(zone, NAME) == {US})
     assert published(zone, f"eu.{NAME}") == {EU}
     told = lambda: {edge["address"]: (edge["weight"], edge["is_healthy"]) for picture in pictures[-1:] for edge in picture["edges"]}
     eventually("the webhook is told", lambda: told() == {US: (100, True), EU: (100, False), AP: (0, True)})
     print(json.dumps(pictures[-1]))
 
-    leader = json.loads(world.attempt("status", "--json").stdout)["leader"]
-    world.kill(leader, "control-plane")
-    world.start("eu-west", "edge")
+    leader = cluster.status()["leader"]
+    cluster.hosts[leader].kill("control-plane")
+    cluster.hosts["eu-west"].start("edge")
     eventually("the next leader publishes", lambda: published(zone, NAME) == {US, EU})
-    world.run("domain", "remove", NAME, "--yes")
+    cluster.run("domain", "remove", NAME, "--yes")
     eventually("its records are gone", lambda: not published(zone, NAME))
-
-
-CASES = [weights_and_health_reach_route53_and_a_webhook]

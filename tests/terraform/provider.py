@@ -16,7 +16,7 @@ sys.dont_write_bytecode = True
 
 import tools
 
-sys.path += [str(tools.REPOSITORY / "tests" / it) for it in ("clients", "api")]
+sys.path += [str(tools.REPOSITORY / it) for it in ("tests/clients", "tests")]
 
 
 def main() -> None:

@@ -13,7 +13,7 @@ import urllib.request
 from pathlib import Path
 
 import tools
-from admin_cases import chat_status
+from harness.web import key_status
 from world import RHUMB, eventually
 
 from .servers import Server
@@ -279,38 +279,38 @@ resource "rhumb_key" "shop" {
     w.plan()
     w.run("apply", "plan")
     key = (w.folder / "key").read_text().strip()
-    assert chat_status(edge, key) == 200
+    assert key_status(edge, key) == 200
     w.rhumb("key", "suspend", key)
     w.edit("concurrent_requests = 4 }", 'concurrent_requests = 8 }\n  networks = ["127.0.0.0/8"]')
     assert w.plan() == {"rhumb_key.shop": ["limits", "networks"]}
     w.run("apply", "plan")
-    assert chat_status(edge, key) == 403, "an apply lifts no suspension"
+    assert key_status(edge, key) == 403, "an apply lifts no suspension"
     w.rhumb("key", "unsuspend", key)
-    assert chat_status(edge, key) == 200
+    assert key_status(edge, key) == 200
     id = w.state()["rhumb_key.shop"]["id"]
     assert key.startswith(f"rk_{id}_") and w.has_stored(id)
     assert not any(map(w.has_stored, [first, key.rsplit("_", 1)[1], w.api.token, w.stored(f"key/{id}")["hash"]]))
 
     w.edit("secret_wo_version = 1", "secret_wo_version = 2")
     w.fails("replacing a key needs a new secret")
-    assert chat_status(edge, key) == 200
+    assert key_status(edge, key) == 200
     w.environment["TF_VAR_secret"] = second
     w.apply()
     rotated = (w.folder / "key").read_text().strip()
-    assert (chat_status(edge, key), chat_status(edge, rotated)) == (401, 200)
+    assert (key_status(edge, key), key_status(edge, rotated)) == (401, 200)
 
     # A replacement that the cluster would reject must not revoke the key that works.
     w.edit("secret_wo_version = 2", "secret_wo_version = 3")
     w.fails("this key was revoked", TF_VAR_secret=first)
     w.edit("concurrent_requests = 8", "concurrent_requests = 0")
     w.fails("to refuse all requests", TF_VAR_secret=first[::-1])
-    assert chat_status(edge, rotated) == 200
+    assert key_status(edge, rotated) == 200
     w.edit("concurrent_requests = 0", "concurrent_requests = 8")
     w.edit("secret_wo_version = 3", "secret_wo_version = 2")
 
     w.rhumb("key", "revoke", w.state()["rhumb_key.shop"]["id"])
     w.fails("this key was revoked")
-    assert chat_status(edge, rotated) == 401
+    assert key_status(edge, rotated) == 401
     w.destroy()
 
 
@@ -339,9 +339,9 @@ resource "rhumb_key" "new" {{
     w.apply()
     w.has_no_drift()
     keys = old["key"], (w.folder / "key").read_text().strip()
-    assert [chat_status(edge, key) for key in keys] == [200, 200]
+    assert [key_status(edge, key) for key in keys] == [200, 200]
     w.destroy()
-    assert [chat_status(edge, key) for key in keys] == [401, 401]
+    assert [key_status(edge, key) for key in keys] == [401, 401]
 
 
 @case()

@@ -9,8 +9,8 @@ import time
 import zipfile
 from pathlib import Path
 
-import admin_cases
 import tools
+from harness.admin_api import AdminApi
 from world import RHUMB, World, eventually
 
 HEAD = 'terraform {\n  required_providers {\n    rhumb = { source = "terraform.local/rhumb/rhumb" }\n  }\n}\n'
@@ -31,7 +31,8 @@ class Cluster:
 
     def __init__(self, sandbox: World, provider: Path, shows: bool):
         self.sandbox, self.shows, self.folder = sandbox, shows, Path(sandbox.data).parent
-        self.api = admin_cases.Api(sandbox, "terraform", "--level", "operator", "--scope", "cluster")
+        token = sandbox.rhumb("api-token", "create", "terraform", "--level", "operator", "--scope", "cluster").strip()
+        self.api = AdminApi(token, sandbox.facts, sandbox.authority)
         self.environment = tools.environment(self.folder, provider) | {
             "TF_CLI_ARGS": "-no-color",
             "RHUMB_API_ADDRESS": self.api.url,

@@ -1,0 +1,1 @@
+"""The admin API, with the commands of its page and schemathesis."""

@@ -1,0 +1,1 @@
+"""Metrics, alerts, dashboards and traces, with Prometheus, Alertmanager and a receiver of OTLP."""
