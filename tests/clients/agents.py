@@ -145,7 +145,7 @@ def codex_finishes_a_task_over_a_websocket_while_its_engines_are_killed() -> Non
         with ThreadingHTTPServer(("127.0.0.1", 0), Doomed) as server:
             multiprocessing.get_context("fork").Process(target=server.serve_forever, daemon=True).start()
         WORLD.rhumb("node", "add", f"http://127.0.0.1:{server.server_port}/v1")
-    eventually("all servers serve", 30, lambda: {server["state"] for server in WORLD.status()["servers"]} == {"serving"})
+    eventually("all servers serve", lambda: {server["state"] for server in WORLD.status()["servers"]} == {"serving"}, 30)
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as directory:
         (note := Path(directory, "note.txt")).write_text("south\n")
         codex(note.parent, ["--model", Doomed.model, "--config", "model_providers.rhumb-edge.supports_websockets=true"], turns)

@@ -20,7 +20,7 @@ def customer(name: str) -> OpenAI:
     WORLD.rhumb("tenant", "create", name, "--keep-files", "30d")
     key = json.loads(WORLD.rhumb("key", "create", "--tenant", name, "--json"))["key"]
     client = OpenAI(base_url=WORLD.endpoint, api_key=key, max_retries=0)
-    eventually("the key works", 10, lambda: not isinstance(outcome(client.files.list), Exception))
+    eventually("the key works", lambda: not isinstance(outcome(client.files.list), Exception), 10)
     return client
 
 
@@ -43,7 +43,7 @@ def create(client: OpenAI, url: str, bodies: list[dict], **more) -> Batch:
 
 def ended(client: OpenAI, batch: Batch) -> Batch:
     """The SDK checks no response against its types, so this does."""
-    eventually("the batch has ended", 60, lambda: client.batches.retrieve(batch.id).status in ("completed", "failed", "cancelled"))
+    eventually("the batch has ended", lambda: client.batches.retrieve(batch.id).status in ("completed", "failed", "cancelled"))
     return Batch.model_validate_json(client.batches.with_raw_response.retrieve(batch.id).text)
 
 
@@ -119,7 +119,7 @@ def batch_is_cancelled_with_a_result_for_each_line():
     equal([one.id for one in client.batches.list(limit=1)], [one.id for one in reversed(batches)])
     client.files.delete(batches[0].input_file_id)
     equal({client.batches.cancel(one.id).status for one in batches[1:]}, {"cancelling"})
-    eventually("lines have finished", 30, lambda: client.batches.retrieve(batches[0].id).request_counts.completed)
+    eventually("lines have finished", lambda: client.batches.retrieve(batches[0].id).request_counts.completed, 30)
     batch = ended(client, client.batches.cancel(batches[0].id))
     done, rest = lines_of(client, batch.output_file_id), lines_of(client, batch.error_file_id)
     equal((len({one["custom_id"] for one in done + rest}), len(done), len(rest)), (500, batch.request_counts.completed, batch.request_counts.failed))
@@ -134,7 +134,7 @@ def batch_of_one_is_a_background_response_as_in_the_guide_of_openai():
     client, body = customer("background"), {"model": WORLD.model, "input": "What is Rhumb?", "temperature": 0, "max_output_tokens": 24}
     queued, expected = client.responses.create(**body, background=True), client.responses.create(**body).output_text
     equal(Response.model_validate(queued.to_dict()).status, "queued")
-    eventually("it has ended", 30, lambda: client.responses.retrieve(queued.id).status not in ("queued", "in_progress"))
+    eventually("it has ended", lambda: client.responses.retrieve(queued.id).status not in ("queued", "in_progress"), 30)
     equal(client.responses.cancel(queued.id).output_text, expected)
 
     with client.responses.create(**body, background=True, stream=True) as stream:

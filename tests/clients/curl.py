@@ -90,7 +90,7 @@ def comments_keep_a_waiting_stream_open():
     with ThreadPoolExecutor(slots + len(WAYS)) as together:
         # The stream waits for 12 s, and the edge sends a comment after 10 s.
         taken = [together.submit(chat, "h1", **taking) for _ in range(slots)]
-        eventually("all slots are taken", 5, lambda: WORLD.running() == slots)
+        eventually("all slots are taken", lambda: WORLD.running() == slots, 5)
         waiting = {way: together.submit(chat, way, stream=True) for way in WAYS}
     for answer in taken:
         text_of(*answer.result())

@@ -49,7 +49,7 @@ def outlives_its_engine(open_stream: Callable):
             if len(events) == 10:
                 [victim] = [engine["pid"] for engine in engines if running(engine)]
                 os.kill(victim, signal.SIGKILL)
-    eventually("the agent has seen it end", 10, lambda: victim not in WORLD.pids("engine"))
+    eventually("the agent has seen it end", lambda: victim not in WORLD.pids("engine"), 10)
     WORLD.until_healthy()
     equal(resumes(), before + 1)
     for found, expected in zip(events, undisturbed, strict=True):
@@ -128,7 +128,7 @@ def sdk_embeds_as_sentence_transformers_does():
 
     WORLD.rhumb("model", "add", "embedder", str(EMBEDDER))
     WORLD.rhumb("deployment", "apply", "--model", "embedder", "--regions", f"{WORLD.name}=1")
-    eventually("the embedder serves", 30, serves)
+    eventually("the embedder serves", serves, 30)
     # Without a format, the SDK asks for base64 and decodes it.
     for reply in (embed(), embed(encoding_format="float")):
         assert reply.usage.prompt_tokens == reply.usage.total_tokens > 0, reply.usage

@@ -30,7 +30,7 @@ def configure_edge(setting: str) -> None:
     file.write_text("\n".join([setting, *lines]))
     WORLD.kill("edge")
     # The sandbox does not start what it still sees running.
-    eventually("the edge is gone", 10, lambda: not any(WORLD.pids("edge")))
+    eventually("the edge is gone", lambda: not any(WORLD.pids("edge")), 10)
     WORLD.start("edge")
     WORLD.until_healthy(nodes=2)
 

@@ -55,5 +55,5 @@ def a_blocked_stream_ends_as_each_api_says_so():
     is_clean(message.content[0].text)
 
 
-eventually("the edge knows the key", 10, has_key)
+eventually("the edge knows the key", has_key, 10)
 run_cases()

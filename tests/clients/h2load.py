@@ -34,7 +34,7 @@ def load(way, path: str, requests: int, clients: int, streams: int, body: dict |
     all_began = f"{requests} total, {requests} started, {requests} done"
     equal(counts, f"{all_began}, {requests} succeeded, 0 failed, 0 errored, 0 timeout")
     equal(re.search(r"(?m)^status codes: (.*)$", output)[1], f"{requests} 2xx, 0 3xx, 0 4xx, 0 5xx")
-    eventually("the edge has counted them", 2, lambda: WORLD.requests() >= before + requests)
+    eventually("the edge has counted them", lambda: WORLD.requests() >= before + requests, 2)
     equal(WORLD.requests(), before + requests)
     equal(WORLD.metric("rhumb_edge_requests_total", 'outcome="refused"'), refused)
 

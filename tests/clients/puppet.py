@@ -129,7 +129,7 @@ def attach(world: World, handler: type[Handler] = Handler) -> None:
     threading.Thread(target=server.serve_forever, daemon=True).start()
     node = json.loads(world.rhumb("node", "add", f"http://127.0.0.1:{server.server_port}/v1", "--json"))["node"]
     states = lambda: {server["name"]: server["state"] for server in world.status()["servers"]}
-    eventually("the server is in use", 30, lambda: states()[node] == "serving")
+    eventually("the server is in use", lambda: states()[node] == "serving", 30)
 
 
 def prepare(world: World) -> None:

@@ -336,7 +336,7 @@ def tenant(name: str, *limits: str) -> str:
         except openai.AuthenticationError:
             return False
 
-    eventually("the key opens the edge", 5, opens)
+    eventually("the key opens the edge", opens, 5)
     return key
 
 
@@ -363,7 +363,7 @@ def used_up_budget_is_not_retried():
     # One unit per completion token.
     WORLD.rhumb("model", "price", WORLD.model, "--input", "0", "--output", "1000000")
     poor = tenant("poor", "--budget-per-month", "0.5")
-    eventually("the price has reached the edge", 5, lambda: is_refused(api_key=poor))
+    eventually("the price has reached the edge", lambda: is_refused(api_key=poor), 5)
     for key, kind, code in [
         (small, "tokens", "rate_limit_exceeded"),
         (poor, "insufficient_quota", "insufficient_quota"),
@@ -380,7 +380,7 @@ def used_up_budget_is_not_retried():
 def drained_region_is_retried_in_time():
     WORLD.rhumb("region", "drain", WORLD.name)
     try:
-        eventually("the drain has reached the edge", 5, is_refused)
+        eventually("the drain has reached the edge", is_refused, 5)
         for retries in [0, 2]:
             sent, before = Sent(), WORLD.requests()
             ask = lambda: client(sent, max_retries=retries).chat.completions.create(**WORLD.chat("Hello"))
@@ -390,11 +390,11 @@ def drained_region_is_retried_in_time():
             wait = float(error.response.headers["retry-after"])
             # By default, the SDK would retry after 0.5 s and 1 s.
             assert wait >= 2 and all(wait <= gap < wait + 2 for gap in sent.gaps), (wait, sent.gaps)
-            eventually("the edge has counted them", 2, lambda: WORLD.requests() >= before + retries + 1)
+            eventually("the edge has counted them", lambda: WORLD.requests() >= before + retries + 1, 2)
             equal(WORLD.requests(), before + retries + 1)
     finally:
         WORLD.rhumb("region", "undrain", WORLD.name)
-        eventually("the region serves again", 5, lambda: not is_refused())
+        eventually("the region serves again", lambda: not is_refused(), 5)
 
 
 def is_refused(**options) -> bool:
@@ -409,7 +409,7 @@ def is_refused(**options) -> bool:
 def request_refused_first_is_served_by_a_retry():
     WORLD.rhumb("region", "drain", WORLD.name)
     try:
-        eventually("the drain has reached the edge", 5, is_refused)
+        eventually("the drain has reached the edge", is_refused, 5)
         sent = Sent()
         with ThreadPoolExecutor(1) as aside:
             sdk = client(sent, max_retries=4)
@@ -479,7 +479,7 @@ def all_slots_taken(tokens: int):
     finally:
         for stream in streams:
             stream.close()
-        eventually("all slots are free", 5, lambda: WORLD.running() == 0)
+        eventually("all slots are free", lambda: WORLD.running() == 0, 5)
 
 
 @case
@@ -500,7 +500,7 @@ def killed_engine_interrupts_no_stream():
             equal(list(together.map(stream, range(killed.parties))), [text] * killed.parties)
         assert WORLD.metric("rhumb_edge_resumes_total") > resumes
     finally:
-        eventually("the agent has seen it end", 10, lambda: before[0] not in WORLD.pids("engine"))
+        eventually("the agent has seen it end", lambda: before[0] not in WORLD.pids("engine"), 10)
         WORLD.until_healthy()
 
 
@@ -511,7 +511,7 @@ def killed_engines_raise_an_error_in_the_stream():
         stream_interrupted_by(lambda: WORLD.kill("engine"))
     finally:
         others = lambda: not set(before) & set(WORLD.pids("engine"))
-        eventually("the agent has seen them end", 10, others)
+        eventually("the agent has seen them end", others, 10)
         WORLD.until_healthy()
 
 
@@ -549,7 +549,7 @@ def stopping_edge_finishes_its_streams():
     try:
         chunks = read_and(stream, lambda: WORLD.signal("edge", signal.SIGTERM))
         equal((chunks[-2].choices[0].finish_reason, chunks[-1].usage.completion_tokens), ("length", 100))
-        eventually("the edge has ended", 10, lambda: not WORLD.pids("edge"))
+        eventually("the edge has ended", lambda: not WORLD.pids("edge"), 10)
         raises(openai.APIConnectionError, lambda: client().models.list())
     finally:
         WORLD.start("edge")
@@ -562,7 +562,7 @@ def timeout_of_a_whole_answer_frees_the_slot():
     ask = lambda: client(timeout=1).chat.completions.create(**WORLD.long_chat(400))
     raises(openai.APITimeoutError, ask)
     assert time.monotonic() - began < 4
-    eventually("the slot is free", 3, lambda: WORLD.running() == 0)
+    eventually("the slot is free", lambda: WORLD.running() == 0, 3)
 
 
 @case
@@ -570,7 +570,7 @@ def timeout_in_the_queue_removes_the_request():
     with all_slots_taken(tokens=400):
         ask = lambda: client(timeout=0.5).chat.completions.create(**WORLD.chat("Hello"), stream=True)
         raises(openai.APITimeoutError, ask)
-        eventually("the place in the queue is free", 3, lambda: WORLD.queued() == 0)
+        eventually("the place in the queue is free", lambda: WORLD.queued() == 0, 3)
         equal(WORLD.running(), WORLD.slots())
 
 
@@ -578,9 +578,9 @@ def timeout_in_the_queue_removes_the_request():
 def closed_stream_frees_the_slot():
     stream = client().chat.completions.create(**WORLD.long_chat(400, stream=True))
     next(stream)
-    eventually("a slot is taken", 3, lambda: WORLD.running() == 1)
+    eventually("a slot is taken", lambda: WORLD.running() == 1, 3)
     stream.close()
-    eventually("the slot is free", 3, lambda: WORLD.running() == 0)
+    eventually("the slot is free", lambda: WORLD.running() == 0, 3)
 
 
 @case

@@ -36,9 +36,9 @@ def websocket_carries_a_realtime_session() -> None:
         port = probe.getsockname()[1]
     server = subprocess.Popen([sys.executable, Path(__file__).parents[1] / "engines/speech.py", "--port", str(port)])
     try:
-        eventually("the server listens", 30, lambda: socket.socket().connect_ex(("127.0.0.1", port)) == 0)
+        eventually("the server listens", lambda: socket.socket().connect_ex(("127.0.0.1", port)) == 0, 30)
         WORLD.rhumb("node", "add", f"http://127.0.0.1:{port}/v1", "--model", "speech=org/voxtral")
-        eventually("all servers serve", 30, lambda: {server["state"] for server in WORLD.status()["servers"]} == {"serving"})
+        eventually("all servers serve", lambda: {server["state"] for server in WORLD.status()["servers"]} == {"serving"}, 30)
         with SDK.realtime.connect(model="speech") as connection:
             connection.send({"type": "session.update", "model": "speech"})
             connection.input_audio_buffer.commit()

@@ -5,10 +5,14 @@ import os
 import re
 import signal
 import subprocess
-import time
+import sys
 import urllib.error
 import urllib.request
 from pathlib import Path
+
+sys.path += [str(Path(__file__).resolve().parents[2] / name) for name in ["tests", "scripts"]]
+
+from harness import eventually
 
 RHUMB = os.environ.get("RHUMB", "target/debug/rhumb")
 
@@ -67,11 +71,11 @@ class World:
         self.rhumb("sandbox", "start", role, self.name)
 
     def until_healthy(self, nodes: int = 1) -> None:
-        eventually("the sandbox is healthy", 30, lambda: self.status()["healthy"])
+        eventually("the sandbox is healthy", lambda: self.status()["healthy"], 30)
         # The edge must notice too, and the address for clients must lead to it.
-        eventually("the endpoint answers", 10, self.has_answer)
+        eventually("the endpoint answers", self.has_answer, 10)
         serves = lambda: self.metric("rhumb_edge_nodes_serving") == nodes
-        eventually("the edge knows a node that serves", 10, serves)
+        eventually("the edge knows a node that serves", serves, 10)
 
     def has_answer(self) -> bool:
         try:
@@ -120,10 +124,3 @@ def up(data: str, options: list[str]) -> World:
         raise RuntimeError(f"cannot start a sandbox: {done.stderr}")
     Path(data, "facts.json").write_text(done.stdout)
     return World(data)
-
-
-def eventually(what: str, seconds: float, is_so) -> None:
-    began = time.monotonic()
-    while not is_so():
-        assert time.monotonic() - began < seconds, f"not within {seconds} s: {what}"
-        time.sleep(0.05)

@@ -3,14 +3,11 @@
 import contextlib
 import ctypes
 import shutil
-import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from machines import PACKAGES, REPOSITORY, USER, Host, Network, clean_root, eventually
 from manual import Manual
-
-sys.path.append(str(REPOSITORY / "tests"))
 
 from harness import tools, weights
 

@@ -6,14 +6,13 @@ import pty
 import shlex
 import subprocess
 import sys
-import time
-from collections.abc import Callable
 from pathlib import Path
 
 REPOSITORY = Path(__file__).resolve().parents[2]
-sys.path.append(str(REPOSITORY / "scripts"))
+sys.path += [str(REPOSITORY / name) for name in ["tests", "scripts"]]
 
 import cache
+from harness import eventually
 
 # A minimal Debian, and what the documentation's commands and the tests call.
 RELEASE = "bookworm"
@@ -27,13 +26,6 @@ def call(*command: object, **options: object) -> str:
     done = subprocess.run(list(map(str, command)), capture_output=True, text=True, check=False, **options)  # type: ignore[call-overload]
     assert done.returncode == 0, f"{shlex.join(map(str, command))}\n{done.stdout}{done.stderr}"
     return str(done.stdout)
-
-
-def eventually(what: str, is_so: Callable[[], object], seconds: float = 60) -> None:
-    deadline = time.monotonic() + seconds
-    while not is_so():
-        assert time.monotonic() < deadline, f"not within {seconds} s: {what}"
-        time.sleep(0.2)
 
 
 def clean_root(name: str = "debian", packages: str = PACKAGES) -> Path:

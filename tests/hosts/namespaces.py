@@ -131,7 +131,7 @@ class Host:
         found = []
         try:
             eventually("nothing is wrong", lambda: found.append(self.attempt("rhumb doctor")) or found[-1].returncode == 0)
-        except AssertionError as error:
+        except TimeoutError as error:
             raise AssertionError(found[-1].stdout + found[-1].stderr) from error
 
 

@@ -61,7 +61,7 @@ class Year:
 
         try:
             eventually("the cluster is well", is_well)
-        except AssertionError as error:
+        except TimeoutError as error:
             raise AssertionError(found[0]) from error
         for edge in edges or ("us1", "eu1", "ap1"):
             assert "completion_tokens" in self.hosts[edge].run(

@@ -27,6 +27,10 @@ sys.dont_write_bytecode = True
 
 import tools
 
+sys.path.append(str(tools.REPOSITORY / "tests"))
+
+from harness import eventually
+
 VOTERS = ["us-east/us1", "eu-west/eu1", "ap-south/ap1"]
 
 
@@ -121,13 +125,6 @@ class World:
             applied.result()
         # A voter that stops before it has responded is asked again.
         assert [voter for voter, _ in itertools.groupby(asked)] == hosts, asked
-
-
-def eventually(what: str, is_so: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 60
-    while not is_so():
-        assert time.monotonic() < deadline, f"not within 60 s: {what}"
-        time.sleep(0.2)
 
 
 def build_package(directory: Path, version: str, compression: str) -> Path:

@@ -154,7 +154,7 @@ def build_image(binary: Path, folder: Path) -> Path:
 
 def eventually(what: str, is_so: Callable[[], object]) -> None:
     def holds() -> object:
-        with contextlib.suppress(RuntimeError, OSError):
+        with contextlib.suppress(RuntimeError):
             return is_so()
 
     machines.eventually(what, holds, PATIENCE_SECONDS)
@@ -268,7 +268,7 @@ class World:
         connect, seen = release.connect(), []
         try:
             eventually(f"{model} responds in {release.region}", lambda: seen.append(stream(connect(), self.key, model)) or seen[-1] == "complete")
-        except AssertionError as error:
+        except TimeoutError as error:
             raise AssertionError(seen[-1]) from error
 
     @contextlib.contextmanager

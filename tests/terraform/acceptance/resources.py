@@ -413,7 +413,7 @@ resource "rhumb_region" "it" {
     w.api.ok("DELETE", "/resources/policy/canada")
 
     sandbox, statuses = w.cluster.sandbox, []
-    eventually("the edge routes to the server", 30, lambda: chat(sandbox, "slow") == 200)
+    eventually("the edge routes to the server", lambda: chat(sandbox, "slow") == 200, 30)
     server.may_finish.clear()
     client = threading.Thread(target=lambda: statuses.append(chat(sandbox, "slow")), daemon=True)
     client.start()

@@ -44,7 +44,7 @@ def deployed(w: Workspace) -> str:
 
 
 def until_running(w: Workspace) -> dict:
-    eventually("the rollout runs", 60, lambda: (w.stored("rollout/m") or {}).get("state") == "running")
+    eventually("the rollout runs", lambda: (w.stored("rollout/m") or {}).get("state") == "running")
     return w.stored("rollout/m")
 
 
@@ -68,7 +68,7 @@ def a_rollout_outlasts_interrupted_applies_and_is_promoted(w: Workspace) -> None
     assert plugins
     apply.kill()
     w.finish(apply, -signal.SIGKILL)
-    eventually("the provider has ended", 5, lambda: not any(os.path.exists(f"/proc/{pid}/cwd") for pid in plugins))
+    eventually("the provider has ended", lambda: not any(os.path.exists(f"/proc/{pid}/cwd") for pid in plugins), 5)
 
     apply = w.start("apply", "-auto-approve")
     w.until_output("rhumb_deployment.m: Modifying")

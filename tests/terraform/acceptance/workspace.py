@@ -90,7 +90,7 @@ class Workspace(contextlib.ExitStack):
         return " ".join((self.folder / "output").read_text().split())
 
     def until_output(self, pattern: str) -> re.Match:
-        eventually(f"the output has {pattern}", 60, lambda: re.search(pattern, self.output()))
+        eventually(f"the output has {pattern}", lambda: re.search(pattern, self.output()))
         return re.search(pattern, self.output())
 
     def finish(self, process: subprocess.Popen, status: int = 0) -> str:

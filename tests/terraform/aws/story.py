@@ -24,8 +24,6 @@ from .instances import Cloud, image
 from .network import ACME, OPERATOR, SERVER
 from .rig import DOMAIN, PROVIDER, REGIONS, Story, page
 
-sys.path.append(str(REPOSITORY / "tests"))
-
 # All that differs from the example: where the CA is, fewer edges, and the inputs for what else the manual describes.
 OVERRIDE = """
 module "global" {
