@@ -1,18 +1,13 @@
 """The step of the story in which a real resolver finds the name, through a parent zone that returns no glue."""
 
 import subprocess
-from pathlib import Path
 
+from harness.tools import unbound
 from machines import call, eventually
-from tools import cache
 
 from .rig import DOMAIN
 
 PARENT, RESOLVER = "198.51.100.5", "198.51.100.6"
-
-
-def unbound() -> Path:
-    return cache.debian("unbound", ["unbound", "libevent-2.1-7", "libprotobuf-c1", "libpython3.11", "libnghttp2-14"])
 
 
 def resolve_without_glue(story):
