@@ -1,10 +1,10 @@
 //! LoRA adapters. Each is a private model with one version.
 
-use crate::error::Invalid;
-use crate::model::deployed;
+use crate::error::UnusableAdapter;
 use crate::places::{Places, StrandedAdapter};
 use crate::resources::{Resources, all, find, require};
-use crate::{Cluster, Error, Plan, Result, tenant};
+use crate::version::deployed;
+use crate::{Cluster, Plan, Result, tenant};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,39 +38,6 @@ pub struct Row {
     pub revision: Revision,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Unusable {
-    #[error(
-        "its weights are a pickle, which can run code when it is loaded; save them as {}",
-        Adapter::WEIGHTS
-    )]
-    Pickle,
-    #[error("its {} is empty, a pointer of Git LFS, or in another format", Adapter::WEIGHTS)]
-    Weights,
-    #[error("it has no {0}; name the directory in which PEFT has saved the adapter")]
-    Lacks(&'static str),
-    #[error("its {file} is not that of a LoRA adapter: {0}", file = Adapter::CONFIG)]
-    Config(String),
-    #[error(
-        "it was trained on {trained}, but {base} runs {running}; if these are the same weights, add --trust-base"
-    )]
-    OtherBase { trained: String, base: ModelName, running: String },
-    #[error("the tenant already has these files, as {0}")]
-    Twice(ModelName),
-    #[error("{0} is longer than the 128 characters that a model's name may have; choose a shorter name")]
-    LongName(String),
-    #[error(
-        "no region of tenant/{0} has a store for it; set one with `rhumb region set --store`, or add it from a bucket"
-    )]
-    NoStore(TenantName),
-    #[error("model/{0} is not an adapter")]
-    NoAdapter(ModelName),
-    #[error(
-        "{name} is an adapter, which only tenant/{owner} can have; add its files again for another tenant"
-    )]
-    Shared { name: ModelName, owner: TenantName },
-}
-
 /// What PEFT writes.
 #[derive(Deserialize)]
 #[serde(expecting = "an object")]
@@ -86,20 +53,22 @@ struct Config {
 pub const KINDS: &[&str] = &["model", "version", "deployment", "region"];
 
 /// Fails unless these names include both files of an adapter.
-pub fn check_names(names: &[String]) -> Result<(), Unusable> {
+pub fn check_names(names: &[String]) -> Result<(), UnusableAdapter> {
     let has = |name: &str| names.iter().any(|it| it == name);
     match [Adapter::CONFIG, Adapter::WEIGHTS].into_iter().find(|name| !has(name)) {
         Some(Adapter::WEIGHTS) if has("adapter_model.bin") || has("adapter_model.pt") => {
-            Err(Unusable::Pickle)
+            Err(UnusableAdapter::Pickle)
         }
-        lacking => lacking.map_or(Ok(()), |name| Err(Unusable::Lacks(name))),
+        lacking => lacking.map_or(Ok(()), |name| Err(UnusableAdapter::Lacks(name))),
     }
 }
 
 /// `start` is the beginning of the weights. Safetensors have the length of their header there, and then that.
-pub fn check_weights(start: &[u8], bytes: u64) -> Result<(), Unusable> {
-    let (length, header) = start.split_first_chunk().ok_or(Unusable::Weights)?;
-    (u64::from_le_bytes(*length) < bytes && header.starts_with(b"{")).then_some(()).ok_or(Unusable::Weights)
+pub fn check_weights(start: &[u8], bytes: u64) -> Result<(), UnusableAdapter> {
+    let (length, header) = start.split_first_chunk().ok_or(UnusableAdapter::Weights)?;
+    (u64::from_le_bytes(*length) < bytes && header.starts_with(b"{"))
+        .then_some(())
+        .ok_or(UnusableAdapter::Weights)
 }
 
 impl NewAdapter {
@@ -109,14 +78,14 @@ impl NewAdapter {
         known: &Resources,
         config: &[u8],
         files: BTreeMap<String, ModelFile>,
-    ) -> Result<Version, Unusable> {
+    ) -> Result<Version, UnusableAdapter> {
         // Engines get the same bytes, and read no other encoding.
         if [&b"\xef\xbb\xbf"[..], b"\xff\xfe", b"\xfe\xff"].iter().any(|mark| config.starts_with(mark)) {
-            return Err(Unusable::Config("save it as UTF-8 without a byte order mark".to_owned()));
+            return Err(UnusableAdapter::Config("save it as UTF-8 without a byte order mark".to_owned()));
         }
         let config: Config =
-            serde_json::from_slice(config).map_err(|error| Unusable::Config(error.to_string()))?;
-        let rank = config.rank().map_err(Unusable::Config)?;
+            serde_json::from_slice(config).map_err(|error| UnusableAdapter::Config(error.to_string()))?;
+        let rank = config.rank().map_err(UnusableAdapter::Config)?;
         if let Some(trained) = config.base_model_name_or_path.filter(|it| !it.is_empty() && !self.trusts_base)
         {
             self.check_base(known, trained)?;
@@ -126,10 +95,10 @@ impl NewAdapter {
         let adapter = Adapter { base, tenant, rank };
         let digest = adapter.digest(&files);
         let name = format!("{name}:{}", &digest.short()[..NAME_DIGITS]);
-        let model: ModelName = name.parse().map_err(|_| Unusable::LongName(name))?;
+        let model: ModelName = name.parse().map_err(|_| UnusableAdapter::LongName(name))?;
         match find::<Version>(known, &ResourceId::Version(digest)) {
             Some(before) if before.model == model => Ok(before.clone()),
-            Some(before) => Err(Unusable::Twice(before.model.clone())),
+            Some(before) => Err(UnusableAdapter::Twice(before.model.clone())),
             None => {
                 Ok(Version { files, adapter: Some(adapter), ..Version::new(digest, model, String::new()) })
             }
@@ -137,13 +106,17 @@ impl NewAdapter {
     }
 
     /// An adapter of other weights with the same shape loads without an error, and gives nonsense.
-    fn check_base(&self, known: &Resources, trained: String) -> Result<(), Unusable> {
+    fn check_base(&self, known: &Resources, trained: String) -> Result<(), UnusableAdapter> {
         let Some(deployment) = deployed(known, &self.base) else { return Ok(()) };
         let version = deployment.version.and_then(|it| find::<Version>(known, &ResourceId::Version(it)));
         let on_hub = version.and_then(|it| it.origin.as_deref()?.strip_prefix("hf://"));
         match on_hub.or(deployment.engine.weights_name()) {
             Some(running) if !last_name(running).eq_ignore_ascii_case(last_name(&trained)) => {
-                Err(Unusable::OtherBase { trained, base: self.base.clone(), running: running.to_owned() })
+                Err(UnusableAdapter::OtherBase {
+                    trained,
+                    base: self.base.clone(),
+                    running: running.to_owned(),
+                })
             }
             _ => Ok(()),
         }
@@ -215,8 +188,9 @@ pub async fn place_in_store(
                 region.store.as_ref().map_or_else(|| by_default(&region.name), |url| url.parse().ok())?;
             Some((deployed(known, &adapter.base).and_then(|it| it.placement(&region.name)).is_none(), store))
         });
-    let (_, store) =
-        stores.min_by_key(|(is_far, _)| *is_far).ok_or_else(|| Unusable::NoStore(adapter.tenant.clone()))?;
+    let (_, store) = stores
+        .min_by_key(|(is_far, _)| *is_far)
+        .ok_or_else(|| UnusableAdapter::NoStore(adapter.tenant.clone()))?;
     Ok(store.join(&path_in_store(adapter, digest)))
 }
 
@@ -276,13 +250,7 @@ pub async fn get(cluster: &Cluster, name: &ModelName) -> Result<Row> {
     let known = cluster.read(&[&id.to_string(), "version"]).await?;
     require::<Model>(&known, &id)?;
     let row = all(&known).filter_map(Row::new).find(|row| row.name == *name);
-    row.ok_or_else(|| Unusable::NoAdapter(name.clone()).into())
-}
-
-impl From<Unusable> for Error {
-    fn from(unusable: Unusable) -> Self {
-        Invalid::from(unusable).into()
-    }
+    row.ok_or_else(|| UnusableAdapter::NoAdapter(name.clone()).into())
 }
 
 const UNSUPPORTED: [&str; 6] =

@@ -4,8 +4,10 @@ use crate::error::{Changed, Error, Result};
 use crate::places::Stranded;
 use crate::plan::{Applied, Plan, Unconfirmed};
 use crate::resources::Resources;
-use crate::{review, status};
+use crate::review;
+use client::operator::status::AskedVoter;
 use client::{Operator, OperatorError};
+use proto::v1::StatusReply;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,8 +42,7 @@ impl Cluster {
     /// Reads from the voter that is furthest, so it works without a leader. Then the result may be old.
     pub async fn read_without_leader(&self, kinds: &[Kind]) -> Result<Resources> {
         let asked = self.0.ask_voters().await;
-        let voter =
-            status::furthest(&asked).ok_or_else(|| Error::unavailable("no voter responds".to_owned()))?;
+        let voter = furthest(&asked).ok_or_else(|| Error::unavailable("no voter responds".to_owned()))?;
         let resources = voter.resources(kinds).await.map_err(OperatorError::NoVoter)?;
         Ok(resources.into_iter().map(|stored| (stored.resource.id(), stored)).collect())
     }
@@ -131,6 +132,18 @@ pub(crate) async fn change<T>(
         Error::Unavailable { cause, .. } => Error::Unavailable { cause, uncertain: Some(changed) },
         other => other,
     })
+}
+
+/// The responding voter whose state is the most recent.
+pub(crate) fn furthest(asked: &[AskedVoter]) -> Option<&AskedVoter> {
+    let responding = asked.iter().filter_map(|voter| Some((voter.reply.as_ref().ok()?, voter)));
+    responding.max_by_key(|(reply, _)| recency(reply)).map(|(_, voter)| voter)
+}
+
+/// Orders replies by how current they are. A voter that has no state yet comes first. Of those with one revision the
+/// leader comes last, because a voter that is cut off takes all other regions for dead.
+pub(crate) fn recency(reply: &StatusReply) -> impl Ord + use<> {
+    (reply.incarnation != 0, reply.revision, reply.leader != 0, reply.term, reply.leader == reply.id)
 }
 
 /// Electing a leader takes two or three seconds; a write waits for that and tries again.

@@ -5,8 +5,8 @@ mod change;
 pub use change::{DeploymentChange, EngineChange, NeedsChange, PrefillChange, RegionChange, ScalingChange};
 
 use crate::error::{Conflict, Result};
-use crate::model::deployed;
 use crate::resources::{Resources, all, find, require};
+use crate::version::deployed;
 use crate::{Cluster, Plan, version};
 use serde::Serialize;
 use types::intent::{Deployment, Fixed, Model, Resource, ResourceId, Revision, Scaling, Stored, Version};

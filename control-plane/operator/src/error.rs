@@ -4,8 +4,10 @@ use crate::moment;
 use client::OperatorError;
 use client::operator::members::IssueError;
 use tonic::Code;
-use types::intent::{Fault, Freeze, Kind, ResourceId, RolloutState};
-use types::{BadName, ModelName, ModelVersion, NodeKey, PolicyName, RegionName, ServedName, TenantName};
+use types::intent::{Adapter, Fault, Freeze, Kind, ResourceId, RolloutState};
+use types::{
+    BadName, ModelName, ModelVersion, NodeKey, PolicyName, RegionName, ServedName, TenantName, UnixMs,
+};
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -87,7 +89,7 @@ pub enum Invalid {
     #[error("the deployment has no prefill replicas yet; give their maximum")]
     NoPrefillMaximum,
     #[error(transparent)]
-    Adapter(#[from] crate::adapter::Unusable),
+    Adapter(#[from] UnusableAdapter),
     #[error("{:?} must be a kind or KIND/NAME; the kinds are {}", .0, Kind::ALL.map(Kind::as_str).join(", "))]
     Selection(String),
     #[error("{0:?} is not a request ID; a request ID looks like chatcmpl-0123456789abcdef0123456789abcdef")]
@@ -134,6 +136,40 @@ pub enum Invalid {
     ModelToTest { node: NodeKey, named: Option<ModelName>, models: Vec<ModelName> },
 }
 
+/// Why files cannot be added as an adapter, or a model cannot be treated as one.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum UnusableAdapter {
+    #[error(
+        "its weights are a pickle, which can run code when it is loaded; save them as {}",
+        Adapter::WEIGHTS
+    )]
+    Pickle,
+    #[error("its {} is empty, a pointer of Git LFS, or in another format", Adapter::WEIGHTS)]
+    Weights,
+    #[error("it has no {0}; name the directory in which PEFT has saved the adapter")]
+    Lacks(&'static str),
+    #[error("its {file} is not that of a LoRA adapter: {0}", file = Adapter::CONFIG)]
+    Config(String),
+    #[error(
+        "it was trained on {trained}, but {base} runs {running}; if these are the same weights, add --trust-base"
+    )]
+    OtherBase { trained: String, base: ModelName, running: String },
+    #[error("the tenant already has these files, as {0}")]
+    Twice(ModelName),
+    #[error("{0} is longer than the 128 characters that a model's name may have; choose a shorter name")]
+    LongName(String),
+    #[error(
+        "no region of tenant/{0} has a store for it; set one with `rhumb region set --store`, or add it from a bucket"
+    )]
+    NoStore(TenantName),
+    #[error("model/{0} is not an adapter")]
+    NoAdapter(ModelName),
+    #[error(
+        "{name} is an adapter, which only tenant/{owner} can have; add its files again for another tenant"
+    )]
+    Shared { name: ModelName, owner: TenantName },
+}
+
 /// The state of the cluster does not allow the call.
 #[derive(Debug, thiserror::Error)]
 pub enum Conflict {
@@ -168,7 +204,7 @@ pub enum Conflict {
     #[error("node/{node}: states a version of another model, so it cannot state one of {model} too")]
     StatesOther { node: NodeKey, model: ModelName },
     #[error("the key cannot be removed yet: {0}")]
-    KeyInUse(crate::domain::dnssec::KeyInUse),
+    KeyInUse(KeyInUse),
     #[error("certificate/{0}: is ordered by ACME, which would replace this one")]
     Ordered(types::DomainName),
     #[error("certificate/{certificate}: is valid for {lost}, and the one that would replace it is not")]
@@ -183,6 +219,17 @@ pub enum Conflict {
     VoterBehind(NodeKey),
     #[error("nothing runs on {0} any more; run this again")]
     NothingRuns(NodeKey),
+}
+
+/// Why a DNSSEC key must stay.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum KeyInUse {
+    #[error("the parent zone cannot be asked for its DS record")]
+    Unknown,
+    #[error("the parent zone still has the DS record {0}")]
+    AtParent(String),
+    #[error("resolvers may need the old key until {}", moment::shown(*.0))]
+    Cached(UnixMs),
 }
 
 /// Neither the input nor the state of the cluster is at fault.
@@ -232,6 +279,12 @@ impl From<IssueError> for Error {
             IssueError::Operator(error) => error.into(),
             IssueError::Request(error) => Failure::Issue(error.into()).into(),
         }
+    }
+}
+
+impl From<UnusableAdapter> for Error {
+    fn from(unusable: UnusableAdapter) -> Self {
+        Invalid::from(unusable).into()
     }
 }
 

@@ -1,10 +1,10 @@
 //! API keys. The control plane only gets the hash of a secret.
 
-use crate::error::{Failure, Result};
+use crate::error::Result;
 use crate::limits::LimitsChange;
 use crate::patch::{Patch, given, or_default};
 use crate::resources::{Resources, all, check_revision, require};
-use crate::seed::Seed;
+use crate::seed::{Seed, random};
 use crate::{Cluster, Plan};
 use client::operator::metering::{KEYS_MAX, KeyHistory};
 use schemars::JsonSchema;
@@ -277,12 +277,6 @@ pub async fn plan_change(
 /// Reads nothing, so that without `expected` no concurrent change of the key can make a revocation fail.
 pub fn plan_revoke(id: KeyId, expected: Option<Revision>) -> Plan {
     Plan::single(expected.map_or(Expect::Anything, Expect::Revision), Operation::Delete(ResourceId::Key(id)))
-}
-
-pub(crate) fn random<const N: usize>() -> Result<[u8; N]> {
-    let mut bytes = [0; N];
-    getrandom::fill(&mut bytes).map_err(Failure::Random)?;
-    Ok(bytes)
 }
 
 /// What a voter accepts in one call.

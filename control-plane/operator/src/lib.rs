@@ -49,6 +49,7 @@ pub mod node;
 pub mod patch;
 pub mod places;
 pub mod plan;
+mod prefill;
 pub mod preflight;
 pub mod price;
 pub mod region;

@@ -6,12 +6,11 @@ pub mod upload;
 
 use crate::error::Conflict;
 use crate::resources::{Resources, all, find, require};
+use crate::version::{deployed, versions};
 use crate::{Cluster, Error, Plan, Result};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use types::intent::{
-    Deployment, Model, ModelFile, Node, Resource, ResourceId, Revision, Stored, Version, VersionEngine,
-};
+use types::intent::{Model, ModelFile, Node, Resource, ResourceId, Revision, Stored, Version, VersionEngine};
 use types::{ClusterVersion, ModelName, ModelVersion, Price, UnixMs, VersionName};
 
 /// An absent field keeps its value.
@@ -228,17 +227,6 @@ pub async fn plan_change(
         ..kept
     };
     Ok(Plan::put(&known, [Resource::Model(model)]))
-}
-
-pub(crate) fn versions<'a>(
-    known: &'a Resources,
-    model: &ModelName,
-) -> impl Iterator<Item = (&'a Version, &'a Stored)> {
-    all::<Version>(known).filter(move |(version, _)| version.model == *model)
-}
-
-pub(crate) fn deployed<'a>(known: &'a Resources, model: &ModelName) -> Option<&'a Deployment> {
-    find(known, &ResourceId::Deployment(model.clone()))
 }
 
 const KINDS: &[&str] = &["model", "version", "deployment"];

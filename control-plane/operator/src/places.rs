@@ -6,8 +6,7 @@
 #[cfg(test)]
 mod tests;
 
-use crate::Resources;
-use crate::status::{State, Status, roles};
+use crate::{Resources, prefill};
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -106,12 +105,11 @@ impl<'a> Places<'a> {
         Self::new(known.values().map(|stored| &stored.resource))
     }
 
-    /// Takes into account what only edges know: which nodes are down, and which engine a server runs.
+    /// Takes into account that these servers run SGLang.
     #[must_use]
-    pub fn with_status(mut self, status: &'a Status) -> Self {
-        self.sglang.extend(roles::with_sglang(status.servers.iter().map(|server| &server.status)));
-        let down = status.nodes.iter().flatten().filter(|node| node.state == State::Down);
-        self.with_down(down.map(|node| &node.name))
+    pub(crate) fn with_sglang(mut self, servers: impl IntoIterator<Item = &'a NodeKey>) -> Self {
+        self.sglang.extend(servers);
+        self
     }
 
     #[must_use]
@@ -240,7 +238,7 @@ impl<'a> Places<'a> {
                     let can_generate = |model: &&ModelName| {
                         let deployment = self.deployments.get(model).copied();
                         !self.sglang.contains(&node.key)
-                            || !roles::lacks_prefill(node, model, &serving, deployment)
+                            || !prefill::lacks_prefill(node, model, &serving, deployment)
                     };
                     let models = server.models.iter().filter(is_deployed).filter(can_generate);
                     models.for_each(|model| offer(model, &node.key.region));

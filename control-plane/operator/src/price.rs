@@ -1,8 +1,8 @@
 //! The price of a model's tokens.
 
 use crate::error::{Invalid, Result, Unknown};
-use crate::model::{deployed, versions};
 use crate::resources::{Resources, all, require};
+use crate::version::{deployed, versions};
 use crate::{Cluster, Plan};
 use serde::Serialize;
 use types::intent::{Model, Node, Resource, ResourceId, Revision, Version};

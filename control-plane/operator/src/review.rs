@@ -35,11 +35,11 @@ pub async fn stranded_by(cluster: &Cluster, plan: &Plan) -> Result<Stranded> {
     };
     let (known, status) = tokio::join!(cluster.read(&first), health);
     let (known, status) = (known?, status.unwrap_or_default());
-    if !Places::from_known(&known).with_status(&status).is_moved_by(operations.iter().copied()) {
+    if !status.places(&known).is_moved_by(operations.iter().copied()) {
         return Ok(Stranded::default());
     }
     let known = if first == all { known } else { cluster.read(&all).await? };
-    let before = Places::from_known(&known).with_status(&status);
+    let before = status.places(&known);
     let (mut stranded, after) = (before.stranded_by(operations.iter().copied()), before.after(operations));
     if before.has_other_residency(&after) {
         let stored = cluster.read(&["region", "version"]).await?;

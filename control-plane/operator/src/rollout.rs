@@ -4,8 +4,8 @@ pub mod room;
 
 use crate::cluster::call;
 use crate::error::{Conflict, Error, Result};
-use crate::model::deployed;
 use crate::resources::{Resources, all, find, require};
+use crate::version::deployed;
 use crate::{Cluster, Plan, version};
 use schemars::JsonSchema;
 use serde::Serialize;

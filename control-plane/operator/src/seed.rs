@@ -1,7 +1,7 @@
 //! What a command draws at random or from the clock. An approval is for exactly one change, so a command that is run again
 //! must draw the same.
 
-use crate::key::random;
+use crate::error::Failure;
 use crate::{Result, moment};
 use serde::{Deserialize, Serialize};
 use types::UnixMs;
@@ -23,4 +23,11 @@ impl Seed {
         let digest = Digest::from_content(&[&self.secret.0, purpose.as_bytes()].concat());
         std::array::from_fn(|at| digest.0[at])
     }
+}
+
+/// Random bytes from the operating system.
+pub(crate) fn random<const N: usize>() -> Result<[u8; N]> {
+    let mut bytes = [0; N];
+    getrandom::fill(&mut bytes).map_err(Failure::Random)?;
+    Ok(bytes)
 }

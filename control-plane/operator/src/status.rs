@@ -9,7 +9,6 @@ mod findings;
 mod firsthand;
 mod planned;
 mod reach;
-pub(crate) mod roles;
 mod verdict;
 mod versions;
 
@@ -17,9 +16,10 @@ pub use findings::{check_clock, check_disk, clock_offset};
 pub use firsthand::Firsthand;
 pub use telemetry::Finding;
 
+use crate::cluster::furthest;
 use crate::hosts::Hosts;
-use crate::{Cluster, access, fleet, moment};
-use client::operator::status::AskedVoter;
+use crate::places::Places;
+use crate::{Cluster, Resources, access, fleet, moment, prefill};
 use futures_util::future::BoxFuture;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -264,12 +264,14 @@ async fn gather(operator: &client::Operator) -> Facts {
     facts
 }
 
-pub(crate) fn furthest(asked: &[AskedVoter]) -> Option<&AskedVoter> {
-    let responding = asked.iter().filter_map(|voter| Some((voter.reply.as_ref().ok()?, voter)));
-    responding.max_by_key(|(reply, _)| verdict::recency(reply)).map(|(_, voter)| voter)
-}
-
 impl Status {
+    /// The places in `known`, with what only edges know: which nodes are down, and which engine a server runs.
+    pub(crate) fn places<'a>(&'a self, known: &'a Resources) -> Places<'a> {
+        let sglang = prefill::with_sglang(self.servers.iter().map(|server| &server.status));
+        let down = self.nodes.iter().flatten().filter(|node| node.state == State::Down);
+        Places::from_known(known).with_sglang(sglang).with_down(down.map(|node| &node.name))
+    }
+
     pub fn server(&self, node: &NodeKey) -> Option<&Server> {
         let at = self.servers.binary_search_by(|server| server.status.node.cmp(node)).ok()?;
         self.servers.get(at)

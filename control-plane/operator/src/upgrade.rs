@@ -2,8 +2,8 @@
 
 use crate::cluster::{Cluster, call};
 use crate::error::{Conflict, Failure, Result, Unknown};
-use crate::key::random;
 use crate::member::{self, Member};
+use crate::seed::random;
 use client::operator::processes::Process;
 use identity::Role;
 use schemars::JsonSchema;

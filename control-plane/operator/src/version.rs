@@ -1,10 +1,9 @@
-//! Finds versions by what people call them.
+//! Finds the versions of a model: all, the deployed one, or one by what people call it.
 
 use crate::Cluster;
 use crate::error::{Result, Unknown};
-use crate::model::{deployed, versions};
 use crate::resources::{self, Resources};
-use types::intent::{Deployment, Resource, ResourceId, Version};
+use types::intent::{Deployment, Resource, ResourceId, Stored, Version};
 use types::{ModelName, ModelVersion};
 
 /// `text` is its name, its digest, or enough of the start of that to tell it from the others.
@@ -48,6 +47,19 @@ pub fn label(known: &Resources, version: ModelVersion) -> String {
 /// The version that a model's name stands for.
 pub fn current(known: &Resources, model: &ModelName) -> ModelVersion {
     deployed(known, model).map_or_else(|| ModelVersion::for_servers(model), Deployment::served_version)
+}
+
+/// All versions of a model.
+pub(crate) fn versions<'a>(
+    known: &'a Resources,
+    model: &ModelName,
+) -> impl Iterator<Item = (&'a Version, &'a Stored)> {
+    resources::all::<Version>(known).filter(move |(version, _)| version.model == *model)
+}
+
+/// The deployment of a model.
+pub(crate) fn deployed<'a>(known: &'a Resources, model: &ModelName) -> Option<&'a Deployment> {
+    resources::find(known, &ResourceId::Deployment(model.clone()))
 }
 
 const DIGITS_MIN: usize = 6;

@@ -1,9 +1,9 @@
 //! A change to a deployment. An absent field keeps its value. Pure.
 
 use crate::error::Invalid;
-use crate::model::{deployed, versions};
 use crate::patch::{Patch, given};
 use crate::resources::{Resources, find};
+use crate::version::{deployed, versions};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use types::intent::{

@@ -4,24 +4,13 @@
 //! dangerous step is the removal of a key, which is why that asks the parent zone first.
 
 use super::is_published;
-use crate::error::{Conflict, Failure};
+use crate::error::{Conflict, Failure, KeyInUse};
 use crate::resources::{Resources, all};
-use crate::{Plan, Result, moment};
+use crate::{Plan, Result};
 use delegation::{NewKey, ParentDs};
 use std::time::Duration;
 use types::intent::{DnsKey, Domain, Resource, Stored};
 use types::{DomainName, ServerKey, UnixMs};
-
-/// Why a key must stay.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum KeyInUse {
-    #[error("the parent zone cannot be asked for its DS record")]
-    Unknown,
-    #[error("the parent zone still has the DS record {0}")]
-    AtParent(String),
-    #[error("resolvers may need the old key until {}", moment::shown(*.0))]
-    Cached(UnixMs),
-}
 
 /// Oldest first.
 pub fn keys<'a>(known: &'a Resources, domain: &DomainName) -> Vec<(&'a DnsKey, &'a Stored)> {

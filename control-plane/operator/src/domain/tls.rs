@@ -2,10 +2,10 @@
 
 use crate::error::{Conflict, Invalid};
 use crate::resources::{Resources, all, find};
-use crate::status::Finding;
 use crate::{Plan, Result, moment};
 use serde::Serialize;
 use std::time::Duration;
+use telemetry::Finding;
 use types::intent::{AcmeState, Certificate, Domain, Resource, ResourceId};
 use types::{DomainName, ServerKey, UnixMs};
 

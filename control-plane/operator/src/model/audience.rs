@@ -3,6 +3,7 @@
 //! The model only says that it is private, and each tenant lists the private models that it has. So that right ends with
 //! the tenant, and a model does not grow with their number.
 
+use crate::error::UnusableAdapter;
 use crate::moment::{HOURS_A_DAY, Hour};
 use crate::resources::{Resources, all, require};
 use crate::{Cluster, Plan, Result, adapter, usage};
@@ -47,7 +48,7 @@ fn plan(known: &Resources, name: &ModelName, tenants: Option<&[TenantName]>) -> 
     if let Some(owner) = adapter::owner(known, name) {
         return match tenants {
             Some([only]) if only == owner => Ok(Plan::default()),
-            _ => Err(adapter::Unusable::Shared { name: name.clone(), owner: owner.clone() }.into()),
+            _ => Err(UnusableAdapter::Shared { name: name.clone(), owner: owner.clone() }.into()),
         };
     }
     let model = Resource::Model(Model { private: tenants.is_some(), ..model.clone() });

@@ -1,8 +1,8 @@
 //! Makes a running server a node, with the models that it lists.
 
 use crate::error::{Conflict, Invalid, Result};
-use crate::model::deployed;
 use crate::resources::{Resources, all};
+use crate::version::deployed;
 use crate::{Plan, rollout, version};
 use serde::Serialize;
 use std::collections::BTreeMap;

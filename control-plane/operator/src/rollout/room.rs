@@ -1,7 +1,7 @@
 //! Tells before a rollout whether both versions will fit.
 
-use crate::model::deployed;
 use crate::resources::Resources;
+use crate::version::deployed;
 use crate::{Cluster, fleet};
 use types::admin::fleet::{Capacity, ModelPlan};
 use types::intent::{Deployment, Version};

@@ -16,7 +16,8 @@ pub fn is_needed(findings: &[Finding]) -> bool {
 
 /// Adds to each finding that a drain would help either the command, or the reason against it.
 pub fn add(findings: &mut [Finding], status: &Status, known: &Resources, headroom: &[Headroom]) {
-    let places = Places::from_known(known);
+    let places_now = status.places(known);
+    let places_when_up = Places::from_known(known);
     let drained = Vec::from_iter(status.drains.iter().flatten().map(|drain| &drain.scope));
     let advised = findings.iter_mut().filter_map(|finding| Some((finding.drain.take()?, &mut finding.next)));
     for (scope, next) in advised.filter(|(scope, _)| !drained.contains(&scope)).take(ADVISED_MAX) {
@@ -36,8 +37,7 @@ pub fn add(findings: &mut [Finding], status: &Status, known: &Resources, headroo
             }
         };
         // A drain outlasts the fault, so it must hurt nobody even when its nodes are back.
-        let stranded =
-            [places.clone().with_status(status), places.clone()].map(|it| it.stranded_by_drain(&scope));
+        let stranded = [&places_now, &places_when_up].map(|it| it.stranded_by_drain(&scope));
         let short = headroom.iter().find(|it| is_all && it.without == *region && it.is_enough == Some(false));
         let overload = short.map(|it| format!("the other regions have too few replicas of {}", it.model));
         *next += &match stranded.iter().flat_map(crate::places::Stranded::warnings).next().or(overload) {

@@ -4,6 +4,7 @@ use super::{
     Finding, Job, Node, Region, Server, State, Status, Voter, clients, domains, findings, planned, reach,
     versions,
 };
+use crate::cluster::recency;
 use crate::domain::tls;
 use crate::hosts::Hosts;
 use client::VoterAddress;
@@ -133,7 +134,7 @@ impl Status {
         let scopes: BTreeSet<&DrainScope> = drains.iter().map(|drain| &drain.scope).collect();
         let is_drained = |node: &intent::Node| node.drain_scopes().any(|scope| scopes.contains(&scope));
         let all = Vec::from_iter(intended.iter().map(AsRef::as_ref));
-        let unpaired = super::roles::findings(&all, is_drained, seen, &deployed);
+        let unpaired = crate::prefill::findings(&all, is_drained, seen, &deployed);
         let seen: BTreeMap<_, _> = seen.iter().map(|server| (&server.node, server)).collect();
         let heard: Option<BTreeMap<_, _>> = reports.map(|all| all.iter().map(|it| (&it.node, it)).collect());
         let mut nodes = BTreeMap::new();
@@ -269,12 +270,6 @@ impl<'a> Voters<'a> {
         let others = others.filter(|reply| own(reply).is_none_or(|own| full_name(own) != name));
         others.filter_map(|reply| member(reply, name)?.silent_ms).min()
     }
-}
-
-/// Orders replies by how current they are. A voter that has no state yet comes first. Of those with one revision the
-/// leader comes last, because a voter that is cut off takes all other regions for dead.
-pub(super) fn recency(reply: &StatusReply) -> impl Ord + use<> {
-    (reply.incarnation != 0, reply.revision, reply.leader != 0, reply.term, reply.leader == reply.id)
 }
 
 /// What a voter says about itself.

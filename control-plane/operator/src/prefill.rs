@@ -1,12 +1,12 @@
 //! Finds prefill and decode servers that lack a partner. Pure.
 
-use super::Finding;
 use std::collections::{BTreeMap, BTreeSet};
+use telemetry::Finding;
 use types::intent::{Deployment, Node};
 use types::{Engine, ModelName, NodeKey, ServerStatus};
 
 /// The replicas of a deployment may run in any zone, so they count as partners in all.
-pub(super) fn findings(
+pub(crate) fn findings(
     nodes: &[&Node],
     is_drained: impl Fn(&Node) -> bool,
     seen: &[ServerStatus],
