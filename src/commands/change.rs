@@ -41,7 +41,7 @@ pub struct Reviewed<T> {
 
 /// Names the models and tenants that would lose their last place.
 pub async fn review(cluster: &Cluster, plan: &Plan) -> Stranded {
-    let stranded = cluster.review(plan).await;
+    let stranded = operator::review::stranded_by(cluster, plan).await;
     let stranded = stranded
         .inspect_err(|why| say!("note: cannot tell which clients this affects: {why}"))
         .unwrap_or_default();

@@ -170,7 +170,7 @@ impl Create {
                 no_secret: self.no_secret,
             };
             // A script sends its first request immediately, so this waits for the edges.
-            cluster.apply(&new.plan(&key)).await.map(|_| key)
+            operator::review::apply(&cluster, &new.plan(&key)).await.map(|_| key)
         };
         let key = pending::approved_with(&self.at, create).await?;
         if let Some(models) = &self.models

@@ -95,7 +95,7 @@ impl<P> Caller<P> {
         let mut known = self.read(&read);
         for _ in 0..ATTEMPTS_MAX {
             let plan = plan(&known)?;
-            match self.cluster().apply(&plan).await {
+            match operator::review::apply(&self.cluster(), &plan).await {
                 Ok(applied) => {
                     let revision = applied.revision.unwrap_or_default();
                     return Ok((plan.applied_to(known, revision, raft::now()), applied));

@@ -92,7 +92,9 @@ pub(super) async fn begin(
     let pod = drain::is_pod(&caller.cluster(), &scope).await?;
     let drain = Drain { scope, reason, until_unix_ms, pod };
     let before = caller.read(|state| row(state.get(&ResourceId::Drain(drain.scope.clone()))?));
-    let applied = caller.cluster().apply(&drain::plan_begin(drain.clone()).expecting(expected)).await?;
+    let applied =
+        operator::review::apply(&caller.cluster(), &drain::plan_begin(drain.clone()).expecting(expected))
+            .await?;
     let written = Row::new(drain.clone(), applied.revision.unwrap_or_default());
     // A drain that stays the same keeps its revision.
     let result = before.filter(|before| *before == Row::new(drain, before.revision)).unwrap_or(written);
@@ -105,7 +107,10 @@ pub(super) async fn end(
     IfMatch(expected): IfMatch,
 ) -> Result<Json<Applied>> {
     let cluster = caller.cluster();
-    Ok(Json(cluster.apply(&drain::plan_lift(&cluster, &scope).await?.expecting(expected)).await?))
+    Ok(Json(
+        operator::review::apply(&cluster, &drain::plan_lift(&cluster, &scope).await?.expecting(expected))
+            .await?,
+    ))
 }
 
 fn row(stored: &Arc<Stored>) -> Option<Row> {

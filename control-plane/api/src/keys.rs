@@ -143,7 +143,7 @@ pub(super) async fn revoke(
     IfMatch(expected): IfMatch,
 ) -> Result<Json<Applied>> {
     row(&caller.read(|state| known(&caller, state, id)), id)?;
-    Ok(Json(caller.cluster().apply(&key::plan_revoke(id, expected)).await?))
+    Ok(Json(operator::review::apply(&caller.cluster(), &key::plan_revoke(id, expected)).await?))
 }
 
 /// What an operator has set on a key, the token of a tenant can only tighten.

@@ -77,7 +77,7 @@ impl Once {
         if let Some(receipt) = caller.read(find) {
             return repeated(receipt);
         }
-        let stranded = caller.cluster().review(plan).await.unwrap_or_default();
+        let stranded = operator::review::stranded_by(&caller.cluster(), plan).await.unwrap_or_default();
         let written = caller.cluster_with(Some(of)).write(plan.changes(), plan.expects_shrink).await;
         match (written, caller.read_again(find).await.flatten()) {
             (Ok(_), Some(receipt)) => Ok(Written { receipt, is_replayed: false, stranded }),

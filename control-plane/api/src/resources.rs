@@ -126,7 +126,7 @@ pub(super) async fn replace(
     let revision =
         revision.ok_or_else(|| Code::RevisionRequired.because("send the resource's ETag as If-Match"))?;
     let plan = plan(vec![Edit::Replace(Replacement { resource: resource.clone(), revision })], false);
-    let applied = caller.cluster().apply(&plan).await?;
+    let applied = operator::review::apply(&caller.cluster(), &plan).await?;
     // A resource that stays the same keeps its revision.
     let revision = applied.revision.filter(|_| resource != before.stored.resource).unwrap_or(revision);
     let result = Item { stored: Stored { resource, revision, ..before.stored }, ..before };
@@ -139,7 +139,13 @@ pub(super) async fn delete(
     IfMatch(revision): IfMatch,
 ) -> Result<Json<Applied>> {
     // One resource that was named is never a mistake in size.
-    Ok(Json(caller.cluster().apply(&plan(vec![Edit::Delete(Deletion { id, revision })], true)).await?))
+    Ok(Json(
+        operator::review::apply(
+            &caller.cluster(),
+            &plan(vec![Edit::Delete(Deletion { id, revision })], true),
+        )
+        .await?,
+    ))
 }
 
 pub(super) async fn write(
@@ -158,7 +164,9 @@ pub(super) async fn check(caller: Caller<ReadCluster>, Body(write): Body<Write>)
 }
 
 pub(super) async fn review(caller: Caller<ReadCluster>, Body(write): Body<Write>) -> Result<Json<Stranded>> {
-    Ok(Json(caller.cluster().review(&plan(write.changes, write.expect_shrink)).await?))
+    Ok(Json(
+        operator::review::stranded_by(&caller.cluster(), &plan(write.changes, write.expect_shrink)).await?,
+    ))
 }
 
 fn find<P>(caller: &Caller<P>, id: ResourceId) -> Result<Item> {

@@ -84,7 +84,7 @@ pub(crate) async fn review(
 
 /// The clients that a change would hurt. A review that fails must not keep an operator from mending a fault.
 pub(crate) async fn warnings(cluster: &Cluster, plan: &Plan) -> Vec<String> {
-    match cluster.review(plan).await {
+    match operator::review::stranded_by(cluster, plan).await {
         Ok(stranded) => stranded.warnings(),
         Err(why) => vec![format!("it is unknown which clients this affects: {why}")],
     }
@@ -208,7 +208,7 @@ impl Change {
             if self.mark(&known) != form.seen {
                 break;
             }
-            match cluster.apply(&self.plan(&known, form)?).await {
+            match operator::review::apply(cluster, &self.plan(&known, form)?).await {
                 Err(Error::Rejected(faults)) if faults.iter().any(|fault| is_race(&fault.reason)) => {}
                 applied => return applied.map(Outcome::Done),
             }

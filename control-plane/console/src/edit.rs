@@ -160,7 +160,7 @@ async fn carry_out(
             context! { stage => "review", changes, warnings, effect => &draft.effect },
         ));
     }
-    Ok(match cluster.apply(&plan).await {
+    Ok(match operator::review::apply(cluster, &plan).await {
         Err(Error::AwaitsApproval { id }) => {
             (StatusCode::ACCEPTED, context! { stage => "waiting", changes, approval => id })
         }

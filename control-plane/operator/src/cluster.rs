@@ -4,7 +4,6 @@ use crate::error::{Changed, Error, Result};
 use crate::places::Stranded;
 use crate::plan::{Applied, Plan, Unconfirmed};
 use crate::resources::Resources;
-use crate::review;
 use client::operator::status::AskedVoter;
 use client::{Operator, OperatorError};
 use proto::v1::StatusReply;
@@ -73,21 +72,7 @@ impl Cluster {
         self.write(plan.changes(), plan.expects_shrink).await.map(Some)
     }
 
-    /// Writes a plan, and waits briefly until all connected edges use it. The result names the clients that it hurts.
-    pub async fn apply(&self, plan: &Plan) -> Result<Applied> {
-        let stranded = self.review(plan).await.unwrap_or_default();
-        let revision = self.commit(plan).await?;
-        Ok(Applied { stranded, ..self.confirmed(plan, revision).await })
-    }
-
-    /// The models and tenants that a plan would hurt. It gives up early, because a change must not depend on its review.
-    pub async fn review(&self, plan: &Plan) -> Result<Stranded> {
-        let slow =
-            |_| Error::unavailable(format!("no response from the control plane within {REVIEW_TIMEOUT:?}"));
-        tokio::time::timeout(REVIEW_TIMEOUT, Box::pin(review::stranded_by(self, plan))).await.map_err(slow)?
-    }
-
-    /// The last step of [`Self::apply`], for a plan that is written already.
+    /// The last step of [`crate::review::apply`], for a plan that is written already.
     pub async fn confirmed(&self, plan: &Plan, revision: Option<Revision>) -> Applied {
         let mut kinds = BTreeSet::from_iter(plan.differences.iter().map(|difference| difference.id.kind()));
         // Edges do not follow these.
@@ -148,7 +133,5 @@ pub(crate) fn recency(reply: &StatusReply) -> impl Ord + use<> {
 
 /// Electing a leader takes two or three seconds; a write waits for that and tries again.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// Long enough for an election.
-const REVIEW_TIMEOUT: Duration = Duration::from_secs(5);
 /// Edges confirm a change within the round trip to their voter.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,12 +1,12 @@
 //! What operators do with a cluster, as async functions. Callers only parse, call and render.
 //!
 //! A change has two steps: a function compares the input with the cluster and returns a [`Plan`], and
-//! [`Cluster::apply`] writes it. In between, a caller can show the plan, ask, or [check](Cluster::check) it.
+//! [`review::apply`] writes it. In between, a caller can show the plan, ask, or [check](Cluster::check) it.
 //!
 //! In reading order:
 //! - [`context`]: connects with a context file; [`cluster`]: reads and writes; [`error`]: how calls fail
 //! - [`resources`], [`difference`], [`plan`]: what exists, and what would change; [`document`]: resources as TOML
-//! - [`places`], with `review`: the clients that a plan would hurt
+//! - [`places`], with [`review`]: the clients that a plan would hurt
 //! - [`apply`]: gets and applies resources of any kind
 //! - [`tenant`], [`key`], with [`limits`] and [`patch`]; [`guard`]; [`issuer`]; [`batch`]; [`usage`]
 //! - [`model`], [`adapter`], [`price`], [`deployment`]; [`region`]; [`node`], [`drain`]
@@ -55,7 +55,7 @@ pub mod price;
 pub mod region;
 pub mod requests;
 pub mod resources;
-mod review;
+pub mod review;
 pub mod rollout;
 pub mod seed;
 pub mod split;
@@ -78,7 +78,7 @@ fn futures_are_send(cluster: &Cluster, host: &types::NodeKey, document: &documen
     async move {
         let scope = types::intent::DrainScope::Node(host.clone());
         let plan = apply::plan(cluster, document, apply::Options::default()).await?;
-        cluster.apply(&plan).await?;
+        review::apply(cluster, &plan).await?;
         drain::wait(cluster, &scope, |_| ()).await?;
         usage::report(cluster, &usage::Query::default()).await?;
         node::test::Test::start(cluster, host, None, None).await?.finish().await?;

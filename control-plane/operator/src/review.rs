@@ -1,14 +1,29 @@
 //! Finds out which clients a plan would hurt, before it is written. [`Places`] decides; this reads no more than that needs.
 
 use crate::places::{LISTED_MAX, Places, Stranded};
-use crate::{Cluster, Plan, Result, adapter, status};
+use crate::{Applied, Cluster, Error, Plan, Result, adapter, status};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::timeout;
 use types::intent::{Change, Expect, Kind, Operation};
 
-/// The models, tenants and adapters that lose their place by the whole plan, also if it takes several writes.
+/// Reviews a plan, writes it, and waits briefly until all connected edges use it. The result names the clients that it
+/// hurts.
+pub async fn apply(cluster: &Cluster, plan: &Plan) -> Result<Applied> {
+    let stranded = stranded_by(cluster, plan).await.unwrap_or_default();
+    let revision = cluster.commit(plan).await?;
+    Ok(Applied { stranded, ..cluster.confirmed(plan, revision).await })
+}
+
+/// The models, tenants and adapters that lose their place by the whole plan, also if it takes several writes. It gives
+/// up early, because a change must not depend on its review.
 pub async fn stranded_by(cluster: &Cluster, plan: &Plan) -> Result<Stranded> {
+    let slow =
+        |_| Error::unavailable(format!("no response from the control plane within {REVIEW_TIMEOUT:?}"));
+    timeout(REVIEW_TIMEOUT, Box::pin(read_and_compare(cluster, plan))).await.map_err(slow)?
+}
+
+async fn read_and_compare(cluster: &Cluster, plan: &Plan) -> Result<Stranded> {
     let changes = || plan.differences.iter().map(|difference| &difference.change);
     if !changes().any(may_strand) {
         return Ok(Stranded::default());
@@ -65,3 +80,5 @@ fn may_strand(Change { expect, operation }: &Change) -> bool {
 const NAMED_MAX: usize = 500;
 /// A drain may be urgent. Without the status, all nodes count as up.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// Long enough for an election.
+const REVIEW_TIMEOUT: Duration = Duration::from_secs(5);
