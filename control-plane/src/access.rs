@@ -28,7 +28,7 @@ impl AccessService {
     }
 
     async fn obey(&self, caller: &Name, order: Order, session: Option<(ClientId, u64)>) -> Done {
-        let Cluster { raft, guard, .. } = &self.0;
+        let Cluster { raft, access_control, .. } = &self.0;
         let mut changes = Vec::new();
         if let Order::RemoveHost(host) = &order {
             // First, because it may be refused. If the rest fails, the same order completes it.
@@ -39,14 +39,14 @@ impl AccessService {
             }
             changes = plan::remove_nodes_of(&raft.state(), host);
         }
-        guard.commit(caller.holder(), Action::Order(order), changes, session).await?;
+        access_control.commit(caller.holder(), Action::Order(order), changes, session).await?;
         Ok(Response::new(v1::Done {}))
     }
 
     /// The endorsements with one for `next`. `None` if there is one, or if this voter cannot make it.
     fn endorsing(&self, next: &Authority) -> Option<Vec<String>> {
-        let Cluster { raft, guard, renew, dialer, .. } = &self.0;
-        guard.require(ClusterVersion::RUNS_UNATTENDED).ok()?;
+        let Cluster { raft, access_control, renew, dialer, .. } = &self.0;
+        access_control.require(ClusterVersion::RUNS_UNATTENDED).ok()?;
         let (signer, mut all) = (renew.authority()?, raft.state().access().current_trust().endorsements);
         let is_next = |pem: &str| pin_of(pem) == pin_of(next.certificate());
         if is_next(signer.certificate()) || all.last().is_some_and(|last| is_next(last)) {
@@ -100,22 +100,22 @@ impl v1::access_server::Access for AccessService {
             client.as_ref().try_into().map_err(|_| Status::invalid_argument("client: must have 16 bytes"))?;
         let order: Order = json::parse("order", order.as_bytes())
             .map_err(|bad| Status::invalid_argument(bad.to_string()))?;
-        self.0.guard.catch_up().await?;
-        self.0.guard.require(order.since())?;
+        self.0.access_control.catch_up().await?;
+        self.0.access_control.require(order.since())?;
         if caller.is_invited() {
             let checked = self.0.raft.state().access().check_lockout(&order);
             checked.map_err(|lockout| Status::failed_precondition(lockout.to_string()))?;
         }
         if !order.is_urgent() {
-            self.0.guard.approve_admin(&caller, &order.to_string()).await?;
+            self.0.access_control.approve_admin(&caller, &order.to_string()).await?;
         }
         self.obey(&caller, order, Some((ClientId(client), sequence))).await
     }
 
     async fn approve(&self, request: Request<v1::ApproveRequest>) -> Done {
-        let (caller, guard) = (caller(&request)?, &self.0.guard);
-        let level = guard.level(&caller)?.unwrap_or(Level::Viewer);
-        guard
+        let (caller, access_control) = (caller(&request)?, &self.0.access_control);
+        let level = access_control.level(&caller)?.unwrap_or(Level::Viewer);
+        access_control
             .commit(caller.holder(), Action::Approve { id: request.into_inner().id, level }, Vec::new(), None)
             .await?;
         Ok(Response::new(v1::Done {}))
@@ -124,7 +124,7 @@ impl v1::access_server::Access for AccessService {
     async fn leave(&self, request: Request<v1::LeaveRequest>) -> Done {
         let caller = caller(&request)?;
         let host = caller.host();
-        self.0.guard.catch_up().await?;
+        self.0.access_control.catch_up().await?;
         let has_joined = self
             .0
             .raft
@@ -151,7 +151,7 @@ impl v1::access_server::Access for AccessService {
 
     async fn audit(&self, request: Request<v1::AuditRequest>) -> Result<Response<Records>, Status> {
         let v1::AuditRequest { after, last } = request.into_inner();
-        self.0.guard.catch_up().await?;
+        self.0.access_control.catch_up().await?;
         let last = usize::try_from(last).ok().filter(|last| *last > 0).unwrap_or(usize::MAX);
         let state = self.0.raft.state();
         let mut newest: Vec<Record> =
@@ -165,7 +165,7 @@ impl v1::access_server::Access for AccessService {
     }
 
     async fn rotate(&self, request: Request<v1::RotateRequest>) -> Done {
-        let (caller, guard) = (caller(&request)?, &self.0.guard);
+        let (caller, access_control) = (caller(&request)?, &self.0.access_control);
         let step = request.get_ref().step();
         let v1::RotateRequest { certificate, key, .. } = request.into_inner();
         // Every process reads it, and none must fail.
@@ -173,8 +173,8 @@ impl v1::access_server::Access for AccessService {
         let pin = pin_of(&certificate)
             .filter(|_| is_usable)
             .ok_or_else(|| Status::invalid_argument("certificate: is malformed"))?;
-        guard.catch_up().await?;
-        guard
+        access_control.catch_up().await?;
+        access_control
             .approve_admin(&caller, &format!("change the certificate authority to the one with pin {pin}"))
             .await?;
         if step == RotationStep::Keep {
@@ -182,11 +182,13 @@ impl v1::access_server::Access for AccessService {
             let authority = authority.map_err(|error| Status::invalid_argument(error.to_string()))?;
             self.0.renew.keep_next(&authority)?;
             if let Some(endorsements) = self.endorsing(&authority) {
-                guard.commit(caller.holder(), Action::Endorse(endorsements), Vec::new(), None).await?;
+                access_control
+                    .commit(caller.holder(), Action::Endorse(endorsements), Vec::new(), None)
+                    .await?;
             }
         } else {
             let authorities = self.authorities_after(step, certificate)?;
-            guard.commit(caller.holder(), Action::Trust(authorities), Vec::new(), None).await?;
+            access_control.commit(caller.holder(), Action::Trust(authorities), Vec::new(), None).await?;
         }
         Ok(Response::new(v1::Done {}))
     }

@@ -3,10 +3,10 @@
 //! They run in the voter's process, but are in the package `admin-api`, which the caller of [`run`](crate::run) passes
 //! in. Neither package uses the other, so they compile side by side, and an edit to one does not recompile the other.
 
+use crate::access_control::AccessControl;
 use crate::authorise::{caller, peer};
 use crate::cluster::Cluster;
 use crate::config::{ApiFile, Config};
-use crate::guard::Guard;
 use client::{Dialer, VoterList};
 use futures_util::future::BoxFuture;
 use identity::public::PublicCertificate;
@@ -41,7 +41,7 @@ pub struct ApiHost {
     pub config: Config,
     pub certificate: Option<Arc<PublicCertificate>>,
     pub raft: Raft<State>,
-    pub guard: Guard,
+    pub access_control: AccessControl,
     pub dialer: Dialer,
     pub others: VoterList,
     pub authority: watch::Receiver<Option<Arc<Authority>>>,
@@ -67,10 +67,10 @@ impl Cluster {
     pub(crate) fn console_link(&self, request: &Request<v1::LinkRequest>) -> Result<String, Status> {
         let (name, peer) = (caller(request)?, peer(request)?);
         // Otherwise a session could prolong itself.
-        let level = self.guard.level(&name)?.filter(|_| peer.subject.name.role == Role::Operator);
+        let level = self.access_control.level(&name)?.filter(|_| peer.subject.name.role == Role::Operator);
         let level =
             level.ok_or_else(|| Status::permission_denied("only an operator's certificate gets a link"))?;
-        self.guard.require(ClusterVersion::ISSUES_API_TOKENS)?;
+        self.access_control.require(ClusterVersion::ISSUES_API_TOKENS)?;
         let (address, api) = self.console.as_ref().ok_or_else(|| Status::failed_precondition(NOT_SERVED))?;
         let url = match address {
             Address::Url(url) => url.clone(),

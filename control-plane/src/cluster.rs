@@ -1,11 +1,11 @@
 //! The control plane itself: the version of the cluster, the members and their certificates. Also what it knows of
 //! edges. Any voter answers.
 
+use crate::access_control::AccessControl;
 use crate::api_host::{Address, Api};
 use crate::authorise::{caller, peer};
 use crate::backup::{BackupStream, Backups};
 use crate::edges::Edges;
-use crate::guard::Guard;
 use crate::renew::Renew;
 use crate::restored;
 use client::{Dialer, Operator};
@@ -30,7 +30,7 @@ pub(crate) struct Cluster {
     pub(crate) id: u64,
     pub(crate) dialer: Dialer,
     pub(crate) renew: Renew,
-    pub(crate) guard: Guard,
+    pub(crate) access_control: AccessControl,
     pub(crate) edges: Edges,
     pub(crate) backups: Backups,
     pub(crate) console: Option<(Address, Api)>,
@@ -128,8 +128,8 @@ impl v1::cluster_server::Cluster for Cluster {
         request: Request<v1::BackupRequest>,
     ) -> Result<Response<Self::BackupStream>, Status> {
         let (caller, what) = (caller(&request)?, "make a backup, with the key of the certificate authority");
-        self.guard.approve_admin(&caller, what).await?;
-        self.guard.record(&caller, what.to_owned()).await?;
+        self.access_control.approve_admin(&caller, what).await?;
+        self.access_control.record(&caller, what.to_owned()).await?;
         self.backups.stream(&caller).await.map(Response::new)
     }
 
@@ -140,7 +140,7 @@ impl v1::cluster_server::Cluster for Cluster {
         // Without approval: after a restore, the second operator may have no credentials.
         let caller = caller(&request)?;
         let reply = restored::confirm(&self.raft, &caller).await?;
-        self.guard.record_done(&caller, "confirm the restore".to_owned()).await;
+        self.access_control.record_done(&caller, "confirm the restore".to_owned()).await;
         Ok(Response::new(reply))
     }
 
@@ -166,10 +166,10 @@ impl v1::cluster_server::Cluster for Cluster {
     ) -> Result<Response<v1::ChangeMembersReply>, Status> {
         let (caller, request) = (caller(&request)?, request.into_inner());
         let what = request.change.as_ref().map(|change| self.describe(change)).unwrap_or_default();
-        self.guard.approve_admin(&caller, &what).await?;
+        self.access_control.approve_admin(&caller, &what).await?;
         self.pass_on_or_change(request).await?;
         if caller.role == Role::Operator {
-            self.guard.record_done(&caller, what).await;
+            self.access_control.record_done(&caller, what).await;
         }
         Ok(Response::new(v1::ChangeMembersReply {}))
     }
@@ -180,8 +180,8 @@ impl v1::cluster_server::Cluster for Cluster {
         let name = self.member_name(&region, &name)?;
         self.renew.signer()?;
         let what = format!("issue a certificate for {}", name.holder());
-        self.guard.approve_admin(&operator, &what).await?;
-        self.guard.record(&operator, what).await?;
+        self.access_control.approve_admin(&operator, &what).await?;
+        self.access_control.record(&operator, what).await?;
         let subject = Subject { name: name.clone(), enrolled: raft::now() };
         let v1::RenewReply { certificate, authority } = self.renew.sign(&subject, &request).await?;
         info!(%name, %operator, "certificate issued for a new member");
@@ -199,7 +199,7 @@ impl v1::cluster_server::Cluster for Cluster {
             return Err(Status::permission_denied("only members of the control plane get the CA"));
         }
         let authority = self.renew.signer()?;
-        self.guard.record(&name, "copy the key of the certificate authority".to_owned()).await?;
+        self.access_control.record(&name, "copy the key of the certificate authority".to_owned()).await?;
         info!(to = %name, "another voter copies the CA");
         let (certificate, key) = (authority.certificate().to_owned(), authority.key());
         Ok(Response::new(v1::AuthorityReply { certificate, key }))
@@ -210,7 +210,7 @@ impl v1::cluster_server::Cluster for Cluster {
         request: Request<v1::RaiseVersionRequest>,
     ) -> Result<Response<v1::RaiseVersionReply>, Status> {
         let caller = caller(&request)?;
-        self.guard.approve_admin(&caller, "raise the version of the cluster").await?;
+        self.access_control.approve_admin(&caller, "raise the version of the cluster").await?;
         let raised = self.raise().await.map_err(|error| match &error {
             NotRaised::Silent { .. } => Status::failed_precondition(error.to_string()),
             NotRaised::Unavailable(_) => Status::unavailable(error.to_string()),
@@ -218,7 +218,7 @@ impl v1::cluster_server::Cluster for Cluster {
         if raised.now > raised.before {
             // Only then does this voter know that there is an audit log.
             let _ = self.raft.catch_up().await;
-            self.guard
+            self.access_control
                 .record_done(&caller, format!("raise the version of the cluster to {}", raised.now))
                 .await;
         }

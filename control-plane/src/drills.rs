@@ -128,7 +128,7 @@ impl Drills {
     /// The first voter that learns of something has it approved and recorded. The others, and a voter that has
     /// restarted, find that in the audit log.
     async fn record_once(&self, caller: &Name, note: String, approved: Option<&str>) -> Result<(), Status> {
-        let (guard, by) = (&self.cluster.guard, caller.holder());
+        let (access_control, by) = (&self.cluster.access_control, caller.holder());
         let is_recorded = || {
             let (state, now) = (self.cluster.raft.state(), raft::now());
             let mut recent =
@@ -138,14 +138,14 @@ impl Drills {
         if is_recorded() {
             return Ok(());
         }
-        guard.catch_up().await?;
+        access_control.catch_up().await?;
         if is_recorded() {
             return Ok(());
         }
         if let Some(text) = approved {
-            guard.approve_admin(caller, text).await?;
+            access_control.approve_admin(caller, text).await?;
         }
-        guard.record(caller, note).await
+        access_control.record(caller, note).await
     }
 }
 

@@ -1,8 +1,8 @@
 //! Reads and writes the intent for operators. Any voter answers.
 
+use crate::access_control::AccessControl;
 use crate::authorise::{caller, peer};
 use crate::cluster::Cluster;
-use crate::guard::Guard;
 use crate::jobs::Jobs;
 use crate::members::name;
 use crate::metrics::{Metrics, WriteOutcome};
@@ -29,7 +29,7 @@ pub(crate) struct IntentService {
     pub(crate) metering: Raft<Ledger>,
     pub(crate) cluster: String,
     pub(crate) id: u64,
-    pub(crate) guard: Guard,
+    pub(crate) access_control: AccessControl,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) jobs: Jobs,
     pub(crate) cluster_calls: Cluster,
@@ -61,12 +61,12 @@ impl IntentService {
                 // The idempotency key of an API token is the only thing that a client may set there.
                 let once = write.act.and_then(|act| act.action);
                 let once = once.filter(|action| is_passed_on && matches!(action, Action::Once(_)));
-                let write = Write { act: self.guard.act(caller.holder(), once), ..write };
+                let write = Write { act: self.access_control.act(caller.holder(), once), ..write };
                 let faults = self.admit(&write, client).await;
                 if !faults.is_empty() {
                     return Ok((WriteOutcome::Refused, reply(self.raft.state().position(), &faults)));
                 }
-                self.guard.approve_write(caller, &write.changes).await?;
+                self.access_control.approve_write(caller, &write.changes).await?;
                 let written = self.raft.write(write).await.map_err(|error| unavailable(&error))?;
                 let is_done = written.faults.is_empty();
                 let outcome = if is_done { WriteOutcome::Done } else { WriteOutcome::Refused };

@@ -52,7 +52,7 @@ impl Cluster {
     }
 
     async fn invitation(&self, Credentials { token, claim }: &Credentials) -> Result<Invitation, Status> {
-        self.guard.catch_up().await?;
+        self.access_control.catch_up().await?;
         let (token, claim) = (token.digest(), claim.digest());
         let usable = self.raft.state().access().usable(&token, &claim, raft::now()).cloned();
         let invitation = usable.map_err(|denied| match denied {
@@ -126,7 +126,8 @@ impl Cluster {
         let from = peer.from.ip().to_canonical().to_string();
         let public_address = applicant.as_ref().and_then(|host| host.public_address);
         let enrolment = Enrolment { invitation: token, claim, address, from, public_address };
-        if let Err(status) = self.guard.commit(first.holder(), Action::Enrol(enrolment), changes, None).await
+        if let Err(status) =
+            self.access_control.commit(first.holder(), Action::Enrol(enrolment), changes, None).await
         {
             // Another host may have been faster.
             return Err(self.invitation(&credentials).await.err().unwrap_or(status));
@@ -247,7 +248,7 @@ impl Cluster {
             change(MemberChange::Remove(*id)).await?;
         }
         let replaces = known.into_iter().find(|id| members.is_voter(*id)).unwrap_or(0);
-        self.guard.catch_up().await?;
+        self.access_control.catch_up().await?;
         let id = self.raft.next_id();
         change(MemberChange::Add(v1::AddMember {
             id,
@@ -280,19 +281,19 @@ impl Cluster {
     async fn readmit(&self, peer: &UnauthenticatedPeer, request: &str) -> Result<String, Status> {
         let was = peer.was.as_ref().filter(|was| was.name.cluster == self.cluster);
         if let Some(was) = was.filter(|_| !peer.has_expired) {
-            self.guard.level(&was.name).map_err(|status| refused(status.message()))?;
+            self.access_control.level(&was.name).map_err(|status| refused(status.message()))?;
             return Ok(self.renew.sign(was, request).await?.certificate);
         }
         let was = was.filter(|was| was.name.role != Role::Operator);
         let was = was.ok_or_else(|| refused("only the roles of this cluster's hosts can come back"))?;
         let host = was.name.host();
         if !self.raft.state().access().is_readmitted(&host, raft::now()) {
-            self.guard.refused(&was.name, "its certificate has expired");
+            self.access_control.refused(&was.name, "its certificate has expired");
             return Err(refused(format!(
                 "the certificate has expired; an admin can run `rhumb host readmit {host}`"
             )));
         }
-        self.guard
+        self.access_control
             .record(&was.name, format!("renew an expired certificate from {}", peer.from.ip().to_canonical()))
             .await?;
         Ok(self.renew.sign(was, request).await?.certificate)

@@ -1,7 +1,7 @@
 //! One voter of the control plane: stores the intent of operators together with the other voters, and publishes it.
 //!
-//! Where a call goes: [`listener`] accepts the connection, [`authorise`] checks the role, [`guard`] the
-//! level and approvals of an operator, then one of the services:
+//! Where a call goes: [`listener`] accepts the connection, [`authorise`] checks the role, [`access_control`]
+//! the level and approvals of an operator, then one of the services:
 //! - [`intent`]: operators read and write the intent; [`older_edges`] can keep them from naming a guard
 //! - [`watch`]: edges and agents subscribe to it. [`watch::subscriber`] sends one subscriber the updates that
 //!   [`watch::updates`] makes from the changes, as far as [`watch::interest`] includes them
@@ -29,6 +29,7 @@
 //! **Invariant:** no user request waits for this process.
 
 mod access;
+mod access_control;
 mod admin;
 mod api_host;
 mod authorise;
@@ -40,7 +41,6 @@ mod domains;
 mod drills;
 mod edges;
 mod fleet;
-mod guard;
 mod history;
 mod hosts;
 mod intent;
@@ -65,9 +65,9 @@ mod uploads;
 mod usage;
 mod watch;
 
+pub use access_control::AccessControl;
 pub use api_host::{Api, ApiHost};
 pub use config::{ApiFile, BackupFile, BadConfig, Config, File, VoterEntry};
-pub use guard::Guard;
 pub use raft::{
     AuthorityPem, Backup, BackupHead, BadBackup, NewVoter, RestoreError, Survivor, SurvivorError,
     VoterConfig, create, create_joining, is_joining, known_addresses, owner, restore,
@@ -246,11 +246,11 @@ async fn serve(prepared: Prepared, api: Option<Api>, shutdown: CancellationToken
     let metrics = Arc::new(Metrics::new());
     let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
 
-    let guard = Guard::new(raft.clone());
+    let access_control = AccessControl::new(raft.clone());
     let boards = Arc::new(Boards::default());
     let history = History::open(raft.clone(), boards.clone(), &config.data).await;
     let fleet = Fleet::new(raft.clone(), boards.clone(), history.clone());
-    let signal = Signal::new(guard.clone(), boards, metrics.clone(), stop.clone());
+    let signal = Signal::new(access_control.clone(), boards, metrics.clone(), stop.clone());
     let edges = Edges::default();
     let watch = Watch::new(
         raft.clone(),
@@ -271,7 +271,7 @@ async fn serve(prepared: Prepared, api: Option<Api>, shutdown: CancellationToken
         id: config.id,
         dialer: dialer.clone(),
         renew: renew.clone(),
-        guard: guard.clone(),
+        access_control: access_control.clone(),
         edges,
         backups,
         console: api_host::Address::from_config(&config).zip(api),
@@ -285,7 +285,7 @@ async fn serve(prepared: Prepared, api: Option<Api>, shutdown: CancellationToken
             config: config.clone(),
             certificate: api_certificate,
             raft: raft.clone(),
-            guard: guard.clone(),
+            access_control: access_control.clone(),
             dialer: dialer.clone(),
             others: others.clone(),
             authority: renew.authorities(),
@@ -299,13 +299,13 @@ async fn serve(prepared: Prepared, api: Option<Api>, shutdown: CancellationToken
         metering: metering.clone(),
         cluster,
         id: config.id,
-        guard: guard.clone(),
+        access_control: access_control.clone(),
         metrics: metrics.clone(),
         jobs: jobs.clone(),
         cluster_calls: cluster_calls.clone(),
     };
     let responses = responses::Responses::new(raft.clone(), config.region.clone(), metrics.clone());
-    let uploads = uploads::Uploads::new(&config.data, raft.clone(), guard.clone());
+    let uploads = uploads::Uploads::new(&config.data, raft.clone(), access_control.clone());
     let (uploading, files) = uploads.services();
     let voters = Service::server([raft.group(), metering.group()]);
     let routes = Routes::new(voters.max_decoding_message_size(RAFT_BYTES_MAX))
@@ -313,7 +313,9 @@ async fn serve(prepared: Prepared, api: Option<Api>, shutdown: CancellationToken
         .add_service(cluster_calls.clone().service())
         .add_service(access::AccessService(cluster_calls.clone()).service())
         .add_service(processes::Processes::new(cluster_calls.clone(), stop.clone()).service())
-        .add_service(UsageService::new(raft.clone(), metering.clone(), guard, metrics.clone()).service())
+        .add_service(
+            UsageService::new(raft.clone(), metering.clone(), access_control, metrics.clone()).service(),
+        )
         .add_service(watch.service())
         .add_service(signal.service())
         .add_service(fleet.service())

@@ -47,11 +47,12 @@ impl Service for Calls {
     type Body = Body;
 
     async fn answer(self: Arc<Self>, peer: Arc<Peer>, mut request: Request<Incoming>) -> Response<Body> {
-        let (guard, name, path) = (&self.cluster.guard, &peer.subject.name, request.uri().path());
+        let (access_control, name, path) =
+            (&self.cluster.access_control, &peer.subject.name, request.uri().path());
         // Only voters call for others, after they have checked a token's scope or a person's session.
         let caller = match request.headers().get(AUTHORIZATION).filter(|_| name.role == Role::ControlPlane) {
-            Some(header) => guard.admit_principal(&name.cluster, header, path).await,
-            None => guard.admit(name, path).await.map(|()| name.clone()),
+            Some(header) => access_control.admit_principal(&name.cluster, header, path).await,
+            None => access_control.admit(name, path).await.map(|()| name.clone()),
         };
         match caller {
             Ok(caller) => request.extensions_mut().insert(caller),

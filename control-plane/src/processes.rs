@@ -237,7 +237,7 @@ impl v1::processes_server::Processes for Processes {
             _ => return Err(Status::invalid_argument("node or model: is malformed")),
         };
         if test.id == 0 || test.forget {
-            self.cluster.guard.record(&caller, action).await?;
+            self.cluster.access_control.record(&caller, action).await?;
         }
         self.ask(test.run, to_process::Message::TestServer(test)).await
     }
@@ -248,8 +248,11 @@ impl v1::processes_server::Processes for Processes {
         let version = version.ok_or_else(|| Status::invalid_argument("version: is malformed"))?;
         let (holder, _) =
             self.find(upgrade.run).ok_or_else(|| Status::unavailable("the process has left this voter"))?;
-        self.cluster.guard.approve_admin(&caller, &format!("upgrade hosts to {version}")).await?;
-        self.cluster.guard.record(&caller, format!("upgrade the host of {holder} to {version}")).await?;
+        self.cluster.access_control.approve_admin(&caller, &format!("upgrade hosts to {version}")).await?;
+        self.cluster
+            .access_control
+            .record(&caller, format!("upgrade the host of {holder} to {version}"))
+            .await?;
         self.ask(upgrade.run, to_process::Message::Upgrade(upgrade)).await
     }
 

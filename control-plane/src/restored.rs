@@ -71,8 +71,8 @@ impl Job for Recall {
     const PERIOD: Duration = Duration::from_secs(1);
 
     async fn run(&mut self) -> Result<Done, JobError> {
-        let Cluster { raft, guard, dialer, .. } = &self.0;
-        if !is_recalling(raft) || guard.require(ClusterVersion::RUNS_UNATTENDED).is_err() {
+        let Cluster { raft, access_control, dialer, .. } = &self.0;
+        if !is_recalling(raft) || access_control.require(ClusterVersion::RUNS_UNATTENDED).is_err() {
             return Ok(Done::default());
         }
         let (own, stored) = (dialer.identity().current(), raft.state().access().current_trust());
@@ -82,7 +82,7 @@ impl Job for Recall {
         if known == stored {
             return Ok(Done::default());
         }
-        guard.commit(own.name().holder(), Action::Recall(known), Vec::new(), None).await?;
+        access_control.commit(own.name().holder(), Action::Recall(known), Vec::new(), None).await?;
         Ok(Done::new("revocations from after the backup are stored".to_owned()))
     }
 }

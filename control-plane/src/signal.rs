@@ -9,9 +9,9 @@ mod reports;
 
 pub(crate) use peers::follow_peers;
 
+use crate::access_control::AccessControl;
 use crate::authorise::caller;
 use crate::fleet::board::Boards;
-use crate::guard::Guard;
 use crate::listener::shutting_down;
 use crate::metrics::Metrics;
 use briefings::Bulletin;
@@ -42,20 +42,22 @@ struct Shared {
     /// Reports of all nodes, for operators and older edges.
     all: watch::Sender<Arc<v1::Picture>>,
     bulletin: watch::Sender<Arc<Bulletin>>,
-    guard: Guard,
+    access_control: AccessControl,
     metrics: Arc<Metrics>,
     stop: CancellationToken,
 }
 
 impl Signal {
     pub(crate) fn new(
-        guard: Guard,
+        access_control: AccessControl,
         boards: Arc<Boards>,
         metrics: Arc<Metrics>,
         stop: CancellationToken,
     ) -> Self {
         let (reports, own, all, bulletin) = Default::default();
-        Self { shared: Arc::new(Shared { reports, boards, own, all, bulletin, guard, metrics, stop }) }
+        Self {
+            shared: Arc::new(Shared { reports, boards, own, all, bulletin, access_control, metrics, stop }),
+        }
     }
 
     pub(crate) fn service(&self) -> v1::signal_server::SignalServer<Self> {
@@ -150,7 +152,7 @@ impl v1::signal_server::Signal for Signal {
                 NodeReport::try_from(report).map_err(|bad| Status::invalid_argument(bad.to_string()))?;
             if report.node != node {
                 let text = format!("node: the agent of {node} may not report for {}", report.node);
-                self.shared.guard.refused(&name, &text);
+                self.shared.access_control.refused(&name, &text);
                 return Err(Status::permission_denied(text));
             }
             if !self.shared.reports.add(report, Instant::now()) {

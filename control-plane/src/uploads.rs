@@ -1,8 +1,8 @@
 //! The files that operators upload for a version, and that agents fetch. Each voter keeps its own, beside its log and not
 //! in it. The cache leaves room on the disk for the log.
 
+use crate::access_control::AccessControl;
 use crate::authorise::caller;
-use crate::guard::Guard;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt};
 use identity::refusal::Warnings;
@@ -27,14 +27,19 @@ use weights::cache::{Cache, CacheError, Entry};
 pub(crate) struct Uploads {
     cache: Cache,
     raft: Raft<State>,
-    guard: Guard,
+    access_control: AccessControl,
     /// A model may have thousands of files, and must not flush the audit log.
     audited: Arc<Warnings>,
 }
 
 impl Uploads {
-    pub(crate) fn new(data: &Path, raft: Raft<State>, guard: Guard) -> Self {
-        Self { cache: Cache::new(&data.join(raft::UPLOADS), None), raft, guard, audited: Arc::default() }
+    pub(crate) fn new(data: &Path, raft: Raft<State>, access_control: AccessControl) -> Self {
+        Self {
+            cache: Cache::new(&data.join(raft::UPLOADS), None),
+            raft,
+            access_control,
+            audited: Arc::default(),
+        }
     }
 
     pub(crate) fn services(&self) -> (UploadsServer<Self>, FilesServer<Self>) {
@@ -98,7 +103,7 @@ fn is_unused(
 #[tonic::async_trait]
 impl v1::uploads_server::Uploads for Uploads {
     async fn append(&self, request: Request<v1::UploadRequest>) -> Result<Response<v1::UploadReply>, Status> {
-        self.guard.require(ClusterVersion::ROLLS_OUT)?;
+        self.access_control.require(ClusterVersion::ROLLS_OUT)?;
         let (caller, v1::UploadRequest { file, model, offset, data }) =
             (caller(&request)?, request.into_inner());
         let model: ModelName = model.parse().map_err(|bad| invalid(BadMessage::malformed("model", bad)))?;
@@ -107,7 +112,7 @@ impl v1::uploads_server::Uploads for Uploads {
             && !data.is_empty()
             && self.audited.is_due(&format!("{caller} {model}"), Instant::now())
         {
-            self.guard.record_done(&caller, format!("uploaded files of model/{model}")).await;
+            self.access_control.record_done(&caller, format!("uploaded files of model/{model}")).await;
         }
         let appended = spawn_blocking(move || cache.append(file, offset, &data)).await;
         match appended.map_err(|error| Status::internal(error.to_string()))? {

@@ -1,7 +1,7 @@
 //! Receives usage from edges and answers queries of operators and tenants. Any voter answers.
 
+use crate::access_control::AccessControl;
 use crate::authorise::caller;
-use crate::guard::Guard;
 use crate::intent::unavailable;
 use crate::metrics::{Metrics, RollUpOutcome};
 use client::operator::metering::KEYS_MAX;
@@ -24,7 +24,7 @@ use types::{KeyId, TenantName};
 pub(crate) struct UsageService {
     intent: Raft<State>,
     raft: Raft<Ledger>,
-    guard: Guard,
+    access_control: AccessControl,
     metrics: Arc<Metrics>,
     queries: Arc<Semaphore>,
     /// For the queries that edges make for tenants, which must not keep operators waiting.
@@ -32,11 +32,16 @@ pub(crate) struct UsageService {
 }
 
 impl UsageService {
-    pub(crate) fn new(intent: Raft<State>, raft: Raft<Ledger>, guard: Guard, metrics: Arc<Metrics>) -> Self {
+    pub(crate) fn new(
+        intent: Raft<State>,
+        raft: Raft<Ledger>,
+        access_control: AccessControl,
+        metrics: Arc<Metrics>,
+    ) -> Self {
         Self {
             intent,
             raft,
-            guard,
+            access_control,
             metrics,
             queries: Semaphore::new(QUERIES_MAX).into(),
             queries_of_tenants: Semaphore::new(TENANT_QUERIES_MAX).into(),
@@ -171,8 +176,8 @@ impl v1::metering_server::Metering for UsageService {
             self.intent.state().version().require(ResourceId::Tenant(tenant.clone()).since().version);
         required.map_err(|needs| Status::invalid_argument(format!("tenant: {needs}")))?;
         let what = format!("erase the usage of tenant/{tenant}");
-        self.guard.approve_admin(&caller, &what).await?;
-        self.guard.record(&caller, what).await?;
+        self.access_control.approve_admin(&caller, &what).await?;
+        self.access_control.record(&caller, what).await?;
         let erased = self.raft.write(Command::Erase { tenant }).await;
         match erased.map_err(|error| unavailable(&error))? {
             Reply::Erased { rows } => Ok(Response::new(v1::EraseReply { rows })),

@@ -1,7 +1,7 @@
 //! Connects the admin API to the voter that serves it. Neither package knows the other.
 
 use crate::built_in_drills::DRILLS;
-use admin_api::{Guard, Setup};
+use admin_api::{AccessControl, Setup};
 use control_plane::{Api, ApiHost};
 use futures_util::future::BoxFuture;
 use identity::Name;
@@ -18,9 +18,11 @@ fn observe(voters: client::Operator) -> BoxFuture<'static, Vec<Finding>> {
 }
 
 fn serve(host: ApiHost, stop: CancellationToken) -> BoxFuture<'static, ()> {
-    let ApiHost { settings, config, certificate, raft, guard, dialer, others, authority, responses } = host;
+    let ApiHost { settings, config, certificate, raft, access_control, dialer, others, authority, responses } =
+        host;
     let listed = config.voters.into_iter().find(|voter| voter.id == config.id).map(|voter| voter.address);
-    let (console, listen, guard) = (config.console, config.listen, Box::new(VoterGuard(guard)));
+    let (console, listen, access_control) =
+        (config.console, config.listen, Box::new(VoterAccessControl(access_control)));
     let setup = Setup {
         settings,
         console,
@@ -29,7 +31,7 @@ fn serve(host: ApiHost, stop: CancellationToken) -> BoxFuture<'static, ()> {
         listen,
         listed,
         raft,
-        guard,
+        access_control,
         dialer,
         others,
         authority,
@@ -38,9 +40,9 @@ fn serve(host: ApiHost, stop: CancellationToken) -> BoxFuture<'static, ()> {
     admin_api::run(setup, stop)
 }
 
-struct VoterGuard(control_plane::Guard);
+struct VoterAccessControl(control_plane::AccessControl);
 
-impl Guard for VoterGuard {
+impl AccessControl for VoterAccessControl {
     fn level(&self, caller: &Name) -> Result<Option<Level>, String> {
         self.0.level(caller).map_err(|status| status.message().to_owned())
     }

@@ -139,7 +139,7 @@ impl<P> Caller<P> {
 
     pub(super) fn deny(&self, why: &str) -> Error {
         let name = Name::invited(&self.api.cluster, self.token.name.operator().clone());
-        self.api.guard.refused(&name, why);
+        self.api.access_control.refused(&name, why);
         Code::PermissionDenied.because(why)
     }
 }

@@ -89,7 +89,7 @@ impl Accounts for Voter {
         if !person.is_invited {
             return Ok(person.level);
         }
-        self.api.guard.level(&name).map(|level| level.unwrap_or(Level::Viewer))
+        self.api.access_control.level(&name).map(|level| level.unwrap_or(Level::Viewer))
     }
 
     fn has_signed_out(&self, person: &Person, session: UnixMs) -> bool {
@@ -97,11 +97,11 @@ impl Accounts for Voter {
     }
 
     async fn sign_out(&self, person: &Person, session: UnixMs) -> Result<(), String> {
-        self.api.guard.sign_out(self.name_of(person), session).await
+        self.api.access_control.sign_out(self.name_of(person), session).await
     }
 
     async fn record(&self, person: &Person, what: String) {
-        let _ = timeout(RECORD_MAX, self.api.guard.record(self.name_of(person), what)).await;
+        let _ = timeout(RECORD_MAX, self.api.access_control.record(self.name_of(person), what)).await;
     }
 }
 

@@ -59,7 +59,7 @@ use types::{HostPort, UnixMs};
 
 struct Api {
     raft: Raft<State>,
-    guard: Box<dyn Guard>,
+    access_control: Box<dyn AccessControl>,
     /// The name of the cluster.
     cluster: String,
     dialer: Dialer,
@@ -89,7 +89,7 @@ pub struct Setup {
     /// The voter's own address in `members`.
     pub listed: Option<HostPort>,
     pub raft: Raft<State>,
-    pub guard: Box<dyn Guard>,
+    pub access_control: Box<dyn AccessControl>,
     pub dialer: Dialer,
     pub others: VoterList,
     /// The CA, while the voter has it.
@@ -99,7 +99,7 @@ pub struct Setup {
 }
 
 /// The voter's control of access, and its audit log.
-pub trait Guard: Send + Sync {
+pub trait AccessControl: Send + Sync {
     /// What an operator may do now, or why nothing. `None` for a process.
     fn level(&self, caller: &Name) -> Result<Option<Level>, String>;
     /// Logs and records a rejected call.
@@ -118,7 +118,8 @@ pub fn run(setup: Setup, stop: CancellationToken) -> BoxFuture<'static, ()> {
 }
 
 async fn serve(setup: Setup, stop: CancellationToken) {
-    let Setup { settings, certificate, raft, guard, dialer, others, authority, responses, .. } = setup;
+    let Setup { settings, certificate, raft, access_control, dialer, others, authority, responses, .. } =
+        setup;
     let identity = dialer.identity().clone();
     let cluster = identity.current().name().cluster.clone();
     let own = VoterAddress {
@@ -142,8 +143,15 @@ async fn serve(setup: Setup, stop: CancellationToken) {
     };
     let mut tls = ServerConfig::builder().with_no_client_auth().with_cert_resolver(certificate);
     tls.alpn_protocols = vec![b"http/1.1".to_vec()];
-    let api =
-        Arc::new(Api { raft, guard, cluster, dialer, own, others, connections: Connections::default() });
+    let api = Arc::new(Api {
+        raft,
+        access_control,
+        cluster,
+        dialer,
+        own,
+        others,
+        connections: Connections::default(),
+    });
     let finish = move |mut response: Response| {
         responses.with_label_values(&[response.status().as_str()]).inc();
         // Some responses contain a key.

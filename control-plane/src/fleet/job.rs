@@ -68,7 +68,7 @@ impl Planning {
 
     /// Its certificates go with it. A voter is never removed this way.
     async fn remove_host(&self, host: NodeKey) -> Result<(), JobError> {
-        let Cluster { raft, guard, .. } = &self.cluster;
+        let Cluster { raft, access_control, .. } = &self.cluster;
         let has_joined = raft.state().access().host(&host).is_some();
         if !has_joined || !self.cluster.members_on(&host).is_empty() {
             return Ok(());
@@ -76,7 +76,7 @@ impl Planning {
         info!(%host, "instance terminated; removing its host");
         let by = self.cluster.dialer.identity().current().name().holder();
         let nodes = state::plan::remove_nodes_of(&raft.state(), &host);
-        Ok(guard.commit(by, Action::Order(Order::RemoveHost(host)), nodes, None).await?)
+        Ok(access_control.commit(by, Action::Order(Order::RemoveHost(host)), nodes, None).await?)
     }
 
     fn log_numbers(&mut self) {

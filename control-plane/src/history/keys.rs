@@ -61,12 +61,14 @@ impl Job for KeySuspension {
     const PERIOD: Duration = Duration::from_secs(2);
 
     async fn run(&mut self) -> Result<Done, JobError> {
-        let (Cluster { raft, guard, dialer, .. }, mut suspended) = (&self.cluster, 0);
+        let (Cluster { raft, access_control, dialer, .. }, mut suspended) = (&self.cluster, 0);
         for suspicion in self.history.suspicions().iter().filter(|it| it.calls_for_suspension(raft::now())) {
             let Some(change) = suspension(&raft.state(), suspicion.key) else { continue };
             let (key, why) = (suspicion.key, suspicion.in_words());
             let note = Action::Note(format!("suspend key/{key}: {why}"));
-            guard.commit(dialer.identity().current().name().holder(), note, vec![change], None).await?;
+            access_control
+                .commit(dialer.identity().current().name().holder(), note, vec![change], None)
+                .await?;
             tracing::warn!(%key, tenant = %suspicion.tenant, why, "suspicious key suspended");
             suspended += 1;
         }

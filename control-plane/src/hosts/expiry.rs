@@ -49,11 +49,11 @@ impl Job for HostExpiry {
         }
         let heard = self.cluster.processes().await.into_iter().map(|process| process.host).collect();
         let expired = self.silences.expired(&terms, &heard, Instant::now());
-        let Cluster { raft, guard, dialer, .. } = &self.cluster;
+        let Cluster { raft, access_control, dialer, .. } = &self.cluster;
         for host in &expired {
             let (by, changes) =
                 (dialer.identity().current().name().holder(), plan::remove_nodes_of(&raft.state(), host));
-            guard.commit(by, Action::Order(Order::RemoveHost(host.clone())), changes, None).await?;
+            access_control.commit(by, Action::Order(Order::RemoveHost(host.clone())), changes, None).await?;
             tracing::info!(%host, "removed a host of a group that has been silent for too long");
         }
         Ok(Done::new(if expired.is_empty() {

@@ -13,7 +13,9 @@ impl Cluster {
     /// `from` is the source of the process's connection, and `own` the address that it reports.
     pub(crate) async fn follow_move(self, name: Name, from: IpAddr, own: Option<IpAddr>) {
         let host = self.raft.state().access().host(&name.host()).cloned();
-        let Some(host) = host.filter(|_| self.guard.require(ClusterVersion::RUNS_UNATTENDED).is_ok()) else {
+        let Some(host) =
+            host.filter(|_| self.access_control.require(ClusterVersion::RUNS_UNATTENDED).is_ok())
+        else {
             return;
         };
         let known: Option<IpAddr> = host.address.parse().ok();
@@ -37,7 +39,7 @@ impl Cluster {
             Some(_) => Action::Move { host: host.name.clone(), address },
             None => Action::Note(format!("follow {} to {address}", host.address)),
         };
-        match self.guard.commit(name.holder(), action, changes, None).await {
+        match self.access_control.commit(name.holder(), action, changes, None).await {
             Ok(()) => info!(host = %host.name, %address, "a host has moved"),
             Err(status) => {
                 warn!(host = %host.name, %address, why = status.message(), "cannot record that a host has moved");
@@ -59,7 +61,7 @@ impl Cluster {
             None if is_at(to).await => true,
             None => {
                 let agent = Name::on_host(&self.cluster, Role::RegionAgent, &host.name);
-                self.guard.refused(&agent, &format!("it is not at its new address {to}"));
+                self.access_control.refused(&agent, &format!("it is not at its new address {to}"));
                 false
             }
         }

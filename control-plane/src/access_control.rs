@@ -21,14 +21,14 @@ use types::intent::{
 };
 use types::{ClusterVersion, UnixMs};
 
-/// Cheap to clone.
+/// Checks the level of a caller, asks for approvals and writes the audit log. Cheap to clone.
 #[derive(Clone)]
-pub struct Guard {
+pub struct AccessControl {
     raft: Raft<State>,
     refusals: Arc<Warnings>,
 }
 
-impl Guard {
+impl AccessControl {
     pub(crate) fn new(raft: Raft<State>) -> Self {
         Self { raft, refusals: Arc::default() }
     }
@@ -167,8 +167,8 @@ impl Guard {
 
     /// The same in a task of its own, which goes on if the caller stops waiting.
     pub fn record_in_background(&self, caller: Name, what: String) -> JoinHandle<()> {
-        let guard = self.clone();
-        tokio::spawn(async move { guard.record_done(&caller, what).await })
+        let access_control = self.clone();
+        tokio::spawn(async move { access_control.record_done(&caller, what).await })
     }
 
     /// Ends a session of the console at every voter. `session` is when it would expire.
