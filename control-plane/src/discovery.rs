@@ -16,7 +16,7 @@ pub(crate) struct Discovery {
     voters: Operator,
     raft: Raft<State>,
     /// Locked while voters are asked, so that many callers cause no more load than one.
-    seen: Mutex<BTreeMap<(NodeKey, Role), Seen>>,
+    seen: Mutex<BTreeMap<(NodeKey, Role), ProcessTargets>>,
 }
 
 #[derive(Debug, Clone, Serialize)]
@@ -25,7 +25,8 @@ pub(crate) struct Group {
     labels: BTreeMap<&'static str, String>,
 }
 
-struct Seen {
+/// The scrape targets of one process, and when a voter last listed it.
+struct ProcessTargets {
     at: Instant,
     has_joined: bool,
     groups: Vec<Group>,
@@ -47,7 +48,7 @@ impl Discovery {
             let (host, role) = (joined(&process.host, process.role), process.role);
             let reached_at = host.map_or(&process.status.address, |host| &host.address);
             let groups = groups(&process.host, role, reached_at, &process.status);
-            seen.insert((process.host, role), Seen { at, has_joined: host.is_some(), groups });
+            seen.insert((process.host, role), ProcessTargets { at, has_joined: host.is_some(), groups });
         }
         seen.retain(|(host, role), it| match it.has_joined {
             true => joined(host, *role).is_some(),

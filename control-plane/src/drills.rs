@@ -15,11 +15,12 @@ use types::{NodeKey, RegionName};
 /// Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Drills {
-    held: Arc<Mutex<Option<Held>>>,
+    held: Arc<Mutex<Option<RunningDrill>>>,
     cluster: Cluster,
 }
 
-struct Held {
+/// The drill whose lease this voter holds, and what hosts report about its faults.
+struct RunningDrill {
     by: Holder,
     lease: Lease,
     renewed: Instant,
@@ -69,7 +70,7 @@ impl Drills {
             progress: progress.clone(),
         }));
         if is_same || !lease.is_over {
-            *held = Some(Held { by, lease, renewed: Instant::now(), heard });
+            *held = Some(RunningDrill { by, lease, renewed: Instant::now(), heard });
         }
         Ok(told)
     }
@@ -78,7 +79,7 @@ impl Drills {
     pub(crate) fn follow(&self, host: NodeKey, id: u64, progress: Progress) -> Option<Order> {
         let mut order = self.order(&host, id);
         let mut held = self.held.lock();
-        let Held { lease, heard, .. } = held.as_mut()?;
+        let RunningDrill { lease, heard, .. } = held.as_mut()?;
         let wanted = lease.faults.iter().find(|it| it.id == id && it.hits.iter().any(|hit| hit.host == host));
         let key = (id, host);
         let fault = wanted.or_else(|| Some(&heard.get(&key)?.2))?.clone();
@@ -93,7 +94,7 @@ impl Drills {
     /// Without its peers.
     pub(crate) fn order(&self, host: &NodeKey, id: u64) -> Option<Order> {
         let held = self.held.lock();
-        let Held { lease, .. } = held.as_ref().filter(|it| it.is_live())?;
+        let RunningDrill { lease, .. } = held.as_ref().filter(|it| it.is_live())?;
         let fault = lease.faults.iter().find(|it| it.id == id)?;
         let hits = Vec::from_iter(fault.hits.iter().filter(|hit| hit.host == *host).cloned());
         let step = &lease.plan.steps[fault.step];
@@ -149,7 +150,7 @@ impl Drills {
     }
 }
 
-impl Held {
+impl RunningDrill {
     fn is_live(&self) -> bool {
         !self.lease.is_over && self.renewed.elapsed() < LEASE
     }
@@ -183,12 +184,13 @@ fn check(Lease { plan, faults, name, verdict, .. }: &Lease) -> Result<(), Status
 /// Refuses a second drill, and too large a blast radius. Returns the ids of the faults that are known unchanged, or
 /// `None` if the drill is new.
 fn admit(
-    held: &mut Option<Held>,
+    held: &mut Option<RunningDrill>,
     by: &Holder,
     lease: &Lease,
     voters: &[NodeKey],
 ) -> Result<Option<Vec<u64>>, Status> {
-    let is_same = |it: &Held| it.by == *by && it.lease.drill == lease.drill && it.lease.plan == lease.plan;
+    let is_same =
+        |it: &RunningDrill| it.by == *by && it.lease.drill == lease.drill && it.lease.plan == lease.plan;
     held.take_if(|it| !is_same(it) && !it.is_live() && it.in_effect().next().is_none());
     if let Some(other) = held.as_ref().filter(|it| !is_same(it)) {
         return Err(Status::failed_precondition(format!(
@@ -196,7 +198,7 @@ fn admit(
             other.lease.plan.title, other.by
         )));
     }
-    let faults = Vec::from_iter(lease.faults.iter().chain(held.iter().flat_map(Held::in_effect)));
+    let faults = Vec::from_iter(lease.faults.iter().chain(held.iter().flat_map(RunningDrill::in_effect)));
     if !lease.plan.is_wide {
         let checked = drill::radius(faults.iter().flat_map(|fault| &fault.hits), voters);
         checked
@@ -231,11 +233,11 @@ mod tests {
     }
 
     /// With a fault that its host is making.
-    fn held() -> (Holder, Option<Held>) {
+    fn held() -> (Holder, Option<RunningDrill>) {
         let (by, lease, now): (Holder, _, _) =
             ("operator/ada".parse().unwrap(), lease(1, &["a/n1"]), Instant::now());
         let heard = [((1, "a/n1".parse().unwrap()), (now, Progress::Ready, lease.faults[0].clone()))].into();
-        (by.clone(), Some(Held { by, lease, renewed: now, heard }))
+        (by.clone(), Some(RunningDrill { by, lease, renewed: now, heard }))
     }
 
     #[test]

@@ -16,7 +16,7 @@ use types::roll_up::EdgeId;
 
 /// The edges that subscribe to this voter, or did so recently. Cheap to clone.
 #[derive(Clone, Default)]
-pub(crate) struct Edges(Arc<Mutex<Known>>);
+pub(crate) struct Edges(Arc<Mutex<Subscriptions>>);
 
 /// One subscription of an edge, which ends with this value.
 pub(crate) struct Subscription {
@@ -28,15 +28,17 @@ pub(crate) struct Subscription {
 
 type SubscriptionId = (EdgeId, BTreeSet<Kind>);
 
+/// The newest subscription of each edge to each group of kinds.
 #[derive(Default)]
-struct Known {
-    newest: BTreeMap<SubscriptionId, Seen>,
+struct Subscriptions {
+    newest: BTreeMap<SubscriptionId, SubscriptionState>,
     /// How many subscriptions there have been.
     count: u64,
 }
 
+/// How far one subscription has got, and when its edge was last heard.
 #[derive(Debug, Clone, Copy)]
-struct Seen {
+struct SubscriptionState {
     number: u64,
     /// The edge uses all changes of its kinds up to this revision.
     revision: Revision,
@@ -68,7 +70,7 @@ impl Edges {
         edges
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn known(&self) -> MutexGuard<'_, Subscriptions> {
         // No holder of this lock panics half-way through a change.
         self.0.lock()
     }
@@ -90,7 +92,7 @@ impl Subscription {
         self.change(|seen| seen.revision = revision);
     }
 
-    fn change(&self, change: impl FnOnce(&mut Seen)) {
+    fn change(&self, change: impl FnOnce(&mut SubscriptionState)) {
         let mut known = self.edges.known();
         if let Some(seen) = known.newest.get_mut(&self.id).filter(|seen| seen.number == self.number) {
             change(seen);
@@ -109,7 +111,7 @@ fn in_use(acknowledged: Revision, sent: Revision, checked: Revision) -> Revision
     if acknowledged >= sent { checked.max(acknowledged) } else { acknowledged }
 }
 
-impl Known {
+impl Subscriptions {
     fn begin(
         &mut self,
         id: SubscriptionId,
@@ -119,8 +121,14 @@ impl Known {
     ) -> u64 {
         self.count += 1;
         let number = self.count;
-        let seen =
-            Seen { number, revision, is_connected: true, has_rejected: false, heard: now, newest_version };
+        let seen = SubscriptionState {
+            number,
+            revision,
+            is_connected: true,
+            has_rejected: false,
+            heard: now,
+            newest_version,
+        };
         self.newest.insert(id, seen);
         self.forget_gone(SUBSCRIPTIONS_MAX, now);
         number
@@ -137,7 +145,7 @@ impl Known {
     }
 
     fn status(&self, now: Instant) -> Vec<EdgeStatus> {
-        let status = |((edge, kinds), seen): (&SubscriptionId, &Seen)| EdgeStatus {
+        let status = |((edge, kinds), seen): (&SubscriptionId, &SubscriptionState)| EdgeStatus {
             edge: edge.clone(),
             kinds: kinds.clone(),
             revision: seen.revision,
@@ -186,7 +194,7 @@ mod tests {
     }
 
     /// Edge, revision, whether it is connected, and for how many seconds it has been silent.
-    fn status(known: &Known, now: Instant) -> Vec<(String, u64, bool, u64)> {
+    fn status(known: &Subscriptions, now: Instant) -> Vec<(String, u64, bool, u64)> {
         let row = |status: EdgeStatus| {
             (status.edge.to_string(), status.revision.0, status.is_connected, status.silent.as_secs())
         };
@@ -225,13 +233,14 @@ mod tests {
 
     #[test]
     fn an_edge_that_is_gone_is_forgotten_after_a_day_or_if_there_are_too_many() {
-        let (mut known, began) = (Known::default(), Instant::now());
+        let (mut known, began) = (Subscriptions::default(), Instant::now());
         let after = |seconds| began + Duration::from_secs(seconds);
         for (edge, seconds) in [("a/stays", 0), ("a/first", 10), ("a/second", 60), ("a/third", 70)] {
             known.begin(id(edge), Revision(1), ClusterVersion::NEWEST, after(seconds));
             known.newest.get_mut(&id(edge)).unwrap().is_connected = edge == "a/stays";
         }
-        let left = |known: &Known| status(known, after(0)).into_iter().map(|row| row.0).collect::<Vec<_>>();
+        let left =
+            |known: &Subscriptions| status(known, after(0)).into_iter().map(|row| row.0).collect::<Vec<_>>();
         known.forget_gone(4, after(9 + REMEMBERED.as_secs()));
         assert_eq!(left(&known), ["a/first", "a/second", "a/stays", "a/third"]);
         known.forget_gone(4, after(10 + REMEMBERED.as_secs()));

@@ -111,7 +111,7 @@ use tonic::service::Routes;
 use tracing::{error, info, warn};
 use types::HostPort;
 use usage::UsageService;
-use watch::Watch;
+use watch::WatchService;
 
 /// Why a voter cannot start, and what to do about it.
 #[derive(Debug, thiserror::Error)]
@@ -252,7 +252,7 @@ async fn serve(prepared: Prepared, api: Option<Api>, shutdown: CancellationToken
     let fleet = Fleet::new(raft.clone(), boards.clone(), history.clone());
     let signal = Signal::new(access_control.clone(), boards, metrics.clone(), stop.clone());
     let edges = Edges::default();
-    let watch = Watch::new(
+    let watch = WatchService::new(
         raft.clone(),
         cluster.clone(),
         edges.clone(),

@@ -30,7 +30,8 @@ use types::ClusterVersion;
 use types::intent::{Incarnation, Kind, Position, Revision};
 use types::roll_up::EdgeId;
 
-pub(crate) struct Watch {
+/// The gRPC service through which processes subscribe to the intent.
+pub(crate) struct WatchService {
     raft: Raft<State>,
     cluster: String,
     edges: Edges,
@@ -46,7 +47,7 @@ struct Subscription {
     resume: Option<Position>,
 }
 
-impl Watch {
+impl WatchService {
     pub(crate) fn new(
         raft: Raft<State>,
         cluster: String,
@@ -81,7 +82,7 @@ impl Watch {
 }
 
 #[tonic::async_trait]
-impl v1::watch_server::Watch for Watch {
+impl v1::watch_server::Watch for WatchService {
     type SubscribeStream = ReceiverStream<Result<v1::Update, Status>>;
 
     async fn subscribe(

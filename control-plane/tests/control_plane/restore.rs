@@ -39,10 +39,10 @@ fn named(names: &[&str]) -> BTreeSet<String> {
 }
 
 /// The position and the tenants that an edge has.
-type Seen = (Position, BTreeSet<String>);
+type FollowedTenants = (Position, BTreeSet<String>);
 
 /// Follows the tenants as an edge does, with its snapshots on disk.
-fn follow(world: &World, stop: CancellationToken) -> watch::Receiver<Seen> {
+fn follow(world: &World, stop: CancellationToken) -> watch::Receiver<FollowedTenants> {
     let interest = Interest {
         name: "tenants",
         cluster: CLUSTER.to_owned(),
@@ -50,7 +50,7 @@ fn follow(world: &World, stop: CancellationToken) -> watch::Receiver<Seen> {
         region: None,
         keep: world.dir().join("kept"),
     };
-    let (sender, seen) = watch::channel(Seen::default());
+    let (sender, seen) = watch::channel(FollowedTenants::default());
     let consumer = move |snapshot: &client::Snapshot, _: client::Changed<'_>| {
         let tenants = snapshot.resources().map(|stored| stored.resource.id().to_string()).collect();
         sender.send_replace((snapshot.position(), tenants));
@@ -85,7 +85,7 @@ async fn restored_cluster_has_everything_and_is_followed_once_confirmed() {
     let mut seen = follow(&world, stop.clone());
     let has = |names: &[&str]| {
         let names = named(names);
-        move |seen: &Seen| names.is_subset(&seen.1)
+        move |seen: &FollowedTenants| names.is_subset(&seen.1)
     };
     let before = seen.wait_for(has(&["kept", "lost"])).await.unwrap().0;
 
@@ -110,7 +110,7 @@ async fn restored_cluster_has_everything_and_is_followed_once_confirmed() {
 
     let confirmed = cluster(&world).confirm_restore(v1::ConfirmRestoreRequest {}).await.unwrap().into_inner();
     assert_eq!(confirmed.restore.unwrap().continues, [before.incarnation.0]);
-    let is_restored = |seen: &Seen| seen.0.incarnation == position.incarnation;
+    let is_restored = |seen: &FollowedTenants| seen.0.incarnation == position.incarnation;
     let (now, tenants) = seen.wait_for(is_restored).await.unwrap().clone();
     assert!(now.revision > before.revision);
     assert!(tenants.contains("tenant/kept") && !tenants.contains("tenant/lost"));
