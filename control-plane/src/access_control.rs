@@ -2,8 +2,8 @@
 //! approval of a second one, and the audit log.
 
 use crate::authorise::authorise;
-use crate::intent::unavailable;
-use crate::older_edges::named_guards;
+use crate::grpc_errors::unavailable;
+use crate::named_guards::named_guards;
 use client::operator::Principal;
 use http::HeaderValue;
 use identity::refusal::Warnings;

@@ -10,11 +10,12 @@ pub mod seal;
 #[cfg(feature = "backup")]
 pub mod store;
 
-use crate::intent::unavailable;
+use crate::grpc_errors::unavailable;
 use crate::renew::Renew;
 use futures_util::future::try_join;
 use identity::Name;
 use metering::Ledger;
+use outbound::Destination;
 use proto::v1;
 use raft::{AuthorityPem, Raft, Unavailable, write_backup};
 use state::State;
@@ -28,6 +29,15 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tracing::{info, warn};
 use types::UnixMs;
+
+/// When and where to make backups.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BackupPlan {
+    pub to: Destination,
+    pub every: std::time::Duration,
+    pub keep: usize,
+    pub recipients: Vec<String>,
+}
 
 pub(crate) type BackupStream = ReceiverStream<Result<v1::BackupPart, Status>>;
 

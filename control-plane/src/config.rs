@@ -1,5 +1,6 @@
 //! Configuration of a voter: [`File`] as written by the operator, [`Config`] after all checks.
 
+use crate::backup::BackupPlan;
 use client::VoterAddress;
 use configuration::console::ConsoleFile;
 use identity::Authority;
@@ -32,15 +33,6 @@ pub struct Config {
     pub keda: Option<SocketAddr>,
     pub api: Option<ApiFile>,
     pub console: ConsoleFile,
-}
-
-/// When and where to make backups.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct BackupPlan {
-    pub to: Destination,
-    pub every: std::time::Duration,
-    pub keep: usize,
-    pub recipients: Vec<String>,
 }
 
 /// Every problem in a file, one per line.

@@ -3,7 +3,6 @@
 //! An edge has a subscription for each group of kinds, perhaps at different voters. After a cut connection, it may
 //! subscribe again before the voter notices the loss. So only the newest subscription to the same kinds counts.
 
-use crate::watch::room::EDGE_SUBSCRIPTIONS_MAX;
 use metering::Log;
 use parking_lot::{Mutex, MutexGuard};
 use proto::edges::EdgeStatus;
@@ -181,6 +180,9 @@ fn from_usage<'a>(logs: impl Iterator<Item = &'a Log>, hour: u32) -> impl Iterat
 /// An edge that is away for longer was probably shut down for good.
 const REMEMBERED_HOURS: u32 = 24;
 const REMEMBERED: Duration = Duration::from_secs(3_600 * REMEMBERED_HOURS as u64);
+/// How many subscriptions of edges a voter serves. An edge has two, and two more while it hands over, so one voter has
+/// room for all of 4,096 edges.
+pub(crate) const EDGE_SUBSCRIPTIONS_MAX: usize = 16_384;
 /// More than a voter lets subscribe at the same time, so that only those that are gone are ever forgotten.
 const SUBSCRIPTIONS_MAX: usize = 2 * EDGE_SUBSCRIPTIONS_MAX;
 

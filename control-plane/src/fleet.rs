@@ -1,10 +1,9 @@
 //! Runs the [`planner`] and the judge of [`rollout`]s at a voter.
 //!
-//! Agents and edges report to the nearest voter's [`service`], and voters share their [`board`]s. Each voter plans once
+//! Agents and edges report to the nearest voter's [`service`], and voters share their [boards](crate::board). Each voter plans once
 //! a second, so that it knows the demand of the last day when it comes to lead. Only the leader's [`job`] writes the
 //! result, and lets [`drivers`] carry it out. [`keda`] and [`metrics`] publish it.
 
-pub(crate) mod board;
 mod drivers;
 pub(crate) mod job;
 pub(crate) mod keda;
@@ -12,8 +11,8 @@ mod metrics;
 mod residencies;
 mod service;
 
+use crate::board::Boards;
 use crate::history::History;
-use board::Boards;
 use parking_lot::Mutex;
 use planner::{Facts, Intent, Planner, Round};
 use raft::Raft;

@@ -7,8 +7,8 @@
 pub(crate) mod keys;
 mod observer;
 
+use crate::board::Boards;
 use crate::fleet::Fleet;
-use crate::fleet::board::Boards;
 use crate::signal::Signal;
 use parking_lot::Mutex;
 use raft::Raft;

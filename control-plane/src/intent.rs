@@ -3,17 +3,17 @@
 use crate::access_control::AccessControl;
 use crate::authorise::{caller, peer};
 use crate::cluster::Cluster;
+use crate::grpc_errors::{quoted, unavailable};
 use crate::jobs::Jobs;
 use crate::members::name;
 use crate::metrics::{Metrics, WriteOutcome};
 use crate::older_edges;
 use crate::parts::Parts;
-use crate::watch::quoted;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use identity::Name;
 use metering::Ledger;
 use proto::v1;
-use raft::{Member, MemberHealth, Raft, Unavailable};
+use raft::{Member, MemberHealth, Raft};
 use state::{State, admission};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,7 +21,6 @@ use std::time::Instant;
 use tonic::{Request, Response, Status};
 use types::ClusterVersion;
 use types::access::Action;
-use types::error::chain;
 use types::intent::{Fault, Kind, Position, ResourceId, Stored, Write};
 
 pub(crate) struct IntentService {
@@ -215,11 +214,6 @@ fn reply(position: Position, faults: &[Fault]) -> v1::WriteReply {
         revision: position.revision.0,
         faults: faults.iter().map(Into::into).collect(),
     }
-}
-
-/// The error with all its sources, for the operator who reads it.
-pub(crate) fn unavailable(error: &Unavailable) -> Status {
-    Status::unavailable(chain(error))
 }
 
 /// A write reaches each subscriber in one update, which is a little larger. That must stay below the 4 MiB that gRPC

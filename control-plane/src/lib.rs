@@ -6,7 +6,7 @@
 //! - [`watch`]: edges and agents subscribe to it. [`watch::subscriber`] sends one subscriber the updates that
 //!   [`watch::updates`] makes from the changes, as far as [`watch::interest`] includes them
 //! - [`signal`]: current load of the nodes; [`servers`]: the state of those without an agent
-//! - [`fleet`]: reports for the planner, and what it decides
+//! - [`fleet`]: reports for the planner, which are kept on a [`board`], and what it decides
 //! - [`history`]: what clients get, and what was wrong when
 //! - [`quota`](mod@quota): credit for limits
 //! - [`usage`]: roll-ups from edges, queries from operators
@@ -23,8 +23,8 @@
 //! The admin API and the console pass their changes to these services; [`api_host`] connects them to this voter.
 //!
 //! Beside them: [`config`], the [`jobs`] of the [`leader`], [`admin`], [`metrics`], [`discovery`] and
-//! [`missing_voters`] for operators, and [`parts`], which splits long responses. The replicated logs are in the package
-//! `raft`.
+//! [`missing_voters`] for operators, [`parts`], which splits long responses, and [`grpc_errors`]. The replicated logs are
+//! in the package `raft`.
 //!
 //! **Invariant:** no user request waits for this process.
 
@@ -34,6 +34,7 @@ mod admin;
 mod api_host;
 mod authorise;
 pub mod backup;
+mod board;
 mod cluster;
 pub mod config;
 mod discovery;
@@ -41,6 +42,7 @@ mod domains;
 mod drills;
 mod edges;
 mod fleet;
+mod grpc_errors;
 mod history;
 mod hosts;
 mod intent;
@@ -51,6 +53,7 @@ mod listener;
 mod members;
 mod metrics;
 mod missing_voters;
+mod named_guards;
 mod older_edges;
 mod parts;
 mod preflight;
@@ -75,6 +78,7 @@ pub use raft::{
 
 use admin::Pages;
 use backup::Backups;
+use board::Boards;
 use client::own_address::Joined;
 use client::process_stream::Process;
 use client::renew::{Signer, keep_renewed};
@@ -83,7 +87,6 @@ use client::{Dialer, Operator, VoterList};
 use cluster::Cluster;
 use edges::Edges;
 use fleet::Fleet;
-use fleet::board::Boards;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use history::History;

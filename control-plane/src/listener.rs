@@ -13,7 +13,6 @@ use identity::{Live, Role};
 use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
-use tonic::Status;
 use tonic::body::Body;
 use tonic::service::Routes;
 use tower::Service as _;
@@ -36,11 +35,6 @@ pub(crate) async fn serve(
 ) {
     let server = Arc::new(Server::new(&identity, &Role::ALL, BOUNDS));
     server.serve(listener, Arc::new(Calls { cluster, routes, metrics }), stop).await;
-}
-
-/// Ends a stream that is open when this voter stops.
-pub(crate) fn shutting_down() -> Status {
-    Status::unavailable("this voter is shutting down; connect to another one")
 }
 
 impl Service for Calls {

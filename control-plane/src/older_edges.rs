@@ -2,6 +2,7 @@
 //! The edge would turn those clients away, or send whole requests to the prefill server.
 
 use crate::cluster::Cluster;
+use crate::named_guards::named_guards;
 use futures_util::future::join_all;
 use proto::edges::EdgeStatus;
 use proto::v1;
@@ -9,9 +10,9 @@ use proto::v1::cluster_client::ClusterClient;
 use state::State;
 use std::collections::BTreeMap;
 use std::time::Duration;
+use types::ClusterVersion;
 use types::intent::{Change, Fault, Kind, Operation, Reason, Resource};
 use types::roll_up::EdgeId;
-use types::{ClusterVersion, GuardName};
 
 pub(crate) async fn fault(cluster: &Cluster, changes: &[Change]) -> Option<Fault> {
     let (subject, (needed, field, what)) = {
@@ -55,18 +56,6 @@ fn new_check(state: &State, change: &Change) -> Option<(ClusterVersion, &'static
     }
     let [before, after] = named_guards(state, change)?;
     after.iter().any(|it| !before.contains(it)).then_some((ClusterVersion::GUARDS, "guards", "guards"))
-}
-
-/// The guards that a tenant or region names before and after it is written. `None` for other changes.
-pub(crate) fn named_guards<'a>(state: &'a State, change: &'a Change) -> Option<[&'a [GuardName]; 2]> {
-    let named = |resource: &'a Resource| match resource {
-        Resource::Tenant(tenant) => Some(&tenant.guards[..]),
-        Resource::Region(region) => Some(&region.guards[..]),
-        _ => None,
-    };
-    let Operation::Put(resource) = &change.operation else { return None };
-    let after = named(resource)?;
-    Some([state.get(&resource.id()).and_then(|it| named(&it.resource)).unwrap_or_default(), after])
 }
 
 /// Each voter knows only its own subscribers. One that does not respond must not stop the write.

@@ -5,7 +5,7 @@ mod trust;
 use crate::authorise::{caller, peer};
 use crate::cluster::Cluster;
 use crate::drills::Drills;
-use crate::listener::shutting_down;
+use crate::grpc_errors::shutting_down;
 use crate::restored;
 use client::process_stream::TRUST_HEADER;
 use identity::Name;

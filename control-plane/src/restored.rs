@@ -1,7 +1,7 @@
 //! A cluster that was restored from a backup: edges and agents follow it once an operator has confirmed the restore.
 
 use crate::cluster::Cluster;
-use crate::intent::unavailable;
+use crate::grpc_errors::unavailable;
 use crate::jobs::{Done, Job, JobError};
 use identity::{Live, Name};
 use proto::v1;

@@ -11,8 +11,8 @@ pub(crate) use peers::follow_peers;
 
 use crate::access_control::AccessControl;
 use crate::authorise::caller;
-use crate::fleet::board::Boards;
-use crate::listener::shutting_down;
+use crate::board::Boards;
+use crate::grpc_errors::shutting_down;
 use crate::metrics::Metrics;
 use briefings::Bulletin;
 use futures_util::stream::{self, BoxStream, StreamExt};

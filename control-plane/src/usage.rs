@@ -2,7 +2,7 @@
 
 use crate::access_control::AccessControl;
 use crate::authorise::caller;
-use crate::intent::unavailable;
+use crate::grpc_errors::unavailable;
 use crate::metrics::{Metrics, RollUpOutcome};
 use client::operator::metering::KEYS_MAX;
 use futures_util::stream::{self, BoxStream, StreamExt};

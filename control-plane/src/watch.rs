@@ -2,12 +2,13 @@
 
 mod barred;
 mod interest;
-pub(crate) mod room;
+mod room;
 mod subscriber;
 mod updates;
 
 use crate::authorise::caller;
 use crate::edges::{self, Edges};
+use crate::grpc_errors::quoted;
 use crate::metrics::Metrics;
 use identity::server::Peer;
 use identity::{Name, Role};
@@ -195,11 +196,6 @@ fn authorise(name: &Name, interest: &Interest) -> Result<(), Status> {
         Some(kind) => Err(Status::permission_denied(format!("kinds: {who} may not subscribe to {kind}"))),
         None => Ok(()),
     }
-}
-
-/// Quotes the start of a text from a client, for error messages.
-pub(crate) fn quoted(text: &str) -> String {
-    format!("{:?}", text.chars().take(64).collect::<String>())
 }
 
 const SUBSCRIBE_MAX: Duration = Duration::from_secs(5);

@@ -2,10 +2,9 @@
 //!
 //! What exists in the destination decides what is due, so a new leader continues where the last one stopped.
 
-use super::Backups;
 use super::seal::Seal;
 use super::store::{Store, StoreError, UNFINISHED};
-use crate::config::BackupPlan;
+use super::{BackupPlan, Backups};
 use crate::jobs::{Done, Job, JobError};
 use crate::metrics::Metrics;
 use std::sync::Arc;

@@ -1,6 +1,7 @@
 //! How many subscribers a voter serves at once. Edges have room of their own: without updates they accept revoked keys,
 //! so they must not be crowded out by agents, or wait behind thousands of them after a restart.
 
+use crate::edges::EDGE_SUBSCRIPTIONS_MAX;
 use identity::Role;
 use identity::refusal::Warnings;
 use std::sync::Arc;
@@ -58,8 +59,6 @@ impl Rooms {
     }
 }
 
-/// An edge has two, and two more while it hands over. One voter has room for all of 4,096 edges.
-pub(crate) const EDGE_SUBSCRIPTIONS_MAX: usize = 16_384;
 /// More than a cluster may have hosts. Each costs some tens of kilobytes.
 const OTHER_SUBSCRIPTIONS_MAX: usize = 65_536;
 /// Each holds a list of all resources for a while. If many subscribers return at once, they take turns.

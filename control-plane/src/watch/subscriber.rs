@@ -7,7 +7,7 @@ use super::barred::Barred;
 use super::interest::Interest;
 use super::updates;
 use crate::edges;
-use crate::listener::shutting_down;
+use crate::grpc_errors::shutting_down;
 use crate::metrics::{Metrics, Sent};
 use crate::parts::Parts;
 use identity::server::Peer;

@@ -36,7 +36,7 @@ struct Entry<T> {
 }
 
 impl<T: DeserializeOwned> Board<T> {
-    pub(super) fn add(&self, host: NodeKey, json: Bytes, now: Instant) -> Result<(), BadMessage> {
+    pub(crate) fn add(&self, host: NodeKey, json: Bytes, now: Instant) -> Result<(), BadMessage> {
         self.insert(host, json, now, true)
     }
 
