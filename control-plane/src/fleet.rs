@@ -1,13 +1,15 @@
 //! Runs the [`planner`] and the judge of [`rollout`]s at a voter.
 //!
-//! Agents and edges report to the nearest voter's [`service`], and voters share their [boards](crate::board). Each voter plans once
-//! a second, so that it knows the demand of the last day when it comes to lead. Only the leader's [`job`] writes the
-//! result, and lets [`drivers`] carry it out. [`keda`] and [`metrics`] publish it.
+//! Agents and edges report to the nearest voter's [`service`], and voters share their [boards](crate::board). Each
+//! voter plans once a second, so that it knows the demand of the last day when it comes to lead. Only the leader's
+//! [`job`] writes the result, and lets [`drivers`] carry it out. [`keda`] and [`metrics`] publish it, and [`recording`]
+//! feeds the history.
 
 mod drivers;
 pub(crate) mod job;
 pub(crate) mod keda;
 mod metrics;
+mod recording;
 mod residencies;
 mod service;
 

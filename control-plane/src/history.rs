@@ -8,15 +8,14 @@ pub(crate) mod keys;
 mod observer;
 
 use crate::board::Boards;
-use crate::fleet::Fleet;
-use crate::signal::Signal;
 use parking_lot::Mutex;
+use planner::Occupancy;
 use raft::Raft;
 use series::Store;
 use state::State;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use telemetry::Finding;
 use telemetry::frame::Frame;
 use telemetry::journal::{Current, Episode, Journal};
@@ -25,11 +24,9 @@ use telemetry::series::{Query, Split};
 use telemetry::watch::Watch;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
-use tokio::time::MissedTickBehavior;
-use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tracing::warn;
-use types::{Monotonic, UnixMs};
+use types::{ModelName, Monotonic, RegionName, UnixMs};
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -82,20 +79,13 @@ impl History {
         history
     }
 
-    pub(crate) async fn keep_recording(self, fleet: Fleet, signal: Signal, stop: CancellationToken) {
-        let mut second = tokio::time::interval(ROUND_EVERY);
-        second.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        while stop.run_until_cancelled(second.tick()).await.is_some() {
-            let (history, signal) = (self.clone(), signal.clone());
-            let round = move |facts: &planner::Facts<'_>| {
-                let reports = signal.loads();
-                let loads =
-                    reports.iter().flat_map(|report| report.loads.iter().map(|load| (&report.node, load)));
-                history.0.round(planner::occupancy(facts, loads));
-            };
-            // The panic has been logged, and the next round may do better.
-            let _ = fleet.with_facts(round).await;
-        }
+    /// Records what edges have reported since the last call. It blocks while the disk is written.
+    pub(crate) fn record(&self, occupancy: impl IntoIterator<Item = ((ModelName, RegionName), Occupancy)>) {
+        self.0.round(occupancy);
+    }
+
+    /// Writes what is only in memory, before the voter stops.
+    pub(crate) async fn flush(&self) {
         let flush = |shared: &Shared| {
             let past = &mut *shared.past.lock();
             let frames = std::mem::take(&mut past.recorder).peek();
@@ -152,10 +142,7 @@ impl Shared {
         self.watch.lock().remember_served(served.filter_map(|it| it.name.parse().ok()));
     }
 
-    fn round(
-        &self,
-        occupancy: impl IntoIterator<Item = ((types::ModelName, types::RegionName), planner::Occupancy)>,
-    ) {
+    fn round(&self, occupancy: impl IntoIterator<Item = ((ModelName, RegionName), Occupancy)>) {
         let (reports, now, wall) = (self.boards.traffic.fresh(Instant::now()), self.now(), raft::now());
         let joined = {
             let state = self.raft.state();
@@ -208,7 +195,6 @@ impl Past {
     }
 }
 
-const ROUND_EVERY: Duration = Duration::from_secs(1);
 /// Plots must leave the voter's other work some CPU.
 const READERS_MAX: usize = 2;
 const SERVED_WITHIN_MS: u64 = 86_400_000;

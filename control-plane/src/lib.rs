@@ -382,7 +382,7 @@ async fn serve(prepared: Prepared, api: Option<Api>, shutdown: CancellationToken
     tasks.spawn(listener::serve(listener, identity.clone(), cluster_calls, routes, metrics, stop.clone()));
     tasks.spawn(serve_pages(pages, endpoints, stop.clone()));
     tasks.spawn(process.attend(dialer.clone(), attended, stop.clone()));
-    tasks.spawn(history.keep_recording(fleet, signal.clone(), stop.clone()));
+    tasks.spawn(fleet.keep_recording(signal.clone(), stop.clone()));
     tasks.spawn(signal.publish());
     tasks.spawn(quota.run(dialer.clone()));
     tasks.spawn(keep_renewed(signer, identity, config.identity.clone(), stop.clone()));
