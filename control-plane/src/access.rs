@@ -1,5 +1,7 @@
 //! Calls about who belongs to the cluster: orders of admins, approvals, the audit log, changes of the authority.
 
+mod console_link;
+
 use crate::authorise::caller;
 use crate::cluster::Cluster;
 use futures_util::stream::{self, BoxStream, StreamExt};

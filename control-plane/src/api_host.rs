@@ -4,23 +4,18 @@
 //! in. Neither package uses the other, so they compile side by side, and an edit to one does not recompile the other.
 
 use crate::access_control::AccessControl;
-use crate::authorise::{caller, peer};
-use crate::cluster::Cluster;
 use crate::config::{ApiFile, Config};
 use client::{Dialer, VoterList};
 use futures_util::future::BoxFuture;
+use identity::Authority;
 use identity::public::PublicCertificate;
-use identity::{Authority, Role};
 use prometheus::IntCounterVec;
-use proto::v1;
 use raft::Raft;
 use state::State;
 use std::sync::Arc;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use tonic::{Request, Status};
 use types::access::Person;
-use types::{ClusterVersion, HostPort};
 
 /// The admin API, the console, and the findings that they show.
 #[derive(Clone, Copy)]
@@ -61,32 +56,3 @@ impl Address {
         api.as_ref().map(|api| console.url.clone().map_or(Self::Port(api.listen.port()), Self::Url))
     }
 }
-
-impl Cluster {
-    /// A link that signs the caller in.
-    pub(crate) fn console_link(&self, request: &Request<v1::LinkRequest>) -> Result<String, Status> {
-        let (name, peer) = (caller(request)?, peer(request)?);
-        // Otherwise a session could prolong itself.
-        let level = self.access_control.level(&name)?.filter(|_| peer.subject.name.role == Role::Operator);
-        let level =
-            level.ok_or_else(|| Status::permission_denied("only an operator's certificate gets a link"))?;
-        self.access_control.require(ClusterVersion::ISSUES_API_TOKENS)?;
-        let (address, api) = self.console.as_ref().ok_or_else(|| Status::failed_precondition(NOT_SERVED))?;
-        let url = match address {
-            Address::Url(url) => url.clone(),
-            Address::Port(port) => {
-                let own =
-                    self.members_for_operator(peer.from).members.into_iter().find(|it| it.id == self.id);
-                let own = own.filter(|it| it.address.parse::<HostPort>().is_ok());
-                let own =
-                    own.ok_or_else(|| Status::unavailable("this voter does not know its address yet"))?;
-                format!("https://{}:{port}", own.address.rsplit_once(':').unwrap_or_default().0)
-            }
-        };
-        let (title, is_invited) = (name.name.to_string(), name.is_invited());
-        let person = Person { name: name.name, title, level, is_invited, enrolled: peer.subject.enrolled };
-        Ok((api.link)(&url, &self.renew.signer()?.key(), &person))
-    }
-}
-
-const NOT_SERVED: &str = "this voter serves no console; add `[api]` to the configuration of each voter";

@@ -1,21 +1,17 @@
-//! The control plane itself: the version of the cluster, the members and their certificates. Also what it knows of
-//! edges. Any voter answers.
+//! The parts of a voter that its services and jobs share, the edges that it knows, and how it raises the cluster
+//! version.
 
 use crate::access_control::AccessControl;
 use crate::api_host::{Address, Api};
-use crate::authorise::{caller, peer};
-use crate::backup::{BackupStream, Backups};
+use crate::backup::Backups;
 use crate::edges::Edges;
 use crate::renew::Renew;
-use crate::restored;
 use client::{Dialer, Operator};
 use futures_util::future::join_all;
-use identity::{Name, Role, Subject};
+use identity::Role;
 use metering::Ledger;
-use proto::v1;
 use raft::{Raft, Unavailable};
 use state::State;
-use tonic::{Request, Response, Status};
 use tracing::info;
 use types::access::Holder;
 use types::{ClusterVersion, NodeKey};
@@ -56,10 +52,6 @@ pub(crate) enum NotRaised {
 }
 
 impl Cluster {
-    pub(crate) fn service(self) -> v1::cluster_server::ClusterServer<Self> {
-        v1::cluster_server::ClusterServer::new(self)
-    }
-
     /// The edges that this voter knows, without those whose hosts were removed.
     pub(crate) fn known_edges(&self) -> Vec<proto::edges::EdgeStatus> {
         let hour = u32::try_from(raft::now().0 / MS_AN_HOUR).unwrap_or(u32::MAX);
@@ -117,121 +109,6 @@ fn common(supported: &[(String, u32)]) -> (ClusterVersion, Vec<String>) {
     let behind = supported.iter().filter(|(_, newest)| *newest == least && least < most);
     // This voter is one of them, so it knows the version.
     (ClusterVersion::new(least).unwrap_or_default(), behind.map(|(name, _)| name.clone()).collect())
-}
-
-#[tonic::async_trait]
-impl v1::cluster_server::Cluster for Cluster {
-    type BackupStream = BackupStream;
-
-    async fn backup(
-        &self,
-        request: Request<v1::BackupRequest>,
-    ) -> Result<Response<Self::BackupStream>, Status> {
-        let (caller, what) = (caller(&request)?, "make a backup, with the key of the certificate authority");
-        self.access_control.approve_admin(&caller, what).await?;
-        self.access_control.record(&caller, what.to_owned()).await?;
-        self.backups.stream(&caller).await.map(Response::new)
-    }
-
-    async fn confirm_restore(
-        &self,
-        request: Request<v1::ConfirmRestoreRequest>,
-    ) -> Result<Response<v1::ConfirmRestoreReply>, Status> {
-        // Without approval: after a restore, the second operator may have no credentials.
-        let caller = caller(&request)?;
-        let reply = restored::confirm(&self.raft, &caller).await?;
-        self.access_control.record_done(&caller, "confirm the restore".to_owned()).await;
-        Ok(Response::new(reply))
-    }
-
-    async fn voters(&self, request: Request<v1::VotersRequest>) -> Result<Response<v1::VotersReply>, Status> {
-        let peer = peer(&request)?;
-        Ok(Response::new(match &peer.subject.name {
-            Name { role: Role::Operator, .. } => self.members_for_operator(peer.from),
-            Name { region, .. } => self.members_from(region),
-        }))
-    }
-
-    async fn reach(&self, request: Request<v1::ReachRequest>) -> Result<Response<v1::ReachReply>, Status> {
-        let v1::ReachRequest { address, proof } = request.into_inner();
-        let address = address.parse().map_err(|_| Status::invalid_argument("address: is malformed"))?;
-        Ok(Response::new(v1::ReachReply {
-            problem: self.reach_host(&address, &proof).await.err().unwrap_or_default(),
-        }))
-    }
-
-    async fn change_members(
-        &self,
-        request: Request<v1::ChangeMembersRequest>,
-    ) -> Result<Response<v1::ChangeMembersReply>, Status> {
-        let (caller, request) = (caller(&request)?, request.into_inner());
-        let what = request.change.as_ref().map(|change| self.describe(change)).unwrap_or_default();
-        self.access_control.approve_admin(&caller, &what).await?;
-        self.pass_on_or_change(request).await?;
-        if caller.role == Role::Operator {
-            self.access_control.record_done(&caller, what).await;
-        }
-        Ok(Response::new(v1::ChangeMembersReply {}))
-    }
-
-    async fn issue(&self, request: Request<v1::IssueRequest>) -> Result<Response<v1::IssueReply>, Status> {
-        let operator = caller(&request)?;
-        let v1::IssueRequest { region, name, request } = request.into_inner();
-        let name = self.member_name(&region, &name)?;
-        self.renew.signer()?;
-        let what = format!("issue a certificate for {}", name.holder());
-        self.access_control.approve_admin(&operator, &what).await?;
-        self.access_control.record(&operator, what).await?;
-        let subject = Subject { name: name.clone(), enrolled: raft::now() };
-        let v1::RenewReply { certificate, authority } = self.renew.sign(&subject, &request).await?;
-        info!(%name, %operator, "certificate issued for a new member");
-        Ok(Response::new(v1::IssueReply { certificate, authority }))
-    }
-
-    async fn authority(
-        &self,
-        request: Request<v1::AuthorityRequest>,
-    ) -> Result<Response<v1::AuthorityReply>, Status> {
-        let name = caller(&request)?;
-        let host_name = name.host_name();
-        // The certificate of a member that was removed may still be valid.
-        if !self.raft.members().all.values().any(|member| member.server_name == host_name) {
-            return Err(Status::permission_denied("only members of the control plane get the CA"));
-        }
-        let authority = self.renew.signer()?;
-        self.access_control.record(&name, "copy the key of the certificate authority".to_owned()).await?;
-        info!(to = %name, "another voter copies the CA");
-        let (certificate, key) = (authority.certificate().to_owned(), authority.key());
-        Ok(Response::new(v1::AuthorityReply { certificate, key }))
-    }
-
-    async fn raise_version(
-        &self,
-        request: Request<v1::RaiseVersionRequest>,
-    ) -> Result<Response<v1::RaiseVersionReply>, Status> {
-        let caller = caller(&request)?;
-        self.access_control.approve_admin(&caller, "raise the version of the cluster").await?;
-        let raised = self.raise().await.map_err(|error| match &error {
-            NotRaised::Silent { .. } => Status::failed_precondition(error.to_string()),
-            NotRaised::Unavailable(_) => Status::unavailable(error.to_string()),
-        })?;
-        if raised.now > raised.before {
-            // Only then does this voter know that there is an audit log.
-            let _ = self.raft.catch_up().await;
-            self.access_control
-                .record_done(&caller, format!("raise the version of the cluster to {}", raised.now))
-                .await;
-        }
-        Ok(Response::new(v1::RaiseVersionReply {
-            before: raised.before.number(),
-            now: raised.now.number(),
-            held_back_by: raised.held_back_by,
-        }))
-    }
-
-    async fn edges(&self, _request: Request<v1::EdgesRequest>) -> Result<Response<v1::EdgesReply>, Status> {
-        Ok(Response::new(v1::EdgesReply { edges: self.known_edges().iter().map(Into::into).collect() }))
-    }
 }
 
 const MS_AN_HOUR: u64 = 3_600_000;

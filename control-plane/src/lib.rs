@@ -16,15 +16,15 @@
 //! - [`renew`]: signs new certificates
 //! - [`processes`]: lets operators reach what runs on hosts; [`drills`]: lets admins break it
 //! - [`preflight`]: what this voter tries for `rhumb doctor`
-//! - [`cluster`]: changes to the control plane itself, [`members`] to who belongs to it, and what [`edges`] remembers
-//!   of its subscribers
+//! - [`cluster_service`]: changes to the control plane itself, [`members`] to who belongs to it, and what [`edges`]
+//!   remembers of its subscribers. [`cluster`] has the parts that services share
 //! - [`mod@backup`] of the control plane, and what to do when it was [`restored`]
 //!
 //! The admin API and the console pass their changes to these services; [`api_host`] connects them to this voter.
 //!
 //! Beside them: [`config`], the [`jobs`] of the [`leader`], [`admin`], [`metrics`], [`discovery`] and
-//! [`missing_voters`] for operators, [`parts`], which splits long responses, and [`grpc_errors`]. The replicated logs are
-//! in the package `raft`.
+//! [`missing_voters`] for operators, [`parts`], which splits long responses, and [`grpc_errors`]. The replicated logs
+//! are in the package `raft`.
 //!
 //! **Invariant:** no user request waits for this process.
 
@@ -36,6 +36,7 @@ mod authorise;
 pub mod backup;
 mod board;
 mod cluster;
+mod cluster_service;
 pub mod config;
 mod discovery;
 mod domains;
@@ -85,6 +86,7 @@ use client::renew::{Signer, keep_renewed};
 use client::responses::remote::Remote;
 use client::{Dialer, Operator, VoterList};
 use cluster::Cluster;
+use cluster_service::ClusterService;
 use edges::Edges;
 use fleet::Fleet;
 use futures_util::FutureExt;
@@ -313,7 +315,7 @@ async fn serve(prepared: Prepared, api: Option<Api>, shutdown: CancellationToken
     let voters = Service::server([raft.group(), metering.group()]);
     let routes = Routes::new(voters.max_decoding_message_size(RAFT_BYTES_MAX))
         .add_service(intent.service())
-        .add_service(cluster_calls.clone().service())
+        .add_service(ClusterService(cluster_calls.clone()).service())
         .add_service(access::AccessService(cluster_calls.clone()).service())
         .add_service(processes::Processes::new(cluster_calls.clone(), stop.clone()).service())
         .add_service(
