@@ -6,6 +6,7 @@
 Both need `tests` and `scripts` in PYTHONPATH.
 """
 
+import json
 import os
 import shutil
 import subprocess
@@ -100,8 +101,9 @@ def add_first_voter(source: Path) -> str:
 def set_profiles(source: Path) -> None:
     """Gives dependencies the profile of this checkout, so that their builds fit, and optimises only the release's engine."""
     profile = tomllib.loads((ROOT / "Cargo.toml").read_text())["profile"]["dev"]
-    for package in tomllib.loads((source / "Cargo.lock").read_text())["package"]:
-        if "source" not in package and package["name"] != "rhumb-engine":
+    members = subprocess.check_output(["cargo", "metadata", "--no-deps", "--format-version=1"], cwd=source)
+    for package in json.loads(members)["packages"]:
+        if package["name"] != "rhumb-engine":
             profile["package"][package["name"]] = {"opt-level": 0}
     manifest = source / "Cargo.toml"
     manifest.write_text(toml({"profile": {"dev": profile}}) + manifest.read_text().split(PROFILES)[0])
