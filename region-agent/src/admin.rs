@@ -1,11 +1,11 @@
 //! The pages for operators and probes: health, metrics, replicas and GPUs. Plain HTTP, read only.
 
+use crate::desired::Desired;
+use crate::desired::assignment::Work;
 use crate::intent::Intent;
 use crate::metrics::Current;
 use crate::node::Node;
-use crate::pools::assignment::Work;
-use crate::replicas::placement::Desired;
-use crate::replicas::status::{NodeStatus, ReplicaStatus};
+use crate::replica_status::{NodeStatus, ReplicaStatus};
 use crate::servers::server::ServerPage;
 use crate::supervisor::life::Stage;
 use axum::Router;

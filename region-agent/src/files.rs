@@ -5,7 +5,7 @@ mod remote;
 pub(crate) mod service;
 
 use crate::config::Config;
-use crate::replicas::placement::Desired;
+use crate::desired::Desired;
 use client::{Dialer, VoterAddress, VoterList};
 use remote::Remote;
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! Receives what this node should run from the control plane, and keeps the latest intent on disk.
 
 use crate::config::Config;
-use crate::replicas::placement::{self, Desired};
+use crate::desired::{self, Desired};
 use client::follow::OpenError;
 use client::{Changed, Follower, FollowerState, Interest, Snapshot};
 use std::sync::Arc;
@@ -46,7 +46,7 @@ pub fn open(config: &Config, cluster: &str) -> Result<(Intent, Follower<Apply>),
     // Everything each time: it is small, and the plan needs all of it.
     let apply = move |snapshot: &Snapshot, _: Changed<'_>| {
         let resources = snapshot.resources().map(|stored| &stored.resource);
-        let desired = placement::desired(resources, &node).map_err(|bad| bad.to_string())?;
+        let desired = desired::desired(resources, &node).map_err(|bad| bad.to_string())?;
         sender.send_replace(Some(Arc::new(desired)));
         Ok(())
     };

@@ -1,11 +1,11 @@
 //! What this node tells the planner: what it has, and the state and queue of each engine.
 
 use crate::config::Config;
+use crate::desired::assignment::Work;
+use crate::desired::{Desired, ReplicaSpec};
 use crate::node::Node;
 use crate::pools::Status;
-use crate::pools::assignment::Work;
-use crate::replicas::placement::{Desired, Progress, ReplicaSpec};
-use crate::replicas::status::{NodeStatus, ReplicaStatus};
+use crate::replica_status::{NodeStatus, Progress, ReplicaStatus};
 use crate::servers::server::Server;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

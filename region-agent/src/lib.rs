@@ -7,8 +7,8 @@
 //! The way of a request: [`ingress`] accepts it from an edge over mutual TLS. [`forward`] reads its headers, waits for
 //! one of the [`slots`] that [`dispatch`] shares out, sends it to the [`engine`] and relays the response.
 //!
-//! The life of a replica: [`intent`] receives what this node should run. [`replicas`] plans the changes, and supervises
-//! a process for each replica.
+//! The life of a replica: [`intent`] receives what is [`desired`] on this node. [`replicas`] plans the changes,
+//! supervises a process for each replica, and publishes its [`replica_status`].
 //!
 //! Stock engines, such as vLLM, are no replicas: [`servers`] runs them, and passes requests on as they are.
 //! [`pools`] runs the replicas of both kinds that the planner has put here, on [`gpus`] that it claims, and
@@ -21,6 +21,7 @@
 mod admin;
 mod agent;
 mod config;
+pub mod desired;
 mod dial_out;
 mod dispatch;
 pub mod engine;
@@ -37,6 +38,7 @@ pub mod node;
 mod pools;
 pub mod preflight;
 mod processes;
+pub mod replica_status;
 pub mod replicas;
 mod servers;
 mod slots;

@@ -3,7 +3,7 @@
 mod gpus;
 
 use crate::dispatch::{CLASSES, QueueStatus};
-use crate::replicas::status::NodeStatus;
+use crate::replica_status::NodeStatus;
 use crate::supervisor::life::Stage;
 use client::FollowerState;
 use parking_lot::Mutex;

@@ -1,21 +1,20 @@
 //! Runs the replicas that the planner has put on this node.
 //!
-//! [`assignment`] reads them from the pools. A stock engine gets a [`replica`] task, which claims [GPUs](crate::gpus),
-//! and drains it or puts it to [`sleep`]. Replicas of the built-in engine are interchangeable, so they only add to the
-//! number that [`crate::replicas`] runs.
+//! A stock engine gets a [`replica`] task, which claims [GPUs](crate::gpus), and drains it or puts it to [`sleep`].
+//! Replicas of the built-in engine are interchangeable, so they only add to the number that
+//! [`crate::replicas`] runs.
 //!
 //! An edge can [wake](Planned::wake) a replica on standby. That needs no control plane, because the planner has set its
 //! price aside. The planner learns of it from the next report, and makes the replica active.
 
-pub(crate) mod assignment;
 mod replica;
 mod sleep;
 
 use crate::config::Config;
+use crate::desired::Desired;
+use crate::desired::assignment::Work;
 use crate::node::Node;
 use crate::processes::Processes;
-use crate::replicas::placement::Desired;
-use assignment::Work;
 use parking_lot::Mutex;
 use replica::{Order, Replica};
 use std::collections::BTreeMap;

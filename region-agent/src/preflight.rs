@@ -1,7 +1,7 @@
 //! What an agent relies on, for `rhumb doctor`: other agents, the edges that it dials, and the origins of weights. These
 //! are tried for all that may run in its region, because a new host has no replica yet.
 
-use crate::replicas::placement::Desired;
+use crate::desired::Desired;
 use client::Dialer;
 use client::preflight::{self, Job, PEERS_MAX};
 use std::collections::BTreeSet;

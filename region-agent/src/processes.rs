@@ -5,7 +5,7 @@
 //! engine in its data directory. The agent that replaces it reads the notes, opens the same pipes, and adopts each
 //! engine that it would otherwise start.
 
-use crate::replicas::placement::ReplicaSpec;
+use crate::desired::ReplicaSpec;
 use parking_lot::Mutex;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
 use serde::{Deserialize, Serialize};

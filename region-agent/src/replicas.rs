@@ -3,21 +3,21 @@
 //!
 //! [`placement`] makes the plan. Each replica has a number, which determines its port, and a
 //! [`supervisor`] of its [`built_in`] engine, which starts the process ([`launch`]), probes it and publishes its
-//! [`status`]. The number is free again when the supervisor has ended.
+//! [status](crate::replica_status). The number is free again when the supervisor has ended.
 
 pub(crate) mod built_in;
 pub mod launch;
-pub mod placement;
-pub mod status;
+mod placement;
 
+use crate::desired::{Desired, ReplicaSet, ReplicaSpec};
 use crate::node::Node;
 use crate::processes::Purpose;
+use crate::replica_status::{NodeStatus, Progress, ReplicaStatus};
 use crate::supervisor;
 use crate::supervisor::life::{Life, Timeouts};
 use built_in::BuiltIn;
 use launch::Launcher;
-use placement::{Current, Desired, Plan, Progress, ReplicaSet, ReplicaSpec};
-use status::{NodeStatus, ReplicaStatus};
+use placement::{Current, Plan};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;

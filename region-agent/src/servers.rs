@@ -16,8 +16,8 @@ pub(crate) mod server;
 pub(crate) mod stock;
 mod watchdog;
 
+use crate::desired::Desired;
 use crate::pools::Host;
-use crate::replicas::placement::Desired;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;

@@ -6,8 +6,8 @@
 //!                        └─────── backoff ───────┴────────────┘  └──────run────── Asleep
 //! ```
 
-use super::assignment::Stock;
 use super::{Host, sleep};
+use crate::desired::assignment::Stock;
 use crate::engine_logs;
 use crate::gpus::Claim;
 use crate::servers::bootstrap;

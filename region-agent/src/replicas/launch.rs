@@ -1,7 +1,7 @@
 //! Starts an engine as a child process that ends with its agent and writes its output to a log file.
 
+use crate::desired::ReplicaSpec;
 use crate::processes::{Process, Processes, Purpose};
-use crate::replicas::placement::ReplicaSpec;
 use std::ffi::OsStr;
 use std::fmt::Display;
 use std::fs::{File, OpenOptions};

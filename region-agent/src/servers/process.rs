@@ -1,8 +1,8 @@
 //! Starts a stock engine so that none of its processes outlives it or the agent. A worker that was left behind would
 //! keep its accelerator's memory, and the next start would fail.
 
+use crate::desired::assignment::SIDE_CHANNEL_HOST;
 use crate::gpus::{Devices, VISIBLE};
-use crate::pools::assignment::SIDE_CHANNEL_HOST;
 use crate::processes::{Process, Processes, Purpose};
 use crate::replicas::launch::{self, LOG_MAX};
 use std::ffi::{OsStr, OsString};

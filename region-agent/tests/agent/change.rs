@@ -7,7 +7,7 @@ use kit::intent::digest;
 use kit::{eventually, soon};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use region_agent::replicas::placement::ReplicaSet;
+use region_agent::desired::ReplicaSet;
 use std::time::{Duration, Instant};
 use types::LoadState;
 

@@ -1,6 +1,6 @@
 //! Reads this node's part of a pool. Pure.
 
-use crate::replicas::placement::ReplicaSpec;
+use super::ReplicaSpec;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! What each replica of this node does now: written by its supervisor, read by the planner and by operators.
 
-use crate::replicas::placement::{Progress, ReplicaSet, ReplicaSpec};
+use crate::desired::{ReplicaSet, ReplicaSpec};
 use crate::supervisor::life::Stage;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -33,6 +33,18 @@ pub struct ReplicaStatus {
     pub pid: Option<u32>,
     /// Counts all starts on this port since the agent started, so that no id is used twice.
     pub starts: u32,
+}
+
+/// How far a replica has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Progress {
+    /// It has not served or failed yet.
+    Starting,
+    Serving,
+    /// It ended or was killed, and has not served since.
+    Failing,
+    /// It finishes its requests. Its port is free when it has ended.
+    Draining,
 }
 
 impl NodeStatus {
