@@ -2,11 +2,11 @@
 
 use crate::desired::Desired;
 use crate::desired::assignment::Work;
+use crate::hosted::ServerPage;
 use crate::intent::Intent;
 use crate::metrics::Current;
 use crate::node::Node;
 use crate::replica_status::{NodeStatus, ReplicaStatus};
-use crate::servers::server::ServerPage;
 use crate::supervisor::life::Stage;
 use axum::Router;
 use axum::extract::{Path, State};

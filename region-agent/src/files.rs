@@ -19,9 +19,9 @@ use types::intent::{Agent, Version};
 use weights::cache::Cache;
 use weights::{Catalog, Cluster, Lease, Options, Peer, Source, Store};
 
-/// Before [`Files::open`], it knows no version.
-#[derive(Default)]
-pub(crate) struct Files(OnceLock<(Arc<Store>, Arc<Region>)>);
+/// Before [`Files::open`], it knows no version. Cheap to clone.
+#[derive(Clone, Default)]
+pub(crate) struct Files(Arc<OnceLock<(Arc<Store>, Arc<Region>)>>);
 
 pub(crate) struct Region {
     pub(crate) desired: watch::Receiver<Option<Arc<Desired>>>,

@@ -3,10 +3,10 @@
 use crate::config::Config;
 use crate::desired::assignment::Work;
 use crate::desired::{Desired, ReplicaSpec};
+use crate::hosted::Server;
 use crate::node::Node;
-use crate::pools::Status;
+use crate::planned::Status;
 use crate::replica_status::{NodeStatus, Progress, ReplicaStatus};
-use crate::servers::server::Server;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;

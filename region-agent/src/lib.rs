@@ -15,8 +15,9 @@
 //! [`inventory`] tells the planner how they are. The [`processes`] of both kinds have the same [`supervisor`], and
 //! outlive an agent that is replaced. No replica starts before its [`files`] are fetched and verified.
 //!
-//! Around all of it: [`agent`] starts and stops everything, [`config`] holds the settings and [`node`] what all parts share.
-//! [`load`] is what edges learn of this node; [`admin`] and [`metrics`] are for operators.
+//! Around all of it: [`agent`] starts and stops everything, [`config`] holds the settings and [`node`] what all parts
+//! share, such as the state of [`hosted`] servers and [`planned`] replicas. [`load`] is what edges learn of this node;
+//! [`admin`] and [`metrics`] are for operators.
 
 mod admin;
 mod agent;
@@ -29,12 +30,14 @@ mod engine_logs;
 mod files;
 mod forward;
 mod gpus;
+mod hosted;
 pub mod ingress;
 pub mod intent;
 mod inventory;
 mod load;
 mod metrics;
 pub mod node;
+mod planned;
 mod pools;
 pub mod preflight;
 mod processes;

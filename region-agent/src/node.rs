@@ -1,11 +1,13 @@
 //! The state that all parts of one agent share.
 
+use crate::config::Config;
 use crate::files::Files;
 use crate::gpus::Gpus;
+use crate::hosted::Servers;
 use crate::load;
 use crate::metrics::Metrics;
-use crate::pools::Planned;
-use crate::servers::server::Servers;
+use crate::planned::Planned;
+use crate::processes::Processes;
 use crate::slots::Slots;
 use std::sync::Arc;
 use tokio_util::task::TaskTracker;
@@ -23,6 +25,14 @@ pub struct Node {
     /// Holds a token for each request until its response has ended. A drain waits for them.
     pub in_flight: TaskTracker,
     boot: u64,
+}
+
+/// What the tasks of all stock engines share.
+#[derive(Clone)]
+pub(crate) struct Host {
+    pub(crate) node: Arc<Node>,
+    pub(crate) config: Arc<Config>,
+    pub(crate) processes: Arc<Processes>,
 }
 
 impl Node {

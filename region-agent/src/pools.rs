@@ -1,129 +1,28 @@
 //! Runs the replicas that the planner has put on this node.
 //!
 //! A stock engine gets a [`replica`] task, which claims [GPUs](crate::gpus), and drains it or puts it to [`sleep`].
-//! Replicas of the built-in engine are interchangeable, so they only add to the number that
-//! [`crate::replicas`] runs.
+//! Replicas of the built-in engine are interchangeable, so they only add to the number that [`crate::replicas`] runs.
 //!
-//! An edge can [wake](Planned::wake) a replica on standby. That needs no control plane, because the planner has set its
-//! price aside. The planner learns of it from the next report, and makes the replica active.
+//! An edge can [wake](crate::planned::Planned::wake) a replica on standby. That needs no control plane, because the
+//! planner has set its price aside. The planner learns of it from the next report, and makes the replica active.
 
 mod replica;
 mod sleep;
 
-use crate::config::Config;
 use crate::desired::Desired;
 use crate::desired::assignment::Work;
-use crate::node::Node;
-use crate::processes::Processes;
-use parking_lot::Mutex;
+use crate::node::Host;
+use crate::planned::Status;
 use replica::{Order, Replica};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
-use tracing::{error, info};
+use tracing::error;
 use types::NodeName;
-use types::fleet::{Phase, Waking};
 use types::intent::ReplicaState;
-
-/// The state of each planned replica: written by its task, read by reports.
-#[derive(Default)]
-pub(crate) struct Planned {
-    statuses: Mutex<BTreeMap<NodeName, Status>>,
-    woken: Notify,
-}
-
-#[derive(Debug, Clone)]
-pub(crate) struct Status {
-    pub(crate) state: ReplicaState,
-    pub(crate) is_woken: bool,
-    /// The phase of a stock engine, apart from whether it serves: its [`Server`](crate::servers::server::Server) knows
-    /// that.
-    pub(crate) phase: Phase,
-    pub(crate) detail: String,
-    waits_for_gpus: bool,
-    /// The last that its deployment has said, which may be gone when it drains.
-    drain: Option<Duration>,
-    /// When it was last told to run, and whether it was asleep then.
-    began: (Instant, bool),
-}
-
-/// What the tasks of all replicas share.
-#[derive(Clone)]
-pub(crate) struct Host {
-    pub(crate) node: Arc<Node>,
-    pub(crate) config: Arc<Config>,
-    pub(crate) processes: Arc<Processes>,
-}
-
-impl Planned {
-    /// Starts a replica on standby, and says how far any replica is. `None` if there is none of this name.
-    pub(crate) fn wake(&self, name: &str) -> Option<Waking> {
-        let mut statuses = self.statuses.lock();
-        let status = statuses.get_mut(name).filter(|status| !status.state.is_leaving())?;
-        if !status.runs() {
-            info!(replica = name, "an edge wakes a replica");
-            (status.is_woken, status.began) = (true, (Instant::now(), status.phase != Phase::Stopped));
-            self.woken.notify_one();
-        }
-        let (since, is_quick) = status.began;
-        Some(Waking {
-            elapsed_ms: since.elapsed().as_millis() as u64,
-            waits_for_gpus: status.waits_for_gpus,
-            is_quick,
-        })
-    }
-
-    pub(crate) fn statuses(&self) -> BTreeMap<NodeName, Status> {
-        self.statuses.lock().clone()
-    }
-
-    fn set(&self, name: &NodeName, phase: Phase, detail: impl Into<String>) {
-        if let Some(status) = self.statuses.lock().get_mut(name) {
-            (status.phase, status.detail, status.waits_for_gpus) = (phase, detail.into(), false);
-        }
-    }
-
-    fn lacks_gpus(&self, name: &NodeName) {
-        self.statuses.lock().entry(name.clone()).and_modify(|status| status.waits_for_gpus = true);
-    }
-
-    fn follow(&self, desired: &Desired) -> BTreeMap<NodeName, Status> {
-        let (mut statuses, now) = (self.statuses.lock(), Instant::now());
-        statuses.retain(|name, _| desired.planned.contains_key(name));
-        for (name, assignment) in &desired.planned {
-            let (state, detail) = (ReplicaState::Standby, String::new());
-            let new = Status {
-                state,
-                is_woken: false,
-                phase: Phase::Stopped,
-                detail,
-                waits_for_gpus: false,
-                drain: None,
-                began: (now, false),
-            };
-            let status = statuses.entry(name.clone()).or_insert(new);
-            if !status.runs() {
-                status.began = (now, status.phase != Phase::Stopped);
-            }
-            if let Work::Stock(stock) = &assignment.work {
-                status.drain = desired.drains.get(&stock.model).copied().or(status.drain);
-            }
-            status.state = assignment.state;
-            status.is_woken &= status.state == ReplicaState::Standby;
-        }
-        statuses.clone()
-    }
-}
-
-impl Status {
-    pub(crate) fn runs(&self) -> bool {
-        self.is_woken || matches!(self.state, ReplicaState::Active | ReplicaState::Warming)
-    }
-}
 
 /// Follows the intent until `drain`; returns when all engines have ended. `built_in` gets the intent with the planner's
 /// replicas of the built-in engine.
@@ -157,7 +56,7 @@ pub(crate) async fn run(
         tokio::select! {
             () = drain.cancelled() => {}
             Ok(()) = intent.changed() => {}
-            () = host.node.planned.woken.notified() => {}
+            () = host.node.planned.until_woken() => {}
             Some(Err(error)) = tasks.join_next() => error!(%error, "the task of a replica panicked; starting it again"),
         }
     }

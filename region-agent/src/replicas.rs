@@ -172,7 +172,8 @@ impl Replicas {
         let drain = CancellationToken::new();
         let (node, told) = (self.options.node.clone(), drain.clone());
         let life = Life::new(starts, Timeouts::BUILT_IN_ENGINE);
-        let supervise = async move { supervisor::keep_running(engine, life, &node.metrics, &told).await };
+        let supervise =
+            async move { supervisor::keep_running(engine, life, &node.metrics.engine_exits, &told).await };
         let supervisor = self.supervisors.spawn(supervise).id();
         self.supervised.insert(number, Supervised { spec, drain, drain_max, supervisor });
     }

@@ -1,23 +1,18 @@
 //! Runs the stock engines that this node hosts: vLLM, llama.cpp and SGLang, or whatever is attached.
 //!
-//! Edges treat them like any server: they probe them, read their load and resume their streams. The agent adds what only
-//! the host can do. A supervisor starts the [`process`] of a [`stock`] engine, restarts it when it exits or the
-//! [`watchdog`] finds it hung, and drains it. [`proxy`] lets edges reach it, and tells them the state of the [`server`]
-//! if it cannot serve, and its [`exits`]. The [`relay`] spares the engine their probes. It loads
-//! [`adapters`] on demand, and opens the [`bootstrap`] server of a prefill replica to other hosts.
+//! Edges treat them like any server: they probe them, read their load and resume their streams. The agent adds what
+//! only the host can do. A supervisor starts the [`process`] of a [`stock`] engine, restarts it when it exits or the
+//! [`watchdog`] finds it hung, and drains it. [`proxy`] lets edges reach it, and tells them its [state](crate::hosted)
+//! if it cannot serve. [`bootstrap`] opens a prefill replica to other hosts.
 
-mod adapters;
 pub(crate) mod bootstrap;
-mod exits;
 mod process;
 pub(crate) mod proxy;
-mod relay;
-pub(crate) mod server;
 pub(crate) mod stock;
 mod watchdog;
 
 use crate::desired::Desired;
-use crate::pools::Host;
+use crate::node::Host;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;

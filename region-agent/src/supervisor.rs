@@ -5,9 +5,9 @@
 
 pub mod life;
 
-use crate::metrics::Metrics;
 use crate::processes::Process;
 use life::{Action, Event, KillReason, Life, Stage};
+use prometheus::IntCounter;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::time::Duration;
@@ -73,11 +73,12 @@ pub(crate) enum Change<'a> {
     },
 }
 
-/// Starts the engine again whenever it ends. Returns when it was told to drain, has finished and has ended.
+/// Starts the engine again whenever it ends, which `exits` counts. Returns when it was told to drain, has finished and
+/// has ended.
 pub(crate) async fn keep_running(
     mut kind: impl Kind,
     mut life: Life,
-    metrics: &Metrics,
+    exits: &IntCounter,
     drain: &CancellationToken,
 ) {
     let mut rest = Some(Duration::ZERO);
@@ -87,7 +88,7 @@ pub(crate) async fn keep_running(
             kind.prepare().await;
         });
         let Some(()) = prepared.await else { return };
-        rest = run_once(&kind, &mut life, metrics, drain.cancelled()).await;
+        rest = run_once(&kind, &mut life, exits, drain.cancelled()).await;
     }
 }
 
@@ -96,7 +97,7 @@ pub(crate) async fn keep_running(
 pub(crate) async fn run_once<K: Kind>(
     kind: &K,
     life: &mut Life,
-    metrics: &Metrics,
+    exits: &IntCounter,
     drain: impl Future<Output = ()>,
 ) -> Option<Duration> {
     let began = Instant::now();
@@ -155,7 +156,7 @@ pub(crate) async fn run_once<K: Kind>(
                 let (status, has_crashed) =
                     (process.wait().await, matches!(stage, Stage::Starting | Stage::Serving));
                 kind.note(&mut run, Change::Exited { status: &status, has_crashed });
-                metrics.engine_exits.inc();
+                exits.inc();
                 // Its workers may still hold their GPUs.
                 process.stop(Duration::ZERO).await;
                 kind.publish(life, None);

@@ -6,12 +6,13 @@
 //!                        └─────── backoff ───────┴────────────┘  └──────run────── Asleep
 //! ```
 
-use super::{Host, sleep};
+use super::sleep;
 use crate::desired::assignment::Stock;
 use crate::engine_logs;
 use crate::gpus::Claim;
+use crate::hosted::{Server, State};
+use crate::node::Host;
 use crate::servers::bootstrap;
-use crate::servers::server::{Server, State};
 use crate::servers::stock::{PoolMember, StockEngine};
 use crate::supervisor;
 use std::net::SocketAddr;
@@ -187,7 +188,8 @@ impl Replica {
                 () = self.until_dead(&server, &uuids) => {}
             }
         };
-        let rest = supervisor::run_once(&engine, &mut life, &self.host.node.metrics, drain).await;
+        let rest =
+            supervisor::run_once(&engine, &mut life, &self.host.node.metrics.engine_exits, drain).await;
         self.host.node.servers.remove(&self.name);
         let Some(delay) = rest.filter(|_| *self.orders.borrow() == Order::Run) else {
             self.failures = 0;

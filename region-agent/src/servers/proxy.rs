@@ -4,9 +4,9 @@ mod upgrade;
 
 use crate::forward::refusal::visible;
 use crate::forward::upload::Upload;
+use crate::hosted::Server;
+use crate::hosted::adapters::{self, NotLoaded};
 use crate::node::Node;
-use crate::servers::adapters::{self, NotLoaded};
-use crate::servers::server::Server;
 use bytes::Bytes;
 use http::header::HOST;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
@@ -85,13 +85,15 @@ async fn exchange(
     let adapter = head.headers.get(header::ADAPTER).and_then(|it| it.to_str().ok()?.parse().ok());
     let in_use = match adapter {
         None => None,
-        Some(version) => match Box::pin(adapters::ready(node, server, version)).await {
-            Ok(in_use) => Some(in_use),
-            Err(NotLoaded::Yet) => return unavailable(Condition::Loading, LOADS_ADAPTER),
-            Err(NotLoaded::Failed(why)) => {
-                return unavailable(Condition::WrongModel, &format!("it cannot load the adapter: {why}"));
+        Some(version) => {
+            match Box::pin(adapters::ready(&node.files, &node.metrics.adapter_loads, server, version)).await {
+                Ok(in_use) => Some(in_use),
+                Err(NotLoaded::Yet) => return unavailable(Condition::Loading, LOADS_ADAPTER),
+                Err(NotLoaded::Failed(why)) => {
+                    return unavailable(Condition::WrongModel, &format!("it cannot load the adapter: {why}"));
+                }
             }
-        },
+        }
     };
     let Ok((body, _)) = Upload::new(body) else {
         return text(StatusCode::PAYLOAD_TOO_LARGE, "the body is too long");

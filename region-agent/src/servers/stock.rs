@@ -2,10 +2,10 @@
 
 use crate::engine_logs::REPLICA_LOG;
 use crate::gpus::Devices;
-use crate::pools::Host;
+use crate::hosted::Server;
+use crate::node::Host;
 use crate::processes::Process;
 use crate::servers::process;
-use crate::servers::server::Server;
 use crate::servers::watchdog::Watchdog;
 use crate::supervisor::life::{Event, KillReason, Life, Timeouts};
 use crate::supervisor::{self, Change, Kind, LogFields};
@@ -46,7 +46,7 @@ pub(super) async fn run(host: Host, server: Arc<Server>, supervision: Supervisio
         Supervision::Launch(launch) => {
             let engine = StockEngine { host: host.clone(), server, launch, member: None };
             let life = engine.life();
-            supervisor::keep_running(engine, life, &host.node.metrics, &drain).await;
+            supervisor::keep_running(engine, life, &host.node.metrics.engine_exits, &drain).await;
         }
         Supervision::Attach(address) => {
             drain.run_until_cancelled(watch(&server, address)).await;

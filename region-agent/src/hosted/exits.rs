@@ -1,7 +1,7 @@
 //! Remembers how the engines of this node have ended. An edge that has lost a request cannot tell a crash, which the
 //! request may have caused, from a kill.
 
-use super::server::Server;
+use super::Server;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::time::Instant;

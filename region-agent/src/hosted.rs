@@ -1,10 +1,17 @@
 //! The state of each hosted server: written by its supervisor, read by requests and by operators.
+//!
+//! It includes the [`exits`] of its engine, the pages that the [`relay`] reads once for all edges, and the [`adapters`]
+//! that are loaded on demand.
 
-use super::adapters::Adapters;
-use super::exits::Exits;
-use super::relay::{Relay, keep_listing};
+pub(crate) mod adapters;
+mod exits;
+mod relay;
+
+use adapters::Adapters;
+use exits::Exits;
 use http::HeaderValue;
 use parking_lot::{Mutex, MutexGuard};
+use relay::{Relay, keep_listing};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -26,11 +33,11 @@ pub(crate) struct Server {
     /// Holds a token for each request until its response has ended. Probes have none.
     pub(crate) in_flight: TaskTracker,
     /// Holds another one for each realtime session, which gives the engine no work while its client is silent.
-    pub(super) sessions: TaskTracker,
+    pub(crate) sessions: TaskTracker,
     /// The id of the last request that its engine got.
     pub(crate) last_request: Mutex<Option<HeaderValue>>,
-    pub(super) relay: Relay,
-    pub(super) adapters: Adapters,
+    pub(crate) relay: Relay,
+    pub(crate) adapters: Adapters,
     state: Mutex<State>,
 }
 

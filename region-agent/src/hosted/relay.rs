@@ -1,6 +1,6 @@
 //! Reads the pages of a hosted server once for all edges, which get the result with the load of this node.
 
-use super::server::Server;
+use super::Server;
 use outbound::probe::Probe;
 use parking_lot::Mutex;
 use std::net::SocketAddr;
@@ -30,7 +30,7 @@ impl Relay {
     }
 
     /// The engine, if its list of models names it.
-    pub(super) fn engine(&self) -> Option<Engine> {
+    pub(crate) fn engine(&self) -> Option<Engine> {
         self.0.lock().listing.as_ref()?.0.0.engine
     }
 }

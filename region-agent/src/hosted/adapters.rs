@@ -3,10 +3,11 @@
 //! **Invariant:** an adapter's name at the engine is its digest. So a request gets its own adapter or an error, whatever
 //! this agent believes to be loaded.
 
-use super::server::Server;
-use crate::node::Node;
+use super::Server;
+use crate::files::Files;
 use outbound::probe::Probe;
 use parking_lot::Mutex;
+use prometheus::IntCounterVec;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -38,16 +39,16 @@ struct Entry {
 }
 
 /// Its value is `None` while the adapter loads. Each request holds a clone, which keeps it from being unloaded.
-pub(super) type InUse = Arc<watch::Receiver<Option<Result<(), String>>>>;
+pub(crate) type InUse = Arc<watch::Receiver<Option<Result<(), String>>>>;
 
-pub(super) enum NotLoaded {
+pub(crate) enum NotLoaded {
     Yet,
     Failed(String),
 }
 
 impl Adapters {
     /// After the engine has said that it lacks the adapter.
-    pub(super) fn forget(&self, version: ModelVersion) {
+    pub(crate) fn forget(&self, version: ModelVersion) {
         // An engine that only pretends to load it must not be asked all the time.
         self.entries.lock().retain(|own, entry| *own != version || entry.began.elapsed() < HOLD_MAX);
     }
@@ -69,14 +70,15 @@ impl Adapters {
     }
 }
 
-/// Waits a moment for the adapter. It goes on loading if the request leaves.
-pub(super) async fn ready(
-    node: &Arc<Node>,
+/// Waits a moment for the adapter. It goes on loading if the request leaves. `loads` counts the attempts by result.
+pub(crate) async fn ready(
+    files: &Files,
+    loads: &IntCounterVec,
     server: &Arc<Server>,
     version: ModelVersion,
 ) -> Result<InUse, NotLoaded> {
     // The edge may have heard of it a moment earlier.
-    node.files.version(version).filter(|it| it.adapter.is_some()).ok_or(NotLoaded::Yet)?;
+    files.version(version).filter(|it| it.adapter.is_some()).ok_or(NotLoaded::Yet)?;
     let (start, now) = (server.state().starts, Instant::now());
     let in_use = {
         let mut entries = server.adapters.entries.lock();
@@ -84,7 +86,13 @@ pub(super) async fn ready(
         entries.retain(|_, it| it.start == start && !(has_failed(it) && it.began.elapsed() > RETRY_AFTER));
         let entry = entries.entry(version).or_insert_with(|| {
             let (sender, loaded) = watch::channel(None);
-            let task = tokio::spawn(keep_loaded(node.clone(), Arc::downgrade(server), version, sender));
+            let task = tokio::spawn(keep_loaded(
+                files.clone(),
+                loads.clone(),
+                Arc::downgrade(server),
+                version,
+                sender,
+            ));
             Entry { loaded: loaded.into(), start, began: now, used: now, _task: AbortOnDropHandle::new(task) }
         });
         entry.used = now;
@@ -93,7 +101,7 @@ pub(super) async fn ready(
     let mut changes = watch::Receiver::clone(&in_use);
     let _ = timeout(HOLD_MAX, changes.wait_for(Option::is_some)).await;
     let loaded = changes.borrow().clone();
-    match (loaded, node.files.waits_for(version)) {
+    match (loaded, files.waits_for(version)) {
         (Some(Ok(())), _) => Ok(in_use),
         (Some(Err(why)), _) | (None, Some((Phase::Failed, why))) => Err(NotLoaded::Failed(why)),
         (None, _) => Err(NotLoaded::Yet),
@@ -101,25 +109,26 @@ pub(super) async fn ready(
 }
 
 async fn keep_loaded(
-    node: Arc<Node>,
+    files: Files,
+    loads: IntCounterVec,
     weak: Weak<Server>,
     version: ModelVersion,
     loaded: watch::Sender<Option<Result<(), String>>>,
 ) {
-    let Some((files, server)) = node.files.provide(version).await.zip(weak.upgrade()) else { return };
+    let Some((lease, server)) = files.provide(version).await.zip(weak.upgrade()) else { return };
     let (turn, most) = (server.adapters.turn.lock().await, server.state().adapters_max as usize);
     for (other, _files) in server.adapters.take_surplus(most) {
         unload(&server, other).await;
     }
     drop(turn);
-    let body = json!({ "lora_name": Adapter::served_name(version), "lora_path": files.directory().to_string_lossy() });
+    let body = json!({ "lora_name": Adapter::served_name(version), "lora_path": lease.directory().to_string_lossy() });
     // The agent before this one may have loaded it.
     let is_loaded =
         |why: &str| ["already been loaded", "already loaded"].iter().any(|words| why.contains(words));
     let result = call(&server, "load_lora_adapter", body)
         .await
         .or_else(|why| is_loaded(&why).then_some(()).ok_or(why));
-    node.metrics.adapter_loads.with_label_values(&[if result.is_ok() { "loaded" } else { "failed" }]).inc();
+    loads.with_label_values(&[if result.is_ok() { "loaded" } else { "failed" }]).inc();
     match &result {
         Ok(()) => info!(server = %server.name, adapter = %version, "adapter loaded"),
         Err(why) => warn!(server = %server.name, adapter = %version, why, "cannot load an adapter"),
@@ -129,7 +138,7 @@ async fn keep_loaded(
     loop {
         sleep(REMOVAL_CHECK_EACH).await;
         let Some(server) = weak.upgrade() else { return };
-        if node.files.version(version).is_none() && server.adapters.is_idle(version) {
+        if files.version(version).is_none() && server.adapters.is_idle(version) {
             let _turn = server.adapters.turn.lock().await;
             let _own = server.adapters.entries.lock().remove(&version);
             return unload(&server, version).await;
