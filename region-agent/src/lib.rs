@@ -5,7 +5,7 @@
 //! plane.
 //!
 //! The way of a request: [`ingress`] accepts it from an edge over mutual TLS. [`forward`] reads its headers, waits for
-//! one of the [`slots`] that [`dispatch`] shares out, sends it to the [`engine`] and relays the response.
+//! one of the [`slots`] that [`dispatch`] shares out, sends it to the engine as an [`upload`], and relays the response.
 //!
 //! The life of a replica: [`intent`] receives what is [`desired`] on this node. [`replicas`] plans the changes,
 //! supervises a process for each replica, and publishes its [`replica_status`].
@@ -25,7 +25,6 @@ mod config;
 pub mod desired;
 mod dial_out;
 mod dispatch;
-pub mod engine;
 mod engine_logs;
 mod files;
 mod forward;
@@ -44,8 +43,9 @@ mod processes;
 pub mod replica_status;
 pub mod replicas;
 mod servers;
-mod slots;
+pub mod slots;
 pub mod supervisor;
+mod upload;
 
 pub use agent::{StartError, load_identity, run};
 pub use config::{Config, ConfigError, File, Problem};

@@ -1,7 +1,11 @@
 //! Hands out the slots of engines as [`crate::dispatch`] decides, and takes them back however a request ends.
+//!
+//! A slot belongs to an [`engine`], and a connection to that engine holds the slot, so the two are one module.
+
+pub mod engine;
 
 use crate::dispatch::{Action, Decision, Dispatch, QueueStatus, Refused, SlotRequest, Ticket};
-use crate::engine::Engine;
+use engine::Engine;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;

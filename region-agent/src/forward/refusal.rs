@@ -2,8 +2,8 @@
 
 use crate::dispatch::Refused;
 use crate::forward::headers::BadHeaders;
-use crate::forward::upload::BODY_MAX;
 use crate::metrics::Outcome;
+use crate::upload::BODY_MAX;
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderValue, Response, StatusCode};

@@ -6,11 +6,11 @@
 //! comment.
 
 use crate::dispatch::Ticket;
-use crate::engine::{Connection, Engine};
 use crate::forward::in_flight::InFlight;
 use crate::forward::load_comment::LoadComments;
-use crate::forward::upload::{UploadState, UploadStatus};
 use crate::metrics::Outcome;
+use crate::slots::engine::{Connection, Engine};
+use crate::upload::{UploadState, UploadStatus};
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;

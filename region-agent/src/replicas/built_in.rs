@@ -1,12 +1,12 @@
 //! The built-in engine under its [supervisor](crate::supervisor).
 
 use crate::desired::ReplicaSpec;
-use crate::engine::Engine;
 use crate::load;
 use crate::node::Node;
 use crate::processes::Process;
 use crate::replica_status::NodeStatus;
 use crate::replicas::launch::Launcher;
+use crate::slots::engine::Engine;
 use crate::supervisor::life::{Event, Life};
 use crate::supervisor::{Change, Kind, LogFields};
 use bytes::Bytes;

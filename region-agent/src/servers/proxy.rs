@@ -3,10 +3,10 @@
 mod upgrade;
 
 use crate::forward::refusal::visible;
-use crate::forward::upload::Upload;
 use crate::hosted::Server;
 use crate::hosted::adapters::{self, NotLoaded};
 use crate::node::Node;
+use crate::upload::Upload;
 use bytes::Bytes;
 use http::header::HOST;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};

@@ -3,9 +3,9 @@
 //! The agent manages connections itself instead of using a pooling client, because a slot belongs to a connection: the
 //! slot is free when the response has ended or the connection is closed, and not before.
 
+use super::Slot;
 use crate::dispatch::Capacity;
-use crate::forward::upload::{Upload, UploadStatus};
-use crate::slots::Slot;
+use crate::upload::{Upload, UploadStatus};
 use daemon::workers;
 use http::{Request, Response};
 use hyper::body::Incoming;
