@@ -2,7 +2,7 @@
 
 mod pools;
 
-use crate::traffic::Traffic;
+use crate::table::Traffic;
 use crate::{Adapter, Model, Node, Region, RoutingTable, Via};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

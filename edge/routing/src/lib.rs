@@ -7,7 +7,7 @@
 //!
 //! - [`table`]: the routing table, the snapshot of regions, nodes and models that decisions are based on.
 //!   [`from_intent`] builds it.
-//! - [`mod@request`]: the input of a decision, and its result.
+//! - [`mod@request`]: the input of a decision, and its result; [`prefix`] is what it knows of the prompt.
 //! - [`traffic`] and [`mod@version`]: which version of a model a request gets.
 //! - [`mod@route`]: chooses the node for one attempt; [`mod@region`] chooses the region and [`pick`] the node in it, by
 //!   the time that [`predict`] expects. [`mod@explain`] shows what a decision is based on.
@@ -33,6 +33,8 @@ mod batch;
 pub mod breaker;
 pub mod budgets;
 mod capacity;
+#[cfg(test)]
+mod clock;
 mod duty;
 mod ejection;
 mod engine_queue;
@@ -50,6 +52,7 @@ mod pick;
 mod pool;
 mod predict;
 pub mod prefill;
+mod prefix;
 mod proof;
 mod recent;
 mod region;
@@ -70,7 +73,6 @@ mod watch;
 mod width;
 mod window;
 
-pub use affinity::{Cut, Prefix};
 pub use batch::{BatchId, Yields};
 pub use breaker::{Breaker, Outcome};
 pub use budgets::Budgets;
@@ -80,6 +82,7 @@ pub use health::{CacheHit, Health, InFlight};
 pub use hedge::HEDGE_SAMPLES_MIN;
 pub use liveness::Observation;
 pub use node::{NodeHealth, NodeState, Pause};
+pub use prefix::{Cut, Prefix};
 pub use proof::{Proof, Test};
 pub use request::{Choice, Cost, Family, NoRoute, Prediction, Purpose, Reason, RouteRequest, Veto};
 pub use resume_queue::{Ticket, Turn};
@@ -91,17 +94,3 @@ pub use table::{
     ScaledReplica, Via, Waits,
 };
 pub use version::version;
-
-/// Points in time for tests.
-#[cfg(test)]
-mod clock {
-    use types::Monotonic;
-
-    pub(crate) fn at(seconds: u64) -> Monotonic {
-        at_ms(seconds * 1000)
-    }
-
-    pub(crate) fn at_ms(ms: u64) -> Monotonic {
-        Monotonic::from_micros(ms * 1000)
-    }
-}

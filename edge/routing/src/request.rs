@@ -1,6 +1,6 @@
 //! The input of a routing decision, and its result.
 
-use crate::affinity::Prefix;
+use crate::prefix::Prefix;
 use crate::retention::Recalled;
 use std::time::Duration;
 use types::{ModelVersion, Monotonic, NodeKey, Priority, RegionName};

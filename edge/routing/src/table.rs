@@ -2,14 +2,13 @@
 //!
 //! It is always replaced as a whole, so that one decision sees one consistent state.
 
-use crate::traffic::Traffic;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use types::base_url::is_host_name;
-use types::intent::{self, Agent, NodeKind, OpenAiServer, ReplicaState};
+use types::intent::{self, Agent, NodeKind, OpenAiServer, ReplicaState, Rollout, Split};
 use types::{
     ModelName, ModelVersion, NodeKey, NodeName, Place, Price, RegionName, TenantName, UnixMs, VersionName,
     ZoneName,
@@ -213,6 +212,25 @@ pub enum BadTable {
     NotOnEarth { region: RegionName },
     #[error("region {region}, which this edge is in, is not in the routing table")]
     NotHere { region: RegionName },
+}
+
+/// All that may send a request for a model elsewhere than to its deployed version.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Traffic {
+    /// Only an active one.
+    pub rollout: Option<Arc<Rollout>>,
+    pub split: Option<Split>,
+    pub fallbacks: Vec<ModelName>,
+    pub long_context: Option<ModelName>,
+}
+
+impl Traffic {
+    /// The versions that may get requests, apart from the deployed one.
+    pub fn others(&self, deployed: ModelVersion) -> impl Iterator<Item = ModelVersion> + use<> {
+        intent::Traffic { rollout: self.rollout.as_deref(), split: self.split.as_ref() }
+            .others(deployed)
+            .into_iter()
+    }
 }
 
 impl RoutingTable {

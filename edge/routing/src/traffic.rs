@@ -5,19 +5,9 @@
 
 use crate::hash::{bytes, mix};
 use crate::health::Health;
-use std::sync::Arc;
-use types::intent::{self, Rollout, Split};
-use types::{ModelName, ModelVersion, Monotonic, RegionName, TenantName};
-
-/// All that may send a request for a model elsewhere than to its deployed version.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Traffic {
-    /// Only an active one.
-    pub rollout: Option<Arc<Rollout>>,
-    pub split: Option<Split>,
-    pub fallbacks: Vec<ModelName>,
-    pub long_context: Option<ModelName>,
-}
+use crate::table::Traffic;
+use types::intent::{Rollout, Split};
+use types::{ModelVersion, Monotonic, RegionName, TenantName};
 
 /// A request, as far as the draw looks at it.
 #[derive(Debug, Clone, Copy)]
@@ -45,13 +35,6 @@ pub enum Drawn {
 }
 
 impl Traffic {
-    /// The versions that may get requests, apart from the deployed one.
-    pub fn others(&self, deployed: ModelVersion) -> impl Iterator<Item = ModelVersion> + use<> {
-        intent::Traffic { rollout: self.rollout.as_deref(), split: self.split.as_ref() }
-            .others(deployed)
-            .into_iter()
-    }
-
     pub fn draw(&self, health: &mut Health, request: Drawer<'_>, now: Monotonic) -> Drawn {
         match self.split.as_ref().and_then(|split| by_split(split, request)) {
             Some(Drawn::Share(version)) if health.is_failing(version, request.regions, now) => {

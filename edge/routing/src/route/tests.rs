@@ -1,8 +1,8 @@
 use super::*;
-use crate::affinity::Prefix;
 use crate::breaker::Outcome;
 use crate::clock::at;
 use crate::explain::explain;
+use crate::prefix::Prefix;
 use crate::table::{Model, Node, Region, Waits};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,8 +1,8 @@
 //! Prefill servers, adapters, and nodes that forget.
 
 use super::*;
-use crate::affinity::Cut;
 use crate::prefill::{Decode, choose, route_in_pairs};
+use crate::prefix::Cut;
 use types::intent::Role;
 
 /// Names begin with the role, and end with the zone. All have the same weights.

@@ -1,8 +1,8 @@
 //! Conversations that share a long system prompt.
 
 use super::*;
-use crate::affinity::Cut;
 use crate::health::InFlight;
+use crate::prefix::Cut;
 
 /// What the clients say of their sessions.
 #[derive(Debug, Clone, Copy)]
