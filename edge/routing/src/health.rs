@@ -6,6 +6,8 @@
 //! A decision must not walk over thousands of nodes. So each signal updates one node, and with it the node's entry in
 //! the [`Pool`] of each model version in use.
 
+mod watch;
+
 use crate::affinity::{Affinity, Recall};
 use crate::batch::{BatchId, Yields};
 use crate::breaker::{Outcome, Permit};
@@ -18,10 +20,10 @@ use crate::proof::{Proof, Test};
 use crate::request::{Cost, RouteRequest};
 use crate::signals::{LoadReport, Readiness};
 use crate::table::RoutingTable;
-use crate::watch::Watch;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use types::{LoadFrame, ModelVersion, Monotonic, NodeKey, Priority, RegionName, TenantName};
+use watch::Watch;
 
 /// The state of all nodes of the routing table.
 #[derive(Debug, Default)]

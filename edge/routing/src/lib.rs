@@ -15,7 +15,7 @@
 //!   version on it, [`breaker`] ejects nodes that keep failing, and [`ejection`] limits how many. [`liveness`] finds
 //!   servers that hang, [`proof`] those that fail requests, and [`engine_queue`] the requests that wait at one.
 //! - [`index`] and [`pool`]: sums over nodes, so that a decision does not have to look at each of them.
-//! - [`watch`]: which nodes an edge probes, by [`sample`] and [`duty`]; [`width`] is how many a remote pool needs.
+//! - `health::watch`: which nodes an edge probes, by [`sample`] and [`duty`]; [`width`] is how many a remote pool needs.
 //! - [`shift`] and [`slow_start`]: how fast traffic moves between regions and returns to recovered nodes.
 //! - [`affinity`]: which node has which conversation cached, in tables of [`recent`] keys; [`retention`] is how long
 //!   a node keeps one.
@@ -69,7 +69,6 @@ pub mod table;
 pub mod traffic;
 pub mod version;
 pub mod wake;
-mod watch;
 mod width;
 mod window;
 
