@@ -66,6 +66,8 @@ mod shift;
 mod signals;
 mod slow_start;
 pub mod table;
+#[cfg(test)]
+mod tests;
 pub mod traffic;
 pub mod version;
 pub mod wake;

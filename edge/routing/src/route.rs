@@ -524,6 +524,3 @@ const REGION_TRIES_FREE: usize = 1;
 const PANIC_PERMILLE: u64 = 250;
 const RETRY_AFTER_MIN: Duration = Duration::from_secs(1);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
-
-#[cfg(test)]
-mod tests;

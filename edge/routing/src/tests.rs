@@ -1,13 +1,19 @@
-use super::*;
+//! Whole decisions on one small world: [`route`], and what is built on it.
+
 use crate::breaker::Outcome;
 use crate::clock::at;
 use crate::explain::explain;
+use crate::health::Health;
+use crate::node::NodeState;
 use crate::prefix::Prefix;
-use crate::table::{Model, Node, Region, Waits};
+use crate::request::{Choice, Cost, Family, NoRoute, Prediction, Purpose, Reason, RouteRequest, Veto};
+use crate::route::{is_elsewhere, route};
+use crate::table::{Model, Node, Region, RoutingTable, Waits};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 use types::intent::{Agent, NodeKind, OpenAiServer};
-use types::{LoadFrame, LoadState, ModelVersion, Place, Priority, UnixMs};
+use types::{LoadFrame, LoadState, ModelVersion, Monotonic, NodeKey, Place, Priority, RegionName, UnixMs};
 
 mod batch;
 mod far;
