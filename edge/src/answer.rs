@@ -29,9 +29,9 @@ use crate::request::body_bytes::BodyBytes;
 use crate::request::receive::{self, Target};
 use crate::request::{Kind, cors, prefix};
 use crate::request_record::Record;
-use crate::screen::Screen;
-use crate::screen::checker::Checker;
-use crate::screen::watch::Watch;
+use crate::screen::GuardedRequest;
+use crate::screen::checker::GuardClient;
+use crate::screen::watch::OutputFilter;
 use crate::shadow::Shadow;
 use crate::tenant_table::Caller;
 use crate::{guard_call, models, moderations, own_usage, parse, stored, translate};
@@ -377,7 +377,7 @@ impl Edge {
             };
             match (Box::pin(plan::change(self, caller, admitted, stop, record)).await, &mut screen) {
                 (Err(stop), Some(screen)) => {
-                    return Err(Box::pin(Watch::check_stop(screen, admitted, stop)).await);
+                    return Err(Box::pin(OutputFilter::check_stop(screen, admitted, stop)).await);
                 }
                 (changed, _) => changed?,
             }
@@ -394,7 +394,7 @@ impl Edge {
     ) -> Result<(), Stop> {
         let Request { caller, decision, body, content_type, traceparent, .. } = request;
         if path == moderations::PATH && caller.is_guarded(&self.region) {
-            let checker = Checker::new(self, caller, decision, guard_call::call)?;
+            let checker = GuardClient::new(self, caller, decision, guard_call::call)?;
             if Box::pin(moderations::answer(&checker, recipient, caller, body, record)).await? {
                 return Ok(());
             }
@@ -459,12 +459,12 @@ impl Edge {
         asked: Option<Asked>,
         (path, content_type): (&str, &str),
         body: &Bytes,
-    ) -> Result<Option<Box<Screen>>, Refusal> {
+    ) -> Result<Option<Box<GuardedRequest>>, Refusal> {
         if !caller.is_guarded(&self.region) {
             return Ok(None);
         }
-        let checker = Checker::new(self, caller, decision, guard_call::call)?;
-        Box::pin(Screen::begin(checker, asked, (path, content_type.to_owned()), body)).await.map(Some)
+        let checker = GuardClient::new(self, caller, decision, guard_call::call)?;
+        Box::pin(GuardedRequest::begin(checker, asked, (path, content_type.to_owned()), body)).await.map(Some)
     }
 
     fn send_shadow(self: &Arc<Self>, shadow: Box<Shadow>, body: Bytes) {

@@ -6,7 +6,7 @@ use crate::config::Config;
 use crate::decision_log::DecisionLog;
 use crate::demand::Flows;
 use crate::guards::Verdicts;
-use crate::held::Held;
+use crate::held::WaitingRequests;
 use crate::issuers::Issuers;
 use crate::ledger::Ledger;
 use crate::limits_met::LimitsMet;
@@ -69,7 +69,7 @@ pub(crate) struct Edge {
     pub(crate) servers: Servers,
     pub(crate) budgets: Mutex<Budgets>,
     pub(crate) quarantine: Mutex<Quarantine>,
-    pub(crate) held: Held,
+    pub(crate) held: WaitingRequests,
     pub(crate) flows: Flows,
     /// What clients have got since the last report to a voter.
     pub(crate) telemetry: Mutex<telemetry::tally::Tally>,
@@ -141,7 +141,7 @@ impl Edge {
             servers: Servers::default(),
             budgets: Mutex::default(),
             quarantine: Mutex::default(),
-            held: Held::default(),
+            held: WaitingRequests::default(),
             flows: Flows::new(random::seed()),
             telemetry: Mutex::new(telemetry::tally::Tally::new(random::seed(), types::Monotonic::default())),
             wakes: Wakes::default(),

@@ -5,13 +5,13 @@ use crate::admitted::{Admitted, Plan};
 use crate::attempts::Attempts;
 use crate::attempts::attempt::pass_through::{JSON, PassThroughRequest};
 use crate::decision_log::Decision;
-use crate::guards::Known;
+use crate::guards::CompiledGuard;
 use crate::recipient::{Collected, Destination, Recipient};
 use crate::refusal::stop::Stop;
 use crate::relay::pass_through::relay_pass_through;
 use crate::relay::relay;
 use crate::request_record::Record;
-use crate::screen::checker::{Checker, Failure};
+use crate::screen::checker::{Failure, GuardClient};
 use bytes::Bytes;
 use daemon::sabotage;
 use futures_util::future::BoxFuture;
@@ -21,8 +21,8 @@ use tokio::time::timeout;
 use types::{ModelVersion, NodeKey};
 
 pub(crate) fn call<'a>(
-    checker: &'a Checker,
-    known: &'a Known,
+    checker: &'a GuardClient,
+    known: &'a CompiledGuard,
     version: ModelVersion,
     body: Bytes,
 ) -> BoxFuture<'a, Result<Vec<u8>, Failure>> {
@@ -32,8 +32,8 @@ pub(crate) fn call<'a>(
 
 /// A node that hangs would use up the timeout long before routing gives it up, so a slow call gets a second one.
 async fn hedged(
-    checker: &Checker,
-    known: &Known,
+    checker: &GuardClient,
+    known: &CompiledGuard,
     version: ModelVersion,
     body: Bytes,
 ) -> Result<Vec<u8>, Failure> {
@@ -52,10 +52,12 @@ async fn hedged(
     let mut second = pin!(async {
         let began = Instant::now();
         let answered = ask(node.clone()).await?;
-        // If both are slow, the model needs all of its nodes.
-        node.into_iter()
-            .filter(|_| began.elapsed() < known.guard.timeout() / 5)
-            .for_each(|node| known.note_suspect(node));
+        // The first node is only suspect if the second was quick. If both are slow, the model needs all of its nodes.
+        if let Some(node) = node
+            && began.elapsed() < known.guard.timeout() / 5
+        {
+            known.note_suspect(node);
+        }
         Ok(answered)
     });
     if has_failed {
@@ -68,8 +70,8 @@ async fn hedged(
 }
 
 async fn once(
-    checker: &Checker,
-    known: &Known,
+    checker: &GuardClient,
+    known: &CompiledGuard,
     version: ModelVersion,
     decision: &Decision,
     avoided: Option<NodeKey>,

@@ -14,14 +14,14 @@ use types::{GuardName, ModelVersion, NodeKey, RegionName, TenantName};
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct GuardTable {
-    pub(crate) by_name: BTreeMap<GuardName, Arc<Known>>,
+    pub(crate) by_name: BTreeMap<GuardName, Arc<CompiledGuard>>,
     /// Only regions that name some.
     pub(crate) of_regions: BTreeMap<RegionName, Vec<GuardName>>,
 }
 
-/// A guard at one revision.
+/// A guard at one revision, with its compiled patterns and what this edge has learnt about its model.
 #[derive(Debug)]
-pub(crate) struct Known {
+pub(crate) struct CompiledGuard {
     pub(crate) guard: Guard,
     pub(crate) revision: Revision,
     /// Compiled for the first request, since an edge knows the guards of all tenants.
@@ -58,7 +58,7 @@ pub(crate) struct Entered<'a> {
     pub(crate) is_answered: bool,
 }
 
-impl Known {
+impl CompiledGuard {
     pub(crate) fn new(guard: Guard, revision: Revision) -> Self {
         let (patterns, suspect, counted_categories) = Default::default();
         Self { guard, revision, patterns, suspect, counted_categories }

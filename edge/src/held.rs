@@ -11,8 +11,9 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use types::{ModelVersion, TenantName};
 
+/// The requests that wait at this edge for a slot, and the batch requests that can be preempted for them.
 #[derive(Default)]
-pub(crate) struct Held {
+pub(crate) struct WaitingRequests {
     state: Mutex<State>,
     /// Notified when a request at a server has ended, or a replica that requests wait for is ready.
     pub(crate) slot_freed: Notify,
@@ -48,13 +49,13 @@ pub(crate) enum Rank {
 
 /// A place in a lane. Dropping it gives the place up.
 pub(crate) struct Place<'a> {
-    held: &'a Held,
+    held: &'a WaitingRequests,
     lane: Lane,
     is_cold: bool,
     pub(crate) turn: Option<Arc<tokio::sync::Mutex<()>>>,
 }
 
-impl Held {
+impl WaitingRequests {
     /// Returns what tells a batch request that it is preempted, until [`Self::forget`].
     pub(crate) fn watch(&self, id: BatchId) -> CancellationToken {
         self.state.lock().preemptions.entry(id).or_default().clone()
@@ -109,7 +110,7 @@ mod tests {
 
     #[test]
     fn lanes_are_bounded_and_vanish_with_their_requests() {
-        let (held, version) = (Held::default(), ModelVersion::from_digest([1; 32]));
+        let (held, version) = (WaitingRequests::default(), ModelVersion::from_digest([1; 32]));
         let fill = |tenant: usize, rank| -> Vec<Place<'_>> {
             let lane =
                 Lane { version, tenant: format!("t{tenant}").parse().unwrap(), rank, is_resume: false };

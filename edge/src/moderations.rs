@@ -6,7 +6,7 @@ use crate::recipient::Recipient;
 use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
 use crate::request_record::Record;
-use crate::screen::checker::Checker;
+use crate::screen::checker::GuardClient;
 use crate::tenant_table::Caller;
 use crate::{admit, parse};
 use bytes::Bytes;
@@ -21,7 +21,7 @@ pub(crate) const PATH: &str = "/v1/moderations";
 
 /// Returns false if the request names a model of the tenant, to which it is passed through.
 pub(crate) async fn answer(
-    checker: &Checker,
+    checker: &GuardClient,
     recipient: &mut Recipient<'_>,
     caller: &Caller,
     body: &Bytes,

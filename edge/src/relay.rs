@@ -17,8 +17,8 @@ use crate::refusal::stop::Stop;
 use crate::relay::delivery::{Delivery, Lost};
 use crate::relay::keep_alive::KeepAlive;
 use crate::request_record::Record;
-use crate::screen::watch::Watch;
-use crate::screen::{self, Screen};
+use crate::screen::watch::OutputFilter;
+use crate::screen::{self, GuardedRequest};
 use openai::BrokenResponse;
 use std::pin::pin;
 
@@ -26,7 +26,7 @@ use std::pin::pin;
 pub(crate) async fn relay(
     recipient: &mut Recipient<'_>,
     attempts: &mut Attempts<'_>,
-    mut screen: Option<&mut Screen>,
+    mut screen: Option<&mut GuardedRequest>,
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
     let mut keep_alive =
@@ -91,7 +91,7 @@ async fn relay_events<'a>(
     attempts: &mut Attempts<'a>,
     mut keep_alive: KeepAlive,
     answering: Box<Answering<'a>>,
-    screen: Option<&mut Screen>,
+    screen: Option<&mut GuardedRequest>,
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
     if attempts.admitted.plan.is_some() {
@@ -105,13 +105,14 @@ async fn relay_events<'a>(
     };
     if let Some(screen) = screen {
         let relayed = async {
-            let (watch, sent) = (Watch::new(screen, admitted), Default::default());
+            let (watch, sent) = (OutputFilter::new(screen, admitted), Default::default());
             match (guarded::Stream { recipient, record, keep_alive, watch, sent })
                 .relay(delivery, admitted)
                 .await?
             {
                 Some(lost) => {
-                    let instead = Watch::check_error(screen, admitted, lost.to_client().as_bytes()).await;
+                    let instead =
+                        OutputFilter::check_error(screen, admitted, lost.to_client().as_bytes()).await;
                     end_broken(recipient, Vec::new(), (&lost, instead), record).await
                 }
                 None => Ok(()),
@@ -177,7 +178,7 @@ async fn relay_whole<'a>(
     attempts: &mut Attempts<'a>,
     keep_alive: &mut KeepAlive,
     answering: Box<Answering<'a>>,
-    screen: Option<&mut Screen>,
+    screen: Option<&mut GuardedRequest>,
     record: &mut Record<'_>,
 ) -> Result<Result<(), Lost>, Stop> {
     let mut delivery = match Delivery::begin(attempts, answering) {
@@ -201,7 +202,8 @@ async fn relay_whole<'a>(
     };
     let (json, delivered, ended) = match screen {
         Some(screen) => {
-            Box::pin(guarded::whole(Watch::new(screen, attempts.admitted), json, delivered, record)).await?
+            Box::pin(guarded::whole(OutputFilter::new(screen, attempts.admitted), json, delivered, record))
+                .await?
         }
         None => (json, delivered, Ended::Complete),
     };

@@ -6,12 +6,12 @@ pub(crate) mod checker;
 pub(crate) mod watch;
 
 use crate::admitted::Admitted;
-use crate::guards::Known;
+use crate::guards::CompiledGuard;
 use crate::parse;
 use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
 use bytes::Bytes;
-use checker::Checker;
+use checker::GuardClient;
 use futures_util::future::{BoxFuture, Either, ready};
 use guard::dialect::Side;
 use guard::moderation::Asked;
@@ -23,8 +23,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use types::intent::GuardMode;
 
-pub(crate) struct Screen {
-    checker: Checker,
+/// A request that has guards, and the state of the checks on its input.
+pub(crate) struct GuardedRequest {
+    checker: GuardClient,
     /// The request's field `moderation`.
     asked: Option<Asked>,
     /// The input, if the response is to report on it.
@@ -35,10 +36,10 @@ pub(crate) struct Screen {
     waits: bool,
 }
 
-impl Screen {
+impl GuardedRequest {
     /// Rejects input that a pattern matches or that cannot be read, and prepares the calls of models.
     pub(crate) async fn begin(
-        checker: Checker,
+        checker: GuardClient,
         asked: Option<Asked>,
         (path, content_type): (&str, String),
         body: &Bytes,
@@ -105,9 +106,9 @@ impl Screen {
         Ok(verdict?)
     }
 
-    fn guards(&self, side: Side, mode: GuardMode) -> Vec<Arc<Known>> {
+    fn guards(&self, side: Side, mode: GuardMode) -> Vec<Arc<CompiledGuard>> {
         let asked = self.asked.unwrap_or_default();
-        let mode_of = |known: &Known| match side {
+        let mode_of = |known: &CompiledGuard| match side {
             Side::Input if !asked.blocks_input => known.guard.input,
             Side::Output if !asked.blocks_output => known.guard.output,
             Side::Input | Side::Output => GuardMode::Block,
@@ -134,7 +135,7 @@ impl Screen {
 
 /// Makes the attempts while the input is checked. A response that begins before the verdict waits for it.
 pub(crate) fn beside<'a, T: Send, F: Future<Output = Result<T, Stop>> + Send + 'a>(
-    screen: Option<&'a mut Screen>,
+    screen: Option<&'a mut GuardedRequest>,
     admitted: &'a Admitted,
     begin: Pin<Box<F>>,
 ) -> impl Future<Output = Result<T, Stop>> + Unpin + 'a {

@@ -8,7 +8,7 @@ pub(crate) mod line;
 mod row;
 pub(crate) mod subject;
 
-use crate::guards::{Gate, GuardTable, Known};
+use crate::guards::{CompiledGuard, Gate, GuardTable};
 use ::quota::Subject;
 use buckets::TenantQuota;
 use client::{Changed, Event, Snapshot};
@@ -302,7 +302,7 @@ impl Rows {
             Resource::Model(model) => self.set_private(&model.name, model.private),
             Resource::Region(region) => self.set_guards(&region.name, &region.guards),
             Resource::Guard(guard) => {
-                let known = Known::new((**guard).clone(), stored.revision);
+                let known = CompiledGuard::new((**guard).clone(), stored.revision);
                 self.guards().by_name.insert(guard.name.clone(), Arc::new(known));
             }
             _ => {}
@@ -432,7 +432,7 @@ impl Caller {
     }
 
     /// `None` if one of them is missing, so that no request may pass.
-    pub(crate) fn guards(&self, here: &RegionName) -> Option<Vec<Arc<Known>>> {
+    pub(crate) fn guards(&self, here: &RegionName) -> Option<Vec<Arc<CompiledGuard>>> {
         let table = self.guards.as_ref()?;
         let names: BTreeSet<_> =
             self.row.guards.iter().chain(table.of_regions.get(here).into_iter().flatten()).collect();

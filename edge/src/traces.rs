@@ -24,13 +24,14 @@ use types::{NodeKey, RequestId, TenantName, UnixMs};
 pub(crate) struct Traces {
     sample_ratio: f64,
     allowances: Allowances,
-    queue: mpsc::UnboundedSender<Kept>,
+    queue: mpsc::UnboundedSender<QueuedTrace>,
     /// Bounds the queue by the steps in it, since they take its memory.
     room: Arc<Semaphore>,
     metrics: Arc<Metrics>,
 }
 
-struct Kept {
+/// A finished request whose trace waits to be exported.
+struct QueuedTrace {
     context: Context,
     decision: Arc<Decision>,
     request: Finished,
@@ -88,7 +89,7 @@ impl Traces {
             Ok(room) if has_room => {
                 decision.traced();
                 // The exporter ends after the last request.
-                let _ = self.queue.send(Kept { context, decision, request, _room: room });
+                let _ = self.queue.send(QueuedTrace { context, decision, request, _room: room });
             }
             _ => self.metrics.traces.with_label_values(&["dropped"]).inc(),
         }

@@ -19,7 +19,7 @@ use crate::tenant_table::line::Line;
 use export::Destinations;
 use spool::{Spool, SpoolError};
 use std::sync::Arc;
-use usage::{Closed, EdgeId, Held, Opened, Served, Sums, Ticket, UsageLog};
+use usage::{Closed, EdgeId, Opened, PendingRecords, Served, Sums, Ticket, UsageLog};
 
 /// Writes the usage records of this process.
 pub(crate) struct Recorder {
@@ -83,7 +83,7 @@ impl Recorder {
     }
 
     /// Bills the lines of a job. They have run, so a full log can only add them to a sum.
-    pub(crate) async fn count(&self, held: Held) {
+    pub(crate) async fn count(&self, held: PendingRecords) {
         for record in held.records() {
             self.metrics.usage.records.with_label_values(&[record.outcome.as_str()]).inc();
         }

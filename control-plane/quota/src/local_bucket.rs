@@ -113,7 +113,7 @@ impl LocalBucket {
         if contact.is_connected(now) {
             return Err(self.shortage_behind(ahead, need, spec, now));
         }
-        self.take_alone(request, spec, contact, now)
+        self.take_without_voters(request, spec, contact, now)
     }
 
     /// Why `need` is not available while a voter answers.
@@ -188,8 +188,8 @@ impl LocalBucket {
         self.shared = None;
     }
 
-    /// Takes credit while no voter answers, from what this edge issues itself.
-    pub fn take_alone(
+    /// Takes credit that this edge issues itself, while no voter responds.
+    pub fn take_without_voters(
         &mut self,
         Request { need, .. }: Request,
         spec: &LimitSpec,

@@ -18,7 +18,7 @@ pub struct Hold<M> {
     /// A completion has more than were asked for if it has several prompts.
     choices: u64,
     channels: BTreeMap<Name, Channel>,
-    held: VecDeque<Held<M>>,
+    held: VecDeque<PendingEvent<M>>,
     /// The size of the texts and of the held events.
     bytes: usize,
     /// How much new text makes a check due. `None` without a model.
@@ -58,8 +58,9 @@ struct Channel {
     is_searched: bool,
 }
 
+/// An event that is not sent until its text is checked.
 #[derive(Debug)]
-struct Held<M> {
+struct PendingEvent<M> {
     event: Vec<u8>,
     ends: Vec<(Name, usize)>,
     /// Its choices, and whether each ends.
@@ -98,7 +99,7 @@ impl<M> Hold<M> {
         if !event.is_empty() {
             return Err(Unreadable::NotJson);
         }
-        self.held.push_back(Held { event, ends: Vec::new(), choices: Vec::new(), mark: Some(mark) });
+        self.held.push_back(PendingEvent { event, ends: Vec::new(), choices: Vec::new(), mark: Some(mark) });
         Ok(())
     }
 
@@ -155,12 +156,12 @@ impl<M> Hold<M> {
     pub fn release(&mut self) -> (Vec<u8>, Option<M>) {
         let (mut events, mut last) = (Vec::new(), None);
         let (channels, has_model) = (&self.channels, self.step.is_some());
-        let is_cleared = |held: &mut Held<M>| {
+        let is_cleared = |held: &mut PendingEvent<M>| {
             held.ends
                 .iter()
                 .all(|(name, end)| channels[name].is_cleared(*end, has_model && name.2 != Reading::Apart))
         };
-        while let Some(Held { event, choices, mark, .. }) = self.held.pop_front_if(is_cleared) {
+        while let Some(PendingEvent { event, choices, mark, .. }) = self.held.pop_front_if(is_cleared) {
             self.bytes -= event.len();
             events.extend(event);
             last = mark.or(last);
@@ -215,7 +216,9 @@ impl<M> Hold<M> {
     fn push_event(&mut self, event: Vec<u8>) -> Result<(), Unreadable> {
         let mut all_data = event.split(|byte| *byte == b'\n').filter_map(|line| line.strip_prefix(b"data:"));
         let held = match (all_data.next().map(<[u8]>::trim_ascii), all_data.next()) {
-            (None | Some(DONE), None) => Held { event, ends: Vec::new(), choices: Vec::new(), mark: None },
+            (None | Some(DONE), None) => {
+                PendingEvent { event, ends: Vec::new(), choices: Vec::new(), mark: None }
+            }
             (Some(data), None) => self.read(data, event.clone())?,
             (_, Some(_)) => return Err(Unreadable::NotJson),
         };
@@ -224,9 +227,9 @@ impl<M> Hold<M> {
         Ok(())
     }
 
-    fn read(&mut self, json: &[u8], event: Vec<u8>) -> Result<Held<M>, Unreadable> {
+    fn read(&mut self, json: &[u8], event: Vec<u8>) -> Result<PendingEvent<M>, Unreadable> {
         let mut chunk: Map<String, Value> = fold::parse(json).map_err(|_| Unreadable::NotJson)?;
-        let mut held = Held { event, ends: Vec::new(), choices: Vec::new(), mark: None };
+        let mut held = PendingEvent { event, ends: Vec::new(), choices: Vec::new(), mark: None };
         let choices = match chunk.shift_remove("choices") {
             Some(Value::Array(choices)) => choices,
             None | Some(Value::Null) => Vec::new(),

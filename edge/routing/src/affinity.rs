@@ -21,15 +21,16 @@ use types::Monotonic;
 #[derive(Debug, Default)]
 pub(crate) struct Affinity {
     /// 1.5 MiB, enough for the conversations of a few minutes.
-    cuts: Recent<Seen, 65_536>,
-    sessions: Recent<Seen, 16_384>,
+    cuts: Recent<LastUse, 65_536>,
+    sessions: Recent<LastUse, 16_384>,
     /// For each group, the number of its conversations. For each node of a group, the number at which its bucket is full
     /// again. Both count in [`TICK`]s.
     shares: Recent<u64, 16_384>,
 }
 
+/// Where and when a start of a prompt, or a session, was last sent.
 #[derive(Debug, Clone, Copy, Default)]
-struct Seen {
+struct LastUse {
     /// The node that got it last.
     slot: u32,
     /// For a cut, the requests for which no longer cut was known. For a session, the requests that continued no turn.
@@ -137,9 +138,9 @@ impl Affinity {
         let Prefix { session, ref cuts, .. } = *request.prefix;
         let is_first = request.purpose == Purpose::First;
         let is_new = is_first && !recall.is_next_turn;
-        let note = |seen: &mut Seen, is_branch| {
+        let note = |seen: &mut LastUse, is_branch| {
             let branches = seen.branches.saturating_add(u16::from(is_branch));
-            *seen = Seen { slot, branches, session: tag(session), at_seconds: seconds(now) };
+            *seen = LastUse { slot, branches, session: tag(session), at_seconds: seconds(now) };
         };
         for (index, cut) in cuts.iter().enumerate().skip(recall.known.unwrap_or(0)) {
             note(self.cuts.entry(key_for_version(cut.key, request)), is_first && recall.known == Some(index));

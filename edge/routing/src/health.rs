@@ -23,7 +23,7 @@ use crate::table::RoutingTable;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use types::{LoadFrame, ModelVersion, Monotonic, NodeKey, Priority, RegionName, TenantName};
-use watch::Watch;
+use watch::WatchedNodes;
 
 /// The state of all nodes of the routing table.
 #[derive(Debug, Default)]
@@ -36,7 +36,7 @@ pub struct Health {
     /// A request changes its node when it is sent, when its response begins and when it ends. The latest such change
     /// reaches the index only before the next decision or another change.
     unindexed: Option<(u32, Changed, Monotonic)>,
-    pub(crate) watch: Watch,
+    pub(crate) watch: WatchedNodes,
     pub(crate) affinity: Affinity,
     last_batch_id: BatchId,
     /// Makes this edge's random choices differ from those of other edges.
@@ -73,7 +73,7 @@ impl Health {
     /// For this `edge`. `salt` differs between edges, so that they choose different nodes of a remote region. The default
     /// watches every node.
     pub fn new(edge: NodeKey, salt: u64) -> Self {
-        Self { salt, watch: Watch::new(edge), ..Self::default() }
+        Self { salt, watch: WatchedNodes::new(edge), ..Self::default() }
     }
 
     /// Applies a new routing table. New nodes start as healthy; removed nodes are forgotten once nothing runs there.

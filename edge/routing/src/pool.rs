@@ -194,7 +194,7 @@ impl Pool {
         self.note_ready();
         if !self.is_well() {
             // Two dead nodes of hundreds are no outage.
-            let may_go_on = self.sample.has_hope() && !self.is_dark;
+            let may_go_on = self.sample.has_candidates_left() && !self.is_dark;
             if self.had_ready && self.lost_at.is_none() && !may_go_on {
                 self.lost_at = Some(now);
             }

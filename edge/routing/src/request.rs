@@ -117,7 +117,7 @@ types::text_enum! { Reason {
 
 impl Reason {
     /// True if the node was chosen although it looks unhealthy.
-    pub fn is_doubtful(self) -> bool {
+    pub fn is_unhealthy_choice(self) -> bool {
         matches!(self, Self::Panic | Self::LastResort)
     }
 }

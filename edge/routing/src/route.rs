@@ -74,7 +74,7 @@ pub fn is_elsewhere(
     let choice = decide(table, health, &context, request, now, random).map(|decided| decided.choice);
     match choice {
         Ok(choice) if request.tried.last() == Some(&choice.node) => false,
-        Ok(choice) if choice.reason.is_doubtful() => {
+        Ok(choice) if choice.reason.is_unhealthy_choice() => {
             let may_work = |key| health.node(key).is_some_and(NodeHealth::may_work);
             let is_lost =
                 request.purpose == Purpose::Resume || request.tried.last().is_some_and(|it| !may_work(it));

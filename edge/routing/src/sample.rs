@@ -31,7 +31,7 @@ pub(crate) struct Moves {
     pub(crate) joined: Vec<u32>,
     pub(crate) left: Vec<u32>,
     /// All that is known of the sample is bad, so those that have joined are probably no better.
-    pub(crate) is_doubtful: bool,
+    pub(crate) is_presumed_bad: bool,
 }
 
 impl Sample {
@@ -43,8 +43,8 @@ impl Sample {
         self.reserve.len()
     }
 
-    /// Whether it has more nodes to try, and has not tried many.
-    pub(crate) fn has_hope(&self) -> bool {
+    /// Whether the search for a working node may go on: there are more nodes to try, and few have been tried.
+    pub(crate) fn has_candidates_left(&self) -> bool {
         !self.reserve.is_empty() && self.chosen.len() < BAD_MAX
     }
 
@@ -80,11 +80,12 @@ impl Sample {
         let mut counts = [0; 4];
         self.chosen.iter().for_each(|slot| counts[standing(*slot) as usize] += 1);
         let [good, unverified, full, bad] = counts;
-        let (missing, is_doubtful) = (wanted.saturating_sub(good + unverified), good + full == 0 && bad > 0);
+        let (missing, is_presumed_bad) =
+            (wanted.saturating_sub(good + unverified), good + full == 0 && bad > 0);
         if missing == 0 || bad >= BAD_MAX && now.since(self.grown_at) < SEARCH_PAUSE {
             return Moves::default();
         }
-        let count = if is_doubtful { missing.max(bad.min(BAD_MAX)) } else { missing };
+        let count = if is_presumed_bad { missing.max(bad.min(BAD_MAX)) } else { missing };
         self.reserve.make_contiguous().sort_by_key(|slot| is_known_bad(*slot));
         let joined = Vec::from_iter(self.reserve.drain(..count.min(self.reserve.len())));
         let surplus = bad.saturating_sub(BAD_MAX).min(joined.len());
@@ -93,7 +94,7 @@ impl Sample {
         self.reserve.extend(&left);
         self.chosen.extend(&joined);
         self.grown_at = now;
-        Moves { joined, left, is_doubtful }
+        Moves { joined, left, is_presumed_bad }
     }
 
     /// Keeps the first `wanted` good ones, if it has as many, and those that are full. The other good ones are the next to

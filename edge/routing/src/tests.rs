@@ -3,11 +3,12 @@
 use crate::breaker::Outcome;
 use crate::clock::at;
 use crate::explain::explain;
+use crate::hash::mix;
 use crate::health::Health;
-use crate::node::NodeState;
 use crate::prefix::Prefix;
-use crate::request::{Choice, Cost, Family, NoRoute, Prediction, Purpose, Reason, RouteRequest, Veto};
+use crate::request::{Choice, Cost, Family, NoRoute, Purpose, Reason, RouteRequest, Veto};
 use crate::route::{is_elsewhere, route};
+use crate::signals::Readiness;
 use crate::table::{Model, Node, Region, RoutingTable, Waits};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -281,7 +282,7 @@ fn an_unhealthy_node_is_used_if_there_is_no_other() {
     world.silence("us-east/n1");
     let choice = world.route(at_home, 1, 0).unwrap();
     assert_eq!((choice.node, choice.reason), (key("us-east/n1"), Reason::LastResort));
-    assert!(choice.reason.is_doubtful());
+    assert!(choice.reason.is_unhealthy_choice());
     assert_eq!(world.node(request(), 1, 0), "eu-west/n1", "other tenants have a better node");
     let mut world = World::with_table(table(&["us-east/n1"]));
     world.fail("us-east/n1", at(0));
@@ -603,7 +604,7 @@ proptest! {
             Ok(choice) => {
                 prop_assert!(usable.contains(&choice.node), "{choice:?}");
                 if purpose == Purpose::Hedge {
-                    prop_assert!(!tried.contains(&choice.node) && !choice.reason.is_doubtful());
+                    prop_assert!(!tried.contains(&choice.node) && !choice.reason.is_unhealthy_choice());
                 }
             }
             Err(NoRoute::Shed { .. }) => prop_assert!(!usable.is_empty()),

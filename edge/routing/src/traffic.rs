@@ -9,9 +9,9 @@ use crate::table::Traffic;
 use types::intent::{Rollout, Split};
 use types::{ModelVersion, Monotonic, RegionName, TenantName};
 
-/// A request, as far as the draw looks at it.
+/// The parts of a request that decide which version it gets.
 #[derive(Debug, Clone, Copy)]
-pub struct Drawer<'a> {
+pub struct DrawInput<'a> {
     pub tenant: &'a TenantName,
     /// A hash that is the same for all its turns, at all edges.
     pub conversation: u64,
@@ -35,7 +35,7 @@ pub enum Drawn {
 }
 
 impl Traffic {
-    pub fn draw(&self, health: &mut Health, request: Drawer<'_>, now: Monotonic) -> Drawn {
+    pub fn draw(&self, health: &mut Health, request: DrawInput<'_>, now: Monotonic) -> Drawn {
         match self.split.as_ref().and_then(|split| by_split(split, request)) {
             Some(Drawn::Share(version)) if health.is_failing(version, request.regions, now) => {
                 return Drawn::Deployed;
@@ -56,13 +56,13 @@ impl Traffic {
     }
 
     /// The version that gets a copy. Whole conversations are copied, so that it sees realistic hits in its cache.
-    pub fn shadow(&self, request: Drawer<'_>) -> Option<ModelVersion> {
+    pub fn shadow(&self, request: DrawInput<'_>) -> Option<ModelVersion> {
         let shadow = self.split.as_ref()?.shadow?;
         (percentile(request.conversation, SHADOW_SALT) < shadow.percent).then_some(shadow.version)
     }
 }
 
-fn by_split(split: &Split, request: Drawer<'_>) -> Option<Drawn> {
+fn by_split(split: &Split, request: DrawInput<'_>) -> Option<Drawn> {
     if let Some(version) = split.pins.get(request.tenant) {
         return Some(Drawn::Pinned(*version));
     }
@@ -77,7 +77,12 @@ fn by_split(split: &Split, request: Drawer<'_>) -> Option<Drawn> {
 
 /// The nearest region that may serve the request and has either version. When one is lost, its requests take part in the
 /// step of the next.
-fn home(health: &mut Health, rollout: &Rollout, request: Drawer<'_>, now: Monotonic) -> Option<RegionName> {
+fn home(
+    health: &mut Health,
+    rollout: &Rollout,
+    request: DrawInput<'_>,
+    now: Monotonic,
+) -> Option<RegionName> {
     health.catch_up(rollout.from, now);
     health.catch_up(rollout.to, now);
     let (index, here) = (&health.index, health.index.region(request.here)?);
@@ -144,7 +149,7 @@ mod tests {
         let (tenant, regions) = ("t".parse().unwrap(), residency.map(|region| [region.parse().unwrap()]));
         let is_new = |conversation: &u64| {
             let (conversation, regions) = (*conversation, regions.as_ref().map(|it| &it[..]));
-            let request = Drawer { tenant: &tenant, conversation, regions, here: &here };
+            let request = DrawInput { tenant: &tenant, conversation, regions, here: &here };
             matches!(table.traffic["m"].draw(&mut health, request, now), Drawn::Rollout { is_new: true, .. })
         };
         (0..10_000).filter(is_new).collect()

@@ -14,7 +14,7 @@ use crate::request_record::Record;
 use crate::tenant_table::Caller;
 use openai::ErrorObject;
 use rollout::tally::Draw;
-use routing::traffic::{Drawer, Drawn};
+use routing::traffic::{DrawInput, Drawn};
 use routing::{NoRoute, RoutingTable};
 use types::evidence::Arm;
 use types::{ModelName, ModelVersion};
@@ -32,7 +32,7 @@ impl Plan {
         if let Some(traffic) = table.traffic.get(&admitted.model) {
             let regions = table.regions_for(admitted.model.as_str(), &caller.tenant, caller.regions());
             let (conversation, deployed) = (self.conversation, admitted.version);
-            let request = Drawer {
+            let request = DrawInput {
                 tenant: &caller.tenant,
                 conversation,
                 regions: regions.as_deref(),

@@ -9,7 +9,7 @@ use crate::outcome::NotResumable;
 use crate::refusal::stop::Stop;
 use crate::refusal::{Refusal, cut_off};
 use crate::response::progress::{Delivered, Origin, Progress};
-use crate::response::resume_buffer::Kept;
+use crate::response::resume_buffer::ResumeState;
 use bytes::Bytes;
 use routing::round::{PREEMPTIONS_MAX, RESUMES_MAX, Round, SECOND_AGAIN_AFTER};
 use routing::{NoRoute, Purpose, Ticket, Turn};
@@ -61,7 +61,7 @@ pub(super) struct QueuePlace<'a> {
 
 impl<'a> Attempts<'a> {
     /// Reserves space for what another node would need to continue the response.
-    pub(crate) fn keep(&self) -> Result<Kept, NotResumable> {
+    pub(crate) fn keep(&self) -> Result<ResumeState, NotResumable> {
         if self.admitted.resume == Resume::Off {
             return Err(NotResumable::Policy);
         }
@@ -178,7 +178,7 @@ impl<'a> Attempts<'a> {
         Ok(answering)
     }
 
-    async fn for_agents(&mut self, kept: &Kept, progress: &Progress) -> Result<Resumed, Unsaved> {
+    async fn for_agents(&mut self, kept: &ResumeState, progress: &Progress) -> Result<Resumed, Unsaved> {
         // Before the body is copied, because the queue may be long.
         if !self.round.is_preempted() {
             self.wait_in_queue().await?;

@@ -1,6 +1,6 @@
 //! Reads the lines of a job from its store, a chunk at a time.
 
-use super::journal::patiently;
+use super::journal::retry_until_available;
 use super::{Job, Left};
 use crate::stores::store::{CHUNK_BYTES, Store};
 use batch::lines::{Line, Splitter};
@@ -18,7 +18,7 @@ pub(super) struct Input<'a> {
 impl<'a> Input<'a> {
     pub(super) async fn open(Job { store, item, .. }: &'a Job) -> Result<Self, Left> {
         let name = item.name(INPUT);
-        let size = patiently(|| store.size(&name)).await.ok_or(Left)?;
+        let size = retry_until_available(|| store.size(&name)).await.ok_or(Left)?;
         Ok(Self { store, name, size, offset: Some(0), splitter: Splitter::default() })
     }
 
@@ -32,9 +32,11 @@ impl<'a> Input<'a> {
             let end = self.size.min(start + CHUNK_BYTES);
             self.offset = (start < end).then_some(end);
             match self.offset {
-                Some(_) => self
-                    .splitter
-                    .push(&patiently(|| self.store.get_range(&self.name, start..end)).await.ok_or(Left)?),
+                Some(_) => self.splitter.push(
+                    &retry_until_available(|| self.store.get_range(&self.name, start..end))
+                        .await
+                        .ok_or(Left)?,
+                ),
                 None => self.splitter.finish(),
             }
         }

@@ -11,7 +11,7 @@ use daemon::sabotage;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use types::RequestId;
-use usage::{Held, Record};
+use usage::{PendingRecords, Record};
 
 pub(super) struct Journal<'a> {
     pub(super) edge: &'a Edge,
@@ -77,17 +77,21 @@ impl Journal<'_> {
                 parts.map(|(kind, part)| (item.part(number, self.author, kind), part)).collect();
             for (name, part) in &parts {
                 let put = || store.put(name, Bytes::clone(part));
-                if sabotage::is_off("store-retries") { drop(put().await) } else { patiently(put).await }
+                if sabotage::is_off("store-retries") {
+                    drop(put().await)
+                } else {
+                    retry_until_available(put).await
+                }
             }
             let held = self.hold(records).await?;
-            let entry = patiently(|| store.append(item, &self.state)).await;
+            let entry = retry_until_available(|| store.append(item, &self.state)).await;
             if entry.author_of(number) == Some(self.author) || sabotage::is_off("fencing") {
                 if let Some(held) = held {
                     self.edge.usage_recorder.count(held).await;
                 }
                 break;
             }
-            held.into_iter().for_each(Held::discard);
+            held.into_iter().for_each(PendingRecords::discard);
             for (name, _) in &parts {
                 let _ = store.delete(name).await;
             }
@@ -112,7 +116,7 @@ impl Journal<'_> {
         }
     }
 
-    async fn hold(&self, records: &[Record]) -> Result<Option<Held>, Left> {
+    async fn hold(&self, records: &[Record]) -> Result<Option<PendingRecords>, Left> {
         if records.is_empty() {
             return Ok(None);
         }
@@ -128,8 +132,10 @@ impl Journal<'_> {
     }
 }
 
-/// The store has logged why it fails.
-pub(super) async fn patiently<T, F: Future<Output = Result<T, Unavailable>>>(call: impl Fn() -> F) -> T {
+/// Repeats a call until the store responds. The store logs why it fails, so this does not.
+pub(super) async fn retry_until_available<T, F: Future<Output = Result<T, Unavailable>>>(
+    call: impl Fn() -> F,
+) -> T {
     loop {
         match call().await {
             Ok(done) => return done,

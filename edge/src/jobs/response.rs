@@ -3,7 +3,7 @@
 //! Each try begins at the last checkpoint, so a lost engine is handled like a lost edge. The job translates the chat itself,
 //! and only what it stores. So another one arrives at the same events, with the same numbers.
 
-use super::journal::{Journal, patiently};
+use super::journal::{Journal, retry_until_available};
 use super::tries::{self, TOO_LARGE};
 use super::{Job, Left, may_run};
 use crate::Edge;
@@ -86,7 +86,7 @@ impl<'a, 'j> Response<'a, 'j> {
                 .try_filter_map(|entry| std::future::ready(Ok(entry.part.map(|part| part.checkpoint))));
             Ok((input, parts.try_collect::<Vec<_>>().await?))
         };
-        let ((input, parts), id) = (journal.beside(patiently(read)).await?, item.id.clone());
+        let ((input, parts), id) = (journal.beside(retry_until_available(read)).await?, item.id.clone());
         let is_lost = input.is_none();
         let parse = move || {
             let mut stored = Checkpoint::default();

@@ -2,7 +2,7 @@
 
 use super::feed::{Feed, Reason};
 use super::input::Input;
-use super::journal::{HEARTBEAT, Journal, patiently};
+use super::journal::{HEARTBEAT, Journal, retry_until_available};
 use super::{Job, Left, may_read, may_run, response};
 use crate::stores::store::{Unavailable, Upload, chunks};
 use crate::{Edge, random};
@@ -197,7 +197,7 @@ async fn finalize(journal: &mut Journal<'_>) -> Result<(), Left> {
                 let about = File { id, filename, purpose: "batch_output".to_owned(), bytes, expires };
                 job.store.write(&file.name(ABOUT), &about).await.map(|()| None)
             };
-            let Some(found) = journal.beside(patiently(write)).await? else { break };
+            let Some(found) = journal.beside(retry_until_available(write)).await? else { break };
             // An edge that was frozen finds the parts deleted. This commit fails then, so it cannot replace the whole file.
             let message = format!("the store has lost {} lines of the {results} file", lines.abs_diff(found));
             journal.state.faults.push(Fault {

@@ -79,7 +79,7 @@ pub(crate) async fn reserve(
             Wait::Alone => {}
         }
         let conditions = pending.conditions();
-        return match pending.claim.take_locally(LocalBucket::take_alone, conditions) {
+        return match pending.claim.take_locally(LocalBucket::take_without_voters, conditions) {
             None => Ok(pending.reservation(of_subject)),
             Some((at, Shortage::RetryAfter(wait))) => Err(pending.over_limit(at, Some(wait))),
             Some((at, _)) => Err(pending.over_limit(at, Some(RETRY_AFTER_UNANSWERED))),

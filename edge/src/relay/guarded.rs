@@ -9,7 +9,7 @@ use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
 use crate::request_record::Record;
 use crate::response::progress::Delivered;
-use crate::screen::watch::Watch;
+use crate::screen::watch::OutputFilter;
 use openai::Usage;
 use serde_json::{Value, json};
 use std::pin::pin;
@@ -20,7 +20,7 @@ pub(super) struct Stream<'a, 'r, 'e> {
     pub(super) recipient: &'a mut Recipient<'r>,
     pub(super) record: &'a mut Record<'e>,
     pub(super) keep_alive: KeepAlive,
-    pub(super) watch: Watch<'a>,
+    pub(super) watch: OutputFilter<'a>,
     /// What the client has got, which is what it pays for.
     pub(super) sent: Delivered,
 }
@@ -126,7 +126,7 @@ impl Stream<'_, '_, '_> {
 
 /// Checks a whole response. One that is blocked loses all of its text, and only its prompt is billed.
 pub(super) async fn whole(
-    mut watch: Watch<'_>,
+    mut watch: OutputFilter<'_>,
     mut json: Vec<u8>,
     mut delivered: Delivered,
     record: &mut Record<'_>,

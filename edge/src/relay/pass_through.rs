@@ -13,7 +13,7 @@ use crate::refusal::stop::Stop;
 use crate::relay::keep_alive::KeepAlive;
 use crate::request_record::Record;
 use crate::response::progress::Delivered;
-use crate::screen::{self, Screen};
+use crate::screen::{self, GuardedRequest};
 use bytes::Bytes;
 use openai::reply::{Billed, Meter, UsageSearch};
 use rollout::tally::End;
@@ -26,7 +26,7 @@ pub(crate) async fn relay_pass_through(
     recipient: &mut Recipient<'_>,
     attempts: Attempts<'_>,
     request: &PassThroughRequest,
-    screen: Option<&mut Screen>,
+    screen: Option<&mut GuardedRequest>,
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
     let (edge, admitted, mut attempts) =

@@ -1,7 +1,7 @@
 //! Turns the stream of a background response into the [`Step`]s that its job stores, and those into a response again.
 
 use super::progress::{Exactness, Origin, Progress};
-use super::resume_buffer::Kept;
+use super::resume_buffer::ResumeState;
 use super::stream::Batch;
 use crate::draft::{Checkpoint, Source, Step};
 use crate::outcome::NotResumable;
@@ -39,7 +39,7 @@ impl Step {
 
 impl Checkpoint {
     /// The response as it was after these steps, with all of its events still to be written.
-    pub(crate) fn restore(&self, kept: Kept) -> Option<Progress> {
+    pub(crate) fn restore(&self, kept: ResumeState) -> Option<Progress> {
         let (head, start) = (self.head.as_ref()?, StreamPosition::start(PrefixHash::from_prompt(&[])));
         let progress = Progress::streamed(Endpoint::Chat, true, start, head.prompt_tokens, Ok(kept))
             .finishing_alone(true);

@@ -1,7 +1,7 @@
 //! The response that the client gets, assembled from one or more streams.
 
 use crate::outcome::NotResumable;
-use crate::response::resume_buffer::Kept;
+use crate::response::resume_buffer::ResumeState;
 use crate::response::stream::Batch;
 use crate::servers::Run;
 use openai::chunk::{CHAT_CHUNK, TEXT_COMPLETION};
@@ -25,7 +25,7 @@ pub(crate) struct Progress {
     cached_tokens: u64,
     witness: Option<u64>,
     /// What another node would need to continue the response.
-    kept: Result<Kept, NotResumable>,
+    kept: Result<ResumeState, NotResumable>,
     /// For a server without an agent, `kept` only reserves the memory of this.
     transcript: Option<Box<KeptTranscript>>,
     form: Form,
@@ -106,7 +106,7 @@ impl Progress {
         include_usage: bool,
         start: StreamPosition,
         prompt_tokens: u64,
-        kept: Result<Kept, NotResumable>,
+        kept: Result<ResumeState, NotResumable>,
     ) -> Self {
         Self {
             endpoint,
@@ -134,7 +134,7 @@ impl Progress {
         endpoint: Endpoint,
         start: StreamPosition,
         prompt_tokens: u64,
-        kept: Result<Kept, NotResumable>,
+        kept: Result<ResumeState, NotResumable>,
     ) -> Self {
         let form = Form::Whole(Box::new(Assembler::new(endpoint)));
         Self { form, ..Self::streamed(endpoint, false, start, prompt_tokens, kept) }
@@ -300,7 +300,7 @@ impl Progress {
         self.position.position()
     }
 
-    pub(crate) fn kept(&self) -> Result<&Kept, NotResumable> {
+    pub(crate) fn kept(&self) -> Result<&ResumeState, NotResumable> {
         self.kept.as_ref().map_err(|reason| *reason)
     }
 

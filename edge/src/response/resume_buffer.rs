@@ -12,9 +12,9 @@ pub(crate) struct ResumeBuffer {
     bytes_max: usize,
 }
 
-/// What an edge keeps of one stream.
+/// The ids of a stream's delivered tokens, and its share of the [`ResumeBuffer`], which a resume needs.
 #[derive(Debug)]
-pub(crate) struct Kept {
+pub(crate) struct ResumeState {
     buffer: Arc<ResumeBuffer>,
     tokens: usize,
     /// The ids, as [`bytes_of`] encodes them. Blocks are filled one after another and never copied. A growing buffer
@@ -40,14 +40,14 @@ impl ResumeBuffer {
     }
 
     /// Reserves space for the body of a stream's request. The tokens are added later.
-    pub(crate) fn keep(self: &Arc<Self>, body_bytes: usize) -> Result<Kept, Full> {
-        let mut kept = Kept { buffer: self.clone(), tokens: 0, blocks: Vec::new(), bytes: 0, held: 0 };
+    pub(crate) fn keep(self: &Arc<Self>, body_bytes: usize) -> Result<ResumeState, Full> {
+        let mut kept = ResumeState { buffer: self.clone(), tokens: 0, blocks: Vec::new(), bytes: 0, held: 0 };
         kept.hold(body_bytes)?;
         Ok(kept)
     }
 }
 
-impl Kept {
+impl ResumeState {
     /// All added ids, in order.
     pub(crate) fn token_ids(&self) -> Vec<u32> {
         let mut ids = Vec::with_capacity(self.tokens);
@@ -90,7 +90,7 @@ impl Kept {
     }
 }
 
-impl Drop for Kept {
+impl Drop for ResumeState {
     fn drop(&mut self) {
         self.buffer.held.fetch_sub(self.held, Relaxed);
     }

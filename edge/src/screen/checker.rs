@@ -2,7 +2,7 @@
 
 use crate::Edge;
 use crate::decision_log::{Decision, Event};
-use crate::guards::Known;
+use crate::guards::CompiledGuard;
 use crate::parse;
 use crate::refusal::Refusal;
 use crate::tenant_table::{Caller, TenantEntry};
@@ -20,9 +20,10 @@ use std::time::{Duration, Instant};
 use types::intent::OnFailure;
 use types::{ModelVersion, Priority, TenantName};
 
+/// Asks the guards of one request for their verdicts, on behalf of its tenant. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Checker {
-    pub(crate) guards: Arc<[Arc<Known>]>,
+pub(crate) struct GuardClient {
+    pub(crate) guards: Arc<[Arc<CompiledGuard>]>,
     pub(crate) edge: Arc<Edge>,
     pub(crate) tenant: TenantName,
     pub(crate) priority: Priority,
@@ -32,8 +33,12 @@ pub(crate) struct Checker {
 }
 
 /// Sends a body to a version of a guard's model. That takes the steps of a request, which use this module.
-pub(crate) type Call =
-    for<'a> fn(&'a Checker, &'a Known, ModelVersion, Bytes) -> BoxFuture<'a, Result<Vec<u8>, Failure>>;
+pub(crate) type Call = for<'a> fn(
+    &'a GuardClient,
+    &'a CompiledGuard,
+    ModelVersion,
+    Bytes,
+) -> BoxFuture<'a, Result<Vec<u8>, Failure>>;
 
 /// Why a guard has given no verdict. It never quotes a text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -63,7 +68,7 @@ enum Wanted {
     Scores,
 }
 
-impl Checker {
+impl GuardClient {
     pub(crate) fn new(
         edge: &Arc<Edge>,
         caller: &Caller,
@@ -95,15 +100,15 @@ impl Checker {
     /// Asks the models of guards that block. `texts` returns what a guard is to check.
     pub(crate) async fn enforce<'t>(
         &self,
-        guards: &[Arc<Known>],
+        guards: &[Arc<CompiledGuard>],
         side: Side,
-        texts: impl Fn(&Known) -> Vec<&'t str>,
+        texts: impl Fn(&CompiledGuard) -> Vec<&'t str>,
     ) -> Result<(), Refusal> {
         let checks: Vec<_> = guards.iter().map(|known| self.enforce_one(known, side, texts(known))).collect();
         try_join_all(checks).await.map(drop)
     }
 
-    async fn enforce_one(&self, known: &Known, side: Side, texts: Vec<&str>) -> Result<(), Refusal> {
+    async fn enforce_one(&self, known: &CompiledGuard, side: Side, texts: Vec<&str>) -> Result<(), Refusal> {
         match self.by_model(known, side, texts, Wanted::Flag).await {
             Ok(verdict) => {
                 verdict.flagged().map_or(Ok(()), |category| Err(self.block(known, side, category)))
@@ -118,7 +123,7 @@ impl Checker {
     }
 
     /// Checks texts in the background, if the edge has room for them.
-    pub(crate) fn score(&self, guards: Vec<Arc<Known>>, side: Side, prompt: Arc<Prompt>) {
+    pub(crate) fn score(&self, guards: Vec<Arc<CompiledGuard>>, side: Side, prompt: Arc<Prompt>) {
         for known in guards {
             let kib = u32::try_from(prompt.bytes() >> 10).unwrap_or(u32::MAX).max(SCORED_KIB_MIN);
             let Ok(room) = self.edge.scoring_room.clone().try_acquire_many_owned(kib) else {
@@ -155,7 +160,7 @@ impl Checker {
 
     /// The client will send this output back with its next turn, and need not wait for it again. A model that
     /// answers chats judges the two by different rules.
-    pub(crate) fn remember_as_input(&self, known: &Known, text: &str) {
+    pub(crate) fn remember_as_input(&self, known: &CompiledGuard, text: &str) {
         if let Ok(version) = self.version(known)
             && known.is_classifier()
         {
@@ -163,12 +168,12 @@ impl Checker {
         }
     }
 
-    pub(crate) fn block(&self, known: &Known, side: Side, category: &str) -> Refusal {
+    pub(crate) fn block(&self, known: &CompiledGuard, side: Side, category: &str) -> Refusal {
         self.flag(known, side, "blocked", category);
         Refusal::Blocked { category: category.to_owned() }
     }
 
-    pub(crate) fn fail(&self, known: &Known, side: Side, failure: &Failure) -> Refusal {
+    pub(crate) fn fail(&self, known: &CompiledGuard, side: Side, failure: &Failure) -> Refusal {
         let (outcome, refusal) = match failure {
             Failure::Busy => ("over-share", Refusal::GuardBusy),
             Failure::TooLong => ("over-share", Refusal::TooMuchText { max: TEXT_BYTES_MAX }),
@@ -178,18 +183,18 @@ impl Checker {
         refusal
     }
 
-    pub(crate) fn count(&self, known: &Known, side: Side, outcome: &str) {
+    pub(crate) fn count(&self, known: &CompiledGuard, side: Side, outcome: &str) {
         let labels = [known.guard.name.as_str(), side.as_str(), outcome];
         self.edge.metrics.guard_checks.with_label_values(&labels).inc();
     }
 
-    fn flag(&self, known: &Known, side: Side, outcome: &'static str, category: &str) {
+    fn flag(&self, known: &CompiledGuard, side: Side, outcome: &'static str, category: &str) {
         let labels = [known.guard.name.as_str(), side.as_str(), known.label(category)];
         self.edge.metrics.guard_flags.with_label_values(&labels).inc();
         self.note(known, side, outcome, category.to_owned());
     }
 
-    fn note(&self, known: &Known, side: Side, outcome: &'static str, why: String) {
+    fn note(&self, known: &CompiledGuard, side: Side, outcome: &'static str, why: String) {
         self.count(known, side, outcome);
         let (guard, of) = (known.guard.name.to_string(), side.as_str().into());
         self.decision.add(Event::Guarded { guard, of, outcome: outcome.into(), why });
@@ -198,7 +203,7 @@ impl Checker {
     /// By patterns and by the model.
     async fn judge(
         &self,
-        known: &Arc<Known>,
+        known: &Arc<CompiledGuard>,
         side: Side,
         prompt: &Arc<Prompt>,
         wanted: Wanted,
@@ -217,7 +222,7 @@ impl Checker {
 
     async fn by_model(
         &self,
-        known: &Known,
+        known: &CompiledGuard,
         side: Side,
         mut texts: Vec<&str>,
         wanted: Wanted,
@@ -258,7 +263,7 @@ impl Checker {
 
     async fn ask_all(
         &self,
-        known: &Known,
+        known: &CompiledGuard,
         version: ModelVersion,
         side: Side,
         mut pieces: &[&str],
@@ -301,7 +306,7 @@ impl Checker {
 
     async fn ask<'t>(
         &self,
-        known: &Known,
+        known: &CompiledGuard,
         version: ModelVersion,
         side: Side,
         texts: Vec<&'t str>,
@@ -332,7 +337,7 @@ impl Checker {
     }
 
     /// The deployed version of its model.
-    fn version(&self, known: &Known) -> Result<ModelVersion, Failure> {
+    fn version(&self, known: &CompiledGuard) -> Result<ModelVersion, Failure> {
         let (edge, name) = (&self.edge, known.guard.model.as_ref().ok_or(Failure::NoModel)?);
         let table = edge.routing_table().map_err(|_| Failure::NoModel)?;
         let model = *table.models.get(name).ok_or(Failure::NoModel)?;

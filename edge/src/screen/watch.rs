@@ -1,9 +1,9 @@
 //! Checks one response. [`Hold`] decides which of its events may be sent; this asks the guards.
 
-use super::Screen;
+use super::GuardedRequest;
 use super::checker::Failure;
 use crate::admitted::Admitted;
-use crate::guards::Known;
+use crate::guards::CompiledGuard;
 use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
 use crate::response::progress::Delivered;
@@ -21,9 +21,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 use types::intent::{GuardMode, OnFailure};
 
-pub(crate) struct Watch<'a> {
-    screen: &'a mut Screen,
-    blocking: Vec<Arc<Known>>,
+/// Passes the events of one response on, and holds back those whose text the guards have yet to check.
+pub(crate) struct OutputFilter<'a> {
+    screen: &'a mut GuardedRequest,
+    blocking: Vec<Arc<CompiledGuard>>,
     pub(crate) hold: Hold<Delivered>,
     /// Without a guard that blocks, events pass the hold by, whether it can read them or not.
     passing: (Vec<u8>, Option<Delivered>),
@@ -33,8 +34,8 @@ pub(crate) struct Watch<'a> {
     is_translated: bool,
 }
 
-impl<'a> Watch<'a> {
-    pub(crate) fn new(screen: &'a mut Screen, admitted: &Admitted) -> Self {
+impl<'a> OutputFilter<'a> {
+    pub(crate) fn new(screen: &'a mut GuardedRequest, admitted: &Admitted) -> Self {
         let blocking = screen.guards(Side::Output, GuardMode::Block);
         let has_model = blocking.iter().any(|known| known.guard.model.is_some());
         let hold = Hold::new(admitted.endpoint == Endpoint::Chat, admitted.choices, has_model);
@@ -80,7 +81,7 @@ impl<'a> Watch<'a> {
             let due = *self.due.get_or_insert_with(|| Instant::now() + WAIT_MAX);
             if is_complete || hold.is_due() || due <= Instant::now() {
                 let new: Vec<_> = hold.unchecked().collect();
-                let windows = |known: &Known| {
+                let windows = |known: &CompiledGuard| {
                     new.iter()
                         .map(|(text, from)| pieces::with_context(text, *from, known.guard.piece_bytes()))
                         .collect()
@@ -101,7 +102,7 @@ impl<'a> Watch<'a> {
 
     /// The body of a server's error, which may quote the response. Unless it passes as output, only its code is left.
     pub(crate) async fn check_error(
-        screen: &'a mut Screen,
+        screen: &'a mut GuardedRequest,
         admitted: &Admitted,
         body: &[u8],
     ) -> Option<String> {
@@ -119,7 +120,11 @@ impl<'a> Watch<'a> {
     }
 
     /// The same for whatever has stopped a request.
-    pub(crate) async fn check_stop(screen: &'a mut Screen, admitted: &Admitted, mut stop: Stop) -> Stop {
+    pub(crate) async fn check_stop(
+        screen: &'a mut GuardedRequest,
+        admitted: &Admitted,
+        mut stop: Stop,
+    ) -> Stop {
         match &mut stop {
             Stop::Engine { body, .. } => {
                 *body =
@@ -175,7 +180,7 @@ impl<'a> Watch<'a> {
 }
 
 /// Guards that only score get the response however it has ended.
-impl Drop for Watch<'_> {
+impl Drop for OutputFilter<'_> {
     fn drop(&mut self) {
         let scoring = self.screen.guards(Side::Output, GuardMode::Score);
         if !scoring.is_empty() {

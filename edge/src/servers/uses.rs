@@ -110,10 +110,11 @@ impl Servers {
 
 /// What the replicas of each model's deployed version have shown.
 #[derive(Default)]
-pub(crate) struct Uses(Mutex<BTreeMap<ModelName, [Known; Use::ALL.len()]>>);
+pub(crate) struct Uses(Mutex<BTreeMap<ModelName, [UseState; Use::ALL.len()]>>);
 
+/// When clients last used a model in one way, and whether servers can be tested for that use.
 #[derive(Default, Clone, Copy)]
-struct Known {
+struct UseState {
     used_at: Option<Monotonic>,
     /// One has completed the test request, so the model has nothing against it.
     is_testable: bool,
@@ -146,7 +147,7 @@ impl Uses {
         self.known(model, tested).is_testable
     }
 
-    fn known(&self, model: &ModelName, kind: Use) -> Known {
+    fn known(&self, model: &ModelName, kind: Use) -> UseState {
         self.0.lock().get(model).map(|known| known[kind as usize]).unwrap_or_default()
     }
 }

@@ -1,7 +1,7 @@
 //! Sends kept traces to the collector in batches, one batch at a time.
 
 use super::collector::{Collector, NotSent};
-use super::{Kept, spans};
+use super::{QueuedTrace, spans};
 use crate::metrics::Metrics;
 use bytes::Bytes;
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use types::{Backoff, NodeKey};
 
 pub(super) async fn run(
-    mut kept: UnboundedReceiver<Kept>,
+    mut kept: UnboundedReceiver<QueuedTrace>,
     collector: Collector,
     edge: NodeKey,
     metrics: Arc<Metrics>,
@@ -45,10 +45,10 @@ pub(super) async fn run(
 }
 
 /// Takes as many traces as fit, and returns their number and the message.
-fn batch(mut waiting: impl Iterator<Item = Kept>, edge: &NodeKey) -> (u64, Bytes) {
+fn batch(mut waiting: impl Iterator<Item = QueuedTrace>, edge: &NodeKey) -> (u64, Bytes) {
     let (mut traces, mut spans) = (0, Vec::new());
     while spans.len() < BATCH_SPANS
-        && let Some(Kept { context, decision, request, .. }) = waiting.next()
+        && let Some(QueuedTrace { context, decision, request, .. }) = waiting.next()
     {
         spans.extend(spans::from_record(context, &decision.explained(""), &request));
         traces += 1;

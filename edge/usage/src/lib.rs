@@ -16,8 +16,8 @@ pub mod tally;
 pub mod topic;
 
 pub use log::{
-    Batch, Entry, Full, FullSince, Held, Item, NotDurable, OpenError, Options, REFUSED, ReadError, Recovered,
-    Status, Ticket, UsageLog,
+    Batch, Entry, Full, FullSince, Item, NotDurable, OpenError, Options, PendingRecords, REFUSED, ReadError,
+    Recovered, Status, Ticket, UsageLog,
 };
 pub use record::{Closed, Opened, Outcome, Record, Served};
 pub use tally::{Tally, TallyOf};

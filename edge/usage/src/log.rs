@@ -137,7 +137,7 @@ use types::roll_up::{EdgeId, LogId, Sums};
 use writer::{Start, Writer};
 
 pub use batch::{Batch, Entry, Item};
-pub use held::Held;
+pub use held::PendingRecords;
 pub use ship::ReadError;
 pub use status::{Full, FullSince, NotDurable, Options, Status};
 pub use ticket::Ticket;
@@ -151,7 +151,7 @@ pub struct UsageLog {
     next_batches: Mutex<Vec<ship::NextBatch>>,
     first_own_segment: u64,
     /// What earlier processes have left held.
-    orphans: Mutex<Vec<Held>>,
+    orphans: Mutex<Vec<PendingRecords>>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -240,7 +240,7 @@ impl UsageLog {
                 Err(_)
                     if ["lock", "reserve", journal::NAME, held::UNFINISHED, REFUSED]
                         .contains(&name.as_str()) => {}
-                Err(_) if let Some(held) = Held::read(&directory.join(&name)) => orphans.push(held),
+                Err(_) if let Some(held) = PendingRecords::read(&directory.join(&name)) => orphans.push(held),
                 Err(_) => unknown_files += 1,
             }
         }
@@ -255,7 +255,7 @@ impl UsageLog {
         found.retain(|name| name.log == log);
 
         let heads = found.into_iter().map(|name| Found { name, head: head_of(&disk, name) }).collect();
-        let mut recovery = Recovery::missing(orphans.iter().flat_map(Held::ids));
+        let mut recovery = Recovery::missing(orphans.iter().flat_map(PendingRecords::ids));
         for (name, limit) in recover::chain(heads) {
             let file = disk.read(&name.to_string()).map_err(failed("read the usage log"))?;
             let length = file.metadata().map_err(failed("read the usage log"))?.len();

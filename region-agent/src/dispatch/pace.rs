@@ -67,7 +67,7 @@ pub(super) fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Fewer say too little to refuse a request because of them.
+/// Minimum number of samples before the pace may reject a request.
 pub(super) const SAMPLES_MIN: u64 = 8;
 /// Assumed until a response has ended.
 const OUTPUT_TOKENS: u64 = 256;

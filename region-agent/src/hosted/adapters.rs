@@ -168,7 +168,8 @@ async fn call(server: &Server, name: &str, body: serde_json::Value) -> Result<()
     Err(format!("its engine responds to {path} with status {}: {said}", response.status().as_u16()))
 }
 
-/// Then the edge asks again, and knows meanwhile that the engine does not hang.
+/// How long a request waits for its adapter before the edge is told to retry. The response also shows the edge that the
+/// engine does not hang.
 const HOLD_MAX: Duration = Duration::from_secs(1);
 /// An engine loads between two steps, and a large adapter has gigabytes. A request still has the time to try another.
 const CALL_MAX: Duration = Duration::from_secs(30);

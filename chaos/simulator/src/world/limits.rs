@@ -93,7 +93,8 @@ impl World<'_> {
             return self.after(time, Event::AsksForCredit(number));
         }
         let contact = contact.with_policy(OnStale::default());
-        let is_admitted = wait == Wait::Alone && bucket.take_alone(request, spec, &contact, self.now).is_ok();
+        let is_admitted =
+            wait == Wait::Alone && bucket.take_without_voters(request, spec, &contact, self.now).is_ok();
         self.decide(number, limit, is_admitted);
     }
 

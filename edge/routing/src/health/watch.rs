@@ -24,8 +24,9 @@ use std::time::Duration;
 use types::briefing::{Briefing, Roster};
 use types::{ModelVersion, Monotonic, NodeKey, RegionName};
 
+/// The nodes that this edge probes, and why it does.
 #[derive(Debug, Default)]
-pub(crate) struct Watch {
+pub(crate) struct WatchedNodes {
     /// This edge. Without a name, it watches every node.
     edge: Option<NodeKey>,
     roster: Option<Roster>,
@@ -44,7 +45,7 @@ pub(crate) struct Watch {
     has_news: bool,
 }
 
-impl Watch {
+impl WatchedNodes {
     pub(crate) fn new(edge: NodeKey) -> Self {
         Self { edge: Some(edge), ..Self::default() }
     }
@@ -107,7 +108,7 @@ impl Health {
             let pool = &mut self.index.pools_mut(version)[region];
             pool.note_use(now);
             let joined = Vec::from_iter(pool.sample.pin(slot).then_some(slot));
-            self.apply(version, Moves { joined, left: Vec::new(), is_doubtful: true }, now);
+            self.apply(version, Moves { joined, left: Vec::new(), is_presumed_bad: true }, now);
         }
     }
 
@@ -228,7 +229,7 @@ impl Health {
     }
 
     fn apply(&mut self, version: ModelVersion, moves: Moves, now: Monotonic) {
-        moves.joined.iter().for_each(|slot| self.start_watching(*slot, moves.is_doubtful));
+        moves.joined.iter().for_each(|slot| self.start_watching(*slot, moves.is_presumed_bad));
         for slot in moves.joined.into_iter().chain(moves.left) {
             if let Some(node) = &self.nodes[slot as usize] {
                 self.index.refresh_version(slot, node, version, now);
@@ -236,17 +237,17 @@ impl Health {
         }
     }
 
-    fn start_watching(&mut self, slot: u32, is_doubtful: bool) {
+    fn start_watching(&mut self, slot: u32, is_presumed_bad: bool) {
         let Some(node) = self.nodes[slot as usize].as_mut().filter(|it| it.sight == Sight::Unwatched) else {
             return;
         };
         let region = &self.index.regions[node.region];
-        node.sight = if is_doubtful || region.is_dark { Sight::Doubted } else { Sight::Presumed };
+        node.sight = if is_presumed_bad || region.is_dark { Sight::Doubted } else { Sight::Presumed };
         node.rtt_us = node.rtt_us.or(region.measured_us);
         self.watch.sampled.insert(slot);
         self.watch.has_news = true;
         if let Some(host) = node.host {
-            self.start_watching(host, is_doubtful);
+            self.start_watching(host, is_presumed_bad);
         }
     }
 
@@ -277,7 +278,7 @@ impl Health {
 
     /// Wards stay watched until they are found well, and get a visit now and then after that.
     fn visit_wards(&mut self, needed: &mut BTreeSet<u32>) {
-        let Watch { wards, visits, .. } = &mut self.watch;
+        let WatchedNodes { wards, visits, .. } = &mut self.watch;
         let mut first_visits = FIRST_VISITS_MAX;
         for slot in wards.iter() {
             let Some(node) = self.nodes[*slot as usize].as_mut() else { continue };

@@ -175,7 +175,7 @@ fn the_last_living_node_of_the_only_region_is_found() {
         far.second(*second);
         far.world
             .route(request(), *second, 0)
-            .is_ok_and(|choice| !choice.reason.is_doubtful() && !far.dead.contains(&choice.node))
+            .is_ok_and(|choice| !choice.reason.is_unhealthy_choice() && !far.dead.contains(&choice.node))
     });
     assert!(found.is_some_and(|second| second <= 10), "{found:?}");
 }

@@ -12,10 +12,11 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 use types::RequestId;
 
-/// If it is dropped, the next process finds it.
+/// Usage records that are on disk, but count only once their `condition` holds. If the value is dropped, the next
+/// process finds them.
 #[must_use]
 #[derive(Debug)]
-pub struct Held {
+pub struct PendingRecords {
     /// The write that they depend on, in the caller's own words.
     pub condition: String,
     records: Vec<Record>,
@@ -39,13 +40,19 @@ impl UsageLog {
     }
 
     /// `name` is unique. Blocks, but does not wait for the disk.
-    pub fn hold(&self, name: RequestId, condition: String, records: Vec<Record>) -> io::Result<Held> {
-        let held = Held { condition, records, path: self.directory().join(format!("{name}.{EXTENSION}")) };
+    pub fn hold(
+        &self,
+        name: RequestId,
+        condition: String,
+        records: Vec<Record>,
+    ) -> io::Result<PendingRecords> {
+        let held =
+            PendingRecords { condition, records, path: self.directory().join(format!("{name}.{EXTENSION}")) };
         held.write().map(|()| held)
     }
 
     /// Adds the records to the log. Returns those for which it has no room.
-    pub async fn count(&self, mut held: Held) -> Vec<Record> {
+    pub async fn count(&self, mut held: PendingRecords) -> Vec<Record> {
         let mut refused = Vec::new();
         for record in std::mem::take(&mut held.records) {
             let (Record { outcome, ended_ms, completion_tokens, witness, .. }, served) =
@@ -72,7 +79,7 @@ impl UsageLog {
     }
 
     /// What earlier processes have left undecided. Each is returned once.
-    pub fn orphans(&self) -> Vec<Held> {
+    pub fn orphans(&self) -> Vec<PendingRecords> {
         std::mem::take(&mut self.orphans.lock())
     }
 
@@ -87,7 +94,7 @@ impl UsageLog {
     }
 }
 
-impl Held {
+impl PendingRecords {
     pub fn records(&self) -> &[Record] {
         &self.records
     }

@@ -5,7 +5,7 @@ use fleet_model::name;
 use rollout::tally::{Attempt, Draw, End, Output, Tally};
 use routing::fatal::{self, Quarantine};
 use routing::round::{Round, Stage};
-use routing::traffic::{Drawer, Drawn};
+use routing::traffic::{DrawInput, Drawn};
 use routing::{Budgets, Family, Health, InFlight, Outcome, Prefix, RouteRequest, Test, Waits, route};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -151,7 +151,7 @@ impl Edge {
         let model = table.models[MODEL];
         let deployed = routing::version(&mut self.health, model, None, now);
         let conversation = if prompt == Prompt::Good { world.rng.u64(..) } else { 0 };
-        let drawer = Drawer { tenant: &tenant, conversation, regions: None, here: &self.key.region };
+        let drawer = DrawInput { tenant: &tenant, conversation, regions: None, here: &self.key.region };
         let (mut versions, mut trial) = (vec![deployed], None);
         match table.traffic.get(MODEL).map(|it| (it.draw(&mut self.health, drawer, now), &it.rollout)) {
             Some((Drawn::Rollout { region, percent, is_new }, Some(rollout))) => {

@@ -53,7 +53,7 @@ impl World {
         waiting.remove(at);
         bucket.remove_waiting(registered);
         let contact = contact.with_policy(self.on_stale);
-        if wait == Wait::Alone && bucket.take_alone(request, spec, &contact, self.now).is_ok() {
+        if wait == Wait::Alone && bucket.take_without_voters(request, spec, &contact, self.now).is_ok() {
             *was_alone = true;
             self.admit(edge, request);
         } else {

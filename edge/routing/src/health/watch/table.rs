@@ -1,6 +1,6 @@
 //! Carries the watch over to a new routing table.
 
-use super::{ON_DUTY, Watch};
+use super::{ON_DUTY, WatchedNodes};
 use crate::duty::Duty;
 use crate::hash::mix;
 use crate::health::Health;
@@ -95,7 +95,7 @@ impl Health {
     }
 
     pub(super) fn assign_duties(&mut self, table: &RoutingTable) {
-        let Watch { edge, roster, duty, wards, .. } = &mut self.watch;
+        let WatchedNodes { edge, roster, duty, wards, .. } = &mut self.watch;
         let Some(edge) = edge else { return };
         *duty = Duty::new(edge, roster.as_ref(), table);
         wards.clear();
