@@ -21,7 +21,7 @@ use telemetry::frame::Frame;
 use telemetry::journal::{Current, Episode, Journal};
 use telemetry::recorder::Recorder;
 use telemetry::series::{Query, Split};
-use telemetry::watch::Watch;
+use telemetry::watch::TroubleDetector;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tonic::Status;
@@ -37,11 +37,11 @@ struct Shared {
     boards: Arc<Boards>,
     directory: PathBuf,
     epoch: Instant,
-    watch: Mutex<Watch>,
+    watch: Mutex<TroubleDetector>,
     /// Only blocking threads lock it, since it is held while the disk is written.
     past: Mutex<Past>,
     journal: Mutex<Journal>,
-    keys: Mutex<telemetry::abuse::Watch>,
+    keys: Mutex<telemetry::abuse::AbuseDetector>,
     keys_saved: Mutex<Instant>,
     readers: Semaphore,
 }

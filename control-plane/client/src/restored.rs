@@ -13,9 +13,9 @@ use std::sync::Arc;
 use types::GuardName;
 use types::intent::{Kind, Model, Resource, ResourceId, Restore, Stored};
 
-/// Rights that differ from those of the restored cluster.
+/// The rights that a subscriber keeps, although the restored cluster has others.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Kept {
+pub(crate) struct KeptRights {
     /// They exist in the restored cluster, but were removed after the backup.
     pub(crate) removed: Vec<ResourceId>,
     /// The restored cluster has them in an older form.
@@ -33,8 +33,8 @@ pub(crate) fn restore_in(update: &v1::Update) -> Option<Restore> {
 /// Keeps the rights in `new` from going back behind those in `has`, which must be complete.
 ///
 /// This also applies to later snapshots of the restored cluster, since they contain the same old rights.
-pub(crate) fn keep_rights(has: &Snapshot, new: &mut Snapshot, restore: &Restore) -> Kept {
-    let (mut kept, mut newer) = (Kept::default(), Vec::new());
+pub(crate) fn keep_rights(has: &Snapshot, new: &mut Snapshot, restore: &Restore) -> KeptRights {
+    let (mut kept, mut newer) = (KeptRights::default(), Vec::new());
     let is_old_right =
         |stored: &&Arc<Stored>| is_right(stored.resource.kind()) && stored.revision <= restore.revision;
     for stored in new.resources.iter().filter(is_old_right) {
@@ -99,7 +99,7 @@ fn guards(stored: &Stored) -> &[GuardName] {
     }
 }
 
-impl Kept {
+impl KeptRights {
     pub(crate) fn log(&self, interest: &'static str) {
         if *self == Self::default() {
             return;
@@ -160,8 +160,10 @@ mod tests {
         // Key 3 was created after the restore.
         let restored = || vec![tenant("acme", None, 4), key(1, 5), key(2, 6), key(3, 1_002)];
         let mut new = snapshot(2, 1_002, restored());
-        let expected =
-            Kept { removed: vec![key(2, 0).resource.id()], newer: vec!["tenant/acme".parse().unwrap()] };
+        let expected = KeptRights {
+            removed: vec![key(2, 0).resource.id()],
+            newer: vec!["tenant/acme".parse().unwrap()],
+        };
         assert_eq!(keep_rights(&has, &mut new, &restore), expected);
         let after = [policy("eu", 12), tenant("acme", Some("eu"), 13), key(1, 5), key(3, 1_002)];
         assert_eq!(new, snapshot(2, 1_002, after.to_vec()));
@@ -183,7 +185,7 @@ mod tests {
         assert_eq!(keep_rights(&has, &mut new, &restore).newer.len(), 2);
         assert_eq!(new, snapshot(2, 1_000, rights(true, 15)));
         let mut lifted = snapshot(2, 1_001, rights(false, 1_001));
-        assert_eq!(keep_rights(&new, &mut lifted, &restore), Kept::default());
+        assert_eq!(keep_rights(&new, &mut lifted, &restore), KeptRights::default());
     }
 
     #[test]
@@ -233,7 +235,7 @@ mod tests {
         let has = snapshot(1, 5, vec![tenant("acme", None, 4), key(1, 5)]);
         let restored = snapshot(2, 1_000, vec![tenant("acme", Some("eu"), 7), policy("eu", 6), key(2, 8)]);
         let mut new = restored.clone();
-        assert_eq!(keep_rights(&has, &mut new, &restore), Kept::default());
+        assert_eq!(keep_rights(&has, &mut new, &restore), KeptRights::default());
         assert_eq!(new, restored);
     }
 }

@@ -98,7 +98,7 @@ pub(crate) async fn make(
 ) -> Response {
     let cluster = console.site.cluster(visitor.person.as_ref());
     let outcome = change.make(&cluster, &form).await;
-    console.knowledge.expire();
+    console.cluster_cache.expire();
     match outcome {
         Ok(Outcome::Done(applied)) => page(
             &console,

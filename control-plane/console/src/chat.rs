@@ -31,7 +31,8 @@ pub(crate) struct Question {
 }
 
 pub(crate) async fn show(State(console): State<Arc<Console>>, visitor: Visitor) -> Response {
-    let (layout, endpoint) = tokio::join!(console.knowledge.layout(FIRST_READ_TIMEOUT), endpoint(&console));
+    let (layout, endpoint) =
+        tokio::join!(console.cluster_cache.layout(FIRST_READ_TIMEOUT), endpoint(&console));
     let models = layout.value().into_iter().flat_map(all::<Model>).map(|(model, _)| model.name.to_string());
     let content = context! {
         models => Vec::from_iter(models),
@@ -83,7 +84,7 @@ pub(crate) async fn send(
 async fn endpoint(console: &Console) -> Option<Endpoint> {
     match console.site.endpoint(&Hosts::default()) {
         Some(fixed) => Some(fixed),
-        None => console.site.endpoint(&console.knowledge.status(FIRST_READ_TIMEOUT).await.value()?.hosts),
+        None => console.site.endpoint(&console.cluster_cache.status(FIRST_READ_TIMEOUT).await.value()?.hosts),
     }
 }
 

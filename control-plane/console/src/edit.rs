@@ -131,7 +131,7 @@ async fn respond(
         }
     };
     if step == Step::Confirm {
-        console.knowledge.expire();
+        console.cluster_cache.expire();
     }
     let is_harmful = matches!(edit, Edit::Suspend(_) | Edit::Delete(_));
     with_status(

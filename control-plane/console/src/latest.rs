@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout};
 use types::UnixMs;
 
 pub(crate) struct Latest<T> {
-    known: watch::Sender<Known<T>>,
+    known: watch::Sender<ReadState<T>>,
     /// From the start of one read to that of the next.
     every: Duration,
     is_large: bool,
@@ -23,14 +23,16 @@ pub(crate) struct Latest<T> {
 /// One [`Latest`] for each question that visitors have.
 pub(crate) struct LatestBy<K, T>(Mutex<BTreeMap<K, Arc<Latest<T>>>>, Duration);
 
-struct Known<T> {
+/// The last value and the last error, and when the next read is due.
+struct ReadState<T> {
     value: Option<(Arc<T>, Instant, UnixMs)>,
     error: Option<String>,
     next_read: Instant,
     is_reading: bool,
 }
 
-pub(crate) struct Seen<T> {
+/// The result of the last successful read, and why it is out of date, if it is.
+pub(crate) struct CachedValue<T> {
     /// `None` until a read has succeeded.
     pub(crate) value: Option<Arc<T>>,
     /// `None` if the value is current.
@@ -47,7 +49,7 @@ pub(crate) struct Staleness {
 
 impl<T: Send + Sync + 'static> Latest<T> {
     pub(crate) fn new(every: Duration) -> Self {
-        let known = Known { value: None, error: None, next_read: Instant::now(), is_reading: false };
+        let known = ReadState { value: None, error: None, next_read: Instant::now(), is_reading: false };
         Self { known: watch::Sender::new(known), every, is_large: false }
     }
 
@@ -61,7 +63,7 @@ impl<T: Send + Sync + 'static> Latest<T> {
         &self,
         read_timeout: Duration,
         read: impl Future<Output = operator::Result<T>> + Send + 'static,
-    ) -> Seen<T> {
+    ) -> CachedValue<T> {
         let is_due = self.known.send_if_modified(|known| {
             let is_due = !known.is_reading && known.next_read <= Instant::now();
             if is_due {
@@ -73,10 +75,10 @@ impl<T: Send + Sync + 'static> Latest<T> {
             tokio::spawn(keep(self.known.clone(), self.is_large, read));
         }
         let _ = timeout(read_timeout, self.known.subscribe().wait_for(|known| !known.is_reading)).await;
-        let Known { value, error, .. } = &*self.known.borrow();
+        let ReadState { value, error, .. } = &*self.known.borrow();
         let is_current =
             error.is_none() && value.as_ref().is_some_and(|it| it.1.elapsed() < self.every + LATE);
-        Seen {
+        CachedValue {
             value: value.as_ref().map(|(value, ..)| value.clone()),
             staleness: (!is_current)
                 .then(|| Staleness { read_at: value.as_ref().map(|it| it.2), error: error.clone() }),
@@ -104,7 +106,7 @@ impl<K: Ord, T: Send + Sync + 'static> LatestBy<K, T> {
 }
 
 async fn keep<T: Send + 'static>(
-    known: watch::Sender<Known<T>>,
+    known: watch::Sender<ReadState<T>>,
     is_large: bool,
     read: impl Future<Output = operator::Result<T>> + Send + 'static,
 ) {
@@ -124,13 +126,13 @@ async fn keep<T: Send + 'static>(
     });
 }
 
-impl<T> Seen<T> {
+impl<T> CachedValue<T> {
     pub(crate) fn value(&self) -> Option<&T> {
         self.value.as_deref()
     }
 }
 
-impl<T> Seen<Vec<T>> {
+impl<T> CachedValue<Vec<T>> {
     pub(crate) fn rows(&self) -> &[T] {
         self.value().map_or(&[], Vec::as_slice)
     }
@@ -152,7 +154,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn visitors_share_one_read_and_outlast_one_that_hangs() {
         let (second, latest) = (Duration::from_secs(1), Latest::new(Duration::from_secs(1)));
-        let seen = |seen: Seen<u8>| {
+        let seen = |seen: CachedValue<u8>| {
             (seen.value().copied(), seen.staleness.map(|staleness| staleness.error.is_some()))
         };
         assert_eq!(seen(latest.get(second, ready(Ok(1))).await), (Some(1), None));

@@ -5,15 +5,15 @@
 //!
 //! In reading order:
 //! - [`protect`]: what every request and response must satisfy; [`login`]: who is looking
-//! - [`knowledge`]: the [`latest`] state of the cluster, shared by all visitors
+//! - [`cluster_cache`]: the [`latest`] state of the cluster, shared by all visitors
 //! - [`rates`], [`map`], [`plot`]: what pages make of it. Pure
 //! - [`pages`] and [`render`] show it; [`change`] drains, aborts and revokes; [`chat`] tries a model
 //! - [`edit`] creates and changes tenants and keys
 
 mod change;
 mod chat;
+mod cluster_cache;
 mod edit;
-mod knowledge;
 mod latest;
 mod login;
 mod map;
@@ -32,7 +32,7 @@ use axum::Router;
 use axum::middleware::from_fn_with_state;
 use axum::response::Redirect;
 use axum::routing::{get, post};
-use knowledge::Knowledge;
+use cluster_cache::ClusterCache;
 use render::Templates;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
@@ -41,16 +41,16 @@ struct Console {
     site: Arc<dyn Site>,
     login: Option<Login>,
     drills: Drills,
-    knowledge: Knowledge,
+    cluster_cache: ClusterCache,
     templates: Templates,
     chats: Arc<Semaphore>,
 }
 
 /// `/`, and all below `/console`. Without a `login`, it serves anybody who asks for it by a loopback address.
 pub fn routes(site: Arc<dyn Site>, login: Option<Login>, drills: Drills) -> Router {
-    let (knowledge, templates) = (Knowledge::new(site.clone()), Templates::new(site.options()));
+    let (cluster_cache, templates) = (ClusterCache::new(site.clone()), Templates::new(site.options()));
     let chats = Arc::new(Semaphore::new(chat::CONCURRENT_MAX));
-    let console = Arc::new(Console { site, login, drills, knowledge, templates, chats });
+    let console = Arc::new(Console { site, login, drills, cluster_cache, templates, chats });
     let home = get(async || Redirect::to(HOME));
     Router::new()
         .route("/", home.clone())

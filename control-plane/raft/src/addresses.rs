@@ -21,13 +21,14 @@ pub(crate) struct AddressBook {
     own: u64,
     /// The addresses in the configuration. Behind NAT, one of these may be the only one that works.
     configured: BTreeMap<u64, HostPort>,
-    known: Mutex<Known>,
+    known: Mutex<Announcements>,
     /// Locked while the file is written, which each group does on its own thread.
     writing: Mutex<()>,
 }
 
+/// The newest address that each member has announced.
 #[derive(Debug, Default)]
-struct Known {
+struct Announcements {
     announced: BTreeMap<u64, Announced>,
     /// Something changed that is not on disk yet.
     is_unsaved: bool,
@@ -59,7 +60,7 @@ impl AddressBook {
                 }),
             );
         }
-        let known = Mutex::new(Known { announced, is_unsaved: true });
+        let known = Mutex::new(Announcements { announced, is_unsaved: true });
         Self { path, own, configured, known, writing: Mutex::new(()) }
     }
 

@@ -43,8 +43,8 @@ pub(crate) enum OpenError {
     Io { path: PathBuf, source: io::Error },
 }
 
-/// What an existing image holds. `None` if it is new.
-pub(crate) type Held<S> = Option<(v1::SnapshotHead, S)>;
+/// The snapshot's head and the state that an image holds. `None` if the image is new.
+pub(crate) type ImageContents<S> = Option<(v1::SnapshotHead, S)>;
 
 /// All tables of a state, with their names.
 struct Rows<'t>(Vec<(&'static str, Open<'t>)>);
@@ -56,13 +56,13 @@ enum Open<'t> {
 }
 
 impl Image {
-    pub(crate) fn open<S: Tables>(path: &Path) -> Result<(Self, Held<S>), OpenError> {
+    pub(crate) fn open<S: Tables>(path: &Path) -> Result<(Self, ImageContents<S>), OpenError> {
         let opened = std::panic::catch_unwind(|| Self::open_checked(path));
         // redb panics on some damaged files.
         opened.unwrap_or_else(|_| Err(damaged(path, "its structure is inconsistent")))
     }
 
-    fn open_checked<S: Tables>(path: &Path) -> Result<(Self, Held<S>), OpenError> {
+    fn open_checked<S: Tables>(path: &Path) -> Result<(Self, ImageContents<S>), OpenError> {
         let is_new = !path.exists();
         let mut builder = Database::builder();
         let builder = builder.set_cache_size(CACHE_BYTES);
@@ -90,7 +90,7 @@ impl Image {
             format,
             sum,
         };
-        let held: Held<S> = image.read().map_err(|error| match error.kind() {
+        let held: ImageContents<S> = image.read().map_err(|error| match error.kind() {
             io::ErrorKind::InvalidData => damaged(path, &error.to_string()),
             _ => OpenError::Io { path: path.to_owned(), source: error },
         })?;
@@ -115,7 +115,7 @@ impl Image {
         Ok(database)
     }
 
-    fn read<S: Tables>(&mut self) -> io::Result<Held<S>> {
+    fn read<S: Tables>(&mut self) -> io::Result<ImageContents<S>> {
         let mut sum = Sum::default();
         let transaction = self.database.begin_read().map_err(io_error)?;
         let Some(heads) = open(&transaction, HEAD)? else { return Ok(None) };

@@ -40,13 +40,14 @@ struct File {
 pub(crate) struct Starts {
     path: PathBuf,
     /// Locked only briefly, because every call of another voter reads it.
-    known: Mutex<Known>,
+    known: Mutex<StartsState>,
     /// Locked while the file is written.
     writing: Mutex<()>,
 }
 
+/// The file of starts as it is in memory.
 #[derive(Debug)]
-struct Known {
+struct StartsState {
     file: File,
     /// Something changed that is not on disk yet.
     is_unsaved: bool,
@@ -70,7 +71,7 @@ impl Starts {
         file.own.push(Start { boot, progress: 0 });
         file.own.drain(..file.own.len().saturating_sub(OWN_MAX));
         save(&path, &file).map_err(|source| StartError::File { path: path.clone(), source })?;
-        let known = Mutex::new(Known { file, is_unsaved: false });
+        let known = Mutex::new(StartsState { file, is_unsaved: false });
         Ok(Self { path, known, writing: Mutex::new(()) })
     }
 

@@ -24,7 +24,7 @@ pub(crate) struct Judge {
     /// How many tests each measure has started.
     tests: [u32; MEASURES],
     /// Faults wait here until it is known whether their replica has died.
-    held: VecDeque<Held>,
+    held: VecDeque<PendingFault>,
     losses: BTreeMap<Replica, Loss>,
     conversations: Recent,
     window_since: Monotonic,
@@ -69,8 +69,9 @@ pub(crate) struct Region {
 
 type Replica = (NodeKey, Arm);
 
+/// A fault that counts only once it is known whether its replica has died.
 #[derive(Debug)]
-struct Held {
+struct PendingFault {
     at: Monotonic,
     region: RegionName,
     share: f64,
@@ -177,7 +178,7 @@ impl Judge {
         let held = trial.faults.iter().filter_map(|fault| {
             let (row, measure) =
                 (trial.rows.get(fault.row as usize)?, *Measure::ALL.get(usize::from(fault.measure))?);
-            Some(Held {
+            Some(PendingFault {
                 at: now,
                 region: trial.region.clone(),
                 share: f64::from(trial.percent.clamp(1, 99)) / 100.0,
@@ -266,7 +267,7 @@ impl Judge {
     }
 
     /// The chance that such a fault is the new version's; `None` if it is part of one that has been counted.
-    fn share_of(&mut self, fault: &Held, now: Monotonic) -> Option<f64> {
+    fn share_of(&mut self, fault: &PendingFault, now: Monotonic) -> Option<f64> {
         let mut share = fault.share;
         if let Some(loss) = self.losses.get_mut(&fault.replica).filter(|_| fault.measure == Measure::Failed) {
             if loss.counted.is_some_and(|at| now.since(at) < WINDOW) {

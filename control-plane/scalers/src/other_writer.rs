@@ -16,8 +16,9 @@ pub(crate) struct Ledger {
     other_wrote_at: Option<Instant>,
 }
 
+/// The number that counts for a platform, and whether something else writes it too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Seen {
+pub(crate) struct PlatformNumber {
     /// The number that we wrote last, if the platform shows an older one.
     pub number: u32,
     /// The driver must not write.
@@ -29,7 +30,7 @@ impl Ledger {
         Self { lag, ..Self::default() }
     }
 
-    pub fn see(&mut self, shown: u32, wanted: Option<u32>, now: Instant) -> Seen {
+    pub fn see(&mut self, shown: u32, wanted: Option<u32>, now: Instant) -> PlatformNumber {
         self.replaced.retain(|_, at| now.duration_since(*at) < self.lag);
         if self.unconfirmed == Some(shown) {
             self.confirm(now);
@@ -40,7 +41,7 @@ impl Ledger {
         }
         let is_disputed = wanted.is_some_and(|wanted| wanted != number);
         self.other_wrote_at.take_if(|at| !is_disputed || now.duration_since(*at) >= QUIET);
-        Seen { number, has_other_writer: self.other_wrote_at.is_some() }
+        PlatformNumber { number, has_other_writer: self.other_wrote_at.is_some() }
     }
 
     /// Call it before `see`, if the platform may have moved its number in this direction by itself.
@@ -110,7 +111,10 @@ mod tests {
     fn a_cancelled_write_may_take_effect_later() {
         let (mut ledger, at) = growing(0);
         for shown in [2, 3] {
-            assert_eq!(ledger.see(shown, Some(9), at(1)), Seen { number: shown, has_other_writer: false });
+            assert_eq!(
+                ledger.see(shown, Some(9), at(1)),
+                PlatformNumber { number: shown, has_other_writer: false }
+            );
         }
     }
 
@@ -119,8 +123,11 @@ mod tests {
         let (mut ledger, at) = growing(30);
         ledger.confirm(at(0));
         for (shown, seconds) in [(2, 1), (3, 2), (2, 29)] {
-            assert_eq!(ledger.see(shown, Some(3), at(seconds)), Seen { number: 3, has_other_writer: false });
+            assert_eq!(
+                ledger.see(shown, Some(3), at(seconds)),
+                PlatformNumber { number: 3, has_other_writer: false }
+            );
         }
-        assert_eq!(ledger.see(2, Some(3), at(30)), Seen { number: 2, has_other_writer: true });
+        assert_eq!(ledger.see(2, Some(3), at(30)), PlatformNumber { number: 2, has_other_writer: true });
     }
 }

@@ -5,7 +5,7 @@ use crate::cluster::Cluster;
 use crate::jobs::{Done, Job, JobError};
 use state::State;
 use std::time::Duration;
-use telemetry::abuse::{Known, Suspicion};
+use telemetry::abuse::{KeyFacts, Suspicion};
 use telemetry::report::Slice;
 use types::access::Action;
 use types::intent::{Change, Expect, Key, Operation, Resource, ResourceId};
@@ -29,7 +29,11 @@ impl Shared {
             let state = self.raft.state();
             let stored = state.get(&ResourceId::Key(id))?;
             let Resource::Key(Key { tenant, suspended, .. }) = &stored.resource else { return None };
-            Some(Known { tenant: tenant.clone(), created: stored.created_unix_ms, is_suspended: *suspended })
+            Some(KeyFacts {
+                tenant: tenant.clone(),
+                created: stored.created_unix_ms,
+                is_suspended: *suspended,
+            })
         };
         let mut watch = self.keys.lock();
         let decided = |all: Vec<Suspicion>| (all.len(), all.iter().filter(|it| it.was_suspended).count());

@@ -22,9 +22,9 @@ pub struct Sessions {
     by_age: BTreeMap<Revision, ClientId>,
 }
 
-/// Whether a write was applied before.
+/// Whether a write of a client was applied before.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Known {
+pub enum WriteStatus {
     New,
     /// It was, and this is its revision.
     Done(Revision),
@@ -35,11 +35,11 @@ pub enum Known {
 }
 
 impl Sessions {
-    pub fn look_up(&self, client: ClientId, sequence: u64) -> Known {
+    pub fn look_up(&self, client: ClientId, sequence: u64) -> WriteStatus {
         match self.by_client.get(&client) {
-            Some((last, revision)) if *last == sequence => Known::Done(*revision),
-            Some((last, _)) if *last > sequence => Known::Old { last: *last },
-            Some(_) | None => Known::New,
+            Some((last, revision)) if *last == sequence => WriteStatus::Done(*revision),
+            Some((last, _)) if *last > sequence => WriteStatus::Old { last: *last },
+            Some(_) | None => WriteStatus::New,
         }
     }
 
@@ -84,11 +84,11 @@ mod tests {
     fn repetition_is_recognised() {
         let mut sessions = Sessions::default();
         let write = session(1, 5, 10);
-        assert_eq!(sessions.look_up(write.client, 5), Known::New);
+        assert_eq!(sessions.look_up(write.client, 5), WriteStatus::New);
         sessions.remember(write);
-        assert_eq!(sessions.look_up(write.client, 5), Known::Done(Revision(10)));
-        assert_eq!(sessions.look_up(write.client, 4), Known::Old { last: 5 });
-        assert_eq!(sessions.look_up(write.client, 6), Known::New);
+        assert_eq!(sessions.look_up(write.client, 5), WriteStatus::Done(Revision(10)));
+        assert_eq!(sessions.look_up(write.client, 4), WriteStatus::Old { last: 5 });
+        assert_eq!(sessions.look_up(write.client, 6), WriteStatus::New);
     }
 
     #[test]

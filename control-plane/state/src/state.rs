@@ -6,7 +6,7 @@ use crate::command::{Command, Stamped};
 use crate::losses::Losses;
 use crate::references::Referrers;
 use crate::removals::Removals;
-use crate::session::{Known, Session, Sessions};
+use crate::session::{Session, Sessions, WriteStatus};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -116,12 +116,12 @@ impl State {
 
     fn write(&mut self, revision: Revision, at: UnixMs, write: &Write) -> (WriteReply, Option<Written>) {
         match self.sessions.look_up(write.client, write.sequence) {
-            Known::Done(revision) => {
+            WriteStatus::Done(revision) => {
                 let position = Position { revision, ..self.position() };
                 return (WriteReply { position, faults: Vec::new() }, None);
             }
-            Known::Old { last } => return (self.reply(Faults::old_sequence(last)), None),
-            Known::New => {}
+            WriteStatus::Old { last } => return (self.reply(Faults::old_sequence(last)), None),
+            WriteStatus::New => {}
         }
         let mut decided =
             match write.act.as_ref().map(|act| self.access.decide(act, revision, at)).transpose() {

@@ -11,9 +11,9 @@ use std::collections::BTreeMap;
 use std::mem::take;
 use types::{KeyId, TenantName, UnixMs};
 
-/// A voter saves it, since it takes a week to learn.
+/// Compares the use of each key with its past. A voter saves it, since it takes a week to learn.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Watch {
+pub struct AbuseDetector {
     /// Nothing is known of the time before.
     since: UnixMs,
     /// The result of the last round.
@@ -48,8 +48,8 @@ pub struct Suspicion {
     pub was_suspended: bool,
 }
 
-/// What the intent says about a key.
-pub struct Known {
+/// What the intent says about a key: its tenant, its age, and whether it is suspended.
+pub struct KeyFacts {
     pub tenant: TenantName,
     pub created: UnixMs,
     pub is_suspended: bool,
@@ -58,9 +58,9 @@ pub struct Known {
 /// By [`Measure`].
 type Amounts = [u64; 3];
 
-impl Watch {
+impl AbuseDetector {
     /// Comes before the activity of each round. `known` returns `None` for a key that does not exist.
-    pub fn round(&mut self, now: UnixMs, known: impl Fn(KeyId) -> Option<Known>) {
+    pub fn round(&mut self, now: UnixMs, known: impl Fn(KeyId) -> Option<KeyFacts>) {
         let before = std::mem::replace(&mut self.now, now);
         // A voter that was away has missed peaks.
         if now.0.abs_diff(before.0) > DAY_MS {
@@ -89,7 +89,7 @@ impl Watch {
         });
     }
 
-    pub fn add(&mut self, key: KeyId, more: &Activity, known: impl Fn(KeyId) -> Option<Known>) {
+    pub fn add(&mut self, key: KeyId, more: &Activity, known: impl Fn(KeyId) -> Option<KeyFacts>) {
         if self.recent.len() >= ACTIVE_MAX && !self.recent.contains_key(&key) {
             return;
         }
@@ -98,7 +98,7 @@ impl Watch {
         let (amounts, now) = (Measure::ALL.map(|measure| recent[1].amount(measure)), self.now);
         // A lower peak changes no verdict.
         let matters = Measure::ALL.into_iter().any(|it| amounts[it as usize] > it.floor() / FACTOR);
-        let Some(Known { tenant, created, is_suspended }) = matters.then(|| known(key)).flatten() else {
+        let Some(KeyFacts { tenant, created, is_suspended }) = matters.then(|| known(key)).flatten() else {
             return;
         };
         let (hour, mut peak) = (now.0 / HOUR_MS, Amounts::default());

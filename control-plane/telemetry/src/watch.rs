@@ -10,8 +10,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 use types::{ModelName, Monotonic, NodeKey, RegionName, TenantName, UnixMs};
 
+/// Follows the outcomes of requests by model, tenant and region, and finds those that keep failing.
 #[derive(Default)]
-pub struct Watch {
+pub struct TroubleDetector {
     /// What has arrived since the last round, with the regions of the edges that had errors.
     arrived: BTreeMap<Subject, (Outcomes, BTreeSet<RegionName>)>,
     records: BTreeMap<Subject, Record>,
@@ -96,7 +97,7 @@ struct Span {
     count: u64,
 }
 
-impl Watch {
+impl TroubleDetector {
     /// For a voter that has restarted.
     pub fn remember_served(&mut self, models: impl IntoIterator<Item = ModelName>) {
         self.served.extend(models);

@@ -8,7 +8,7 @@ use telemetry::recorder::Recorder;
 use telemetry::report::{Blame, Report, code};
 use telemetry::series::{BadQuery, Query, Series, Split, Sum};
 use telemetry::tally::{Ending, Request, Tally};
-use telemetry::watch::{Trouble, Watch};
+use telemetry::watch::{Trouble, TroubleDetector};
 use types::{Money, Monotonic, NodeKey, UnixMs};
 
 const SERVED: Ending = Ending::Served;
@@ -22,7 +22,7 @@ const NO_SERVER: Ending = Ending::Error(code::NO_SERVER, Blame::Operator);
 struct World {
     edges: [(NodeKey, Tally); 2],
     recorder: Recorder,
-    watch: Watch,
+    watch: TroubleDetector,
     frames: Vec<(UnixMs, Frame)>,
     second: u64,
     /// Whether the last reports have reached the voter.

@@ -1,6 +1,6 @@
 //! Copies responses to the voters, and fetches them from there.
 
-use super::store::Held;
+use super::store::StoredItems;
 use super::{Items, ItemsId, MESSAGE_BYTES_MAX, items_of, items_wire, owner_wire};
 use crate::{Dialer, VoterAddress, VoterList};
 use futures_util::future::join_all;
@@ -101,7 +101,11 @@ impl Remote {
     }
 
     /// Sends all that is `held` for a region to each voter there that has restarted or was cut off. Never returns.
-    pub async fn keep_refilling(&self, is_empty: impl Fn() -> bool, held: impl Fn(&RegionName) -> Vec<Held>) {
+    pub async fn keep_refilling(
+        &self,
+        is_empty: impl Fn() -> bool,
+        held: impl Fn(&RegionName) -> Vec<StoredItems>,
+    ) {
         let mut filled = BTreeSet::new();
         loop {
             sleep(CHECK_EVERY).await;
@@ -141,9 +145,9 @@ impl Remote {
 }
 
 /// `None` at the first that fails.
-async fn send_all(voter: &ResponsesClient<Channel>, all: Vec<Held>) -> Option<()> {
+async fn send_all(voter: &ResponsesClient<Channel>, all: Vec<StoredItems>) -> Option<()> {
     let mut sending = FuturesUnordered::new();
-    for Held { owner, items, age } in all {
+    for StoredItems { owner, items, age } in all {
         let (mut voter, age_ms) = (voter.clone(), age.as_millis().try_into().unwrap_or(u64::MAX));
         let request =
             v1::KeepRequest { owner: Some(owner_wire(&owner)), items: vec![items_wire(items)], age_ms };

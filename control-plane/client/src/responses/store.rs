@@ -17,7 +17,8 @@ pub struct Store {
     bytes: usize,
 }
 
-pub struct Held {
+/// One list of items in the store, with its owner and age, as it is sent to a voter that has lost its own.
+pub struct StoredItems {
     pub owner: Owner,
     pub items: Items,
     pub age: Duration,
@@ -92,10 +93,10 @@ impl Store {
     }
 
     /// All lists of the owners that are `wanted`, with their ages.
-    pub fn all(&self, wanted: impl Fn(&Owner) -> bool, now: Duration) -> Vec<Held> {
+    pub fn all(&self, wanted: impl Fn(&Owner) -> bool, now: Duration) -> Vec<StoredItems> {
         let mut all = Vec::new();
         for ((owner, is_input), queue) in self.queues.iter().filter(|((owner, _), _)| wanted(owner)) {
-            all.extend(queue.lists.iter().map(|(response, (since, json))| Held {
+            all.extend(queue.lists.iter().map(|(response, (since, json))| StoredItems {
                 owner: owner.clone(),
                 items: (ItemsId { response: *response, is_input: *is_input }, json.clone()),
                 age: now.saturating_sub(*since),

@@ -23,11 +23,11 @@ pub(crate) async fn show(
     visitor: Visitor,
     Query(search): Query<Search>,
 ) -> Response {
-    let knowledge = &console.knowledge;
+    let cluster_cache = &console.cluster_cache;
     let (Situation { status, rates, mut findings, .. }, domains, seen) = tokio::join!(
         Situation::read(&console, READ_TIMEOUT),
-        knowledge.domains(READ_TIMEOUT),
-        knowledge.edges_seen(READ_TIMEOUT),
+        cluster_cache.domains(READ_TIMEOUT),
+        cluster_cache.edges_seen(READ_TIMEOUT),
     );
     findings.retain(|finding| KINDS.contains(&&*finding.kind));
     findings.truncate(LISTED_MAX);

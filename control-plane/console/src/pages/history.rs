@@ -2,7 +2,7 @@
 
 use super::{READ_TIMEOUT, Search};
 use crate::Console;
-use crate::knowledge::AUDITED_MAX;
+use crate::cluster_cache::AUDITED_MAX;
 use crate::login::Visitor;
 use axum::extract::{Query, State};
 use axum::response::Response;
@@ -17,7 +17,7 @@ pub(crate) async fn audit(
     visitor: Visitor,
     Query(search): Query<Search>,
 ) -> Response {
-    let audit = console.knowledge.audit(READ_TIMEOUT).await;
+    let audit = console.cluster_cache.audit(READ_TIMEOUT).await;
     let entries = audit.rows().iter().rev().map(|entry| (entry, in_words(entry)));
     let entries =
         entries.filter(|(entry, words)| search.matches(&format!("{} {words} {}", entry.by, entry.what)));
@@ -27,7 +27,7 @@ pub(crate) async fn audit(
 }
 
 pub(crate) async fn drills(State(console): State<Arc<Console>>, visitor: Visitor) -> Response {
-    let runs = console.knowledge.drills(READ_TIMEOUT).await;
+    let runs = console.cluster_cache.drills(READ_TIMEOUT).await;
     let content = context! { library => Serde(console.drills.as_slice()), runs => Serde(runs.rows()) };
     console.page("drills.html", &visitor, &[&runs.staleness], content)
 }

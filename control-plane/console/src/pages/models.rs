@@ -4,7 +4,7 @@ use super::past::{self, Chart, Period};
 use super::situation::Situation;
 use super::{READ_TIMEOUT, Search};
 use crate::Console;
-use crate::knowledge::Selection;
+use crate::cluster_cache::Selection;
 use crate::login::Visitor;
 use axum::extract::{Path, Query, State};
 use axum::response::Response;
@@ -33,11 +33,11 @@ pub(crate) async fn list(
     Query(search): Query<Search>,
     Query(period): Query<Period>,
 ) -> Response {
-    let (knowledge, everything) = (&console.knowledge, Selection::default());
+    let (cluster_cache, everything) = (&console.cluster_cache, Selection::default());
     let (known, Situation { status, findings, .. }, series) = tokio::join!(
-        knowledge.layout(READ_TIMEOUT),
+        cluster_cache.layout(READ_TIMEOUT),
         Situation::read(&console, READ_TIMEOUT),
-        knowledge.series(READ_TIMEOUT, period, &everything, Some(Split::Model)),
+        cluster_cache.series(READ_TIMEOUT, period, &everything, Some(Split::Model)),
     );
     let (nothing, unknown) = (Resources::new(), Status::default());
     let layout = Layout::new(known.value().unwrap_or(&nothing), status.value().unwrap_or(&unknown));
@@ -64,12 +64,13 @@ pub(crate) async fn show(
 ) -> Response {
     let missing = || console.missing(&visitor, format!("the cluster has no model {name}"));
     let Ok(name) = name.parse::<ModelName>() else { return missing() };
-    let (knowledge, only) = (&console.knowledge, Selection { model: Some(name.clone()), region: None });
+    let (cluster_cache, only) =
+        (&console.cluster_cache, Selection { model: Some(name.clone()), region: None });
     let (known, Situation { status, findings, .. }, headroom, by_region, past) = tokio::join!(
-        knowledge.layout(past::READ_TIMEOUT),
+        cluster_cache.layout(past::READ_TIMEOUT),
         Situation::read(&console, READ_TIMEOUT),
-        knowledge.headroom(READ_TIMEOUT),
-        knowledge.series(READ_TIMEOUT, period, &only, Some(Split::Region)),
+        cluster_cache.headroom(READ_TIMEOUT),
+        cluster_cache.series(READ_TIMEOUT, period, &only, Some(Split::Region)),
         console.past(visitor.timeout_for_plots(), period, &only, &Chart::ALL),
     );
     let (nothing, unknown) = (Resources::new(), Status::default());

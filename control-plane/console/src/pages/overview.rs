@@ -4,7 +4,7 @@ use super::READ_TIMEOUT;
 use super::past::{Chart, Period};
 use super::situation::Situation;
 use crate::Console;
-use crate::knowledge::Selection;
+use crate::cluster_cache::Selection;
 use crate::login::Visitor;
 use crate::map::Map;
 use crate::rates::Rates;
@@ -25,13 +25,13 @@ pub(crate) async fn show(
     visitor: Visitor,
     Query(period): Query<Period>,
 ) -> Response {
-    let knowledge = &console.knowledge;
+    let cluster_cache = &console.cluster_cache;
     let all = Selection::default();
     // What needs a leader must not hold up the rest.
     let (Situation { status, rates, regions, findings: mut problems }, layout, rollouts, past) = tokio::join!(
         Situation::read(&console, READ_TIMEOUT),
-        knowledge.layout(FIRST_READ_TIMEOUT),
-        knowledge.rollouts(FIRST_READ_TIMEOUT),
+        cluster_cache.layout(FIRST_READ_TIMEOUT),
+        cluster_cache.rollouts(FIRST_READ_TIMEOUT),
         console.past(FIRST_READ_TIMEOUT, period, &all, &[Chart::Requests, Chart::FirstToken]),
     );
     let place = |name: &RegionName| {

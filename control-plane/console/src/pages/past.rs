@@ -1,7 +1,7 @@
 //! The past: plots of what clients got, with what was wrong and what was changed. Other pages show parts of it.
 
 use crate::Console;
-use crate::knowledge::Selection;
+use crate::cluster_cache::Selection;
 use crate::login::Visitor;
 use crate::plot::{Axis, Line, Plot, Unit};
 use axum::extract::{Query, State};
@@ -85,11 +85,11 @@ pub(crate) async fn show(
     if of.model.is_some() == model.is_empty() || of.region.is_some() == region.is_empty() {
         return console.missing(&visitor, "that is not the name of a model or a region".to_owned());
     }
-    let (knowledge, read_timeout) = (&console.knowledge, visitor.timeout_for_plots());
+    let (cluster_cache, read_timeout) = (&console.cluster_cache, visitor.timeout_for_plots());
     let (past, by_model, by_region) = tokio::join!(
         console.past(read_timeout, period, &of, &Chart::ALL),
-        knowledge.series(read_timeout, period, &of, Some(Split::Model)),
-        knowledge.series(read_timeout, period, &of, Some(Split::Region)),
+        cluster_cache.series(read_timeout, period, &of, Some(Split::Model)),
+        cluster_cache.series(read_timeout, period, &of, Some(Split::Region)),
     );
     let [by_model, by_region] = [by_model, by_region].map(|series| series.value().map(all_totals));
     console.page("history.html", &visitor, &[], context! { past, by_model, by_region, model, region })
@@ -104,10 +104,10 @@ impl Console {
         of: &Selection,
         charts: &[Chart],
     ) -> Value {
-        let knowledge = &self.knowledge;
+        let cluster_cache = &self.cluster_cache;
         let (seen, events) = tokio::join!(
-            knowledge.series(read_timeout, period, of, None),
-            knowledge.events(read_timeout, period)
+            cluster_cache.series(read_timeout, period, of, None),
+            cluster_cache.events(read_timeout, period)
         );
         let shared = context! { period => period.links(), doubt => Serde(&seen.staleness) };
         let Some((series, Group { points, .. })) = seen.value().and_then(|it| Some((it, it.groups.first()?)))

@@ -4,7 +4,7 @@ use super::past::{Chart, Period};
 use super::situation::Situation;
 use super::{READ_TIMEOUT, Search};
 use crate::Console;
-use crate::knowledge::Selection;
+use crate::cluster_cache::Selection;
 use crate::login::Visitor;
 use axum::extract::{Path, Query, State};
 use axum::response::Response;
@@ -25,7 +25,7 @@ pub(crate) async fn show(
     let (here, unknown) = (Selection { model: None, region: name.parse().ok() }, Status::default());
     let (Situation { status: seen, rates, regions, findings: mut problems }, capacity, past) = tokio::join!(
         Situation::read(&console, READ_TIMEOUT),
-        console.knowledge.capacity(READ_TIMEOUT),
+        console.cluster_cache.capacity(READ_TIMEOUT),
         console.past(READ_TIMEOUT, period, &here, &[Chart::Requests, Chart::FirstToken]),
     );
     let Some(region) = regions.iter().find(|region| region.name.as_str() == name) else {

@@ -59,7 +59,7 @@ async fn list(console: &Console, visitor: &Visitor, chosen: &Chosen) -> Response
     match chosen.filter() {
         Ok(filter) => {
             let command = command(&filter);
-            let list = console.knowledge.requests(filter, READ_TIMEOUT).await;
+            let list = console.cluster_cache.requests(filter, READ_TIMEOUT).await;
             let content =
                 context! { id => "", chosen => Serde(chosen), command, list => Serde(list.value()) };
             console.page("requests.html", visitor, &[&list.staleness], content)

@@ -11,7 +11,7 @@ use operator::rollout::Row;
 use std::sync::Arc;
 
 pub(crate) async fn show(State(console): State<Arc<Console>>, visitor: Visitor) -> Response {
-    let seen = console.knowledge.rollouts(READ_TIMEOUT).await;
+    let seen = console.cluster_cache.rollouts(READ_TIMEOUT).await;
     let mut rows = Vec::from_iter(seen.rows());
     rows.sort_by_key(|row| std::cmp::Reverse((row.rollout.is_active(), row.rollout.started_unix_ms)));
     let content = context! { rollouts => Vec::from_iter(rows.into_iter().map(row)) };

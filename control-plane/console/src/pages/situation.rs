@@ -1,7 +1,7 @@
 //! What is wrong now: the findings of `rhumb status`, and what they mean for each region.
 
 use crate::Console;
-use crate::latest::Seen;
+use crate::latest::CachedValue;
 use crate::rates::Rates;
 use operator::status::{Finding, Firsthand, Region, State, Status, advice};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use types::RegionName;
 
 pub(super) struct Situation {
-    pub(super) status: Seen<Status>,
+    pub(super) status: CachedValue<Status>,
     pub(super) rates: Arc<Rates>,
     pub(super) regions: Vec<Region>,
     /// Faults first.
@@ -18,11 +18,11 @@ pub(super) struct Situation {
 
 impl Situation {
     pub(super) async fn read(console: &Console, read_timeout: Duration) -> Self {
-        let knowledge = &console.knowledge;
+        let cluster_cache = &console.cluster_cache;
         let (status, firsthand, rates) = tokio::join!(
-            knowledge.status(read_timeout),
-            knowledge.firsthand(read_timeout),
-            knowledge.rates(read_timeout)
+            cluster_cache.status(read_timeout),
+            cluster_cache.firsthand(read_timeout),
+            cluster_cache.rates(read_timeout)
         );
         // Old traffic is no traffic.
         let rates = rates.value.filter(|_| rates.staleness.is_none()).unwrap_or_default();
@@ -38,7 +38,7 @@ impl Situation {
             firsthand.merge(silence.into_iter().chain(known.findings.iter().cloned()).collect());
         if advice::is_needed(&findings) {
             let (places, headroom) =
-                tokio::join!(knowledge.places(read_timeout), knowledge.headroom(read_timeout));
+                tokio::join!(cluster_cache.places(read_timeout), cluster_cache.headroom(read_timeout));
             places.value().inspect(|places| advice::add(&mut findings, known, places, headroom.rows()));
         }
         Self { regions: regions(known, firsthand, &findings), status, rates, findings }

@@ -35,11 +35,11 @@ pub(crate) async fn list(
     visitor: Visitor,
     Query(search): Query<Search>,
 ) -> Response {
-    let knowledge = &console.knowledge;
+    let cluster_cache = &console.cluster_cache;
     let (customers, usage, met) = tokio::join!(
-        knowledge.customers(READ_TIMEOUT),
-        knowledge.usage(READ_TIMEOUT),
-        knowledge.limits_met(READ_TIMEOUT)
+        cluster_cache.customers(READ_TIMEOUT),
+        cluster_cache.usage(READ_TIMEOUT),
+        cluster_cache.limits_met(READ_TIMEOUT)
     );
     let nothing = Resources::new();
     let known = customers.value().unwrap_or(&nothing);
@@ -77,8 +77,8 @@ pub(crate) async fn show(
         async move { timeout(USAGE_TIMEOUT, usage::report(cluster, &query)).await.ok()?.ok() }
     };
     let (customers, met, models, days, by_key, past) = tokio::join!(
-        console.knowledge.customers(USAGE_TIMEOUT),
-        console.knowledge.limits_met(READ_TIMEOUT),
+        console.cluster_cache.customers(USAGE_TIMEOUT),
+        console.cluster_cache.limits_met(READ_TIMEOUT),
         by(Dimension::Model),
         by(Dimension::Day),
         by(Dimension::Key),
@@ -107,7 +107,7 @@ pub(crate) async fn show(
     let row = tenant::Row::new(known, tenant);
     let batches = async {
         row.keep_files_seconds?;
-        Some(context! { found => Serde(console.knowledge.batches(USAGE_TIMEOUT, &name).await.value()) })
+        Some(context! { found => Serde(console.cluster_cache.batches(USAGE_TIMEOUT, &name).await.value()) })
     };
     let (histories, batches, cache, guards) = tokio::join!(
         timeout(USAGE_TIMEOUT, key::add_histories(&cluster, &mut keys.rows)),

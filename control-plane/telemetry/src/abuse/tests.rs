@@ -6,7 +6,7 @@ use std::ops::Range;
 /// Ten edges and a voter, which has watched since `START`.
 struct World {
     edges: Vec<Activities>,
-    watch: Watch,
+    watch: AbuseDetector,
     now: u64,
     created: u64,
     is_suspended: bool,
@@ -21,7 +21,8 @@ fn key(number: u32) -> KeyId {
 impl World {
     fn new(created: u64) -> Self {
         let edges = (0..10).map(|_| Activities::default()).collect();
-        let mut world = Self { edges, watch: Watch::default(), now: START, created, is_suspended: false };
+        let mut world =
+            Self { edges, watch: AbuseDetector::default(), now: START, created, is_suspended: false };
         world.run(1);
         world
     }
@@ -38,7 +39,7 @@ impl World {
 
     fn run(&mut self, seconds: u64) -> &mut Self {
         let (created, is_suspended) = (UnixMs(self.created), self.is_suspended);
-        let known = |_| Some(Known { tenant: "acme".parse().unwrap(), created, is_suspended });
+        let known = |_| Some(KeyFacts { tenant: "acme".parse().unwrap(), created, is_suspended });
         for _ in 0..seconds {
             self.now += 1_000;
             self.watch.round(UnixMs(self.now), known);

@@ -12,7 +12,7 @@ pub(super) async fn card(console: &Console, tenant: &Row) -> Option<Value> {
     let seconds = tenant.cache_seconds?;
     let filter =
         Filter { tenant: Some(tenant.name.clone()), limit: Some(Filter::LIMIT_MAX), ..Filter::default() };
-    let read = timeout(USAGE_TIMEOUT, console.knowledge.requests(filter, USAGE_TIMEOUT)).await.ok();
+    let read = timeout(USAGE_TIMEOUT, console.cluster_cache.requests(filter, USAGE_TIMEOUT)).await.ok();
     let latest = read.as_ref().and_then(|read| read.value()).map(|list| &list.items[..]);
     let saved = Vec::from_iter(latest.unwrap_or_default().iter().filter_map(saved_tokens));
     let requests = latest.map(|latest| latest.iter().filter(|it| it.model.is_some()).count());

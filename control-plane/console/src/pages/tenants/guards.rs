@@ -33,7 +33,7 @@ pub(super) async fn card(console: &Console, known: &Resources, tenant: &Tenant) 
         limit: Some(Filter::LIMIT_MAX),
         ..Filter::default()
     };
-    let read = timeout(USAGE_TIMEOUT, console.knowledge.requests(filter, USAGE_TIMEOUT)).await.ok();
+    let read = timeout(USAGE_TIMEOUT, console.cluster_cache.requests(filter, USAGE_TIMEOUT)).await.ok();
     let blocked = read.as_ref().and_then(|read| read.value()).map(|list| &list.items[..]);
     Some(context! {
         rows => Vec::from_iter(named.into_iter().filter_map(row)),

@@ -30,7 +30,7 @@ pub(super) async fn plots(
     period: Period,
 ) -> Value {
     let period = period.at_least_a_day();
-    let read = |by| console.knowledge.usage_over_time(read_timeout, tenant, period, by);
+    let read = |by| console.cluster_cache.usage_over_time(read_timeout, tenant, period, by);
     let (by_key, by_model) = tokio::join!(read(Dimension::Key), read(Dimension::Model));
     let steps = Steps::new(period);
     let measures: [(&str, Unit, Measure); 3] = [

@@ -1,7 +1,7 @@
 //! All that the console reads for its pages, and how often. Each method takes the time that its caller will wait.
 
 use crate::Site;
-use crate::latest::{Latest, LatestBy, Seen};
+use crate::latest::{CachedValue, Latest, LatestBy};
 use crate::pages::past::Period;
 use crate::pages::tenants::over_time::Steps;
 use crate::rates::{Meter, Rates};
@@ -33,7 +33,8 @@ pub(crate) struct Selection {
     pub(crate) region: Option<RegionName>,
 }
 
-pub(crate) struct Knowledge {
+/// The latest result of each read that pages need, shared by all visitors.
+pub(crate) struct ClusterCache {
     site: Arc<dyn Site>,
     meter: Arc<Mutex<Meter>>,
     status: Latest<Status>,
@@ -58,7 +59,7 @@ pub(crate) struct Knowledge {
     usage_over_time: LatestBy<(TenantName, Period, Dimension), Report>,
 }
 
-impl Knowledge {
+impl ClusterCache {
     pub(crate) fn new(site: Arc<dyn Site>) -> Self {
         Self {
             site,
@@ -95,7 +96,7 @@ impl Knowledge {
         self.places.expire();
     }
 
-    pub(crate) async fn status(&self, read_timeout: Duration) -> Seen<Status> {
+    pub(crate) async fn status(&self, read_timeout: Duration) -> CachedValue<Status> {
         let cluster = self.cluster();
         let read = async move {
             let status = status::read_without_advice(&cluster).await;
@@ -106,12 +107,12 @@ impl Knowledge {
         self.status.get(read_timeout, read).await
     }
 
-    pub(crate) async fn firsthand(&self, read_timeout: Duration) -> Seen<Firsthand> {
+    pub(crate) async fn firsthand(&self, read_timeout: Duration) -> CachedValue<Firsthand> {
         let site = self.site.clone();
         self.firsthand.get(read_timeout, async move { Ok(site.firsthand().await) }).await
     }
 
-    pub(crate) async fn rates(&self, read_timeout: Duration) -> Seen<Rates> {
+    pub(crate) async fn rates(&self, read_timeout: Duration) -> CachedValue<Rates> {
         let (site, meter) = (self.site.clone(), self.meter.clone());
         let read = async move {
             let (at, pages) = (moment::now(), site.ask_edges(TRAFFIC_PATH).await);
@@ -121,7 +122,11 @@ impl Knowledge {
     }
 
     /// Visitors share the list of all requests in trouble. Any other is read for the one who asks.
-    pub(crate) async fn requests(&self, filter: Filter, read_timeout: Duration) -> Seen<requests::List> {
+    pub(crate) async fn requests(
+        &self,
+        filter: Filter,
+        read_timeout: Duration,
+    ) -> CachedValue<requests::List> {
         let is_shared = filter == Filter { only: Some(Only::Troubled), ..Filter::default() };
         let site = self.site.clone();
         let read =
@@ -133,14 +138,14 @@ impl Knowledge {
     }
 
     /// Regions, models, and their deployments and nodes.
-    pub(crate) async fn layout(&self, read_timeout: Duration) -> Seen<Resources> {
+    pub(crate) async fn layout(&self, read_timeout: Duration) -> CachedValue<Resources> {
         let (cluster, kinds) =
             (self.cluster(), [Kind::Region, Kind::Model, Kind::Version, Kind::Deployment, Kind::Node]);
         self.layout.get(read_timeout, async move { cluster.read_without_leader(&kinds).await }).await
     }
 
     /// Tenants, with their policies and keys, and the guards with the regions that name them.
-    pub(crate) async fn customers(&self, read_timeout: Duration) -> Seen<Resources> {
+    pub(crate) async fn customers(&self, read_timeout: Duration) -> CachedValue<Resources> {
         let (cluster, kinds) = (
             self.cluster(),
             [Kind::Tenant, Kind::Policy, Kind::Key, Kind::Guard, Kind::Region, Kind::Issuer],
@@ -149,7 +154,7 @@ impl Knowledge {
     }
 
     /// This month's usage, by tenant.
-    pub(crate) async fn usage(&self, read_timeout: Duration) -> Seen<Report> {
+    pub(crate) async fn usage(&self, read_timeout: Duration) -> CachedValue<Report> {
         let (cluster, query) =
             (self.cluster(), usage::Query { by: vec![Dimension::Tenant], ..Default::default() });
         self.usage.get(read_timeout, async move { usage::report(&cluster, &query).await }).await
@@ -161,7 +166,7 @@ impl Knowledge {
         tenant: &TenantName,
         period: Period,
         by: Dimension,
-    ) -> Seen<Report> {
+    ) -> CachedValue<Report> {
         let (cluster, Steps { hours, each }) = (self.cluster(), Steps::new(period));
         let query = usage::Query {
             tenant: Some(tenant.clone()),
@@ -175,13 +180,13 @@ impl Knowledge {
     }
 
     /// The limits by which edges have just rejected requests.
-    pub(crate) async fn limits_met(&self, read_timeout: Duration) -> Seen<Vec<LimitMet>> {
+    pub(crate) async fn limits_met(&self, read_timeout: Duration) -> CachedValue<Vec<LimitMet>> {
         let site = self.site.clone();
         let read = async move { Ok(limits_met::from_pages(&site.ask_edges(LIMITS_PATH).await)) };
         self.limits_met.get(read_timeout, read).await
     }
 
-    pub(crate) async fn batches(&self, read_timeout: Duration, tenant: &TenantName) -> Seen<Batches> {
+    pub(crate) async fn batches(&self, read_timeout: Duration, tenant: &TenantName) -> CachedValue<Batches> {
         let (site, path) = (
             self.site.clone(),
             operator::batch::path(&batches::Selection { tenant: Some(tenant.clone()), id: None }),
@@ -190,47 +195,50 @@ impl Knowledge {
         self.batches.about(tenant.clone()).get(read_timeout, read).await
     }
 
-    pub(crate) async fn capacity(&self, read_timeout: Duration) -> Seen<Capacity> {
+    pub(crate) async fn capacity(&self, read_timeout: Duration) -> CachedValue<Capacity> {
         let cluster = self.cluster();
         self.capacity.get(read_timeout, async move { fleet::capacity(&cluster).await }).await
     }
 
-    pub(crate) async fn headroom(&self, read_timeout: Duration) -> Seen<Vec<Headroom>> {
+    pub(crate) async fn headroom(&self, read_timeout: Duration) -> CachedValue<Vec<Headroom>> {
         let cluster = self.cluster();
         self.headroom.get(read_timeout, async move { fleet::headroom(&cluster, None, None).await }).await
     }
 
-    pub(crate) async fn rollouts(&self, read_timeout: Duration) -> Seen<Vec<rollout::Row>> {
+    pub(crate) async fn rollouts(&self, read_timeout: Duration) -> CachedValue<Vec<rollout::Row>> {
         let cluster = self.cluster();
         self.rollouts.get(read_timeout, async move { rollout::list(&cluster).await }).await
     }
 
     /// The newest entries, oldest first.
-    pub(crate) async fn audit(&self, read_timeout: Duration) -> Seen<Vec<AuditEntry>> {
+    pub(crate) async fn audit(&self, read_timeout: Duration) -> CachedValue<Vec<AuditEntry>> {
         let cluster = self.cluster();
         self.audit.get(read_timeout, async move { audit::read(&cluster, 0, AUDITED_MAX).await }).await
     }
 
-    pub(crate) async fn drills(&self, read_timeout: Duration) -> Seen<Vec<drills::Run>> {
+    pub(crate) async fn drills(&self, read_timeout: Duration) -> CachedValue<Vec<drills::Run>> {
         let cluster = self.cluster();
         self.drills.get(read_timeout, async move { drills::list(&cluster).await }).await
     }
 
     /// What decides whether a drain is good advice.
-    pub(crate) async fn places(&self, read_timeout: Duration) -> Seen<Resources> {
+    pub(crate) async fn places(&self, read_timeout: Duration) -> CachedValue<Resources> {
         let cluster = self.cluster();
         self.places.get(read_timeout, async move { cluster.read_without_leader(&advice::KINDS).await }).await
     }
 
     /// With their frontends and certificates.
-    pub(crate) async fn domains(&self, read_timeout: Duration) -> Seen<Resources> {
+    pub(crate) async fn domains(&self, read_timeout: Duration) -> CachedValue<Resources> {
         let (cluster, kinds) =
             (self.cluster(), [Kind::Domain, Kind::Frontend, Kind::Certificate, Kind::Acme]);
         self.domains.get(read_timeout, async move { cluster.read_without_leader(&kinds).await }).await
     }
 
     /// By the name server that sees them so.
-    pub(crate) async fn edges_seen(&self, read_timeout: Duration) -> Seen<BTreeMap<NodeKey, Vec<EdgeSeen>>> {
+    pub(crate) async fn edges_seen(
+        &self,
+        read_timeout: Duration,
+    ) -> CachedValue<BTreeMap<NodeKey, Vec<EdgeSeen>>> {
         let cluster = self.cluster();
         self.edges_seen.get(read_timeout, async move { Ok(domain::edges_seen(&cluster).await) }).await
     }
@@ -242,7 +250,7 @@ impl Knowledge {
         period: Period,
         of: &Selection,
         by: Option<Split>,
-    ) -> Seen<Series> {
+    ) -> CachedValue<Series> {
         let (cluster, (from, until), Selection { model, region }) =
             (self.cluster(), period.bounds(), of.clone());
         let query =
@@ -251,7 +259,7 @@ impl Knowledge {
         latest.get(read_timeout, async move { history::series(&cluster, &query).await }).await
     }
 
-    pub(crate) async fn events(&self, read_timeout: Duration, period: Period) -> Seen<Events> {
+    pub(crate) async fn events(&self, read_timeout: Duration, period: Period) -> CachedValue<Events> {
         let (cluster, (from, until), latest) = (self.cluster(), period.bounds(), self.events.about(period));
         latest.get(read_timeout, async move { history::events(&cluster, from, until).await }).await
     }
