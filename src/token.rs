@@ -108,7 +108,7 @@ pub async fn look(
 }
 
 /// Repeats an attempt that may succeed later, for up to `wait`.
-pub async fn patiently<T>(
+pub async fn retry_for<T>(
     wait: Option<Duration>,
     attempt: impl AsyncFn() -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {

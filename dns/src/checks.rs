@@ -12,7 +12,7 @@ use types::DialMap;
 
 /// Never returns. `file` gets the addresses that are down.
 pub(crate) async fn keep_checking(inputs: Shared, dial_map: DialMap, file: PathBuf) {
-    let mut checker = publish::Checker::new(dial_map);
+    let mut checker = publish::EdgeChecker::new(dial_map);
     let mut rounds = interval(CHECK_EVERY);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {

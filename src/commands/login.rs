@@ -50,7 +50,7 @@ impl Login {
         let (name, path) = match &self.voter {
             Some(voters) => {
                 let token = self.token.read()?;
-                token::patiently(self.wait, || self.with_token(voters, token)).await?
+                token::retry_for(self.wait, || self.with_token(voters, token)).await?
             }
             None => self.save(&root_credentials(&self.layout)?)?,
         };

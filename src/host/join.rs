@@ -91,7 +91,7 @@ impl Join {
         }
         let until = self.wait.and_then(|wait| Instant::now().checked_add(wait));
         let was_removed = was_removed || before.is_some();
-        let setup = token::patiently(self.wait, || self.attempt(token, was_removed, until)).await?;
+        let setup = token::retry_for(self.wait, || self.attempt(token, was_removed, until)).await?;
         let receipt = Receipt::new(asked, &setup);
         setup.install(layout, Some(&receipt))?;
         step("joined", format!("{}: {}", setup.host, Role::list(&receipt.member.roles)));
@@ -188,7 +188,7 @@ impl Join {
         let offer = tokio::select! {
             biased;
             never = waiting::announce(listen, own) => match never {},
-            offer = token::patiently(Some(until.saturating_duration_since(Instant::now())), attempt) => offer?,
+            offer = token::retry_for(Some(until.saturating_duration_since(Instant::now())), attempt) => offer?,
         };
         Ok(offer.map_or(Found::Nothing(prepared), |offer| Found::Cluster(Box::new(offer))))
     }

@@ -112,7 +112,7 @@ async fn join_unless_member(join: &Join, role: Role) -> anyhow::Result<()> {
         let joined = join.set_up(layout.config(role).exists()).await;
         joined.map_err(|error| if error.is::<TryLater>() { error } else { TryLater(error).into() })
     };
-    token::patiently(join.wait, attempt).await.map(drop)
+    token::retry_for(join.wait, attempt).await.map(drop)
 }
 
 /// A host that was removed, as after an hour without contact, is alive but never ready. Its next container joins again.

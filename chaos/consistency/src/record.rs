@@ -10,14 +10,15 @@ use types::intent::Revision;
 
 pub struct Record {
     began: Instant,
-    seen: Mutex<Seen>,
+    seen: Mutex<ClientRecords>,
     in_flight: AtomicUsize,
     acknowledged: AtomicU64,
     next_value: AtomicU64,
 }
 
+/// All that clients and subscribers have done and seen so far.
 #[derive(Default)]
-struct Seen {
+struct ClientRecords {
     operations: Vec<Operation>,
     subscribers: Vec<Subscriber>,
     /// The newest revision of each resource that a client has seen, for writes that expect one.
@@ -105,12 +106,12 @@ impl Record {
 
     /// Everything so far.
     pub fn take(&self) -> (Vec<Operation>, Vec<Subscriber>) {
-        let Seen { operations, subscribers, .. } = std::mem::take(&mut *self.seen.lock());
+        let ClientRecords { operations, subscribers, .. } = std::mem::take(&mut *self.seen.lock());
         (operations, subscribers)
     }
 }
 
-impl Seen {
+impl ClientRecords {
     fn note(&mut self, key: &Key, revision: Revision) {
         let newest = self.revisions.entry(key.clone()).or_default();
         *newest = revision.max(*newest);

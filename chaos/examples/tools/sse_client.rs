@@ -49,7 +49,7 @@ pub async fn main() {
                     .await;
             }
             let _place = room.acquire().await.unwrap();
-            let mut seen = Seen::default();
+            let mut seen = StreamResult::default();
             let limit = Duration::from_secs_f64(plan.0.limit_s);
             let request = &plan.1[number % plan.1.len()];
             let ended = timeout(limit, stream(plan.0.address, request, &mut seen)).await;
@@ -74,9 +74,9 @@ fn request(plan: &Plan, body: &Value) -> Vec<u8> {
     text.into_bytes()
 }
 
-/// The state of one stream.
+/// What one stream has received so far.
 #[derive(Default)]
-struct Seen {
+struct StreamResult {
     status: u16,
     began: Option<Instant>,
     /// The data and arrival time of each event.
@@ -85,7 +85,7 @@ struct Seen {
 }
 
 /// Returns when the response has ended, with or without an error.
-async fn stream(address: SocketAddr, request: &[u8], seen: &mut Seen) -> io::Result<()> {
+async fn stream(address: SocketAddr, request: &[u8], seen: &mut StreamResult) -> io::Result<()> {
     seen.began = Some(Instant::now());
     let mut socket = TcpStream::connect(address).await?;
     socket.set_nodelay(true)?;
@@ -176,7 +176,7 @@ impl Framing {
     }
 }
 
-impl Seen {
+impl StreamResult {
     fn told<E>(self, ended: Result<Result<(), String>, E>) -> Value {
         let began = self.began.unwrap();
         let since = |at: Instant| (at - began).as_secs_f64() * 1e3;

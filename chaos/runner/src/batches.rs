@@ -4,7 +4,7 @@ use crate::running::Running;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use load::send::Content;
-use scenario::observation::{Batch, BatchLine, Known};
+use scenario::observation::{Batch, BatchLine, IfObserved};
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -28,7 +28,7 @@ struct Owner<'a> {
 }
 
 impl Owner<'_> {
-    async fn run(&self, lines: u32) -> Known<Vec<BatchLine>> {
+    async fn run(&self, lines: u32) -> IfObserved<Vec<BatchLine>> {
         let file = self.post("files", FORM, self.form(lines)).await?;
         let order = json!({"input_file_id": file["id"], "endpoint": ENDPOINT, "completion_window": "24h"});
         let mut batch = self.post("batches", "application/json", order.to_string()).await?;
@@ -77,7 +77,7 @@ impl Owner<'_> {
     }
 
     /// It goes to the edge of the first region, and only once, because a second batch would be billed too.
-    async fn post(&self, path: &str, content_type: &str, body: String) -> Known<Value> {
+    async fn post(&self, path: &str, content_type: &str, body: String) -> IfObserved<Value> {
         let (edges, first) =
             (&self.running.clients.client(self.tenant).targets, &self.running.stage.regions[0]);
         let edge = edges.iter().position(|it| it.region.as_deref() == Some(first.as_str())).unwrap_or(0);
@@ -88,7 +88,7 @@ impl Owner<'_> {
     }
 
     /// Asks the edges in turn. A fault excuses silence or a 5xx, but not the claim that there is no such batch.
-    async fn get(&self, path: &str) -> Known<Bytes> {
+    async fn get(&self, path: &str) -> IfObserved<Bytes> {
         let (edges, mut edge) = (self.running.clients.client(self.tenant).targets.len(), 0);
         loop {
             match self.call(edge, path, None, Bytes::new()).await {
@@ -121,7 +121,7 @@ fn failure(path: &str, reply: Reply) -> String {
     format!("a call of {path} fails with {cause}")
 }
 
-fn parse(json: &[u8]) -> Known<Value> {
+fn parse(json: &[u8]) -> IfObserved<Value> {
     serde_json::from_slice(json).map_err(|error| format!("an edge has sent invalid JSON: {error}"))
 }
 

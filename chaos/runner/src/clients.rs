@@ -11,7 +11,7 @@ use load::record::{Outcome, Received};
 use load::send::{Client, Content};
 use scenario::Drill;
 use scenario::drill::{Command, Load, Tenant};
-use scenario::observation::{End, Known};
+use scenario::observation::{End, IfObserved};
 use serde_json::{Value, json};
 use std::time::Duration;
 use terminal::say;
@@ -162,7 +162,7 @@ impl Clients {
         &self.tenants[tenant].name
     }
 
-    pub fn comparison(&self) -> Known<()> {
+    pub fn comparison(&self) -> IfObserved<()> {
         if self.is_deterministic {
             Ok(())
         } else {

@@ -22,7 +22,7 @@ use load::target::Target;
 use operator::Cluster;
 use sandbox::layout::Role;
 use scenario::drill::{Command, Load};
-use scenario::observation::Known;
+use scenario::observation::IfObserved;
 use scenario::target::{Inventory, Victim};
 use scenario::{Drill, Step, Verdict};
 use std::collections::BTreeMap;
@@ -119,7 +119,7 @@ impl Stage {
         }
     }
 
-    pub fn name_server(&self) -> Known<(&str, SocketAddr)> {
+    pub fn name_server(&self) -> IfObserved<(&str, SocketAddr)> {
         match &self.place {
             Place::Sandbox(sandbox) => {
                 Ok((sandbox::seed::DOMAIN, sandbox.layout.name_server().name_server()))
@@ -187,7 +187,7 @@ impl Stage {
     }
 
     /// The logs that contain any of these texts.
-    pub async fn logs_with(&self, secrets: &[String]) -> Known<Vec<String>> {
+    pub async fn logs_with(&self, secrets: &[String]) -> IfObserved<Vec<String>> {
         match &self.place {
             Place::Sandbox(sandbox) => sandbox.logs_with(secrets).await,
             Place::Cluster(cluster) => cluster.logs_with(secrets).await,

@@ -5,7 +5,7 @@ use futures_util::future::join_all;
 use operator::usage::{self, Query};
 use scenario::checks::{UNWRITTEN, billable};
 use scenario::drill::Expectation;
-use scenario::observation::{Applied, Batch, Billed, Known, Lookups};
+use scenario::observation::{Applied, Batch, Billed, IfObserved, Lookups};
 use scenario::report::{Check, Counts};
 use scenario::target::{Role, Victim};
 use std::collections::BTreeMap;
@@ -119,7 +119,7 @@ pub async fn resumes(running: &Running<'_>) -> Option<u64> {
 }
 
 /// Asks for the global name, as a resolver would.
-pub async fn lookups(running: &Running<'_>) -> Known<Lookups> {
+pub async fn lookups(running: &Running<'_>) -> IfObserved<Lookups> {
     let (name, server) = running.stage.name_server()?;
     let mut lookups = Lookups::default();
     while running.over.run_until_cancelled(sleep(LOOK_EVERY)).await.is_some() {
@@ -141,14 +141,14 @@ pub async fn lookups(running: &Running<'_>) -> Known<Lookups> {
 
 /// Waits until the ledger has all that it must have, and then until it stays the same, which a record that is sent twice
 /// would change.
-pub async fn ledger(running: &Running<'_>, batches: &[Batch]) -> Known<Vec<Billed>> {
+pub async fn ledger(running: &Running<'_>, batches: &[Batch]) -> IfObserved<Vec<Billed>> {
     let tenants = 0..running.drill.tenants.len();
     let least =
         |tenant| billable(tenant, &running.requests.borrow(), batches, &running.faults.borrow())[0].clone();
     let least = Vec::from_iter(tenants.clone().map(least));
     let (deadline, mut before) = (Instant::now() + LEDGER_WITHIN, None);
     loop {
-        let read: Known<Vec<Billed>> =
+        let read: IfObserved<Vec<Billed>> =
             join_all(tenants.clone().map(|at| billed(running, at))).await.into_iter().collect();
         let has_all =
             |(it, least): (&Billed, &Billed)| it.requests >= least.requests && it.tokens >= least.tokens;
@@ -164,7 +164,7 @@ pub async fn ledger(running: &Running<'_>, batches: &[Batch]) -> Known<Vec<Bille
     }
 }
 
-async fn billed(running: &Running<'_>, tenant: usize) -> Known<Billed> {
+async fn billed(running: &Running<'_>, tenant: usize) -> IfObserved<Billed> {
     let ever = json_query(running.clients.name(tenant).as_str());
     let report = usage::report(&running.stage.cluster, &ever).await.map_err(|error| error.to_string())?;
     let served = report.by.iter().filter(|row| row.amounts.completion_tokens > 0);

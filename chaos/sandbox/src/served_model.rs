@@ -69,9 +69,9 @@ pub struct ServedModel {
     pub is_requested: bool,
 }
 
-/// `model.json`. Without it, the sandbox serves the built-in model.
+/// The file `model.json`, which says which models a sandbox serves. Without it, it serves the built-in model.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Kept {
+struct ModelsFile {
     #[serde(flatten)]
     model: Named,
     /// The models of `--model` before it was last given. Kept until the cluster serves the new one.
@@ -162,7 +162,7 @@ pub async fn find(
 /// After the cluster serves the models, only operators change them.
 pub fn settle(paths: &Paths) -> anyhow::Result<()> {
     let kept = kept(paths)?;
-    let settled = Kept { replaces: Vec::new(), also_replaces: Vec::new(), ..kept.clone() };
+    let settled = ModelsFile { replaces: Vec::new(), also_replaces: Vec::new(), ..kept.clone() };
     if settled == kept { Ok(()) } else { keep(paths, &settled) }
 }
 
@@ -172,7 +172,11 @@ pub fn name(paths: &Paths) -> anyhow::Result<ModelName> {
 }
 
 /// The models besides `first`, in the form of `--also`.
-fn others<'a>(choice: &'a Choice, before: &'a Kept, first: &ModelName) -> Result<Vec<&'a Path>, WrongUsage> {
+fn others<'a>(
+    choice: &'a Choice,
+    before: &'a ModelsFile,
+    first: &ModelName,
+) -> Result<Vec<&'a Path>, WrongUsage> {
     let is_none = |text: &PathBuf| text == Path::new("none");
     match &choice.also[..] {
         [] => Ok(before.also.iter().filter(|it| it.name != *first).map(|it| Path::new(&it.source)).collect()),
@@ -218,13 +222,13 @@ async fn find_one(
     Ok((model, named))
 }
 
-fn kept(paths: &Paths) -> anyhow::Result<Kept> {
+fn kept(paths: &Paths) -> anyhow::Result<ModelsFile> {
     let kept = crate::read_json(&paths.model(), "remove it and choose a model with `--model`")?;
     let (replaces, also, also_replaces, quantize) = Default::default();
-    Ok(kept.unwrap_or(Kept { model: house(), replaces, also, also_replaces, quantize }))
+    Ok(kept.unwrap_or(ModelsFile { model: house(), replaces, also, also_replaces, quantize }))
 }
 
-fn keep(paths: &Paths, kept: &Kept) -> anyhow::Result<()> {
+fn keep(paths: &Paths, kept: &ModelsFile) -> anyhow::Result<()> {
     crate::write::write_text(&paths.model(), &serde_json::to_string(kept)?)
 }
 

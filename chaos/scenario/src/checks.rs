@@ -2,7 +2,7 @@
 
 use crate::drill::{Drill, Tenant};
 use crate::fault::Fault;
-use crate::observation::{Applied, Batch, Billed, End, Known, Observation, Request};
+use crate::observation::{Applied, Batch, Billed, End, IfObserved, Observation, Request};
 use crate::report::{Check, CheckResult};
 use crate::starvation;
 use crate::target::{Process, Role, Victim};
@@ -21,7 +21,7 @@ pub enum Class {
 }
 
 /// Whether it holds, and what was seen.
-type Finding = Known<(CheckResult, String)>;
+type Finding = IfObserved<(CheckResult, String)>;
 
 pub fn all(drill: &Drill, seen: &Observation) -> Vec<Check> {
     let objectives = &drill.objectives;

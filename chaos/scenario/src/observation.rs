@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use types::RegionName;
 
-/// A result, or why this run cannot have it.
-pub type Known<T> = Result<T, String>;
+/// What a drill has observed, or why this run cannot observe it.
+pub type IfObserved<T> = Result<T, String>;
 
 #[derive(Debug, Clone)]
 pub struct Observation {
@@ -17,12 +17,12 @@ pub struct Observation {
     pub batches: Vec<Batch>,
     pub faults: Vec<Applied>,
     /// Why responses cannot be compared with undisturbed ones, if they cannot.
-    pub comparison: Known<()>,
+    pub comparison: IfObserved<()>,
     /// For each tenant of the drill, in their order.
-    pub ledger: Known<Vec<Billed>>,
-    pub lookups: Known<Lookups>,
+    pub ledger: IfObserved<Vec<Billed>>,
+    pub lookups: IfObserved<Lookups>,
     /// The logs that contain a key or a prompt.
-    pub leaks: Known<Vec<String>>,
+    pub leaks: IfObserved<Vec<String>>,
     /// When all was first healthy after the last fault; `None` if it never was.
     pub healthy_at: Option<Duration>,
     /// For each second, the requests that each region's nodes got.
@@ -90,7 +90,7 @@ pub struct Batch {
     /// When its client had the output, or gave up.
     pub ended: Duration,
     /// Its output file, or why it has not completed.
-    pub output: Known<Vec<BatchLine>>,
+    pub output: IfObserved<Vec<BatchLine>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use crate::jobs::{Done, Job, JobError};
 use futures_util::future::join_all;
-use publish::{Checker, Route53, Snapshot};
+use publish::{EdgeChecker, Route53, Snapshot};
 use raft::Raft;
 use state::State;
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use types::{DialMap, DomainName};
 #[derive(Clone)]
 pub(crate) struct Publishing {
     raft: Raft<State>,
-    checker: Checker,
+    checker: EdgeChecker,
     health: Health,
     /// Checks since this voter leads, as far as `ROUNDS_MIN`.
     rounds: u8,
@@ -89,7 +89,7 @@ impl Job for Publishing {
 
 impl Publishing {
     pub(crate) fn new(raft: Raft<State>, dial_map: DialMap) -> Self {
-        let checker = Checker::new(dial_map);
+        let checker = EdgeChecker::new(dial_map);
         Self { raft, checker, health: Health::default(), rounds: 0, route53: None, sent: BTreeMap::new() }
     }
 

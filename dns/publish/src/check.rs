@@ -15,12 +15,12 @@ use x509_parser::prelude::{ASN1Time, FromDer, X509Certificate};
 
 /// Checks edges in rounds. An edge chooses its certificate by the name, so each round asks for the next of its names.
 #[derive(Clone)]
-pub struct Checker {
+pub struct EdgeChecker {
     dial_map: DialMap,
     round: usize,
 }
 
-impl Checker {
+impl EdgeChecker {
     pub fn new(dial_map: DialMap) -> Self {
         Self { dial_map, round: 0 }
     }

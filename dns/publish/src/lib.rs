@@ -12,7 +12,7 @@ mod route53;
 mod snapshot;
 mod webhook;
 
-pub use check::Checker;
+pub use check::EdgeChecker;
 pub use error::Error;
 pub use route53::Route53;
 pub use snapshot::{Edge, Name, Region, Snapshot};

@@ -23,10 +23,11 @@ pub enum Check {
 
 /// The check that counts for each address. One that has none yet is taken to be down.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Health(BTreeMap<SocketAddr, Seen>);
+pub struct Health(BTreeMap<SocketAddr, EdgeHealth>);
 
+/// The verdict on one edge, and what its recent checks have shown.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Seen {
+struct EdgeHealth {
     check: Check,
     /// Whether the last check contradicted it.
     is_doubted: bool,
@@ -81,7 +82,7 @@ impl Health {
     pub fn assumed(fleet: &Fleet, down: &BTreeSet<SocketAddr>) -> Self {
         let was_down = || Check::Failed("it was down when this process last ran".to_owned());
         let check = |address| if down.contains(address) { was_down() } else { Check::Serving };
-        Self(fleet.edges.keys().map(|address| (*address, Seen::new(check(address)))).collect())
+        Self(fleet.edges.keys().map(|address| (*address, EdgeHealth::new(check(address)))).collect())
     }
 
     /// How many checks an address gets in the next round. A balancer gives each to any of its edges, also to one that
@@ -97,7 +98,7 @@ impl Health {
         for (address, check) in round {
             let seen = match before.remove(&address) {
                 Some(seen) => seen.then(check, fleet.edges.get(&address).is_some_and(Edge::is_shared)),
-                None => Seen::new(check),
+                None => EdgeHealth::new(check),
             };
             self.0.insert(address, seen);
         }
@@ -111,7 +112,7 @@ impl Health {
         flaw: Option<Flaw>,
         names: &[DomainName],
     ) {
-        let Some(Seen { flaws, .. }) = self.0.get_mut(&address) else { return };
+        let Some(EdgeHealth { flaws, .. }) = self.0.get_mut(&address) else { return };
         flaws.retain(|known, _| known != name && names.contains(known));
         flaws.extend(flaw.map(|flaw| (name.clone(), flaw)));
     }
@@ -140,7 +141,7 @@ impl Health {
     }
 }
 
-impl Seen {
+impl EdgeHealth {
     fn new(check: Check) -> Self {
         Self { check, is_doubted: false, rounds_down: 0, flaws: BTreeMap::new() }
     }

@@ -37,7 +37,7 @@ pub struct Signs {
 
 #[derive(Debug, Default)]
 pub struct Health {
-    faults: BTreeMap<Cause, Held>,
+    faults: BTreeMap<Cause, ActiveFault>,
     /// Samples in a row.
     missed: u32,
     throttled: u32,
@@ -61,8 +61,9 @@ enum Cause {
     SelfTest,
 }
 
+/// A fault of a GPU, and the good samples since it last showed.
 #[derive(Debug)]
-struct Held {
+struct ActiveFault {
     fault: Fault,
     good_samples: u32,
 }
@@ -173,7 +174,7 @@ impl Health {
     fn raise(&mut self, cause: Cause, detail: &str, advice: &str) {
         let is_lost = matches!(cause, Cause::OffTheBus | Cause::Lost);
         let fault = Fault { is_lost, detail: detail.to_owned(), advice: advice.to_owned() };
-        self.faults.entry(cause).or_insert(Held { fault, good_samples: 0 }).good_samples = 0;
+        self.faults.entry(cause).or_insert(ActiveFault { fault, good_samples: 0 }).good_samples = 0;
     }
 
     /// Clears a fault after enough good samples in a row.

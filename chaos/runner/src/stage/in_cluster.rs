@@ -17,7 +17,7 @@ use outbound::Trust;
 use sandbox::view::metrics;
 use scenario::drill::Entrance;
 use scenario::fault::Flood;
-use scenario::observation::Known;
+use scenario::observation::IfObserved;
 use scenario::target::{Process, Role, Victim};
 use scenario::{Drill, Fault, Step, Verdict};
 use std::collections::BTreeMap;
@@ -35,7 +35,7 @@ use types::{HostPort, ModelName, NodeKey, RegionName};
 
 pub struct InCluster {
     pub roster: Roster,
-    pub name_server: Known<(String, SocketAddr)>,
+    pub name_server: IfObserved<(String, SocketAddr)>,
     steps: Vec<Step>,
     /// Base URLs, with the regions of their edges.
     urls: Vec<(String, Option<String>)>,
@@ -55,7 +55,7 @@ struct Cast {
     hosts: Hosts,
     running: Vec<Running>,
     roster: Roster,
-    name_server: Known<(String, SocketAddr)>,
+    name_server: IfObserved<(String, SocketAddr)>,
     plan: Plan,
     /// `None` with `--wide`.
     too_wide: Option<TooWide>,
@@ -144,7 +144,7 @@ impl InCluster {
     }
 
     /// Processes keep only the last lines since their start.
-    pub async fn logs_with(&self, secrets: &[String]) -> Known<Vec<String>> {
+    pub async fn logs_with(&self, secrets: &[String]) -> IfObserved<Vec<String>> {
         let running = self.running.borrow().clone();
         let search = async |process: &Running| {
             let name = format!("{}/{}", process.role, process.host);
@@ -235,7 +235,7 @@ fn targets(urls: &[(String, Option<String>)], authority: &Path) -> anyhow::Resul
 }
 
 /// The global name, and the first of its name servers.
-async fn name_server(cluster: &Cluster, hosts: &Hosts) -> Known<(String, SocketAddr)> {
+async fn name_server(cluster: &Cluster, hosts: &Hosts) -> IfObserved<(String, SocketAddr)> {
     let mut servers =
         hosts.processes().filter(|(_, it)| it.role == Attends::Dns).filter_map(|(host, server)| {
             let told = *server.public_addresses.first()?;

@@ -17,7 +17,7 @@ use sandbox::layout::{Host, Instance, Layout, Role as Started};
 use sandbox::paths::Paths;
 use sandbox::view::metrics;
 use scenario::drill::{Entrance, Load};
-use scenario::observation::Known;
+use scenario::observation::IfObserved;
 use scenario::{Drill, Verdict};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -116,7 +116,7 @@ impl InSandbox {
             .collect()
     }
 
-    pub async fn logs_with(&self, secrets: &[String]) -> Known<Vec<String>> {
+    pub async fn logs_with(&self, secrets: &[String]) -> IfObserved<Vec<String>> {
         let mut found = Vec::new();
         for region in self.layout.regions.names() {
             for log in std::fs::read_dir(self.paths.region_logs(region))

@@ -15,14 +15,14 @@ use types::intent::{Fault, Reason, ResourceId};
 pub struct Managed<K> {
     schema: Schema,
     listing: Listing,
-    seen: Mutex<Seen>,
+    seen: Mutex<RunChanges>,
     kind: PhantomData<K>,
 }
 
-/// What this run of Terraform does. A create adopts what exists, so a destroy of the same resource under another
-/// address would take it away unnoticed.
+/// The resources that this run of Terraform creates, destroys or adopts. A create adopts what exists, so a destroy of
+/// the same resource under another address would take it away unnoticed.
 #[derive(Default)]
-struct Seen {
+struct RunChanges {
     /// Until it is done, because an apply plans both halves of a replacement again, one after the other.
     to_create: BTreeSet<ResourceId>,
     to_destroy: BTreeSet<ResourceId>,
@@ -37,7 +37,7 @@ impl<K: Kind> Managed<K> {
         Self { schema: K::schema(), listing: Listing::default(), seen: Mutex::default(), kind: PhantomData }
     }
 
-    fn seen(&self) -> MutexGuard<'_, Seen> {
+    fn seen(&self) -> MutexGuard<'_, RunChanges> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -46,7 +46,7 @@ impl<K: Kind> Managed<K> {
         let value =
             if prior.is_null() { with_write_only(&self.schema, planned, config) } else { prior.clone() };
         let Ok(id) = K::id(&value, &Resources::new()) else { return Ok(()) };
-        let Seen { to_create, to_destroy, .. } = &mut *self.seen();
+        let RunChanges { to_create, to_destroy, .. } = &mut *self.seen();
         let (own, others) = match (prior.is_null(), config.is_null()) {
             (true, _) => (to_create, to_destroy),
             (_, true) => (to_destroy, to_create),
