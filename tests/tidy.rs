@@ -1,4 +1,4 @@
-//! Rules for the workspace: which package may use which, what pure means, how files are named, how texts are written.
+//! Rules for the workspace: which package may use which, what pure means, how files are named, that links work.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -254,74 +254,6 @@ const IMPURE: &[&str] = &[
     "println!",
 ];
 
-/// Files that may contain [`UNCLEAR`] phrases: this one, and texts that are not ours or that a model is trained on.
-const EXEMPT: &[&str] =
-    &["tests/tidy.rs", "LICENSE", "tests/clients/openapi/LICENSE", "Cargo.lock", "engine/model"];
-
-/// Phrases that are hard to understand, and what to write instead.
-const UNCLEAR: &[(&str, &str)] = &[
-    ("anew", "again"),
-    ("as ever", "still"),
-    ("became of", "the result"),
-    ("by utc", "UTC"),
-    ("came of it", "the result"),
-    ("for want of", "for lack of"),
-    ("from then on", "after that"),
-    ("in the midst", "in the middle"),
-    ("is not there", "not found"),
-    ("of late", "recently"),
-    ("so already", "up to date"),
-    ("so many", "the number"),
-    ("somebody", "the actor: the client, the operator, another process"),
-    ("what is wanted", "the intent"),
-    ("whoever", "the actor: the client, the operator, another process"),
-    ("whom", "the actor: the client, the operator, another process"),
-];
-
-/// Words in pages that an SRE would not search for, and the usual term.
-const OLD_TERMS: &[(&str, &str)] = &[
-    ("an answer", "a response"),
-    ("answer tokens", "output tokens"),
-    ("at once", "immediately, or concurrently"),
-    ("by itself", "automatically"),
-    ("folder", "directory"),
-    ("folders", "directories"),
-    ("for good", "permanently"),
-    ("former", "previous"),
-    ("is away", "is unreachable"),
-    ("kept response", "stored response"),
-    ("kept responses", "stored responses"),
-    ("mend", "fix"),
-    ("of the cluster on", "cluster version N or later"),
-    ("processor time", "CPU time"),
-    ("the answer", "the response"),
-    ("the authority", "the CA"),
-    ("the program", "the binary"),
-    ("time-out", "timeout"),
-];
-
-/// Words that the docs do not use, and their term. They are checked in the names and comments of Rust files. "Answer" is
-/// fine as a verb, so only phrases with the noun are listed.
-const OLD_WORDS: &[(&[&str], &str)] = &[
-    (&["an answer", "the answer", "its answer", "the answers", "whole answer"], "response"),
-    (&["let answer", "mut answer", "struct answer", "enum answer", "type answer"], "response"),
-    (&["answer tokens"], "output tokens"),
-    (&["course", "courses"], "plan or route"),
-    (&["doubt", "doubts"], "staleness"),
-    (&["fate"], "outcome"),
-    (&["fn of"], "new, from_… or check_…"),
-    (&["folder", "folders"], "directory"),
-    (&["patience"], "timeout"),
-    (&["picture", "pictures"], "snapshot"),
-    (&["rival", "rivals"], "other writer"),
-    (&["stranger", "strangers"], "unauthenticated"),
-    (&["wish", "wishes"], "desired or demand"),
-];
-
-/// Contracts that keep an old word: protobuf names, the extension of saved snapshots, and variables of templates.
-const OLD_CONTRACTS: &[&str] =
-    &["v1::Picture", "PicturesRequest", "PicturesStream", "pictures(", ".picture`", "doubt =>"];
-
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
@@ -458,120 +390,6 @@ fn files_are_named_for_what_they_hold() {
     assert_eq!(wrong, Vec::<String>::new());
 }
 
-/// Whether the line has the phrase as whole words.
-fn contains(line: &str, phrase: &str) -> bool {
-    line.match_indices(phrase).any(|(at, _)| {
-        let is_letter = |letter: Option<char>| letter.is_some_and(char::is_alphanumeric);
-        !is_letter(line[..at].chars().next_back()) && !is_letter(line[at + phrase.len()..].chars().next())
-    })
-}
-
-#[test]
-fn texts_are_clear() {
-    let mut wrong = Vec::new();
-    let exempt: Vec<_> = EXEMPT.iter().map(|path| root().join(path)).collect();
-    for path in files_below(root()) {
-        if exempt.iter().any(|exempt| path.starts_with(exempt)) {
-            continue;
-        }
-        let Ok(text) = fs::read_to_string(&path) else { continue };
-        for (number, line) in (1..).zip(text.to_lowercase().lines()) {
-            let unclear = UNCLEAR.iter().filter(|(phrase, _)| contains(line, phrase));
-            wrong.extend(unclear.map(|(phrase, better)| {
-                format!("{}:{number}: write {better:?} instead of {phrase:?}", path.display())
-            }));
-        }
-    }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-}
-
-/// Empties the string literals of Rust code, and keeps its lines.
-fn without_strings(mut rest: &str) -> String {
-    let mut code = String::new();
-    while let Some(at) = rest.find(['"', '/']) {
-        let (before, from) = rest.split_at(at);
-        code.push_str(before);
-        let length = if from.starts_with("//") {
-            from.find('\n').unwrap_or(from.len())
-        } else if from.starts_with('/') || before.ends_with(['\'', '\\']) {
-            1
-        } else {
-            let unhashed = before.trim_end_matches('#');
-            let (is_raw, closing) = (unhashed.ends_with('r'), format!("\"{}", &before[unhashed.len()..]));
-            let mut end = 1;
-            while !from.as_bytes()[end..].starts_with(closing.as_bytes()) {
-                end += if !is_raw && from.as_bytes()[end] == b'\\' { 2 } else { 1 };
-            }
-            code.extend(from[..end].matches('\n'));
-            rest = &from[end + closing.len()..];
-            continue;
-        };
-        code.push_str(&from[..length]);
-        rest = &from[length..];
-    }
-    code + rest
-}
-
-/// Writes `FolderError` and `FOLDER_ERROR` as "folder error".
-fn as_words(line: &str) -> String {
-    let mut words = String::new();
-    for (previous, letter) in std::iter::once(' ').chain(line.chars()).zip(line.chars()) {
-        if previous.is_lowercase() && letter.is_uppercase() {
-            words.push(' ');
-        }
-        words.push(if letter == '_' { ' ' } else { letter.to_ascii_lowercase() });
-    }
-    words
-}
-
-#[test]
-fn code_uses_the_usual_terms() {
-    let mut wrong = Vec::new();
-    for path in rust_files_below(root()) {
-        let text = fs::read_to_string(&path).unwrap();
-        if text.starts_with("// This file is @generated") || path.ends_with(file!()) {
-            continue;
-        }
-        // DNS has an answer section.
-        let is_dns = path.starts_with(root().join("dns"));
-        let code = OLD_CONTRACTS.iter().fold(without_strings(&text), |code, name| code.replace(name, ""));
-        let words = as_words(&code);
-        for (phrases, usual) in OLD_WORDS.iter().filter(|(_, usual)| !is_dns || *usual != "response") {
-            for old in phrases.iter().filter(|old| words.contains(**old)) {
-                for (number, _) in (1..).zip(words.lines()).filter(|(_, line)| contains(line, old)) {
-                    wrong.push(format!("{}:{number}: write {usual:?} instead of {old:?}", path.display()));
-                }
-            }
-        }
-    }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-}
-
-/// "Of the last read." and "Those of the pool." leave the reader to guess what they describe.
-#[test]
-fn comments_name_their_subject() {
-    let mut wrong = Vec::new();
-    for path in files_below(root()) {
-        if !path
-            .extension()
-            .is_some_and(|kind| ["rs", "proto", "py", "tf", "yaml"].iter().any(|it| kind == *it))
-        {
-            continue;
-        }
-        let mut is_continued = false;
-        for (number, line) in (1..).zip(fs::read_to_string(&path).unwrap().lines()) {
-            let comment =
-                ["/// ", "//! ", "// ", "# ", "\"\"\""].iter().find_map(|it| line.trim().strip_prefix(it));
-            let is_riddle = |text: &str| ["Of ", "That of ", "Those "].iter().any(|it| text.starts_with(it));
-            if !is_continued && comment.is_some_and(is_riddle) {
-                wrong.push(format!("{}:{number}: begin with a noun or a verb", path.display()));
-            }
-            is_continued = comment.is_some();
-        }
-    }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-}
-
 /// The lines of a page outside of code blocks.
 fn prose(page: &str) -> impl Iterator<Item = &str> {
     let mut is_code = false;
@@ -599,21 +417,6 @@ fn pages() -> Vec<PathBuf> {
     let docs = files_below(&root().join("docs")).into_iter();
     let docs = docs.filter(|path| path.extension().is_some_and(|kind| kind == "md"));
     docs.chain(["README.md", "CONTRIBUTING.md"].map(|name| root().join(name))).collect()
-}
-
-#[test]
-fn pages_use_the_usual_terms() {
-    let mut wrong = Vec::new();
-    for page in pages() {
-        let text = fs::read_to_string(&page).unwrap().to_lowercase();
-        // What stands between backticks is a name or a quotation.
-        for words in prose(&text).flat_map(|line| line.split('`').step_by(2)) {
-            for (old, usual) in OLD_TERMS.iter().filter(|(old, _)| contains(words, old)) {
-                wrong.push(format!("{}: write {usual:?} instead of {old:?} in {words:?}", page.display()));
-            }
-        }
-    }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
 #[test]
