@@ -1015,7 +1015,7 @@ pub struct Stored {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Change {
-    /// Only with `absent`: creates the resource although it was removed before. Without this, a key, tenant or policy that
+    /// Only with `absent`: creates the resource although it was removed before. Without this, a key or other right that
     /// was removed is refused, because the writer may not know of the removal.
     #[prost(bool, tag = "5")]
     pub restore: bool,
@@ -1083,7 +1083,7 @@ pub struct WriteReply {
     #[prost(message, repeated, tag = "3")]
     pub faults: ::prost::alloc::vec::Vec<Fault>,
 }
-/// A key, tenant or policy that was removed and does not exist now.
+/// A key, tenant or other right that was removed and does not exist now.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Removal {
     /// "<kind>/<name>".

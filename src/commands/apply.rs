@@ -31,7 +31,7 @@ pub struct Apply {
     /// Allow removing more than 30 % of a kind
     #[arg(long)]
     expect_shrink: bool,
-    /// Also bring back keys, tenants and policies that were removed after the file was written
+    /// Also bring back keys, tenants, policies, guards and issuers that were removed after the file was written
     #[arg(long)]
     restore: bool,
     /// Allow more than 1,000 changes, in several writes; if one fails, those before it stay

@@ -276,6 +276,7 @@ fn the_output_of_get_can_be_applied(world: &World) {
     assert!(overtaken.contains("tenant/beta: was changed at revision"), "{overtaken}");
     assert_eq!(limit(), 9);
     an_old_file_opens_no_revoked_key(world, file);
+    an_old_file_brings_back_no_removed_issuer(world, file);
 }
 
 fn an_old_file_opens_no_revoked_key(world: &World, file: &str) {
@@ -287,6 +288,21 @@ fn an_old_file_opens_no_revoked_key(world: &World, file: &str) {
     confirmed(world, &["apply", "-f", file, "--yes", "--restore"]);
     assert_eq!(ask(world, 0, &key).status, 200, "the key opens again");
     world.done(&["key", "revoke", &id]);
+}
+
+fn an_old_file_brings_back_no_removed_issuer(world: &World, file: &str) {
+    let add = ["issuer", "set", "corp", "--url", "http://127.0.0.1:1", "--audience", "rhumb"];
+    let remove = ["issuer", "remove", "corp", "--yes"];
+    world.done(&add);
+    std::fs::write(file, world.done(&["get", "issuer"]).stdout).unwrap();
+    world.done(&remove);
+    let refused = refused(world, &["apply", "-f", file, "--yes"]);
+    assert!(refused.contains("issuer/corp: was removed at revision"), "{refused}");
+    for way_back in [&["apply", "-f", file, "--yes", "--restore"][..], &add] {
+        world.done(way_back);
+        assert_eq!(world.json(&["issuer", "list", "--json"])[0]["name"], "corp", "{way_back:?}");
+        world.done(&remove);
+    }
 }
 
 fn a_voter_runs_once(world: &World) {

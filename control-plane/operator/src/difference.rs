@@ -74,13 +74,13 @@ pub(crate) fn overtaken(known: &Resources, differences: &[Difference], since: Re
 
 /// The additions of kinds whose removals the control plane remembers.
 pub(crate) fn added(differences: &[Difference]) -> Vec<ResourceId> {
-    let is_asked =
-        |difference: &&Difference| difference.action == Action::Add && difference.id.kind().is_remembered();
+    let is_asked = |it: &&Difference| it.action == Action::Add && it.id.kind().remembered_since().is_some();
     differences.iter().filter(is_asked).map(|difference| difference.id.clone()).collect()
 }
 
 /// Marks additions that bring back what was removed. Returns those that the file must not bring back, one line each:
-/// all that were removed after its revision and, without a revision, keys. With `restore` it may bring back everything.
+/// all that were removed after its revision and, without a revision, keys and issuers. With `restore` it may bring back
+/// everything.
 pub(crate) fn restored(
     differences: &mut [Difference],
     removals: &[Removal],
@@ -97,7 +97,9 @@ pub(crate) fn restored(
         let removed = RemovedBefore { revision: *revision, unix_ms: *removed_unix_ms };
         let age = match since {
             Some(since) if since < *revision => Some(format!("the file is from revision {since}")),
-            None if id.kind() == Kind::Key => Some("the file has no revision that shows its age".to_owned()),
+            None if matches!(id.kind(), Kind::Key | Kind::Issuer) => {
+                Some("the file has no revision that shows its age".to_owned())
+            }
             Some(_) | None => None,
         };
         match age.filter(|_| !restore) {
@@ -223,7 +225,7 @@ pub fn inner(resource: &Resource) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::document::tests::known;
+    use crate::document::tests::{WHOLE, known};
 
     fn lines(before: &str, after: &str, prune: bool) -> Vec<String> {
         let differences = between(&known(before), &Document::parse(after).unwrap(), prune);
@@ -296,7 +298,7 @@ mod tests {
         ];
         assert_eq!(refused(Some(4), false), old);
         assert_eq!(refused(Some(6), false).len(), 1);
-        assert_eq!(refused(None, false).len(), 1, "only keys need a revision");
+        assert_eq!(refused(None, false).len(), 1, "a tenant needs no revision");
         assert!(refused(None, false)[0].starts_with(&key));
         assert_eq!(refused(Some(4), true), [""; 0]);
         let shown = [
@@ -305,6 +307,34 @@ mod tests {
             format!("+ {key}  was revoked at revision 7 {when}, comes back"),
         ];
         assert_eq!(apply_after_removals(Some(7), false), (vec![], shown.to_vec()));
+    }
+
+    #[test]
+    fn a_file_from_before_a_removal_brings_back_no_right_of_any_kind() {
+        let file = Document::parse(WHOLE).unwrap();
+        for kind in Kind::managed_by_operators() {
+            let id = file.resources.keys().find(|id| id.kind() == kind).expect("a sample of each kind");
+            let mut now = known(WHOLE);
+            now.remove(id);
+            let is_refused = |since: Option<u64>, restore| {
+                let mut differences = between(&now, &file, false);
+                let removal = |id| Removal {
+                    id,
+                    revision: Revision(8),
+                    removed_unix_ms: UnixMs(1),
+                    expires_unix_ms: None,
+                };
+                let removals = Vec::from_iter(added(&differences).into_iter().map(removal));
+                !restored(&mut differences, &removals, since.map(Revision), restore).is_empty()
+            };
+            let opens_edges = [Kind::Key, Kind::Issuer].contains(&kind);
+            let is_right = opens_edges || [Kind::Policy, Kind::Tenant, Kind::Guard].contains(&kind);
+            assert_eq!(is_refused(Some(7), false), is_right, "{kind}: the file is older");
+            assert_eq!(is_refused(None, false), opens_edges, "{kind}: the file has no revision");
+            assert!(!is_refused(Some(8), false), "{kind}: the file is newer");
+            assert!(!is_refused(Some(7), true), "{kind}: --restore");
+            assert!(!is_refused(None, true), "{kind}: --restore without a revision");
+        }
     }
 
     #[test]

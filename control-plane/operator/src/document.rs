@@ -226,7 +226,8 @@ pub mod tests {
         resources.into_iter().map(|(id, resource)| (id, stored(resource))).collect()
     }
 
-    const WHOLE: &str = r#"
+    /// A file with every kind that operators write.
+    pub const WHOLE: &str = r#"
 [[region]]
 name = "us-east"
 latitude_e6 = 39040000

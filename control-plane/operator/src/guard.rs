@@ -40,7 +40,7 @@ pub struct Row {
 }
 
 impl GuardChange {
-    /// Adds the guard unless `known` has it.
+    /// Adds the guard unless `known` has it, also if one of its name was removed.
     pub fn plan(self, known: &Resources, name: &GuardName) -> Plan {
         let stored = find::<Guard>(known, &ResourceId::Guard(name.clone())).cloned();
         let mut kept = stored.unwrap_or_else(|| Guard::named(name.clone()));
@@ -64,7 +64,7 @@ impl GuardChange {
             wait: self.wait.unwrap_or(kept.wait),
             allow_unreadable: self.allow_unreadable.unwrap_or(kept.allow_unreadable),
         };
-        Plan::put(known, [Resource::Guard(guard.into())])
+        Plan::put(known, [Resource::Guard(guard.into())]).allowing_removed()
     }
 }
 
@@ -112,6 +112,13 @@ fn rows(known: &Resources) -> Vec<Row> {
 mod tests {
     use super::*;
     use crate::document::tests::known;
+    use types::intent::Expect;
+
+    #[test]
+    fn a_removed_guard_can_be_added_again_by_name() {
+        let plan = GuardChange::default().plan(&Resources::new(), &"g".parse().unwrap());
+        assert_eq!(plan.changes()[0].expect, Expect::AbsentOrRemoved);
+    }
 
     #[test]
     fn fields_that_are_not_given_stay_unless_they_describe_a_removed_model() {

@@ -47,7 +47,7 @@ pub struct Row {
 }
 
 impl IssuerChange {
-    /// Adds the issuer unless `known` has it.
+    /// Adds the issuer unless `known` has it, also if one of its name was removed.
     pub fn plan(self, known: &Resources, name: &IssuerName) -> Result<Plan> {
         let kept = find::<Issuer>(known, &ResourceId::Issuer(name.clone()));
         let missing = |field| Invalid::Request(format!("{field}: is required, since issuer/{name} is new"));
@@ -62,7 +62,7 @@ impl IssuerChange {
             jwks: self.jwks.unwrap_or_else(|| kept?.jwks.clone()),
             rules: kept.map(|it| it.rules.clone()).unwrap_or_default(),
         };
-        Ok(Plan::put(known, [Resource::Issuer(issuer.into())]))
+        Ok(Plan::put(known, [Resource::Issuer(issuer.into())]).allowing_removed())
     }
 }
 
@@ -111,4 +111,21 @@ pub async fn get(cluster: &Cluster, name: &IssuerName) -> Result<Row> {
     };
     let tenants = all::<Key>(&keys).map(|(key, _)| (key.id, key.tenant.clone())).collect();
     Ok(Row { issuer: issuer.clone(), tenants, revision: stored.revision })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use types::intent::Expect;
+
+    #[test]
+    fn a_removed_issuer_can_be_added_again_by_name() {
+        let change = IssuerChange {
+            url: Some("https://login.example.com".to_owned()),
+            audience: Some("rhumb".to_owned()),
+            ..IssuerChange::default()
+        };
+        let plan = change.plan(&Resources::new(), &"corp".parse().unwrap()).unwrap();
+        assert_eq!(plan.changes()[0].expect, Expect::AbsentOrRemoved);
+    }
 }

@@ -1,5 +1,5 @@
-//! Remembers which keys, tenants and policies were removed, so that an older copy of the intent does not give back by
-//! accident what an operator has taken away.
+//! Remembers which keys, tenants and other rights were removed, so that an older copy of the intent does not give back
+//! by accident what an operator has taken away.
 //!
 //! A resource is never in this table while it exists. Clusters of version 1 remember no removals.
 

@@ -222,7 +222,7 @@ impl State {
         changed: &mut BTreeMap<ResourceId, Option<Removal>>,
     ) {
         let id = gone.id();
-        if self.version < ClusterVersion::REMEMBERS_REMOVALS || !id.kind().is_remembered() {
+        if id.kind().remembered_since().is_none_or(|since| self.version < since) {
             return;
         }
         let expires_unix_ms = match gone {

@@ -1,10 +1,10 @@
 //! The guard of `rhumb up --guard`.
 
-use super::{Batch, Seed, replace, tenant};
+use super::{Batch, Seed, put, replace, tenant};
 use operator::Resources;
 use operator::resources::find;
 use types::GuardName;
-use types::intent::{Guard, Resource, ResourceId, Tenant};
+use types::intent::{Expect, Guard, Resource, ResourceId, Tenant};
 
 impl Seed {
     /// The guard, and the sandbox's tenant with it, if it was asked for.
@@ -32,7 +32,13 @@ impl Seed {
             tenant.guards = Vec::from_iter(tenant.guards.iter().filter(|it| **it != name()).cloned()).into();
         }
         let (guard, tenant) = self.guarded(tenant);
-        guard.into_iter().chain([tenant]).for_each(|resource| replace(current, batch, resource));
+        match guard {
+            Some(guard) if current.contains_key(&guard.id()) => replace(current, batch, guard),
+            // `--guard` asks for it, also if it was removed since the last start.
+            Some(guard) => batch.push(put(guard, Expect::AbsentOrRemoved)),
+            None => {}
+        }
+        replace(current, batch, tenant);
     }
 }
 

@@ -7,6 +7,7 @@ mod api_tokens;
 mod faults;
 mod guards;
 mod invariants;
+mod kinds;
 mod limits;
 mod tenants;
 mod versions;

@@ -2,9 +2,10 @@
 
 use super::resource_id::{Kind, ResourceId};
 use super::revision::Revision;
+use crate::ClusterVersion;
 use crate::time::UnixMs;
 
-/// A key, tenant or policy that was removed and does not exist now.
+/// A key, tenant or other right that was removed and does not exist now.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Removal {
     pub id: ResourceId,
@@ -16,8 +17,12 @@ pub struct Removal {
 }
 
 impl Kind {
-    /// Whether removals of this kind are remembered: they decide what customers may do.
-    pub fn is_remembered(self) -> bool {
-        matches!(self, Self::Key | Self::Tenant | Self::Policy)
+    /// The cluster version from which removals of this kind are remembered. `None` if they never are.
+    pub fn remembered_since(self) -> Option<ClusterVersion> {
+        match self {
+            Self::Key | Self::Tenant | Self::Policy => Some(ClusterVersion::REMEMBERS_REMOVALS),
+            Self::Guard | Self::Issuer => Some(ClusterVersion::REMEMBERS_ALL_RIGHTS),
+            _ => None,
+        }
     }
 }

@@ -54,8 +54,8 @@ pub enum Event {
 pub enum Expect {
     #[default]
     Anything,
-    /// The resource must not exist. A key, tenant or policy must not have been removed before either, as far as the
-    /// control plane remembers.
+    /// The resource must not exist. A key, tenant or other right must not have been removed before either, as far as
+    /// the control plane remembers.
     Absent,
     /// The resource must not exist, and may have been removed before.
     AbsentOrRemoved,
