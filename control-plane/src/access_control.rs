@@ -3,7 +3,6 @@
 
 use crate::authorise::authorise;
 use crate::grpc_errors::unavailable;
-use crate::named_guards::named_guards;
 use client::operator::Principal;
 use http::HeaderValue;
 use identity::refusal::Warnings;
@@ -245,24 +244,24 @@ impl AccessControl {
     }
 }
 
-/// Rollouts and splits deploy a version too. But a way back, and the revocation of a key, must not wait for a second operator.
-///
-/// Guards count as policies too. An operator who could stop naming a guard would not need to change it.
-/// An issuer counts as a key, since its rules hand keys out.
+/// The kinds for which an approval policy holds up this change.
+#[deny(clippy::wildcard_enum_match_arm)]
 fn guarded_as(state: &State, change: &Change) -> Vec<Kind> {
-    let operation = &change.operation;
-    let names_others = named_guards(state, change).is_some_and(|[before, after]| before != after);
-    match (operation, operation.id().kind()) {
-        (Operation::Put(Resource::Rollout(rollout)), _) if rollout.state == RolloutState::Aborted => {
-            Vec::new()
-        }
-        (Operation::Delete(_), Kind::Key) => Vec::new(),
-        (_, kind @ (Kind::Rollout | Kind::Split)) => vec![kind, Kind::Deployment],
-        (_, Kind::DnsKey | Kind::Certificate | Kind::Frontend | Kind::Acme) => vec![Kind::Domain],
-        (_, kind) if kind == Kind::Guard || names_others => vec![kind, Kind::Guard, Kind::Policy],
-        (Operation::Put(_), Kind::Issuer) => vec![Kind::Issuer, Kind::Key],
-        (_, kind) => vec![kind],
+    let resource = match &change.operation {
+        Operation::Delete(id) => return id.kind().rules().removal_approved_as.to_vec(),
+        Operation::Put(resource) => resource,
+    };
+    // A way back must not wait for a second operator.
+    if matches!(resource, Resource::Rollout(rollout) if rollout.state == RolloutState::Aborted) {
+        return Vec::new();
     }
+    let mut kinds = resource.kind().rules().approved_as.to_vec();
+    // An operator who could stop naming a guard would not need to change it.
+    let named = state.get(&resource.id()).map(|before| before.resource.guards());
+    if named.unwrap_or_default() != resource.guards() {
+        kinds.extend(Kind::Guard.rules().approved_as);
+    }
+    kinds
 }
 
 /// A suspension is as urgent as a revocation. The expected revision proves that nothing else changes with it.

@@ -173,26 +173,7 @@ fn authorise(name: &Name, interest: &Interest) -> Result<(), Status> {
         let text = format!("region: an agent in {0} may only subscribe to {0}", name.region);
         return Err(Status::permission_denied(text));
     }
-    let is_private = |kind: &&Kind| match kind {
-        Kind::Tenant | Kind::Key | Kind::Policy | Kind::Guard | Kind::Issuer => true,
-        Kind::Region
-        | Kind::Zone
-        | Kind::Node
-        | Kind::Model
-        | Kind::Version
-        | Kind::Deployment
-        | Kind::Drain
-        | Kind::Pool
-        | Kind::Split
-        | Kind::Rollout
-        | Kind::Freeze
-        | Kind::Domain
-        | Kind::Frontend
-        | Kind::DnsKey
-        | Kind::Certificate
-        | Kind::Acme => false,
-    };
-    match interest.kinds.iter().find(is_private) {
+    match interest.kinds.iter().find(|kind| kind.rules().is_private) {
         Some(kind) => Err(Status::permission_denied(format!("kinds: {who} may not subscribe to {kind}"))),
         None => Ok(()),
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use steering::Fleet;
 use types::DomainName;
-use types::intent::{Domain, Kind, Proof, Resource};
+use types::intent::{Domain, Proof, Resource};
 
 pub(crate) struct Intent {
     pub(crate) revision: u64,
@@ -17,10 +17,6 @@ pub(crate) struct Intent {
 }
 
 impl Intent {
-    pub(crate) fn kinds() -> Vec<Kind> {
-        [&Fleet::KINDS[..], &[Kind::Domain, Kind::DnsKey, Kind::Acme]].concat()
-    }
-
     /// Fails for a key that it cannot use: without that signature, validating resolvers may reject the whole zone.
     pub(crate) fn from_snapshot(snapshot: &Snapshot) -> Result<Self, String> {
         let resources = || snapshot.resources().map(|stored| &stored.resource);

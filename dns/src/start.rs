@@ -22,6 +22,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use types::RegionName;
+use types::intent::IntentFollower;
 
 /// Why a name server cannot start, and what to do about it.
 #[derive(Debug, thiserror::Error)]
@@ -141,7 +142,7 @@ async fn follow_revocation(identity: Arc<Live>, inputs: Shared) {
 
 fn interest(file: &File, identity: &Identity) -> Interest {
     let (cluster, keep) = (identity.name().cluster.clone(), file.data.join("zones"));
-    Interest { name: "zones", cluster, kinds: Intent::kinds(), region: None, keep }
+    Interest { name: "zones", cluster, kinds: IntentFollower::NameServer.kinds(), region: None, keep }
 }
 
 /// `down` is the file with the edges that were down when the process last ran.

@@ -15,8 +15,8 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use types::intent::Kind;
 use types::intent::Stored;
+use types::intent::{IntentFollower, Kind};
 
 /// The followers of both tables, before they connect to the control plane.
 pub(crate) struct Followers {
@@ -36,10 +36,10 @@ pub(crate) fn open(
     config: &Config,
     cluster: &str,
 ) -> Result<Followers, OpenError> {
-    let interest = |name, kinds: &[Kind]| Interest {
+    let interest = |name, follower: IntentFollower| Interest {
         name,
         cluster: cluster.to_owned(),
-        kinds: kinds.to_vec(),
+        kinds: follower.kinds(),
         // An edge sends requests to nodes of all regions.
         region: None,
         keep: config.data.join(name),
@@ -64,25 +64,8 @@ pub(crate) fn open(
         })
     });
     let followers = Followers {
-        routing: Follower::open(
-            interest(ROUTING, &[&from_intent::KINDS[..], &Certificates::KINDS].concat()),
-            routing,
-        )?,
-        tenants: Follower::open(
-            interest(
-                TENANTS,
-                &[
-                    Kind::Policy,
-                    Kind::Tenant,
-                    Kind::Key,
-                    Kind::Model,
-                    Kind::Guard,
-                    Kind::Region,
-                    Kind::Issuer,
-                ],
-            ),
-            tenants,
-        )?,
+        routing: Follower::open(interest(ROUTING, IntentFollower::EdgeRouting), routing)?,
+        tenants: Follower::open(interest(TENANTS, IntentFollower::EdgeTenants), tenants)?,
     };
     if sabotage::is_off("static-stability") {
         let (edge, mut state) = (edge.clone(), followers.routing.state());

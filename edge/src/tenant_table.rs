@@ -262,6 +262,7 @@ impl TenantTable {
 }
 
 impl Rows {
+    #[deny(clippy::wildcard_enum_match_arm)]
     fn change(&mut self, events: &[Event]) {
         for event in events {
             match event {
@@ -277,7 +278,23 @@ impl Rows {
                 Event::Delete(ResourceId::Model(name)) => self.set_private(name, false),
                 Event::Delete(ResourceId::Guard(name)) => drop(self.guards().by_name.remove(name)),
                 Event::Delete(ResourceId::Region(name)) => self.set_guards(name, &[]),
-                Event::Delete(_) => {}
+                Event::Delete(
+                    ResourceId::Zone(..)
+                    | ResourceId::Node(_)
+                    | ResourceId::Version(_)
+                    | ResourceId::Deployment(_)
+                    | ResourceId::Drain(_)
+                    | ResourceId::Pool(_)
+                    | ResourceId::Split(_)
+                    | ResourceId::Rollout(_)
+                    | ResourceId::Freeze
+                    | ResourceId::Domain(_)
+                    | ResourceId::Frontend(_)
+                    | ResourceId::DnsKey(..)
+                    | ResourceId::Certificate(_)
+                    | ResourceId::Acme(_)
+                    | ResourceId::Issuer(_),
+                ) => {}
             }
         }
     }
@@ -293,19 +310,34 @@ impl Rows {
         }
     }
 
-    /// Ignores resources of other kinds.
+    #[deny(clippy::wildcard_enum_match_arm)]
     fn put(&mut self, stored: &Arc<Stored>) {
-        KeyRow::from_stored(stored).map(|row| self.keys.replace(row));
-        TenantRow::from_stored(stored).map(|row| self.tenants.replace(row));
-        PolicyRow::from_stored(stored).map(|row| self.policies.replace(row));
         match &stored.resource {
+            Resource::Key(_) => drop(KeyRow::from_stored(stored).map(|row| self.keys.replace(row))),
+            Resource::Tenant(_) => drop(TenantRow::from_stored(stored).map(|row| self.tenants.replace(row))),
+            Resource::Policy(_) => drop(PolicyRow::from_stored(stored).map(|row| self.policies.replace(row))),
             Resource::Model(model) => self.set_private(&model.name, model.private),
             Resource::Region(region) => self.set_guards(&region.name, &region.guards),
             Resource::Guard(guard) => {
                 let known = CompiledGuard::new((**guard).clone(), stored.revision);
                 self.guards().by_name.insert(guard.name.clone(), Arc::new(known));
             }
-            _ => {}
+            // Issuers have a table of their own, and this one does not follow the other kinds.
+            Resource::Zone(_)
+            | Resource::Node(_)
+            | Resource::Version(_)
+            | Resource::Deployment(_)
+            | Resource::Drain(_)
+            | Resource::Pool(_)
+            | Resource::Split(_)
+            | Resource::Rollout(_)
+            | Resource::Freeze(_)
+            | Resource::Domain(_)
+            | Resource::Frontend(_)
+            | Resource::DnsKey(_)
+            | Resource::Certificate(_)
+            | Resource::Acme(_)
+            | Resource::Issuer(_) => {}
         }
     }
 
@@ -546,11 +578,7 @@ fn problems<'a>(
     is_there: impl Fn(&ResourceId) -> bool,
 ) -> Vec<String> {
     let problem = |stored: &Arc<Stored>| {
-        let named = match &stored.resource {
-            Resource::Key(key) => ResourceId::Tenant(key.tenant.clone()),
-            Resource::Tenant(tenant) => ResourceId::Policy(tenant.policy.clone()?),
-            _ => return None,
-        };
+        let named = stored.resource.granted_by()?;
         (!is_there(&named)).then(|| format!("{} names {named}, which does not exist", stored.resource.id()))
     };
     resources.filter_map(problem).collect()

@@ -6,7 +6,7 @@ use client::follow::OpenError;
 use client::{Changed, Follower, FollowerState, Interest, Snapshot};
 use std::sync::Arc;
 use tokio::sync::watch;
-use types::intent::Kind;
+use types::intent::IntentFollower;
 
 #[derive(Clone)]
 pub struct Intent {
@@ -23,16 +23,7 @@ pub fn interest(config: &Config, cluster: &str) -> Interest {
     Interest {
         name: "deployments",
         cluster: cluster.to_owned(),
-        // Without drains, which only edges act on: replicas of a drained node stay, and get no new requests.
-        kinds: vec![
-            Kind::Node,
-            Kind::Model,
-            Kind::Version,
-            Kind::Deployment,
-            Kind::Pool,
-            Kind::Rollout,
-            Kind::Split,
-        ],
+        kinds: IntentFollower::Agent.kinds(),
         region: Some(config.region.clone()),
         keep: config.data.join("deployments"),
     }

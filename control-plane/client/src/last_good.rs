@@ -123,7 +123,7 @@ impl LastGood {
         let mut kinds = interest.kinds.clone();
         kinds.sort_by_key(|kind| kind.as_str());
         let region = interest.region.as_ref().map(ToString::to_string);
-        let has_rights = interest.kinds.iter().any(|kind| rights::is_right(*kind));
+        let has_rights = interest.kinds.iter().any(|kind| kind.is_right());
         Ok(Self { dir: dir.to_owned(), cluster: interest.cluster.clone(), kinds, region, has_rights })
     }
 
@@ -327,7 +327,7 @@ impl LastGood {
     fn head(&self, snapshot: &Snapshot) -> Content {
         // Older releases follow rights without any other kind, and must find their own list.
         let (listed, added): (Vec<Kind>, Vec<Kind>) =
-            self.kinds.iter().partition(|kind| !self.has_rights || rights::is_right(**kind));
+            self.kinds.iter().partition(|kind| !self.has_rights || kind.is_right());
         let (kinds, mut newer_kinds) = crate::versions::split(&listed);
         newer_kinds.extend(added.iter().map(ToString::to_string));
         let newest = ClusterVersion::NEWEST.number();

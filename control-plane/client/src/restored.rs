@@ -5,12 +5,12 @@
 //! changes them in the restored cluster. Revisions tell what is older, because those of a restored cluster are higher
 //! than all earlier ones.
 
-use crate::rights::{is_private_model, is_right};
+#![deny(clippy::wildcard_enum_match_arm)]
+
 use crate::snapshot::Snapshot;
 use proto::v1;
 use proto::v1::update::Content;
 use std::sync::Arc;
-use types::GuardName;
 use types::intent::{Kind, Model, Resource, ResourceId, Restore, Stored};
 
 /// The rights that a subscriber keeps, although the restored cluster has others.
@@ -24,10 +24,8 @@ pub(crate) struct KeptRights {
 
 /// The confirmed restore that a part of a snapshot names.
 pub(crate) fn restore_in(update: &v1::Update) -> Option<Restore> {
-    match &update.content {
-        Some(Content::Snapshot(part)) => part.restore.as_ref().map(Restore::from),
-        _ => None,
-    }
+    let Some(Content::Snapshot(part)) = &update.content else { return None };
+    part.restore.as_ref().map(Restore::from)
 }
 
 /// Keeps the rights in `new` from going back behind those in `has`, which must be complete.
@@ -36,7 +34,7 @@ pub(crate) fn restore_in(update: &v1::Update) -> Option<Restore> {
 pub(crate) fn keep_rights(has: &Snapshot, new: &mut Snapshot, restore: &Restore) -> KeptRights {
     let (mut kept, mut newer) = (KeptRights::default(), Vec::new());
     let is_old_right =
-        |stored: &&Arc<Stored>| is_right(stored.resource.kind()) && stored.revision <= restore.revision;
+        |stored: &&Arc<Stored>| stored.resource.kind().is_right() && stored.revision <= restore.revision;
     for stored in new.resources.iter().filter(is_old_right) {
         let id = stored.resource.id();
         match has.get(&id) {
@@ -49,7 +47,7 @@ pub(crate) fn keep_rights(has: &Snapshot, new: &mut Snapshot, restore: &Restore)
             Some(_) | None => {}
         }
     }
-    for held in has.resources().filter(|held| is_private_model(&held.resource)) {
+    for held in has.resources().filter(|held| matches!(&held.resource, Resource::Model(it) if it.private)) {
         let id = held.resource.id();
         let older = new.get(&id).filter(|it| it.revision <= restore.revision && it.revision < held.revision);
         // Its other fields go back, because they may refer to models that the restored cluster lacks.
@@ -67,7 +65,7 @@ pub(crate) fn keep_rights(has: &Snapshot, new: &mut Snapshot, restore: &Restore)
         let is_later = restored.map_or(held.revision <= restore.revision, |it| {
             it.revision <= restore.revision && it.revision < held.revision
         });
-        if is_later && guards(held) != restored.map(|it| guards(it)).unwrap_or_default() {
+        if is_later && held.resource.guards() != restored.map(|it| it.resource.guards()).unwrap_or_default() {
             newer.push(held.clone());
             kept.newer.push(id);
         }
@@ -77,11 +75,8 @@ pub(crate) fn keep_rights(has: &Snapshot, new: &mut Snapshot, restore: &Restore)
     }
     for held in newer {
         // The restored cluster may lack the policy that keeps this tenant in its regions, or a guard.
-        let policy = match &held.resource {
-            Resource::Tenant(tenant) => tenant.policy.clone().map(ResourceId::Policy),
-            _ => None,
-        };
-        for id in guards(&held).iter().cloned().map(ResourceId::Guard).chain(policy) {
+        let policy = held.resource.granted_by().filter(|id| id.kind() == Kind::Policy);
+        for id in held.resource.guards().iter().cloned().map(ResourceId::Guard).chain(policy) {
             if let (None, Some(named)) = (new.get(&id), has.get(&id)) {
                 new.resources.insert(named.clone());
             }
@@ -89,14 +84,6 @@ pub(crate) fn keep_rights(has: &Snapshot, new: &mut Snapshot, restore: &Restore)
         new.resources.insert(held);
     }
     kept
-}
-
-fn guards(stored: &Stored) -> &[GuardName] {
-    match &stored.resource {
-        Resource::Tenant(tenant) => &tenant.guards,
-        Resource::Region(region) => &region.guards,
-        _ => &[],
-    }
 }
 
 impl KeptRights {
@@ -226,7 +213,7 @@ mod tests {
         }
         let mut lifted = snapshot(2, 1_001, vec![region("eu", "", 1_001)]);
         keep_rights(&has, &mut lifted, &restore);
-        assert_eq!(guards(lifted.get(&"region/eu".parse().unwrap()).unwrap()), []);
+        assert_eq!(lifted.get(&"region/eu".parse().unwrap()).unwrap().resource.guards(), []);
     }
 
     #[test]

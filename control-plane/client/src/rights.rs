@@ -8,25 +8,15 @@
 //! That a model is private only forbids, and so does a region that names guards. They are never left out. A guard may be,
 //! because edges reject the requests that a missing guard would check.
 
+#![deny(clippy::wildcard_enum_match_arm)]
+
 use crate::resources::Resources;
-use types::intent::{Kind, Resource, ResourceId, Stored, Tenant};
-
-pub(crate) fn is_right(kind: Kind) -> bool {
-    matches!(kind, Kind::Policy | Kind::Tenant | Kind::Key | Kind::Guard | Kind::Issuer)
-}
-
-pub(crate) fn is_private_model(resource: &Resource) -> bool {
-    matches!(resource, Resource::Model(model) if model.private)
-}
-
-pub(crate) fn is_guarded_region(resource: &Resource) -> bool {
-    matches!(resource, Resource::Region(region) if !region.guards.is_empty())
-}
+use types::intent::{Resource, Stored, Tenant};
 
 /// Whether a change can take a right back. A new key or tenant and other limits cannot; `None` is an absent resource.
 pub(crate) fn may_restrict(before: Option<&Resource>, after: Option<&Resource>) -> bool {
     match (before, after) {
-        (None, Some(new)) => !is_right(new.id().kind()),
+        (None, Some(new)) => !new.kind().is_right(),
         (Some(Resource::Tenant(before)), Some(Resource::Tenant(after))) => {
             *before
                 != Tenant {
@@ -50,24 +40,15 @@ pub(crate) fn unchanged_since<E>(
     for stored in newest {
         let stored = stored?;
         let right = &stored.resource;
-        if is_private_model(right) || is_guarded_region(right) {
+        if right.forbids() {
             unchanged.insert(stored.into());
         } else if let Some(same) = older.get(&right.id()).filter(|older| older.resource == *right)
-            && refers_to(right).is_none_or(|id| unchanged.get(&id).is_some())
+            && right.granted_by().is_none_or(|id| unchanged.get(&id).is_some())
         {
             unchanged.insert(same.clone());
         }
     }
     Ok(unchanged)
-}
-
-/// The resource that grants this one its rights.
-fn refers_to(right: &Resource) -> Option<ResourceId> {
-    match right {
-        Resource::Key(key) => Some(ResourceId::Tenant(key.tenant.clone())),
-        Resource::Tenant(tenant) => tenant.policy.clone().map(ResourceId::Policy),
-        _ => None,
-    }
 }
 
 #[cfg(test)]

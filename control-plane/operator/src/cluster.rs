@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use types::access::{Order, Record};
-use types::intent::{Change, Kind, Removal, ResourceId, Revision};
+use types::intent::{Change, IntentFollower, Kind, Removal, ResourceId, Revision};
 
 /// A cluster, as one identity sees it. It connects on each call, so creating one costs nothing.
 #[derive(Clone)]
@@ -75,8 +75,10 @@ impl Cluster {
     /// The last step of [`crate::review::apply`], for a plan that is written already.
     pub async fn confirmed(&self, plan: &Plan, revision: Option<Revision>) -> Applied {
         let mut kinds = BTreeSet::from_iter(plan.differences.iter().map(|difference| difference.id.kind()));
-        // Edges do not follow these.
-        kinds.retain(|kind| !matches!(kind, Kind::Domain | Kind::Frontend | Kind::DnsKey | Kind::Freeze));
+        kinds.retain(|kind| {
+            kind.is_followed_by(IntentFollower::EdgeRouting)
+                || kind.is_followed_by(IntentFollower::EdgeTenants)
+        });
         let needs = plan.needs_of_edges();
         let edges = match revision.filter(|_| !kinds.is_empty()) {
             Some(revision) => self.0.unconfirmed(revision, &kinds, needs, CONFIRM_TIMEOUT).await,

@@ -10,7 +10,9 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use types::UnixMs;
-use types::intent::{Change, Expect, Kind, Operation, Removal, Resource, ResourceId, Revision, Stored};
+use types::intent::{
+    Change, Comeback, Expect, Kind, Operation, Removal, Resource, ResourceId, Revision, Stored,
+};
 
 /// One resource that differs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
@@ -74,7 +76,7 @@ pub(crate) fn overtaken(known: &Resources, differences: &[Difference], since: Re
 
 /// The additions of kinds whose removals the control plane remembers.
 pub(crate) fn added(differences: &[Difference]) -> Vec<ResourceId> {
-    let is_asked = |it: &&Difference| it.action == Action::Add && it.id.kind().remembered_since().is_some();
+    let is_asked = |it: &&Difference| it.action == Action::Add && it.id.kind().is_right();
     differences.iter().filter(is_asked).map(|difference| difference.id.clone()).collect()
 }
 
@@ -97,7 +99,7 @@ pub(crate) fn restored(
         let removed = RemovedBefore { revision: *revision, unix_ms: *removed_unix_ms };
         let age = match since {
             Some(since) if since < *revision => Some(format!("the file is from revision {since}")),
-            None if matches!(id.kind(), Kind::Key | Kind::Issuer) => {
+            None if id.kind().comeback() != Some(Comeback::AlsoFromUndatedFile) => {
                 Some("the file has no revision that shows its age".to_owned())
             }
             Some(_) | None => None,

@@ -65,14 +65,32 @@ async fn read_and_compare(cluster: &Cluster, plan: &Plan) -> Result<Stranded> {
     Ok(stranded)
 }
 
+#[deny(clippy::wildcard_enum_match_arm)]
 fn may_strand(Change { expect, operation }: &Change) -> bool {
     let is_new = matches!(expect, Expect::Absent | Expect::AbsentOrRemoved);
-    match (operation, operation.id().kind()) {
+    let is_put = matches!(operation, Operation::Put(_));
+    match operation.id().kind() {
         // A new deployment may reserve a region in which servers have the model already.
-        (Operation::Put(_), Kind::Drain | Kind::Deployment) => true,
-        (Operation::Put(_), Kind::Node | Kind::Policy | Kind::Tenant) => !is_new,
-        (Operation::Delete(_), Kind::Node | Kind::Deployment) => true,
-        _ => false,
+        Kind::Deployment => true,
+        Kind::Drain => is_put,
+        Kind::Node => !is_put || !is_new,
+        Kind::Policy | Kind::Tenant => is_put && !is_new,
+        Kind::Region
+        | Kind::Zone
+        | Kind::Key
+        | Kind::Model
+        | Kind::Version
+        | Kind::Pool
+        | Kind::Split
+        | Kind::Rollout
+        | Kind::Freeze
+        | Kind::Domain
+        | Kind::Frontend
+        | Kind::DnsKey
+        | Kind::Certificate
+        | Kind::Acme
+        | Kind::Guard
+        | Kind::Issuer => false,
     }
 }
 

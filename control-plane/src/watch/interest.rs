@@ -56,13 +56,7 @@ impl Interest {
 
     /// Whether the subscriber could receive a resource with this id.
     fn may_include(&self, id: &ResourceId) -> bool {
-        let is_here = match (id, &self.region) {
-            (ResourceId::Zone(region, _), Some(here)) => region == here,
-            (ResourceId::Node(key), Some(here)) => key.region == *here,
-            (ResourceId::Pool(key), Some(here)) => key.region == *here,
-            (ResourceId::Drain(scope), Some(here)) => scope.region() == here,
-            _ => true,
-        };
+        let is_here = id.confined_to().zip(self.region.as_ref()).is_none_or(|(region, here)| region == here);
         is_here && self.kinds.contains(&id.kind())
     }
 }

@@ -17,7 +17,8 @@ use std::collections::BTreeMap;
 use types::ClusterVersion;
 use types::intent::dialect::check_quirks;
 use types::intent::{
-    Change, ClientId, Expect, Fault, Kind, Node, NodeKey, Operation, Reason, Resource, ResourceId, Write,
+    Change, ClientId, Expect, Fault, Kind, KindWriter, Node, NodeKey, Operation, Reason, Resource,
+    ResourceId, Write,
 };
 
 /// `client` is the newest version that the writer supports.
@@ -40,27 +41,48 @@ pub fn check(state: &State, write: &Write, client: ClusterVersion) -> Vec<Fault>
     let too_new = write.changes.iter().filter_map(|change| change.operation.too_new_for(state.version()));
     let (after, mut others) = (After::new(state, write), Faults::default());
     for (id, resource) in &after.written {
-        if let Some(Resource::Deployment(deployment)) = resource {
-            scaling::check(&mut others, &id.to_string(), deployment, &after);
+        if let Some(resource) = resource {
+            check_by_kind(&mut others, &after, &id.to_string(), resource);
         }
-        if let Some(Resource::Tenant(tenant)) = resource {
-            tenants::check(&mut others, &id.to_string(), tenant);
-        }
-        if let Some(Resource::Key(key)) = resource {
-            tenants::check_key(&mut others, &id.to_string(), key);
-        }
-        if let Some(Resource::Issuer(issuer)) = resource {
-            issuers::check(&mut others, &after, issuer);
-        }
-        resource.iter().for_each(|resource| guards::check(&mut others, resource));
         versions::check(&mut others, &after, id);
         adapters::check(&mut others, &after, id);
         domains::check(&mut others, &after, id);
     }
-    let pools = write.changes.iter().map(|change| change.operation.id()).filter(|id| id.kind() == Kind::Pool);
+    let ids = write.changes.iter().map(|change| change.operation.id());
+    let pools = ids.filter(|id| id.kind().rules().written_by == KindWriter::Planner);
     let pools =
         pools.map(|id| malformed(&id, "", "only the planner writes pools; change the deployment".to_owned()));
     too_new.chain(puts.filter_map(fault)).chain(others.0).chain(pools).take(FAULTS_MAX).collect()
+}
+
+/// The rules for a resource that is added or changed.
+#[deny(clippy::wildcard_enum_match_arm)]
+fn check_by_kind(faults: &mut Faults, after: &After<'_>, subject: &str, resource: &Resource) {
+    match resource {
+        Resource::Deployment(deployment) => scaling::check(faults, subject, deployment, after),
+        Resource::Tenant(tenant) => tenants::check(faults, subject, tenant),
+        Resource::Key(key) => tenants::check_key(faults, subject, key),
+        Resource::Issuer(issuer) => issuers::check(faults, after, issuer),
+        // Their rules also judge removals, or hold for several kinds.
+        Resource::Region(_)
+        | Resource::Zone(_)
+        | Resource::Node(_)
+        | Resource::Policy(_)
+        | Resource::Model(_)
+        | Resource::Version(_)
+        | Resource::Drain(_)
+        | Resource::Pool(_)
+        | Resource::Split(_)
+        | Resource::Rollout(_)
+        | Resource::Freeze(_)
+        | Resource::Domain(_)
+        | Resource::Frontend(_)
+        | Resource::DnsKey(_)
+        | Resource::Certificate(_)
+        | Resource::Acme(_)
+        | Resource::Guard(_) => {}
+    }
+    guards::check(faults, resource);
 }
 
 /// The faults that a new resource has in any cluster, whatever else exists there. So a client can find them in advance.

@@ -471,27 +471,12 @@ fn after_write<'a>(state: &'a State, after: &After<'a>, id: &ResourceId) -> Opti
     }
 }
 
-/// How many resources of a kind may exist. A voter holds them in a few gigabytes, and no known fleet comes close.
+/// How many resources of a kind may exist.
 fn count_max(kind: Kind, version: ClusterVersion) -> usize {
-    match kind {
-        Kind::Region => 256,
-        Kind::Zone => 4_096,
-        Kind::Node => 50_000,
-        Kind::Policy if version < ClusterVersion::HOLDS_LARGE_FLEETS => 100_000,
-        // One for each tenant, and some that tenants share.
-        Kind::Policy => 1_100_000,
-        Kind::Tenant => 1_000_000,
-        Kind::Key => 10_000_000,
-        Kind::Model | Kind::Deployment | Kind::Split | Kind::Rollout => 10_000,
-        Kind::Freeze => 1,
-        Kind::Guard | Kind::Issuer => 1_000,
-        Kind::Version | Kind::Pool => 100_000,
-        Kind::Drain => 50_256,
-        Kind::Domain | Kind::Acme => 16,
-        Kind::DnsKey => 32,
-        Kind::Certificate => 256,
-        Kind::Frontend => 4_096,
+    if kind == Kind::Policy && version < ClusterVersion::HOLDS_LARGE_FLEETS {
+        return 100_000;
     }
+    kind.rules().count_max
 }
 
 pub(crate) const FAULTS_MAX: usize = 100;

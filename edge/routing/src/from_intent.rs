@@ -8,24 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use types::intent::{
-    self, Deployment, Drain, DrainScope, Kind, NodeKind, Pool, Prefill, Resource, ResourceId, RolloutState,
-    Stored,
+    self, Deployment, Drain, DrainScope, NodeKind, Pool, Prefill, Resource, ResourceId, RolloutState, Stored,
 };
 use types::{ModelName, ModelVersion, NodeKey, RegionName, UnixMs};
-
-/// The kinds of resources that the table is built from.
-pub const KINDS: [Kind; 10] = [
-    Kind::Region,
-    Kind::Zone,
-    Kind::Node,
-    Kind::Model,
-    Kind::Version,
-    Kind::Deployment,
-    Kind::Drain,
-    Kind::Pool,
-    Kind::Split,
-    Kind::Rollout,
-];
 
 /// Returns the table for an edge in the region `here`, or all problems of the snapshot.
 pub fn build<'a>(

@@ -12,7 +12,7 @@ use std::path::Path;
 use std::sync::Arc;
 use time::OffsetDateTime;
 use types::UnixMs;
-use types::intent::{Certificate, Kind, Resource};
+use types::intent::{Certificate, Resource};
 
 /// Performs TLS handshakes with HTTPS clients.
 #[derive(Clone)]
@@ -55,8 +55,6 @@ impl HttpsAcceptor {
 }
 
 impl Certificates {
-    pub(crate) const KINDS: [Kind; 2] = [Kind::Certificate, Kind::Acme];
-
     /// A certificate that cannot be used leaves the previous one of its name in place.
     pub(crate) fn follow<'a>(&self, resources: impl Iterator<Item = &'a Resource>) {
         let (before, mut named) = (self.named.load(), Named::default());

@@ -12,8 +12,9 @@
 //! | [`guard`] | what checks prompts and responses |
 //! | [`issuer`] | whose tokens stand for API keys |
 //! | [`resource_id`] | how a resource is named, for example `tenant/acme` |
+//! | [`kind_rules`], [`ties`] | the row of each kind, and how a resource is tied to others |
 //! | [`limits`], [`treatment`] | limits, and the choices of a policy |
-//! | [`since`] | the cluster version that each kind and field needs |
+//! | [`since`], [`older_edges`] | the cluster version that each field needs, and what is done about older edges |
 //! | [`rare`], [`expiry`] | memory-saving forms of the fields of tenants and keys |
 //! | [`write`] | changes, and why they are rejected |
 //! | [`removal`] | what the control plane remembers of removed resources |
@@ -29,8 +30,10 @@ pub mod expiry;
 pub mod guard;
 pub mod hosted;
 pub mod issuer;
+pub mod kind_rules;
 pub mod limits;
 pub mod node;
+pub mod older_edges;
 pub mod pool;
 pub mod prefill;
 pub mod rare;
@@ -44,6 +47,7 @@ pub mod scaler;
 pub mod scaling;
 pub mod since;
 pub mod split;
+pub mod ties;
 pub mod treatment;
 pub mod version;
 pub mod write;
@@ -58,8 +62,10 @@ pub use expiry::Expiry;
 pub use guard::{Guard, GuardMode, OnFailure, Speaks, Threshold};
 pub use hosted::{Hosted, Launch, Supervision};
 pub use issuer::{Issuer, Rule};
+pub use kind_rules::{Comeback, IntentFollower, KindRules, KindSecret, KindWriter};
 pub use limits::{BadLimit, Limit, Limits};
 pub use node::{Agent, Location, Node, NodeKind, OpenAiServer};
+pub use older_edges::EdgePrecaution;
 pub use pool::{External, Learned, Pool, Replica, ReplicaSpec, ReplicaState};
 pub use prefill::{Prefill, Role};
 pub use rare::Rare;

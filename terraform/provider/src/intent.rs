@@ -31,17 +31,30 @@ pub fn add_to(catalog: Catalog) -> Catalog {
     fn add<K: Kind>(catalog: Catalog, name: &'static str) -> Catalog {
         catalog.resource(name, Managed::<K>::new()).data_source(name, Lookup(Managed::<K>::new()))
     }
-    let catalog = add::<intent::Tenant>(catalog, "rhumb_tenant");
-    let catalog = add::<intent::Policy>(catalog, "rhumb_policy");
-    let catalog = add::<intent::Guard>(catalog, "rhumb_guard");
-    let catalog = add::<intent::Issuer>(catalog, "rhumb_issuer");
-    let catalog = add::<intent::Key>(catalog, "rhumb_key");
-    let catalog = add::<intent::Region>(catalog, "rhumb_region");
-    let catalog = add::<intent::Node>(catalog, "rhumb_node");
-    let catalog = add::<intent::Model>(catalog, "rhumb_model");
-    let catalog = add::<intent::Version>(catalog, "rhumb_model_version");
-    let catalog = add::<intent::Deployment>(catalog, "rhumb_deployment");
-    let catalog = add::<intent::Domain>(catalog, "rhumb_domain");
+    let catalog = intent::Kind::ALL.into_iter().fold(catalog, |catalog, kind| match kind {
+        intent::Kind::Tenant => add::<intent::Tenant>(catalog, "rhumb_tenant"),
+        intent::Kind::Policy => add::<intent::Policy>(catalog, "rhumb_policy"),
+        intent::Kind::Guard => add::<intent::Guard>(catalog, "rhumb_guard"),
+        intent::Kind::Issuer => add::<intent::Issuer>(catalog, "rhumb_issuer"),
+        intent::Kind::Key => add::<intent::Key>(catalog, "rhumb_key"),
+        intent::Kind::Region => add::<intent::Region>(catalog, "rhumb_region"),
+        intent::Kind::Node => add::<intent::Node>(catalog, "rhumb_node"),
+        intent::Kind::Model => add::<intent::Model>(catalog, "rhumb_model"),
+        intent::Kind::Version => add::<intent::Version>(catalog, "rhumb_model_version"),
+        intent::Kind::Deployment => add::<intent::Deployment>(catalog, "rhumb_deployment"),
+        intent::Kind::Domain => add::<intent::Domain>(catalog, "rhumb_domain"),
+        // These come with another resource, or only commands and the leader write them.
+        intent::Kind::Zone
+        | intent::Kind::Drain
+        | intent::Kind::Pool
+        | intent::Kind::Split
+        | intent::Kind::Rollout
+        | intent::Kind::Freeze
+        | intent::Kind::Frontend
+        | intent::Kind::DnsKey
+        | intent::Kind::Certificate
+        | intent::Kind::Acme => catalog,
+    });
     catalog.ephemeral("rhumb_key", key::FullKey)
 }
 

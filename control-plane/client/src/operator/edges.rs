@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Code, Status};
 use types::ClusterVersion;
-use types::intent::{Kind, Revision};
+use types::intent::{IntentFollower, Kind, Revision};
 use types::roll_up::EdgeId;
 
 impl Operator {
@@ -99,11 +99,11 @@ fn behind(
         // Both subscriptions of an edge have models and regions, and each must use the change.
         let is_current = |status: &&EdgeStatus| {
             let is_replaced = statuses.iter().any(|it| it.kinds == status.kinds && it.silent < status.silent);
-            status.is_connected
-                && !is_replaced
-                && [Kind::Model, Kind::Region]
-                    .iter()
-                    .any(|it| status.kinds.contains(it) && kinds.contains(it))
+            let is_in_both = |kind: &Kind| {
+                kind.is_followed_by(IntentFollower::EdgeRouting)
+                    && kind.is_followed_by(IntentFollower::EdgeTenants)
+            };
+            status.is_connected && !is_replaced && status.kinds.intersection(kinds).any(is_in_both)
         };
         let is_behind = |status: &&EdgeStatus| {
             status.revision < revision || status.kinds.is_disjoint(kinds) || status.newest_version < needs

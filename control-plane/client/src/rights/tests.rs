@@ -1,7 +1,7 @@
 use super::*;
 use proptest::prelude::*;
 use std::convert::Infallible;
-use types::intent::{Guard, Key, Limits, Model, Policy, Region, Revision, Tenant};
+use types::intent::{Guard, Key, Limits, Model, Policy, Region, ResourceId, Revision, Tenant};
 use types::{ApiKey, ModelName, RegionName, UnixMs};
 
 const REGIONS: [&str; 2] = ["eu-west", "us-east"];
@@ -70,7 +70,7 @@ fn any_table() -> impl Strategy<Value = Vec<Option<Resource>>> {
 fn table(resources: Vec<Option<Resource>>) -> Resources {
     let mut table = Resources::default();
     for resource in resources.into_iter().flatten() {
-        if refers_to(&resource).is_none_or(|id| table.get(&id).is_some()) {
+        if resource.granted_by().is_none_or(|id| table.get(&id).is_some()) {
             table.insert(stored(resource).into());
         }
     }
@@ -140,7 +140,7 @@ proptest! {
         let left = unchanged(&older, &newest);
         let (may, might) = (allowed(&left), allowed(&newest));
         prop_assert!(may.iter().all(|request| might.contains(request)), "{left:?}");
-        let is_whole = |stored: &Stored| refers_to(&stored.resource).is_none_or(|id| left.get(&id).is_some());
+        let is_whole = |stored: &Stored| stored.resource.granted_by().is_none_or(|id| left.get(&id).is_some());
         prop_assert!(left.iter().all(|stored| is_whole(stored)), "an edge would reject {left:?}");
         prop_assert_eq!(unchanged(&newest, &newest), newest, "what has not changed stays");
     }
@@ -154,7 +154,7 @@ fn older_rights_neither_lift_a_suspension_nor_publish_a_private_model() {
         table(vec![Some(Resource::Tenant(tenant)), Some(Resource::Model(model))])
     };
     let left = unchanged(&rights(false), &rights(true));
-    assert_eq!(Vec::from_iter(left.iter().map(|stored| is_private_model(&stored.resource))), [true]);
+    assert_eq!(Vec::from_iter(left.iter().map(|stored| stored.resource.forbids())), [true]);
 }
 
 #[test]
@@ -169,5 +169,5 @@ fn older_rights_keep_the_guards_of_a_region_and_no_older_guard() {
     let newest = rights("new", &["g"]);
     assert_eq!(unchanged(&rights("new", &[]), &newest), newest);
     let left = unchanged(&rights("old", &[]), &newest);
-    assert_eq!(Vec::from_iter(left.iter().map(|stored| is_guarded_region(&stored.resource))), [true]);
+    assert_eq!(Vec::from_iter(left.iter().map(|stored| stored.resource.forbids())), [true]);
 }

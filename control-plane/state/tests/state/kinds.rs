@@ -4,7 +4,8 @@ use crate::admission::world_at;
 use crate::world::*;
 use serde_json::{Value, json};
 use state::{Command, Record, State};
-use types::intent::{Expect, Kind, OpenAiServer, Reason, Resource};
+use types::access::Role;
+use types::intent::{Expect, Kind, KindSecret, OpenAiServer, Reason, Resource};
 use types::{ClusterVersion, ModelVersion};
 
 /// A resource that fits into [`world_with`], and to which nothing there refers. If the kind can hold a secret, it has one.
@@ -113,4 +114,23 @@ fn an_issuer_that_was_removed_before_the_version_was_raised_is_not_remembered() 
     world.write(vec![put(Expect::Absent, issuer.clone())]).unwrap();
     world.delete("issuer/corp").unwrap();
     assert!(world.write(vec![put(Expect::Absent, issuer)]).is_err());
+}
+
+#[test]
+fn the_secret_of_every_kind_reaches_only_the_role_in_its_row() {
+    for kind in Kind::ALL {
+        let resource = sample(kind);
+        let world = world_with(&resource, ClusterVersion::NEWEST.number());
+        let stored = world.state.get(&resource.id()).unwrap();
+        // JSON has this word in place of each secret.
+        let has_secret = json!(resource).to_string().contains(r#":"stored""#);
+        let secret = kind.rules().secret;
+        assert_eq!(secret != KindSecret::None, has_secret, "{kind}");
+        assert_eq!(stored.redacted() != *stored, has_secret, "{kind}");
+        for role in [Role::ControlPlane, Role::Edge, Role::RegionAgent, Role::Dns, Role::Operator] {
+            let expected =
+                if secret == KindSecret::SentTo(role) { stored.clone() } else { stored.redacted() };
+            assert_eq!(stored.shown_to(role), expected, "{kind} for {role:?}");
+        }
+    }
 }

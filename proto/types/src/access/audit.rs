@@ -2,7 +2,7 @@
 //! removed is noticed by anybody who has kept a later one.
 
 use super::{Digest, Holder};
-use crate::intent::Resource;
+use crate::intent::{Resource, ResourceId};
 use crate::name::TenantName;
 use crate::time::UnixMs;
 use serde::{Deserialize, Serialize};
@@ -104,7 +104,8 @@ impl Touched {
             }
         };
         let resource = after.or(before)?;
-        let tenant = if let Resource::Key(key) = resource { Some(key.tenant.clone()) } else { None };
+        let tenant =
+            if let Some(ResourceId::Tenant(name)) = resource.granted_by() { Some(name) } else { None };
         Some(Self { id: resource.id().to_string(), effect, tenant, fields })
     }
 }

@@ -1,8 +1,7 @@
 //! Removed resources, as far as the control plane remembers them.
 
-use super::resource_id::{Kind, ResourceId};
+use super::resource_id::ResourceId;
 use super::revision::Revision;
-use crate::ClusterVersion;
 use crate::time::UnixMs;
 
 /// A key, tenant or other right that was removed and does not exist now.
@@ -14,15 +13,4 @@ pub struct Removal {
     pub removed_unix_ms: UnixMs,
     /// When the key would have expired. `None` for all other resources, and for keys without an end.
     pub expires_unix_ms: Option<UnixMs>,
-}
-
-impl Kind {
-    /// The cluster version from which removals of this kind are remembered. `None` if they never are.
-    pub fn remembered_since(self) -> Option<ClusterVersion> {
-        match self {
-            Self::Key | Self::Tenant | Self::Policy => Some(ClusterVersion::REMEMBERS_REMOVALS),
-            Self::Guard | Self::Issuer => Some(ClusterVersion::REMEMBERS_ALL_RIGHTS),
-            _ => None,
-        }
-    }
 }

@@ -7,6 +7,7 @@ use super::expiry::Expiry;
 use super::guard::Guard;
 use super::is_default;
 use super::issuer::Issuer;
+use super::kind_rules::KindSecret;
 use super::limits::Limits;
 use super::node::Node;
 use super::pool::Pool;
@@ -276,6 +277,7 @@ pub struct Stored {
     pub created_unix_ms: UnixMs,
 }
 
+#[deny(clippy::wildcard_enum_match_arm)]
 impl Stored {
     /// The resource without its secret.
     pub fn redacted(self: &Arc<Self>) -> Arc<Self> {
@@ -287,16 +289,32 @@ impl Stored {
                 Some(Resource::Certificate(Certificate { private_key, ..*it.clone() }.into()))
             }
             Resource::Acme(it) => Some(Resource::Acme(AcmeState { account: None, ..*it.clone() }.into())),
-            _ => None,
+            Resource::Region(_)
+            | Resource::Zone(_)
+            | Resource::Policy(_)
+            | Resource::Tenant(_)
+            | Resource::Key(_)
+            | Resource::Model(_)
+            | Resource::Version(_)
+            | Resource::Deployment(_)
+            | Resource::Drain(_)
+            | Resource::Pool(_)
+            | Resource::Split(_)
+            | Resource::Rollout(_)
+            | Resource::Freeze(_)
+            | Resource::Domain(_)
+            | Resource::Frontend(_)
+            | Resource::Guard(_)
+            | Resource::Issuer(_) => None,
         };
         resource.map_or_else(|| self.clone(), |resource| Arc::new(Self { resource, ..**self }))
     }
 
     /// The resource with its secret only if that role uses it.
     pub fn shown_to(self: &Arc<Self>, role: Role) -> Arc<Self> {
-        match (self.resource.kind(), role) {
-            (Kind::Node | Kind::Certificate, Role::Edge) | (Kind::DnsKey, Role::Dns) => self.clone(),
-            _ => self.redacted(),
+        match self.resource.kind().rules().secret {
+            KindSecret::SentTo(user) if user == role => self.clone(),
+            KindSecret::None | KindSecret::SentTo(_) | KindSecret::StaysWithVoters => self.redacted(),
         }
     }
 }

@@ -135,12 +135,6 @@ crate::text_enum! { Kind {
 } }
 
 impl Kind {
-    /// The kinds that belong into the files of operators. The leader changes the others, or they hold private keys.
-    pub fn managed_by_operators() -> impl Iterator<Item = Self> {
-        let others = [Self::Pool, Self::Rollout, Self::Frontend, Self::DnsKey, Self::Certificate, Self::Acme];
-        Self::ALL.into_iter().filter(move |kind| !others.contains(kind))
-    }
-
     /// The kind in `<kind>` or `<kind>/<name>`, if this release knows it.
     pub fn at_start_of(text: &str) -> Option<Self> {
         let name = text.split_once('/').map_or(text, |(kind, _)| kind);
@@ -361,6 +355,9 @@ mod tests {
             let id: ResourceId = text.parse().unwrap();
             assert_eq!(id.to_string(), text);
             assert!(text.starts_with(id.kind().as_str()));
+        }
+        for kind in Kind::ALL {
+            assert!(texts.iter().any(|text| Kind::at_start_of(text) == Some(kind)), "{kind} has no id here");
         }
         for bad in
             ["", "tenant", "tenant/", "tenant/-", "boss/acme", "node/n1", "zone/us-east", "drain/a/b/c"]

@@ -10,7 +10,7 @@ use super::scaler::{Aws, Azure, Gcp, Keda, Kubernetes, Webhook};
 use super::{
     Acme, AcmeState, Adapter, Agent, Certificate, Challenge, Deployment, Dialect, DnsKey, DnsRecord, Domain,
     Drain, DrainScope, EngineKind, EnginePriority, EngineSettings, Evaluation, External, Fault, Finding,
-    Fixed, Freeze, Frontend, Golden, Guard, GuardMode, Hosted, Issuer, Key, Kind, Launch, Learned, Limits,
+    Fixed, Freeze, Frontend, Golden, Guard, GuardMode, Hosted, Issuer, Key, Launch, Learned, Limits,
     Location, Milestone, Model, ModelFile, NearAction, NearLimit, Needs, Node, NodeKey, NodeKind, OnFailure,
     OnStale, OpenAiServer, Operation, Placement, Policy, Pool, PoolKey, Prefill, PromptCache, Proof, Reason,
     RecordKind, Region, Replica, ReplicaSpec, ReplicaState, Resource, ResourceId, Resume, Role, Rollout,
@@ -489,30 +489,6 @@ impl Since {
         };
         let since = self.or(version.is_some(), "version", ClusterVersion::ROLLS_OUT);
         replicas.iter().fold(specs.iter().fold(scaler.iter().fold(since, Self::scaler), spec), replica)
-    }
-}
-
-impl Kind {
-    pub fn since(self) -> ClusterVersion {
-        match self {
-            Self::Region
-            | Self::Zone
-            | Self::Node
-            | Self::Policy
-            | Self::Tenant
-            | Self::Key
-            | Self::Model
-            | Self::Version
-            | Self::Deployment
-            | Self::Drain => ClusterVersion::FIRST,
-            Self::Pool => ClusterVersion::SCALES,
-            Self::Guard => ClusterVersion::GUARDS,
-            Self::Issuer => ClusterVersion::ACCEPTS_TOKENS,
-            Self::Split | Self::Rollout | Self::Freeze => ClusterVersion::ROLLS_OUT,
-            Self::Domain | Self::Frontend | Self::DnsKey | Self::Certificate | Self::Acme => {
-                ClusterVersion::SERVES_DNS
-            }
-        }
     }
 }
 

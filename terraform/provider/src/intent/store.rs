@@ -9,7 +9,7 @@ use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::OnceCell;
-use types::intent::{Change, Expect, Kind, Operation, ResourceId, Stored};
+use types::intent::{Change, Comeback, Expect, Kind, Operation, ResourceId, Stored};
 
 /// Lists each kind once for all the resources that Terraform refreshes, and again after a change.
 #[derive(Default)]
@@ -88,7 +88,9 @@ fn body(plan: &Plan) -> Json {
             json!({"replace": {"resource": resource, "revision": revision}})
         }
         // A revoked key may have leaked. The plan has shown that anything else comes back.
-        (Operation::Put(resource), _) if resource.kind() == Kind::Key => json!({"create": resource}),
+        (Operation::Put(resource), _) if resource.kind().comeback() == Some(Comeback::OnlyByRestore) => {
+            json!({"create": resource})
+        }
         (Operation::Put(resource), _) => json!({"restore": resource}),
         (Operation::Delete(id), Expect::Revision(revision)) => {
             json!({"delete": {"id": id, "revision": revision}})

@@ -58,7 +58,7 @@ fn check(caller: &Name, subscribe: &v1::Subscribe) -> Result<Vec<Kind>, Status> 
     }
     let kinds: Vec<Kind> = asked().filter_map(kind).collect();
     let is_own_region = subscribe.region.as_deref() == Some(caller.region.as_str());
-    let has_tenants = kinds.iter().any(|kind| matches!(kind, Kind::Tenant | Kind::Key | Kind::Policy));
+    let has_tenants = kinds.iter().any(|kind| kind.rules().is_private);
     if caller.role == Role::RegionAgent && (!is_own_region || has_tenants) {
         return Err(Status::permission_denied("an agent may only subscribe to what its region runs"));
     }

@@ -1,0 +1,123 @@
+//! How a resource is tied to others: who grants it its rights, which guards check it, and where it belongs.
+//!
+//! Each function names every kind, so a new one does not compile until it has an answer.
+
+#![deny(clippy::wildcard_enum_match_arm)]
+
+use super::resource::Resource;
+use super::resource_id::ResourceId;
+use crate::name::{GuardName, RegionName};
+
+impl Resource {
+    /// The resource that grants this one its rights. The audit log records it for keys, so it must not change for a
+    /// released kind.
+    pub fn granted_by(&self) -> Option<ResourceId> {
+        match self {
+            Self::Key(key) => Some(ResourceId::Tenant(key.tenant.clone())),
+            Self::Tenant(tenant) => tenant.policy.clone().map(ResourceId::Policy),
+            Self::Region(_)
+            | Self::Zone(_)
+            | Self::Node(_)
+            | Self::Policy(_)
+            | Self::Model(_)
+            | Self::Version(_)
+            | Self::Deployment(_)
+            | Self::Drain(_)
+            | Self::Pool(_)
+            | Self::Split(_)
+            | Self::Rollout(_)
+            | Self::Freeze(_)
+            | Self::Domain(_)
+            | Self::Frontend(_)
+            | Self::DnsKey(_)
+            | Self::Certificate(_)
+            | Self::Acme(_)
+            | Self::Guard(_)
+            | Self::Issuer(_) => None,
+        }
+    }
+
+    /// The guards that it names.
+    pub fn guards(&self) -> &[GuardName] {
+        match self {
+            Self::Tenant(tenant) => &tenant.guards,
+            Self::Region(region) => &region.guards,
+            Self::Zone(_)
+            | Self::Node(_)
+            | Self::Policy(_)
+            | Self::Key(_)
+            | Self::Model(_)
+            | Self::Version(_)
+            | Self::Deployment(_)
+            | Self::Drain(_)
+            | Self::Pool(_)
+            | Self::Split(_)
+            | Self::Rollout(_)
+            | Self::Freeze(_)
+            | Self::Domain(_)
+            | Self::Frontend(_)
+            | Self::DnsKey(_)
+            | Self::Certificate(_)
+            | Self::Acme(_)
+            | Self::Guard(_)
+            | Self::Issuer(_) => &[],
+        }
+    }
+
+    /// Whether it forbids something although its kind is no right: a private model, or a region that names guards.
+    /// Each such case also needs its rule in `client::restored`, so that it outlasts a restore.
+    pub fn forbids(&self) -> bool {
+        match self {
+            Self::Model(model) => model.private,
+            Self::Region(region) => !region.guards.is_empty(),
+            Self::Zone(_)
+            | Self::Node(_)
+            | Self::Policy(_)
+            | Self::Tenant(_)
+            | Self::Key(_)
+            | Self::Version(_)
+            | Self::Deployment(_)
+            | Self::Drain(_)
+            | Self::Pool(_)
+            | Self::Split(_)
+            | Self::Rollout(_)
+            | Self::Freeze(_)
+            | Self::Domain(_)
+            | Self::Frontend(_)
+            | Self::DnsKey(_)
+            | Self::Certificate(_)
+            | Self::Acme(_)
+            | Self::Guard(_)
+            | Self::Issuer(_) => false,
+        }
+    }
+}
+
+impl ResourceId {
+    /// The region to which the resource is confined. Subscribers of other regions do not receive it.
+    pub fn confined_to(&self) -> Option<&RegionName> {
+        match self {
+            Self::Zone(region, _) => Some(region),
+            Self::Node(key) => Some(&key.region),
+            Self::Pool(key) => Some(&key.region),
+            Self::Drain(scope) => Some(scope.region()),
+            Self::Region(_)
+            | Self::Policy(_)
+            | Self::Tenant(_)
+            | Self::Key(_)
+            | Self::Model(_)
+            | Self::Version(_)
+            | Self::Deployment(_)
+            | Self::Split(_)
+            | Self::Rollout(_)
+            | Self::Freeze
+            | Self::Domain(_)
+            | Self::Frontend(_)
+            | Self::DnsKey(..)
+            | Self::Certificate(_)
+            | Self::Acme(_)
+            | Self::Guard(_)
+            | Self::Issuer(_) => None,
+        }
+    }
+}
