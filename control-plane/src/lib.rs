@@ -54,7 +54,6 @@ mod listener;
 mod members;
 mod metrics;
 mod missing_voters;
-mod named_guards;
 mod older_edges;
 mod parts;
 mod preflight;

@@ -1,8 +1,7 @@
-//! Rejects a write that names a guard, binds a key to networks or adds a prefill server, while an edge is too old for that.
-//! The edge would turn those clients away, or send whole requests to the prefill server.
+//! Rejects a write that begins to use a field for which an edge is too old, if the field declares that precaution. The
+//! edge would turn clients away, or send requests to the wrong server.
 
 use crate::cluster::Cluster;
-use crate::named_guards::named_guards;
 use futures_util::future::join_all;
 use proto::edges::EdgeStatus;
 use proto::v1;
@@ -11,51 +10,33 @@ use state::State;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use types::ClusterVersion;
-use types::intent::{Change, Fault, Kind, Operation, Reason, Resource};
+use types::intent::{Change, EdgeRequirement, Fault, Kind, Operation, Reason};
 use types::roll_up::EdgeId;
 
 pub(crate) async fn fault(cluster: &Cluster, changes: &[Change]) -> Option<Fault> {
-    let (subject, (needed, field, what)) = {
+    let (subject, EdgeRequirement { version, field, feature }) = {
         let state = cluster.raft.state();
         let needs = changes.iter().filter_map(|change| Some((change, new_check(&state, change)?)));
-        let (change, need) = needs.max_by_key(|(_, (needed, ..))| *needed)?;
+        let (change, need) = needs.max_by_key(|(_, need)| need.version)?;
         (change.operation.id().to_string(), need)
     };
-    let older = too_old(all_edges(cluster).await, needed);
+    let older = too_old(all_edges(cluster).await, version);
     let others = match older.len().checked_sub(1)? {
         0 => String::new(),
         more => format!(" (and {more} more)"),
     };
     let text = format!(
-        "edge {}{others} runs a release without {what}; upgrade it first. One that is gone counts for an hour, or \
+        "edge {}{others} runs a release without {feature}; upgrade it first. One that is gone counts for an hour, or \
          until its host is removed",
         older[0]
     );
     Some(Fault { subject, field: field.to_owned(), reason: Reason::Malformed { text } })
 }
 
-/// The version that edges need for a check which the change adds, its field, and its name.
-fn new_check(state: &State, change: &Change) -> Option<(ClusterVersion, &'static str, &'static str)> {
-    let need = |resource: &Resource| match resource {
-        Resource::Key(key) if key.networks.is_some() => {
-            Some((ClusterVersion::RESTRICTS_KEYS, "networks", "networks of keys"))
-        }
-        Resource::Node(node) if node.server().is_some_and(|it| it.role.is_some()) => {
-            Some((ClusterVersion::DISAGGREGATES, "role", "prefill servers"))
-        }
-        Resource::Deployment(it) if it.prefill.is_some() => {
-            Some((ClusterVersion::DISAGGREGATES, "prefill", "prefill servers"))
-        }
-        _ => None,
-    };
-    if let Operation::Put(new) = &change.operation
-        && let Some(needed) = need(new)
-        && state.get(&new.id()).is_none_or(|before| need(&before.resource).is_none())
-    {
-        return Some(needed);
-    }
-    let [before, after] = named_guards(state, change)?;
-    after.iter().any(|it| !before.contains(it)).then_some((ClusterVersion::GUARDS, "guards", "guards"))
+/// What edges must know before the change is written.
+fn new_check(state: &State, change: &Change) -> Option<EdgeRequirement> {
+    let Operation::Put(new) = &change.operation else { return None };
+    new.new_edge_requirement(state.get(&new.id()).map(|before| &before.resource))
 }
 
 /// Each voter knows only its own subscribers. One that does not respond must not stop the write.

@@ -109,11 +109,7 @@ impl Plan {
 
     /// The version that an edge must know, or else it allows what the plan forbids.
     pub(crate) fn needs_of_edges(&self) -> ClusterVersion {
-        let restricting = self
-            .differences
-            .iter()
-            .filter(|it| matches!(it.id.kind(), Kind::Tenant | Kind::Model | Kind::Region | Kind::Guard));
-        restricting.map(|it| it.change.operation.since().version).max().unwrap_or_default()
+        self.differences.iter().map(|it| it.change.operation.warns_before()).max().unwrap_or_default()
     }
 
     pub fn changes(&self) -> Vec<Change> {

@@ -1,56 +1,64 @@
-//! Keeps requests away from an edge that is too old to check them: for guards, or for the networks and the suspension of
-//! a key. Pure.
+//! Keeps requests away from an edge that is too old to check them, for each field that declares that precaution: guards,
+//! for example, or the networks of a key. Pure.
 //!
 //! Such an edge gets those keys as expired. Every release enforces that, unlike a suspension, and none takes it for a
 //! loss, unlike keys that are left out.
 
+#![deny(clippy::wildcard_enum_match_arm)]
+
 use state::{State, Written};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use types::intent::{Event, Key, Kind, Resource, ResourceId, Stored};
-use types::{ClusterVersion, RegionName, TenantName, UnixMs};
+use types::intent::{EdgePrecaution, Event, Key, Kind, Resource, ResourceId, Stored};
+use types::{ClusterVersion, RegionName, UnixMs};
 
 /// What one such edge must not serve.
 #[derive(Debug)]
 pub(super) struct Barred {
     /// The edge's region.
-    region: RegionName,
-    knows_guards: bool,
-    is_region_guarded: bool,
-    tenants: BTreeSet<TenantName>,
+    region: ResourceId,
+    /// The newest version that the edge supports.
+    supported: ClusterVersion,
+    /// The policies and tenants whose keys are barred, and the region if all are.
+    barring: BTreeSet<ResourceId>,
 }
 
 impl Barred {
     /// `None` if an edge that supports this version checks everything.
     pub(super) fn new(state: &State, region: &RegionName, supported: ClusterVersion) -> Option<Self> {
-        if supported >= ClusterVersion::RESTRICTS_KEYS {
+        if supported >= EdgePrecaution::BARS_KEYS_BEFORE {
             return None;
         }
-        let (region, knows_guards) = (region.clone(), supported >= ClusterVersion::GUARDS);
-        let mut barred = Self { region, knows_guards, is_region_guarded: false, tenants: BTreeSet::new() };
-        let guards = state.by_kind(Kind::Guard).filter(|_| !knows_guards);
-        for user in guards.flat_map(|it| state.referring_to(&it.resource.id(), None)) {
-            match user.resource.id() {
-                ResourceId::Tenant(name) => drop(barred.tenants.insert(name)),
-                ResourceId::Region(name) => barred.is_region_guarded |= name == barred.region,
-                _ => {}
+        let region = ResourceId::Region(region.clone());
+        let mut barred = Self { region, supported, barring: BTreeSet::new() };
+        // Policies come first, because their tenants inherit the bar.
+        let customers = state.by_kind(Kind::Policy).chain(state.by_kind(Kind::Tenant));
+        for stored in customers.chain(state.get(&barred.region)) {
+            if barred.bars(&stored.resource) {
+                barred.barring.insert(stored.resource.id());
             }
         }
         Some(barred)
     }
 
+    /// Whether the resource has a field that the edge cannot check, or gets its rights from one that has.
+    fn bars(&self, resource: &Resource) -> bool {
+        resource.bars_keys_at(self.supported)
+            || resource.granted_by().is_some_and(|id| self.barring.contains(&id))
+    }
+
     pub(super) fn covers(&self, resource: &Resource) -> bool {
-        matches!(resource, Resource::Key(key) if key.is_restricted() || self.is_region_guarded || self.tenants.contains(&key.tenant))
+        resource.kind() == Kind::Key && (self.barring.contains(&self.region) || self.bars(resource))
     }
 
     pub(super) fn shown(&self, stored: &Arc<Stored>) -> Arc<Stored> {
-        match &stored.resource {
-            Resource::Key(key) if self.covers(&stored.resource) => {
-                let expired = Key { expires_unix_ms: Some(UnixMs(1)).into(), ..key.clone() };
-                Arc::new(Stored { resource: Resource::Key(expired), ..**stored })
-            }
-            _ => stored.clone(),
+        if let Resource::Key(key) = &stored.resource
+            && self.covers(&stored.resource)
+        {
+            let expired = Key { expires_unix_ms: Some(UnixMs(1)).into(), ..key.clone() };
+            return Arc::new(Stored { resource: Resource::Key(expired), ..**stored });
         }
+        stored.clone()
     }
 
     /// The write as the edge receives it. `None` if it changes who is barred: that concerns keys which it does not
@@ -65,11 +73,8 @@ impl Barred {
     }
 
     fn holds_for(&self, resource: &Resource) -> bool {
-        match resource {
-            _ if self.knows_guards => true,
-            Resource::Tenant(tenant) => tenant.guards.is_empty() != self.tenants.contains(&tenant.name),
-            Resource::Region(it) if it.name == self.region => it.guards.is_empty() != self.is_region_guarded,
-            _ => true,
-        }
+        let id = resource.id();
+        let concerns_keys = id == self.region || [Kind::Policy, Kind::Tenant].contains(&id.kind());
+        !concerns_keys || self.bars(resource) == self.barring.contains(&id)
     }
 }

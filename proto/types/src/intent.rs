@@ -14,6 +14,7 @@
 //! | [`resource_id`] | how a resource is named, for example `tenant/acme` |
 //! | [`kind_rules`], [`ties`] | the row of each kind, and how a resource is tied to others |
 //! | [`limits`], [`treatment`] | limits, and the choices of a policy |
+//! | [`policy_field`] | the row of each field of a policy |
 //! | [`since`], [`older_edges`] | the cluster version that each field needs, and what is done about older edges |
 //! | [`rare`], [`expiry`] | memory-saving forms of the fields of tenants and keys |
 //! | [`write`] | changes, and why they are rejected |
@@ -34,6 +35,7 @@ pub mod kind_rules;
 pub mod limits;
 pub mod node;
 pub mod older_edges;
+pub mod policy_field;
 pub mod pool;
 pub mod prefill;
 pub mod rare;
@@ -65,7 +67,8 @@ pub use issuer::{Issuer, Rule};
 pub use kind_rules::{Comeback, IntentFollower, KindRules, KindSecret, KindWriter};
 pub use limits::{BadLimit, Limit, Limits};
 pub use node::{Agent, Location, Node, NodeKind, OpenAiServer};
-pub use older_edges::EdgePrecaution;
+pub use older_edges::{EdgePrecaution, EdgeRequirement};
+pub use policy_field::{FieldRight, FieldWriter, PolicyField, PolicyFieldRules};
 pub use pool::{External, Learned, Pool, Replica, ReplicaSpec, ReplicaState};
 pub use prefill::{Prefill, Role};
 pub use rare::Rare;

@@ -418,11 +418,6 @@ impl Key {
         let has = |network: &Network| address.is_some_and(|it| network.contains(it.to_canonical()));
         self.networks.as_ref().is_none_or(|networks| networks.iter().any(has))
     }
-
-    /// Whether an edge from before cluster version 17 would accept requests that it must not.
-    pub fn is_restricted(&self) -> bool {
-        self.suspended || self.networks.is_some()
-    }
 }
 
 impl Model {

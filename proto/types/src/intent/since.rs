@@ -1,41 +1,59 @@
-//! The oldest cluster version that can hold each kind, field and value. Voters of an older release would drop the rest,
-//! or stop at it.
+//! The oldest cluster version that can hold each field and value, and what is done about older edges. Voters of an older
+//! release would drop the rest, or stop at it. Kinds and the fields of policies have rows of their own.
 //!
 //! The patterns here name every field and variant, so a new one does not compile until it has a version. Never add `..`
 //! or `_ =>`. `field: _` says that the field is as old as its struct.
 
 #![deny(clippy::wildcard_enum_match_arm)]
 
+use super::older_edges::EdgePrecaution::{self, BarKeys, RejectWrite, Warn};
+use super::older_edges::IGNORE;
 use super::scaler::{Aws, Azure, Gcp, Keda, Kubernetes, Webhook};
 use super::{
     Acme, AcmeState, Adapter, Agent, Certificate, Challenge, Deployment, Dialect, DnsKey, DnsRecord, Domain,
-    Drain, DrainScope, EngineKind, EnginePriority, EngineSettings, Evaluation, External, Fault, Finding,
-    Fixed, Freeze, Frontend, Golden, Guard, GuardMode, Hosted, Issuer, Key, Launch, Learned, Limits,
-    Location, Milestone, Model, ModelFile, NearAction, NearLimit, Needs, Node, NodeKey, NodeKind, OnFailure,
-    OnStale, OpenAiServer, Operation, Placement, Policy, Pool, PoolKey, Prefill, PromptCache, Proof, Reason,
-    RecordKind, Region, Replica, ReplicaSpec, ReplicaState, Resource, ResourceId, Resume, Role, Rollout,
-    RolloutSettings, RolloutState, Rule, Scaler, Scaling, Share, Speaks, Split, Supervision, Tenant, Version,
-    VersionEngine, Weights, Zone,
+    Drain, DrainScope, EngineKind, EngineSettings, Evaluation, External, Fault, Finding, Fixed, Freeze,
+    Frontend, Golden, Guard, GuardMode, Hosted, Issuer, Key, Launch, Learned, Limits, Location, Milestone,
+    Model, ModelFile, Needs, Node, NodeKey, NodeKind, OnFailure, OpenAiServer, Operation, Placement, Policy,
+    PolicyField, Pool, PoolKey, Prefill, Proof, Reason, RecordKind, Region, Replica, ReplicaSpec,
+    ReplicaState, Resource, ResourceId, Role, Rollout, RolloutSettings, RolloutState, Rule, Scaler, Scaling,
+    Share, Speaks, Split, Supervision, Tenant, Version, VersionEngine, Weights, Zone,
 };
 use crate::name::is_label;
-use crate::{ClusterVersion, Engine, Price, Priority};
+use crate::{ClusterVersion, Engine, Price};
 
 /// A cluster version, and the field that needs it. The field is empty if the kind itself does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Since {
     pub version: ClusterVersion,
     pub field: &'static str,
+    /// What is done about edges from before that version.
+    pub older_edges: &'static [EdgePrecaution],
 }
 
-impl Since {
-    /// If several fields are used, the one with the newest version is named, so that one upgrade is enough.
-    fn or(self, is_used: bool, field: &'static str, version: ClusterVersion) -> Self {
-        if is_used && version > self.version { Self { version, field } } else { self }
+/// Collects the parts of a resource that the first cluster version lacks.
+struct NewerParts(Vec<Since>);
+
+impl NewerParts {
+    fn or(
+        mut self,
+        is_used: bool,
+        field: &'static str,
+        version: ClusterVersion,
+        older_edges: &'static [EdgePrecaution],
+    ) -> Self {
+        debug_assert!(
+            version <= EdgePrecaution::BARS_KEYS_BEFORE || !older_edges.contains(&BarKeys),
+            "{field} bars keys, so raise BARS_KEYS_BEFORE"
+        );
+        if is_used && version > ClusterVersion::FIRST {
+            self.0.push(Since { version, field, older_edges });
+        }
+        self
     }
 
     /// For the name of a tenant or policy.
     fn name(self, field: &'static str, name: &str) -> Self {
-        self.or(!is_label(name), field, ClusterVersion::TAKES_USUAL_VALUES)
+        self.or(!is_label(name), field, ClusterVersion::TAKES_USUAL_VALUES, IGNORE)
     }
 
     fn limits(self, limits: &Limits) -> Self {
@@ -67,8 +85,8 @@ impl Since {
         } = match kind {
             NodeKind::Agent(Agent { ingress: _, server_name: _, public_ingress, dials_out }) => {
                 return self
-                    .or(public_ingress.is_some(), "public_ingress", ClusterVersion::RUNS_UNATTENDED)
-                    .or(*dials_out, "dials_out", ClusterVersion::RUNS_UNATTENDED);
+                    .or(public_ingress.is_some(), "public_ingress", ClusterVersion::RUNS_UNATTENDED, IGNORE)
+                    .or(*dials_out, "dials_out", ClusterVersion::RUNS_UNATTENDED, IGNORE);
             }
             NodeKind::OpenAi(server) => server,
         };
@@ -94,57 +112,27 @@ impl Since {
             Dialect::Auto => false,
             Dialect::Vllm | Dialect::Sglang | Dialect::LlamaCpp | Dialect::Ollama | Dialect::Generic => true,
         };
-        self.or(key.is_some(), "key", ClusterVersion::ADAPTS_REQUESTS)
-            .or(!served_as.is_empty(), "served_as", ClusterVersion::ADAPTS_REQUESTS)
-            .or(is_hosted, "kind", ClusterVersion::HOSTS_SERVERS)
-            .or(is_pinned, "dialect", ClusterVersion::PINS_DIALECTS)
-            .or(!quirks.is_empty(), "quirks", ClusterVersion::PINS_DIALECTS)
-            .or(version.is_some(), "version", ClusterVersion::ROLLS_OUT)
+        self.or(key.is_some(), "key", ClusterVersion::ADAPTS_REQUESTS, IGNORE)
+            .or(!served_as.is_empty(), "served_as", ClusterVersion::ADAPTS_REQUESTS, IGNORE)
+            .or(is_hosted, "kind", ClusterVersion::HOSTS_SERVERS, IGNORE)
+            .or(is_pinned, "dialect", ClusterVersion::PINS_DIALECTS, IGNORE)
+            .or(!quirks.is_empty(), "quirks", ClusterVersion::PINS_DIALECTS, IGNORE)
+            .or(version.is_some(), "version", ClusterVersion::ROLLS_OUT, IGNORE)
             .role(*role)
-            .or(from_tokens.is_some(), "from_tokens", ClusterVersion::DISAGGREGATES)
-            .or(bootstrap_port.is_some(), "bootstrap_port", ClusterVersion::DISAGGREGATES)
+            .or(from_tokens.is_some(), "from_tokens", ClusterVersion::DISAGGREGATES, IGNORE)
+            .or(bootstrap_port.is_some(), "bootstrap_port", ClusterVersion::DISAGGREGATES, IGNORE)
     }
 
     fn role(self, role: Option<Role>) -> Self {
         let (None | Some(Role::Prefill | Role::Decode)) = role;
-        self.or(role.is_some(), "role", ClusterVersion::DISAGGREGATES)
+        self.or(role.is_some(), "role", ClusterVersion::DISAGGREGATES, NO_PREFILL)
     }
 
     fn policy(self, policy: &Policy) -> Self {
-        let Policy {
-            name: _,
-            regions: _,
-            priority: Priority::Batch | Priority::Standard | Priority::Interactive,
-            resume: Resume::Exact | Resume::Approximate | Resume::Off,
-            on_stale: OnStale::Floor | OnStale::Hold | OnStale::Open,
-            near_limit:
-                None
-                | Some(NearLimit {
-                    from_percent: _,
-                    action: NearAction::LowerClass | NearAction::CapOutput { max_tokens: _ },
-                }),
-            engine_priority:
-                priority @ (EnginePriority::Omit | EnginePriority::Class | EnginePriority::Client),
-            prompt_cache: cache @ (PromptCache::Tenant | PromptCache::Shared),
-            aliases,
-            keep_responses_seconds,
-            fallbacks,
-            engine_fields,
-            suspend_suspicious_keys,
-            cache_seconds,
-            keep_files_seconds,
-            scale_for_batches,
-        } = policy;
-        self.or(!aliases.is_empty(), "aliases", ClusterVersion::ADAPTS_REQUESTS)
-            .or(*priority != EnginePriority::Omit, "engine_priority", ClusterVersion::ADAPTS_REQUESTS)
-            .or(*cache != PromptCache::Tenant, "prompt_cache", ClusterVersion::ADAPTS_REQUESTS)
-            .or(keep_responses_seconds.is_some(), "keep_responses_seconds", ClusterVersion::KEEPS_RESPONSES)
-            .or(*fallbacks, "fallbacks", ClusterVersion::ROLLS_OUT)
-            .or(*engine_fields, "engine_fields", ClusterVersion::TRUSTS_ROUTERS)
-            .or(*suspend_suspicious_keys, "suspend_suspicious_keys", ClusterVersion::RESTRICTS_KEYS)
-            .or(cache_seconds.is_some(), "cache_seconds", ClusterVersion::CACHES)
-            .or(keep_files_seconds.is_some(), "keep_files_seconds", ClusterVersion::RUNS_BATCHES)
-            .or(*scale_for_batches, "scale_for_batches", ClusterVersion::RUNS_BATCHES)
+        PolicyField::ALL.into_iter().fold(self, |since, field| {
+            let rules = field.rules();
+            since.or(policy.sets(field), field.as_str(), rules.since, rules.older_edges)
+        })
     }
 
     fn key(self, key: &Key) -> Self {
@@ -152,9 +140,14 @@ impl Since {
             key;
         self.name("tenant", tenant.as_str())
             .limits(limits)
-            .or(name.is_some(), "name", ClusterVersion::GOVERNS_TENANTS)
-            .or(networks.is_some(), "networks", ClusterVersion::RESTRICTS_KEYS)
-            .or(*suspended, "suspended", ClusterVersion::RESTRICTS_KEYS)
+            .or(name.is_some(), "name", ClusterVersion::GOVERNS_TENANTS, IGNORE)
+            .or(
+                networks.is_some(),
+                "networks",
+                ClusterVersion::RESTRICTS_KEYS,
+                &[RejectWrite("networks of keys"), BarKeys],
+            )
+            .or(*suspended, "suspended", ClusterVersion::RESTRICTS_KEYS, &[BarKeys])
     }
 
     fn tenant(self, tenant: &Tenant) -> Self {
@@ -171,16 +164,16 @@ impl Since {
             cache_generation,
             cancelled_batches,
         } = tenant;
-        let since = policy.as_ref().map_or(self, |policy| self.name("policy", policy.as_str()));
+        let since = policy.iter().fold(self, |since, policy| since.name("policy", policy.as_str()));
         let since = model_limits.values().fold(since.limits(limits), Self::limits);
         since
-            .or(*suspended, "suspended", ClusterVersion::GOVERNS_TENANTS)
-            .or(models.is_some(), "models", ClusterVersion::GOVERNS_TENANTS)
-            .or(!private_models.is_empty(), "private_models", ClusterVersion::GOVERNS_TENANTS)
-            .or(*share_usage, "share_usage", ClusterVersion::GOVERNS_TENANTS)
-            .or(!guards.is_empty(), "guards", ClusterVersion::GUARDS)
-            .or(*cache_generation > 0, "cache_generation", ClusterVersion::CACHES)
-            .or(!cancelled_batches.is_empty(), "cancelled_batches", ClusterVersion::RUNS_BATCHES)
+            .or(*suspended, "suspended", ClusterVersion::GOVERNS_TENANTS, &[Warn])
+            .or(models.is_some(), "models", ClusterVersion::GOVERNS_TENANTS, &[Warn])
+            .or(!private_models.is_empty(), "private_models", ClusterVersion::GOVERNS_TENANTS, &[Warn])
+            .or(*share_usage, "share_usage", ClusterVersion::GOVERNS_TENANTS, &[Warn])
+            .or(!guards.is_empty(), "guards", ClusterVersion::GUARDS, NO_GUARDS)
+            .or(*cache_generation > 0, "cache_generation", ClusterVersion::CACHES, &[Warn])
+            .or(!cancelled_batches.is_empty(), "cancelled_batches", ClusterVersion::RUNS_BATCHES, &[Warn])
     }
 
     fn issuer(self, issuer: &Issuer) -> Self {
@@ -220,10 +213,10 @@ impl Since {
             private,
             batch_price_percent,
         } = model;
-        self.or(!fallbacks.is_empty(), "fallbacks", ClusterVersion::ROLLS_OUT)
-            .or(long_context.is_some(), "long_context", ClusterVersion::ROLLS_OUT)
-            .or(*private, "private", ClusterVersion::GOVERNS_TENANTS)
-            .or(batch_price_percent.is_some(), "batch_price_percent", ClusterVersion::RUNS_BATCHES)
+        self.or(!fallbacks.is_empty(), "fallbacks", ClusterVersion::ROLLS_OUT, &[Warn])
+            .or(long_context.is_some(), "long_context", ClusterVersion::ROLLS_OUT, &[Warn])
+            .or(*private, "private", ClusterVersion::GOVERNS_TENANTS, &[Warn])
+            .or(batch_price_percent.is_some(), "batch_price_percent", ClusterVersion::RUNS_BATCHES, &[Warn])
     }
 
     fn version(self, version: &Version) -> Self {
@@ -251,13 +244,13 @@ impl Since {
             target: _,
         })) = engine;
         let has_files = files.values().any(|ModelFile { bytes: _, digest: _ }| true);
-        self.or(price.has_picos(), "price", ClusterVersion::TAKES_USUAL_VALUES)
-            .or(name.is_some(), "name", ClusterVersion::ROLLS_OUT)
-            .or(origin.is_some(), "origin", ClusterVersion::ROLLS_OUT)
-            .or(!prefetch.is_empty(), "prefetch", ClusterVersion::ROLLS_OUT)
-            .or(engine.is_some(), "engine", ClusterVersion::ROLLS_OUT)
-            .or(has_files, "files", ClusterVersion::ROLLS_OUT)
-            .or(is_adapter, "adapter", ClusterVersion::SERVES_ADAPTERS)
+        self.or(price.has_picos(), "price", ClusterVersion::TAKES_USUAL_VALUES, IGNORE)
+            .or(name.is_some(), "name", ClusterVersion::ROLLS_OUT, IGNORE)
+            .or(origin.is_some(), "origin", ClusterVersion::ROLLS_OUT, IGNORE)
+            .or(!prefetch.is_empty(), "prefetch", ClusterVersion::ROLLS_OUT, IGNORE)
+            .or(engine.is_some(), "engine", ClusterVersion::ROLLS_OUT, IGNORE)
+            .or(has_files, "files", ClusterVersion::ROLLS_OUT, IGNORE)
+            .or(is_adapter, "adapter", ClusterVersion::SERVES_ADAPTERS, IGNORE)
     }
 
     fn split(self, Split { model: _, shares, by_tenant: _, shadow, pins: _ }: &Split) -> Self {
@@ -299,9 +292,9 @@ impl Since {
             since
         };
         let since = evaluation.iter().fold(self, |since, Evaluation { file: _, cases: _, edge: _ }| {
-            since.or(true, "evaluation", ClusterVersion::EVALUATES)
+            since.or(true, "evaluation", ClusterVersion::EVALUATES, IGNORE)
         });
-        let since = since.or(*mix_vectors, "mix_vectors", ClusterVersion::EVALUATES);
+        let since = since.or(*mix_vectors, "mix_vectors", ClusterVersion::EVALUATES, IGNORE);
         let since = golden.iter().fold(since, |since, Golden { prompt: _, expect: _ }| since);
         let since = timeline.iter().fold(since, |since, Milestone { unix_ms: _, text: _ }| since);
         evidence.iter().fold(since, finding)
@@ -312,7 +305,7 @@ impl Since {
         let has_prefill =
             prefill.iter().any(|Prefill { max: _, min: _, gpus: _, args: _, from_tokens: _ }| true);
         let since = scaling.iter().fold(self, Self::scaling).engine(engine).needs(needs);
-        let since = since.or(has_prefill, "prefill", ClusterVersion::DISAGGREGATES);
+        let since = since.or(has_prefill, "prefill", ClusterVersion::DISAGGREGATES, NO_PREFILL);
         placements.iter().fold(since, Self::placement)
     }
 
@@ -332,7 +325,7 @@ impl Since {
             paused: _,
             fixed: None | Some(Fixed { replicas: _, until_unix_ms: _ }),
         } = scaling;
-        self.or(true, "scaling", ClusterVersion::SCALES)
+        self.or(true, "scaling", ClusterVersion::SCALES, IGNORE)
     }
 
     fn engine(self, engine: &EngineSettings) -> Self {
@@ -349,19 +342,19 @@ impl Since {
             kv_tokens: _,
             step_time_ms: _,
         } = engine;
-        self.or(*kind != EngineKind::BuiltIn, "engine.kind", ClusterVersion::SCALES)
-            .or(!args.is_empty(), "engine.args", ClusterVersion::SCALES)
-            .or(!env.is_empty(), "engine.env", ClusterVersion::SCALES)
-            .or(*sleep, "engine.sleep", ClusterVersion::SCALES)
-            .or(start_seconds.is_some(), "engine.start_seconds", ClusterVersion::SCALES)
-            .or(hang_seconds.is_some(), "engine.hang_seconds", ClusterVersion::SCALES)
-            .or(release.is_some(), "engine.release", ClusterVersion::ROLLS_OUT)
+        self.or(*kind != EngineKind::BuiltIn, "engine.kind", ClusterVersion::SCALES, IGNORE)
+            .or(!args.is_empty(), "engine.args", ClusterVersion::SCALES, IGNORE)
+            .or(!env.is_empty(), "engine.env", ClusterVersion::SCALES, IGNORE)
+            .or(*sleep, "engine.sleep", ClusterVersion::SCALES, IGNORE)
+            .or(start_seconds.is_some(), "engine.start_seconds", ClusterVersion::SCALES, IGNORE)
+            .or(hang_seconds.is_some(), "engine.hang_seconds", ClusterVersion::SCALES, IGNORE)
+            .or(release.is_some(), "engine.release", ClusterVersion::ROLLS_OUT, IGNORE)
     }
 
     fn needs(self, needs: &Needs) -> Self {
         let Needs { gpus: _, gpu_type: _, gpu_memory_gib: _, memory_gib: _, nodes: _, labels: _, files: _ } =
             needs;
-        self.or(*needs != Needs::default(), "needs", ClusterVersion::SCALES)
+        self.or(*needs != Needs::default(), "needs", ClusterVersion::SCALES, IGNORE)
     }
 
     fn placement(self, placement: &Placement) -> Self {
@@ -376,7 +369,7 @@ impl Since {
             scaler,
         } = placement;
         let has_more = *placement != Placement::per_node(region.clone(), *replicas_per_node);
-        scaler.iter().fold(self.or(has_more, "placements", ClusterVersion::SCALES), Self::scaler)
+        scaler.iter().fold(self.or(has_more, "placements", ClusterVersion::SCALES, IGNORE), Self::scaler)
     }
 
     fn scaler(self, scaler: &Scaler) -> Self {
@@ -396,7 +389,7 @@ impl Since {
             | Scaler::Webhook(Webhook { url: _, secret: _ }) => self,
             Scaler::Gcp(Gcp { project: _, region: _, group: _ })
             | Scaler::Azure(Azure { subscription: _, resource_group: _, scale_set: _ }) => {
-                self.or(true, "scaler", ClusterVersion::SCALES_ALL_CLOUDS)
+                self.or(true, "scaler", ClusterVersion::SCALES_ALL_CLOUDS, IGNORE)
             }
         }
     }
@@ -487,19 +480,20 @@ impl Since {
             } = replica;
             since
         };
-        let since = self.or(version.is_some(), "version", ClusterVersion::ROLLS_OUT);
+        let since = self.or(version.is_some(), "version", ClusterVersion::ROLLS_OUT, IGNORE);
         replicas.iter().fold(specs.iter().fold(scaler.iter().fold(since, Self::scaler), spec), replica)
     }
 }
 
 impl ResourceId {
-    pub fn since(&self) -> Since {
-        let since = Since { version: self.kind().since(), field: "" };
+    fn collect_newer(&self) -> NewerParts {
+        let kind = self.kind().rules();
+        let since = NewerParts(Vec::new()).or(true, "", kind.since, kind.older_edges);
         match self {
             Self::Policy(name) => since.name("name", name.as_str()),
             Self::Tenant(name) => since.name("name", name.as_str()),
             Self::Pool(PoolKey { region: _, model: _, track }) => {
-                since.or(*track > 0, "pool", ClusterVersion::ROLLS_OUT)
+                since.or(*track > 0, "pool", ClusterVersion::ROLLS_OUT, IGNORE)
             }
             Self::Region(_)
             | Self::Zone(_, _)
@@ -524,18 +518,27 @@ impl ResourceId {
 }
 
 impl Resource {
+    /// The kind and the fields in use that the first cluster version lacks.
+    pub(super) fn newer_parts(&self) -> Vec<Since> {
+        self.collect_newer().0
+    }
+
     pub fn since(&self) -> Since {
-        let since = self.id().since();
+        newest(self.newer_parts())
+    }
+
+    fn collect_newer(&self) -> NewerParts {
+        let since = self.id().collect_newer();
         match self {
             Self::Region(Region { name: _, latitude_e6: _, longitude_e6: _, guards, store }) => since
-                .or(!guards.is_empty(), "guards", ClusterVersion::GUARDS)
-                .or(store.is_some(), "store", ClusterVersion::RUNS_BATCHES),
+                .or(!guards.is_empty(), "guards", ClusterVersion::GUARDS, NO_GUARDS)
+                .or(store.is_some(), "store", ClusterVersion::RUNS_BATCHES, &[Warn]),
             Self::Guard(guard) => since.guard(guard),
             Self::Issuer(issuer) => since.issuer(issuer),
             Self::Zone(Zone { region: _, name: _ })
             | Self::Freeze(Freeze { reason: _, until_unix_ms: _ }) => since,
             Self::Drain(Drain { scope: _, reason: _, until_unix_ms: _, pod }) => {
-                since.or(*pod, "pod", ClusterVersion::DRAINS_PODS)
+                since.or(*pod, "pod", ClusterVersion::DRAINS_PODS, IGNORE)
             }
             Self::Model(model) => since.model(model),
             Self::Split(split) => since.split(split),
@@ -563,17 +566,32 @@ impl Resource {
 }
 
 impl Operation {
-    pub fn since(&self) -> Since {
+    pub(super) fn newer_parts(&self) -> Vec<Since> {
         match self {
-            Self::Put(resource) => resource.since(),
-            Self::Delete(id) => id.since(),
+            Self::Put(resource) => resource.newer_parts(),
+            Self::Delete(id) => id.collect_newer().0,
         }
+    }
+
+    pub fn since(&self) -> Since {
+        newest(self.newer_parts())
     }
 
     /// Why a cluster of this version cannot take it.
     pub fn too_new_for(&self, cluster: ClusterVersion) -> Option<Fault> {
-        let Since { version, field } = self.since();
+        let Since { version, field, older_edges: _ } = self.since();
         let reason = Reason::Malformed { text: cluster.require(version).err()?.to_string() };
         Some(Fault { subject: self.id().to_string(), field: field.to_owned(), reason })
     }
 }
+
+/// The first part with the newest version. Errors name that one, so that one upgrade is enough.
+fn newest(parts: Vec<Since>) -> Since {
+    let first = Since { version: ClusterVersion::FIRST, field: "", older_edges: IGNORE };
+    parts.into_iter().fold(first, |newest, part| if part.version > newest.version { part } else { newest })
+}
+
+/// An older edge would serve requests unchecked.
+const NO_GUARDS: &[EdgePrecaution] = &[Warn, RejectWrite("guards"), BarKeys];
+/// An older edge would send whole requests to a prefill server.
+const NO_PREFILL: &[EdgePrecaution] = &[RejectWrite("prefill servers")];
