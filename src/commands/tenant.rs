@@ -4,6 +4,7 @@ use crate::commands::change::{self, Confirmed, Reviewed};
 use crate::commands::limits::{self, RemovedLimits};
 use crate::commands::{ClusterOptions, key, names};
 use clap::{Args, Subcommand};
+use operator::limits::LimitsChange;
 use operator::tenant::history::{History, Inherited};
 use operator::tenant::{self, NewTenant, Row, TenantChange, limits_met};
 use operator::{Cluster, api_token, moment};
@@ -350,7 +351,17 @@ impl From<PolicyOptions> for TenantChange {
             cache_seconds: options.cache.map(Some),
             keep_files_seconds: options.keep_files.map(Some),
             scale_for_batches: options.scale_for_batches,
-            ..Self::default()
+            // These belong to the tenant. They are named, so that a new field of a policy cannot lack its flag.
+            limits: LimitsChange::default(),
+            model_limits: None,
+            models: None,
+            private_models: None,
+            suspended: None,
+            share_usage: None,
+            guards: None,
+            clear_cache: false,
+            cancel_batch: None,
+            policy: None,
         }
     }
 }
@@ -404,40 +415,70 @@ fn state(row: &Row) -> &'static str {
 }
 
 fn render(row: &Row, limits_met: &[LimitMet]) -> String {
+    // Without `..`, so that a new field cannot be left out.
+    let Row {
+        name,
+        policy,
+        regions,
+        priority,
+        resume,
+        on_stale,
+        near_limit,
+        aliases,
+        engine_priority,
+        prompt_cache,
+        keep_responses_seconds,
+        fallbacks,
+        engine_fields,
+        suspend_suspicious_keys,
+        cache_seconds,
+        keep_files_seconds,
+        scale_for_batches,
+        limits,
+        model_limits,
+        models,
+        private_models,
+        suspended: _,
+        share_usage,
+        guards,
+        created_unix_ms,
+        revision,
+        last_revision: _,
+    } = row;
     let met = |met: &LimitMet| format!("{}, {} s ago", limits_met::in_words(met), met.ago_seconds);
     let or_none = |text: Option<String>| text.unwrap_or("none".to_owned());
     let line = |name: &str, value: &dyn std::fmt::Display| format!("{name:20} {value}\n");
-    let per_model = row.model_limits.iter();
+    let per_model = model_limits.iter();
     let per_model =
         per_model.map(|(model, limits)| line(&format!("limits for {model}"), &limits::render(limits)));
     [
-        line("tenant", &row.name),
+        line("tenant", name),
         line("state", &state(row)),
         limits_met.iter().map(|it| line("meets limit", &met(it))).collect(),
-        line("models", &names::render("all", row.models.as_deref())),
-        line("private models", &names::render("none", Some(&row.private_models))),
-        line("guards", &names::render("none", Some(&row.guards))),
-        line("policy", &or_none(row.policy.as_ref().map(ToString::to_string))),
-        line("regions", &names::render("all", row.regions.as_deref())),
-        line("priority", &row.priority),
-        line("resume", &row.resume),
-        line("limits", &limits::render(&row.limits)),
+        line("models", &names::render("all", models.as_deref())),
+        line("private models", &names::render("none", Some(private_models))),
+        line("guards", &names::render("none", Some(guards))),
+        line("policy", &or_none(policy.as_ref().map(ToString::to_string))),
+        line("regions", &names::render("all", regions.as_deref())),
+        line("priority", priority),
+        line("resume", resume),
+        line("limits", &limits::render(limits)),
         per_model.collect(),
-        row.aliases.iter().map(|(name, model)| line(&format!("alias {name}"), model)).collect(),
-        line("near a limit", &or_none(row.near_limit.map(|near| near.to_string()))),
-        line("limits on stale", &row.on_stale),
-        line("engine priority", &row.engine_priority),
-        line("prompt cache", &row.prompt_cache),
-        line("keeps responses", &or_none(row.keep_responses_seconds.map(|seconds| format!("{seconds} s")))),
-        line("response cache", &or_none(row.cache_seconds.map(|seconds| format!("{seconds} s")))),
-        line("keeps files", &or_none(row.keep_files_seconds.map(|seconds| format!("{seconds} s")))),
-        line("late batches", &if row.scale_for_batches { "get replicas" } else { "expire" }),
-        line("fallbacks", &if row.fallbacks { "yes" } else { "no" }),
-        line("engine fields", &if row.engine_fields { "yes" } else { "no" }),
-        line("suspicious keys", &if row.suspend_suspicious_keys { "suspended" } else { "only listed" }),
-        line("shares usage", &if row.share_usage { "yes" } else { "no" }),
-        line("created", &moment::shown(row.created_unix_ms)),
-        line("revision", &row.revision),
+        aliases.iter().map(|(name, model)| line(&format!("alias {name}"), model)).collect(),
+        line("near a limit", &or_none(near_limit.map(|near| near.to_string()))),
+        line("limits on stale", on_stale),
+        line("engine priority", engine_priority),
+        line("prompt cache", prompt_cache),
+        line("keeps responses", &or_none(keep_responses_seconds.map(|seconds| format!("{seconds} s")))),
+        line("response cache", &or_none(cache_seconds.map(|seconds| format!("{seconds} s")))),
+        line("keeps files", &or_none(keep_files_seconds.map(|seconds| format!("{seconds} s")))),
+        line("late batches", &if *scale_for_batches { "get replicas" } else { "expire" }),
+        line("fallbacks", &if *fallbacks { "yes" } else { "no" }),
+        line("engine fields", &if *engine_fields { "yes" } else { "no" }),
+        line("suspicious keys", &if *suspend_suspicious_keys { "suspended" } else { "only listed" }),
+        line("shares usage", &if *share_usage { "yes" } else { "no" }),
+        line("created", &moment::shown(*created_unix_ms)),
+        line("revision", revision),
     ]
     .concat()
 }

@@ -103,7 +103,7 @@ fn check<P>(caller: &Caller<P>, name: &TenantName, change: &TenantChange) -> Res
     if caller.is_tenants() {
         let evades = change.regions.is_some() && caller.read(|state| has_guard_that_fails_open(state, name));
         if let Some(field) =
-            operators_field(change).or(evades.then_some("regions while a guard allows what it cannot check"))
+            change.operators_field().or(evades.then_some("regions while a guard allows what it cannot check"))
         {
             return Err(
                 caller.deny(&format!("a token that is limited to some tenants cannot choose their {field}"))
@@ -114,27 +114,6 @@ fn check<P>(caller: &Caller<P>, name: &TenantName, change: &TenantChange) -> Res
         }
     }
     Ok(change.check()?)
-}
-
-/// The first field with which a tenant could give itself what its operator has kept from it.
-fn operators_field(change: &TenantChange) -> Option<&'static str> {
-    let fields = [
-        // It could name the policy of another tenant.
-        ("policy", change.policy.is_some()),
-        ("models", change.models.is_some()),
-        ("private_models", change.private_models.is_some()),
-        ("guards", change.guards.is_some()),
-        ("suspended", change.suspended.is_some()),
-        ("share_usage", change.share_usage.is_some()),
-        ("suspend_suspicious_keys", change.suspend_suspicious_keys.is_some()),
-        // Hits are free.
-        ("cache_seconds", change.cache_seconds.is_some()),
-        ("keep_files_seconds", change.keep_files_seconds.is_some()),
-        ("scale_for_batches", change.scale_for_batches.is_some()),
-        // `lora_path` reaches any adapter of a server, private or not.
-        ("engine_fields", change.engine_fields == Some(true)),
-    ];
-    fields.into_iter().find_map(|(field, is_set)| is_set.then_some(field))
 }
 
 /// The tenant could evade such a guard, by leaving out the regions of its model.

@@ -2,6 +2,7 @@
 
 pub mod history;
 pub mod limits_met;
+mod writers;
 
 use crate::error::{Conflict, Error, Invalid, Result};
 use crate::limits::LimitsChange;
@@ -215,23 +216,6 @@ impl TenantChange {
         Ok(())
     }
 
-    fn changes_policy(&self) -> bool {
-        *self
-            != Self {
-                limits: self.limits,
-                model_limits: self.model_limits.clone(),
-                models: self.models.clone(),
-                private_models: self.private_models.clone(),
-                suspended: self.suspended,
-                share_usage: self.share_usage,
-                guards: self.guards.clone(),
-                clear_cache: self.clear_cache,
-                cancel_batch: self.cancel_batch.clone(),
-                policy: self.policy.clone(),
-                ..Self::default()
-            }
-    }
-
     fn apply_to(&self, tenant: Tenant, policy: Option<Policy>) -> Vec<Resource> {
         let mut model_limits = BTreeMap::clone(&tenant.model_limits);
         if self.model_limits == Some(None) {
@@ -304,33 +288,63 @@ impl Row {
     pub fn new(known: &Resources, (tenant, stored): (&Tenant, &Stored)) -> Self {
         let kept =
             tenant.policy.clone().and_then(|name| require::<Policy>(known, &ResourceId::Policy(name)).ok());
-        let policy =
-            kept.map_or_else(|| Policy::named(policy_name(&tenant.name)), |(policy, _)| policy.clone());
+        // Without `..`, so that a new field cannot be left out of the row.
+        let Policy {
+            name: _,
+            regions,
+            priority,
+            resume,
+            on_stale,
+            near_limit,
+            aliases,
+            engine_priority,
+            prompt_cache,
+            keep_responses_seconds,
+            fallbacks,
+            engine_fields,
+            suspend_suspicious_keys,
+            cache_seconds,
+            keep_files_seconds,
+            scale_for_batches,
+        } = kept.map_or_else(|| Policy::named(policy_name(&tenant.name)), |(policy, _)| policy.clone());
+        let Tenant {
+            name,
+            policy,
+            limits,
+            model_limits,
+            models,
+            private_models,
+            suspended,
+            share_usage,
+            guards,
+            cache_generation: _,
+            cancelled_batches: _,
+        } = tenant.clone();
         Self {
-            name: tenant.name.clone(),
-            policy: tenant.policy.clone(),
-            regions: policy.regions,
-            priority: policy.priority,
-            resume: policy.resume,
-            on_stale: policy.on_stale,
-            near_limit: policy.near_limit,
-            aliases: BTreeMap::clone(&policy.aliases),
-            engine_priority: policy.engine_priority,
-            prompt_cache: policy.prompt_cache,
-            keep_responses_seconds: policy.keep_responses_seconds,
-            fallbacks: policy.fallbacks,
-            engine_fields: policy.engine_fields,
-            suspend_suspicious_keys: policy.suspend_suspicious_keys,
-            cache_seconds: policy.cache_seconds,
-            keep_files_seconds: policy.keep_files_seconds,
-            scale_for_batches: policy.scale_for_batches,
-            limits: *tenant.limits,
-            model_limits: BTreeMap::clone(&tenant.model_limits),
-            models: (*tenant.models).clone(),
-            private_models: tenant.private_models.to_vec(),
-            suspended: tenant.suspended,
-            share_usage: tenant.share_usage,
-            guards: tenant.guards.to_vec(),
+            name,
+            policy,
+            regions,
+            priority,
+            resume,
+            on_stale,
+            near_limit,
+            aliases: BTreeMap::clone(&aliases),
+            engine_priority,
+            prompt_cache,
+            keep_responses_seconds,
+            fallbacks,
+            engine_fields,
+            suspend_suspicious_keys,
+            cache_seconds,
+            keep_files_seconds,
+            scale_for_batches,
+            limits: *limits,
+            model_limits: BTreeMap::clone(&model_limits),
+            models: (*models).clone(),
+            private_models: private_models.to_vec(),
+            suspended,
+            share_usage,
+            guards: guards.to_vec(),
             created_unix_ms: stored.created_unix_ms,
             revision: stored.revision,
             last_revision: kept.map_or(stored.revision, |(_, policy)| policy.revision.max(stored.revision)),
