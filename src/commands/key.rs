@@ -12,7 +12,7 @@ use std::time::Duration;
 use terminal::table::table;
 use terminal::{duration, say, stdout};
 use types::id::BadId;
-use types::intent::{Limits, ResourceId};
+use types::intent::{Kind, Limits, ResourceId};
 use types::{KeyId, KeyName, ModelName, Network, TenantName};
 
 #[derive(Debug, Subcommand)]
@@ -231,7 +231,7 @@ pub async fn note_unknown_models(
 ) -> operator::Result<()> {
     let ids = Vec::from_iter(models.cloned().map(ResourceId::Model));
     if !ids.is_empty() {
-        let known = cluster.read(&["model"]).await?;
+        let known = cluster.read(&[Kind::Model]).await?;
         for id in ids.iter().filter(|id| !known.contains_key(id)) {
             say!("note: {id} does not exist; the key can use it once it is created");
         }

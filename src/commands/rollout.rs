@@ -16,7 +16,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 use terminal::table::printable;
 use terminal::{duration, say};
-use types::intent::{Golden, Reason, RolloutSettings, RolloutState};
+use types::intent::{Golden, Kind, Reason, RolloutSettings, RolloutState};
 use types::{ModelName, RegionName};
 
 #[derive(Debug, Subcommand)]
@@ -178,7 +178,7 @@ pub async fn start(
 
 /// Says what will run, and what will be in its way.
 async fn announce(cluster: &Cluster, NewRollout { model, version, .. }: &NewRollout) -> anyhow::Result<()> {
-    let known = cluster.read(&["version", "deployment"]).await?;
+    let known = cluster.read(&[Kind::Version, Kind::Deployment]).await?;
     let new = version::find(&known, model, version)?;
     let old = version::find(&known, model, &version::current(&known, model).to_string()).ok();
     for version in old.into_iter().chain([new]) {

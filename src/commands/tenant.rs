@@ -14,7 +14,9 @@ use std::str::FromStr;
 use terminal::table::table;
 use terminal::{say, stdout};
 use types::admin::limits::LimitMet;
-use types::intent::{BadNearLimit, EnginePriority, NearLimit, OnStale, PromptCache, ResourceId, Resume};
+use types::intent::{
+    BadNearLimit, EnginePriority, Kind, NearLimit, OnStale, PromptCache, ResourceId, Resume,
+};
 use types::{ClusterVersion, GuardName, ModelName, Priority, RegionName, TenantName};
 
 #[derive(Debug, Subcommand)]
@@ -210,7 +212,7 @@ impl Tenant {
             Self::Unsuspend { name, at } => set(&name, &suspension(false), true, &at).await,
             Self::List { at } => {
                 let cluster = at.connect().await?;
-                let known = cluster.read(&["tenant", "policy", "key"]).await?;
+                let known = cluster.read(&[Kind::Tenant, Kind::Policy, Kind::Key]).await?;
                 let mut all_keys = Vec::from_iter(operator::key::rows(&known));
                 // The table only counts them.
                 if at.output.json {

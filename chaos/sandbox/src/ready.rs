@@ -137,7 +137,7 @@ async fn until_named(layout: &Layout) {
 /// Changes the cluster's resources as this start needs them, and returns all of them.
 async fn write_intent(paths: &Paths, layout: &Layout, seed: &Seed) -> anyhow::Result<Resources> {
     let cluster = operator::context::open(&paths.context())?;
-    let kinds: Vec<&str> = Kind::managed_by_operators().chain([Kind::Frontend]).map(Kind::as_str).collect();
+    let kinds = Vec::from_iter(Kind::managed_by_operators().chain([Kind::Frontend]));
     let known = cluster.read(&kinds).await?;
     if known.is_empty() {
         // The voters do this themselves while a cluster is empty, which it is not for long here.

@@ -150,10 +150,11 @@ impl Change {
             }
             Self::Abort(_) | Self::Revoke(_) => None,
         };
-        let ids = Vec::from_iter(place.iter().chain([&self.id()]).map(ToString::to_string));
+        let id = self.id();
+        let ids = Vec::from_iter(place.iter().chain([&id]));
         let cause =
             "the control plane has no leader or does not respond, so nothing can be changed".to_owned();
-        let read = timeout(READ_MAX, cluster.read(&Vec::from_iter(ids.iter().map(String::as_str)))).await;
+        let read = timeout(READ_MAX, cluster.read_ids(&ids)).await;
         let known = read.map_err(|_| Error::Unavailable { cause, uncertain: None })??;
         match (place.filter(|place| !known.contains_key(place)), self) {
             (Some(place), Self::Drain(scope) | Self::Undrain(scope)) if !is_pod(cluster, scope).await? => {

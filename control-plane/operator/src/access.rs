@@ -7,7 +7,7 @@ use serde::Serialize;
 use std::collections::BTreeSet;
 use types::NodeKey;
 use types::access::{ApprovalRequest, Holder, Operator, Record};
-use types::intent::Kind;
+use types::intent::{Kind, ResourceId};
 
 #[derive(Debug, Default, Serialize)]
 pub struct Approvals {
@@ -37,7 +37,7 @@ pub async fn has_member(cluster: &Cluster, host: &NodeKey) -> Result<bool> {
     let has_member = member::list(cluster).await?.all.iter().any(|member| member.is_on(host));
     let is_host = |record: &Record| matches!(record, Record::Host(it) if it.name == *host);
     let is_known = has_member
-        || !cluster.read(&[&format!("node/{host}")]).await?.is_empty()
+        || !cluster.read_ids(&[&ResourceId::Node(host.clone())]).await?.is_empty()
         || cluster.access().await.is_ok_and(|records| records.iter().any(is_host))
         || cluster.operator().processes().await.iter().any(|process| process.host == *host);
     if is_known { Ok(has_member) } else { Err(Unknown::Host(host.clone()).into()) }

@@ -10,7 +10,9 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use types::access::Digest;
 use types::destination::StoreUrl;
-use types::intent::{Adapter, Model, ModelFile, Region, Resource, ResourceId, Revision, Stored, Version};
+use types::intent::{
+    Adapter, Kind, Model, ModelFile, Region, Resource, ResourceId, Revision, Stored, Version,
+};
 use types::{ModelName, ModelVersion, Price, RegionName, TenantName, UnixMs, VersionName};
 
 #[derive(Debug, Clone)]
@@ -50,7 +52,7 @@ struct Config {
     others: serde_json::Map<String, Value>,
 }
 
-pub const KINDS: &[&str] = &["model", "version", "deployment", "region"];
+pub const KINDS: &[Kind] = &[Kind::Model, Kind::Version, Kind::Deployment, Kind::Region];
 
 /// Fails unless these names include both files of an adapter.
 pub fn check_names(names: &[String]) -> Result<(), UnusableAdapter> {
@@ -216,7 +218,7 @@ pub async fn stranded_now(cluster: &Cluster, rows: &[Row]) -> Result<Vec<Strande
     if stored.is_empty() {
         return Ok(Vec::new());
     }
-    let known = cluster.read(&["region", "version", "tenant", "policy"]).await?;
+    let known = cluster.read(&[Kind::Region, Kind::Version, Kind::Tenant, Kind::Policy]).await?;
     Ok(stranded(&known, &Places::from_known(&known)).filter(|it| stored.contains(&it.name)).collect())
 }
 
@@ -240,14 +242,14 @@ pub(crate) fn stranded(known: &Resources, places: &Places<'_>) -> impl Iterator<
 }
 
 pub async fn list(cluster: &Cluster) -> Result<Vec<Row>> {
-    let mut rows = Vec::from_iter(all(&cluster.read(&["version"]).await?).filter_map(Row::new));
+    let mut rows = Vec::from_iter(all(&cluster.read(&[Kind::Version]).await?).filter_map(Row::new));
     rows.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(rows)
 }
 
 pub async fn get(cluster: &Cluster, name: &ModelName) -> Result<Row> {
     let id = ResourceId::Model(name.clone());
-    let known = cluster.read(&[&id.to_string(), "version"]).await?;
+    let known = cluster.read_ids_and_kinds(&[&id], &[Kind::Version]).await?;
     require::<Model>(&known, &id)?;
     let row = all(&known).filter_map(Row::new).find(|row| row.name == *name);
     row.ok_or_else(|| UnusableAdapter::NoAdapter(name.clone()).into())

@@ -11,7 +11,10 @@ use types::intent::{Fault, Kind, Reason, ResourceId, Revision, Stored, is_large_
 
 /// Kinds and single resources; if it is empty, all kinds that operators write.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Selection(Vec<String>);
+pub struct Selection {
+    kinds: Vec<Kind>,
+    ids: Vec<ResourceId>,
+}
 
 /// A resource of any kind.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -39,11 +42,14 @@ pub struct Options {
 impl Selection {
     /// Each entry is `KIND` or `KIND/NAME`.
     pub fn new(what: Vec<String>) -> Result<Self> {
-        let is_kind = |what: &str| Kind::ALL.iter().any(|kind| kind.as_str() == what);
-        match what.iter().find(|what| !is_kind(what) && what.parse::<ResourceId>().is_err()) {
-            Some(bad) => Err(Invalid::Selection(bad.clone()).into()),
-            None => Ok(Self(what)),
+        let mut selection = Self::default();
+        for text in what {
+            match Kind::ALL.into_iter().find(|kind| kind.as_str() == text) {
+                Some(kind) => selection.kinds.push(kind),
+                None => selection.ids.push(text.parse().map_err(|_| Invalid::Selection(text.clone()))?),
+            }
         }
+        Ok(selection)
     }
 }
 
@@ -59,14 +65,11 @@ impl From<&Stored> for Row {
 }
 
 /// Fails if a resource that is selected by name does not exist.
-pub async fn get(cluster: &Cluster, Selection(what): &Selection) -> Result<(Revision, Resources)> {
-    let what: Vec<&str> = match what.is_empty() {
-        true => Kind::managed_by_operators().map(Kind::as_str).collect(),
-        false => what.iter().map(String::as_str).collect(),
-    };
-    let (revision, known) = cluster.read_at(&what).await?;
-    let ids = what.iter().filter_map(|what| what.parse().ok());
-    let missing: Vec<ResourceId> = ids.filter(|id| !known.contains_key(id)).collect();
+pub async fn get(cluster: &Cluster, Selection { kinds, ids }: &Selection) -> Result<(Revision, Resources)> {
+    let is_empty = kinds.is_empty() && ids.is_empty();
+    let kinds = if is_empty { Kind::managed_by_operators().collect() } else { kinds.clone() };
+    let (revision, known) = cluster.read_at(&Vec::from_iter(ids), &kinds).await?;
+    let missing = Vec::from_iter(ids.iter().filter(|id| !known.contains_key(*id)).cloned());
     if missing.is_empty() { Ok((revision, known)) } else { Err(Unknown::Resources(missing).into()) }
 }
 
@@ -76,7 +79,7 @@ pub async fn plan(cluster: &Cluster, wanted: &Document, options: Options) -> Res
     if wanted.kinds.is_empty() {
         return Ok(Plan::default());
     }
-    let kinds: Vec<&str> = wanted.kinds.iter().copied().map(Kind::as_str).collect();
+    let kinds = Vec::from_iter(wanted.kinds.iter().copied());
     let known = cluster.read(&kinds).await?;
     let mut differences = difference::between(&known, wanted, options.prune);
     let removals = cluster.removals(&difference::added(&differences)).await?;

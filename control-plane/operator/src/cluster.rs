@@ -26,15 +26,28 @@ impl Cluster {
         &self.0
     }
 
-    /// `what`: kinds, or single resources as `<kind>/<name>`. All are read at the same revision.
-    pub async fn read(&self, what: &[&str]) -> Result<Resources> {
-        Ok(self.read_at(what).await?.1)
+    /// All resources of these kinds, at one revision.
+    pub async fn read(&self, kinds: &[Kind]) -> Result<Resources> {
+        self.read_ids_and_kinds(&[], kinds).await
+    }
+
+    /// The resources with these ids, at one revision. Those that do not exist are left out.
+    pub async fn read_ids(&self, ids: &[&ResourceId]) -> Result<Resources> {
+        self.read_ids_and_kinds(ids, &[]).await
+    }
+
+    /// Single resources and whole kinds, at one revision.
+    pub async fn read_ids_and_kinds(&self, ids: &[&ResourceId], kinds: &[Kind]) -> Result<Resources> {
+        Ok(self.read_at(ids, kinds).await?.1)
     }
 
     /// Also returns the revision.
-    pub async fn read_at(&self, what: &[&str]) -> Result<(Revision, Resources)> {
+    pub async fn read_at(&self, ids: &[&ResourceId], kinds: &[Kind]) -> Result<(Revision, Resources)> {
+        let ids = Vec::from_iter(ids.iter().map(ToString::to_string));
+        let what =
+            Vec::from_iter(ids.iter().map(String::as_str).chain(kinds.iter().map(|kind| kind.as_str())));
         // A million tenants take longer than other calls may. The read fails if they stop coming.
-        let (position, resources) = self.0.read(what).await?;
+        let (position, resources) = self.0.read(&what).await?;
         Ok((position.revision, resources.into_iter().map(|stored| (stored.resource.id(), stored)).collect()))
     }
 

@@ -9,7 +9,9 @@ use crate::resources::{Resources, all, find, require};
 use crate::version::deployed;
 use crate::{Cluster, Plan, version};
 use serde::Serialize;
-use types::intent::{Deployment, Fixed, Model, Resource, ResourceId, Revision, Scaling, Stored, Version};
+use types::intent::{
+    Deployment, Fixed, Kind, Model, Resource, ResourceId, Revision, Scaling, Stored, Version,
+};
 use types::{ModelName, RegionName, VersionName};
 
 #[derive(Debug, Serialize)]
@@ -41,7 +43,7 @@ pub enum Control {
 }
 
 pub async fn list(cluster: &Cluster) -> Result<Vec<Row>> {
-    let known = cluster.read(&["deployment", "version"]).await?;
+    let known = cluster.read(&[Kind::Deployment, Kind::Version]).await?;
     let name = |version| find::<Version>(&known, &ResourceId::Version(version))?.name.clone();
     let row = |(deployment, stored): (&Deployment, &Stored)| Row {
         deployment: deployment.clone(),
@@ -53,12 +55,12 @@ pub async fn list(cluster: &Cluster) -> Result<Vec<Row>> {
 
 /// Creates or changes the deployment of a model.
 pub async fn plan(cluster: &Cluster, model: &ModelName, change: &DeploymentChange) -> Result<Planned> {
-    let known = cluster.read(&["deployment", "version", "model"]).await?;
+    let known = cluster.read(&[Kind::Deployment, Kind::Version, Kind::Model]).await?;
     Ok(Planned::new(&known, change.applied(&known, model)?))
 }
 
 pub async fn plan_control(cluster: &Cluster, model: &ModelName, control: Control) -> Result<Planned> {
-    let known = cluster.read(&["deployment", "model"]).await?;
+    let known = cluster.read(&[Kind::Deployment, Kind::Model]).await?;
     let (kept, _) = require::<Deployment>(&known, &ResourceId::Deployment(model.clone()))?;
     let scaling = kept.scaling.ok_or_else(|| Conflict::NotScaled(model.clone()))?;
     let (paused, fixed) = match control {
@@ -74,7 +76,7 @@ pub async fn plan_control(cluster: &Cluster, model: &ModelName, control: Control
 
 /// The model and its versions stay.
 pub async fn plan_remove(cluster: &Cluster, model: &ModelName) -> Result<Plan> {
-    let known = cluster.read(&["deployment"]).await?;
+    let known = cluster.read(&[Kind::Deployment]).await?;
     let (_, stored) = require::<Deployment>(&known, &ResourceId::Deployment(model.clone()))?;
     Ok(Plan::remove([stored]))
 }

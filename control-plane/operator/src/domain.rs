@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use types::admin::dns::{EdgeSeen, Lookup};
-use types::intent::{Certificate, DnsKey, Domain, Frontend, Resource, ResourceId};
+use types::intent::{Certificate, DnsKey, Domain, Frontend, Kind, Resource, ResourceId};
 use types::{DomainName, NodeKey, RegionName};
 
 /// A domain, with all that belongs to it.
@@ -33,7 +33,9 @@ pub struct Described {
 
 /// Reads all domains, and what belongs to them.
 pub async fn read(cluster: &Cluster) -> Result<Resources> {
-    cluster.read(&["region", "domain", "frontend", "dnskey", "certificate", "acme"]).await
+    cluster
+        .read(&[Kind::Region, Kind::Domain, Kind::Frontend, Kind::DnsKey, Kind::Certificate, Kind::Acme])
+        .await
 }
 
 /// The domain of this name, or else the only one.

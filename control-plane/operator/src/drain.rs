@@ -14,7 +14,8 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use types::UnixMs;
 use types::intent::{
-    Deployment, Drain, DrainScope, Expect, Node, NodeKey, Operation, Pool, Resource, ResourceId, Revision,
+    Deployment, Drain, DrainScope, Expect, Kind, Node, NodeKey, Operation, Pool, Resource, ResourceId,
+    Revision,
 };
 
 /// A drain.
@@ -47,7 +48,7 @@ impl Row {
 }
 
 pub async fn list(cluster: &Cluster) -> Result<Vec<Row>> {
-    let known = cluster.read(&["drain"]).await?;
+    let known = cluster.read(&[Kind::Drain]).await?;
     Ok(all::<Drain>(&known).map(|(drain, stored)| Row::new(drain.clone(), stored.revision)).collect())
 }
 
@@ -55,11 +56,11 @@ pub async fn list(cluster: &Cluster) -> Result<Vec<Row>> {
 pub async fn is_pod(cluster: &Cluster, scope: &DrainScope) -> Result<bool> {
     let DrainScope::Node(key) = scope else { return Ok(false) };
     let node = ResourceId::Node(key.clone());
-    if cluster.read(&[&node.to_string()]).await?.contains_key(&node) {
+    if cluster.read_ids(&[&node]).await?.contains_key(&node) {
         return Ok(false);
     }
     // With a kind that all voters know, since those of older releases reject a read of newer kinds alone.
-    let known = cluster.read(&["region", "pool"]).await?;
+    let known = cluster.read(&[Kind::Region, Kind::Pool]).await?;
     Ok(all::<Pool>(&known).any(|(pool, _)| pool.has_pod(key)))
 }
 
@@ -75,7 +76,7 @@ pub async fn plan_lift(cluster: &Cluster, scope: &DrainScope) -> Result<Plan> {
         DrainScope::Node(node) => ResourceId::Node(node.clone()),
     };
     let id = ResourceId::Drain(scope.clone());
-    let known = cluster.read(&[&place.to_string(), &id.to_string()]).await?;
+    let known = cluster.read_ids(&[&place, &id]).await?;
     match known.get(&id) {
         Some(_) => Ok(Plan::single(Expect::Anything, Operation::Delete(id))),
         None if known.contains_key(&place) || is_pod(cluster, scope).await? => Ok(Plan::default()),
@@ -95,14 +96,14 @@ pub async fn wait(
         DrainScope::Region(region) => node.region == *region,
         DrainScope::Node(key) => node == key,
     };
-    let known = cluster.read(&["node", "deployment"]).await?;
+    let known = cluster.read(&[Kind::Node, Kind::Deployment]).await?;
     for (node, _) in all::<Node>(&known).filter(|(node, _)| is_drained(&node.key)) {
         let list = if node.server().is_some() { &mut servers } else { &mut nodes };
         list.push(node.key.clone());
     }
     // Voters that know no pools have no scaled deployments either.
     if all::<Deployment>(&known).any(|(deployment, _)| deployment.scaling.is_some()) {
-        for (pool, _) in all::<Pool>(&cluster.read(&["pool"]).await?) {
+        for (pool, _) in all::<Pool>(&cluster.read(&[Kind::Pool]).await?) {
             let stock = pool.replicas.iter().filter(|replica| pool.server(replica).is_some());
             let on_it =
                 stock.filter(|it| it.nodes.iter().chain([&it.name]).any(|name| is_drained(&pool.node(name))));

@@ -5,7 +5,7 @@ use crate::cluster::call;
 use crate::error::{Conflict, Result};
 use crate::resources::require;
 use types::admin::fleet::{Capacity, Headroom, ModelPlan};
-use types::intent::{Deployment, ResourceId};
+use types::intent::{Deployment, Kind, ResourceId};
 use types::{ModelName, RegionName};
 
 pub async fn capacity(cluster: &Cluster) -> Result<Capacity> {
@@ -24,7 +24,7 @@ pub async fn headroom(
     rows.retain(|row| model.is_none_or(|it| row.model == *it) && without.is_none_or(|it| row.without == *it));
     // A misspelled name must not look like a region that nothing depends on.
     for id in named.filter(|_| rows.is_empty()) {
-        if cluster.read(&[&id.to_string()]).await?.is_empty() {
+        if cluster.read_ids(&[&id]).await?.is_empty() {
             return Err(crate::Error::NotFound(id));
         }
     }
@@ -41,7 +41,7 @@ pub async fn plans(cluster: &Cluster, model: Option<&ModelName>) -> Result<Vec<M
     let model = adapter.as_ref().map_or(model, |row| &row.adapter.base);
     plans.retain(|plan| plan.model == *model);
     if plans.is_empty() {
-        let known = cluster.read(&["deployment"]).await?;
+        let known = cluster.read(&[Kind::Deployment]).await?;
         let (deployment, _) = require::<Deployment>(&known, &ResourceId::Deployment(model.clone()))?;
         // Otherwise it was scaled less than a round ago.
         deployment.scaling.ok_or_else(|| Conflict::NotScaled(model.clone()))?;

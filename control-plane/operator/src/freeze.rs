@@ -1,7 +1,7 @@
 //! Stops rollouts and scale-down for a time.
 
 use crate::{Cluster, Plan, Result};
-use types::intent::{Expect, Freeze, Operation, Resource, ResourceId};
+use types::intent::{Expect, Freeze, Kind, Operation, Resource, ResourceId};
 
 /// It replaces the one that there is.
 pub fn plan_begin(freeze: Freeze) -> Plan {
@@ -9,5 +9,5 @@ pub fn plan_begin(freeze: Freeze) -> Plan {
 }
 
 pub async fn plan_lift(cluster: &Cluster) -> Result<Plan> {
-    Ok(Plan::remove(cluster.read(&["freeze"]).await?.get(&ResourceId::Freeze)))
+    Ok(Plan::remove(cluster.read(&[Kind::Freeze]).await?.get(&ResourceId::Freeze)))
 }

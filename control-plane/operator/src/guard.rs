@@ -6,7 +6,8 @@ use crate::{Cluster, Plan, Result};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use types::intent::{
-    Guard, GuardMode, OnFailure, Region, Resource, ResourceId, Revision, Speaks, Stored, Tenant, Threshold,
+    Guard, GuardMode, Kind, OnFailure, Region, Resource, ResourceId, Revision, Speaks, Stored, Tenant,
+    Threshold,
 };
 use types::{GuardName, ModelName, RegionName, TenantName};
 
@@ -69,18 +70,18 @@ impl GuardChange {
 }
 
 pub async fn plan_set(cluster: &Cluster, name: &GuardName, change: GuardChange) -> Result<Plan> {
-    Ok(change.plan(&cluster.read(&[&format!("guard/{name}")]).await?, name))
+    Ok(change.plan(&cluster.read_ids(&[&ResourceId::Guard(name.clone())]).await?, name))
 }
 
 /// Voters reject it while a tenant or region names the guard.
 pub async fn plan_remove(cluster: &Cluster, name: &GuardName) -> Result<Plan> {
     let id = ResourceId::Guard(name.clone());
-    let known = cluster.read(&[&id.to_string()]).await?;
+    let known = cluster.read_ids(&[&id]).await?;
     Ok(Plan::remove([require::<Guard>(&known, &id)?.1]))
 }
 
 pub async fn list(cluster: &Cluster) -> Result<Vec<Row>> {
-    Ok(rows(&cluster.read(&["guard", "tenant", "region"]).await?))
+    Ok(rows(&cluster.read(&[Kind::Guard, Kind::Tenant, Kind::Region]).await?))
 }
 
 pub async fn get(cluster: &Cluster, name: &GuardName) -> Result<Row> {

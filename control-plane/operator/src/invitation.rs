@@ -116,7 +116,7 @@ pub async fn default_roles(cluster: &Cluster, host: Option<&NodeKey>, uses: u32)
 /// The zone that a host had, or [`ZONE`].
 pub async fn default_zone(cluster: &Cluster, host: Option<&NodeKey>) -> Result<ZoneName> {
     if let Some(id) = host.cloned().map(ResourceId::Node)
-        && let Some(node) = find::<Node>(&cluster.read(&[&id.to_string()]).await?, &id)
+        && let Some(node) = find::<Node>(&cluster.read_ids(&[&id]).await?, &id)
     {
         return Ok(node.zone.clone());
     }

@@ -7,7 +7,7 @@ use crate::resources::{Resources, all, find, require};
 use crate::{Cluster, Plan, Result};
 use serde::Serialize;
 use std::collections::BTreeMap;
-use types::intent::{Issuer, Key, Limits, Resource, ResourceId, Revision, Rule};
+use types::intent::{Issuer, Key, Kind, Limits, Resource, ResourceId, Revision, Rule};
 use types::{IssuerName, KeyId, TenantName};
 
 /// Changes the fields of an [`Issuer`]. An absent one keeps its value.
@@ -90,7 +90,7 @@ impl RuleChange {
 }
 
 pub async fn read(cluster: &Cluster, name: &IssuerName) -> Result<Resources> {
-    cluster.read(&[&format!("issuer/{name}")]).await
+    cluster.read_ids(&[&ResourceId::Issuer(name.clone())]).await
 }
 
 pub async fn plan_remove(cluster: &Cluster, name: &IssuerName) -> Result<Plan> {
@@ -98,16 +98,16 @@ pub async fn plan_remove(cluster: &Cluster, name: &IssuerName) -> Result<Plan> {
 }
 
 pub async fn list(cluster: &Cluster) -> Result<Vec<Issuer>> {
-    Ok(all::<Issuer>(&cluster.read(&["issuer"]).await?).map(|(issuer, _)| issuer.clone()).collect())
+    Ok(all::<Issuer>(&cluster.read(&[Kind::Issuer]).await?).map(|(issuer, _)| issuer.clone()).collect())
 }
 
 pub async fn get(cluster: &Cluster, name: &IssuerName) -> Result<Row> {
     let known = read(cluster, name).await?;
     let (issuer, stored) = require::<Issuer>(&known, &ResourceId::Issuer(name.clone()))?;
-    let ids = Vec::from_iter(issuer.rules.iter().map(|rule| ResourceId::Key(rule.key).to_string()));
+    let ids = Vec::from_iter(issuer.rules.iter().map(|rule| ResourceId::Key(rule.key)));
     let keys = match ids.is_empty() {
         true => Resources::new(),
-        false => cluster.read(&Vec::from_iter(ids.iter().map(String::as_str))).await?,
+        false => cluster.read_ids(&Vec::from_iter(&ids)).await?,
     };
     let tenants = all::<Key>(&keys).map(|(key, _)| (key.id, key.tenant.clone())).collect();
     Ok(Row { issuer: issuer.clone(), tenants, revision: stored.revision })

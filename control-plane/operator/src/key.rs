@@ -14,7 +14,9 @@ use std::time::Duration;
 pub use telemetry::abuse::Suspicion;
 use telemetry::journal::Current;
 use types::access::Holder;
-use types::intent::{Expect, Key, Limit, Limits, Operation, Resource, ResourceId, Revision, Stored, Tenant};
+use types::intent::{
+    Expect, Key, Kind, Limit, Limits, Operation, Resource, ResourceId, Revision, Stored, Tenant,
+};
 use types::{ApiKey, KeyHash, KeyId, KeyName, ModelName, Network, TenantName, UnixMs};
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
@@ -199,15 +201,14 @@ pub fn from_seed(seed: &Seed) -> ApiKey {
 
 pub async fn get(cluster: &Cluster, id: KeyId) -> Result<Row> {
     let id = ResourceId::Key(id);
-    let mut row = Row::new(require(&cluster.read(&[&id.to_string()]).await?, &id)?);
+    let mut row = Row::new(require(&cluster.read_ids(&[&id]).await?, &id)?);
     add_histories(cluster, std::slice::from_mut(&mut row)).await.map(|()| row)
 }
 
 /// Reads all keys, also for one tenant: voters have no index by tenant.
 pub async fn list(cluster: &Cluster, tenant: Option<&TenantName>) -> Result<Vec<Row>> {
     let id = tenant.cloned().map(ResourceId::Tenant);
-    let name = id.as_ref().map(ToString::to_string);
-    let known = cluster.read(&Vec::from_iter(name.as_deref().into_iter().chain(["key"]))).await?;
+    let known = cluster.read_ids_and_kinds(id.as_ref().as_slice(), &[Kind::Key]).await?;
     id.map(|id| require::<Tenant>(&known, &id)).transpose()?;
     let mut rows =
         Vec::from_iter(rows(&known).filter(|row| tenant.is_none_or(|tenant| row.tenant == *tenant)));
@@ -219,12 +220,10 @@ pub async fn list_suspicious(cluster: &Cluster, tenant: Option<&TenantName>) -> 
     let suspected =
         suspicions(cluster).await?.into_values().filter(|it| tenant.is_none_or(|name| it.tenant == *name));
     let id = tenant.cloned().map(ResourceId::Tenant);
-    let ids = Vec::from_iter(
-        suspected.map(|it| ResourceId::Key(it.key)).chain(id.clone()).map(|id| id.to_string()),
-    );
+    let ids = Vec::from_iter(suspected.map(|it| ResourceId::Key(it.key)).chain(id.clone()));
     let mut known = Resources::new();
     for ids in ids.chunks(READ_IDS_MAX) {
-        known.extend(cluster.read(&Vec::from_iter(ids.iter().map(String::as_str))).await?);
+        known.extend(cluster.read_ids(&Vec::from_iter(ids)).await?);
     }
     id.map(|id| require::<Tenant>(&known, &id)).transpose()?;
     let mut rows = Vec::from_iter(rows(&known));
@@ -271,7 +270,7 @@ pub async fn plan_change(
     change: &KeyChange,
     expected: Option<Revision>,
 ) -> Result<Plan> {
-    change.plan(&cluster.read(&[&ResourceId::Key(id).to_string()]).await?, id, expected)
+    change.plan(&cluster.read_ids(&[&ResourceId::Key(id)]).await?, id, expected)
 }
 
 /// Reads nothing, so that without `expected` no concurrent change of the key can make a revocation fail.

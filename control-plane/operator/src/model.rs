@@ -10,7 +10,9 @@ use crate::version::{deployed, versions};
 use crate::{Cluster, Error, Plan, Result};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use types::intent::{Model, ModelFile, Node, Resource, ResourceId, Revision, Stored, Version, VersionEngine};
+use types::intent::{
+    Kind, Model, ModelFile, Node, Resource, ResourceId, Revision, Stored, Version, VersionEngine,
+};
 use types::{ClusterVersion, ModelName, ModelVersion, Price, UnixMs, VersionName};
 
 /// An absent field keeps its value.
@@ -146,7 +148,12 @@ impl Row {
 /// Removes a model with what only describes it. Voters reject that while anything else names it, such as an alias or a guard.
 pub async fn plan_remove(cluster: &Cluster, name: &ModelName) -> Result<Plan> {
     let id = ResourceId::Model(name.clone());
-    let known = cluster.read(&[&id.to_string(), "version", "split", "rollout", "deployment", "node"]).await?;
+    let known = cluster
+        .read_ids_and_kinds(
+            &[&id],
+            &[Kind::Version, Kind::Split, Kind::Rollout, Kind::Deployment, Kind::Node],
+        )
+        .await?;
     require::<Model>(&known, &id)?;
     let is_deployed = known.contains_key(&ResourceId::Deployment(name.clone()));
     let serving =
@@ -183,13 +190,13 @@ pub async fn get(cluster: &Cluster, name: &ModelName) -> Result<Row> {
 
 /// By its name, its digest or the start of that.
 pub async fn version(cluster: &Cluster, model: &ModelName, name: &str) -> Result<Version> {
-    crate::version::find(&cluster.read(&["version"]).await?, model, name).cloned()
+    crate::version::find(&cluster.read(&[Kind::Version]).await?, model, name).cloned()
 }
 
 /// The highest that a voter reports.
 pub async fn cluster_version(cluster: &Cluster) -> Result<ClusterVersion> {
     // It waits for a voter, and explains why none responds.
-    cluster.read(&["region"]).await?;
+    cluster.read(&[Kind::Region]).await?;
     let replies = cluster.operator().status().await.into_iter().flatten();
     let number = replies.map(|reply| reply.version.max(1)).max();
     let number = number.ok_or_else(|| Error::unavailable("no voter of the control plane responded"))?;
@@ -203,7 +210,7 @@ pub fn int8_name(version: ModelVersion) -> types::VersionName {
 
 /// Also adds the model if it is new.
 pub async fn plan_add(cluster: &Cluster, new: &NewVersion, timeouts: Timeouts) -> Result<Plan> {
-    let known = cluster.read(&["model", &format!("version/{}", new.version)]).await?;
+    let known = cluster.read_ids_and_kinds(&[&ResourceId::Version(new.version)], &[Kind::Model]).await?;
     let version =
         Resource::Version(Box::new(new.clone().over(find(&known, &ResourceId::Version(new.version)))));
     Ok(Plan::put(&known, [Resource::Model(timeouts.apply_to(&known, &new.model)), version]))
@@ -215,7 +222,7 @@ pub async fn plan_change(
     timeouts: Timeouts,
     others: Alternatives,
 ) -> Result<Plan> {
-    let known = cluster.read(&["model"]).await?;
+    let known = cluster.read(&[Kind::Model]).await?;
     require::<Model>(&known, &ResourceId::Model(name.clone()))?;
     let kept = timeouts.apply_to(&known, name);
     let fallbacks = others.fallbacks.map_or(kept.fallbacks, Into::into);
@@ -229,7 +236,7 @@ pub async fn plan_change(
     Ok(Plan::put(&known, [Resource::Model(model)]))
 }
 
-const KINDS: &[&str] = &["model", "version", "deployment"];
+const KINDS: &[Kind] = &[Kind::Model, Kind::Version, Kind::Deployment];
 
 #[cfg(test)]
 mod tests {

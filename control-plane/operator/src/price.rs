@@ -5,7 +5,7 @@ use crate::resources::{Resources, all, require};
 use crate::version::{deployed, versions};
 use crate::{Cluster, Plan};
 use serde::Serialize;
-use types::intent::{Model, Node, Resource, ResourceId, Revision, Version};
+use types::intent::{Kind, Model, Node, Resource, ResourceId, Revision, Version};
 use types::{ModelName, ModelVersion, Price};
 
 #[derive(Debug, Serialize)]
@@ -25,7 +25,7 @@ pub async fn plan(
     version: Option<ModelVersion>,
     price: Option<Price>,
 ) -> Result<(Plan, Priced)> {
-    let known = cluster.read(&["node", "model", "version", "deployment"]).await?;
+    let known = cluster.read(&[Kind::Node, Kind::Model, Kind::Version, Kind::Deployment]).await?;
     let kept = choose_version(&known, model, version)?;
     let revision =
         known.get(&ResourceId::Version(kept.version)).map(|stored| stored.revision).unwrap_or_default();

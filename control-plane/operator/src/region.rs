@@ -4,7 +4,7 @@ use crate::patch::Patch;
 use crate::resources::{all, find, require};
 use crate::{Cluster, Plan, Result};
 use serde::Serialize;
-use types::intent::{Drain, DrainScope, Node, Region, Resource, ResourceId, Revision, Stored, Zone};
+use types::intent::{Drain, DrainScope, Kind, Node, Region, Resource, ResourceId, Revision, Stored, Zone};
 use types::{GuardName, RegionName, ZoneName};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -27,7 +27,7 @@ pub struct Row {
 }
 
 pub async fn list(cluster: &Cluster) -> Result<Vec<Row>> {
-    let known = cluster.read(&["region", "node", "drain"]).await?;
+    let known = cluster.read(&[Kind::Region, Kind::Node, Kind::Drain]).await?;
     let row = |(region, stored): (&Region, &Stored)| Row {
         name: region.name.clone(),
         latitude_e6: region.latitude_e6,
@@ -48,7 +48,7 @@ pub async fn plan_change(
     guards: Option<Vec<GuardName>>,
     store: Patch<String>,
 ) -> Result<Plan> {
-    let known = cluster.read(&["region"]).await?;
+    let known = cluster.read(&[Kind::Region]).await?;
     let kept = require::<Region>(&known, &ResourceId::Region(name.clone()))?.0.clone();
     let region =
         Region { guards: guards.map_or(kept.guards, Into::into), store: store.unwrap_or(kept.store), ..kept };
@@ -62,7 +62,7 @@ pub async fn plan_zone(
     zone: &ZoneName,
     locate: impl FnOnce(&RegionName) -> Region + Send,
 ) -> Result<Plan> {
-    let known = cluster.read(&["region", "zone"]).await?;
+    let known = cluster.read(&[Kind::Region, Kind::Zone]).await?;
     let is_new = !known.contains_key(&ResourceId::Region(region.clone()));
     let zone = Resource::Zone(Zone { region: region.clone(), name: zone.clone() });
     Ok(Plan::put(&known, is_new.then(|| Resource::Region(locate(region))).into_iter().chain([zone])))

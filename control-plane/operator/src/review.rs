@@ -31,15 +31,16 @@ async fn read_and_compare(cluster: &Cluster, plan: &Plan) -> Result<Stranded> {
     let operations = Vec::from_iter(changes().map(|change| &change.operation));
     let ids = operations.iter().map(|operation| operation.id());
     let (layout, customers): (Vec<_>, Vec<_>) = ids.partition(|id| Places::LAYOUT.contains(&id.kind()));
-    let named = customers.iter().filter(|id| Places::CUSTOMERS.contains(&id.kind()));
-    let named = Vec::from_iter(named.map(ToString::to_string));
-    let all = Vec::from_iter(Places::LAYOUT.into_iter().chain(Places::CUSTOMERS).map(Kind::as_str));
+    let named = Vec::from_iter(customers.iter().filter(|id| Places::CUSTOMERS.contains(&id.kind())));
+    let all = [Places::LAYOUT, Places::CUSTOMERS].concat();
     // There may be a million tenants, and most changes move nobody.
-    let first = match named.len() <= NAMED_MAX {
-        true => {
-            Places::LAYOUT.map(Kind::as_str).into_iter().chain(named.iter().map(String::as_str)).collect()
+    let reads_named = named.len() <= NAMED_MAX;
+    let first = async {
+        if reads_named {
+            cluster.read_ids_and_kinds(&named, &Places::LAYOUT).await
+        } else {
+            cluster.read(&all).await
         }
-        false => all.clone(),
     };
     let health = async {
         if layout.is_empty() {
@@ -48,16 +49,16 @@ async fn read_and_compare(cluster: &Cluster, plan: &Plan) -> Result<Stranded> {
             timeout(STATUS_TIMEOUT, status::read_without_advice(cluster)).await.ok()
         }
     };
-    let (known, status) = tokio::join!(cluster.read(&first), health);
+    let (known, status) = tokio::join!(first, health);
     let (known, status) = (known?, status.unwrap_or_default());
     if !status.places(&known).is_moved_by(operations.iter().copied()) {
         return Ok(Stranded::default());
     }
-    let known = if first == all { known } else { cluster.read(&all).await? };
+    let known = if reads_named { cluster.read(&all).await? } else { known };
     let before = status.places(&known);
     let (mut stranded, after) = (before.stranded_by(operations.iter().copied()), before.after(operations));
     if before.has_other_residency(&after) {
-        let stored = cluster.read(&["region", "version"]).await?;
+        let stored = cluster.read(&[Kind::Region, Kind::Version]).await?;
         let earlier = BTreeSet::from_iter(adapter::stranded(&stored, &before).map(|it| it.name));
         let new = adapter::stranded(&stored, &after).filter(|it| !earlier.contains(&it.name));
         stranded.adapters = new.take(LISTED_MAX).collect();

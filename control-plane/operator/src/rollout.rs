@@ -11,7 +11,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::BTreeSet;
 use types::intent::{
-    Deployment, Evaluation, Freeze, Model, Node, NodeKind, OpenAiServer, Resource, ResourceId, Rollout,
+    Deployment, Evaluation, Freeze, Kind, Model, Node, NodeKind, OpenAiServer, Resource, ResourceId, Rollout,
     RolloutSettings, RolloutState, Version,
 };
 use types::{ModelName, RegionName, UnixMs};
@@ -150,7 +150,7 @@ impl NewRollout {
 impl Order {
     /// Empty if it has been carried out already. The write fails if the leader takes a step in between.
     pub async fn plan(&self, cluster: &Cluster, model: &ModelName, now: UnixMs) -> Result<Plan> {
-        self.plan_from(&cluster.read(&["rollout", "freeze"]).await?, model, now)
+        self.plan_from(&cluster.read(&[Kind::Rollout, Kind::Freeze]).await?, model, now)
     }
 
     /// The same without a cluster.
@@ -216,7 +216,7 @@ pub async fn plan_undo(cluster: &Cluster, model: &ModelName, now: UnixMs) -> Res
 
 /// The latest of each model.
 pub async fn list(cluster: &Cluster) -> Result<Vec<Row>> {
-    let known = cluster.read(&["rollout", "version"]).await?;
+    let known = cluster.read(&[Kind::Rollout, Kind::Version]).await?;
     let is_any_active = all::<Rollout>(&known).any(|(rollout, _)| rollout.is_active());
     let standings = if is_any_active { call(cluster.operator().standings()).await.ok() } else { None };
     let row = |(rollout, _): (&Rollout, _)| {
@@ -252,5 +252,6 @@ fn check_freeze(known: &Resources, now: UnixMs) -> Result<()> {
     }
 }
 
-const KINDS: [&str; 6] = ["model", "version", "deployment", "node", "rollout", "freeze"];
+const KINDS: [Kind; 6] =
+    [Kind::Model, Kind::Version, Kind::Deployment, Kind::Node, Kind::Rollout, Kind::Freeze];
 const STARTED: &str = "started";

@@ -4,7 +4,7 @@ use crate::resources::{Resources, all, find, require};
 use crate::{Cluster, Plan, Result, version};
 use serde::Serialize;
 use std::collections::BTreeMap;
-use types::intent::{Model, Resource, ResourceId, Share, Split};
+use types::intent::{Kind, Model, Resource, ResourceId, Share, Split};
 use types::{ModelName, ModelVersion, TenantName};
 
 /// Versions are named as [`version::find`] takes them.
@@ -30,7 +30,10 @@ pub struct Row {
 
 impl SplitChange {
     pub async fn plan(&self, cluster: &Cluster, model: &ModelName) -> Result<Plan> {
-        self.plan_from(&cluster.read(&["model", "version", "deployment", "split"]).await?, model)
+        self.plan_from(
+            &cluster.read(&[Kind::Model, Kind::Version, Kind::Deployment, Kind::Split]).await?,
+            model,
+        )
     }
 
     fn plan_from(&self, known: &Resources, model: &ModelName) -> Result<Plan> {
@@ -64,7 +67,7 @@ impl SplitChange {
 }
 
 pub async fn list(cluster: &Cluster) -> Result<Vec<Row>> {
-    let known = cluster.read(&["split", "version"]).await?;
+    let known = cluster.read(&[Kind::Split, Kind::Version]).await?;
     let row = |(split, _): (&Split, _)| Row {
         split: split.clone(),
         names: split.versions().map(|it| (it, version::label(&known, it))).collect(),

@@ -13,8 +13,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use types::intent::{
-    EnginePriority, Limits, NearLimit, OnStale, Policy, PromptCache, Resource, ResourceId, Resume, Revision,
-    Stored, Tenant,
+    EnginePriority, Kind, Limits, NearLimit, OnStale, Policy, PromptCache, Resource, ResourceId, Resume,
+    Revision, Stored, Tenant,
 };
 use types::{GuardName, ModelName, PolicyName, Priority, RegionName, StoredId, TenantName, UnixMs};
 
@@ -401,10 +401,10 @@ fn own_policy<'a>(known: &'a Resources, name: &TenantName) -> Option<&'a Stored>
 /// A tenant and its policy, at one revision.
 async fn read_one(cluster: &Cluster, name: &TenantName) -> Result<Resources> {
     let id = ResourceId::Tenant(name.clone());
-    let known = cluster.read(&[&id.to_string(), &format!("policy/{name}")]).await?;
+    let known = cluster.read_ids(&[&id, &ResourceId::Policy(policy_name(name))]).await?;
     match require::<Tenant>(&known, &id)?.0.policy.as_ref().is_some_and(|policy| *policy != policy_name(name))
     {
-        true => cluster.read(&[&id.to_string(), "policy"]).await,
+        true => cluster.read_ids_and_kinds(&[&id], &[Kind::Policy]).await,
         false => Ok(known),
     }
 }
@@ -437,7 +437,7 @@ fn policy_name(tenant: &TenantName) -> PolicyName {
     tenant.as_str().parse().expect("tenants and policies are named by the same pattern")
 }
 
-const KINDS: &[&str] = &["tenant", "policy"];
+const KINDS: &[Kind] = &[Kind::Tenant, Kind::Policy];
 
 #[cfg(test)]
 mod tests {

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::str::FromStr;
-use types::intent::{Key, ResourceId, Version};
+use types::intent::{Key, Kind, ResourceId, Version};
 use types::roll_up::{Dimension, Sums};
 use types::usage::{Group, Question, Usage};
 use types::{KeyId, ModelName, Money, RegionName, TenantName};
@@ -93,7 +93,7 @@ pub async fn report(cluster: &Cluster, query: &Query) -> Result<Report> {
     let usage = cluster.operator().usage(&query.question(hours.clone())).await?;
     let mut report = query.report(&usage, hours);
     if query.by.contains(&Dimension::Version) {
-        let known = cluster.read(&["version"]).await?;
+        let known = cluster.read(&[Kind::Version]).await?;
         for row in &mut report.by {
             let version = row.value(Dimension::Version);
             let version = version.and_then(|version| find::<Version>(&known, &ResourceId::Version(version)));
@@ -103,7 +103,7 @@ pub async fn report(cluster: &Cluster, query: &Query) -> Result<Report> {
     add_key_names(cluster, &mut report.by).await?;
     let Some(tenant) = query.tenant.clone() else { return Ok(report) };
     let id = ResourceId::Tenant(tenant.clone());
-    if cluster.read(&[&id.to_string()]).await?.is_empty() {
+    if cluster.read_ids(&[&id]).await?.is_empty() {
         // A removed tenant still has usage; a tenant without any was probably misspelled.
         if report.totals.requests == 0 {
             return Err(Unknown::Usage { tenant, from: report.from, to: report.to }.into());
@@ -115,11 +115,11 @@ pub async fn report(cluster: &Cluster, query: &Query) -> Result<Report> {
 
 async fn add_key_names(cluster: &Cluster, rows: &mut [Row]) -> Result<()> {
     let id = |row: &Row| row.value(Dimension::Key).map(ResourceId::Key);
-    let ids = BTreeSet::from_iter(rows.iter().filter_map(id).map(|id| id.to_string()));
+    let ids = BTreeSet::from_iter(rows.iter().filter_map(id));
     let known = match ids.len() {
         0 => return Ok(()),
-        1..=NAMED_MAX => cluster.read(&Vec::from_iter(ids.iter().map(String::as_str))).await?,
-        _ => cluster.read(&["key"]).await?,
+        1..=NAMED_MAX => cluster.read_ids(&Vec::from_iter(&ids)).await?,
+        _ => cluster.read(&[Kind::Key]).await?,
     };
     for row in rows {
         row.key_name = id(row).and_then(|id| Some(find::<Key>(&known, &id)?.name.as_ref()?.to_string()));

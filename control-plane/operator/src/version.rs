@@ -3,7 +3,7 @@
 use crate::Cluster;
 use crate::error::{Result, Unknown};
 use crate::resources::{self, Resources};
-use types::intent::{Deployment, Resource, ResourceId, Stored, Version};
+use types::intent::{Deployment, Kind, Resource, ResourceId, Stored, Version};
 use types::{ModelName, ModelVersion};
 
 /// `text` is its name, its digest, or enough of the start of that to tell it from the others.
@@ -28,7 +28,7 @@ pub async fn resolve(
     let Some(text) = text else { return Ok(None) };
     match text.parse() {
         Ok(version) => Ok(Some(version)),
-        Err(_) => Ok(Some(find(&cluster.read(&["version"]).await?, model, text)?.version)),
+        Err(_) => Ok(Some(find(&cluster.read(&[Kind::Version]).await?, model, text)?.version)),
     }
 }
 

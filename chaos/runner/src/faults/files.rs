@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use types::intent::Kind;
 
 pub async fn move_clock(it: &Making<'_>, by: Duration, back: bool) -> Bite {
     for process in it.processes() {
@@ -69,7 +70,7 @@ pub async fn misbehave(it: &Making<'_>, does: Misbehaviour, percent: u8, version
 }
 
 async fn digest(it: &Making<'_>, name: &str) -> anyhow::Result<String> {
-    let known = operator::context::open(&it.site.context())?.read(&["version"]).await?;
+    let known = operator::context::open(&it.site.context())?.read(&[Kind::Version]).await?;
     let mut versions = operator::resources::all::<types::intent::Version>(&known);
     let found = versions.find(|(it, _)| it.name.as_ref().is_some_and(|it| it.as_str() == name));
     Ok(found.with_context(|| format!("no version is named {name:?}"))?.0.version.to_string())

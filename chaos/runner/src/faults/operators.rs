@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use types::RegionName;
 use types::access::Role;
-use types::intent::{DrainScope, ResourceId};
+use types::intent::{DrainScope, Kind, ResourceId};
 
 pub async fn command<'a>(
     it: &Making<'a>,
@@ -48,7 +48,7 @@ pub async fn command<'a>(
 /// Once no request runs there, the agents' counts must stand still.
 pub async fn drain(it: &Making<'_>) -> Bite {
     let regions = BTreeSet::from_iter(it.processes().map(|agent| &agent.region));
-    let drains = operator::context::open(&it.site.context())?.read(&["drain"]).await?;
+    let drains = operator::context::open(&it.site.context())?.read(&[Kind::Drain]).await?;
     for region in &regions {
         let id = ResourceId::Drain(DrainScope::Region((*region).clone()));
         anyhow::ensure!(

@@ -18,7 +18,7 @@ use serde::Serialize;
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
 use types::admin::traffic::{TRAFFIC_PATH, Traffic};
-use types::intent::Drain;
+use types::intent::{Drain, Kind};
 use types::{Monotonic, NodeKey, RegionName, UnixMs};
 
 /// What is needed to measure a sandbox.
@@ -110,7 +110,7 @@ impl Instruments {
     async fn read_drains(&mut self, revision: Option<u64>) {
         if revision != self.drains_at
             && let Ok(cluster) = operator::context::open(&self.paths.context())
-            && let Ok(Ok(known)) = timeout(RESPONSE_TIMEOUT, cluster.read(&["drain"])).await
+            && let Ok(Ok(known)) = timeout(RESPONSE_TIMEOUT, cluster.read(&[Kind::Drain])).await
         {
             self.drains =
                 Some(operator::resources::all::<Drain>(&known).map(|(drain, _)| drain.clone()).collect());

@@ -174,7 +174,7 @@ async fn changed_key(
     change: impl FnOnce(&key::Row) -> KeyChange,
 ) -> Result<Draft> {
     let resource = ResourceId::Key(id);
-    let row = key::Row::new(require(&cluster.read(&[&resource.to_string()]).await?, &resource)?);
+    let row = key::Row::new(require(&cluster.read_ids(&[&resource]).await?, &resource)?);
     let write = Write::Key(id, change(&row));
     Ok(Draft {
         tenant: Some(row.tenant),

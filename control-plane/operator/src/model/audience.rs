@@ -7,7 +7,7 @@ use crate::error::UnusableAdapter;
 use crate::moment::{HOURS_A_DAY, Hour};
 use crate::resources::{Resources, all, require};
 use crate::{Cluster, Plan, Result, adapter, usage};
-use types::intent::{Model, Resource, ResourceId, Tenant};
+use types::intent::{Kind, Model, Resource, ResourceId, Tenant};
 use types::roll_up::Dimension;
 use types::{ModelName, TenantName};
 
@@ -40,7 +40,7 @@ pub async fn recent_users(cluster: &Cluster, model: &ModelName) -> Result<Vec<Te
 }
 
 async fn read(cluster: &Cluster, model: &ModelName) -> Result<Resources> {
-    cluster.read(&[&ResourceId::Model(model.clone()).to_string(), "tenant", "version"]).await
+    cluster.read_ids_and_kinds(&[&ResourceId::Model(model.clone())], &[Kind::Tenant, Kind::Version]).await
 }
 
 fn plan(known: &Resources, name: &ModelName, tenants: Option<&[TenantName]>) -> Result<Plan> {

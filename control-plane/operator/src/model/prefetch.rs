@@ -7,7 +7,7 @@ use crate::{Cluster, Plan, Result, version};
 use serde::Serialize;
 use std::collections::BTreeSet;
 use types::fleet::{FetchState, NodeFetch};
-use types::intent::{Model, Node, NodeKind, Region, Resource, ResourceId, Version};
+use types::intent::{Kind, Model, Node, NodeKind, Region, Resource, ResourceId, Version};
 use types::{ModelName, ModelVersion, NodeKey, RegionName};
 
 /// How far the agents of some regions are.
@@ -26,7 +26,7 @@ pub async fn plan(
     regions: &[RegionName],
     removes: bool,
 ) -> Result<(Plan, Version)> {
-    let known = cluster.read(&["model", "version", "region"]).await?;
+    let known = cluster.read(&[Kind::Model, Kind::Version, Kind::Region]).await?;
     require::<Model>(&known, &ResourceId::Model(model.clone()))?;
     let mut version = version::find(&known, model, name)?.clone();
     let mut all = BTreeSet::from_iter(version.prefetch);
@@ -51,7 +51,8 @@ pub async fn progress(
     version: ModelVersion,
     regions: &[RegionName],
 ) -> Result<Prefetched> {
-    let (known, mut fetches) = (cluster.read(&["node"]).await?, call(cluster.operator().fetches()).await?);
+    let (known, mut fetches) =
+        (cluster.read(&[Kind::Node]).await?, call(cluster.operator().fetches()).await?);
     fetches.retain(|it| it.fetch.version == version && regions.contains(&it.node.region));
     let is_silent = |node: &&Node| {
         matches!(node.kind, NodeKind::Agent(_))

@@ -8,7 +8,8 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::str::FromStr;
 use types::intent::{
-    Deployment, Dialect, Model, Node, NodeKey, NodeKind, OpenAiServer, Resource, ResourceId, Role, Version,
+    Deployment, Dialect, Kind, Model, Node, NodeKey, NodeKind, OpenAiServer, Resource, ResourceId, Role,
+    Version,
 };
 use types::{BadName, BaseUrl, Engine, ModelName, NodeName, RegionName, ServedName, ServerKey, ZoneName};
 
@@ -65,7 +66,7 @@ pub struct Server {
 
 impl NewServer {
     /// The kinds of resources that the other methods must know.
-    pub const KINDS: &[&str] = &["zone", "node", "model", "version", "deployment"];
+    pub const KINDS: &[Kind] = &[Kind::Zone, Kind::Node, Kind::Model, Kind::Version, Kind::Deployment];
 
     /// The node that this changes, if it exists already.
     pub fn existing<'a>(&self, known: &'a Resources) -> Option<&'a Node> {

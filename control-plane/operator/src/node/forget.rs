@@ -18,7 +18,7 @@ pub struct Forgotten {
 
 pub async fn forget(cluster: &Cluster, node: &NodeKey) -> Result<Forgotten> {
     let id = ResourceId::Node(node.clone());
-    let resources = cluster.read(&[&id.to_string()]).await?;
+    let resources = cluster.read_ids(&[&id]).await?;
     // The replicas of deployments are no resources.
     if require::<Node>(&resources, &id).is_ok_and(|(node, _)| node.server().is_none()) {
         return Err(Invalid::NotAServer(node.clone()).into());

@@ -5,7 +5,7 @@ use crate::status::{self, State};
 use crate::{Cluster, Result};
 use serde::Serialize;
 use std::collections::BTreeMap;
-use types::intent::{Location, Node, NodeKind, Revision, Role, Stored};
+use types::intent::{Kind, Location, Node, NodeKind, Revision, Role, Stored};
 use types::{ModelName, NodeKey, ZoneName};
 
 #[derive(Debug, Clone, Serialize)]
@@ -27,7 +27,7 @@ pub struct Row {
 }
 
 pub async fn list(cluster: &Cluster) -> Result<Vec<Row>> {
-    let (known, status) = tokio::join!(cluster.read(&["node"]), status::read(cluster));
+    let (known, status) = tokio::join!(cluster.read(&[Kind::Node]), status::read(cluster));
     let states = BTreeMap::from_iter(status.nodes.iter().flatten().map(|node| (&node.name, node.state)));
     let row = |(node, stored): (&Node, &Stored)| {
         let (kind, address) = match &node.kind {

@@ -27,7 +27,7 @@ impl Test {
         from: Option<&RegionName>,
     ) -> Result<Self> {
         let id = ResourceId::Node(node.clone());
-        let model = choose_model(require(&cluster.read(&[&id.to_string()]).await?, &id)?.0, model)?;
+        let model = choose_model(require(&cluster.read_ids(&[&id]).await?, &id)?.0, model)?;
         let mut edges = cluster.operator().processes().await;
         edges.retain(|it| it.role == Role::Edge && from.is_none_or(|from| it.host.region == *from));
         edges.sort_by_key(|edge| edge.host.region != node.region);
