@@ -9,7 +9,8 @@ use crate::decision_log::Event;
 use routing::round::{PaidBy, SECOND_AGAIN_AFTER};
 use routing::{Family, NodeHealth, Place, Purpose, Turn};
 use std::pin::{Pin, pin};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 use types::{NodeKey, Priority};
 
 /// An attempt that begins while another has not.

@@ -22,8 +22,8 @@ use prometheus::Histogram;
 use rollout::tally::End;
 use routing::{Outcome, Purpose};
 use std::pin::pin;
-use std::time::{Duration, Instant};
-use tokio::time::{Instant as Timer, sleep};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 use types::{Failure, NodeKey};
 
 pub(crate) struct Delivery<'a, 'b> {
@@ -209,7 +209,7 @@ impl<'a, 'b> Delivery<'a, 'b> {
             return tokio::select! {
                 biased;
                 advanced = &mut advanced => came(advanced),
-                () = alarm.at(Timer::from(*waiting_since) + silence_max) => Next::Stalled,
+                () = alarm.at(*waiting_since + silence_max) => Next::Stalled,
             };
         }
         let (edge, decision) = (attempts.edge, attempts.decision);
@@ -217,7 +217,7 @@ impl<'a, 'b> Delivery<'a, 'b> {
         tokio::select! {
             biased;
             advanced = &mut advanced => return came(advanced),
-            () = alarm.at(Timer::from(*waiting_since) + WATCHED_AFTER) => {}
+            () = alarm.at(*waiting_since + WATCHED_AFTER) => {}
         }
         let (began, position) = (Instant::now(), progress.completion_tokens());
         let mut waited = WATCHED_AFTER;

@@ -24,6 +24,7 @@ mod links;
 mod node;
 mod other_edges;
 mod pass_through;
+mod paused_clock;
 mod raw;
 mod refusals;
 mod responses;
