@@ -184,17 +184,22 @@ async fn a_response_is_resumed_at_most_eight_times() {
     assert_eq!(got.body.matches("xxx\"").count(), 1 + 8, "{got:?}");
 }
 
+/// `paused_clock.rs` proves when the other node is asked.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hanging_stream_is_cancelled_once_another_node_resumes_it() {
     let world = World::start().await;
     let wanted = undisturbed(&world, WITH_USAGE).await;
+    let on_cue = || Act::Later(Box::new(Act::Serve));
     for events in 1..=TEXTS.len() {
-        world.near.will([Act::HangAfter(events)]);
-        let left = world.near.left();
-        let began = Instant::now();
-        let got = world.ask(WITH_USAGE).await;
-        assert_eq!(got.body.replace(EXACT, ""), wanted);
-        assert!(began.elapsed() < Duration::from_millis(1500), "{:?}", began.elapsed());
+        // On a busy host, a second resume goes to the near node. It must not end the response.
+        world.near.will([Act::HangAfter(events), on_cue()]);
+        world.far.will([on_cue()]);
+        let mut left = world.near.left();
+        let response = world.begin("anyone", WITH_USAGE).await;
+        world.far.until_asked().await;
+        assert!(left.try_recv().is_err(), "the silent stream was given up before another had begun");
+        world.far.go_on();
+        assert_eq!(got(response, || {}).await.body.replace(EXACT, ""), wanted);
         tokio::time::timeout(SOON, left).await.expect("the silent node was left").unwrap();
     }
 }

@@ -230,10 +230,12 @@ async fn five_thousand_idle_connections_cost_little_and_block_no_client() {
     let each = (resident_kib() - before) as f64 / idle.len() as f64;
     eprintln!("{each:.1} KiB for both ends of a connection");
     assert!(each < 64.0, "{each} KiB");
-    let began = Instant::now();
     assert_eq!(world.ask("").await.status, 200);
-    eprintln!("another client was served in {:?}", began.elapsed());
-    assert!(began.elapsed() < Duration::from_secs(1));
-    let last = idle.last_mut().unwrap();
-    assert_eq!(last.ask(ask).await.unwrap().status, 401, "the idle connections are still open");
+    // So the client has waited for none of them to end, and has taken the place of none.
+    for hundred in idle.chunks_mut(100) {
+        let asked = hundred.iter_mut().map(async |connection| connection.ask(ask).await.map(|it| it.status));
+        for status in futures_util::future::join_all(asked).await {
+            assert_eq!(status.unwrap(), 401, "the idle connections are still open");
+        }
+    }
 }
