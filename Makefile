@@ -21,7 +21,7 @@ DIST = $(TARGET)$(if $(IS_PGO),/$(HOST))/dist
 PROFILE = $(abspath $(TARGET))/instrumented/rhumb.profdata
 
 .DEFAULT_GOAL := help
-.PHONY: help up test docs reference check-all lint features ruff mypy deny test-long clients engines kernels fleets stores dns drills sabotage hosts edge-speed monitoring console api upgrade test-terraform packages program prepare
+.PHONY: help up test docs reference check-all lint features ruff mypy deny test-long full-disk clients engines kernels fleets stores dns drills sabotage hosts edge-speed monitoring console api upgrade test-terraform traces measurements packages program prepare
 # The suites measure time, so they do not run concurrently.
 .NOTPARALLEL:
 
@@ -51,7 +51,7 @@ reference: program ## Rewrite the generated pages of the manual, and the dashboa
 	RHUMB=$(RHUMB) scripts/reference/generate
 	packaging/monitoring/generate
 
-check-all: lint features deny test-long clients engines kernels fleets stores dns drills sabotage edge-speed monitoring console api upgrade hosts test-terraform ## Run the following nineteen, which takes about four hours
+check-all: lint features deny test-long full-disk clients engines kernels fleets stores dns drills sabotage edge-speed monitoring console api upgrade hosts test-terraform ## Run the following twenty, which takes about four hours
 
 lint: prepare ruff mypy ## Run rustfmt, clippy, ruff and mypy
 	cargo fmt --all --check
@@ -82,6 +82,10 @@ deny: prepare ## Check the licences, bans and sources of dependencies
 test-long: ## Run the tests of all default features, with the long form of each simulation
 	@scripts/prepare faketime
 	RHUMB_LONG=1 NEXTEST_PROFILE=long $(MAKE) --no-print-directory test BUILD=
+
+full-disk: prepare ## Test the usage log on a file system that is really full (needs root)
+	cargo $$([ $$(id -u) = 0 ] || echo "--config=target.$(HOST).runner='sudo'") \
+		test --workspace --test usage $(BUILD) full_disk:: -- --ignored
 
 clients: program ## Run SDKs, frameworks and coding agents against sandboxes, in their newest and oldest versions
 	RHUMB=$(RHUMB) tests/clients/run --oldest
@@ -144,6 +148,15 @@ hosts: program ## Install each package format, and follow the manual on hosts wi
 
 test-terraform: program ## Test the Terraform modules against moto and on booted hosts, the provider and the Helm chart (needs root)
 	$$([ $$(id -u) = 0 ] || echo sudo) tests/terraform/run --binary $(RHUMB)
+
+traces: prepare ## Replay mooncake_conversation.jsonl in the simulator (RHUMB_TRACES=DIR names its directory)
+	cargo test --package rhumb-simulator --test simulator a_recorded_trace -- --ignored --nocapture
+
+measurements: prepare ## Run the tests that measure the sizes of the manual, which need some gigabytes of memory
+	cargo test --package rhumb-edge --test edge crowd:: -- --ignored --nocapture
+	cargo test --package rhumb-control-plane --test control_plane size:: -- --ignored --nocapture --test-threads 1
+	cargo test --package rhumb-raft --lib large_pool -- --ignored --nocapture
+	cargo test --package rhumb-raft --lib large_cluster --release -- --ignored --nocapture
 
 packages: ## Build a Debian package, a tarball, a wheel, a Dockerfile, the Helm chart and the Terraform provider, in target/packages (PGO=1 for a faster edge)
 	@scripts/prepare python3

@@ -114,10 +114,9 @@ fn a_sandbox_of_five_regions_has_three_voters() {
 /// A sandbox needs no privileges: no raw sockets, no namespaces, no privileged ports.
 #[test]
 fn a_sandbox_needs_no_root() {
-    if !nix::unistd::Uid::effective().is_root() {
-        return;
-    }
-    let world = World::start_as_nobody(&["--regions", "us-east,eu-west"]);
+    let options = ["--regions", "us-east,eu-west"];
+    let is_root = nix::unistd::Uid::effective().is_root();
+    let world = if is_root { World::start_as_nobody(&options) } else { World::start(&options) };
     assert_eq!(world.hello(1).status, 200);
     let cut = world.link(&["us-east", "eu-west", "--partition"]);
     assert_eq!(cut[0]["is_cut"], true, "{cut}");

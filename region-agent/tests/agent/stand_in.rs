@@ -26,7 +26,7 @@ static PROBED: OnceLock<Notify> = OnceLock::new();
 #[test]
 #[ignore = "the other tests start this as their engine"]
 fn stand_in() {
-    let Ok(arguments) = std::env::var(ARGUMENTS) else { return };
+    let arguments = std::env::var(ARGUMENTS).unwrap();
     if arguments.contains("--port") {
         let listen = ["--host", "--port"].map(|flag| argument(&arguments, flag)).join(":");
         let pages = Router::new().route("/v1/models", get("{}")).route("/metrics", get(""));

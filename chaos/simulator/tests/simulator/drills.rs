@@ -58,10 +58,12 @@ fn a_seed_repeats_a_drill_exactly() {
 #[test]
 fn built_in_drills_pass() {
     let mut wrong = Vec::new();
+    let mut skipped = Vec::new();
     for (name, text) in BUILT_IN {
         let drill = Drill::parse(text).unwrap();
         if let Some(reason) = unsupported(&drill) {
-            eprintln!("SKIP {name}: {reason}");
+            eprintln!("not simulated: {name}: {reason}");
+            skipped.push(*name);
             continue;
         }
         let seeds = if is_long() { 1..=20 } else { 1..=3 };
@@ -75,7 +77,20 @@ fn built_in_drills_pass() {
         );
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert_eq!(skipped, Vec::from_iter(NOT_SIMULATED.split_whitespace()));
 }
+
+/// The built-in drills that need something of which the simulator has no model. Only `make drills` runs them.
+const NOT_SIMULATED: &str = "
+    agent-starved bad-version batch-edge-crash batch-edge-freezes batch-store-outage certificates-expire
+    cloud-without-capacity control-plane-gone-72h damaged-certificate edge-disk-full edge-power-loss
+    five-voters-under-random-faults gpu-lost guard-crash guard-freezes issuer-outage leader-crash
+    member-replaced name-server-restart object-store-outage operator-mistakes out-of-memory redis-outage
+    redis-wipe resolver-outage slow-clients voter-with-old-data voters-lose-power voters-under-random-faults
+    websocket-region-loss wrong-weights anthropic-2025-08-05 aws-2017-02-28 aws-2025-10-20 azure-2025-10-29
+    cloudflare-2017-01-01 cloudflare-2019-07-02 cloudflare-2023-11-02 cloudflare-2025-11-18
+    facebook-2021-10-04 github-2018-10-21 google-2025-06-12 openai-2024-12-11 roblox-2021-10-28
+";
 
 #[test]
 fn each_fault_bites_and_fails_no_request() {

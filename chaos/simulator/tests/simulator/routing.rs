@@ -219,11 +219,9 @@ fn perfect_knowledge_of_the_caches_would_add_few_hits() {
 }
 
 #[test]
+#[ignore = "needs a trace: make traces RHUMB_TRACES=DIR"]
 fn a_recorded_trace_finds_its_prefixes() {
-    let Ok(directory) = std::env::var("RHUMB_TRACES") else {
-        eprintln!("SKIP: RHUMB_TRACES names no folder with mooncake_conversation.jsonl");
-        return;
-    };
+    let directory = std::env::var("RHUMB_TRACES").expect("RHUMB_TRACES names the directory of the trace");
     let path = std::path::Path::new(&directory).join("mooncake_conversation.jsonl");
     let trace = read_trace(&std::fs::read_to_string(path).unwrap()).unwrap();
     let ideal = ideal_hits(&trace);

@@ -240,7 +240,8 @@ fn records_reach_s3_although_it_starts_late_and_hangs() {
     let server = install("moto[server]", "moto_server");
     let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().local_addr().unwrap().port();
     let mut child = Command::new(std::env::current_exe().unwrap());
-    child.args(["--exact", "export::s3_child", "--nocapture"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+    child.args(["--exact", "export::s3_child", "--ignored", "--nocapture"]);
+    child.stdin(Stdio::piped()).stdout(Stdio::piped());
     child.env(PLACE, "s3://raw/usage/of us").env("AWS_ENDPOINT", format!("http://127.0.0.1:{port}"));
     child.env("AWS_ALLOW_HTTP", "true").env("AWS_REGION", "us-east-1");
     child.env("AWS_ACCESS_KEY_ID", "test").env("AWS_SECRET_ACCESS_KEY", "test");
@@ -262,9 +263,9 @@ fn records_reach_s3_although_it_starts_late_and_hangs() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "another test starts this as its child"]
 async fn s3_child() {
-    let Ok(destination) = std::env::var(PLACE) else { return };
-    let destination: Destination = destination.parse().unwrap();
+    let destination: Destination = std::env::var(PLACE).unwrap().parse().unwrap();
     let directory = tempfile::tempdir().unwrap();
     let log = open(&directory.path().join("log"));
     let through = keep(&log, 300).await;

@@ -11,16 +11,12 @@ use usage::{Full, Item, Options, Outcome, Served, Sums, Ticket, UsageLog};
 struct SmallDisk(tempfile::TempDir);
 
 impl SmallDisk {
-    fn mount() -> Option<Self> {
+    fn mount() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let tmpfs = Some("tmpfs");
-        match mount(tmpfs, directory.path(), tmpfs, MsFlags::empty(), Some("size=1m")) {
-            Ok(()) => Some(Self(directory)),
-            Err(error) => {
-                eprintln!("SKIPPED: a small file system cannot be mounted here ({error}); that takes root");
-                None
-            }
-        }
+        mount(tmpfs, directory.path(), tmpfs, MsFlags::empty(), Some("size=1m"))
+            .expect("only root can mount");
+        Self(directory)
     }
 }
 
@@ -76,8 +72,9 @@ async fn fill(log: &UsageLog) -> (u64, Ticket) {
 }
 
 #[tokio::test]
+#[ignore = "needs root: make full-disk"]
 async fn a_full_disk_refuses_new_records_and_loses_none() {
-    let Some(disk) = SmallDisk::mount() else { return };
+    let disk = SmallDisk::mount();
     let (log, _) = open(disk.0.path());
     let (begun, last) = fill(&log).await;
     assert!(begun > 100, "{begun}");
@@ -100,8 +97,9 @@ async fn a_full_disk_refuses_new_records_and_loses_none() {
 }
 
 #[tokio::test]
+#[ignore = "needs root: make full-disk"]
 async fn a_log_on_a_full_disk_continues_after_a_restart() {
-    let Some(disk) = SmallDisk::mount() else { return };
+    let disk = SmallDisk::mount();
     let (log, _) = open(disk.0.path());
     let (begun, last) = fill(&log).await;
     std::mem::forget(last);
@@ -120,8 +118,9 @@ async fn a_log_on_a_full_disk_continues_after_a_restart() {
 }
 
 #[tokio::test]
+#[ignore = "needs root: make full-disk"]
 async fn an_edge_starts_although_its_disk_is_full() {
-    let Some(disk) = SmallDisk::mount() else { return };
+    let disk = SmallDisk::mount();
     let (log, _) = open(disk.0.path());
     std::mem::forget(begin(&log, 1).unwrap());
     drop(log);

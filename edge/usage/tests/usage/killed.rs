@@ -29,8 +29,9 @@ fn taken(sequence: u64, record: &Record) -> String {
 
 /// The process that is killed: sixteen tasks write records, and a collector ships them.
 #[test]
+#[ignore = "another test starts this as its child"]
 fn child() {
-    let Ok(directory) = std::env::var(DIRECTORY) else { return };
+    let directory = std::env::var(DIRECTORY).unwrap();
     let life: u64 = std::env::var(LIFE).unwrap().parse().unwrap();
     let (log, recovered) = open(Path::new(&directory), options());
     assert_eq!((recovered.damaged_frames, recovered.unknown_files), (0, 0), "{recovered:?}");
@@ -111,7 +112,7 @@ fn thirty_kills_neither_lose_nor_duplicate_records() {
     let mut ledger = Ledger::default();
     for life in 0..KILLS {
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["killed::child", "--exact", "--nocapture"])
+            .args(["killed::child", "--exact", "--ignored", "--nocapture"])
             .env(DIRECTORY, directory.path())
             .env(LIFE, life.to_string())
             .stdout(Stdio::piped())

@@ -6,7 +6,7 @@ use gpu::SelfTestError;
 use kit::eventually;
 use tokio::time;
 
-use crate::world::{World, fault, has_real_driver, until, uuid};
+use crate::world::{World, assert_no_real_driver, fault, until, uuid};
 
 #[test]
 fn kernel_runs_on_the_named_gpu_alone() {
@@ -52,9 +52,7 @@ fn failure_becomes_a_fault_with_cause_and_fix() {
 
 #[test]
 fn missing_or_old_library_is_an_error_and_no_panic() {
-    if has_real_driver() {
-        return eprintln!("skipped: this host has an NVIDIA driver");
-    }
+    assert_no_real_driver();
     World::run(async |world| {
         world.remove("lib/libcuda.so.1");
         assert_eq!(gpu::self_test(&uuid(0)), Err(SelfTestError::NoLibrary));

@@ -2,7 +2,7 @@ use std::fs;
 
 use gpu::{Fault, Gpu, Reading};
 
-use crate::world::{World, fault, has_real_driver, until, uuid};
+use crate::world::{World, assert_no_real_driver, fault, until, uuid};
 
 #[test]
 fn gauges_are_read_and_unsupported_ones_are_unknown() {
@@ -90,9 +90,7 @@ fn what_the_driver_reports_becomes_a_fault() {
 
 #[test]
 fn no_library_is_a_cpu_node_but_a_damaged_one_is_a_problem() {
-    if has_real_driver() {
-        return eprintln!("skipped: this host has an NVIDIA driver");
-    }
+    assert_no_real_driver();
     World::run(async |world| {
         world.remove("lib/libnvidia-ml.so.1");
         assert_eq!(world.watch().await.reading(), Reading::default());

@@ -73,9 +73,10 @@ pub async fn until(gpus: &Gpus, what: &str, is_met: impl Fn(&Reading) -> bool) -
     .await
 }
 
-/// Removing a fake would uncover the real library.
-pub fn has_real_driver() -> bool {
-    Command::new("nvidia-smi").arg("--help").output().is_ok()
+/// For tests that remove a fake, which would uncover the real library.
+pub fn assert_no_real_driver() {
+    let has_driver = Command::new("nvidia-smi").arg("--help").output().is_ok();
+    assert!(!has_driver, "this test needs a host or a container without an NVIDIA driver");
 }
 
 fn beside(file: &str) -> PathBuf {
