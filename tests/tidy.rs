@@ -159,7 +159,6 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     ("fleet-model", "chaos/fleet-model", true, &["types"]),
     ("quota-model", "chaos/quota-model", true, &["quota"]),
     ("history", "chaos/history", true, &["types"]),
-    ("fleet-simulator", "chaos/fleet", false, &["types", "planner", "routing", "fleet-model"]),
     // Only a dev-dependency. Tests of the packages that it uses do without it.
     ("kit", "tests/kit", false, &["types", "identity", "proto"]),
     ("workspace-hack", "lib/workspace-hack", false, &[]),

@@ -1,6 +1,7 @@
-//! Worlds that are planned in Rust, and those of drill files.
+//! Worlds that are planned in Rust, those of drill files, and those whose parts lie.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod drills;
+mod lies;
 mod routing;

@@ -2,7 +2,7 @@
 
 use super::World;
 use crate::load::{Arrival, prefill_ms};
-use crate::{clock, region_of};
+use crate::regions::{clock, region_of};
 use fastrand::Rng;
 use routing::{Family, InFlight, NoRoute, Outcome, Prefix, Purpose, RouteRequest, route};
 use std::cmp::Reverse;

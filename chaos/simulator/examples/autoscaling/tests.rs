@@ -1,7 +1,8 @@
 //! Short runs with an invented load. `tests/bench/autoscaling` has the long ones.
 
-use fleet_simulator::load::{Arrival, HOUR_MS, Trace};
-use fleet_simulator::{Autoscaler, Settings, rounds, simulate};
+use crate::load::{Arrival, HOUR_MS, Trace};
+use crate::rounds;
+use crate::world::{Autoscaler, Settings, simulate};
 use types::intent::Scaling;
 
 fn settings(autoscaler: Autoscaler, minutes: u32) -> Settings {

@@ -1,14 +1,41 @@
-//! One run of the simulator: its argument and its output are JSON. `tests/bench/autoscaling` makes tables and plots of them.
+//! Simulates days of traffic against the real planner and routing, beside other autoscalers.
+//!
+//! | Module | Subject |
+//! |---|---|
+//! | [`regions`] | the five regions |
+//! | [`load`] | the requests: a trace, shifted over five regions and over days that differ |
+//! | [`world`] | one run: the clock, and the way of each request |
+//! | [`store`] | the intent and the agents that a run begins with; [`fleet_model`] runs their replicas |
+//! | [`edge`] | the real routing, and the reports of an edge |
+//! | [`baselines`] | the autoscalers to compare with |
+//! | [`tally`] | the figures of a run |
+//! | [`rounds`] | times the planner with a large fleet |
+//!
+//! The same load and settings always give the same figures. A request holds its slot for a time that depends only on its
+//! tokens: neither caches, nor the size of a batch, nor the network are simulated.
+//!
+//! The argument and the output of a run are JSON. `tests/bench/autoscaling` makes tables and plots of them.
 
 #![allow(clippy::print_stdout, reason = "its output is the figures")]
 
-use fleet_simulator::load::{HOUR_MS, Trace};
-use fleet_simulator::{Autoscaler, Settings, rounds, simulate};
+mod baselines;
+mod edge;
+mod load;
+mod regions;
+mod rounds;
+mod store;
+mod tally;
+#[cfg(test)]
+mod tests;
+mod world;
+
+use load::{HOUR_MS, Trace};
 use serde_json::{Value, json};
 use std::num::NonZeroU8;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use types::intent::Scaling;
+use world::{Autoscaler, Settings, simulate};
 
 /// As in `rhumb`, because rounds are timed.
 #[global_allocator]

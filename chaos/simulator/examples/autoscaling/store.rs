@@ -1,7 +1,7 @@
 //! The intent and the agents that a run begins with.
 
-use crate::{REGIONS, name};
-use fleet_model::{Agent, Fleet, Store};
+use crate::regions::REGIONS;
+use fleet_model::{Agent, Fleet, Store, name};
 use types::intent::{Deployment, EngineKind, EngineSettings, Needs, Placement, Scaling};
 use types::{ModelName, Place};
 

@@ -1,7 +1,7 @@
 //! The figures of a run.
 
-use crate::REGIONS;
 use crate::load::Arrival;
+use crate::regions::REGIONS;
 use std::ops::Range;
 
 #[derive(Debug, Default, PartialEq)]

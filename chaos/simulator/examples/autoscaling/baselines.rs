@@ -2,9 +2,9 @@
 
 use crate::edge::Edge;
 use crate::load::Arrival;
+use crate::regions::REGIONS;
 use crate::store::GPUS;
-use crate::{REGIONS, name};
-use fleet_model::{Fleet, Store};
+use fleet_model::{Fleet, Store, name};
 use std::collections::VecDeque;
 use types::fleet::Phase;
 use types::intent::{Deployment, Pool, PoolKey, Replica, ReplicaSpec, ReplicaState, Resource};

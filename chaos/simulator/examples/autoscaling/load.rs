@@ -1,7 +1,7 @@
 //! The requests of a run. Each region replays a trace in a loop from its own offset, and repeats each request as often as
 //! its daily curve says. So the trace's own bursts grow with the load, and are not averaged away.
 
-use crate::REGIONS;
+use crate::regions::REGIONS;
 use fastrand::Rng;
 use std::f64::consts::TAU;
 

@@ -1,7 +1,7 @@
 //! One edge: the real code of [`routing`], what its probes tell it, and what it reports to the planner.
 
-use crate::{REGIONS, clock, name};
-use fleet_model::{Fleet, Process};
+use crate::regions::{REGIONS, clock};
+use fleet_model::{Fleet, Process, name};
 use routing::{Health, Observation};
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -1,8 +1,9 @@
 //! Times rounds of the planner with a large fleet.
 
 use crate::edge::Edge;
+use crate::regions::{REGIONS, clock};
 use crate::store::{self, deployment};
-use crate::{REGIONS, clock, name};
+use fleet_model::name;
 use planner::{Facts, Intent, Planner};
 use std::collections::BTreeMap;
 use std::sync::Arc;
