@@ -38,6 +38,7 @@ use identity::files::Paths;
 use parking_lot::{Mutex, MutexGuard};
 use rollout::tally::Tally;
 use routing::fatal::Quarantine;
+use routing::waiting::DOWN_GRACE;
 use routing::{Budgets, Health, NodeHealth, RoutingTable};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -279,7 +280,6 @@ impl Edge {
     /// Waits until probes find the node down while another one could take over, so that a request that hangs there does
     /// not have to wait for its own deadline. Without another node, all it can do is wait for this one.
     pub(crate) async fn until_lost(&self, node: &NodeKey, is_elsewhere: impl Fn() -> bool) {
-        // A response is worth more than the result of a probe, so it gets some time to arrive.
         alarm::sleep(DOWN_GRACE).await;
         self.until_down(node, is_elsewhere).await;
     }
@@ -320,4 +320,3 @@ const SCORING_KIB_MAX: usize = 64 << 10;
 pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(530);
 /// As often as servers are observed.
 const STUCK_CHECK: Duration = Duration::from_secs(1);
-const DOWN_GRACE: Duration = Duration::from_millis(250);

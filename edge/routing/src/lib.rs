@@ -21,7 +21,7 @@
 //!   a node keeps one.
 //! - [`prefill`]: the server that computes a prompt for the chosen one.
 //! - [`batch`]: when batch requests wait or make room at a server, whose slots [`capacity`] learns.
-//! - [`wake`]: which replica a request waits for while its model has none that is ready.
+//! - [`waiting`]: when a request waits at its edge, and [`wake`] for which replica.
 //! - [`geography`]: distances between regions.
 //! - [`round`]: how many attempts a request gets, how long they may take, and when a second one starts beside a slow one.
 //! - [`fatal`]: when a request that crashes engines gets no more of them.
@@ -70,6 +70,7 @@ pub mod table;
 mod tests;
 pub mod traffic;
 pub mod version;
+pub mod waiting;
 pub mod wake;
 mod width;
 mod window;

@@ -11,7 +11,7 @@ use crate::admitted::Admitted;
 use crate::held::Rank;
 use crate::refusal::Refusal;
 use crate::waking::AGAIN_AFTER;
-use routing::{Choice, Health, NoRoute, NodeHealth, Purpose, Reason};
+use routing::{Choice, Health, NoRoute, Purpose, waiting};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 use types::NodeKey;
@@ -48,20 +48,16 @@ impl<'a> Attempts<'a> {
 
     /// One dead node is worth a try. After that, a replica that starts is the better hope.
     pub(super) fn is_futile(&self, choice: &Choice, health: &Health, tried: &[NodeKey]) -> bool {
-        let is_down = || {
-            choice.reason == Reason::LastResort && health.node(&choice.node).is_some_and(NodeHealth::is_down)
-        };
+        let is_down = || waiting::is_dead_last_resort(choice, health);
         let mut missed = self.missed.iter().flat_map(|missed| &missed.avoided);
         self.admitted.hold.is_some()
             && !tried.is_empty()
             && (is_down() || missed.any(|(node, until)| *node == choice.node && Instant::now() < *until))
     }
 
-    /// Whether the planner may end this refusal. A region without pods has no nodes at all.
+    /// Whether the request may wait for the planner to end this refusal.
     pub(super) fn may_scale_away(&self, refused: &NoRoute) -> bool {
-        use NoRoute::{Drained, Draining, Full, NoNodes, NotReady, Residency};
-        self.admitted.hold.is_some()
-            && matches!(refused, Full | NotReady | Draining | Drained | NoNodes | Residency)
+        self.admitted.hold.is_some() && waiting::may_scale_away(refused)
     }
 
     /// What a request that queues behind others waits for.
