@@ -156,7 +156,8 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         false,
         &["types", "routing", "stock", "quota", "planner", "scenario", "fleet-model", "quota-model"],
     ),
-    ("fleet-model", "chaos/fleet-model", true, &["types"]),
+    // Its edge makes the decisions of a real one.
+    ("fleet-model", "chaos/fleet-model", true, &["types", "routing"]),
     ("quota-model", "chaos/quota-model", true, &["quota"]),
     ("history", "chaos/history", true, &["types"]),
     // Only a dev-dependency. Tests of the packages that it uses do without it.

@@ -1,15 +1,21 @@
-//! A model of agents and of the intent, for all simulations of the planner.
+//! Models of edges, agents and the intent, for all simulations.
 //!
 //! A simulation applies the planner's writes to a [`Store`], calls [`Fleet::step`], and gives [`Fleet::reports`] to the
 //! planner. Requests are its own business: it sets the load of each [`Process`], and reads its phase. A fault of a host
 //! is a field of [`Agent`], and one of a version is an argument of its engine, in `process.rs`.
+//!
+//! A [`SimulatedEdge`] chooses the nodes of requests, and its [`DemandCounter`] reports them to the planner.
 
 mod agent;
+mod demand;
+mod edge;
 mod fleet;
 mod process;
 mod store;
 
 pub use agent::Agent;
+pub use demand::{DemandCounter, FlowIndex};
+pub use edge::{SecondAttempt, SimulatedEdge, SimulatedRequest};
 pub use fleet::{Fleet, Turn};
 pub use process::{Order, Process};
 pub use store::{Store, agent_key};

@@ -5,7 +5,7 @@
 //! for replicas. Processes, links, elections and clients are models.
 //!
 //! In reading order: [`plan`] describes a simulation, [`arrivals`] the requests, [`node`] what serves them, and
-//! [`fleet_model`] the intent. [`world`] runs the events, and [`tally`] has the results. [`drill`] does all this for a drill
+//! [`fleet_model`] edges and the intent. [`world`] runs the events, and [`tally`] has the results. [`drill`] does all this for a drill
 //! file.
 
 pub mod arrivals;

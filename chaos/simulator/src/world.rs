@@ -32,10 +32,10 @@ use crate::node::Node;
 use crate::plan::{Fault, Flood, Life, Plan, Process};
 use crate::tally::Tally;
 use fastrand::Rng;
-use fleet_model::agent_key;
+use fleet_model::{SimulatedEdge, agent_key};
 use network::{Link, Message};
 use routing::round::PaidBy;
-use routing::{Budgets, Health, RoutingTable};
+use routing::{Health, RoutingTable};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::rc::Rc;
@@ -82,10 +82,13 @@ pub(crate) struct World<'p> {
     urged: BTreeMap<Process, Duration>,
     control: control::Control,
     scaling: scaling::Scaling,
+    /// For each tenant, the kind of its requests in reports to the planner.
+    flows: Vec<Flow>,
 }
 
+/// An edge's process. `model` makes its decisions.
 struct Edge {
-    key: NodeKey,
+    model: SimulatedEdge,
     region: usize,
     life: Life,
     /// When its life last changed.
@@ -99,14 +102,9 @@ struct Edge {
     /// Node and number of each attempt that it waits for.
     attempts: BTreeSet<(usize, usize)>,
     table: Rc<RoutingTable>,
-    health: Health,
     /// The numbers of the nodes that it probes.
     watched: BTreeSet<usize>,
-    budgets: Budgets,
     credit: limits::Credit,
-    /// For each tenant, what it reports to the planner.
-    flows: Vec<Flow>,
-    started: Duration,
 }
 
 enum Event {
@@ -202,6 +200,7 @@ impl<'p> World<'p> {
             limits: limits::from_plan(plan),
             urged: BTreeMap::new(),
             control: control::Control::new(plan),
+            flows: scaling::flows(plan),
         };
         for region in 0..plan.regions.len() {
             for edge in plan.edges_of(region) {
@@ -226,7 +225,7 @@ impl<'p> World<'p> {
             health.follow(&table);
         }
         Edge {
-            key,
+            model: SimulatedEdge::new(key, health, self.now.as_millis() as u64),
             watched: self.edges.get(edge).map(|before| before.watched.clone()).unwrap_or_default(),
             region,
             life: Life::Up,
@@ -236,11 +235,7 @@ impl<'p> World<'p> {
             open: BTreeSet::new(),
             attempts: BTreeSet::new(),
             table,
-            health,
-            budgets: Budgets::default(),
             credit: limits::Credit::new(self.edges.get(edge).map(|before| &before.credit)),
-            flows: scaling::flows(self.plan),
-            started: self.now,
         }
     }
 

@@ -1,10 +1,9 @@
 //! The autoscalers that the planner is compared with. They write pools too, so replicas and routing treat all alike.
 
-use crate::edge::Edge;
 use crate::load::Arrival;
 use crate::regions::REGIONS;
 use crate::store::GPUS;
-use fleet_model::{Fleet, Store, name};
+use fleet_model::{Fleet, SimulatedEdge, Store, name};
 use std::collections::VecDeque;
 use types::fleet::Phase;
 use types::intent::{Deployment, Pool, PoolKey, Replica, ReplicaSpec, ReplicaState, Resource};
@@ -36,14 +35,14 @@ impl Rule {
         Self { slots_to_fill: f64::from(slots) * f64::from(busy_percent) / 100.0, open, wanted }
     }
 
-    pub(crate) fn targets(&mut self, edges: &[Edge], now_ms: u32) -> Targets {
+    pub(crate) fn targets(&mut self, edges: &[SimulatedEdge], now_ms: u32) -> Targets {
         let keep = |values: &mut VecDeque<(u32, u32)>, value, window_ms| {
             values.push_back((now_ms, value));
             while values.pop_front_if(|(at, _)| now_ms - *at >= window_ms).is_some() {}
         };
         std::array::from_fn(|at| {
             let (open, wanted) = (&mut self.open[at], &mut self.wanted[at]);
-            keep(open, edges[at].flow.open, 60_000);
+            keep(open, edges[at].demand.open(), 60_000);
             let mean = open.iter().map(|it| f64::from(it.1)).sum::<f64>() / open.len() as f64;
             keep(wanted, (mean / self.slots_to_fill).ceil() as u32, 300_000);
             wanted.iter().map(|it| it.1).fold(1, u32::max)

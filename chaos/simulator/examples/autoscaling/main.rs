@@ -5,8 +5,7 @@
 //! | [`regions`] | the five regions |
 //! | [`load`] | the requests: a trace, shifted over five regions and over days that differ |
 //! | [`world`] | one run: the clock, and the way of each request |
-//! | [`store`] | the intent and the agents that a run begins with; [`fleet_model`] runs their replicas |
-//! | [`edge`] | the real routing, and the reports of an edge |
+//! | [`store`] | the intent and the agents that a run begins with; [`fleet_model`] runs their replicas, and has the edge |
 //! | [`baselines`] | the autoscalers to compare with |
 //! | [`tally`] | the figures of a run |
 //! | [`rounds`] | times the planner with a large fleet |
@@ -19,7 +18,6 @@
 #![allow(clippy::print_stdout, reason = "its output is the figures")]
 
 mod baselines;
-mod edge;
 mod load;
 mod regions;
 mod rounds;

@@ -16,6 +16,10 @@ pub(crate) fn region_of(node: &NodeKey) -> usize {
     REGIONS.iter().position(|it| it.0 == node.region.as_str()).expect("all nodes are in these regions")
 }
 
+pub(crate) fn edge_key(region: usize) -> NodeKey {
+    fleet_model::name(&format!("{}/edge", REGIONS[region].0))
+}
+
 pub(crate) fn clock(ms: u32) -> Monotonic {
     Monotonic::from_micros(u64::from(ms) * 1000)
 }

@@ -1,7 +1,6 @@
 //! Times rounds of the planner with a large fleet.
 
-use crate::edge::Edge;
-use crate::regions::{REGIONS, clock};
+use crate::regions::{REGIONS, clock, edge_key};
 use crate::store::{self, deployment};
 use fleet_model::name;
 use planner::{Facts, Intent, Planner};
@@ -10,7 +9,7 @@ use std::sync::Arc;
 use std::time::Instant;
 use types::fleet::{Demand, Flow, Phase};
 use types::intent::Scaling;
-use types::{ModelName, UnixMs};
+use types::{ModelName, Priority, UnixMs};
 
 #[derive(Debug, Clone, Copy, serde::Serialize)]
 pub struct Timed {
@@ -42,12 +41,16 @@ pub fn time(nodes: u32, models: u32, replicas_per_model: u32, rounds: u32) -> Ve
         let open = replicas_per_model * SLOTS / 2 / REGIONS.len() as u32;
         let flow = |model: &ModelName| {
             let arrived = u64::from(open * number);
-            Flow { arrived, served: arrived, open, ..Edge::new(0, model).flow }
+            Flow {
+                arrived,
+                served: arrived,
+                open,
+                ..fleet_model::flow(model.clone(), None, Priority::Standard)
+            }
         };
         let flows = models.iter().map(flow).collect();
         let demand = Arc::new(Demand { boot: 1, uptime_ms: now_ms.into(), flows, ..Demand::default() });
-        let edges =
-            &(0..REGIONS.len()).map(|at| (Edge::new(at, &name("model")).key, demand.clone())).collect();
+        let edges = &(0..REGIONS.len()).map(|at| (edge_key(at), demand.clone())).collect();
         let (nodes, scalers) = (&fleet.reports(), &BTreeMap::new());
 
         let began = Instant::now();

@@ -1,20 +1,19 @@
 //! One run. Each second, replicas advance and edges probe them; each round, the autoscaler writes pools. [`requests`]
 //! happen in between.
 
+mod probes;
 mod requests;
 
 use crate::baselines::{Foresight, Rule, resize};
-use crate::edge::Edge;
 use crate::load::Arrival;
-use crate::regions::{REGIONS, clock, region_of};
+use crate::regions::{REGIONS, clock, edge_key, region_of};
 use crate::store::{self, GPUS};
 use crate::tally::Tally;
-use fleet_model::{Fleet, Process, Store, Turn, name};
+use fleet_model::{Fleet, Process, SimulatedEdge, Store, Turn, name};
 use planner::{Facts, Intent, Planner};
 use requests::Requests;
-use routing::RoutingTable;
+use routing::{Health, RoutingTable};
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use types::UnixMs;
 use types::fleet::Phase;
 use types::intent::{Deployment, Scaling};
@@ -56,7 +55,7 @@ struct World {
     intent: Intent,
     table: RoutingTable,
     fleet: Fleet,
-    edges: Vec<Edge>,
+    edges: Vec<SimulatedEdge>,
     requests: Requests,
     tally: Tally,
     now_ms: u32,
@@ -75,9 +74,10 @@ pub fn simulate(load: &[Arrival], settings: Settings) -> Tally {
     let (mut store, fleet) = store::with_nodes(scaling.max.div_ceil(2 * GPUS), start_ms);
     let deployment = store::deployment(&name("model"), slots, scaling);
     store.deploy(deployment.clone());
-    let edges = (0..REGIONS.len()).map(|region| Edge::new(region, &deployment.model)).collect();
+    let edges =
+        (0..REGIONS.len()).map(|region| SimulatedEdge::new(edge_key(region), Health::default(), 0)).collect();
     let (intent, table, tally) = Default::default();
-    let requests = Requests::new(deployment.served_version());
+    let requests = Requests::new(&deployment);
     let mut world =
         World { settings, deployment, store, intent, table, fleet, edges, requests, tally, now_ms: 0 };
     world.follow();
@@ -89,7 +89,7 @@ pub fn simulate(load: &[Arrival], settings: Settings) -> Tally {
         }
         world.run_until(second * 1000);
         if settings.loss_second == Some(second) {
-            world.lose((0..REGIONS.len()).max_by_key(|at| world.edges[*at].flow.open).unwrap_or(0));
+            world.lose((0..REGIONS.len()).max_by_key(|at| world.edges[*at].demand.open()).unwrap_or(0));
         }
         world.second();
         if second.is_multiple_of(round_seconds) {
@@ -110,7 +110,7 @@ impl World {
             self.edges.iter_mut().for_each(|edge| edge.health.probe_missed(key, clock(self.now_ms)));
         }
         for at in 0..self.edges.len() {
-            self.edges[at].probe(&self.fleet, self.requests.version, self.settings.slots, self.now_ms);
+            self.probe(at);
             self.release(at);
         }
     }
@@ -118,11 +118,11 @@ impl World {
     fn round(&mut self, decider: &mut Decider) {
         let targets = match decider {
             Decider::Planner(planner) => {
-                let report = |edge: &Edge| (edge.key.clone(), Arc::new(edge.report(self.now_ms)));
+                let edges = (0..self.edges.len()).map(|at| self.report(at)).collect();
                 let round = planner.round(&Facts {
                     intent: &self.intent,
                     nodes: &self.fleet.reports(),
-                    edges: &self.edges.iter().map(report).collect(),
+                    edges: &edges,
                     scalers: &BTreeMap::new(),
                     now: clock(self.now_ms),
                     wall: UnixMs(self.now_ms.into()),

@@ -1,16 +1,15 @@
-//! The attempts that an edge makes for a request, by the rules of [`Round`]. It follows `edge/src/attempts.rs`.
+//! The attempts of a request, as events and messages. [`fleet_model::SimulatedEdge`] decides about them.
 
 use super::network::Message;
-use super::{Event, Request, World, version};
-use crate::plan::{Plan, Process};
+use super::{Edge, Event, Request, World, version};
+use crate::plan::Process;
+use fleet_model::{SecondAttempt, SimulatedEdge, SimulatedRequest};
 use routing::round::{GaveUp, PaidBy, Round, SECOND_AGAIN_AFTER, Stage};
-use routing::{
-    Budgets, Choice, Family, InFlight, NoRoute, Outcome, Purpose, Reason, RouteRequest, Turn, Waits,
-    is_elsewhere, route,
-};
+use routing::waiting::DOWN_GRACE;
+use routing::{Budgets, Choice, InFlight, NoRoute, Outcome, Purpose};
 use scenario::fault::Misbehaviour;
-use std::time::Duration;
-use types::{LoadFrame, NodeKey};
+use std::time::{Duration, Instant};
+use types::LoadFrame;
 
 pub(super) struct Attempt {
     pub(super) request: usize,
@@ -32,6 +31,14 @@ pub(super) enum Failure {
     Broken(Stage),
 }
 
+/// A request that looks for a node, with what a decision about it needs.
+struct Search<'a> {
+    edge: &'a mut SimulatedEdge,
+    request: SimulatedRequest<'a>,
+    round: &'a mut Round,
+    rng: &'a mut fastrand::Rng,
+}
+
 impl Attempt {
     pub(super) fn broken(&self) -> Failure {
         Failure::Broken(if self.has_reached { Stage::Head } else { Stage::NotReached })
@@ -45,69 +52,59 @@ impl World<'_> {
         }
     }
 
+    /// `None` unless the request is in a round.
+    fn search(&mut self, number: usize) -> Option<Search<'_>> {
+        let Request { edge, tenant, class, prefix, round, .. } = &mut self.requests[number];
+        let Edge { model, table, .. } = &mut self.edges[*edge];
+        let regions = self.plan.tenants[*tenant].regions.as_slice();
+        let request = SimulatedRequest {
+            table,
+            version: version(),
+            regions: (self.plan.settings.residency && !regions.is_empty()).then_some(regions),
+            priority: *class,
+            prefix,
+            hold: self.plan.scaling.map(|scaling| Duration::from_secs(scaling.hold_seconds.into())),
+        };
+        Some(Search { edge: model, request, round: round.as_mut()?, rng: &mut self.rng })
+    }
+
     /// Makes the next attempt of a round.
     pub(super) fn try_next(&mut self, number: usize) {
-        let Some(round) = &self.requests[number].round else { return };
-        let (tried, purpose) = (round.tried().to_vec(), round.purpose());
-        let choice = match self.choose(number, &tried, purpose) {
-            // One dead node is worth a try. After that, a replica that starts is the better hope.
-            Ok(choice) if self.is_futile(number, &choice, &tried) => {
-                return self.no_route(number, &NoRoute::NotReady);
-            }
+        let now = self.clock();
+        let stopwatch = self.stopwatch();
+        let Some(Search { edge, request, round, rng }) = self.search(number) else { return };
+        let purpose = round.purpose();
+        let chosen = edge.choose(request, round, now, rng.u64(..));
+        let hold = chosen.as_ref().err().and_then(|refused| request.hold_after(refused, round));
+        self.routed(number, stopwatch);
+        let choice = match chosen {
             Ok(choice) => choice,
-            Err(refusal) => return self.no_route(number, &refusal),
+            Err(refused) => return self.no_route(number, &refused, hold),
         };
         if self.requests[number].held_since.take().is_some() {
             self.schedule_deadline(number);
         }
         let attempt = self.make_attempt(number, &choice, purpose);
-        let (request, predicted) =
-            (&self.requests[number], Duration::from_micros(choice.predicted.total_us()));
-        let budgets = &self.edges[request.edge].budgets;
-        let second = |round: &Round| {
-            round.second_after(predicted, &choice.node.region, version(), budgets, self.clock())
-        };
-        if let Some((after, paid_by)) = request.round.as_ref().and_then(second) {
+        if let Some(Search { edge, round, .. }) = self.search(number)
+            && let Some((after, paid_by)) = edge.late_after(version(), round, &choice, now)
+        {
             self.after(after, Event::Late { attempt, paid_by });
         }
     }
 
-    fn choose(&mut self, number: usize, tried: &[NodeKey], purpose: Purpose) -> Result<Choice, NoRoute> {
-        let (random, now, stopwatch) = (self.rng.u64(..), self.clock(), self.stopwatch());
-        let request = &self.requests[number];
-        let edge = &mut self.edges[request.edge];
-        let (here, wanted) =
-            (&self.plan.regions[edge.region].name, request.to_route(self.plan, tried, purpose));
-        let choice = route(&edge.table, &mut edge.health, here, wanted, now, random);
+    /// Records the time of a routing decision, which may also have changed the nodes that the edge watches.
+    fn routed(&mut self, number: usize, stopwatch: Option<Instant>) {
         self.tally.work.routes.extend(stopwatch.map(|began| began.elapsed()));
         self.follow_watch(self.requests[number].edge, Duration::ZERO);
-        choice
-    }
-
-    /// Whether another healthy node than the last of `tried` could take a request.
-    fn is_elsewhere(&mut self, number: usize, tried: &[NodeKey], purpose: Purpose) -> bool {
-        let (random, now, request) = (self.rng.u64(..), self.clock(), &self.requests[number]);
-        let edge = &mut self.edges[request.edge];
-        let (here, wanted) =
-            (&self.plan.regions[edge.region].name, request.to_route(self.plan, tried, purpose));
-        is_elsewhere(&edge.table, &mut edge.health, here, wanted, now, random)
-    }
-
-    fn is_futile(&self, number: usize, choice: &Choice, tried: &[NodeKey]) -> bool {
-        let health = &self.edges[self.requests[number].edge].health;
-        self.plan.scaling.is_some()
-            && !tried.is_empty()
-            && choice.reason == Reason::LastResort
-            && health.node(&choice.node).is_some_and(routing::NodeHealth::is_down)
     }
 
     fn make_attempt(&mut self, number: usize, choice: &Choice, purpose: Purpose) -> usize {
         let (attempt, node, now) = (self.attempts.len(), self.numbers[&choice.node], self.clock());
         let (request, region) = (&mut self.requests[number], self.nodes[node].region);
         let edge = &mut self.edges[request.edge];
-        let held = Some(edge.health.begin(&choice.node, choice.cost, now));
+        let round = request.round.as_mut().expect("each attempt is made in a round");
+        let held = Some(edge.model.send(round, choice, now));
         edge.attempts.insert((node, attempt));
-        request.round.iter_mut().for_each(|round| round.sent(choice.node.clone()));
         request.running.push(attempt);
         self.used.insert((request.tenant, region));
         self.sent_to_drained += u64::from(self.control.is_known_drained(region, &edge.table));
@@ -132,43 +129,36 @@ impl World<'_> {
 
     /// Makes a second attempt beside one that is late.
     pub(super) fn late(&mut self, attempt: usize, paid_by: PaidBy) {
-        let (number, now) = (self.attempts[attempt].request, self.clock());
-        let Request { round: Some(round), running, class, edge, .. } = &self.requests[number] else { return };
-        if !running.contains(&attempt) || !round.is_in_time(now) {
+        let number = self.attempts[attempt].request;
+        if !self.requests[number].running.contains(&attempt) {
             return;
         }
-        let (tried, tokens, class, edge) = (round.avoid_in_second_attempt(), round.tokens(), *class, *edge);
-        if !self.is_elsewhere(number, &tried, round.purpose()) {
-            return self.after(SECOND_AGAIN_AFTER, Event::Late { attempt, paid_by });
-        }
-        let budgets = &mut self.edges[edge].budgets;
-        let is_paid = match paid_by {
-            PaidBy::Hedges => budgets.take_hedge(now),
-            PaidBy::Retries => budgets.take_retry(tokens, now),
-            PaidBy::Resumes => budgets.queue_resume(class, tokens, now).is_some_and(|ticket| {
-                let turn = budgets.turn(&ticket, now);
-                budgets.leave_queue(&ticket);
-                turn == Some(Turn::Now)
-            }),
-        };
-        if is_paid && let Ok(choice) = self.choose(number, &tried, paid_by.purpose()) {
-            self.make_attempt(number, &choice, paid_by.purpose());
+        let now = self.clock();
+        let stopwatch = self.stopwatch();
+        let Some(Search { edge, request, round, rng }) = self.search(number) else { return };
+        match edge.pay_for_second(request, round, paid_by, now, || rng.u64(..)) {
+            SecondAttempt::Never => {}
+            SecondAttempt::Later => self.after(SECOND_AGAIN_AFTER, Event::Late { attempt, paid_by }),
+            SecondAttempt::Now => {
+                let chosen = edge.choose_second(request, round, paid_by, now, rng.u64(..));
+                self.routed(number, stopwatch);
+                if let Ok(choice) = chosen {
+                    self.make_attempt(number, &choice, paid_by.purpose());
+                }
+            }
         }
     }
 
-    fn no_route(&mut self, number: usize, refusal: &NoRoute) {
-        use NoRoute::{Drained, Draining, NoNodes, NotReady, Residency};
+    /// `hold` is how long the request may wait for a replica after this refusal.
+    fn no_route(&mut self, number: usize, refusal: &NoRoute, hold: Option<Duration>) {
+        use NoRoute::{Drained, NoNodes, Residency};
         let request = &mut self.requests[number];
         let has_begun = request.first_token.is_some();
-        if let (Some(scaling), NotReady | Draining | Drained | NoNodes | Residency) =
-            (self.plan.scaling, refusal)
+        if let Some(hold) = hold
+            && self.now < *request.held_since.get_or_insert(self.now) + hold
         {
-            let hold = Duration::from_secs(scaling.hold_seconds.into());
-            let hold = if has_begun { hold.min(Waits::default().stall) } else { hold };
-            if self.now < *request.held_since.get_or_insert(self.now) + hold {
-                request.round.iter_mut().for_each(|round| round.postpone(REPLICA_AGAIN_AFTER));
-                return self.after(REPLICA_AGAIN_AFTER, Event::AsksForReplica(number));
-            }
+            request.round.iter_mut().for_each(|round| round.postpone(REPLICA_AGAIN_AFTER));
+            return self.after(REPLICA_AGAIN_AFTER, Event::AsksForReplica(number));
         }
         match refusal {
             _ if has_begun => self.give_up(number, "no node to resume on"),
@@ -210,12 +200,12 @@ impl World<'_> {
     pub(super) fn leave(&mut self, edge: usize, node: usize) {
         for attempt in self.attempts_at(edge, node) {
             let Attempt { request: number, sent, .. } = self.attempts[attempt];
-            let Request { round: Some(round), running, .. } = &self.requests[number] else { continue };
-            if !running.contains(&attempt) || self.now < sent + DOWN_GRACE {
+            if !self.requests[number].running.contains(&attempt) || self.now < sent + DOWN_GRACE {
                 continue;
             }
-            let (tried, purpose) = (round.tried().to_vec(), round.purpose());
-            if self.is_elsewhere(number, &tried, purpose) {
+            let now = self.clock();
+            let Some(Search { edge, request, round, rng }) = self.search(number) else { continue };
+            if edge.is_elsewhere(request, round, round.tried(), now, rng.u64(..)) {
                 self.close(attempt, Outcome::Unknown);
                 self.retry(number, Stage::NotReached, false);
             }
@@ -229,12 +219,11 @@ impl World<'_> {
         if !request.running.is_empty() {
             return round.record_failure(stage, None);
         }
-        let mut unlimited = Budgets::default();
-        let budgets = match self.plan.settings.retry_budget {
-            true => &mut self.edges[request.edge].budgets,
-            false => &mut unlimited,
+        let next = match self.plan.settings.retry_budget {
+            true => self.edges[request.edge].model.failed(round, stage, now),
+            false => round.failed(stage, None, &mut Budgets::default(), now),
         };
-        match round.failed(stage, None, budgets, now) {
+        match next {
             Ok(()) if self.plan.settings.retries => self.try_next(number),
             _ if request.first_token.is_some() => self.give_up(number, "resume failed"),
             Err(GaveUp::Budget) => self.fail(number, "retry budget spent"),
@@ -256,7 +245,7 @@ impl World<'_> {
         let request = &mut self.requests[number];
         (request.round, request.held_since) = (None, None);
         if let Some(ticket) = request.ticket.take() {
-            self.edges[request.edge].budgets.leave_queue(&ticket);
+            self.edges[request.edge].model.budgets.leave_queue(&ticket);
         }
         for attempt in std::mem::take(&mut request.running) {
             self.close(attempt, Outcome::Unknown);
@@ -271,7 +260,7 @@ impl World<'_> {
         request.running.retain(|running| *running != attempt);
         request.stream.take_if(|stream| *stream == attempt);
         edge.attempts.remove(&(node, attempt));
-        edge.health.end(&self.nodes[node].key, held, outcome, now);
+        edge.model.health.end(&self.nodes[node].key, held, outcome, now);
         if outcome != Outcome::Served {
             self.release(attempt);
         }
@@ -284,27 +273,9 @@ impl World<'_> {
     pub(super) fn receive_load(&mut self, attempt: usize, frame: LoadFrame) {
         let (Attempt { edge, node, .. }, now) = (&self.attempts[attempt], self.clock());
         if !self.signals_stopped {
-            self.edges[*edge].health.load_received(&self.nodes[*node].key, version(), frame, now);
+            self.edges[*edge].model.health.load_received(&self.nodes[*node].key, version(), frame, now);
         }
     }
 }
 
-impl Request {
-    fn to_route<'a>(&'a self, plan: &'a Plan, tried: &'a [NodeKey], purpose: Purpose) -> RouteRequest<'a> {
-        let regions = plan.tenants[self.tenant].regions.as_slice();
-        RouteRequest {
-            version: version(),
-            regions: (plan.settings.residency && !regions.is_empty()).then_some(regions),
-            priority: self.class,
-            prompt_tokens: self.prompt_tokens + self.produced,
-            prefix: &self.prefix,
-            tried,
-            purpose,
-            family: Family::Agents,
-        }
-    }
-}
-
-/// A response is worth more than the result of a probe, so it gets this time to arrive.
-const DOWN_GRACE: Duration = Duration::from_millis(250);
 const REPLICA_AGAIN_AFTER: Duration = Duration::from_millis(100);

@@ -3,8 +3,9 @@
 use super::{Event, Part, World};
 use crate::arrivals::{self, Arrival};
 use crate::plan::{Flood, Life, Process};
+use fleet_model::FlowIndex;
 use routing::round::Round;
-use routing::{Cut, Outcome, Prefix, Ticket, Waits};
+use routing::{Cut, Outcome, Prefix, Ticket};
 use scenario::observation::End;
 use std::rc::Rc;
 use std::time::Duration;
@@ -41,7 +42,8 @@ pub(crate) struct Request {
     pub(super) held_since: Option<Duration>,
     pub(super) resumes: u32,
     pub(super) false_alarms: u32,
-    pub(super) is_admitted: bool,
+    /// Where its edge counts it. `None` until it is admitted.
+    pub(super) flow: Option<FlowIndex>,
 }
 
 impl World<'_> {
@@ -98,7 +100,7 @@ impl World<'_> {
             held_since: None,
             resumes: 0,
             false_alarms: 0,
-            is_admitted: false,
+            flow: None,
         });
         self.tally.second(self.now).arrived[class as usize] += 1;
         if self.edges[edge].life != Life::Up {
@@ -133,13 +135,13 @@ impl World<'_> {
     pub(super) fn admitted(&mut self, number: usize) {
         let (now, request) = (self.clock(), &mut self.requests[number]);
         let edge = &mut self.edges[request.edge];
-        let flow = &mut edge.flows[request.tenant];
-        (flow.arrived, flow.open, request.is_admitted) = (flow.arrived + 1, flow.open + 1, true);
+        let flow = edge.model.demand.flow(&self.flows[request.tenant]);
+        edge.model.demand.arrive(flow);
+        request.flow = Some(flow);
         if !edge.routes {
             return self.end(number, End::Served);
         }
-        edge.budgets.request_sent(request.prompt_tokens, now);
-        request.round = Some(Round::first(request.prompt_tokens, Waits::default(), now));
+        request.round = Some(edge.model.admit(request.prompt_tokens, now));
         self.schedule_deadline(number);
         self.try_next(number);
     }
@@ -165,9 +167,8 @@ impl World<'_> {
         let request = &mut self.requests[number];
         let edge = &mut self.edges[request.edge];
         edge.open.remove(&number);
-        if request.is_admitted {
-            let flow = &mut edge.flows[request.tenant];
-            (flow.open, flow.served) = (flow.open - 1, flow.served + u64::from(end == End::Served));
+        if let Some(flow) = request.flow {
+            edge.model.demand.end(flow, end == End::Served);
         }
         (request.end, request.last_event) = (Some(end), self.now);
     }

@@ -131,7 +131,7 @@ impl World<'_> {
             if is_behind && matches!(edge.life, Life::Up | Life::Draining) && self.is_in_touch(edge.region) {
                 let (stopwatch, edge) = (self.stopwatch(), &mut self.edges[at]);
                 edge.table = self.control.table.clone();
-                edge.health.follow(&edge.table);
+                edge.model.health.follow(&edge.table);
                 self.tally.work.tables_followed.extend(stopwatch.map(|began| began.elapsed()));
             }
         }

@@ -59,7 +59,7 @@ impl World<'_> {
     /// There is a leader, all engines have started, and no edge finds a node down.
     pub(crate) fn is_healthy(&self) -> bool {
         let sees_all = |edge: &super::Edge| {
-            !self.nodes.iter().any(|node| edge.health.node(&node.key).is_some_and(NodeHealth::is_down))
+            !self.nodes.iter().any(|node| edge.model.health.node(&node.key).is_some_and(NodeHealth::is_down))
         };
         self.leader.is_some()
             && self.nodes.iter().all(|node| node.ready_at <= self.now)

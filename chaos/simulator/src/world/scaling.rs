@@ -1,7 +1,7 @@
 //! The real planner at the leader, and agents that run the replicas of its pools.
 
 use super::control::{MODEL, WEIGHTS};
-use super::{Part, SECOND, World};
+use super::{Edge, Part, SECOND, World};
 use crate::name;
 use crate::node::Node;
 use crate::plan::{Life, Plan, Process};
@@ -10,7 +10,6 @@ use planner::{Facts, Planner};
 use scenario::drill::Tenant;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 use types::fleet::{Demand, Flow, Occupancy, Phase};
 use types::{NodeKey, RegionName, UnixMs};
 
@@ -18,8 +17,6 @@ pub(super) struct Scaling {
     /// Each leader begins with a new one.
     pub(super) planner: Planner,
     fleet: Fleet,
-    /// When each edge last had a request open.
-    open_at: BTreeMap<usize, Duration>,
 }
 
 impl Scaling {
@@ -30,7 +27,7 @@ impl Scaling {
             (agent.start_ms, agent.inventory.files) =
                 (SECOND.as_millis() as u32, [WEIGHTS.to_owned()].into());
         }
-        Self { planner: Planner::default(), fleet, open_at: BTreeMap::new() }
+        Self { planner: Planner::default(), fleet }
     }
 
     /// A region has no capacity, or has it again.
@@ -103,27 +100,10 @@ impl World<'_> {
     }
 
     fn demand(&mut self, at: usize) -> (NodeKey, Arc<Demand>) {
-        let (edge, open_at) = (&self.edges[at], self.scaling.open_at.entry(at).or_default());
-        if !edge.open.is_empty() {
-            *open_at = self.now;
-        }
-        let (mut flows, idle_ms) = (edge.flows.clone(), (self.now - *open_at).as_millis() as u64);
-        for request in edge.open.iter().map(|number| &self.requests[*number]) {
-            flows[request.tenant].held += u32::from(request.held_since.is_some());
-        }
-        // Edges report one flow for all tenants with the same regions and class.
-        let mut merged: Vec<Flow> = Vec::new();
-        for flow in flows.into_iter().filter(|flow| flow.arrived > 0) {
-            match merged.iter_mut().find(|it| (&it.regions, it.priority) == (&flow.regions, flow.priority)) {
-                Some(sum) => {
-                    (sum.arrived, sum.served) = (sum.arrived + flow.arrived, sum.served + flow.served);
-                    (sum.open, sum.held) = (sum.open + flow.open, sum.held + flow.held);
-                }
-                None => merged.push(Flow { idle_ms, ..flow }),
-            }
-        }
-        let [boot, uptime_ms] = [edge.started, self.now - edge.started].map(|time| time.as_millis() as u64);
-        (edge.key.clone(), Arc::new(Demand { boot, uptime_ms, flows: merged, ..Demand::default() }))
+        let Edge { model, open, .. } = &mut self.edges[at];
+        let requests = open.iter().map(|number| &self.requests[*number]);
+        let held = requests.filter(|request| request.held_since.is_some()).filter_map(|request| request.flow);
+        (model.key.clone(), Arc::new(model.demand.report(held, self.now.as_millis() as u64)))
     }
 }
 

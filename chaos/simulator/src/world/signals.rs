@@ -23,7 +23,7 @@ pub(super) struct Report {
 impl World<'_> {
     /// Begins to probe the nodes that an edge has begun to watch, each within `spread`.
     pub(super) fn follow_watch(&mut self, edge: usize, spread: Duration) {
-        let Some(watched) = self.edges[edge].health.take_watched() else { return };
+        let Some(watched) = self.edges[edge].model.health.take_watched() else { return };
         self.edges[edge].watched = watched.iter().map(|key| self.numbers[key]).collect();
         for node in self.edges[edge].watched.clone() {
             if self.probing.insert((edge, node)) {
@@ -67,7 +67,7 @@ impl World<'_> {
         }
         let rtt = self.travel(here, there, 1) + self.travel(there, here, 1);
         // An edge decides that once it has the response, so here it is a probe behind.
-        let interval = self.edges[edge].health.probe_interval(&self.nodes[node].key, self.clock());
+        let interval = self.edges[edge].model.health.probe_interval(&self.nodes[node].key, self.clock());
         if life == Life::Down || self.resets(here, there) {
             self.after(rtt, Event::ProbeMissed { edge, node });
             return rtt.max(interval);
@@ -87,11 +87,11 @@ impl World<'_> {
 
     pub(super) fn probe_answered(&mut self, edge: usize, node: usize, frame: LoadFrame, rtt: Duration) {
         let now = self.clock();
-        self.edges[edge].health.probe_answered(&self.nodes[node].key, &[(version(), frame)], rtt, now);
+        self.edges[edge].model.health.probe_answered(&self.nodes[node].key, &[(version(), frame)], rtt, now);
     }
 
     pub(super) fn probe_missed(&mut self, edge: usize, node: usize) {
-        let (now, health, key) = (self.clock(), &mut self.edges[edge].health, &self.nodes[node].key);
+        let (now, health, key) = (self.clock(), &mut self.edges[edge].model.health, &self.nodes[node].key);
         health.probe_missed(key, now);
         if health.node(key).is_some_and(NodeHealth::is_down) {
             self.leave(edge, node);
@@ -114,7 +114,7 @@ impl World<'_> {
         if self.voters.get(region).is_some_and(|voter| voter.life != Life::Up) {
             self.harmed(Part::Process(Process::Voter(region)));
         }
-        self.edges[edge].health.tend(now);
+        self.edges[edge].model.health.tend(now);
         self.follow_watch(edge, Duration::ZERO);
         let is_listening = !self.signals_stopped && self.life(Process::Edge(edge)) != Life::Down;
         let Some(own) = self.voter_for(region).filter(|_| is_listening) else { return };
@@ -125,13 +125,18 @@ impl World<'_> {
             let age = self.now - made + self.links[voter][own].latency + self.links[own][region].latency;
             if age <= REPORT_AGE_MAX && self.connects(voter, own) {
                 self.tally.work.reports_delivered += 1;
-                self.edges[edge].health.reported(&self.nodes[node].key, &[(version(), frame)], age, now);
+                self.edges[edge].model.health.reported(
+                    &self.nodes[node].key,
+                    &[(version(), frame)],
+                    age,
+                    now,
+                );
             }
         }
         let edge = &mut self.edges[edge];
-        let briefing = self.briefings.for_edge(&edge.key);
+        let briefing = self.briefings.for_edge(&edge.model.key);
         self.tally.work.reports_delivered += briefing.loads.len() as u64;
-        edge.health.briefed(&briefing, &edge.table, now);
+        edge.model.health.briefed(&briefing, &edge.table, now);
     }
 
     /// Voters hear from every edge that reaches one of them.
@@ -140,10 +145,10 @@ impl World<'_> {
         let has_voter = Vec::from_iter((0..self.plan.regions.len()).map(|at| self.voter_for(at).is_some()));
         for edge in self.edges.iter_mut().filter(|it| it.life == Life::Up && has_voter[it.region]) {
             let shared =
-                Some(Shared { loads: edge.health.home_loads(&edge.table, now), ..Shared::default() });
+                Some(Shared { loads: edge.model.health.home_loads(&edge.table, now), ..Shared::default() });
             let flows = vec![fleet_model::flow(name(MODEL), None, Priority::Standard)];
             reports.push((
-                edge.key.clone(),
+                edge.model.key.clone(),
                 Arc::new(Demand { flows, shared, ..Demand::default() }),
                 Duration::ZERO,
             ));

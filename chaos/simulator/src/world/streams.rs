@@ -40,7 +40,7 @@ impl World<'_> {
         let (number, edge, key, after) =
             (*number, &mut self.edges[*edge], &self.nodes[*node].key, self.now - *sent);
         if let Some(held) = &mut self.attempts[attempt].held {
-            edge.health.response_begun(key, held, after, now);
+            edge.model.health.response_begun(key, held, after, now);
         }
         let request = &mut self.requests[number];
         let first = &self.attempts[request.running[0]];
@@ -51,7 +51,7 @@ impl World<'_> {
             self.tally.resumes += 1;
         } else {
             request.first_token = Some(self.now);
-            edge.budgets.first_token(
+            edge.model.budgets.first_token(
                 &self.nodes[first.node].key.region,
                 version(),
                 self.now - first.sent,
@@ -99,11 +99,11 @@ impl World<'_> {
         request.round = Some(Round::resume(tokens, waits, Some(&self.nodes[lost_by].key), None, now));
         let edge = &mut self.edges[request.edge];
         // Without a rate, the queue lets all streams go at once.
-        if self.plan.settings.pace && edge.budgets.needs_resume_rate(now) {
-            edge.budgets.set_resume_rate(edge.health.prefill_tokens_per_s(now), now);
+        if self.plan.settings.pace && edge.model.budgets.needs_resume_rate(now) {
+            edge.model.budgets.set_resume_rate(edge.model.health.prefill_tokens_per_s(now), now);
         }
-        request.ticket = edge.budgets.queue_resume(request.class, tokens, now);
-        match request.ticket.as_ref().map(|ticket| edge.budgets.expected_wait(ticket, now)) {
+        request.ticket = edge.model.budgets.queue_resume(request.class, tokens, now);
+        match request.ticket.as_ref().map(|ticket| edge.model.budgets.expected_wait(ticket, now)) {
             None => self.give_up(number, "resume budget spent"),
             Some(wait) if wait > waits.stall => self.give_up(number, "queue for resumes too long"),
             Some(_) => self.ask_for_turn(number),
@@ -113,7 +113,7 @@ impl World<'_> {
     pub(super) fn ask_for_turn(&mut self, number: usize) {
         let (now, request) = (self.clock(), &mut self.requests[number]);
         let Request { ticket: Some(ticket), round: Some(round), .. } = request else { return };
-        match self.edges[request.edge].budgets.turn(ticket, now) {
+        match self.edges[request.edge].model.budgets.turn(ticket, now) {
             Some(Turn::In(wait)) => self.after(wait, Event::AsksForTurn(number)),
             Some(Turn::Now) => {
                 round.start_timer(now);

@@ -1,15 +1,15 @@
 //! Engines, agents, edges and clients that misbehave, drawn from a seed and combined with rollouts, budgets, drains and
 //! lost regions. The test names no case: [`promises`] checks what must hold in all of them.
 //!
-//! Time passes in seconds. [`world`] runs the planner and the judge, and [`edge`] the routing around simulated requests.
+//! Time passes in seconds. [`world`] runs the planner and the judge, and [`requests`] sends traffic through each edge.
 
-mod edge;
 mod promises;
+mod requests;
 mod world;
 
-use edge::Prompt;
 use fastrand::Rng;
 use fleet_model::name;
+use requests::Prompt;
 use types::fleet::{Inventory, Occupancy, Phase};
 use world::{Flaw, REGIONS, World};
 

@@ -2,20 +2,28 @@
 
 use super::World;
 use crate::load::{Arrival, prefill_ms};
-use crate::regions::{clock, region_of};
+use crate::regions::{REGIONS, clock, region_of};
 use fastrand::Rng;
-use routing::{Family, InFlight, NoRoute, Outcome, Prefix, Purpose, RouteRequest, route};
+use fleet_model::{FlowIndex, SimulatedRequest};
+use routing::round::Round;
+use routing::{InFlight, Outcome, Prefix};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
-use types::fleet::Phase;
+use types::fleet::{Demand, Flow, Phase};
+use types::intent::Deployment;
 use types::{ModelVersion, NodeKey, Priority};
 
 /// The open requests, by their number.
 pub(super) struct Requests {
     pub(super) version: ModelVersion,
+    /// What all of them count as in reports to the planner.
+    kind: Flow,
     all: Vec<Request>,
     free: Vec<usize>,
+    /// The requests that wait at each edge, the oldest first.
+    held: [VecDeque<usize>; REGIONS.len()],
     /// The requests that wait for a slot, by replica.
     queues: BTreeMap<NodeKey, VecDeque<usize>>,
     events: BinaryHeap<Reverse<(u32, Event, usize)>>,
@@ -24,6 +32,8 @@ pub(super) struct Requests {
 
 struct Request {
     arrival: Arrival,
+    flow: FlowIndex,
+    round: Round,
     attempt: Option<(NodeKey, InFlight)>,
     /// When it last got a slot.
     began_ms: u32,
@@ -36,9 +46,17 @@ enum Event {
 }
 
 impl Requests {
-    pub(super) fn new(version: ModelVersion) -> Self {
-        let (all, free, queues, events) = Default::default();
-        Self { version, all, free, queues, events, rng: Rng::with_seed(0) }
+    pub(super) fn new(deployment: &Deployment) -> Self {
+        Self {
+            version: deployment.served_version(),
+            kind: fleet_model::flow(deployment.model.clone(), None, Priority::Standard),
+            all: Vec::new(),
+            free: Vec::new(),
+            held: Default::default(),
+            queues: BTreeMap::new(),
+            events: BinaryHeap::new(),
+            rng: Rng::with_seed(0),
+        }
     }
 }
 
@@ -56,50 +74,55 @@ impl World {
     }
 
     pub(super) fn arrive(&mut self, arrival: Arrival) {
-        let (request, at) = (Request { arrival, attempt: None, began_ms: 0 }, usize::from(arrival.region));
+        let at = usize::from(arrival.region);
+        let edge = &mut self.edges[at];
+        let flow = edge.demand.flow(&self.requests.kind);
+        edge.demand.arrive(flow);
+        let round = edge.admit(arrival.prompt_tokens.into(), clock(self.now_ms));
+        let request = Request { arrival, flow, round, attempt: None, began_ms: 0 };
         let number = self.requests.free.pop().unwrap_or(self.requests.all.len());
         match self.requests.all.get_mut(number) {
             Some(place) => *place = request,
             None => self.requests.all.push(request),
         }
-        let edge = &mut self.edges[at];
-        (edge.flow.arrived, edge.flow.open) = (edge.flow.arrived + 1, edge.flow.open + 1);
-        edge.held.push_back(number);
-        if edge.held.len() == 1 {
+        self.requests.held[at].push_back(number);
+        if self.requests.held[at].len() == 1 {
             self.release(at);
         }
     }
 
+    pub(super) fn report(&mut self, at: usize) -> (NodeKey, Arc<Demand>) {
+        let edge = &mut self.edges[at];
+        let held = self.requests.held[at].iter().map(|number| self.requests.all[*number].flow);
+        (edge.key.clone(), Arc::new(edge.demand.report(held, self.now_ms.into())))
+    }
+
     /// Routes the requests that wait at an edge, until one has to wait on.
     pub(super) fn release(&mut self, at: usize) {
-        while let Some(&number) = self.edges[at].held.front() {
-            let (edge, arrival, now) =
-                (&mut self.edges[at], self.requests.all[number].arrival, clock(self.now_ms));
-            let request = RouteRequest {
+        let now = clock(self.now_ms);
+        while let Some(&number) = self.requests.held[at].front() {
+            let edge = &mut self.edges[at];
+            let Request { arrival, round, attempt, .. } = &mut self.requests.all[number];
+            let request = SimulatedRequest {
+                table: &self.table,
                 version: self.requests.version,
                 regions: None,
                 priority: Priority::Standard,
-                prompt_tokens: arrival.prompt_tokens.into(),
                 prefix: &Prefix::default(),
-                tried: &[],
-                purpose: Purpose::First,
-                family: Family::Agents,
+                hold: Some(Duration::from_secs(self.settings.scaling.hold_seconds.into())),
             };
-            let routed = route(
-                &self.table,
-                &mut edge.health,
-                &edge.key.region,
-                request,
-                now,
-                self.requests.rng.u64(..),
-            );
+            let routed = edge.choose(request, round, now, self.requests.rng.u64(..));
             let replica = routed.as_ref().ok().and_then(|choice| self.fleet.replica_mut(&choice.node));
-            let may_wait = self.now_ms - arrival.at_ms < self.settings.scaling.hold_seconds * 1000;
-            // An attempt at a replica that is down fails, and is repeated.
+            let hold = match &routed {
+                // An attempt at a replica that is down fails, and is repeated.
+                Ok(_) => request.hold,
+                Err(refused) => request.hold_after(refused, round),
+            };
+            let waited = Duration::from_millis((self.now_ms - arrival.at_ms).into());
             match (routed, replica.filter(|replica| replica.phase == Phase::Serving)) {
                 (Ok(choice), Some(replica)) => {
-                    let in_flight = edge.health.begin(&choice.node, choice.cost, now);
-                    self.requests.all[number].attempt = Some((choice.node, in_flight));
+                    let in_flight = edge.send(round, &choice, now);
+                    *attempt = Some((choice.node, in_flight));
                     if replica.load.running < self.settings.slots {
                         replica.load.running += 1;
                         self.begin(number);
@@ -108,11 +131,10 @@ impl World {
                         self.requests.queues.entry(replica.key.clone()).or_default().push_back(number);
                     }
                 }
-                (Err(NoRoute::Shed { .. }), _) => self.close(number, None),
-                _ if may_wait => return,
+                _ if hold.is_some_and(|hold| waited < hold) => return,
                 _ => self.close(number, None),
             }
-            self.edges[at].held.pop_front();
+            self.requests.held[at].pop_front();
         }
     }
 
@@ -121,9 +143,11 @@ impl World {
         for (number, request) in self.requests.all.iter_mut().enumerate() {
             let attempt = request.attempt.take_if(|(key, _)| region_of(key) == region);
             let Some((key, in_flight)) = attempt else { continue };
-            let edge = &mut self.edges[usize::from(request.arrival.region)];
+            let at = usize::from(request.arrival.region);
+            let edge = &mut self.edges[at];
             edge.health.end(&key, in_flight, Outcome::Failed, clock(self.now_ms));
-            edge.held.push_front(number);
+            request.round = edge.admit(request.arrival.prompt_tokens.into(), clock(self.now_ms));
+            self.requests.held[at].push_front(number);
         }
         self.requests.events.retain(|Reverse((.., number))| self.requests.all[*number].attempt.is_some());
         self.requests.queues.retain(|key, _| region_of(key) != region);
@@ -140,7 +164,8 @@ impl World {
     }
 
     fn first_token(&mut self, number: usize) {
-        let Request { arrival, attempt: Some((key, in_flight)), began_ms } = &mut self.requests.all[number]
+        let Request { arrival, attempt: Some((key, in_flight)), began_ms, .. } =
+            &mut self.requests.all[number]
         else {
             return;
         };
@@ -165,7 +190,6 @@ impl World {
             return;
         };
         self.edges[at].health.end(&key, in_flight, Outcome::Served, clock(self.now_ms));
-        self.edges[at].flow.served += 1;
         let replica = self.fleet.replica_mut(&key).expect("a replica is removed only after it has drained");
         match self.requests.queues.get_mut(&key).and_then(VecDeque::pop_front) {
             Some(next) => {
@@ -179,9 +203,9 @@ impl World {
     }
 
     fn close(&mut self, number: usize, served_in: Option<usize>) {
-        let Request { arrival, began_ms, .. } = &self.requests.all[number];
+        let Request { arrival, flow, began_ms, .. } = &self.requests.all[number];
         self.tally.request(arrival, served_in, began_ms.saturating_sub(arrival.at_ms));
-        self.edges[usize::from(arrival.region)].flow.open -= 1;
+        self.edges[usize::from(arrival.region)].demand.end(*flow, served_in.is_some());
         self.requests.free.push(number);
     }
 }

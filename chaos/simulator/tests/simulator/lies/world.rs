@@ -1,7 +1,7 @@
 //! One model in two regions, each with two nodes and an edge. It needs about two replicas, and may have sixteen.
 
-use super::edge::Edge;
 use super::promises::Promises;
+use super::requests::Edge;
 use fastrand::Rng;
 use fleet_model::{Agent, Fleet, Process, Store, agent_key, name};
 use planner::{Facts, Intent, Planner};
@@ -222,8 +222,9 @@ impl World {
         self.fleet.step(&self.store, self.second * 1_000);
         self.follow();
         let mut edges = std::mem::take(&mut self.edges);
-        let reports =
-            BTreeMap::from_iter(edges.iter_mut().map(|edge| (edge.key.clone(), Arc::new(edge.step(self)))));
+        let reports = BTreeMap::from_iter(
+            edges.iter_mut().map(|edge| (edge.model.key.clone(), Arc::new(edge.step(self)))),
+        );
         self.fleet
             .processes_mut()
             .for_each(|it| it.load.running = edges.iter().map(|edge| edge.sent_to(&it.key)).sum());
@@ -256,7 +257,7 @@ impl World {
             self.intent = Intent::new(self.store.revision, resources.clone());
             let table = routing::from_intent::build(resources, &name(REGIONS[0])).unwrap();
             self.table = Arc::new(table.succeeding(&self.table));
-            self.edges.iter_mut().for_each(|edge| edge.health.follow(&self.table));
+            self.edges.iter_mut().for_each(|edge| edge.model.health.follow(&self.table));
         }
     }
 

@@ -1,6 +1,10 @@
-//! Edges, and the requests that they send to engines, hold or reject.
+//! A load that is known exactly, and the reports of edges about it.
+//!
+//! Requests go to the emptiest server, without the real routing. So these tests can say how many replicas the planner must
+//! start, and no change of routing alters that. The simulator tests both together.
 
 use super::{CHAT, World, name};
+use fleet_model::{DemandCounter, FlowIndex};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use types::fleet::{Demand, Flow, Occupancy, Phase, ServerView};
@@ -27,11 +31,13 @@ pub struct Edge {
     /// It still serves.
     pub is_silent: bool,
     pub tamper: Option<fn(&mut Demand)>,
+    demand: DemandCounter,
 }
 
 struct Stream {
     origin: RegionName,
     per_second: u32,
+    /// Its model, version, regions and class.
     flow: Flow,
     /// When each request arrived that waits at the edge.
     held: Vec<u64>,
@@ -117,6 +123,30 @@ impl Traffic {
         Occupancy { running: all.min(slots) as u32, queued: all.saturating_sub(slots) as u32 }
     }
 
+    /// The counter of a stream's edge, and the stream's flow in it.
+    fn counter(&mut self, stream: usize) -> (&mut DemandCounter, FlowIndex) {
+        let Stream { origin, flow, .. } = &self.streams[stream];
+        let counter = &mut self.edges.get_mut(origin).unwrap().demand;
+        let index = counter.flow(flow);
+        (counter, index)
+    }
+
+    fn arrive(&mut self, stream: usize, second: u64) {
+        let (counter, flow) = self.counter(stream);
+        counter.arrive(flow);
+        self.streams[stream].held.push(second);
+    }
+
+    fn end(&mut self, stream: usize, is_served: bool) {
+        let (counter, flow) = self.counter(stream);
+        counter.end(flow, is_served);
+    }
+
+    fn reject(&mut self, stream: usize) {
+        self.rejected += 1;
+        self.end(stream, false);
+    }
+
     fn compute(&mut self, servers: &[Server]) {
         let mut before = std::mem::take(&mut self.requests);
         for server in servers.iter().filter(|it| matches!(it.phase, Phase::Serving | Phase::Draining)) {
@@ -124,11 +154,14 @@ impl Traffic {
             let slots = SLOTS * server.engines;
             requests.iter_mut().take(slots).for_each(|request| request.seconds_left -= 1);
             for ended in requests.extract_if(.., |request| request.seconds_left == 0) {
-                self.streams[ended.stream].flow.served += 1;
+                self.end(ended.stream, true);
             }
             self.requests.insert(server.key.clone(), (slots, requests));
         }
-        self.broken += before.values().map(|(_, requests)| requests.len() as u32).sum::<u32>();
+        for request in before.into_values().flat_map(|(_, requests)| requests) {
+            self.broken += 1;
+            self.end(request.stream, false);
+        }
     }
 
     /// To the emptiest server that has room in its queue. Returns false if none is ready.
@@ -140,22 +173,32 @@ impl Traffic {
             .filter(|it| it.is_prefill == stream.flow.version.is_some())
             .map(|it| &it.key)
             .collect();
-        for _ in stream.held.drain(..if ready.is_empty() { 0 } else { stream.held.len() }) {
+        if ready.is_empty() {
+            return false;
+        }
+        for _ in std::mem::take(&mut stream.held) {
             let emptiest = ready.iter().min_by_key(|key| self.requests[**key].1.len()).unwrap();
             match self.requests.get_mut(*emptiest).unwrap() {
-                (slots, requests) if requests.len() >= 2 * *slots => self.rejected += 1,
+                (slots, requests) if requests.len() >= 2 * *slots => self.reject(at),
                 (_, requests) => requests.push(Request { stream: at, seconds_left: REQUEST_SECONDS }),
             }
         }
-        !ready.is_empty()
+        true
     }
 
-    fn in_flight<'a>(&'a self, server: Option<&'a NodeKey>) -> impl Iterator<Item = usize> {
-        let meant = self.requests.iter().filter(move |(key, _)| server.is_none_or(|server| server == *key));
-        meant.flat_map(|(_, (_, requests))| requests).map(|request| request.stream)
+    /// The requests that an edge has at a server.
+    fn in_flight(&self, edge: &RegionName, server: &NodeKey) -> u32 {
+        let requests = self.requests.get(server).into_iter().flat_map(|(_, requests)| requests);
+        requests.filter(|request| self.streams[request.stream].origin == *edge).count() as u32
     }
 
-    fn report(&self, region: &RegionName, servers: &[Server], second: u64) -> Demand {
+    fn report(&mut self, region: &RegionName, servers: &[Server], second: u64) -> Demand {
+        let counter = &mut self.edges.get_mut(region).unwrap().demand;
+        let mut held = Vec::new();
+        for stream in self.streams.iter().filter(|it| it.origin == *region) {
+            held.extend(std::iter::repeat_n(counter.flow(&stream.flow), stream.held.len()));
+        }
+        let counted = counter.report(held, second * 1_000);
         let view = |server: &Server| ServerView {
             node: server.key.clone(),
             is_serving: server.phase == Phase::Serving,
@@ -164,19 +207,10 @@ impl Traffic {
             verdict: None,
             is_remembered: false,
             hangs: false,
-            in_flight: self
-                .in_flight(Some(&server.key))
-                .filter(|at| self.streams[*at].origin == *region)
-                .count() as u32,
+            in_flight: self.in_flight(region, &server.key),
             queued: Some(self.load(&server.key).queued),
         };
-        Demand {
-            boot: 1,
-            uptime_ms: second * 1_000,
-            flows: self.streams.iter().filter(|it| it.origin == *region).map(|it| it.flow.clone()).collect(),
-            servers: servers.iter().filter(|server| !server.has_agent).map(view).collect(),
-            ..Demand::default()
-        }
+        Demand { servers: servers.iter().filter(|server| !server.has_agent).map(view).collect(), ..counted }
     }
 }
 
@@ -191,24 +225,31 @@ pub(super) fn step(world: &mut World) -> BTreeMap<NodeKey, Arc<Demand>> {
     let (servers, second) = (servers(world), world.second);
     world.traffic.compute(&servers);
     for at in 0..world.traffic.streams.len() {
-        let stream = &mut world.traffic.streams[at];
-        stream.flow.arrived += u64::from(stream.per_second);
-        stream.held.extend((0..stream.per_second).map(|_| second));
-        let is_worth_waiting = stream.held.is_empty() || world.traffic.send(at, &servers) || wake(world, at);
-        let in_flight = world.traffic.in_flight(None).filter(|stream| *stream == at).count() as u32;
-        let Stream { flow, held, per_second, .. } = &mut world.traffic.streams[at];
-        let given_up = held.extract_if(.., |since| !is_worth_waiting || second - *since > HOLD_SECONDS);
-        world.traffic.rejected += given_up.count() as u32;
-        (flow.held, flow.open) = (held.len() as u32, held.len() as u32 + in_flight);
-        flow.idle_ms = if flow.open + *per_second > 0 { 0 } else { flow.idle_ms + 1_000 };
+        for _ in 0..world.traffic.streams[at].per_second {
+            world.traffic.arrive(at, second);
+        }
+        let is_worth_waiting =
+            world.traffic.streams[at].held.is_empty() || world.traffic.send(at, &servers) || wake(world, at);
+        let held = &mut world.traffic.streams[at].held;
+        let given_up =
+            held.extract_if(.., |since| !is_worth_waiting || second - *since > HOLD_SECONDS).count();
+        for _ in 0..given_up {
+            world.traffic.reject(at);
+        }
     }
-    let reporting = world.traffic.edges.iter().filter(|(_, edge)| !edge.is_silent);
-    let report = |(region, edge): (&RegionName, &Edge)| {
-        let mut demand = world.traffic.report(region, &servers, second);
-        edge.tamper.inspect(|tamper| tamper(&mut demand));
-        (NodeKey { region: region.clone(), node: name("edge") }, Arc::new(demand))
-    };
-    reporting.map(report).collect()
+    let mut reports = BTreeMap::new();
+    for region in Vec::from_iter(world.traffic.edges.keys().cloned()) {
+        // A silent edge makes its reports too, but they are lost.
+        let mut demand = world.traffic.report(&region, &servers, second);
+        let edge = &world.traffic.edges[&region];
+        if let Some(tamper) = edge.tamper {
+            tamper(&mut demand);
+        }
+        if !edge.is_silent {
+            reports.insert(NodeKey { region, node: name("edge") }, Arc::new(demand));
+        }
+    }
+    reports
 }
 
 /// Wakes a standby unless a replica starts. Returns false if no replica can be expected.

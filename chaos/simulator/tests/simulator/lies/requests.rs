@@ -1,13 +1,14 @@
-//! One edge: its probes and tests, and the attempts of its requests, around the real decisions of `routing` and `rollout`.
+//! What the probes, tests and requests of one edge meet at engines with flaws. [`SimulatedEdge`] routes the requests, and
+//! the real code of `routing` and `rollout` chooses their versions.
 
 use super::world::{Flaw, MODEL, SLOTS, World};
-use fleet_model::name;
+use fleet_model::{FlowIndex, SimulatedEdge, SimulatedRequest, name};
 use rollout::tally::{Attempt, Draw, End, Output, Tally};
 use routing::fatal::{self, Quarantine};
-use routing::round::{Round, Stage};
+use routing::round::Stage;
 use routing::traffic::{DrawInput, Drawn};
-use routing::{Budgets, Family, Health, InFlight, Outcome, Prefix, RouteRequest, Test, Waits, route};
-use std::collections::{BTreeMap, BTreeSet};
+use routing::{Health, InFlight, Outcome, Prefix, Test};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use types::evidence::Arm;
 use types::fleet::{Demand, Flow, ServerView, Verdict};
@@ -25,16 +26,13 @@ pub enum Prompt {
 }
 
 pub struct Edge {
-    pub key: NodeKey,
-    pub health: Health,
+    pub model: SimulatedEdge,
     /// It reaches the voters, and no node.
     pub is_cut_off: bool,
     /// What one tenant sends ten times a second.
     pub nuisance: Option<Prompt>,
     tally: Tally,
-    budgets: Budgets,
     quarantine: Quarantine,
-    flows: BTreeMap<Option<ModelVersion>, Flow>,
     running: Vec<Running>,
     /// The replicas that responded to its last probe.
     up: BTreeSet<NodeKey>,
@@ -69,10 +67,16 @@ enum Sent {
 
 impl Edge {
     pub fn new(region: &RegionName) -> Self {
-        let (health, is_cut_off, nuisance, tally, budgets, quarantine, flows, running, up) =
-            Default::default();
         let key = NodeKey { region: region.clone(), node: name("edge") };
-        Self { key, health, is_cut_off, nuisance, tally, budgets, quarantine, flows, running, up }
+        Self {
+            model: SimulatedEdge::new(key, Health::default(), 0),
+            is_cut_off: false,
+            nuisance: None,
+            tally: Tally::default(),
+            quarantine: Quarantine::default(),
+            running: Vec::new(),
+            up: BTreeSet::new(),
+        }
     }
 
     pub fn sent_to(&self, node: &NodeKey) -> u32 {
@@ -111,27 +115,27 @@ impl Edge {
                 |agent: &NodeKey| !world.fleet.agents[agent].is_down && !world.unreachable.contains(agent);
             let process = world.reach(key).filter(|_| !self.is_cut_off);
             match agent.is_some_and(responds) && !self.is_cut_off {
-                true => self.health.probe_answered(
+                true => self.model.health.probe_answered(
                     key,
                     &Vec::from_iter(process.map(|it| (World::version(it), frame))),
                     rtt,
                     now,
                 ),
-                false => self.health.probe_missed(key, now),
+                false => self.model.health.probe_missed(key, now),
             }
             let Some(process) = process else {
-                before.contains(key).then(|| self.health.server_ended(key, now));
+                before.contains(key).then(|| self.model.health.server_ended(key, now));
                 continue;
             };
             self.up.insert(key.clone());
-            let proof = &self.health.node(key).unwrap().proof;
+            let proof = &self.model.health.node(key).unwrap().proof;
             if proof.wants_test(now) {
                 // The first test asks for one token.
                 let has_started = proof.has_worked() || proof.is_failing();
                 let fails = world
                     .flaw(process)
                     .is_some_and(|it| it == Flaw::Fails || it == Flaw::Stalls && has_started);
-                self.health.tested(key, if fails { Test::Failed } else { Test::Passed }, now);
+                self.model.health.tested(key, if fails { Test::Failed } else { Test::Passed }, now);
             }
         }
     }
@@ -140,7 +144,7 @@ impl Edge {
     fn ask_golden(&mut self, world: &mut World) {
         let Some(rollout) = world.rollout().filter(|_| !self.is_cut_off).cloned() else { return };
         let Some((region, _)) = rollout.step() else { return };
-        if self.health.is_served(rollout.to, Some(std::slice::from_ref(region)), world.now()) {
+        if self.model.health.is_served(rollout.to, Some(std::slice::from_ref(region)), world.now()) {
             let is_missed = world.flawed_versions.get(&rollout.to) == Some(&Flaw::Fails);
             self.tally.golden(&rollout, region, &[[false, is_missed]], world.rng.u64(..));
         }
@@ -149,11 +153,11 @@ impl Edge {
     fn arrive(&mut self, world: &mut World, prompt: Prompt, tenant: &str) {
         let (now, table, tenant) = (world.now(), world.table.clone(), name(tenant));
         let model = table.models[MODEL];
-        let deployed = routing::version(&mut self.health, model, None, now);
+        let deployed = routing::version(&mut self.model.health, model, None, now);
         let conversation = if prompt == Prompt::Good { world.rng.u64(..) } else { 0 };
-        let drawer = DrawInput { tenant: &tenant, conversation, regions: None, here: &self.key.region };
+        let drawer = DrawInput { tenant: &tenant, conversation, regions: None, here: &self.model.key.region };
         let (mut versions, mut trial) = (vec![deployed], None);
-        match table.traffic.get(MODEL).map(|it| (it.draw(&mut self.health, drawer, now), &it.rollout)) {
+        match table.traffic.get(MODEL).map(|it| (it.draw(&mut self.model.health, drawer, now), &it.rollout)) {
             Some((Drawn::Rollout { region, percent, is_new }, Some(rollout))) => {
                 let arm = if is_new { Arm::New } else { Arm::Old };
                 let planned = Draw { region: region.clone(), percent, arm, conversation, is_trial: false };
@@ -161,7 +165,7 @@ impl Edge {
                 let is_new = draw.as_ref().is_some_and(|draw| draw.arm == Arm::New);
                 versions.insert(usize::from(!is_new), rollout.to);
                 trial = draw.map(|draw| ((**rollout).clone(), draw));
-                (prompt == Prompt::Good).then(|| world.drawn(&self.key, region, is_new));
+                (prompt == Prompt::Good).then(|| world.drawn(&self.model.key, region, is_new));
             }
             _ => versions
                 .extend([model.former, Some(model.version)].into_iter().flatten().find(|it| *it != deployed)),
@@ -179,8 +183,12 @@ impl Edge {
             let sent = self.send(world, &mut request, is_tentative);
             request.trial = None;
             let flow = self.flow(request.flow);
-            flow.arrived += u64::from(sent == Sent::Begun || sent == Sent::Failed && prompt == Prompt::Good);
-            flow.open += u32::from(sent == Sent::Begun);
+            if sent == Sent::Begun {
+                self.model.demand.arrive(flow);
+            } else if sent == Sent::Failed && prompt == Prompt::Good {
+                self.model.demand.arrive(flow);
+                self.model.demand.end(flow, false);
+            }
             if sent != Sent::Failed && !(sent == Sent::Rejected && is_tentative) {
                 return;
             }
@@ -196,8 +204,8 @@ impl Edge {
 
     fn send(&mut self, world: &mut World, request: &mut Request, is_tentative: bool) -> Sent {
         let (now, table) = (world.now(), world.table.clone());
-        let (mut round, mut suspects) = (Round::first(100, Waits::default(), now), Vec::new());
-        self.budgets.request_sent(100, now);
+        let mut round = self.model.admit(100, now);
+        let mut suspects = Vec::new();
         loop {
             if fatal::is_fatal(std::iter::repeat_n(false, request.crashes)) {
                 self.quarantine.ban(0, now);
@@ -206,22 +214,19 @@ impl Edge {
             if is_tentative && round.attempts() > 0 {
                 return Sent::Failed;
             }
-            let asked = RouteRequest {
+            let asked = SimulatedRequest {
+                table: &table,
                 version: request.version,
                 regions: None,
                 priority: Priority::Standard,
-                prompt_tokens: 100,
                 prefix: &Prefix::default(),
-                tried: round.tried(),
-                purpose: round.purpose(),
-                family: Family::Agents,
+                hold: None,
             };
-            let Ok(choice) = route(&table, &mut self.health, &self.key.region, asked, now, world.rng.u64(..))
-            else {
+            let Ok(choice) = self.model.choose(asked, &round, now, world.rng.u64(..)) else {
                 return Sent::Failed;
             };
-            let (node, mut held) = (choice.node.clone(), self.health.begin(&choice.node, choice.cost, now));
-            round.sent(node.clone());
+            let mut held = self.model.send(&mut round, &choice, now);
+            let node = choice.node;
             let flaw = world.reach(&node).filter(|_| !self.is_cut_off).map(|process| world.flaw(process));
             let (end, stage) = match (flaw, request.prompt) {
                 (None, _) => (End::NoRoom, Stage::NotReached),
@@ -229,10 +234,10 @@ impl Edge {
                 (_, Prompt::TooLong) => (End::Rejected, Stage::NoHead),
                 (_, Prompt::Fatal) => (End::Lost, Stage::NoHead),
                 (Some(flaw), Prompt::Good) => {
-                    self.health.response_begun(&node, &mut held, Duration::ZERO, now);
+                    self.model.health.response_begun(&node, &mut held, Duration::ZERO, now);
                     for suspect in &suspects {
-                        self.health.settled(suspect, routing::Outcome::Failed, now);
-                        self.health.note_error(suspect, Some(&request.tenant), now);
+                        self.model.health.settled(suspect, routing::Outcome::Failed, now);
+                        self.model.health.note_error(suspect, Some(&request.tenant), now);
                     }
                     let ends = world.second + if flaw.is_some() { 6 } else { 2 };
                     self.running.push(Running { request: request.clone(), node, held, flaw, ends });
@@ -240,7 +245,7 @@ impl Edge {
                 }
             };
             self.judge(world, request, &node, Attempt { end: Some(end), ..Attempt::default() });
-            self.health.end(
+            self.model.health.end(
                 &node,
                 held,
                 if end == End::Rejected { Outcome::Served } else { Outcome::Unknown },
@@ -249,22 +254,22 @@ impl Edge {
             match end {
                 End::Rejected => return Sent::Rejected,
                 End::Failed => {
-                    self.health.note_error(&node, None, now);
+                    self.model.health.note_error(&node, None, now);
                     suspects.push(node);
                 }
                 End::Lost => {
-                    world.crashed(&self.key, &node);
+                    world.crashed(&self.model.key, &node);
                     request.crashes += 1;
                 }
                 _ => {}
             }
-            if round.failed(stage, None, &mut self.budgets, now).is_err() && request.crashes < 2 {
+            if self.model.failed(&mut round, stage, now).is_err() && request.crashes < 2 {
                 return Sent::Failed;
             }
         }
     }
 
-    /// Ends the responses whose time is over, or whose engine is gone. Resumes are the subject of the other simulator.
+    /// Ends the responses whose time is over, or whose engine is gone. Resumes are the subject of `routing.rs` and drills.
     fn finish(&mut self, world: &mut World) {
         let (now, second) = (world.now(), world.second);
         let is_lost =
@@ -283,12 +288,17 @@ impl Edge {
                 Attempt { end, has_begun: true, gaps, output, ..Attempt::default() },
             );
             match is_broken {
-                true => self.health.note_error(&node, Some(&request.tenant), now),
+                true => self.model.health.note_error(&node, Some(&request.tenant), now),
                 false => held.complete(),
             }
-            self.health.end(&node, held, if is_broken { Outcome::Failed } else { Outcome::Served }, now);
+            self.model.health.end(
+                &node,
+                held,
+                if is_broken { Outcome::Failed } else { Outcome::Served },
+                now,
+            );
             let flow = self.flow(request.flow);
-            (flow.served, flow.open) = (flow.served + 1, flow.open - 1);
+            self.model.demand.end(flow, true);
         }
     }
 
@@ -296,20 +306,18 @@ impl Edge {
     fn judge(&mut self, world: &mut World, request: &mut Request, node: &NodeKey, attempt: Attempt) {
         if let Some((rollout, draw)) = request.trial.take() {
             if draw.arm == Arm::New && matches!(attempt.end, Some(End::Failed | End::Lost)) {
-                world.new_version_failed(&self.key, rollout.to, &draw);
+                world.new_version_failed(&self.model.key, rollout.to, &draw);
             }
             self.tally.attempt(&rollout, &draw, &request.tenant, node, &attempt, world.now());
         }
     }
 
-    fn flow(&mut self, version: Option<ModelVersion>) -> &mut Flow {
-        self.flows
-            .entry(version)
-            .or_insert(Flow { version, ..fleet_model::flow(name(MODEL), None, Priority::Standard) })
+    fn flow(&mut self, version: Option<ModelVersion>) -> FlowIndex {
+        self.model.demand.flow(&Flow { version, ..fleet_model::flow(name(MODEL), None, Priority::Standard) })
     }
 
     fn report(&mut self, world: &World) -> Demand {
-        let (now, health) = (world.now(), &self.health);
+        let (now, health) = (world.now(), &self.model.health);
         let view = |key: &NodeKey| {
             let node = health.node(key).unwrap();
             let is_serving = node.serves_any(now);
@@ -327,9 +335,6 @@ impl Edge {
         };
         let is_down = |agent: &&NodeKey| health.node(agent).unwrap().is_down();
         Demand {
-            boot: 1,
-            uptime_ms: world.second * 1_000,
-            flows: self.flows.values().cloned().collect(),
             servers: world
                 .table
                 .nodes
@@ -341,7 +346,7 @@ impl Edge {
             evidence: self
                 .tally
                 .report(|_, started| world.rollout().is_some_and(|it| it.started_unix_ms == started), now),
-            ..Demand::default()
+            ..self.model.demand.report([], world.second * 1_000)
         }
     }
 }
