@@ -388,13 +388,14 @@ impl Recent {
     }
 }
 
-/// Errors get seven times the part of any other measure, because they do most harm and are seen soonest.
+/// Errors get half, because they do most harm and are seen soonest. The other measures share the rest equally.
 fn alpha_of(measure: Measure) -> f64 {
-    ALPHA * if measure == Measure::Failed { 7.0 } else { 1.0 } / (MEASURES + 6) as f64
+    let half = ALPHA / 2.0;
+    if measure == Measure::Failed { half } else { half / (MEASURES - 1) as f64 }
 }
 
 /// The chance that a version which is as good as the old one is rolled back, however long its rollout takes.
-const ALPHA: f64 = 0.0014;
+const ALPHA: f64 = 0.001;
 const MEASURES: usize = Measure::ALL.len();
 const TEST_EVERY: Duration = Duration::from_secs(900);
 /// Four hours of them.
@@ -404,3 +405,15 @@ const WINDOW: Duration = Duration::from_secs(10);
 const LOSS_KNOWN_IN: Duration = Duration::from_secs(2);
 const HELD_MAX: usize = 100_000;
 const CONVERSATIONS_MAX: usize = 50_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The manual promises this figure, so a new measure must take its part from the others.
+    #[test]
+    fn all_measures_together_roll_back_one_good_version_in_a_thousand() {
+        let sum: f64 = Measure::ALL.into_iter().map(alpha_of).sum();
+        assert!((sum - 0.001).abs() < 1e-12, "{sum}");
+    }
+}
