@@ -21,7 +21,7 @@ DIST = $(TARGET)$(if $(IS_PGO),/$(HOST))/dist
 PROFILE = $(abspath $(TARGET))/instrumented/rhumb.profdata
 
 .DEFAULT_GOAL := help
-.PHONY: help up test docs reference check-all lint features ruff mypy deny test-long full-disk clients engines kernels fleets stores dns drills sabotage hosts edge-speed monitoring console api upgrade test-terraform traces measurements packages program prepare
+.PHONY: help up test docs reference check-all lint features ruff mypy deny test-long full-disk clients engines kernels fleets stores dns drills sabotage hosts edge-speed monitoring console api upgrade test-terraform fuzz traces measurements packages program prepare
 # The suites measure time, so they do not run concurrently.
 .NOTPARALLEL:
 
@@ -148,6 +148,9 @@ hosts: program ## Install each package format, and follow the manual on hosts wi
 
 test-terraform: program ## Test the Terraform modules against moto and on booted hosts, the provider and the Helm chart (needs root)
 	$$([ $$(id -u) = 0 ] || echo sudo) tests/terraform/run --binary $(RHUMB)
+
+fuzz: prepare ## Fuzz each parser of untrusted input for 30 s (SECONDS=… for another time, TARGETS=… for some)
+	tests/fuzz/run $(or $(SECONDS),30) $(TARGETS)
 
 traces: prepare ## Replay mooncake_conversation.jsonl in the simulator (RHUMB_TRACES=DIR names its directory)
 	cargo test --package rhumb-simulator --test simulator a_recorded_trace -- --ignored --nocapture
