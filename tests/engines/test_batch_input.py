@@ -3,6 +3,7 @@
 import json
 import signal
 
+import pytest
 from harness import Cluster, Sandbox, eventually, throughout
 from harness.batches import CHAT, Batches, line, tokens
 from harness.issuer import Issuer
@@ -58,6 +59,7 @@ def test_each_spelling_of_a_file_gives_the_same_results_or_an_error_with_its_lin
     assert len(api.until(batch_from(api, b"x\n" * 1000), "failed")["errors"]["data"]) == 100
 
 
+@pytest.mark.short
 def test_lines_have_their_guards_price_and_budget(sandbox: Sandbox) -> None:
     sandbox.offer({"m": [sandbox.engine(step=0, slots=4).address]})
     sandbox.apply({"guard": [{"name": "g", "patterns": [r"ACME-\d{6}"]}]})
@@ -87,6 +89,7 @@ def test_lines_wait_for_the_daily_tokens_of_their_subject(sandbox: Sandbox) -> N
     assert ann.until(batch, "cancelled")["usage"]["total_tokens"] <= 400
 
 
+@pytest.mark.short
 def test_regions_that_are_narrowed_in_mid_batch_get_no_more_lines(cluster: Cluster) -> None:
     engines = {region: cluster.engine(step=0.05, slots=4) for region in ("us-east", "eu-west")}
     for region, engine in engines.items():

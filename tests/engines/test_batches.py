@@ -77,6 +77,7 @@ def test_a_batch_waits_for_its_tenant_and_keeps_its_finished_lines_when_it_is_ca
     eventually("the ledger has the finished lines", lambda: sandbox.billed(tenant) == tokens(billed))
 
 
+@pytest.mark.short
 def test_each_line_has_one_result_and_one_bill_while_edges_die_and_freeze(cluster: Cluster, options: Namespace) -> None:
     """`--kills 20` makes it 50,000 lines."""
     print(f"--seed {options.seed}")

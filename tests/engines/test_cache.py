@@ -136,6 +136,7 @@ def test_100_equal_requests_make_one_call_and_outlast_a_first_client_that_leaves
         assert {one.result().call for one in replies} == {"call-3"} and len(engine.calls) == 3
 
 
+@pytest.mark.short
 def test_no_entry_crosses_tenants_subjects_guards_or_an_erasure(sandbox: Sandbox) -> None:
     _, tenant, key = cached(sandbox)
     issuer, seen = sandbox.enter_context(Issuer()), set()
@@ -186,6 +187,7 @@ def test_a_hit_needs_no_tokens_and_counts_as_a_request(sandbox: Sandbox) -> None
         assert 429 in [ask()[0] for _ in range(10)]
 
 
+@pytest.mark.short
 def test_no_entry_crosses_versions_or_regions_or_comes_from_a_fallback(cluster: Cluster) -> None:
     engines = {name: cluster.enter_context(Counter(name)) for name in ("v1", "v2", "small")}
     for name, engine in engines.items():

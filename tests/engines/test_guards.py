@@ -253,6 +253,7 @@ def test_blocked_prompts_use_up_limits_and_a_flood_spares_other_tenants(sandbox:
     eventually("it is over its limit", lambda: guarded.ask(user(f"{SECRET} " * 300)).status == 429)
 
 
+@pytest.mark.short
 def test_a_call_survives_a_server_that_hangs_and_keeps_to_residency(new_sandbox: Sandbox) -> None:
     sandbox = new_sandbox.start("--regions", "us-east,eu-west", "--rtt", "0")
     guarded = Guarded(sandbox, timeout_ms=1000)

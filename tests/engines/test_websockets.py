@@ -223,6 +223,7 @@ def test_an_upgrade_of_the_edge_finishes_the_turns_that_it_has_received(sandbox:
     assert old.child.wait(60) == 0
 
 
+@pytest.mark.short
 def test_turns_go_on_without_their_region_and_without_voters_but_keep_to_residency(new_sandbox: Sandbox) -> None:
     sandbox = new_sandbox.start("--regions", "us-east,eu-west", "--rtt", "0", "--step-time", "30ms")
     client, local = open_socket(sandbox, sandbox.key), open_socket(sandbox, sandbox.tenant("--regions", "us-east").key)
