@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
-use types::intent::{Resource, ResourceId};
+use types::intent::{Operation, Resource, ResourceId};
 use types::roll_up::{Dimension, RollUp, RollUpRefusal, RolledUp, Sums};
 use types::{KeyId, TenantName};
 
@@ -172,8 +172,8 @@ impl v1::metering_server::Metering for UsageService {
         let tenant = request.into_inner().tenant.parse();
         let tenant: TenantName =
             tenant.map_err(|error| Status::invalid_argument(format!("tenant: {error}")))?;
-        let required =
-            self.intent.state().version().require(ResourceId::Tenant(tenant.clone()).since().version);
+        let removal = Operation::Delete(ResourceId::Tenant(tenant.clone()));
+        let required = self.intent.state().version().require(removal.since().version);
         required.map_err(|needs| Status::invalid_argument(format!("tenant: {needs}")))?;
         let what = format!("erase the usage of tenant/{tenant}");
         self.access_control.approve_admin(&caller, &what).await?;
