@@ -78,9 +78,9 @@ impl Journal<'_> {
             for (name, part) in &parts {
                 let put = || store.put(name, Bytes::clone(part));
                 if sabotage::is_off("store-retries") {
-                    drop(put().await)
+                    drop(put().await);
                 } else {
-                    retry_until_available(put).await
+                    retry_until_available(put).await;
                 }
             }
             let held = self.hold(records).await?;
