@@ -14,6 +14,7 @@ use crate::attempts::attempt::pass_through::{JSON, PassThroughRequest};
 use crate::cached::chat::Lookup;
 use crate::cached::{Looked, vectors};
 use crate::decision_log::Decision;
+use crate::entrance::Entrance;
 use crate::network::client::{Api, Client, ClientGone};
 use crate::network::listen::Answer;
 use crate::network::tunnels::Tunnels;
@@ -96,7 +97,7 @@ impl Answer for Arc<Edge> {
         if client.method() == "GET" && upgraded::is_asked_for(client) {
             return Box::pin(self.answer_with_websocket(client)).await;
         }
-        let mut record = Record::begin(self, client.address());
+        let mut record = Record::begin(self, Entrance::Http, client.address());
         let mut received = self.receive(client, &mut record).await;
         let mut recipient = Recipient::new(Destination::Client(client));
         if let Ok(Some(request)) = &mut received {
@@ -113,6 +114,7 @@ impl Edge {
     /// request, like a client that leaves.
     pub(crate) async fn answer_without_client(
         self: &Arc<Self>,
+        entrance: Entrance,
         sender: Sender<'_>,
         body: Bytes,
         destination: Destination<'_>,
@@ -123,7 +125,7 @@ impl Edge {
                 if matches!(kind, Kind::Message | Kind::CountTokens) {
                     recipient.api = Api::Anthropic;
                 }
-                let mut record = Record::begin(self, None);
+                let mut record = Record::begin(self, entrance, None);
                 let outcome = match self.accept(caller, kind, body, &mut record) {
                     Ok(mut request) => Box::pin(self.steps(&mut request, &mut recipient, &mut record)).await,
                     Err(refusal) => Err(refusal.into()),
@@ -131,7 +133,7 @@ impl Edge {
                 (outcome, record)
             }
             Sender::Turn(Opener { credential, address, session }, kind) => {
-                let mut record = Record::begin(self, *address);
+                let mut record = Record::begin(self, entrance, *address);
                 let caller = self.caller(credential, *address).await;
                 let outcome = match caller.and_then(|caller| self.accept(caller, kind, body, &mut record)) {
                     Ok(request) => {
@@ -143,12 +145,14 @@ impl Edge {
                 (outcome, record)
             }
             Sender::Edge(admitted) => {
-                let (mut record, decision) = (Record::own(self), Decision::unlisted(admitted.tenant.clone()));
+                let mut record = Record::begin(self, entrance, None);
+                let decision = Decision::unlisted(admitted.tenant.clone());
                 let mut attempts = Attempts::new(self, admitted, &decision, body);
                 (relay(&mut recipient, &mut attempts, None, &mut record).await, record)
             }
             Sender::EdgeAt(admitted, path) => {
-                let (mut record, decision) = (Record::own(self), Decision::unlisted(admitted.tenant.clone()));
+                let mut record = Record::begin(self, entrance, None);
+                let decision = Decision::unlisted(admitted.tenant.clone());
                 let request = PassThroughRequest {
                     path,
                     content_type: JSON.to_owned(),
@@ -218,9 +222,8 @@ impl Edge {
         Ok(Some(Request { caller, decision, kind, body, held, content_type, session, traceparent }))
     }
 
-    /// This depends on the control plane, so it counts in no objective.
     async fn answer_about_usage(&self, client: &mut Client) {
-        let mut record = Record::own(self);
+        let mut record = Record::begin(self, Entrance::UsageQuery, None);
         let steps = async {
             let id = record.request_id();
             if !self.cors_origins.is_empty() && cors::allow(&self.cors_origins, client, id).await? {
@@ -471,7 +474,8 @@ impl Edge {
         let edge = self.clone();
         tokio::spawn(self.leaving.clone().run_until_cancelled_owned(async move {
             let sender = Sender::Edge(&shadow.admitted);
-            let outcome = edge.answer_without_client(sender, body, Destination::Nowhere).await;
+            let outcome =
+                edge.answer_without_client(Entrance::ShadowCopy, sender, body, Destination::Nowhere).await;
             shadow.ended(&edge, &outcome);
         }));
     }

@@ -1,6 +1,7 @@
 //! Asks both versions of a rollout the cases of its evaluation, if the leader has chosen this edge for that.
 
 use crate::Edge;
+use crate::entrance::Entrance;
 use crate::own_request::Target;
 use client::VoterList;
 use futures_util::{StreamExt, stream};
@@ -81,7 +82,7 @@ async fn run(
         }
         sleep(AGAIN_AFTER).await;
     };
-    let Some([old, new]) = Target::both(&edge, &rollout) else { return };
+    let Some([old, new]) = Target::both(&edge, Entrance::EvaluationCase, &rollout) else { return };
     let ask = |at: usize| {
         let (case, old, new, rollout, progress) = (&cases[at], &old, &new, &rollout, &progress);
         async move {

@@ -2,6 +2,7 @@
 //! clients ask for embeddings, it compares those too.
 
 use crate::Edge;
+use crate::entrance::Entrance;
 use crate::own_request::{Reply, Target};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -98,7 +99,7 @@ async fn round(edge: &Arc<Edge>, rollout: &Rollout, asks: bool) -> Option<Durati
     let own = &rollout.settings.golden;
     // Even without any, the new version has to complete a response before a client gets one.
     let hello = [Golden { prompt: "Hello".to_owned(), expect: String::new() }];
-    let [old, new] = Target::both(edge, rollout)?;
+    let [old, new] = Target::both(edge, Entrance::GoldenPrompt, rollout)?;
     let wants_vectors = edge.tally.lock().wants_vectors(rollout);
     if wants_vectors && let Some(agree) = vectors_agree(&rollout.model, &old, &new).await {
         edge.tally.lock().vectors(rollout, step.or(rollout.regions.last())?, agree);

@@ -5,6 +5,7 @@ use crate::admitted::{Admitted, Plan};
 use crate::attempts::Attempts;
 use crate::attempts::attempt::pass_through::{JSON, PassThroughRequest};
 use crate::decision_log::Decision;
+use crate::entrance::Entrance;
 use crate::guards::CompiledGuard;
 use crate::recipient::{Collected, Destination, Recipient};
 use crate::refusal::stop::Stop;
@@ -88,7 +89,8 @@ async fn once(
     };
     admitted.count(edge, &table, edge.tenants.residency(&checker.tenant).regions());
     drop(table);
-    let (mut response, mut record) = (Collected::default(), Record::own(edge));
+    let mut response = Collected::default();
+    let mut record = Record::begin(edge, Entrance::GuardCall, None);
     let mut recipient = Recipient::new(Destination::Memory(&mut response));
     let relayed = match path {
         None => {

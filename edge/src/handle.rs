@@ -2,6 +2,7 @@
 
 use crate::Edge;
 use crate::answer::Sender;
+use crate::entrance::Entrance;
 use crate::recipient::{Collected, Destination};
 use crate::request::receive::{self, Target};
 use bytes::Bytes;
@@ -19,7 +20,10 @@ impl Handle {
         Some(Box::pin(async move {
             let mut response = Collected::default();
             // The response has the error too.
-            let _ = self.0.answer_without_client(sender, body, Destination::Memory(&mut response)).await;
+            let _ = self
+                .0
+                .answer_without_client(Entrance::Handle, sender, body, Destination::Memory(&mut response))
+                .await;
             response
         }))
     }

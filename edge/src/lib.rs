@@ -83,6 +83,7 @@ mod network;
 mod alarm;
 mod clock;
 mod draft;
+mod entrance;
 mod outcome;
 mod parse;
 mod random;

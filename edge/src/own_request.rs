@@ -3,6 +3,7 @@
 use crate::Edge;
 use crate::admitted::{Admitted, Plan};
 use crate::answer::Sender;
+use crate::entrance::Entrance;
 use crate::recipient::{Collected, Destination};
 use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
@@ -13,6 +14,7 @@ use types::{ModelVersion, Priority, RegionName};
 
 pub(crate) struct Target<'a> {
     edge: &'a Arc<Edge>,
+    entrance: Entrance,
     rollout: &'a Rollout,
     version: ModelVersion,
     regions: Vec<RegionName>,
@@ -28,11 +30,11 @@ pub(crate) enum Reply {
 
 impl<'a> Target<'a> {
     /// The old version anywhere, and the new one in the region of the current step, while there is one.
-    pub(crate) fn both(edge: &'a Arc<Edge>, rollout: &'a Rollout) -> Option<[Self; 2]> {
+    pub(crate) fn both(edge: &'a Arc<Edge>, entrance: Entrance, rollout: &'a Rollout) -> Option<[Self; 2]> {
         let everywhere = Vec::from_iter(edge.routing_table().ok()?.regions.keys().cloned());
         let current = rollout.step().map_or_else(|| everywhere.clone(), |(region, _)| vec![region.clone()]);
         let both = [(rollout.from, everywhere), (rollout.to, current)];
-        Some(both.map(|(version, regions)| Self { edge, rollout, version, regions }))
+        Some(both.map(|(version, regions)| Self { edge, entrance, rollout, version, regions }))
     }
 
     pub(crate) async fn chat(&self, body: String) -> Reply {
@@ -67,7 +69,12 @@ impl<'a> Target<'a> {
         let (sender, mut response) =
             (path.map_or(Sender::Edge(&admitted), |it| Sender::EdgeAt(&admitted, it)), Collected::default());
         let within = if admitted.priority == Priority::Batch { BATCH_RESPONSE_MAX } else { RESPONSE_MAX };
-        let asked = edge.answer_without_client(sender, body.into(), Destination::Memory(&mut response));
+        let asked = edge.answer_without_client(
+            self.entrance,
+            sender,
+            body.into(),
+            Destination::Memory(&mut response),
+        );
         match tokio::time::timeout(within, asked).await {
             Ok(Ok(_)) if response.status < 400 => Reply::Complete(response.body),
             Ok(Ok(_) | Err(Stop::Engine { .. } | Stop::Refused(Refusal::NotServed { .. }))) => {

@@ -6,6 +6,7 @@ mod tally;
 use crate::Edge;
 use crate::admitted::Admitted;
 use crate::decision_log::{Decision, Ending, Event};
+use crate::entrance::Entrance;
 use crate::metrics::Finished;
 use crate::metrics::gen_ai::Operation;
 use crate::outcome::{Cause, Ended, Fault};
@@ -66,7 +67,7 @@ pub(crate) struct Record<'a> {
     served_by: Option<RegionName>,
     cause: Option<Cause>,
     all_failed: bool,
-    is_own: bool,
+    entrance: Entrance,
 }
 
 /// The quota that was reserved for the request, and what is needed to settle it.
@@ -82,7 +83,7 @@ struct Reserved {
 
 impl<'a> Record<'a> {
     /// Begins a record that says "client gone" until something else is known.
-    pub(crate) fn begin(edge: &'a Edge, client: Option<SocketAddr>) -> Self {
+    pub(crate) fn begin(edge: &'a Edge, entrance: Entrance, client: Option<SocketAddr>) -> Self {
         let id = RequestId::from_random(random::bytes());
         Self {
             edge,
@@ -115,19 +116,12 @@ impl<'a> Record<'a> {
             served_by: None,
             cause: None,
             all_failed: false,
-            is_own: false,
+            entrance,
         }
     }
 
-    /// For a request of the edge itself, which is not billed, counted or logged.
-    pub(crate) fn own(edge: &'a Edge) -> Self {
-        let mut record = Self::begin(edge, None);
-        record.is_own = true;
-        record
-    }
-
     pub(crate) fn is_own(&self) -> bool {
-        self.is_own
+        self.entrance.is_own()
     }
 
     pub(crate) fn ended(&self) -> Ended {
@@ -309,7 +303,7 @@ impl<'a> Record<'a> {
         if let Refusal::ExpiredKey(tenant, _) | Refusal::RevokedKey(tenant, _) = refusal {
             self.tenant = Some(tenant.clone());
         }
-        if self.decision.is_none() && !self.is_own {
+        if self.decision.is_none() && !self.is_own() {
             let decision = self.edge.decisions.unauthenticated(self.id, self.tenant.clone(), self.started);
             decision.add(Event::Refused { why: refusal.to_string() });
             self.decision = Some(decision);
@@ -479,7 +473,7 @@ impl Record<'_> {
 
 impl Drop for Record<'_> {
     fn drop(&mut self) {
-        if self.is_own {
+        if self.is_own() {
             return;
         }
         let cost = self.settle().unwrap_or_default();
@@ -508,6 +502,7 @@ impl Drop for Record<'_> {
         tracing::debug!(
             target: ACCESS_LOG,
             request = self.request_id,
+            entrance = self.entrance.as_str(),
             client = self.client.as_ref().map(tracing::field::display),
             tenant = finished.tenant.as_ref().map(tracing::field::display),
             node = self.node.as_ref().map(tracing::field::display),

@@ -20,6 +20,13 @@ pub enum Action {
     Cancel,
 }
 
+types::text_enum! { Action {
+    Show: "show",
+    Download: "download",
+    Delete: "delete",
+    Cancel: "cancel",
+} }
+
 impl Call {
     /// `None` for other paths. The error has the methods that this one allows.
     pub fn parse(method: &str, path: &str) -> Option<Result<Self, &'static str>> {

@@ -327,4 +327,6 @@ pub const WINDOW: Duration = Duration::from_secs(24 * 3600);
 pub const ACTIVE_MAX: usize = 100;
 /// Time for new replicas to start, and for the next peak of interactive requests.
 const MARGIN: Duration = Duration::from_secs(2 * 3600);
-const ENDPOINTS: [&str; 4] = ["/v1/chat/completions", "/v1/completions", "/v1/responses", "/v1/embeddings"];
+/// The paths that the lines of a batch can have.
+pub const ENDPOINTS: [&str; 4] =
+    ["/v1/chat/completions", "/v1/completions", "/v1/responses", "/v1/embeddings"];

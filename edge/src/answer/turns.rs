@@ -2,6 +2,7 @@
 //! billed. The connection only orders them, and remembers the latest response of each lane.
 
 use super::{Opener, Sender};
+use crate::entrance::Entrance;
 use crate::recipient::Destination;
 use crate::recipient::turn::{Remembered, Turn};
 use crate::refusal::Refusal;
@@ -128,8 +129,9 @@ impl Connection<'_> {
                 (self.edge, Sender::Turn(self.opener, if generates { Kind::Respond } else { Kind::WarmUp }));
             self.pending.push(Box::pin(async move {
                 let _in_flight = edge.metrics.requests_in_flight.guard();
-                let ended =
-                    edge.answer_without_client(sender, body.into(), Destination::Turn(&mut turn)).await;
+                let ended = edge
+                    .answer_without_client(Entrance::Turn, sender, body.into(), Destination::Turn(&mut turn))
+                    .await;
                 Event::Ended(turn, ended.err())
             }));
         }

@@ -5,6 +5,7 @@ use crate::Edge;
 use crate::admit::{Parameters, choose, plan};
 use crate::attempts::Attempts;
 use crate::decision_log::Decision;
+use crate::entrance::Entrance;
 use crate::metrics::gen_ai::Operation;
 use crate::network::client::Client;
 use crate::quota::estimate::Size;
@@ -30,7 +31,7 @@ impl Edge {
     pub(super) async fn answer_with_websocket(self: &Arc<Self>, client: &mut Client) {
         // Boxed, so that its memory is free while the connection is idle.
         let opened = Box::pin(async {
-            let mut record = Record::begin(self, client.address());
+            let mut record = Record::begin(self, Entrance::WebSocket, client.address());
             let opened = self.open(client, &mut record).await;
             if let Err(stop) = &opened {
                 reject(stop, &mut Recipient::new(Destination::Client(client)), &mut record).await;

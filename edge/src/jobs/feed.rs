@@ -6,6 +6,7 @@ use super::input::Input;
 use super::tries::{self, TOO_LARGE, pause_after};
 use super::{Done, Job, Left};
 use crate::answer::Sender;
+use crate::entrance::Entrance;
 use crate::recipient::{Collected, Destination};
 use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
@@ -109,7 +110,13 @@ impl Feed {
             let mut response = Collected::default();
             let ended = match self.sender(&line) {
                 Ok(sender) => {
-                    edge.answer_without_client(sender, body.clone(), Destination::Memory(&mut response)).await
+                    edge.answer_without_client(
+                        Entrance::BatchLine,
+                        sender,
+                        body.clone(),
+                        Destination::Memory(&mut response),
+                    )
+                    .await
                 }
                 Err(refusal) => Err(refusal.into()),
             };

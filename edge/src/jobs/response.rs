@@ -9,6 +9,7 @@ use super::{Job, Left, may_run};
 use crate::Edge;
 use crate::answer::Sender;
 use crate::draft::Checkpoint;
+use crate::entrance::Entrance;
 use crate::outcome::Ended;
 use crate::recipient::Destination;
 use crate::refusal::stop::Stop;
@@ -138,6 +139,7 @@ impl<'a, 'j> Response<'a, 'j> {
                 (tries::caller(&sender, &order, &shared)?, shared.draft.as_ref().ok_or(Stop::ClientGone)?);
             sender
                 .answer_without_client(
+                    Entrance::BackgroundJob,
                     Sender::Tenant(caller, Kind::Background),
                     chat,
                     Destination::Draft(draft),

@@ -69,11 +69,7 @@ pub(crate) fn target(method: &str, path: &str) -> Result<Target, Refusal> {
         _ => Err(Refusal::WrongMethod { allowed: "GET, HEAD" }),
     };
     match path {
-        "/v1/chat/completions" => post(Kind::Generate(Endpoint::Chat)),
-        "/v1/completions" => post(Kind::Generate(Endpoint::Completions)),
-        "/v1/responses" => post(Kind::Respond),
-        "/v1/messages" => post(Kind::Message),
-        "/v1/messages/count_tokens" => post(Kind::CountTokens),
+        _ if let Some((_, kind)) = BODY_PATHS.iter().find(|(known, _)| *known == path) => post(*kind),
         openai::realtime::PATH => {
             Err(Refusal::BadUpgrade("it must be a GET with `upgrade: websocket`, over HTTP/1.1"))
         }
@@ -193,6 +189,14 @@ pub(crate) fn announced_length(client: &Client) -> Result<usize, Refusal> {
     Ok(length.map_or(0, |length| length.trim().parse().unwrap_or(usize::MAX)))
 }
 
+/// The paths whose body the edge understands. The table of promises has a row for each.
+pub(crate) const BODY_PATHS: [(&str, Kind); 5] = [
+    ("/v1/chat/completions", Kind::Generate(Endpoint::Chat)),
+    ("/v1/completions", Kind::Generate(Endpoint::Completions)),
+    ("/v1/responses", Kind::Respond),
+    ("/v1/messages", Kind::Message),
+    ("/v1/messages/count_tokens", Kind::CountTokens),
+];
 const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 /// The version in use has 55. Later ones may be longer.
 const TRACEPARENT_BYTES_MAX: usize = 128;
