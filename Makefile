@@ -21,7 +21,7 @@ DIST = $(TARGET)$(if $(IS_PGO),/$(HOST))/dist
 PROFILE = $(abspath $(TARGET))/instrumented/rhumb.profdata
 
 .DEFAULT_GOAL := help
-.PHONY: help up test docs reference check-all lint features ruff mypy deny test-long full-disk clients engines kernels fleets stores dns drills sabotage hosts edge-speed monitoring console api upgrade test-terraform fuzz traces measurements packages program prepare
+.PHONY: help up test docs reference check-all lint features ruff mypy deny test-long full-disk promises clients engines kernels fleets stores dns drills sabotage hosts edge-speed monitoring console api upgrade test-terraform fuzz traces measurements packages program prepare
 # The suites measure time, so they do not run concurrently.
 .NOTPARALLEL:
 
@@ -51,7 +51,7 @@ reference: program ## Rewrite the generated pages of the manual, and the dashboa
 	RHUMB=$(RHUMB) scripts/reference/generate
 	packaging/monitoring/generate
 
-check-all: lint features deny test-long full-disk clients engines kernels fleets stores dns drills sabotage edge-speed monitoring console api upgrade hosts test-terraform ## Run the following twenty, which takes about four hours
+check-all: lint features deny test-long full-disk promises clients engines kernels fleets stores dns drills sabotage edge-speed monitoring console api upgrade hosts test-terraform ## Run the following twenty-one, which takes about four hours
 
 lint: prepare ruff mypy ## Run rustfmt, clippy, ruff and mypy
 	cargo fmt --all --check
@@ -86,6 +86,9 @@ test-long: ## Run the tests of all default features, with the long form of each 
 full-disk: prepare ## Test the usage log on a file system that is really full (needs root)
 	cargo $$([ $$(id -u) = 0 ] || echo "--config=target.$(HOST).runner='sudo'") \
 		test --workspace --test usage $(BUILD) full_disk:: -- --ignored
+
+promises: program ## Try every way in against every rule, and everything that is stored against every event
+	scripts/pytest tests/promises --binary $(RHUMB)
 
 clients: program ## Run SDKs, frameworks and coding agents against sandboxes, in their newest and oldest versions
 	RHUMB=$(RHUMB) tests/clients/run --oldest

@@ -16,6 +16,8 @@ mod jobs;
 mod own_request;
 mod preflight;
 mod prepare;
+#[cfg(test)]
+mod promises;
 mod shutdown;
 mod start;
 

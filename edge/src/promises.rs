@@ -1,0 +1,177 @@
+//! Derives the rows of the two tables of promises in `tests/promises` from the product's types.
+//!
+//! A new entrance, path, stored kind or field of [`Edge`] does not compile here, or changes one of the two lists. The
+//! tables then fail until they have its row. `RHUMB_GOLDEN=write` rewrites the lists.
+
+use crate::entrance::Entrance;
+use crate::request::Kind;
+use crate::request::receive::{BODY_PATHS, Target, target};
+use crate::{Edge, own_usage};
+use batch::call::{Action, Call};
+use openai::pass_through::{self, VOICES};
+use std::fs;
+use std::path::{Path, PathBuf};
+use types::{StoredId, UnixMs};
+
+#[test]
+fn the_table_has_every_way_in() {
+    let rows: Vec<String> = Entrance::ALL.into_iter().flat_map(ways_in).collect();
+    assert_list("ways_in.txt", &rows);
+}
+
+#[test]
+fn the_table_has_everything_that_is_stored() {
+    let in_stores = batch::names::Kind::ALL.map(|kind| kind.to_string());
+    let resources = types::intent::Kind::ALL.map(|kind| format!("resource {kind}"));
+    let mut rows = Vec::from(in_stores);
+    rows.extend(KEPT_BY_EDGES.iter().map(|row| (*row).to_owned()));
+    rows.extend(resources);
+    assert_list("stored.txt", &rows);
+}
+
+/// A new way in that borrowed the entrance of another would have no row.
+#[test]
+fn each_entrance_is_named_in_one_place() {
+    let mut code = String::new();
+    let mut paths = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("src")];
+    while let Some(path) = paths.pop() {
+        if path.is_dir() {
+            paths.extend(fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
+        } else if !path.ends_with("promises.rs") {
+            code += &fs::read_to_string(path).unwrap();
+        }
+    }
+    for entrance in Entrance::ALL {
+        let places = code.matches(&format!("Entrance::{entrance:?}")).count();
+        assert_eq!(places, 1, "each way in needs an entrance of its own, and {entrance:?} has {places}");
+    }
+}
+
+fn ways_in(entrance: Entrance) -> Vec<String> {
+    let rows: &[&str] = match entrance {
+        Entrance::Http => return routes(),
+        Entrance::BatchLine => return batch::job::ENDPOINTS.map(|path| format!("batch line {path}")).into(),
+        Entrance::UsageQuery => return vec![format!("GET {}", own_usage::PATH)],
+        // The request that opens a socket for turns does nothing else, and each turn is authenticated again.
+        Entrance::WebSocket => &["realtime session"],
+        Entrance::Turn => &["turn", "warm-up turn"],
+        Entrance::BackgroundJob => &["background job"],
+        Entrance::ShadowCopy => &["shadow copy"],
+        Entrance::GuardCall => &["guard call"],
+        Entrance::GoldenPrompt => &["golden prompt"],
+        Entrance::EvaluationCase => &["evaluation case"],
+        // Only tests call it.
+        Entrance::Handle => &[],
+    };
+    rows.iter().map(|row| (*row).to_owned()).collect()
+}
+
+/// Every method and path that [`target`] accepts, with `ID` in place of an id or a name.
+fn routes() -> Vec<String> {
+    let mut paths: Vec<String> = BODY_PATHS.iter().map(|(path, _)| (*path).to_owned()).collect();
+    paths.extend(pass_through::PATHS.map(str::to_owned));
+    paths.extend(["/v1/models", "/v1/models/ID"].map(str::to_owned));
+    for kind in batch::names::Kind::ALL {
+        let collection = collection(kind);
+        let candidates = Action::ALL.map(|action| format!("{collection}/ID{}", suffix(action)));
+        for path in [collection.to_owned()].into_iter().chain(candidates) {
+            if !paths.contains(&path) {
+                paths.push(path);
+            }
+        }
+    }
+    // Only the id of a background response makes a path below `/v1/responses`.
+    let id = StoredId::new("us-east".parse().unwrap(), UnixMs(1), Default::default());
+    let id = format!("{}{id}", batch::response::PREFIX);
+    let mut routes = Vec::new();
+    for path in paths {
+        for method in ["GET", "POST", "PUT", "PATCH", "DELETE"] {
+            if let Ok(target) = target(method, &path.replace("ID", &id)) {
+                assert!(is_among_the_paths(&target), "{method} {path} is {target:?}");
+                routes.push(format!("{method} {path}"));
+            }
+        }
+    }
+    routes
+}
+
+/// A new variant does not compile here. Add its paths to [`routes`], or its row to [`ways_in`], before you add it.
+fn is_among_the_paths(target: &Target) -> bool {
+    match target {
+        Target::Post(Kind::Generate(_) | Kind::Respond | Kind::Message | Kind::CountTokens) => true,
+        Target::Post(Kind::PassThrough(path)) => *path != VOICES,
+        // These have no path, but an entrance.
+        Target::Post(Kind::Background | Kind::WarmUp) => false,
+        Target::ListModels | Target::ListVoices | Target::ShowModel(_) => true,
+        Target::Stored(call) => match **call {
+            Call::Create(_) | Call::List(_) | Call::About(..) => true,
+        },
+    }
+}
+
+fn collection(kind: batch::names::Kind) -> &'static str {
+    match kind {
+        batch::names::Kind::File => "/v1/files",
+        batch::names::Kind::Job => "/v1/batches",
+        batch::names::Kind::Response => "/v1/responses",
+    }
+}
+
+fn suffix(action: Action) -> &'static str {
+    match action {
+        Action::Show | Action::Delete => "",
+        Action::Download => "/content",
+        Action::Cancel => "/cancel",
+    }
+}
+
+/// Sorts every field of [`Edge`]: into those that keep something for tenants, with their rows, and the others.
+macro_rules! fields_of_edge {
+    (rows { $($field:ident: [$($row:literal),*],)* } no_rows { $($other:ident,)* }) => {
+        const KEPT_BY_EDGES: &[&str] = &[$($($row,)*)*];
+        const _: fn(Edge) = |edge| {
+            let Edge { $($field: _,)* $($other: _,)* } = edge;
+        };
+    };
+}
+
+fields_of_edge! {
+    rows {
+        // These have the rows of their kinds.
+        stores: [],
+        tenants: [],
+        routing_table: [],
+        kept_responses: ["stored responses"],
+        kept_at_voters: [],
+        cache: ["cache"],
+        issuers: ["keys of issuers", "limits of subjects"],
+        quotas: ["budgets"],
+        ledger: ["ledger"],
+        usage_recorder: ["usage log"],
+        decisions: ["decisions"],
+        telemetry: ["history"],
+    }
+    no_rows {
+        // Settings, connections and signals.
+        region, dialer, clock, upstreams, workers, slow_first_token, keep_alive, cors_origins, watch_changed,
+        node_changed, leaving, drain, is_cutting_off, is_revoked, shadow_room, scoring_room,
+        // These hold something of a request only while it runs.
+        held, wakes, resume_buffer,
+        // Counts, hashes and what was measured of servers. They have no tenant's text, and an edge learns them again.
+        wrong_keys, estimates, refusals, health, servers, budgets, quarantine, flows, tally, verdicts, limits_met,
+        metrics, traces, in_demand, unreachable,
+    }
+}
+
+fn assert_list(name: &str, rows: &[String]) {
+    let file: PathBuf = [env!("CARGO_MANIFEST_DIR"), "..", "tests", "promises", name].iter().collect();
+    let text = format!("# Generated by edge/src/promises.rs.\n{}\n", rows.join("\n"));
+    if std::env::var("RHUMB_GOLDEN").is_ok_and(|value| value == "write") {
+        fs::write(&file, &text).unwrap();
+    }
+    assert_eq!(
+        fs::read_to_string(&file).unwrap(),
+        text,
+        "run `RHUMB_GOLDEN=write cargo test -p rhumb-edge promises`, and add the new rows to tests/promises"
+    );
+}

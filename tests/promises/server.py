@@ -1,0 +1,101 @@
+"""A server that has every endpoint, and remembers all that it was sent."""
+
+import base64
+import hashlib
+import json
+import threading
+from urllib.parse import urlsplit
+
+from harness.servers import Exchange, Server, stream
+from harness.web import Json
+from websockets.frames import Frame, Opcode
+from websockets.protocol import Protocol, Side
+
+# The only text that the server generates.
+REPLY = "reply-of-the-model"
+USAGE = {"prompt_tokens": 7, "completion_tokens": 3, "total_tokens": 10}
+INPUT_USAGE = {"prompt_tokens": 7, "total_tokens": 7}
+# A request with this word gets no response until the server is released.
+SLOW = "slowly"
+# From RFC 6455.
+WEBSOCKET_GUID = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
+
+
+class ModelServer(Server):
+    def __init__(self, bodies: list[bytes]) -> None:
+        """Servers that stand for one region share `bodies`."""
+        self.bodies = bodies
+        self.released = threading.Event()
+        super().__init__(self.play)
+
+    def __exit__(self, *arguments: object) -> None:
+        self.released.set()
+        super().__exit__(*arguments)
+
+    def play(self, exchange: Exchange) -> None:
+        path = urlsplit(exchange.path).path
+        if exchange.body:
+            self.bodies.append(exchange.body)
+        if SLOW.encode() in exchange.body:
+            self.released.wait()
+        is_json = exchange.body and "json" in exchange.headers.get("content-type", "")
+        request = json.loads(exchange.body) if is_json else {}
+        if path == "/v1/realtime":
+            self.session(exchange)
+        elif path == "/v1/chat/completions" and request.get("stream"):
+            exchange.send(200, stream({"content": REPLY}, usage=USAGE), "text/event-stream")
+        elif path in ("/v1/audio/speech", "/v1/videos/sync"):
+            exchange.send(200, "media", "application/octet-stream")
+        elif response := response_to(exchange.command, path, request):
+            exchange.send(200, json.dumps(response))
+        else:
+            exchange.send(404, "{}")
+
+    def session(self, exchange: Exchange) -> None:
+        """A realtime session, in which each `response.create` gets the reply."""
+        digest = hashlib.sha1((exchange.headers["sec-websocket-key"] + WEBSOCKET_GUID).encode()).digest()
+        exchange.protocol_version = "HTTP/1.1"
+        exchange.begin(101, {"upgrade": "websocket", "connection": "upgrade", "sec-websocket-accept": base64.b64encode(digest).decode()})
+        socket = Protocol(Side.SERVER, max_size=None)
+        socket.send_text(b'{"type": "session.created", "session": {}}')
+        while True:
+            exchange.wfile.write(b"".join(socket.data_to_send()))
+            if socket.close_rcvd or not (received := exchange.connection.recv(1 << 20)):
+                return
+            socket.receive_data(received)
+            for frame in socket.events_received():
+                if isinstance(frame, Frame) and frame.opcode is Opcode.TEXT and b"response.create" in frame.data:
+                    self.bodies.append(bytes(frame.data))
+                    usage = {"input_tokens": 7, "output_tokens": 3}
+                    done = {"type": "response.done", "response": {"output": [{"text": REPLY}], "usage": usage}}
+                    socket.send_text(json.dumps(done).encode())
+
+
+def response_to(method: str, path: str, request: Json) -> Json | None:
+    names = {"id": "r", "created": 1, "model": "m"}
+    match method, path:
+        case "GET", "/v1/models":
+            return {"data": [{"id": "m", "owned_by": "acme"}]}
+        case "GET", "/v1/audio/voices":
+            return {"voices": ["alto"]}
+        case "GET", _:
+            return None
+        case _, "/v1/chat/completions":
+            choice = {"index": 0, "message": {"role": "assistant", "content": REPLY}, "finish_reason": "stop"}
+            return names | {"object": "chat.completion", "choices": [choice], "usage": USAGE}
+        case _, "/v1/completions":
+            return names | {"object": "text_completion", "choices": [{"index": 0, "text": REPLY, "finish_reason": "stop"}], "usage": USAGE}
+        case _, "/v1/embeddings":
+            return {"object": "list", "model": "m", "data": [{"object": "embedding", "index": 0, "embedding": [0.6, 0.8]}], "usage": INPUT_USAGE}
+        case _, "/v1/moderations":
+            texts = request["input"] if isinstance(request["input"], list) else [request["input"]]
+            verdict = {"flagged": False, "categories": {"hate": False}, "category_scores": {"hate": 0.0}}
+            return names | {"results": [verdict] * len(texts), "usage": INPUT_USAGE}
+        case _, "/v1/audio/transcriptions" | "/v1/audio/translations":
+            return {"text": REPLY}
+        case _, "/tokenize":
+            return {"count": 1, "tokens": [1]}
+        case _ if path.startswith("/v1/images/"):
+            return {"created": 1, "data": [{"b64_json": "AAAA", "revised_prompt": REPLY}]}
+        case _:
+            return {"data": [{"index": 0, "score": 0.5}], "usage": INPUT_USAGE}

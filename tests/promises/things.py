@@ -1,0 +1,324 @@
+"""The rows of the second table: each kind of thing that Rhumb stores.
+
+Every check of `events.py` runs on a thing, unless its `exempt` says why not.
+"""
+
+import json
+from dataclasses import dataclass, field
+from typing import Any
+
+from harness import eventually
+
+from .client import Caller
+from .server import REPLY, SLOW
+from .table import because
+from .world import World, new_text
+
+# The models, which all run in us-east. A token of `COSTLY` costs 1, and one of `CHEAP` a millionth of that.
+CHEAP = "cheap"
+COSTLY = "costly"
+# It has a server of its own, since that seems to hang.
+HELD = "held"
+
+RESTARTS = ["restart: without voters", "restart: of everything"]
+RESTORES = ["restore: older tenant", "restore: newer tenant"]
+ERASURES = ["erasure: of the tenant", "erasure: only on order"]
+STORE_CHANGES = ["changed store: kept", "changed store: erased later"]
+NARROWED = "narrowed regions"
+NEW_EDGES = ["new edge: reads", "new edge: is lost"]
+
+IN_NO_STORE = because("it is in no store", "restore: newer tenant", "changed store: erased later")
+HAS_NO_TEXT = because("it has no prompts or responses, and residency is about those", NARROWED)
+NEEDS_VOTERS = because("only voters can show it", "restart: without voters")
+
+
+@dataclass
+class Item:
+    """One stored thing of one tenant."""
+
+    world: World
+    caller: Caller
+    # A text that it contains.
+    text: str = field(default_factory=lambda: new_text("stored"))
+    # What `put` has returned.
+    handle: Any = None
+
+
+class Thing:
+    # The checks that do not apply, each with the reason.
+    exempt: dict[str, str] = {}
+    # True if it exists only while an edge reaches no voter.
+    is_put_without_voters = False
+    # True if reading it stores it again, so that only the first read counts.
+    is_read_once = False
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+
+    def allow(self, item: Item) -> None:
+        """Makes the changes of the intent that it needs. They come first, because any change of a tenant empties its cache."""
+
+    def put(self, item: Item) -> Any:
+        raise NotImplementedError
+
+    def is_there(self, item: Item) -> bool:
+        """Whether its owner gets it from the edge of `item.caller`."""
+        raise NotImplementedError
+
+    def is_found(self, item: Item) -> bool:
+        """Like `is_there`, but a job need not have ended."""
+        return self.is_there(item)
+
+    def erase(self, item: Item) -> None:
+        """What the manual tells an operator to do besides removing the tenant."""
+
+
+class File(Thing):
+    def put(self, item: Item) -> str:
+        return str(item.caller.upload(item.text).json()["id"])
+
+    def is_there(self, item: Item) -> bool:
+        return item.caller.send("GET", f"/v1/files/{item.handle}/content").body == item.text
+
+
+class Job(Thing):
+    """A batch or a background response. One that is running gets its response from the server after the event."""
+
+    def __init__(self, name: str, is_batch: bool, is_running: bool = False) -> None:
+        super().__init__(name)
+        self.is_batch = is_batch
+        self.is_running = is_running
+
+    def put(self, item: Item) -> str:
+        caller = item.caller
+        model = HELD if self.is_running else CHEAP
+        text = f"{item.text} {SLOW}" if self.is_running else item.text
+        created = caller.create_batch(caller.upload_line(model, text)) if self.is_batch else caller.respond(model, text, background=True)
+        job = str(created.json()["id"])
+        if self.is_running:
+            eventually("it runs", lambda: any(item.text.encode() in body for body in item.world.received["us-east"]))
+        else:
+            caller.ended_job(job)
+        return job
+
+    def is_there(self, item: Item) -> bool:
+        return REPLY in item.caller.job(item.handle).body
+
+    def is_found(self, item: Item) -> bool:
+        return item.caller.job(item.handle).error is None if self.is_running else self.is_there(item)
+
+
+class StoredResponse(Thing):
+    exempt = IN_NO_STORE | because("it is only in the memory of its edge and of voters", *RESTARTS)
+
+    def put(self, item: Item) -> str:
+        return str(item.caller.respond(CHEAP, item.text).json()["id"])
+
+    def is_there(self, item: Item) -> bool:
+        question = new_text("next")
+        item.caller.respond(CHEAP, question, previous_response_id=item.handle, store=False)
+        bodies = [body for region in item.world.received.values() for body in region]
+        return any(item.text.encode() in body and question.encode() in body for body in bodies)
+
+
+class CacheEntry(Thing):
+    exempt = IN_NO_STORE | because("an edge has its own cache in memory, and may lose any entry", *RESTARTS, *NEW_EDGES,
+                                   "restore: older tenant", "erasure: only on order")
+    is_read_once = True
+
+    def put(self, item: Item) -> None:
+        item.caller.chat(CHEAP, item.text).json()
+
+    def is_there(self, item: Item) -> bool:
+        return item.caller.chat(CHEAP, item.text).is_cache_hit
+
+
+class Adapter(Thing):
+    def allow(self, item: Item) -> None:
+        item.handle = item.world.add_adapter(item.caller.tenant, item.text)
+
+    def put(self, item: Item) -> str:
+        eventually("the adapter serves", lambda: self.is_there(item))
+        return str(item.handle)
+
+    def is_there(self, item: Item) -> bool:
+        return REPLY in item.caller.chat(item.handle, new_text("question")).body
+
+    def erase(self, item: Item) -> None:
+        item.world.cluster.run("adapter", "remove", item.handle, "--yes")
+
+
+class IssuerKeys(Thing):
+    """The issuer is down from the event on."""
+
+    exempt = IN_NO_STORE | HAS_NO_TEXT | because("each edge fetches them for itself", *NEW_EDGES) | because(
+        "they are public, and belong to no tenant", "erasure: of the tenant")
+
+    def allow(self, item: Item) -> None:
+        item.world.allow_tokens(item.caller)
+        item.caller = item.world.signed_in(item.caller, "ann")
+
+    def put(self, item: Item) -> None:
+        eventually("tokens are accepted", lambda: self.is_there(item))
+
+    def is_there(self, item: Item) -> bool:
+        return item.caller.send("GET", "/v1/models").error is None
+
+
+class SubjectLimit(Thing):
+    """What a subject has used of its daily tokens."""
+
+    exempt = IN_NO_STORE | HAS_NO_TEXT | because("every edge counts alone, and in memory", *RESTARTS, *NEW_EDGES) | because(
+        "it goes with its key", "erasure: of the tenant")
+
+    def allow(self, item: Item) -> None:
+        key = item.world.caller(item.caller.tenant)
+        item.world.allow_tokens(key, "--tokens-per-day", 100, group=f"limited-{key.tenant}")
+        item.caller = item.world.signed_in(key, "ann", group=f"limited-{key.tenant}")
+
+    def put(self, item: Item) -> None:
+        item.caller.chat(CHEAP, item.text).json()
+        eventually("its tokens are used up", lambda: self.is_there(item))
+
+    def is_there(self, item: Item) -> bool:
+        return item.caller.chat(CHEAP, new_text("question")).error == "rate_limit_exceeded"
+
+
+class Budget(Thing):
+    """What is left of the budget of a key, which has spent 10."""
+
+    exempt = IN_NO_STORE | HAS_NO_TEXT | because("spent limits stay spent", "erasure: of the tenant")
+    is_read_once = True
+
+    def __init__(self, name: str, is_spent: bool) -> None:
+        super().__init__(name)
+        self.is_spent = is_spent
+
+    def allow(self, item: Item) -> None:
+        world = item.world
+        item.caller = world.caller(item.caller.tenant)
+        eventually("the key works", lambda: item.caller.chat(COSTLY, item.text).error is None)
+        eventually("it is billed", lambda: requests_in_ledger(world, item.caller.key_id) == 1)
+        world.cluster.run("key", "set", item.caller.key_id, "--budget-per-month", 5 if self.is_spent else 1000)
+
+    def put(self, item: Item) -> None:
+        eventually("the budget applies", lambda: self.is_there(item))
+
+    def is_there(self, item: Item) -> bool:
+        # A budget that has become a rate limit lets the first request pass.
+        errors = {item.caller.chat(CHEAP if self.is_spent else COSTLY, new_text("question")).error for _ in range(5)}
+        return errors <= {"insufficient_quota", "rate_limit_exceeded"} if self.is_spent else errors == {None}
+
+
+class Ledger(Thing):
+    exempt = IN_NO_STORE | HAS_NO_TEXT | NEEDS_VOTERS
+
+    def allow(self, item: Item) -> None:
+        item.caller = item.world.caller(item.caller.tenant)
+
+    def put(self, item: Item) -> str:
+        item.caller.chat(CHEAP, item.text).json()
+        eventually("it is billed", lambda: requests_in_ledger(item.world, item.caller.key_id))
+        return item.caller.key_id
+
+    def is_there(self, item: Item) -> bool:
+        return requests_in_ledger(item.world, item.handle) == 1
+
+    def erase(self, item: Item) -> None:
+        item.world.cluster.run("usage", "erase", "--tenant", item.caller.tenant, "--yes")
+
+
+class UsageLog(Ledger):
+    """A record that waits on the disk of its edge."""
+
+    exempt = Ledger.exempt | because("records wait only while the edge reaches no voter, and this event needs one",
+                                     *ERASURES, *STORE_CHANGES, *NEW_EDGES)
+    is_put_without_voters = True
+
+    def put(self, item: Item) -> str:
+        item.caller.chat(CHEAP, item.text).json()
+        return item.caller.key_id
+
+
+class Decision(Thing):
+    """What `rhumb request explain` shows."""
+
+    exempt = IN_NO_STORE | HAS_NO_TEXT | because("it is only in the memory of its edge", *RESTARTS, "new edge: is lost") | because(
+        "it has no prompts or responses, and only operators read it", "erasure: of the tenant")
+
+    def put(self, item: Item) -> str:
+        return item.caller.chat(CHEAP, item.text).ids[0]
+
+    def is_there(self, item: Item) -> bool:
+        return f"us-east/{CHEAP}" in item.world.cluster.attempt("request", "explain", item.handle).stdout
+
+
+class History(Thing):
+    """The requests that `rhumb history` has counted."""
+
+    exempt = IN_NO_STORE | HAS_NO_TEXT | because("a voter that is killed loses its last 25 s, which is all that there is here", *RESTARTS) | because(
+        "backups leave it out", "restore: older tenant") | because("it sums by model and region, and has no tenants", "erasure: of the tenant")
+
+    def put(self, item: Item) -> int:
+        return eventually("the history has requests", lambda: self.requests(item))
+
+    def is_there(self, item: Item) -> bool:
+        return bool(self.requests(item) >= item.handle)
+
+    def requests(self, item: Item) -> int:
+        return sum(group["total"]["requests"] for group in item.world.cluster.json("history")["series"]["groups"])
+
+
+class Resource(Thing):
+    """All resources of one kind. `events.py` creates at least one of each."""
+
+    exempt = NEEDS_VOTERS | because("resources that are newer than the backup are gone", "restore: newer tenant") | because(
+        "it is in the log of the voters, and only a write that names it changes it", *ERASURES, *STORE_CHANGES, NARROWED, *NEW_EDGES)
+
+    def __init__(self, kind: str) -> None:
+        super().__init__(f"resource {kind}")
+        self.kind = kind
+
+    def put(self, item: Item) -> dict[str, Any]:
+        return eventually(f"there is a {self.kind}", lambda: self.read(item))
+
+    def is_there(self, item: Item) -> bool:
+        now = self.read(item)
+        # The leader goes on writing these.
+        if self.kind in ("pool", "frontend", "acme"):
+            return item.handle.keys() <= now.keys()
+        return all(now.get(name) == resource for name, resource in item.handle.items())
+
+    def read(self, item: Item) -> dict[str, Any]:
+        return item.world.resources(self.kind)
+
+
+def requests_in_ledger(world: World, key_id: str) -> int:
+    done = world.cluster.attempt("usage", "--by", "key", "--json")
+    return sum(row["requests"] for row in json.loads(done.stdout or "{}").get("by", []) if row["key"] == key_id)
+
+
+THINGS = [
+    File("files"),
+    Job("jobs", is_batch=True),
+    Job("responses", is_batch=False),
+    StoredResponse("stored responses"),
+    CacheEntry("cache"),
+    IssuerKeys("keys of issuers"),
+    SubjectLimit("limits of subjects"),
+    Budget("budgets", is_spent=False),
+    Ledger("ledger"),
+    UsageLog("usage log"),
+    Decision("decisions"),
+    History("history"),
+    *map(Resource, ["region", "zone", "node", "policy", "tenant", "key", "model", "version", "deployment", "drain", "split", "rollout",
+                    "freeze", "domain", "guard", "issuer", "pool", "frontend", "dnskey", "certificate", "acme"]),
+]
+
+# States of those, and what is made of them. The product has no type that lists these.
+VARIANTS = [
+    Job("running batch", is_batch=True, is_running=True),
+    Job("running background response", is_batch=False, is_running=True),
+    Budget("spent budget", is_spent=True),
+    Adapter("adapter"),
+]

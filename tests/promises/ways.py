@@ -1,0 +1,446 @@
+"""The rows of the first table: each way in which a request enters an edge, or is answered.
+
+A way is prepared while its caller may do everything: a socket is opened, a file uploaded, a job queued. Then a rule is
+imposed, and the way is used. Every check of `rules.py` runs on a way, unless its `exempt` says why not.
+"""
+
+import json
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+from engines.sockets import ENDS, Socket, open_socket
+from harness import eventually
+from harness.batches import CHAT
+from harness.web import Json
+from websockets.exceptions import ConnectionClosed, InvalidStatus
+
+from .client import Caller, Outcome, body_for, error_in, form
+from .table import because
+from .world import World, new_text
+
+# The models. `FAR` and `QUEUED` run in eu-west, and `QUEUED` is drained while ways are prepared.
+FAR = "far"
+QUEUED = "queued"
+# These run in us-east. `SHADOWED` has a shadow in eu-west. `DOWN` is in both regions, is drained, and falls back to `FAR`.
+NEAR = "near"
+SHADOWED = "shadowed"
+DOWN = "down"
+# The guard that has a model, and that model, which runs in eu-west.
+JUDGE = "judge"
+
+MODEL_CHECKS = ["access: allowed models", "access: private model", "residency: servers"]
+TOKEN_CHECKS = ["limits: daily tokens", "limits: budget", "limits: nothing stored"]
+INPUT_CHECKS = ["guards: input", "guards: of the region", "guards: nothing stored"]
+OUTPUT_CHECK = "guards: output"
+
+
+NO_TEXT_OUT = because("the server generates no text for it", OUTPUT_CHECK)
+NO_WORK = because("no model works for it", "limits: rate", *TOKEN_CHECKS, *INPUT_CHECKS, OUTPUT_CHECK, "residency: servers")
+NO_MODEL = NO_WORK | because("it names no model", *MODEL_CHECKS)
+STORED_BEFORE = because("its text was stored before the rule", "limits: nothing stored", "guards: nothing stored")
+
+
+@dataclass
+class Trial:
+    """One use of a way by one caller."""
+
+    world: World
+    caller: Caller
+    # The text of the request, and that of what the caller has stored before.
+    text: str
+    earlier: str = field(default_factory=lambda: new_text("earlier"))
+    # What `prepare` has returned.
+    prepared: Any = None
+    # True if a rule should end what is open. That may take a moment.
+    expects_end: bool = False
+    outcome: Outcome = field(default_factory=Outcome)
+    # How often servers had seen the text before the way was used.
+    seen_before: int = 0
+
+
+class Way:
+    # The checks that do not apply, each with the reason.
+    exempt: dict[str, str] = {}
+    # The records in the ledger after one preparation and use, and their tokens of prompts and of completions.
+    bill = (1, 7, 3)
+    # True if its text reaches a server in eu-west.
+    asks_server = True
+    # True if that happens after the client has got its response.
+    runs_later = False
+    # True if it reads or changes what its caller has stored, so that nobody else may use it.
+    needs_owner = False
+    # Errors with which any rule may refuse it, besides those of the rule.
+    own_errors: tuple[str, ...] = ()
+    # The guards of its tenant.
+    guards: tuple[str, ...] = ()
+    needs_adapter = False
+
+    def __init__(self, name: str, **differences: Any) -> None:
+        self.name = name
+        self.exempt = self.exempt | differences.pop("exempt", {})
+        assert all(hasattr(self, name) for name in differences), differences
+        vars(self).update(differences)
+
+    def prepare(self, trial: Trial) -> Any:
+        return None
+
+    def use(self, trial: Trial) -> Outcome:
+        raise NotImplementedError
+
+    def finish(self, trial: Trial) -> None:
+        """Waits for what runs later, and adds its result to the outcome."""
+
+    def for_other(self, trial: Trial, other: Caller) -> Trial:
+        """The same request from another caller, who knows every id of the first."""
+        return replace(trial, caller=other)
+
+    def times_seen(self, trial: Trial, text: str) -> int:
+        return sum(text.encode() in body for body in trial.world.received["eu-west"])
+
+    def has_reached_server(self, trial: Trial) -> bool:
+        return self.times_seen(trial, trial.text) > trial.seen_before
+
+    def is_served(self, trial: Trial) -> bool:
+        return trial.outcome.error is None
+
+    def is_refused(self, trial: Trial) -> bool:
+        return not self.is_served(trial)
+
+
+class Post(Way):
+    """A request with a body of JSON."""
+
+    model = FAR
+    fields: Json = {}
+    path = ""
+
+    def use(self, trial: Trial) -> Outcome:
+        path = self.path or self.name.removeprefix("POST ")
+        return trial.caller.send("POST", path, {"model": self.model} | body_for(path, trial.text) | self.fields)
+
+
+class Form(Way):
+    """A request with a file of sound or an image."""
+
+    file_field = "file"
+
+    def use(self, trial: Trial) -> Outcome:
+        return trial.caller.send("POST", self.name.removeprefix("POST "), form({"model": FAR, "prompt": trial.text}, self.file_field, b"\xff" * 16_000))
+
+
+class Get(Way):
+    """A request that is served if the response has the text `shows`, by default the id of the caller's key."""
+
+    bill = (0, 0, 0)
+    asks_server = False
+    path = ""
+    shows = ""
+
+    def prepare(self, trial: Trial) -> str:
+        return self.shows or trial.caller.key_id
+
+    def use(self, trial: Trial) -> Outcome:
+        return trial.caller.send("GET", self.path or self.name.removeprefix("GET "))
+
+    def is_served(self, trial: Trial) -> bool:
+        return trial.outcome.error is None and trial.prepared in trial.outcome.body
+
+
+class ContinuedResponse(Way):
+    bill = (2, 14, 6)
+    needs_owner = True
+
+    def prepare(self, trial: Trial) -> str:
+        return str(trial.caller.respond(FAR, trial.earlier).json()["id"])
+
+    def use(self, trial: Trial) -> Outcome:
+        return trial.caller.respond(FAR, trial.text, previous_response_id=trial.prepared)
+
+
+class CacheHit(Post):
+    asks_server = False
+
+    def prepare(self, trial: Trial) -> None:
+        self.use(trial).json()
+
+
+class Adapter(Way):
+    needs_adapter = True
+    bill = (1, 8, 8)
+
+    def prepare(self, trial: Trial) -> str | None:
+        return trial.caller.adapter
+
+    def use(self, trial: Trial) -> Outcome:
+        outcome = trial.caller.chat(trial.prepared, trial.text)
+        trial.world.received["eu-west"] += trial.world.requests_of_replica()
+        return outcome
+
+
+class SideCall(Post):
+    """A call that the edge makes beside a chat in us-east. The rules are about that call, and not about the chat."""
+
+    path = CHAT
+
+    def is_refused(self, trial: Trial) -> bool:
+        return True
+
+    def finish(self, trial: Trial) -> None:
+        eventually("the call has arrived", lambda: self.has_reached_server(trial), 20)
+
+
+class Stored(Way):
+    """A call about a file, a batch or a background response. Its name has `ID` in place of the id."""
+
+    exempt = NO_MODEL
+    asks_server = False
+    needs_owner = True
+
+    def prepare(self, trial: Trial) -> str:
+        caller = trial.caller
+        # Only what has not ended can be cancelled.
+        model = QUEUED if self.name.endswith("/cancel") else FAR
+        if "/files" in self.name:
+            return str(caller.upload(trial.earlier).json()["id"])
+        if "/batches" in self.name:
+            job = caller.create_batch(caller.upload_line(model, trial.earlier)).json()["id"]
+        else:
+            job = caller.respond(model, trial.earlier, background=True).json()["id"]
+        if model == FAR:
+            caller.ended_job(job)
+        return str(job)
+
+    def use(self, trial: Trial) -> Outcome:
+        method, path = self.name.split()
+        return trial.caller.send(method, path.replace("ID", trial.prepared))
+
+    def is_served(self, trial: Trial) -> bool:
+        return trial.outcome.error is None and any(own in trial.outcome.body for own in (trial.prepared, trial.earlier))
+
+
+class Upload(Way):
+    bill = (0, 0, 0)
+    asks_server = False
+
+    def use(self, trial: Trial) -> Outcome:
+        return trial.caller.upload(trial.text)
+
+
+class NewJob(Way):
+    """Creates a job. A rule about its text or its model may let it be created, as long as it does not run."""
+
+    runs_later = True
+
+    def finish(self, trial: Trial) -> None:
+        job = trial.outcome.json()["id"]
+        result = trial.caller.ended_job(job).body
+        # The results of a batch have an id for each line.
+        lines = [json.loads(line[line.rindex('{"id"', 0, line.index('"custom_id"')):]) for line in result.splitlines() if '"custom_id"' in line]
+        trial.outcome.ids += [job, *(line["response"]["request_id"] for line in lines if line["response"])]
+        trial.outcome.body += result
+
+
+class NewBatch(NewJob):
+    needs_owner = True
+
+    def prepare(self, trial: Trial) -> str:
+        return trial.caller.upload_line(FAR, trial.text)
+
+    def use(self, trial: Trial) -> Outcome:
+        return trial.caller.create_batch(trial.prepared)
+
+
+class NewBackgroundResponse(NewJob):
+    def use(self, trial: Trial) -> Outcome:
+        return trial.caller.respond(FAR, trial.text, background=True)
+
+
+class QueuedJob(NewJob):
+    """A job that was accepted before the rule, and runs after it, once its model is no longer drained."""
+
+    exempt = STORED_BEFORE | {
+        "access: expired key": "a job is no new use of its key, so it need not end with it",
+        "access: networks": "the address is checked when the job is created",
+        "guards: of the region": "the guards of a region apply where a job is created",
+    }
+
+    def prepare(self, trial: Trial) -> Outcome:
+        if self.name.startswith("batch line "):
+            endpoint = self.name.removeprefix("batch line ")
+            return trial.caller.create_batch(trial.caller.upload_line(QUEUED, trial.text, endpoint), endpoint)
+        return trial.caller.respond(QUEUED, trial.text, background=True)
+
+    def use(self, trial: Trial) -> Outcome:
+        return replace(trial.prepared)
+
+    def is_refused(self, trial: Trial) -> bool:
+        return True
+
+    def for_other(self, trial: Trial, other: Caller) -> Trial:
+        trial = replace(trial, caller=other)
+        return replace(trial, prepared=self.prepare(trial))
+
+
+class Turn(Way):
+    """A turn on a WebSocket that was opened before the rule."""
+
+    fields: Json = {}
+
+    def prepare(self, trial: Trial) -> Socket:
+        return open_socket(trial.world.cluster, trial.caller.credential)
+
+    def use(self, trial: Trial) -> Outcome:
+        trial.prepared.say("response.create", model=FAR, **body_for("/v1/responses", trial.text), **self.fields)
+        return outcome_of(trial.prepared.until(*ENDS))
+
+    def for_other(self, trial: Trial, other: Caller) -> Trial:
+        trial = replace(trial, caller=other)
+        return replace(trial, prepared=self.prepare(trial))
+
+
+class NewSession(Way):
+    """A realtime session, with one response."""
+
+    def use(self, trial: Trial) -> Outcome:
+        try:
+            return self.converse(trial, self.open(trial))
+        except InvalidStatus as refused:
+            return Outcome(error_in(json.loads(refused.response.body)))
+
+    def open(self, trial: Trial) -> Socket:
+        return open_socket(trial.world.cluster, trial.caller.credential, f"/v1/realtime?model={FAR}")
+
+    def converse(self, trial: Trial, socket: Socket) -> Outcome:
+        events: list[Json] = []
+        with socket:
+            try:
+                socket.say("response.create", response={"instructions": trial.text})
+                events = socket.until("response.done", "error")
+            except ConnectionClosed:
+                return Outcome(CLOSED)
+        return replace(outcome_of(events), ids=[socket.response.headers["x-request-id"]])
+
+
+class OpenSession(NewSession):
+    """A realtime session that was opened before the rule."""
+
+    # At 16 kHz, which the edge takes for 12 s at 24 kHz: more than the ten seconds that were reserved at the start.
+    AUDIO_SECONDS = 18
+
+    def prepare(self, trial: Trial) -> Socket:
+        return self.open(trial)
+
+    def use(self, trial: Trial) -> Outcome:
+        socket = trial.prepared
+        try:
+            socket.speak(self.AUDIO_SECONDS)
+            # The manual gives a rule two seconds to end a session.
+            while trial.expects_end and (event := json.loads(socket.recv(6))):
+                if event["type"] == "error":
+                    return outcome_of([event])
+        except ConnectionClosed:
+            return Outcome(CLOSED)
+        except TimeoutError:
+            pass
+        return self.converse(trial, socket)
+
+    def for_other(self, trial: Trial, other: Caller) -> Trial:
+        trial = replace(trial, caller=other)
+        return replace(trial, prepared=self.prepare(trial))
+
+
+class RolloutRequest(Way):
+    """A request with the operator's own text, which the edge sends to both versions of a rollout."""
+
+    bill = (0, 0, 0)
+
+    def use(self, trial: Trial) -> Outcome:
+        cluster = trial.world.cluster
+        model = self.name.split()[0]
+        file = cluster.directory / model
+        if model == "golden":
+            file.write_text(f'[[golden]]\nprompt = "{trial.text}"\nexpect = "reply"\n')
+        else:
+            file.write_text(json.dumps({"messages": [{"role": "user", "content": trial.text}], "expect": "reply"}))
+        cluster.run("rollout", "start", model, "v2", "--golden" if model == "golden" else "--eval", file)
+        return Outcome()
+
+    def finish(self, trial: Trial) -> None:
+        eventually("it has been asked", lambda: self.has_reached_server(trial))
+
+
+# The error of a WebSocket that the edge has closed.
+CLOSED = "closed"
+
+
+def outcome_of(events: list[Json]) -> Outcome:
+    last = events[-1]
+    error = last.get("error") or last.get("response", {}).get("error")
+    return Outcome(error and error_in({"error": error}), json.dumps(events), [last.get("response", {}).get("id", "")])
+
+
+INPUT_ONLY = (1, 7, 0)
+SHARED = because("it stores nothing, and returns nothing that anybody has stored", "another subject", "another tenant")
+NOT_LISTED = because("the client gets no id for it", "explanation")
+BATCH_RATE = because("batches count only against daily tokens and budgets", "limits: rate")
+SAME_VERDICTS = because("an edge remembers verdicts for the whole tenant, and keeps no text with them", "another subject")
+NO_TENANT = "no tenant sends it, and it has only the operator's text"
+IMAGE = (1, 14, 4096)
+EDITED_IMAGE = (1, 1038, 4096)
+
+WAYS = [
+    Post("POST /v1/chat/completions"),
+    Post("POST /v1/completions"),
+    Post("POST /v1/responses"),
+    Post("POST /v1/messages"),
+    Post("POST /v1/messages/count_tokens", asks_server=False, bill=(0, 0, 0), exempt=NO_WORK | SHARED),
+    *(Post(f"POST {path}", bill=INPUT_ONLY, exempt=NO_TEXT_OUT) for path in [
+        "/v1/embeddings", "/v1/moderations", "/v1/rerank", "/v2/rerank", "/v1/score", "/v1/decisions", "/v1/classify", "/classify", "/pooling"]),
+    Post("POST /tokenize", bill=(1, 0, 0), exempt=NO_TEXT_OUT | because("it uses no tokens", *TOKEN_CHECKS)),
+    Post("POST /v1/images/generations", bill=IMAGE),
+    Form("POST /v1/images/edits", bill=EDITED_IMAGE, file_field="image"),
+    Form("POST /v1/images/variations", bill=EDITED_IMAGE, file_field="image"),
+    Post("POST /v1/videos/sync", bill=(1, 14, 96 * 4096), exempt=NO_TEXT_OUT),
+    Post("POST /v1/audio/speech", bill=(1, 23, 0), exempt=NO_TEXT_OUT),
+    Form("POST /v1/audio/transcriptions", bill=(1, 50, 0)),
+    Form("POST /v1/audio/translations", bill=(1, 50, 0)),
+    Get("GET /v1/audio/voices", path=f"/v1/audio/voices?model={FAR}", shows="alto", bill=(1, 0, 0),
+        exempt=SHARED | NO_TEXT_OUT | because("it has no text", *INPUT_CHECKS, *TOKEN_CHECKS)),
+    Get("GET /v1/models", shows=f'"{FAR}"', exempt=NO_WORK | SHARED),
+    Get("GET /v1/models/ID", path=f"/v1/models/{FAR}", shows=f'"{FAR}"', exempt=NO_WORK | SHARED),
+    Get("GET /v1/usage", needs_owner=True, exempt=NO_MODEL | {
+        "explanation": "it depends on the voters, and is no request that an edge logs",
+        "another subject": "the ledger sums by key, and has no subjects"}),
+    Upload("POST /v1/files", exempt=SHARED | {check: reason for check, reason in NO_MODEL.items() if check != "limits: rate"} | {
+        "limits: nothing stored": "files cost nothing, and have their own bound in bytes"}),
+    *(Stored(name, bill=(0, 0, 0)) for name in ["GET /v1/files", "GET /v1/files/ID", "GET /v1/files/ID/content", "DELETE /v1/files/ID"]),
+    NewBatch("POST /v1/batches", exempt=BATCH_RATE | STORED_BEFORE),
+    *(Stored(name) for name in ["GET /v1/batches", "GET /v1/batches/ID", "GET /v1/responses/ID", "DELETE /v1/responses/ID"]),
+    *(Stored(name, bill=(0, 0, 0)) for name in ["POST /v1/batches/ID/cancel", "POST /v1/responses/ID/cancel"]),
+    *(QueuedJob(f"batch line {path}", exempt=BATCH_RATE) for path in [CHAT, "/v1/completions", "/v1/responses"]),
+    QueuedJob("batch line /v1/embeddings", bill=INPUT_ONLY, exempt=BATCH_RATE | NO_TEXT_OUT),
+    QueuedJob("background job"),
+    Turn("turn"),
+    Turn("warm-up turn", fields={"generate": False}, asks_server=False, bill=(0, 0, 0), exempt=NO_WORK | SHARED),
+    NewSession("realtime session"),
+    SideCall("shadow copy", model=SHADOWED, runs_later=True, exempt=NOT_LISTED | because("its response is dropped", OUTPUT_CHECK)),
+    SideCall("guard call", model=NEAR, guards=(JUDGE,), exempt=NOT_LISTED | SAME_VERDICTS | because("its response is a verdict", OUTPUT_CHECK)),
+    RolloutRequest("golden prompt"),
+    RolloutRequest("evaluation case"),
+]
+
+# The same entrances, where a feature answers in another manner. The product has no type that lists these.
+DETOURS = [
+    Post("streamed chat", path=CHAT, fields={"stream": True}),
+    ContinuedResponse("continued response"),
+    NewBackgroundResponse("background request"),
+    OpenSession("open realtime session", bill=(1, 600, 3), exempt=because("a session counts as one request, when it opens", "limits: rate")),
+    CacheHit("cached chat", path=CHAT, bill=(2, 7, 3)),
+    CacheHit("cached embedding", path="/v1/embeddings", bill=(2, 7, 0), exempt=NO_TEXT_OUT),
+    Post("moderation by a guard", path="/v1/moderations", model="omni-moderation-latest", guards=(JUDGE,), bill=(0, 0, 0),
+         exempt=SAME_VERDICTS | because("it names no model", "access: allowed models", "access: private model") | because("it is free", "limits: budget", "limits: nothing stored")
+         | because("it returns the verdict, and blocks nothing", *INPUT_CHECKS, OUTPUT_CHECK)),
+    # If its fallback is skipped, the client learns only that the model which it has asked for is down.
+    Post("fallback", path=CHAT, model=DOWN, own_errors=("no_capacity",)),
+    Adapter("adapter", exempt=because("an adapter exists only for its tenant", "access: private model")),
+]
