@@ -190,7 +190,7 @@ async fn a_hanging_stream_is_cancelled_once_another_node_resumes_it() {
     let world = World::start().await;
     let wanted = undisturbed(&world, WITH_USAGE).await;
     let on_cue = || Act::Later(Box::new(Act::Serve));
-    for events in 1..=TEXTS.len() {
+    for events in 1..TEXTS.len() {
         // On a busy host, a second resume goes to the near node. It must not end the response.
         world.near.will([Act::HangAfter(events), on_cue()]);
         world.far.will([on_cue()]);
@@ -202,6 +202,15 @@ async fn a_hanging_stream_is_cancelled_once_another_node_resumes_it() {
         assert_eq!(got(response, || {}).await.body.replace(EXACT, ""), wanted);
         tokio::time::timeout(SOON, left).await.expect("the silent node was left").unwrap();
     }
+
+    // After the finish reason, nothing is left to resume, and the edge does not wait for a stall.
+    world.near.will([Act::HangAfter(TEXTS.len())]);
+    world.far.will([]);
+    let left = world.near.left();
+    let response = tokio::time::timeout(SOON, world.ask(WITH_USAGE)).await.expect("the response has ended");
+    assert_eq!(response.body, wanted);
+    assert!(world.far.seen().is_empty());
+    tokio::time::timeout(SOON, left).await.expect("the silent node was left").unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
