@@ -10,6 +10,19 @@ use types::{ClusterVersion, ModelVersion};
 
 /// A resource that fits into [`world_with`], and to which nothing there refers. If the kind can hold a secret, it has one.
 fn sample(kind: Kind) -> Resource {
+    let mut resource = sample_without_keys(kind);
+    let secret = "a2V5".parse().unwrap();
+    match &mut resource {
+        Resource::DnsKey(key) => key.private_key = secret,
+        Resource::Certificate(certificate) => certificate.private_key = secret,
+        Resource::Acme(acme) => acme.account = Some(secret),
+        _ => {}
+    }
+    resource
+}
+
+/// JSON cannot hold a private key, only the word "stored" in its place.
+fn sample_without_keys(kind: Kind) -> Resource {
     let parsed = |fields: Value| serde_json::from_value(json!({kind.as_str(): fields})).unwrap();
     let digest = |number| ModelVersion::from_digest([number; 32]);
     match kind {
@@ -36,13 +49,13 @@ fn sample(kind: Kind) -> Resource {
         Kind::Freeze => parsed(json!({"until_unix_ms": 1})),
         Kind::Domain => parsed(json!({"name": "other.example.com"})),
         Kind::Frontend => parsed(json!({"host": "us-east/n1"})),
-        Kind::DnsKey => parsed(json!({"domain": DOMAIN, "tag": 1, "ds": "", "private_key": "a2V5"})),
+        Kind::DnsKey => parsed(json!({"domain": DOMAIN, "tag": 1, "ds": "", "private_key": "stored"})),
         Kind::Certificate => parsed(json!({
             "name": DOMAIN, "names": [DOMAIN], "begins_unix_ms": 1, "ends_unix_ms": 2, "chain": "",
-            "private_key": "a2V5",
+            "private_key": "stored",
         })),
         Kind::Acme => parsed(json!({
-            "domain": DOMAIN, "settings": "", "directory": "", "account": "a2V5", "failures": 0,
+            "domain": DOMAIN, "settings": "", "directory": "", "account": "stored", "failures": 0,
             "not_before_unix_ms": 1,
         })),
         Kind::Guard => parsed(json!({"name": "words", "patterns": ["secret"]})),
