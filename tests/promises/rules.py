@@ -137,7 +137,8 @@ ROUNDS = [
         Rule("access: private model", withdraw_models, ("model_not_found", "not_found_error")),
     ],
     [
-        Rule("residency: servers", on_tenant("set", "--regions", "us-east", "--yes"), ("model_not_found", "not_found_error", "guard_unavailable")),
+        Rule("residency: servers", on_tenant("set", "--regions", "us-east", "--yes"),
+             ("no_capacity", "overloaded_error", "guard_unavailable", "model_not_found")),
         Resident("residency: stores", lambda *_: None, lets_run=True),
         Rate("limits: rate", on_tenant("set", "--requests-per-minute", "1"), OVER_LIMIT),
         Rule("limits: daily tokens", on_tenant("set", "--tokens-per-day", "1"), OVER_LIMIT),

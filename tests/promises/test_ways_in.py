@@ -48,7 +48,9 @@ def set_up(world: World) -> World:
     world.add_edge("e2", "eu-west")
     world.deploy_base("eu-west")
     serving = [f"eu-west/{FAR}", QUEUE, f"eu-west/{JUDGE}", f"us-east/{NEAR}"]
-    drained = [f"us-east/{DOWN}", f"eu-west/{DOWN}"]
+    # So these models exist for a tenant that is kept to us-east, and only residency stops a failover.
+    drained = [f"us-east/{model}" for model in (FAR, QUEUED, JUDGE)]
+    drained += [f"us-east/{DOWN}", f"eu-west/{DOWN}"]
     nodes = [world.node(node) for node in serving + drained]
     models = [{"name": model, "private": model in PRIVATE} for model in [FAR, QUEUED, JUDGE, NEAR, SHADOWED]]
     cluster.apply({"model": [*models, {"name": DOWN, "fallbacks": [FAR]}], "node": nodes, "guard": GUARDS, "drain": [{"scope": node} for node in drained]})
