@@ -375,11 +375,13 @@ pub(crate) fn duplicates<T: Ord>(
 
 /// A version always keeps its content and model, although its price may change. A key always keeps its tenant and
 /// secret.
+#[deny(clippy::wildcard_enum_match_arm)]
 fn immutable_fields(faults: &mut Faults, state: &State, resource: &Resource) {
     let Some(before) = state.get(&resource.id()) else { return };
     let subject = resource.id().to_string();
-    match (&before.resource, resource) {
-        (Resource::Version(before), Resource::Version(version)) => {
+    match resource {
+        Resource::Version(version) => {
+            let Resource::Version(before) = &before.resource else { return };
             if before.model != version.model {
                 let to = ResourceId::Model(before.model.clone()).to_string();
                 faults.add(&subject, "version", Reason::Taken { to });
@@ -387,7 +389,8 @@ fn immutable_fields(faults: &mut Faults, state: &State, resource: &Resource) {
                 faults.add(&subject, "source", Reason::Immutable);
             }
         }
-        (Resource::Key(before), Resource::Key(key)) => {
+        Resource::Key(key) => {
+            let Resource::Key(before) = &before.resource else { return };
             if before.tenant != key.tenant {
                 let to = ResourceId::Tenant(before.tenant.clone()).to_string();
                 faults.add(&subject, "id", Reason::Taken { to });
@@ -395,7 +398,25 @@ fn immutable_fields(faults: &mut Faults, state: &State, resource: &Resource) {
                 faults.add(&subject, "hash", Reason::Immutable);
             }
         }
-        _ => {}
+        Resource::Region(_)
+        | Resource::Zone(_)
+        | Resource::Node(_)
+        | Resource::Policy(_)
+        | Resource::Tenant(_)
+        | Resource::Model(_)
+        | Resource::Deployment(_)
+        | Resource::Drain(_)
+        | Resource::Pool(_)
+        | Resource::Split(_)
+        | Resource::Rollout(_)
+        | Resource::Freeze(_)
+        | Resource::Domain(_)
+        | Resource::Frontend(_)
+        | Resource::DnsKey(_)
+        | Resource::Certificate(_)
+        | Resource::Acme(_)
+        | Resource::Guard(_)
+        | Resource::Issuer(_) => {}
     }
 }
 

@@ -5,12 +5,13 @@ use regex::RegexSetBuilder;
 use types::intent::{Guard, Reason, Resource, Speaks};
 
 pub(super) fn check(faults: &mut Faults, resource: &Resource) {
-    let names = match resource {
-        Resource::Guard(guard) => return fields(faults, &resource.id().to_string(), guard),
-        Resource::Tenant(tenant) if !tenant.guards.is_empty() => &tenant.guards,
-        Resource::Region(region) => &region.guards,
-        _ => return,
-    };
+    if let Resource::Guard(guard) = resource {
+        fields(faults, &resource.id().to_string(), guard);
+    }
+    let names = resource.guards();
+    if names.is_empty() {
+        return;
+    }
     let subject = resource.id().to_string();
     if names.len() > NAMED_MAX {
         faults.add(&subject, "guards", Reason::TooMany { most: NAMED_MAX as u64 });
