@@ -11,6 +11,7 @@ use crate::snapshot::Snapshot;
 use proto::v1;
 use proto::v1::update::Content;
 use std::sync::Arc;
+use types::intent::ties::Restriction;
 use types::intent::{Kind, Model, Resource, ResourceId, Restore, Stored};
 
 /// The rights that a subscriber keeps, although the restored cluster has others.
@@ -32,7 +33,8 @@ pub(crate) fn restore_in(update: &v1::Update) -> Option<Restore> {
 ///
 /// This also applies to later snapshots of the restored cluster, since they contain the same old rights.
 pub(crate) fn keep_rights(has: &Snapshot, new: &mut Snapshot, restore: &Restore) -> KeptRights {
-    let (mut kept, mut newer) = (KeptRights::default(), Vec::new());
+    let mut kept = KeptRights::default();
+    let mut newer = Vec::new();
     let is_old_right =
         |stored: &&Arc<Stored>| stored.resource.kind().is_right() && stored.revision <= restore.revision;
     for stored in new.resources.iter().filter(is_old_right) {
@@ -47,27 +49,17 @@ pub(crate) fn keep_rights(has: &Snapshot, new: &mut Snapshot, restore: &Restore)
             Some(_) | None => {}
         }
     }
-    for held in has.resources().filter(|held| matches!(&held.resource, Resource::Model(it) if it.private)) {
-        let id = held.resource.id();
-        let older = new.get(&id).filter(|it| it.revision <= restore.revision && it.revision < held.revision);
-        // Its other fields go back, because they may refer to models that the restored cluster lacks.
-        if let Some(Resource::Model(model @ Model { private: false, .. })) = older.map(|it| &it.resource) {
-            let resource = Resource::Model(Model { private: true, ..model.clone() });
-            newer.push(Arc::new(Stored { resource, ..**held }));
-            kept.newer.push(id);
-        }
-    }
     // Only those who follow guards need the regions that name them.
     let follows_guards = has.count(Kind::Guard) + new.count(Kind::Guard) > 0;
-    for held in has.resources().filter(|it| follows_guards && it.resource.kind() == Kind::Region) {
-        let id = held.resource.id();
-        let restored = new.get(&id);
-        let is_later = restored.map_or(held.revision <= restore.revision, |it| {
-            it.revision <= restore.revision && it.revision < held.revision
-        });
-        if is_later && held.resource.guards() != restored.map(|it| it.resource.guards()).unwrap_or_default() {
-            newer.push(held.clone());
-            kept.newer.push(id);
+    for held in has.resources() {
+        let restricted = match held.resource.restriction() {
+            Some(Restriction::PrivateModel(true)) => still_private(held, new, restore),
+            Some(Restriction::RegionGuards(_)) if follows_guards => with_later_guards(held, new, restore),
+            Some(Restriction::PrivateModel(false) | Restriction::RegionGuards(_)) | None => None,
+        };
+        if let Some(restricted) = restricted {
+            kept.newer.push(restricted.resource.id());
+            newer.push(Arc::new(restricted));
         }
     }
     for id in &kept.removed {
@@ -84,6 +76,32 @@ pub(crate) fn keep_rights(has: &Snapshot, new: &mut Snapshot, restore: &Restore)
         new.resources.insert(held);
     }
     kept
+}
+
+/// The restored model as a private one, if `held` became private after the backup. Its other fields go back, because
+/// they may refer to models that the restored cluster lacks.
+fn still_private(held: &Stored, new: &Snapshot, restore: &Restore) -> Option<Stored> {
+    let restored = new.get(&held.resource.id())?;
+    let Resource::Model(model) = &restored.resource else { return None };
+    if model.private || !is_superseded(restored, held, restore) {
+        return None;
+    }
+    Some(Stored { resource: Resource::Model(Model { private: true, ..model.clone() }), ..*held })
+}
+
+/// The region `held`, if its guards have changed after the backup.
+fn with_later_guards(held: &Stored, new: &Snapshot, restore: &Restore) -> Option<Stored> {
+    let guards = held.resource.guards();
+    let has_changed = match new.get(&held.resource.id()) {
+        Some(restored) => is_superseded(restored, held, restore) && guards != restored.resource.guards(),
+        None => held.revision <= restore.revision && !guards.is_empty(),
+    };
+    has_changed.then(|| held.clone())
+}
+
+/// Whether `restored` comes from the backup, and `held` was written later.
+fn is_superseded(restored: &Stored, held: &Stored, restore: &Restore) -> bool {
+    restored.revision <= restore.revision && restored.revision < held.revision
 }
 
 impl KeptRights {

@@ -8,6 +8,14 @@ use super::resource::Resource;
 use super::resource_id::ResourceId;
 use crate::name::{GuardName, RegionName};
 
+/// A field that can forbid something, in a kind that is no right. Like a right, it must outlast a restore, so
+/// `client::restored` has a rule for each variant.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Restriction<'a> {
+    PrivateModel(bool),
+    RegionGuards(&'a [GuardName]),
+}
+
 impl Resource {
     /// The resource that grants this one its rights. The audit log records it for keys, so it must not change for a
     /// released kind.
@@ -64,12 +72,20 @@ impl Resource {
         }
     }
 
-    /// Whether it forbids something although its kind is no right: a private model, or a region that names guards.
-    /// Each such case also needs its rule in `client::restored`, so that it outlasts a restore.
+    /// Whether it forbids something although its kind is no right.
     pub fn forbids(&self) -> bool {
+        match self.restriction() {
+            Some(Restriction::PrivateModel(is_private)) => is_private,
+            Some(Restriction::RegionGuards(guards)) => !guards.is_empty(),
+            None => false,
+        }
+    }
+
+    /// The field with which it can forbid something although its kind is no right.
+    pub fn restriction(&self) -> Option<Restriction<'_>> {
         match self {
-            Self::Model(model) => model.private,
-            Self::Region(region) => !region.guards.is_empty(),
+            Self::Model(model) => Some(Restriction::PrivateModel(model.private)),
+            Self::Region(region) => Some(Restriction::RegionGuards(&region.guards)),
             Self::Zone(_)
             | Self::Node(_)
             | Self::Policy(_)
@@ -88,7 +104,7 @@ impl Resource {
             | Self::Certificate(_)
             | Self::Acme(_)
             | Self::Guard(_)
-            | Self::Issuer(_) => false,
+            | Self::Issuer(_) => None,
         }
     }
 }
