@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use types::intent::{Expect, Kind, Revision};
+use types::intent::{Expect, Kind, ResourceId, Revision};
 
 /// Running clients, which end when this is dropped. Their order of voters differs, so that each voter has some that ask
 /// it first.
@@ -134,7 +134,7 @@ impl Load {
     async fn read_all(&self, voter: &VoterAddress, number: u64) -> Result<Read, OperatorError> {
         let operator = Operator::new(self.dialer.clone(), vec![voter.clone()]);
         let began = self.record.now();
-        let (position, stored) = operator.read(&["tenant"]).await?;
+        let (position, stored) = operator.read(&[], &[Kind::Tenant]).await?;
         let resources = Vec::from_iter(stored.iter().filter_map(observed));
         let written = resources.iter().map(|it| it.revision).max().unwrap_or_default();
         let texts = stored.iter().map(|it| (it.resource.id().to_string().into(), format!("{it:?}")));
@@ -203,9 +203,10 @@ impl Client {
         let mut keys: Vec<Key> = (0..self.rng.usize(1..4)).map(|_| self.shared()).collect();
         keys.sort();
         keys.dedup();
-        let what: Vec<&str> = keys.iter().map(|key| &**key).collect();
+        let ids: Vec<ResourceId> =
+            keys.iter().map(|key| key.parse().expect("a shared key is the id of a tenant")).collect();
         let began = self.record.now();
-        let Ok((position, stored)) = self.operator.read(&what).await else { return };
+        let Ok((position, stored)) = self.operator.read(&Vec::from_iter(&ids), &[]).await else { return };
         let resources = stored.iter().filter_map(observed).collect();
         let call = Call::Read { selection: Selection::These(keys), position, resources };
         self.record.add(Operation { client: self.number, began, ended: self.record.now(), call });

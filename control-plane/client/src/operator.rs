@@ -34,7 +34,7 @@ use tokio::time::timeout;
 use tonic::{Status, Streaming};
 use types::ClusterVersion;
 use types::intent::{
-    Change, ClientId, Fault, Incarnation, Position, Removal, ResourceId, Revision, Stored, Write,
+    Change, ClientId, Fault, Incarnation, Kind, Position, Removal, ResourceId, Revision, Stored, Write,
 };
 
 /// Sends requests to any voter that answers.
@@ -122,9 +122,15 @@ impl Operator {
         accepted(self.ask(HEDGE_AFTER, submit).await?)
     }
 
-    /// Reads from one consistent state. `what` lists `<kind>` or `<kind>/<name>`.
-    pub async fn read(&self, what: &[&str]) -> Result<(Position, Vec<Stored>), OperatorError> {
-        let replies = self.replies(what.iter().map(ToString::to_string).collect()).await?;
+    /// Reads single resources and whole kinds from one consistent state.
+    pub async fn read(
+        &self,
+        ids: &[&ResourceId],
+        kinds: &[Kind],
+    ) -> Result<(Position, Vec<Stored>), OperatorError> {
+        let ids = ids.iter().map(ToString::to_string);
+        let kinds = kinds.iter().map(ToString::to_string);
+        let replies = self.replies(ids.chain(kinds).collect()).await?;
         let first = replies.first().ok_or_else(|| proto::BadMessage::missing("the first reply"))?;
         let position = position(first.incarnation, first.revision);
         let stored = replies.into_iter().flat_map(|reply| reply.resources).map(Stored::try_from);

@@ -43,11 +43,8 @@ impl Cluster {
 
     /// Also returns the revision.
     pub async fn read_at(&self, ids: &[&ResourceId], kinds: &[Kind]) -> Result<(Revision, Resources)> {
-        let ids = Vec::from_iter(ids.iter().map(ToString::to_string));
-        let what =
-            Vec::from_iter(ids.iter().map(String::as_str).chain(kinds.iter().map(|kind| kind.as_str())));
         // A million tenants take longer than other calls may. The read fails if they stop coming.
-        let (position, resources) = self.0.read(&what).await?;
+        let (position, resources) = self.0.read(ids, kinds).await?;
         Ok((position.revision, resources.into_iter().map(|stored| (stored.resource.id(), stored)).collect()))
     }
 

@@ -5,6 +5,7 @@ use client::{Dialer, Operator, OperatorError};
 use identity::Live;
 use kit::{eventually, metric};
 use proto::v1;
+use types::intent::Kind;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_the_leader_reports_on_voters() {
@@ -38,7 +39,9 @@ async fn a_refused_certificate_is_not_mistaken_for_silence() {
     let refused = operator.status().await.remove(0).unwrap_err();
     let text = "rejects the certificate of spiffe://c1/us-east/operator/ops, valid until";
     assert!(refused.message().contains(text), "{refused}");
-    let Err(OperatorError::NoVoter(refused)) = operator.read(&["tenant"]).await else { panic!("answered") };
+    let Err(OperatorError::NoVoter(refused)) = operator.read(&[], &[Kind::Tenant]).await else {
+        panic!("answered")
+    };
     assert!(refused.message().contains(text), "{refused}");
     assert!(
         world.metric(0, r#"rhumb_control_plane_connections_refused_total{reason="handshake"}"#).await > 0.0

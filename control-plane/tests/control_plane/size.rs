@@ -11,7 +11,7 @@ use identity::Role;
 use metering::Question;
 use proto::v1;
 use std::time::{Duration, Instant};
-use types::intent::{Key, Policy, Resource, Tenant};
+use types::intent::{Key, Kind, Policy, Resource, Tenant};
 use types::roll_up::Dimension;
 use types::{ApiKey, ClusterVersion};
 
@@ -82,7 +82,7 @@ async fn a_million_tenants_with_their_own_regions_are_created_listed_and_billed(
     tell("created");
     Edge::new(&world, 1).report_tenants(TENANTS).await;
     tell("used");
-    assert_eq!(operator.read(&["tenant", "policy"]).await.unwrap().1.len() as u64, 2 * TENANTS);
+    assert_eq!(operator.read(&[], &[Kind::Tenant, Kind::Policy]).await.unwrap().1.len() as u64, 2 * TENANTS);
     tell("listed");
     let question = Question { hours: 0..u32::MAX, by: [Dimension::Tenant].into(), ..Question::default() };
     let usage = operator.usage(&question).await.unwrap();

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
-use types::intent::{Change, Expect, Operation};
+use types::intent::{Change, Expect, Kind, Operation};
 
 /// Deletes fail, and all other changes succeed.
 fn write(write: v1::WriteRequest) -> Result<Vec<v1::WriteReply>, Status> {
@@ -23,8 +23,8 @@ fn write(write: v1::WriteRequest) -> Result<Vec<v1::WriteReply>, Status> {
 }
 
 fn read(read: v1::ReadRequest) -> Result<Vec<v1::ReadReply>, Status> {
-    if read.what == ["nonsense"] {
-        return Err(Status::invalid_argument("nonsense is no kind"));
+    if read.what == ["zone"] {
+        return Err(Status::invalid_argument("this voter does not serve zones"));
     }
     let reply = |name| {
         let resources = vec![(&stored(model(name), 1)).into()];
@@ -60,9 +60,9 @@ async fn a_retried_write_keeps_its_sequence_number() {
     assert_eq!(writes, [1, 1, 2, 2].map(|sequence| (client.clone(), sequence)));
 
     let both = vec![stored(model("a"), 1), stored(model("b"), 1)];
-    assert_eq!(operator.read(&["model"]).await.unwrap(), (position(5), both));
+    assert_eq!(operator.read(&[], &[Kind::Model]).await.unwrap(), (position(5), both));
     let only = Operator::new(world.dialer(), addresses(&[&second]));
-    assert!(matches!(only.read(&["nonsense"]).await, Err(OperatorError::Denied(_))));
+    assert!(matches!(only.read(&[], &[Kind::Zone]).await, Err(OperatorError::Denied(_))));
     second.server.kill().await;
     let status = operator.status().await;
     assert_eq!(status[0].as_ref().unwrap().revision, 5);
