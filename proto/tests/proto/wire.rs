@@ -1,11 +1,16 @@
 //! Resources and writes survive conversion, and errors name the malformed field.
 
 use proptest::prelude::*;
+use proptest::strategy::ValueTree;
+use proptest::test_runner::TestRunner;
 use proto::v1;
+use serde_json::{from_value, json};
+use std::collections::BTreeSet;
 use types::intent::{
-    Agent, Change, ClientId, Deployment, Drain, EngineSettings, Expect, Fault, Hosted, Key, Launch, Limits,
-    Location, Model, NearAction, NearLimit, Node, NodeKind, OnStale, OpenAiServer, Operation, Placement,
-    Policy, Reason, Region, Resource, Resume, Revision, Stored, Supervision, Tenant, Version, Write, Zone,
+    Agent, Change, ClientId, Deployment, Drain, EngineSettings, Expect, Fault, Hosted, Key, Kind, Launch,
+    Limits, Location, Model, NearAction, NearLimit, Node, NodeKind, OnStale, OpenAiServer, Operation,
+    Placement, Policy, Reason, Region, Resource, Resume, Revision, Stored, Supervision, Tenant, Version,
+    Write, Zone,
 };
 use types::{KeyHash, KeyId, ModelVersion, Money, PerMillion, Price, Priority, UnixMs};
 
@@ -247,25 +252,23 @@ fn resource() -> impl Strategy<Value = Resource> {
     ]
 }
 
-#[test]
-fn guards_round_trip() {
-    use serde_json::{from_value, json};
+fn guards() -> Vec<Resource> {
     let full = json!({
         "name": "g", "patterns": ["a", "b"], "model": "o/m", "speaks": "qwen3guard", "input": "score", "output": "off",
         "categories": ["c"], "labels": ["d"], "threshold": 0.007, "on_failure": "allow", "timeout_ms": 1, "piece_bytes": 2, "wait": true,
     });
-    for guard in [full, json!({"name": "g", "allow_unreadable": true})] {
-        let resource = Resource::Guard(from_value(guard).unwrap());
-        assert_eq!(Resource::try_from(v1::Resource::from(&resource)).unwrap(), resource);
-    }
+    let samples = [full, json!({"name": "g", "allow_unreadable": true})];
+    samples.map(|sample| Resource::Guard(from_value(sample).unwrap())).into()
+}
+
+#[test]
+fn a_threshold_out_of_range_is_named() {
     let wire = v1::Guard { name: "g".to_owned(), threshold_thousandths: Some(65_537), ..Default::default() };
     assert!(types::intent::Guard::try_from(wire).unwrap_err().to_string().contains("threshold"));
 }
 
 /// No field has its default, so one that a conversion forgets or mixes up shows.
-#[test]
-fn scaled_deployments_and_pools_round_trip() {
-    use serde_json::{from_value, json};
+fn scaled_deployments_and_pools() -> Vec<Resource> {
     let engine = json!({
         "kind": "sglang", "release": "0.5", "args": ["/m"], "env": {"A": "b"}, "sleep": true, "start_seconds": 1, "hang_seconds": 2, "slots": 3,
     });
@@ -278,6 +281,7 @@ fn scaled_deployments_and_pools_round_trip() {
         "weights": {"price": 17, "distance": 18, "energy": 19}, "fixed": {"replicas": 20, "until_unix_ms": 21},
     });
     let prefill = json!({"max": 31, "min": 32, "gpus": 33, "args": ["-p"], "from_tokens": 34});
+    let mut samples = Vec::new();
     for scaler in [
         json!({"kind": "kubernetes", "context": "c", "namespace": "n", "deployment": "d", "leader_worker_set": "l", "port": 22,
                "served_as": "s", "secret": "RHUMB_SECRET_A", "keda": true}),
@@ -298,18 +302,13 @@ fn scaled_deployments_and_pools_round_trip() {
             "specs": [{"id": 27, "version": ModelVersion::from_digest([1; 32]), "source": "s", "engine": engine, "needs": needs, "role": "decode"}],
             "replicas": (["active", "warming", "standby", "draining", "stopping"].map(replica)),
         });
-        for resource in
-            [Resource::Deployment(from_value(deployment).unwrap()), Resource::Pool(from_value(pool).unwrap())]
-        {
-            let stored = Stored { resource, revision: Revision(1), created_unix_ms: UnixMs(2) };
-            assert_eq!(Stored::try_from(v1::Stored::from(&stored)), Ok(stored));
-        }
+        samples.push(Resource::Deployment(from_value(deployment).unwrap()));
+        samples.push(Resource::Pool(from_value(pool).unwrap()));
     }
+    samples
 }
 
-#[test]
-fn versions_and_their_traffic_round_trip() {
-    use serde_json::{from_value, json};
+fn versions_and_their_traffic() -> Vec<Resource> {
     let [one, two] = [1, 2].map(|byte| ModelVersion::from_digest([byte; 32]));
     let engine = json!({"kind": "vllm", "release": "0.12", "args": ["-a"], "env": {"A": "b"}, "gpus": 3, "target": "t"});
     let settings = json!({
@@ -319,7 +318,7 @@ fn versions_and_their_traffic_round_trip() {
     let finding = json!({"measure": "m", "new_bad": 10, "new_attempts": 11, "old_bad": 12, "old_attempts": 13, "verdict": "v"});
     let rule =
         json!({"claim": "c", "has": "h", "key": "a".repeat(16), "subject_limits": {"tokens_per_day": 1}});
-    for resource in [
+    let samples = [
         json!({"version": {
             "version": one, "model": "m", "name": "n", "source": "s", "origin": "o", "prefetch": ["r"], "engine": engine,
             "files": {"a/b": {"bytes": 14, "digest": two}}, "adapter": {"base": "b", "tenant": "t", "rank": 22},
@@ -338,20 +337,16 @@ fn versions_and_their_traffic_round_trip() {
         json!({"issuer": {"name": "i", "url": "u", "audience": "a", "jwks": "k", "rules": [rule]}}),
         json!({"node": {"node": "r/n", "zone": "z", "kind": "openai", "base_url": "http://a/v1", "models": ["m"], "version": one,
                         "role": "prefill", "from_tokens": 23, "bootstrap_port": 24}}),
-    ] {
-        let resource: Resource = from_value(resource).unwrap();
-        assert_eq!(Resource::try_from(v1::Resource::from(&resource)), Ok(resource));
-    }
+    ];
+    samples.map(|sample| from_value(sample).unwrap()).into()
 }
 
-#[test]
-fn domains_and_their_keys_round_trip() {
-    use serde_json::{from_value, json};
+fn domains_and_their_keys() -> Vec<Resource> {
     let acme = json!({
         "directory": "d", "contact": "c", "challenge": "tls-alpn-01", "directory_ca": "p", "eab_key_id": "k",
         "eab_secret": "RHUMB_SECRET_A",
     });
-    for resource in [
+    let samples = [
         json!({"domain": {
             "name": "a.b", "ttl_seconds": 1, "shift_seconds": 2, "residency": {"eu": ["r", "q"]}, "weights": {"r": 3, "r/h": 4},
             "networks": {"10.0.0.0/8": "r"}, "records": [{"name": "n", "type": "AAAA", "value": "v", "ttl_seconds": 5}],
@@ -367,10 +362,25 @@ fn domains_and_their_keys_round_trip() {
             "domain": "a.b", "settings": "s", "directory": "d", "account": "stored", "proofs": [{"name": "c.a.b", "digest": "g"}],
             "failures": 11, "not_before_unix_ms": 12, "problem": "p",
         }}),
-    ] {
-        let resource: Resource = from_value(resource).unwrap();
-        assert_eq!(Resource::try_from(v1::Resource::from(&resource)), Ok(resource));
+    ];
+    samples.map(|sample| from_value(sample).unwrap()).into()
+}
+
+#[test]
+fn every_kind_round_trips() {
+    let mut samples =
+        [guards(), scaled_deployments_and_pools(), versions_and_their_traffic(), domains_and_their_keys()]
+            .concat();
+    let generator = resource();
+    let mut runner = TestRunner::deterministic();
+    samples.extend((0..200).map(|_| generator.new_tree(&mut runner).unwrap().current()));
+    let mut untested = BTreeSet::from(Kind::ALL);
+    for resource in samples {
+        untested.remove(&resource.kind());
+        let stored = Stored { resource, revision: Revision(1), created_unix_ms: UnixMs(2) };
+        assert_eq!(Stored::try_from(v1::Stored::from(&stored)), Ok(stored));
     }
+    assert!(untested.is_empty(), "these kinds need a sample or a generator: {untested:?}");
 }
 
 proptest! {
