@@ -101,11 +101,14 @@ fn classified(guard: &Guard, Classified { label, probs, .. }: &Classified) -> Op
     }
     let highest = (0..probs.len()).min_by(|a, b| probs[*b].total_cmp(&probs[*a]))?;
     let threshold = guard.threshold.map_or(0.5, f64::from);
-    let score = |(at, value): (usize, &f64)| {
+    let mut verdict = Verdict::default();
+    for (at, value) in probs.iter().enumerate() {
         let name = guard.labels.get(at).or(label.as_ref().filter(|label| at == highest && is_name(label)));
-        scored(guard, name.unwrap_or(&format!("LABEL_{at}")), *value, *value >= threshold)
-    };
-    Some(Verdict(probs.iter().enumerate().map(score).collect()))
+        let score = scored(guard, name.unwrap_or(&format!("LABEL_{at}")), *value, *value >= threshold);
+        // Two outputs can have the same name. The higher score counts.
+        verdict.add(Verdict([score].into()));
+    }
+    Some(verdict)
 }
 
 fn moderated(
@@ -199,6 +202,8 @@ mod tests {
             (&threats, probs(json!([0.9, 0.6])), "threat"),
             (&threats, probs(json!([0.9, 0.1])), "pass"),
             (&threats, probs(json!([0.1])), "failed"),
+            (&json!({"labels": ["toxic", "toxic"]}), probs(json!([0.9, 0.1])), "toxic"),
+            (&json!({}), json!({"data": [{"index": 0, "label": "LABEL_1", "probs": [0.9, 0.1]}]}), "LABEL_1"),
             (&json!({}), probs(json!([-3.0, -8.0])), "failed"),
             (&json!({}), probs(json!([null])), "failed"),
             (&json!({}), probs(json!([])), "failed"),
