@@ -236,6 +236,12 @@ macro_rules! voters_of {
                 Box::pin(forward::catch_up(self))
             }
 
+            /// Keeps this voter from starting an election when its leader is silent, so that only a handover can make
+            /// it lead. Tests use this to tell the two apart without a clock.
+            pub fn disable_election_timeout(&self) {
+                self.0.raft.runtime_config().elect(false);
+            }
+
             /// Stops this voter. If it leads, it first hands leadership to another one.
             pub fn stop(&self) -> BoxFuture<'_, ()> {
                 Box::pin(start::stop(self))

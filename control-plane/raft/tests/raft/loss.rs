@@ -4,7 +4,7 @@ use crate::group::{Group, Raft, has_tenant, tenant, within};
 use kit::blocking::eventually;
 use raft::{Channels, StartError};
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 #[test]
 fn writes_survive_the_loss_of_a_voter_and_a_full_restart() {
@@ -110,15 +110,16 @@ fn stopping_leader_hands_over() {
     let group = Group::start(10_000);
     let leader = group.leader();
     group.voter(leader).write_surely(tenant(1, 1, "first"));
-    let began = Instant::now();
+    for id in group.running() {
+        group.voter(id).catch_up();
+        group.voter(id).raft.disable_election_timeout();
+    }
     group.voter(leader).run(async |raft: Raft| raft.stop().await);
     let successor = eventually("another leader", || {
         let id = group.running().into_iter().find(|id| *id != leader)?;
         let standing = group.voter(id).raft.standing().borrow().clone();
         standing.leader.filter(|id| *id != leader)
     });
-    // Without a transfer, an election starts after 1.75 s of silence, of which up to half a second may have passed.
-    assert!(began.elapsed() < Duration::from_millis(1_200), "{:?}", began.elapsed());
     group.voter(successor).write_surely(tenant(1, 2, "second"));
     assert!(group.voter(leader).write(tenant(1, 3, "third")).is_err());
 }
