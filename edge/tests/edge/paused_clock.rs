@@ -1,10 +1,10 @@
-//! When an edge starts a second attempt, to the millisecond.
+//! When an edge starts a second attempt or stops waiting, to the millisecond.
 //!
 //! The edge and its nodes run in real time. A request without a connection runs on the runtime that polls it, and
 //! here that one has a paused clock. So the timers of the request advance only when the test says so.
 
 use crate::intent::{VERSION, key};
-use crate::node::Act;
+use crate::node::{Act, TEXTS};
 use crate::world::{Running, SOON, STREAM, Scene, World, body};
 use edge::{Collected, Config, Handle};
 use routing::round::Round;
@@ -18,6 +18,9 @@ use tokio_util::sync::CancellationToken;
 use types::{Monotonic, NodeKey, header};
 
 const MILLISECOND: Duration = Duration::from_millis(1);
+const STEP: Duration = Duration::from_millis(5);
+const NEAR: &str = "us-east";
+const FAR: &str = "eu-west";
 
 /// The fields are dropped in this order: requests end before their edge does.
 struct PausedWorld {
@@ -58,6 +61,17 @@ impl PausedWorld {
         request
     }
 
+    /// Starts a request, and returns when the edge has its first event.
+    fn begin(&self, act: Act) -> JoinHandle<Collected> {
+        let request = self.ask(act);
+        let page =
+            format!("/requests/{}", self.world.near.seen()[0].headers[header::REQUEST_ID].to_str().unwrap());
+        self.until("the response begins", || {
+            self.real.block_on(self.world.admin(&page)).body.contains(r#""began""#)
+        });
+        request
+    }
+
     fn finish(&self, request: JoinHandle<Collected>) {
         self.until("the response ends", || request.is_finished());
         let response = self.paused.block_on(request).unwrap();
@@ -82,9 +96,21 @@ impl PausedWorld {
         });
     }
 
+    /// Advances the clock in small steps until the condition holds, and returns how long that took.
+    fn pass_until(&self, what: &str, limit: Duration, is_reached: impl Fn() -> bool) -> Duration {
+        let mut passed = Duration::ZERO;
+        while !is_reached() {
+            assert!(passed < limit, "not within {limit:?}: {what}");
+            self.pass(STEP);
+            passed += STEP;
+        }
+        passed
+    }
+
     /// The edge counts an attempt when it chooses the node, so no network lies between the timer and this figure.
-    fn far_attempts(&self) -> f64 {
-        self.real.block_on(self.world.metric(r#"rhumb_edge_routed_total{to_region="eu-west"}"#)).unwrap()
+    fn attempts(&self, region: &str) -> f64 {
+        let series = format!(r#"rhumb_edge_routed_total{{to_region="{region}"}}"#);
+        self.real.block_on(self.world.metric(&series)).unwrap()
     }
 }
 
@@ -119,9 +145,9 @@ fn a_hedge_starts_at_its_delay_and_no_sooner() {
         let request = edge.ask(Act::HangAfter(0));
         // Timers round up to a millisecond.
         edge.pass(Duration::from_millis(delay.as_millis() as u64) - MILLISECOND);
-        assert_eq!(edge.far_attempts(), 0.0, "a hedge before {delay:?}");
+        assert_eq!(edge.attempts(FAR), 0.0, "a hedge before {delay:?}");
         edge.pass(2 * MILLISECOND);
-        assert_eq!(edge.far_attempts(), 1.0, "no hedge after {delay:?}");
+        assert_eq!(edge.attempts(FAR), 1.0, "no hedge after {delay:?}");
         edge.finish(request);
     }
 }
@@ -129,16 +155,45 @@ fn a_hedge_starts_at_its_delay_and_no_sooner() {
 #[test]
 fn a_silent_stream_is_resumed_after_seven_tenths_of_a_second() {
     let edge = PausedWorld::start();
-    let request = edge.ask(Act::HangAfter(1));
-    let page =
-        format!("/requests/{}", edge.world.near.seen()[0].headers[header::REQUEST_ID].to_str().unwrap());
-    edge.until("the response begins", || {
-        edge.real.block_on(edge.world.admin(&page)).body.contains(r#""began""#)
-    });
+    let request = edge.begin(Act::HangAfter(1));
     edge.pass(699 * MILLISECOND);
-    assert_eq!(edge.far_attempts(), 0.0, "the stream is resumed too early");
+    assert_eq!(edge.attempts(FAR), 0.0, "the stream is resumed too early");
     // The edge adds the time of one step at the node.
     edge.pass(51 * MILLISECOND);
-    assert_eq!(edge.far_attempts(), 1.0, "the stream is not resumed in time");
+    assert_eq!(edge.attempts(FAR), 1.0, "the stream is not resumed in time");
+    edge.finish(request);
+}
+
+#[test]
+fn a_hanging_resume_is_replaced_within_a_second() {
+    let before_the_head = || Act::Later(Box::new(Act::Serve));
+    for (loss, resume, limit_ms) in [
+        (Act::DieAfter(1), Act::HangAfter(0), 1000),
+        (Act::DieAfter(2), before_the_head(), 1000),
+        // These include the silence before the first resume.
+        (Act::HangAfter(1), Act::HangAfter(0), 1700),
+        (Act::HangAfter(2), before_the_head(), 1700),
+    ] {
+        let case = format!("{loss:?}, {resume:?}");
+        let limit = limit_ms * MILLISECOND;
+        let edge = PausedWorld::start();
+        edge.world.far.will([resume]);
+        let request = edge.begin(loss);
+        let until_first = edge.pass_until(&case, limit, || edge.attempts(FAR) == 1.0);
+        edge.until("the far node is asked", || !edge.world.far.seen().is_empty());
+        let until_second = edge.pass_until(&case, limit - until_first, || edge.attempts(NEAR) == 2.0);
+        assert!(until_second >= 300 * MILLISECOND - STEP, "{case}: a second resume after {until_second:?}");
+        edge.finish(request);
+    }
+}
+
+#[test]
+fn a_stream_that_hangs_after_its_finish_reason_ends_before_it_would_be_resumed() {
+    let edge = PausedWorld::start();
+    let request = edge.begin(Act::HangAfter(TEXTS.len()));
+    edge.pass_until("the response ends", 700 * MILLISECOND, || {
+        assert_eq!(edge.attempts(FAR), 0.0);
+        request.is_finished()
+    });
     edge.finish(request);
 }

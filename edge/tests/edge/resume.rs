@@ -5,7 +5,6 @@ use crate::intent::drain;
 use crate::node::{Act, TEXTS};
 use crate::world::{Got, SOON, STREAM, World, body, got};
 use kit::voter::Change;
-use std::time::{Duration, Instant};
 use types::{Failure, ResumeLine, header};
 
 const WITH_USAGE: &str = r#", "stream":true,"stream_options":{"include_usage":true}"#;
@@ -214,24 +213,21 @@ async fn a_hanging_stream_is_cancelled_once_another_node_resumes_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_hanging_resume_costs_little_time_and_no_bytes() {
+async fn a_hanging_resume_costs_no_bytes() {
     let world = World::start().await;
     let wanted = undisturbed(&world, WITH_USAGE).await;
     let before_the_head = || Act::Later(Box::new(Act::Serve));
-    for (loss, resumed, limit_ms) in [
-        (Act::DieAfter(1), Act::HangAfter(0), 1000),
-        (Act::DieAfter(2), before_the_head(), 1000),
-        (Act::HangAfter(1), Act::HangAfter(0), 1700),
-        (Act::HangAfter(2), before_the_head(), 1700),
+    for (loss, resumed) in [
+        (Act::DieAfter(1), Act::HangAfter(0)),
+        (Act::DieAfter(2), before_the_head()),
+        (Act::HangAfter(1), Act::HangAfter(0)),
+        (Act::HangAfter(2), before_the_head()),
     ] {
         let case = format!("{loss:?}, {resumed:?}");
         world.near.will([loss]);
         world.far.will([resumed]);
-        let began = Instant::now();
         let got = world.ask(WITH_USAGE).await;
-        let took = began.elapsed();
         assert_eq!(got.body.replace(EXACT, ""), wanted, "{case}");
-        assert!(took < Duration::from_millis(limit_ms), "{case}: {took:?}");
         assert_eq!((world.near.seen().len(), world.far.seen().len()), (2, 1), "{case}");
         // A success in between, so that the breaker stays closed.
         assert_eq!(world.ask("").await.status, 200);
