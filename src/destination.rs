@@ -118,15 +118,12 @@ impl DestinationOptions {
                 })?;
             targets.push(Target::new(&region.edge, Some(name.to_string()), Trust::System)?);
         }
-        let place = match targets.is_empty() {
-            true => {
-                targets.push(Target::new(&sandbox.endpoint, None, Trust::System)?);
-                sandbox.endpoint
-            }
-            false => {
-                let names: Vec<&str> = self.regions.iter().map(RegionName::as_str).collect();
-                format!("the edges of {}", names.join(", "))
-            }
+        let place = if targets.is_empty() {
+            targets.push(Target::new(&sandbox.endpoint, None, Trust::System)?);
+            sandbox.endpoint
+        } else {
+            let names: Vec<&str> = self.regions.iter().map(RegionName::as_str).collect();
+            format!("the edges of {}", names.join(", "))
         };
         Ok(Destination {
             targets,

@@ -74,9 +74,12 @@ pub async fn look(
     retries: bool,
 ) -> anyhow::Result<Offer> {
     let question = Question::Look(Credentials { token: token.secret, claim });
-    let ask = async |voter| match retries {
-        true => (voter, join::ask_once(voter, token.pin, &question).await),
-        false => (voter, join::ask(voter, token.pin, &question).await),
+    let ask = async |voter| {
+        if retries {
+            (voter, join::ask_once(voter, token.pin, &question).await)
+        } else {
+            (voter, join::ask(voter, token.pin, &question).await)
+        }
     };
     let (mut asked, mut errors) = (FuturesUnordered::from_iter(voters.iter().map(ask)), Vec::new());
     let (voter, answered) = loop {

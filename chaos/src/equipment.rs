@@ -25,9 +25,10 @@ pub struct Libraries {
 
 impl Libraries {
     pub fn prepare(equipment: Equipment, home: &Path) -> anyhow::Result<Self> {
-        let clock = match equipment.clocks {
-            true => Some(libfaketime().context("libfaketime is missing; install the package `faketime`")?),
-            false => None,
+        let clock = if equipment.clocks {
+            Some(libfaketime().context("libfaketime is missing; install the package `faketime`")?)
+        } else {
+            None
         };
         let disk = equipment.disks.then(|| compile(home, "disk", include_str!("disk.c"))).transpose()?;
         let resolver = equipment.resolvers.then(|| compile(home, "resolver", include_str!("resolver.c")));

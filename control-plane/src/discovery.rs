@@ -50,9 +50,8 @@ impl Discovery {
             let groups = groups(&process.host, role, reached_at, &process.status);
             seen.insert((process.host, role), ProcessTargets { at, has_joined: host.is_some(), groups });
         }
-        seen.retain(|(host, role), it| match it.has_joined {
-            true => joined(host, *role).is_some(),
-            false => it.at.elapsed() < UNJOINED_KEPT,
+        seen.retain(|(host, role), it| {
+            if it.has_joined { joined(host, *role).is_some() } else { it.at.elapsed() < UNJOINED_KEPT }
         });
         seen.values().flat_map(|it| it.groups.clone()).collect()
     }

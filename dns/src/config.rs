@@ -53,9 +53,10 @@ impl Config {
     pub(crate) fn public(&self) -> Vec<SocketAddr> {
         let File { listen, public_addresses, .. } = &self.0;
         let with_port = |ip: &IpAddr| SocketAddr::new(*ip, listen[0].port());
-        match public_addresses.is_empty() {
-            true => vec![SocketAddr::new(std::net::Ipv4Addr::UNSPECIFIED.into(), listen[0].port())],
-            false => public_addresses.iter().map(with_port).collect(),
+        if public_addresses.is_empty() {
+            vec![SocketAddr::new(std::net::Ipv4Addr::UNSPECIFIED.into(), listen[0].port())]
+        } else {
+            public_addresses.iter().map(with_port).collect()
         }
     }
 }

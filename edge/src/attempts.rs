@@ -310,9 +310,10 @@ impl<'a> Attempts<'a> {
         let model = self.admitted.name().to_string();
         // What every node says is the response. Clients choose their fallbacks by its status.
         if all(&[Rejection::NoModel, Rejection::NoPath]) && !self.has_unasked_server() {
-            match all(&[Rejection::NoModel]) {
-                true => Refusal::UnknownModel { model },
-                false => Refusal::NotServed { path: self.path, model },
+            if all(&[Rejection::NoModel]) {
+                Refusal::UnknownModel { model }
+            } else {
+                Refusal::NotServed { path: self.path, model }
             }
         } else if all(&[Rejection::RateLimit]) {
             Refusal::ServersLimited {

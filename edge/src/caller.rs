@@ -32,9 +32,10 @@ impl Edge {
     }
 
     pub(crate) fn check_certificate(&self) -> Result<(), Refusal> {
-        match self.is_revoked.load(Relaxed) {
-            true => Err(Refusal::NotReady { missing: "valid certificate" }),
-            false => Ok(()),
+        if self.is_revoked.load(Relaxed) {
+            Err(Refusal::NotReady { missing: "valid certificate" })
+        } else {
+            Ok(())
         }
     }
 

@@ -172,9 +172,10 @@ async fn probe(
         }
         let was_told = host.as_ref().is_some_and(|host| !host.is_silent());
         let interval = edge.health().probe_interval(&target.key, edge.clock.now());
-        match was_told {
-            true => pause(&edge, &target.key, asked, host::next_turn(host.as_mut(), asked)).await,
-            false => pause(&edge, &target.key, asked, tokio::time::sleep_until(asked + interval)).await,
+        if was_told {
+            pause(&edge, &target.key, asked, host::next_turn(host.as_mut(), asked)).await;
+        } else {
+            pause(&edge, &target.key, asked, tokio::time::sleep_until(asked + interval)).await;
         }
         // The probe that its agent has just missed was for this server too.
         if was_told && host.as_ref().is_some_and(Host::is_silent) {

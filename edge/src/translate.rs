@@ -36,11 +36,12 @@ pub(crate) async fn response(
     held: &mut BodyBytes,
 ) -> Result<Option<Chat>, Stop> {
     let (id, owner, is_turn) = (record.id, caller.owner_of_responses(), recipient.turn().is_some());
-    let (earlier, is_background) = match owner.is_some() || is_turn || caller.keeps_files() {
-        true => earlier(edge, recipient, caller, &body)
+    let (earlier, is_background) = if owner.is_some() || is_turn || caller.keeps_files() {
+        earlier(edge, recipient, caller, &body)
             .await
-            .map(|(earlier, is_background)| (Some(earlier), is_background))?,
-        false => (None, false),
+            .map(|(earlier, is_background)| (Some(earlier), is_background))?
+    } else {
+        (None, false)
     };
     let (bytes, can_keep) = (body.len() + earlier.as_ref().map_or(0, Earlier::bytes), owner.is_some());
     held.grow(bytes)?;

@@ -80,9 +80,10 @@ impl Model {
             .map(|number| Layer::load(&mut weights, &config, number))
             .collect::<Result<_, _>>()?;
         let norm = weights.vector("model.norm.weight", config.hidden)?;
-        let head = match config.tied {
-            true => None,
-            false => Some(weights.matrix("lm_head.weight", config.vocabulary, config.hidden)?),
+        let head = if config.tied {
+            None
+        } else {
+            Some(weights.matrix("lm_head.weight", config.vocabulary, config.hidden)?)
         };
         let frequencies = Frequencies::new(config.rope_theta, config.head_dim, config.rope_scaling);
         let packed = weights.pack(manifest.version(), available)?;

@@ -238,9 +238,10 @@ fn cache_size(config: &Config, context: usize, shape: KvShape, memory: Memory) -
         return Err(StartError::CacheTooSmall { kv_tokens, needed });
     }
     if kv_tokens > tokens_in(room) {
-        let remedy = match needed > tokens_in(room) {
-            true => "raise its memory limit, or choose a model with a shorter context",
-            false => "lower kv_tokens",
+        let remedy = if needed > tokens_in(room) {
+            "raise its memory limit, or choose a model with a shorter context"
+        } else {
+            "lower kv_tokens"
         };
         return Err(StartError::CacheTooLarge { kv_tokens, bytes: shape.bytes(kv_tokens), room, remedy });
     }

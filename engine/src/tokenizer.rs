@@ -48,9 +48,10 @@ impl From<tokenizers::Error> for TokenizeError {
 
 impl Tokenizer {
     pub fn read(directory: &Path, manifest: &Manifest) -> Result<Self, TokenizerError> {
-        let (file, read) = match manifest.files.contains_key(TOKENIZER) {
-            true => (TOKENIZER, tokenizers::Tokenizer::from_file(directory.join(TOKENIZER))),
-            false => (WORD_PIECES, word_pieces::read(directory)),
+        let (file, read) = if manifest.files.contains_key(TOKENIZER) {
+            (TOKENIZER, tokenizers::Tokenizer::from_file(directory.join(TOKENIZER)))
+        } else {
+            (WORD_PIECES, word_pieces::read(directory))
         };
         let failed = |error: tokenizers::Error| TokenizerError { file, reason: error.to_string() };
         let mut inner = read.map_err(failed)?;

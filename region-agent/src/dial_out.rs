@@ -50,13 +50,16 @@ impl DialOut {
                 dialling.entry(edge.clone()).or_insert_with(start);
             }
             let data = data.clone();
-            let save = move || match saved(&data) == wanted {
-                true => Ok(()),
-                false => write_atomically(
-                    &data.join(FILE),
-                    String::from_iter(wanted.iter().map(|it| format!("{it}\n"))),
-                    Readers::Owner,
-                ),
+            let save = move || {
+                if saved(&data) == wanted {
+                    Ok(())
+                } else {
+                    write_atomically(
+                        &data.join(FILE),
+                        String::from_iter(wanted.iter().map(|it| format!("{it}\n"))),
+                        Readers::Owner,
+                    )
+                }
             };
             if let Ok(Err(error)) = tokio::task::spawn_blocking(save).await {
                 warn!(%error, "cannot save the list of edges; a restart without a voter begins with the one before");

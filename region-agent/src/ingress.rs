@@ -65,9 +65,10 @@ impl Service for Node {
             peer.redial();
             return Response::new(Either::Left(Either::Left(Full::default())));
         }
-        match request.uri().path().starts_with(header::SERVERS_PATH) {
-            true => proxy::pass_on(&self, request).await.map(|body| Either::Right(Either::Left(body))),
-            false => answer(&self, request).await.map(Either::Left),
+        if request.uri().path().starts_with(header::SERVERS_PATH) {
+            proxy::pass_on(&self, request).await.map(|body| Either::Right(Either::Left(body)))
+        } else {
+            answer(&self, request).await.map(Either::Left)
         }
     }
 

@@ -108,9 +108,10 @@ fn rhumb_commands(line: &str) -> Vec<Vec<String>> {
     let rhumb = |words: Vec<String>| {
         let words: Vec<String> = words.into_iter().filter(|word| !word.is_empty()).collect();
         // To these, `rhumb` is a release or a namespace, unless it follows `--`.
-        let own = match words.iter().any(|word| word == "helm" || word == "kubectl") {
-            true => words.iter().position(|word| word == "--")?,
-            false => 0,
+        let own = if words.iter().any(|word| word == "helm" || word == "kubectl") {
+            words.iter().position(|word| word == "--")?
+        } else {
+            0
         };
         let is_rhumb = |word: &String| word == "rhumb" || word == "target/debug/rhumb";
         let start = own + words[own..].iter().position(is_rhumb)?;

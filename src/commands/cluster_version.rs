@@ -53,9 +53,10 @@ impl Cluster {
 
 fn text(raised: &Raised) -> String {
     let Raised { before, now, held_back_by } = raised;
-    let mut text = match before < now {
-        true => format!("the cluster uses version {now} now; it was {before}\n"),
-        false => format!("the cluster uses version {now} already\n"),
+    let mut text = if before < now {
+        format!("the cluster uses version {now} now; it was {before}\n")
+    } else {
+        format!("the cluster uses version {now} already\n")
     };
     if !held_back_by.is_empty() {
         let voters = held_back_by.join(", ");

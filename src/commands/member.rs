@@ -223,16 +223,15 @@ async fn remove(of: &Named, yes: bool) -> anyhow::Result<()> {
         return Ok(());
     }
     let member = member?;
-    let question = match member.votes {
-        false => format!("Remove learner {} (member {})?", of.name, member.id),
-        true => {
-            let left = members.voters().count().saturating_sub(1);
-            let survives = left.saturating_sub(1) / 2;
-            format!(
-                "Remove voter {} (member {})? {left} voters remain. They survive the loss of {survives}.",
-                of.name, member.id
-            )
-        }
+    let question = if member.votes {
+        let left = members.voters().count().saturating_sub(1);
+        let survives = left.saturating_sub(1) / 2;
+        format!(
+            "Remove voter {} (member {})? {left} voters remain. They survive the loss of {survives}.",
+            of.name, member.id
+        )
+    } else {
+        format!("Remove learner {} (member {})?", of.name, member.id)
     };
     if !confirm(&question, yes)? {
         return Ok(());

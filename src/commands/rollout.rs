@@ -168,11 +168,10 @@ pub async fn start(
         others.for_each(|difference| say!("{difference}"));
         say!("started at revision {revision}; `rhumb rollout status {model}` shows how it goes");
     }
-    match wait {
-        true => show(&cluster, model, wait, at).await,
-        false => {
-            at.output.print(&rollout::get(&cluster, model).await?, String::new).map(|()| ExitCode::SUCCESS)
-        }
+    if wait {
+        show(&cluster, model, wait, at).await
+    } else {
+        at.output.print(&rollout::get(&cluster, model).await?, String::new).map(|()| ExitCode::SUCCESS)
     }
 }
 
@@ -280,9 +279,10 @@ impl Target {
         };
         let row = rollout::get(&cluster, model).await?;
         say!("{}{}", if revision.is_none() { "nothing to do: " } else { "" }, render::headline(&row));
-        match wait && row.rollout.is_active() {
-            true => show(&cluster, model, wait, at).await,
-            false => at.output.print(&row, String::new).map(|()| ExitCode::SUCCESS),
+        if wait && row.rollout.is_active() {
+            show(&cluster, model, wait, at).await
+        } else {
+            at.output.print(&row, String::new).map(|()| ExitCode::SUCCESS)
         }
     }
 }

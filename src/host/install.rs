@@ -115,12 +115,13 @@ impl Setup {
             });
             place::replace(&new, path, &aside)
                 .with_context(|| format!("cannot create {}", path.display()))?;
-            match is_kept {
-                true => say!(
+            if is_kept {
+                say!(
                     "note: the data of the previous voter is now in {}; delete it when the cluster is healthy",
                     aside.display()
-                ),
-                false => drop(fs::remove_dir_all(aside)),
+                );
+            } else {
+                drop(fs::remove_dir_all(aside));
             }
             anyhow::Ok(())
         };
@@ -218,8 +219,8 @@ impl Setup {
                 let mut new =
                     configuration::control_plane::file(site, name, id, listen, usable(members, layout));
                 new.authority = Some(layout.authority());
-                let file = match kept {
-                    true => control_plane::File {
+                let file = if kept {
+                    control_plane::File {
                         id,
                         listen,
                         admin,
@@ -228,8 +229,9 @@ impl Setup {
                         identity: new.identity,
                         authority: new.authority,
                         ..configuration::parse(&path, role.as_str())?
-                    },
-                    false => new,
+                    }
+                } else {
+                    new
                 };
                 annotated::toml(
                     &header,
@@ -244,15 +246,16 @@ impl Setup {
                     handover,
                     ..configuration::edge::file(site, name, &voters)
                 };
-                let file = match kept {
-                    true => edge::File {
+                let file = if kept {
+                    edge::File {
                         name: new.name,
                         admin,
                         control_plane: new.control_plane,
                         identity: new.identity,
                         ..configuration::parse(&path, role.as_str())?
-                    },
-                    false => new,
+                    }
+                } else {
+                    new
                 };
                 annotated::toml(
                     &header,
@@ -262,16 +265,17 @@ impl Setup {
             }
             Role::Dns => {
                 let new = configuration::dns::file(site, name, vec![listen], &voters);
-                let file = match kept {
-                    true => dns::File {
+                let file = if kept {
+                    dns::File {
                         name: new.name,
                         listen: new.listen,
                         admin,
                         control_plane: new.control_plane,
                         identity: new.identity,
                         ..configuration::parse(&path, role.as_str())?
-                    },
-                    false => new,
+                    }
+                } else {
+                    new
                 };
                 annotated::toml(
                     &header,
@@ -286,8 +290,8 @@ impl Setup {
                     handover,
                     ..configuration::region_agent::file(site, self.zone.clone(), name, listen, logs, &voters)
                 };
-                let file = match kept {
-                    true => region_agent::File {
+                let file = if kept {
+                    region_agent::File {
                         control_plane: new.control_plane,
                         identity: new.identity,
                         node: new.node,
@@ -295,8 +299,9 @@ impl Setup {
                         ingress: listen,
                         zone: new.zone,
                         ..configuration::parse(&path, role.as_str())?
-                    },
-                    false => new,
+                    }
+                } else {
+                    new
                 };
                 annotated::toml(
                     &header,

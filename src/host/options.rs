@@ -91,11 +91,10 @@ fn setting(text: &str) -> Result<(Role, Table), &'static str> {
     let (name, value) = assignment.split_once('=').ok_or(wrong)?;
     let table = assignment.parse().or_else(|_| format!("{name}={}", Value::from(value)).parse());
     let table: Table = table.map_err(|_| wrong)?;
-    match FROM_CLUSTER.iter().any(|name| table.contains_key(*name)) {
-        true => Err(
-            "must not change what the host is or where its files are; the token and the cluster decide that",
-        ),
-        false => Ok((role, table)),
+    if FROM_CLUSTER.iter().any(|name| table.contains_key(*name)) {
+        Err("must not change what the host is or where its files are; the token and the cluster decide that")
+    } else {
+        Ok((role, table))
     }
 }
 

@@ -208,9 +208,10 @@ impl FromStr for Rate {
 
 impl fmt::Display for Rate {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.first.total_cmp(&self.last).is_eq() {
-            true => write!(formatter, "{}", self.first),
-            false => write!(formatter, "{} to {}", self.first, self.last),
+        if self.first.total_cmp(&self.last).is_eq() {
+            write!(formatter, "{}", self.first)
+        } else {
+            write!(formatter, "{} to {}", self.first, self.last)
         }
     }
 }
@@ -244,9 +245,10 @@ impl FromStr for Span {
 
 impl fmt::Display for Span {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.min == self.max {
-            true => write!(formatter, "{}", self.min),
-            false => write!(formatter, "{}..{}", self.min, self.max),
+        if self.min == self.max {
+            write!(formatter, "{}", self.min)
+        } else {
+            write!(formatter, "{}..{}", self.min, self.max)
         }
     }
 }

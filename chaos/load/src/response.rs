@@ -207,9 +207,10 @@ pub fn whole(body: &[u8], seen: &mut Received) -> Outcome {
     if let Some(code) = choices.iter().find_map(Choice::failure) {
         return Outcome::from_early_end(seen, Some(200), &code);
     }
-    match choices.iter().any(Choice::has_text) {
-        true => Outcome::Served,
-        false => Outcome::from_early_end(seen, Some(200), "empty"),
+    if choices.iter().any(Choice::has_text) {
+        Outcome::Served
+    } else {
+        Outcome::from_early_end(seen, Some(200), "empty")
     }
 }
 

@@ -66,9 +66,10 @@ impl Summary {
         let kind = record.outcome.kind();
         let known = (kind, cause.clone());
         // The codes are the server's, so their number needs a limit.
-        let key = match self.causes.len() < CAUSES_MAX || self.causes.contains_key(&known) {
-            true => known,
-            false => (kind, Cause { status: None, code: OTHERS.to_owned() }),
+        let key = if self.causes.len() < CAUSES_MAX || self.causes.contains_key(&known) {
+            known
+        } else {
+            (kind, Cause { status: None, code: OTHERS.to_owned() })
         };
         *self.causes.entry(key).or_default() += 1;
     }

@@ -115,10 +115,8 @@ async fn one(
         None => never_began(),
     };
     clients.remove(&stage).await;
-    let is_surprise = match options.sabotage {
-        true => report.verdict != Verdict::Failed,
-        false => report.verdict != Verdict::Passed,
-    };
+    let is_surprise =
+        if options.sabotage { report.verdict != Verdict::Failed } else { report.verdict != Verdict::Passed };
     stage.close(report.verdict, is_surprise && !interrupted.is_cancelled()).await;
     Ok(report)
 }

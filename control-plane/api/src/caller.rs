@@ -113,9 +113,10 @@ impl<P> Caller<P> {
     }
 
     pub(super) fn check_tenant(&self, tenant: &TenantName) -> Result<()> {
-        match self.may_see(tenant) {
-            true => Ok(()),
-            false => Err(self.deny(&format!("this token is limited to other tenants than tenant/{tenant}"))),
+        if self.may_see(tenant) {
+            Ok(())
+        } else {
+            Err(self.deny(&format!("this token is limited to other tenants than tenant/{tenant}")))
         }
     }
 
@@ -131,9 +132,10 @@ impl<P> Caller<P> {
         let is_suspended = |state: &State| {
             state.get(&id).and_then(|it| Tenant::from_resource(&it.resource)).is_some_and(|it| it.suspended)
         };
-        match self.is_tenants() && self.read(is_suspended) {
-            true => Err(self.deny(&format!("{id} is suspended; its tokens can only read, and revoke keys"))),
-            false => Ok(()),
+        if self.is_tenants() && self.read(is_suspended) {
+            Err(self.deny(&format!("{id} is suspended; its tokens can only read, and revoke keys")))
+        } else {
+            Ok(())
         }
     }
 

@@ -68,9 +68,10 @@ impl Once {
         }
         let of = Idempotency { id: self.id(caller), request: self.request };
         let find = |state: &State| state.access().receipt(&of.id, raft::now()).copied();
-        let repeated = |receipt: Receipt| match receipt.of == of {
-            true => Ok(Written { receipt, is_replayed: true, stranded: Stranded::default() }),
-            false => {
+        let repeated = |receipt: Receipt| {
+            if receipt.of == of {
+                Ok(Written { receipt, is_replayed: true, stranded: Stranded::default() })
+            } else {
                 Err(Code::IdempotencyKeyReused.because("this Idempotency-Key was used for another request"))
             }
         };

@@ -140,9 +140,10 @@ impl Dialer {
         let found = timeout(REFUSED_WITHIN, found).await.ok()?;
         let found = found.into_iter().collect::<io::Result<Vec<_>>>().ok()?.concat();
         let results = join_all(found.into_iter().map(is_refused_at)).await;
-        match results.contains(&Some(false)) {
-            true => Some(false),
-            false => (!results.is_empty() && !results.contains(&None)).then_some(true),
+        if results.contains(&Some(false)) {
+            Some(false)
+        } else {
+            (!results.is_empty() && !results.contains(&None)).then_some(true)
         }
     }
 

@@ -80,15 +80,10 @@ impl Resources {
         let in_block = |block: &Arc<Vec<Arc<Stored>>>| {
             let is = |stored: &Arc<Stored>| stored.resource.kind() == kind;
             let ends = [&block[0], &block[block.len() - 1]].map(|stored| stored.resource.kind());
-            match ends[0] == ends[1] {
-                true => {
-                    if is(&block[0]) {
-                        block.len()
-                    } else {
-                        0
-                    }
-                }
-                false => block.iter().filter(|stored| is(stored)).count(),
+            if ends[0] == ends[1] {
+                if is(&block[0]) { block.len() } else { 0 }
+            } else {
+                block.iter().filter(|stored| is(stored)).count()
             }
         };
         self.blocks.iter().map(in_block).sum()

@@ -131,9 +131,10 @@ impl ClusterCache {
         let site = self.site.clone();
         let read =
             async move { Ok(requests::List::new(&filter, site.ask_edges(&requests::path(&filter)?).await)) };
-        match is_shared {
-            true => self.troubled.get(read_timeout, read).await,
-            false => Latest::new(FILTERED_TIMEOUT).get(FILTERED_TIMEOUT, read).await,
+        if is_shared {
+            self.troubled.get(read_timeout, read).await
+        } else {
+            Latest::new(FILTERED_TIMEOUT).get(FILTERED_TIMEOUT, read).await
         }
     }
 

@@ -151,10 +151,11 @@ impl Ledger {
     fn timely(&self, stamp: u32, now: u32, is_known: bool, roll_up: &RollUp) -> Result<(), RollUpRefusal> {
         let newest = stamp.max(self.head.now).saturating_add(AHEAD_HOURS_MAX);
         let kept = (now / HOURS_A_DAY).saturating_sub(KEPT_DAYS).saturating_mul(HOURS_A_DAY);
-        let oldest = match is_known {
-            true => kept,
+        let oldest = if is_known {
+            kept
+        } else {
             // This log may have been forgotten after it was counted. Everything in it would then be older than this.
-            false => kept.max(now.saturating_add(1).saturating_sub(REMEMBERED_HOURS - AHEAD_HOURS_MAX)),
+            kept.max(now.saturating_add(1).saturating_sub(REMEMBERED_HOURS - AHEAD_HOURS_MAX))
         };
         for line in &roll_up.lines {
             if line.hour > newest {
@@ -176,10 +177,11 @@ impl Ledger {
         }
         let has = |rows: &Arc<Rows>| rows.has(place.0, place.1, &series);
         let has_room = self.rows < self.rows_max || self.tenants.get(&line.tenant).is_some_and(has);
-        let ((grain, at), series) = match has_room {
-            true => (place, series),
+        let ((grain, at), series) = if has_room {
+            (place, series)
+        } else {
             // The total of a tenant for a month is always kept, even if that takes one row more.
-            false => (Detail::month_of(line.hour), Series::unknown()),
+            (Detail::month_of(line.hour), Series::unknown())
         };
         let id = RowId { tenant: line.tenant.clone(), grain, at, of: self.series.get(series) };
         let sums = self.add_row(&id, &sums);

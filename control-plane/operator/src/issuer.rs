@@ -105,10 +105,8 @@ pub async fn get(cluster: &Cluster, name: &IssuerName) -> Result<Row> {
     let known = read(cluster, name).await?;
     let (issuer, stored) = require::<Issuer>(&known, &ResourceId::Issuer(name.clone()))?;
     let ids = Vec::from_iter(issuer.rules.iter().map(|rule| ResourceId::Key(rule.key)));
-    let keys = match ids.is_empty() {
-        true => Resources::new(),
-        false => cluster.read_ids(&Vec::from_iter(&ids)).await?,
-    };
+    let keys =
+        if ids.is_empty() { Resources::new() } else { cluster.read_ids(&Vec::from_iter(&ids)).await? };
     let tenants = all::<Key>(&keys).map(|(key, _)| (key.id, key.tenant.clone())).collect();
     Ok(Row { issuer: issuer.clone(), tenants, revision: stored.revision })
 }

@@ -402,10 +402,10 @@ fn own_policy<'a>(known: &'a Resources, name: &TenantName) -> Option<&'a Stored>
 async fn read_one(cluster: &Cluster, name: &TenantName) -> Result<Resources> {
     let id = ResourceId::Tenant(name.clone());
     let known = cluster.read_ids(&[&id, &ResourceId::Policy(policy_name(name))]).await?;
-    match require::<Tenant>(&known, &id)?.0.policy.as_ref().is_some_and(|policy| *policy != policy_name(name))
-    {
-        true => cluster.read_ids_and_kinds(&[&id], &[Kind::Policy]).await,
-        false => Ok(known),
+    if require::<Tenant>(&known, &id)?.0.policy.as_ref().is_some_and(|policy| *policy != policy_name(name)) {
+        cluster.read_ids_and_kinds(&[&id], &[Kind::Policy]).await
+    } else {
+        Ok(known)
     }
 }
 

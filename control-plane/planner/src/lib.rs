@@ -121,9 +121,10 @@ impl Planner {
                 if model.is_deployed {
                     round.headroom.extend(headroom::rows(name, &sites, memory));
                 }
-                let orders = match model.is_prefill {
-                    true => Orders::default(),
-                    false => Orders::new(name, model, is_idle, handover.as_mut(), facts),
+                let orders = if model.is_prefill {
+                    Orders::default()
+                } else {
+                    Orders::new(name, model, is_idle, handover.as_mut(), facts)
                 };
                 let (mut plan, mut cramped) = (None, Vec::new());
                 if model.scaling().is_some() || !model.pools.is_empty() {

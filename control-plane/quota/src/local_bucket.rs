@@ -199,9 +199,10 @@ impl LocalBucket {
         self.refill_alone(spec, contact, now);
         let burst = contact.burst(spec, now);
         // One request may always go below zero. Otherwise a small limit would admit none at an edge that is alone.
-        let may = match spec.is_concurrency() {
-            true => self.reserved == 0 || self.reserved + need <= burst,
-            false => self.bucket.level >= 0 || self.bucket.level + burst >= need,
+        let may = if spec.is_concurrency() {
+            self.reserved == 0 || self.reserved + need <= burst
+        } else {
+            self.bucket.level >= 0 || self.bucket.level + burst >= need
         };
         if may {
             self.spend(need, spec);

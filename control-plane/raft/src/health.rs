@@ -22,9 +22,12 @@ impl<S: Replicated> Raft<S> {
         let (local, members) = (&self.0.local, self.members());
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let logged = |id: u64| match id == local.id {
-            true => metrics.last_log_index,
-            false => metrics.replication.as_ref()?.get(&id)?.as_ref().map(|last| last.index),
+        let logged = |id: u64| {
+            if id == local.id {
+                metrics.last_log_index
+            } else {
+                metrics.replication.as_ref()?.get(&id)?.as_ref().map(|last| last.index)
+            }
         };
         let silent = |id: u64| if id == local.id { Duration::ZERO } else { local.contacts.silent(id) };
         members

@@ -58,12 +58,13 @@ pub(crate) fn watch_standing<S: Replicated>(
                     leads_since.or_else(|| Some((term, std::time::Instant::now()))).filter(|_| is_leader);
                 // openraft names a leader until it knows of another one. After too long a silence, that leader no
                 // longer counts: a follower has not heard from it, or no majority has answered it.
-                let silent = match is_leader {
+                let silent = if is_leader {
                     // The voters that elected it may have died before they answered anything else.
-                    true => confirmed(&metrics)
+                    confirmed(&metrics)
                         .or_else(|| leads_since.map(|(_, since)| since.elapsed()))
-                        .unwrap_or_default(),
-                    false => local.leader_contact.elapsed(),
+                        .unwrap_or_default()
+                } else {
+                    local.leader_contact.elapsed()
                 };
                 let leader = metrics.current_leader.filter(|_| silent < LEADER_SILENT_MAX);
                 let is_leader = is_leader && leader.is_some();

@@ -199,10 +199,10 @@ pub(crate) fn open<S: Replicated>(data: &Path, had_progress: bool) -> Result<(Lo
     let snapshots = Snapshots::open(&snapshot_dir).map_err(file_error(&snapshot_dir))?;
     for kept in snapshots.kept().map_err(file_error(&snapshot_dir))? {
         snapshot::check::<S>(&kept).map_err(|damage| {
-            let repair = match image_path.exists() {
-                true => "delete the file and start again; the voter takes a new snapshot when it needs one"
-                    .to_owned(),
-                false => RESTORE.to_owned(),
+            let repair = if image_path.exists() {
+                "delete the file and start again; the voter takes a new snapshot when it needs one".to_owned()
+            } else {
+                RESTORE.to_owned()
             };
             StartError::Damaged { damage, repair }
         })?;
@@ -214,9 +214,10 @@ pub(crate) fn open<S: Replicated>(data: &Path, had_progress: bool) -> Result<(Lo
 
     let (image, held) = Image::open::<S>(&image_path).map_err(|error| match error {
         image::OpenError::Damaged(damage) => {
-            let repair = match newest >= purged {
-                true => "delete the file and start again; it is rebuilt from snapshot and log".to_owned(),
-                false => RESTORE.to_owned(),
+            let repair = if newest >= purged {
+                "delete the file and start again; it is rebuilt from snapshot and log".to_owned()
+            } else {
+                RESTORE.to_owned()
             };
             StartError::Damaged { damage, repair }
         }

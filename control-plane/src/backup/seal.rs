@@ -64,9 +64,10 @@ impl Seal {
         }
         let parse = |(at, key): (usize, &T)| -> Result<Box<dyn Recipient + Send + Sync>, BadRecipient> {
             let (key, bad) = (key.as_ref().trim(), |_| BadRecipient::NoKey { at: at + 1 });
-            Ok(match are_post_quantum {
-                true => Box::new(key.parse::<pq::Recipient>().map_err(bad)?),
-                false => Box::new(key.parse::<x25519::Recipient>().map_err(bad)?),
+            Ok(if are_post_quantum {
+                Box::new(key.parse::<pq::Recipient>().map_err(bad)?)
+            } else {
+                Box::new(key.parse::<x25519::Recipient>().map_err(bad)?)
             })
         };
         let keys = keys.iter().enumerate().map(parse).collect::<Result<_, _>>()?;

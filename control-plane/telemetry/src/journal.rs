@@ -48,9 +48,10 @@ impl Journal {
                 // A certificate that was about to expire for weeks has only been a fault since it has.
                 let is_same_stage =
                     before.is_fault == finding.is_fault || finding.is_fault && since < *until_unix_ms;
-                let is_same_run = match before.cause == finding.cause {
-                    true => was_open || since < *until_unix_ms + FLAPS_WITHIN,
-                    false => since < *until_unix_ms,
+                let is_same_run = if before.cause == finding.cause {
+                    was_open || since < *until_unix_ms + FLAPS_WITHIN
+                } else {
+                    since < *until_unix_ms
                 };
                 is_same_stage && is_same_run || !self.0[*at].has_ended
             });

@@ -105,10 +105,11 @@ impl TroubleDetector {
 
     /// `has_joined`: the cluster lists the host of this edge, and so notices itself when the edge is missing.
     pub fn add(&mut self, edge: &NodeKey, has_joined: bool, slice: &Slice, now: Monotonic) {
-        match has_joined {
-            true => self.heard.remove(&edge.region),
-            false => self.heard.insert(edge.region.clone(), now),
-        };
+        if has_joined {
+            self.heard.remove(&edge.region);
+        } else {
+            self.heard.insert(edge.region.clone(), now);
+        }
         let mut add = |subject, more: &Outcomes| {
             let (outcomes, regions) = self.arrived.entry(subject).or_default();
             outcomes.add(more);
@@ -338,9 +339,10 @@ impl Run {
     /// Without requests, nobody knows whether an outage has ended. It is taken to end when the next errors are overdue.
     fn quiet_max(&self) -> Duration {
         let Span { first, last, count } = self.span;
-        match self.is_outage() {
-            true => last.since(first).mul_f64(5.0 / count as f64).clamp(QUIET_MIN, QUIET_MAX),
-            false => QUIET_MAX,
+        if self.is_outage() {
+            last.since(first).mul_f64(5.0 / count as f64).clamp(QUIET_MIN, QUIET_MAX)
+        } else {
+            QUIET_MAX
         }
     }
 }

@@ -196,9 +196,10 @@ impl<M> Hold<M> {
 
     /// The whole response without any of its text.
     pub fn filtered_whole(&self, usage: Value) -> Vec<u8> {
-        let nothing = match self.is_chat {
-            true => ("message", json!({"role": "assistant", "content": "", "refusal": null})),
-            false => ("text", json!("")),
+        let nothing = if self.is_chat {
+            ("message", json!({"role": "assistant", "content": "", "refusal": null}))
+        } else {
+            ("text", json!(""))
         };
         let choices = (0..self.choices).map(|index| filtered(index, nothing.clone())).collect();
         let mut whole = self.frame.clone();
@@ -277,9 +278,10 @@ impl<M> Hold<M> {
             chunk.retain(|name, _| FRAME.contains(&name.as_str()));
             self.frame = chunk;
         }
-        match self.bytes > BYTES_MAX || self.channels.len() > CHANNELS_MAX {
-            true => Err(Unreadable::TooLong),
-            false => Ok(held),
+        if self.bytes > BYTES_MAX || self.channels.len() > CHANNELS_MAX {
+            Err(Unreadable::TooLong)
+        } else {
+            Ok(held)
         }
     }
 

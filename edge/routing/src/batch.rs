@@ -89,9 +89,10 @@ impl Classes {
     pub(crate) fn has_room(&self, limit: u32, now: Monotonic) -> bool {
         let (in_flight, is_quiet) = (self.batch + self.higher, self.is_quiet(now));
         // One request of a higher class runs in the spare slots, or a server with four would lose half of them.
-        let excused = match is_quiet {
-            true => self.yielding.values().filter(|yields| **yields == Yields::ToTheEnd).count() as u32,
-            false => self.higher.min(1),
+        let excused = if is_quiet {
+            self.yielding.values().filter(|yields| **yields == Yields::ToTheEnd).count() as u32
+        } else {
+            self.higher.min(1)
         };
         let fits = |used: u32, slots: u32| used + slots.div_ceil(SPARE_SHARE).saturating_sub(excused) < slots;
         let at_engine = in_flight + self.capacity.others();

@@ -60,9 +60,8 @@ pub(crate) fn pick<'p>(
     let Criteria { recall, shares, .. } = criteria;
     let held =
         recall.holder.filter(|held| held.shared_by.is_none_or(|others| shares.may_join(held.slot, others)));
-    let own_weight = |member: &Member| match member.is_unverified {
-        true => 1,
-        false => slow_start::weight(member.slow_since, NODE_RAMP, criteria.now),
+    let own_weight = |member: &Member| {
+        if member.is_unverified { 1 } else { slow_start::weight(member.slow_since, NODE_RAMP, criteria.now) }
     };
     // Nodes that have started together have no older ones to leave their traffic to.
     let most_weight = LazyCell::new(|| {

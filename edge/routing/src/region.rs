@@ -124,9 +124,12 @@ pub(crate) fn choose(views: &[View], is_lost: bool, purpose: Purpose, random: u6
                 (view.tries, view.total_us().saturating_add(penalty_us), view.region)
             };
             let least = with_good().min_by_key(cost);
-            least.map_or(RegionChoice::NoneHealthy, |(view, _)| match views[view].load_permille < SPILL_ALL {
-                true => RegionChoice::To { view, spilled: view != nearest },
-                false => RegionChoice::Crowded { view },
+            least.map_or(RegionChoice::NoneHealthy, |(view, _)| {
+                if views[view].load_permille < SPILL_ALL {
+                    RegionChoice::To { view, spilled: view != nearest }
+                } else {
+                    RegionChoice::Crowded { view }
+                }
             })
         }
     }

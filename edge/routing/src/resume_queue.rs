@@ -78,10 +78,11 @@ impl ResumeQueue {
         if self.admitted.remove(&ticket.position).is_some() {
             return Turn::Now;
         }
-        match self.waiting.contains_key(&ticket.position) {
-            true => Turn::In(self.wait(ticket.position, ASK_AGAIN_MAX).clamp(ASK_AGAIN_MIN, ASK_AGAIN_MAX)),
+        if self.waiting.contains_key(&ticket.position) {
+            Turn::In(self.wait(ticket.position, ASK_AGAIN_MAX).clamp(ASK_AGAIN_MIN, ASK_AGAIN_MAX))
+        } else {
             // The ticket was used before. Asking twice must not block a stream forever.
-            false => Turn::Now,
+            Turn::Now
         }
     }
 

@@ -40,9 +40,10 @@ impl RoutingTable {
             let rollout = before.traffic.get(name).and_then(|traffic| traffic.rollout.as_ref());
             let is_promoted = rollout.is_some() && self.promoted.contains(&model.version);
             let Some(before) = before.models.get(name) else { continue };
-            model.former = match before.version == model.version {
-                true => before.former.or(model.former),
-                false => Some(before.version).filter(|_| !is_promoted),
+            model.former = if before.version == model.version {
+                before.former.or(model.former)
+            } else {
+                Some(before.version).filter(|_| !is_promoted)
             };
             let mut others = self.traffic.get(name).into_iter().flat_map(|it| it.others(model.version));
             model.is_former_kept = others.any(|other| Some(other) == model.former);

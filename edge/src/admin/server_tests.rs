@@ -127,9 +127,10 @@ impl ServerTests {
 /// `None` while it runs.
 fn result_of(tests: &VecDeque<Test>, id: u64) -> Result<Option<String>, Untested> {
     let test = tests.iter().find(|test| test.id == id).ok_or(Untested::Lost)?;
-    match test.task.is_finished() {
-        true => test.result.get().cloned().unwrap_or(Err(Untested::Lost)).map(Some),
-        false => Ok(None),
+    if test.task.is_finished() {
+        test.result.get().cloned().unwrap_or(Err(Untested::Lost)).map(Some)
+    } else {
+        Ok(None)
     }
 }
 

@@ -205,11 +205,10 @@ impl<'a> Question<'a> {
             move |body: &[u8]| (negotiation.options(&error, is_repeated, &terms, body), negotiation, error);
         let (options, mut negotiation, error) = parse::read(&self.body, read).await;
         // A request that depends on probes waits for those of others, and longer for its own.
-        let (_turn, within) = match options.needs_probes() {
-            true => {
-                (timeout(NEEDED_PROBE_MAX, self.to.server.probe_turn.acquire()).await.ok(), NEEDED_PROBE_MAX)
-            }
-            false => (None, PROBE_MAX),
+        let (_turn, within) = if options.needs_probes() {
+            (timeout(NEEDED_PROBE_MAX, self.to.server.probe_turn.acquire()).await.ok(), NEEDED_PROBE_MAX)
+        } else {
+            (None, PROBE_MAX)
         };
         let lessons = run.map(|run| run.lessons.clone()).unwrap_or_default();
         let change = negotiation.rejected(error, options, &self.prober(&lessons, within)).await?;
@@ -229,9 +228,12 @@ impl<'a> Question<'a> {
         let name = server.config.served_name(self.model);
         let served_name = run.map_or(name.to_owned(), |run| run.listing.request_name(name).to_owned());
         let last_at = Instant::now() + 2 * within;
-        let send = move |probe| match Instant::now() < last_at {
-            true => self.probe(probe, within).boxed(),
-            false => std::future::ready(Reply::Failed).boxed(),
+        let send = move |probe| {
+            if Instant::now() < last_at {
+                self.probe(probe, within).boxed()
+            } else {
+                std::future::ready(Reply::Failed).boxed()
+            }
         };
         Prober { lessons, model: self.model, served_name, now: self.to.edge.clock.now(), send }
     }

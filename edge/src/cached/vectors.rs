@@ -100,9 +100,10 @@ impl Miss<'_> {
             let new = parse::read(&body, move |body| sent.split(&places, body, tokens)).await;
             for (at, vector) in missing.into_iter().zip(new.into_iter().flatten()) {
                 let (fits, content) = (vector.bytes() <= ENTRY_BYTES_MAX, Content::Vector(vector));
-                found[at] = Some(match fits {
-                    true => visit.put(inputs.keys[at], content),
-                    false => Arc::new(Cached { content, stored: visit.edge.clock.now() }),
+                found[at] = Some(if fits {
+                    visit.put(inputs.keys[at], content)
+                } else {
+                    Arc::new(Cached { content, stored: visit.edge.clock.now() })
                 });
             }
         }

@@ -114,17 +114,20 @@ impl Client {
 
     pub(super) fn find_address(&mut self, balancers: &Balancers) {
         let peer = self.session.client_addr().and_then(|address| address.as_inet().copied());
-        self.address = peer.map(|peer| match balancers.forwards(peer.ip()) {
-            true => balancers.client(
-                peer,
-                self.session
-                    .req_header()
-                    .headers
-                    .get_all("x-forwarded-for")
-                    .iter()
-                    .map(HeaderValue::as_bytes),
-            ),
-            false => peer,
+        self.address = peer.map(|peer| {
+            if balancers.forwards(peer.ip()) {
+                balancers.client(
+                    peer,
+                    self.session
+                        .req_header()
+                        .headers
+                        .get_all("x-forwarded-for")
+                        .iter()
+                        .map(HeaderValue::as_bytes),
+                )
+            } else {
+                peer
+            }
         });
     }
 
@@ -389,11 +392,12 @@ impl Pace {
 }
 
 fn configure(session: &mut ServerSession) {
-    match session.is_http2() {
+    if session.is_http2() {
         // For streams whose window stays closed. `Socket` has a cheaper timeout for clients that read nothing.
-        true => session.set_write_timeout(Some(WRITE_STALL_MAX)),
+        session.set_write_timeout(Some(WRITE_STALL_MAX));
+    } else {
         // Otherwise, bytes of the next request that arrive during this one count as a broken body.
-        false => session.set_pipelining_enabled(true),
+        session.set_pipelining_enabled(true);
     }
     // `read_part` has a timeout for both protocols.
     session.set_read_timeout(None);

@@ -112,9 +112,10 @@ impl<A: Answer> Listener<A> {
             let runtime = assignment.runtime().clone();
             let connection = async move {
                 let Ok(mut stream) = TcpStream::from_std(stream) else { return };
-                let client = match is_balancer {
-                    true => listener.client_behind(from, &mut stream, &mut slot).await,
-                    false => Some(from),
+                let client = if is_balancer {
+                    listener.client_behind(from, &mut stream, &mut slot).await
+                } else {
+                    Some(from)
                 };
                 let Some(client) = client else { return };
                 if let Some(tunnels) = listener.answerer.tunnels()

@@ -123,9 +123,10 @@ impl Chunk {
                         return Ok(Step::More(at));
                     };
                     at += line.len() + 2;
-                    match line.is_empty() {
-                        true => *self = Self::End,
-                        false => *left = left.saturating_sub(line.len() + 2),
+                    if line.is_empty() {
+                        *self = Self::End;
+                    } else {
+                        *left = left.saturating_sub(line.len() + 2);
                     }
                 }
                 Self::End => return Ok(Step::End(at)),

@@ -93,10 +93,10 @@ impl Connection {
                     let more = self.fill().await;
                     if !more.map_err(|error| UpstreamError::Broken(error.into()))? {
                         *keeps = false;
-                        match framing.ends_with_connection() {
-                            true => return Ok(None),
-                            false => return Err(UpstreamError::Broken(BadResponse::EndedEarly.into())),
+                        if framing.ends_with_connection() {
+                            return Ok(None);
                         }
+                        return Err(UpstreamError::Broken(BadResponse::EndedEarly.into()));
                     }
                 }
             }

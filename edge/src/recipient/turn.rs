@@ -41,9 +41,10 @@ impl Turn {
                 self.outbox.text(parts);
             }
         });
-        match self.outbox.has_room() {
-            true => Ok(()),
-            false => Box::pin(timeout(ROOM_WAIT_MAX, self.outbox.room())).await.map_err(|_| ClientGone),
+        if self.outbox.has_room() {
+            Ok(())
+        } else {
+            Box::pin(timeout(ROOM_WAIT_MAX, self.outbox.room())).await.map_err(|_| ClientGone)
         }
     }
 

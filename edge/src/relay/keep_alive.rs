@@ -33,9 +33,10 @@ impl KeepAlive {
         recipient: &mut Recipient<'_>,
         request_id: &str,
     ) -> Self {
-        match admitted.stream && recipient.client().is_some() {
-            true => Self::for_stream(edge, request_id),
-            false => Self::for_whole(),
+        if admitted.stream && recipient.client().is_some() {
+            Self::for_stream(edge, request_id)
+        } else {
+            Self::for_whole()
         }
     }
 

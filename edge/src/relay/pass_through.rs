@@ -76,9 +76,10 @@ pub(crate) async fn relay_pass_through(
     if admitted.plan.is_some() {
         fix_version(edge, recipient, admitted, record).await?;
     }
-    match is_refusal {
-        true => record.refused_by_engine(status),
-        false => record.served_by(&lease.node.region),
+    if is_refusal {
+        record.refused_by_engine(status);
+    } else {
+        record.served_by(&lease.node.region);
     }
     recipient.begin(status, content_type.as_deref(), length, record.request_id()).await?;
     loop {

@@ -125,13 +125,11 @@ pub(crate) async fn relay_realtime(
 /// No guard can check a session, so none may apply that would block anything.
 pub(crate) fn check_guards(edge: &Edge, caller: &Caller) -> Result<(), Refusal> {
     let guards = if caller.is_guarded(&edge.region) { caller.guards(&edge.region) } else { Some(Vec::new()) };
-    match guards
-        .ok_or(Refusal::GuardUnavailable)?
-        .iter()
-        .any(|it| [it.guard.input, it.guard.output].contains(&GuardMode::Block))
-    {
-        true => Err(BadRequest::NotOffered { param: "realtime".to_owned(), reason: UNCHECKED }.into()),
-        false => Ok(()),
+    let guards = guards.ok_or(Refusal::GuardUnavailable)?;
+    if guards.iter().any(|it| [it.guard.input, it.guard.output].contains(&GuardMode::Block)) {
+        Err(BadRequest::NotOffered { param: "realtime".to_owned(), reason: UNCHECKED }.into())
+    } else {
+        Ok(())
     }
 }
 

@@ -335,9 +335,10 @@ impl Stream {
             response.whole_as_event(&json, &mut |chunk, finishes| self.batch.add(chunk, finishes))?;
         }
         self.kind = Kind::Events(response);
-        match is_whole {
-            true => self.end(true)?,
-            false => self.upstream.events().push(&json).map_err(UpstreamError::from)?,
+        if is_whole {
+            self.end(true)?;
+        } else {
+            self.upstream.events().push(&json).map_err(UpstreamError::from)?;
         }
         Ok(is_whole)
     }

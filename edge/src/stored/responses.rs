@@ -126,11 +126,10 @@ impl Shelf<'_> {
         if self.active(store, Kind::Response).await? >= ACTIVE_MAX {
             return Err(Refusal::TooManyRequests);
         }
-        match store.count_item(&self.owner).await? < TENANT_ITEMS_MAX {
-            true => Ok(()),
-            false => {
-                Err(Refusal::StorageFull("100,000 background responses; delete some, or send `store: false`"))
-            }
+        if store.count_item(&self.owner).await? < TENANT_ITEMS_MAX {
+            Ok(())
+        } else {
+            Err(Refusal::StorageFull("100,000 background responses; delete some, or send `store: false`"))
         }
     }
 

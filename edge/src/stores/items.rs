@@ -109,12 +109,10 @@ impl Store {
     /// Tries to write this entry, and returns the one that has its number. Calling it again after an error is safe.
     pub(crate) async fn append(&self, job: &Item, entry: &State) -> Result<State, Unavailable> {
         let name = job.entry(entry.number);
-        let written = match self.create(&name, json(entry)).await? {
-            true => entry.clone(),
-            false => self
-                .read(&name)
-                .await?
-                .ok_or_else(|| Unavailable(format!("{name} is still being written")))?,
+        let written = if self.create(&name, json(entry)).await? {
+            entry.clone()
+        } else {
+            self.read(&name).await?.ok_or_else(|| Unavailable(format!("{name} is still being written")))?
         };
         self.known_entries.insert(job.clone(), entry.number);
         Ok(written)

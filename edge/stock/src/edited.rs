@@ -19,9 +19,10 @@ impl Edited {
         };
         pieces(&mut |piece| {
             let begin = piece.as_ptr().addr().wrapping_sub(original.as_ptr().addr());
-            match piece.len() >= KEPT_BYTES_MIN && begin < original.len() {
-                true => edited.kept.push((edited.written.len(), begin..begin + piece.len())),
-                false => edited.written.extend_from_slice(piece),
+            if piece.len() >= KEPT_BYTES_MIN && begin < original.len() {
+                edited.kept.push((edited.written.len(), begin..begin + piece.len()));
+            } else {
+                edited.written.extend_from_slice(piece);
             }
         });
         edited

@@ -126,12 +126,10 @@ impl Fields {
         let pixels =
             self.size.as_str().and_then(area).max(sides.filter(|_| is_video)).unwrap_or(USUAL_IMAGE_PIXELS);
         let frames = number(&self.seconds).unwrap_or(VIDEO_SECONDS) * number(&self.fps).unwrap_or(VIDEO_FPS);
-        let count = match is_video {
-            true => {
-                number(&self.num_frames).unwrap_or(frames)
-                    * number(&self.num_outputs_per_prompt).unwrap_or(1.0)
-            }
-            false => number(&self.n).unwrap_or(1.0),
+        let count = if is_video {
+            number(&self.num_frames).unwrap_or(frames) * number(&self.num_outputs_per_prompt).unwrap_or(1.0)
+        } else {
+            number(&self.n).unwrap_or(1.0)
         };
         let prompt_tokens = TEMPLATE_TOKENS
             + characters(&self.prompt).div_ceil(CHARACTERS_PER_TOKEN)

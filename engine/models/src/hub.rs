@@ -90,9 +90,10 @@ async fn download(
     on_progress: &mut dyn FnMut(Progress),
 ) -> Result<String, DownloadError> {
     let mut repository = Repository::open(model.clone(), settings)?;
-    let commit = match is_commit(revision) {
-        true => revision.to_owned(),
-        false => repository.http.commit(model, revision, CONFIG).await?,
+    let commit = if is_commit(revision) {
+        revision.to_owned()
+    } else {
+        repository.http.commit(model, revision, CONFIG).await?
     };
     cache.prepare(revision, &commit)?;
     repository.model = model.at(&commit);

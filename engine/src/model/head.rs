@@ -255,9 +255,12 @@ impl TextRules {
 
 impl Files<'_> {
     pub fn read<T: DeserializeOwned>(self, name: &'static str) -> Result<T, ConfigError> {
-        let read = || match (self.has)(name) {
-            true => Ok(serde_json::from_slice(&std::fs::read(self.directory.join(name))?)?),
-            false => Err(std::io::ErrorKind::NotFound.into()),
+        let read = || {
+            if (self.has)(name) {
+                Ok(serde_json::from_slice(&std::fs::read(self.directory.join(name))?)?)
+            } else {
+                Err(std::io::ErrorKind::NotFound.into())
+            }
         };
         read().map_err(|source| ConfigError::File { name, source })
     }

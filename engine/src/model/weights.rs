@@ -218,9 +218,10 @@ impl Tensor {
             _ => bytes.as_chunks().0.iter().map(|word| f32::from_le_bytes(*word)).collect(),
         };
         // Without an early exit, the loop is vectorised.
-        match numbers.iter().fold(true, |all, number| all & number.is_finite()) {
-            true => Ok(numbers),
-            false => Err(WeightsError::NotFinite { name: self.name.clone() }),
+        if numbers.iter().fold(true, |all, number| all & number.is_finite()) {
+            Ok(numbers)
+        } else {
+            Err(WeightsError::NotFinite { name: self.name.clone() })
         }
     }
 }

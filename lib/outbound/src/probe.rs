@@ -64,9 +64,8 @@ impl<'a> Probe<'a> {
         }
         let request = request.header(HOST, name()).body(Full::from(self.json.unwrap_or_default().to_owned()));
         let request = request.map_err(|error| ProbeError::Request(name(), error))?;
-        let (mut sender, driver) = server.connect().await.map_err(|error| match error.is_refused() {
-            true => ProbeError::Refused(name()),
-            false => ProbeError::Connect(name(), error),
+        let (mut sender, driver) = server.connect().await.map_err(|error| {
+            if error.is_refused() { ProbeError::Refused(name()) } else { ProbeError::Connect(name(), error) }
         })?;
         // So that a timeout closes the connection.
         let _driver = AbortOnDropHandle::new(driver);

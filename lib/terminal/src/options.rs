@@ -14,10 +14,11 @@ pub struct Output {
 impl Output {
     /// Prints a result as JSON, or as `text`.
     pub fn print(&self, result: &impl Serialize, text: impl FnOnce() -> String) -> anyhow::Result<()> {
-        match self.json {
-            true => stdout::print_json(result)?,
-            false => stdout::print(&text())?,
-        };
+        if self.json {
+            stdout::print_json(result)?;
+        } else {
+            stdout::print(&text())?;
+        }
         Ok(())
     }
 }

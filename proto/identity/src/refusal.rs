@@ -108,9 +108,10 @@ impl Identity {
 
     /// For `/readyz`, if no peer accepts this identity any more.
     pub fn why_rejected(&self, now: OffsetDateTime) -> Option<&'static str> {
-        match self.is_revoked() {
-            true => Some("its certificate was revoked"),
-            false => (self.not_after() <= now).then_some("its certificate has expired"),
+        if self.is_revoked() {
+            Some("its certificate was revoked")
+        } else {
+            (self.not_after() <= now).then_some("its certificate has expired")
         }
     }
 }

@@ -32,9 +32,12 @@ impl<'a> Form<'a> {
     }
 
     pub fn text(&self, name: &str) -> Result<Option<&'a str>, BadRequest> {
-        let text = |value: &'a [u8]| match value.len() > VALUE_BYTES_MAX {
-            true => Err(broken("a field is too long")),
-            false => std::str::from_utf8(value).map_err(|_| broken("a field is not valid UTF-8")),
+        let text = |value: &'a [u8]| {
+            if value.len() > VALUE_BYTES_MAX {
+                Err(broken("a field is too long"))
+            } else {
+                std::str::from_utf8(value).map_err(|_| broken("a field is not valid UTF-8"))
+            }
         };
         self.bytes(name)?.map(text).transpose()
     }

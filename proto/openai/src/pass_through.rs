@@ -54,25 +54,22 @@ pub fn read(content_type: &str, body: &[u8]) -> Result<Summary, BadRequest> {
         #[serde(borrow)]
         model: Option<Cow<'a, str>>,
     }
-    let (model, file_bytes, engine_field) = match multipart::is_form(content_type) {
-        true => {
-            let form = Form::parse(content_type, body)?;
-            // Some parsers trim a name, and read `a[b]` and `a.b` as fields of `a`.
-            let mut names = form
-                .0
-                .iter()
-                .flat_map(|(name, _)| name.split(['[', ']', '.']))
-                .map(|name| name.trim().replace('\\', ""));
-            let is_reserved = |name: &String| {
-                engine_fields::is_reserved(name.as_bytes()) || engine_fields::holds_fields(name.as_bytes())
-            };
-            (form.text("model")?.map(Cow::Borrowed), body.len(), names.find(is_reserved))
-        }
-        false => {
-            let (view, outline) = parse_outlined::<View<'_>>(body)?;
-            outline.check_spelling()?;
-            (view.model, outline.file_bytes, outline.engine_field)
-        }
+    let (model, file_bytes, engine_field) = if multipart::is_form(content_type) {
+        let form = Form::parse(content_type, body)?;
+        // Some parsers trim a name, and read `a[b]` and `a.b` as fields of `a`.
+        let mut names = form
+            .0
+            .iter()
+            .flat_map(|(name, _)| name.split(['[', ']', '.']))
+            .map(|name| name.trim().replace('\\', ""));
+        let is_reserved = |name: &String| {
+            engine_fields::is_reserved(name.as_bytes()) || engine_fields::holds_fields(name.as_bytes())
+        };
+        (form.text("model")?.map(Cow::Borrowed), body.len(), names.find(is_reserved))
+    } else {
+        let (view, outline) = parse_outlined::<View<'_>>(body)?;
+        outline.check_spelling()?;
+        (view.model, outline.file_bytes, outline.engine_field)
     };
     Ok(Summary { model: model.ok_or(BadRequest::NoModel)?.into_owned(), file_bytes, engine_field })
 }

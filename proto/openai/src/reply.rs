@@ -241,9 +241,10 @@ impl Reader {
     }
 
     fn check_call(&self) -> Result<(), Incomplete> {
-        match self.expected.demand == Demand::Call && !self.meets_call {
-            true => Err(Box::new(ServerError::ignored_tool_choice()).into()),
-            false => Ok(()),
+        if self.expected.demand == Demand::Call && !self.meets_call {
+            Err(Box::new(ServerError::ignored_tool_choice()).into())
+        } else {
+            Ok(())
         }
     }
 }

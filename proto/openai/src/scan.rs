@@ -96,9 +96,10 @@ pub(crate) fn walk(json: &[u8], strings: Strings, mut found: impl FnMut(usize, T
 
 /// The bytes that a string stands for; empty if it has half of a surrogate pair.
 pub(crate) fn string(quoted: &[u8]) -> Cow<'_, [u8]> {
-    match quoted.contains(&b'\\') {
-        true => serde_json::from_slice::<String>(quoted).unwrap_or_default().into_bytes().into(),
-        false => quoted[1..quoted.len() - 1].into(),
+    if quoted.contains(&b'\\') {
+        serde_json::from_slice::<String>(quoted).unwrap_or_default().into_bytes().into()
+    } else {
+        quoted[1..quoted.len() - 1].into()
     }
 }
 

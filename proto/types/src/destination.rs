@@ -53,9 +53,10 @@ impl FromStr for Destination {
 
     fn from_str(text: &str) -> Result<Self, BadDestination> {
         if let Some(directory) = text.strip_prefix("file://") {
-            return match directory.starts_with('/') {
-                true => Ok(Self::Directory(directory.into())),
-                false => Err(BadDestination::Relative(text.to_owned())),
+            return if directory.starts_with('/') {
+                Ok(Self::Directory(directory.into()))
+            } else {
+                Err(BadDestination::Relative(text.to_owned()))
             };
         }
         let url = text.split_once("://").and_then(|(scheme, rest)| Some((Cloud::from_scheme(scheme)?, rest)));

@@ -381,9 +381,10 @@ impl Queue {
     /// How long a request will wait, by what is ahead of it and how long requests used their slots recently.
     fn estimated_wait(&self, ticket: Ticket) -> Option<Duration> {
         let waiting = &self.waiting[&ticket];
-        let ahead = match waiting.is_resume {
-            true => self.resumes.iter().take_while(|(_, other)| *other != ticket).count() as u64,
-            false => self.ahead_of_new_request(waiting),
+        let ahead = if waiting.is_resume {
+            self.resumes.iter().take_while(|(_, other)| *other != ticket).count() as u64
+        } else {
+            self.ahead_of_new_request(waiting)
         };
         // Slots of suspended replicas are not given to anyone.
         let usable = self.replicas.values().filter(|replica| replica.is_usable);

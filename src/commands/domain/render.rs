@@ -72,9 +72,10 @@ fn summary(described: &Described) -> String {
         let is_allowed = |host: &&NodeKey| allowed.is_none_or(|allowed| allowed.contains(&host.region));
         let mut regions = Vec::from_iter(edges.keys().filter(is_allowed).map(|host| host.region.as_str()));
         regions.dedup();
-        text += &match regions.is_empty() {
-            true => format!("{name} has no address, because it has no edge to lead to\n"),
-            false => format!("{name} leads to the edges in {}\n", regions.join(", ")),
+        text += &if regions.is_empty() {
+            format!("{name} has no address, because it has no edge to lead to\n")
+        } else {
+            format!("{name} leads to the edges in {}\n", regions.join(", "))
         };
     }
     text.extend(

@@ -99,9 +99,10 @@ impl Reconcile {
         // A month has hundreds of hours, and many are empty.
         let overview = ask(wanted.clone(), &[Dimension::Hour]).await?;
         let in_use: BTreeSet<u32> = overview.groups.into_iter().filter_map(|(group, _)| group.hour).collect();
-        let (end, which) = match self.open_hours {
-            true => (Hour::now().0 + 1, "have started"),
-            false => (over_before(moment::now().0), "are over"),
+        let (end, which) = if self.open_hours {
+            (Hour::now().0 + 1, "have started")
+        } else {
+            (over_before(moment::now().0), "are over")
         };
         // Older usage is kept by day and cannot be compared by hour.
         let hours = wanted.start.max(overview.hourly_from)..wanted.end.min(end);

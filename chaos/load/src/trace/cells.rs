@@ -97,9 +97,8 @@ fn offset(text: &str) -> Option<UtcOffset> {
         _ => return None,
     };
     // `parse` would accept another sign.
-    let number = |text: &str| match text.bytes().all(|byte| byte.is_ascii_digit()) {
-        true => text.parse::<i8>().ok(),
-        false => None,
+    let number = |text: &str| {
+        if text.bytes().all(|byte| byte.is_ascii_digit()) { text.parse::<i8>().ok() } else { None }
     };
     // Python writes +0100, and PostgreSQL +01.
     let (hours, minutes) = rest.split_once(':').or_else(|| rest.split_at_checked(2))?;

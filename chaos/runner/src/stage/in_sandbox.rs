@@ -80,9 +80,12 @@ impl InSandbox {
     pub fn entrances(&self, load: &Load, first: &RegionName) -> anyhow::Result<Vec<Target>> {
         let authority =
             self.paths.public_certificate(&Instance { region: first.clone(), role: Started::Edge });
-        let entrance = |[plain, tls]: [SocketAddr; 2], region| match load.tls {
-            true => Target::new(&format!("https://{tls}/v1"), region, Trust::Only(&authority.join("ca.pem"))),
-            false => Target::new(&format!("http://{plain}/v1"), region, Trust::System),
+        let entrance = |[plain, tls]: [SocketAddr; 2], region| {
+            if load.tls {
+                Target::new(&format!("https://{tls}/v1"), region, Trust::Only(&authority.join("ca.pem")))
+            } else {
+                Target::new(&format!("http://{plain}/v1"), region, Trust::System)
+            }
         };
         let edge = |host: Host| entrance([host.edge_plain(), host.edge_tls()], Some(host.region.to_string()));
         match load.through {

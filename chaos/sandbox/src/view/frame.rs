@@ -192,9 +192,10 @@ impl Region {
         let per_second =
             |count: fn(&Counts) -> u64| Some(rate(count(&reading?.counts), at.since(last?).as_secs_f64()));
         let failed = reading.map_or(0, |reading| reading.counts.unserved);
-        let has_responded = match knows_agents {
-            true => status.wanted.replicas > 0 || status.wanted.is_idle,
-            false => !matches!(status.region.state, State::Down | State::Unknown),
+        let has_responded = if knows_agents {
+            status.wanted.replicas > 0 || status.wanted.is_idle
+        } else {
+            !matches!(status.region.state, State::Down | State::Unknown)
         };
         let voter =
             (status.wanted.voters > 0).then(|| match (status.voters, leader == Some(&status.region.name)) {

@@ -29,9 +29,12 @@ pub fn layout(count: usize) -> Layout {
 pub fn measurement(layout: &Layout, seconds: u64, faults: &Trouble) -> Measurement {
     let is = |list: &[&str], region: &RegionName| list.contains(&region.as_str());
     let hosts: Vec<Host> = layout.hosts().collect();
-    let regions = layout.hosts().map(|host| match is(&faults.down, &host.region) {
-        true => Probed::down(host),
-        false => Probed { is_edge_ready: !is(&faults.hanging, &host.region), ..probed(host, 2, 2) },
+    let regions = layout.hosts().map(|host| {
+        if is(&faults.down, &host.region) {
+            Probed::down(host)
+        } else {
+            Probed { is_edge_ready: !is(&faults.hanging, &host.region), ..probed(host, 2, 2) }
+        }
     });
     let edge = |host: &Host| match &host.region {
         region if is(&faults.down, region) => EdgeState::Down,

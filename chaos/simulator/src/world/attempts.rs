@@ -219,9 +219,10 @@ impl World<'_> {
         if !request.running.is_empty() {
             return round.record_failure(stage, None);
         }
-        let next = match self.plan.settings.retry_budget {
-            true => self.edges[request.edge].model.failed(round, stage, now),
-            false => round.failed(stage, None, &mut Budgets::default(), now),
+        let next = if self.plan.settings.retry_budget {
+            self.edges[request.edge].model.failed(round, stage, now)
+        } else {
+            round.failed(stage, None, &mut Budgets::default(), now)
         };
         match next {
             Ok(()) if self.plan.settings.retries => self.try_next(number),

@@ -249,9 +249,10 @@ fn check_host(Row { name, missing, processes, .. }: &Row, now: UnixMs) -> Vec<Fi
     let mut found = Vec::new();
     if !missing.is_empty() {
         // Removing it would leave one voter less.
-        let if_gone = match missing.contains(&Role::ControlPlane) {
-            true => format!("`rhumb invite --host {name}`"),
-            false => format!("`rhumb host remove {name}`"),
+        let if_gone = if missing.contains(&Role::ControlPlane) {
+            format!("`rhumb invite --host {name}`")
+        } else {
+            format!("`rhumb host remove {name}`")
         };
         let next = format!(
             "run `rhumb doctor` on that host; if it was off for days, `rhumb host readmit {name}`; if it is gone, {if_gone}"

@@ -40,10 +40,8 @@ pub(super) fn findings(plan: &ModelPlan) -> impl Iterator<Item = Finding> {
         (&plan.model, plan.regions.iter().any(|it| it.serving + it.starting + it.unmanaged > 0));
     let next = format!("`rhumb plan explain {model}` says more");
     // vLLM's decode replicas compute prompts themselves.
-    let (is_needed, role) = match plan.is_prefill() {
-        true => (plan.engine == EngineKind::Sglang, ", prefill"),
-        false => (true, ""),
-    };
+    let (is_needed, role) =
+        if plan.is_prefill() { (plan.engine == EngineKind::Sglang, ", prefill") } else { (true, "") };
     let limit = plan
         .limit
         .iter()

@@ -228,11 +228,13 @@ impl<'a> Voters<'a> {
             None => None,
         };
         // A host that has lost its disk returns as a new member, with the same name and often the same address.
-        let response =
-            response.as_ref().map_err(String::clone).and_then(|reply| match Some(reply.id) == id {
-                true => Ok(reply),
-                false => Err(format!("member {} responds in its place, and has no vote yet", reply.id)),
-            });
+        let response = response.as_ref().map_err(String::clone).and_then(|reply| {
+            if Some(reply.id) == id {
+                Ok(reply)
+            } else {
+                Err(format!("member {} responds in its place, and has no vote yet", reply.id))
+            }
+        });
         let reply = response.as_ref().ok().copied();
         let silent = self.silent_ms(&name).map(Duration::from_millis);
         let leads =

@@ -103,9 +103,10 @@ fn nothing_is_removed_during_a_rollout_or_a_freeze() {
         world.load("us", 8);
         world.run(900);
         let before = serving(&world)[0];
-        match is_freeze {
-            true => world.put("freeze", &format!("until_unix_ms = {}", world.wall_ms + 3_000_000)),
-            false => roll(&mut world, "paused", 0),
+        if is_freeze {
+            world.put("freeze", &format!("until_unix_ms = {}", world.wall_ms + 3_000_000));
+        } else {
+            roll(&mut world, "paused", 0);
         }
         world.load("us", 0);
         world.always(3_000, |world| serving(world)[0] >= before);

@@ -143,11 +143,10 @@ impl Allocator {
     pub(super) fn inherited(&self, limit: &LimitId, spec: &LimitSpec) -> Option<TokenBucket> {
         let (at, issue_time) = self.succession.inherited_at.filter(|_| spec.is_small_rate())?;
         let refilled = self.mirror.as_ref()?.refilled(limit, spec, at);
-        let level = match self.is_new(spec) {
-            true => spec.capacity,
-            false => {
-                TokenBucket::refilled(spec.per_minute, Fraction::ALL, inherited_max(spec), refilled).level
-            }
+        let level = if self.is_new(spec) {
+            spec.capacity
+        } else {
+            TokenBucket::refilled(spec.per_minute, Fraction::ALL, inherited_max(spec), refilled).level
         };
         let mut bucket = TokenBucket::with_level(level);
         bucket.start_at(issue_time);

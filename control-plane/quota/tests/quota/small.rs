@@ -98,9 +98,10 @@ fn run_with_handovers(world: &mut World, until: Duration) {
 
 fn assert_not_exceeded(world: &World, seed: u64) {
     let LimitSpec { capacity, per_minute, .. } = world.spec;
-    let excess = match world.spec.is_concurrency() {
-        true => world.most_running - capacity,
-        false => world.excess_over(capacity, (per_minute / UNIT) as f64),
+    let excess = if world.spec.is_concurrency() {
+        world.most_running - capacity
+    } else {
+        world.excess_over(capacity, (per_minute / UNIT) as f64)
     };
     assert!(excess <= 0, "seed {seed}: {excess} beyond {:?}", world.spec);
     assert!(world.waits.iter().all(|wait| *wait <= SECOND), "seed {seed}");
@@ -117,13 +118,15 @@ fn demand_below_a_small_limit_is_admitted_everywhere_and_over_changes_of_leader(
             for seed in small_seeds(count) {
                 let mut world = world(seed, spec);
                 let until = START + SECOND * 240;
-                match world.spec.is_concurrency() {
-                    true => use_all_slots(&mut world),
-                    false => stay_below(&mut world, until),
+                if world.spec.is_concurrency() {
+                    use_all_slots(&mut world);
+                } else {
+                    stay_below(&mut world, until);
                 }
-                match changes_leader {
-                    true => run_with_handovers(&mut world, until),
-                    false => world.run(until),
+                if changes_leader {
+                    run_with_handovers(&mut world, until);
+                } else {
+                    world.run(until);
                 }
                 assert_not_exceeded(&world, seed);
                 // A change of leader costs a bucket the refills of a second or two.
@@ -208,9 +211,10 @@ fn a_leader_that_is_lost_leaves_small_limits_as_they_were() {
         let used_at = START + MS * world.rng.u32(500..750);
         (0..count).filter(|_| is_used).for_each(|_| world.request(used_at, 0, need));
         world.run(START + MS * 700);
-        match world.rng.bool() {
-            true => world.inside(0).into_iter().for_each(|process| world.kill(process)),
-            false => world.cut_region(0),
+        if world.rng.bool() {
+            world.inside(0).into_iter().for_each(|process| world.kill(process));
+        } else {
+            world.cut_region(0);
         }
         while world.leader.is_none_or(|leader| leader == 0) {
             world.run(world.now + SECOND);

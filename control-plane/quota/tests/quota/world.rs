@@ -390,9 +390,10 @@ impl World {
             if self.is_cut(process, Process::Voter(voter)) || self.rng.bool() {
                 continue;
             }
-            match self.voters[voter].alive {
-                true => quorum.listens(&voter.to_string()),
-                false => quorum.refused(&voter.to_string(), now, now),
+            if self.voters[voter].alive {
+                quorum.listens(&voter.to_string());
+            } else {
+                quorum.refused(&voter.to_string(), now, now);
             }
         }
         let until = quorum.no_leader_until(u32::try_from(self.voters.len()).unwrap(), now);

@@ -62,9 +62,10 @@ fn promotion(Subject { version, deployment, .. }: &Subject) -> Change {
         None => (Expect::Absent, Deployment::new(version.model.clone(), version.version, Vec::new())),
     };
     // An undo to servers that stated no version leaves it nothing to name.
-    let operation = match deployment.version.is_none() && deployment.placements.is_empty() {
-        true => Operation::Delete(ResourceId::Deployment(deployment.model)),
-        false => Operation::Put(Resource::Deployment(Box::new(deployment))),
+    let operation = if deployment.version.is_none() && deployment.placements.is_empty() {
+        Operation::Delete(ResourceId::Deployment(deployment.model))
+    } else {
+        Operation::Put(Resource::Deployment(Box::new(deployment)))
     };
     Change { expect, operation }
 }

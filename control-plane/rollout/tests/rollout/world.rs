@@ -312,9 +312,10 @@ impl World {
         let gaps = Duration::from_secs_f64(tokens as f64 * token_ms * (0.5 + slowdown / 2.0) / 1e3);
         let output = has_begun.then_some(Output { tokens, is_at_limit: tokens == self.max_tokens });
         let attempt = Attempt { end: Some(end), has_begun, output, ..Attempt::default() };
-        let attempt = match self.is_streamed {
-            true => Attempt { first_token, longest_gap: has_begun.then_some(gap), gaps, ..attempt },
-            false => Attempt { first_token: first_token + gaps, is_whole: true, tokens, ..attempt },
+        let attempt = if self.is_streamed {
+            Attempt { first_token, longest_gap: has_begun.then_some(gap), gaps, ..attempt }
+        } else {
+            Attempt { first_token: first_token + gaps, is_whole: true, tokens, ..attempt }
         };
         self.attempts += u64::from(draw.arm == Arm::New);
         let (now, tally) = (self.now(), &mut self.edges[edge].1);

@@ -160,9 +160,12 @@ impl Access {
     pub fn usable(&self, token: &Digest, claim: &Digest, now: UnixMs) -> Result<&Invitation, Denied> {
         let invitation = self.invitation(token).ok_or(Denied::UnknownToken)?;
         let since = |at: UnixMs| Duration::from_millis(now.0.saturating_sub(at.0));
-        let is_taken = |at: UnixMs| match invitation.is_reusable() {
-            true => since(at) < STARTS_WITHIN,
-            false => invitation.used >= invitation.uses,
+        let is_taken = |at: UnixMs| {
+            if invitation.is_reusable() {
+                since(at) < STARTS_WITHIN
+            } else {
+                invitation.used >= invitation.uses
+            }
         };
         match &invitation.last_use {
             Some(Use { unix_ms, from }) if is_taken(*unix_ms) && self.claimant(token, claim).is_none() => {

@@ -37,9 +37,10 @@ impl Access {
             }
             _ => return Ok(()),
         };
-        match lasting.contains(&leaving) && lasting.len() <= 2 {
-            true => Err(Lockout::LastApprover(leaving.clone())),
-            false => Ok(()),
+        if lasting.contains(&leaving) && lasting.len() <= 2 {
+            Err(Lockout::LastApprover(leaving.clone()))
+        } else {
+            Ok(())
         }
     }
 }

@@ -69,9 +69,10 @@ fn categories(guard: &Guard) -> Option<(String, String)> {
         other => other.categories()?.to_vec(),
     };
     let unknown = guard.categories.iter().find(|name| !known.contains(&name.as_str()))?;
-    let text = match known.is_empty() {
-        true => "need `labels`: all labels of the classifier, in the order of its `id2label`".to_owned(),
-        false => format!("has {unknown:?}, which is none of: {}", known.join(", ")),
+    let text = if known.is_empty() {
+        "need `labels`: all labels of the classifier, in the order of its `id2label`".to_owned()
+    } else {
+        format!("has {unknown:?}, which is none of: {}", known.join(", "))
     };
     Some(("categories".to_owned(), text))
 }

@@ -49,9 +49,8 @@ fn any_resource() -> impl Strategy<Value = Resource> {
 
 fn any_change() -> impl Strategy<Value = Change> {
     let expect = prop_oneof![3 => Just(Expect::Anything), 1 => Just(Expect::Absent), 1 => Just(Expect::AbsentOrRemoved)];
-    (any_resource(), any::<bool>(), expect).prop_map(|(resource, is_put, expect)| match is_put {
-        true => put(expect, resource),
-        false => delete(Expect::Anything, &resource.id().to_string()),
+    (any_resource(), any::<bool>(), expect).prop_map(|(resource, is_put, expect)| {
+        if is_put { put(expect, resource) } else { delete(Expect::Anything, &resource.id().to_string()) }
     })
 }
 

@@ -39,11 +39,10 @@ impl Far {
     fn probe(&mut self, second: u64) {
         for node in PLACES.iter().flat_map(|(name, ..)| self.watched(name)).collect::<Vec<_>>() {
             let running = self.frame.running + self.world.health.node(&node).unwrap().in_flight;
-            match self.dead.contains(&node) {
-                true => (0..3).for_each(|_| self.world.health.probe_missed(&node, at(second))),
-                false => {
-                    self.world.receive(&node.to_string(), LoadFrame { running, ..self.frame }, at(second));
-                }
+            if self.dead.contains(&node) {
+                (0..3).for_each(|_| self.world.health.probe_missed(&node, at(second)));
+            } else {
+                self.world.receive(&node.to_string(), LoadFrame { running, ..self.frame }, at(second));
             }
         }
     }

@@ -284,9 +284,10 @@ fn lost_records_are_kept_while_the_disk_is_full() {
         let (directory, mut log) = new_log();
         let mut ticket = None;
         for id in 1..50 {
-            match id == begun_at {
-                true => ticket = Some(log.begin(id)),
-                false => log.begin(id).close(closed(1)),
+            if id == begun_at {
+                ticket = Some(log.begin(id));
+            } else {
+                log.begin(id).close(closed(1));
             }
             log.step(true);
         }

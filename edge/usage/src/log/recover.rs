@@ -69,10 +69,13 @@ impl Recovery {
                 }
                 Ok(Some(Piece::Damage { bytes })) => self.damaged(bytes),
                 // If the length is unknown, an incomplete end is normal after a crash.
-                Ok(Some(Piece::Rest { bytes })) if limit.is_none() => match reader.has_passed_over() {
-                    true => self.damaged(bytes),
-                    false => self.cut_bytes += bytes,
-                },
+                Ok(Some(Piece::Rest { bytes })) if limit.is_none() => {
+                    if reader.has_passed_over() {
+                        self.damaged(bytes);
+                    } else {
+                        self.cut_bytes += bytes;
+                    }
+                }
                 Ok(Some(Piece::Rest { .. }) | None) => break,
                 // Unreadable data counts as damage, because the edge must start anyway.
                 Err(_) => reader.pass_over(),

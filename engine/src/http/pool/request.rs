@@ -185,9 +185,10 @@ impl Inputs<'_> {
         let tokenizer = &self.served.tokenizer;
         let query_tokens = self.split(query)?;
         let add = |entry: &&RawValue| {
-            let text = match entry.get().starts_with('{') {
-                true => self.parse::<Document>(entry, EXPECTED)?.text,
-                false => self.parse(entry, EXPECTED)?,
+            let text = if entry.get().starts_with('{') {
+                self.parse::<Document>(entry, EXPECTED)?.text
+            } else {
+                self.parse(entry, EXPECTED)?
             };
             let tokens = if matches!(self.pooler.head, Head::Verdict { .. }) {
                 let question = question(self.served, instruction, query, &text)?;

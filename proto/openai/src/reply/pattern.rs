@@ -26,9 +26,10 @@ impl Pattern {
     pub(crate) fn text<'a>(&self, data: &'a [u8]) -> Option<Cow<'a, str>> {
         let quoted =
             &data[self.text_bytes(data).map(|bytes| self.text.start - 1..=self.text.start + bytes)?];
-        match quoted.contains(&b'\\') {
-            true => serde_json::from_slice(quoted).ok().map(Cow::Owned),
-            false => str::from_utf8(&quoted[1..quoted.len() - 1]).ok().map(Cow::Borrowed),
+        if quoted.contains(&b'\\') {
+            serde_json::from_slice(quoted).ok().map(Cow::Owned)
+        } else {
+            str::from_utf8(&quoted[1..quoted.len() - 1]).ok().map(Cow::Borrowed)
         }
     }
 

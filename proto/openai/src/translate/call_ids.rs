@@ -26,9 +26,12 @@ impl CallIds {
             return id.to_owned();
         }
         let (tag, wrapped) = (crc32fast::hash(request.as_bytes()), BASE64URL_NOPAD.encode(id.as_bytes()));
-        let candidates = (self.taken.len()..).map(|number| match is_usable {
-            true => format!("{WRAPPED}{tag:08x}{number}_{wrapped}"),
-            false => format!("call_{tag:08x}{number}"),
+        let candidates = (self.taken.len()..).map(|number| {
+            if is_usable {
+                format!("{WRAPPED}{tag:08x}{number}_{wrapped}")
+            } else {
+                format!("call_{tag:08x}{number}")
+            }
         });
         candidates.into_iter().find(|id| self.taken.insert(id.clone())).expect("numbers do not run out")
     }

@@ -18,9 +18,10 @@ impl<'a> Text<'a> {
     pub(crate) fn read(json: &'a RawValue, param: impl FnOnce() -> String) -> Result<Self, BadRequest> {
         // Such an escape may be half of a character, and makes other alphabets twice as long for estimates.
         static NUMBERED: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(br"\u"));
-        match json.get().starts_with('"') && NUMBERED.find(json.get().as_bytes()).is_none() {
-            true => Ok(Self::Escaped(json)),
-            false => parse_within(json, &param()).map(Self::Plain),
+        if json.get().starts_with('"') && NUMBERED.find(json.get().as_bytes()).is_none() {
+            Ok(Self::Escaped(json))
+        } else {
+            parse_within(json, &param()).map(Self::Plain)
         }
     }
 

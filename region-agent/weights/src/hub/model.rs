@@ -46,9 +46,10 @@ impl FromStr for HubModel {
         };
         let is_name = name.len() <= NAME_MAX
             && name.split_once('/').is_some_and(|(owner, model)| is_part(owner) && is_part(model));
-        match is_name && revision.is_none_or(is_revision) {
-            true => Ok(Self { name: name.to_owned(), revision: revision.map(str::to_owned) }),
-            false => Err(BadHubModel),
+        if is_name && revision.is_none_or(is_revision) {
+            Ok(Self { name: name.to_owned(), revision: revision.map(str::to_owned) })
+        } else {
+            Err(BadHubModel)
         }
     }
 }

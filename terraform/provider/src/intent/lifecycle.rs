@@ -78,9 +78,10 @@ impl<K: Kind> Managed<K> {
             Reason::Immutable => !is_replaced,
             _ => false,
         };
-        match rejection.faults.iter().filter_map(|it| serde_json::from_value(it.clone()).ok()).any(is_final) {
-            true => Err(Error::Rejected(rejection).into()),
-            false => Ok(()),
+        if rejection.faults.iter().filter_map(|it| serde_json::from_value(it.clone()).ok()).any(is_final) {
+            Err(Error::Rejected(rejection).into())
+        } else {
+            Ok(())
         }
     }
 

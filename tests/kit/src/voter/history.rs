@@ -124,9 +124,10 @@ impl Log {
     fn after(&self, revision: u64, kinds: &[Kind]) -> v1::Update {
         let mut changes = self.writes[revision as usize].clone();
         changes.retain(|change| kinds.contains(&change.id().kind()));
-        match changes.is_empty() {
-            true => bookmark(revision, revision + 1),
-            false => delta(revision, revision + 1, &changes),
+        if changes.is_empty() {
+            bookmark(revision, revision + 1)
+        } else {
+            delta(revision, revision + 1, &changes)
         }
     }
 }

@@ -72,9 +72,10 @@ impl World {
             |it: &fleet_model::Process| Self::version(it) != from || self.working().contains(&it.key);
         let is_old_well = self.fleet.processes().all(is_old_well);
         let Some((since, drawn)) = self.promises.failing.get_mut(&(edge.clone(), region, to)) else { return };
-        match is_old_well {
-            true => drawn[usize::from(is_new)] += u32::from(second >= *since + 10),
-            false => (*since, *drawn) = (second + LEARNED_IN, [0; 2]),
+        if is_old_well {
+            drawn[usize::from(is_new)] += u32::from(second >= *since + 10);
+        } else {
+            (*since, *drawn) = (second + LEARNED_IN, [0; 2]);
         }
         let [old, new] = *drawn;
         self.require(new <= 2 + (old + new) / 20, "traffic leaves a failing version within ten seconds");

@@ -114,14 +114,15 @@ impl Edge {
             let responds =
                 |agent: &NodeKey| !world.fleet.agents[agent].is_down && !world.unreachable.contains(agent);
             let process = world.reach(key).filter(|_| !self.is_cut_off);
-            match agent.is_some_and(responds) && !self.is_cut_off {
-                true => self.model.health.probe_answered(
+            if agent.is_some_and(responds) && !self.is_cut_off {
+                self.model.health.probe_answered(
                     key,
                     &Vec::from_iter(process.map(|it| (World::version(it), frame))),
                     rtt,
                     now,
-                ),
-                false => self.model.health.probe_missed(key, now),
+                );
+            } else {
+                self.model.health.probe_missed(key, now);
             }
             let Some(process) = process else {
                 before.contains(key).then(|| self.model.health.server_ended(key, now));
@@ -287,9 +288,10 @@ impl Edge {
                 &node,
                 Attempt { end, has_begun: true, gaps, output, ..Attempt::default() },
             );
-            match is_broken {
-                true => self.model.health.note_error(&node, Some(&request.tenant), now),
-                false => held.complete(),
+            if is_broken {
+                self.model.health.note_error(&node, Some(&request.tenant), now);
+            } else {
+                held.complete();
             }
             self.model.health.end(
                 &node,

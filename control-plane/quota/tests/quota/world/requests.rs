@@ -34,9 +34,10 @@ impl World {
         let mut waiting = std::mem::take(&mut self.edges[edge].waiting);
         self.rng.shuffle(&mut waiting);
         for waiting in waiting {
-            match self.take(edge, waiting.request) {
-                true => self.edges[edge].bucket.remove_waiting(waiting.registered),
-                false => self.edges[edge].waiting.push(waiting),
+            if self.take(edge, waiting.request) {
+                self.edges[edge].bucket.remove_waiting(waiting.registered);
+            } else {
+                self.edges[edge].waiting.push(waiting);
             }
         }
     }
