@@ -283,8 +283,14 @@ fn an_old_file_opens_no_revoked_key(world: &World, file: &str) {
     let (key, id) = new_key(world, "default");
     std::fs::write(file, world.done(&["get", "key"]).stdout).unwrap();
     world.done(&["key", "revoke", &id]);
-    let refused = refused(world, &["apply", "-f", file, "--yes"]);
-    assert!(refused.contains(&format!("key/{id}: was revoked at revision")), "{refused}");
+    let old = std::fs::read_to_string(file).unwrap();
+    let ahead_of_the_cluster = old.replacen("\nrevision = ", "\nrevision = 99", 1);
+    assert_ne!(ahead_of_the_cluster, old);
+    for text in [ahead_of_the_cluster, old] {
+        std::fs::write(file, text).unwrap();
+        let refused = refused(world, &["apply", "-f", file, "--yes"]);
+        assert!(refused.contains(&format!("key/{id}: was revoked at revision")), "{refused}");
+    }
     confirmed(world, &["apply", "-f", file, "--yes", "--restore"]);
     assert_eq!(ask(world, 0, &key).status, 200, "the key opens again");
     world.done(&["key", "revoke", &id]);

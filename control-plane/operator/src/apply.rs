@@ -80,12 +80,13 @@ pub async fn plan(cluster: &Cluster, wanted: &Document, options: Options) -> Res
         return Ok(Plan::default());
     }
     let kinds = Vec::from_iter(wanted.kinds.iter().copied());
-    let known = cluster.read(&kinds).await?;
+    let (revision, known) = cluster.read_at(&[], &kinds).await?;
+    // A revision that the cluster has not reached is a typo or from another cluster, and says nothing about the age.
+    let since = wanted.revision.filter(|since| *since <= revision);
     let mut differences = difference::between(&known, wanted, options.prune);
     let removals = cluster.removals(&difference::added(&differences)).await?;
-    let removed = difference::restored(&mut differences, &removals, wanted.revision, options.restore);
-    let changed =
-        wanted.revision.map(|since| difference::overtaken(&known, &differences, since)).unwrap_or_default();
+    let removed = difference::restored(&mut differences, &removals, since, options.restore);
+    let changed = since.map(|since| difference::overtaken(&known, &differences, since)).unwrap_or_default();
     if !changed.is_empty() || !removed.is_empty() {
         return Err(Conflict::Outdated { changed, removed }.into());
     }
