@@ -157,6 +157,20 @@ def test_issuers_and_caches_are_for_the_operator_to_set(sandbox: Sandbox) -> Non
 
 
 @pytest.mark.short
+def test_an_old_file_does_not_bring_back_a_private_model_as_a_public_one(sandbox: Sandbox) -> None:
+    api = sandbox.admin_api("curator", "--level", "operator", "--scope", "cluster")
+    api.ok("POST", "/resources", {"model": {"name": "withdrawn"}})
+    file = sandbox.directory / "withdrawn.toml"
+    file.write_text(sandbox.run("get", "model/withdrawn"))
+    sandbox.apply({"model": [{"name": "withdrawn", "private": True}]})
+    api.ok("DELETE", "/resources/model/withdrawn")
+    assert "model/withdrawn: was removed at revision" in sandbox.attempt("apply", "-f", file, "--yes").stderr
+    api.fails(404, "not_found", "GET", "/resources/model/withdrawn")
+    sandbox.run("apply", "-f", file, "--yes", "--restore")
+    api.ok("DELETE", "/resources/model/withdrawn")
+
+
+@pytest.mark.short
 def test_a_repeated_create_gets_the_first_result(sandbox: Sandbox) -> None:
     api = sandbox.admin_api("repeats", "--level", "operator")
     tenant = {"name": "repeated", "priority": "batch"}

@@ -74,9 +74,13 @@ pub(crate) fn overtaken(known: &Resources, differences: &[Difference], since: Re
     differences.iter().filter_map(newer).collect()
 }
 
-/// The additions of kinds whose removals the control plane remembers.
+/// The additions of kinds whose removals the control plane may remember.
 pub(crate) fn added(differences: &[Difference]) -> Vec<ResourceId> {
-    let is_asked = |it: &&Difference| it.action == Action::Add && it.id.kind().is_right();
+    let is_asked = |it: &&Difference| {
+        let can_forbid =
+            matches!(&it.change.operation, Operation::Put(resource) if resource.restriction().is_some());
+        it.action == Action::Add && (it.id.kind().is_right() || can_forbid)
+    };
     differences.iter().filter(is_asked).map(|difference| difference.id.clone()).collect()
 }
 
@@ -99,7 +103,7 @@ pub(crate) fn restored(
         let removed = RemovedBefore { revision: *revision, unix_ms: *removed_unix_ms };
         let age = match since {
             Some(since) if since < *revision => Some(format!("the file is from revision {since}")),
-            None if id.kind().comeback() != Some(Comeback::AlsoFromUndatedFile) => {
+            None if id.kind().comeback().is_some_and(|it| it != Comeback::AlsoFromUndatedFile) => {
                 Some("the file has no revision that shows its age".to_owned())
             }
             Some(_) | None => None,
@@ -331,7 +335,8 @@ mod tests {
             };
             let opens_edges = [Kind::Key, Kind::Issuer].contains(&kind);
             let is_right = opens_edges || [Kind::Policy, Kind::Tenant, Kind::Guard].contains(&kind);
-            assert_eq!(is_refused(Some(7), false), is_right, "{kind}: the file is older");
+            let can_forbid = [Kind::Model, Kind::Region].contains(&kind);
+            assert_eq!(is_refused(Some(7), false), is_right || can_forbid, "{kind}: the file is older");
             assert_eq!(is_refused(None, false), opens_edges, "{kind}: the file has no revision");
             assert!(!is_refused(Some(8), false), "{kind}: the file is newer");
             assert!(!is_refused(Some(7), true), "{kind}: --restore");

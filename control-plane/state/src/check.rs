@@ -130,8 +130,10 @@ fn expectation(faults: &mut Faults, before: Option<&Stored>, change: &Change, id
 fn removal(faults: &mut Faults, state: &State, change: &Change, id: &ResourceId) {
     let is_put = matches!(change.operation, Operation::Put(_));
     let is_unaware = matches!(change.expect, Expect::Anything | Expect::Absent);
+    // The removals of other kinds only stop `rhumb apply`, so that commands can use their names again.
     if is_put
         && is_unaware
+        && id.kind().is_right()
         && let Some(Removal { revision, removed_unix_ms, .. }) = state.removal(id)
     {
         faults.add(&id.to_string(), "", Reason::Removed { revision, removed_unix_ms });

@@ -222,7 +222,13 @@ impl State {
         changed: &mut BTreeMap<ResourceId, Option<Removal>>,
     ) {
         let id = gone.id();
-        if id.kind().remembered_since().is_none_or(|since| self.version < since) {
+        // An old file would bring back a private model as a public one, or a region without its guards.
+        let remembered_since = if gone.forbids() {
+            Some(ClusterVersion::REMEMBERS_ALL_RIGHTS)
+        } else {
+            id.kind().remembered_since()
+        };
+        if remembered_since.is_none_or(|since| self.version < since) {
             return;
         }
         let expires_unix_ms = match gone {

@@ -29,7 +29,7 @@ use std::fmt;
 /// | 19 | 8e7b6ee | `store` of regions; `keep_files_seconds` and `scale_for_batches` of policies; `cancelled_batches` of tenants; `batch_price_percent` of models |
 /// | 20 | 89205be | the mode of usage and its saved tokens, in the ledger |
 /// | 21 | e7cc94a | `role` of servers; `prefill` of deployments; `adapter` of versions |
-/// | 22 | b06f324 | removals of guards and issuers are remembered |
+/// | 22 | b06f324 | removals of guards, issuers, private models and guarded regions are remembered |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
@@ -97,7 +97,7 @@ impl ClusterVersion {
     pub const DISAGGREGATES: Self = Self(21);
     /// Tenants can have LoRA adapters.
     pub const SERVES_ADAPTERS: Self = Self(21);
-    /// The state remembers which guards and issuers were removed.
+    /// The state remembers which guards, issuers, private models and guarded regions were removed.
     pub const REMEMBERS_ALL_RIGHTS: Self = Self(22);
     /// The newest version that this release supports.
     pub const NEWEST: Self = Self(22);

@@ -105,6 +105,26 @@ fn a_file_from_before_a_removal_brings_back_no_right_of_any_kind() {
 }
 
 #[test]
+fn the_removal_of_a_restriction_is_remembered_and_leaves_its_name_free() {
+    for (kind, field, value) in
+        [(Kind::Model, "private", json!(true)), (Kind::Region, "guards", json!(["words"]))]
+    {
+        let open = sample(kind);
+        let mut restricted = json!(open);
+        restricted[kind.as_str()][field] = value;
+        let restricted: Resource = serde_json::from_value(restricted).unwrap();
+        for (version, is_remembered) in [(21, false), (22, true)] {
+            let mut world = world_with(&sample(Kind::Guard), version);
+            world.put(vec![restricted.clone()]).unwrap();
+            world.delete(&open.id().to_string()).unwrap();
+            assert_eq!(world.state.removal(&open.id()).is_some(), is_remembered, "{kind} in {version}");
+            world.write(vec![put(Expect::Absent, open.clone())]).unwrap();
+            assert_eq!(world.state.removals().count(), 0, "{kind} is back");
+        }
+    }
+}
+
+#[test]
 fn a_state_from_a_backup_remembers_the_removal_of_every_right() {
     for kind in Kind::ALL.into_iter().filter(|kind| released_memory(*kind).is_some()) {
         let resource = sample(kind);

@@ -4,7 +4,7 @@ use super::resource_id::ResourceId;
 use super::revision::Revision;
 use crate::time::UnixMs;
 
-/// A key, tenant or other right that was removed and does not exist now.
+/// A right, a private model or a guarded region that was removed and does not exist now.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Removal {
     pub id: ResourceId,

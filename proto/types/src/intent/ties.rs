@@ -72,7 +72,8 @@ impl Resource {
         }
     }
 
-    /// Whether it forbids something although its kind is no right.
+    /// Whether it forbids something although its kind is no right. Voters remember the removal of such a resource, so
+    /// the result must not change for one that a released version can hold.
     pub fn forbids(&self) -> bool {
         match self.restriction() {
             Some(Restriction::PrivateModel(is_private)) => is_private,
