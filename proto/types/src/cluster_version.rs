@@ -29,7 +29,7 @@ use std::fmt;
 /// | 19 | 8e7b6ee | `store` of regions; `keep_files_seconds` and `scale_for_batches` of policies; `cancelled_batches` of tenants; `batch_price_percent` of models |
 /// | 20 | 89205be | the mode of usage and its saved tokens, in the ledger |
 /// | 21 | e7cc94a | `role` of servers; `prefill` of deployments; `adapter` of versions |
-/// | 22 | b06f324 | removals of guards, issuers, private models and guarded regions are remembered |
+/// | 22 | 266b735 | removals of guards, issuers, private models and guarded regions are remembered |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
