@@ -51,10 +51,13 @@ impl Prompt {
             }
             return Ok(prompt);
         }
-        let walk = |json: &[u8]| {
+        let walk = |json: &[u8]| -> serde_json::Result<Self> {
             let mut prompt = Self::default();
             let walk = Walk { prompt: &mut prompt, field: "", key: "", depth: 0 };
-            walk.deserialize(&mut serde_json::Deserializer::from_slice(json)).map(|()| prompt)
+            walk.deserialize(&mut serde_json::Deserializer::from_slice(json))?;
+            // In a body that is no object, no field has ended the text.
+            prompt.end_text();
+            Ok(prompt)
         };
         let walked = walk(body).or_else(|_| walk(&fold::with_whole_characters(body)));
         walked.map_err(|error| BadRequest::NotJson { reason: error.to_string() })
@@ -314,6 +317,13 @@ mod tests {
 
     fn read(json: &str) -> Prompt {
         Prompt::read("application/json", json.as_bytes()).unwrap()
+    }
+
+    #[test]
+    fn a_body_that_is_no_object_has_its_text_found() {
+        for body in [r#""word""#, r#"["m", "word"]"#, r#"[{"a": "b"}, "word"]"#] {
+            assert!(read(body).any(|text| text.contains("word")), "{body}");
+        }
     }
 
     #[test]
