@@ -129,6 +129,8 @@ impl KeyChange {
 
     /// The first field in which the key would allow more than it does now.
     pub fn loosens(&self, before: &Key) -> Option<&'static str> {
+        // The pattern has no `..`, so a new field does not compile until it is compared below.
+        let Self { name: _, expires_unix_ms: _, models: _, limits: _, networks: _, suspended: _ } = self;
         let after = self.apply_to(before);
         let is_raised = |before: Option<u64>, after: Option<u64>| {
             before.is_some_and(|it| after.is_none_or(|new| new > it))

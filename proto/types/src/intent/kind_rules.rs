@@ -411,6 +411,14 @@ mod tests {
         }
     }
 
+    /// Voters bar the keys of a tenant, policy or region. So the precaution belongs to their field that names the kind.
+    #[test]
+    fn no_kind_bars_keys_by_itself() {
+        for kind in Kind::ALL {
+            assert!(!kind.rules().older_edges.contains(&EdgePrecaution::BarKeys), "{kind}");
+        }
+    }
+
     #[test]
     fn agents_and_name_servers_ask_for_nothing_private() {
         for kind in [IntentFollower::Agent.kinds(), IntentFollower::NameServer.kinds()].concat() {

@@ -310,7 +310,7 @@ mod tests {
         for field in PolicyField::ALL.into_iter().filter(|it| it.rules().right == FieldRight::Restricts) {
             let PolicyFieldRules { since, read_by, written_by, older_edges, right: _ } = field.rules();
             let can_be_unknown = since > ClusterVersion::FIRST && read_by.contains(&Role::Edge);
-            assert!(!can_be_unknown || older_edges != IGNORE, "{field}");
+            assert!(!can_be_unknown || older_edges.contains(&EdgePrecaution::BarKeys), "{field}");
             assert_ne!(written_by, FieldWriter::TenantsOnlyClear, "{field}");
         }
     }
