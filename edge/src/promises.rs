@@ -32,19 +32,70 @@ fn the_table_has_everything_that_is_stored() {
 /// A new way in that borrowed the entrance of another would have no row.
 #[test]
 fn each_entrance_is_named_in_one_place() {
-    let mut code = String::new();
-    let mut paths = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("src")];
-    while let Some(path) = paths.pop() {
-        if path.is_dir() {
-            paths.extend(fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
-        } else if !path.ends_with("promises.rs") {
-            code += &fs::read_to_string(path).unwrap();
-        }
-    }
+    let code = sources("src").concat();
     for entrance in Entrance::ALL {
         let places = code.matches(&format!("Entrance::{entrance:?}")).count();
         assert_eq!(places, 1, "each way in needs an entrance of its own, and {entrance:?} has {places}");
     }
+}
+
+/// [`routes`] tries only the paths that it knows. So a path that is matched before [`target`], or that leads to an
+/// existing [`Target`], would have no row.
+#[test]
+fn each_path_that_the_edge_matches_has_a_row() {
+    let in_rows = [
+        "BODY_PATHS",
+        "moderations::PATH",
+        "rollout::vectors::PATH",
+        "own_usage::PATH",
+        "realtime::PATH",
+        "openai::realtime::PATH",
+    ];
+    // These are the same for everybody, and need no key.
+    let public = ["READY_PATH", "types::admin::dns::READY_PATH", "own_usage::PAGE_PATH"];
+    let routes = routes();
+    let mut routers = sources("src");
+    routers.retain(|code| code.contains("client.path()"));
+    assert!(!routers.is_empty());
+    for code in &routers {
+        for path in strings_in(code).filter(|text| text.starts_with('/')) {
+            let ending = format!(" {}", path.trim_end_matches('/'));
+            assert!(
+                routes.iter().any(|route| route.ends_with(&ending)),
+                "add {path} to `routes` or `ways_in`"
+            );
+        }
+        let names = code.split(|character: char| !character.is_alphanumeric() && !"_:".contains(character));
+        for name in names.filter(|name| name.ends_with("PATH") || name.ends_with("PATHS")) {
+            assert!(in_rows.contains(&name) || public.contains(&name), "add {name} to `routes` or `ways_in`");
+        }
+    }
+}
+
+/// Only the root package runs an edge, and a [`Handle`](crate::Handle) has no row.
+#[test]
+fn only_tests_use_a_handle() {
+    assert!(!sources("../src").concat().contains("run_with_handle"));
+}
+
+/// The code of each file below a path of this package, without its tests and without this file.
+fn sources(path: &str) -> Vec<String> {
+    let mut sources = Vec::new();
+    let mut paths = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join(path)];
+    while let Some(path) = paths.pop() {
+        if path.is_dir() {
+            paths.extend(fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
+        } else if path.extension().is_some_and(|it| it == "rs") && !path.ends_with("promises.rs") {
+            let code = fs::read_to_string(path).unwrap();
+            sources.extend(code.split("\nmod tests {").next().map(str::to_owned));
+        }
+    }
+    sources
+}
+
+/// The string literals that begin and end on one line.
+fn strings_in(code: &str) -> impl Iterator<Item = &str> {
+    code.lines().flat_map(|line| line.split('"').skip(1).step_by(2))
 }
 
 fn ways_in(entrance: Entrance) -> Vec<String> {
@@ -71,10 +122,14 @@ fn routes() -> Vec<String> {
     let mut paths: Vec<String> = BODY_PATHS.iter().map(|(path, _)| (*path).to_owned()).collect();
     paths.extend(pass_through::PATHS.map(str::to_owned));
     paths.extend(["/v1/models", "/v1/models/ID"].map(str::to_owned));
+    // Each word that the parser of calls knows is tried too, since it may be another name for a kind or an action.
+    let calls = sources("batch/src/call.rs").concat();
     for kind in batch::names::Kind::ALL {
         let collection = collection(kind);
         let candidates = Action::ALL.map(|action| format!("{collection}/ID{}", suffix(action)));
-        for path in [collection.to_owned()].into_iter().chain(candidates) {
+        let aliases =
+            strings_in(&calls).flat_map(|word| [format!("/v1/{word}"), format!("{collection}/ID/{word}")]);
+        for path in [collection.to_owned()].into_iter().chain(candidates).chain(aliases) {
             if !paths.contains(&path) {
                 paths.push(path);
             }

@@ -270,7 +270,7 @@ class History(Thing):
 
 
 class Resource(Thing):
-    """All resources of one kind. `events.py` creates at least one of each."""
+    """All resources of one kind. `events.py` creates at least one of each. What they keep outside of the log needs its own row."""
 
     exempt = NEEDS_VOTERS | because("resources that are newer than the backup are gone", "restore: newer tenant") | because(
         "it is in the log of the voters, and only a write that names it changes it", *ERASURES, *STORE_CHANGES, NARROWED, *NEW_EDGES)
