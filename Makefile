@@ -62,6 +62,7 @@ features: prepare ## Compile what `make lint` leaves out: the lean build, the fe
 	cargo clippy --workspace --all-targets --no-default-features -- -D warnings
 	cargo clippy --workspace --all-targets --features kafka -- -D warnings
 	cargo check --package rhumb --no-default-features
+	cp Cargo.lock tests/fuzz
 	cargo check --manifest-path tests/fuzz/Cargo.toml --target-dir $(TARGET)
 
 ruff:

@@ -83,7 +83,8 @@ class MixedCluster(Sandbox):
         self.stored: list[Callable[[], None]] = []
 
     def found(self) -> None:
-        self.export(NO_CLOUDS)
+        # Older releases put the lock of their subnet into TMPDIR.
+        self.export(NO_CLOUDS | {"TMPDIR": "/tmp"})
         self.start("--rtt", "0")
         self.run("down")
         self.keep_subnet()
