@@ -94,6 +94,11 @@ class Way:
         """The same request from another caller, who knows every id of the first."""
         return replace(trial, caller=other)
 
+    def prepared_by_other(self, trial: Trial, other: Caller) -> Trial:
+        """The same request from another caller, with a socket or job of its own."""
+        trial = replace(trial, caller=other)
+        return replace(trial, prepared=self.prepare(trial))
+
     def times_seen(self, trial: Trial, text: str) -> int:
         return sum(text.encode() in body for body in trial.world.received["eu-west"])
 
@@ -276,9 +281,7 @@ class QueuedJob(NewJob):
     def is_refused(self, trial: Trial) -> bool:
         return True
 
-    def for_other(self, trial: Trial, other: Caller) -> Trial:
-        trial = replace(trial, caller=other)
-        return replace(trial, prepared=self.prepare(trial))
+    for_other = Way.prepared_by_other
 
 
 class Turn(Way):
@@ -293,9 +296,7 @@ class Turn(Way):
         trial.prepared.say("response.create", model=FAR, **body_for("/v1/responses", trial.text), **self.fields)
         return outcome_of(trial.prepared.until(*ENDS))
 
-    def for_other(self, trial: Trial, other: Caller) -> Trial:
-        trial = replace(trial, caller=other)
-        return replace(trial, prepared=self.prepare(trial))
+    for_other = Way.prepared_by_other
 
 
 class NewSession(Way):
@@ -344,9 +345,7 @@ class OpenSession(NewSession):
             pass
         return self.converse(trial, socket)
 
-    def for_other(self, trial: Trial, other: Caller) -> Trial:
-        trial = replace(trial, caller=other)
-        return replace(trial, prepared=self.prepare(trial))
+    for_other = Way.prepared_by_other
 
 
 class RolloutRequest(Way):
