@@ -1,7 +1,7 @@
 """Counts the instructions of an edge or an agent with valgrind, by phase.
 
 Each cost belongs to the innermost frame of its call chain that names a phase. Work that is done every second and not for
-each request is left out, so the counts do not depend on how long valgrind takes.
+each request is left out, so the counts hardly depend on how long valgrind takes.
 """
 
 import collections, functools, http.client, http.server, json, re, socket, subprocess, threading
