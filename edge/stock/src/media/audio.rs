@@ -4,7 +4,7 @@ use lofty::config::ParseOptions;
 use lofty::file::AudioFile;
 use lofty::probe::Probe;
 use memchr::memmem;
-use std::io::Cursor;
+use std::io::{self, Cursor, Read, Seek, SeekFrom};
 
 pub(super) fn seconds(file: &[u8]) -> f64 {
     let bytes = file.len() as f64;
@@ -22,7 +22,7 @@ pub(super) fn seconds(file: &[u8]) -> f64 {
 /// The seconds, and the most bytes that a second can have.
 fn header(file: &[u8]) -> Option<(f64, f64)> {
     let options = ParseOptions::new().read_tags(false).read_cover_art(false);
-    let read = Probe::new(Cursor::new(file)).options(options).guess_file_type().ok()?.read().ok()?;
+    let read = Probe::new(BoundedReader::new(file)).options(options).guess_file_type().ok()?.read().ok()?;
     let it = read.properties();
     let uncompressed = it.bit_depth().zip(it.channels()).zip(it.sample_rate());
     let uncompressed = uncompressed
@@ -67,6 +67,41 @@ fn matroska(file: &[u8]) -> Option<(f64, f64)> {
     Some((milliseconds / 1000.0, LOSSY_BYTES_PER_SECOND_MAX))
 }
 
+/// A file that fails after a number of reads and seeks, because lofty loops for ever on some broken frames.
+struct BoundedReader<'a> {
+    file: Cursor<&'a [u8]>,
+    calls_left: usize,
+}
+
+impl<'a> BoundedReader<'a> {
+    fn new(file: &'a [u8]) -> Self {
+        Self { file: Cursor::new(file), calls_left: CALLS_MIN + CALLS_PER_BYTE * file.len() }
+    }
+
+    fn count_call(&mut self) -> io::Result<()> {
+        self.calls_left = self.calls_left.checked_sub(1).ok_or(io::ErrorKind::InvalidData)?;
+        Ok(())
+    }
+}
+
+impl Read for BoundedReader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.count_call()?;
+        self.file.read(buffer)
+    }
+}
+
+impl Seek for BoundedReader<'_> {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        self.count_call()?;
+        self.file.seek(to)
+    }
+}
+
+/// The reads and seeks that any file gets.
+const CALLS_MIN: usize = 4096;
+/// Further calls for each byte of a file. The search for a frame reads one byte at a time.
+const CALLS_PER_BYTE: usize = 2;
 const MATROSKA_HEAD_BYTES: usize = 8 << 10;
 /// MP3 ends at 320 kbit/s, and Opus at 510.
 const LOSSY_BYTES_PER_SECOND_MAX: f64 = 64_000.0;
@@ -74,3 +109,15 @@ const LOSSY_BYTES_PER_SECOND_MAX: f64 = 64_000.0;
 const BYTES_PER_SECOND_USUAL: f64 = 16_000.0;
 /// Even silence in FLAC has more.
 const BYTES_PER_SECOND_MIN: f64 = 30.0;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_on_which_the_parser_loops_is_measured_by_its_size() {
+        let file = b"\xfc\x08RIFF\0\0\0\0W\0\x02\0\x10\0\xff\xf8\0\0\x01\0\x04\0\0\
+                     \xff\xf8\0\0\0\x01\x04\0\0\xff\xf8\0\0\xff";
+        assert_eq!(seconds(file), 39.0 / BYTES_PER_SECOND_USUAL);
+    }
+}
