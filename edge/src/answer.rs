@@ -373,10 +373,8 @@ impl Edge {
             )
             .await;
             let Err(stop) = relayed else {
-                if let Some(miss) = miss {
-                    miss.store(admitted, recipient, record);
-                }
-                return Ok(());
+                let Some(miss) = miss else { return Ok(()) };
+                return Box::pin(miss.finish(admitted, recipient, record)).await;
             };
             match (Box::pin(plan::change(self, caller, admitted, stop, record)).await, &mut screen) {
                 (Err(stop), Some(screen)) => {

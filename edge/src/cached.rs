@@ -142,6 +142,13 @@ impl<'a> Visit<'a> {
         Ok(())
     }
 
+    /// Tells the equal requests that wait for this one that it has its response.
+    fn wake_waiting(&mut self) {
+        if let Some(flight) = self.flight.take() {
+            flight.land();
+        }
+    }
+
     /// Admits a request that the cache answers whole, and sends the headers.
     async fn admit_hit(
         &self,
@@ -186,6 +193,15 @@ impl Edge {
 fn is_as_asked(version: ModelVersion, admitted: &Admitted, record: &Record<'_>) -> bool {
     let has_turned = admitted.plan.as_ref().is_some_and(|plan| plan.has_turned);
     record.ended() == Ended::Complete && admitted.version == version && !has_turned
+}
+
+/// Sends the end of a response that has missed the cache. The relay has recorded it as sent.
+async fn send_end(recipient: &mut Recipient<'_>, record: &mut Record<'_>) -> Result<(), Stop> {
+    let sent = recipient.send_held_end(record.request_id()).await;
+    if sent.is_err() && record.ended() == Ended::Complete {
+        record.delivered(record.so_far(), Ended::ClientGone);
+    }
+    Ok(sent?)
 }
 
 /// The label of the metric, and `cache-status` as in RFC 9211.

@@ -17,7 +17,7 @@ use openai::translate::Translation;
 use openai::{BrokenResponse, ErrorObject};
 use parking_lot::Mutex;
 use std::time::Duration;
-use tap::Tap;
+use tap::{HeldEnd, Tap};
 use turn::Turn;
 
 /// Where a response goes. Only a client gets headers, and comments while it waits.
@@ -44,14 +44,16 @@ pub(crate) struct Recipient<'a> {
     /// Translates responses for requests of the Responses API and of Anthropic's.
     translation: Option<Box<Translation>>,
     keeper: Option<Box<Keeper>>,
+    /// While this is set, the end of the response waits in `held_end`.
     pub(crate) tap: Option<Box<Tap>>,
+    held_end: Option<Box<HeldEnd>>,
     /// The form of errors without a client. A client has its own, from the head of its request.
     pub(crate) api: Api,
 }
 
 impl<'a> Recipient<'a> {
     pub(crate) fn new(destination: Destination<'a>) -> Self {
-        Self { destination, translation: None, keeper: None, tap: None, api: Api::OpenAi }
+        Self { destination, translation: None, keeper: None, tap: None, held_end: None, api: Api::OpenAi }
     }
 
     pub(crate) fn client(&mut self) -> Option<&mut Client> {
@@ -140,11 +142,15 @@ impl<'a> Recipient<'a> {
         &mut self,
         status: u16,
         content_type: Option<&str>,
-        length: Option<u64>,
+        mut length: Option<u64>,
         request_id: &str,
     ) -> Result<(), ClientGone> {
-        if self.tap.as_mut().is_some_and(|tap| tap.begin(status)) {
-            return Ok(());
+        if let Some(tap) = &mut self.tap {
+            if tap.begin(status) {
+                return Ok(());
+            }
+            // A client that knows the length would not wait for the end that is held.
+            length = None;
         }
         match &mut self.destination {
             Destination::Client(client) => client.begin(status, content_type, length, request_id).await,
@@ -166,10 +172,14 @@ impl<'a> Recipient<'a> {
 
     /// Sends a part of a stream.
     pub(crate) async fn write(&mut self, mut part: Bytes, last: bool) -> Result<(), ClientGone> {
-        if let Some(tap) = &mut self.tap
-            && tap.write(&part)
-        {
-            return Ok(());
+        if let Some(tap) = &mut self.tap {
+            if tap.write(&part) {
+                return Ok(());
+            }
+            if last {
+                self.held_end = Some(Box::new(HeldEnd::LastPart(part)));
+                return Ok(());
+            }
         }
         if let Some(translation) = &mut self.translation {
             part = translation.events(&part).into();
@@ -213,6 +223,11 @@ impl<'a> Recipient<'a> {
         headers: &[(&'static str, &str)],
         json: Bytes,
     ) -> Result<(), ClientGone> {
+        if self.tap.is_some() {
+            let headers = headers.iter().map(|(name, value)| (*name, (*value).to_owned())).collect();
+            self.held_end = Some(Box::new(HeldEnd::Whole { status, headers, json }));
+            return Ok(());
+        }
         match &mut self.destination {
             Destination::Client(client) => client.answer_json(status, request_id, headers, json).await,
             // A turn always streams, so this is an error.
@@ -224,8 +239,23 @@ impl<'a> Recipient<'a> {
         }
     }
 
+    /// Removes the tap, and sends the end of the response that it has held.
+    pub(crate) async fn send_held_end(&mut self, request_id: &str) -> Result<(), ClientGone> {
+        self.tap = None;
+        match self.held_end.take().map(|end| *end) {
+            Some(HeldEnd::LastPart(part)) => self.write(part, true).await,
+            Some(HeldEnd::Whole { status, headers, json }) => {
+                let headers = Vec::from_iter(headers.iter().map(|(name, value)| (*name, value.as_str())));
+                self.write_json(status, request_id, &headers, json).await
+            }
+            None => Ok(()),
+        }
+    }
+
     /// Sends the error that has stopped the request; as an event, if the stream has begun.
     pub(crate) async fn reject(&mut self, stop: &Stop, request_id: &str) -> Result<(), ClientGone> {
+        // An error is never cached, so it must not be held.
+        self.tap = None;
         match stop {
             Stop::ClientGone => Err(ClientGone),
             Stop::Refused(refusal) if self.has_begun() => {
@@ -327,6 +357,41 @@ mod tests {
         let mut memory = Destination::Memory(&mut collected);
         let written = [&part[..], &part, &[0]].map(|part| memory.collect(None, part));
         assert_eq!((written, collected.body.len()), ([Ok(()), Ok(()), Err(ClientGone)], COLLECTED_BYTES_MAX));
+    }
+
+    fn tapped(collected: &mut Collected) -> Recipient<'_> {
+        let mut recipient = Recipient::new(Destination::Memory(collected));
+        recipient.tap = Some(Box::new(Tap::Chat { recording: Box::default(), adjusted: String::new() }));
+        recipient
+    }
+
+    fn received(recipient: &Recipient<'_>) -> String {
+        let Destination::Memory(collected) = &recipient.destination else { unreachable!() };
+        String::from_utf8_lossy(&collected.body).into_owned()
+    }
+
+    #[tokio::test]
+    async fn a_tap_holds_the_end_of_a_response_but_no_error() {
+        let mut collected = Collected::default();
+        let mut stream = tapped(&mut collected);
+        stream.write("first ".into(), false).await.unwrap();
+        stream.write("last".into(), true).await.unwrap();
+        assert_eq!(received(&stream), "first ");
+        stream.send_held_end("id").await.unwrap();
+        assert_eq!(received(&stream), "first last");
+
+        let mut collected = Collected::default();
+        let mut whole = tapped(&mut collected);
+        whole.write_json(200, "id", &[], "{}".into()).await.unwrap();
+        assert_eq!(received(&whole), "");
+        whole.send_held_end("id").await.unwrap();
+        assert_eq!(received(&whole), "{}");
+
+        let mut collected = Collected::default();
+        let mut failed = tapped(&mut collected);
+        let stop = Stop::Engine { status: 400, body: r#"{"error": {"message": "too long"}}"#.into() };
+        failed.reject(&stop, "id").await.unwrap();
+        assert!(received(&failed).contains("too long"));
     }
 
     #[test]

@@ -114,6 +114,21 @@ def test_one_entry_serves_both_forms_of_each_api_and_a_hit_is_free(sandbox: Sand
 
 
 @pytest.mark.short
+def test_the_next_request_finds_what_its_client_has_just_got(sandbox: Sandbox) -> None:
+    """The responses are large, so that storing them takes longer than the client needs for its next request."""
+    engine, _, key = cached(sandbox)
+    engine.name = "long " * 100_000 + "call"
+    for is_stream in True, False:
+        for _ in range(10):
+            new, again = (post(sandbox.edge, key, question(stream=is_stream), control=control) for control in ("no-cache", None))
+            assert (again.cache, again.call) == ("hit", new.call)
+    for number in range(10):
+        texts = [f"{number} {at}" for at in range(2000)]
+        replies = [post(sandbox.edge, key, {"model": "m", "input": some}, EMBEDDINGS) for some in (texts, texts[-1:])]
+        assert [reply.cache for reply in replies] == ["miss", "hit"]
+
+
+@pytest.mark.short
 def test_100_equal_requests_make_one_call_and_outlast_a_first_client_that_leaves(sandbox: Sandbox) -> None:
     engine, _, key = cached(sandbox)
     in_flight = lambda: sandbox.metric("requests_in_flight")

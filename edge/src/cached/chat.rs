@@ -1,6 +1,6 @@
 //! Chats in the response cache.
 
-use super::{BYPASS, Looked, MISS, Visit, is_as_asked, tell};
+use super::{BYPASS, Looked, MISS, Visit, is_as_asked, send_end, tell};
 use crate::admit::Chosen;
 use crate::admitted::Admitted;
 use crate::decision_log::Decision;
@@ -12,7 +12,7 @@ use crate::relay::ADJUSTED;
 use crate::relay::keep_alive::KeepAlive;
 use crate::request_record::Record;
 use crate::response::progress::Exactness;
-use crate::response_cache::{Cached, Content, Flight};
+use crate::response_cache::{Cached, Content};
 use crate::tenant_table::Caller;
 use crate::{Edge, parse};
 use bytes::Bytes;
@@ -79,8 +79,15 @@ impl<'a> Lookup<'a> {
 }
 
 impl Miss<'_> {
-    pub(crate) fn store(self, admitted: &Admitted, recipient: &mut Recipient<'_>, record: &Record<'_>) {
-        let (Self { visit, key, version }, delivered) = (self, record.so_far());
+    /// Stores the response, and then sends its end.
+    pub(crate) async fn finish(
+        self,
+        admitted: &Admitted,
+        recipient: &mut Recipient<'_>,
+        record: &mut Record<'_>,
+    ) -> Result<(), Stop> {
+        let Self { mut visit, key, version } = self;
+        let delivered = record.so_far();
         let is_degraded =
             admitted.max_tokens.is_some() || delivered.joins.exactness == Some(Exactness::Approximate);
         if let Some(Tap::Chat { recording, adjusted }) = recipient.tap.take().map(|tap| *tap)
@@ -91,7 +98,8 @@ impl Miss<'_> {
             let tokens = delivered.prompt_tokens.saturating_add(delivered.completion_tokens);
             visit.put(key, Content::Chat { entry, tokens, adjusted });
         }
-        visit.flight.into_iter().for_each(Flight::land);
+        visit.wake_waiting();
+        send_end(recipient, record).await
     }
 }
 

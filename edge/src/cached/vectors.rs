@@ -1,6 +1,6 @@
 //! Embeddings in the response cache. An engine gets only the inputs that have no entry.
 
-use super::{BYPASS, Looked, MISS, PARTIAL, Visit, is_as_asked, tell};
+use super::{BYPASS, Looked, MISS, PARTIAL, Visit, is_as_asked, send_end, tell};
 use crate::admit::Chosen;
 use crate::admitted::Admitted;
 use crate::decision_log::Decision;
@@ -11,7 +11,7 @@ use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
 use crate::relay::keep_alive::KeepAlive;
 use crate::request_record::Record;
-use crate::response_cache::{Cached, Content, Flight};
+use crate::response_cache::{Cached, Content};
 use crate::tenant_table::Caller;
 use crate::{Edge, parse};
 use bytes::Bytes;
@@ -80,12 +80,12 @@ pub(crate) async fn look<'a>(
 }
 
 impl Miss<'_> {
-    /// Stores the new vectors. If the response was held back, the client gets it now, with those from the cache.
+    /// Stores the new vectors, and then ends the response. If all of it was held, the client gets it now, with those from the cache.
     pub(crate) async fn finish(
         self,
         admitted: &Admitted,
         recipient: &mut Recipient<'_>,
-        record: &Record<'_>,
+        record: &mut Record<'_>,
     ) -> Result<(), Stop> {
         let Self { mut visit, inputs, mut found, version, .. } = self;
         let Some(Tap::Bytes { response: Collected { status, body }, is_held }) =
@@ -107,9 +107,9 @@ impl Miss<'_> {
                 });
             }
         }
-        visit.flight.take().into_iter().for_each(Flight::land);
+        visit.wake_waiting();
         let (status, body) = match status {
-            _ if !is_held => return Ok(()),
+            _ if !is_held => return send_end(recipient, record).await,
             400.. => (status, body),
             _ if found.iter().all(Option::is_some) => {
                 visit.count_saved(saved_tokens, age);

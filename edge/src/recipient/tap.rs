@@ -1,6 +1,10 @@
 //! Copies a response for the cache while it is sent, before any translation.
+//!
+//! The end of such a response is held until it is in the cache. Otherwise the client's next request could be first, and
+//! miss the entry or get the one that it has just replaced.
 
 use super::{COLLECTED_BYTES_MAX, Collected};
+use bytes::Bytes;
 
 pub(crate) enum Tap {
     Chat {
@@ -10,6 +14,12 @@ pub(crate) enum Tap {
     },
     /// A response that is passed through. If it `is_held`, the recipient gets none of it.
     Bytes { response: Collected, is_held: bool },
+}
+
+/// The write that tells a client that its response is complete.
+pub(super) enum HeldEnd {
+    LastPart(Bytes),
+    Whole { status: u16, headers: Vec<(&'static str, String)>, json: Bytes },
 }
 
 impl Tap {
