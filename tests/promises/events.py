@@ -181,6 +181,7 @@ def restore(scene: Scene) -> None:
     scene.home.start("control-plane")
     eventually("the restore is confirmed", lambda: cluster.attempt("cluster", "confirm-restore").returncode == 0)
     scene.until_swept()
+    until_credit_is_issued(scene)
     scene.let_jobs_end()
     scene.judge("restore: older tenant", older, is_kept)
     scene.judge("restore: newer tenant", newer, is_on_a_disk)
@@ -260,7 +261,7 @@ def at_edge(items: Items, edge: str) -> Items:
 
 
 def until_credit_is_issued(scene: Scene) -> None:
-    """Returns when limits are enforced by a voter again."""
+    """Returns when limits are enforced by a voter again. A new leader issues nothing in its first second."""
     key = scene.world.caller("all")
     scene.cluster.run("key", "set", key.key_id, "--budget-per-month", 1000)
     scene.world.until_edges_follow()

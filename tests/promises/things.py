@@ -49,7 +49,7 @@ class Thing:
     exempt: dict[str, str] = {}
     # True if it exists only while an edge reaches no voter.
     is_put_without_voters = False
-    # True if reading it stores it again, so that only the first read counts.
+    # True if reading it changes it, so that only the first read counts.
     is_read_once = False
 
     def __init__(self, name: str) -> None:
@@ -188,11 +188,12 @@ class Budget(Thing):
     """What is left of the budget of a key, which has spent 10."""
 
     exempt = IN_NO_STORE | HAS_NO_TEXT | because("spent limits stay spent", "erasure: of the tenant")
-    is_read_once = True
 
     def __init__(self, name: str, is_spent: bool) -> None:
         super().__init__(name)
         self.is_spent = is_spent
+        # One request that passes shows that a spent budget was forgotten. One that gets 429 may only have found its voter busy.
+        self.is_read_once = is_spent
 
     def allow(self, item: Item) -> None:
         world = item.world
