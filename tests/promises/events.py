@@ -265,7 +265,8 @@ def until_credit_is_issued(scene: Scene) -> None:
     key = scene.world.caller("all")
     scene.cluster.run("key", "set", key.key_id, "--budget-per-month", 1000)
     scene.world.until_edges_follow()
-    eventually("a budget is usable", lambda: key.chat(COSTLY, new_text("question")).error is None)
+    # An edge that has not found its voter yet lets one request pass, but no second one.
+    eventually("a budget is usable", lambda: all(key.chat(COSTLY, new_text("question")).error is None for _ in range(2)))
 
 
 EVENTS = [restart, restore, erasure, changed_store, narrowed_regions, new_edge]
