@@ -1,7 +1,9 @@
 """The columns of the first table that impose a rule on a caller, and then look whether a way in keeps it."""
 
+import time
+from collections import Counter
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from harness import eventually
@@ -49,10 +51,26 @@ class Rule:
         return None
 
 
+@dataclass
 class Rate(Rule):
+    """One request a minute. On a slow machine a round takes longer than that, and a job that waits gets the next one."""
+
+    # By tenant: when its first request was sent, and how many ways have reached a server since.
+    began: dict[str, float] = field(default_factory=dict)
+    passed: Counter[str] = field(default_factory=Counter)
+
     def before_use(self, trial: Trial) -> None:
-        """Takes what has been refilled, which is one request a minute."""
+        """Takes what has been refilled."""
+        self.began.setdefault(trial.caller.tenant, time.monotonic())
         eventually("the limit is used up", lambda: trial.caller.chat(NEAR, new_text("filler")).error == "rate_limit_exceeded")
+
+    def find_fault(self, way: Way, trial: Trial, files: Files) -> str | None:
+        tenant = trial.caller.tenant
+        refilled = (time.monotonic() - self.began[tenant]) // 60
+        if way.has_reached_server(trial) and self.passed[tenant] < refilled:
+            self.passed[tenant] += 1
+            return None
+        return super().find_fault(way, trial, files)
 
 
 class RegionGuard(Rule):
