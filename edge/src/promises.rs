@@ -1,8 +1,9 @@
 //! Derives the rows of the two tables of promises in `tests/promises` from the product's types.
 //!
-//! A new entrance, path, stored kind or field of [`Edge`] does not compile here, or changes one of the two lists. The
-//! tables then fail until they have its row. `RHUMB_GOLDEN=write` rewrites the lists.
+//! A new entrance, path, stored kind, [`Event`], field of a policy or field of [`Edge`] does not compile here, or changes
+//! one of the two lists. The tables then fail until they have its row. `RHUMB_GOLDEN=write` rewrites the lists.
 
+use crate::decision_log::Event;
 use crate::entrance::Entrance;
 use crate::request::Kind;
 use crate::request::receive::{BODY_PATHS, Target, target};
@@ -11,11 +12,13 @@ use batch::call::{Action, Call};
 use openai::pass_through::{self, VOICES};
 use std::fs;
 use std::path::{Path, PathBuf};
+use types::intent::PolicyField;
 use types::{StoredId, UnixMs};
 
 #[test]
 fn the_table_has_every_way_in() {
-    let rows: Vec<String> = Entrance::ALL.into_iter().flat_map(ways_in).collect();
+    let mut rows: Vec<String> = Entrance::ALL.into_iter().flat_map(ways_in).collect();
+    rows.extend(DETOURS.iter().map(|row| (*row).to_owned()));
     assert_list("ways_in.txt", &rows);
 }
 
@@ -26,6 +29,11 @@ fn the_table_has_everything_that_is_stored() {
     let mut rows = Vec::from(in_stores);
     rows.extend(KEPT_BY_EDGES.iter().map(|row| (*row).to_owned()));
     rows.extend(resources);
+    for row in PolicyField::ALL.into_iter().flat_map(kept_under) {
+        if !rows.iter().any(|known| known == row) {
+            rows.push((*row).to_owned());
+        }
+    }
     assert_list("stored.txt", &rows);
 }
 
@@ -177,6 +185,56 @@ fn suffix(action: Action) -> &'static str {
         Action::Show | Action::Delete => "",
         Action::Download => "/content",
         Action::Cancel => "/cancel",
+    }
+}
+
+/// Sorts every [`Event`] of a request: into those that show a detour, with their rows, and the others.
+///
+/// A detour answers an existing path in another manner, as the cache does. It has no entrance of its own, but it needs an
+/// event, because `rhumb request explain` must show it.
+macro_rules! events_of_requests {
+    (rows { $($event:ident: [$($row:literal),*],)* } no_rows { $($other:ident,)* }) => {
+        const DETOURS: &[&str] = &[$($($row,)*)*];
+        const _: fn(Event) = |event| match event {
+            $(Event::$event { .. })|* | $(Event::$other { .. })|* => {}
+        };
+    };
+}
+
+events_of_requests! {
+    rows {
+        Cached: ["cached chat", "cached embedding"],
+        Guarded: ["moderation by a guard"],
+        Turned: ["fallback"],
+        LoadsAdapter: ["adapter"],
+    }
+    no_rows {
+        // Attempts of the same admitted request, with its record and its guards. Routing chooses each of their nodes.
+        Sent, Prefill, AskedAgain, Resumed,
+        // These tell how a request went, and send it nowhere.
+        Held, Began, Failed, Adjusted, Refused, Suspected, FalseAlarm, Broke, Paced, Lost, Other,
+    }
+}
+
+/// The rows of what a field of a policy lets Rhumb keep for a tenant, be that in a store, in Redis or in any memory.
+fn kept_under(field: PolicyField) -> &'static [&'static str] {
+    match field {
+        PolicyField::KeepResponsesSeconds => &["stored responses"],
+        PolicyField::CacheSeconds => &["cache"],
+        PolicyField::KeepFilesSeconds => &["files", "jobs", "responses"],
+        PolicyField::Regions
+        | PolicyField::Priority
+        | PolicyField::Resume
+        | PolicyField::OnStale
+        | PolicyField::NearLimit
+        | PolicyField::Aliases
+        | PolicyField::EnginePriority
+        | PolicyField::Fallbacks
+        | PolicyField::EngineFields
+        | PolicyField::SuspendSuspiciousKeys
+        | PolicyField::ScaleForBatches => &[],
+        // Engines keep that cache, and Rhumb only says who shares it.
+        PolicyField::PromptCache => &[],
     }
 }
 

@@ -4,10 +4,8 @@ import subprocess
 
 import pytest
 
-from . import test_stored, test_ways_in
+from . import test_stored, test_ways_in, things, ways
 from .table import FAILING, Cell, Exempt, Table, listed_cells
-from .things import THINGS, VARIANTS
-from .ways import DETOURS, WAYS
 
 pytestmark = pytest.mark.short
 
@@ -26,7 +24,7 @@ def test_no_cell_was_added_to_the_list() -> None:
 
 
 def test_every_listed_cell_is_in_a_table() -> None:
-    tables = [(WAYS + DETOURS, test_ways_in.CHECKS), (THINGS + VARIANTS, test_stored.CHECKS)]
+    tables = [(ways.WAYS + ways.VARIANTS, test_ways_in.CHECKS), (things.THINGS + things.VARIANTS, test_stored.CHECKS)]
     cells = {Cell(row.name, check) for rows, checks in tables for row in rows for check in checks}
     assert listed_cells(FAILING.read_text()).keys() <= cells
 

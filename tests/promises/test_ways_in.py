@@ -14,7 +14,7 @@ from .places import unknown_places
 from .rules import GUARDS, ROUNDS, Rule
 from .server import REPLY, ModelServer
 from .table import Cell, Exempt, Table, concurrently, fault_or_exception, product_rows
-from .ways import (DETOURS, DOWN, FAR, JUDGE, NEAR, NO_TENANT, OUTPUT_CHECK, QUEUED, SHADOWED, WAYS, Adapter, CacheHit,
+from .ways import (DOWN, FAR, JUDGE, NEAR, NO_TENANT, OUTPUT_CHECK, QUEUED, SHADOWED, VARIANTS, WAYS, Adapter, CacheHit,
                    RolloutRequest, Trial, Way)
 from .world import BASE, World, files_with, new_text
 
@@ -29,12 +29,12 @@ SETTLE_SECONDS = 2
 @pytest.mark.short
 def test_every_way_in_of_the_product_has_a_row() -> None:
     assert sorted(way.name for way in WAYS) == sorted(product_rows("ways_in.txt"))
-    assert {check for way in WAYS + DETOURS for check in way.exempt} <= set(CHECKS)
+    assert {check for way in WAYS + VARIANTS for check in way.exempt} <= set(CHECKS)
 
 
 @pytest.mark.short
 def test_every_way_in_keeps_every_rule(new_cluster: Cluster, options: Namespace) -> None:
-    ways = [way for way in WAYS + DETOURS if options.row in way.name]
+    ways = [way for way in WAYS + VARIANTS if options.row in way.name]
     run = Run(set_up(World(new_cluster)), ways)
     run.without_rules()
     for rules in ROUNDS:

@@ -426,14 +426,6 @@ WAYS = [
     SideCall("guard call", model=NEAR, guards=(JUDGE,), exempt=NOT_LISTED | SAME_VERDICTS | because("its response is a verdict", OUTPUT_CHECK)),
     RolloutRequest("golden prompt"),
     RolloutRequest("evaluation case"),
-]
-
-# The same entrances, where a feature answers in another manner. The product has no type that lists these.
-DETOURS = [
-    Post("streamed chat", path=CHAT, fields={"stream": True}),
-    ContinuedResponse("continued response"),
-    NewBackgroundResponse("background request"),
-    OpenSession("open realtime session", bill=(1, 600, 3), exempt=because("a session counts as one request, when it opens", "limits: rate")),
     CacheHit("cached chat", path=CHAT, bill=(2, 7, 3)),
     CacheHit("cached embedding", path="/v1/embeddings", bill=(2, 7, 0), exempt=NO_TEXT_OUT),
     Post("moderation by a guard", path="/v1/moderations", model="omni-moderation-latest", guards=(JUDGE,), bill=(0, 0, 0),
@@ -442,4 +434,12 @@ DETOURS = [
     # If its fallback is skipped, the client learns only that the model which it has asked for is down.
     Post("fallback", path=CHAT, model=DOWN, own_errors=("no_capacity",)),
     Adapter("adapter", exempt=because("an adapter exists only for its tenant", "access: private model")),
+]
+
+# The same ways, with other fields or in another state. The product has no type that lists these.
+VARIANTS = [
+    Post("streamed chat", path=CHAT, fields={"stream": True}),
+    ContinuedResponse("continued response"),
+    NewBackgroundResponse("background request"),
+    OpenSession("open realtime session", bill=(1, 600, 3), exempt=because("a session counts as one request, when it opens", "limits: rate")),
 ]
