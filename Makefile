@@ -123,8 +123,10 @@ sabotage: program ## Check that each drill fails without its safeguard
 	@scripts/prepare faketime redis-server jq
 	RHUMB=$(RHUMB) tests/drills sabotage
 
-edge-speed: program ## Compare what a request costs an edge with the recorded figures, in a development and a release build
+# The recorded figures are of CI's build. Sixteen codegen units inline less.
+edge-speed: prepare ## Compare what a request costs an edge with the recorded figures, in a development and a release build
 	@scripts/prepare valgrind
+	CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_CODEGEN_UNITS=1 cargo build --workspace --bins
 	tests/bench/edge-speed --binary $(RHUMB) --short
 	cargo build --release --package rhumb
 	tests/bench/edge-speed --binary $(TARGET)/release/rhumb --instructions
