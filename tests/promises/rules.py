@@ -55,7 +55,7 @@ class Rule:
 class Rate(Rule):
     """One request a minute. On a slow machine a round takes longer than that, and a job that waits gets the next one."""
 
-    # By tenant: when its first request was sent, and how many ways have reached a server since.
+    # By tenant: when its first request was sent, and how many of its jobs have reached a server since.
     began: dict[str, float] = field(default_factory=dict)
     passed: Counter[str] = field(default_factory=Counter)
 
@@ -67,7 +67,7 @@ class Rate(Rule):
     def find_fault(self, way: Way, trial: Trial, files: Files) -> str | None:
         tenant = trial.caller.tenant
         refilled = (time.monotonic() - self.began[tenant]) // 60
-        if way.has_reached_server(trial) and self.passed[tenant] < refilled:
+        if way.runs_later and way.has_reached_server(trial) and self.passed[tenant] < refilled:
             self.passed[tenant] += 1
             return None
         return super().find_fault(way, trial, files)
