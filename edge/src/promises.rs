@@ -1,7 +1,7 @@
 //! Derives the rows of the two tables of promises in `tests/promises` from the product's types.
 //!
-//! A new entrance, path, stored kind, [`Event`], field of a policy or field of [`Edge`] does not compile here, or changes
-//! one of the two lists. The tables then fail until they have its row. `RHUMB_GOLDEN=write` rewrites the lists.
+//! A new entrance, path, stored kind, [`Event`], field of a policy, field of [`Edge`] or field that names a tenant does not
+//! compile here, or fails a test. The tables then fail until they have its row. `RHUMB_GOLDEN=write` rewrites the lists.
 
 use crate::decision_log::Event;
 use crate::entrance::Entrance;
@@ -10,6 +10,7 @@ use crate::request::receive::{BODY_PATHS, Target, target};
 use crate::{Edge, own_usage};
 use batch::call::{Action, Call};
 use openai::pass_through::{self, VOICES};
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use types::intent::PolicyField;
@@ -29,12 +30,27 @@ fn the_table_has_everything_that_is_stored() {
     let mut rows = Vec::from(in_stores);
     rows.extend(KEPT_BY_EDGES.iter().map(|row| (*row).to_owned()));
     rows.extend(resources);
-    for row in PolicyField::ALL.into_iter().flat_map(kept_under) {
+    let of_policies = PolicyField::ALL.into_iter().flat_map(kept_under);
+    let of_tenants = NAMES_A_TENANT.iter().flat_map(|(_, rows)| *rows);
+    for row in of_policies.chain(of_tenants) {
         if !rows.iter().any(|known| known == row) {
             rows.push((*row).to_owned());
         }
     }
     assert_list("stored.txt", &rows);
+}
+
+/// The row of a kind of resource covers only what operators write. Whatever belongs to a tenant must name it, and must
+/// not pass to a later tenant of that name.
+#[test]
+fn each_field_that_names_a_tenant_has_a_row() {
+    // These types are only questions to the control plane, and its answers.
+    let of_commands = sources("../proto/types/src/admin");
+    let mut stored = sources("../proto/types/src");
+    stored.retain(|code| !of_commands.contains(code));
+    let found: BTreeSet<String> = stored.iter().flat_map(|code| fields_with("TenantName", code)).collect();
+    let known: BTreeSet<String> = NAMES_A_TENANT.iter().map(|(field, _)| (*field).to_owned()).collect();
+    assert_eq!(found, known, "`NAMES_A_TENANT` must say which rows cover each field");
 }
 
 /// A new way in that borrowed the entrance of another would have no row.
@@ -104,6 +120,27 @@ fn sources(path: &str) -> Vec<String> {
 /// The string literals that begin and end on one line.
 fn strings_in(code: &str) -> impl Iterator<Item = &str> {
     code.lines().flat_map(|line| line.split('"').skip(1).step_by(2))
+}
+
+/// Each field of a struct whose type has this word, as `Struct.field`.
+fn fields_with(word: &str, code: &str) -> Vec<String> {
+    let mut fields = Vec::new();
+    let mut inside = None;
+    for line in code.lines() {
+        if let Some(name) = line.strip_suffix(" {").and_then(|start| start.split_once("struct ")) {
+            inside = Some(name.1);
+        } else if line == "}" {
+            inside = None;
+        } else if let Some(name) = inside
+            && let Some((declared, of_type)) = line.split_once(": ")
+            && !declared.contains("//")
+            && of_type.contains(word)
+        {
+            let field = declared.rsplit(' ').next().unwrap();
+            fields.push(format!("{name}.{field}"));
+        }
+    }
+    fields
 }
 
 fn ways_in(entrance: Entrance) -> Vec<String> {
@@ -207,12 +244,15 @@ events_of_requests! {
         Guarded: ["moderation by a guard"],
         Turned: ["fallback"],
         LoadsAdapter: ["adapter"],
+        Failed: ["retry"],
+        Resumed: ["resumed stream"],
+        Prefill: ["prefill"],
     }
     no_rows {
-        // Attempts of the same admitted request, with its record and its guards. Routing chooses each of their nodes.
-        Sent, Prefill, AskedAgain, Resumed,
+        // Every row is sent, and a server that is asked again already has the request.
+        Sent, AskedAgain,
         // These tell how a request went, and send it nowhere.
-        Held, Began, Failed, Adjusted, Refused, Suspected, FalseAlarm, Broke, Paced, Lost, Other,
+        Held, Began, Adjusted, Refused, Suspected, FalseAlarm, Broke, Paced, Lost, Other,
     }
 }
 
@@ -237,6 +277,23 @@ fn kept_under(field: PolicyField) -> &'static [&'static str] {
         PolicyField::PromptCache => &[],
     }
 }
+
+/// The fields of the shared types that name a tenant, each with the rows of what it says is that tenant's.
+const NAMES_A_TENANT: &[(&str, &[&str])] = &[
+    ("Tenant.name", &["resource tenant"]),
+    ("Owner.tenant", &["files", "jobs", "responses"]),
+    ("LimitId.tenant", &["budgets"]),
+    ("UsageLine.tenant", &["ledger"]),
+    ("Question.tenant", &["ledger"]),
+    ("Group.tenant", &["ledger"]),
+    ("Key.tenant", &["key"]),
+    ("Adapter.tenant", &["adapter"]),
+    ("Placement.tenants", &["reservation"]),
+    ("Pool.tenants", &["reservation"]),
+    ("Split.pins", &["pin"]),
+    ("Permissions.tenants", &["API token"]),
+    ("Touched.tenant", &["audit log"]),
+];
 
 /// Sorts every field of [`Edge`]: into those that keep something for tenants, with their rows, and the others.
 macro_rules! fields_of_edge {

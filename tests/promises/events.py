@@ -83,16 +83,26 @@ class Scene:
         self.world.servers[f"us-east/{HELD}"].released.set()
 
     def remove_tenant(self, name: str, items: Items = {}) -> None:
+        """What should block the removal is only erased if it does. Otherwise it stays, and its cell fails."""
         cluster = self.cluster
         for rule in self.world.resources("issuer")["issuer/corp"].get("rules", []):
             if rule["has"].endswith(name):
                 cluster.run("issuer", "disallow", "corp", f"groups={rule['has']}")
-        for key in self.world.resources("key").values():
-            if key["tenant"] == name:
-                cluster.run("key", "revoke", key["id"])
+        blockers: dict[str, Callable[[], None]] = {"key": partial(self.revoke_keys, name)}
         for thing, item in items.items():
-            thing.erase(item)
-        cluster.run("tenant", "delete", name, "--yes")
+            if thing.blocks_removal_as:
+                blockers[thing.blocks_removal_as] = partial(thing.erase, item)
+            else:
+                thing.erase(item)
+        while (removal := cluster.attempt("tenant", "delete", name, "--yes")).returncode:
+            named = [kind for kind in blockers if f" {kind}/" in removal.stderr]
+            assert named, removal.stderr
+            blockers.pop(named[0])()
+
+    def revoke_keys(self, tenant: str) -> None:
+        for key in self.world.resources("key").values():
+            if key["tenant"] == tenant:
+                self.cluster.run("key", "revoke", key["id"])
 
     def until_swept(self) -> None:
         """Returns when an edge has erased whatever it takes for due, which the file of a removed tenant shows."""

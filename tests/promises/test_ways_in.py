@@ -10,17 +10,18 @@ import pytest
 from harness import Cluster, eventually
 
 from .client import Caller
+from .pairs import Breaking, Failing, Vllm
 from .places import unknown_places
 from .rules import GUARDS, ROUNDS, Rule
 from .server import REPLY, ModelServer
 from .table import Cell, Exempt, Table, concurrently, fault_or_exception, product_rows
-from .ways import (DOWN, FAR, JUDGE, NEAR, NO_TENANT, OUTPUT_CHECK, QUEUED, SHADOWED, VARIANTS, WAYS, Adapter, CacheHit,
-                   RolloutRequest, Trial, Way)
+from .ways import (BREAKING, DOWN, FAILING, FAR, JUDGE, NEAR, NO_TENANT, OUTPUT_CHECK, PAIRED, QUEUED, SHADOWED, VARIANTS, WAYS,
+                   Adapter, RolloutRequest, Trial, Way)
 from .world import BASE, World, files_with, new_text
 
 RULE_CHECKS = [name for rules in ROUNDS for rule in rules for name in (rule.name, rule.nothing_stored) if name]
 CHECKS = [*RULE_CHECKS, "one record", "explanation", "another subject", "another tenant"]
-PRIVATE = [FAR, QUEUED, NEAR, SHADOWED]
+PRIVATE = [FAR, QUEUED, NEAR, SHADOWED, FAILING, BREAKING, PAIRED]
 QUEUE = "eu-west/queued"
 # How long what should not happen is waited for, once the same has happened for a tenant without the rule.
 SETTLE_SECONDS = 2
@@ -52,7 +53,7 @@ def set_up(world: World) -> World:
     drained = [f"us-east/{model}" for model in (FAR, QUEUED, JUDGE)]
     drained += [f"us-east/{DOWN}", f"eu-west/{DOWN}"]
     nodes = [world.node(node) for node in serving + drained]
-    models = [{"name": model, "private": model in PRIVATE} for model in [FAR, QUEUED, JUDGE, NEAR, SHADOWED]]
+    models = [{"name": model, "private": model in PRIVATE} for model in [*PRIVATE, JUDGE]]
     cluster.apply({"model": [*models, {"name": DOWN, "fallbacks": [FAR]}], "node": nodes, "guard": GUARDS, "drain": [{"scope": node} for node in drained]})
     with_versions = []
     for model in SHADOWED, "golden", "evaluation":
@@ -60,11 +61,34 @@ def set_up(world: World) -> World:
             server = cluster.enter_context(ModelServer(world.received[region]))
             with_versions.append(cluster.add(server.address, "--region", region, "--model", f"{model}=m", "--version", version))
     cluster.run("split", "shadow", SHADOWED, "v2=100")
+    serving += add_pairs(world)
+    cluster.apply({"tenant": [{"name": "all", "private_models": PRIVATE}]})
     # One unit for each token.
     concurrently(lambda model: cluster.run("model", "price", model, "--input", 10**6, "--output", 10**6), [*PRIVATE, BASE])
     world.until_serving(*with_versions, *serving)
     eventually("the base of adapters serves", lambda: cluster.ask(BASE, {"max_tokens": 1}).is_done)
     return world
+
+
+def add_pairs(world: World) -> list[str]:
+    """Adds the servers of the ways that need two, and returns their nodes."""
+    home = world.received["us-east"]
+    abroad = world.received["eu-west"]
+    chats: dict[int, bytes] = {}
+
+    def add(model: str, region: str, server: Vllm, *options: object) -> str:
+        return world.cluster.add(world.cluster.enter_context(server).address, "--region", region, "--model", f"{model}=m", *options)
+
+    return [
+        add(FAILING, "us-east", Failing(home)),
+        add(FAILING, "eu-west", Vllm(abroad)),
+        add(BREAKING, "us-east", Breaking(home, chats)),
+        # A tenant that is kept to eu-west needs both.
+        add(BREAKING, "eu-west", Breaking(abroad, chats)),
+        add(BREAKING, "eu-west", Breaking(abroad, chats)),
+        add(PAIRED, "eu-west", Vllm(abroad), "--role", "decode"),
+        add(PAIRED, "eu-west", Vllm(abroad), "--role", "prefill", "--from-tokens", 1),
+    ]
 
 
 class Run:
@@ -222,7 +246,7 @@ def assert_works(way: Way, trial: Trial) -> None:
     assert way.is_served(trial), f"{way.name} is not served: {trial.outcome}"
     way.finish(trial)
     assert way.has_reached_server(trial) == way.asks_server, way.name
-    assert trial.outcome.is_cache_hit == isinstance(way, CacheHit), way.name
+    assert way.was_taken(trial), way.name
     assert OUTPUT_CHECK in way.exempt or isinstance(way, RolloutRequest) or REPLY in trial.outcome.body, f"{way.name} lacks the reply: {trial.outcome}"
 
 

@@ -4,13 +4,13 @@ Every check of `events.py` runs on a thing, unless its `exempt` says why not.
 """
 
 import json
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from harness import eventually
 
 from .client import Caller
-from .server import REPLY, SLOW
+from .server import REPLY, SLOW, ModelServer
 from .table import because
 from .world import World, new_text
 
@@ -51,6 +51,8 @@ class Thing:
     is_put_without_voters = False
     # True if reading it changes it, so that only the first read counts.
     is_read_once = False
+    # The kind of resource that `tenant delete` names when it is rejected because of this thing.
+    blocks_removal_as: str | None = None
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -70,7 +72,7 @@ class Thing:
         return self.is_there(item)
 
     def erase(self, item: Item) -> None:
-        """What the manual tells an operator to do besides removing the tenant."""
+        """What the manual tells an operator to do besides removing the tenant, or else what `tenant delete` asks for."""
 
 
 class File(Thing):
@@ -134,6 +136,8 @@ class CacheEntry(Thing):
 
 
 class Adapter(Thing):
+    blocks_removal_as = "version"
+
     def allow(self, item: Item) -> None:
         item.handle = item.world.add_adapter(item.caller.tenant, item.text)
 
@@ -146,6 +150,91 @@ class Adapter(Thing):
 
     def erase(self, item: Item) -> None:
         item.world.cluster.run("adapter", "remove", item.handle, "--yes")
+
+
+class Key(Thing):
+    exempt = IN_NO_STORE | HAS_NO_TEXT
+
+    def allow(self, item: Item) -> None:
+        item.handle = item.world.caller(item.caller.tenant).credential
+
+    def put(self, item: Item) -> str:
+        eventually("the key works", lambda: self.is_there(item))
+        return str(item.handle)
+
+    def is_there(self, item: Item) -> bool:
+        return replace(item.caller, credential=item.handle).send("GET", "/v1/models").error is None
+
+
+class OfVoters(Thing):
+    """What only voters show about a tenant. It exists once `allow` has returned."""
+
+    exempt = IN_NO_STORE | HAS_NO_TEXT | NEEDS_VOTERS
+
+    def put(self, item: Item) -> None:
+        eventually(f"there is a {self.name}", lambda: self.is_there(item))
+
+
+class Reservation(OfVoters):
+    """A placement that only its tenant may use."""
+
+    blocks_removal_as = "deployment"
+
+    def allow(self, item: Item) -> None:
+        model = f"reserved-{item.caller.tenant}"
+        placement = {"region": "eu-west", "tenants": [item.caller.tenant]}
+        deployment = {"model": model, "engine": {"kind": "vllm", "args": ["weights"]}, "scaling": {"min": 0, "max": 1}, "placements": [placement]}
+        item.world.apply({"model": [{"name": model}], "deployment": [deployment]})
+
+    def is_there(self, item: Item) -> bool:
+        deployments = item.world.resources("deployment").values()
+        places = [place for deployment in deployments for place in deployment["placements"]]
+        places += item.world.resources("pool").values()
+        return any(item.caller.tenant in place.get("tenants", []) for place in places)
+
+    def erase(self, item: Item) -> None:
+        item.world.cluster.run("deployment", "remove", f"reserved-{item.caller.tenant}", "--yes")
+
+
+class Pin(OfVoters):
+    """The version that a tenant gets."""
+
+    blocks_removal_as = "split"
+
+    def allow(self, item: Item) -> None:
+        cluster = item.world.cluster
+        model = f"pinned-{item.caller.tenant}"
+        server = cluster.enter_context(ModelServer([]))
+        cluster.add(server.address, "--region", "us-east", "--model", f"{model}=m", "--version", "v1")
+        cluster.run("split", "pin", model, item.caller.tenant, "v1")
+
+    def is_there(self, item: Item) -> bool:
+        return any(item.caller.tenant in split.get("pins", {}) for split in item.world.resources("split").values())
+
+    def erase(self, item: Item) -> None:
+        item.world.cluster.run("split", "unpin", f"pinned-{item.caller.tenant}", item.caller.tenant)
+
+
+class ApiToken(OfVoters):
+    """A token of the admin API that is limited to the tenant."""
+
+    exempt = OfVoters.exempt | because("a restore voids all tokens, since it may have lost a revocation", "restore: older tenant")
+
+    def allow(self, item: Item) -> None:
+        tenant = item.caller.tenant
+        item.world.cluster.run("api-token", "create", tenant, "--level", "operator", "--scope", "keys", "--tenant", tenant)
+
+    def is_there(self, item: Item) -> bool:
+        return any(token["tenants"] == [item.caller.tenant] for token in item.world.cluster.json("api-token", "list"))
+
+
+class AuditEntry(OfVoters):
+    """That a key of the tenant was created."""
+
+    exempt = OfVoters.exempt | because("it records what operators did, and has no values", "erasure: of the tenant")
+
+    def is_there(self, item: Item) -> bool:
+        return item.caller.key_id in item.world.cluster.run("audit", "export")
 
 
 class IssuerKeys(Thing):
@@ -271,7 +360,10 @@ class History(Thing):
 
 
 class Resource(Thing):
-    """All resources of one kind. `events.py` creates at least one of each. What they keep outside of the log needs its own row."""
+    """All resources of one kind. `events.py` creates at least one of each.
+
+    What one of them says about a tenant, or keeps outside of the log, needs a row of its own.
+    """
 
     exempt = NEEDS_VOTERS | because("resources that are newer than the backup are gone", "restore: newer tenant") | because(
         "it is in the log of the voters, and only a write that names it changes it", *ERASURES, *STORE_CHANGES, NARROWED, *NEW_EDGES)
@@ -314,6 +406,12 @@ THINGS = [
     History("history"),
     *map(Resource, ["region", "zone", "node", "policy", "tenant", "key", "model", "version", "deployment", "drain", "split", "rollout",
                     "freeze", "domain", "guard", "issuer", "pool", "frontend", "dnskey", "certificate", "acme"]),
+    Key("key"),
+    Adapter("adapter"),
+    Reservation("reservation"),
+    Pin("pin"),
+    ApiToken("API token"),
+    AuditEntry("audit log"),
 ]
 
 # States of those, and what is made of them. The product has no type that lists these.
@@ -321,5 +419,4 @@ VARIANTS = [
     Job("running batch", is_batch=True, is_running=True),
     Job("running background response", is_batch=False, is_running=True),
     Budget("spent budget", is_spent=True),
-    Adapter("adapter"),
 ]

@@ -5,6 +5,7 @@ imposed, and the way is used. Every check of `rules.py` runs on a way, unless it
 """
 
 import json
+import threading
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -15,6 +16,7 @@ from harness.web import Json
 from websockets.exceptions import ConnectionClosed, InvalidStatus
 
 from .client import Caller, Outcome, body_for, error_in, form
+from .pairs import HEALTHY
 from .table import because
 from .world import World, new_text
 
@@ -27,6 +29,11 @@ SHADOWED = "shadowed"
 DOWN = "down"
 # The guard that has a model, and that model, which runs in eu-west.
 JUDGE = "judge"
+# The server of these in us-east fails each request, or breaks off each stream. Those in eu-west take over.
+FAILING = "failing"
+BREAKING = "breaking"
+# It has a prefill and a decode server in eu-west.
+PAIRED = "paired"
 
 MODEL_CHECKS = ["access: allowed models", "access: private model", "residency: servers"]
 TOKEN_CHECKS = ["limits: daily tokens", "limits: budget", "limits: nothing stored"]
@@ -111,6 +118,10 @@ class Way:
     def is_refused(self, trial: Trial) -> bool:
         return not self.is_served(trial)
 
+    def was_taken(self, trial: Trial) -> bool:
+        """False if the edge has served it in the ordinary manner, so that the row would repeat another."""
+        return not trial.outcome.is_cache_hit
+
 
 class Post(Way):
     """A request with a body of JSON."""
@@ -167,6 +178,45 @@ class CacheHit(Post):
 
     def prepare(self, trial: Trial) -> None:
         self.use(trial).json()
+
+    def was_taken(self, trial: Trial) -> bool:
+        return trial.outcome.is_cache_hit
+
+
+class SecondAttempt(Post):
+    """A chat that begins in us-east, and ends in eu-west."""
+
+    path = CHAT
+    lock = threading.Lock()
+
+    def use(self, trial: Trial) -> Outcome:
+        world = trial.world
+        anybody = replace(trial.caller, credential=world.cluster.key)
+
+        def begins_at_home() -> bool:
+            text = new_text(HEALTHY)
+            anybody.chat(self.model, text)
+            return any(text.encode() in body for body in world.received["us-east"])
+
+        # Failures in a row would open the circuit of the first server.
+        with self.lock:
+            eventually("the first server is used", begins_at_home)
+            outcome = super().use(trial)
+        chunks = [json.loads(line.removeprefix("data: ")) for line in outcome.body.splitlines() if line.startswith("data: {")]
+        outcome.body += "".join(choice["delta"].get("content") or "" for chunk in chunks for choice in chunk.get("choices", []))
+        outcome.error = outcome.error or next((error_in(chunk) for chunk in chunks if "error" in chunk), None)
+        return outcome
+
+    def was_taken(self, trial: Trial) -> bool:
+        return any(trial.text.encode() in body for body in trial.world.received["us-east"])
+
+
+class Prefill(Post):
+    path = CHAT
+    model = PAIRED
+
+    def was_taken(self, trial: Trial) -> bool:
+        return any(trial.text.encode() in body and b"remote_port" in body for body in trial.world.received["eu-west"])
 
 
 class Adapter(Way):
@@ -434,6 +484,10 @@ WAYS = [
     # If its fallback is skipped, the client learns only that the model which it has asked for is down.
     Post("fallback", path=CHAT, model=DOWN, own_errors=("no_capacity",)),
     Adapter("adapter", exempt=because("an adapter exists only for its tenant", "access: private model")),
+    # Without a second server, the client gets the failure of the first.
+    SecondAttempt("retry", model=FAILING, own_errors=("upstream_failed",)),
+    SecondAttempt("resumed stream", model=BREAKING, fields={"stream": True}, own_errors=("stream_interrupted",)),
+    Prefill("prefill"),
 ]
 
 # The same ways, with other fields or in another state. The product has no type that lists these.

@@ -82,10 +82,13 @@ class World:
         features = {"keep_files_seconds": KEPT_SECONDS, "keep_responses_seconds": KEPT_SECONDS, "cache_seconds": KEPT_SECONDS, "fallbacks": True}
         return {"name": name, "policy": name} | fields, {"name": name} | features | ({"regions": regions} if regions else {})
 
-    def create(self, tenants: list[tuple[Json, Json]]) -> None:
-        # `apply` has only one file.
+    def apply(self, resources: Json) -> None:
+        # The cluster has only one file for this.
         with self.apply_lock:
-            self.cluster.apply({"tenant": [tenant for tenant, _ in tenants], "policy": [policy for _, policy in tenants]})
+            self.cluster.apply(resources)
+
+    def create(self, tenants: list[tuple[Json, Json]]) -> None:
+        self.apply({"tenant": [tenant for tenant, _ in tenants], "policy": [policy for _, policy in tenants]})
 
     def caller(self, tenant: str) -> Caller:
         """Creates a key. Edges may not know it yet."""
