@@ -77,6 +77,7 @@ impl Issuers {
             let Resource::Issuer(issuer) = &stored.resource else { continue };
             let keys = all_keys.iter().find(|keys| keys.are_of(issuer)).cloned();
             let keys = keys.unwrap_or_else(|| Arc::new(Keys::open(issuer, self.fetcher.clone())));
+            keys.note_issuer(stored.created_unix_ms);
             all_keys.push(keys.clone());
             known.push(((**issuer).clone(), keys));
         }

@@ -131,6 +131,20 @@ def test_a_key_that_was_withdrawn_while_an_edge_was_down_is_dropped_at_its_start
     eventually("it rejects the token", lambda: outcome(cluster, leaked) == INVALID, 20)
 
 
+@pytest.mark.short
+def test_a_withdrawn_key_is_dropped_when_its_issuer_is_added_again_beside_another_with_its_url(cluster: Cluster) -> None:
+    kept = Signer("second")
+    issuer = cluster.enter_context(Issuer(Signer("first"), kept))
+    issuer.admit(cluster, "all")
+    cluster.run("issuer", "set", "other", "--url", issuer.url, "--audience", "other")
+    leaked = issuer.token(issuer.signers[0])
+    assert outcome(cluster, leaked) == OK
+    issuer.signers = [kept]
+    cluster.run("issuer", "remove", "corp", "--yes")
+    issuer.admit(cluster, "all")
+    eventually("the edge rejects the token", lambda: outcome(cluster, leaked) == INVALID, 20)
+
+
 def test_10_000_unknown_key_ids_cause_one_fetch(cluster: Cluster) -> None:
     issuer, outcomes = cluster.enter_context(Issuer()), collections.Counter()
     issuer.admit(cluster, "all")

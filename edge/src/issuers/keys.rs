@@ -32,6 +32,8 @@ pub(super) struct Keys {
     current: ArcSwapOption<Fetched>,
     /// Locked during a fetch.
     fetches: Arc<Mutex<Fetches>>,
+    /// When the newest issuer that has these keys was created, in Unix milliseconds.
+    newest_issuer: AtomicU64,
 }
 
 struct Fetched {
@@ -44,6 +46,8 @@ struct Fetches {
     /// When a token last caused one.
     asked: Option<Monotonic>,
     succeeded: Option<Monotonic>,
+    /// What `newest_issuer` was when the latest began.
+    for_issuer: u64,
     has_failed: bool,
 }
 
@@ -62,7 +66,13 @@ impl Fetcher {
 impl Keys {
     pub(super) fn open(issuer: &Issuer, fetcher: Arc<Fetcher>) -> Self {
         let issuer = Issuer { rules: Vec::new(), ..issuer.clone() };
-        let keys = Self { issuer, fetcher, current: ArcSwapOption::empty(), fetches: Arc::default() };
+        let keys = Self {
+            issuer,
+            fetcher,
+            current: ArcSwapOption::empty(),
+            fetches: Arc::default(),
+            newest_issuer: AtomicU64::new(0),
+        };
         let file = match keys.issuer.jwks.clone() {
             Some(jwks) => Some(File { fetched_unix_ms: UnixMs(u64::MAX), jwks }),
             None if daemon::sabotage::is_off("saved-keys") => None,
@@ -78,6 +88,12 @@ impl Keys {
     pub(super) fn are_of(&self, issuer: &Issuer) -> bool {
         let own = &self.issuer;
         own.url == issuer.url && own.jwks_url == issuer.jwks_url && own.jwks == issuer.jwks
+    }
+
+    /// Makes a fetch due if an issuer with these keys is new. The edge may have missed the removal of an earlier one, or
+    /// may have kept the keys for another issuer with the same URL.
+    pub(super) fn note_issuer(&self, created: UnixMs) {
+        self.newest_issuer.fetch_max(created.0, SeqCst);
     }
 
     /// An operator who removes an issuer and adds it again expects its keys to be fetched.
@@ -125,14 +141,17 @@ impl Keys {
         let Ok(fetches) = self.fetches.clone().try_lock_owned() else { return };
         // Keys from the disk count as old, since one may have been withdrawn while the edge was down.
         let is_old = fetches.succeeded.is_none_or(|at| clock.now().since(at) >= FETCHED_EVERY);
-        if self.issuer.jwks.is_none() && (is_old || fetches.has_failed) {
+        let has_new_issuer = fetches.for_issuer < self.newest_issuer.load(SeqCst);
+        if self.issuer.jwks.is_none() && (is_old || has_new_issuer || fetches.has_failed) {
             tokio::spawn(self.clone().fetch(fetches, clock));
         }
     }
 
     /// Returns whether it has succeeded.
     async fn fetch(self: Arc<Self>, mut fetches: OwnedMutexGuard<Fetches>, clock: Clock) -> bool {
-        let (issuer, fetched) = (&self.issuer.name, self.download().await);
+        fetches.for_issuer = self.newest_issuer.load(SeqCst);
+        let issuer = &self.issuer.name;
+        let fetched = self.download().await;
         let had_failed = std::mem::replace(&mut fetches.has_failed, fetched.is_err());
         let outcome = if fetched.is_ok() { "fetched" } else { "failed" };
         self.fetcher.metrics.issuer_fetches.with_label_values(&[issuer.as_str(), outcome]).inc();
