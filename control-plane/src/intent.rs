@@ -115,9 +115,10 @@ impl v1::intent_server::Intent for IntentService {
     async fn read(&self, request: Request<v1::ReadRequest>) -> Result<Response<Self::ReadStream>, Status> {
         let selection = Selection::parse(request.get_ref())?;
         self.raft.catch_up().await.map_err(|error| unavailable(&error))?;
-        let (position, resources, mut removed) = {
+        let (position, resources, mut removed, restored_revision) = {
             let state = self.raft.state();
-            (state.position(), selection.find(&state), selection.removed(&state))
+            let restored_revision = state.restored().map_or(0, |restore| restore.revision.0);
+            (state.position(), selection.find(&state), selection.removed(&state), restored_revision)
         };
         let replies = Parts::new(resources).map(move |part| {
             Ok(v1::ReadReply {
@@ -125,6 +126,7 @@ impl v1::intent_server::Intent for IntentService {
                 revision: position.revision.0,
                 resources: part.resources,
                 removed: std::mem::take(&mut removed),
+                restored_revision,
             })
         });
         Ok(Response::new(stream::iter(replies).boxed()))

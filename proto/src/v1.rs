@@ -1117,6 +1117,9 @@ pub struct ReadReply {
     /// Only in the first reply: of the resources that were asked for by name, those that were removed.
     #[prost(message, repeated, tag = "4")]
     pub removed: ::prost::alloc::vec::Vec<Removal>,
+    /// If the cluster was restored from a backup: everything up to this revision comes from before that. Otherwise 0.
+    #[prost(uint64, tag = "5")]
+    pub restored_revision: u64,
 }
 /// What a cluster remembers of the restore that created it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -148,6 +148,14 @@ impl Operator {
         Ok(removals)
     }
 
+    /// The revision up to which everything comes from before the latest restore. `None` if there has been none.
+    pub async fn restored_revision(&self) -> Result<Option<Revision>, OperatorError> {
+        // Every reply has it, and this kind has at most one resource.
+        let replies = self.replies(vec![Kind::Freeze.to_string()]).await?;
+        let revision = replies.first().map(|reply| reply.restored_revision);
+        Ok(revision.filter(|revision| *revision > 0).map(Revision))
+    }
+
     async fn replies(&self, what: Vec<String>) -> Result<Vec<v1::ReadReply>, OperatorError> {
         let what = &what;
         let begin = |channel| async move {

@@ -85,7 +85,13 @@ pub async fn plan(cluster: &Cluster, wanted: &Document, options: Options) -> Res
     let since = wanted.revision.filter(|since| *since <= revision);
     let mut differences = difference::between(&known, wanted, options.prune);
     let removals = cluster.removals(&difference::added(&differences)).await?;
-    let removed = difference::restored(&mut differences, &removals, since, options.restore);
+    let mut removed = difference::restored(&mut differences, &removals, since, options.restore);
+    if let Some(since) = since
+        && !options.restore
+        && cluster.restored_revision().await?.is_some_and(|restored| since <= restored)
+    {
+        removed.extend(difference::possibly_removed(&differences, &removals));
+    }
     let changed = since.map(|since| difference::overtaken(&known, &differences, since)).unwrap_or_default();
     if !changed.is_empty() || !removed.is_empty() {
         return Err(Conflict::Outdated { changed, removed }.into());

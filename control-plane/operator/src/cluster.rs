@@ -61,6 +61,11 @@ impl Cluster {
         call(self.0.removals(ids)).await
     }
 
+    /// The revision up to which everything comes from before the latest restore. `None` if there has been none.
+    pub async fn restored_revision(&self) -> Result<Option<Revision>> {
+        call(self.0.restored_revision()).await
+    }
+
     /// Makes all changes or none, and returns the new revision.
     pub async fn write(&self, changes: Vec<Change>, expects_shrink: bool) -> Result<Revision> {
         Ok(change(Changed::Resources, self.0.write(changes, expects_shrink)).await?.revision)

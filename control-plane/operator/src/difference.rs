@@ -103,7 +103,7 @@ pub(crate) fn restored(
         let removed = RemovedBefore { revision: *revision, unix_ms: *removed_unix_ms };
         let age = match since {
             Some(since) if since < *revision => Some(format!("the file is from revision {since}")),
-            None if id.kind().comeback().is_some_and(|it| it != Comeback::AlsoFromUndatedFile) => {
+            None if lets_clients_in(id.kind()) => {
                 Some("the file has no revision that shows its age".to_owned())
             }
             Some(_) | None => None,
@@ -117,6 +117,24 @@ pub(crate) fn restored(
         }
     }
     refused
+}
+
+/// The keys and issuers that a file from before a restore must not write, one line each.
+///
+/// The restored cluster knows of no removal after its backup. Edges do, but they accept whatever is written later.
+pub(crate) fn possibly_removed(differences: &[Difference], known_removals: &[Removal]) -> Vec<String> {
+    let known: BTreeSet<&ResourceId> = known_removals.iter().map(|removal| &removal.id).collect();
+    let written = differences.iter().filter(|it| it.action != Action::Remove).map(|it| &it.id);
+    written
+        .filter(|id| lets_clients_in(id.kind()) && !known.contains(id))
+        .map(|id| {
+            format!("{id}: may have been removed after the backup, and the file is from before the restore")
+        })
+        .collect()
+}
+
+fn lets_clients_in(kind: Kind) -> bool {
+    kind.comeback().is_some_and(|it| it != Comeback::AlsoFromUndatedFile)
 }
 
 impl From<Change> for Difference {
