@@ -5,6 +5,7 @@ pub(crate) mod plan;
 
 use crate::Edge;
 use crate::admitted::{Admitted, Plan};
+use crate::authorize::Authorized;
 use crate::losses::Losses;
 use crate::quota::charge::{ExpectedUse, Used};
 use crate::quota::estimate::{Expected, Size, Tokens};
@@ -16,19 +17,21 @@ use crate::refusal::Refusal;
 use crate::request::prefix;
 use crate::request_record::Record;
 use crate::tenant_table::Caller;
+use bytes::Bytes;
 use daemon::sabotage;
 use openai::Endpoint;
 use openai::outline::Field;
 use openai::view::Shape;
 use routing::{Model, Prefix, RoutingTable};
+use std::mem::take;
 use std::sync::Arc;
 use types::intent::{NearAction, Resume};
 use types::{ModelName, Priority};
 
 /// The parameters of a request that the edge needs to know.
-pub(crate) struct Parameters<'a> {
+pub(crate) struct Parameters {
     pub(crate) endpoint: Endpoint,
-    pub(crate) model: &'a str,
+    pub(crate) model: String,
     pub(crate) stream: bool,
     pub(crate) include_usage: bool,
     /// The number of responses that the client wants.
@@ -44,7 +47,7 @@ pub(crate) struct Parameters<'a> {
     pub(crate) has_policy_fields: bool,
     pub(crate) prefix: Prefix,
     /// Empty if it belongs to no conversation.
-    pub(crate) first_turn: &'a [u8],
+    pub(crate) first_turn: Bytes,
     /// Whether the edge passes the request and its response through without parsing them.
     pub(crate) is_passed_through: bool,
     pub(crate) is_for_vectors: bool,
@@ -63,10 +66,10 @@ pub(crate) struct Chosen {
     table: Option<Arc<RoutingTable>>,
 }
 
-impl<'a> Parameters<'a> {
+impl Parameters {
     /// For a request of which the edge knows only the model and the amount of work.
     pub(crate) fn passed_through(
-        model: &'a str,
+        model: String,
         size: Size,
         output: u64,
         traceparent: Option<String>,
@@ -85,7 +88,7 @@ impl<'a> Parameters<'a> {
             is_translated: false,
             has_policy_fields: true,
             prefix: Prefix::default(),
-            first_turn: &[],
+            first_turn: Bytes::new(),
             is_passed_through: true,
             is_for_vectors: false,
             traceparent,
@@ -95,19 +98,19 @@ impl<'a> Parameters<'a> {
 
 pub(crate) fn choose(
     edge: &Edge,
-    caller: &Caller,
-    parameters: Parameters<'_>,
+    caller: &Authorized,
+    mut parameters: Parameters,
     record: &mut Record<'_>,
 ) -> Result<Chosen, Refusal> {
     let Parameters { max_tokens, size, is_for_vectors, .. } = parameters;
     let table = edge.routing_table()?;
-    let first_turn = parameters.first_turn;
-    let name = parameters.model;
-    let prepared = prepare(edge, &table, caller, parameters, record);
+    let first_turn = take(&mut parameters.first_turn);
+    let name = &take(&mut parameters.model);
+    let prepared = prepare(edge, &table, caller, name, parameters, record);
     let mut admitted = prepared
         .inspect_err(|refusal| record.found_no_model(refusal, &table, caller, caller.resolve(name)))?;
     admitted.set_price(&table);
-    if let Some(head) = caller.continues() {
+    if let Some(head) = caller.origin.continues() {
         let unknown = || Refusal::UnknownModel { model: head.model.to_string() };
         let (name, model) = model_named(&table, caller, head.model.as_str()).ok_or_else(unknown)?;
         admitted.is_aliased |= name != *admitted.name();
@@ -116,7 +119,7 @@ pub(crate) fn choose(
         admitted.set_price(&table);
         admitted.plan = Some(Box::default());
     } else if table.traffic.contains_key(&admitted.model) {
-        let conversation = prefix::conversation(&caller.tenant, &admitted.prefix, first_turn);
+        let conversation = prefix::conversation(&caller.tenant, &admitted.prefix, &first_turn);
         let mut plan = Box::new(Plan { conversation, size, is_for_vectors, max_tokens, ..Plan::default() });
         // The fallbacks of its base know nothing of what an adapter has learned.
         if admitted.adapter.is_none() {
@@ -141,13 +144,13 @@ impl Chosen {
         &mut self,
         edge: &Edge,
         recipient: &mut Recipient<'_>,
-        caller: &Caller,
+        caller: &Authorized,
         record: &mut Record<'_>,
     ) -> Result<(), Refusal> {
         let Self { admitted, size, max_tokens, table, .. } = self;
         let mut tokens =
             edge.estimates.expected((admitted.version, &caller.tenant), *size, *max_tokens, admitted.choices);
-        let before = caller.line.as_ref().and_then(|line| line.used_before());
+        let before = caller.origin.used_before();
         before.iter().for_each(|before| tokens.continue_after(before.completion_tokens));
         admitted.usual_prompt = tokens.usual_prompt;
         let expected =
@@ -176,7 +179,7 @@ impl Chosen {
         &self,
         edge: &Edge,
         recipient: &mut Recipient<'_>,
-        caller: &Caller,
+        caller: &Authorized,
         record: &mut Record<'_>,
     ) -> Result<(), Refusal> {
         let (model, tokens) =
@@ -209,11 +212,12 @@ fn prepare(
     edge: &Edge,
     table: &RoutingTable,
     caller: &Caller,
-    parameters: Parameters<'_>,
+    asked: &str,
+    parameters: Parameters,
     record: &Record<'_>,
 ) -> Result<Admitted, Refusal> {
-    let (name, model) = model(table, caller, parameters.model)?;
-    let (is_aliased, adapter) = (name.as_str() != parameters.model, table.adapters.get(&name).cloned());
+    let (name, model) = model(table, caller, asked)?;
+    let (is_aliased, adapter) = (name.as_str() != asked, table.adapters.get(&name).cloned());
     if adapter.is_some() && parameters.is_passed_through {
         return Err(Refusal::NotServed { path: "this endpoint", model: name.to_string() });
     }
@@ -224,8 +228,7 @@ fn prepare(
         endpoint: parameters.endpoint,
         is_aliased,
         hold: table.scaled.get(&name).map(|scaled| scaled.hold),
-        is_own: false,
-        line: caller.line.clone(),
+        origin: caller.origin.clone(),
         counted: None,
         is_at_engine: false.into(),
         is_stopped_by_guard: false.into(),

@@ -3,16 +3,17 @@
 use crate::Edge;
 use crate::demand::Counted;
 use crate::losses::Losses;
+use crate::origin::Origin;
 use crate::quota::estimate::Size;
 use crate::random;
 use crate::refusal::Refusal;
-use crate::tenant_table::Caller;
-use crate::tenant_table::line::Line;
+use crate::tenant_table::{Caller, Residency};
 use openai::Endpoint;
 use openai::outline::Field;
 use openai::view::Shape;
 use rollout::tally::Draw;
 use routing::{Adapter, Model, Prefix, RoutingTable, Waits};
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -67,10 +68,7 @@ pub(crate) struct Admitted {
     pub(crate) max_tokens: Option<u32>,
     /// How long it may wait for a replica; `None` unless its model is scaled.
     pub(crate) hold: Option<Duration>,
-    /// It is a shadow copy or a golden prompt, which the metrics about clients leave out.
-    pub(crate) is_own: bool,
-    /// Set if it is the line of a job.
-    pub(crate) line: Option<Arc<Line>>,
+    pub(crate) origin: Origin,
     /// Set once it is within its tenant's limits.
     pub(crate) counted: Option<Counted>,
     /// An engine has its prompt, and has neither rejected nor failed it.
@@ -146,8 +144,7 @@ impl Admitted {
             tenant: "rhumb-golden".parse().expect("it is a name"),
             max_tokens: None,
             hold: None,
-            is_own: true,
-            line: None,
+            origin: Origin::Edge,
             counted: None,
             is_at_engine: AtomicBool::new(false),
             is_stopped_by_guard: AtomicBool::new(false),
@@ -167,8 +164,7 @@ impl Admitted {
             id: RequestId::from_random(random::bytes()).to_string(),
             fields: self.fields.clone(),
             traceparent: None,
-            is_own: true,
-            line: None,
+            origin: Origin::Edge,
             counted: None,
             is_at_engine: AtomicBool::new(false),
             is_stopped_by_guard: AtomicBool::new(false),
@@ -187,9 +183,16 @@ impl Admitted {
         self.adapter.as_ref().map_or(self.version, |adapter| adapter.version)
     }
 
-    /// Set for a background response.
-    pub(crate) fn draft(&self) -> Option<&parking_lot::Mutex<crate::draft::Draft>> {
-        self.line.as_ref()?.draft.as_ref()
+    /// The regions that it may use now; `None` for all. Every attempt and every open session keeps to these.
+    pub(crate) fn regions<'a>(
+        &self,
+        table: &RoutingTable,
+        residency: &'a Residency,
+    ) -> Option<Cow<'a, [RegionName]>> {
+        match self.plan.as_ref().and_then(|plan| plan.regions.clone()) {
+            Some(own) => Some(own.into()),
+            None => table.regions_for(self.model.as_str(), &self.tenant, residency.regions()),
+        }
     }
 
     pub(crate) fn has_alternatives(&self) -> bool {
@@ -222,7 +225,7 @@ impl Admitted {
     pub(crate) fn set_price(&mut self, table: &RoutingTable) {
         let own = self.adapter.as_ref().and_then(|adapter| table.prices.get(&adapter.version));
         self.price = own.or(table.prices.get(&self.version)).copied();
-        if self.line.as_ref().is_some_and(|line| line.is_batch)
+        if self.origin.is_batch()
             && let Some(percent) =
                 table.batch_percents.get(self.name()).or(table.batch_percents.get(&self.model))
         {
@@ -236,11 +239,8 @@ impl Admitted {
         let is_deployed = |model: &Model| model.version == self.version || model.former == Some(self.version);
         let is_other = self.plan.is_some() && !table.models.get(&self.model).is_some_and(is_deployed);
         let version = is_other.then_some(self.version);
-        let regions = match &self.line {
-            // It needs a replica in no region.
-            Some(line) if !line.is_demand => Some(&[][..]),
-            _ => regions.as_deref(),
-        };
+        // What is no demand needs a replica in no region.
+        let regions = if self.origin.is_demand() { regions.as_deref() } else { Some(&[][..]) };
         self.counted = Some(edge.flows.count(&self.model, version, regions, self.priority));
     }
 

@@ -34,7 +34,6 @@ use crate::decision_log::{Decision, Event, predicted};
 use crate::demand::Counted;
 use crate::refusal::stop::Stop;
 use crate::refusal::{self, Refusal};
-use crate::tenant_table::Residency;
 use bytes::Bytes;
 use daemon::sabotage;
 use openai::ErrorObject;
@@ -42,8 +41,7 @@ use openai::reply::{Cause, ServerError};
 use resume::Resumed;
 use routing::prefill::route_in_pairs;
 use routing::round::{ATTEMPTS_MAX, GaveUp, RESTARTS_MAX, Round, Stage};
-use routing::{Family, NoRoute, Node, Outcome, Purpose, RouteRequest, RoutingTable, is_elsewhere, route};
-use std::borrow::Cow;
+use routing::{Family, NoRoute, Node, Outcome, Purpose, RouteRequest, is_elsewhere, route};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 use types::intent::NodeKind;
@@ -104,8 +102,8 @@ impl<'a> Attempts<'a> {
     }
 
     /// Sets the time for the first event, for responses that take longer than others to begin.
-    pub(crate) fn within(self, first_event_max: Duration) -> Self {
-        Self { round: self.round.within(first_event_max, self.edge.clock.now()), ..self }
+    pub(crate) fn allow(&mut self, first_event_max: Duration) {
+        self.round = self.round.clone().within(first_event_max, self.edge.clock.now());
     }
 
     pub(crate) fn count(&self) -> u32 {
@@ -126,7 +124,7 @@ impl<'a> Attempts<'a> {
     /// Makes attempts until a response begins. The response is boxed, because each future that it passes through would
     /// otherwise reserve space for it.
     pub(crate) async fn begin(&mut self) -> Result<Box<Answering<'a>>, Stop> {
-        if let Some(stored) = self.admitted.line.as_ref().and_then(|line| line.stored.as_ref()) {
+        if let Some(stored) = self.admitted.origin.checkpoint() {
             return Box::pin(self.continue_from(stored)).await;
         }
         let stop = loop {
@@ -330,7 +328,7 @@ impl<'a> Attempts<'a> {
     fn has_unasked_server(&self) -> bool {
         let Ok(table) = self.edge.routing_table() else { return false };
         let residency = self.edge.tenants.residency(&self.admitted.tenant);
-        let regions = allowed(&table, self.admitted, &residency);
+        let regions = self.admitted.regions(&table, &residency);
         let is_unasked = |(key, node): (&NodeKey, &Node)| {
             matches!(&node.kind, NodeKind::OpenAi(server) if server.models.contains(&self.admitted.model) && !server.is_prefill())
                 && regions.as_ref().is_none_or(|regions| regions.contains(&key.region))
@@ -383,7 +381,7 @@ impl<'a> Attempts<'a> {
             // The table only changes under this lock, so both belong together.
             let mut health = edge.health();
             let table = edge.routing_table()?;
-            let regions = allowed(&table, admitted, &residency).filter(|_| !sabotage::is_off("residency"));
+            let regions = admitted.regions(&table, &residency).filter(|_| !sabotage::is_off("residency"));
             let request = route_request(
                 admitted,
                 regions.as_deref(),
@@ -493,22 +491,10 @@ impl<'a> Attempts<'a> {
             let residency = edge.tenants.residency(&admitted.tenant);
             let mut health = edge.health();
             let Ok(table) = edge.routing_table() else { return false };
-            let regions = allowed(&table, admitted, &residency);
+            let regions = admitted.regions(&table, &residency);
             let request = route_request(admitted, regions.as_deref(), tokens, &tried, purpose, family);
             is_elsewhere(&table, &mut health, &edge.region, request, edge.clock.now(), fastrand::u64(..))
         }
-    }
-}
-
-/// The regions that the request may use now; `None` for all.
-fn allowed<'a>(
-    table: &RoutingTable,
-    admitted: &Admitted,
-    residency: &'a Residency,
-) -> Option<Cow<'a, [RegionName]>> {
-    match admitted.plan.as_ref().and_then(|plan| plan.regions.clone()) {
-        Some(own) => Some(own.into()),
-        None => table.regions_for(admitted.model.as_str(), &admitted.tenant, residency.regions()),
     }
 }
 

@@ -3,23 +3,26 @@
 //!
 //! A hit is not checked by guards again. Its key has them, so they have passed the same text before.
 
-pub(crate) mod chat;
-pub(crate) mod vectors;
+mod chat;
+mod vectors;
 
 use crate::Edge;
 use crate::admit::Chosen;
 use crate::admitted::Admitted;
-use crate::decision_log::{Decision, Event};
+use crate::authorize::Authorized;
+use crate::decision_log::Event;
+use crate::inference::Inference;
 use crate::network::client::ClientGone;
 use crate::outcome::Ended;
 use crate::recipient::Recipient;
 use crate::refusal::stop::Stop;
 use crate::relay::fix_version;
 use crate::relay::keep_alive::KeepAlive;
+use crate::relay::protocol::Protocol;
 use crate::request_record::Record;
 use crate::response_cache::{Cached, Content, Flight, Owner};
-use crate::tenant_table::Caller;
 use cache::{Directives, Key, Scope};
+use openai::{Endpoint, multipart};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,10 +30,9 @@ use types::ModelVersion;
 use types::intent::{GuardMode, OnFailure};
 
 /// One request's use of the cache.
-pub(crate) struct Visit<'a> {
+struct Visit<'a> {
     edge: &'a Edge,
-    caller: &'a Caller,
-    decision: &'a Decision,
+    caller: &'a Authorized,
     owner: Owner,
     lifetime: Duration,
     directives: Directives,
@@ -38,36 +40,84 @@ pub(crate) struct Visit<'a> {
     flight: Option<Flight<'a>>,
 }
 
-pub(crate) enum Looked<T> {
+pub(crate) enum Looked<'a> {
     /// The response has been sent.
     Hit,
-    /// With what stores the response, if it may be stored.
-    Miss(Option<Box<T>>),
+    Miss(Miss<'a>),
+}
+
+/// What stores the response of a request that a server has to compute.
+pub(crate) enum Miss<'a> {
+    /// It may not be stored.
+    Uncached,
+    Chat(Box<chat::ChatMiss<'a>>),
+    Vectors(Box<vectors::VectorsMiss<'a>>),
+}
+
+/// Answers the request if the cache has its response. If it has a part, the body then asks for the rest.
+pub(crate) async fn look<'a>(
+    edge: &'a Edge,
+    caller: &'a Authorized,
+    inference: &mut Inference<'_>,
+    chosen: &mut Chosen,
+    recipient: &mut Recipient<'_>,
+    record: &mut Record<'_>,
+) -> Result<Looked<'a>, Stop> {
+    let is_new_chat = chosen.admitted.endpoint == Endpoint::Chat && caller.origin.continues().is_none();
+    let view = inference.view.take();
+    let body = &mut inference.body;
+    match &inference.protocol {
+        Protocol::Chat if caller.has_cache() && is_new_chat => {
+            // The scores of a guard are not stored.
+            let view = view.filter(|_| inference.moderation.is_none());
+            Box::pin(chat::look(edge, caller, body, view, chosen, recipient, record)).await
+        }
+        Protocol::PassThrough(request)
+            if caller.has_cache()
+                && request.path == rollout::vectors::PATH
+                && !multipart::is_form(&request.content_type) =>
+        {
+            Box::pin(vectors::look(edge, caller, body, chosen, recipient, record)).await
+        }
+        Protocol::Chat | Protocol::PassThrough(_) | Protocol::Realtime(_) => Ok(Looked::Miss(Miss::Uncached)),
+    }
+}
+
+impl Miss<'_> {
+    /// Vectors of two versions must not be mixed, so another one gets all inputs.
+    pub(crate) fn attempts_failed(&mut self, inference: &mut Inference<'_>, recipient: &mut Recipient<'_>) {
+        if let Self::Vectors(miss) = self {
+            inference.body = miss.whole.clone();
+            recipient.tap = None;
+            *self = Self::Uncached;
+        }
+    }
+
+    /// Stores the response that has been delivered, and then sends its end.
+    pub(crate) async fn store(
+        self,
+        admitted: &Admitted,
+        recipient: &mut Recipient<'_>,
+        record: &mut Record<'_>,
+    ) -> Result<(), Stop> {
+        match self {
+            Self::Uncached => Ok(()),
+            Self::Chat(miss) => Box::pin(miss.finish(admitted, recipient, record)).await,
+            Self::Vectors(miss) => Box::pin(miss.finish(admitted, recipient, record)).await,
+        }
+    }
 }
 
 impl<'a> Visit<'a> {
     /// `None` if the request may not use the cache.
-    fn begin(
-        edge: &'a Edge,
-        caller: &'a Caller,
-        decision: &'a Decision,
-        recipient: &mut Recipient<'_>,
-    ) -> Option<Self> {
+    fn begin(edge: &'a Edge, caller: &'a Authorized, recipient: &mut Recipient<'_>) -> Option<Self> {
         let (lifetime, stamp) = caller.cache_in(&edge.region)?;
-        let header = match &caller.line {
+        let header = match caller.origin.line() {
             Some(line) => line.cache_control.as_deref().map(str::as_bytes),
             None => recipient.client().and_then(|client| client.header("cache-control")),
         };
         let directives = Some(Directives::parse(header.unwrap_or_default())).filter(|it| it.may_store)?;
-        Some(Self {
-            edge,
-            caller,
-            decision,
-            owner: (caller.tenant.clone(), stamp),
-            lifetime,
-            directives,
-            flight: None,
-        })
+        Some(Self { edge, caller, owner: (caller.tenant.clone(), stamp), lifetime, directives, flight: None })
     }
 
     /// All that a response depends on besides its body. `None` if a guard might let it pass unchecked.
@@ -170,7 +220,7 @@ impl<'a> Visit<'a> {
 
     fn count_saved(&self, saved_tokens: u64, age: Duration) {
         self.edge.metrics.cache_saved_tokens.inc_by(saved_tokens);
-        self.decision.add(Event::Cached { saved_tokens, age_seconds: age.as_secs() });
+        self.caller.decision.add(Event::Cached { saved_tokens, age_seconds: age.as_secs() });
     }
 }
 
@@ -202,6 +252,12 @@ async fn send_end(recipient: &mut Recipient<'_>, record: &mut Record<'_>) -> Res
         record.delivered(record.so_far(), Ended::ClientGone);
     }
     Ok(sent?)
+}
+
+/// Tells the client that its request may not use the cache.
+async fn bypass(edge: &Edge, recipient: &mut Recipient<'_>) -> Result<Looked<'static>, Stop> {
+    tell(edge, recipient, BYPASS).await?;
+    Ok(Looked::Miss(Miss::Uncached))
 }
 
 /// The label of the metric, and `cache-status` as in RFC 9211.

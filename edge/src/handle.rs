@@ -2,7 +2,9 @@
 
 use crate::Edge;
 use crate::answer::Sender;
+use crate::authorize::{Credential, Proof};
 use crate::entrance::Entrance;
+use crate::origin::Origin;
 use crate::recipient::{Collected, Destination};
 use crate::request::receive::{self, Target};
 use bytes::Bytes;
@@ -16,7 +18,10 @@ impl Handle {
     /// `None` if the key is not valid, or the path takes no `POST`.
     pub fn post(&self, key: &ApiKey, path: &str, body: Bytes) -> Option<BoxFuture<'_, Collected>> {
         let Ok(Target::Post(kind)) = receive::target("POST", path) else { return None };
-        let sender = Sender::Tenant(self.0.tenants.owner(key, self.0.clock.wall()).ok()?, kind);
+        let origin = Origin::Client(None);
+        let key = self.0.tenants.owner(key, origin.clone(), self.0.clock.wall()).ok()?.key_id();
+        let credential = Credential::Proven(Proof { key, subject: None });
+        let sender = Sender { credential, origin, kind, session: None };
         Some(Box::pin(async move {
             let mut response = Collected::default();
             // The response has the error too.

@@ -220,9 +220,7 @@ impl Drop for Running {
 impl Job {
     /// Whether an operator has cancelled it, or its key is gone.
     fn is_cancelled(&self, edge: &Edge) -> bool {
-        !edge
-            .caller_with(self.order.key)
-            .is_ok_and(|caller| !caller.settings().cancelled_batches.contains(&self.order.id))
+        !edge.tenants.keeps_job(self.order.key, &self.order.id, edge.clock.wall())
     }
 }
 

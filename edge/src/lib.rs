@@ -27,9 +27,10 @@ mod answer;
 // The steps: a request is translated and admitted, nodes are tried, and their response is relayed.
 mod admit;
 mod attempts;
+mod authorize;
 mod cached;
-mod caller;
-mod guard_call;
+mod deliver;
+mod inference;
 mod models;
 mod moderations;
 mod own_usage;
@@ -72,6 +73,7 @@ mod waking;
 // The settings, and what decides whether a request is let in: its HTTP, its key and its limits.
 pub mod config;
 mod guards;
+mod origin;
 mod quota;
 mod refusal;
 mod request;

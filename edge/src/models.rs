@@ -2,10 +2,10 @@
 
 use crate::Edge;
 use crate::admit;
+use crate::authorize::Authorized;
 use crate::network::client::{Api, Client};
 use crate::refusal::stop::Stop;
 use crate::request_record::Record;
-use crate::tenant_table::Caller;
 use openai::messages::models as anthropic;
 use openai::models::{Model, ModelList};
 use serde::Serialize;
@@ -16,7 +16,7 @@ use types::{ModelName, UnixMs};
 pub(crate) async fn list(
     edge: &Edge,
     client: &mut Client,
-    caller: &Caller,
+    caller: &Authorized,
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
     let table = edge.routing_table()?;
@@ -40,7 +40,7 @@ pub(crate) async fn list(
 pub(crate) async fn show(
     edge: &Edge,
     client: &mut Client,
-    caller: &Caller,
+    caller: &Authorized,
     record: &mut Record<'_>,
     name: &str,
 ) -> Result<(), Stop> {

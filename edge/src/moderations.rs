@@ -1,5 +1,6 @@
 //! Answers `/v1/moderations` with the guards of the tenant. That is free, and counts against its limits.
 
+use crate::authorize::Authorized;
 use crate::quota::charge::ExpectedUse;
 use crate::quota::estimate::{Expected, Size, Tokens};
 use crate::recipient::Recipient;
@@ -7,8 +8,7 @@ use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
 use crate::request_record::Record;
 use crate::screen::checker::GuardClient;
-use crate::tenant_table::Caller;
-use crate::{admit, parse};
+use crate::{Edge, admit, parse};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use guard::dialect::Side;
@@ -19,21 +19,25 @@ use std::sync::Arc;
 
 pub(crate) const PATH: &str = "/v1/moderations";
 
-/// Returns false if the request names a model of the tenant, to which it is passed through.
+/// Returns false if the request is passed through: it has no guard, or names a model of the tenant.
 pub(crate) async fn answer(
-    checker: &GuardClient,
+    edge: &Arc<Edge>,
     recipient: &mut Recipient<'_>,
-    caller: &Caller,
+    caller: &Authorized,
     body: &Bytes,
     record: &mut Record<'_>,
 ) -> Result<bool, Stop> {
+    if !caller.is_guarded(&edge.region) {
+        return Ok(false);
+    }
+    let checker = GuardClient::new(edge, caller)?;
     let read = parse::read(body, |body| {
         let request = Request::parse(body)?;
         let prompt = |text: String| Arc::new(Prompt::from_texts(&[&text]));
         let prompts = request.texts().map(|texts| texts.into_iter().map(prompt).collect::<Vec<_>>());
         Ok::<_, BadRequest>((request.model, prompts))
     });
-    let ((model, prompts), edge) = (read.await?, &checker.edge);
+    let (model, prompts) = read.await?;
     let table = edge.routing_table()?;
     if model.is_some_and(|model| admit::model(&table, caller, &model).is_ok()) {
         return Ok(false);

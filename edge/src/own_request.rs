@@ -2,11 +2,12 @@
 
 use crate::Edge;
 use crate::admitted::{Admitted, Plan};
-use crate::answer::Sender;
+use crate::decision_log::Decision;
 use crate::entrance::Entrance;
 use crate::recipient::{Collected, Destination};
 use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
+use crate::relay::own::OwnRequest;
 use std::sync::Arc;
 use std::time::Duration;
 use types::intent::Rollout;
@@ -66,15 +67,12 @@ impl<'a> Target<'a> {
         if admitted.hold.is_none() && !is_served() {
             return Reply::Unasked;
         }
-        let (sender, mut response) =
-            (path.map_or(Sender::Edge(&admitted), |it| Sender::EdgeAt(&admitted, it)), Collected::default());
+        let mut response = Collected::default();
         let within = if admitted.priority == Priority::Batch { BATCH_RESPONSE_MAX } else { RESPONSE_MAX };
-        let asked = edge.answer_without_client(
-            self.entrance,
-            sender,
-            body.into(),
-            Destination::Memory(&mut response),
-        );
+        let decision = &Decision::unlisted(admitted.tenant.clone());
+        let request =
+            OwnRequest { entrance: self.entrance, admitted: &admitted, decision, path, body: body.into() };
+        let asked = request.send(edge, Destination::Memory(&mut response));
         match tokio::time::timeout(within, asked).await {
             Ok(Ok(_)) if response.status < 400 => Reply::Complete(response.body),
             Ok(Ok(_) | Err(Stop::Engine { .. } | Stop::Refused(Refusal::NotServed { .. }))) => {

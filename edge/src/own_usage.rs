@@ -4,10 +4,10 @@
 mod statement;
 
 use crate::Edge;
+use crate::authorize::Authorized;
 use crate::network::client::Client;
 use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
-use crate::tenant_table::Caller;
 use statement::{KeyPart, Period, Statement, TenantPart, Used};
 use std::ops::Range;
 use types::roll_up::Dimension;
@@ -16,7 +16,7 @@ use types::usage::Question;
 pub(crate) async fn show(
     edge: &Edge,
     client: &mut Client,
-    caller: &Caller,
+    caller: &Authorized,
     request_id: &str,
 ) -> Result<(), Stop> {
     let period = Period::containing(edge.clock.wall());
@@ -40,7 +40,7 @@ pub(crate) async fn page(client: &mut Client, nonce: &str) -> Result<(), Stop> {
     Ok(client.answer(200, &headers, PAGE.replace("{nonce}", nonce).into()).await?)
 }
 
-async fn key_part<'a>(edge: &Edge, caller: &'a Caller, period: Period) -> Result<KeyPart<'a>, Refusal> {
+async fn key_part<'a>(edge: &Edge, caller: &'a Authorized, period: Period) -> Result<KeyPart<'a>, Refusal> {
     let question = Question { key: Some(caller.key_id()), ..question(caller, period.hours()) };
     let usage = edge.ledger.ask(question, edge.clock.now()).await?;
     Ok(KeyPart::new(caller.key(), Used::new(period, &usage.groups)))
@@ -48,7 +48,7 @@ async fn key_part<'a>(edge: &Edge, caller: &'a Caller, period: Period) -> Result
 
 async fn tenant_part<'a>(
     edge: &Edge,
-    caller: &'a Caller,
+    caller: &'a Authorized,
     period: Period,
 ) -> Result<Option<TenantPart<'a>>, Refusal> {
     let tenant = caller.settings();
@@ -75,7 +75,7 @@ async fn tenant_part<'a>(
     })))
 }
 
-fn question(caller: &Caller, hours: Range<u32>) -> Question {
+fn question(caller: &Authorized, hours: Range<u32>) -> Question {
     Question {
         tenant: Some(caller.tenant.clone()),
         key: None,

@@ -201,7 +201,7 @@ fn is_among_the_paths(target: &Target) -> bool {
         Target::Post(Kind::Generate(_) | Kind::Respond | Kind::Message | Kind::CountTokens) => true,
         Target::Post(Kind::PassThrough(path)) => *path != VOICES,
         // These have no path, but an entrance.
-        Target::Post(Kind::Background | Kind::WarmUp) => false,
+        Target::Post(Kind::Background | Kind::WarmUp | Kind::Realtime) => false,
         Target::ListModels | Target::ListVoices | Target::ShowModel(_) => true,
         Target::Stored(call) => match **call {
             Call::Create(_) | Call::List(_) | Call::About(..) => true,

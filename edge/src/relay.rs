@@ -1,10 +1,12 @@
 //! Relays the response from the nodes to the recipient.
 
-mod delivery;
-mod guarded;
+pub(crate) mod delivery;
 pub(crate) mod keep_alive;
+pub(crate) mod own;
 pub(crate) mod pass_through;
+pub(crate) mod protocol;
 pub(crate) mod realtime;
+pub(crate) mod screen;
 
 use crate::Edge;
 use crate::admitted::Admitted;
@@ -16,17 +18,16 @@ use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
 use crate::relay::delivery::{Delivery, Lost};
 use crate::relay::keep_alive::KeepAlive;
+use crate::relay::screen::{MaybeScreen, WholeResponse};
 use crate::request_record::Record;
-use crate::screen::watch::OutputFilter;
-use crate::screen::{self, GuardedRequest};
 use openai::BrokenResponse;
 use std::pin::pin;
 
 /// Makes attempts until one begins a response, and relays that. Starts over if a whole response is lost on the way.
-pub(crate) async fn relay(
+async fn relay_chat(
     recipient: &mut Recipient<'_>,
     attempts: &mut Attempts<'_>,
-    mut screen: Option<&mut GuardedRequest>,
+    mut screen: MaybeScreen<'_>,
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
     let mut keep_alive =
@@ -68,7 +69,7 @@ pub(crate) async fn relay(
         {
             Ok(()) => return Ok(()),
             // The edge's own requests test a version, and a second try would hide that it has failed.
-            Err(lost) => attempts.restart(lost.may_restart() && !attempts.admitted.is_own)?,
+            Err(lost) => attempts.restart(lost.may_restart() && !attempts.admitted.origin.is_edge())?,
         }
     }
 }
@@ -91,7 +92,7 @@ async fn relay_events<'a>(
     attempts: &mut Attempts<'a>,
     mut keep_alive: KeepAlive,
     answering: Box<Answering<'a>>,
-    screen: Option<&mut GuardedRequest>,
+    screen: MaybeScreen<'_>,
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
     if attempts.admitted.plan.is_some() {
@@ -104,21 +105,7 @@ async fn relay_events<'a>(
         Err(lost) => return Box::pin(end_broken(recipient, Vec::new(), (&lost, None), record)).await,
     };
     if let Some(screen) = screen {
-        let relayed = async {
-            let (watch, sent) = (OutputFilter::new(screen, admitted), Default::default());
-            match (guarded::Stream { recipient, record, keep_alive, watch, sent })
-                .relay(delivery, admitted)
-                .await?
-            {
-                Some(lost) => {
-                    let instead =
-                        OutputFilter::check_error(screen, admitted, lost.to_client().as_bytes()).await;
-                    end_broken(recipient, Vec::new(), (&lost, instead), record).await
-                }
-                None => Ok(()),
-            }
-        };
-        return Box::pin(relayed).await;
+        return screen.relay_events(admitted, delivery, keep_alive, recipient, record).await;
     }
     loop {
         let progress = delivery.progress();
@@ -154,7 +141,7 @@ async fn relay_events<'a>(
     }
 }
 
-async fn end_broken(
+pub(crate) async fn end_broken(
     recipient: &mut Recipient<'_>,
     events: Vec<u8>,
     (lost, error_instead): (&Lost, Option<String>),
@@ -178,7 +165,7 @@ async fn relay_whole<'a>(
     attempts: &mut Attempts<'a>,
     keep_alive: &mut KeepAlive,
     answering: Box<Answering<'a>>,
-    screen: Option<&mut GuardedRequest>,
+    screen: MaybeScreen<'_>,
     record: &mut Record<'_>,
 ) -> Result<Result<(), Lost>, Stop> {
     let mut delivery = match Delivery::begin(attempts, answering) {
@@ -200,13 +187,11 @@ async fn relay_whole<'a>(
         Ok(json) => json,
         Err(unfit) => return Ok(Err(unfit.into())),
     };
-    let (json, delivered, ended) = match screen {
-        Some(screen) => {
-            Box::pin(guarded::whole(OutputFilter::new(screen, attempts.admitted), json, delivered, record))
-                .await?
-        }
-        None => (json, delivered, Ended::Complete),
-    };
+    let mut response = WholeResponse { json, delivered, ended: Ended::Complete };
+    if let Some(screen) = screen {
+        response = screen.check_whole(attempts.admitted, response, record).await?;
+    }
+    let WholeResponse { json, delivered, ended } = response;
     if attempts.admitted.plan.is_some() {
         Box::pin(fix_version(attempts.edge, recipient, attempts.admitted, record)).await?;
     }

@@ -1,4 +1,4 @@
-//! Reads a request from a client's connection, and finds out who sent it.
+//! Reads a request from a client's connection.
 
 pub(crate) mod authenticate;
 pub(crate) mod body_bytes;
@@ -9,7 +9,21 @@ pub(crate) mod upgrade;
 pub(crate) mod wrong_keys;
 
 use crate::metrics::gen_ai::Operation;
+use body_bytes::BodyBytes;
+use bytes::Bytes;
 use openai::Endpoint;
+
+/// A tenant's request that has arrived as a whole.
+pub(crate) struct Request {
+    pub(crate) kind: Kind,
+    pub(crate) body: Bytes,
+    pub(crate) held: BodyBytes,
+    /// Only requests that are passed through may have another one than JSON.
+    pub(crate) content_type: Option<String>,
+    /// A hash of the session that its client has named.
+    pub(crate) session: Option<u64>,
+    pub(crate) traceparent: Option<String>,
+}
 
 /// What the body of a request asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,6 +40,15 @@ pub(crate) enum Kind {
     CountTokens,
     /// One of [`openai::pass_through::PATHS`].
     PassThrough(&'static str),
+    /// A realtime session, which has no body.
+    Realtime,
+}
+
+impl Request {
+    /// Without anything that headers would say.
+    pub(crate) fn new(kind: Kind, body: Bytes, held: BodyBytes) -> Self {
+        Self { kind, body, held, content_type: None, session: None, traceparent: None }
+    }
 }
 
 impl Kind {
@@ -37,7 +60,7 @@ impl Kind {
             }
             Self::Generate(Endpoint::Completions) => Some(Operation::TextCompletion),
             Self::PassThrough("/v1/embeddings") => Some(Operation::Embeddings),
-            Self::PassThrough(_) => Some(Operation::Other),
+            Self::PassThrough(_) | Self::Realtime => Some(Operation::Other),
             Self::CountTokens | Self::WarmUp => None,
         }
     }

@@ -9,6 +9,7 @@ use crate::decision_log::{Decision, Ending, Event};
 use crate::entrance::Entrance;
 use crate::metrics::Finished;
 use crate::metrics::gen_ai::Operation;
+use crate::origin::line::Line;
 use crate::outcome::{Cause, Ended, Fault};
 use crate::quota::charge::Used;
 use crate::quota::estimate::Size;
@@ -18,7 +19,6 @@ use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
 use crate::response::progress::{Delivered, Exactness};
 use crate::tenant_table::Caller;
-use crate::tenant_table::line::Line;
 use crate::usage_log::OpenRecord;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -39,7 +39,8 @@ pub(crate) struct Record<'a> {
     /// The wall-clock time from which the request's durations count.
     pub(crate) started: UnixMs,
     tenant: Option<TenantName>,
-    origin: tally::Origin,
+    tallied: tally::Tallied,
+    /// Set for the request of a job, which writes its bill.
     line: Option<Arc<Line>>,
     /// Set once the client's key is known, or the request is refused.
     decision: Option<Arc<Decision>>,
@@ -93,7 +94,7 @@ impl<'a> Record<'a> {
             began: edge.clock.now(),
             started: edge.clock.wall(),
             tenant: None,
-            origin: tally::Origin::default(),
+            tallied: tally::Tallied::default(),
             line: None,
             decision: None,
             operation: None,
@@ -135,8 +136,11 @@ impl<'a> Record<'a> {
     /// Notes the tenant, and begins an entry in the decision log.
     pub(crate) fn authenticated(&mut self, caller: &Caller, traceparent: Option<&str>) -> Arc<Decision> {
         let tenant = caller.tenant.clone();
-        self.origin.authenticated(caller);
-        if let Some(line) = &caller.line {
+        if self.is_own() {
+            return Arc::new(Decision::unlisted(tenant));
+        }
+        self.tallied.authenticated(caller);
+        if let Some(line) = caller.origin.line() {
             self.line.insert(line.clone()).id.get_or_init(|| self.id);
         }
         let context =
@@ -232,10 +236,6 @@ impl<'a> Record<'a> {
         self.delivered
     }
 
-    pub(crate) fn client(&self) -> Option<SocketAddr> {
-        self.client
-    }
-
     /// How many resumes have been noted.
     pub(crate) fn joins(&self) -> u32 {
         self.delivered.joins.count
@@ -325,7 +325,7 @@ impl<'a> Record<'a> {
             self.unbilled_tokens = self.reserved.as_ref().map_or(0, |reserved| reserved.size.tokens());
             self.ended = Ended::Blocked;
         }
-        self.origin.refused(refusal);
+        self.tallied.refused(refusal);
         self.all_failed = matches!(refusal, Refusal::AttemptsFailed { .. } | Refusal::ServersLimited { .. });
         if let Refusal::OverLimit(over) = refusal {
             self.edge.metrics.over_limit.with_label_values(&[over.limit.as_str()]).inc();

@@ -2,23 +2,29 @@
 //!
 //! Patterns are searched before anything is sent. Guards that only score run in the background, and delay nothing.
 
+mod call;
 pub(crate) mod checker;
+mod relay;
 pub(crate) mod watch;
 
+use crate::Edge;
 use crate::admitted::Admitted;
+use crate::attempts::attempt::pass_through::JSON;
+use crate::authorize::Authorized;
 use crate::guards::CompiledGuard;
+use crate::inference::Inference;
 use crate::parse;
 use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
+use crate::relay::protocol::Protocol;
 use bytes::Bytes;
 use checker::GuardClient;
-use futures_util::future::{BoxFuture, Either, ready};
+use futures_util::future::{BoxFuture, ready};
 use guard::dialect::Side;
 use guard::moderation::Asked;
 use guard::prompt::Prompt;
 use guard::verdict::PATTERN;
 use openai::BadRequest;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use types::intent::GuardMode;
@@ -36,9 +42,29 @@ pub(crate) struct GuardedRequest {
     waits: bool,
 }
 
+/// Begins the checks of the request's guards, if it has any.
+pub(crate) async fn begin(
+    edge: &Arc<Edge>,
+    caller: &Authorized,
+    admitted: &Admitted,
+    inference: &Inference<'_>,
+) -> Result<Option<Box<GuardedRequest>>, Refusal> {
+    if !caller.is_guarded(&edge.region) {
+        return Ok(None);
+    }
+    let form = match &inference.protocol {
+        Protocol::Chat => (admitted.endpoint.path(), JSON.to_owned()),
+        Protocol::PassThrough(request) => (request.path, request.content_type.clone()),
+        // It has been rejected if a guard would block anything.
+        Protocol::Realtime(_) => return Ok(None),
+    };
+    let checker = GuardClient::new(edge, caller)?;
+    Box::pin(GuardedRequest::begin(checker, inference.moderation, form, &inference.body)).await.map(Some)
+}
+
 impl GuardedRequest {
     /// Rejects input that a pattern matches or that cannot be read, and prepares the calls of models.
-    pub(crate) async fn begin(
+    async fn begin(
         checker: GuardClient,
         asked: Option<Asked>,
         (path, content_type): (&str, String),
@@ -93,11 +119,7 @@ impl GuardedRequest {
         self.pending = Some(Box::pin(async move { verdict.await.map(|()| then()) }));
     }
 
-    pub(crate) fn is_about_output(&self) -> bool {
-        self.asked.is_some() || self.checker.guards.iter().any(|known| known.guard.output != GuardMode::Off)
-    }
-
-    async fn input_passed(&mut self, admitted: &Admitted) -> Result<(), Stop> {
+    async fn verdict_on_input(&mut self, admitted: &Admitted) -> Result<(), Stop> {
         let Some(pending) = &mut self.pending else { return Ok(()) };
         let verdict = pending.await;
         admitted.is_stopped_by_guard.store(verdict.is_err(), Relaxed);
@@ -131,20 +153,4 @@ impl GuardedRequest {
         };
         Err(BadRequest::NotOffered { param: param.to_owned(), reason })
     }
-}
-
-/// Makes the attempts while the input is checked. A response that begins before the verdict waits for it.
-pub(crate) fn beside<'a, T: Send, F: Future<Output = Result<T, Stop>> + Send + 'a>(
-    screen: Option<&'a mut GuardedRequest>,
-    admitted: &'a Admitted,
-    begin: Pin<Box<F>>,
-) -> impl Future<Output = Result<T, Stop>> + Unpin + 'a {
-    let Some(screen) = screen else { return Either::Left(begin) };
-    Either::Right(Box::pin(async move {
-        if screen.waits {
-            screen.input_passed(admitted).await?;
-        }
-        // The attempt is polled first, so that it does not wait while the calls of guards are prepared.
-        tokio::try_join!(biased; begin, screen.input_passed(admitted)).map(|(begun, ())| begun)
-    }))
 }

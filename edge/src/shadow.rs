@@ -3,20 +3,50 @@
 
 use crate::Edge;
 use crate::admitted::{Admitted, Plan};
+use crate::decision_log::Decision;
+use crate::entrance::Entrance;
+use crate::inference::Inference;
 use crate::outcome::Ended;
+use crate::recipient::Destination;
 use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
+use crate::relay::own::OwnRequest;
+use crate::relay::protocol::Protocol;
+use crate::screen::GuardedRequest;
+use bytes::Bytes;
+use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
 use types::intent::Resume;
 
-pub(crate) struct Shadow {
-    pub(crate) admitted: Admitted,
+struct Shadow {
+    admitted: Admitted,
     _room: OwnedSemaphorePermit,
+}
+
+/// Sends a copy of a chat that was drawn for one, as soon as its guards have passed it.
+pub(crate) fn send(
+    edge: &Arc<Edge>,
+    original: &Admitted,
+    inference: &Inference<'_>,
+    guarded: Option<&mut GuardedRequest>,
+) {
+    let Protocol::Chat = inference.protocol else { return };
+    let Some(shadow) = Shadow::new(edge, original, inference.body.len()) else { return };
+    let edge = edge.clone();
+    let body = inference.body.clone();
+    let spawn = move || {
+        let leaving = edge.leaving.clone();
+        tokio::spawn(leaving.run_until_cancelled_owned(shadow.run(edge, body)));
+    };
+    match guarded {
+        Some(guarded) => guarded.after_input(spawn),
+        None => spawn(),
+    }
 }
 
 impl Shadow {
     /// `None` unless the request was drawn for a copy, and the edge has room for one.
-    pub(crate) fn new(edge: &Edge, original: &Admitted, body_bytes: usize) -> Option<Box<Self>> {
+    fn new(edge: &Edge, original: &Admitted, body_bytes: usize) -> Option<Box<Self>> {
         let version = original.plan.as_ref()?.shadow?;
         let kib = u32::try_from(body_bytes >> 10).unwrap_or(u32::MAX).max(REQUEST_KIB_MIN);
         let room = edge.shadow_room.clone().try_acquire_many_owned(kib);
@@ -34,14 +64,17 @@ impl Shadow {
         Some(Box::new(Self { admitted, _room: room }))
     }
 
-    pub(crate) fn ended(&self, edge: &Edge, outcome: &Result<Ended, Stop>) {
-        let outcome = match outcome {
+    async fn run(self: Box<Self>, edge: Arc<Edge>, body: Bytes) {
+        let admitted = &self.admitted;
+        let decision = &Decision::unlisted(admitted.tenant.clone());
+        let request = OwnRequest { entrance: Entrance::ShadowCopy, admitted, decision, path: None, body };
+        let outcome = match request.send(&edge, Destination::Nowhere).await {
             Ok(Ended::Complete) => "complete",
             Err(Stop::Engine { .. }) => "rejected",
             Err(Stop::Refused(Refusal::NoRoute(_) | Refusal::Starting { .. })) => "no-capacity",
             Ok(_) | Err(_) => "failed",
         };
-        count(edge, &self.admitted, outcome);
+        count(&edge, admitted, outcome);
     }
 }
 

@@ -4,6 +4,7 @@ mod batches;
 mod files;
 pub(crate) mod responses;
 
+use crate::authorize::Authorized;
 use crate::network::client::Client;
 use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
@@ -11,7 +12,6 @@ use crate::request::body_bytes::BodyBytes;
 use crate::request::receive;
 use crate::request_record::Record;
 use crate::stores::store::{AT_ONCE, CHUNK_BYTES, Store, Unavailable};
-use crate::tenant_table::Caller;
 use crate::{Edge, random};
 use batch::call::{Action, Call};
 use batch::file::{self, TENANT_BYTES_MAX, TENANT_FILES_MAX};
@@ -29,7 +29,7 @@ use types::{Owner, StoredId, UnixMs};
 /// What one tenant has in the stores.
 struct Shelf<'a> {
     edge: &'a Edge,
-    caller: &'a Caller,
+    caller: &'a Authorized,
     owner: Owner,
 }
 
@@ -44,7 +44,7 @@ struct Located {
 pub(crate) async fn answer(
     edge: &Edge,
     client: &mut Client,
-    caller: &Caller,
+    caller: &Authorized,
     record: &mut Record<'_>,
     call: Call,
 ) -> Result<(), Stop> {
@@ -85,7 +85,7 @@ pub(crate) async fn answer(
 }
 
 impl<'a> Shelf<'a> {
-    fn new(edge: &'a Edge, caller: &'a Caller) -> Self {
+    fn new(edge: &'a Edge, caller: &'a Authorized) -> Self {
         Self { edge, caller, owner: Owner { tenant: caller.tenant.clone(), created: caller.created() } }
     }
 

@@ -4,11 +4,11 @@
 //! for each request, so a policy of many tenants changes in one place.
 
 pub(crate) mod buckets;
-pub(crate) mod line;
 mod row;
 pub(crate) mod subject;
 
 use crate::guards::{CompiledGuard, Gate, GuardTable};
+use crate::origin::Origin;
 use ::quota::Subject;
 use buckets::TenantQuota;
 use client::{Changed, Event, Snapshot};
@@ -26,7 +26,9 @@ use types::intent::{
     EnginePriority, Key, Kind, Limits, NearLimit, OnStale, Policy, PromptCache, Resource, ResourceId, Resume,
     Revision, Stored, Tenant,
 };
-use types::{ApiKey, GuardName, KeyHash, KeyId, ModelName, Owner, Priority, RegionName, TenantName, UnixMs};
+use types::{
+    ApiKey, GuardName, KeyHash, KeyId, ModelName, Owner, Priority, RegionName, StoredId, TenantName, UnixMs,
+};
 
 #[derive(Debug, Default)]
 pub(crate) struct TenantTable {
@@ -74,8 +76,7 @@ pub(crate) struct Caller {
     pub(crate) entry: Arc<TenantEntry>,
     /// Set if a token stands for the key.
     pub(crate) subject: Option<Arc<subject::Subject>>,
-    /// Set if the request is a line of a batch.
-    pub(crate) line: Option<Arc<line::Line>>,
+    pub(crate) origin: Origin,
     row: TenantRow,
     policy: Option<PolicyRow>,
     key: KeyRow,
@@ -118,16 +119,22 @@ impl TenantEntry {
 impl TenantTable {
     /// Finds the tenant of a key. The secret is hashed and compared even if the id is unknown, so that the time of the
     /// response does not reveal which ids exist.
-    pub(crate) fn owner(&self, shown: &ApiKey, now: UnixMs) -> Result<Caller, KeyRefused> {
-        self.find(shown.id(), Some(&shown.hash()), now)
+    pub(crate) fn owner(&self, shown: &ApiKey, origin: Origin, now: UnixMs) -> Result<Caller, KeyRefused> {
+        self.find(shown.id(), Some(&shown.hash()), origin, now)
     }
 
     /// The same for a key that needs no secret, because a token stands for it.
-    pub(crate) fn owner_by_id(&self, id: KeyId, now: UnixMs) -> Result<Caller, KeyRefused> {
-        self.find(id, None, now)
+    pub(crate) fn owner_by_id(&self, id: KeyId, origin: Origin, now: UnixMs) -> Result<Caller, KeyRefused> {
+        self.find(id, None, origin, now)
     }
 
-    fn find(&self, id: KeyId, hash: Option<&KeyHash>, now: UnixMs) -> Result<Caller, KeyRefused> {
+    fn find(
+        &self,
+        id: KeyId,
+        hash: Option<&KeyHash>,
+        origin: Origin,
+        now: UnixMs,
+    ) -> Result<Caller, KeyRefused> {
         let (key, tenant, is_revoked, private_models, guards) = {
             let rows = self.rows.read();
             let rows = rows.as_ref().ok_or(KeyRefused::NoTable)?;
@@ -154,7 +161,7 @@ impl TenantTable {
         let (row, policy, entry) = tenant.ok_or(KeyRefused::Unknown)?;
         let tenant = row.name.clone();
         let entry = entry.unwrap_or_else(|| self.add_entry(&tenant));
-        Ok(Caller { tenant, entry, subject: None, line: None, row, policy, key, private_models, guards })
+        Ok(Caller { tenant, entry, subject: None, origin, row, policy, key, private_models, guards })
     }
 
     fn add_entry(&self, tenant: &TenantName) -> Arc<TenantEntry> {
@@ -248,6 +255,12 @@ impl TenantTable {
 
     pub(crate) fn has_key(&self, tenant: &TenantName, id: KeyId) -> bool {
         self.rows.read().as_ref().and_then(|rows| rows.keys.get(&id)).is_some_and(|key| key.tenant == *tenant)
+    }
+
+    /// Whether a job of this key may go on: the key exists, and no operator has cancelled the job.
+    pub(crate) fn keeps_job(&self, key: KeyId, job: &StoredId, now: UnixMs) -> bool {
+        let owner = self.owner_by_id(key, Origin::Edge, now);
+        owner.is_ok_and(|caller| !caller.settings().cancelled_batches.contains(job))
     }
 
     pub(crate) fn is_loaded(&self) -> bool {
@@ -403,19 +416,10 @@ impl Caller {
 
     pub(crate) fn priority(&self) -> Priority {
         match &self.policy {
-            _ if self.is_batch() => Priority::Batch,
+            _ if self.origin.is_batch() => Priority::Batch,
             Some(policy) => policy.priority,
             None => Priority::default(),
         }
-    }
-
-    pub(crate) fn is_batch(&self) -> bool {
-        self.line.as_ref().is_some_and(|line| line.is_batch)
-    }
-
-    /// The beginning of the background response that its request continues.
-    pub(crate) fn continues(&self) -> Option<&crate::draft::Head> {
-        self.line.as_ref()?.stored.as_ref()?.head.as_ref()
     }
 
     /// Whether and how a broken stream is resumed.

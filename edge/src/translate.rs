@@ -3,6 +3,7 @@
 
 use crate::Edge;
 use crate::admit;
+use crate::authorize::Authorized;
 use crate::kept_responses::Keeper;
 use crate::parse;
 use crate::quota::estimate::Size;
@@ -14,7 +15,6 @@ use crate::request::body_bytes::{BODY_BYTES_MAX, BodyBytes};
 use crate::request::prefix;
 use crate::request_record::Record;
 use crate::stored;
-use crate::tenant_table::Caller;
 use bytes::Bytes;
 use openai::RequestView;
 use openai::messages::{self, Purpose};
@@ -23,19 +23,24 @@ use openai::translate::Translated;
 use std::sync::Arc;
 use types::RequestId;
 
-/// Its body and view, and a hash of the session that the original names.
-type Chat = (Bytes, RequestView, Option<u64>);
+/// A request in the form that engines know.
+pub(crate) struct Chat {
+    pub(crate) body: Bytes,
+    pub(crate) view: RequestView,
+    /// A hash of the session that the original names.
+    pub(crate) session: Option<u64>,
+}
 
 /// Returns `None` for a background response, which has become a job and has been answered here.
 pub(crate) async fn response(
     edge: &Arc<Edge>,
     recipient: &mut Recipient<'_>,
-    caller: &Caller,
+    caller: &Authorized,
     record: &mut Record<'_>,
     body: Bytes,
     held: &mut BodyBytes,
 ) -> Result<Option<Chat>, Stop> {
-    let (id, owner, is_turn) = (record.id, caller.owner_of_responses(), recipient.turn().is_some());
+    let (id, owner, is_turn) = (record.id, caller.owner_of_responses(), caller.origin.is_turn());
     let (earlier, is_background) = if owner.is_some() || is_turn || caller.keeps_files() {
         earlier(edge, recipient, caller, &body)
             .await
@@ -75,7 +80,7 @@ pub(crate) async fn response(
 pub(crate) async fn warm_up(
     edge: &Edge,
     recipient: &mut Recipient<'_>,
-    caller: &Caller,
+    caller: &Authorized,
     body: Bytes,
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
@@ -97,7 +102,7 @@ pub(crate) async fn warm_up(
 async fn earlier(
     edge: &Edge,
     recipient: &mut Recipient<'_>,
-    caller: &Caller,
+    caller: &Authorized,
     body: &Bytes,
 ) -> Result<(Earlier, bool), Refusal> {
     let (mut references, mut earlier) = (parse::read(body, References::parse).await?, Earlier::default());
@@ -147,7 +152,7 @@ async fn into_chat(
     let (unread, chat) = (chat.len() - outline.prompt.len(), Bytes::from(chat));
     let view =
         parse::read_as_large_as(unread, &chat, |chat| RequestView::with_outline(chat, outline)).await?;
-    Ok((chat, view, prefix::session_in(original, session)))
+    Ok(Chat { body: chat, view, session: prefix::session_in(original, session) })
 }
 
 /// `POST /v1/messages/count_tokens`. Edges have no tokenizers, so this is what engines have counted for prompts of this
@@ -155,12 +160,12 @@ async fn into_chat(
 pub(crate) async fn count_tokens(
     edge: &Edge,
     recipient: &mut Recipient<'_>,
-    caller: &Caller,
+    caller: &Authorized,
     body: Bytes,
     held: &mut BodyBytes,
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
-    let (chat, view, _) = message(recipient, record.id, body, held, Purpose::Count).await?;
+    let Chat { body: chat, view, .. } = message(recipient, record.id, body, held, Purpose::Count).await?;
     let (_, model) = admit::model(&*edge.routing_table()?, caller, &view.model)?;
     let size = Size::measure(&chat, view.file_bytes());
     let tokens = edge.estimates.expected((model.version, &caller.tenant), size, None, 1).usual_prompt;

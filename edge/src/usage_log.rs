@@ -14,8 +14,8 @@ pub(crate) mod spool;
 
 use crate::config::WhenFull;
 use crate::metrics::Metrics;
+use crate::origin::line::Line;
 use crate::refusal::Refusal;
-use crate::tenant_table::line::Line;
 use export::Destinations;
 use spool::{Spool, SpoolError};
 use std::sync::Arc;

@@ -1,8 +1,10 @@
 //! The Responses API over a WebSocket. Each turn is a request of its own: authenticated, limited, guarded, resumed and
 //! billed. The connection only orders them, and remembers the latest response of each lane.
 
-use super::{Opener, Sender};
+use super::Sender;
+use crate::authorize::Credential;
 use crate::entrance::Entrance;
+use crate::origin::Origin;
 use crate::recipient::Destination;
 use crate::recipient::turn::{Remembered, Turn};
 use crate::refusal::Refusal;
@@ -18,10 +20,18 @@ use futures_util::{FutureExt, StreamExt};
 use openai::responses::turn::{self, Lane};
 use std::collections::{BTreeSet, VecDeque};
 use std::future::poll_fn;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::time::sleep;
 use websocket::{CloseCode, Message, WebSocket};
+
+/// What the turns of a WebSocket take from the request that has opened it. Each is authorized again.
+pub(super) struct Opener {
+    pub(super) credential: String,
+    pub(super) address: Option<SocketAddr>,
+    pub(super) session: Option<u64>,
+}
 
 struct Connection<'a> {
     edge: &'a Arc<Edge>,
@@ -125,8 +135,13 @@ impl Connection<'_> {
             self.busy.insert(lane.clone());
             let earlier = self.remembered.iter().map(|(_, remembered)| remembered.clone()).collect();
             let mut turn = Box::new(Turn::new(self.socket.outbox().clone(), lane, earlier));
-            let (edge, sender) =
-                (self.edge, Sender::Turn(self.opener, if generates { Kind::Respond } else { Kind::WarmUp }));
+            let Self { edge, opener, .. } = *self;
+            let sender = Sender {
+                credential: Credential::Shown(&opener.credential),
+                origin: Origin::Turn(opener.address),
+                kind: if generates { Kind::Respond } else { Kind::WarmUp },
+                session: opener.session,
+            };
             self.pending.push(Box::pin(async move {
                 let _in_flight = edge.metrics.requests_in_flight.guard();
                 let ended = edge

@@ -1,23 +1,18 @@
 //! Answers a request for a WebSocket. Whatever is wrong with it gets a status, as in any other request.
 
-use super::{Opener, reject, turns};
+use super::reject;
+use super::turns::{self, Opener};
 use crate::Edge;
-use crate::admit::{Parameters, choose, plan};
-use crate::attempts::Attempts;
-use crate::decision_log::Decision;
+use crate::authorize::Credential;
 use crate::entrance::Entrance;
-use crate::metrics::gen_ai::Operation;
 use crate::network::client::Client;
-use crate::quota::estimate::Size;
+use crate::origin::Origin;
 use crate::recipient::{Destination, Recipient};
 use crate::refusal::stop::Stop;
-use crate::relay::realtime::{RESERVED_TOKENS, check_guards, relay_realtime};
-use crate::request::authenticate::check_access;
 use crate::request::body_bytes::BodyBytes;
 use crate::request::upgrade::Upgrade;
-use crate::request::{prefix, receive};
+use crate::request::{Kind, Request, prefix, receive};
 use crate::request_record::Record;
-use crate::tenant_table::Caller;
 use bytes::Bytes;
 use openai::realtime;
 use std::sync::Arc;
@@ -46,47 +41,30 @@ impl Edge {
 
     /// Returns a WebSocket for turns. A realtime session is one request, and is over when this returns.
     async fn open(
-        &self,
+        self: &Arc<Self>,
         client: &mut Client,
         record: &mut Record<'_>,
     ) -> Result<Option<(WebSocket, Opener, BodyBytes)>, Stop> {
-        let (is_realtime, address) = (client.path() == realtime::PATH, client.address());
-        record.operation = is_realtime.then_some(Operation::Other);
+        let is_realtime = client.path() == realtime::PATH;
+        if is_realtime {
+            record.operation = Kind::Realtime.operation();
+        }
         receive::head_of_read(client)?;
-        self.check_certificate()?;
         let upgrade = Upgrade::read(client)?;
-        let caller = self.caller(&upgrade.credential, address).await?;
-        let decision = record.authenticated(&caller, receive::traceparent(client).as_deref());
-        check_access(&caller, address)?;
+        let address = client.address();
+        let traceparent = receive::traceparent(client);
+        let shown = Credential::Shown(&upgrade.credential);
+        let caller = self.authorize(shown, Origin::Client(address), traceparent.as_deref(), record).await?;
         let held = BodyBytes::none(caller.entry.clone())?;
         if is_realtime {
-            return self.realtime(client, (&caller, &decision, &upgrade), held, record).await.map(|()| None);
+            let mut request = Request { traceparent, ..Request::new(Kind::Realtime, Bytes::new(), held) };
+            let mut recipient = Recipient::new(Destination::Client(client));
+            self.steps(&caller, &mut request, &mut recipient, record).await?;
+            return Ok(None);
         }
         let session = prefix::session(client);
         let socket = upgrade.accept(client, record.request_id()).await?;
         record.complete();
         Ok(Some((socket, Opener { credential: upgrade.credential, address, session }, held)))
-    }
-
-    async fn realtime(
-        &self,
-        client: &mut Client,
-        (caller, decision, upgrade): (&Caller, &Decision, &Upgrade),
-        mut held: BodyBytes,
-        record: &mut Record<'_>,
-    ) -> Result<(), Stop> {
-        check_guards(self, caller)?;
-        let (model, size) = (receive::model_in_query(client)?, Size::from_tokens(RESERVED_TOKENS));
-        let parameters = Parameters::passed_through(&model, size, 0, receive::traceparent(client));
-        let (mut chosen, mut recipient) =
-            (choose(self, caller, parameters, record)?, Recipient::new(Destination::Client(client)));
-        chosen.admit(self, &mut recipient, caller, record).await?;
-        loop {
-            let attempts = Attempts::new(self, &chosen.admitted, decision, Bytes::new());
-            let relayed =
-                relay_realtime(&mut recipient, attempts, (caller, &model, upgrade), &mut held, record).await;
-            let Err(stop) = relayed else { return Ok(()) };
-            plan::change(self, caller, &mut chosen.admitted, stop, record).await?;
-        }
     }
 }

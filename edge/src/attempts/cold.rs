@@ -3,9 +3,9 @@
 //! It is rejected as soon as it is clear that the wait would be too long, with the time that is really left. The replica
 //! starts all the same.
 
+use super::Attempts;
 use super::attempt::{Attempt, NodeFailed};
 use super::resume::Resumed;
-use super::{Attempts, allowed};
 use crate::Edge;
 use crate::admitted::Admitted;
 use crate::held::Rank;
@@ -64,7 +64,7 @@ impl<'a> Attempts<'a> {
     pub(super) fn refusal_now(&self) -> NoRoute {
         let (edge, residency) = (self.edge, self.edge.tenants.residency(&self.admitted.tenant));
         let serves = edge.routing_table().is_ok_and(|table| {
-            let regions = allowed(&table, self.admitted, &residency);
+            let regions = self.admitted.regions(&table, &residency);
             edge.health().is_served(self.admitted.version, regions.as_deref(), edge.clock.now())
         });
         if serves { NoRoute::Full } else { NoRoute::NotReady }
@@ -113,7 +113,7 @@ async fn keep_waking(edge: &Edge, admitted: &Admitted, until: Instant) -> Option
     loop {
         let (table, residency) = (edge.routing_table().ok()?, edge.tenants.residency(&admitted.tenant));
         let pools = table.scaled.get(&admitted.model)?.pools_of(admitted.version);
-        let regions = allowed(&table, admitted, &residency);
+        let regions = admitted.regions(&table, &residency);
         let awaited =
             routing::wake::awaited(&table, &edge.health(), pools, regions.as_deref(), &edge.region)?;
         edge.health().await_nodes(admitted.version, &awaited.nodes, edge.clock.now());

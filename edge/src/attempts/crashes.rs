@@ -72,7 +72,7 @@ impl Attempts<'_> {
     fn hash(&self) -> u64 {
         let mut hasher = blake3::Hasher::new();
         hasher.update(self.admitted.tenant.as_str().as_bytes()).update(b"\0").update(&self.body);
-        if self.admitted.is_own {
+        if self.admitted.origin.is_edge() {
             hasher.update(self.admitted.version.to_string().as_bytes());
         }
         u64::from_le_bytes(*hasher.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes"))

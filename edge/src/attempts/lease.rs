@@ -59,8 +59,8 @@ impl<'a> Lease<'a> {
             edge.held.preempt(health.preempt(&node, now));
         }
         // An agent has a queue of its own, so there only a first event shows that a line has a slot.
-        if let (Some(line), Some(_)) = (&admitted.line, &server) {
-            line.stop_waiting();
+        if server.is_some() {
+            admitted.origin.has_slot();
         }
         let is_unseen = server.is_some() && health.is_unseen(&node);
         let (sent, held) = (Instant::now(), Some(held));
@@ -132,9 +132,7 @@ impl<'a> Lease<'a> {
 
     /// Records that the node has delivered a first event.
     pub(super) fn begun(&mut self) {
-        if let Some(line) = &self.admitted.line {
-            line.stop_waiting();
-        }
+        self.admitted.origin.has_slot();
         if let Some(Observed { attempt, rtt, .. }) = self.observed.as_deref_mut() {
             (attempt.first_token, attempt.has_begun) = (self.sent.elapsed().saturating_sub(*rtt), true);
         }
@@ -157,7 +155,11 @@ impl<'a> Lease<'a> {
     pub(crate) fn completed(&mut self, path: &str) {
         self.held.iter_mut().for_each(InFlight::complete);
         // A golden prompt is a chat, whatever the model is for.
-        self.server.iter().filter(|_| !self.admitted.is_own).for_each(|server| server.note_use(path));
+        if let Some(server) = &self.server
+            && !self.admitted.origin.is_edge()
+        {
+            server.note_use(path);
+        }
     }
 
     /// Records how much of the prompt the node had cached.
@@ -208,7 +210,7 @@ impl<'a> Lease<'a> {
     pub(crate) fn count_failure(&mut self) {
         if !std::mem::replace(&mut self.has_failed, true) {
             self.edge.metrics.breakdown.count_failed_attempt(&self.node.region);
-            if !self.admitted.is_own {
+            if !self.admitted.origin.is_edge() {
                 self.edge.telemetry.lock().count_failed_attempt(&self.node);
             }
         }

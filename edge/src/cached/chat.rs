@@ -1,9 +1,9 @@
 //! Chats in the response cache.
 
-use super::{BYPASS, Looked, MISS, Visit, is_as_asked, send_end, tell};
+use super::{Looked, MISS, Miss, Visit, bypass, is_as_asked, send_end, tell};
 use crate::admit::Chosen;
 use crate::admitted::Admitted;
-use crate::decision_log::Decision;
+use crate::authorize::Authorized;
 use crate::recipient::Recipient;
 use crate::recipient::tap::Tap;
 use crate::refusal::Refusal;
@@ -13,74 +13,57 @@ use crate::relay::keep_alive::KeepAlive;
 use crate::request_record::Record;
 use crate::response::progress::Exactness;
 use crate::response_cache::{Cached, Content};
-use crate::tenant_table::Caller;
 use crate::{Edge, parse};
 use bytes::Bytes;
 use cache::Key;
 use openai::RequestView;
 use types::ModelVersion;
 
-/// A chat that may be cached, before its version is known.
-pub(crate) struct Lookup<'a> {
-    visit: Visit<'a>,
-    body: Key,
-}
-
 /// A chat whose response is being recorded.
-pub(crate) struct Miss<'a> {
+pub(crate) struct ChatMiss<'a> {
     visit: Visit<'a>,
     key: Key,
     version: ModelVersion,
 }
 
-impl<'a> Lookup<'a> {
-    /// `view` is `None` for a request that asks for a guard's scores, which are not stored.
-    pub(crate) async fn begin(
-        edge: &'a Edge,
-        caller: &'a Caller,
-        decision: &'a Decision,
-        recipient: &mut Recipient<'_>,
-        body: &Bytes,
-        view: Option<RequestView>,
-    ) -> Result<Option<Box<Self>>, Stop> {
-        if let Some((visit, view)) = Visit::begin(edge, caller, decision, recipient).zip(view)
-            && let Some(body) = parse::read(body, move |body| cache::chat::key(body, &view)).await
-        {
-            return Ok(Some(Box::new(Self { visit, body })));
-        }
-        Ok(tell(edge, recipient, BYPASS).await.map(|()| None)?)
+/// Without a `view`, the chat passes the cache by.
+pub(super) async fn look<'a>(
+    edge: &'a Edge,
+    caller: &'a Authorized,
+    body: &Bytes,
+    view: Option<Box<RequestView>>,
+    chosen: &mut Chosen,
+    recipient: &mut Recipient<'_>,
+    record: &mut Record<'_>,
+) -> Result<Looked<'a>, Stop> {
+    let admitted = &chosen.admitted;
+    let visit = Visit::begin(edge, caller, recipient);
+    let scope = visit.as_ref().and_then(|visit| visit.scope(admitted, admitted.endpoint.path()));
+    let (Some(mut visit), Some(mut scope), Some(view)) = (visit, scope, view) else {
+        return bypass(edge, recipient).await;
+    };
+    let Some(of_body) = parse::read(body, move |body| cache::chat::key(body, &view)).await else {
+        return bypass(edge, recipient).await;
+    };
+    scope.add(&of_body);
+    let key = scope.key();
+    let mut found = visit.get(&key);
+    if found.is_none() {
+        let keep_alive = KeepAlive::for_response(edge, admitted, recipient, record.request_id());
+        visit.take_turn(key, recipient, keep_alive).await?;
+        found = visit.get(&key);
     }
-
-    pub(crate) async fn look(
-        self: Box<Self>,
-        chosen: &mut Chosen,
-        recipient: &mut Recipient<'_>,
-        record: &mut Record<'_>,
-    ) -> Result<Looked<Miss<'a>>, Stop> {
-        let (Self { mut visit, body }, admitted) = (*self, &chosen.admitted);
-        let Some(mut scope) = visit.scope(admitted, admitted.endpoint.path()) else {
-            return Ok(tell(visit.edge, recipient, BYPASS).await.map(|()| Looked::Miss(None))?);
-        };
-        scope.add(&body);
-        let key = scope.key();
-        let mut found = visit.get(&key);
-        if found.is_none() {
-            let keep_alive = KeepAlive::for_response(visit.edge, admitted, recipient, record.request_id());
-            visit.take_turn(key, recipient, keep_alive).await?;
-            found = visit.get(&key);
-        }
-        if let Some(cached) = found {
-            return send(&visit, &cached, chosen, recipient, record).await.map(|()| Looked::Hit);
-        }
-        tell(visit.edge, recipient, MISS).await?;
-        recipient.tap = Some(Box::new(Tap::Chat { recording: Default::default(), adjusted: String::new() }));
-        Ok(Looked::Miss(Some(Box::new(Miss { visit, key, version: admitted.version }))))
+    if let Some(cached) = found {
+        return send(&visit, &cached, chosen, recipient, record).await.map(|()| Looked::Hit);
     }
+    tell(edge, recipient, MISS).await?;
+    recipient.tap = Some(Box::new(Tap::Chat { recording: Default::default(), adjusted: String::new() }));
+    Ok(Looked::Miss(Miss::Chat(Box::new(ChatMiss { visit, key, version: admitted.version }))))
 }
 
-impl Miss<'_> {
+impl ChatMiss<'_> {
     /// Stores the response, and then sends its end.
-    pub(crate) async fn finish(
+    pub(super) async fn finish(
         self,
         admitted: &Admitted,
         recipient: &mut Recipient<'_>,

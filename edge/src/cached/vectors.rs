@@ -1,9 +1,9 @@
 //! Embeddings in the response cache. An engine gets only the inputs that have no entry.
 
-use super::{BYPASS, Looked, MISS, PARTIAL, Visit, is_as_asked, send_end, tell};
+use super::{Looked, MISS, Miss, PARTIAL, Visit, bypass, is_as_asked, send_end, tell};
 use crate::admit::Chosen;
 use crate::admitted::Admitted;
-use crate::decision_log::Decision;
+use crate::authorize::Authorized;
 use crate::quota::estimate::Size;
 use crate::recipient::tap::Tap;
 use crate::recipient::{COLLECTED_BYTES_MAX, Collected, Recipient};
@@ -12,7 +12,6 @@ use crate::refusal::stop::Stop;
 use crate::relay::keep_alive::KeepAlive;
 use crate::request_record::Record;
 use crate::response_cache::{Cached, Content};
-use crate::tenant_table::Caller;
 use crate::{Edge, parse};
 use bytes::Bytes;
 use cache::ENTRY_BYTES_MAX;
@@ -23,27 +22,28 @@ use std::time::Duration;
 use types::ModelVersion;
 
 /// A request for which the cache has not all vectors.
-pub(crate) struct Miss<'a> {
+pub(crate) struct VectorsMiss<'a> {
     visit: Visit<'a>,
     inputs: Arc<Inputs>,
     found: Vec<Option<Arc<Cached>>>,
     version: ModelVersion,
-    /// The request for the others.
-    pub(crate) body: Bytes,
+    /// The request for all inputs.
+    pub(super) whole: Bytes,
 }
 
-pub(crate) async fn look<'a>(
-    (edge, caller, decision): (&'a Edge, &'a Caller, &'a Decision),
-    body: &Bytes,
+pub(super) async fn look<'a>(
+    edge: &'a Edge,
+    caller: &'a Authorized,
+    body: &mut Bytes,
     chosen: &mut Chosen,
     recipient: &mut Recipient<'_>,
     record: &mut Record<'_>,
-) -> Result<Looked<Miss<'a>>, Stop> {
-    let visit = Visit::begin(edge, caller, decision, recipient);
+) -> Result<Looked<'a>, Stop> {
+    let visit = Visit::begin(edge, caller, recipient);
     let scope = visit.as_ref().and_then(|visit| visit.scope(&chosen.admitted, PATH));
     let Some((mut visit, inputs)) = visit.zip(parse::read(body, |body| Inputs::read(scope?, body)).await)
     else {
-        return Ok(tell(edge, recipient, BYPASS).await.map(|()| Looked::Miss(None))?);
+        return bypass(edge, recipient).await;
     };
     let find = |visit: &Visit<'_>| Vec::from_iter(inputs.keys.iter().map(|key| visit.get(key)));
     let mut found = find(&visit);
@@ -56,7 +56,7 @@ pub(crate) async fn look<'a>(
     {
         found.fill(None);
     }
-    let (missing, mut body) = (missing(&found), body.clone());
+    let missing = missing(&found);
     if missing.is_empty() {
         visit.admit_hit(chosen, saved(&visit, &found), recipient, record).await?;
         recipient.write_json(200, record.request_id(), &[], response(&found)).await?;
@@ -64,24 +64,26 @@ pub(crate) async fn look<'a>(
         return Ok(Looked::Hit);
     }
     let is_partial = missing.len() < found.len();
+    let whole = body.clone();
     if is_partial {
-        body = inputs.request_for(&body, &missing).into();
-        (chosen.size, chosen.saved_tokens) = (Size::measure(&body, 0), Some(saved(&visit, &found).0));
+        *body = inputs.request_for(&whole, &missing).into();
+        chosen.size = Size::measure(body, 0);
+        chosen.saved_tokens = Some(saved(&visit, &found).0);
     }
     tell(edge, recipient, if is_partial { PARTIAL } else { MISS }).await?;
     recipient.tap = Some(Box::new(Tap::Bytes { response: Collected::default(), is_held: is_partial }));
-    Ok(Looked::Miss(Some(Box::new(Miss {
+    Ok(Looked::Miss(Miss::Vectors(Box::new(VectorsMiss {
         visit,
         inputs: Arc::new(inputs),
         found,
         version: chosen.admitted.version,
-        body,
+        whole,
     }))))
 }
 
-impl Miss<'_> {
+impl VectorsMiss<'_> {
     /// Stores the new vectors, and then ends the response. If all of it was held, the client gets it now, with those from the cache.
-    pub(crate) async fn finish(
+    pub(super) async fn finish(
         self,
         admitted: &Admitted,
         recipient: &mut Recipient<'_>,

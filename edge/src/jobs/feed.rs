@@ -7,11 +7,11 @@ use super::tries::{self, TOO_LARGE, pause_after};
 use super::{Done, Job, Left};
 use crate::answer::Sender;
 use crate::entrance::Entrance;
+use crate::origin::line::Line;
 use crate::recipient::{Collected, Destination};
 use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
 use crate::request::receive::{self, Target};
-use crate::tenant_table::line::Line;
 use crate::{Edge, random};
 use batch::job::{Order, State};
 use batch::lines::{self, Request};
@@ -151,7 +151,7 @@ impl Feed {
         let Ok(Target::Post(kind)) = receive::target("POST", &self.order.endpoint) else {
             return Err(Refusal::NotReady { missing: "upgrade" });
         };
-        Ok(Sender::Tenant(tries::caller(&self.edge, &self.order, line)?, kind))
+        tries::sender(&self.edge, &self.order, line, kind)
     }
 }
 

@@ -7,15 +7,14 @@ use super::journal::{Journal, retry_until_available};
 use super::tries::{self, TOO_LARGE};
 use super::{Job, Left, may_run};
 use crate::Edge;
-use crate::answer::Sender;
 use crate::draft::Checkpoint;
 use crate::entrance::Entrance;
+use crate::origin::line::Line;
 use crate::outcome::Ended;
 use crate::recipient::Destination;
 use crate::refusal::stop::Stop;
 use crate::refusal::{self, cut_off};
 use crate::request::Kind;
-use crate::tenant_table::line::Line;
 use batch::job::Status;
 use batch::names::INPUT;
 use batch::response::{Events, Input, Part, Terms};
@@ -130,22 +129,20 @@ impl<'a, 'j> Response<'a, 'j> {
     /// Makes one try, after a pause. Returns `None` if the response is cancelled.
     async fn send(&mut self, line: &Arc<Line>, pause: Duration) -> Result<Option<Result<Ended, Stop>>, Left> {
         let (edge, job) = (self.edge, self.journal.job);
-        let (order, chat, shared, sender) =
-            (job.order.clone(), self.chat.clone(), line.clone(), edge.clone());
+        let request = {
+            let edge = edge.clone();
+            let order = job.order.clone();
+            let chat = self.chat.clone();
+            let line = line.clone();
+            async move {
+                sleep(pause).await;
+                let sender = tries::sender(&edge, &order, &line, Kind::Background)?;
+                let draft = Destination::Draft(line.draft.as_ref().ok_or(Stop::ClientGone)?);
+                edge.answer_without_client(Entrance::BackgroundJob, sender, chat, draft).await
+            }
+        };
         // In a task of its own, so that a slow store does not hold up its stream.
-        let mut request = AbortOnDropHandle::new(tokio::spawn(async move {
-            sleep(pause).await;
-            let (caller, draft) =
-                (tries::caller(&sender, &order, &shared)?, shared.draft.as_ref().ok_or(Stop::ClientGone)?);
-            sender
-                .answer_without_client(
-                    Entrance::BackgroundJob,
-                    Sender::Tenant(caller, Kind::Background),
-                    chat,
-                    Destination::Draft(draft),
-                )
-                .await
-        }));
+        let mut request = AbortOnDropHandle::new(tokio::spawn(request));
         loop {
             if job.is_cancelled(edge) && may_run(edge, &job.item) {
                 self.journal.state.advance(Status::Cancelling, edge.clock.wall());

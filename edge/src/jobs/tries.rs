@@ -1,10 +1,12 @@
-//! The line of a job is sent until it has a result. This decides its caller, its pauses and its bill.
+//! The line of a job is sent until it has a result. This decides its sender, its pauses and its bill.
 
 use crate::Edge;
+use crate::answer::Sender;
+use crate::authorize::{Credential, Proof};
+use crate::origin::Origin;
+use crate::origin::line::Line;
 use crate::refusal::Refusal;
-use crate::request::authenticate::check_access;
-use crate::tenant_table::Caller;
-use crate::tenant_table::line::Line;
+use crate::request::Kind;
 use batch::job::Order;
 use routing::NoRoute;
 use std::sync::Arc;
@@ -12,19 +14,22 @@ use std::time::Duration;
 use types::intent::Limits;
 use usage::Record;
 
-/// The key is looked up for each try, so that changes of the tenant apply to a job that runs.
-pub(super) fn caller(
+/// The sender of one try, if it is let in now. So changes of the tenant apply to a job that runs, and the tries of one that
+/// has to wait leave no records.
+pub(super) fn sender(
     edge: &Edge,
     Order { key, subject, response, .. }: &Order,
     line: &Arc<Line>,
-) -> Result<Caller, Refusal> {
-    let mut caller = edge.caller_with(*key)?;
-    caller.line = Some(line.clone());
-    caller.subject = subject.map(|(id, tokens_per_day)| {
+    kind: Kind,
+) -> Result<Sender<'static>, Refusal> {
+    let subject = subject.map(|(id, tokens_per_day)| {
         let all = response.as_ref().and_then(|terms| terms.subject_limits);
         edge.issuers.limited(id, *key, all.unwrap_or(Limits { tokens_per_day, ..Limits::NONE }))
     });
-    check_access(&caller, None).map(|()| caller)
+    let proof = Proof { key: *key, subject };
+    let origin = Origin::Job(line.clone());
+    edge.check_again(&proof, origin.clone())?;
+    Ok(Sender { credential: Credential::Proven(proof), origin, kind, session: None })
 }
 
 /// The usage of a try so far.

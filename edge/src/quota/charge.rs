@@ -62,7 +62,7 @@ impl Charge {
 pub(super) fn charges(caller: &Caller, expected: ExpectedUse<'_>, now: UnixMs) -> Vec<Charge> {
     let (needs, mut charges) = (Needs::new(expected), Vec::new());
     caller.each_limits(expected.model, |subject, limits| needs.add(&mut charges, subject, limits, now));
-    if caller.is_batch() {
+    if caller.origin.is_batch() {
         // Otherwise a batch would use up the rates that its tenant needs for clients that wait.
         charges.retain(|charge| matches!(charge.scope.1, Limit::TokensPerDay | Limit::BudgetPerMonth));
     }

@@ -321,14 +321,14 @@ impl<'a, 'b> Delivery<'a, 'b> {
         });
         self.attempts.answered();
         self.progress.joined(*start, *exactness, gap, self.attempts.expected_gap());
-        if let (Some(draft), Exactness::Approximate) = (self.attempts.admitted.draft(), exactness) {
+        if let (Some(draft), Exactness::Approximate) = (self.attempts.admitted.origin.draft(), exactness) {
             draft.lock().resumed_approximately();
         }
     }
 
     fn count_gap(&mut self, gap: Duration) {
         // Only the usage and `[DONE]` follow the last token.
-        if !self.progress.has_finished() && !self.attempts.admitted.is_own {
+        if !self.progress.has_finished() && !self.attempts.admitted.origin.is_edge() {
             let Attempts { edge, admitted, .. } = &*self.attempts;
             self.gaps
                 .get_or_insert_with(|| edge.metrics.breakdown.token_gaps(admitted.name()))
@@ -337,12 +337,12 @@ impl<'a, 'b> Delivery<'a, 'b> {
     }
 
     fn take_over(&mut self) -> Result<(), Lost> {
-        let draft = self.attempts.admitted.draft();
+        let draft = self.attempts.admitted.origin.draft();
         let part = draft.and_then(|_| self.answering.stream.part().cloned().map(Box::new));
         let batch = self.answering.stream.take(self.progress.transcript_mut());
         if let Some(draft) = draft {
             let is_last = batch.finish_at.is_some() || self.answering.stream.is_done();
-            let (line, transcript) = (self.attempts.admitted.line.as_ref(), self.progress.transcript());
+            let (line, transcript) = (self.attempts.admitted.origin.line(), self.progress.transcript());
             let is_resumable = self.progress.kept().is_ok()
                 && line
                     .zip(transcript)
@@ -374,7 +374,7 @@ fn new_progress(attempts: &mut Attempts<'_>, answering: &mut Answering<'_>) -> P
         false if origin.is_some() => Progress::json(admitted.endpoint, start, prompt_tokens),
         false => Progress::whole(admitted.endpoint, start, prompt_tokens, kept),
     };
-    if let Some(draft) = admitted.draft() {
+    if let Some(draft) = admitted.origin.draft() {
         let (model, source) = (admitted.name().clone(), Source::from_origin(origin.as_ref()));
         draft.lock().begin(Head {
             model,
@@ -405,7 +405,7 @@ fn broken(decision: &Decision, lease: &mut Lease<'_>, progress: &Progress, broke
 
 /// Frees what was kept for a resume.
 fn not_resumable(attempts: &mut Attempts<'_>, reason: NotResumable) {
-    if !attempts.admitted.is_own {
+    if !attempts.admitted.origin.is_edge() {
         attempts.edge.metrics.not_resumable.with_label_values(&[reason.as_str()]).inc();
     }
     // A whole response may still be started over.

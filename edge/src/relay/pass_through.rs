@@ -1,6 +1,7 @@
 //! Relays pass-through responses to the client. The edge only reads their usage, and estimates one that is missing.
 
 use super::fix_version;
+use super::screen::{self, MaybeScreen};
 use crate::attempts::Attempts;
 use crate::attempts::attempt::pass_through::{
     First, JSON, PassThroughRequest, PassThroughResponse, RESPONSE_TIMEOUT, has_type, next_part,
@@ -13,7 +14,6 @@ use crate::refusal::stop::Stop;
 use crate::relay::keep_alive::KeepAlive;
 use crate::request_record::Record;
 use crate::response::progress::Delivered;
-use crate::screen::{self, GuardedRequest};
 use bytes::Bytes;
 use openai::reply::{Billed, Meter, UsageSearch};
 use rollout::tally::End;
@@ -22,15 +22,15 @@ use std::pin::pin;
 use stock::response::{with_model, with_prompt_tokens};
 
 /// Relays a pass-through response to the client.
-pub(crate) async fn relay_pass_through(
+pub(super) async fn relay_pass_through(
     recipient: &mut Recipient<'_>,
-    attempts: Attempts<'_>,
+    attempts: &mut Attempts<'_>,
     request: &PassThroughRequest,
-    screen: Option<&mut GuardedRequest>,
+    screen: MaybeScreen<'_>,
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
-    let (edge, admitted, mut attempts) =
-        (attempts.edge, attempts.admitted, attempts.within(RESPONSE_TIMEOUT));
+    let Attempts { edge, admitted, .. } = *attempts;
+    attempts.allow(RESPONSE_TIMEOUT);
     // No comments can be sent before a response of unknown format.
     let mut keep_alive = KeepAlive::for_whole();
     let begun = keep_alive

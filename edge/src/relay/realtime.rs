@@ -11,13 +11,13 @@ use crate::admitted::Admitted;
 use crate::attempts::Attempts;
 use crate::attempts::attempt::pass_through::{JSON, PassThroughRequest, PassThroughResponse};
 use crate::attempts::lease::Lease;
+use crate::authorize::Authorized;
 use crate::outcome::{Cause, Ended};
 use crate::quota::charge::{ExpectedUse, Used};
 use crate::quota::estimate::{Expected, Tokens};
 use crate::recipient::Recipient;
 use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
-use crate::request::authenticate::check_access;
 use crate::request::body_bytes::{BODY_BYTES_MAX, BodyBytes};
 use crate::request::upgrade::{Closing, Upgrade, poll_message};
 use crate::request_record::Record;
@@ -39,10 +39,19 @@ use types::intent::{GuardMode, Limit};
 use types::money::TOKENS_PER_SECOND;
 use websocket::{Broken, CloseCode, Message, Role, WebSocket};
 
+/// A client's request for a session, which has not been accepted yet.
+pub(crate) struct RealtimeRequest<'a> {
+    pub(crate) caller: &'a Authorized,
+    /// The name that the client has used.
+    pub(crate) model: String,
+    pub(crate) upgrade: Upgrade,
+    pub(crate) held: &'a mut BodyBytes,
+}
+
 struct Relay<'a, 'r> {
     edge: &'a Edge,
     admitted: &'a Admitted,
-    caller: &'a Caller,
+    caller: &'a Authorized,
     lease: &'a Lease<'a>,
     record: &'a mut Record<'r>,
     held: &'a mut BodyBytes,
@@ -62,18 +71,17 @@ enum Event {
 }
 
 /// The client gets its WebSocket only once a server has accepted one.
-pub(crate) async fn relay_realtime(
+pub(super) async fn relay_realtime(
     recipient: &mut Recipient<'_>,
-    mut attempts: Attempts<'_>,
-    (caller, model, upgrade): (&Caller, &str, &Upgrade),
-    held: &mut BodyBytes,
+    attempts: &mut Attempts<'_>,
+    RealtimeRequest { caller, model, upgrade, held }: &mut RealtimeRequest<'_>,
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
     let (edge, admitted) = (attempts.edge, attempts.admitted);
     let request = PassThroughRequest {
         path: realtime::PATH,
         content_type: JSON.to_owned(),
-        model: model.to_owned(),
+        model: model.clone(),
         work: None,
     };
     let begun =
@@ -88,7 +96,7 @@ pub(crate) async fn relay_realtime(
     let client = upgrade.accept(recipient.client().ok_or(Stop::ClientGone)?, record.request_id()).await?;
     let _open = edge.metrics.websockets.guard();
     let server = WebSocket::new(upstream.into_duplex(), Role::Client, BODY_BYTES_MAX);
-    let session = Session::new(model.to_owned(), lease.served_name().unwrap_or_default());
+    let session = Session::new(model.clone(), lease.served_name().unwrap_or_default());
     let (paid, began) = (Tokens { prompt: 0, output: 0 }, Instant::now());
     let mut relay = Relay {
         edge,
@@ -251,13 +259,13 @@ impl Relay<'_, '_> {
     fn check(&mut self) -> Result<(), Closing> {
         let (edge, node) = (self.edge, &self.lease.node);
         let may_stay = || {
-            edge.check_certificate()?;
-            let (caller, table) = (edge.caller_with(self.caller.key_id())?, edge.routing_table()?);
-            check_access(&caller, self.record.client())?;
+            let caller = edge.check_again(&self.caller.proof(), self.caller.origin.clone())?;
+            let table = edge.routing_table()?;
             check_guards(edge, &caller)?;
             admit::model(&table, &caller, self.admitted.model.as_str())?;
-            Ok(!table.is_drained(node)
-                && caller.regions().is_none_or(|regions| regions.contains(&node.region)))
+            let residency = edge.tenants.residency(&caller.tenant);
+            let regions = self.admitted.regions(&table, &residency);
+            Ok(!table.is_drained(node) && regions.is_none_or(|regions| regions.contains(&node.region)))
         };
         if !may_stay().map_err(|refusal| self.refuse(&refusal))? {
             return Err(Closing::new(CloseCode::Restart, "the server is being drained"));

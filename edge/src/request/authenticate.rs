@@ -2,9 +2,7 @@
 
 use crate::network::client::Client;
 use crate::refusal::Refusal;
-use crate::tenant_table::Caller;
 use http::header::{AUTHORIZATION, HeaderName};
-use std::net::SocketAddr;
 
 pub(crate) fn credential(client: &Client) -> Result<&str, Refusal> {
     // Anthropic's clients send the second. Some send both, with a placeholder there.
@@ -19,19 +17,6 @@ pub(crate) fn credential(client: &Client) -> Result<&str, Refusal> {
         _ if name == X_API_KEY => Ok(header.trim()),
         Some((scheme, key)) if scheme.eq_ignore_ascii_case("bearer") => Ok(key.trim()),
         _ => Err(Refusal::NoKey),
-    }
-}
-
-/// A step of its own, so that the rejection is recorded with its tenant.
-pub(crate) fn check_access(caller: &Caller, client: Option<SocketAddr>) -> Result<(), Refusal> {
-    // The address comes first, so that a thief learns nothing else. For a batch, it was checked at its creation.
-    if !caller.key().works_from(client.map(|it| it.ip())) && caller.line.is_none() {
-        return Err(Refusal::AddressNotAllowed(client.map(|it| it.ip().to_canonical())));
-    }
-    match (caller.settings().suspended, caller.key().suspended) {
-        (true, _) => Err(Refusal::Suspended),
-        (false, true) => Err(Refusal::KeySuspended),
-        (false, false) => Ok(()),
     }
 }
 

@@ -14,7 +14,7 @@ use types::{KeyId, ModelName};
 
 /// What only the tally needs to know of a request.
 #[derive(Default)]
-pub(super) struct Origin {
+pub(super) struct Tallied {
     entry: Option<Arc<TenantEntry>>,
     key: Option<KeyId>,
     /// A model that runs nowhere.
@@ -22,7 +22,7 @@ pub(super) struct Origin {
     exact_cause: Option<(&'static str, Blame)>,
 }
 
-impl Origin {
+impl Tallied {
     pub(super) fn authenticated(&mut self, caller: &Caller) {
         (self.entry, self.key) = (Some(caller.entry.clone()), Some(caller.key_id()));
     }
@@ -63,11 +63,11 @@ impl Record<'_> {
                 tally.once_served(name).map(|model| (model, (code::MODEL_REMOVED, Blame::Tenant)))
             }
         };
-        (self.origin.missing, self.origin.exact_cause) = found.unzip();
+        (self.tallied.missing, self.tallied.exact_cause) = found.unzip();
     }
 
     pub(super) fn add_to_tally(&self, request: &Finished) {
-        let (Origin { entry, key, missing, .. }, ending) = (&self.origin, self.ending(request));
+        let (Tallied { entry, key, missing, .. }, ending) = (&self.tallied, self.ending(request));
         let mut tally = self.edge.telemetry.lock();
         // Otherwise addresses from which a key does not work could get it suspended for its owner.
         let is_accepted = !matches!(request.cause, Some(Cause::InvalidKey | Cause::AddressNotAllowed));
@@ -122,13 +122,13 @@ impl Record<'_> {
             (Cause::ClientGone, _) if has_waited => return Ending::Error(code::GAVE_UP, Blame::Unclear),
             (Cause::ClientGone, _) => return Ending::Left,
             // Batch requests are meant to yield.
-            (Cause::NoSpareCapacity, _) if self.origin.exact_cause.is_none() => return Ending::Left,
+            (Cause::NoSpareCapacity, _) if self.tallied.exact_cause.is_none() => return Ending::Left,
             (Cause::RejectedByServer, _) => Blame::Unclear,
             (_, Fault::Capacity | Fault::Engine | Fault::Edge) => Blame::Operator,
             (_, Fault::Limit) => Blame::Limit,
             (_, Fault::Client | Fault::None) => Blame::Tenant,
         };
-        let (code, blame) = self.origin.exact_cause.unwrap_or((cause.as_str(), blame));
+        let (code, blame) = self.tallied.exact_cause.unwrap_or((cause.as_str(), blame));
         Ending::Error(code, blame)
     }
 }

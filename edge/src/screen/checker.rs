@@ -1,14 +1,16 @@
 //! Gets the verdicts of a request's guards on texts, and counts them.
 
+use super::call::call;
 use crate::Edge;
+use crate::authorize::Authorized;
 use crate::decision_log::{Decision, Event};
 use crate::guards::CompiledGuard;
 use crate::parse;
 use crate::refusal::Refusal;
-use crate::tenant_table::{Caller, TenantEntry};
+use crate::tenant_table::TenantEntry;
 use bytes::Bytes;
 use futures_util::StreamExt;
-use futures_util::future::{BoxFuture, try_join_all};
+use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
 use guard::dialect::{self, Side};
 use guard::pieces;
@@ -29,16 +31,7 @@ pub(crate) struct GuardClient {
     pub(crate) priority: Priority,
     entry: Arc<TenantEntry>,
     decision: Arc<Decision>,
-    call: Call,
 }
-
-/// Sends a body to a version of a guard's model. That takes the steps of a request, which use this module.
-pub(crate) type Call = for<'a> fn(
-    &'a GuardClient,
-    &'a CompiledGuard,
-    ModelVersion,
-    Bytes,
-) -> BoxFuture<'a, Result<Vec<u8>, Failure>>;
 
 /// Why a guard has given no verdict. It never quotes a text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -69,12 +62,7 @@ enum Wanted {
 }
 
 impl GuardClient {
-    pub(crate) fn new(
-        edge: &Arc<Edge>,
-        caller: &Caller,
-        decision: &Arc<Decision>,
-        call: Call,
-    ) -> Result<Self, Refusal> {
+    pub(crate) fn new(edge: &Arc<Edge>, caller: &Authorized) -> Result<Self, Refusal> {
         let guards = caller.guards(&edge.region).ok_or(Refusal::NotReady { missing: "guards" })?;
         let (tenant, entry) = (caller.tenant.clone(), caller.entry.clone());
         // A call of the class batch would yield to others for longer than its timeout.
@@ -86,8 +74,7 @@ impl GuardClient {
             tenant,
             priority,
             entry,
-            decision: decision.clone(),
-            call,
+            decision: caller.decision.clone(),
         };
         for known in checker.guards.iter() {
             if let Err(bad) = known.patterns() {
@@ -317,7 +304,7 @@ impl GuardClient {
             return (texts, Err(Failure::Late));
         };
         let began = Instant::now();
-        let response = (self.call)(self, known, version, dialect::request(guard, side, &texts).into()).await;
+        let response = call(self, known, version, dialect::request(guard, side, &texts).into()).await;
         entered.is_answered = matches!(response, Ok(_) | Err(Failure::Rejected(_)));
         if response == Err(Failure::Late) {
             gate.note_late();

@@ -1,6 +1,7 @@
 //! Creates, streams, cancels and deletes background responses. All that a client gets of one comes from its store.
 
 use super::{Located, Shelf};
+use crate::authorize::Authorized;
 use crate::network::client::Client;
 use crate::recipient::{Destination, Recipient};
 use crate::refusal::Refusal;
@@ -10,7 +11,6 @@ use crate::request::body_bytes::{BODY_BYTES_MAX, BodyBytes};
 use crate::request::receive::in_query;
 use crate::request_record::Record;
 use crate::stores::store::Unavailable;
-use crate::tenant_table::Caller;
 use crate::{Edge, admit, parse, random};
 use batch::job::{Order, State};
 use batch::names::{DATA, INPUT, Kind};
@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep};
 pub(crate) async fn create(
     edge: &Edge,
     client: &mut Client,
-    caller: &Caller,
+    caller: &Authorized,
     record: &mut Record<'_>,
     (body, earlier): (Bytes, Earlier),
     held: &mut BodyBytes,
@@ -76,7 +76,7 @@ pub(crate) async fn create(
 /// Adds the complete background responses that a request refers to.
 pub(crate) async fn add_earlier(
     edge: &Edge,
-    caller: &Caller,
+    caller: &Authorized,
     references: &References,
     earlier: &mut Earlier,
 ) -> Result<(), Refusal> {

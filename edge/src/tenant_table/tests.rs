@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use types::intent::{Incarnation, Key, Position, Revision, Tenant};
 
+const CLIENT: Origin = Origin::Client(None);
 const NOW: UnixMs = UnixMs(1_000);
 
 type Resources = BTreeMap<ResourceId, Arc<Stored>>;
@@ -59,12 +60,12 @@ fn apply(resources: &mut Resources, events: &[Event]) {
 fn a_revoked_key_still_names_a_tenant_that_was_served_but_only_with_its_secret() {
     let keys = [key(1, "acme"), key(2, "idle")].map(|key| stored(Resource::Key(key)));
     let (table, mut resources) = table([tenant("acme", None), tenant("idle", None)].into_iter().chain(keys));
-    table.owner(&api_key(1), NOW).unwrap().entry.was_served.store(true, Relaxed);
+    table.owner(&api_key(1), CLIENT, NOW).unwrap().entry.was_served.store(true, Relaxed);
     let events = [1, 2].map(|number| Event::Delete(ResourceId::Key(api_key(number).id())));
     apply(&mut resources, &events);
     table.take(&snapshot(&resources), Changed::These(&events)).unwrap();
     let refused = [api_key(1), ApiKey::from_random([1; 10], [2; 32]), api_key(2)]
-        .map(|it| table.owner(&it, NOW).unwrap_err());
+        .map(|it| table.owner(&it, CLIENT, NOW).unwrap_err());
     assert_eq!(
         refused,
         [KeyRefused::Revoked("acme".parse().unwrap()), KeyRefused::Unknown, KeyRefused::Unknown]
@@ -74,24 +75,24 @@ fn a_revoked_key_still_names_a_tenant_that_was_served_but_only_with_its_secret()
 #[test]
 fn key_needs_its_secret() {
     let (table, _) = table([tenant("acme", None), stored(Resource::Key(key(1, "acme")))]);
-    assert_eq!(table.owner(&api_key(1), NOW).unwrap().tenant.as_str(), "acme");
-    let refused = |key: &ApiKey| table.owner(key, NOW).unwrap_err();
+    assert_eq!(table.owner(&api_key(1), CLIENT, NOW).unwrap().tenant.as_str(), "acme");
+    let refused = |key: &ApiKey| table.owner(key, CLIENT, NOW).unwrap_err();
     assert_eq!(refused(&ApiKey::from_random([1; 10], [2; 32])), KeyRefused::Unknown, "another secret");
     assert_eq!(refused(&ApiKey::from_random([2; 10], [1; 32])), KeyRefused::Unknown, "another id");
-    assert_eq!(TenantTable::default().owner(&api_key(1), NOW).unwrap_err(), KeyRefused::NoTable);
+    assert_eq!(TenantTable::default().owner(&api_key(1), CLIENT, NOW).unwrap_err(), KeyRefused::NoTable);
 }
 
 #[test]
 fn expired_keys_are_refused_as_expired_only_with_their_secret() {
     let expiring = Key { expires_unix_ms: Some(UnixMs(1_001)).into(), ..key(1, "acme") };
     let (table, _) = table([tenant("acme", None), stored(Resource::Key(expiring))]);
-    assert!(table.owner(&api_key(1), NOW).is_ok());
+    assert!(table.owner(&api_key(1), CLIENT, NOW).is_ok());
     assert_eq!(
-        table.owner(&api_key(1), UnixMs(1_001)).unwrap_err(),
+        table.owner(&api_key(1), CLIENT, UnixMs(1_001)).unwrap_err(),
         KeyRefused::Expired("acme".parse().unwrap())
     );
     let guessed = ApiKey::from_random([1; 10], [2; 32]);
-    assert_eq!(table.owner(&guessed, UnixMs(1_001)).unwrap_err(), KeyRefused::Unknown);
+    assert_eq!(table.owner(&guessed, CLIENT, UnixMs(1_001)).unwrap_err(), KeyRefused::Unknown);
 }
 
 #[test]
@@ -100,7 +101,7 @@ fn key_with_a_scope_may_use_only_its_models() {
     let silent = Key { models: Some(Vec::new()).into(), ..key(2, "acme") };
     let keys = [scoped, silent, key(3, "acme")].map(|key| stored(Resource::Key(key)));
     let (table, _) = table(keys.into_iter().chain([tenant("acme", None)]));
-    let may_use = |number, model| table.owner(&api_key(number), NOW).unwrap().may_use(model);
+    let may_use = |number, model| table.owner(&api_key(number), CLIENT, NOW).unwrap().may_use(model);
     assert_eq!([may_use(1, "small"), may_use(1, "large")], [true, false]);
     assert_eq!([may_use(2, "small"), may_use(3, "large")], [false, true]);
 }
@@ -110,12 +111,12 @@ fn policy_change_applies_to_all_its_tenants_and_to_further_attempts_of_their_req
     let tenants = [tenant("acme", Some("gold")), tenant("other", Some("gold"))];
     let keys = [key(1, "acme"), key(2, "other")].map(|key| stored(Resource::Key(key)));
     let (table, mut resources) = table(tenants.into_iter().chain(keys).chain([policy("gold", None)]));
-    let before = table.owner(&api_key(1), NOW).unwrap();
+    let before = table.owner(&api_key(1), CLIENT, NOW).unwrap();
     let events = [Event::Put(policy("gold", Some("eu-west")))];
     apply(&mut resources, &events);
     table.take(&snapshot(&resources), Changed::These(&events)).unwrap();
     for number in [1, 2] {
-        let known = table.owner(&api_key(number), NOW).unwrap();
+        let known = table.owner(&api_key(number), CLIENT, NOW).unwrap();
         assert_eq!(known.regions().unwrap()[0].as_str(), "eu-west");
     }
     assert_eq!(before.regions(), None);
@@ -132,12 +133,12 @@ fn policy_change_applies_to_all_its_tenants_and_to_further_attempts_of_their_req
 #[test]
 fn usage_counts_survive_configuration_changes() {
     let (table, mut resources) = table([tenant("acme", None), stored(Resource::Key(key(1, "acme")))]);
-    table.owner(&api_key(1), NOW).unwrap().entry.body_bytes.store(7, Relaxed);
+    table.owner(&api_key(1), CLIENT, NOW).unwrap().entry.body_bytes.store(7, Relaxed);
     let events = [Event::Put(policy("gold", None)), Event::Put(tenant("acme", Some("gold")))];
     apply(&mut resources, &events);
     table.take(&snapshot(&resources), Changed::These(&events)).unwrap();
     table.take(&snapshot(&resources), Changed::Whole).unwrap();
-    let known = table.owner(&api_key(1), NOW).unwrap();
+    let known = table.owner(&api_key(1), CLIENT, NOW).unwrap();
     assert_eq!((known.priority(), known.entry.body_bytes.load(Relaxed)), (Priority::Batch, 7));
 }
 
@@ -157,7 +158,7 @@ fn snapshot_with_missing_references_is_rejected_and_the_table_stays() {
     // Without its policy, the tenant's requests could go to any region.
     let gold = ResourceId::Policy("gold".parse().unwrap());
     assert!(refused(Event::Delete(gold)).contains("tenant/acme names policy/gold"));
-    assert_eq!(table.owner(&api_key(1), NOW).unwrap().regions().unwrap()[0].as_str(), "eu-west");
+    assert_eq!(table.owner(&api_key(1), CLIENT, NOW).unwrap().regions().unwrap()[0].as_str(), "eu-west");
     assert_eq!(table.counts(), Counts { keys: 1, tenants: 1 });
 }
 

@@ -115,8 +115,8 @@ impl<'a> Attempt<'a> {
         // Replicas that are being replaced are in the pools of the deployed version.
         let is_former = model.former == Some(admitted.version) && !model.is_former_kept;
         let version = if is_former { model.version } else { admitted.version }.for_prefill();
-        let is_filler = admitted.line.as_ref().is_some_and(|line| !line.is_demand);
-        let regions = if is_filler { &[] } else { std::slice::from_ref(&self.lease.node.region) };
+        let regions =
+            if admitted.origin.is_demand() { std::slice::from_ref(&self.lease.node.region) } else { &[] };
         Some(edge.flows.count(&admitted.model, Some(version), Some(regions), admitted.priority))
     }
 

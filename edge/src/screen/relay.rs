@@ -1,33 +1,78 @@
 //! Relays a response that guards check. Events are held after [`Delivery`], so a resume changes nothing here.
 
-use super::delivery::{Delivery, Lost};
-use super::keep_alive::KeepAlive;
+use super::GuardedRequest;
+use super::watch::OutputFilter;
 use crate::admitted::Admitted;
 use crate::outcome::{Cause, Ended};
 use crate::recipient::Recipient;
 use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
+use crate::relay::delivery::{Delivery, Lost};
+use crate::relay::end_broken;
+use crate::relay::keep_alive::KeepAlive;
+use crate::relay::screen::{Screen, WholeResponse};
 use crate::request_record::Record;
 use crate::response::progress::Delivered;
-use crate::screen::watch::OutputFilter;
+use futures_util::future::BoxFuture;
 use openai::Usage;
 use serde_json::{Value, json};
 use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
+use types::intent::GuardMode;
+
+impl Screen for GuardedRequest {
+    fn holds_attempts(&self) -> bool {
+        self.waits
+    }
+
+    fn input_passed<'a>(&'a mut self, admitted: &'a Admitted) -> BoxFuture<'a, Result<(), Stop>> {
+        Box::pin(self.verdict_on_input(admitted))
+    }
+
+    fn is_about_output(&self) -> bool {
+        self.asked.is_some() || self.checker.guards.iter().any(|known| known.guard.output != GuardMode::Off)
+    }
+
+    fn relay_events<'a>(
+        &'a mut self,
+        admitted: &'a Admitted,
+        delivery: Delivery<'_, 'a>,
+        keep_alive: KeepAlive,
+        recipient: &'a mut Recipient<'_>,
+        record: &'a mut Record<'_>,
+    ) -> BoxFuture<'a, Result<(), Stop>> {
+        Box::pin(async move {
+            let watch = OutputFilter::new(self, admitted);
+            let stream = Stream { recipient, record, keep_alive, watch, sent: Delivered::default() };
+            let Some(lost) = stream.relay(delivery, admitted).await? else { return Ok(()) };
+            let instead = OutputFilter::check_error(self, admitted, lost.to_client().as_bytes()).await;
+            end_broken(recipient, Vec::new(), (&lost, instead), record).await
+        })
+    }
+
+    fn check_whole<'a>(
+        &'a mut self,
+        admitted: &'a Admitted,
+        response: WholeResponse,
+        record: &'a mut Record<'_>,
+    ) -> BoxFuture<'a, Result<WholeResponse, Refusal>> {
+        Box::pin(whole(OutputFilter::new(self, admitted), response, record))
+    }
+}
 
 /// One guarded stream.
-pub(super) struct Stream<'a, 'r, 'e> {
-    pub(super) recipient: &'a mut Recipient<'r>,
-    pub(super) record: &'a mut Record<'e>,
-    pub(super) keep_alive: KeepAlive,
-    pub(super) watch: OutputFilter<'a>,
+struct Stream<'a, 'r, 'e> {
+    recipient: &'a mut Recipient<'r>,
+    record: &'a mut Record<'e>,
+    keep_alive: KeepAlive,
+    watch: OutputFilter<'a>,
     /// What the client has got, which is what it pays for.
-    pub(super) sent: Delivered,
+    sent: Delivered,
 }
 
 impl Stream<'_, '_, '_> {
     /// Returns [`Lost`] if the stream has broken. Then the client gets nothing of what was held.
-    pub(super) async fn relay(
+    async fn relay(
         mut self,
         mut delivery: Delivery<'_, '_>,
         admitted: &Admitted,
@@ -125,14 +170,12 @@ impl Stream<'_, '_, '_> {
 }
 
 /// Checks a whole response. One that is blocked loses all of its text, and only its prompt is billed.
-pub(super) async fn whole(
+async fn whole(
     mut watch: OutputFilter<'_>,
-    mut json: Vec<u8>,
-    mut delivered: Delivered,
+    WholeResponse { mut json, mut delivered, mut ended }: WholeResponse,
     record: &mut Record<'_>,
-) -> Result<(Vec<u8>, Delivered, Ended), Refusal> {
+) -> Result<WholeResponse, Refusal> {
     watch.push_whole(&json)?;
-    let mut ended = Ended::Complete;
     match watch.check(true).await {
         Ok(()) => {}
         Err(Refusal::Blocked { .. }) => {
@@ -148,7 +191,7 @@ pub(super) async fn whole(
         response.insert("moderation".to_owned(), report);
         json = Value::Object(response).to_string().into_bytes();
     }
-    Ok((json, delivered, ended))
+    Ok(WholeResponse { json, delivered, ended })
 }
 
 /// What is known of the prompt by now, with the output that was `sent`.

@@ -1,18 +1,14 @@
 //! Calls a guard's model. The call is routed as its tenant's, so it keeps to residency, fails over and wakes a model that
 //! is scaled to zero. It never falls back to another model, is not billed, and is not guarded itself.
 
+use super::checker::{Failure, GuardClient};
 use crate::admitted::{Admitted, Plan};
-use crate::attempts::Attempts;
-use crate::attempts::attempt::pass_through::{JSON, PassThroughRequest};
 use crate::decision_log::Decision;
 use crate::entrance::Entrance;
 use crate::guards::CompiledGuard;
-use crate::recipient::{Collected, Destination, Recipient};
+use crate::recipient::{Collected, Destination};
 use crate::refusal::stop::Stop;
-use crate::relay::pass_through::relay_pass_through;
-use crate::relay::relay;
-use crate::request_record::Record;
-use crate::screen::checker::{Failure, GuardClient};
+use crate::relay::own::OwnRequest;
 use bytes::Bytes;
 use daemon::sabotage;
 use futures_util::future::BoxFuture;
@@ -21,7 +17,7 @@ use std::time::Instant;
 use tokio::time::timeout;
 use types::{ModelVersion, NodeKey};
 
-pub(crate) fn call<'a>(
+pub(super) fn call<'a>(
     checker: &'a GuardClient,
     known: &'a CompiledGuard,
     version: ModelVersion,
@@ -90,33 +86,10 @@ async fn once(
     admitted.count(edge, &table, edge.tenants.residency(&checker.tenant).regions());
     drop(table);
     let mut response = Collected::default();
-    let mut record = Record::begin(edge, Entrance::GuardCall, None);
-    let mut recipient = Recipient::new(Destination::Memory(&mut response));
-    let relayed = match path {
-        None => {
-            relay(&mut recipient, &mut Attempts::new(edge, &admitted, decision, body), None, &mut record)
-                .await
-        }
-        Some(path) => {
-            let request = PassThroughRequest {
-                path,
-                content_type: JSON.to_owned(),
-                model: model.to_string(),
-                work: None,
-            };
-            relay_pass_through(
-                &mut recipient,
-                Attempts::new(edge, &admitted, decision, body),
-                &request,
-                None,
-                &mut record,
-            )
-            .await
-        }
-    };
-    match relayed {
-        Ok(()) if response.status >= 400 => Err(Failure::Rejected(response.status)),
-        Ok(()) => Ok(response.body),
+    let request = OwnRequest { entrance: Entrance::GuardCall, admitted: &admitted, decision, path, body };
+    match request.send(edge, Destination::Memory(&mut response)).await {
+        Ok(_) if response.status >= 400 => Err(Failure::Rejected(response.status)),
+        Ok(_) => Ok(response.body),
         Err(Stop::Engine { status, .. }) => Err(Failure::Rejected(status)),
         Err(Stop::Refused(refusal)) => {
             Err(Failure::Unreachable(refusal.cause(refusal.to_client().0).as_str()))

@@ -43,11 +43,6 @@ impl Line {
         Self { is_batch, is_demand, draft, stored, continuable, cache_control, ..Self::default() }
     }
 
-    /// The usage of earlier tries, which limits have counted already.
-    pub(crate) fn used_before(&self) -> Option<&usage::Record> {
-        self.stored.as_ref()?.bill.as_ref()
-    }
-
     /// Dropping the result lets the next line wait for a slot.
     pub(crate) fn stop_waiting(&self) -> Option<OwnedSemaphorePermit> {
         self.turn.lock().take()
