@@ -66,6 +66,8 @@ class Speech:
                         heard, said = 0, 0
                     case {"type": "input_audio_buffer.commit"}:
                         self.generating.add(connection)
+                    case {"type": "test.respond"}:
+                        await send("response.done", response={"usage": event["usage"]})
                     case {"type": "test.stall"}:
                         connection.transport.pause_reading()
                         await asyncio.Event().wait()

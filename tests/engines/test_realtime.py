@@ -90,6 +90,19 @@ def test_a_budget_ends_a_session_before_the_server_gets_more_audio(sandbox: Sand
     assert 80 <= server.seconds() <= 100
 
 
+@pytest.mark.short
+def test_a_response_that_crosses_a_budget_is_billed(sandbox: Sandbox) -> None:
+    offer(sandbox, SpeechServer(sandbox).address)
+    sandbox.run("model", "price", "speech", "--input", "1000", "--output", "1000")
+    tenant, key = sandbox.tenant("--budget-per-month", "4")
+    client = session(sandbox, key)
+    client.say("test.respond", usage={"input_tokens": 5000, "output_tokens": 7})
+    events, code = client.rest()
+    assert [event["type"] for event in events] == ["response.done", "error"] and code == 1008
+    eventually("the response is billed", lambda: sandbox.billed(tenant) == [5000, 7])
+    assert refusal(sandbox, key, PATH)[0] == 429
+
+
 def test_a_session_goes_only_where_it_may_and_can(sandbox: Sandbox) -> None:
     without = [SpeechServer(sandbox, "--refusal", status).address for status in (403, 404)]
     lacking = offer(sandbox, *without, model="deaf") + offer(sandbox, *without, is_hosted=True, model="hosted")

@@ -1,7 +1,8 @@
 //! Relays a realtime session between the WebSockets of its client and of one server.
 //!
 //! Admission has reserved ten seconds of audio. Whenever more than that is unpaid, it is taken from the limits before the
-//! server gets it. So a limit ends a session, and the reservation always covers the rest.
+//! server gets it. So a limit ends a session, and the reservation always covers the rest. What a server has delivered is
+//! recorded before any limit is asked, so it is billed also if it ends the session.
 
 use super::fix_version;
 use super::keep_alive::KeepAlive;
@@ -147,7 +148,7 @@ impl Relay<'_, '_> {
         let (mut lost, mut drain) =
             (pin!(edge.until_lost(&lease.node, || true)), pin!(edge.drain.cancelled()));
         let mut checks = tokio::time::interval(CHECK_EVERY);
-        self.note(self.paid);
+        self.record_usage();
         loop {
             let step = tokio::select! {
                 biased;
@@ -185,6 +186,7 @@ impl Relay<'_, '_> {
             Event::Client(Ok(Message::Text(text))) => match self.session.read_client(text.as_bytes()) {
                 Ok(instead) => {
                     self.pay().await?;
+                    self.record_usage();
                     self.server.outbox().text(&[instead.as_deref().unwrap_or(&text).as_bytes()]);
                 }
                 Err(bad) => self.tell(&bad.into()),
@@ -197,6 +199,7 @@ impl Relay<'_, '_> {
                 self.server_alive = self.heard;
                 self.session.read_server(text.as_bytes());
                 self.client.outbox().text(&[Bytes::from(text).as_ref()]);
+                self.record_usage();
                 self.pay().await?;
             }
             Event::Server(Ok(Message::Binary(bytes))) => self.client.outbox().binary(&bytes),
@@ -211,14 +214,15 @@ impl Relay<'_, '_> {
         Ok(())
     }
 
-    /// Counts what the session has used up to now, unless a limit has no room for it.
+    /// Takes from the limits what the session has used or is about to use, unless one has no room for it.
     async fn pay(&mut self) -> Result<(), Closing> {
         let (prompt, output) = self.session.tokens(TOKENS_PER_SECOND);
-        let (total, price) = (Tokens { prompt, output }, self.admitted.price);
-        let unpaid =
-            Tokens { prompt: prompt - self.paid.prompt, output: output.saturating_sub(self.paid.output) };
+        let price = self.admitted.price;
+        let unpaid = Tokens {
+            prompt: prompt.saturating_sub(self.paid.prompt),
+            output: output.saturating_sub(self.paid.output),
+        };
         if unpaid.total() <= RESERVED_TOKENS {
-            self.note(total);
             return Ok(());
         }
         let expected = ExpectedUse {
@@ -237,15 +241,17 @@ impl Relay<'_, '_> {
             Used { requests: 0, tokens: tokens.total(), cost }
         };
         reservation.settle(used(unpaid));
-        self.paid = Tokens { prompt, output: self.paid.output + unpaid.output };
+        self.paid =
+            Tokens { prompt: self.paid.prompt + unpaid.prompt, output: self.paid.output + unpaid.output };
         self.record.paid(used(self.paid));
-        self.note(total);
+        self.record_usage();
         // This writes the audio so far to the usage log, in case the edge dies.
         self.record.served_by(&self.lease.node.region);
         Ok(())
     }
 
-    fn note(&mut self, Tokens { prompt, output }: Tokens) {
+    fn record_usage(&mut self) {
+        let (prompt, output) = self.session.tokens(TOKENS_PER_SECOND);
         let delivered = Delivered {
             prompt_tokens: prompt,
             is_prompt_estimated: true,
