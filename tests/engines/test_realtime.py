@@ -1,5 +1,6 @@
 """Realtime sessions, with an imitation of vLLM. No model runs."""
 
+import base64
 import contextlib
 import os
 import shlex
@@ -58,6 +59,9 @@ def test_a_session_is_billed_by_its_seconds_and_ends_with_its_key_or_server(sand
     client = session(sandbox, key)
     client.say("session.update", model="rhumb-house")
     assert client.event()["error"]["param"] == "model"
+    # Twenty seconds and half a sample.
+    client.say("input_audio_buffer.append", audio=base64.b64encode(bytes(640_001)).decode())
+    assert client.event()["code"] == "invalid_audio"
     # This is far faster than real time, and one message is larger than any buffer on its way.
     assert transcribe(client, *[0.08] * 330, 100) == 126
     assert refusal(sandbox, key, PATH)[0] == 429

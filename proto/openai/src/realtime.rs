@@ -6,6 +6,8 @@ use crate::error::{BadRequest, parse};
 use serde::Deserialize;
 use serde_json::Value;
 use std::borrow::Cow;
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
 
 pub const PATH: &str = "/v1/realtime";
 
@@ -15,6 +17,9 @@ pub struct Session {
     served_name: String,
     audio_bytes_per_second: u64,
     audio_microseconds: u64,
+    /// The lengths of the pieces that are no valid samples, and that the server may yet reject. In microseconds.
+    /// `None` once they were too many, since an error could then be about one that is missing.
+    malformed: Option<BinaryHeap<Reverse<u64>>>,
     /// What a model that converses has reported, which includes its context.
     reported_input: u64,
     reported_output: u64,
@@ -43,6 +48,7 @@ impl Session {
             served_name,
             audio_bytes_per_second: VLLM_BYTES_PER_SECOND,
             audio_microseconds,
+            malformed: Some(BinaryHeap::new()),
             reported_input,
             reported_output,
             deltas,
@@ -59,7 +65,14 @@ impl Session {
     pub fn read_client(&mut self, message: &[u8]) -> Result<Option<String>, BadRequest> {
         let event: Event<'_> = parse(message)?;
         if event.kind == "input_audio_buffer.append" {
-            self.count(&event.audio.ok_or_else(|| BadRequest::missing("audio"))?.0);
+            let audio = event.audio.ok_or_else(|| BadRequest::missing("audio"))?.0;
+            let microseconds = self.count(&audio);
+            if let Some(malformed) = &mut self.malformed
+                && !has_whole_samples(&audio)
+            {
+                malformed.push(Reverse(microseconds));
+                self.malformed.take_if(|malformed| malformed.len() > MALFORMED_MAX);
+            }
             return Ok(None);
         }
         // It is written again, so that the server reads exactly what the edge has read.
@@ -75,7 +88,9 @@ impl Session {
             *model = self.served_name.as_str().into();
         }
         let parts = event["item"]["content"].as_array().into_iter().flatten();
-        parts.filter_map(|part| part["audio"].as_str()).for_each(|audio| self.count(audio));
+        for audio in parts.filter_map(|part| part["audio"].as_str()) {
+            self.count(audio);
+        }
         // Only the server can make audio cheaper, since it may ignore what the client says.
         self.audio_bytes_per_second =
             self.audio_bytes_per_second.min(bytes_per_second(&event["session"]).unwrap_or(u64::MAX));
@@ -94,6 +109,13 @@ impl Session {
             return;
         }
         let event: Value = serde_json::from_slice(message).unwrap_or_default();
+        // The error does not say which piece it is about. Taking the shortest gives back no audio that was accepted.
+        if kind == "error"
+            && (event["code"] == INVALID_AUDIO || event["error"]["param"] == "audio")
+            && let Some(Reverse(microseconds)) = self.malformed.as_mut().and_then(BinaryHeap::pop)
+        {
+            self.audio_microseconds -= microseconds;
+        }
         if kind.contains("session.") && event["session"].is_object() {
             self.audio_bytes_per_second =
                 bytes_per_second(&event["session"]).unwrap_or(OPENAI_BYTES_PER_SECOND);
@@ -107,10 +129,27 @@ impl Session {
         }
     }
 
-    fn count(&mut self, base64: &str) {
-        let bytes = base64.trim_end_matches('=').len() as u64 * 3 / 4;
-        self.audio_microseconds += (bytes * 1_000_000).div_ceil(self.audio_bytes_per_second);
+    /// Returns the length of the audio in microseconds.
+    fn count(&mut self, base64: &str) -> u64 {
+        let microseconds = (decoded_bytes(base64) * 1_000_000).div_ceil(self.audio_bytes_per_second);
+        self.audio_microseconds += microseconds;
+        microseconds
     }
+}
+
+fn decoded_bytes(base64: &str) -> u64 {
+    base64.trim_end_matches('=').len() as u64 * 3 / 4
+}
+
+/// Whether it is plain Base64 of at least one sample of 16 bits, and of no half one. No server rejects that.
+fn has_whole_samples(base64: &str) -> bool {
+    let digits = base64.trim_end_matches('=');
+    // Without an early exit, this checks many bytes at once.
+    let is_plain = digits
+        .bytes()
+        .fold(true, |all, byte| all & (byte.is_ascii_alphanumeric() | (byte == b'+') | (byte == b'/')));
+    let bytes = decoded_bytes(base64);
+    is_plain && digits.len().next_multiple_of(4) == base64.len() && bytes > 0 && bytes.is_multiple_of(2)
 }
 
 /// `None` if the session names no format.
@@ -130,6 +169,10 @@ const MODELS: [&str; 5] = [
     "/session/input_audio_transcription/model",
     "/response/model",
 ];
+/// vLLM's code for audio that it cannot decode. OpenAI's errors name the field instead.
+const INVALID_AUDIO: &str = "invalid_audio";
+/// Beyond this, all pieces are billed, whatever the server says.
+const MALFORMED_MAX: usize = 1024;
 /// Samples have 16 bits. vLLM describes no session, and expects 16 kHz.
 const VLLM_BYTES_PER_SECOND: u64 = 32_000;
 const OPENAI_BYTES_PER_SECOND: u64 = 48_000;
@@ -164,6 +207,38 @@ mod tests {
             session.read_client(client.to_string().as_bytes()).unwrap();
             assert_eq!(session.read_client(append.to_string().as_bytes()), Ok(None));
             assert_eq!(session.tokens(1), (seconds, 0), "{server} {client}");
+        }
+    }
+
+    #[test]
+    fn rejected_audio_is_not_counted_and_pays_for_no_other() {
+        let second = "A".repeat(42_664) + "AAA=";
+        let odd_seconds = "A".repeat(128_000) + "AA==";
+        let with_junk = "A".repeat(128_000) + "!!!!";
+        let of_vllm = json!({"type": "error", "error": "Invalid audio data", "code": "invalid_audio"});
+        let of_openai = json!({"type": "error", "error": {"code": "invalid_value", "param": "audio"}});
+        let other = json!({"type": "error", "code": "unknown_event"});
+        for (pieces, errors, tenths) in [
+            (vec![&*second, &odd_seconds], vec![&of_vllm], 10),
+            (vec![&with_junk, &second], vec![&of_openai], 10),
+            (vec![&odd_seconds], vec![&other], 31),
+            (vec![&second], vec![&of_vllm, &of_vllm], 10),
+            // A server may accept the long one.
+            (vec![&with_junk, "A!A="], vec![&of_vllm], 31),
+            (vec![&odd_seconds, ""], vec![&of_vllm], 31),
+            // Each of these has 9,600 bytes, and no room is left to note the last one.
+            ([vec![&with_junk[115_204..]; MALFORMED_MAX], vec![""]].concat(), vec![&of_vllm], 3072),
+        ] {
+            let mut session = session();
+            for audio in &pieces {
+                let append = json!({"type": "input_audio_buffer.append", "audio": audio});
+                session.read_client(append.to_string().as_bytes()).unwrap();
+            }
+            for error in &errors {
+                session.read_server(error.to_string().as_bytes());
+            }
+            let lengths = Vec::from_iter(pieces.iter().map(|audio| audio.len()));
+            assert_eq!(session.tokens(10).0, tenths, "{lengths:?} {errors:?}");
         }
     }
 
