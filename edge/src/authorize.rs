@@ -105,13 +105,23 @@ impl Edge {
 
     async fn bearer(&self, token: &str, origin: Origin) -> Result<Caller, Refusal> {
         let subject = self.issuers.subject(token, self.clock).await?;
-        self.caller_of(&Proof { key: subject.key, subject: Some(subject) }, origin)
+        self.caller_with(subject.key, Some(subject), origin)
     }
 
     fn caller_of(&self, Proof { key, subject }: &Proof, origin: Origin) -> Result<Caller, Refusal> {
-        let owner = self.tenants.owner_by_id(*key, origin, self.clock.wall());
-        let mut caller = owner.map_err(|refused| refusal(refused, *key))?;
-        caller.subject.clone_from(subject);
+        let subject = subject.as_ref().map(|subject| self.issuers.current(subject)).transpose()?;
+        self.caller_with(*key, subject, origin)
+    }
+
+    fn caller_with(
+        &self,
+        key: KeyId,
+        subject: Option<Arc<Subject>>,
+        origin: Origin,
+    ) -> Result<Caller, Refusal> {
+        let owner = self.tenants.owner_by_id(key, origin, self.clock.wall());
+        let mut caller = owner.map_err(|refused| refusal(refused, key))?;
+        caller.subject = subject;
         Ok(caller)
     }
 }

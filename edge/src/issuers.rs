@@ -8,7 +8,7 @@ mod keys;
 use crate::clock::Clock;
 use crate::metrics::Metrics;
 use crate::refusal::Refusal;
-use crate::tenant_table::subject::{Debts, Subject};
+use crate::tenant_table::subject::{Debts, RuleName, Subject};
 use arc_swap::ArcSwapOption;
 use client::{Changed, Event, Snapshot};
 use jwt::{BadToken, Token};
@@ -130,12 +130,32 @@ impl Issuers {
         let valid = token.check(&issuer.url, &issuer.audience, clock.wall())?;
         keys.check(&token, clock).await?;
         let rule = token.first_rule(&issuer.rules).ok_or(Refusal::NoMatchingRule)?;
-        Ok((self.limited(valid.subject, rule.key, rule.subject_limits), valid.ends))
+        let name = RuleName { issuer: issuer.name.clone(), claim: rule.claim.clone(), has: rule.has.clone() };
+        Ok((self.limited(valid.subject, rule.key, rule.subject_limits, Some(name)), valid.ends))
     }
 
-    pub(crate) fn limited(&self, id: SubjectId, key: KeyId, limits: Limits) -> Arc<Subject> {
+    /// A subject that was verified earlier, with the limits that its rule has now. Fails if the rule is gone, or stands
+    /// for another key.
+    pub(crate) fn current(&self, subject: &Arc<Subject>) -> Result<Arc<Subject>, Refusal> {
+        let Some(name) = &subject.rule else { return Ok(subject.clone()) };
+        let known = self.known.load_full().ok_or(Refusal::NotReady { missing: "tenant table" })?;
+        let issuer = known.iter().find(|(issuer, _)| issuer.name == name.issuer);
+        let mut rules = issuer.into_iter().flat_map(|(issuer, _)| &issuer.rules);
+        let rule =
+            rules.find(|rule| rule.claim == name.claim && rule.has == name.has && rule.key == subject.key);
+        let limits = rule.ok_or(Refusal::NoMatchingRule)?.subject_limits;
+        Ok(self.limited(subject.id, subject.key, limits, Some(name.clone())))
+    }
+
+    pub(crate) fn limited(
+        &self,
+        id: SubjectId,
+        key: KeyId,
+        limits: Limits,
+        rule: Option<RuleName>,
+    ) -> Arc<Subject> {
         let used = (!limits.is_empty()).then(|| self.debts.get_with((key, id), Arc::default));
-        Arc::new(Subject { id, key, limits, used })
+        Arc::new(Subject { id, key, limits, rule, used })
     }
 }
 

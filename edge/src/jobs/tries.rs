@@ -24,7 +24,7 @@ pub(super) fn sender(
 ) -> Result<Sender<'static>, Refusal> {
     let subject = subject.map(|(id, tokens_per_day)| {
         let all = response.as_ref().and_then(|terms| terms.subject_limits);
-        edge.issuers.limited(id, *key, all.unwrap_or(Limits { tokens_per_day, ..Limits::NONE }))
+        edge.issuers.limited(id, *key, all.unwrap_or(Limits { tokens_per_day, ..Limits::NONE }), None)
     });
     let proof = Proof { key: *key, subject };
     let origin = Origin::Job(line.clone());

@@ -97,8 +97,13 @@ mod tests {
     fn a_subject_waits_for_what_it_has_used_and_gets_back_the_rest() {
         let limits = json!({"tokens_per_minute": 600, "tokens_per_day": 1000, "concurrent_requests": 1});
         let (id, key) = (types::SubjectId([0; 16]), "a".repeat(16).parse().unwrap());
-        let subject =
-            Subject { id, key, limits: serde_json::from_value(limits).unwrap(), used: Some(Arc::default()) };
+        let subject = Subject {
+            id,
+            key,
+            limits: serde_json::from_value(limits).unwrap(),
+            rule: None,
+            used: Some(Arc::default()),
+        };
         let take = |prompt, seconds: u64| {
             let tokens = Expected::exactly(Tokens { prompt, output: 0 });
             let expected = ExpectedUse { model: "m", requests: 1, tokens, price: None };

@@ -12,7 +12,7 @@ use crate::admitted::Admitted;
 use crate::attempts::Attempts;
 use crate::attempts::attempt::pass_through::{JSON, PassThroughRequest, PassThroughResponse};
 use crate::attempts::lease::Lease;
-use crate::authorize::Authorized;
+use crate::authorize::{Authorized, Proof};
 use crate::outcome::{Cause, Ended};
 use crate::quota::charge::{ExpectedUse, Used};
 use crate::quota::estimate::{Expected, Tokens};
@@ -52,7 +52,9 @@ pub(crate) struct RealtimeRequest<'a> {
 struct Relay<'a, 'r> {
     edge: &'a Edge,
     admitted: &'a Admitted,
-    caller: &'a Authorized,
+    proof: Proof,
+    /// As of the latest check, so that changed limits apply.
+    caller: Caller,
     lease: &'a Lease<'a>,
     record: &'a mut Record<'r>,
     held: &'a mut BodyBytes,
@@ -90,6 +92,8 @@ pub(super) async fn relay_realtime(
     record.attempted(attempts.count(), attempts.node());
     let PassThroughResponse { mut lease, upstream, .. } = begun??;
     lease.session_begun();
+    let proof = caller.proof();
+    let caller = edge.check_again(&proof, caller.origin.clone())?;
     if admitted.plan.is_some() {
         fix_version(edge, recipient, admitted, record).await?;
     }
@@ -102,6 +106,7 @@ pub(super) async fn relay_realtime(
     let mut relay = Relay {
         edge,
         admitted,
+        proof,
         caller,
         lease: &lease,
         record,
@@ -231,7 +236,7 @@ impl Relay<'_, '_> {
             tokens: Expected::exactly(unpaid),
             price,
         };
-        let reservation = self.edge.reserve(self.caller, expected).await.map_err(|mut over| {
+        let reservation = self.edge.reserve(&self.caller, expected).await.map_err(|mut over| {
             // The reservation that it could wait for is this session's own.
             over.wait.take_if(|_| over.limit == Limit::BudgetPerMonth);
             self.refuse(&over.into())
@@ -264,16 +269,7 @@ impl Relay<'_, '_> {
     /// Ends a session that would not be admitted now, or is too old. A token's expiry ends none.
     fn check(&mut self) -> Result<(), Closing> {
         let (edge, node) = (self.edge, &self.lease.node);
-        let may_stay = || {
-            let caller = edge.check_again(&self.caller.proof(), self.caller.origin.clone())?;
-            let table = edge.routing_table()?;
-            check_guards(edge, &caller)?;
-            admit::model(&table, &caller, self.admitted.model.as_str())?;
-            let residency = edge.tenants.residency(&caller.tenant);
-            let regions = self.admitted.regions(&table, &residency);
-            Ok(!table.is_drained(node) && regions.is_none_or(|regions| regions.contains(&node.region)))
-        };
-        if !may_stay().map_err(|refusal| self.refuse(&refusal))? {
+        if !self.may_stay().map_err(|refusal| self.refuse(&refusal))? {
             return Err(Closing::new(CloseCode::Restart, "the server is being drained"));
         }
         if !edge.health().node(node).is_some_and(NodeHealth::is_frozen) {
@@ -289,6 +285,19 @@ impl Relay<'_, '_> {
             true => Err(Closing::new(CloseCode::Normal, "no message for 60 s")),
             false => Ok(()),
         }
+    }
+
+    /// Fails if its caller is no longer let in. False if only its server may no longer be used.
+    fn may_stay(&mut self) -> Result<bool, Refusal> {
+        let Self { edge, admitted, lease, .. } = *self;
+        self.caller = edge.check_again(&self.proof, self.caller.origin.clone())?;
+        let table = edge.routing_table()?;
+        check_guards(edge, &self.caller)?;
+        admit::model(&table, &self.caller, admitted.model.as_str())?;
+        let residency = edge.tenants.residency(&admitted.tenant);
+        let regions = admitted.regions(&table, &residency);
+        Ok(!table.is_drained(&lease.node)
+            && regions.is_none_or(|regions| regions.contains(&lease.node.region)))
     }
 
     fn lost(&mut self) -> Closing {
