@@ -220,7 +220,7 @@ impl Drop for Running {
 impl Job {
     /// Whether an operator has cancelled it, or its key is gone.
     fn is_cancelled(&self, edge: &Edge) -> bool {
-        !edge.tenants.keeps_job(self.order.key, &self.order.id, edge.clock.wall())
+        !edge.tenants.keeps_job(self.order.key, &self.order.id)
     }
 }
 

@@ -44,7 +44,8 @@ impl Origin {
         matches!(self, Self::Edge)
     }
 
-    /// Whether it is a new use of its key, which must come from the key's networks. A job did when it was created.
+    /// Whether it is a new use of its key, which must not have expired and must come from the key's networks. For a job,
+    /// that was checked when it was created.
     pub(crate) fn is_new_use(&self) -> bool {
         self.line().is_none()
     }

@@ -155,7 +155,7 @@ impl TenantTable {
         if is_revoked {
             return Err(KeyRefused::Revoked(key.tenant.clone()));
         }
-        if key.expires_unix_ms.has_passed(now) {
+        if origin.is_new_use() && key.expires_unix_ms.has_passed(now) {
             return Err(KeyRefused::Expired(key.tenant.clone()));
         }
         let (row, policy, entry) = tenant.ok_or(KeyRefused::Unknown)?;
@@ -257,10 +257,11 @@ impl TenantTable {
         self.rows.read().as_ref().and_then(|rows| rows.keys.get(&id)).is_some_and(|key| key.tenant == *tenant)
     }
 
-    /// Whether a job of this key may go on: the key exists, and no operator has cancelled the job.
-    pub(crate) fn keeps_job(&self, key: KeyId, job: &StoredId, now: UnixMs) -> bool {
-        let owner = self.owner_by_id(key, Origin::Edge, now);
-        owner.is_ok_and(|caller| !caller.settings().cancelled_batches.contains(job))
+    /// Whether a job of this key may go on: the key is not revoked, and no operator has cancelled the job.
+    pub(crate) fn keeps_job(&self, key: KeyId, job: &StoredId) -> bool {
+        let rows = self.rows.read();
+        let tenant = rows.as_ref().and_then(|rows| rows.tenants.get(&rows.keys.get(&key)?.tenant));
+        tenant.is_some_and(|tenant| !tenant.cancelled_batches.contains(job))
     }
 
     pub(crate) fn is_loaded(&self) -> bool {

@@ -51,6 +51,22 @@ def test_a_batch_runs_is_billed_and_is_erased_with_its_tenant(sandbox: Sandbox) 
     eventually("nothing is left", lambda: not sandbox.files_with("private-7"))
 
 
+@pytest.mark.short
+def test_a_batch_outlives_the_expiry_of_its_key(sandbox: Sandbox) -> None:
+    engine = sandbox.engine(step=0.2, slots=2)
+    sandbox.offer({"m": [engine.address]})
+    tenant, api = customer(sandbox)
+    key = sandbox.json("key", "create", "--tenant", tenant)
+    brief = Batches(sandbox.edge, key["key"])
+    eventually("the key works", lambda: brief.send("GET", "files")[0] == 200)
+    batch = brief.create(map(line, range(200)))
+    sandbox.run("key", "set", key["id"], "--expires-in", "1s")
+    eventually("the key has expired", lambda: brief.send("GET", "files")[0] == 401)
+    assert api.completed(batch) < 200
+    engine.control(step=0)
+    assert len(api.results(api.until(batch))) == 200
+
+
 def test_a_batch_waits_for_its_tenant_and_keeps_its_finished_lines_when_it_is_cancelled(sandbox: Sandbox) -> None:
     sandbox.offer({"m": [sandbox.engine(step=0.05, slots=4).address]})
     tenant, api = customer(sandbox)

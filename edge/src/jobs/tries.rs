@@ -51,11 +51,9 @@ pub(super) fn pause_after(refusal: &Refusal, failures: &mut u32, is_outage: bool
             return pause_after_failures(*failures);
         }
         // Without its key, the job is about to be cancelled.
-        Refusal::Suspended
-        | Refusal::KeySuspended
-        | Refusal::BadKey
-        | Refusal::RevokedKey(..)
-        | Refusal::ExpiredKey(..) => Duration::from_secs(1),
+        Refusal::Suspended | Refusal::KeySuspended | Refusal::BadKey | Refusal::RevokedKey(..) => {
+            Duration::from_secs(1)
+        }
         Refusal::NoRoute(NoRoute::Residency) => return None,
         _ => refusal.retry_after()?,
     };
