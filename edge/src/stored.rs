@@ -51,13 +51,11 @@ pub(crate) async fn answer(
     if !caller.keeps_files() {
         return Err(Refusal::FilesNotAllowed.into());
     }
-    // This bounds the calls that a tenant has at once, and so its share of the stores.
-    let bytes = if let Call::About(Kind::Response, ..) = call {
-        responses::READER_BYTES
-    } else {
-        CHUNK_BYTES as usize
-    };
-    let (mut held, shelf) = (BodyBytes::whole(caller.entry.clone(), bytes)?, Shelf::new(edge, caller));
+    // This bounds the calls that a tenant has at once, and so its share of the stores. A list makes many requests there.
+    let bytes =
+        if let Call::List(_) | Call::Create(Kind::Job) = call { CHUNK_BYTES as usize } else { CALL_BYTES };
+    let mut held = BodyBytes::whole(caller.entry.clone(), bytes)?;
+    let shelf = Shelf::new(edge, caller);
     let response = match call {
         Call::Create(Kind::File) => shelf.upload(client, &mut held).await?,
         Call::Create(_) => shelf.create_batch(&receive::body(client, held).await?.0).await?,
@@ -75,7 +73,7 @@ pub(crate) async fn answer(
                 (_, Action::Delete) => shelf.delete_file(&located).await?,
                 (Kind::Response, Action::Cancel) => shelf.cancel_response(&located).await?,
                 (_, Action::Cancel) => shelf.cancel(&located).await?,
-                (_, Action::Download) => return shelf.download(&located, client, record).await,
+                (_, Action::Download) => return shelf.download(&located, client, &mut held, record).await,
             }
         }
     };
@@ -171,3 +169,6 @@ impl<'a> Shelf<'a> {
         Ok(page.for_client(&items.take(page.limit + 1).try_collect::<Vec<_>>().await?))
     }
 }
+
+/// What a call counts as at least, of the bytes that its tenant may have in flight.
+const CALL_BYTES: usize = 64 << 10;

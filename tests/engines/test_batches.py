@@ -1,5 +1,7 @@
 """Files and batches: each line has one result and one bill, whatever dies."""
 
+import contextlib
+import http.client
 import random
 import signal
 import time
@@ -65,6 +67,21 @@ def test_a_batch_outlives_the_expiry_of_its_key(sandbox: Sandbox) -> None:
     assert api.completed(batch) < 200
     engine.control(step=0)
     assert len(api.results(api.until(batch))) == 200
+
+
+@pytest.mark.short
+def test_small_uploads_count_as_small(sandbox: Sandbox) -> None:
+    _, api = customer(sandbox)
+    form = b'--X\r\ncontent-disposition: form-data; name="purpose"\r\n\r\nbatch\r\n'
+    form += b'--X\r\ncontent-disposition: form-data; name="file"; filename="a"\r\n\r\n{}\r\n--X--\r\n'
+    headers = {"authorization": f"Bearer {api.key}", "content-type": "multipart/form-data; boundary=X", "content-length": len(form)}
+    uploads = [sandbox.enter_context(contextlib.closing(http.client.HTTPConnection(sandbox.edge, timeout=60))) for _ in range(200)]
+    for upload in uploads:
+        upload.request("POST", "/v1/files", form[:-1], headers)
+    eventually("all have begun", lambda: sandbox.metric("requests_in_flight") >= len(uploads), 20)
+    for upload in uploads:
+        upload.send(form[-1:])
+    assert {upload.getresponse().status for upload in uploads} == {200}
 
 
 def test_a_batch_waits_for_its_tenant_and_keeps_its_finished_lines_when_it_is_cancelled(sandbox: Sandbox) -> None:

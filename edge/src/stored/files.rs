@@ -1,13 +1,13 @@
 //! Uploads, downloads and deletes files, in little memory.
 
-use super::{Located, Shelf};
+use super::{CALL_BYTES, Located, Shelf};
 use crate::network::client::Client;
 use crate::refusal::Refusal;
 use crate::refusal::stop::Stop;
 use crate::request::body_bytes::BodyBytes;
 use crate::request::receive;
 use crate::request_record::Record;
-use crate::stores::store::{PART_BYTES, Unavailable, Upload, chunks};
+use crate::stores::store::{CHUNK_BYTES, PART_BYTES, Unavailable, Upload, chunks};
 use batch::file::{self, BYTES_MAX, File, Form};
 use batch::names::{ABOUT, DATA, Kind};
 use bytes::Bytes;
@@ -17,10 +17,13 @@ use serde_json::{Value, json};
 impl Shelf<'_> {
     pub(super) async fn upload(&self, client: &mut Client, held: &mut BodyBytes) -> Result<Value, Stop> {
         let reader = Reader::new(&receive::content_type(client)?.unwrap_or_default())?;
-        if receive::announced_length(client)? as u64 > BYTES_MAX + FORM_BYTES_MAX {
+        let announced = receive::announced_length(client)?;
+        if announced as u64 > BYTES_MAX + FORM_BYTES_MAX {
             return Err(TOO_LARGE.into());
         }
-        held.grow(3 * PART_BYTES)?;
+        // Up to three parts are in memory at once. A body without a length may be of any size.
+        let part_bytes = if announced == 0 { PART_BYTES } else { announced.min(PART_BYTES) };
+        held.grow(CALL_BYTES + 3 * part_bytes)?;
         let store = self.edge.stores.nearest(self.caller.regions()).ok_or(Refusal::NoStore)?;
         let located @ Located { store, item, end } = &self.add(Kind::File, store).await?;
         let stored = async {
@@ -56,9 +59,11 @@ impl Shelf<'_> {
         &self,
         located: &Located,
         client: &mut Client,
+        held: &mut BodyBytes,
         record: &mut Record<'_>,
     ) -> Result<(), Stop> {
         let File { bytes, .. } = self.file(located).await?.ok_or(Refusal::NotFound(Kind::File))?;
+        held.grow(CALL_BYTES + bytes.min(CHUNK_BYTES) as usize)?;
         client.add_header("x-content-type-options", "nosniff");
         client.begin(200, Some("application/octet-stream"), Some(bytes), record.request_id()).await?;
         for range in chunks(bytes) {

@@ -1,6 +1,6 @@
 //! Creates, streams, cancels and deletes background responses. All that a client gets of one comes from its store.
 
-use super::{Located, Shelf};
+use super::{CALL_BYTES, Located, Shelf};
 use crate::authorize::Authorized;
 use crate::network::client::Client;
 use crate::recipient::{Destination, Recipient};
@@ -64,7 +64,7 @@ pub(crate) async fn create(
     let order = Order::for_response(item.id.clone(), caller.key_id(), edge.stores.revision(), terms);
     let response = shelf.start(located, order, write).await?;
     drop(input);
-    held.set(READER_BYTES)?;
+    held.set(CALL_BYTES)?;
     if is_streamed {
         return shelf.stream(located, 0, client, record).await;
     }
@@ -255,8 +255,6 @@ impl Shelf<'_> {
     }
 }
 
-/// What a call about a response counts as, of the bytes that its tenant may have in flight.
-pub(super) const READER_BYTES: usize = 64 << 10;
 const NOT_FOUND: Refusal = Refusal::NotFound(Kind::Response);
 /// Each takes a request to a store. Further ones count as expired.
 const REFERENCES_MAX: usize = 256;
