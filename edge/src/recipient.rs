@@ -289,6 +289,10 @@ impl<'a> Recipient<'a> {
         if let Some(allowed) = refusal.allowed_methods() {
             headers.push(("allow", allowed));
         }
+        if let Refusal::BadUpgrade(_) = refusal {
+            // RFC 6455 demands it if the version is wrong.
+            headers.push(("sec-websocket-version", websocket::VERSION));
+        }
         if !refusal.retry_helps() {
             headers.push(("x-should-retry", "false"));
         } else if let Refusal::UnknownSigner { .. } = refusal {

@@ -123,6 +123,8 @@ def test_bad_input_ends_only_its_connection(sandbox: Sandbox) -> None:
         ("announced as too large", frame(0x81, length=(32 << 20) + 1), 1009),
         ("too large in two frames", frame(0x01, b"{") + frame(0x80, length=32 << 20), 1009),
         ("endless fragments", frame(0x01) + frame(0x00) * 70_000, 1009),
+        ("a close with a forbidden code", frame(0x88, (1005).to_bytes(2)), 1002),
+        ("a close with its own code", frame(0x88, (4000).to_bytes(2)), 4000),
         ("pings", frame(0x89) * 1000, 1008),
     ]:
         (client := open_socket(sandbox, sandbox.key)).socket.sendall(sent)
@@ -136,6 +138,9 @@ def test_bad_input_ends_only_its_connection(sandbox: Sandbox) -> None:
     assert refusal(sandbox, "rk_wrong", "/v1/responses") == (401, "invalid_api_key")
     assert refusal(sandbox, None, f"/v1/responses?api_key={key}&access_token={key}")[0] == 401
     assert refusal(sandbox, key, "/v1/chat/completions") == (426, "websocket_not_supported")
+    old = {"connection": "upgrade", "upgrade": "websocket", "sec-websocket-version": "8"}
+    with request(sandbox.edge, "/v1/responses", headers=old, key=key) as raw:
+        assert (raw.status, raw.getheader("sec-websocket-version")) == (400, "13")
     # A character is split between two frames, with a ping between them.
     message = json.dumps({"type": "response.create", "model": "m", "input": "🧭"}, ensure_ascii=False).encode()
     bystander.socket.sendall(frame(0x01, message[:-4]) + frame(0x89) + frame(0x80, message[-4:]))

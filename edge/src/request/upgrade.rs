@@ -80,7 +80,8 @@ impl From<Broken> for Closing {
         match broken {
             // No frame has this code, so it tells that the client has left without one.
             Broken::Gone => Self::new(CloseCode::Abnormal, ""),
-            Broken::Closed(_) => Self::new(CloseCode::Normal, ""),
+            // tungstenite has replaced a code that no frame may have by 1002.
+            Broken::Closed(code) => Self::new(code.unwrap_or(CloseCode::Normal), ""),
             broken => Self { code: broken.code(), reason: broken.to_string() },
         }
     }
