@@ -181,6 +181,14 @@ def test_a_bad_key_set_leaves_the_last_keys_valid(cluster: Cluster) -> None:
             assert unknown.result() == UNAVAILABLE, name
 
 
+def test_keys_are_fetched_from_an_issuer_that_has_only_the_type_of_kubernetes(sandbox: Sandbox) -> None:
+    issuer = sandbox.enter_context(Issuer())
+    kind = "application/jwk-set+json"
+    issuer.instead = lambda exchange: exchange.send(200, issuer.jwks(), kind) if kind in exchange.headers["accept"] else exchange.send(406)
+    issuer.admit(sandbox, sandbox.tenant().name)
+    assert outcome(sandbox, issuer.token()) == OK
+
+
 def test_a_key_set_may_be_compressed_and_in_standard_base64(sandbox: Sandbox) -> None:
     issuer = sandbox.enter_context(Issuer(Signer("r", "RS256")))
     key = issuer.signers[0].jwk

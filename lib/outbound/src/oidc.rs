@@ -55,7 +55,9 @@ pub fn client() -> Result<Client, OidcError> {
 
 /// Returns the keys, and their JSON.
 pub async fn keys_at(client: &Client, url: Url) -> Result<(KeySet, String), OidcError> {
-    let json = call("its keys", client.get(url)).await?.to_string();
+    // Kubernetes offers its keys only with the type of RFC 7517.
+    let request = client.get(url).header("accept", "application/jwk-set+json, application/json");
+    let json = send("its keys", request).await?.to_string();
     Ok((KeySet::parse(&json).map_err(OidcError::Keys)?, json))
 }
 
@@ -69,7 +71,11 @@ pub async fn keys_of(client: &Client, issuer: &Issuer) -> Result<(KeySet, String
 }
 
 pub async fn call(what: &'static str, request: RequestBuilder) -> Result<Value, OidcError> {
-    let response = request.header("accept", "application/json").send().await.map_err(unreachable)?;
+    send(what, request.header("accept", "application/json")).await
+}
+
+async fn send(what: &'static str, request: RequestBuilder) -> Result<Value, OidcError> {
+    let response = request.send().await.map_err(unreachable)?;
     let status = response.status().as_u16();
     let body = text(response, RESPONSE_BYTES_MAX + 1).await.map_err(unreachable)?;
     if body.len() > RESPONSE_BYTES_MAX {
