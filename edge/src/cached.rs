@@ -23,11 +23,12 @@ use crate::request_record::Record;
 use crate::response_cache::{Cached, Content, Flight, Owner};
 use cache::{Directives, Key, Scope};
 use openai::{Endpoint, multipart};
+use routing::RoutingTable;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use types::ModelVersion;
 use types::intent::{GuardMode, OnFailure};
+use types::{ModelName, ModelVersion};
 
 /// One request's use of the cache.
 struct Visit<'a> {
@@ -140,14 +141,18 @@ impl<'a> Visit<'a> {
         ] {
             scope.add(part);
         }
+        let table = edge.routing_table().ok()?;
+        add_identity(&mut scope, &table, &admitted.model, admitted.version);
         if caller.is_guarded(&edge.region) {
-            let table = edge.routing_table().ok()?;
             for known in caller.guards(&edge.region)? {
                 let (guard, model) = (&known.guard, known.guard.model.as_ref());
                 let blocks = [guard.input, guard.output].contains(&GuardMode::Block);
                 (!(blocks && model.is_some() && guard.on_failure == OnFailure::Allow)).then_some(())?;
                 let version = model.and_then(|model| Some(table.models.get(model)?.version));
                 scope.add(format!("{} {} {version:?}", guard.name, known.revision.0).as_bytes());
+                if let Some((model, version)) = model.zip(version) {
+                    add_identity(&mut scope, &table, model, version);
+                }
             }
         }
         Some(scope)
@@ -237,6 +242,14 @@ impl Edge {
             let _ = tokio::task::spawn_blocking(sweep).await;
         }
     }
+}
+
+/// Adds what tells a model from an earlier one of the same name, and from the same on other servers.
+fn add_identity(scope: &mut Scope, table: &RoutingTable, model: &ModelName, version: ModelVersion) {
+    let created = table.models.get(model).map_or(0, |model| model.created.0);
+    let servers = table.server_hashes.get(&version).copied().unwrap_or_default();
+    scope.add(&created.to_le_bytes());
+    scope.add(&servers.to_le_bytes());
 }
 
 /// Whether the version in the key has made the whole response.

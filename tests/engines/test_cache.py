@@ -129,6 +129,29 @@ def test_the_next_request_finds_what_its_client_has_just_got(sandbox: Sandbox) -
 
 
 @pytest.mark.short
+def vectors(sandbox, key, *texts):
+    """The status of the cache, and the vectors or the field that an error names."""
+    reply = post(sandbox.edge, key, {"model": "m", "input": texts}, EMBEDDINGS)
+    body = json.loads(reply.text)
+    if reply.status != 200:
+        return reply.status, body["error"]["param"]
+    return reply.cache, [item["embedding"] for item in sorted(body["data"], key=lambda item: item["index"])]
+
+
+@pytest.mark.short
+def test_vectors_of_other_servers_or_lengths_are_never_joined(sandbox: Sandbox) -> None:
+    engine, _, key = cached(sandbox)
+    assert vectors(sandbox, key, "a") == ("miss", [[1]])
+    engine.item = lambda index: {"index": index, "embedding": [7, 7]}
+    assert vectors(sandbox, key, "a", "b")[0] == 503
+    assert vectors(sandbox, key, "a", "b") == ("miss", [[7, 7]] * 2)
+
+    other = sandbox.enter_context(Counter())
+    other.item = lambda index: {"index": index, "embedding": [8, 8]}
+    sandbox.offer({"m": [other.address]})
+    assert vectors(sandbox, key, "a", "c") == ("miss", [[8, 8]] * 2)
+
+
 def test_100_equal_requests_make_one_call_and_outlast_a_first_client_that_leaves(sandbox: Sandbox) -> None:
     engine, _, key = cached(sandbox)
     in_flight = lambda: sandbox.metric("requests_in_flight")

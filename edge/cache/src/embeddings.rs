@@ -24,6 +24,8 @@ pub struct Inputs {
 pub struct Vector {
     /// `embedding` and whatever else the server says about this input, as fields with a comma before each.
     json: Box<str>,
+    /// The count of its numbers, or of the characters of their Base64. Vectors that differ in this must not be joined.
+    pub length: usize,
     /// Its share of the tokens of its request, by its length. Servers count only the sum.
     pub tokens: u64,
     /// The other fields of its response, each with a comma after it.
@@ -83,20 +85,20 @@ impl Inputs {
         };
         let items: Vec<BTreeMap<String, &RawValue>> = serde_json::from_slice(value(b"data")?).ok()?;
         let mut items: Vec<_> = items.into_iter().map(numbered).collect::<Option<_>>()?;
-        items.sort_by_key(|(index, _)| *index);
+        items.sort_by_key(|item| item.index);
         // Some servers leave the numbers out or make them all 0, and their clients go by the order.
-        let is_in_order = items.iter().enumerate().all(|(at, (index, _))| *index == at)
-            || items.iter().all(|(index, _)| *index == 0);
+        let is_in_order = items.iter().enumerate().all(|(at, item)| item.index == at)
+            || items.iter().all(|item| item.index == 0);
         (items.len() == places.len() && is_in_order).then_some(())?;
         let model: Value =
             value(b"model").and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default();
         let head: Arc<str> = format!(r#""object":"list","model":{model},"#).into();
         let mut left = (tokens, places.iter().map(|at| self.items[*at].len() as u64).sum::<u64>());
-        let vector = |((_, json), at): ((usize, Box<str>), &usize)| {
+        let vector = |(Numbered { json, length, .. }, at): (Numbered, &usize)| {
             let bytes = self.items[*at].len() as u64;
             let tokens = left.0.saturating_mul(bytes) / left.1;
             left = (left.0 - tokens, left.1 - bytes);
-            Vector { json, tokens, head: head.clone() }
+            Vector { json, length, tokens, head: head.clone() }
         };
         Some(items.into_iter().zip(places).map(vector).collect())
     }
@@ -123,12 +125,33 @@ pub fn response(vectors: &[&Vector]) -> String {
     json + &format!(r#"],"usage":{}}}"#, Value::Object(usage))
 }
 
-/// The index of an item of a response, and its other fields. `None` unless it has a list of numbers or a text in Base64.
-fn numbered(mut item: BTreeMap<String, &RawValue>) -> Option<(usize, Box<str>)> {
-    item.get("embedding").filter(|it| it.get().starts_with(['"', '[']) && it.get().len() > 2)?;
+/// An item of a response.
+struct Numbered {
+    index: usize,
+    /// Its other fields.
+    json: Box<str>,
+    length: usize,
+}
+
+/// `None` unless it has a list of numbers or a text in Base64.
+fn numbered(mut item: BTreeMap<String, &RawValue>) -> Option<Numbered> {
+    let embedding = item.get("embedding")?.get();
+    let length = match embedding.as_bytes() {
+        // A list of lists has a vector for each token, and each input has another number of those.
+        [b'[', inside @ .., b']'] if !inside.is_empty() => {
+            let first = inside.split(|byte| *byte == b']').next()?;
+            first.iter().filter(|byte| **byte == b',').count() + 1
+        }
+        // Some servers escape each slash.
+        [b'"', inside @ .., b'"'] if !inside.is_empty() => {
+            inside.iter().filter(|byte| **byte != b'\\').count()
+        }
+        _ => return None,
+    };
     let index = item.remove("index").map_or(Some(0), |index| index.get().parse().ok())?;
     item.remove("object");
-    Some((index, item.iter().map(|(name, value)| format!(",{}:{value}", json!(name))).collect()))
+    let json = item.iter().map(|(name, value)| format!(",{}:{value}", json!(name))).collect();
+    Some(Numbered { index, json, length })
 }
 
 /// OpenAI accepts 2,048.

@@ -5,10 +5,12 @@ mod pools;
 use crate::table::Traffic;
 use crate::{Adapter, Model, Node, Region, RoutingTable, Via};
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::IpAddr;
 use std::sync::Arc;
 use types::intent::{
-    self, Deployment, Drain, DrainScope, NodeKind, Pool, Prefill, Resource, ResourceId, RolloutState, Stored,
+    self, Deployment, Drain, DrainScope, Location, NodeKind, OpenAiServer, Pool, Prefill, Resource,
+    ResourceId, RolloutState, Stored,
 };
 use types::{ModelName, ModelVersion, NodeKey, RegionName, UnixMs};
 
@@ -213,6 +215,11 @@ impl<'a> Builder<'a> {
                     created,
                     waits: model.into(),
                 });
+                if !deployed.contains_key(name) {
+                    let stated = server.version.filter(|it| self.table.stated.get(it) == Some(name));
+                    let sum = self.table.server_hashes.entry(stated.unwrap_or(model.version)).or_default();
+                    *sum = sum.wrapping_add(hash_of(server, name));
+                }
                 let place = (model.version, key.region.clone());
                 if !node.is_planned && !node.drained && !server.is_prefill() {
                     self.table.idle.remove(&place);
@@ -226,6 +233,17 @@ impl<'a> Builder<'a> {
         problems.extend(others);
         (self.table, problems)
     }
+}
+
+/// Where a server is, how it is started, and what it calls a model.
+fn hash_of(server: &OpenAiServer, model: &ModelName) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    match &server.location {
+        Location::Url(url) => url.hash(&mut hasher),
+        Location::Hosted(hosted) => format!("{hosted:?}").hash(&mut hasher),
+    }
+    server.served_as.get(model).hash(&mut hasher);
+    hasher.finish()
 }
 
 /// Gives hosted servers the address and the drain of their agent. A server whose host is no agent cannot be reached, and

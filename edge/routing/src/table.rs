@@ -33,6 +33,9 @@ pub struct RoutingTable {
     pub names: BTreeMap<ModelVersion, VersionName>,
     /// The model of each version that a server states.
     pub stated: BTreeMap<ModelVersion, ModelName>,
+    /// A hash of the servers that operators have added for each version without a deployment. Such a version is only a
+    /// name, so other servers may have other weights.
+    pub server_hashes: BTreeMap<ModelVersion, u64>,
     /// Models with further versions or fallbacks.
     pub traffic: BTreeMap<ModelName, Traffic>,
     /// Versions that a rollout has deployed. Their predecessors get no more requests.

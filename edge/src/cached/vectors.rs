@@ -52,8 +52,8 @@ pub(super) async fn look<'a>(
         found = find(&visit);
     }
     // A response that is put together must fit into memory.
-    if vectors(&found).next().is_some_and(|vector| vector.bytes() * found.len() > COLLECTED_BYTES_MAX / 4 * 3)
-    {
+    let response_bytes = vectors(&found).next().map_or(0, |vector| vector.bytes() * found.len());
+    if response_bytes > COLLECTED_BYTES_MAX / 4 * 3 || !are_of_one_length(&found) {
         found.fill(None);
     }
     let missing = missing(&found);
@@ -113,6 +113,13 @@ impl VectorsMiss<'_> {
         let (status, body) = match status {
             _ if !is_held => return send_end(recipient, record).await,
             400.. => (status, body),
+            // The client's next try finds both lengths in the cache, so a server gets all of its inputs.
+            _ if !are_of_one_length(&found) => {
+                let said = Some(
+                    "the server's embeddings no longer have the length of those in the cache".to_owned(),
+                );
+                return Err(Refusal::AttemptsFailed { attempts: 1, retry_after: None, said }.into());
+            }
             _ if found.iter().all(Option::is_some) => {
                 visit.count_saved(saved_tokens, age);
                 (200, response(&found))
@@ -131,6 +138,13 @@ fn vectors(found: &[Option<Arc<Cached>>]) -> impl Iterator<Item = &Vector> {
         Content::Vector(vector) => Some(vector),
         Content::Chat { .. } => None,
     })
+}
+
+/// False if a server has got other weights, in a way that the key of an entry does not show.
+fn are_of_one_length(found: &[Option<Arc<Cached>>]) -> bool {
+    let mut lengths = vectors(found).map(|vector| vector.length);
+    let first = lengths.next();
+    lengths.all(|length| Some(length) == first)
 }
 
 fn missing(found: &[Option<Arc<Cached>>]) -> Vec<usize> {
