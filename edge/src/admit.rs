@@ -254,6 +254,7 @@ fn prepare(
         include_usage: parameters.include_usage,
         choices: parameters.choices,
         is_passed_through: parameters.is_passed_through,
+        is_partly_cached: false,
         seed: u64::from_le_bytes(random::bytes()),
         id: record.request_id().to_owned(),
         traceparent: parameters.traceparent,

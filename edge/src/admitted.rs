@@ -56,6 +56,8 @@ pub(crate) struct Admitted {
     pub(crate) choices: u64,
     /// Whether the edge passes the request and its response through without parsing them.
     pub(crate) is_passed_through: bool,
+    /// The cache has some of its inputs, and servers get only the others.
+    pub(crate) is_partly_cached: bool,
     /// The same for all attempts, so that they all sample the same tokens.
     pub(crate) seed: u64,
     /// Its [`RequestId`], as headers have it.
@@ -137,6 +139,7 @@ impl Admitted {
             include_usage: false,
             choices: 1,
             is_passed_through: false,
+            is_partly_cached: false,
             seed: 0,
             id: RequestId::from_random(random::bytes()).to_string(),
             traceparent: None,

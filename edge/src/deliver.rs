@@ -41,6 +41,10 @@ pub(crate) async fn deliver(
         };
         let Err(stop) = relayed else { return Ok(()) };
         miss.attempts_failed(inference, recipient);
+        // A server's error names an input by its place, so it must be about the request that the client has sent.
+        if take(&mut admitted.is_partly_cached) && matches!(stop, Stop::Engine { .. }) {
+            continue;
+        }
         let Err(stop) = Box::pin(plan::change(edge, caller, admitted, stop, record)).await else { continue };
         return Err(match &mut guarded {
             Some(guarded) => Box::pin(OutputFilter::check_stop(guarded, admitted, stop)).await,

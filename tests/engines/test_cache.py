@@ -28,6 +28,8 @@ class Counter(Stage):
     def count(self, body):
         if "input" in body:
             self.calls.append(texts := body["input"] if isinstance(body["input"], list) else [body["input"]])
+            if "too long" in texts:
+                return 400, {"error": {"message": "no", "type": "invalid_request_error", "param": f"input[{texts.index('too long')}]"}}
             data = [{"object": "embedding", "embedding": [len(text)]} | self.item(at) for at, text in enumerate(texts)]
             return 200, {"model": "m", "data": sorted(data, key=lambda it: -it.get("index", 0)), "usage": {"prompt_tokens": 3 * len(texts)}}
         if "question" in str(body):
@@ -150,6 +152,13 @@ def test_vectors_of_other_servers_or_lengths_are_never_joined(sandbox: Sandbox) 
     other.item = lambda index: {"index": index, "embedding": [8, 8]}
     sandbox.offer({"m": [other.address]})
     assert vectors(sandbox, key, "a", "c") == ("miss", [[8, 8]] * 2)
+
+
+@pytest.mark.short
+def test_an_error_names_the_input_of_the_client(sandbox: Sandbox) -> None:
+    _, _, key = cached(sandbox)
+    assert vectors(sandbox, key, "a", "b")[0] == "miss"
+    assert vectors(sandbox, key, "a", "b", "too long") == (400, "input[2]")
 
 
 def test_100_equal_requests_make_one_call_and_outlast_a_first_client_that_leaves(sandbox: Sandbox) -> None:

@@ -67,6 +67,7 @@ pub(super) async fn look<'a>(
     let whole = body.clone();
     if is_partial {
         *body = inputs.request_for(&whole, &missing).into();
+        chosen.admitted.is_partly_cached = true;
         chosen.size = Size::measure(body, 0);
         chosen.saved_tokens = Some(saved(&visit, &found).0);
     }

@@ -213,7 +213,8 @@ impl<'a> Attempt<'a> {
                 ..NodeFailed::new(format!("{} returned {status}", self.lease.node.region), stage, outcome)
             }));
         }
-        if matches!(status, 404 | 405) || status >= 400 && self.admitted.has_alternatives() {
+        let may_be_sent_again = self.admitted.has_alternatives() || self.admitted.is_partly_cached;
+        if matches!(status, 404 | 405) || status >= 400 && may_be_sent_again {
             let body = sent.read_all(REFUSAL_BYTES_MAX, REFUSAL_DEADLINE).await?;
             let mut body = body.ok_or_else(|| Failed::too_long(None))?;
             if let Some(server) = &self.lease.server {
