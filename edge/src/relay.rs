@@ -119,6 +119,7 @@ async fn relay_events<'a>(
             record.served_by(&delivery.node().region);
         }
         if is_complete {
+            delivery.tap_usage(recipient);
             let node = delivery.node().clone();
             delivery.served();
             record.attempted(attempts.count(), Some(&node));

@@ -161,6 +161,18 @@ def test_an_error_names_the_input_of_the_client(sandbox: Sandbox) -> None:
     assert vectors(sandbox, key, "a", "b", "too long") == (400, "input[2]")
 
 
+@pytest.mark.short
+@pytest.mark.parametrize("guards", [[], ["--guards", "g"]], ids=["plain", "guarded"])
+def test_a_hit_has_the_usage_that_a_stream_did_not_ask_for(sandbox: Sandbox, guards) -> None:
+    sandbox.apply({"guard": [{"name": "g", "patterns": ["forbidden"]}]})
+    engine, _, key = cached(sandbox, *guards)
+    usage = USAGE | {"completion_tokens_details": {"reasoning_tokens": 1, "audio_tokens": 1}}
+    engine.generate = lambda _: (200, stream({"content": "Hi"}, usage=usage))
+    assert "usage" not in post(sandbox.edge, key, question(stream=True)).text
+    hit = post(sandbox.edge, key)
+    assert hit.cache == "hit" and usage.items() <= json.loads(hit.text)["usage"].items()
+
+
 def test_100_equal_requests_make_one_call_and_outlast_a_first_client_that_leaves(sandbox: Sandbox) -> None:
     engine, _, key = cached(sandbox)
     in_flight = lambda: sandbox.metric("requests_in_flight")

@@ -13,6 +13,8 @@ use crate::attempts::stall_timeout::StallTimeout;
 use crate::decision_log::{Decision, Event};
 use crate::draft::{Head, Source, Step};
 use crate::outcome::NotResumable;
+use crate::recipient::Recipient;
+use crate::recipient::tap::Tap;
 use crate::refusal::{self, Refusal, cut_off};
 use crate::response::progress::{Delivered, Exactness, Progress};
 use crate::response::stream::StreamError;
@@ -89,6 +91,15 @@ impl<'a, 'b> Delivery<'a, 'b> {
 
     pub(crate) fn progress(&mut self) -> &mut Progress {
         &mut self.progress
+    }
+
+    /// Gives the cache the server's usage of a complete stream, which its client may not have asked for.
+    pub(crate) fn tap_usage(&self, recipient: &mut Recipient<'_>) {
+        if let Some(Tap::Chat { recording, .. }) = recipient.tap.as_deref_mut()
+            && let Some(chunk) = self.answering.stream.hidden_usage()
+        {
+            recording.add(&chunk);
+        }
     }
 
     pub(crate) fn attempts(&self) -> u32 {

@@ -246,6 +246,14 @@ impl Stream {
         std::mem::replace(&mut self.batch, next)
     }
 
+    /// The chunk with a server's usage, if the client has not got it.
+    pub(crate) fn hidden_usage(&self) -> Option<Vec<u8>> {
+        match &self.kind {
+            Kind::Events(response) => response.hidden_usage(),
+            Kind::Proven | Kind::Mislabelled(..) | Kind::Json(..) => None,
+        }
+    }
+
     pub(crate) async fn close(&mut self) {
         self.upstream.close().await;
     }

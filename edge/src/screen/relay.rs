@@ -88,6 +88,7 @@ impl Stream<'_, '_, '_> {
         }
         let (mut last, ended) = match relayed {
             Ok(Ok(())) => {
+                delivery.tap_usage(self.recipient);
                 delivery.served();
                 (Vec::new(), Ended::Complete)
             }

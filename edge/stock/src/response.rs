@@ -48,6 +48,8 @@ struct Relay {
     sample: Vec<u8>,
     /// The last usage that the client was sent, if it was right at that time.
     told: Option<Billed>,
+    /// The last chunk with a usage that the client has not asked for.
+    hidden_usage: Vec<u8>,
     /// The edge has ended the response at the token limit.
     is_cut: bool,
 }
@@ -55,7 +57,14 @@ struct Relay {
 impl Response {
     pub(crate) fn new(reader: Reader, editor: Option<Box<Editor>>, shown: Shown) -> Box<Self> {
         Box::new(Self {
-            relay: Relay { reader, shown, sample: Vec::new(), told: None, is_cut: false },
+            relay: Relay {
+                reader,
+                shown,
+                sample: Vec::new(),
+                told: None,
+                hidden_usage: Vec::new(),
+                is_cut: false,
+            },
             editor,
         })
     }
@@ -175,6 +184,16 @@ impl Response {
         self.editor.as_ref().is_some_and(|editor| !editor.has_caught_up())
     }
 
+    /// The chunk with the usage that the client would have got, if it has not asked for one.
+    pub fn hidden_usage(&self) -> Option<Vec<u8>> {
+        let Relay { hidden_usage, shown, reader, .. } = &self.relay;
+        edited(hidden_usage, |chunk| {
+            rename(chunk, shown);
+            chunk.set_json("choices", list_to_json(&[]));
+            set_usage(chunk, reader.meter.billed());
+        })
+    }
+
     /// What the next [`Self::commit`] adds to a transcript.
     pub fn part(&self) -> Option<&Transcript> {
         self.editor.as_ref().map(|editor| editor.part())
@@ -193,7 +212,7 @@ impl Relay {
         let before = self.shown.limit.map_or(0, |_| self.reader.meter.billed().completion);
         let read = self.reader.chunk(data)?;
         let mended = self.mended(data, read, before);
-        let (data, Self { reader, shown, sample, told, .. }) =
+        let (data, Self { reader, shown, sample, told, hidden_usage, .. }) =
             (mended.as_deref().unwrap_or(data), &mut *self);
         if (shown.usage || shown.limit.is_some())
             && sample.is_empty()
@@ -203,6 +222,9 @@ impl Relay {
             sample.extend_from_slice(data);
         }
         let hides_usage = read.has_usage && !shown.usage;
+        if hides_usage && data.len() <= SAMPLE_BYTES_MAX {
+            data.clone_into(hidden_usage);
+        }
         // Earlier numbers are not the last word.
         let corrects_usage =
             read.has_usage && shown.usage && !reader.meter.is_told() && reader.has_finished();
