@@ -5,6 +5,7 @@
 
 use crate::metrics::Metrics;
 use crate::tenant_table::Stamp;
+use batch::names::Item;
 use cache::Key;
 use moka::notification::RemovalCause;
 use moka::policy::EvictionPolicy;
@@ -36,7 +37,13 @@ pub(crate) struct Cached {
 }
 
 pub(crate) enum Content {
-    Chat { entry: cache::chat::Entry, tokens: u64, adjusted: String },
+    Chat {
+        entry: cache::chat::Entry,
+        tokens: u64,
+        adjusted: String,
+        /// The background response that it is a copy of, and must not outlive.
+        original: Option<Box<Item>>,
+    },
     Vector(cache::embeddings::Vector),
 }
 
@@ -195,8 +202,10 @@ mod tests {
             recording.add(br#"{"choices":[{"message":{},"finish_reason":"stop"}]}"#);
             let entry = recording.finish(1, 1).unwrap();
             let adjusted = "a".repeat(1000 - OVERHEAD_BYTES - entry.bytes());
-            let cached =
-                Cached { content: Content::Chat { entry, tokens: 2, adjusted }, stored: at(seconds) };
+            let cached = Cached {
+                content: Content::Chat { entry, tokens: 2, adjusted, original: None },
+                stored: at(seconds),
+            };
             cache.put(owner, [number; 32], Arc::new(cached), at(seconds + u64::from(number)));
         };
         let kept = || Vec::from_iter((0..=255).filter(|number| cache.get(&[*number; 32]).is_some()));

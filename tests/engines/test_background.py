@@ -119,6 +119,22 @@ def test_a_response_waits_for_its_limits_and_for_its_only_engine(sandbox: Sandbo
     eventually("each is billed once", lambda: sandbox.billed(tenant) == [3 * count for count in usage(expected)])
 
 
+@pytest.mark.short
+def test_a_deleted_response_does_not_come_back_from_the_cache(sandbox: Sandbox) -> None:
+    sandbox.offer({"m": [sandbox.engine(step=0).address]})
+    _, api = customer(sandbox, "--cache", "10m")
+
+    def status() -> str:
+        with request(sandbox.edge, "/v1/responses", question(8), key=api.key) as response:
+            return response.getheader("cache-status")
+
+    name = api.call("POST", "responses", question(8, background=True))["id"]
+    api.ended(name)
+    assert status() == "rhumb; hit"
+    assert api.call("DELETE", f"responses/{name}")["deleted"]
+    assert status() == "rhumb; fwd=miss"
+
+
 def test_a_response_keeps_to_the_limits_of_its_subject_and_to_its_cache_control(sandbox: Sandbox) -> None:
     sandbox.offer({"m": [(engine := sandbox.engine(step=0)).address]})
     (tenant, api), issuer = customer(sandbox, "--cache", "10m"), sandbox.enter_context(Issuer())

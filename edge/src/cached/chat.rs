@@ -14,9 +14,11 @@ use crate::request_record::Record;
 use crate::response::progress::Exactness;
 use crate::response_cache::{Cached, Content};
 use crate::{Edge, parse};
+use batch::names::ORDER;
 use bytes::Bytes;
 use cache::Key;
 use openai::RequestView;
+use std::sync::Arc;
 use types::ModelVersion;
 
 /// A chat whose response is being recorded.
@@ -47,11 +49,11 @@ pub(super) async fn look<'a>(
     };
     scope.add(&of_body);
     let key = scope.key();
-    let mut found = visit.get(&key);
+    let mut found = find(&visit, &key).await;
     if found.is_none() {
         let keep_alive = KeepAlive::for_response(edge, admitted, recipient, record.request_id());
         visit.take_turn(key, recipient, keep_alive).await?;
-        found = visit.get(&key);
+        found = find(&visit, &key).await;
     }
     if let Some(cached) = found {
         return send(&visit, &cached, chosen, recipient, record).await.map(|()| Looked::Hit);
@@ -59,6 +61,16 @@ pub(super) async fn look<'a>(
     tell(edge, recipient, MISS).await?;
     recipient.tap = Some(Box::new(Tap::Chat { recording: Default::default(), adjusted: String::new() }));
     Ok(Looked::Miss(Miss::Chat(Box::new(ChatMiss { visit, key, version: admitted.version }))))
+}
+
+/// Any edge can delete a background response, so only its store knows whether a copy may still be used.
+async fn find(visit: &Visit<'_>, key: &Key) -> Option<Arc<Cached>> {
+    let cached = visit.get(key)?;
+    if let Content::Chat { original: Some(item), .. } = &cached.content {
+        let store = visit.edge.stores.get(&item.id.region).ok()??;
+        store.size(&item.name(ORDER)).await.ok()??;
+    }
+    Some(cached)
 }
 
 impl ChatMiss<'_> {
@@ -79,7 +91,8 @@ impl ChatMiss<'_> {
             && let Some(entry) = recording.finish(delivered.prompt_tokens, delivered.completion_tokens)
         {
             let tokens = delivered.prompt_tokens.saturating_add(delivered.completion_tokens);
-            visit.put(key, Content::Chat { entry, tokens, adjusted });
+            let original = admitted.origin.line().and_then(|line| line.item.clone()).map(Box::new);
+            visit.put(key, Content::Chat { entry, tokens, adjusted, original });
         }
         visit.wake_waiting();
         send_end(recipient, record).await
@@ -93,7 +106,7 @@ async fn send(
     recipient: &mut Recipient<'_>,
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
-    let Content::Chat { entry, tokens, adjusted } = &cached.content else {
+    let Content::Chat { entry, tokens, adjusted, .. } = &cached.content else {
         unreachable!("its key has the path of chats")
     };
     visit.admit_hit(chosen, (*tokens, visit.age(cached)), recipient, record).await?;

@@ -51,7 +51,13 @@ pub(super) async fn run(edge: &Arc<Edge>, journal: &mut Journal<'_>, terms: &Ter
     loop {
         // With a completion window it takes only idle slots, but it wakes a model from zero.
         let is_demand = terms.window.is_none() || is_outage;
-        let line = Arc::new(Line::for_response(terms, &response.stored, response.continuable, is_demand));
+        let line = Arc::new(Line::for_response(
+            job.item.clone(),
+            terms,
+            &response.stored,
+            response.continuable,
+            is_demand,
+        ));
         let ended = response.send(&line, pause).await?;
         is_outage = tries::is_outage(edge, tries::bill(edge, &job.order, &line).as_ref());
         let again = match &ended {

@@ -1,6 +1,7 @@
 //! What a request shares with the job whose line it is: a batch, or a background response.
 
 use crate::draft::{Checkpoint, Draft};
+use batch::names::Item;
 use parking_lot::Mutex;
 use std::sync::OnceLock;
 use stock::Continuable;
@@ -21,6 +22,8 @@ pub(crate) struct Line {
     pub(crate) draft: Option<Mutex<Draft>>,
     /// Set if it continues one that has stored events.
     pub(crate) stored: Option<Checkpoint>,
+    /// Where a background response is stored.
+    pub(crate) item: Option<Item>,
     pub(crate) continuable: Continuable,
     pub(crate) cache_control: Option<String>,
     turn: Mutex<Option<OwnedSemaphorePermit>>,
@@ -32,6 +35,7 @@ impl Line {
     }
 
     pub(crate) fn for_response(
+        item: Item,
         terms: &batch::response::Terms,
         stored: &Checkpoint,
         continuable: Continuable,
@@ -40,7 +44,16 @@ impl Line {
         let draft = Some(Mutex::new(Draft::new(stored, terms.is_streamed)));
         let stored = stored.head.is_some().then(|| stored.clone());
         let (is_batch, cache_control) = (terms.window.is_some(), terms.cache_control.clone());
-        Self { is_batch, is_demand, draft, stored, continuable, cache_control, ..Self::default() }
+        Self {
+            is_batch,
+            is_demand,
+            draft,
+            stored,
+            item: Some(item),
+            continuable,
+            cache_control,
+            ..Self::default()
+        }
     }
 
     /// Dropping the result lets the next line wait for a slot.
