@@ -7,19 +7,22 @@ mod http;
 mod turns;
 mod upgraded;
 
-use crate::authorize::{Authorized, Credential};
-use crate::cached::Looked;
-use crate::deliver::deliver;
-use crate::entrance::Entrance;
-use crate::network::client::{Api, ClientGone};
-use crate::origin::Origin;
-use crate::outcome::Ended;
-use crate::recipient::{Destination, Recipient};
-use crate::refusal::stop::Stop;
-use crate::request::body_bytes::BodyBytes;
-use crate::request::{Kind, Request};
-use crate::request_record::Record;
-use crate::{Edge, admit, cached, inference, screen, shadow};
+use crate::Edge;
+use crate::base::entrance::Entrance;
+use crate::base::network::client::{Api, ClientGone};
+use crate::base::origin::Origin;
+use crate::base::outcome::Ended;
+use crate::base::refusal::stop::Stop;
+use crate::features::cache::lookup::Looked;
+use crate::features::{cache, guards, rollouts};
+use crate::steps::admit;
+use crate::steps::authorize::{Authorized, Credential};
+use crate::steps::deliver::deliver;
+use crate::steps::read;
+use crate::steps::recipient::{Destination, Recipient};
+use crate::steps::record::Record;
+use crate::steps::request::body_bytes::BodyBytes;
+use crate::steps::request::{Kind, Request};
 use bytes::Bytes;
 use std::sync::Arc;
 
@@ -41,15 +44,16 @@ impl Edge {
         recipient: &mut Recipient<'_>,
         record: &mut Record<'_>,
     ) -> Result<(), Stop> {
-        let read = inference::read(self, caller, request, recipient, record).await?;
-        let Some((parameters, mut inference)) = read else { return Ok(()) };
+        let asked = read::inference(self, caller, request, recipient, record).await?;
+        let Some((parameters, mut inference)) = asked else { return Ok(()) };
         let mut chosen = admit::choose(self, caller, parameters, record)?;
-        let looked = cached::look(self, caller, &mut inference, &mut chosen, recipient, record).await?;
+        let looked =
+            cache::lookup::look(self, caller, &mut inference, &mut chosen, recipient, record).await?;
         let Looked::Miss(mut miss) = looked else { return Ok(()) };
         chosen.admit(self, recipient, caller, record).await?;
         let admitted = &mut chosen.admitted;
-        let mut guarded = screen::begin(self, caller, admitted, &inference).await?;
-        shadow::send(self, admitted, &inference, guarded.as_deref_mut());
+        let mut guarded = guards::screen::begin(self, caller, admitted, &inference).await?;
+        rollouts::shadow::send(self, admitted, &inference, guarded.as_deref_mut());
         deliver(self, caller, (admitted, &mut inference), guarded, &mut miss, recipient, record).await?;
         miss.store(admitted, recipient, record).await
     }

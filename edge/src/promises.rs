@@ -3,11 +3,12 @@
 //! A new entrance, path, stored kind, [`Event`], field of a policy, field of [`Edge`] or field that names a tenant does not
 //! compile here, or fails a test. The tables then fail until they have its row. `RHUMB_GOLDEN=write` rewrites the lists.
 
-use crate::decision_log::Event;
-use crate::entrance::Entrance;
-use crate::request::Kind;
-use crate::request::receive::{BODY_PATHS, Target, target};
-use crate::{Edge, own_usage};
+use crate::Edge;
+use crate::base::decision_log::Event;
+use crate::base::entrance::Entrance;
+use crate::features::own_usage;
+use crate::steps::request::Kind;
+use crate::steps::request::receive::{BODY_PATHS, Target, target};
 use batch::call::{Action, Call};
 use openai::pass_through::{self, VOICES};
 use std::collections::BTreeSet;
@@ -71,12 +72,12 @@ fn each_path_that_the_edge_matches_has_a_row() {
         "BODY_PATHS",
         "moderations::PATH",
         "rollout::vectors::PATH",
-        "own_usage::PATH",
+        "own_usage::query::PATH",
         "realtime::PATH",
         "openai::realtime::PATH",
     ];
     // These are the same for everybody, and need no key.
-    let public = ["READY_PATH", "types::admin::dns::READY_PATH", "own_usage::PAGE_PATH"];
+    let public = ["READY_PATH", "types::admin::dns::READY_PATH", "own_usage::query::PAGE_PATH"];
     let routes = routes();
     let mut routers = sources("src");
     routers.retain(|code| code.contains("client.path()"));
@@ -147,7 +148,7 @@ fn ways_in(entrance: Entrance) -> Vec<String> {
     let rows: &[&str] = match entrance {
         Entrance::Http => return routes(),
         Entrance::BatchLine => return batch::job::ENDPOINTS.map(|path| format!("batch line {path}")).into(),
-        Entrance::UsageQuery => return vec![format!("GET {}", own_usage::PATH)],
+        Entrance::UsageQuery => return vec![format!("GET {}", own_usage::query::PATH)],
         // The request that opens a socket for turns does nothing else, and each turn is authenticated again.
         Entrance::WebSocket => &["realtime session"],
         Entrance::Turn => &["turn", "warm-up turn"],

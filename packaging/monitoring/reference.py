@@ -8,7 +8,7 @@ from pathlib import Path
 
 # For each section: its files, and the prefix that they add to names.
 SOURCES = {
-    "Edge": {"edge/src/metrics.rs": "", "edge/src/metrics/breakdown.rs": "", "edge/src/metrics/gen_ai.rs": ""},
+    "Edge": {"edge/src/base/metrics.rs": "", "edge/src/base/metrics/breakdown.rs": "", "edge/src/base/metrics/gen_ai.rs": ""},
     "Region agent": {"region-agent/src/metrics.rs": "", "region-agent/weights/src/metrics.rs": "", "region-agent/src/metrics/gpus.rs": "rhumb_agent_gpu_"},
     "Voter": {"control-plane/src/metrics.rs": "rhumb_control_plane_", "control-plane/src/fleet/metrics.rs": "rhumb_"},
     "Name server": {"dns/src/metrics.rs": "rhumb_dns_"},

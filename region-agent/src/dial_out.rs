@@ -1,5 +1,5 @@
 //! Opens the connections to edges from this side, for a host that accepts none. After a greeting, each is served like
-//! one that the edge has opened. `edge/src/network/tunnels.rs` has the protocol.
+//! one that the edge has opened. `edge/src/base/network/tunnels.rs` has the protocol.
 //!
 //! Voters say where the edges are. The list is kept on disk, so that the agent serves without them.
 

@@ -10,7 +10,7 @@ import answers, histories, peers
 
 PHASES = {
     "client's head and body": r"HttpSession::(read_request|read_body|do_read_body|new|validate|reuse)|::v1::body::BodyReader|"
-                              r"edge::network::(head|socket::read_some)|receive::(head|body)|client::in_place|Client::(forget|read_|header\b|gone)",
+                              r"edge::base::network::(head|socket::read_some)|receive::(head|body)|client::in_place|Client::(forget|read_|header\b|gone)",
     "response's head and write": r"HttpSession::(write|prepare|finish)|BodyWriter|Client::(write|answer|begin|headers_of)|client::response_head",
     "usage": r"usage::|usage_log",
     "route and lease": r"routing::|attempts::lease|Attempts::choose|request::prefix",
@@ -19,13 +19,13 @@ PHASES = {
     "scanning the body": r"openai::(view|outline|scan|depth)|stock::(terms|adapt|request|dialect|edited)|Size::of",
     "timers": r"tokio::time::sleep|time::(entry|wheel)|process_at|time::source|alarm::(Alarm|sleep)",
     "upstream": r"network::(plain|upstream)",
-    "admission and limits": r"edge::admit|quota::|tenant_table::buckets",
-    "authentication": r"authenticate|tenant_table",
-    "id, record, metrics, explain": r"request_record|decision_log|edge::traces|prometheus::|RequestId",
-    "futures": r"edge::(answer|attempts|relay|recipient|response|servers|network)",
+    "admission and limits": r"edge::steps::admit|quota::|tenant_table::buckets",
+    "authentication": r"authenticate|authorize|tenant_table",
+    "id, record, metrics, explain": r"steps::record|decision_log|base::traces|prometheus::|RequestId",
+    "futures": r"edge::(answer|steps|base::(servers|network))",
     "scheduler": r"scheduler::current_thread",
 }
-EVERY_SECOND = r"edge::probe|edge::admin|axum::|tonic::|rustls::|h2::|hyper::|parquet|client::(quota|follow|signal|attend)|quota::ask"
+EVERY_SECOND = r"edge::process::(probe|admin)|axum::|tonic::|rustls::|h2::|hyper::|parquet|client::(quota|follow|signal|attend)|quota::ask"
 AGENT_PHASES = {
     "TLS": r"rustls::|ring_core|aes_gcm|aesni",
     "HTTP/2 to the edge": r"h2::|hyper::proto::h2",

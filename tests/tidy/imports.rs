@@ -1,4 +1,5 @@
-//! Imports run one way between the top-level modules of some packages.
+//! Imports run one way between the top-level modules of some packages. A module that only declares others is a folder,
+//! and those count as top-level modules in its place.
 //!
 //! It reads paths that start with `crate::` or `super::`, also in tests, and follows the names that `lib.rs` imports to
 //! their modules. A call of a method needs no path, so it does not count.
@@ -14,10 +15,13 @@ const ONE_WAY: &[&str] =
 /// What each top-level module uses. What `lib.rs` defines itself counts as the module `lib`, which uses all others.
 type Graph = BTreeMap<String, BTreeSet<String>>;
 
-/// A name that a `use` statement binds, and the first name of its path.
+/// The names from the root of a package to an item.
+type Path = Vec<String>;
+
+/// A name that a `use` statement binds, and its path.
 struct Import {
     name: String,
-    from: String,
+    path: Path,
 }
 
 #[test]
@@ -92,34 +96,88 @@ fn no_re_export_hides_a_circle() {
     }
 }
 
+#[test]
+fn the_modules_of_a_folder_count_one_by_one() {
+    let circle_with = |file: &str, text: &str| {
+        let files = [
+            ("lib", "pub use f::g::a::A;"),
+            ("f", "//! A folder.\nmod b;\npub(crate) mod g;"),
+            ("f/g", "mod a;\nmod c;"),
+            ("f/g/a", "use crate::f::b::B;"),
+            ("f/g/c", ""),
+            ("f/b", ""),
+            (file, text),
+        ];
+        circle(&graph(&files.map(|(name, text)| (name.to_owned(), text.to_owned()))))
+    };
+    for (file, text) in [
+        ("f/b", "use crate::f::g::{c::C, a};"),
+        ("f/b", "use super::g::a::A;"),
+        ("f/b/inner", "fn f() { super::super::g::a::go() }"),
+        ("f/b", "use crate::A;"),
+        ("f/b", "use crate::f::g;"),
+        ("f/b", "use crate::f::g::*;"),
+    ] {
+        assert_eq!(circle_with(file, text).as_deref(), Some("f/b -> f/g/a -> f/b"), "{text}");
+    }
+    assert_eq!(circle_with("f/b", "use crate::f::g::c::C;"), None);
+}
+
 /// Each file is named by its path below `src`, without `.rs`.
 fn graph(files: &[(String, String)]) -> Graph {
-    let top = |name: &str| name.split('/').next().unwrap().to_owned();
-    let mut graph: Graph = files.iter().map(|(name, _)| (top(name), BTreeSet::new())).collect();
-    let modules: BTreeSet<String> = graph.keys().cloned().collect();
+    let folders = BTreeSet::from_iter(
+        files.iter().filter(|(name, text)| name != "lib" && is_folder(text)).map(|(name, _)| name.clone()),
+    );
+    let path_of = |name: &str| Path::from_iter(name.split('/').map(str::to_owned));
+    let tops = files.iter().map(|(name, _)| top(&path_of(name), &folders));
+    let modules: BTreeSet<String> = tops.filter(|top| !folders.contains(top)).collect();
     let imports = imported_names(&files.iter().find(|(name, _)| name == "lib").unwrap().1);
-    for (name, text) in files.iter().filter(|(name, _)| name != "lib") {
-        for used in names_at_root(text, name.split('/').count()) {
-            let mut homes = origins(&used, &imports);
+    let mut graph: Graph = modules.iter().map(|module| (module.clone(), BTreeSet::new())).collect();
+    for (name, text) in files.iter().filter(|(name, _)| name != "lib" && !folders.contains(name)) {
+        let own = top(&path_of(name), &folders);
+        for used in used_paths(text, &path_of(name)) {
+            let tops = Vec::from_iter(origins(used, &imports).iter().map(|path| top(path, &folders)));
+            // Whoever imports a folder may use all that is in it.
+            let is_used = |module: &&String| {
+                tops.iter().any(|top| *module == top || module.starts_with(&format!("{top}/")))
+            };
+            let mut homes: BTreeSet<String> = modules.iter().filter(is_used).cloned().collect();
             // What is neither a module nor imported is defined in `lib.rs`, or comes from a glob.
-            if homes.len() == 1 && !modules.contains(&used) {
+            if homes.is_empty() && tops.len() == 1 {
                 homes.insert("lib".to_owned());
             }
-            homes.retain(|home| modules.contains(home) && *home != top(name));
-            graph.get_mut(&top(name)).unwrap().extend(homes);
+            homes.remove(&own);
+            graph.get_mut(&own).unwrap().extend(homes);
         }
     }
     graph.insert("lib".to_owned(), modules.into_iter().filter(|module| module != "lib").collect());
     graph
 }
 
-/// A name at the root of the package, and the first names of all paths through which `lib.rs` has imported it.
-fn origins(name: &str, imports: &[Import]) -> BTreeSet<String> {
-    let mut origins = BTreeSet::from([name.to_owned()]);
-    while let Some(import) =
-        imports.iter().find(|it| origins.contains(&it.name) && !origins.contains(&it.from))
-    {
-        origins.insert(import.from.clone());
+fn is_folder(text: &str) -> bool {
+    let tokens = tokens(text);
+    let is_declaration =
+        |statement: &[String]| matches!(statement, [.., keyword, _, end] if keyword == "mod" && end == ";");
+    !tokens.is_empty()
+        && !tokens.contains(&"{".to_owned())
+        && tokens.split_inclusive(|token| token == ";").all(is_declaration)
+}
+
+/// The beginning of a path, up to its first name that is no folder.
+fn top(path: &[String], folders: &BTreeSet<String>) -> String {
+    let length = (1..path.len()).find(|length| !folders.contains(&path[..*length].join("/")));
+    path[..length.unwrap_or(path.len())].join("/")
+}
+
+/// A path, and all paths that it stands for by the imports of `lib.rs`.
+fn origins(path: Path, imports: &[Import]) -> Vec<Path> {
+    let mut origins = vec![path];
+    let mut unused = Vec::from_iter(imports);
+    let mut next = 0;
+    while let Some(path) = origins.get(next).cloned() {
+        let followed = unused.extract_if(.., |import| path.first() == Some(&import.name));
+        origins.extend(followed.map(|import| [&import.path, &path[1..]].concat()));
+        next += 1;
     }
     origins
 }
@@ -133,69 +191,65 @@ fn imported_names(text: &str) -> Vec<Import> {
         match token.as_str() {
             "{" => depth += 1,
             "}" => depth -= 1,
-            "use" if depth == 0 && tokens[at + 1] != "<" => imports.extend(leaves(&tokens[at + 1..])),
+            "use" if depth == 0 && tokens[at + 1] != "<" => {
+                read_tree(&tokens[at + 1..], Path::new(), &mut imports);
+            }
             _ => {}
         }
     }
     imports
 }
 
-/// Reads the tree of one `use` statement, up to its semicolon.
-fn leaves(tokens: &[String]) -> Vec<Import> {
-    let mut imports = Vec::new();
-    let mut path: Vec<&String> = Vec::new();
-    // The length of the path at each open brace.
-    let mut groups = Vec::new();
-    for (token, next) in tokens.iter().zip(&tokens[1..]) {
-        match token.as_str() {
-            ";" => break,
-            "{" => groups.push(path.len()),
-            "}" => drop(groups.pop()),
-            "," => path.truncate(groups.last().copied().unwrap_or(0)),
-            ":" | "as" | "crate" => {}
-            word => {
-                if word != "self" {
-                    path.push(token);
-                }
-                if [",", "}", ";"].contains(&next.as_str()) {
-                    imports.push(Import { name: path[path.len() - 1].clone(), from: path[0].clone() });
-                }
-            }
-        }
-    }
-    imports
-}
-
-/// The first names of the paths that reach the root of the package, from a file that is `depth` modules below it.
-fn names_at_root(text: &str, depth: usize) -> Vec<String> {
-    let (tokens, mut names) = (tokens(text), Vec::new());
-    let tokens = Vec::from_iter(tokens.iter().map(String::as_str));
-    // For each open brace, whether it begins a module.
+/// The paths of a file that begin with `crate` or `super`, from the root of the package.
+fn used_paths(text: &str, module: &[String]) -> Vec<Path> {
+    let tokens = tokens(text);
+    let mut used = Vec::new();
+    // For each open brace, the module that it begins.
     let mut blocks = Vec::new();
     for (at, token) in tokens.iter().enumerate() {
-        match *token {
-            "{" => blocks.push(at >= 2 && tokens[at - 2] == "mod"),
+        match token.as_str() {
+            "{" => blocks.push((at >= 2 && tokens[at - 2] == "mod").then(|| tokens[at - 1].clone())),
             "}" => drop(blocks.pop()),
+            "crate" | "super"
+                if tokens[at + 1] == ":" && !tokens[..at].ends_with(&[":", ":"].map(str::to_owned)) =>
+            {
+                let here = module.iter().chain(blocks.iter().flatten()).cloned().collect();
+                read_tree(&tokens[at..], here, &mut used);
+            }
             _ => {}
         }
-        let depth = depth + blocks.iter().filter(|is_module| **is_module).count();
-        let roots = [vec!["crate", ":", ":"], ["super", ":", ":"].repeat(depth)];
-        let Some(path) = roots.iter().find_map(|root| tokens[at..].strip_prefix(&root[..])) else { continue };
-        let (mut open, mut before) = (0, "{");
-        for token in path {
-            match *token {
-                "{" => open += 1,
-                "}" => open -= 1,
-                name if open <= 1 && ["{", ","].contains(&before) => names.push(name.to_owned()),
-                _ => {}
-            }
-            before = token;
-            if open == 0 {
-                break;
-            }
-        }
     }
-    names
+    used.into_iter().map(|import| import.path).collect()
+}
+
+/// Reads a path or a tree of paths that continues `path`, and returns the tokens after it.
+fn read_tree<'a>(mut tokens: &'a [String], mut path: Path, leaves: &mut Vec<Import>) -> &'a [String] {
+    loop {
+        match tokens[0].as_str() {
+            "{" => {
+                while tokens[0] != "}" && tokens[1] != "}" {
+                    tokens = read_tree(&tokens[1..], path.clone(), leaves);
+                }
+                return &tokens[if tokens[0] == "}" { 1 } else { 2 }..];
+            }
+            "crate" => path.clear(),
+            "super" => drop(path.pop()),
+            "self" | "*" => {}
+            name => path.push(name.to_owned()),
+        }
+        let (name, rest) = match &tokens[1..] {
+            [one, two, rest @ ..] if one == ":" && two == ":" => {
+                tokens = rest;
+                continue;
+            }
+            [keyword, name, rest @ ..] if keyword == "as" => (name, rest),
+            rest if tokens[0] == "self" => (&path[path.len() - 1], rest),
+            rest => (&tokens[0], rest),
+        };
+        let name = name.clone();
+        leaves.push(Import { name, path });
+        return rest;
+    }
 }
 
 /// Words and single marks, without comments.

@@ -1,4 +1,4 @@
-//! Counts the requests of a simulated edge for the planner, as `edge/src/demand.rs` does.
+//! Counts the requests of a simulated edge for the planner, as `edge/src/base/demand.rs` does.
 
 use types::fleet::{Demand, Flow};
 

@@ -1,4 +1,4 @@
-//! The edge of all simulations. It joins the decisions of [`routing`] as `edge/src/attempts.rs` does, and sends nothing.
+//! The edge of all simulations. It joins the decisions of [`routing`] as `edge/src/steps/attempts.rs` does, and sends nothing.
 //!
 //! A simulation has the clock, the network and the engines. It lets the edge [admit](SimulatedEdge::admit) a request,
 //! [choose](SimulatedEdge::choose) a node and [send](SimulatedEdge::send) an attempt, and tells it what has come of that.
@@ -108,7 +108,7 @@ impl SimulatedEdge {
         round.second_after(predicted, &choice.node.region, version, &self.budgets, now)
     }
 
-    /// Decides about a second attempt, as `edge/src/attempts/race.rs` does, and pays for it.
+    /// Decides about a second attempt, as `edge/src/steps/attempts/race.rs` does, and pays for it.
     pub fn pay_for_second(
         &mut self,
         request: SimulatedRequest<'_>,
@@ -154,7 +154,7 @@ impl SimulatedEdge {
 }
 
 impl<'a> SimulatedRequest<'a> {
-    /// How long the request may wait at the edge after this refusal, as in `edge/src/attempts/cold.rs`.
+    /// How long the request may wait at the edge after this refusal, as in `edge/src/steps/attempts/cold.rs`.
     pub fn hold_after(&self, refused: &NoRoute, round: &Round) -> Option<Duration> {
         let hold = self.hold?;
         if !waiting::may_scale_away(refused) {

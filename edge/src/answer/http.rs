@@ -1,21 +1,24 @@
 //! Reads a request from a client's connection, and answers those that no model has to work for.
 
 use super::{reject, upgraded};
-use crate::authorize::{Authorized, Credential};
-use crate::entrance::Entrance;
-use crate::network::client::{Client, ClientGone};
-use crate::network::listen::Answer;
-use crate::network::tunnels::Tunnels;
-use crate::origin::Origin;
-use crate::recipient::{Destination, Recipient};
-use crate::refusal::Refusal;
-use crate::refusal::stop::Stop;
-use crate::request::authenticate::credential;
-use crate::request::body_bytes::BodyBytes;
-use crate::request::receive::{self, Target};
-use crate::request::{Kind, Request, cors, prefix};
-use crate::request_record::Record;
-use crate::{Edge, models, own_usage, stored};
+use crate::Edge;
+use crate::base::entrance::Entrance;
+use crate::base::network::client::{Client, ClientGone};
+use crate::base::network::listen::Answer;
+use crate::base::network::tunnels::Tunnels;
+use crate::base::origin::Origin;
+use crate::base::refusal::Refusal;
+use crate::base::refusal::stop::Stop;
+use crate::features::batches::calls;
+use crate::features::models;
+use crate::features::own_usage;
+use crate::steps::authorize::{Authorized, Credential};
+use crate::steps::recipient::{Destination, Recipient};
+use crate::steps::record::Record;
+use crate::steps::request::authenticate::credential;
+use crate::steps::request::body_bytes::BodyBytes;
+use crate::steps::request::receive::{self, Target};
+use crate::steps::request::{Kind, Request, cors, prefix};
 use openai::pass_through::VOICES;
 use std::sync::Arc;
 use types::admin::dns::READY_PATH;
@@ -31,7 +34,7 @@ impl Answer for Arc<Edge> {
             let (Ok(()) | Err(ClientGone)) = Box::pin(self.answer_health_check(client)).await;
             return;
         }
-        if matches!(client.path(), own_usage::PATH | own_usage::PAGE_PATH) {
+        if matches!(client.path(), own_usage::query::PATH | own_usage::query::PAGE_PATH) {
             return Box::pin(self.answer_about_usage(client)).await;
         }
         if client.method() == "GET" && upgraded::is_asked_for(client) {
@@ -87,7 +90,7 @@ impl Edge {
                 return Box::pin(models::show(self, client, &caller, record, &model)).await.map(|()| None);
             }
             Target::Stored(call) => {
-                return Box::pin(stored::answer(self, client, &caller, record, *call)).await.map(|()| None);
+                return Box::pin(calls::answer(self, client, &caller, record, *call)).await.map(|()| None);
             }
         };
         Ok(Some((caller, request)))
@@ -101,11 +104,11 @@ impl Edge {
                 return Ok(());
             }
             receive::head_of_read(client)?;
-            if client.path() == own_usage::PAGE_PATH {
-                return own_usage::page(client, record.request_id()).await;
+            if client.path() == own_usage::query::PAGE_PATH {
+                return own_usage::query::page(client, record.request_id()).await;
             }
             let caller = self.authorize_client(client, None, &mut record).await?;
-            own_usage::show(self, client, &caller, record.request_id()).await
+            own_usage::query::show(self, client, &caller, record.request_id()).await
         };
         if let Err(stop) = steps.await {
             reject(&stop, &mut Recipient::new(Destination::Client(client)), &mut record).await;

@@ -2,18 +2,19 @@
 //! billed. The connection only orders them, and remembers the latest response of each lane.
 
 use super::Sender;
-use crate::authorize::Credential;
-use crate::entrance::Entrance;
-use crate::origin::Origin;
-use crate::recipient::Destination;
-use crate::recipient::turn::{Remembered, Turn};
-use crate::refusal::Refusal;
-use crate::refusal::stop::Stop;
-use crate::relay::realtime::{CONNECTION_MAX, TOO_OLD};
-use crate::request::Kind;
-use crate::request::body_bytes::BodyBytes;
-use crate::request::upgrade::{Closing, poll_message};
-use crate::{Edge, parse};
+use crate::Edge;
+use crate::base::entrance::Entrance;
+use crate::base::origin::Origin;
+use crate::base::parse;
+use crate::base::refusal::Refusal;
+use crate::base::refusal::stop::Stop;
+use crate::steps::authorize::Credential;
+use crate::steps::recipient::Destination;
+use crate::steps::recipient::turn::{Remembered, Turn};
+use crate::steps::relay::realtime::{CONNECTION_MAX, TOO_OLD};
+use crate::steps::request::Kind;
+use crate::steps::request::body_bytes::BodyBytes;
+use crate::steps::request::upgrade::{Closing, poll_message};
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};

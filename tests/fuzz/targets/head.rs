@@ -4,7 +4,7 @@
 
 use libfuzzer_sys::fuzz_target;
 
-#[path = "../../../edge/src/network/head.rs"]
+#[path = "../../../edge/src/base/network/head.rs"]
 mod head;
 
 fuzz_target!(|bytes: &[u8]| {

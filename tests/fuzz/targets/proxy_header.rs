@@ -4,7 +4,7 @@
 
 use libfuzzer_sys::fuzz_target;
 
-#[path = "../../../edge/src/network/proxy_header.rs"]
+#[path = "../../../edge/src/base/network/proxy_header.rs"]
 mod proxy_header;
 
 fuzz_target!(|bytes: &[u8]| {

@@ -1,4 +1,4 @@
-//! What edges learn about nodes beside the responses to requests. As in `edge/src/probe.rs`, each edge probes the nodes that
+//! What edges learn about nodes beside the responses to requests. As in `edge/src/process/probe.rs`, each edge probes the nodes that
 //! routing wants watched. As in `control-plane/src/signal.rs`, it gets reports and a briefing from its voter each second.
 
 use super::control::MODEL;

@@ -1,5 +1,5 @@
 //! Responses that have begun, and their resumes when they break or fall silent. It follows
-//! `edge/src/relay/delivery.rs`.
+//! `edge/src/steps/relay/delivery.rs`.
 
 use super::attempts::Attempt;
 use super::{Event, Request, World, version};
@@ -135,6 +135,6 @@ impl World<'_> {
     }
 }
 
-/// As in `edge/src/attempts/stall_timeout.rs`: the least time beyond a stream's rhythm before another node is asked.
+/// As in `edge/src/steps/attempts/stall_timeout.rs`: the least time beyond a stream's rhythm before another node is asked.
 const SILENCE_EXTRA_MIN: Duration = Duration::from_millis(700);
 const WATCH_AGAIN_AFTER: Duration = Duration::from_millis(250);

@@ -1,0 +1,595 @@
+//! The tenant table: API keys, their tenants and the tenants' policies. Every edge has all of them.
+//!
+//! Rows point into the snapshot that this edge holds anyway, so a key costs one pointer. A tenant's policy is looked up
+//! for each request, so a policy of many tenants changes in one place.
+
+pub(crate) mod buckets;
+mod row;
+pub(crate) mod subject;
+
+use crate::base::origin::Origin;
+use crate::features::guards::table::{CompiledGuard, Gate, GuardTable};
+use ::quota::Subject;
+use buckets::TenantQuota;
+use client::{Changed, Event, Snapshot};
+use parking_lot::{Mutex, RwLock};
+use row::{KeyRow, PolicyRow, TenantRow};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::mem;
+use std::ops::Deref;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use subtle::ConstantTimeEq;
+use types::intent::{
+    EnginePriority, Key, Kind, Limits, NearLimit, OnStale, Policy, PromptCache, Resource, ResourceId, Resume,
+    Revision, Stored, Tenant,
+};
+use types::{
+    ApiKey, GuardName, KeyHash, KeyId, ModelName, Owner, Priority, RegionName, StoredId, TenantName, UnixMs,
+};
+
+#[derive(Debug, Default)]
+pub(crate) struct TenantTable {
+    /// `None` until the first snapshot. The lock is held only for a few lines at a time.
+    rows: RwLock<Option<Rows>>,
+}
+
+#[derive(Debug, Default)]
+struct Rows {
+    keys: HashSet<KeyRow>,
+    /// Recently revoked keys of tenants that this edge has served, so that operators learn who still sends one.
+    revoked: HashSet<KeyRow>,
+    tenants: HashSet<TenantRow>,
+    policies: HashSet<PolicyRow>,
+    private_models: PrivateModels,
+    /// `None` in a cluster without guards, for the same reason.
+    guards: Option<Arc<GuardTable>>,
+    /// Only tenants that have sent requests to this edge have an entry. With a million tenants, most never do.
+    entries: HashMap<TenantName, Arc<TenantEntry>>,
+}
+
+/// `None` in most clusters, so that requests have no count of references to share.
+type PrivateModels = Option<Arc<BTreeSet<ModelName>>>;
+
+/// What a tenant uses of this edge now. It stays the same when the tenant's configuration changes.
+#[derive(Debug, Default)]
+pub(crate) struct TenantEntry {
+    pub(crate) requests: AtomicUsize,
+    /// Size of the bodies of requests in progress. They are kept until the response is complete, for further attempts.
+    pub(crate) body_bytes: AtomicUsize,
+    pub(crate) was_served: AtomicBool,
+    pub(crate) guard_gates: Mutex<BTreeMap<GuardName, Arc<Gate>>>,
+    /// Created by the first request with a limit.
+    quota: OnceLock<Box<TenantQuota>>,
+}
+
+/// Some tenants, by name.
+pub(crate) type TenantEntries = Vec<(TenantName, Arc<TenantEntry>)>;
+
+/// The tenant and key of a request, with their configuration. Of later changes, only those of [`Residency`] affect the
+/// request.
+#[derive(Debug)]
+pub(crate) struct Caller {
+    pub(crate) tenant: TenantName,
+    pub(crate) entry: Arc<TenantEntry>,
+    /// Set if a token stands for the key.
+    pub(crate) subject: Option<Arc<subject::Subject>>,
+    pub(crate) origin: Origin,
+    row: TenantRow,
+    policy: Option<PolicyRow>,
+    key: KeyRow,
+    private_models: PrivateModels,
+    guards: Option<Arc<GuardTable>>,
+}
+
+/// Where requests of a tenant may go at one moment. Each attempt of a request looks again. `None` if the tenant was
+/// removed: then nothing says where its requests may go.
+#[derive(Debug)]
+pub(crate) struct Residency(Option<Option<PolicyRow>>);
+
+/// The revisions of a tenant and of its policy. No earlier tenant of the same name had them.
+pub(crate) type Stamp = [Revision; 2];
+
+/// Why a key is refused.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum KeyRefused {
+    Unknown,
+    /// In these two cases the secret is right, so the tenant is known.
+    Expired(TenantName),
+    Revoked(TenantName),
+    /// There is no tenant table yet.
+    NoTable,
+}
+
+/// The size of the table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct Counts {
+    pub(crate) keys: usize,
+    pub(crate) tenants: usize,
+}
+
+impl TenantEntry {
+    pub(crate) fn quota(&self) -> &TenantQuota {
+        self.quota.get_or_init(Box::default)
+    }
+}
+
+impl TenantTable {
+    /// Finds the tenant of a key. The secret is hashed and compared even if the id is unknown, so that the time of the
+    /// response does not reveal which ids exist.
+    pub(crate) fn owner(&self, shown: &ApiKey, origin: Origin, now: UnixMs) -> Result<Caller, KeyRefused> {
+        self.find(shown.id(), Some(&shown.hash()), origin, now)
+    }
+
+    /// The same for a key that needs no secret, because a token stands for it.
+    pub(crate) fn owner_by_id(&self, id: KeyId, origin: Origin, now: UnixMs) -> Result<Caller, KeyRefused> {
+        self.find(id, None, origin, now)
+    }
+
+    fn find(
+        &self,
+        id: KeyId,
+        hash: Option<&KeyHash>,
+        origin: Origin,
+        now: UnixMs,
+    ) -> Result<Caller, KeyRefused> {
+        let (key, tenant, is_revoked, private_models, guards) = {
+            let rows = self.rows.read();
+            let rows = rows.as_ref().ok_or(KeyRefused::NoTable)?;
+            let key = rows.keys.get(&id).cloned();
+            let tenant = key.as_ref().and_then(|key| rows.tenant_of(key));
+            let is_revoked = key.is_none();
+            (
+                key.or_else(|| rows.revoked.get(&id).cloned()),
+                tenant,
+                is_revoked,
+                rows.private_models.clone(),
+                rows.guards.clone(),
+            )
+        };
+        let kept = key.as_ref().map_or(&[0; 32], |key| key.hash.as_bytes());
+        let proven = hash.is_none_or(|hash| hash.as_bytes().ct_eq(kept).into());
+        let key = key.filter(|_| proven).ok_or(KeyRefused::Unknown)?;
+        if is_revoked {
+            return Err(KeyRefused::Revoked(key.tenant.clone()));
+        }
+        if origin.is_new_use() && key.expires_unix_ms.has_passed(now) {
+            return Err(KeyRefused::Expired(key.tenant.clone()));
+        }
+        let (row, policy, entry) = tenant.ok_or(KeyRefused::Unknown)?;
+        let tenant = row.name.clone();
+        let entry = entry.unwrap_or_else(|| self.add_entry(&tenant));
+        Ok(Caller { tenant, entry, subject: None, origin, row, policy, key, private_models, guards })
+    }
+
+    fn add_entry(&self, tenant: &TenantName) -> Arc<TenantEntry> {
+        let mut rows = self.rows.write();
+        // If the tenant was deleted just now, its last requests are still answered, but no entry is kept.
+        let rows = rows.as_mut().filter(|rows| rows.tenants.contains(tenant));
+        rows.map(|rows| rows.entries.entry(tenant.clone()).or_default().clone()).unwrap_or_default()
+    }
+
+    /// Applies a snapshot. If it has problems, returns them all and leaves the table unchanged.
+    pub(crate) fn take(&self, snapshot: &Snapshot, changed: Changed<'_>) -> Result<(), Vec<String>> {
+        match changed {
+            Changed::These(events) if self.is_loaded() => {
+                let problems = problems_of_change(snapshot, events);
+                if !problems.is_empty() {
+                    return Err(problems);
+                }
+                let mut rows = self.rows.write();
+                rows.get_or_insert_default().change(events);
+            }
+            Changed::These(_) | Changed::Whole => {
+                // Allocated at full size, because growing tables would leave behind memory that allocators keep for
+                // long.
+                let mut whole = Rows {
+                    keys: HashSet::with_capacity(snapshot.count(Kind::Key)),
+                    tenants: HashSet::with_capacity(snapshot.count(Kind::Tenant)),
+                    ..Rows::default()
+                };
+                snapshot.resources().for_each(|stored| whole.put(stored));
+                let problems = problems(snapshot.resources(), |id| whole.has(id));
+                if !problems.is_empty() {
+                    return Err(problems);
+                }
+                let gone = self.served_but_not_in(&whole);
+                let before = {
+                    let mut rows = self.rows.write();
+                    // Entries are kept, because their requests are still in progress.
+                    whole.entries =
+                        rows.as_mut().map(|rows| mem::take(&mut rows.entries)).unwrap_or_default();
+                    whole.revoked =
+                        rows.as_mut().map(|rows| mem::take(&mut rows.revoked)).unwrap_or_default();
+                    gone.iter().for_each(|name| drop(whole.entries.remove(name)));
+                    rows.replace(whole)
+                };
+                // Freed without the lock, because a large table takes longer than a request should wait.
+                drop(before);
+            }
+        }
+        Ok(())
+    }
+
+    fn served_but_not_in(&self, whole: &Rows) -> Vec<TenantName> {
+        let rows = self.rows.read();
+        let asked = rows.iter().flat_map(|rows| rows.entries.keys());
+        asked.filter(|name| !whole.tenants.contains(*name)).cloned().collect()
+    }
+
+    /// Where the tenant's requests may go now.
+    pub(crate) fn residency(&self, tenant: &TenantName) -> Residency {
+        let rows = self.rows.read();
+        Residency(rows.as_ref().and_then(|rows| rows.policy_of(rows.tenants.get(tenant)?)))
+    }
+
+    /// The regions that a tenant's requests may go to (`None` = all) and their priority. Returns `None` if there is
+    /// no such tenant.
+    pub(crate) fn policy_of(&self, name: &TenantName) -> Option<(Option<Vec<RegionName>>, Priority)> {
+        let policy = self.residency(name).0?;
+        Some(policy.map_or_else(Default::default, |policy| (policy.regions.clone(), policy.priority)))
+    }
+
+    /// Like [`Caller::may_know`], for any key of the tenant.
+    pub(crate) fn may_know(&self, tenant: &TenantName, model: &str, routed: &BTreeSet<ModelName>) -> bool {
+        let rows = self.rows.read();
+        let Some(rows) = rows.as_ref() else { return false };
+        rows.tenants.get(tenant).is_some_and(|tenant| may_know(tenant, model, routed, &rows.private_models))
+    }
+
+    /// The policy that a tenant has now. `None` if it has none or was removed.
+    pub(crate) fn policy_of_owner(&self, owner: &Owner) -> Option<impl Deref<Target = Policy> + use<>> {
+        let rows = self.rows.read();
+        let rows = rows.as_ref()?;
+        rows.policy_of(rows.tenants.get(&owner.tenant).filter(|tenant| tenant.owner() == *owner)?)?
+    }
+
+    /// `None` unless the tenant exists and has a policy.
+    pub(crate) fn stamp(&self, tenant: &TenantName) -> Option<Stamp> {
+        let rows = self.rows.read();
+        let tenant = rows.as_ref()?.tenants.get(tenant)?;
+        Some(tenant.stamp(&rows.as_ref()?.policy_of(tenant)??))
+    }
+
+    pub(crate) fn has_key(&self, tenant: &TenantName, id: KeyId) -> bool {
+        self.rows.read().as_ref().and_then(|rows| rows.keys.get(&id)).is_some_and(|key| key.tenant == *tenant)
+    }
+
+    /// Whether a job of this key may go on: the key is not revoked, and no operator has cancelled the job.
+    pub(crate) fn keeps_job(&self, key: KeyId, job: &StoredId) -> bool {
+        let rows = self.rows.read();
+        let tenant = rows.as_ref().and_then(|rows| rows.tenants.get(&rows.keys.get(&key)?.tenant));
+        tenant.is_some_and(|tenant| !tenant.cancelled_batches.contains(job))
+    }
+
+    pub(crate) fn is_loaded(&self) -> bool {
+        self.rows.read().is_some()
+    }
+
+    pub(crate) fn counts(&self) -> Counts {
+        let rows = self.rows.read();
+        let count = |rows: &Rows| Counts { keys: rows.keys.len(), tenants: rows.tenants.len() };
+        rows.as_ref().map_or(Counts::default(), count)
+    }
+}
+
+impl Rows {
+    #[deny(clippy::wildcard_enum_match_arm)]
+    fn change(&mut self, events: &[Event]) {
+        for event in events {
+            match event {
+                Event::Put(stored) => self.put(stored),
+                Event::Delete(ResourceId::Key(id)) => self.revoke(id),
+                Event::Delete(ResourceId::Tenant(name)) => {
+                    self.tenants.remove(name);
+                    if self.entries.remove(name).is_some() {
+                        self.revoked.retain(|key| key.tenant != *name);
+                    }
+                }
+                Event::Delete(ResourceId::Policy(name)) => drop(self.policies.remove(name)),
+                Event::Delete(ResourceId::Model(name)) => self.set_private(name, false),
+                Event::Delete(ResourceId::Guard(name)) => drop(self.guards().by_name.remove(name)),
+                Event::Delete(ResourceId::Region(name)) => self.set_guards(name, &[]),
+                Event::Delete(
+                    ResourceId::Zone(..)
+                    | ResourceId::Node(_)
+                    | ResourceId::Version(_)
+                    | ResourceId::Deployment(_)
+                    | ResourceId::Drain(_)
+                    | ResourceId::Pool(_)
+                    | ResourceId::Split(_)
+                    | ResourceId::Rollout(_)
+                    | ResourceId::Freeze
+                    | ResourceId::Domain(_)
+                    | ResourceId::Frontend(_)
+                    | ResourceId::DnsKey(..)
+                    | ResourceId::Certificate(_)
+                    | ResourceId::Acme(_)
+                    | ResourceId::Issuer(_),
+                ) => {}
+            }
+        }
+    }
+
+    fn revoke(&mut self, id: &KeyId) {
+        let was_served =
+            |key: &KeyRow| self.entries.get(&key.tenant).is_some_and(|it| it.was_served.load(Relaxed));
+        if let Some(key) = self.keys.take(id).filter(was_served) {
+            if self.revoked.len() >= REVOKED_MAX {
+                self.revoked.clear();
+            }
+            self.revoked.insert(key);
+        }
+    }
+
+    #[deny(clippy::wildcard_enum_match_arm)]
+    fn put(&mut self, stored: &Arc<Stored>) {
+        match &stored.resource {
+            Resource::Key(_) => drop(KeyRow::from_stored(stored).map(|row| self.keys.replace(row))),
+            Resource::Tenant(_) => drop(TenantRow::from_stored(stored).map(|row| self.tenants.replace(row))),
+            Resource::Policy(_) => drop(PolicyRow::from_stored(stored).map(|row| self.policies.replace(row))),
+            Resource::Model(model) => self.set_private(&model.name, model.private),
+            Resource::Region(region) => self.set_guards(&region.name, &region.guards),
+            Resource::Guard(guard) => {
+                let known = CompiledGuard::new((**guard).clone(), stored.revision);
+                self.guards().by_name.insert(guard.name.clone(), Arc::new(known));
+            }
+            // Issuers have a table of their own, and this one does not follow the other kinds.
+            Resource::Zone(_)
+            | Resource::Node(_)
+            | Resource::Version(_)
+            | Resource::Deployment(_)
+            | Resource::Drain(_)
+            | Resource::Pool(_)
+            | Resource::Split(_)
+            | Resource::Rollout(_)
+            | Resource::Freeze(_)
+            | Resource::Domain(_)
+            | Resource::Frontend(_)
+            | Resource::DnsKey(_)
+            | Resource::Certificate(_)
+            | Resource::Acme(_)
+            | Resource::Issuer(_) => {}
+        }
+    }
+
+    fn guards(&mut self) -> &mut GuardTable {
+        Arc::make_mut(self.guards.get_or_insert_default())
+    }
+
+    fn set_guards(&mut self, region: &RegionName, guards: &[GuardName]) {
+        if !guards.is_empty() {
+            self.guards().of_regions.insert(region.clone(), guards.to_vec());
+        } else if self.guards.is_some() {
+            self.guards().of_regions.remove(region);
+        }
+    }
+
+    fn set_private(&mut self, model: &ModelName, is_private: bool) {
+        if is_private {
+            Arc::make_mut(self.private_models.get_or_insert_default()).insert(model.clone());
+        } else if let Some(private) = &mut self.private_models {
+            Arc::make_mut(private).remove(model);
+        }
+    }
+
+    fn has(&self, id: &ResourceId) -> bool {
+        match id {
+            ResourceId::Tenant(name) => self.tenants.contains(name),
+            ResourceId::Policy(name) => self.policies.contains(name),
+            _ => false,
+        }
+    }
+
+    /// Returns `None` if the tenant or its policy is missing.
+    fn tenant_of(&self, key: &Key) -> Option<(TenantRow, Option<PolicyRow>, Option<Arc<TenantEntry>>)> {
+        let tenant = self.tenants.get(&key.tenant)?;
+        Some((tenant.clone(), self.policy_of(tenant)?, self.entries.get(&key.tenant).cloned()))
+    }
+
+    /// The policy of a tenant, which may have none. Returns `None` if it has one that is missing: without the policy,
+    /// requests could leave their regions.
+    fn policy_of(&self, tenant: &TenantRow) -> Option<Option<PolicyRow>> {
+        match &tenant.policy {
+            Some(name) => Some(Some(self.policies.get(name)?.clone())),
+            None => Some(None),
+        }
+    }
+}
+
+impl Residency {
+    /// The allowed regions; `None` = all.
+    pub(crate) fn regions(&self) -> Option<&[RegionName]> {
+        match &self.0 {
+            Some(policy) => policy.as_ref()?.regions.as_deref(),
+            None => Some(&[]),
+        }
+    }
+}
+
+impl Caller {
+    /// The regions that the tenant's requests may go to; `None` = all.
+    pub(crate) fn regions(&self) -> Option<&[RegionName]> {
+        self.policy().and_then(|policy| policy.regions.as_deref())
+    }
+
+    pub(crate) fn priority(&self) -> Priority {
+        match &self.policy {
+            _ if self.origin.is_batch() => Priority::Batch,
+            Some(policy) => policy.priority,
+            None => Priority::default(),
+        }
+    }
+
+    /// Whether and how a broken stream is resumed.
+    pub(crate) fn resume(&self) -> Resume {
+        self.policy().map_or(Resume::default(), |policy| policy.resume)
+    }
+
+    /// What happens to its limits while no voter grants credit.
+    pub(crate) fn on_stale(&self) -> OnStale {
+        self.policy().map_or(OnStale::default(), |policy| policy.on_stale)
+    }
+
+    /// What happens near a limit, before requests are refused.
+    pub(crate) fn near_limit(&self) -> Option<NearLimit> {
+        self.policy().and_then(|policy| policy.near_limit)
+    }
+
+    /// Calls `each` with all limits that apply to a request for `model`, and with their subject.
+    pub(crate) fn each_limits(&self, model: &str, mut each: impl FnMut(&dyn Fn() -> Subject, &Limits)) {
+        each(&|| Subject::Tenant, &self.row.limits);
+        // There are at most a few, so a search is fast.
+        let for_model = self.row.model_limits.iter().find(|(name, _)| name.as_str() == model);
+        if let Some((name, limits)) = for_model {
+            each(&|| Subject::Model(name.clone()), limits);
+        }
+        each(&|| Subject::Key(self.key.id), &self.key.limits);
+    }
+
+    pub(crate) fn engine_priority(&self) -> EnginePriority {
+        self.policy().map_or(EnginePriority::default(), |policy| policy.engine_priority)
+    }
+
+    pub(crate) fn prompt_cache(&self) -> PromptCache {
+        self.policy().map_or(PromptCache::default(), |policy| policy.prompt_cache)
+    }
+
+    /// Rejects a field that is meant for routers, unless the tenant is trusted with those.
+    pub(crate) fn check_field(&self, engine_field: Option<String>) -> Result<(), openai::BadRequest> {
+        let forbidden = engine_field.filter(|_| !self.policy().is_some_and(|policy| policy.engine_fields));
+        forbidden.map_or(Ok(()), |name| Err(openai::engine_fields::rejection(name)))
+    }
+
+    /// Whether the tenant names guards, or the region of this edge does.
+    pub(crate) fn is_guarded(&self, here: &RegionName) -> bool {
+        !self.row.guards.is_empty() || self.guards.as_ref().is_some_and(|it| it.of_regions.contains_key(here))
+    }
+
+    /// `None` if one of them is missing, so that no request may pass.
+    pub(crate) fn guards(&self, here: &RegionName) -> Option<Vec<Arc<CompiledGuard>>> {
+        let table = self.guards.as_ref()?;
+        let names: BTreeSet<_> =
+            self.row.guards.iter().chain(table.of_regions.get(here).into_iter().flatten()).collect();
+        names.into_iter().map(|name| table.by_name.get(name).cloned()).collect()
+    }
+
+    pub(crate) fn takes_fallbacks(&self) -> bool {
+        self.policy().is_some_and(|policy| policy.fallbacks)
+    }
+
+    pub(crate) fn has_cache(&self) -> bool {
+        self.policy.as_ref().is_some_and(|policy| policy.cache_seconds.is_some())
+    }
+
+    /// How long an edge in this region may cache its responses, and for which state of the tenant.
+    pub(crate) fn cache_in(&self, region: &RegionName) -> Option<(Duration, Stamp)> {
+        let policy = self.policy.as_ref()?;
+        Some((policy.caches_in(region)?, self.row.stamp(policy)))
+    }
+
+    pub(crate) fn keeps_files(&self) -> bool {
+        self.policy().is_some_and(|policy| policy.keep_files_seconds.is_some())
+    }
+
+    /// How long the store of this region may keep its files.
+    pub(crate) fn keeps_files_in(&self, region: &RegionName) -> Option<Duration> {
+        self.policy()?.keeps_files_in(region)
+    }
+
+    /// `None` unless the tenant keeps responses.
+    pub(crate) fn owner_of_responses(&self) -> Option<Owner> {
+        self.policy()?.keep_responses_seconds.map(|_| self.row.owner())
+    }
+
+    /// The tenant's own names for models.
+    pub(crate) fn aliases(&self) -> impl Iterator<Item = &ModelName> {
+        self.policy().into_iter().flat_map(|policy| policy.aliases.keys())
+    }
+
+    /// The model that a name stands for. Scopes, limits and usage all go by that model.
+    pub(crate) fn resolve<'a>(&'a self, name: &'a str) -> &'a str {
+        self.policy().and_then(|policy| policy.aliases.get(name)).map_or(name, ModelName::as_str)
+    }
+
+    /// The key that the request was sent with.
+    pub(crate) fn key_id(&self) -> KeyId {
+        self.key.id
+    }
+
+    pub(crate) fn key(&self) -> &Key {
+        &self.key
+    }
+
+    pub(crate) fn settings(&self) -> &Tenant {
+        &self.row
+    }
+
+    /// It tells this tenant from an earlier one of the same name.
+    pub(crate) fn created(&self) -> UnixMs {
+        self.row.owner().created
+    }
+
+    /// Whether the lists of the key and of its tenant allow the model.
+    pub(crate) fn may_use(&self, model: &str) -> bool {
+        let allows = |list: Option<&[ModelName]>| list.is_none_or(|list| is_among(list, model));
+        allows(self.key.models.as_deref()) && allows(self.row.models.as_deref())
+    }
+
+    /// False for a private model of others. `routed` has the private models of the routing table.
+    pub(crate) fn may_know(&self, model: &str, routed: &BTreeSet<ModelName>) -> bool {
+        may_know(&self.row, model, routed, &self.private_models)
+    }
+
+    fn policy(&self) -> Option<&Policy> {
+        self.policy.as_deref()
+    }
+}
+
+fn may_know(tenant: &Tenant, model: &str, routed: &BTreeSet<ModelName>, private: &PrivateModels) -> bool {
+    let is_private = routed.contains(model) || private.as_ref().is_some_and(|it| it.contains(model));
+    !is_private || is_among(&tenant.private_models, model)
+}
+
+fn is_among(models: &[ModelName], model: &str) -> bool {
+    models.iter().any(|name| name.as_str() == model)
+}
+
+/// Finds references to missing resources after a change. Checks only what changed, unless a tenant or policy was
+/// deleted.
+fn problems_of_change(snapshot: &Snapshot, events: &[Event]) -> Vec<String> {
+    let gone: HashSet<&ResourceId> = events
+        .iter()
+        .filter_map(|event| match event {
+            Event::Delete(id @ (ResourceId::Tenant(_) | ResourceId::Policy(_))) => Some(id),
+            Event::Delete(_) | Event::Put(_) => None,
+        })
+        .collect();
+    let put = events.iter().filter_map(|event| match event {
+        Event::Put(stored) => Some(stored),
+        Event::Delete(_) => None,
+    });
+    let mut found = problems(put, |id| gone.contains(id) || snapshot.get(id).is_some());
+    if !gone.is_empty() {
+        found.extend(problems(snapshot.resources(), |id| !gone.contains(id)));
+    }
+    found
+}
+
+fn problems<'a>(
+    resources: impl Iterator<Item = &'a Arc<Stored>>,
+    is_there: impl Fn(&ResourceId) -> bool,
+) -> Vec<String> {
+    let problem = |stored: &Arc<Stored>| {
+        let named = stored.resource.granted_by()?;
+        (!is_there(&named)).then(|| format!("{} names {named}, which does not exist", stored.resource.id()))
+    };
+    resources.filter_map(problem).collect()
+}
+
+const REVOKED_MAX: usize = 10_000;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,116 @@
+//! Uploads, downloads and deletes files, in little memory.
+
+use super::{CALL_BYTES, Located, Shelf};
+use crate::base::network::client::Client;
+use crate::base::refusal::Refusal;
+use crate::base::refusal::stop::Stop;
+use crate::features::batches::stores::store::{CHUNK_BYTES, PART_BYTES, Unavailable, Upload, chunks};
+use crate::steps::record::Record;
+use crate::steps::request::body_bytes::BodyBytes;
+use crate::steps::request::receive;
+use batch::file::{self, BYTES_MAX, File, Form};
+use batch::names::{ABOUT, DATA, Kind};
+use bytes::Bytes;
+use openai::multipart::stream::{Piece, Reader};
+use serde_json::{Value, json};
+
+impl Shelf<'_> {
+    pub(super) async fn upload(&self, client: &mut Client, held: &mut BodyBytes) -> Result<Value, Stop> {
+        let reader = Reader::new(&receive::content_type(client)?.unwrap_or_default())?;
+        let announced = receive::announced_length(client)?;
+        if announced as u64 > BYTES_MAX + FORM_BYTES_MAX {
+            return Err(TOO_LARGE.into());
+        }
+        // Up to three parts are in memory at once. A body without a length may be of any size.
+        let part_bytes = if announced == 0 { PART_BYTES } else { announced.min(PART_BYTES) };
+        held.grow(CALL_BYTES + 3 * part_bytes)?;
+        let store = self.edge.stores.nearest(self.caller.regions()).ok_or(Refusal::NoStore)?;
+        let located @ Located { store, item, end } = &self.add(Kind::File, store).await?;
+        let stored = async {
+            let mut upload = store.upload(&item.name(DATA)).await?;
+            let received = receive_form(client, reader, &mut upload).await;
+            let file =
+                upload.end(received.and_then(|form| Ok(form.into_file(item.id.clone(), *end)?))).await?;
+            if file.expires < *end {
+                store.mark(item, file.expires, self.edge.stores.revision()).await?;
+            }
+            store.write(&item.name(ABOUT), &file).await?;
+            Ok(file.for_client())
+        };
+        let stored = stored.await;
+        match &stored {
+            // A write without a response may still arrive, so its marker stays to have it erased in time.
+            Err(Stop::Refused(Refusal::StoreUnavailable)) => drop(store.erase(item).await),
+            Err(_) => drop(self.remove(located).await),
+            Ok(_) => {}
+        }
+        stored
+    }
+
+    pub(super) async fn file(
+        &self,
+        Located { store, item, end }: &Located,
+    ) -> Result<Option<File>, Unavailable> {
+        let file = store.file(item).await?.filter(|file| self.edge.clock.wall() < file.expires);
+        Ok(file.map(|file| File { expires: file.expires.min(*end), ..file }))
+    }
+
+    pub(super) async fn download(
+        &self,
+        located: &Located,
+        client: &mut Client,
+        held: &mut BodyBytes,
+        record: &mut Record<'_>,
+    ) -> Result<(), Stop> {
+        let File { bytes, .. } = self.file(located).await?.ok_or(Refusal::NotFound(Kind::File))?;
+        held.grow(CALL_BYTES + bytes.min(CHUNK_BYTES) as usize)?;
+        client.add_header("x-content-type-options", "nosniff");
+        client.begin(200, Some("application/octet-stream"), Some(bytes), record.request_id()).await?;
+        for range in chunks(bytes) {
+            // It is too late for a status. The client notices that the content is shorter than its length.
+            let chunk = located.store.get_range(&located.item.name(DATA), range).await.ok().flatten();
+            client.write(chunk.ok_or(Stop::ClientGone)?, false).await?;
+        }
+        client.write(Bytes::new(), true).await?;
+        record.complete();
+        Ok(())
+    }
+
+    pub(super) async fn delete_file(&self, located: &Located) -> Result<Value, Refusal> {
+        let File { id, .. } = self.file(located).await?.ok_or(Refusal::NotFound(Kind::File))?;
+        self.remove(located).await?;
+        Ok(json!({"id": format!("{}{id}", file::PREFIX), "object": "file", "deleted": true}))
+    }
+}
+
+/// Its fields may come before or after the file.
+async fn receive_form(
+    client: &mut Client,
+    mut reader: Reader,
+    upload: &mut Upload<'_>,
+) -> Result<Form, Stop> {
+    let (mut form, mut received, mut has_ended) = (Form::default(), 0, false);
+    client.invite_body().await?;
+    while let Some(part) = client.read_body().await? {
+        received += part.len() as u64;
+        if !has_ended {
+            reader.push(&part);
+        }
+        while !has_ended && let Some(piece) = reader.next_piece()? {
+            match piece {
+                Piece::Part { name, filename } => form.begin(name, filename)?,
+                Piece::Content(content) if form.add(&content)? => upload.write(&content).await?,
+                Piece::Content(_) => {}
+                Piece::End => has_ended = true,
+            }
+        }
+        if form.bytes > BYTES_MAX || received > BYTES_MAX + FORM_BYTES_MAX {
+            return Err(TOO_LARGE.into());
+        }
+    }
+    if has_ended { Ok(form) } else { Err(Refusal::BodyMalformed.into()) }
+}
+
+const TOO_LARGE: Refusal = Refusal::BodyTooLarge { max: BYTES_MAX as usize };
+/// What a form may have besides its file.
+const FORM_BYTES_MAX: u64 = 64 << 10;

@@ -1,0 +1,149 @@
+//! Writes the entries of a job. Results and bills count if their entry does, and only then.
+
+use super::{Done, Job, Left};
+use crate::Edge;
+use crate::base::random;
+use crate::features::batches::stores::store::Unavailable;
+use batch::job::{Author, State};
+use batch::names::RESULTS;
+use batch::response::Part;
+use bytes::Bytes;
+use daemon::sabotage;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+use types::RequestId;
+use usage::{PendingRecords, Record};
+
+pub(super) struct Journal<'a> {
+    pub(super) edge: &'a Edge,
+    pub(super) job: &'a Job,
+    pub(super) author: Author,
+    /// The latest entry, with the changes that the next one will have.
+    pub(super) state: State,
+    pub(super) written_at: Instant,
+}
+
+impl Journal<'_> {
+    /// Writes the next entry with these results of a batch.
+    pub(super) async fn commit(&mut self, results: Vec<Done>) -> Result<(), Left> {
+        let (mut parts, mut records) = ([Vec::new(), Vec::new()], Vec::new());
+        for Done { line, is_success, text, record, .. } in &results {
+            self.state.add(*line, *is_success, text.len());
+            parts[usize::from(!is_success)].extend(text);
+            records.extend(record.clone());
+        }
+        for Record { prompt_tokens, cached_tokens, completion_tokens, .. } in &records {
+            let tokens = self.state.tokens.iter_mut().zip([prompt_tokens, cached_tokens, completion_tokens]);
+            tokens.for_each(|(sum, tokens)| *sum = sum.saturating_add(*tokens));
+        }
+        self.write(parts.map(Bytes::from), &records).await?;
+        for done in results {
+            self.edge
+                .metrics
+                .batch_lines
+                .with_label_values(&[if done.is_success { "completed" } else { "failed" }])
+                .inc();
+        }
+        Ok(())
+    }
+
+    /// Writes the next entry of a background response.
+    pub(super) async fn commit_part(&mut self, part: Part, bill: Option<Record>) -> Result<(), Left> {
+        (self.state.events, self.state.part) = (part.events.next(), Some(part));
+        self.write(Default::default(), bill.as_slice()).await?;
+        self.state.part.take_if(|_| !self.state.status.has_ended());
+        Ok(())
+    }
+
+    /// Writes its last one.
+    pub(super) async fn end_with(&mut self, part: Part, bill: Option<Record>) -> Result<(), Left> {
+        self.state.advance(self.state.ending(), self.edge.clock.wall());
+        self.state.runner = None;
+        self.commit_part(part, bill).await
+    }
+
+    /// Whether other edges need a sign of life before this time has passed.
+    pub(super) fn is_due_within(&self, time: Duration) -> bool {
+        self.written_at.elapsed() + time > HEARTBEAT
+    }
+
+    /// Waits for the store as long as that takes.
+    async fn write(&mut self, parts: [Bytes; 2], records: &[Record]) -> Result<(), Left> {
+        let Job { store, item, .. } = self.job;
+        loop {
+            self.state.sign(self.author);
+            let number = self.state.number;
+            let parts = RESULTS.iter().zip(&parts).filter(|(_, part)| !part.is_empty());
+            let parts: Vec<_> =
+                parts.map(|(kind, part)| (item.part(number, self.author, kind), part)).collect();
+            for (name, part) in &parts {
+                let put = || store.put(name, Bytes::clone(part));
+                if sabotage::is_off("store-retries") {
+                    drop(put().await);
+                } else {
+                    retry_until_available(put).await;
+                }
+            }
+            let held = self.hold(records).await?;
+            let entry = retry_until_available(|| store.append(item, &self.state)).await;
+            if entry.author_of(number) == Some(self.author) || sabotage::is_off("fencing") {
+                if let Some(held) = held {
+                    self.edge.usage_recorder.count(held).await;
+                }
+                break;
+            }
+            held.into_iter().for_each(PendingRecords::discard);
+            for (name, _) in &parts {
+                let _ = store.delete(name).await;
+            }
+            if entry.runner != Some(self.author) {
+                tracing::info!(job = %item.id, edge = entry.edge, "another edge runs this job");
+                return Err(Left);
+            }
+            self.state.follow(&entry);
+        }
+        self.written_at = Instant::now();
+        Ok(())
+    }
+
+    /// Shows other edges that this one is alive until `work` is done.
+    pub(super) async fn beside<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Left> {
+        let mut work = std::pin::pin!(work);
+        loop {
+            match tokio::time::timeout_at(self.written_at + HEARTBEAT, &mut work).await {
+                Ok(done) => return Ok(done),
+                Err(_) => self.commit(Vec::new()).await?,
+            }
+        }
+    }
+
+    async fn hold(&self, records: &[Record]) -> Result<Option<PendingRecords>, Left> {
+        if records.is_empty() {
+            return Ok(None);
+        }
+        let condition = format!("{} {} {}", self.job.item.active(), self.state.number, self.author);
+        let (log, records) = (self.edge.usage_recorder.log.clone(), records.to_vec());
+        let held = tokio::task::spawn_blocking(move || {
+            log.hold(RequestId::from_random(random::bytes()), condition, records)
+        });
+        held.await.unwrap_or_else(|error| Err(error.into())).map(Some).map_err(|error| {
+            tracing::error!(job = %self.job.item.id, %error, "cannot record the usage of a job; leaving it to another edge");
+            Left
+        })
+    }
+}
+
+/// Repeats a call until the store responds. The store logs why it fails, so this does not.
+pub(super) async fn retry_until_available<T, F: Future<Output = Result<T, Unavailable>>>(
+    call: impl Fn() -> F,
+) -> T {
+    loop {
+        match call().await {
+            Ok(done) => return done,
+            Err(_) => sleep(RETRY_AFTER).await,
+        }
+    }
+}
+
+pub(super) const HEARTBEAT: Duration = Duration::from_secs(3);
+const RETRY_AFTER: Duration = Duration::from_secs(1);

@@ -1,0 +1,212 @@
+//! Runs a background response: sends its chat, and stores the events that come back, with a checkpoint.
+//!
+//! Each try begins at the last checkpoint, so a lost engine is handled like a lost edge. The job translates the chat itself,
+//! and only what it stores. So another one arrives at the same events, with the same numbers.
+
+use super::journal::{Journal, retry_until_available};
+use super::tries::{self, TOO_LARGE};
+use super::{Job, Left, may_run};
+use crate::Edge;
+use crate::base::entrance::Entrance;
+use crate::base::origin::line::Line;
+use crate::base::outcome::Ended;
+use crate::base::refusal::stop::Stop;
+use crate::base::refusal::{self, cut_off};
+use crate::features::batches::draft::Checkpoint;
+use crate::steps::recipient::Destination;
+use crate::steps::request::Kind;
+use batch::job::Status;
+use batch::names::INPUT;
+use batch::response::{Events, Input, Part, Terms};
+use bytes::Bytes;
+use futures_util::TryStreamExt;
+use openai::ErrorObject;
+use openai::error::code;
+use openai::sse::write_event;
+use openai::translate::Translation;
+use std::sync::Arc;
+use std::time::Duration;
+use stock::Continuable;
+use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+use types::UnixMs;
+
+struct Response<'a, 'j> {
+    edge: &'a Arc<Edge>,
+    journal: &'a mut Journal<'j>,
+    terms: &'a Terms,
+    chat: Bytes,
+    continuable: Continuable,
+    /// It has read all that is `stored`.
+    translation: Translation,
+    stored: Checkpoint,
+    /// After this, it waits for no further engine.
+    deadline: UnixMs,
+}
+
+pub(super) async fn run(edge: &Arc<Edge>, journal: &mut Journal<'_>, terms: &Terms) -> Result<(), Left> {
+    let job = journal.job;
+    let Some(mut response) = Response::restore(edge, journal, terms).await? else { return Ok(()) };
+    let (mut pause, mut failures, mut is_outage) = (Duration::ZERO, 0, false);
+    loop {
+        // With a completion window it takes only idle slots, but it wakes a model from zero.
+        let is_demand = terms.window.is_none() || is_outage;
+        let line = Arc::new(Line::for_response(
+            job.item.clone(),
+            terms,
+            &response.stored,
+            response.continuable,
+            is_demand,
+        ));
+        let ended = response.send(&line, pause).await?;
+        is_outage = tries::is_outage(edge, tries::bill(edge, &job.order, &line).as_ref());
+        let again = match &ended {
+            Some(Err(Stop::Refused(refusal))) => tries::pause_after(refusal, &mut failures, is_outage),
+            Some(Ok(Ended::Broken))
+                if line.draft.as_ref().is_some_and(|draft| draft.lock().may_try_again()) =>
+            {
+                failures += 1;
+                tries::pause_after_failures(failures)
+            }
+            _ => None,
+        };
+        match again.filter(|_| edge.clock.wall() < response.deadline) {
+            Some(again) => pause = again,
+            None => return response.end(&line, ended).await,
+        }
+    }
+}
+
+impl<'a, 'j> Response<'a, 'j> {
+    /// Ends the response and returns `None` if its store has lost what it needs.
+    async fn restore(
+        edge: &'a Arc<Edge>,
+        journal: &'a mut Journal<'j>,
+        terms: &'a Terms,
+    ) -> Result<Option<Self>, Left> {
+        let (Job { store, item, order }, latest) = (journal.job, journal.state.clone());
+        let read = || async {
+            let input = store.read::<Input>(&item.name(INPUT)).await?;
+            let entries = store.entries_from(item, terms.opening.next(), &latest).await?;
+            let parts = entries
+                .try_filter_map(|entry| std::future::ready(Ok(entry.part.map(|part| part.checkpoint))));
+            Ok((input, parts.try_collect::<Vec<_>>().await?))
+        };
+        let ((input, parts), id) = (journal.beside(retry_until_available(read)).await?, item.id.clone());
+        let is_lost = input.is_none();
+        let parse = move || {
+            let mut stored = Checkpoint::default();
+            let is_whole = parts
+                .into_iter()
+                .all(|part| serde_json::from_value(part).map(|it| stored.append(it)).is_ok());
+            let translated = input.filter(|_| is_whole).and_then(|input| {
+                let mut translated = input.parse(&id).ok()?.request.translated;
+                translated.translation.events(&stored.chat());
+                Some((Continuable::new(translated.chat.as_ref()), translated))
+            });
+            (translated, stored)
+        };
+        let (translated, stored) =
+            journal.beside(tokio::task::spawn_blocking(parse)).await?.map_err(|_| Left)?;
+        let Some((continuable, translated)) = translated else {
+            tracing::error!(job = %item.id, is_lost, "cannot read a background response from its store");
+            // Otherwise a newer edge may be able to read it.
+            if !is_lost && journal.state.status != Status::Cancelling && edge.clock.wall() < order.expires() {
+                return Err(Left);
+            }
+            let part = terms.last_without_input(&journal.state, LOST);
+            return journal.end_with(part, stored.bill).await.map(|()| None);
+        };
+        journal.state.events = journal.state.events.max(terms.opening.next());
+        let deadline =
+            if stored.head.is_some() { edge.clock.wall() + terms.pause_max() } else { order.expires() };
+        Ok(Some(Self {
+            edge,
+            journal,
+            terms,
+            continuable,
+            chat: translated.chat.into(),
+            translation: translated.translation,
+            stored,
+            deadline,
+        }))
+    }
+
+    /// Makes one try, after a pause. Returns `None` if the response is cancelled.
+    async fn send(&mut self, line: &Arc<Line>, pause: Duration) -> Result<Option<Result<Ended, Stop>>, Left> {
+        let (edge, job) = (self.edge, self.journal.job);
+        let request = {
+            let edge = edge.clone();
+            let order = job.order.clone();
+            let chat = self.chat.clone();
+            let line = line.clone();
+            async move {
+                sleep(pause).await;
+                let sender = tries::sender(&edge, &order, &line, Kind::Background)?;
+                let draft = Destination::Draft(line.draft.as_ref().ok_or(Stop::ClientGone)?);
+                edge.answer_without_client(Entrance::BackgroundJob, sender, chat, draft).await
+            }
+        };
+        // In a task of its own, so that a slow store does not hold up its stream.
+        let mut request = AbortOnDropHandle::new(tokio::spawn(request));
+        loop {
+            if job.is_cancelled(edge) && may_run(edge, &job.item) {
+                self.journal.state.advance(Status::Cancelling, edge.clock.wall());
+            }
+            if self.journal.state.status == Status::Cancelling {
+                request.abort();
+                // Its usage is known once it has been dropped.
+                return Ok(request.await.ok());
+            }
+            if let Ok(ended) = timeout(COMMIT_EACH, &mut request).await {
+                let panicked = |_| Err(Stop::Engine { status: 500, body: cut_off().to_json().into() });
+                return Ok(Some(ended.unwrap_or_else(panicked)));
+            }
+            self.commit(line).await?;
+        }
+    }
+
+    async fn commit(&mut self, line: &Line) -> Result<(), Left> {
+        let (edge, job) = (self.edge, self.journal.job);
+        let (taken, is_resumable) =
+            line.draft.as_ref().map(|it| it.lock()).map(|mut it| (it.take(), it.is_resumable)).ok_or(Left)?;
+        let is_leaving = is_resumable && !may_run(edge, &job.item);
+        self.journal.state.runner.take_if(|_| is_leaving);
+        if let Some((chat, checkpoint)) = taken {
+            let checkpoint = Checkpoint { bill: tries::bill(edge, &job.order, line), ..checkpoint };
+            let events = Events::new(self.journal.state.events, &self.translation.events(&chat));
+            let part = Part { events, checkpoint: serde_json::to_value(&checkpoint).map_err(|_| Left)? };
+            self.journal.state.advance(Status::InProgress, edge.clock.wall());
+            self.journal.commit_part(part, None).await?;
+            self.stored.append(checkpoint);
+            self.deadline = edge.clock.wall() + self.terms.pause_max();
+        } else if is_leaving || self.journal.is_due_within(COMMIT_EACH) {
+            self.journal.commit(Vec::new()).await?;
+        }
+        if is_leaving { Err(Left) } else { Ok(()) }
+    }
+
+    /// Writes the last entry, which has the one bill.
+    async fn end(mut self, line: &Line, ended: Option<Result<Ended, Stop>>) -> Result<(), Left> {
+        let mut chat = line.draft.as_ref().map(|draft| draft.lock().take_rest()).unwrap_or_default();
+        let error = match ended {
+            Some(Err(Stop::Refused(refusal))) => Some(refusal.to_client().1.to_json()),
+            Some(Err(Stop::Engine { body, .. })) => Some(refusal::in_band(&body)),
+            Some(Err(Stop::ClientGone)) => {
+                Some(ErrorObject::new(TOO_LARGE.1, "server_error", code::STREAM_INTERRUPTED).to_json())
+            }
+            Some(Ok(_)) | None => None,
+        };
+        error.iter().for_each(|error| write_event(&mut chat, None, error.as_bytes()));
+        let stream = [self.translation.events(&chat), self.translation.cancel()].concat();
+        let bill = tries::bill(self.edge, &self.journal.job.order, line);
+        let part = Part {
+            events: Events::new(self.journal.state.events, &stream),
+            checkpoint: serde_json::Value::Null,
+        };
+        self.journal.end_with(part, self.stored.larger_bill(bill)).await
+    }
+}
+
+const LOST: (&str, &str) = ("server_error", "its input can no longer be read from the store");
+const COMMIT_EACH: Duration = Duration::from_millis(250);

@@ -1,0 +1,70 @@
+//! The line of a job is sent until it has a result. This decides its sender, its pauses and its bill.
+
+use crate::Edge;
+use crate::answer::Sender;
+use crate::base::origin::Origin;
+use crate::base::origin::line::Line;
+use crate::base::refusal::Refusal;
+use crate::steps::authorize::{Credential, Proof};
+use crate::steps::request::Kind;
+use batch::job::Order;
+use routing::NoRoute;
+use std::sync::Arc;
+use std::time::Duration;
+use types::intent::Limits;
+use usage::Record;
+
+/// The sender of one try, if it is let in now. So changes of the tenant apply to a job that runs, and the tries of one that
+/// has to wait leave no records.
+pub(super) fn sender(
+    edge: &Edge,
+    Order { key, subject, response, .. }: &Order,
+    line: &Arc<Line>,
+    kind: Kind,
+) -> Result<Sender<'static>, Refusal> {
+    let subject = subject.map(|(id, tokens_per_day)| {
+        let all = response.as_ref().and_then(|terms| terms.subject_limits);
+        edge.issuers.limited(id, *key, all.unwrap_or(Limits { tokens_per_day, ..Limits::NONE }), None)
+    });
+    let proof = Proof { key: *key, subject };
+    let origin = Origin::Job(line.clone());
+    edge.check_again(&proof, origin.clone())?;
+    Ok(Sender { credential: Credential::Proven(proof), origin, kind, session: None })
+}
+
+/// The usage of a try so far.
+pub(super) fn bill(edge: &Edge, order: &Order, line: &Line) -> Option<Record> {
+    let (opened, closed) = line.usage.lock().clone()?;
+    Some(edge.usage_recorder.log.closed_record(line.is_batch.then_some(order.id.digits), opened, closed))
+}
+
+/// While no node serves its version, a failure says nothing about a line.
+pub(super) fn is_outage(edge: &Edge, bill: Option<&Record>) -> bool {
+    bill.is_some_and(|it| !edge.health().is_served(it.version, None, edge.clock.now()))
+}
+
+/// `None` if this is the result of the line. What passes with time holds it up until the window ends.
+pub(super) fn pause_after(refusal: &Refusal, failures: &mut u32, is_outage: bool) -> Option<Duration> {
+    let pause = match refusal {
+        Refusal::AttemptsFailed { .. } | Refusal::GuardUnavailable => {
+            *failures += u32::from(!is_outage);
+            return pause_after_failures(*failures);
+        }
+        // Without its key, the job is about to be cancelled.
+        Refusal::Suspended | Refusal::KeySuspended | Refusal::BadKey | Refusal::RevokedKey(..) => {
+            Duration::from_secs(1)
+        }
+        Refusal::NoRoute(NoRoute::Residency) => return None,
+        _ => refusal.retry_after()?,
+    };
+    // An operator may raise the limit before it has room again.
+    Some(pause.min(PAUSE_MAX))
+}
+
+pub(super) fn pause_after_failures(failures: u32) -> Option<Duration> {
+    (failures < FAILURES_MAX).then(|| Duration::from_secs(1 << failures))
+}
+
+pub(super) const TOO_LARGE: (&str, &str) = ("response_too_large", "the response is larger than 64 MiB");
+const FAILURES_MAX: u32 = 6;
+const PAUSE_MAX: Duration = Duration::from_secs(10);

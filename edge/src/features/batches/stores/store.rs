@@ -1,0 +1,276 @@
+//! The objects of one store. Each call has a deadline, and is counted.
+
+use crate::base::metrics::Metrics;
+use crate::base::refusal::Refusal;
+use batch::names::Item;
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt};
+use moka::sync::Cache;
+use object_store::buffered::BufWriter;
+use object_store::path::Path;
+use object_store::prefix::PrefixStore;
+use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode};
+use prometheus::IntCounterVec;
+use std::io::{self, ErrorKind};
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+use tokio::io::AsyncWriteExt;
+use tokio::sync::OnceCell;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+use types::RegionName;
+use types::destination::{Destination, StoreUrl};
+
+pub(crate) struct Store {
+    pub(crate) region: RegionName,
+    pub(super) url: StoreUrl,
+    /// Clusters and regions may share a bucket. Without this, one would erase the files of tenants that it does not know.
+    prefix: [String; 2],
+    objects: OnceCell<Arc<dyn ObjectStore>>,
+    /// The highest entry that this edge has seen of each job.
+    pub(super) known_entries: Cache<Item, u64>,
+    /// How many items each tenant has. Counting them takes a list, which is too slow for each background response.
+    pub(super) item_counts: Cache<String, Arc<AtomicU64>>,
+    requests: IntCounterVec,
+    is_failing: AtomicBool,
+}
+
+/// Its cause is for operators.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct Unavailable(pub(crate) String);
+
+impl From<Unavailable> for Refusal {
+    fn from(_: Unavailable) -> Self {
+        Self::StoreUnavailable
+    }
+}
+
+/// An object of any size. It exists once it is finished.
+pub(crate) struct Upload<'a> {
+    store: &'a Store,
+    writer: BufWriter,
+}
+
+impl Store {
+    pub(super) fn new(region: RegionName, url: StoreUrl, cluster: &str, metrics: &Metrics) -> Self {
+        Self {
+            prefix: [cluster.to_owned(), region.to_string()],
+            region,
+            url,
+            objects: OnceCell::new(),
+            known_entries: Cache::new(KNOWN_JOBS_MAX),
+            item_counts: Cache::builder().max_capacity(KNOWN_JOBS_MAX).time_to_live(COUNTED_EACH).build(),
+            requests: metrics.store_requests.clone(),
+            is_failing: false.into(),
+        }
+    }
+
+    /// A directory is only created for its first file.
+    pub(super) fn exists(&self) -> bool {
+        match &self.url.destination {
+            Destination::Directory(directory) => self.objects.initialized() || directory.exists(),
+            Destination::Bucket { .. } => true,
+        }
+    }
+
+    pub(crate) async fn get(&self, name: &str) -> Result<Option<Bytes>, Unavailable> {
+        let objects = self.objects().await?;
+        self.call(SHORT, async { found(async { objects.get(&name.into()).await?.bytes().await }.await) })
+            .await
+    }
+
+    pub(crate) async fn get_range(
+        &self,
+        name: &str,
+        range: Range<u64>,
+    ) -> Result<Option<Bytes>, Unavailable> {
+        let objects = self.objects().await?;
+        self.call(LONG, async { found(objects.get_range(&name.into(), range).await) }).await
+    }
+
+    pub(crate) async fn size(&self, name: &str) -> Result<Option<u64>, Unavailable> {
+        let objects = self.objects().await?;
+        Ok(self
+            .call(SHORT, async { found(objects.head(&name.into()).await) })
+            .await?
+            .map(|object| object.size))
+    }
+
+    pub(crate) async fn put(&self, name: &str, content: Bytes) -> Result<(), Unavailable> {
+        let (objects, within) =
+            (self.objects().await?, if content.len() as u64 > CHUNK_BYTES { LONG } else { SHORT });
+        self.call(within, objects.put(&name.into(), content.into())).await.map(drop)
+    }
+
+    /// Returns false if the name is taken. After an error, it may have been written.
+    pub(crate) async fn create(&self, name: &str, content: Bytes) -> Result<bool, Unavailable> {
+        self.call(SHORT, create(self.objects().await?, name, content)).await
+    }
+
+    /// Returns false if there is nothing to copy.
+    pub(crate) async fn copy(&self, from: &str, to: &str) -> Result<bool, Unavailable> {
+        let objects = self.objects().await?;
+        Ok(self.call(LONG, async { found(objects.copy(&from.into(), &to.into()).await) }).await?.is_some())
+    }
+
+    pub(crate) async fn delete(&self, name: &str) -> Result<(), Unavailable> {
+        let objects = self.objects().await?;
+        self.call(SHORT, async { found(objects.delete(&name.into()).await) }).await.map(drop)
+    }
+
+    /// The names and sizes at any depth, in order.
+    pub(crate) async fn list(&self, directory: &str) -> Result<Vec<(String, u64)>, Unavailable> {
+        self.list_if(directory, |_| true).await
+    }
+
+    /// The same for the wanted names, so that others cannot use up the limit of a list.
+    pub(crate) async fn list_if(
+        &self,
+        directory: &str,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> Result<Vec<(String, u64)>, Unavailable> {
+        let mut listed = self.objects().await?.list(Some(&directory.into()));
+        let read = async {
+            let mut all = Vec::new();
+            while all.len() < LISTED_MAX
+                && let Some(object) = listed.try_next().await?
+            {
+                all.extend(
+                    is_wanted(object.location.as_ref()).then(|| (object.location.into(), object.size)),
+                );
+            }
+            Ok::<_, Error>(all)
+        };
+        let mut all = self.call(LONG, read).await?;
+        all.sort();
+        Ok(all)
+    }
+
+    pub(crate) async fn delete_all(&self, directory: &str) -> Result<(), Unavailable> {
+        // Lists hide the files that a dead process has not finished, and those have prompts too.
+        if let Destination::Directory(root) = &self.url.destination {
+            let name = Path::from(format!("{}/{directory}", self.prefix.join("/")));
+            let path = root.join(name.as_ref());
+            let remove = async { Ok::<_, AnyError>(spawn_blocking(move || remove_tree(&path)).await??) };
+            return self.call(LONG, remove).await;
+        }
+        let names = futures_util::stream::iter(self.list(directory).await?).map(Ok);
+        names.try_for_each_concurrent(AT_ONCE, |(name, _)| async move { self.delete(&name).await }).await
+    }
+
+    pub(crate) async fn upload(&self, name: &str) -> Result<Upload<'_>, Unavailable> {
+        let writer = BufWriter::with_capacity(self.objects().await?.clone(), name.into(), PART_BYTES);
+        Ok(Upload { store: self, writer: writer.with_max_concurrency(2) })
+    }
+
+    async fn objects(&self) -> Result<&Arc<dyn ObjectStore>, Unavailable> {
+        let open = async {
+            let url = self.url.clone();
+            let (objects, prefix) = spawn_blocking(move || outbound::store::create_at(&url)).await??;
+            let prefix =
+                Path::from_iter(prefix.parts().chain(self.prefix.iter().map(|part| part.as_str().into())));
+            let objects: Arc<dyn ObjectStore> = Arc::new(PrefixStore::new(objects, prefix));
+            // Some stores ignore the condition, and would let two edges run the same job.
+            if create(&objects, PROBE, Bytes::new()).await? && create(&objects, PROBE, Bytes::new()).await? {
+                return Err("it ignores `If-None-Match`, and batches need conditional writes".into());
+            }
+            Ok::<_, AnyError>(objects)
+        };
+        match self.objects.get() {
+            Some(objects) => Ok(objects),
+            None => self.call(SHORT, self.objects.get_or_try_init(|| open)).await,
+        }
+    }
+
+    async fn call<T, E: Into<AnyError>>(
+        &self,
+        within: Duration,
+        call: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, Unavailable> {
+        let error: AnyError = match timeout(within, call).await {
+            Ok(Ok(done)) => {
+                self.requests.with_label_values(&[self.region.as_str(), "ok"]).inc();
+                self.is_failing.store(false, Relaxed);
+                return Ok(done);
+            }
+            Ok(Err(error)) => error.into(),
+            Err(_) => format!("no response within {} s", within.as_secs()).into(),
+        };
+        self.requests.with_label_values(&[self.region.as_str(), "failed"]).inc();
+        let cause =
+            error.source().map(ToString::to_string).filter(|cause| !error.to_string().contains(cause));
+        let why = format!(
+            "the store of {}: {error}{}",
+            self.region,
+            cause.map(|cause| format!(": {cause}")).unwrap_or_default()
+        );
+        if !self.is_failing.swap(true, Relaxed) {
+            tracing::warn!(why, "cannot use a store; its batches wait");
+        }
+        Err(Unavailable(why))
+    }
+}
+
+impl Upload<'_> {
+    pub(crate) async fn write(&mut self, bytes: &[u8]) -> Result<(), Unavailable> {
+        let written =
+            timeout(LONG, self.writer.write_all(bytes)).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
+        // Most writes only fill a buffer, and are no request.
+        if written.is_ok() { Ok(()) } else { self.store.call(LONG, async { written }).await }
+    }
+
+    /// Completes the object if all of its content has been `written`, and otherwise removes its parts.
+    pub(crate) async fn end<T, E: From<Unavailable>>(mut self, written: Result<T, E>) -> Result<T, E> {
+        match written {
+            Ok(_) => self.store.call(LONG, self.writer.shutdown()).await?,
+            Err(_) => drop(self.store.call(SHORT, self.writer.abort()).await),
+        }
+        written
+    }
+}
+
+type AnyError = Box<dyn std::error::Error + Send + Sync>;
+
+async fn create(objects: &Arc<dyn ObjectStore>, name: &str, content: Bytes) -> Result<bool, Error> {
+    match objects.put_opts(&name.into(), content.into(), PutMode::Create.into()).await {
+        Err(Error::AlreadyExists { .. }) => Ok(false),
+        other => other.map(|_| true),
+    }
+}
+
+fn found<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+    match result {
+        Err(Error::NotFound { .. }) => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+fn remove_tree(path: &std::path::Path) -> io::Result<()> {
+    match std::fs::remove_dir_all(path) {
+        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    // Its parent may be named after a tenant. It stays unless it is empty.
+    let _ = path.parent().map(std::fs::remove_dir);
+    Ok(())
+}
+
+/// The ranges in which large objects are read. No connection then has to last as long as its reader.
+pub(crate) fn chunks(size: u64) -> impl Iterator<Item = Range<u64>> {
+    (0..size).step_by(CHUNK_BYTES as usize).map(move |start| start..size.min(start + CHUNK_BYTES))
+}
+
+pub(crate) const CHUNK_BYTES: u64 = 2 << 20;
+/// The least that S3 accepts.
+pub(crate) const PART_BYTES: usize = 5 << 20;
+/// How many small requests one task has in flight.
+pub(crate) const AT_ONCE: usize = 16;
+const SHORT: Duration = Duration::from_secs(10);
+const LONG: Duration = Duration::from_secs(120);
+const LISTED_MAX: usize = 1_000_000;
+const KNOWN_JOBS_MAX: u64 = 10_000;
+const COUNTED_EACH: Duration = Duration::from_secs(60);
+const PROBE: &str = "probe";

@@ -1,0 +1,167 @@
+//! Embeddings in the response cache. An engine gets only the inputs that have no entry.
+
+use super::{Looked, MISS, Miss, PARTIAL, Visit, bypass, is_as_asked, send_end, tell};
+use crate::Edge;
+use crate::base::parse;
+use crate::base::quota::estimate::Size;
+use crate::base::refusal::Refusal;
+use crate::base::refusal::stop::Stop;
+use crate::features::cache::memory::{Cached, Content};
+use crate::steps::admit::Chosen;
+use crate::steps::admitted::Admitted;
+use crate::steps::authorize::Authorized;
+use crate::steps::recipient::tap::Tap;
+use crate::steps::recipient::{COLLECTED_BYTES_MAX, Collected, Recipient};
+use crate::steps::record::Record;
+use crate::steps::relay::keep_alive::KeepAlive;
+use bytes::Bytes;
+use cache::ENTRY_BYTES_MAX;
+use cache::embeddings::{self, Inputs, Vector};
+use rollout::vectors::PATH;
+use std::sync::Arc;
+use std::time::Duration;
+use types::ModelVersion;
+
+/// A request for which the cache has not all vectors.
+pub(crate) struct VectorsMiss<'a> {
+    visit: Visit<'a>,
+    inputs: Arc<Inputs>,
+    found: Vec<Option<Arc<Cached>>>,
+    version: ModelVersion,
+    /// The request for all inputs.
+    pub(super) whole: Bytes,
+}
+
+pub(super) async fn look<'a>(
+    edge: &'a Edge,
+    caller: &'a Authorized,
+    body: &mut Bytes,
+    chosen: &mut Chosen,
+    recipient: &mut Recipient<'_>,
+    record: &mut Record<'_>,
+) -> Result<Looked<'a>, Stop> {
+    let visit = Visit::begin(edge, caller, recipient);
+    let scope = visit.as_ref().and_then(|visit| visit.scope(&chosen.admitted, PATH));
+    let Some((mut visit, inputs)) = visit.zip(parse::read(body, |body| Inputs::read(scope?, body)).await)
+    else {
+        return bypass(edge, recipient).await;
+    };
+    let find = |visit: &Visit<'_>| Vec::from_iter(inputs.keys.iter().map(|key| visit.get(key)));
+    let mut found = find(&visit);
+    if found.iter().any(Option::is_none) {
+        visit.take_turn(inputs.key, recipient, KeepAlive::for_whole()).await?;
+        found = find(&visit);
+    }
+    // A response that is put together must fit into memory.
+    let response_bytes = vectors(&found).next().map_or(0, |vector| vector.bytes() * found.len());
+    if response_bytes > COLLECTED_BYTES_MAX / 4 * 3 || !are_of_one_length(&found) {
+        found.fill(None);
+    }
+    let missing = missing(&found);
+    if missing.is_empty() {
+        visit.admit_hit(chosen, saved(&visit, &found), recipient, record).await?;
+        recipient.write_json(200, record.request_id(), &[], response(&found)).await?;
+        record.complete();
+        return Ok(Looked::Hit);
+    }
+    let is_partial = missing.len() < found.len();
+    let whole = body.clone();
+    if is_partial {
+        *body = inputs.request_for(&whole, &missing).into();
+        chosen.admitted.is_partly_cached = true;
+        chosen.size = Size::measure(body, 0);
+        chosen.saved_tokens = Some(saved(&visit, &found).0);
+    }
+    tell(edge, recipient, if is_partial { PARTIAL } else { MISS }).await?;
+    recipient.tap = Some(Box::new(Tap::Bytes { response: Collected::default(), is_held: is_partial }));
+    Ok(Looked::Miss(Miss::Vectors(Box::new(VectorsMiss {
+        visit,
+        inputs: Arc::new(inputs),
+        found,
+        version: chosen.admitted.version,
+        whole,
+    }))))
+}
+
+impl VectorsMiss<'_> {
+    /// Stores the new vectors, and then ends the response. If all of it was held, the client gets it now, with those from the cache.
+    pub(super) async fn finish(
+        self,
+        admitted: &Admitted,
+        recipient: &mut Recipient<'_>,
+        record: &mut Record<'_>,
+    ) -> Result<(), Stop> {
+        let Self { mut visit, inputs, mut found, version, .. } = self;
+        let Some(Tap::Bytes { response: Collected { status, body }, is_held }) =
+            recipient.tap.take().map(|tap| *tap)
+        else {
+            return Ok(());
+        };
+        let (body, missing, (saved_tokens, age)) =
+            (Bytes::from(body), missing(&found), saved(&visit, &found));
+        if status == 200 && is_as_asked(version, admitted, record) {
+            let (sent, places, tokens) = (inputs.clone(), missing.clone(), record.so_far().prompt_tokens);
+            let new = parse::read(&body, move |body| sent.split(&places, body, tokens)).await;
+            for (at, vector) in missing.into_iter().zip(new.into_iter().flatten()) {
+                let (fits, content) = (vector.bytes() <= ENTRY_BYTES_MAX, Content::Vector(vector));
+                found[at] = Some(if fits {
+                    visit.put(inputs.keys[at], content)
+                } else {
+                    Arc::new(Cached { content, stored: visit.edge.clock.now() })
+                });
+            }
+        }
+        visit.wake_waiting();
+        let (status, body) = match status {
+            _ if !is_held => return send_end(recipient, record).await,
+            400.. => (status, body),
+            // The client's next try finds both lengths in the cache, so a server gets all of its inputs.
+            _ if !are_of_one_length(&found) => {
+                let said = Some(
+                    "the server's embeddings no longer have the length of those in the cache".to_owned(),
+                );
+                return Err(Refusal::AttemptsFailed { attempts: 1, retry_after: None, said }.into());
+            }
+            _ if found.iter().all(Option::is_some) => {
+                visit.count_saved(saved_tokens, age);
+                (200, response(&found))
+            }
+            _ => {
+                let said = Some("the server has not sent one embedding for each input".to_owned());
+                return Err(Refusal::AttemptsFailed { attempts: 1, retry_after: None, said }.into());
+            }
+        };
+        Ok(recipient.write_json(status, record.request_id(), &[], body).await?)
+    }
+}
+
+fn vectors(found: &[Option<Arc<Cached>>]) -> impl Iterator<Item = &Vector> {
+    found.iter().flatten().filter_map(|cached| match &cached.content {
+        Content::Vector(vector) => Some(vector),
+        Content::Chat { .. } => None,
+    })
+}
+
+/// False if a server has got other weights, in a way that the key of an entry does not show.
+fn are_of_one_length(found: &[Option<Arc<Cached>>]) -> bool {
+    let mut lengths = vectors(found).map(|vector| vector.length);
+    let first = lengths.next();
+    lengths.all(|length| Some(length) == first)
+}
+
+fn missing(found: &[Option<Arc<Cached>>]) -> Vec<usize> {
+    (0..found.len()).filter(|at| found[*at].is_none()).collect()
+}
+
+/// Their tokens, and the age of the oldest.
+fn saved(visit: &Visit<'_>, found: &[Option<Arc<Cached>>]) -> (u64, Duration) {
+    let oldest = found.iter().flatten().min_by_key(|cached| cached.stored);
+    (
+        vectors(found).map(|vector| vector.tokens).fold(0, u64::saturating_add),
+        oldest.map_or(Duration::ZERO, |it| visit.age(it)),
+    )
+}
+
+fn response(found: &[Option<Arc<Cached>>]) -> Bytes {
+    embeddings::response(&Vec::from_iter(vectors(found))).into()
+}

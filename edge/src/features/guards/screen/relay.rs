@@ -1,0 +1,207 @@
+//! Relays a response that guards check. Events are held after [`Delivery`], so a resume changes nothing here.
+
+use super::GuardedRequest;
+use super::watch::OutputFilter;
+use crate::base::outcome::{Cause, Ended};
+use crate::base::refusal::Refusal;
+use crate::base::refusal::stop::Stop;
+use crate::steps::admitted::Admitted;
+use crate::steps::recipient::Recipient;
+use crate::steps::record::Record;
+use crate::steps::relay::delivery::{Delivery, Lost};
+use crate::steps::relay::end_broken;
+use crate::steps::relay::keep_alive::KeepAlive;
+use crate::steps::relay::screen::{Screen, WholeResponse};
+use crate::steps::response::progress::Delivered;
+use futures_util::future::BoxFuture;
+use openai::Usage;
+use serde_json::{Value, json};
+use std::pin::pin;
+use std::sync::atomic::Ordering::Relaxed;
+use types::intent::GuardMode;
+
+impl Screen for GuardedRequest {
+    fn holds_attempts(&self) -> bool {
+        self.waits
+    }
+
+    fn input_passed<'a>(&'a mut self, admitted: &'a Admitted) -> BoxFuture<'a, Result<(), Stop>> {
+        Box::pin(self.verdict_on_input(admitted))
+    }
+
+    fn is_about_output(&self) -> bool {
+        self.asked.is_some() || self.checker.guards.iter().any(|known| known.guard.output != GuardMode::Off)
+    }
+
+    fn relay_events<'a>(
+        &'a mut self,
+        admitted: &'a Admitted,
+        delivery: Delivery<'_, 'a>,
+        keep_alive: KeepAlive,
+        recipient: &'a mut Recipient<'_>,
+        record: &'a mut Record<'_>,
+    ) -> BoxFuture<'a, Result<(), Stop>> {
+        Box::pin(async move {
+            let watch = OutputFilter::new(self, admitted);
+            let stream = Stream { recipient, record, keep_alive, watch, sent: Delivered::default() };
+            let Some(lost) = stream.relay(delivery, admitted).await? else { return Ok(()) };
+            let instead = OutputFilter::check_error(self, admitted, lost.to_client().as_bytes()).await;
+            end_broken(recipient, Vec::new(), (&lost, instead), record).await
+        })
+    }
+
+    fn check_whole<'a>(
+        &'a mut self,
+        admitted: &'a Admitted,
+        response: WholeResponse,
+        record: &'a mut Record<'_>,
+    ) -> BoxFuture<'a, Result<WholeResponse, Refusal>> {
+        Box::pin(whole(OutputFilter::new(self, admitted), response, record))
+    }
+}
+
+/// One guarded stream.
+struct Stream<'a, 'r, 'e> {
+    recipient: &'a mut Recipient<'r>,
+    record: &'a mut Record<'e>,
+    keep_alive: KeepAlive,
+    watch: OutputFilter<'a>,
+    /// What the client has got, which is what it pays for.
+    sent: Delivered,
+}
+
+impl Stream<'_, '_, '_> {
+    /// Returns [`Lost`] if the stream has broken. Then the client gets nothing of what was held.
+    async fn relay(
+        mut self,
+        mut delivery: Delivery<'_, '_>,
+        admitted: &Admitted,
+    ) -> Result<Option<Lost>, Stop> {
+        self.sent = with_output(delivery.progress().delivered(), self.sent);
+        self.record.delivered(self.sent, Ended::ClientGone);
+        let relayed = self.until_complete(&mut delivery).await;
+        admitted.is_stopped_by_guard.store(matches!(relayed, Err(Stop::Refused(_))), Relaxed);
+        let (node, all) = (delivery.node().clone(), delivery.progress().delivered());
+        self.record.attempted(delivery.attempts(), Some(&node));
+        if all.joins.count > 0 {
+            self.record.served_by(&node.region);
+        }
+        let (mut last, ended) = match relayed {
+            Ok(Ok(())) => {
+                delivery.tap_usage(self.recipient);
+                delivery.served();
+                (Vec::new(), Ended::Complete)
+            }
+            Ok(Err(lost)) => {
+                delivery.failed();
+                return Ok(Some(lost));
+            }
+            Err(Stop::Refused(Refusal::Blocked { .. })) => {
+                // This cancels the request at its engine.
+                drop(delivery);
+                self.sent = with_output(all, self.sent);
+                self.record.blocked(all.completion_tokens.saturating_sub(self.sent.completion_tokens));
+                let mut chunks = self.watch.hold.filtered_chunks();
+                if admitted.include_usage {
+                    chunks.extend(self.watch.hold.chunk_with("usage", usage(self.sent)));
+                }
+                (chunks, Ended::Blocked)
+            }
+            Err(Stop::Refused(refusal)) => {
+                self.record.broken(Cause::GuardUnavailable);
+                self.recipient.end_events(Vec::new(), &refusal.to_client().1.to_json()).await?;
+                return Ok(None);
+            }
+            Err(stop) => return Err(stop),
+        };
+        if let Some(report) = self.keep_alive.during(self.recipient, Box::pin(self.watch.report())).await? {
+            last.extend(self.watch.hold.chunk_with("moderation", report));
+        }
+        last.extend(DONE);
+        self.recipient.write(last.into(), true).await?;
+        self.record.delivered(self.sent, ended);
+        Ok(None)
+    }
+
+    /// Sends all but `[DONE]`.
+    async fn until_complete(&mut self, delivery: &mut Delivery<'_, '_>) -> Result<Result<(), Lost>, Stop> {
+        loop {
+            let progress = delivery.progress();
+            let (mut events, is_complete) = (progress.take_events(), progress.is_complete());
+            events.truncate(events.strip_suffix(DONE).map_or(events.len(), <[u8]>::len));
+            self.watch.push(events, progress.delivered())?;
+            self.forward(is_complete).await?;
+            if is_complete {
+                return Ok(Ok(()));
+            }
+            // It must not be cancelled, since it may be resuming the response.
+            let mut advance = pin!(delivery.advance());
+            loop {
+                let (advance, overdue) = (&mut advance, self.watch.overdue());
+                let next = async {
+                    tokio::select! {
+                        biased;
+                        advanced = advance => Some(advanced),
+                        () = overdue => None,
+                    }
+                };
+                match self.keep_alive.during(self.recipient, pin!(next)).await? {
+                    Some(Ok(())) => break,
+                    Some(Err(lost)) => return Ok(Err(lost)),
+                    None => self.forward(false).await?,
+                }
+            }
+        }
+    }
+
+    async fn forward(&mut self, is_complete: bool) -> Result<(), Stop> {
+        self.keep_alive.during(self.recipient, Box::pin(self.watch.check(is_complete))).await??;
+        let ((events, delivered), sent_before) = (self.watch.release(), self.recipient.bytes_sent());
+        // An empty chunk would end the response.
+        if !events.is_empty() {
+            self.recipient.write(events.into(), false).await?;
+        }
+        self.sent = delivered.unwrap_or(self.sent);
+        self.record.delivered(self.sent, Ended::ClientGone);
+        if self.recipient.bytes_sent() > sent_before {
+            self.keep_alive.sent();
+        }
+        Ok(())
+    }
+}
+
+/// Checks a whole response. One that is blocked loses all of its text, and only its prompt is billed.
+async fn whole(
+    mut watch: OutputFilter<'_>,
+    WholeResponse { mut json, mut delivered, mut ended }: WholeResponse,
+    record: &mut Record<'_>,
+) -> Result<WholeResponse, Refusal> {
+    watch.push_whole(&json)?;
+    match watch.check(true).await {
+        Ok(()) => {}
+        Err(Refusal::Blocked { .. }) => {
+            record.blocked(delivered.completion_tokens);
+            (delivered, ended) = (with_output(delivered, Delivered::default()), Ended::Blocked);
+            json = watch.hold.filtered_whole(usage(delivered));
+        }
+        Err(refusal) => return Err(refusal),
+    }
+    if let Some(report) = watch.report().await
+        && let Ok(Value::Object(mut response)) = serde_json::from_slice(&json)
+    {
+        response.insert("moderation".to_owned(), report);
+        json = Value::Object(response).to_string().into_bytes();
+    }
+    Ok(WholeResponse { json, delivered, ended })
+}
+
+/// What is known of the prompt by now, with the output that was `sent`.
+fn with_output(all: Delivered, sent: Delivered) -> Delivered {
+    Delivered { completion_tokens: sent.completion_tokens, witness: sent.witness, ..all }
+}
+
+fn usage(billed: Delivered) -> Value {
+    json!(Usage::new(billed.prompt_tokens, billed.completion_tokens).with_cached(billed.cached_tokens))
+}
+
+const DONE: &[u8] = b"data: [DONE]\n\n";

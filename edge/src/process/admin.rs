@@ -1,0 +1,233 @@
+//! The pages for operators: health, metrics, and why a request went where it went. Clients must not reach this port.
+
+mod batches;
+mod checkup;
+pub(crate) mod other_edges;
+pub(crate) mod route_page;
+pub(crate) mod server_tests;
+
+use crate::Edge;
+use crate::base::network::round_trips::Distances;
+use crate::base::network::tls::Certificates;
+use crate::process::admin::other_edges::{NoExplanation, OtherEdges};
+use crate::process::intent::FollowerStates;
+use axum::Router;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Path, Query, State};
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use openai::ErrorObject;
+use serde::Deserialize;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Instant;
+use types::admin::batches::{BATCHES_PATH, Selection};
+use types::admin::dns::ROUND_TRIPS_PATH;
+use types::admin::limits::LIMITS_PATH;
+use types::admin::request::{Filter, Only, REQUESTS_PATH};
+use types::admin::route::RouteQuery;
+use types::admin::traffic::TRAFFIC_PATH;
+
+/// What the pages show.
+pub(crate) struct Pages {
+    pub(crate) edge: Arc<Edge>,
+    /// `<region>/<name>` of this edge.
+    pub(crate) name: String,
+    pub(crate) other_edges: OtherEdges,
+    pub(crate) follower_states: FollowerStates,
+    pub(crate) public: Option<Arc<Certificates>>,
+    pub(crate) distances: Arc<Distances>,
+}
+
+/// The query of `/requests/{id}`.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Scope {
+    /// Set by another edge that forwards the question, so that this edge does not ask others in turn.
+    #[serde(default)]
+    only_here: bool,
+}
+
+pub(crate) fn routes(pages: Pages) -> Router {
+    Router::new()
+        .route("/livez", get(|| async { "ok\n" }))
+        .route("/readyz", get(ready))
+        .route("/metrics", get(metrics))
+        .route(TRAFFIC_PATH, get(traffic))
+        .route(REQUESTS_PATH, get(requests))
+        .route("/requests/{id}", get(request))
+        .route(LIMITS_PATH, get(limits))
+        .route(BATCHES_PATH, get(batches))
+        .route("/route", get(route))
+        .route("/running", get(running))
+        .route("/unreachable", get(unreachable))
+        .route(ROUND_TRIPS_PATH, get(round_trips))
+        .with_state(Arc::new(pages))
+}
+
+async fn ready(State(pages): State<Arc<Pages>>) -> (StatusCode, String) {
+    let missing = pages.edge.waits_for();
+    if missing.is_empty() {
+        (StatusCode::OK, "ok\n".to_owned())
+    } else {
+        (StatusCode::SERVICE_UNAVAILABLE, missing.join("\n") + "\n")
+    }
+}
+
+async fn round_trips(State(pages): State<Arc<Pages>>) -> Response {
+    json(StatusCode::OK, proto::json::text(&pages.distances.report(Instant::now())))
+}
+
+async fn traffic(State(pages): State<Arc<Pages>>) -> Response {
+    json(StatusCode::OK, proto::json::text(&pages.edge.metrics.traffic()))
+}
+
+async fn requests(
+    State(pages): State<Arc<Pages>>,
+    filter: Result<Query<Filter>, QueryRejection>,
+) -> Response {
+    let Query(filter) = match filter {
+        Ok(filter) => filter,
+        Err(unreadable) => return refused(StatusCode::BAD_REQUEST, unreadable.body_text(), "invalid_query"),
+    };
+    let list = move || {
+        if filter != Filter::default() {
+            return pages.edge.decisions.list(&filter, &pages.name);
+        }
+        // Voters of earlier releases send no query, and cannot read a request without a tenant.
+        let mut troubled =
+            pages.edge.decisions.list(&Filter { only: Some(Only::Troubled), ..filter }, &pages.name);
+        troubled.retain(|request| request.tenant.is_some());
+        troubled
+    };
+    match tokio::task::spawn_blocking(move || proto::json::text(&list())).await {
+        Ok(page) => json(StatusCode::OK, page),
+        Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
+    }
+}
+
+async fn batches(
+    State(pages): State<Arc<Pages>>,
+    selection: Result<Query<Selection>, QueryRejection>,
+) -> Response {
+    match selection {
+        Ok(Query(selection)) => {
+            json(StatusCode::OK, proto::json::text(&batches::page(&pages.edge, &selection).await))
+        }
+        Err(unreadable) => refused(StatusCode::BAD_REQUEST, unreadable.body_text(), "invalid_query"),
+    }
+}
+
+async fn limits(State(pages): State<Arc<Pages>>) -> Response {
+    json(StatusCode::OK, proto::json::text(&pages.edge.limits_met.list(pages.edge.clock.now())))
+}
+
+/// The agents that do not respond to this edge's probes, and why.
+async fn unreachable(State(pages): State<Arc<Pages>>) -> Response {
+    json(StatusCode::OK, proto::json::text(&*pages.edge.unreachable.lock()))
+}
+
+/// The decisions for a request and its result. Only the edge that served it has a record, for a limited time, so this
+/// edge asks the others if it has none.
+async fn request(
+    State(pages): State<Arc<Pages>>,
+    Path(id): Path<String>,
+    scope: Result<Query<Scope>, QueryRejection>,
+) -> Response {
+    let Query(scope) = match scope {
+        Ok(scope) => scope,
+        Err(unreadable) => return refused(StatusCode::BAD_REQUEST, unreadable.body_text(), "invalid_query"),
+    };
+    let not_found = |message: &str| refused(StatusCode::NOT_FOUND, message, "request_not_found");
+    // SDKs show the id with a prefix, such as `chatcmpl-` or `resp_`; the header `x-request-id` has none.
+    let Ok(id) = id.rsplit_once(['-', '_']).map_or(id.as_str(), |(_, id)| id).parse() else {
+        return not_found(
+            "not a request id of Rhumb; for responses of other servers, use the header x-request-id",
+        );
+    };
+    if let Some(page) = pages.edge.decisions.explain(id, &pages.name) {
+        return json(StatusCode::OK, page);
+    }
+    if scope.only_here {
+        return not_found("this edge has no record of the request");
+    }
+    match pages.other_edges.explain(id).await {
+        Ok(page) => json(StatusCode::OK, page),
+        Err(reason @ NoExplanation::Unknown(_)) => not_found(&reason.to_string()),
+        Err(reason @ NoExplanation::Silent(_)) => {
+            refused(StatusCode::BAD_GATEWAY, reason.to_string(), "edges_silent")
+        }
+    }
+}
+
+fn json(status: StatusCode, page: impl IntoResponse) -> Response {
+    (status, [(header::CONTENT_TYPE, "application/json")], page).into_response()
+}
+
+fn refused(status: StatusCode, message: impl Into<String>, code: &str) -> Response {
+    json(status, ErrorObject::new(message, "invalid_request_error", code).to_json())
+}
+
+/// Where a request would go now, and why not to other nodes.
+async fn route(
+    State(pages): State<Arc<Pages>>,
+    query: Result<Query<RouteQuery>, QueryRejection>,
+) -> Response {
+    match query {
+        Ok(Query(query)) => match route_page::explained(&pages.edge, &query) {
+            Ok(page) => json(StatusCode::OK, page),
+            Err(unexplained) => json(StatusCode::NOT_FOUND, unexplained.to_json()),
+        },
+        Err(unreadable) => refused(StatusCode::BAD_REQUEST, unreadable.body_text(), "invalid_query"),
+    }
+}
+
+/// The number of requests that this edge has at each node, for those that have any.
+async fn running(State(pages): State<Arc<Pages>>) -> Response {
+    let table = pages.edge.routing_table.load_full();
+    let nodes = table.iter().flat_map(|table| table.nodes.keys());
+    let counts = nodes.filter_map(|key| Some((key, pages.edge.health().node(key)?.in_flight)));
+    let counts: BTreeMap<_, _> = counts.filter(|(_, count)| *count > 0).collect();
+    json(StatusCode::OK, proto::json::text(&counts))
+}
+
+async fn metrics(State(pages): State<Arc<Pages>>) -> String {
+    let metrics = &pages.edge.metrics;
+    for (interest, state) in &pages.follower_states {
+        let state = *state.borrow();
+        let revision = state.position.map_or(0, |position| position.revision.0);
+        let gauge = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
+        metrics.intent_revision.with_label_values(&[interest]).set(gauge(revision));
+        metrics.intent_live.with_label_values(&[interest]).set(state.is_live.into());
+    }
+    let counts = pages.edge.tenants.counts();
+    let nodes = pages.edge.routing_table.load().as_ref().map_or(0, |table| table.nodes.len());
+    let nodes_serving = pages.edge.health().nodes_serving(pages.edge.clock.now());
+    for (gauge, count) in [
+        (&metrics.keys, counts.keys),
+        (&metrics.tenants, counts.tenants),
+        (&metrics.nodes, nodes),
+        (&metrics.nodes_serving, nodes_serving),
+    ] {
+        gauge.set(i64::try_from(count).unwrap_or(i64::MAX));
+    }
+    metrics
+        .certificate_expiry_seconds
+        .set(pages.edge.dialer.identity().current().not_after().unix_timestamp());
+    if let Some(public) = &pages.public {
+        metrics
+            .public_certificate_expiry_seconds
+            .with_label_values::<&str>(&[])
+            .set(public.files.ends().unix_timestamp());
+        metrics.named_certificate_expiry_seconds.reset();
+        for (name, end) in public.ends() {
+            metrics
+                .named_certificate_expiry_seconds
+                .with_label_values(&[name])
+                .set((end.0 / 1_000).cast_signed());
+        }
+    }
+    pages.edge.usage_recorder.measure();
+    metrics.to_text()
+}

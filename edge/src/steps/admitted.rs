@@ -1,0 +1,273 @@
+//! What admission has decided for a request. Its attempts and its record go by that.
+
+use crate::Edge;
+use crate::base::demand::Counted;
+use crate::base::origin::Origin;
+use crate::base::quota::estimate::Size;
+use crate::base::random;
+use crate::base::refusal::Refusal;
+use crate::base::tenant_table::{Caller, Residency};
+use crate::steps::losses::Losses;
+use openai::Endpoint;
+use openai::outline::Field;
+use openai::view::Shape;
+use rollout::tally::Draw;
+use routing::{Adapter, Model, Prefix, RoutingTable, Waits};
+use std::borrow::Cow;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+use types::intent::{EnginePriority, NearAction, PromptCache, Resume, Rollout};
+use types::{ModelName, ModelVersion, NodeKey, Price, Priority, RegionName, RequestId, TenantName, UnixMs};
+
+/// An admitted request: what all its attempts have in common.
+pub(crate) struct Admitted {
+    pub(crate) endpoint: Endpoint,
+    /// The model whose replicas serve it. Its client knows it by [`Self::name`].
+    pub(crate) model: ModelName,
+    pub(crate) adapter: Option<Arc<Adapter>>,
+    /// Whether the body names the model by an alias of the tenant.
+    pub(crate) is_aliased: bool,
+    pub(crate) version: ModelVersion,
+    /// The price of the version at admission. Later changes do not apply to this request.
+    pub(crate) price: Option<Price>,
+    pub(crate) waits: Waits,
+    pub(crate) priority: Priority,
+    pub(crate) resume: Resume,
+    pub(crate) engine_priority: EnginePriority,
+    pub(crate) prompt_cache: PromptCache,
+    /// Whether the body may have `priority` or `cache_salt`.
+    pub(crate) has_policy_fields: bool,
+    pub(crate) shape: Shape,
+    /// Where the body has its fields, for edits.
+    pub(crate) fields: Option<Arc<Vec<Field>>>,
+    /// Whether the edge has written the body for a client of another API.
+    pub(crate) is_translated: bool,
+    /// Estimated from the length of the body.
+    pub(crate) prompt_tokens: u64,
+    /// What a server usually counts for such a prompt. It is billed if the server does not report it.
+    pub(crate) usual_prompt: u64,
+    pub(crate) prefix: Prefix,
+    /// Whether the client wants a stream. Agents always send one.
+    pub(crate) stream: bool,
+    pub(crate) include_usage: bool,
+    /// The number of responses that the client wants.
+    pub(crate) choices: u64,
+    /// Whether the edge passes the request and its response through without parsing them.
+    pub(crate) is_passed_through: bool,
+    /// The cache has some of its inputs, and servers get only the others.
+    pub(crate) is_partly_cached: bool,
+    /// The same for all attempts, so that they all sample the same tokens.
+    pub(crate) seed: u64,
+    /// Its [`RequestId`], as headers have it.
+    pub(crate) id: String,
+    /// The client's own header, for servers that trace requests.
+    pub(crate) traceparent: Option<String>,
+    pub(crate) created: UnixMs,
+    pub(crate) tenant: TenantName,
+    /// The most tokens that the tenant's policy allows near a limit. Servers without an agent do not get it.
+    pub(crate) max_tokens: Option<u32>,
+    /// How long it may wait for a replica; `None` unless its model is scaled.
+    pub(crate) hold: Option<Duration>,
+    pub(crate) origin: Origin,
+    /// Set once it is within its tenant's limits.
+    pub(crate) counted: Option<Counted>,
+    /// An engine has its prompt, and has neither rejected nor failed it.
+    pub(crate) is_at_engine: AtomicBool,
+    /// Its attempt then says nothing about its version.
+    pub(crate) is_stopped_by_guard: AtomicBool,
+    /// At all versions and models that it has tried.
+    pub(crate) losses: Losses,
+    /// `None` unless its model has fallbacks, or versions that are named or several.
+    pub(crate) plan: Option<Box<Plan>>,
+}
+
+/// How the version of a request was drawn, and what else may respond to it.
+#[derive(Default)]
+pub(crate) struct Plan {
+    pub(crate) conversation: u64,
+    pub(crate) size: Size,
+    /// It asks for embeddings, which must not come from two versions that differ.
+    pub(crate) is_for_vectors: bool,
+    /// The client's own limit.
+    pub(crate) max_tokens: Option<u64>,
+    /// Its first attempt is evidence in this rollout.
+    pub(crate) trial: Option<(Arc<Rollout>, Draw)>,
+    pub(crate) shadow: Option<ModelVersion>,
+    /// Another version of the same model.
+    pub(crate) stand_in: Option<ModelVersion>,
+    /// Its version is on trial and gets one attempt. After any error, the deployed one takes over.
+    pub(crate) is_tentative: bool,
+    /// The models that are left to try.
+    pub(crate) fallbacks: VecDeque<ModelName>,
+    pub(crate) long_context: Option<ModelName>,
+    /// The model that the client has asked for and why it did not respond, once a fallback is tried.
+    pub(crate) asked: Option<(ModelName, Refusal)>,
+    /// Another model has been tried.
+    pub(crate) has_turned: bool,
+    /// For a request of the edge itself, in place of a tenant's residency.
+    pub(crate) regions: Option<Vec<RegionName>>,
+    /// For the call of a guard: a node that gets it only if no other can.
+    pub(crate) avoided: Option<NodeKey>,
+}
+
+impl Admitted {
+    /// A chat that the edge itself asks, and that has no tenant. Its limit is only a bound, as in a translation.
+    pub(crate) fn own(edge: &Edge, model: ModelName, version: ModelVersion, body: &[u8], plan: Plan) -> Self {
+        let prompt_tokens = Size::measure(body, 0).tokens();
+        Self {
+            endpoint: Endpoint::Chat,
+            model,
+            adapter: None,
+            is_aliased: false,
+            version,
+            price: None,
+            waits: Waits::default(),
+            priority: Priority::default(),
+            resume: Resume::Off,
+            engine_priority: EnginePriority::default(),
+            prompt_cache: PromptCache::default(),
+            has_policy_fields: false,
+            shape: Shape::default(),
+            fields: None,
+            is_translated: true,
+            prompt_tokens,
+            usual_prompt: prompt_tokens,
+            prefix: Prefix::default(),
+            stream: false,
+            include_usage: false,
+            choices: 1,
+            is_passed_through: false,
+            is_partly_cached: false,
+            seed: 0,
+            id: RequestId::from_random(random::bytes()).to_string(),
+            traceparent: None,
+            created: edge.clock.wall(),
+            tenant: "rhumb-golden".parse().expect("it is a name"),
+            max_tokens: None,
+            hold: None,
+            origin: Origin::Edge,
+            counted: None,
+            is_at_engine: AtomicBool::new(false),
+            is_stopped_by_guard: AtomicBool::new(false),
+            losses: Losses::default(),
+            plan: Some(Box::new(plan)),
+        }
+    }
+
+    /// With a new id, and without its place in the demand and its plan.
+    pub(crate) fn copy(&self) -> Self {
+        let (model, prefix, tenant) = (self.model.clone(), self.prefix.clone(), self.tenant.clone());
+        Self {
+            model,
+            adapter: self.adapter.clone(),
+            prefix,
+            tenant,
+            id: RequestId::from_random(random::bytes()).to_string(),
+            fields: self.fields.clone(),
+            traceparent: None,
+            origin: Origin::Edge,
+            counted: None,
+            is_at_engine: AtomicBool::new(false),
+            is_stopped_by_guard: AtomicBool::new(false),
+            losses: Losses::default(),
+            plan: None,
+            ..*self
+        }
+    }
+
+    /// The model for its client, its limits and its bill.
+    pub(crate) fn name(&self) -> &ModelName {
+        self.adapter.as_ref().map_or(&self.model, |adapter| &adapter.name)
+    }
+
+    pub(crate) fn billed_version(&self) -> ModelVersion {
+        self.adapter.as_ref().map_or(self.version, |adapter| adapter.version)
+    }
+
+    /// The regions that it may use now; `None` for all. Every attempt and every open session keeps to these.
+    pub(crate) fn regions<'a>(
+        &self,
+        table: &RoutingTable,
+        residency: &'a Residency,
+    ) -> Option<Cow<'a, [RegionName]>> {
+        match self.plan.as_ref().and_then(|plan| plan.regions.clone()) {
+            Some(own) => Some(own.into()),
+            None => table.regions_for(self.model.as_str(), &self.tenant, residency.regions()),
+        }
+    }
+
+    pub(crate) fn has_alternatives(&self) -> bool {
+        self.plan.as_ref().is_some_and(|plan| plan.has_alternatives())
+    }
+
+    pub(crate) fn is_tentative(&self) -> bool {
+        self.plan.as_ref().is_some_and(|plan| plan.is_tentative)
+    }
+
+    /// Makes it a request for the deployed version of another model.
+    pub(crate) fn aim_at(
+        &mut self,
+        edge: &Edge,
+        table: &RoutingTable,
+        caller: &Caller,
+        name: ModelName,
+        model: Model,
+    ) {
+        self.adapter = table.adapters.get(&name).cloned();
+        self.prefix.adapter = self.adapter.as_ref().map(|adapter| adapter.key());
+        let name = self.adapter.as_ref().map_or(name, |adapter| adapter.base.clone());
+        let regions = table.regions_for(name.as_str(), &caller.tenant, caller.regions());
+        self.version = routing::version(&mut edge.health(), model, regions.as_deref(), edge.clock.now());
+        (self.hold, self.waits, self.model) =
+            (table.scaled.get(&name).map(|scaled| scaled.hold), model.waits, name);
+    }
+
+    /// Looks up the price of its version. An adapter without one costs the same as its base.
+    pub(crate) fn set_price(&mut self, table: &RoutingTable) {
+        let own = self.adapter.as_ref().and_then(|adapter| table.prices.get(&adapter.version));
+        self.price = own.or(table.prices.get(&self.version)).copied();
+        if self.origin.is_batch()
+            && let Some(percent) =
+                table.batch_percents.get(self.name()).or(table.batch_percents.get(&self.model))
+        {
+            self.price = self.price.map(|price| price.share(*percent));
+        }
+    }
+
+    /// Counts it as demand for its version.
+    pub(crate) fn count(&mut self, edge: &Edge, table: &RoutingTable, residency: Option<&[RegionName]>) {
+        let regions = table.regions_for(self.model.as_str(), &self.tenant, residency);
+        let is_deployed = |model: &Model| model.version == self.version || model.former == Some(self.version);
+        let is_other = self.plan.is_some() && !table.models.get(&self.model).is_some_and(is_deployed);
+        let version = is_other.then_some(self.version);
+        // What is no demand needs a replica in no region.
+        let regions = if self.origin.is_demand() { regions.as_deref() } else { Some(&[][..]) };
+        self.counted = Some(edge.flows.count(&self.model, version, regions, self.priority));
+    }
+
+    /// Applies the tenant's policy for requests near a limit.
+    pub(crate) fn degrade(&mut self, action: NearAction) {
+        match action {
+            NearAction::LowerClass => {
+                self.priority = match self.priority {
+                    Priority::Interactive => Priority::Standard,
+                    Priority::Standard | Priority::Batch => Priority::Batch,
+                };
+            }
+            NearAction::CapOutput { max_tokens } => self.max_tokens = Some(max_tokens),
+        }
+    }
+}
+
+impl Plan {
+    pub(crate) fn has_alternatives(&self) -> bool {
+        self.stand_in.is_some() || !self.fallbacks.is_empty() || self.long_context.is_some()
+    }
+
+    /// Whether something else is tried rather than a wait for a replica.
+    pub(crate) fn is_impatient(&self) -> bool {
+        self.is_tentative || !self.fallbacks.is_empty()
+    }
+}

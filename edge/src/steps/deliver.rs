@@ -1,0 +1,54 @@
+//! Gets the response of an admitted request to its recipient: from the chosen version, or else from the next
+//! alternative of its plan.
+
+use crate::Edge;
+use crate::base::refusal::stop::Stop;
+use crate::features::cache::lookup::Miss;
+use crate::features::guards::screen::GuardedRequest;
+use crate::features::guards::screen::watch::OutputFilter;
+use crate::steps::admit::plan;
+use crate::steps::admitted::Admitted;
+use crate::steps::attempts::Attempts;
+use crate::steps::authorize::Authorized;
+use crate::steps::inference::Inference;
+use crate::steps::recipient::Recipient;
+use crate::steps::record::Record;
+use crate::steps::relay::screen::Screen;
+use std::mem::take;
+
+pub(crate) async fn deliver(
+    edge: &Edge,
+    caller: &Authorized,
+    (admitted, inference): (&mut Admitted, &mut Inference<'_>),
+    mut guarded: Option<Box<GuardedRequest>>,
+    miss: &mut Miss<'_>,
+    recipient: &mut Recipient<'_>,
+    record: &mut Record<'_>,
+) -> Result<(), Stop> {
+    if admitted.stream
+        && let Some(client) = recipient.client()
+    {
+        client.forget_headers();
+    }
+    loop {
+        // Otherwise the attempts free it as soon as no resume needs it.
+        let body =
+            if admitted.has_alternatives() { inference.body.clone() } else { take(&mut inference.body) };
+        let relayed = {
+            let mut attempts = Attempts::new(edge, admitted, &caller.decision, body);
+            let screen = guarded.as_deref_mut().map(|guarded| guarded as &mut dyn Screen);
+            inference.protocol.relay(recipient, &mut attempts, screen, record).await
+        };
+        let Err(stop) = relayed else { return Ok(()) };
+        miss.attempts_failed(inference, recipient);
+        // A server's error names an input by its place, so it must be about the request that the client has sent.
+        if take(&mut admitted.is_partly_cached) && matches!(stop, Stop::Engine { .. }) {
+            continue;
+        }
+        let Err(stop) = Box::pin(plan::change(edge, caller, admitted, stop, record)).await else { continue };
+        return Err(match &mut guarded {
+            Some(guarded) => Box::pin(OutputFilter::check_stop(guarded, admitted, stop)).await,
+            None => stop,
+        });
+    }
+}

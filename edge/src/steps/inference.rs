@@ -1,0 +1,16 @@
+//! What a model is asked to do. It is read once, and all later steps work on it.
+
+use crate::steps::relay::protocol::Protocol;
+use bytes::Bytes;
+use guard::moderation::Asked;
+use openai::RequestView;
+
+/// A request for a model, in the form that servers get.
+pub(crate) struct Inference<'a> {
+    pub(crate) body: Bytes,
+    pub(crate) protocol: Protocol<'a>,
+    /// The field `moderation` of a chat.
+    pub(crate) moderation: Option<Asked>,
+    /// What a chat was read as, if its tenant has a cache. The cache takes it.
+    pub(crate) view: Option<Box<RequestView>>,
+}

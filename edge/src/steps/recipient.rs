@@ -1,0 +1,408 @@
+//! Takes the response to a request: translates it into the API of the request, and writes it to its [`Destination`].
+//!
+//! The steps of a request know only this, so they run with and without a client's connection.
+
+pub(crate) mod tap;
+pub(crate) mod turn;
+
+use crate::base::network::client::{Api, Client, ClientGone};
+use crate::base::quota::headers::RateLimits;
+use crate::base::refusal::stop::Stop;
+use crate::base::refusal::{self, Refusal};
+use crate::features::batches::draft::{Draft, Full};
+use crate::features::kept_responses::Keeper;
+use bytes::Bytes;
+use openai::sse::write_event;
+use openai::translate::Translation;
+use openai::{BrokenResponse, ErrorObject};
+use parking_lot::Mutex;
+use std::time::Duration;
+use tap::{HeldEnd, Tap};
+use turn::Turn;
+
+/// Where a response goes. Only a client gets headers, and comments while it waits.
+pub(crate) enum Destination<'a> {
+    Client(&'a mut Client),
+    /// Only for the Responses API.
+    Turn(&'a mut Turn),
+    /// A response beyond [`COLLECTED_BYTES_MAX`] ends as if its client had left.
+    Memory(&'a mut Collected),
+    /// The stream of a background response. Its job learns of an error from the result of the request.
+    Draft(&'a Mutex<Draft>),
+    Nowhere,
+}
+
+/// A response or an error in memory, as a client would have received it.
+#[derive(Debug, Default)]
+pub struct Collected {
+    pub status: u16,
+    pub body: Vec<u8>,
+}
+
+pub(crate) struct Recipient<'a> {
+    destination: Destination<'a>,
+    /// Translates responses for requests of the Responses API and of Anthropic's.
+    translation: Option<Box<Translation>>,
+    keeper: Option<Box<Keeper>>,
+    /// While this is set, the end of the response waits in `held_end`.
+    pub(crate) tap: Option<Box<Tap>>,
+    held_end: Option<Box<HeldEnd>>,
+    /// The form of errors without a client. A client has its own, from the head of its request.
+    pub(crate) api: Api,
+}
+
+impl<'a> Recipient<'a> {
+    pub(crate) fn new(destination: Destination<'a>) -> Self {
+        Self { destination, translation: None, keeper: None, tap: None, held_end: None, api: Api::OpenAi }
+    }
+
+    pub(crate) fn client(&mut self) -> Option<&mut Client> {
+        match &mut self.destination {
+            Destination::Client(client) => Some(client),
+            Destination::Turn(_) | Destination::Memory(_) | Destination::Draft(_) | Destination::Nowhere => {
+                None
+            }
+        }
+    }
+
+    pub(crate) fn turn(&mut self) -> Option<&mut Turn> {
+        if let Destination::Turn(turn) = &mut self.destination { Some(turn) } else { None }
+    }
+
+    /// Translates everything that is sent from now on.
+    pub(crate) fn translate(&mut self, translation: Translation) {
+        self.translation = Some(Box::new(translation));
+    }
+
+    /// Keeps the response before the recipient learns that it is complete.
+    pub(crate) fn keep_response(&mut self, keeper: Keeper) {
+        self.keeper = Some(Box::new(keeper));
+    }
+
+    /// For APIs that tell the length of the prompt before the response.
+    pub(crate) fn expect_prompt(&mut self, tokens: u64) {
+        if let Some(translation) = &mut self.translation {
+            translation.expect_prompt(tokens);
+        }
+    }
+
+    /// Adds to what a server's dialect has adjusted the tools that the translation has left out. `None` if there is neither.
+    pub(crate) fn with_left_out(&mut self, adjusted: &str) -> Option<String> {
+        if let Some(Tap::Chat { adjusted: kept, .. }) = self.tap.as_deref_mut() {
+            adjusted.clone_into(kept);
+        }
+        let tools =
+            self.translation.iter().flat_map(|it| it.left_out()).map(|kind| format!("tools.{kind}=omitted"));
+        let all: Vec<_> =
+            (!adjusted.is_empty()).then(|| adjusted.to_owned()).into_iter().chain(tools).collect();
+        (!all.is_empty()).then(|| all.join(", "))
+    }
+
+    /// Whether a client has the head of the response, so that its status can no longer change.
+    pub(crate) fn has_begun(&self) -> bool {
+        match &self.destination {
+            Destination::Client(client) => client.has_begun(),
+            Destination::Turn(turn) => turn.has_begun,
+            Destination::Memory(_) | Destination::Draft(_) | Destination::Nowhere => false,
+        }
+    }
+
+    /// The bytes that a client has received. A translation has none for some events.
+    pub(crate) fn bytes_sent(&mut self) -> u64 {
+        self.client().map_or(0, |client| client.bytes_sent())
+    }
+
+    /// Waits until a client disconnects.
+    pub(crate) async fn gone(&mut self) -> ClientGone {
+        match self.client() {
+            Some(client) => client.gone().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Tells a client what is left of its limits.
+    pub(crate) fn tell_limits(&mut self, limits: RateLimits) {
+        if let Some(client) = self.client() {
+            client.tell_limits(limits.headers());
+        }
+    }
+
+    /// Sends a client a header, or a comment if it has the head already.
+    pub(crate) async fn tell(&mut self, name: &'static str, value: &str) -> Result<(), ClientGone> {
+        match self.client() {
+            Some(client) if !client.has_begun() => client.add_header(name, value),
+            Some(_) => self.write(format!(": {name} {value}\n\n").into(), false).await?,
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Begins a response that is passed through.
+    pub(crate) async fn begin(
+        &mut self,
+        status: u16,
+        content_type: Option<&str>,
+        mut length: Option<u64>,
+        request_id: &str,
+    ) -> Result<(), ClientGone> {
+        if let Some(tap) = &mut self.tap {
+            if tap.begin(status) {
+                return Ok(());
+            }
+            // A client that knows the length would not wait for the end that is held.
+            length = None;
+        }
+        match &mut self.destination {
+            Destination::Client(client) => client.begin(status, content_type, length, request_id).await,
+            other => other.collect(Some(status), &[]),
+        }
+    }
+
+    /// Begins an event stream, unless it has begun.
+    pub(crate) async fn begin_events(&mut self, request_id: &str) -> Result<(), ClientGone> {
+        match &mut self.destination {
+            Destination::Client(client) => client.begin_events(request_id).await,
+            Destination::Turn(turn) => {
+                turn.has_begun = true;
+                Ok(())
+            }
+            other => other.collect(Some(200), &[]),
+        }
+    }
+
+    /// Sends a part of a stream.
+    pub(crate) async fn write(&mut self, mut part: Bytes, last: bool) -> Result<(), ClientGone> {
+        if let Some(tap) = &mut self.tap {
+            if tap.write(&part) {
+                return Ok(());
+            }
+            if last {
+                self.held_end = Some(Box::new(HeldEnd::LastPart(part)));
+                return Ok(());
+            }
+        }
+        if let Some(translation) = &mut self.translation {
+            part = translation.events(&part).into();
+            self.keep_if_complete().await;
+            // An empty chunk would end the response.
+            if part.is_empty() && !last {
+                return Ok(());
+            }
+        }
+        match &mut self.destination {
+            Destination::Client(client) => client.write(part, last).await,
+            Destination::Turn(turn) => turn.write(&part).await,
+            Destination::Draft(draft) => draft.lock().write(&part).map_err(|Full| ClientGone),
+            other => other.collect(None, &part),
+        }
+    }
+
+    /// Ends a stream that cannot be completed. SDKs treat a regular end as success, so this sends the remaining
+    /// events and then the error as an event, without `[DONE]`.
+    pub(crate) async fn end_events(&mut self, mut events: Vec<u8>, error: &str) -> Result<(), ClientGone> {
+        write_event(&mut events, None, error.as_bytes());
+        self.write(events.into(), true).await
+    }
+
+    /// Translates a complete chat response if the request has another API.
+    pub(crate) async fn translated(&mut self, chat: Bytes) -> Result<Bytes, BrokenResponse> {
+        if let Some(Tap::Chat { recording, .. }) = self.tap.as_deref_mut() {
+            recording.add(&chat);
+        }
+        let Some(translation) = &mut self.translation else { return Ok(chat) };
+        let response = translation.whole(&chat)?;
+        self.keep_if_complete().await;
+        Ok(response.into())
+    }
+
+    /// Sends a complete response as it is.
+    pub(crate) async fn write_json(
+        &mut self,
+        status: u16,
+        request_id: &str,
+        headers: &[(&'static str, &str)],
+        json: Bytes,
+    ) -> Result<(), ClientGone> {
+        if self.tap.is_some() {
+            let headers = headers.iter().map(|(name, value)| (*name, (*value).to_owned())).collect();
+            self.held_end = Some(Box::new(HeldEnd::Whole { status, headers, json }));
+            return Ok(());
+        }
+        match &mut self.destination {
+            Destination::Client(client) => client.answer_json(status, request_id, headers, json).await,
+            // A turn always streams, so this is an error.
+            Destination::Turn(turn) => {
+                turn.fail(status, &[headers, &[("x-request-id", request_id)]].concat(), &json);
+                Ok(())
+            }
+            other => other.collect(Some(status), &json),
+        }
+    }
+
+    /// Removes the tap, and sends the end of the response that it has held.
+    pub(crate) async fn send_held_end(&mut self, request_id: &str) -> Result<(), ClientGone> {
+        self.tap = None;
+        match self.held_end.take().map(|end| *end) {
+            Some(HeldEnd::LastPart(part)) => self.write(part, true).await,
+            Some(HeldEnd::Whole { status, headers, json }) => {
+                let headers = Vec::from_iter(headers.iter().map(|(name, value)| (*name, value.as_str())));
+                self.write_json(status, request_id, &headers, json).await
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Sends the error that has stopped the request; as an event, if the stream has begun.
+    pub(crate) async fn reject(&mut self, stop: &Stop, request_id: &str) -> Result<(), ClientGone> {
+        // An error is never cached, so it must not be held.
+        self.tap = None;
+        match stop {
+            Stop::ClientGone => Err(ClientGone),
+            Stop::Refused(refusal) if self.has_begun() => {
+                self.end_events(Vec::new(), &refusal.to_client().1.to_json()).await
+            }
+            Stop::Refused(refusal) => self.refuse(refusal, request_id).await,
+            Stop::Engine { body, .. } if self.has_begun() => {
+                self.end_events(Vec::new(), &refusal::in_band(body)).await
+            }
+            Stop::Engine { status, body } => {
+                let (status, body) = match self.reworded(*status, &ErrorObject::from_engine(body), request_id)
+                {
+                    Some((status, body)) => (status, body.into()),
+                    None => (*status, refusal::whole(body.clone())),
+                };
+                self.write_json(status, request_id, &[], body).await
+            }
+        }
+    }
+
+    async fn refuse(&mut self, refusal: &Refusal, request_id: &str) -> Result<(), ClientGone> {
+        let (status, error) = refusal.to_client();
+        if let Refusal::OverLimit(over) = refusal {
+            self.tell_limits(over.left);
+        }
+        let mut headers = Vec::new();
+        let retry_after = refusal.retry_after().map(retry_after);
+        if let Some([seconds, millis]) = &retry_after {
+            headers.extend([("retry-after", seconds.as_str()), ("retry-after-ms", millis.as_str())]);
+        }
+        if let Some(allowed) = refusal.allowed_methods() {
+            headers.push(("allow", allowed));
+        }
+        if let Refusal::BadUpgrade(_) = refusal {
+            // RFC 6455 demands it if the version is wrong.
+            headers.push(("sec-websocket-version", websocket::VERSION));
+        }
+        if !refusal.retry_helps() {
+            headers.push(("x-should-retry", "false"));
+        } else if let Refusal::UnknownSigner { .. } = refusal {
+            // Otherwise SDKs do not retry a 401.
+            headers.push(("x-should-retry", "true"));
+        }
+        let (status, body) =
+            self.reworded(status, &error, request_id).unwrap_or_else(|| (status, error.to_json()));
+        self.write_json(status, request_id, &headers, body.into()).await
+    }
+
+    /// Status and body of an error, if this recipient needs another form or other names than clients of chats.
+    fn reworded(&mut self, status: u16, error: &ErrorObject, request_id: &str) -> Option<(u16, String)> {
+        let renamed = self.translation.as_ref().and_then(|translation| translation.renamed(error));
+        match self.client().map(|client| client.api).unwrap_or(self.api) {
+            Api::OpenAi => Some((status, renamed?.to_json())),
+            Api::Anthropic => Some(openai::messages::error::translate(
+                status,
+                renamed.as_ref().unwrap_or(error),
+                request_id,
+            )),
+        }
+    }
+
+    async fn keep_if_complete(&mut self) {
+        let is_wanted = self.keeper.is_some() || matches!(self.destination, Destination::Turn(_));
+        let translation = self.translation.as_mut().filter(|_| is_wanted);
+        let Some(output) = translation.and_then(|translation| translation.take_output()) else { return };
+        if let Some(own) = self.turn().and_then(|turn| turn.own.as_mut()) {
+            own.output = Some(output.clone());
+        }
+        if let Some(keeper) = self.keeper.take() {
+            Box::pin(keeper.keep(output)).await;
+        }
+    }
+}
+
+impl Destination<'_> {
+    fn collect(&mut self, status: Option<u16>, part: &[u8]) -> Result<(), ClientGone> {
+        let Self::Memory(collected) = self else { return Ok(()) };
+        if collected.body.len() + part.len() > COLLECTED_BYTES_MAX {
+            return Err(ClientGone);
+        }
+        collected.status = status.unwrap_or(collected.status);
+        collected.body.extend_from_slice(part);
+        Ok(())
+    }
+}
+
+/// The time in seconds and in milliseconds, which SDKs prefer. It is rounded up, because a client that retries too
+/// early is refused again.
+fn retry_after(wait: Duration) -> [String; 2] {
+    [1_000_000_000, 1_000_000].map(|unit| wait.as_nanos().div_ceil(unit).to_string())
+}
+
+/// Streams and responses that are passed through have no limit of their own.
+pub(crate) const COLLECTED_BYTES_MAX: usize = 64 << 20;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_response_in_memory_is_bounded() {
+        let (mut collected, part) = (Collected::default(), vec![0; COLLECTED_BYTES_MAX / 2]);
+        let mut memory = Destination::Memory(&mut collected);
+        let written = [&part[..], &part, &[0]].map(|part| memory.collect(None, part));
+        assert_eq!((written, collected.body.len()), ([Ok(()), Ok(()), Err(ClientGone)], COLLECTED_BYTES_MAX));
+    }
+
+    fn tapped(collected: &mut Collected) -> Recipient<'_> {
+        let mut recipient = Recipient::new(Destination::Memory(collected));
+        recipient.tap = Some(Box::new(Tap::Chat { recording: Box::default(), adjusted: String::new() }));
+        recipient
+    }
+
+    fn received(recipient: &Recipient<'_>) -> String {
+        let Destination::Memory(collected) = &recipient.destination else { unreachable!() };
+        String::from_utf8_lossy(&collected.body).into_owned()
+    }
+
+    #[tokio::test]
+    async fn a_tap_holds_the_end_of_a_response_but_no_error() {
+        let mut collected = Collected::default();
+        let mut stream = tapped(&mut collected);
+        stream.write("first ".into(), false).await.unwrap();
+        stream.write("last".into(), true).await.unwrap();
+        assert_eq!(received(&stream), "first ");
+        stream.send_held_end("id").await.unwrap();
+        assert_eq!(received(&stream), "first last");
+
+        let mut collected = Collected::default();
+        let mut whole = tapped(&mut collected);
+        whole.write_json(200, "id", &[], "{}".into()).await.unwrap();
+        assert_eq!(received(&whole), "");
+        whole.send_held_end("id").await.unwrap();
+        assert_eq!(received(&whole), "{}");
+
+        let mut collected = Collected::default();
+        let mut failed = tapped(&mut collected);
+        let stop = Stop::Engine { status: 400, body: r#"{"error": {"message": "too long"}}"#.into() };
+        failed.reject(&stop, "id").await.unwrap();
+        assert!(received(&failed).contains("too long"));
+    }
+
+    #[test]
+    fn retry_after_is_rounded_up() {
+        let headers = |millis| retry_after(Duration::from_millis(millis));
+        assert_eq!(headers(1900), ["2", "1900"]);
+        assert_eq!(headers(2000), ["2", "2000"]);
+        assert_eq!(retry_after(Duration::from_micros(1_000_001)), ["2", "1001"]);
+    }
+}
