@@ -37,7 +37,8 @@ def test_a_key_from_50_new_networks_is_listed_and_suspended_unless_it_is_bound(s
     assert (ask_from(sandbox, "127.0.0.1", listed.key), ask_from(sandbox, "127.7.0.9", bound)) == (None, None)
     assert "networks in two minutes" in sandbox.run("audit", "list")
     assert {it["subject"] for it in sandbox.status()["findings"] if it["kind"] == "suspicious-key"} == {listed.name, strict.name}
-    assert not sandbox.files_with("127.7.25.")
+    # Name servers keep the distance of each network, without any key or tenant.
+    assert {file.name for file in sandbox.files_with("127.7.25.")} <= {"round-trips.json"}
 
     sandbox.run("key", "unsuspend", strict.key)
     sandbox.run("key", "revoke", listed.key)
