@@ -25,10 +25,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::time::sleep;
+use types::TenantName;
 use websocket::{CloseCode, Message, WebSocket};
 
 /// What the turns of a WebSocket take from the request that has opened it. Each is authorized again.
 pub(super) struct Opener {
+    pub(super) tenant: TenantName,
     pub(super) credential: String,
     pub(super) address: Option<SocketAddr>,
     pub(super) session: Option<u64>,
@@ -79,7 +81,8 @@ impl Connection<'_> {
         loop {
             match poll_fn(|cx| self.poll_event(cx)).await {
                 Event::Received(Ok(Message::Text(text))) => {
-                    let (lane, turn) = Box::pin(parse::read(&text.into(), turn::Turn::parse)).await;
+                    let (lane, turn) =
+                        Box::pin(parse::read(&self.opener.tenant, &text.into(), turn::Turn::parse)).await;
                     self.queue(lane, turn.map_err(Refusal::from));
                 }
                 Event::Received(Ok(Message::Binary(_))) => {

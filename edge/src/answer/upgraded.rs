@@ -65,6 +65,8 @@ impl Edge {
         let session = prefix::session(client);
         let socket = upgrade.accept(client, record.request_id()).await?;
         record.complete();
-        Ok(Some((socket, Opener { credential: upgrade.credential, address, session }, held)))
+        let opener =
+            Opener { tenant: caller.tenant.clone(), credential: upgrade.credential, address, session };
+        Ok(Some((socket, opener, held)))
     }
 }

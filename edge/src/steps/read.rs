@@ -43,7 +43,7 @@ pub(crate) async fn inference<'a>(
         Kind::Generate(_) | Kind::Background => {
             // Its texts are checked for valid UTF-8 later, by whatever has to read them anyway.
             let view = |body: &[u8]| RequestView::with_outline(body, Outline::from_body(body));
-            let view = parse::read(&body, view).await?;
+            let view = parse::read(&caller.tenant, &body, view).await?;
             caller.check_field(view.outline.engine_field.clone())?;
             Chat { body, view, session: None }
         }
@@ -53,7 +53,7 @@ pub(crate) async fn inference<'a>(
             chat
         }
         Kind::Message => {
-            Box::pin(translate::message(recipient, record.id, body, held, Purpose::Respond)).await?
+            Box::pin(translate::message(recipient, caller, record.id, body, held, Purpose::Respond)).await?
         }
         Kind::WarmUp => {
             Box::pin(translate::warm_up(edge, recipient, caller, body, record)).await?;
@@ -82,7 +82,7 @@ pub(crate) async fn inference<'a>(
     if !caller.is_guarded(&edge.region) {
         return Err(BadRequest::NotOffered { param: "moderation".to_owned(), reason: NO_GUARD }.into());
     }
-    let (body, view, asked) = Box::pin(parse::read(&chat.body, without_moderation)).await?;
+    let (body, view, asked) = Box::pin(parse::read(&caller.tenant, &chat.body, without_moderation)).await?;
     Ok(Some(of_chat(caller, request, Chat { body, view, session: chat.session }, Some(asked))))
 }
 
@@ -134,7 +134,7 @@ async fn passed_through(
             let summary = pass_through::read(&content_type, body)?;
             Work::read(path, &content_type, body, summary.file_bytes).map(|work| (summary, work))
         };
-        parse::read(&body, read).await?
+        parse::read(&caller.tenant, &body, read).await?
     };
     caller.check_field(engine_field)?;
     let (size, output) = match work.map(|work| work.tokens(&Measures::default())) {

@@ -62,7 +62,7 @@ pub(crate) async fn response(
         ResponsesRequest::parse_with(body, &id.to_string(), earlier.as_ref(), can_keep, is_turn)
     };
     let ResponsesRequest { translated, input_to_keep, is_stored } =
-        parse::read_as_large_as(bytes, &body, parse).await?;
+        parse::read_as_large_as(&caller.tenant, bytes, &body, parse).await?;
     if let Some(mut input) = input_to_keep {
         held.grow(input.len() + translated.chat.len())?;
         if let Some(turn) = recipient.turn() {
@@ -73,7 +73,7 @@ pub(crate) async fn response(
             recipient.keep_response(Keeper { edge: edge.clone(), owner, id, input });
         }
     }
-    Ok(Some(into_chat(recipient, &body, translated, held).await?))
+    Ok(Some(into_chat(recipient, caller, &body, translated, held).await?))
 }
 
 /// Answers a turn with `generate: false`, from which the next one can continue.
@@ -87,7 +87,8 @@ pub(crate) async fn warm_up(
     let (earlier, _) = earlier(edge, recipient, caller, &body).await?;
     let (bytes, id, created) = (body.len() + earlier.bytes(), record.id.to_string(), record.started.0 / 1000);
     let parse = move |body: &[u8]| ResponsesRequest::warm_up(body, &id, &earlier, created);
-    let WarmUp { model, events, input } = parse::read_as_large_as(bytes, &body, parse).await?;
+    let WarmUp { model, events, input } =
+        parse::read_as_large_as(&caller.tenant, bytes, &body, parse).await?;
     admit::model(&*edge.routing_table()?, caller, &model)?;
     if let Some(turn) = recipient.turn() {
         turn.own = Some(Remembered { id: record.id.to_string(), input, output: Some("[]".to_owned()) });
@@ -105,7 +106,8 @@ async fn earlier(
     caller: &Authorized,
     body: &Bytes,
 ) -> Result<(Earlier, bool), Refusal> {
-    let (mut references, mut earlier) = (parse::read(body, References::parse).await?, Earlier::default());
+    let (mut references, mut earlier) =
+        (parse::read(&caller.tenant, body, References::parse).await?, Earlier::default());
     for remembered in recipient.turn().map(|turn| std::mem::take(&mut turn.earlier)).unwrap_or_default() {
         let Remembered { id, input, output } = &*remembered;
         if references.previous.take_if(|previous| previous == id).is_some() {
@@ -127,18 +129,21 @@ async fn earlier(
 
 pub(crate) async fn message(
     recipient: &mut Recipient<'_>,
+    caller: &Authorized,
     id: RequestId,
     body: Bytes,
     held: &mut BodyBytes,
     purpose: Purpose,
 ) -> Result<Chat, Refusal> {
     let translated =
-        parse::read(&body, move |body| messages::translate(body, &id.to_string(), purpose)).await?;
-    into_chat(recipient, &body, translated, held).await
+        parse::read(&caller.tenant, &body, move |body| messages::translate(body, &id.to_string(), purpose))
+            .await?;
+    into_chat(recipient, caller, &body, translated, held).await
 }
 
 async fn into_chat(
     recipient: &mut Recipient<'_>,
+    caller: &Authorized,
     original: &[u8],
     translated: Translated,
     held: &mut BodyBytes,
@@ -150,8 +155,10 @@ async fn into_chat(
     held.grow(chat.len())?;
     recipient.translate(translation);
     let (unread, chat) = (chat.len() - outline.prompt.len(), Bytes::from(chat));
-    let view =
-        parse::read_as_large_as(unread, &chat, |chat| RequestView::with_outline(chat, outline)).await?;
+    let view = parse::read_as_large_as(&caller.tenant, unread, &chat, |chat| {
+        RequestView::with_outline(chat, outline)
+    })
+    .await?;
     Ok(Chat { body: chat, view, session: prefix::session_in(original, session) })
 }
 
@@ -165,7 +172,8 @@ pub(crate) async fn count_tokens(
     held: &mut BodyBytes,
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
-    let Chat { body: chat, view, .. } = message(recipient, record.id, body, held, Purpose::Count).await?;
+    let Chat { body: chat, view, .. } =
+        message(recipient, caller, record.id, body, held, Purpose::Count).await?;
     let (_, model) = admit::model(&*edge.routing_table()?, caller, &view.model)?;
     let size = Size::measure(&chat, view.file_bytes());
     let tokens = edge.estimates.expected((model.version, &caller.tenant), size, None, 1).usual_prompt;

@@ -33,7 +33,7 @@ pub(crate) async fn answer(
         return Ok(false);
     }
     let checker = GuardClient::new(edge, caller)?;
-    let read = parse::read(body, |body| {
+    let read = parse::read(&caller.tenant, body, |body| {
         let request = Request::parse(body)?;
         let prompt = |text: String| Arc::new(Prompt::from_texts(&[&text]));
         let prompts = request.texts().map(|texts| texts.into_iter().map(prompt).collect::<Vec<_>>());

@@ -74,7 +74,9 @@ impl GuardedRequest {
         let [blocking, scoring] =
             [GuardMode::Block, GuardMode::Score].map(|mode| screen.guards(Side::Input, mode));
         let searched = blocking.clone();
-        let read = parse::read(body, move |body| {
+        let has_patterns = blocking.iter().any(|known| !known.guard.patterns.is_empty());
+        let work = if has_patterns { body.len() * SEARCH_COST } else { body.len() };
+        let read = parse::read_as_large_as(&screen.checker.tenant, work, body, move |body| {
             let prompt = Prompt::read(&content_type, body)?;
             let matched = searched.into_iter().find(|known| known.matches(&prompt) == Some(true));
             Ok::<_, BadRequest>((Arc::new(prompt), matched))
@@ -154,3 +156,6 @@ impl GuardedRequest {
         Err(BadRequest::NotOffered { param: param.to_owned(), reason })
     }
 }
+
+/// Outside of ASCII, patterns with `\b` can take this many times as long as translating the same bytes.
+const SEARCH_COST: usize = 64;

@@ -73,7 +73,7 @@ impl ServerProbe<'_> {
         let (status, body) = listed.map_err(|error| self.fault_of(&error))?;
         let pinned = self.server.config.dialect;
         let listing = match status {
-            200..300 => parse::read(&body, move |body| Listing::parse(body, pinned)).await,
+            200..300 => parse::read(&parse::NO_TENANT, &body, move |body| Listing::parse(body, pinned)).await,
             404 if let Some(url) = self.url_without_v1().await => {
                 return Err(Fault {
                     condition: Condition::WrongUrl,

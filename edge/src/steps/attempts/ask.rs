@@ -20,10 +20,11 @@ use stock::adapt::Uneditable;
 use stock::dialect::{Adjusted, Dialect, Lessons, Negotiation, Probe, Prober, Reply, Trial};
 use stock::hosted::LOADS_ADAPTER;
 use stock::{Call, Listing, Obstacle, Terms, Transcript};
-use types::ModelName;
+use types::{ModelName, TenantName};
 
 pub(crate) struct Question<'a> {
     pub(crate) to: ServerProbe<'a>,
+    pub(crate) tenant: &'a TenantName,
     pub(crate) model: &'a ModelName,
     pub(crate) terms: Arc<Terms>,
     pub(crate) body: Bytes,
@@ -82,6 +83,7 @@ impl<'a> Question<'a> {
         within: Duration,
     ) -> Result<Self, Uneditable> {
         Ok(Self {
+            tenant: &parse::NO_TENANT,
             to,
             model,
             terms: Arc::new(Terms::own(&body)?),
@@ -103,7 +105,9 @@ impl<'a> Question<'a> {
         loop {
             let (terms, dialect, replayed) =
                 (self.terms.clone(), negotiation.dialect(), self.replayed.clone());
-            let call = parse::read(&self.body, move |body| terms.call(body, &dialect, replayed.as_deref()));
+            let call = parse::read(self.tenant, &self.body, move |body| {
+                terms.call(body, &dialect, replayed.as_deref())
+            });
             match self.send(call.await?).await {
                 Ok(asked) => {
                     run.iter().for_each(|run| {
@@ -144,7 +148,8 @@ impl<'a> Question<'a> {
 
     async fn teach(&self, negotiation: &mut Negotiation, run: &Run, lessons: Vec<Trial>) {
         let terms = self.terms.clone();
-        let lessons = parse::read(&self.body, move |body| Trial::for_request(lessons, &terms, body)).await;
+        let lessons =
+            parse::read(self.tenant, &self.body, move |body| Trial::for_request(lessons, &terms, body)).await;
         negotiation.teach(lessons, &self.prober(&run.lessons, PROBE_MAX)).await;
     }
 
@@ -203,7 +208,7 @@ impl<'a> Question<'a> {
         let is_repeated = self.earlier.is_some_and(|earlier| earlier.is_like(&error));
         let read =
             move |body: &[u8]| (negotiation.options(&error, is_repeated, &terms, body), negotiation, error);
-        let (options, mut negotiation, error) = parse::read(&self.body, read).await;
+        let (options, mut negotiation, error) = parse::read(self.tenant, &self.body, read).await;
         // A request that depends on probes waits for those of others, and longer for its own.
         let (_turn, within) = if options.needs_probes() {
             (timeout(NEEDED_PROBE_MAX, self.to.server.probe_turn.acquire()).await.ok(), NEEDED_PROBE_MAX)

@@ -94,7 +94,8 @@ impl<'a> Pair<'a> {
         body: Bytes,
     ) -> Result<Asked, Unanswered> {
         let (shape, model) = (question.terms.shape, self.server.request_name(question.model, self.adapter));
-        let request = parse::read(&body, move |body| prefill::for_vllm(body, shape, &model)).await;
+        let request =
+            parse::read(question.tenant, &body, move |body| prefill::for_vllm(body, shape, &model)).await;
         // A call in another dialect would need another handover.
         let Some(request) = request.filter(|_| !self.is_used.swap(true, Relaxed)) else {
             self.release(false, None);
@@ -130,7 +131,8 @@ impl<'a> Pair<'a> {
             prefill::room(host, config.bootstrap_port.unwrap_or(Prefill::BOOTSTRAP_PORT), fastrand::u64(..));
         let (model, decode) =
             (self.server.request_name(question.model, self.adapter), prefill::with_fields(&body, &room));
-        let request = parse::read(&body, move |body| prefill::for_sglang(body, &model, &room)).await;
+        let request =
+            parse::read(question.tenant, &body, move |body| prefill::for_sglang(body, &model, &room)).await;
         let request = request.ok_or(stock::adapt::Uneditable)?;
         let (began, away) = (Instant::now(), Away::new(self.edge, question.to.key));
         let mut decoded = pin!(question.exchange(call, Some(vec![decode.into()])));

@@ -56,6 +56,7 @@ impl<'a> Attempts<'a> {
             return false;
         };
         let endpoint = self.admitted.endpoint;
-        parse::read(&self.body, move |body| stock::can_pause(engine, endpoint, body)).await
+        parse::read(&self.admitted.tenant, &self.body, move |body| stock::can_pause(engine, endpoint, body))
+            .await
     }
 }

@@ -62,7 +62,8 @@ pub(super) async fn relay_pass_through(
         let tokens = delivered.prompt_tokens + delivered.completion_tokens;
         recipient.tell("rhumb-estimated-tokens", &tokens.to_string()).await?;
         if is_json && WITH_PROMPT_TOKENS.contains(&request.path) {
-            let told = parse::read(&part, move |json| with_prompt_tokens(json, tokens)).await;
+            let told =
+                parse::read(&admitted.tenant, &part, move |json| with_prompt_tokens(json, tokens)).await;
             part = told.map_or(part, Bytes::from);
             length = Some(part.len() as u64);
         }
@@ -70,7 +71,9 @@ pub(super) async fn relay_pass_through(
 
     if admitted.plan.as_ref().is_some_and(|plan| plan.has_turned) && is_json && has_ended {
         let model = admitted.model.to_string();
-        part = parse::read(&part, move |json| with_model(json, model)).await.map_or(part, Bytes::from);
+        part = parse::read(&admitted.tenant, &part, move |json| with_model(json, model))
+            .await
+            .map_or(part, Bytes::from);
         length = Some(part.len() as u64);
     }
     if admitted.plan.is_some() {

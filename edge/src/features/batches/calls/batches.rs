@@ -1,6 +1,7 @@
 //! Creates batches, and starts and cancels jobs. `jobs` runs them.
 
 use super::{Located, Shelf};
+use crate::base::parse;
 use crate::base::random;
 use crate::base::refusal::Refusal;
 use crate::features::batches::stores::store::{Store, Unavailable};
@@ -12,9 +13,18 @@ use openai::BadRequest;
 use serde_json::Value;
 
 impl Shelf<'_> {
-    pub(super) async fn create_batch(&self, body: &[u8]) -> Result<Value, Refusal> {
-        let (new, no_file) = (openai::error::parse::<NewBatch>(body)?, Refusal::NotFound(Kind::File));
-        let input = self.locate(Kind::File, file::parse_id(&new.input_file_id))?.ok_or(no_file.clone())?;
+    pub(super) async fn create_batch(&self, body: &Bytes) -> Result<Value, Refusal> {
+        let key = self.caller.key_id();
+        let revision = self.edge.stores.revision();
+        // It is checked there too, because even dropping a large one takes long.
+        let read = move |body: &[u8]| {
+            let new = openai::error::parse::<NewBatch>(body)?;
+            let input = file::parse_id(&new.input_file_id);
+            input.map(|input| new.into_order(input, key, revision)).transpose()
+        };
+        let no_file = Refusal::NotFound(Kind::File);
+        let order = parse::read(&self.caller.tenant, body, read).await?.ok_or(no_file.clone())?;
+        let input = self.locate(Kind::File, Some(order.input.clone()))?.ok_or(no_file.clone())?;
         if self.file(&input).await?.ok_or(no_file.clone())?.purpose != "batch" {
             return Err(BadRequest::OutOfRange {
                 param: "input_file_id",
@@ -22,8 +32,6 @@ impl Shelf<'_> {
             }
             .into());
         }
-        let order =
-            new.into_order(input.item.id.clone(), self.caller.key_id(), self.edge.stores.revision())?;
         if self.active(&input.store, Kind::Job).await? >= ACTIVE_MAX {
             return Err(Refusal::StorageFull(
                 "100 batches that have not ended; wait for some, or cancel them",

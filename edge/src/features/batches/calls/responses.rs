@@ -44,7 +44,7 @@ pub(crate) async fn create(
         batch::response::parse(body, &id, &earlier).map(|it| (it, Input::new(body, &earlier)))
     };
     let (Background { request, model, is_streamed, window, opening }, input) =
-        parse::read_as_large_as(bytes, &body, read).await?;
+        parse::read_as_large_as(&caller.tenant, bytes, &body, read).await?;
     if request.translated.chat.len() > BODY_BYTES_MAX {
         return Err(Refusal::BodyTooLarge { max: BODY_BYTES_MAX }.into());
     }
@@ -184,7 +184,7 @@ impl Shelf<'_> {
     ) -> Result<State, Refusal> {
         let (name, mut checked) = (item.entry(number + 1), Instant::now());
         loop {
-            if let Ok(Some(entry)) = store.read(&name).await {
+            if let Ok(Some(entry)) = store.read(item, &name).await {
                 return Ok(entry);
             }
             if checked.elapsed() > ERASED_CHECK_EACH {

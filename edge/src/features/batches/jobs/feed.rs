@@ -66,8 +66,8 @@ impl Feed {
         let (mut input, mut running, room) =
             (Input::open(job).await?, JoinSet::new(), Arc::new(Semaphore::new(ROOM)));
         for line in 0..state.lines {
-            let parse =
-                |text: lines::Line<'_>| (!state.is_done(line)).then(|| text.parse(&self.order.endpoint));
+            let endpoint = (!state.is_done(line)).then(|| self.order.endpoint.clone());
+            let parse = move |text: lines::Line<'_>| endpoint.map(|endpoint| text.parse(&endpoint));
             let Some(request) = input.next(parse).await?.ok_or(Left)? else { continue };
             let request = request.map_err(|_| Left)?;
             let size =

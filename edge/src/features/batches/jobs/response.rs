@@ -10,6 +10,7 @@ use crate::Edge;
 use crate::base::entrance::Entrance;
 use crate::base::origin::line::Line;
 use crate::base::outcome::Ended;
+use crate::base::parse;
 use crate::base::refusal::stop::Stop;
 use crate::base::refusal::{self, cut_off};
 use crate::features::batches::draft::Checkpoint;
@@ -86,7 +87,7 @@ impl<'a, 'j> Response<'a, 'j> {
     ) -> Result<Option<Self>, Left> {
         let (Job { store, item, order }, latest) = (journal.job, journal.state.clone());
         let read = || async {
-            let input = store.read::<Input>(&item.name(INPUT)).await?;
+            let input = store.read::<Input>(item, &item.name(INPUT)).await?;
             let entries = store.entries_from(item, terms.opening.next(), &latest).await?;
             let parts = entries
                 .try_filter_map(|entry| std::future::ready(Ok(entry.part.map(|part| part.checkpoint))));
@@ -106,8 +107,7 @@ impl<'a, 'j> Response<'a, 'j> {
             });
             (translated, stored)
         };
-        let (translated, stored) =
-            journal.beside(tokio::task::spawn_blocking(parse)).await?.map_err(|_| Left)?;
+        let (translated, stored) = journal.beside(parse::in_turn(&item.owner.tenant, parse)).await?;
         let Some((continuable, translated)) = translated else {
             tracing::error!(job = %item.id, is_lost, "cannot read a background response from its store");
             // Otherwise a newer edge may be able to read it.

@@ -12,6 +12,7 @@ use batch::job::{Order, PREFIX, State, Status};
 use batch::lines::{Fault, Validation};
 use batch::names::{ABOUT, DATA, Item, Kind, ORDER, RESULTS, WORK, number_of_part};
 use batch::response::UNSTORED_KEPT;
+use parking_lot::Mutex;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -91,8 +92,17 @@ async fn run_batch(edge: &Arc<Edge>, journal: &mut Journal<'_>) -> Result<(), Le
 async fn validate(journal: &mut Journal<'_>) -> Result<(), Left> {
     let job = journal.job;
     let check = async {
-        let (mut input, mut validation) = (Input::open(job).await?, Validation::default());
-        while input.next(|line| validation.add(&line, &job.order.endpoint)).await? == Some(true) {}
+        let mut input = Input::open(job).await?;
+        // It is shared with the threads that parse long lines.
+        let validation = Arc::new(Mutex::new(Validation::default()));
+        loop {
+            let validation = validation.clone();
+            let endpoint = job.order.endpoint.clone();
+            if input.next(move |line| validation.lock().add(&line, &endpoint)).await? != Some(true) {
+                break;
+            }
+        }
+        let validation = std::mem::take(&mut *validation.lock());
         Ok(validation.finish())
     };
     let (checked, now) = (journal.beside(check).await??, journal.edge.clock.wall());

@@ -60,7 +60,7 @@ async fn was_written(edge: &Edge, condition: &str) -> Option<bool> {
     let [job, number, author] = Vec::from_iter(condition.split(' '))[..] else { return None };
     let (job, number, author) = (Item::from_active(job)?, number.parse().ok()?, author.parse().ok()?);
     let store = edge.stores.get(&job.id.region).ok()??;
-    match store.read::<State>(&job.entry(number)).await.ok()? {
+    match store.read::<State>(&job, &job.entry(number)).await.ok()? {
         Some(entry) => Some(entry.author_of(number) == Some(author)),
         None => store.size(&job.name(ORDER)).await.ok()?.is_none().then_some(false),
     }

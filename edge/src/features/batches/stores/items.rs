@@ -1,6 +1,7 @@
 //! Files and jobs in a store. [`batch::names`] has their layout.
 
 use super::store::{AT_ONCE, Store, Unavailable};
+use crate::base::parse;
 use batch::file::File;
 use batch::job::{Order, State};
 use batch::names::{ABOUT, ACTIVE, INDEX, Item, Kind, Marker, ORDER};
@@ -60,11 +61,11 @@ impl Store {
     }
 
     pub(crate) async fn file(&self, file: &Item) -> Result<Option<File>, Unavailable> {
-        self.read(&file.name(ABOUT)).await
+        self.read(file, &file.name(ABOUT)).await
     }
 
     pub(crate) async fn job(&self, job: &Item) -> Result<Option<(Order, State)>, Unavailable> {
-        let Some(mut order) = self.read::<Order>(&job.name(ORDER)).await? else { return Ok(None) };
+        let Some(mut order) = self.read::<Order>(job, &job.name(ORDER)).await? else { return Ok(None) };
         let state = match order.end.take() {
             Some(end) => end,
             None => self.latest(job).await?,
@@ -83,7 +84,7 @@ impl Store {
             number += if self.size(&job.entry(number + step)).await?.is_some() { step } else { 0 };
         }
         self.known_entries.insert(job.clone(), number);
-        Ok(self.read(&job.entry(number)).await?.unwrap_or_default())
+        Ok(self.read(job, &job.entry(number)).await?.unwrap_or_default())
     }
 
     /// The entries of a background response, in order: from the first that has this event or a later one, up to `latest`.
@@ -95,7 +96,7 @@ impl Store {
     ) -> Result<impl Stream<Item = Result<State, Unavailable>> + use<'a>, Unavailable> {
         let read = move |number| async move {
             let name = job.entry(number);
-            self.read::<State>(&name).await?.ok_or_else(|| Unavailable(format!("{name} is missing")))
+            self.read::<State>(job, &name).await?.ok_or_else(|| Unavailable(format!("{name} is missing")))
         };
         let (mut first, mut end) =
             (if latest.events > event { 1 } else { latest.number + 1 }, latest.number + 1);
@@ -112,7 +113,9 @@ impl Store {
         let written = if self.create(&name, json(entry)).await? {
             entry.clone()
         } else {
-            self.read(&name).await?.ok_or_else(|| Unavailable(format!("{name} is still being written")))?
+            self.read(job, &name)
+                .await?
+                .ok_or_else(|| Unavailable(format!("{name} is still being written")))?
         };
         self.known_entries.insert(job.clone(), entry.number);
         Ok(written)
@@ -131,11 +134,15 @@ impl Store {
         self.put(name, json(value)).await
     }
 
-    pub(crate) async fn read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, Unavailable> {
-        let parse = |json: Bytes| {
-            serde_json::from_slice(&json).map_err(|error| Unavailable(format!("{name} is damaged: {error}")))
-        };
-        self.get(name).await?.map(parse).transpose()
+    /// Reads one of the objects of an item.
+    pub(crate) async fn read<T: DeserializeOwned + Send + 'static>(
+        &self,
+        item: &Item,
+        name: &str,
+    ) -> Result<Option<T>, Unavailable> {
+        let Some(json) = self.get(name).await? else { return Ok(None) };
+        let parsed = parse::read(&item.owner.tenant, &json, |json| serde_json::from_slice(json)).await;
+        parsed.map(Some).map_err(|error| Unavailable(format!("{name} is damaged: {error}")))
     }
 }
 

@@ -45,7 +45,8 @@ pub(super) async fn look<'a>(
     let (Some(mut visit), Some(mut scope), Some(view)) = (visit, scope, view) else {
         return bypass(edge, recipient).await;
     };
-    let Some(of_body) = parse::read(body, move |body| cache::chat::key(body, &view)).await else {
+    let Some(of_body) = parse::read(&caller.tenant, body, move |body| cache::chat::key(body, &view)).await
+    else {
         return bypass(edge, recipient).await;
     };
     scope.add(&of_body);

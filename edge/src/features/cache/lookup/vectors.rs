@@ -42,7 +42,8 @@ pub(super) async fn look<'a>(
 ) -> Result<Looked<'a>, Stop> {
     let visit = Visit::begin(edge, caller, recipient);
     let scope = visit.as_ref().and_then(|visit| visit.scope(&chosen.admitted, PATH));
-    let Some((mut visit, inputs)) = visit.zip(parse::read(body, |body| Inputs::read(scope?, body)).await)
+    let Some((mut visit, inputs)) =
+        visit.zip(parse::read(&caller.tenant, body, |body| Inputs::read(scope?, body)).await)
     else {
         return bypass(edge, recipient).await;
     };
@@ -101,7 +102,8 @@ impl VectorsMiss<'_> {
             (Bytes::from(body), missing(&found), saved(&visit, &found));
         if status == 200 && is_as_asked(version, admitted, record) {
             let (sent, places, tokens) = (inputs.clone(), missing.clone(), record.so_far().prompt_tokens);
-            let new = parse::read(&body, move |body| sent.split(&places, body, tokens)).await;
+            let new =
+                parse::read(&visit.caller.tenant, &body, move |body| sent.split(&places, body, tokens)).await;
             for (at, vector) in missing.into_iter().zip(new.into_iter().flatten()) {
                 let (fits, content) = (vector.bytes() <= ENTRY_BYTES_MAX, Content::Vector(vector));
                 found[at] = Some(if fits {

@@ -8,7 +8,6 @@ use crate::base::refusal::Refusal;
 use crate::base::tenant_table::TenantEntry;
 use crate::features::guards::table::CompiledGuard;
 use crate::steps::authorize::Authorized;
-use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
@@ -195,9 +194,15 @@ impl GuardClient {
         prompt: &Arc<Prompt>,
         wanted: Wanted,
     ) -> Result<Verdict, Failure> {
-        let (own, texts) = (known.clone(), prompt.clone());
-        let search = move |_: &[u8]| own.matches(&texts);
-        let mut verdict = match parse::read_as_large_as(prompt.bytes(), &Bytes::new(), search).await {
+        // Never on this thread, since one request may have hundreds of texts.
+        let matches = if known.guard.patterns.is_empty() {
+            None
+        } else {
+            let known = known.clone();
+            let prompt = prompt.clone();
+            parse::aside(&self.tenant, move || known.matches(&prompt)).await
+        };
+        let mut verdict = match matches {
             Some(true) if wanted == Wanted::Flag => return Ok(Verdict::flagging(PATTERN)),
             Some(true) => Verdict::flagging(PATTERN),
             Some(false) => Verdict([(PATTERN.to_owned(), Default::default())].into()),

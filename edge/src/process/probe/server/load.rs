@@ -176,7 +176,7 @@ impl ServerProbe<'_> {
         let pages =
             try_join_all(paths.iter().map(|path| self.fetch(path.as_ref(), None, INTERVAL))).await.ok()?;
         let page = pages.iter().map(|(_, page)| &page[..]).collect::<Vec<_>>().join(&b'\n').into();
-        Some(parse::read(&page, move |page| Gauges::parse(engine, page)).await)
+        Some(parse::read(&parse::NO_TENANT, &page, move |page| Gauges::parse(engine, page)).await)
     }
 }
 

@@ -123,7 +123,9 @@ impl<'a> Attempt<'a> {
             Some(server) => {
                 let engine = server.run().and_then(|run| run.engine());
                 let (adapter, content_type) = (self.adapter(server), request.content_type.clone());
-                let adapted = parse::read(&self.body, move |body| adapter.apply(engine, &content_type, body));
+                let adapted = parse::read(&self.admitted.tenant, &self.body, move |body| {
+                    adapter.apply(engine, &content_type, body)
+                });
                 adapted.await.map_err(uneditable)?.map_or_else(|| self.body.clone(), Bytes::from)
             }
             None => self.body.clone(),

@@ -59,6 +59,7 @@ impl Attempt<'_> {
         let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, value.as_str())).collect();
         let question = Question {
             to,
+            tenant: &admitted.tenant,
             model: &admitted.model,
             terms: Arc::new(self.terms(server)),
             body: self.body.clone(),
