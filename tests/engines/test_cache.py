@@ -1,5 +1,6 @@
 """The response cache, before a server that numbers its responses, so that each shows which call has made it."""
 
+import contextlib
 import json
 import re
 import socket
@@ -171,6 +172,18 @@ def test_a_hit_has_the_usage_that_a_stream_did_not_ask_for(sandbox: Sandbox, gua
     assert "usage" not in post(sandbox.edge, key, question(stream=True)).text
     hit = post(sandbox.edge, key)
     assert hit.cache == "hit" and usage.items() <= json.loads(hit.text)["usage"].items()
+
+
+@pytest.mark.short
+def test_responses_from_the_cache_count_as_their_tenants_memory(sandbox: Sandbox) -> None:
+    """Each response has 40 MB, and a tenant may hold 256 MiB."""
+    engine, _, key = cached(sandbox)
+    engine.item = lambda index: {"index": index, "embedding": "A" * 40_000}
+    assert vectors(sandbox, key, "a")[0] == "miss"
+    with contextlib.ExitStack() as unread:
+        responses = [unread.enter_context(request(sandbox.edge, EMBEDDINGS, {"model": "m", "input": ["a"] * 1000}, key=key)) for _ in range(8)]
+        assert [response.status for response in responses] == [200] * 6 + [429] * 2
+    eventually("the memory is free again", lambda: vectors(sandbox, key, *["a"] * 1000)[0] == "hit")
 
 
 def test_100_equal_requests_make_one_call_and_outlast_a_first_client_that_leaves(sandbox: Sandbox) -> None:

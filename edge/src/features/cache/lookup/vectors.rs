@@ -14,13 +14,14 @@ use crate::steps::recipient::tap::Tap;
 use crate::steps::recipient::{COLLECTED_BYTES_MAX, Collected, Recipient};
 use crate::steps::record::Record;
 use crate::steps::relay::keep_alive::KeepAlive;
+use crate::steps::request::body_bytes::BodyBytes;
 use bytes::Bytes;
 use cache::ENTRY_BYTES_MAX;
 use cache::embeddings::{self, Inputs, Vector};
 use rollout::vectors::PATH;
 use std::sync::Arc;
 use std::time::Duration;
-use types::ModelVersion;
+use types::{ModelVersion, TenantName};
 
 /// A request for which the cache has not all vectors.
 pub(crate) struct VectorsMiss<'a> {
@@ -30,6 +31,8 @@ pub(crate) struct VectorsMiss<'a> {
     version: ModelVersion,
     /// The request for all inputs.
     pub(super) whole: Bytes,
+    /// Counts the response that is put together.
+    held: BodyBytes,
 }
 
 pub(super) async fn look<'a>(
@@ -54,14 +57,17 @@ pub(super) async fn look<'a>(
         found = find(&visit);
     }
     // A response that is put together must fit into memory.
-    let response_bytes = vectors(&found).next().map_or(0, |vector| vector.bytes() * found.len());
-    if response_bytes > COLLECTED_BYTES_MAX / 4 * 3 || !are_of_one_length(&found) {
+    if response_bytes(&found) > COLLECTED_BYTES_MAX / 4 * 3 || !are_of_one_length(&found) {
         found.fill(None);
     }
+    // A short request can ask for one vector many times, and its client may read slowly.
+    let mut held = BodyBytes::none(caller.entry.clone())?;
+    held.grow(response_bytes(&found))?;
     let missing = missing(&found);
     if missing.is_empty() {
         visit.admit_hit(chosen, saved(&visit, &found), recipient, record).await?;
-        recipient.write_json(200, record.request_id(), &[], response(&found)).await?;
+        let response = response(&caller.tenant, found).await;
+        recipient.write_json(200, record.request_id(), &[], response).await?;
         record.complete();
         return Ok(Looked::Hit);
     }
@@ -81,6 +87,7 @@ pub(super) async fn look<'a>(
         found,
         version: chosen.admitted.version,
         whole,
+        held,
     }))))
 }
 
@@ -92,7 +99,7 @@ impl VectorsMiss<'_> {
         recipient: &mut Recipient<'_>,
         record: &mut Record<'_>,
     ) -> Result<(), Stop> {
-        let Self { mut visit, inputs, mut found, version, .. } = self;
+        let Self { mut visit, inputs, mut found, version, held: _held, .. } = self;
         let Some(Tap::Bytes { response: Collected { status, body }, is_held }) =
             recipient.tap.take().map(|tap| *tap)
         else {
@@ -126,7 +133,7 @@ impl VectorsMiss<'_> {
             }
             _ if found.iter().all(Option::is_some) => {
                 visit.count_saved(saved_tokens, age);
-                (200, response(&found))
+                (200, response(&visit.caller.tenant, found).await)
             }
             _ => {
                 let said = Some("the server has not sent one embedding for each input".to_owned());
@@ -164,6 +171,13 @@ fn saved(visit: &Visit<'_>, found: &[Option<Arc<Cached>>]) -> (u64, Duration) {
     )
 }
 
-fn response(found: &[Option<Arc<Cached>>]) -> Bytes {
-    embeddings::response(&Vec::from_iter(vectors(found))).into()
+/// The most that the response can take, if each vector is as long as the longest in the cache.
+fn response_bytes(found: &[Option<Arc<Cached>>]) -> usize {
+    vectors(found).map(Vector::bytes).max().unwrap_or(0) * found.len()
+}
+
+async fn response(tenant: &TenantName, found: Vec<Option<Arc<Cached>>>) -> Bytes {
+    let bytes = response_bytes(&found);
+    let join = move |_: &[u8]| embeddings::response(&Vec::from_iter(vectors(&found))).into();
+    parse::read_as_large_as(tenant, bytes, &Bytes::new(), join).await
 }
