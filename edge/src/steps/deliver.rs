@@ -47,8 +47,11 @@ pub(crate) async fn deliver(
         }
         let Err(stop) = Box::pin(plan::change(edge, caller, admitted, stop, record)).await else { continue };
         return Err(match &mut guarded {
-            Some(guarded) => Box::pin(OutputFilter::check_stop(guarded, admitted, stop)).await,
-            None => stop,
+            // An error can quote the text that a model has generated.
+            Some(guarded) if !admitted.is_passed_through => {
+                Box::pin(OutputFilter::check_stop(guarded, admitted, stop)).await
+            }
+            Some(_) | None => stop,
         });
     }
 }
