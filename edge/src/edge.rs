@@ -180,6 +180,15 @@ impl Edge {
         }
     }
 
+    /// What tells a model from an earlier one of the same name, and a version from the same on other servers. Whatever is
+    /// remembered of their responses needs it in its key.
+    pub(crate) fn model_identity(&self, model: &ModelName, version: ModelVersion) -> u128 {
+        let Ok(table) = self.routing_table() else { return 0 };
+        let created = table.models.get(model).map_or(0, |model| model.created.0);
+        let servers = table.server_hashes.get(&version).copied().unwrap_or_default();
+        u128::from(created) << 64 | u128::from(servers)
+    }
+
     pub(crate) fn routing_table(&self) -> Result<Arc<RoutingTable>, Refusal> {
         self.routing_table.load_full().ok_or(Refusal::NotReady { missing: "routing table" })
     }

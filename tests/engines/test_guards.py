@@ -237,6 +237,16 @@ def test_50_turns_send_each_text_once(sandbox: Sandbox) -> None:
     assert sorted(guarded.sent()) == sorted(message["content"] for message in messages)
 
 
+def test_a_verdict_is_forgotten_when_the_guard_gets_other_servers(sandbox: Sandbox) -> None:
+    guarded = Guarded(sandbox)
+    assert guarded.ask(user("harmless so far")).is_done
+    stricter = [sandbox.enter_context(Judge()) for _ in guarded.judges]
+    for judge in stricter:
+        judge.word = "so far"
+    sandbox.offer({"judge": [judge.address for judge in stricter]})
+    eventually("the text is checked again", lambda: guarded.ask(user("harmless so far")).status == 400, 20)
+
+
 def test_blocked_prompts_use_up_limits_and_a_flood_spares_other_tenants(sandbox: Sandbox) -> None:
     guarded = Guarded(sandbox, timeout_ms=1000)
     for judge in guarded.judges:

@@ -23,12 +23,11 @@ use crate::steps::relay::keep_alive::KeepAlive;
 use crate::steps::relay::protocol::Protocol;
 use cache::{Directives, Key, Scope};
 use openai::{Endpoint, multipart};
-use routing::RoutingTable;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
+use types::ModelVersion;
 use types::intent::{GuardMode, OnFailure};
-use types::{ModelName, ModelVersion};
 
 /// One request's use of the cache.
 struct Visit<'a> {
@@ -141,9 +140,9 @@ impl<'a> Visit<'a> {
         ] {
             scope.add(part);
         }
-        let table = edge.routing_table().ok()?;
-        add_identity(&mut scope, &table, &admitted.model, admitted.version);
+        scope.add(&edge.model_identity(&admitted.model, admitted.version).to_le_bytes());
         if caller.is_guarded(&edge.region) {
+            let table = edge.routing_table().ok()?;
             for known in caller.guards(&edge.region)? {
                 let (guard, model) = (&known.guard, known.guard.model.as_ref());
                 let blocks = [guard.input, guard.output].contains(&GuardMode::Block);
@@ -151,7 +150,7 @@ impl<'a> Visit<'a> {
                 let version = model.and_then(|model| Some(table.models.get(model)?.version));
                 scope.add(format!("{} {} {version:?}", guard.name, known.revision.0).as_bytes());
                 if let Some((model, version)) = model.zip(version) {
-                    add_identity(&mut scope, &table, model, version);
+                    scope.add(&edge.model_identity(model, version).to_le_bytes());
                 }
             }
         }
@@ -242,14 +241,6 @@ impl Edge {
             let _ = tokio::task::spawn_blocking(sweep).await;
         }
     }
-}
-
-/// Adds what tells a model from an earlier one of the same name, and from the same on other servers.
-fn add_identity(scope: &mut Scope, table: &RoutingTable, model: &ModelName, version: ModelVersion) {
-    let created = table.models.get(model).map_or(0, |model| model.created.0);
-    let servers = table.server_hashes.get(&version).copied().unwrap_or_default();
-    scope.add(&created.to_le_bytes());
-    scope.add(&servers.to_le_bytes());
 }
 
 /// Whether the version in the key has made the whole response.

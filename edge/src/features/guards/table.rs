@@ -81,9 +81,16 @@ impl CompiledGuard {
     }
 
     /// With the tenant, so that the time of a response does not tell what others have sent.
-    pub(crate) fn key(&self, tenant: &TenantName, version: ModelVersion, side: Side, text: &str) -> TextKey {
+    pub(crate) fn key(
+        &self,
+        tenant: &TenantName,
+        version: ModelVersion,
+        identity: u128,
+        side: Side,
+        text: &str,
+    ) -> TextKey {
         let side = if self.is_classifier() { Side::Input } else { side };
-        let about = format!("{tenant} {} {} {version} {side} ", self.guard.name, self.revision.0);
+        let about = format!("{tenant} {} {} {version} {identity} {side} ", self.guard.name, self.revision.0);
         let mut key = TextKey::default();
         blake3::Hasher::new().update(about.as_bytes()).update(text.as_bytes()).finalize_xof().fill(&mut key);
         key

@@ -6,7 +6,7 @@ use crate::base::decision_log::{Decision, Event};
 use crate::base::parse;
 use crate::base::refusal::Refusal;
 use crate::base::tenant_table::TenantEntry;
-use crate::features::guards::table::CompiledGuard;
+use crate::features::guards::table::{CompiledGuard, TextKey};
 use crate::steps::authorize::Authorized;
 use futures_util::StreamExt;
 use futures_util::future::try_join_all;
@@ -150,7 +150,7 @@ impl GuardClient {
         if let Ok(version) = self.version(known)
             && known.is_classifier()
         {
-            self.edge.verdicts.insert(known.key(&self.tenant, version, Side::Input, text), None);
+            self.edge.verdicts.insert(self.key(known, version, Side::Input, text), None);
         }
     }
 
@@ -227,7 +227,7 @@ impl GuardClient {
             return Err(Failure::TooLong);
         }
         let (version, verdicts) = (self.version(known)?, &self.edge.verdicts);
-        let key = |text: &str| known.key(&self.tenant, version, side, text);
+        let key = |text: &str| self.key(known, version, side, text);
         let recall = |key| verdicts.get(key).filter(|_| wanted == Wanted::Flag);
         let (mut new, mut seen, mut wholes) = (Vec::new(), HashSet::new(), Vec::new());
         for text in texts {
@@ -279,7 +279,7 @@ impl GuardClient {
             let smaller: Vec<&str> = match (verdicts, &texts[..]) {
                 (Ok(verdicts), _) => {
                     for (text, verdict) in texts.iter().zip(verdicts) {
-                        let key = known.key(&self.tenant, version, side, text);
+                        let key = self.key(known, version, side, text);
                         self.edge.verdicts.insert(key, verdict.flagged().map(Into::into));
                         all.add(verdict);
                     }
@@ -326,6 +326,12 @@ impl GuardClient {
         };
         let verdicts = response.and_then(read);
         (texts, verdicts)
+    }
+
+    /// The key under which the verdict on a text is remembered.
+    fn key(&self, known: &CompiledGuard, version: ModelVersion, side: Side, text: &str) -> TextKey {
+        let identity = known.guard.model.as_ref().map_or(0, |model| self.edge.model_identity(model, version));
+        known.key(&self.tenant, version, identity, side, text)
     }
 
     /// The deployed version of its model.
