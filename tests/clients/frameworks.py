@@ -48,7 +48,8 @@ def openai_responses_take_files_and_name_their_own_fields() -> None:
     answer = OPENAI.responses.create(model=MODEL, input=user([file]))
     equal(answer.output_text, "1 messages, file")
     assert "server-1" in WORLD.rhumb("request", "explain", answer.id)
-    schema = {"format": {"type": "json_object"}}
+    # The built-in engine cannot enforce this, and calls the field `response_format`.
+    schema = {"format": {"type": "json_schema", "name": "set", "schema": {"type": "array", "uniqueItems": True}}}
     error = raises(openai.BadRequestError, lambda: OPENAI.responses.create(model=WORLD.model, input="Hi", text=schema))
     equal(error.param, "text.format")
 

@@ -14,7 +14,8 @@ sys.path += [str(Path(__file__).resolve().parents[2] / name) for name in ["tests
 
 from harness import eventually
 
-RHUMB = os.environ.get("RHUMB", "target/debug/rhumb")
+# Some cases change their directory.
+RHUMB = os.path.abspath(os.environ.get("RHUMB", "target/debug/rhumb"))
 
 
 class World:
