@@ -268,7 +268,13 @@ fn guarded_as(state: &State, change: &Change) -> Vec<Kind> {
 fn only_suspends(state: &State, Change { expect, operation }: &Change) -> bool {
     let (Operation::Put(new), Some(stored)) = (operation, state.get(&operation.id())) else { return false };
     let is_suspended = match (&stored.resource, new) {
-        (Resource::Tenant(old), Resource::Tenant(new)) => *new == Tenant { suspended: true, ..old.clone() },
+        (Resource::Tenant(old), Resource::Tenant(new)) => {
+            let suspended_subjects = new.suspended_subjects.clone();
+            let adds_subjects = suspended_subjects.len() > old.suspended_subjects.len()
+                && suspended_subjects.starts_with(&old.suspended_subjects);
+            *new == Tenant { suspended: true, ..old.clone() }
+                || adds_subjects && *new == Tenant { suspended_subjects, ..old.clone() }
+        }
         (Resource::Key(old), Resource::Key(new)) => *new == Key { suspended: true, ..old.clone() },
         _ => false,
     };

@@ -273,7 +273,8 @@ fn kept_under(field: PolicyField) -> &'static [&'static str] {
         | PolicyField::Fallbacks
         | PolicyField::EngineFields
         | PolicyField::SuspendSuspiciousKeys
-        | PolicyField::ScaleForBatches => &[],
+        | PolicyField::ScaleForBatches
+        | PolicyField::SubjectsShare => &[],
         // Engines keep that cache, and Rhumb only says who shares it.
         PolicyField::PromptCache => &[],
     }

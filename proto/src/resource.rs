@@ -65,6 +65,7 @@ impl From<&Resource> for v1::Resource {
                 cache_seconds: policy.cache_seconds,
                 keep_files_seconds: policy.keep_files_seconds,
                 scale_for_batches: policy.scale_for_batches,
+                subjects_share: policy.subjects_share,
             }),
             Resource::Tenant(tenant) => Wire::Tenant(v1::Tenant {
                 name: tenant.name.to_string(),
@@ -85,6 +86,7 @@ impl From<&Resource> for v1::Resource {
                 cache_generation: tenant.cache_generation,
                 guards: texts(&tenant.guards),
                 cancelled_batches: texts(&tenant.cancelled_batches),
+                suspended_subjects: texts(&tenant.suspended_subjects),
             }),
             Resource::Key(key) => Wire::Key(v1::Key {
                 id: key.id.to_string(),
@@ -190,6 +192,7 @@ impl TryFrom<v1::Resource> for Resource {
                 cache_seconds: policy.cache_seconds,
                 keep_files_seconds: policy.keep_files_seconds,
                 scale_for_batches: policy.scale_for_batches,
+                subjects_share: policy.subjects_share,
             })),
             Wire::Tenant(tenant) => Ok(Self::Tenant(Tenant {
                 name: parse("name", &tenant.name)?,
@@ -203,6 +206,7 @@ impl TryFrom<v1::Resource> for Resource {
                 cache_generation: tenant.cache_generation,
                 guards: parse_all("guards", &tenant.guards)?.into(),
                 cancelled_batches: parse_all("cancelled_batches", &tenant.cancelled_batches)?.into(),
+                suspended_subjects: parse_all("suspended_subjects", &tenant.suspended_subjects)?.into(),
             })),
             Wire::Key(key) => Ok(Self::Key(Key {
                 id: parse("id", &key.id)?,

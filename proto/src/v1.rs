@@ -188,6 +188,9 @@ pub struct Policy {
     pub keep_files_seconds: ::core::option::Option<u32>,
     #[prost(bool, tag = "16")]
     pub scale_for_batches: bool,
+    /// Cluster version 23 or later.
+    #[prost(bool, tag = "17")]
+    pub subjects_share: bool,
 }
 /// An absent field means no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -243,6 +246,9 @@ pub struct Tenant {
     /// Cluster version 19 or later.
     #[prost(string, repeated, tag = "14")]
     pub cancelled_batches: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Cluster version 23 or later.
+    #[prost(string, repeated, tag = "15")]
+    pub suspended_subjects: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Issuer {
@@ -258,6 +264,11 @@ pub struct Issuer {
     pub jwks: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(message, repeated, tag = "6")]
     pub rules: ::prost::alloc::vec::Vec<IssuerRule>,
+    /// Cluster version 23 or later, like the field below.
+    #[prost(string, optional, tag = "7")]
+    pub audience_claim: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "8")]
+    pub ca: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IssuerRule {

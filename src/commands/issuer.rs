@@ -71,6 +71,9 @@ pub struct Set {
     /// What the `aud` of its tokens must be or contain
     #[arg(long, value_name = "TEXT")]
     audience: Option<String>,
+    /// The claim that has the audience, such as client_id for Amazon Cognito [default: aud]
+    #[arg(long, value_name = "CLAIM")]
+    audience_claim: Option<String>,
     /// Find its public keys by OpenID Connect discovery, which is the default
     #[arg(long, group = "keys")]
     discover: bool,
@@ -80,6 +83,12 @@ pub struct Set {
     /// Store its public keys from this file instead; run the command again when they change
     #[arg(long, value_name = "FILE", group = "keys")]
     jwks_file: Option<PathBuf>,
+    /// Also trust the CA in this PEM file when its public keys are fetched
+    #[arg(long, value_name = "FILE")]
+    ca_file: Option<PathBuf>,
+    /// Trust only the CAs of each edge's system again
+    #[arg(long, conflicts_with = "ca_file")]
+    no_ca: bool,
 }
 
 #[derive(Debug, Args)]
@@ -104,7 +113,17 @@ pub struct Allow {
 impl Issuer {
     pub async fn run(self) -> anyhow::Result<()> {
         match self {
-            Self::Set(Set { of, url, audience, discover, jwks_url, jwks_file }) => {
+            Self::Set(Set {
+                of,
+                url,
+                audience,
+                audience_claim,
+                discover,
+                jwks_url,
+                jwks_file,
+                ca_file,
+                no_ca,
+            }) => {
                 let read = |path: PathBuf| {
                     disk::files::read_text(&path, FILE_BYTES_MAX)
                         .with_context(|| format!("cannot read {}", path.display()))
@@ -112,8 +131,11 @@ impl Issuer {
                 let jwks = jwks_file.map(read).transpose()?;
                 let has_other_keys = discover || jwks_url.is_some() || jwks.is_some();
                 let (jwks_url, jwks) = has_other_keys.then_some((jwks_url, jwks)).unzip();
-                of.change(|known, name| IssuerChange { url, audience, jwks_url, jwks }.plan(known, name))
-                    .await
+                let ca = if no_ca { Some(None) } else { ca_file.map(read).transpose()?.map(Some) };
+                let audience_claim =
+                    audience_claim.map(|claim| (claim != jwt::AUDIENCE_CLAIM).then_some(claim));
+                let change = IssuerChange { url, audience, audience_claim, jwks_url, jwks, ca };
+                of.change(|known, name| change.plan(known, name)).await
             }
             Self::Allow(allow) => {
                 let Allow { of, condition: (claim, has), key, first, limits, lifted } = *allow;
@@ -174,7 +196,9 @@ fn condition(text: &str) -> Result<(String, String), &'static str> {
 }
 
 fn render(Row { issuer, tenants, revision }: &Row) -> String {
-    let intent::Issuer { name, url, audience, jwks_url, jwks, rules } = issuer;
+    let intent::Issuer { name, url, audience, audience_claim, jwks_url, jwks, ca, rules } = issuer;
+    let claim = audience_claim.as_ref().map(|claim| format!(", in the claim {claim}")).unwrap_or_default();
+    let ca = if ca.is_some() { ", with its own CA" } else { "" };
     let keys = jwks_url.as_deref().unwrap_or(if jwks.is_some() { "stored" } else { "by discovery" });
     let cells = |Rule { claim, has, key, subject_limits }: &Rule| {
         let tenant = tenants.get(key).map_or("(the key is revoked)".to_owned(), ToString::to_string);
@@ -182,7 +206,7 @@ fn render(Row { issuer, tenants, revision }: &Row) -> String {
     };
     let rules = table(["RULE", "KEY", "TENANT", "LIMITS OF EACH SUBJECT"], rules.iter().map(cells));
     format!(
-        "issuer       {name}\nurl          {url}\naudience     {audience}\npublic keys  {keys}\nrevision     {revision}\n\n{rules}"
+        "issuer       {name}\nurl          {url}\naudience     {audience}{claim}\npublic keys  {keys}{ca}\nrevision     {revision}\n\n{rules}"
     )
 }
 

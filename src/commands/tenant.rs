@@ -17,7 +17,7 @@ use types::admin::limits::LimitMet;
 use types::intent::{
     BadNearLimit, EnginePriority, Kind, NearLimit, OnStale, PromptCache, ResourceId, Resume,
 };
-use types::{ClusterVersion, GuardName, ModelName, Priority, RegionName, TenantName};
+use types::{ClusterVersion, GuardName, ModelName, Priority, RegionName, SubjectId, TenantName};
 
 #[derive(Debug, Subcommand)]
 pub enum Tenant {
@@ -29,6 +29,9 @@ pub enum Tenant {
     Suspend {
         /// Name of the tenant
         name: TenantName,
+        /// Reject only the tokens of this subject, as `rhumb request explain` shows it
+        #[arg(long, value_name = "ID")]
+        subject: Option<SubjectId>,
         #[command(flatten)]
         at: ClusterOptions,
     },
@@ -36,6 +39,9 @@ pub enum Tenant {
     Unsuspend {
         /// Name of the tenant
         name: TenantName,
+        /// End that of this subject instead
+        #[arg(long, value_name = "ID")]
+        subject: Option<SubjectId>,
         #[command(flatten)]
         at: ClusterOptions,
     },
@@ -172,6 +178,9 @@ pub struct PolicyOptions {
     /// Whether the planner adds replicas for a batch that would otherwise miss its window [default: false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     scale_for_batches: Option<bool>,
+    /// Whether the subjects of tokens store files, batches and responses for the whole tenant, as keys with a secret do [default: false]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    subjects_share: Option<bool>,
 }
 
 /// `None` for `off`.
@@ -208,8 +217,8 @@ impl Tenant {
         match self {
             Self::Create(create) => create.run().await,
             Self::Set(set) => set.run().await,
-            Self::Suspend { name, at } => set(&name, &suspension(true), true, &at).await,
-            Self::Unsuspend { name, at } => set(&name, &suspension(false), true, &at).await,
+            Self::Suspend { name, subject, at } => set(&name, &suspension(true, subject), true, &at).await,
+            Self::Unsuspend { name, subject, at } => set(&name, &suspension(false, subject), true, &at).await,
             Self::List { at } => {
                 let cluster = at.connect().await?;
                 let known = cluster.read(&[Kind::Tenant, Kind::Policy, Kind::Key]).await?;
@@ -297,8 +306,12 @@ impl AccessOptions {
     }
 }
 
-fn suspension(is_suspended: bool) -> TenantChange {
-    TenantChange { suspended: Some(is_suspended), ..TenantChange::default() }
+fn suspension(is_suspended: bool, subject: Option<SubjectId>) -> TenantChange {
+    match subject {
+        None => TenantChange { suspended: Some(is_suspended), ..TenantChange::default() },
+        Some(_) if is_suspended => TenantChange { suspend_subject: subject, ..TenantChange::default() },
+        Some(_) => TenantChange { unsuspend_subject: subject, ..TenantChange::default() },
+    }
 }
 
 async fn set(name: &TenantName, wanted: &TenantChange, yes: bool, at: &ClusterOptions) -> anyhow::Result<()> {
@@ -353,12 +366,15 @@ impl From<PolicyOptions> for TenantChange {
             cache_seconds: options.cache.map(Some),
             keep_files_seconds: options.keep_files.map(Some),
             scale_for_batches: options.scale_for_batches,
+            subjects_share: options.subjects_share,
             // These belong to the tenant. They are named, so that a new field of a policy cannot lack its flag.
             limits: LimitsChange::default(),
             model_limits: None,
             models: None,
             private_models: None,
             suspended: None,
+            suspend_subject: None,
+            unsuspend_subject: None,
             share_usage: None,
             guards: None,
             clear_cache: false,
@@ -436,11 +452,13 @@ fn render(row: &Row, limits_met: &[LimitMet]) -> String {
         cache_seconds,
         keep_files_seconds,
         scale_for_batches,
+        subjects_share,
         limits,
         model_limits,
         models,
         private_models,
         suspended: _,
+        suspended_subjects,
         share_usage,
         guards,
         created_unix_ms,
@@ -456,6 +474,7 @@ fn render(row: &Row, limits_met: &[LimitMet]) -> String {
     [
         line("tenant", name),
         line("state", &state(row)),
+        suspended_subjects.iter().map(|subject| line("suspended subject", subject)).collect(),
         limits_met.iter().map(|it| line("meets limit", &met(it))).collect(),
         line("models", &names::render("all", models.as_deref())),
         line("private models", &names::render("none", Some(private_models))),
@@ -475,6 +494,7 @@ fn render(row: &Row, limits_met: &[LimitMet]) -> String {
         line("response cache", &or_none(cache_seconds.map(|seconds| format!("{seconds} s")))),
         line("keeps files", &or_none(keep_files_seconds.map(|seconds| format!("{seconds} s")))),
         line("late batches", &if *scale_for_batches { "get replicas" } else { "expire" }),
+        line("subjects share", &if *subjects_share { "yes" } else { "no" }),
         line("fallbacks", &if *fallbacks { "yes" } else { "no" }),
         line("engine fields", &if *engine_fields { "yes" } else { "no" }),
         line("suspicious keys", &if *suspend_suspicious_keys { "suspended" } else { "only listed" }),

@@ -33,6 +33,7 @@ CONDA = {"kubernetes-server": "1.34.3", "kubernetes-client": "1.34.3", "etcd": "
 # Unpacked, since installing them would start services.
 DEBIAN = ["containerd", "runc", "containernetworking-plugins", "busybox-static"]
 NODE = "10.244.0.1"
+ISSUER = f"https://{NODE}:6443"
 SERVICES = "10.96.0.0/24"
 IMAGE = "rhumb.test/host:1"
 ISOLATED = "RHUMB_TEST_ISOLATED"
@@ -187,7 +188,7 @@ def run_node(images: list[str], has_services: bool) -> None:
         start(f"""kube-apiserver --etcd-servers {etcd} --cert-dir certs --bind-address {NODE} --advertise-address {NODE}
               --token-auth-file tokens.csv --authorization-mode RBAC --service-cluster-ip-range {SERVICES}
               --service-account-key-file accounts.key --service-account-signing-key-file accounts.key
-              --service-account-issuer https://localhost --kubelet-preferred-address-types InternalIP"""),
+              --service-account-issuer {ISSUER} --kubelet-preferred-address-types InternalIP"""),
         start("containerd --config containerd.toml"),
     ]
     for image in ["image.tar", *images]:

@@ -43,6 +43,9 @@ def new_writes(cluster: MixedCluster, region: str) -> list[NewWrite]:
         NewWrite(18, {"policy": [{"name": "cached", "cache_seconds": 60}]}, ["cluster version 18", OLDER]),
         NewWrite(19, {"policy": [{"name": "filed", "keep_files_seconds": 3600}]}, ["cluster version 19", OLDER]),
         NewWrite(21, {"model": [{"name": "paired"}], "node": [prefill]}, ["cluster version 21", OLDER]),
+        NewWrite(23, {"policy": [{"name": "shared", "subjects_share": True}]}, ["cluster version 23", OLDER]),
+        NewWrite(23, {"issuer": [ISSUER | {"audience_claim": "client_id"}]}, ["cluster version 23", OLDER]),
+        NewWrite(23, ["tenant", "suspend", cluster.first_tenant, "--subject", "0" * 32], ["cluster version 23", OLDER]),
     ]
 
 

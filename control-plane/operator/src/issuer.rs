@@ -15,8 +15,10 @@ use types::{IssuerName, KeyId, TenantName};
 pub struct IssuerChange {
     pub url: Option<String>,
     pub audience: Option<String>,
+    pub audience_claim: Patch<String>,
     pub jwks_url: Patch<String>,
     pub jwks: Patch<String>,
+    pub ca: Patch<String>,
 }
 
 /// Adds, changes or removes the rule for one value of a claim.
@@ -58,8 +60,10 @@ impl IssuerChange {
                 .audience
                 .or_else(|| Some(kept?.audience.clone()))
                 .ok_or_else(|| missing("audience"))?,
+            audience_claim: self.audience_claim.unwrap_or_else(|| kept?.audience_claim.clone()),
             jwks_url: self.jwks_url.unwrap_or_else(|| kept?.jwks_url.clone()),
             jwks: self.jwks.unwrap_or_else(|| kept?.jwks.clone()),
+            ca: self.ca.unwrap_or_else(|| kept?.ca.clone()),
             rules: kept.map(|it| it.rules.clone()).unwrap_or_default(),
         };
         Ok(Plan::put(known, [Resource::Issuer(issuer.into())]).allowing_removed())

@@ -16,7 +16,9 @@ use types::intent::{
     EnginePriority, Kind, Limits, NearLimit, OnStale, Policy, PromptCache, Resource, ResourceId, Resume,
     Revision, Stored, Tenant,
 };
-use types::{GuardName, ModelName, PolicyName, Priority, RegionName, StoredId, TenantName, UnixMs};
+use types::{
+    GuardName, ModelName, PolicyName, Priority, RegionName, StoredId, SubjectId, TenantName, UnixMs,
+};
 
 /// As many as a tenant can have running.
 const CANCELLED_MAX: usize = 100;
@@ -49,6 +51,10 @@ pub struct TenantChange {
     /// Whether edges reject all of its requests.
     #[serde(deserialize_with = "or_default")]
     pub suspended: Option<bool>,
+    /// Edges reject the tokens of this subject from now on.
+    pub suspend_subject: Option<SubjectId>,
+    /// Ends the suspension of this subject.
+    pub unsuspend_subject: Option<SubjectId>,
     /// Whether each of its keys may read the usage and limits of the whole tenant.
     #[serde(deserialize_with = "or_default")]
     pub share_usage: Option<bool>,
@@ -107,6 +113,9 @@ pub struct TenantChange {
     /// Whether the planner adds replicas for a batch that would otherwise miss its window.
     #[serde(deserialize_with = "or_default")]
     pub scale_for_batches: Option<bool>,
+    /// Whether the subjects of tokens store files, batches and responses for the whole tenant.
+    #[serde(deserialize_with = "or_default")]
+    pub subjects_share: Option<bool>,
 }
 
 /// A tenant, with its policy and the defaults filled in.
@@ -146,6 +155,8 @@ pub struct Row {
     pub keep_files_seconds: Option<u32>,
     /// Whether the planner adds replicas for a batch that would otherwise miss its window.
     pub scale_for_batches: bool,
+    /// Whether the subjects of tokens store files, batches and responses for the whole tenant.
+    pub subjects_share: bool,
     /// For all regions, models and keys together.
     pub limits: Limits,
     /// Additional limits for single models.
@@ -156,6 +167,8 @@ pub struct Row {
     pub private_models: Vec<ModelName>,
     /// Whether edges reject all of its requests.
     pub suspended: bool,
+    /// The subjects whose tokens edges reject.
+    pub suspended_subjects: Vec<SubjectId>,
     /// Whether each of its keys may read the usage and limits of the whole tenant.
     pub share_usage: bool,
     /// The guards that check its requests and responses. Those of a region apply too, at its edges.
@@ -229,6 +242,9 @@ impl TenantChange {
         let mut cancelled = tenant.cancelled_batches.to_vec();
         cancelled.extend(self.cancel_batch.clone().filter(|id| !tenant.cancelled_batches.contains(id)));
         cancelled.drain(..cancelled.len().saturating_sub(CANCELLED_MAX));
+        let mut subjects = tenant.suspended_subjects.to_vec();
+        subjects.extend(self.suspend_subject.filter(|id| !tenant.suspended_subjects.contains(id)));
+        subjects.retain(|id| self.unsuspend_subject != Some(*id));
         let tenant = Tenant {
             name: tenant.name,
             policy: policy
@@ -244,6 +260,7 @@ impl TenantChange {
             guards: self.guards.clone().map_or(tenant.guards, Into::into),
             cache_generation: tenant.cache_generation.wrapping_add(self.clear_cache.into()),
             cancelled_batches: cancelled.into(),
+            suspended_subjects: subjects.into(),
         };
         let policy = policy.map(|policy| Resource::Policy(self.apply_to_policy(policy)));
         policy.into_iter().chain([Resource::Tenant(tenant)]).collect()
@@ -279,6 +296,7 @@ impl TenantChange {
                 .unwrap_or(policy.keep_files_seconds)
                 .filter(|seconds| *seconds > 0),
             scale_for_batches: self.scale_for_batches.unwrap_or(policy.scale_for_batches),
+            subjects_share: self.subjects_share.unwrap_or(policy.subjects_share),
         }
     }
 }
@@ -306,6 +324,7 @@ impl Row {
             cache_seconds,
             keep_files_seconds,
             scale_for_batches,
+            subjects_share,
         } = kept.map_or_else(|| Policy::named(policy_name(&tenant.name)), |(policy, _)| policy.clone());
         let Tenant {
             name,
@@ -319,6 +338,7 @@ impl Row {
             guards,
             cache_generation: _,
             cancelled_batches: _,
+            suspended_subjects,
         } = tenant.clone();
         Self {
             name,
@@ -338,11 +358,13 @@ impl Row {
             cache_seconds,
             keep_files_seconds,
             scale_for_batches,
+            subjects_share,
             limits: *limits,
             model_limits: BTreeMap::clone(&model_limits),
             models: (*models).clone(),
             private_models: private_models.to_vec(),
             suspended,
+            suspended_subjects: suspended_subjects.to_vec(),
             share_usage,
             guards: guards.to_vec(),
             created_unix_ms: stored.created_unix_ms,

@@ -8,7 +8,7 @@ mod keys;
 use crate::base::clock::Clock;
 use crate::base::metrics::Metrics;
 use crate::base::refusal::Refusal;
-use crate::base::tenant_table::subject::{Debts, RuleName, Subject};
+use crate::base::tenant_table::subject::{Debts, Subject};
 use arc_swap::ArcSwapOption;
 use client::{Changed, Event, Snapshot};
 use jwt::{BadToken, Token};
@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 use tokio::sync::Notify;
-use types::intent::{Issuer, Kind, Limits, Resource};
+use types::intent::{Issuer, Kind, Limits, Resource, RuleName};
 use types::{KeyId, SubjectId, UnixMs};
 
 pub(crate) struct Issuers {
@@ -124,10 +124,9 @@ impl Issuers {
         let known = self.known.load_full().ok_or(Refusal::NotReady { missing: "tenant table" })?;
         let token = Token::parse(token)?;
         let with_url = || known.iter().filter(|(issuer, _)| token.is_from(&issuer.url));
-        let found =
-            with_url().find(|(issuer, _)| token.is_for(&issuer.audience)).or_else(|| with_url().next());
+        let found = with_url().find(|(issuer, _)| token.is_for(issuer.into())).or_else(|| with_url().next());
         let (issuer, keys) = found.ok_or(BadToken::Claim("iss"))?;
-        let valid = token.check(&issuer.url, &issuer.audience, clock.wall())?;
+        let valid = token.check(&issuer.url, issuer.into(), clock.wall())?;
         keys.check(&token, clock).await?;
         let rule = token.first_rule(&issuer.rules).ok_or(Refusal::NoMatchingRule)?;
         let name = RuleName { issuer: issuer.name.clone(), claim: rule.claim.clone(), has: rule.has.clone() };

@@ -31,7 +31,7 @@ fn claims(name: &str, value: Value) -> String {
 fn verify(text: &str) -> Result<Valid, BadToken> {
     let keys = KeySet::parse(&json!({"keys": [{"kty": "RSA"}, jwk(1)]}).to_string()).unwrap();
     let token = Token::parse(text)?;
-    let valid = token.check(ISSUER, "rhumb", UnixMs(900_000))?;
+    let valid = token.check(ISSUER, Audience::new("rhumb"), UnixMs(900_000))?;
     keys.has_signed(&token).then_some(valid).ok_or(BadToken::Signature)
 }
 

@@ -3,7 +3,7 @@
 use crate::from_base64;
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, Visitor};
 use serde_json::{Map, Value};
-use types::intent::Rule;
+use types::intent::{Issuer, Rule};
 use types::{SubjectId, UnixMs};
 
 pub type Claims = Map<String, Value>;
@@ -15,6 +15,14 @@ pub struct Token<'a> {
     pub(crate) key_id: Option<String>,
     pub(crate) signed: &'a str,
     pub(crate) signature: Vec<u8>,
+}
+
+/// Whom a token must be for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Audience<'a> {
+    /// The claim that names it.
+    pub claim: &'a str,
+    pub name: &'a str,
 }
 
 /// What the claims of a token say, if they are in order.
@@ -37,10 +45,25 @@ pub enum BadToken {
     Signature,
     #[error("its claim `{0}` is missing or not the expected one")]
     Claim(&'static str),
+    #[error("the claim that has its audience is missing or not the expected one")]
+    OtherAudience,
     #[error("it has expired")]
     Expired,
     #[error("it is not valid yet; check the clocks")]
     Early,
+}
+
+impl<'a> Audience<'a> {
+    /// In the usual claim.
+    pub fn new(name: &'a str) -> Self {
+        Self { claim: AUDIENCE_CLAIM, name }
+    }
+}
+
+impl<'a> From<&'a Issuer> for Audience<'a> {
+    fn from(issuer: &'a Issuer) -> Self {
+        Self { claim: issuer.audience_claim.as_deref().unwrap_or(AUDIENCE_CLAIM), name: &issuer.audience }
+    }
 }
 
 impl<'a> Token<'a> {
@@ -81,14 +104,17 @@ impl<'a> Token<'a> {
         self.claim("iss") == issuer || issuer == GOOGLE.0 && self.claim("iss") == GOOGLE.1
     }
 
-    pub fn is_for(&self, audience: &str) -> bool {
-        texts(self.claim("aud")).contains(&audience)
+    pub fn is_for(&self, audience: Audience<'_>) -> bool {
+        texts(self.claim(audience.claim)).contains(&audience.name)
     }
 
     /// Checks everything but the signature.
-    pub fn check(&self, issuer: &str, audience: &str, now: UnixMs) -> Result<Valid, BadToken> {
+    pub fn check(&self, issuer: &str, audience: Audience<'_>, now: UnixMs) -> Result<Valid, BadToken> {
         self.is_from(issuer).then_some(()).ok_or(BadToken::Claim("iss"))?;
-        self.is_for(audience).then_some(()).ok_or(BadToken::Claim("aud"))?;
+        if !self.is_for(audience) {
+            let is_usual = audience.claim == AUDIENCE_CLAIM;
+            return Err(if is_usual { BadToken::Claim(AUDIENCE_CLAIM) } else { BadToken::OtherAudience });
+        }
         let subject = self.claim("sub").as_str().filter(|it| !it.is_empty()).ok_or(BadToken::Claim("sub"))?;
         let time = |name, skew: f64| {
             let seconds = self.claim(name).as_f64().ok_or(BadToken::Claim(name))?;
@@ -165,6 +191,8 @@ impl<'de> Visitor<'de> for Unique {
     }
 }
 
+/// Where RFC 7519 has the audience.
+pub const AUDIENCE_CLAIM: &str = "aud";
 /// Google documents both spellings for its tokens.
 const GOOGLE: (&str, &str) = ("https://accounts.google.com", "accounts.google.com");
 const SKEW_SECONDS: f64 = 60.0;

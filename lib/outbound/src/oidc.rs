@@ -1,5 +1,6 @@
 //! Finds the endpoints and the public keys of a provider of OpenID Connect.
 
+use crate::Trust;
 use crate::response::{excerpt, text};
 use jwt::{BadKeySet, KeySet};
 use reqwest::{Client, RequestBuilder, Url};
@@ -44,13 +45,13 @@ impl Discovery {
     }
 }
 
-/// It reads the system's CAs, which takes some milliseconds.
-pub fn client() -> Result<Client, OidcError> {
-    crate::client(&crate::Proxies::from_env())
-        .map_err(unreachable)?
-        .timeout(CALL_MAX)
-        .build()
-        .map_err(unreachable)
+/// Trusts the provider's own `ca` too, which is PEM. It reads the system's CAs, which takes some milliseconds.
+pub fn client(ca: Option<&str>) -> Result<Client, OidcError> {
+    let mut builder = crate::client(&crate::Proxies::from_env()).map_err(unreachable)?;
+    if let Some(ca) = ca {
+        builder = builder.tls_backend_preconfigured(Trust::SystemAndPem(ca).load().map_err(unreachable)?);
+    }
+    builder.timeout(CALL_MAX).build().map_err(unreachable)
 }
 
 /// Returns the keys, and their JSON.

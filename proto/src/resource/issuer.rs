@@ -7,7 +7,7 @@ use types::intent::{Issuer, Rule};
 
 impl From<&Issuer> for v1::Issuer {
     fn from(issuer: &Issuer) -> Self {
-        let Issuer { name, url, audience, jwks_url, jwks, rules } = issuer.clone();
+        let Issuer { name, url, audience, audience_claim, jwks_url, jwks, ca, rules } = issuer.clone();
         let rule = |Rule { claim, has, key, subject_limits }| v1::IssuerRule {
             claim,
             has,
@@ -18,8 +18,10 @@ impl From<&Issuer> for v1::Issuer {
             name: name.to_string(),
             url,
             audience,
+            audience_claim,
             jwks_url,
             jwks,
+            ca,
             rules: rules.into_iter().map(rule).collect(),
         }
     }
@@ -29,11 +31,11 @@ impl TryFrom<v1::Issuer> for Issuer {
     type Error = BadMessage;
 
     fn try_from(wire: v1::Issuer) -> Result<Self, BadMessage> {
-        let v1::Issuer { name, url, audience, jwks_url, jwks, rules } = wire;
+        let v1::Issuer { name, url, audience, audience_claim, jwks_url, jwks, ca, rules } = wire;
         let rule = |v1::IssuerRule { claim, has, key, subject_limits }| {
             Ok(Rule { claim, has, key: parse("key", &key)?, subject_limits: limits(subject_limits) })
         };
         let rules = rules.into_iter().map(rule).collect::<Result<_, BadMessage>>()?;
-        Ok(Self { name: parse("name", &name)?, url, audience, jwks_url, jwks, rules })
+        Ok(Self { name: parse("name", &name)?, url, audience, audience_claim, jwks_url, jwks, ca, rules })
     }
 }

@@ -152,6 +152,7 @@ fn resource() -> impl Strategy<Value = Resource> {
                         cache_seconds: regions.as_ref().map(|_| 600),
                         keep_files_seconds: regions.as_ref().map(|_| 3600),
                         scale_for_batches: regions.is_none(),
+                        subjects_share: regions.is_some(),
                         keep_responses_seconds: near_limit.map(|near| near.from_percent.into()),
                         name,
                         regions,
@@ -190,6 +191,8 @@ fn resource() -> impl Strategy<Value = Resource> {
                         suspended,
                         share_usage,
                         cache_generation: suspended.into(),
+                        suspended_subjects: Vec::from_iter(suspended.then_some(types::SubjectId([7; 16])))
+                            .into(),
                         cancelled_batches: Vec::from_iter(
                             share_usage.then(|| format!("{:032}-eu", 7).parse().unwrap()),
                         )

@@ -30,6 +30,7 @@ use std::fmt;
 /// | 20 | 89205be | the mode of usage and its saved tokens, in the ledger |
 /// | 21 | e7cc94a | `role` of servers; `prefill` of deployments; `adapter` of versions |
 /// | 22 | 266b735 | removals of guards, issuers, private models and guarded regions are remembered |
+/// | 23 | | `subjects_share` of policies; `suspended_subjects` of tenants; `audience_claim` and `ca` of issuers |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
@@ -99,8 +100,12 @@ impl ClusterVersion {
     pub const SERVES_ADAPTERS: Self = Self(21);
     /// The state remembers which guards, issuers, private models and guarded regions were removed.
     pub const REMEMBERS_ALL_RIGHTS: Self = Self(22);
+    /// Subjects of tokens can be suspended, and can share what they store.
+    pub const GOVERNS_SUBJECTS: Self = Self(23);
+    /// An issuer can have its own CA, and another claim for its audience.
+    pub const ADAPTS_TO_ISSUERS: Self = Self(23);
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self(22);
+    pub const NEWEST: Self = Self(23);
     /// The first version in which members can be added and removed.
     pub const CHANGES_MEMBERS: Self = Self(2);
 

@@ -76,6 +76,42 @@ impl FromStr for SubjectId {
     }
 }
 
+crate::schema::text_schemas! { SubjectId, "[0-9a-f]{32}", " The subject of a token, as `rhumb issuer test` shows it."; }
+
+/// Who sends a request: its key, and its subject if a token stands for that key. Its text is `KEY` or `KEY-SUBJECT`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Principal {
+    pub key: KeyId,
+    pub subject: Option<SubjectId>,
+}
+
+impl From<KeyId> for Principal {
+    fn from(key: KeyId) -> Self {
+        Self { key, subject: None }
+    }
+}
+
+impl fmt::Display for Principal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.subject {
+            Some(subject) => write!(f, "{}-{subject}", self.key),
+            None => self.key.fmt(f),
+        }
+    }
+}
+
+impl FromStr for Principal {
+    type Err = BadId;
+
+    fn from_str(text: &str) -> Result<Self, BadId> {
+        match text.split_once('-') {
+            Some((key, subject)) => Ok(Self { key: key.parse()?, subject: Some(subject.parse()?) }),
+            None => text.parse::<KeyId>().map(Self::from),
+        }
+    }
+}
+
 /// Names a file or a batch: `<32 hex digits>-<region of its store>`. The digits begin with the time of its creation, so ids
 /// sort by age.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
@@ -205,8 +241,8 @@ impl FromStr for ReplicaId {
     }
 }
 
-text_form! { StoredId RequestId SubjectId KeyId }
-debug_as_text! { StoredId RequestId SubjectId KeyId ReplicaId }
+text_form! { StoredId RequestId SubjectId KeyId Principal }
+debug_as_text! { StoredId RequestId SubjectId KeyId Principal ReplicaId }
 
 /// A text that is not a valid id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

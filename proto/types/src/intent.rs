@@ -63,7 +63,7 @@ pub use domain_keys::{AcmeState, Certificate, DnsKey, Proof};
 pub use expiry::Expiry;
 pub use guard::{Guard, GuardMode, OnFailure, Speaks, Threshold};
 pub use hosted::{Hosted, Launch, Supervision};
-pub use issuer::{Issuer, Rule};
+pub use issuer::{Issuer, Rule, RuleName};
 pub use kind_rules::{Comeback, IntentFollower, KindRules, KindSecret, KindWriter};
 pub use limits::{BadLimit, Limit, Limits};
 pub use node::{Agent, Location, Node, NodeKind, OpenAiServer};

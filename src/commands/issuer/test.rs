@@ -15,10 +15,10 @@ pub(super) async fn run(Row { issuer, tenants, .. }: &Row, at: &ClusterOptions) 
     let token = Token::parse(text.split_whitespace().last().unwrap_or_default()).context(REJECTED)?;
     // JSON escapes what could control a terminal.
     say!("claims: {}", serde_json::to_string_pretty(&token.claims)?);
-    let valid = token.check(&issuer.url, &issuer.audience, operator::moment::now()).context(REJECTED)?;
+    let valid = token.check(&issuer.url, issuer.into(), operator::moment::now()).context(REJECTED)?;
     let keys = match &issuer.jwks {
         Some(jwks) => KeySet::parse(jwks).context("its key set")?,
-        None => oidc::keys_of(&oidc::client()?, issuer).await?.0,
+        None => oidc::keys_of(&oidc::client(issuer.ca.as_deref())?, issuer).await?.0,
     };
     keys.has_signed(&token).then_some(()).ok_or(BadToken::Signature).context(REJECTED)?;
     let rule = token.first_rule(&issuer.rules).context("it matches no rule").context(REJECTED)?;

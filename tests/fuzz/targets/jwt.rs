@@ -39,7 +39,7 @@ fn check_token(token: &Token<'_>, header: &str, claims: &str) {
     let is_for_key = matches!(header["alg"].as_str(), Some("EdDSA" | "Ed25519"))
         && header["kid"].as_str().is_none_or(|id| id == "k");
     assert_eq!(ISSUERS_KEYS.has_signed(token), is_for_key);
-    if token.check(ISSUER, AUDIENCE, UnixMs(NOW_SECONDS as u64 * 1_000)).is_ok() {
+    if token.check(ISSUER, jwt::Audience::new(AUDIENCE), UnixMs(NOW_SECONDS as u64 * 1_000)).is_ok() {
         assert_eq!(claims["iss"], ISSUER);
         assert!(claims["aud"] == AUDIENCE || claims["aud"].as_array().unwrap().contains(&json!(AUDIENCE)));
         assert_ne!(claims["sub"].as_str().unwrap(), "");

@@ -13,7 +13,7 @@ pub(super) fn verify(
 ) -> Result<Claims, BadToken> {
     let token = Token::parse(token)?;
     keys.has_signed(&token).then_some(()).ok_or(BadToken::Signature)?;
-    token.check(&settings.issuer, &settings.client_id, now)?;
+    token.check(&settings.issuer, jwt::Audience::new(&settings.client_id), now)?;
     let audience = texts(token.claim("aud"));
     let party = token.claim("azp").as_str().or(audience.first().copied().filter(|_| audience.len() == 1));
     (party == Some(&settings.client_id)).then_some(()).ok_or(BadToken::Claim("azp"))?;

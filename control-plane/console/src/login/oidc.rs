@@ -44,7 +44,7 @@ impl Flow {
 
 impl<'a> Provider<'a> {
     pub(super) async fn discover(settings: &'a OidcFile) -> Result<Self, ProviderError> {
-        let client = oidc::client()?;
+        let client = oidc::client(None)?;
         Ok(Self { about: Discovery::fetch(&client, &settings.issuer).await?, settings, client })
     }
 

@@ -38,6 +38,8 @@ impl TenantChange {
             models,
             private_models,
             suspended,
+            suspend_subject,
+            unsuspend_subject,
             share_usage,
             guards,
             clear_cache,
@@ -58,6 +60,7 @@ impl TenantChange {
             cache_seconds,
             keep_files_seconds,
             scale_for_batches,
+            subjects_share,
         } = self;
         let tenant_fields = [
             // A tenant could name the policy of another one.
@@ -66,6 +69,8 @@ impl TenantChange {
             ("private_models", private_models.is_some(), FieldWriter::Operators),
             ("guards", guards.is_some(), FieldWriter::Operators),
             ("suspended", suspended.is_some(), FieldWriter::Operators),
+            ("suspend_subject", suspend_subject.is_some(), FieldWriter::Operators),
+            ("unsuspend_subject", unsuspend_subject.is_some(), FieldWriter::Operators),
             ("share_usage", share_usage.is_some(), FieldWriter::Operators),
             ("limits", *limits != LimitsChange::default(), FieldWriter::Tenants),
             ("model_limits", model_limits.is_some(), FieldWriter::Tenants),
@@ -90,6 +95,7 @@ impl TenantChange {
             PolicyField::CacheSeconds => cache_seconds.is_some(),
             PolicyField::KeepFilesSeconds => keep_files_seconds.is_some(),
             PolicyField::ScaleForBatches => scale_for_batches.is_some(),
+            PolicyField::SubjectsShare => subjects_share.is_some(),
         };
         Given {
             for_operators: closed.map(|(field, ..)| field).collect(),
@@ -114,7 +120,11 @@ mod tests {
                     limits model_limits near_limit on_stale priority prompt_cache regions resume";
         let schema = schemars::schema_for!(TenantChange);
         for field in schema.get("properties").unwrap().as_object().unwrap().keys() {
-            let value = if field == "clear_cache" { json!(true) } else { Value::Null };
+            let value = match field.as_str() {
+                "clear_cache" => json!(true),
+                "suspend_subject" | "unsuspend_subject" => json!("0".repeat(32)),
+                _ => Value::Null,
+            };
             let is_open = open.split(' ').any(|it| it == field);
             assert_eq!(closed(field, value), if is_open { None } else { Some(field.as_str()) }, "{field}");
         }

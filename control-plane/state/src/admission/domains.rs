@@ -137,10 +137,11 @@ impl Check<'_> {
         let is_address =
             |text: &str| text.len() <= 254 && text.contains('@') && !text.contains([' ', ',', ':']);
         self.reject(!contact.as_deref().is_none_or(is_address), "acme.contact", "must be one e-mail address");
-        let is_pem =
-            |text: &str| text.contains("-----BEGIN CERTIFICATE-----") && !text.contains("PRIVATE KEY");
-        let fits = directory_ca.as_deref().is_none_or(|pem| is_pem(pem) && pem.len() <= CHAIN_BYTES_MAX);
-        self.reject(!fits, "acme.directory_ca", "must be a few certificates in PEM, without a key");
+        self.reject(
+            !directory_ca.as_deref().is_none_or(are_certificates),
+            "acme.directory_ca",
+            NOT_CERTIFICATES,
+        );
         self.faults.text(&self.subject, "acme.eab_key_id", eab_key_id.as_deref().unwrap_or_default(), 256);
         self.reject(eab_key_id.is_some() != eab_secret.is_some(), "acme.eab_key_id", "goes with eab_secret");
     }
@@ -167,6 +168,13 @@ impl Check<'_> {
     }
 }
 
+pub(super) fn are_certificates(pem: &str) -> bool {
+    pem.contains("-----BEGIN CERTIFICATE-----")
+        && !pem.contains("PRIVATE KEY")
+        && pem.len() <= CHAIN_BYTES_MAX
+}
+
+pub(super) const NOT_CERTIFICATES: &str = "must be a few certificates in PEM, without a key";
 /// With the domain's own, fewer than the hundred names that a certificate of Let's Encrypt can have.
 const RESIDENCY_MAX: u64 = 32;
 const WEIGHTS_MAX: u64 = 1_024;

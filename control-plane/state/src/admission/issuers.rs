@@ -1,8 +1,9 @@
 //! Rules for issuers.
 
 use super::after::After;
+use super::domains::{NOT_CERTIFICATES, are_certificates};
 use crate::check::Faults;
-use jwt::{KeySet, secure_url};
+use jwt::{Audience, KeySet, secure_url};
 use types::intent::{Issuer, Kind, Reason, Resource, ResourceId, Rule};
 
 pub(super) fn check(faults: &mut Faults, after: &After<'_>, issuer: &Issuer) {
@@ -11,8 +12,14 @@ pub(super) fn check(faults: &mut Faults, after: &After<'_>, issuer: &Issuer) {
     if issuer.rules.len() > RULES_MAX {
         return faults.add(&subject, "rules", Reason::TooMany { most: RULES_MAX as u64 });
     }
-    let own =
-        [text("url", &issuer.url), text("audience", &issuer.audience), keys(issuer), twin(after, issuer)];
+    let own = [
+        text("url", &issuer.url),
+        text("audience", &issuer.audience),
+        issuer.audience_claim.as_ref().and_then(|claim| text("audience_claim", claim)),
+        keys(issuer),
+        ca(issuer),
+        twin(after, issuer),
+    ];
     for (field, text) in own.into_iter().flatten() {
         faults.add(&subject, field, Reason::Malformed { text });
     }
@@ -60,12 +67,16 @@ fn keys(issuer: &Issuer) -> Problem {
     }
 }
 
+fn ca(issuer: &Issuer) -> Problem {
+    (!are_certificates(issuer.ca.as_ref()?)).then(|| ("ca", NOT_CERTIFICATES.to_owned()))
+}
+
 /// Only one of two such issuers would ever be asked.
 fn twin(after: &After<'_>, issuer: &Issuer) -> Problem {
     let stored = after.state.by_kind(Kind::Issuer).filter_map(|stored| after.get(&stored.resource.id()));
     let mut all = stored.chain(after.written.values().flatten().copied()).filter_map(as_issuer);
-    let twin =
-        all.find(|it| it.name != issuer.name && it.url == issuer.url && it.audience == issuer.audience)?;
+    let twin = all
+        .find(|it| it.name != issuer.name && it.url == issuer.url && Audience::from(*it) == issuer.into())?;
     Some(("audience", format!("is that of issuer/{}, which has the same url", twin.name)))
 }
 

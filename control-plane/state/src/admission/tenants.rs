@@ -12,6 +12,9 @@ pub(super) fn check(faults: &mut Faults, subject: &str, tenant: &Tenant) {
     if tenant.cancelled_batches.len() > ENTRIES_MAX {
         faults.add(subject, "cancelled_batches", Reason::TooMany { most: ENTRIES_MAX as u64 });
     }
+    if tenant.suspended_subjects.len() > ENTRIES_MAX {
+        faults.add(subject, "suspended_subjects", Reason::TooMany { most: ENTRIES_MAX as u64 });
+    }
     let lists = [
         ("models", tenant.models.as_deref().unwrap_or_default()),
         ("private_models", &tenant.private_models[..]),

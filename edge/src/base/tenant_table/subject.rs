@@ -4,8 +4,8 @@ use parking_lot::Mutex;
 use quota::Kind;
 use quota::token_bucket::TokenBucket;
 use std::sync::Arc;
-use types::intent::{Limit, Limits};
-use types::{IssuerName, KeyId, SubjectId};
+use types::intent::{Limit, Limits, RuleName};
+use types::{KeyId, SubjectId};
 
 #[derive(Debug)]
 pub(crate) struct Subject {
@@ -13,18 +13,10 @@ pub(crate) struct Subject {
     /// What the rule that its token matches gives it.
     pub(crate) key: KeyId,
     pub(crate) limits: Limits,
-    /// That rule. `None` for the subject of a job, whose order does not name it.
+    /// That rule. `None` for a job of an earlier release, whose order does not name it.
     pub(crate) rule: Option<RuleName>,
     /// All of its tokens share this. `None` without limits.
     pub(crate) used: Option<Arc<Debts>>,
-}
-
-/// What tells one rule from all others.
-#[derive(Debug, Clone)]
-pub(crate) struct RuleName {
-    pub(crate) issuer: IssuerName,
-    pub(crate) claim: String,
-    pub(crate) has: String,
 }
 
 /// What a subject has used of each limit at this edge, as a level below zero.

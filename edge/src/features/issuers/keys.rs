@@ -87,7 +87,10 @@ impl Keys {
 
     pub(super) fn are_of(&self, issuer: &Issuer) -> bool {
         let own = &self.issuer;
-        own.url == issuer.url && own.jwks_url == issuer.jwks_url && own.jwks == issuer.jwks
+        own.url == issuer.url
+            && own.jwks_url == issuer.jwks_url
+            && own.jwks == issuer.jwks
+            && own.ca == issuer.ca
     }
 
     /// Makes a fetch due if an issuer with these keys is new. The edge may have missed the removal of an earlier one, or
@@ -180,7 +183,8 @@ impl Keys {
     }
 
     async fn download(&self) -> Result<(KeySet, String), OidcError> {
-        let client = tokio::task::spawn_blocking(oidc::client).await;
+        let ca = self.issuer.ca.clone();
+        let client = tokio::task::spawn_blocking(move || oidc::client(ca.as_deref())).await;
         oidc::keys_of(&client.map_err(|error| OidcError::Unreachable(error.to_string()))??, &self.issuer)
             .await
     }
@@ -191,7 +195,9 @@ impl Keys {
     }
 
     fn path(&self) -> PathBuf {
-        let source = format!("{} {}", self.issuer.url, self.issuer.jwks_url.as_deref().unwrap_or_default());
+        let Issuer { url, jwks_url, ca, .. } = &self.issuer;
+        let source =
+            format!("{url} {}{}", jwks_url.as_deref().unwrap_or_default(), ca.as_deref().unwrap_or_default());
         self.fetcher.directory.join(format!("{}.json", &blake3::hash(source.as_bytes()).to_hex()[..32]))
     }
 }

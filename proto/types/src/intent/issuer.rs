@@ -15,12 +15,18 @@ pub struct Issuer {
     pub url: String,
     /// What the `aud` of a token must be or contain.
     pub audience: String,
+    /// The claim that has the audience in place of `aud`, such as `client_id` for Amazon Cognito.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub audience_claim: Option<String>,
     /// Where its public keys are, if it has no discovery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub jwks_url: Option<String>,
     /// Its public keys as a JSON Web Key Set, if edges cannot fetch them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub jwks: Option<String>,
+    /// A CA in PEM that edges trust when they fetch its keys, besides those of their system.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca: Option<String>,
     /// The first one that matches applies. A token that matches none is rejected.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rules: Vec<Rule>,
@@ -40,4 +46,12 @@ pub struct Rule {
     /// Further limits for each `sub`. Every edge counts them separately, so there can be no budget.
     #[serde(default, skip_serializing_if = "Limits::is_empty")]
     pub subject_limits: Limits,
+}
+
+/// What tells one [`Rule`] from all others. The orders of jobs store it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RuleName {
+    pub issuer: IssuerName,
+    pub claim: String,
+    pub has: String,
 }

@@ -29,6 +29,7 @@ pub enum PolicyField {
     CacheSeconds,
     KeepFilesSeconds,
     ScaleForBatches,
+    SubjectsShare,
 }
 
 /// The row of one field.
@@ -81,6 +82,7 @@ crate::text_enum! { PolicyField {
     CacheSeconds: "cache_seconds",
     KeepFilesSeconds: "keep_files_seconds",
     ScaleForBatches: "scale_for_batches",
+    SubjectsShare: "subjects_share",
 } }
 
 impl PolicyField {
@@ -193,6 +195,14 @@ impl PolicyField {
                 written_by: FieldWriter::Operators,
                 older_edges: IGNORE,
             },
+            Self::SubjectsShare => PolicyFieldRules {
+                since: ClusterVersion::GOVERNS_SUBJECTS,
+                right: FieldRight::Grants,
+                read_by: &[Role::Edge],
+                written_by: FieldWriter::Operators,
+                // Their subjects always share.
+                older_edges: IGNORE,
+            },
         }
     }
 }
@@ -224,6 +234,7 @@ impl Policy {
             cache_seconds,
             keep_files_seconds,
             scale_for_batches,
+            subjects_share,
         } = self;
         match field {
             PolicyField::Regions => regions.is_some(),
@@ -241,6 +252,7 @@ impl Policy {
             PolicyField::CacheSeconds => cache_seconds.is_some(),
             PolicyField::KeepFilesSeconds => keep_files_seconds.is_some(),
             PolicyField::ScaleForBatches => *scale_for_batches,
+            PolicyField::SubjectsShare => *subjects_share,
         }
     }
 }
@@ -270,6 +282,7 @@ mod tests {
             PolicyField::CacheSeconds => (json!(1), 18),
             PolicyField::KeepFilesSeconds => (json!(1), 19),
             PolicyField::ScaleForBatches => (json!(true), 19),
+            PolicyField::SubjectsShare => (json!(true), 23),
         }
     }
 

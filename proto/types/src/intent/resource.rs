@@ -20,7 +20,7 @@ use super::treatment::{EnginePriority, NearLimit, OnStale, PromptCache};
 use super::version::Version;
 use crate::access::Role;
 use crate::api_key::{ApiKey, KeyHash};
-use crate::id::{KeyId, StoredId};
+use crate::id::{KeyId, StoredId, SubjectId};
 use crate::name::{GuardName, KeyName, ModelName, PolicyName, RegionName, TenantName, ZoneName};
 use crate::network::Network;
 use crate::server_key::ServerKey;
@@ -107,6 +107,9 @@ pub struct Policy {
     /// The planner adds replicas for a batch that would otherwise miss its window.
     #[serde(default, skip_serializing_if = "is_default")]
     pub scale_for_batches: bool,
+    /// The subjects of tokens store files, batches and responses for the whole tenant, as keys with a secret do.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub subjects_share: bool,
 }
 
 /// How a stream may continue after its engine failed.
@@ -157,6 +160,9 @@ pub struct Tenant {
     /// The batches that an operator has cancelled most recently.
     #[serde(default, skip_serializing_if = "Rare::is_nothing")]
     pub cancelled_batches: Rare<Vec<StoredId>>,
+    /// Edges reject the tokens of these subjects.
+    #[serde(default, skip_serializing_if = "Rare::is_nothing")]
+    pub suspended_subjects: Rare<Vec<SubjectId>>,
 }
 
 /// An API key of a tenant. Only a hash of its secret is stored.
@@ -355,6 +361,7 @@ impl Policy {
             cache_seconds: None,
             keep_files_seconds: None,
             scale_for_batches: false,
+            subjects_share: false,
         }
     }
 
@@ -393,6 +400,7 @@ impl Tenant {
             guards: Rare::default(),
             cache_generation: 0,
             cancelled_batches: Rare::default(),
+            suspended_subjects: Rare::default(),
         }
     }
 }

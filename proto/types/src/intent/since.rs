@@ -163,6 +163,7 @@ impl NewerParts {
             guards,
             cache_generation,
             cancelled_batches,
+            suspended_subjects,
         } = tenant;
         let since = policy.iter().fold(self, |since, policy| since.name("policy", policy.as_str()));
         let since = model_limits.values().fold(since.limits(limits), Self::limits);
@@ -174,11 +175,20 @@ impl NewerParts {
             .or(!guards.is_empty(), "guards", ClusterVersion::GUARDS, NO_GUARDS)
             .or(*cache_generation > 0, "cache_generation", ClusterVersion::CACHES, &[Warn])
             .or(!cancelled_batches.is_empty(), "cancelled_batches", ClusterVersion::RUNS_BATCHES, &[Warn])
+            .or(
+                !suspended_subjects.is_empty(),
+                "suspended_subjects",
+                ClusterVersion::GOVERNS_SUBJECTS,
+                &[Warn],
+            )
     }
 
     fn issuer(self, issuer: &Issuer) -> Self {
-        let Issuer { name: _, url: _, audience: _, jwks_url: _, jwks: _, rules } = issuer;
-        rules.iter().fold(self, |since, Rule { claim: _, has: _, key: _, subject_limits }| {
+        let Issuer { name: _, url: _, audience: _, audience_claim, jwks_url: _, jwks: _, ca, rules } = issuer;
+        let since = self
+            .or(audience_claim.is_some(), "audience_claim", ClusterVersion::ADAPTS_TO_ISSUERS, &[Warn])
+            .or(ca.is_some(), "ca", ClusterVersion::ADAPTS_TO_ISSUERS, &[Warn]);
+        rules.iter().fold(since, |since, Rule { claim: _, has: _, key: _, subject_limits }| {
             since.limits(subject_limits)
         })
     }

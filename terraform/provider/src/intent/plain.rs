@@ -28,6 +28,8 @@ impl Kind for Tenant {
         tenant.guards = guards(value, stored.map(|it| &it.guards[..]))?.into();
         tenant.cache_generation = stored.map_or(0, |stored| stored.cache_generation);
         tenant.cancelled_batches = stored.map(|stored| stored.cancelled_batches.clone()).unwrap_or_default();
+        tenant.suspended_subjects =
+            stored.map(|stored| stored.suspended_subjects.clone()).unwrap_or_default();
         Ok(Plan::put(known, [Resource::Tenant(tenant)]))
     }
 
@@ -107,5 +109,5 @@ pub(super) fn guards(value: &Value, stored: Option<&[GuardName]>) -> Result<Vec<
 
 pub(super) const GUARDS: &str = "guards";
 /// Commands write these fields of a tenant, which configure nothing.
-const BY_COMMANDS: [&str; 2] = ["cache_generation", "cancelled_batches"];
+const BY_COMMANDS: [&str; 3] = ["cache_generation", "cancelled_batches", "suspended_subjects"];
 pub(super) const SUSPENDED: &str = "suspended";
