@@ -4,6 +4,7 @@
 //! - [`service`]: the gRPC service that edges and voters ask for credit.
 //! - [`connections`]: an allocator and the clients that are connected to it.
 //! - [`central`]: the central allocator's life, and what it draws from the ledger.
+//! - [`drawn`]: what edges are told of the ledger, for when they are alone.
 //! - [`parent`]: asks the leader for the credit that this voter lacks.
 //! - [`specs`]: the limits as operators configured them.
 //!
@@ -12,11 +13,13 @@
 
 mod central;
 mod connections;
+mod drawn;
 mod parent;
 mod service;
 mod specs;
 
 use crate::metrics::Metrics;
+use ::quota::drawn::DrawnList;
 use ::quota::{Allocator, ClientId, Issuer, Shares};
 use central::Central;
 use client::Dialer;
@@ -48,6 +51,7 @@ struct Shared {
     region: RegionName,
     opened: Instant,
     allocators: Mutex<Allocators>,
+    drawn: Mutex<DrawnList>,
     /// Notified when an edge waits for credit that this voter lacks, or has news about a small limit.
     needs_credit: Notify,
     /// Notified when the central allocator needs credit from the ledger.
@@ -94,6 +98,7 @@ impl Quota {
                 central: None,
                 shares: Shares::for_voter(voters),
             }),
+            drawn: Mutex::default(),
             needs_credit: Notify::new(),
             needs_draw: Notify::new(),
             needs_tick: Notify::new(),
@@ -112,7 +117,14 @@ impl Quota {
     pub(crate) async fn run(self, dialer: Dialer) {
         let stop = self.0.stop.clone();
         let running = async {
-            tokio::join!(self.tick(), self.lead(), self.draw(), self.follow(&dialer), self.follow_voters());
+            tokio::join!(
+                self.tick(),
+                self.lead(),
+                self.draw(),
+                self.follow(&dialer),
+                self.follow_voters(),
+                self.list_drawn()
+            );
         };
         stop.run_until_cancelled(running).await;
     }

@@ -3909,6 +3909,29 @@ pub struct QuotaGrant {
     #[prost(bool, tag = "6")]
     pub call_all: bool,
 }
+/// At most this much was drawn from a limit in one day or month.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QuotaDrawn {
+    #[prost(message, optional, tag = "1")]
+    pub limit: ::core::option::Option<LimitId>,
+    /// Days since 1970, or months since the year 0.
+    #[prost(uint32, tag = "2")]
+    pub window: u32,
+    #[prost(uint64, tag = "3")]
+    pub amount: u64,
+}
+/// The next part of a voter's list of limits from which more than a quarter was drawn.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QuotaDrawnPage {
+    #[prost(message, repeated, tag = "1")]
+    pub limits: ::prost::alloc::vec::Vec<QuotaDrawn>,
+    /// The list begins again with this page.
+    #[prost(bool, tag = "2")]
+    pub is_first: bool,
+    /// With this page, the edge has the whole list.
+    #[prost(bool, tag = "3")]
+    pub is_last: bool,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QuotaGrants {
     #[prost(message, repeated, tag = "1")]
@@ -3929,6 +3952,9 @@ pub struct QuotaGrants {
     /// In each message of a leader. Absent: the voter's copy is no longer valid.
     #[prost(message, optional, tag = "6")]
     pub levels: ::core::option::Option<QuotaLevels>,
+    /// Only for edges. Absent: nothing has changed.
+    #[prost(message, optional, tag = "7")]
+    pub drawn: ::core::option::Option<QuotaDrawnPage>,
 }
 /// Generated client implementations.
 pub mod quota_client {

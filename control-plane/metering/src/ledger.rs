@@ -6,7 +6,7 @@ use crate::detail::{Detail, HOURS_A_DAY, KEPT_DAYS};
 use crate::logs::{Log, Logs, REMEMBERED_HOURS};
 use crate::rows::{RowId, Rows};
 use crate::series::{Interner, Series};
-use crate::stocks::Stocks;
+use crate::stocks::{StockId, Stocks};
 use crate::usage::Snapshot;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -261,6 +261,14 @@ impl Ledger {
         // A stock that was deleted to make room may have been drawn from again.
         changes.deleted_stocks.retain(|id| self.stocks.drawn(id).is_none());
         amounts
+    }
+
+    /// What was drawn from some stocks: the first ones, or those that follow `after`.
+    pub fn drawn(&self, after: Option<&StockId>, count: usize) -> Vec<(StockId, u64)> {
+        match after {
+            Some(after) => self.stocks.after(after).take(count).collect(),
+            None => self.stocks.iter().take(count).collect(),
+        }
     }
 
     /// What reported usage leaves of a stock whose limit was lowered below what had been drawn.

@@ -3,6 +3,7 @@
 //! more.
 
 use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Unbounded};
 use types::intent::Limit;
 use types::{Draw, LimitId, Month};
 
@@ -87,6 +88,18 @@ impl Stocks {
     pub fn iter(&self) -> impl Iterator<Item = (StockId, u64)> {
         let all = self.days.iter().chain(&self.months);
         all.map(|((window, limit), drawn)| ((limit.clone(), *window), *drawn))
+    }
+
+    /// The stocks that follow this one in [`Self::iter`], which need not exist any more.
+    pub fn after<'a>(&'a self, (limit, window): &StockId) -> impl Iterator<Item = (StockId, u64)> + use<'a> {
+        let rest = (Excluded((*window, limit.clone())), Unbounded);
+        let (first, then) = match limit.limit {
+            Limit::BudgetPerMonth => (self.months.range(rest), None),
+            _ => (self.days.range(rest), Some(&self.months)),
+        };
+        first
+            .chain(then.into_iter().flatten())
+            .map(|((window, limit), drawn)| ((limit.clone(), *window), *drawn))
     }
 
     pub fn len(&self) -> usize {

@@ -27,6 +27,7 @@
 //! - [`mirror`]: the voters' copies of small limits, for the next leader.
 //! - [`shared_bucket`]: a bucket that the edges of a region share, if they have a store for it.
 //! - [`contact`]: whether a voter answers an edge, and what the edge may do while none does.
+//! - [`drawn`] and [`allowance`]: what is left of days and months, and what such an edge may spend of that.
 //! - [`shares`]: the share of each edge.
 //! - [`quorum`]: whether there can be a leader.
 //!
@@ -102,7 +103,7 @@
 //! |---|---|
 //! | per minute | 2s·N, in buckets of s·C, also where the limit is small; one request may always go below zero |
 //! | concurrent requests | 2s·N slots, and one at least |
-//! | per day or month | twice its share of what would use the limit up evenly. What is left of it is unknown, so one hour alone may admit 1/24 of a day too much |
+//! | per day or month | 2s of what was left. An edge whose voter has not told it that has 2s of what would use the limit up evenly |
 //!
 //! Shares do not follow the traffic. For that, every grant would have to carry a share for each limit and edge, and a
 //! share may grow only after all others have shrunk. That is much machinery for tenants that are near a limit, in one
@@ -122,7 +123,7 @@
 //! | all voters dead | C + N·t + Σ<sub>E</sub>(s·C + r) | N·t/2 over all edges, s·N·t at each |
 //! | leaderless and `hold` | the same | N·t over all edges, 2s·N·t at each, whichever voters still live |
 //! | concurrent requests | N, those still running at edges that are cut off or have handed over to a new process, and s·N (one at least) at each of these; leaderless and `hold`: 2s·N | |
-//! | a day or month of N | N; edges alone: N + Σ<sub>E</sub> s·N·(time alone / day), and ten minutes' worth once; leaderless and `hold`: 2s | N less what was unspent at a process that died: some 5 s of demand, at least N/256; if it was the leader, also R |
+//! | a day or month of N | N, also if all edges are alone. While the leader still grants to others: N + Σ<sub>E</sub> s·(what was left), a sixth of that at once and the rest over 72 hours | N less what was unspent at a process that died: some 5 s of demand, at least N/256; if it was the leader, also R |
 //!
 //! R is the most that requests had reserved at the same time and did not use, since a leader last died. It is held
 //! by the leader for the next requests, and lost with its process. A hundred concurrent requests that reserve 50,000
@@ -149,7 +150,9 @@
 //! edges each, under random cuts, kills, restarts and elections from 1,000 seeds.
 
 pub mod allocator;
+pub mod allowance;
 pub mod contact;
+pub mod drawn;
 pub mod limit;
 pub mod local_bucket;
 pub mod mirror;

@@ -49,6 +49,8 @@ pub struct LocalBucket {
     /// The smallest need for which the allocator had too little credit.
     exhausted_amount: Credit,
     issues_since: Option<Duration>,
+    /// A debt is asked for like the need of a waiting request, since no request may follow it here.
+    must_repay: bool,
     /// The bucket that the edges of a region share, if they have a store for it.
     shared: Option<Box<SharedBucket>>,
 }
@@ -237,6 +239,12 @@ impl LocalBucket {
         }
     }
 
+    /// Takes over what the edge has spent of its allowance. Below zero, that has paid too much.
+    pub(crate) fn owe(&mut self, amount: Credit) {
+        self.bucket.level = self.bucket.level.saturating_sub(amount);
+        self.must_repay |= amount > 0;
+    }
+
     /// This limit has rejected a request.
     pub fn reject(&mut self, need: Credit, spec: &LimitSpec) {
         if !spec.is_split && need <= spec.capacity {
@@ -279,6 +287,7 @@ impl LocalBucket {
             self.late += self.bucket.level.saturating_sub(needs(&self.waiting)).clamp(0, grant.credit.max(0));
         }
         self.asked_at = None;
+        self.must_repay &= self.bucket.level < 0;
         self.must_report |= grant.credit > 0;
         self.elsewhere = Some(grant.left.max(0));
         self.exhausted_until = grant.retry_after.map_or(Duration::ZERO, |wait| now + wait);
@@ -366,6 +375,9 @@ impl LocalBucket {
             ask.want = in_time(FILL_TO).min(spec.capacity / 8).max(refill).saturating_sub(level);
             if ask.want <= 0 {
                 return None;
+            }
+            if self.must_repay && level < 0 {
+                ask.need = least_useful(-level, level, spec);
             }
         } else {
             // Credit in a shared bucket has to be transferred back first.

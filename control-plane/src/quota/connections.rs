@@ -1,10 +1,11 @@
 //! An allocator and the clients that are connected to it.
 
+use ::quota::drawn::{DrawnCursor, DrawnList, DrawnPage};
 use ::quota::{Allocator, ClientId, Grant, Message, Share};
 use identity::Name;
 use identity::refusal::Warnings;
 use proto::v1;
-use quota_client::message_to_wire;
+use quota_client::{drawn_to_wire, message_to_wire};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
@@ -31,6 +32,9 @@ pub(super) struct Connected {
     pub(super) share: Option<Share>,
     /// The first message that contained this share.
     pub(super) share_since: u64,
+    drawn_cursor: DrawnCursor,
+    /// It goes out with the next message.
+    drawn_page: Option<DrawnPage>,
 }
 
 pub(super) type Messages = ReceiverStream<Result<v1::QuotaGrants, Status>>;
@@ -80,6 +84,8 @@ impl Connections {
             is_at_home: false,
             share: None,
             share_since: 0,
+            drawn_cursor: DrawnCursor::default(),
+            drawn_page: None,
         };
         self.clients.insert(client, connected);
         Ok((client, ReceiverStream::new(receiver)))
@@ -113,7 +119,16 @@ impl Connected {
         if self.sent.len() > REMEMBERED_MAX {
             self.sent.pop_front();
         }
-        self.messages.try_send(Ok(message_to_wire(message, self.number, self.share))).is_ok()
+        let drawn = self.drawn_page.take().as_ref().map(drawn_to_wire);
+        let wire = v1::QuotaGrants { drawn, ..message_to_wire(message, self.number, self.share) };
+        self.messages.try_send(Ok(wire)).is_ok()
+    }
+
+    /// Adds what this edge lacks of the list to its next message.
+    pub(super) fn tell_drawn(&mut self, list: &DrawnList) {
+        if self.drawn_page.is_none() {
+            self.drawn_page = list.page(&mut self.drawn_cursor);
+        }
     }
 
     /// When message `number` was sent, which is the last one that the client has received.

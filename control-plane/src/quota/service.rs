@@ -88,6 +88,12 @@ impl Quota {
             levels_seen: message.levels_seen,
             report: message.report.as_ref().map(report_from_wire),
         };
+        // The next message of the edge is soon enough if the list is being changed.
+        if target == Target::Own
+            && let Some(list) = self.0.drawn.try_lock()
+        {
+            connected.tell_drawn(&list);
+        }
         // A share stays withheld for minutes after its edge has left, so an edge that only visits gets none.
         connected.is_at_home |= message.is_home;
         if target == Target::Own

@@ -3,12 +3,13 @@
 use crate::id::KeyId;
 use crate::intent::Limit;
 use crate::name::{ModelName, TenantName};
+use serde::{Deserialize, Serialize};
 
 /// Credit is counted in millionths of a token. Credit of budgets is counted in billionths of the currency instead.
 pub const CREDIT_PER_TOKEN: u64 = 1_000_000;
 
 /// A limit. All edges and voters use the same id for it.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LimitId {
     pub tenant: TenantName,
     pub subject: Subject,
@@ -16,7 +17,8 @@ pub struct LimitId {
 }
 
 /// Which requests a limit counts.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Subject {
     /// All of the tenant's requests.
     Tenant,

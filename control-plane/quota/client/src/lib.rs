@@ -7,7 +7,7 @@
 pub mod voters;
 mod wire;
 
-pub use wire::{ask_from_wire, message_to_wire, report_from_wire};
+pub use wire::{ask_from_wire, drawn_to_wire, message_to_wire, report_from_wire};
 
 use crate::voters::watch_voters;
 use client::WarmChannel;
@@ -16,6 +16,7 @@ use client::dial::Dialer;
 use client::voter_list::VoterList;
 use proto::v1;
 use proto::v1::quota_client::QuotaClient;
+use quota::drawn::DrawnPage;
 use quota::{Ask, Message, Report, Share};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
@@ -24,7 +25,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Response, Status, Streaming};
 use types::Backoff;
-use wire::{ask_to_wire, message_from_wire, report_to_wire, to_ms};
+use wire::{ask_to_wire, drawn_from_wire, message_from_wire, report_to_wire, to_ms};
 
 /// The client of an allocator: an edge with its buckets, or a voter with its own allocator.
 pub trait AllocatorClient: Sync {
@@ -42,6 +43,8 @@ pub trait AllocatorClient: Sync {
     fn is_urgent(&self) -> impl Future<Output = ()> + Send;
     /// A message arrived, which may be without grants.
     fn granted(&self, message: Message, share: Option<Share>);
+    /// A message had news of what was drawn from days and months. Only edges get those.
+    fn drawn(&self, _page: DrawnPage) {}
     /// The connection is lost.
     fn lost(&self);
     /// The number of voters, if none answers and their state is of interest; `None` otherwise or if it is unknown.
@@ -191,6 +194,9 @@ async fn exchange_on((send, mut grants): Stream, client: &impl AllocatorClient) 
                 heard = message.number;
                 seen += message.grants.iter().filter(|grant| grant.call_ms.is_none()).count() as u64;
                 levels_seen = message.levels.as_ref().map_or(levels_seen, |levels| levels.number);
+                if let Some(page) = &message.drawn {
+                    client.drawn(drawn_from_wire(page));
+                }
                 let (message, share) = message_from_wire(&message);
                 let has_news = !message.grants.is_empty() || levels_seen != levels_acknowledged;
                 client.granted(message, share);

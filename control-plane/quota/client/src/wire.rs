@@ -1,6 +1,7 @@
 //! Converts asks, grants and levels to and from their messages.
 
 use proto::v1;
+use quota::drawn::{Drawn, DrawnPage};
 use quota::{Ask, Credit, Grant, Levels, LimitId, Message, Report, Share, Unlisted};
 use std::time::Duration;
 use types::UnixMs;
@@ -33,6 +34,32 @@ pub fn message_to_wire(message: &Message, number: u64, share: Option<Share>) -> 
         voters: share.map_or(0, |share| share.voters),
         round_trip_ms: to_ms(message.round_trip),
         levels: message.levels.as_ref().map(levels_to_wire),
+        drawn: None,
+    }
+}
+
+pub fn drawn_to_wire(page: &DrawnPage) -> v1::QuotaDrawnPage {
+    let entry = |(limit, drawn): &(LimitId, Drawn)| v1::QuotaDrawn {
+        limit: Some(limit.into()),
+        window: drawn.window,
+        amount: unsigned(drawn.amount),
+    };
+    v1::QuotaDrawnPage {
+        limits: page.limits.iter().map(entry).collect(),
+        is_first: page.is_first,
+        is_last: page.is_last,
+    }
+}
+
+pub(super) fn drawn_from_wire(wire: &v1::QuotaDrawnPage) -> DrawnPage {
+    let entry = |entry: &v1::QuotaDrawn| {
+        let amount = Credit::try_from(entry.amount).unwrap_or(Credit::MAX).min(quota::CREDIT_MAX);
+        Some((LimitId::try_from(entry.limit.as_ref()?).ok()?, Drawn { window: entry.window, amount }))
+    };
+    DrawnPage {
+        limits: wire.limits.iter().filter_map(entry).collect(),
+        is_first: wire.is_first,
+        is_last: wire.is_last,
     }
 }
 
