@@ -18,6 +18,9 @@ pub fn path(selection: &Selection) -> String {
 /// Each batch once, as far as any edge has seen it come, newest first.
 pub fn from_pages(pages: &[(NodeKey, Response)]) -> Batches {
     let mut all = Batches::default();
+    if pages.is_empty() {
+        all.problems.push(NO_EDGE.to_owned());
+    }
     for (edge, page) in pages {
         let unread = || Batches { items: Vec::new(), problems: vec!["it has sent no list".to_owned()] };
         let Batches { items, problems } = explain::page(page).unwrap_or_else(unread);
@@ -34,3 +37,6 @@ pub async fn plan_cancel(cluster: &Cluster, batch: &Batch) -> Result<Plan> {
     let change = TenantChange { cancel_batch: Some(batch.id.clone()), ..TenantChange::default() };
     tenant::plan_change(cluster, &batch.tenant, &change, None).await
 }
+
+const NO_EDGE: &str =
+    "no edge can be asked through a voter, so no batch is listed, although edges may be running some";
