@@ -12,6 +12,7 @@ use proto::v1::responses_client::ResponsesClient;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
@@ -23,6 +24,8 @@ pub struct Remote {
     channels: Mutex<Vec<(VoterAddress, Channel)>>,
     /// A permit for each byte that is on its way, so that a slow voter cannot fill this edge's memory.
     sending: Arc<Semaphore>,
+    /// It runs the connections, so that no worker of the edge encodes a large message.
+    runtime: Handle,
 }
 
 /// A voter that may have a response has not answered.
@@ -30,12 +33,14 @@ pub struct Remote {
 pub struct Unreachable;
 
 impl Remote {
+    /// Needs a tokio runtime.
     pub fn new(dialer: Dialer, voters: VoterList) -> Self {
         Self {
             dialer,
             voters,
             channels: Mutex::default(),
             sending: Arc::new(Semaphore::new(SENDING_BYTES_MAX)),
+            runtime: Handle::current(),
         }
     }
 
@@ -134,6 +139,7 @@ impl Remote {
         channels.retain(|(voter, _)| voters.contains(voter));
         let client = |voter: &VoterAddress| {
             let at = channels.iter().position(|(known, _)| known == voter).unwrap_or_else(|| {
+                let _entered = self.runtime.enter();
                 channels.push((voter.clone(), self.dialer.channel(voter)));
                 channels.len() - 1
             });

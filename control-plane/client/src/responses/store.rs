@@ -59,12 +59,17 @@ impl Store {
 
     /// Returns how many lists had to go before their time.
     pub fn put(&mut self, owner: &Owner, (id, json): &Items, now: Duration) -> u64 {
+        // A copy, because the original may be a small part of a large buffer.
+        self.put_unshared(owner, (*id, Bytes::copy_from_slice(json)), now)
+    }
+
+    /// The same for items that fill their buffer.
+    pub fn put_unshared(&mut self, owner: &Owner, (id, json): Items, now: Duration) -> u64 {
         let own = (owner.clone(), id.is_input);
         let max = if id.is_input { self.bounds.inputs } else { self.bounds.outputs };
         let mut evicted = 0;
         self.change(&own, |queue| {
-            // A copy, because the original may be a small part of a large buffer.
-            queue.push(id.response, now, Bytes::copy_from_slice(json));
+            queue.push(id.response, now, json);
             while queue.bytes > max {
                 queue.pop();
                 evicted += 1;
