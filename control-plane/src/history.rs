@@ -42,6 +42,7 @@ struct Shared {
     past: Mutex<Past>,
     journal: Mutex<Journal>,
     keys: Mutex<telemetry::abuse::AbuseDetector>,
+    subjects: Mutex<telemetry::abuse::AbuseDetector>,
     keys_saved: Mutex<Instant>,
     readers: Semaphore,
 }
@@ -62,7 +63,6 @@ impl History {
             has_failed: false,
         };
         let (watch, journal, past) = (Mutex::default(), Mutex::default(), Mutex::new(past));
-        let (keys, keys_saved) = (Mutex::default(), Mutex::new(epoch));
         let history = Self(Arc::new(Shared {
             raft,
             boards,
@@ -71,8 +71,9 @@ impl History {
             watch,
             past,
             journal,
-            keys,
-            keys_saved,
+            keys: Mutex::default(),
+            subjects: Mutex::default(),
+            keys_saved: Mutex::new(epoch),
             readers,
         }));
         let _ = history.blocking(Shared::load).await;

@@ -13,6 +13,7 @@ use crate::base::network::client::{Api, ClientGone};
 use crate::base::origin::Origin;
 use crate::base::outcome::Ended;
 use crate::base::refusal::stop::Stop;
+use crate::features::batches::calls::responses;
 use crate::features::cache::lookup::Looked;
 use crate::features::{cache, guards, rollouts};
 use crate::steps::admit;
@@ -46,6 +47,12 @@ impl Edge {
     ) -> Result<(), Stop> {
         let asked = read::inference(self, caller, request, recipient, record).await?;
         let Some((parameters, mut inference)) = asked else { return Ok(()) };
+        if let Some(job) = inference.job.take() {
+            Box::pin(responses::admit(self, caller, &job, parameters, inference)).await?;
+            return Box::pin(responses::create(self, caller, job, &mut request.held, recipient, record))
+                .await;
+        }
+        recipient.count_for(caller);
         let mut chosen = admit::choose(self, caller, parameters, record)?;
         let looked =
             cache::lookup::look(self, caller, &mut inference, &mut chosen, recipient, record).await?;

@@ -46,6 +46,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, Semaphore};
 use tokio_util::sync::CancellationToken;
+use types::intent::Limit;
 use types::{LoadFrame, ModelName, ModelVersion, NodeKey, RegionName, ServerStatus};
 
 /// What all requests of one edge share.
@@ -132,7 +133,7 @@ impl Edge {
             tenants: TenantTable::default(),
             issuers: Arc::new(Issuers::new(config.data.join(ISSUERS), metrics.clone())),
             wrong_keys: Mutex::default(),
-            quotas: Arc::new(Quotas::open(config.data.join(SHARE), store)),
+            quotas: Arc::new(Quotas::open(&config.data, store)),
             estimates: Estimates::default(),
             routing_table: ArcSwapOption::empty(),
             watch_changed: Notify::new(),
@@ -198,7 +199,22 @@ impl Edge {
         caller: &'a Caller,
         expected: ExpectedUse<'a>,
     ) -> impl Future<Output = Result<Reservation, Box<OverLimit>>> {
-        reserve(&self.quotas, &self.clock, &self.metrics, caller, expected)
+        reserve(&self.quotas, &self.clock, &self.metrics, caller, expected, caller.origin.limits())
+    }
+
+    /// The same for one kind of limit.
+    pub(crate) async fn reserve_only(
+        &self,
+        limit: Limit,
+        caller: &Caller,
+        expected: ExpectedUse<'_>,
+    ) -> Result<Reservation, Box<OverLimit>> {
+        reserve(&self.quotas, &self.clock, &self.metrics, caller, expected, Some(&[limit])).await
+    }
+
+    /// Returns after `stop`, once they are saved.
+    pub(crate) async fn keep_allowances(self: Arc<Self>, stop: CancellationToken) {
+        self.quotas.keep_allowances(&self.tenants, self.clock, stop).await;
     }
 
     /// Uses a new routing table. Requests in progress stay where they are.
@@ -318,8 +334,6 @@ impl Edge {
     }
 }
 
-/// The file in `data` with this edge's share of each limit, for when it has no contact with the control plane.
-const SHARE: &str = "quota-share";
 /// The directory in `data` with the public keys of issuers.
 const ISSUERS: &str = "issuers";
 /// A slow shadow version must not fill the edge's memory.

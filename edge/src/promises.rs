@@ -252,6 +252,8 @@ events_of_requests! {
     no_rows {
         // Every row is sent, and a server that is asked again already has the request.
         Sent, AskedAgain,
+        // Jobs have entrances of their own.
+        Queued, Job,
         // These tell how a request went, and send it nowhere.
         Held, Began, Adjusted, Refused, Suspected, FalseAlarm, Broke, Paced, Lost, Other,
     }

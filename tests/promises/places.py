@@ -17,14 +17,15 @@ PLACES = {
         **dict.fromkeys(["addresses.toml", "boot", "lock", "member.toml", "starts.toml"], NOT_OF_TENANTS),
     },
     "edge": {
-        "tenants": "resource tenant", "routing": "resource node", "issuers": "keys of issuers", "quota-share": "budgets", "usage": "usage log",
+        "tenants": "resource tenant", "routing": "resource node", "issuers": "keys of issuers", "usage": "usage log",
+        **dict.fromkeys(["quota-share", "quota-drawn", "quota-debts"], "budgets"),
         "voters": NOT_OF_TENANTS,
     },
     "region-agent": {
         "deployments": "resource deployment", "weights": "adapter",
         **dict.fromkeys(["engines", "voters"], NOT_OF_TENANTS),
     },
-    "store": {"files": "files", "index": "files", "jobs": "jobs", "active": "running batch", "responses": "responses", "rhumb-adapters": "adapter",
+    "store": {"files": "files", "index": "files", "jobs": "jobs", "sizes": "jobs", "active": "running batch", "responses": "responses", "rhumb-adapters": "adapter",
               "probe": NOT_OF_TENANTS},
 }
 IN_DATA = re.compile(r"[^/]+/var/lib/rhumb/([^/]+)/data/([^/]+)")

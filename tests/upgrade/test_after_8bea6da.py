@@ -1,11 +1,16 @@
 """The features from cluster version 22 on, beside processes and a command line that know none of them."""
 
 import pytest
+from harness.batches import Batches, line
+from harness.issuer import Issuer
+from harness.web import Json
 
-from .cluster import MixedCluster
+from .cluster import Edge, MixedCluster
 from .releases import last_before
 from .removals import REMEMBERED_SINCE, add_and_remove, assert_brought_back, assert_only_restored
 from .roles import REGIONS, assert_same_state
+
+QUESTION = {"model": "m", "input": "Hello", "max_output_tokens": 2}
 
 pytestmark = [pytest.mark.upgrade, pytest.mark.alone, pytest.mark.parametrize("release", [last_before(REMEMBERED_SINCE)])]
 
@@ -39,3 +44,40 @@ def test_an_old_file_brings_back_no_guard_or_issuer_after_the_version_is_raised(
     raised.check()
     assert_same_state(raised.voters)
     raised.assert_no_update_was_rejected()
+
+
+def test_an_old_edge_shows_nobody_what_a_subject_has_stored_at_a_new_one(mixed: MixedCluster) -> None:
+    """Before the version is raised, and with old voters."""
+    for region in REGIONS:
+        mixed.old.run("region", "set", region, "--store", f"file://{mixed.directory}/stores/{region}")
+    mixed.old.run("tenant", "create", "corp", "--keep-files", "1d", "--keep-responses", "1d")
+    issuer = mixed.enter_context(Issuer())
+    issuer.admit(mixed.old, "corp")
+    secret = mixed.old.new_key("corp")
+    mixed.until_accepted(secret)
+    ann, bob = issuer.token(sub="ann"), issuer.token(sub="bob")
+    old, new, _ = mixed.edges
+
+    def store(edge: Edge) -> tuple[Json, str]:
+        client = Batches(edge.address, ann)
+        return client.until(client.create([line(1)])), client.call("POST", "responses", QUESTION)["id"]
+
+    def seen(edge: Edge, key: str, stored: tuple[Json, str]) -> list[bool]:
+        """Whether it lists the batch, reads its output by id, and continues the response."""
+        client = Batches(edge.address, key)
+        batch, response = stored
+        return [batch["id"] in [one["id"] for one in client.call("GET", "batches")["data"]],
+                client.send("GET", f"files/{batch['output_file_id']}/content")[0] == 200,
+                isinstance(client.call("POST", "responses", QUESTION | {"previous_response_id": response}), dict)]
+
+    before = store(new)
+    mixed.replace([new], mixed.new)
+    assert [seen(new, key, before) for key in (secret, ann)] == [[True, True, True], [False, True, True]]
+    after = store(new)
+    assert seen(new, ann, after) == [True] * 3
+    for edge, key in (old, bob), (old, secret), (new, bob), (new, secret):
+        assert seen(edge, key, after) == [False] * 3, edge
+    # Keys with a secret go on sharing with old edges.
+    client = Batches(new.address, secret)
+    shared = client.until(client.create([line(1)])), client.call("POST", "responses", QUESTION)["id"]
+    assert [seen(old, secret, shared), seen(new, ann, shared)] == [[True] * 3, [False] * 3]

@@ -119,6 +119,11 @@ pub fn in_words(event: &Event) -> (String, String) {
         Event::Cached { saved_tokens, age_seconds } => {
             format!("saved {saved_tokens} tokens, with a response from {age_seconds} s ago")
         }
+        Event::Queued { job } => format!("as {job}; that id explains where it ran"),
+        Event::Job { job, created_by: Some(request), region: Some(region) } => {
+            format!("{job}, created by request {request} in {region}")
+        }
+        Event::Job { job, .. } => job.clone(),
         Event::Guarded { guard, of, outcome, why } => match &**outcome {
             "blocked" | "flagged" => format!("guard {guard} {outcome} the {of}: {why}"),
             _ => format!("guard {guard} gave no verdict on the {of} ({outcome}): {why}"),

@@ -1,15 +1,18 @@
-//! Watches the use of API keys, keeps their peaks on disk, and suspends suspicious ones where a policy asks for that.
+//! Watches the use of API keys and subjects, keeps their peaks on disk, and suspends suspicious ones where a policy asks for that.
 
 use super::{History, Shared, observer};
 use crate::cluster::Cluster;
 use crate::jobs::{Done, Job, JobError};
+use parking_lot::Mutex;
 use state::State;
+use std::cmp::Reverse;
 use std::time::Duration;
-use telemetry::abuse::{KeyFacts, Suspicion};
+use telemetry::abuse::{AbuseDetector, KeyFacts, Suspicion};
+use telemetry::activity::Activity;
 use telemetry::report::Slice;
 use types::access::Action;
-use types::intent::{Change, Expect, Key, Operation, Resource, ResourceId};
-use types::{KeyId, UnixMs};
+use types::intent::{Change, Expect, Key, Operation, Resource, ResourceId, Stored, Tenant};
+use types::{ClusterVersion, KeyId, Principal, UnixMs};
 
 #[derive(Clone)]
 pub(crate) struct KeySuspension {
@@ -19,44 +22,48 @@ pub(crate) struct KeySuspension {
 
 impl History {
     pub(crate) fn suspicions(&self) -> Vec<Suspicion> {
-        self.0.keys.lock().suspicions()
+        let mut all = self.0.keys.lock().suspicions();
+        all.extend(self.0.subjects.lock().suspicions());
+        all.sort_by_key(|suspicion| Reverse(suspicion.last_unix_ms));
+        all
     }
 }
 
 impl Shared {
     pub(super) fn watch_keys(&self, slices: &[&Slice], now: UnixMs) {
-        let known = |id| {
-            let state = self.raft.state();
-            let stored = state.get(&ResourceId::Key(id))?;
-            let Resource::Key(Key { tenant, suspended, .. }) = &stored.resource else { return None };
-            Some(KeyFacts {
-                tenant: tenant.clone(),
-                created: stored.created_unix_ms,
-                is_suspended: *suspended,
-            })
-        };
-        let mut watch = self.keys.lock();
-        let decided = |all: Vec<Suspicion>| (all.len(), all.iter().filter(|it| it.was_suspended).count());
-        let before = decided(watch.suspicions());
-        watch.round(now, known);
-        slices
-            .iter()
-            .flat_map(|slice| &slice.keys)
-            .for_each(|(key, activity)| watch.add(*key, activity, known));
-        let has_changed = decided(watch.suspicions()) != before;
-        drop(watch);
-        if has_changed || self.keys_saved.lock().elapsed() > SAVE_EVERY {
+        let keys_changed = self.watch(&self.keys, slices.iter().flat_map(|slice| &slice.keys), now);
+        let subjects_changed =
+            self.watch(&self.subjects, slices.iter().flat_map(|slice| &slice.subjects), now);
+        if keys_changed || subjects_changed || self.keys_saved.lock().elapsed() > SAVE_EVERY {
             self.save_keys();
         }
     }
 
+    /// Returns whether a suspicion has come or gone, or has led to a suspension.
+    fn watch<'a>(
+        &self,
+        detector: &Mutex<AbuseDetector>,
+        activities: impl Iterator<Item = (&'a Principal, &'a Activity)>,
+        now: UnixMs,
+    ) -> bool {
+        let known = |sender| facts(&self.raft.state(), sender);
+        let decided = |all: Vec<Suspicion>| (all.len(), all.iter().filter(|it| it.was_suspended).count());
+        let mut detector = detector.lock();
+        let before = decided(detector.suspicions());
+        detector.round(now, known);
+        activities.for_each(|(sender, activity)| detector.add(*sender, activity, known));
+        decided(detector.suspicions()) != before
+    }
+
     pub(super) fn load_keys(&self) {
-        *self.keys.lock() = observer::load(&self.directory, FILE);
+        *self.keys.lock() = observer::load(&self.directory, KEYS_FILE);
+        *self.subjects.lock() = observer::load(&self.directory, SUBJECTS_FILE);
     }
 
     pub(super) fn save_keys(&self) {
         *self.keys_saved.lock() = std::time::Instant::now();
-        observer::save(&self.directory, FILE, &self.keys);
+        observer::save(&self.directory, KEYS_FILE, &self.keys);
+        observer::save(&self.directory, SUBJECTS_FILE, &self.subjects);
     }
 }
 
@@ -67,9 +74,11 @@ impl Job for KeySuspension {
     async fn run(&mut self) -> Result<Done, JobError> {
         let (Cluster { raft, access_control, dialer, .. }, mut suspended) = (&self.cluster, 0);
         for suspicion in self.history.suspicions().iter().filter(|it| it.calls_for_suspension(raft::now())) {
-            let Some(change) = suspension(&raft.state(), suspicion.key) else { continue };
-            let (key, why) = (suspicion.key, suspicion.in_words());
-            let note = Action::Note(format!("suspend key/{key}: {why}"));
+            let Some(change) = suspension(&raft.state(), suspicion) else { continue };
+            let key = suspicion.key;
+            let why = suspicion.in_words();
+            let whose = if suspicion.subject.is_some() { "a subject of " } else { "" };
+            let note = Action::Note(format!("suspend {whose}key/{key}: {why}"));
             access_control
                 .commit(dialer.identity().current().name().holder(), note, vec![change], None)
                 .await?;
@@ -80,22 +89,55 @@ impl Job for KeySuspension {
     }
 }
 
-/// `None` unless the key is active, and its tenant's policy asks for a suspension.
-fn suspension(state: &State, id: KeyId) -> Option<Change> {
-    let stored = state.get(&ResourceId::Key(id))?;
-    let Resource::Key(key) = &stored.resource else { return None };
-    let Resource::Tenant(tenant) = &state.get(&ResourceId::Tenant(key.tenant.clone()))?.resource else {
-        return None;
+fn facts(state: &State, Principal { key, subject }: Principal) -> Option<KeyFacts> {
+    let (key, stored) = key_in(state, key)?;
+    let is_suspended = match subject {
+        Some(subject) => key.suspended || tenant_of(state, key)?.0.suspended_subjects.contains(&subject),
+        None => key.suspended,
     };
+    Some(KeyFacts { tenant: key.tenant.clone(), created: stored.created_unix_ms, is_suspended })
+}
+
+/// `None` unless the key or its subject is active, and its tenant's policy asks for a suspension.
+fn suspension(state: &State, suspicion: &Suspicion) -> Option<Change> {
+    let (key, stored_key) = key_in(state, suspicion.key)?;
+    let (tenant, stored_tenant) = tenant_of(state, key)?;
     let Resource::Policy(policy) = &state.get(&ResourceId::Policy(tenant.policy.clone()?))?.resource else {
         return None;
     };
-    (policy.suspend_suspicious_keys && !key.suspended).then(|| Change {
-        expect: Expect::Revision(stored.revision),
-        operation: Operation::Put(Resource::Key(Key { suspended: true, ..key.clone() })),
-    })
+    if !policy.suspend_suspicious_keys || key.suspended {
+        return None;
+    }
+    let subjects = &tenant.suspended_subjects;
+    let can_name_subject =
+        subjects.len() < SUSPENDED_SUBJECTS_MAX && state.version() >= ClusterVersion::GOVERNS_SUBJECTS;
+    let (suspended, before) = match suspicion.subject {
+        Some(subject) if subjects.contains(&subject) => return None,
+        Some(subject) if can_name_subject => {
+            let suspended_subjects = [&subjects[..], &[subject]].concat().into();
+            (Resource::Tenant(Tenant { suspended_subjects, ..tenant.clone() }), stored_tenant)
+        }
+        Some(_) | None => (Resource::Key(Key { suspended: true, ..key.clone() }), stored_key),
+    };
+    Some(Change { expect: Expect::Revision(before.revision), operation: Operation::Put(suspended) })
 }
 
-const FILE: &str = "keys.json";
+fn key_in(state: &State, id: KeyId) -> Option<(&Key, &Stored)> {
+    let stored = state.get(&ResourceId::Key(id))?;
+    let Resource::Key(key) = &stored.resource else { return None };
+    Some((key, stored))
+}
+
+fn tenant_of<'a>(state: &'a State, key: &Key) -> Option<(&'a Tenant, &'a Stored)> {
+    let stored = state.get(&ResourceId::Tenant(key.tenant.clone()))?;
+    let Resource::Tenant(tenant) = &stored.resource else { return None };
+    Some((tenant, stored))
+}
+
+const KEYS_FILE: &str = "keys.json";
+/// Earlier releases could not read subjects in the file of keys.
+const SUBJECTS_FILE: &str = "subjects.json";
+/// Beyond these, the leader suspends the key, and leaves the rest of a tenant's list to operators.
+const SUSPENDED_SUBJECTS_MAX: usize = 200;
 /// After a crash, a voter lacks the peaks of this time.
 const SAVE_EVERY: Duration = Duration::from_secs(600);

@@ -1,5 +1,7 @@
 //! Notices API keys that may have leaked: those whose use is suddenly five times their own peak of the past week.
 //!
+//! What the subject of a token does counts against that subject, and not against the key that all its colleagues have.
+//!
 //! Use is measured over all edges, in this minute and the last. It becomes part of the peak after one to two hours. So
 //! a burst cannot excuse itself, and a tenant that has grown is not suspected again the next day.
 
@@ -9,9 +11,9 @@ use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::mem::take;
-use types::{KeyId, TenantName, UnixMs};
+use types::{KeyId, Principal, SubjectId, TenantName, UnixMs};
 
-/// Compares the use of each key with its past. A voter saves it, since it takes a week to learn.
+/// Compares the use of each key with its past, or that of each subject. A voter saves it, since it takes a week to learn.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct AbuseDetector {
     /// Nothing is known of the time before.
@@ -20,19 +22,22 @@ pub struct AbuseDetector {
     now: UnixMs,
     /// In this minute, and together with the last.
     #[serde(skip)]
-    recent: BTreeMap<KeyId, [Activity; 2]>,
+    recent: BTreeMap<Principal, [Activity; 2]>,
     /// By hours since 1970; older ones count as the first of their day. Only for keys that have come near a floor.
-    peaks: BTreeMap<KeyId, BTreeMap<u64, Amounts>>,
+    peaks: BTreeMap<Principal, BTreeMap<u64, Amounts>>,
     /// The highest among the keys of each tenant. A new key may take the place of any of them.
     #[serde(default)]
     peaks_of_tenants: BTreeMap<TenantName, BTreeMap<u64, Amounts>>,
-    suspicions: BTreeMap<KeyId, Suspicion>,
+    suspicions: BTreeMap<Principal, Suspicion>,
 }
 
 /// Why a key is listed as suspicious.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Suspicion {
     pub key: KeyId,
+    /// Set if it is about one subject of the key's tokens. Only that subject is suspended then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subject: Option<SubjectId>,
     pub tenant: TenantName,
     pub measure: Measure,
     /// The most within two minutes.
@@ -48,7 +53,7 @@ pub struct Suspicion {
     pub was_suspended: bool,
 }
 
-/// What the intent says about a key: its tenant, its age, and whether it is suspended.
+/// What the intent says about a key: its tenant, its age, and whether it or its subject is suspended.
 pub struct KeyFacts {
     pub tenant: TenantName,
     pub created: UnixMs,
@@ -60,7 +65,7 @@ type Amounts = [u64; 3];
 
 impl AbuseDetector {
     /// Comes before the activity of each round. `known` returns `None` for a key that does not exist.
-    pub fn round(&mut self, now: UnixMs, known: impl Fn(KeyId) -> Option<KeyFacts>) {
+    pub fn round(&mut self, now: UnixMs, known: impl Fn(Principal) -> Option<KeyFacts>) {
         let before = std::mem::replace(&mut self.now, now);
         // A voter that was away has missed peaks.
         if now.0.abs_diff(before.0) > DAY_MS {
@@ -89,22 +94,25 @@ impl AbuseDetector {
         });
     }
 
-    pub fn add(&mut self, key: KeyId, more: &Activity, known: impl Fn(KeyId) -> Option<KeyFacts>) {
-        if self.recent.len() >= ACTIVE_MAX && !self.recent.contains_key(&key) {
+    pub fn add(&mut self, sender: Principal, more: &Activity, known: impl Fn(Principal) -> Option<KeyFacts>) {
+        if self.recent.len() >= ACTIVE_MAX && !self.recent.contains_key(&sender) {
             return;
         }
-        let recent = self.recent.entry(key).or_default();
+        let recent = self.recent.entry(sender).or_default();
         recent.iter_mut().for_each(|activity| activity.add(more));
         let (amounts, now) = (Measure::ALL.map(|measure| recent[1].amount(measure)), self.now);
         // A lower peak changes no verdict.
         let matters = Measure::ALL.into_iter().any(|it| amounts[it as usize] > it.floor() / FACTOR);
-        let Some(KeyFacts { tenant, created, is_suspended }) = matters.then(|| known(key)).flatten() else {
+        let Some(KeyFacts { tenant, created, is_suspended }) = matters.then(|| known(sender)).flatten()
+        else {
             return;
         };
         let (hour, mut peak) = (now.0 / HOUR_MS, Amounts::default());
         let (own, of_tenant) =
-            (self.peaks.entry(key).or_default(), self.peaks_of_tenants.entry(tenant.clone()).or_default());
-        for (peaks, counts) in [(own, true), (of_tenant, now.0 < created.0.saturating_add(WEEK_MS))] {
+            (self.peaks.entry(sender).or_default(), self.peaks_of_tenants.entry(tenant.clone()).or_default());
+        // Nothing tells the age of a subject, so each counts as new.
+        let is_new = sender.subject.is_some() || now.0 < created.0.saturating_add(WEEK_MS);
+        for (peaks, counts) in [(own, true), (of_tenant, is_new)] {
             raise(peaks.entry(hour).or_default(), amounts);
             peaks
                 .range(..hour.saturating_sub(1))
@@ -122,7 +130,7 @@ impl AbuseDetector {
         let (amount, peak, is_peak_known) =
             (amounts[measure as usize], peak[measure as usize], has_watched(WEEK_MS));
         let has_room = self.suspicions.len() < SUSPICIONS_MAX;
-        match self.suspicions.get_mut(&key) {
+        match self.suspicions.get_mut(&sender) {
             Some(listed) => {
                 listed.last_unix_ms = now;
                 listed.amount = listed.amount.max(amounts[listed.measure as usize]);
@@ -130,7 +138,8 @@ impl AbuseDetector {
             None if has_room => {
                 let (since_unix_ms, last_unix_ms, was_suspended) = (now, now, is_suspended);
                 let new = Suspicion {
-                    key,
+                    key: sender.key,
+                    subject: sender.subject,
                     tenant,
                     measure,
                     amount,
@@ -140,7 +149,7 @@ impl AbuseDetector {
                     is_peak_known,
                     was_suspended,
                 };
-                self.suspicions.insert(key, new);
+                self.suspicions.insert(sender, new);
             }
             None => {}
         }
@@ -167,7 +176,8 @@ impl Suspicion {
         let unit = if *measure == Measure::Blocked { "blocked requests" } else { measure.as_str() };
         let least = measure.floor() / FACTOR;
         let peak = if *peak > least { peak.to_string() } else { format!("at most {least}") };
-        format!("{amount} {unit} in two minutes, against a peak of {peak}")
+        let by = self.subject.map(|subject| format!(" by subject {subject}")).unwrap_or_default();
+        format!("{amount} {unit} in two minutes{by}, against a peak of {peak}")
     }
 }
 

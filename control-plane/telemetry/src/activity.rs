@@ -1,9 +1,9 @@
-//! What each API key does at an edge, for the voters that look for [abuse](crate::abuse).
+//! What each API key or subject does at an edge, for the voters that look for [abuse](crate::abuse).
 
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use types::KeyId;
+use types::Principal;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -32,12 +32,12 @@ types::text_enum! { Measure {
     Tokens: "tokens",
 } }
 
-/// The keys of one edge. It reports each of them once in a period, spread over the slices of the next one.
+/// The keys of one edge, or its subjects. It reports each of them once in a period, spread over the slices of the next one.
 #[derive(Default)]
 pub(crate) struct Activities {
-    counted: BTreeMap<KeyId, Activity>,
+    counted: BTreeMap<Principal, Activity>,
     /// The most notable come last.
-    unreported: Vec<(KeyId, Activity)>,
+    unreported: Vec<(Principal, Activity)>,
 }
 
 impl Measure {
@@ -72,11 +72,11 @@ impl Activity {
 }
 
 impl Activities {
-    pub(crate) fn count(&mut self, key: KeyId, client: Option<IpAddr>, tokens: u64, is_blocked: bool) {
-        if self.counted.len() >= COUNTED_MAX && !self.counted.contains_key(&key) {
+    pub(crate) fn count(&mut self, sender: Principal, client: Option<IpAddr>, tokens: u64, is_blocked: bool) {
+        if self.counted.len() >= COUNTED_MAX && !self.counted.contains_key(&sender) {
             return;
         }
-        let activity = self.counted.entry(key).or_default();
+        let activity = self.counted.entry(sender).or_default();
         if let Some(client) = client {
             activity.networks.insert(fingerprint(client));
         }
@@ -85,7 +85,7 @@ impl Activities {
     }
 
     /// If a period has too many keys, those that are furthest from a floor are left out.
-    pub(crate) fn report(&mut self, slice: u64) -> BTreeMap<KeyId, Activity> {
+    pub(crate) fn report(&mut self, slice: u64) -> BTreeMap<Principal, Activity> {
         if slice.is_multiple_of(PERIOD_SLICES) {
             self.unreported = std::mem::take(&mut self.counted).into_iter().collect();
             self.unreported.sort_by_cached_key(|(_, activity)| {

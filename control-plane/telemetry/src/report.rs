@@ -5,7 +5,7 @@ use crate::frame::Counts;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use types::admin::Word;
-use types::{KeyId, ModelName, NodeKey, RegionName, TenantName};
+use types::{KeyId, ModelName, NodeKey, Principal, RegionName, TenantName};
 
 /// The latest seconds of one edge. Voters pass on only its newest report, so each slice is in several.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -34,7 +34,10 @@ pub struct Slice {
     pub failed_attempts: BTreeMap<NodeKey, u64>,
     /// Some of the keys that were used in the last period, with all that they did in it.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub keys: BTreeMap<KeyId, Activity>,
+    pub keys: BTreeMap<Principal, Activity>,
+    /// The same for the subjects of tokens. Older voters could not read them among the keys.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub subjects: BTreeMap<Principal, Activity>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

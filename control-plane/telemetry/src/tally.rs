@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
 use std::net::IpAddr;
 use std::time::Duration;
-use types::{KeyId, ModelName, Money, Monotonic, NodeKey, RegionName, TenantName};
+use types::{KeyId, ModelName, Money, Monotonic, NodeKey, Principal, RegionName, TenantName};
 
 pub struct Tally {
     boot: u64,
@@ -22,6 +22,7 @@ pub struct Tally {
     served: BTreeMap<ModelName, BTreeMap<RegionName, Monotonic>>,
     closed: VecDeque<Closed>,
     keys: Activities,
+    subjects: Activities,
 }
 
 /// A request that has ended.
@@ -58,8 +59,8 @@ struct Closed {
 
 impl Tally {
     pub fn new(boot: u64, now: Monotonic) -> Self {
-        let (number, models, tenants, failed_attempts, served, closed, keys) = Default::default();
-        Self { boot, number, began: now, models, tenants, failed_attempts, served, closed, keys }
+        let (number, models, tenants, failed_attempts, served, closed, keys, subjects) = Default::default();
+        Self { boot, number, began: now, models, tenants, failed_attempts, served, closed, keys, subjects }
     }
 
     pub fn count(&mut self, request: &Request<'_>) {
@@ -111,8 +112,15 @@ impl Tally {
     }
 
     /// For a request whose key was accepted.
-    pub fn count_for_key(&mut self, key: KeyId, client: Option<IpAddr>, tokens: u64, is_blocked: bool) {
-        self.keys.count(key, client, tokens, is_blocked);
+    pub fn count_activity(
+        &mut self,
+        sender: Principal,
+        client: Option<IpAddr>,
+        tokens: u64,
+        is_blocked: bool,
+    ) {
+        let activities = if sender.subject.is_some() { &mut self.subjects } else { &mut self.keys };
+        activities.count(sender, client, tokens, is_blocked);
     }
 
     pub fn count_failed_attempt(&mut self, node: &NodeKey) {
@@ -172,6 +180,7 @@ impl Tally {
             tenants,
             failed_attempts: take(&mut self.failed_attempts),
             keys: self.keys.report(self.number),
+            subjects: self.subjects.report(self.number),
         }
     }
 }

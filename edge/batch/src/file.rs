@@ -1,10 +1,11 @@
 //! What is known of a file besides its content.
 
+use crate::job;
 use openai::BadRequest;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::time::Duration;
-use types::{StoredId, UnixMs};
+use types::{KeyId, StoredId, UnixMs};
 
 /// The stored form. Fields may be added.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,6 +16,8 @@ pub struct File {
     pub purpose: String,
     pub bytes: u64,
     pub expires: UnixMs,
+    /// The key that has stored it. Earlier releases have not said who it belongs to.
+    pub key: Option<KeyId>,
 }
 
 /// The form of `expires_after`.
@@ -66,7 +69,7 @@ impl Form {
     }
 
     /// Its tenant keeps it until `end` at most.
-    pub fn into_file(self, id: StoredId, end: UnixMs) -> Result<File, BadRequest> {
+    pub fn into_file(self, id: StoredId, key: KeyId, end: UnixMs) -> Result<File, BadRequest> {
         let get = |wanted| {
             self.fields
                 .iter()
@@ -85,11 +88,17 @@ impl Form {
         };
         let filename =
             self.filename.ok_or(BadRequest::OutOfRange { param: "file", expected: "a part of the form" })?;
-        Ok(File { id, filename, purpose, bytes: self.bytes, expires })
+        Ok(File { id, filename, purpose, bytes: self.bytes, expires, key: Some(key) })
     }
 }
 
 impl File {
+    /// The batch whose results it has.
+    pub fn batch(&self) -> Option<StoredId> {
+        let (id, _) = self.filename.strip_prefix(job::PREFIX)?.rsplit_once('_')?;
+        id.parse().ok().filter(|_| self.purpose == RESULTS_PURPOSE)
+    }
+
     pub fn for_client(&self) -> Value {
         json!({
             "id": format!("{PREFIX}{}", self.id),
@@ -112,14 +121,17 @@ impl ExpiresAfter {
     }
 }
 
+/// `results` is `output` or `error`.
+pub fn name_of_results(batch: &StoredId, results: &str) -> String {
+    format!("{}{batch}_{results}.jsonl", job::PREFIX)
+}
+
 pub fn parse_id(text: &str) -> Option<StoredId> {
     text.strip_prefix(PREFIX)?.parse().ok()
 }
 
 const FIELD_BYTES_MAX: usize = 256;
 pub const PREFIX: &str = "file-";
+pub const RESULTS_PURPOSE: &str = "batch_output";
 /// OpenAI's 200 MB, in the larger of its two readings.
 pub const BYTES_MAX: u64 = 200 << 20;
-/// These two are for each tenant in each store. Outputs count, but are written in any case.
-pub const TENANT_BYTES_MAX: u64 = 10 << 30;
-pub const TENANT_FILES_MAX: usize = 10_000;

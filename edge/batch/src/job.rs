@@ -16,10 +16,11 @@ use openai::BadRequest;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 use types::admin::batches::Batch;
-use types::intent::Revision;
-use types::{KeyId, StoredId, SubjectId, TenantName, UnixMs};
+use types::intent::{Revision, RuleName};
+use types::{KeyId, RegionName, RequestId, StoredId, SubjectId, TenantName, UnixMs};
 
 /// The stored form, like [`State`]. Fields may be added.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,6 +31,8 @@ pub struct Order {
     pub revision: Revision,
     /// The subject of the token that stood for the key, and its tokens per day.
     pub subject: Option<(SubjectId, Option<u64>)>,
+    /// `None` if an earlier release has created the job, or has ended it.
+    pub arrival: Option<Arrival>,
     pub endpoint: String,
     pub input: StoredId,
     pub metadata: Option<BTreeMap<String, String>>,
@@ -38,6 +41,17 @@ pub struct Order {
     pub response: Option<Terms>,
     /// The last entry, once the job has ended. It spares readers the search for that.
     pub end: Option<State>,
+}
+
+/// Where a job was admitted, and by what right.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Arrival {
+    /// The guards of this region apply, wherever the job runs.
+    pub region: RegionName,
+    /// The request that has created the job.
+    pub request: RequestId,
+    /// The rule that has let its token in. The job is cancelled when that is removed.
+    pub rule: Option<RuleName>,
 }
 
 /// What a client sends.
@@ -111,7 +125,7 @@ pub struct State {
     /// For a background response, the `sequence_number` after its last stored event.
     pub events: u64,
     /// Unlike all other fields, this is not copied to the next entry.
-    pub part: Option<Part>,
+    pub part: Option<Arc<Part>>,
 }
 
 impl NewBatch {
@@ -142,6 +156,7 @@ impl NewBatch {
             key,
             revision,
             subject: None,
+            arrival: None,
             endpoint,
             input,
             metadata,
@@ -160,6 +175,7 @@ impl Order {
             key,
             revision,
             subject: None,
+            arrival: None,
             endpoint,
             input,
             metadata: None,
@@ -167,6 +183,11 @@ impl Order {
             response,
             end: None,
         }
+    }
+
+    /// The size of the events that it has with this state. They can repeat a whole prompt.
+    pub fn event_bytes(&self, state: &State) -> usize {
+        self.response.as_ref().map_or(0, |terms| terms.opening.bytes()) + state.event_bytes()
     }
 
     pub fn expires(&self) -> UnixMs {
@@ -304,6 +325,10 @@ impl State {
             Some([_, before]) if *before == line => *before = end,
             _ => self.done.insert(at, [line, end]),
         }
+    }
+
+    pub fn event_bytes(&self) -> usize {
+        self.part.as_ref().map_or(0, |part| part.events.bytes())
     }
 
     pub fn results(&self) -> u32 {

@@ -1,20 +1,26 @@
 //! Where a store has what. `OWNER` is `<tenant>.<when it was created>`, so that a later tenant of the same name finds nothing.
 //!
+//! `SHELF` is `OWNER` for what belongs to the whole tenant, and `OWNER/KEY-SUBJECT` for what belongs to one subject. Edges
+//! that know no subjects cannot parse the second, so they neither show nor run such items.
+//!
 //! | Name | Content |
 //! |---|---|
-//! | `index/OWNER/KIND.ID.UNTIL.REVISION` | nothing. It is written before all else of a file or job, and deleted last |
-//! | `files/OWNER/ID/data`, `about` | a file. It exists once it has the second |
-//! | `jobs/OWNER/ID/order` | what its client has asked for, and how it has ended |
-//! | `jobs/OWNER/ID/log/N` | its entries, which are only ever created |
-//! | `jobs/OWNER/ID/work/…` | a copy of its input, and the results of each entry, until it has ended |
-//! | `responses/OWNER/ID/…` | a background response, like a job. `data` has its input for later requests |
-//! | `active/OWNER/ID`, `…/responses.ID` | nothing. Edges look here for jobs to run |
+//! | `index/SHELF/KIND.ID.UNTIL.REVISION` | nothing. It is written before all else of a file or job, and deleted last |
+//! | `files/SHELF/ID/data`, `about` | a file. It exists once it has the second |
+//! | `jobs/SHELF/ID/order` | what its client has asked for, and how it has ended |
+//! | `jobs/OWNER/ID/shared` | nothing. It is known to belong to the whole tenant, also after an older edge has rewritten its order |
+//! | `jobs/SHELF/ID/log/N` | its entries, which are only ever created |
+//! | `jobs/SHELF/ID/work/…` | a copy of its input, and the results of each entry, until it has ended |
+//! | `responses/SHELF/ID/…` | a background response, like a job. `data` has its input for later requests |
+//! | `active/SHELF/ID`, `…/responses.ID` | nothing. Edges look here for jobs to run |
+//! | `sizes/OWNER/ID/N.BYTES` | nothing. The size of a job at its entry `N`, since it has too many objects to list them |
 
-use crate::job::Author;
+use crate::job::{self, Author};
+use crate::{file, response};
 use std::hash::{Hash, Hasher};
 use std::time::Duration;
 use types::intent::{Policy, Revision};
-use types::{Owner, StoredId, UnixMs};
+use types::{Owner, Principal, StoredId, UnixMs};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
@@ -27,6 +33,8 @@ pub enum Kind {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Item {
     pub owner: Owner,
+    /// `None` if it belongs to the whole tenant.
+    pub subject: Option<Principal>,
     pub kind: Kind,
     pub id: StoredId,
 }
@@ -38,6 +46,13 @@ pub struct Marker {
     pub until: UnixMs,
     /// The intent by which it was allowed.
     pub revision: Revision,
+}
+
+/// What a job takes in its store. The one with the highest number counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Size {
+    pub number: u64,
+    pub bytes: u64,
 }
 
 types::text_enum! { Kind {
@@ -54,7 +69,31 @@ impl Hash for Item {
 
 impl Item {
     pub fn directory(&self) -> String {
-        format!("{}/{}/{}", self.kind, self.owner, self.id)
+        format!("{}/{}/{}", self.kind, self.shelf(), self.id)
+    }
+
+    fn shelf(&self) -> String {
+        shelf(&self.owner, self.subject)
+    }
+
+    /// Its id, as clients have it.
+    pub fn public_id(&self) -> String {
+        let prefix = match self.kind {
+            Kind::File => file::PREFIX,
+            Kind::Job => job::PREFIX,
+            Kind::Response => response::PREFIX,
+        };
+        format!("{prefix}{}", self.id)
+    }
+
+    /// The object that makes it exist.
+    pub fn head(&self) -> String {
+        self.name(if self.kind == Kind::File { ABOUT } else { ORDER })
+    }
+
+    /// The directory of its [`Size`]s.
+    pub fn sizes(&self) -> String {
+        format!("{SIZES}/{}/{}", self.owner, self.id)
     }
 
     pub fn name(&self, name: &str) -> String {
@@ -73,36 +112,36 @@ impl Item {
     pub fn active(&self) -> String {
         format!(
             "{ACTIVE}/{}/{}{}",
-            self.owner,
+            self.shelf(),
             if self.kind == Kind::Response { RESPONSE } else { "" },
             self.id
         )
     }
 
     pub fn from_active(name: &str) -> Option<Self> {
-        let (owner, id) = name.strip_prefix(ACTIVE)?.strip_prefix('/')?.split_once('/')?;
+        let (owner, subject, id) = on_shelf(name, ACTIVE)?;
         let (kind, id) = id.strip_prefix(RESPONSE).map_or((Kind::Job, id), |id| (Kind::Response, id));
-        Some(Self { owner: Owner::parse(owner)?, kind, id: id.parse().ok()? })
+        Some(Self { owner, subject, kind, id: id.parse().ok()? })
     }
 
     /// When it is gone, if its tenant keeps files for this long.
     pub fn end(&self, keep: Duration) -> UnixMs {
         // A job outlives its window, in which it may still be running.
-        self.id.created() + keep + if self.kind == Kind::File { Duration::ZERO } else { crate::job::WINDOW }
+        self.id.created() + keep + if self.kind == Kind::File { Duration::ZERO } else { job::WINDOW }
     }
 }
 
 impl Marker {
     pub fn name(&self) -> String {
-        let Self { item: Item { owner, kind, id }, until, revision } = self;
-        format!("{INDEX}/{owner}/{kind}.{id}.{}.{}", until.0, revision.0)
+        let Self { item: item @ Item { kind, id, .. }, until, revision } = self;
+        format!("{INDEX}/{}/{kind}.{id}.{}.{}", item.shelf(), until.0, revision.0)
     }
 
     pub fn parse(name: &str) -> Option<Self> {
-        let (owner, rest) = name.strip_prefix(INDEX)?.strip_prefix('/')?.split_once('/')?;
+        let (owner, subject, rest) = on_shelf(name, INDEX)?;
         let [kind, id, until, revision] = Vec::from_iter(rest.split('.'))[..] else { return None };
         let kind = Kind::ALL.into_iter().find(|it| it.as_str() == kind)?;
-        let item = Item { owner: Owner::parse(owner)?, kind, id: id.parse().ok()? };
+        let item = Item { owner, subject, kind, id: id.parse().ok()? };
         Some(Self { item, until: UnixMs(until.parse().ok()?), revision: Revision(revision.parse().ok()?) })
     }
 
@@ -112,6 +151,35 @@ impl Marker {
         let keep = policy.and_then(|policy| policy.keeps_files_in(&self.item.id.region));
         self.until <= now
             || known >= Some(self.revision) && keep.is_none_or(|keep| self.item.end(keep) <= now)
+    }
+}
+
+impl Size {
+    pub fn name(self, job: &Item) -> String {
+        format!("{}/{}.{}", job.sizes(), self.number, self.bytes)
+    }
+
+    pub fn parse(name: &str) -> Option<(StoredId, Self)> {
+        let mut parts = name.rsplit('/');
+        let (number, bytes) = parts.next()?.split_once('.')?;
+        Some((parts.next()?.parse().ok()?, Self { number: number.parse().ok()?, bytes: bytes.parse().ok()? }))
+    }
+}
+
+pub fn shelf(owner: &Owner, subject: Option<Principal>) -> String {
+    match subject {
+        Some(subject) => format!("{owner}/{subject}"),
+        None => owner.to_string(),
+    }
+}
+
+/// Splits `DIRECTORY/SHELF/REST`.
+fn on_shelf<'a>(name: &'a str, directory: &str) -> Option<(Owner, Option<Principal>, &'a str)> {
+    let (owner, rest) = name.strip_prefix(directory)?.strip_prefix('/')?.split_once('/')?;
+    let owner = Owner::parse(owner)?;
+    match rest.split_once('/') {
+        Some((subject, rest)) => Some((owner, Some(subject.parse().ok()?), rest)),
+        None => Some((owner, None, rest)),
     }
 }
 
@@ -125,9 +193,11 @@ pub const RESULTS: [&str; 2] = ["output", "error"];
 pub const FILES: &str = "files";
 pub const INDEX: &str = "index";
 pub const ACTIVE: &str = "active";
+pub const SIZES: &str = "sizes";
 pub const DATA: &str = "data";
 pub const ABOUT: &str = "about";
 pub const ORDER: &str = "order";
+pub const SHARED: &str = "shared";
 pub const WORK: &str = "work";
 pub const INPUT: &str = "work/input";
 const RESPONSE: &str = "responses.";

@@ -6,6 +6,7 @@
 use crate::job::{State, Status};
 use openai::BadRequest;
 use openai::responses::{Background, Earlier, ResponsesRequest};
+use openai::translate::Translated;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -26,6 +27,16 @@ pub struct Terms {
     /// All limits of its subject. With a window, only those of a batch apply.
     pub subject_limits: Option<Limits>,
     pub cache_control: Option<String>,
+}
+
+/// A background response that has been read, and is not stored yet.
+pub struct NewResponse {
+    pub id: StoredId,
+    pub terms: Terms,
+    /// Its [`Input`], as JSON.
+    pub input: Vec<u8>,
+    /// Its conversation, if later requests may continue it.
+    pub items: Option<String>,
 }
 
 /// Its request, with the earlier responses that this refers to. So it needs no voter later.
@@ -97,8 +108,32 @@ impl Terms {
     }
 }
 
+impl NewResponse {
+    /// Returns its chat too. Its terms still lack what only its request's head says.
+    pub fn parse(body: &[u8], id: StoredId, earlier: &Earlier) -> Result<(Self, Translated), BadRequest> {
+        let Background { request, is_streamed, window, opening, .. } = parse(body, &id, earlier)?;
+        let ResponsesRequest { translated, input_to_keep, is_stored } = request;
+        let terms = Terms {
+            window,
+            is_streamed,
+            is_stored,
+            bytes: body.len() + earlier.bytes(),
+            opening: Events::new(0, &opening),
+            subject_limits: None,
+            cache_control: None,
+        };
+        let input = serde_json::to_vec(&Input::new(body, earlier)).expect("the keys of its maps are text");
+        Ok((Self { id, terms, input, items: input_to_keep }, translated))
+    }
+
+    /// What it takes before it runs.
+    pub fn bytes(&self) -> usize {
+        self.input.len() + self.items.as_ref().map_or(0, String::len) + self.terms.opening.bytes()
+    }
+}
+
 impl Input {
-    pub fn new(body: &[u8], Earlier { inputs, outputs }: &Earlier) -> Self {
+    fn new(body: &[u8], Earlier { inputs, outputs }: &Earlier) -> Self {
         let text = |json: &[u8]| String::from_utf8_lossy(json).into_owned();
         let [inputs, outputs] =
             [inputs, outputs].map(|lists| lists.iter().map(|(id, json)| (id.clone(), text(json))).collect());
@@ -119,9 +154,13 @@ impl Events {
         Self { first, text: stream.split_inclusive(END).filter(|event| !event.starts_with(':')).collect() }
     }
 
+    pub fn bytes(&self) -> usize {
+        self.text.len()
+    }
+
     /// The `sequence_number` that follows.
     pub fn next(&self) -> u64 {
-        self.first + self.text.matches(END).count() as u64
+        self.first + memchr::memmem::find_iter(self.text.as_bytes(), END).count() as u64
     }
 
     /// The events with at least this `sequence_number`.
@@ -137,7 +176,7 @@ impl Events {
     }
 }
 
-pub fn parse(body: &[u8], id: &StoredId, earlier: &Earlier) -> Result<Background, BadRequest> {
+fn parse(body: &[u8], id: &StoredId, earlier: &Earlier) -> Result<Background, BadRequest> {
     ResponsesRequest::parse_background(body, &id.to_string(), id.created().0 / 1000, earlier)
 }
 
@@ -146,9 +185,8 @@ pub fn parse_id(text: &str) -> Option<StoredId> {
 }
 
 pub const PREFIX: &str = "resp_";
-/// These two are for each tenant in each store: those that have not ended, and all.
+/// Those of a tenant in one store that have not ended.
 pub const ACTIVE_MAX: usize = 1_000;
-pub const TENANT_ITEMS_MAX: u64 = 100_000;
 /// With `store: false`, its client has this long after the end to read it.
 pub const UNSTORED_KEPT: Duration = Duration::from_mins(10);
 const WAIT_MAX: Duration = Duration::from_hours(1);

@@ -1,10 +1,11 @@
 use crate::job::{State, Status};
 use crate::lines::{self, Splitter, Validation};
-use crate::names::{Item, Kind, Marker};
+use crate::names::{Item, Kind, Marker, Size};
+use crate::totals::Totals;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 use types::intent::{Policy, Revision};
-use types::{Owner, StoredId, UnixMs};
+use types::{KeyId, Owner, Principal, StoredId, SubjectId, UnixMs};
 
 const URL: &str = "/v1/embeddings";
 
@@ -83,12 +84,37 @@ fn a_cancellation_holds_whatever_the_runner_was_about_to_write() {
     assert_eq!(too_late.ending(), Status::Completed);
 }
 
+fn marker(kind: Kind, number: u8, subject: Option<Principal>) -> Marker {
+    let id = StoredId::new("eu-1".parse().unwrap(), UnixMs(5), [number; 10]);
+    let owner = Owner { tenant: "a.b".parse().unwrap(), created: UnixMs(1) };
+    Marker { item: Item { owner, subject, kind, id }, until: UnixMs(9_000), revision: Revision(20) }
+}
+
+#[test]
+fn a_subject_stays_the_owner_of_an_item_that_is_found_by_its_name() {
+    let ann = Principal { key: KeyId::from_random([1; 10]), subject: Some(SubjectId([2; 16])) };
+    for subject in [None, Some(ann)] {
+        let marker = marker(Kind::Response, 1, subject);
+        assert_eq!(Item::from_active(&marker.item.active()).as_ref(), Some(&marker.item));
+        assert_eq!(Marker::parse(&marker.name()), Some(marker));
+    }
+}
+
+#[test]
+fn a_tenant_has_its_files_and_the_latest_size_of_each_job_that_exists() {
+    let [file, job, erased] =
+        [(Kind::File, 1), (Kind::Job, 2), (Kind::Job, 3)].map(|(kind, id)| marker(kind, id, None));
+    let size = |job: &Marker, number, bytes| (Size { number, bytes }.name(&job.item), 0);
+    let sizes = [size(&job, 10, 30), size(&job, 9, 5_000), size(&erased, 0, 700)];
+    let files = [(file.item.name("about"), 90), (file.item.name("data"), 4)];
+    let (totals, left_over) = Totals::from_lists(&sizes, &[file.clone(), file, job], &files);
+    assert_eq!(totals, Totals { bytes: 34, files: 1, items: 2 });
+    assert_eq!(left_over, [erased.item.id].into());
+}
+
 #[test]
 fn only_an_edge_that_knows_enough_erases_before_the_time() {
-    let id = StoredId::new("eu-1".parse().unwrap(), UnixMs(5), [255; 10]);
-    let item =
-        Item { owner: Owner { tenant: "a.b".parse().unwrap(), created: UnixMs(1) }, kind: Kind::File, id };
-    let marker = Marker { item, until: UnixMs(9_000), revision: Revision(20) };
+    let marker = marker(Kind::File, 255, None);
     assert_eq!(Marker::parse(&marker.name()).as_ref(), Some(&marker));
     for (policy, known, now, is_due) in [
         (json!(null), Some(19), 8_999, false),

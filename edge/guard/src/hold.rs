@@ -128,6 +128,14 @@ impl<M> Hold<M> {
         None
     }
 
+    /// The bytes that the next [`Hold::search`] reads.
+    pub fn unsearched_bytes(&self) -> usize {
+        let unsearched = self.channels.values().filter(|channel| !channel.is_searched);
+        unsearched
+            .map(|it| it.text.len().saturating_sub(it.searched.iter().copied().min().unwrap_or(0)))
+            .sum()
+    }
+
     /// The bytes that models have not seen.
     pub fn unchecked_bytes(&self) -> usize {
         self.step.map_or(0, |_| self.unchecked().map(|(text, from)| text.len() - from).sum())

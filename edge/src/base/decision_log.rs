@@ -17,7 +17,9 @@ use troubled::Troubled;
 pub(crate) use types::admin::request::{Ending, Event};
 use types::admin::request::{Filter, RequestTrace, Step};
 use types::admin::route::Predicted;
-use types::{ApiKey, ModelName, ModelVersion, NodeKey, RequestId, TenantName, UnixMs, VersionName};
+use types::{
+    ApiKey, ModelName, ModelVersion, NodeKey, Principal, RequestId, TenantName, UnixMs, VersionName,
+};
 
 /// The latest requests of one edge. Those without a valid key are only among the troubled ones: unauthenticated clients
 /// must not push others out.
@@ -37,10 +39,18 @@ pub(crate) struct Decision {
     pub(crate) began_unix_ms: UnixMs,
     /// `None` if its key belongs to no tenant.
     pub(crate) tenant: Option<TenantName>,
+    sent_by: Option<SentBy>,
     /// `None` unless this edge exports traces.
     pub(crate) context: Option<Context>,
     progress: Mutex<Progress>,
     steps: Arc<AtomicUsize>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SentBy {
+    pub(crate) principal: Principal,
+    /// The digits of the job whose line the request is. They explain it too.
+    pub(crate) job: Option<RequestId>,
 }
 
 #[derive(Debug, Default)]
@@ -60,12 +70,20 @@ impl DecisionLog {
         &self,
         id: RequestId,
         tenant: TenantName,
+        sent_by: SentBy,
         began_unix_ms: UnixMs,
         context: Option<Context>,
     ) -> Arc<Decision> {
-        let (tenant, progress, steps) = (Some(tenant), Mutex::default(), self.steps.clone());
-        let decision =
-            Arc::new(Decision { id, began: Instant::now(), began_unix_ms, tenant, context, progress, steps });
+        let decision = Arc::new(Decision {
+            id,
+            began: Instant::now(),
+            began_unix_ms,
+            tenant: Some(tenant),
+            sent_by: Some(sent_by),
+            context,
+            progress: Mutex::default(),
+            steps: self.steps.clone(),
+        });
         let mut ring = self.ring.lock();
         ring.push_back(decision.clone());
         if ring.len() > REQUESTS_MAX {
@@ -82,10 +100,10 @@ impl DecisionLog {
         decision
     }
 
-    /// JSON of one request; `edge` is the name of this edge.
+    /// JSON of one request, or of the latest one of a job; `edge` is the name of this edge.
     pub(crate) fn explain(&self, id: RequestId, edge: &str) -> Option<String> {
-        let found = self.ring.lock().iter().rfind(|it| it.id == id).cloned();
-        let found = found.or_else(|| self.troubled.lock().all().find(|it| it.id == id).cloned());
+        let found = self.ring.lock().iter().rfind(|it| it.has_id(id)).cloned();
+        let found = found.or_else(|| self.troubled.lock().all().find(|it| it.has_id(id)).cloned());
         found.map(|decision| proto::json::text(&decision.explained(edge)))
     }
 
@@ -97,7 +115,7 @@ impl DecisionLog {
         began_unix_ms: UnixMs,
     ) -> Arc<Decision> {
         let (began, progress, steps) = (Instant::now(), Mutex::default(), self.steps.clone());
-        Arc::new(Decision { id, began, began_unix_ms, tenant, context: None, progress, steps })
+        Arc::new(Decision { id, began, began_unix_ms, tenant, sent_by: None, context: None, progress, steps })
     }
 
     /// Keeps a request that has failed, was slow or needed a second attempt.
@@ -128,10 +146,15 @@ impl Decision {
             began: Instant::now(),
             began_unix_ms: UnixMs(0),
             tenant: Some(tenant),
+            sent_by: None,
             context: None,
             progress,
             steps,
         }
+    }
+
+    fn has_id(&self, id: RequestId) -> bool {
+        self.id == id || self.sent_by.is_some_and(|sent_by| sent_by.job == Some(id))
     }
 
     pub(crate) fn add(&self, event: Event) {
@@ -189,6 +212,8 @@ impl Decision {
             id: self.id.to_string(),
             edge: edge.to_owned(),
             tenant: self.tenant.clone(),
+            key: self.sent_by.map(|sent_by| sent_by.principal.key),
+            subject: self.sent_by.and_then(|sent_by| sent_by.principal.subject),
             model: progress.model.clone(),
             trace_id: self.context.filter(|_| progress.is_traced).map(|context| context.trace_id()),
             version: progress.version.map(|version| version.to_string()),
@@ -256,7 +281,8 @@ mod tests {
     }
 
     fn begin(log: &DecisionLog, number: u64) -> Arc<Decision> {
-        log.begin(id(number), "acme".parse().unwrap(), UnixMs(7), None)
+        let sent_by = SentBy { principal: types::KeyId::from_random([0; 10]).into(), job: None };
+        log.begin(id(number), "acme".parse().unwrap(), sent_by, UnixMs(7), None)
     }
 
     #[test]

@@ -41,6 +41,7 @@ pub(crate) struct Metrics {
     pub(crate) expected_cached_tokens: IntCounter,
     pub(crate) found_cached_tokens: IntCounter,
     pub(crate) kept_response_bytes: IntGauge,
+    pub(crate) tenant_memory_bytes: IntGauge,
     pub(crate) responses_not_copied: IntCounter,
     pub(crate) held_requests: Gauge,
     pub(crate) preempted: IntCounter,
@@ -254,6 +255,10 @@ impl Metrics {
                 "rhumb_edge_streams_not_resumable_total",
                 "Streams that could no longer be resumed if they broke, by reason.",
                 "reason",
+            ),
+            tenant_memory_bytes: gauge(
+                "rhumb_edge_tenant_memory_bytes",
+                "Memory for the requests, responses and unstored results of all tenants. Each may have 256 MiB.",
             ),
             kept_response_bytes: gauge(
                 "rhumb_edge_kept_response_bytes",

@@ -7,6 +7,8 @@ use line::Line;
 use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use types::RegionName;
+use types::intent::Limit;
 
 #[derive(Debug, Clone)]
 pub(crate) enum Origin {
@@ -36,6 +38,11 @@ impl Origin {
         }
     }
 
+    /// The region whose guards apply. For a job, that is where it was created.
+    pub(crate) fn arrived_in<'a>(&'a self, here: &'a RegionName) -> &'a RegionName {
+        self.line().and_then(|line| line.order.arrival.as_ref()).map_or(here, |arrival| &arrival.region)
+    }
+
     pub(crate) fn is_turn(&self) -> bool {
         matches!(self, Self::Turn(_))
     }
@@ -55,13 +62,18 @@ impl Origin {
         self.line().is_some_and(|line| line.is_batch)
     }
 
+    /// The kinds of limits that count it; `None` = all.
+    pub(crate) fn limits(&self) -> Option<&'static [Limit]> {
+        self.is_batch().then_some(BATCH_LIMITS)
+    }
+
     /// Whether the planner may add replicas for it.
     pub(crate) fn is_demand(&self) -> bool {
         self.line().is_none_or(|line| line.is_demand)
     }
 
     /// Notes that it has a slot at a server, so that the next line of its batch may wait for one.
-    pub(crate) fn has_slot(&self) {
+    pub(crate) fn note_slot(&self) {
         if let Some(line) = self.line() {
             line.stop_waiting();
         }
@@ -87,3 +99,6 @@ impl Origin {
         self.checkpoint()?.bill.as_ref()
     }
 }
+
+/// Otherwise a batch would use up the rates that its tenant needs for clients that wait.
+pub(crate) const BATCH_LIMITS: &[Limit] = &[Limit::TokensPerDay, Limit::BudgetPerMonth];

@@ -27,11 +27,32 @@ pub(crate) async fn read_as_large_as<T: Send + 'static>(
     body: &Bytes,
     read: impl FnOnce(&[u8]) -> T + Send + 'static,
 ) -> T {
-    if bytes <= READ_AT_ONCE_BYTES {
+    if is_quick(bytes) {
         return read(body);
     }
     let body = body.clone();
     Box::pin(in_turn(tenant, move || read(&body))).await
+}
+
+/// The same for work that has no body, such as writing JSON.
+pub(crate) async fn work<T: Send + 'static>(
+    tenant: &TenantName,
+    bytes: usize,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
+    if is_quick(bytes) { work() } else { Box::pin(in_turn(tenant, work)).await }
+}
+
+/// Whether a worker may parse this many bytes itself.
+pub(crate) fn is_quick(bytes: usize) -> bool {
+    bytes <= READ_AT_ONCE_BYTES
+}
+
+/// Lets other requests run between two steps that each copy up to this many bytes.
+pub(crate) async fn yield_unless_quick(bytes: usize) {
+    if !is_quick(bytes) {
+        tokio::task::yield_now().await;
+    }
 }
 
 /// Runs work of any size on another thread.

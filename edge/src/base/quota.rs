@@ -5,6 +5,7 @@
 //! - [`estimate`]: how many tokens a request will use.
 //! - [`waiting`]: a request that waits for credit.
 //! - [`subject`]: the limits of each subject of tokens, which this edge counts alone.
+//! - [`allowance`]: what is spent of days and months while no voter answers.
 //! - [`over_limit`]: the error that the client of a refused request sees.
 //! - [`headers`]: the headers that tell clients what is left.
 //! - [`store`]: where credit is taken from: this edge's own buckets, or those of its region in `redis`.
@@ -12,6 +13,7 @@
 //!
 //! This file holds the buckets of all tenants.
 
+mod allowance;
 pub(crate) mod ask;
 pub(crate) mod charge;
 pub(crate) mod estimate;
@@ -29,10 +31,11 @@ mod conformance;
 
 use crate::base::tenant_table::{TenantEntries, TenantEntry};
 use ::quota::{Ask, Contact, Share, Subject};
+use allowance::SavedAllowances;
 use client::{Changed, Event};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use store::Store;
@@ -50,6 +53,7 @@ pub(crate) struct Quotas {
     store: Store,
     /// The file with this edge's share, which it issues while no voter answers.
     share_file: PathBuf,
+    allowances: Arc<SavedAllowances>,
 }
 
 /// Tenants with a bucket, each in one of the maps.
@@ -73,8 +77,9 @@ impl Tenants {
 }
 
 impl Quotas {
-    /// Begins with the share that the last process of this edge kept.
-    pub(crate) fn open(share_file: PathBuf, store: Store) -> Self {
+    /// Begins with what the last process of this edge has kept in its data directory.
+    pub(crate) fn open(data: &Path, store: Store) -> Self {
+        let share_file = data.join(SHARE);
         // Without the file, this edge issues nothing until a voter has assigned it a share.
         let share = std::fs::read_to_string(&share_file).map(|text| share_of(&text)).unwrap_or_default();
         Self {
@@ -84,6 +89,7 @@ impl Quotas {
             is_urgent: Notify::new(),
             store,
             share_file,
+            allowances: Arc::new(SavedAllowances::open(data)),
         }
     }
 
@@ -193,6 +199,8 @@ fn share_of(text: &str) -> Share {
     Share { millionths: numbers.next().unwrap_or(0), voters: numbers.next().unwrap_or(0) }
 }
 
+/// The file with this edge's share of each limit.
+const SHARE: &str = "quota-share";
 /// The environment variable with the password of the Redis server.
 pub(crate) const REDIS_PASSWORD: &str = "RHUMB_REDIS_PASSWORD";
 /// Standing credit goes back this much later than it could.

@@ -64,6 +64,8 @@ pub(crate) enum Refusal {
     Suspended,
     #[error("this API key is suspended; contact the operator of this service")]
     KeySuspended,
+    #[error("the subject of this token is suspended; contact the operator of this service")]
+    SubjectSuspended,
     #[error("this API key may not be used from {}", .0.map_or("here".to_owned(), |address| address.to_string()))]
     AddressNotAllowed(Option<IpAddr>),
     #[error(
@@ -94,7 +96,9 @@ pub(crate) enum Refusal {
     BodyMalformed,
     #[error("this tenant has too many requests in flight; try again later")]
     TooManyRequests,
-    #[error("the request bodies that this tenant has in flight are too large in total; try again later")]
+    #[error(
+        "the requests and responses that this tenant has in flight are too large in total; try again later"
+    )]
     TooManyBytes,
     #[error(transparent)]
     OverLimit(#[from] Box<OverLimit>),
@@ -163,7 +167,7 @@ impl Refusal {
             Self::NoMatchingRule => (403, REQUEST, code::NO_MATCHING_RULE),
             Self::IssuerUnavailable => (503, SERVER, code::ISSUER_UNAVAILABLE),
             Self::Suspended => (403, REQUEST, code::TENANT_SUSPENDED),
-            Self::KeySuspended => (403, REQUEST, code::KEY_SUSPENDED),
+            Self::KeySuspended | Self::SubjectSuspended => (403, REQUEST, code::KEY_SUSPENDED),
             Self::AddressNotAllowed(_) => (403, REQUEST, code::IP_NOT_AUTHORIZED),
             Self::UsageUnreachable => (503, SERVER, code::USAGE_UNAVAILABLE),
             Self::ModelNotAllowed { .. } => (403, REQUEST, code::MODEL_NOT_ALLOWED),
@@ -218,7 +222,7 @@ impl Refusal {
         match (self, status) {
             (Self::UnknownModel { .. }, _) => Cause::ModelNotFound,
             (Self::Suspended, _) => Cause::TenantSuspended,
-            (Self::KeySuspended, _) => Cause::KeySuspended,
+            (Self::KeySuspended | Self::SubjectSuspended, _) => Cause::KeySuspended,
             (Self::AddressNotAllowed(_), _) => Cause::AddressNotAllowed,
             (Self::NoMatchingRule, _) => Cause::NoMatchingRule,
             (Self::IssuerUnavailable, _) => Cause::IssuerUnavailable,

@@ -9,7 +9,7 @@ pub(crate) mod subject;
 
 use crate::base::origin::Origin;
 use crate::features::guards::table::{CompiledGuard, Gate, GuardTable};
-use ::quota::Subject;
+use ::quota::{LimitId, LimitSpec, Subject};
 use buckets::TenantQuota;
 use client::{Changed, Event, Snapshot};
 use parking_lot::{Mutex, RwLock};
@@ -27,7 +27,8 @@ use types::intent::{
     Revision, Stored, Tenant,
 };
 use types::{
-    ApiKey, GuardName, KeyHash, KeyId, ModelName, Owner, Priority, RegionName, StoredId, TenantName, UnixMs,
+    ApiKey, GuardName, KeyHash, KeyId, ModelName, Owner, Principal, Priority, RegionName, StoredId,
+    TenantName, UnixMs,
 };
 
 #[derive(Debug, Default)]
@@ -57,8 +58,8 @@ type PrivateModels = Option<Arc<BTreeSet<ModelName>>>;
 #[derive(Debug, Default)]
 pub(crate) struct TenantEntry {
     pub(crate) requests: AtomicUsize,
-    /// Size of the bodies of requests in progress. They are kept until the response is complete, for further attempts.
-    pub(crate) body_bytes: AtomicUsize,
+    /// The sum of its [`CountedBytes`](crate::base::memory::CountedBytes).
+    pub(crate) memory_bytes: AtomicUsize,
     pub(crate) was_served: AtomicBool,
     pub(crate) guard_gates: Mutex<BTreeMap<GuardName, Arc<Gate>>>,
     /// Created by the first request with a limit.
@@ -164,6 +165,24 @@ impl TenantTable {
         Ok(Caller { tenant, entry, subject: None, origin, row, policy, key, private_models, guards })
     }
 
+    /// For work that has no [`Caller`].
+    pub(crate) fn entry(&self, tenant: &TenantName) -> Arc<TenantEntry> {
+        let known = self.rows.read().as_ref().and_then(|rows| rows.entries.get(tenant).cloned());
+        known.unwrap_or_else(|| self.add_entry(tenant))
+    }
+
+    /// A limit as it is configured now. `None` if it does not exist.
+    pub(crate) fn limit_spec(&self, id: &LimitId, now: UnixMs) -> Option<LimitSpec> {
+        let rows = self.rows.read();
+        let rows = rows.as_ref()?;
+        let limits: &Limits = match &id.subject {
+            Subject::Tenant => &rows.tenants.get(&id.tenant)?.limits,
+            Subject::Model(model) => rows.tenants.get(&id.tenant)?.model_limits.get(model)?,
+            Subject::Key(key) => &rows.keys.get(key)?.limits,
+        };
+        LimitSpec::from_limits(limits, id.limit, now)
+    }
+
     fn add_entry(&self, tenant: &TenantName) -> Arc<TenantEntry> {
         let mut rows = self.rows.write();
         // If the tenant was deleted just now, its last requests are still answered, but no entry is kept.
@@ -266,6 +285,12 @@ impl TenantTable {
 
     pub(crate) fn is_loaded(&self) -> bool {
         self.rows.read().is_some()
+    }
+
+    /// What is counted for all tenants together.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let rows = self.rows.read();
+        rows.iter().flat_map(|rows| rows.entries.values()).map(|entry| entry.memory_bytes.load(Relaxed)).sum()
     }
 
     pub(crate) fn counts(&self) -> Counts {
@@ -463,16 +488,18 @@ impl Caller {
         forbidden.map_or(Ok(()), |name| Err(openai::engine_fields::rejection(name)))
     }
 
-    /// Whether the tenant names guards, or the region of this edge does.
+    /// Whether the tenant names guards, or the region where the request has arrived does.
     pub(crate) fn is_guarded(&self, here: &RegionName) -> bool {
-        !self.row.guards.is_empty() || self.guards.as_ref().is_some_and(|it| it.of_regions.contains_key(here))
+        let has_region =
+            |table: &Arc<GuardTable>| table.of_regions.contains_key(self.origin.arrived_in(here));
+        !self.row.guards.is_empty() || self.guards.as_ref().is_some_and(has_region)
     }
 
     /// `None` if one of them is missing, so that no request may pass.
     pub(crate) fn guards(&self, here: &RegionName) -> Option<Vec<Arc<CompiledGuard>>> {
         let table = self.guards.as_ref()?;
-        let names: BTreeSet<_> =
-            self.row.guards.iter().chain(table.of_regions.get(here).into_iter().flatten()).collect();
+        let of_region = table.of_regions.get(self.origin.arrived_in(here));
+        let names: BTreeSet<_> = self.row.guards.iter().chain(of_region.into_iter().flatten()).collect();
         names.into_iter().map(|name| table.by_name.get(name).cloned()).collect()
     }
 
@@ -517,6 +544,16 @@ impl Caller {
     /// The key that the request was sent with.
     pub(crate) fn key_id(&self) -> KeyId {
         self.key.id
+    }
+
+    pub(crate) fn principal(&self) -> Principal {
+        Principal { key: self.key.id, subject: self.subject.as_ref().map(|subject| subject.id) }
+    }
+
+    /// The subject that owns what the request stores. `None` if that belongs to the whole tenant.
+    pub(crate) fn storing_subject(&self) -> Option<Principal> {
+        let is_private = self.subject.is_some() && !self.policy().is_some_and(|policy| policy.subjects_share);
+        is_private.then(|| self.principal())
     }
 
     pub(crate) fn key(&self) -> &Key {

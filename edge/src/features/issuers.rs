@@ -137,13 +137,21 @@ impl Issuers {
     /// for another key.
     pub(crate) fn current(&self, subject: &Arc<Subject>) -> Result<Arc<Subject>, Refusal> {
         let Some(name) = &subject.rule else { return Ok(subject.clone()) };
+        let limits = self.limits_of_rule(name, subject.key)?;
+        Ok(self.limited(subject.id, subject.key, limits, Some(name.clone())))
+    }
+
+    /// Whether a rule is gone, or stands for another key.
+    pub(crate) fn has_removed(&self, name: &RuleName, key: KeyId) -> bool {
+        self.limits_of_rule(name, key) == Err(Refusal::NoMatchingRule)
+    }
+
+    fn limits_of_rule(&self, name: &RuleName, key: KeyId) -> Result<Limits, Refusal> {
         let known = self.known.load_full().ok_or(Refusal::NotReady { missing: "tenant table" })?;
         let issuer = known.iter().find(|(issuer, _)| issuer.name == name.issuer);
         let mut rules = issuer.into_iter().flat_map(|(issuer, _)| &issuer.rules);
-        let rule =
-            rules.find(|rule| rule.claim == name.claim && rule.has == name.has && rule.key == subject.key);
-        let limits = rule.ok_or(Refusal::NoMatchingRule)?.subject_limits;
-        Ok(self.limited(subject.id, subject.key, limits, Some(name.clone())))
+        let rule = rules.find(|rule| rule.claim == name.claim && rule.has == name.has && rule.key == key);
+        Ok(rule.ok_or(Refusal::NoMatchingRule)?.subject_limits)
     }
 
     pub(crate) fn limited(

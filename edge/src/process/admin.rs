@@ -140,8 +140,7 @@ async fn request(
         Err(unreadable) => return refused(StatusCode::BAD_REQUEST, unreadable.body_text(), "invalid_query"),
     };
     let not_found = |message: &str| refused(StatusCode::NOT_FOUND, message, "request_not_found");
-    // SDKs show the id with a prefix, such as `chatcmpl-` or `resp_`; the header `x-request-id` has none.
-    let Ok(id) = id.rsplit_once(['-', '_']).map_or(id.as_str(), |(_, id)| id).parse() else {
+    let Some(id) = digits_of(&id) else {
         return not_found(
             "not a request id of Rhumb; for responses of other servers, use the header x-request-id",
         );
@@ -158,6 +157,15 @@ async fn request(
         Err(reason @ NoExplanation::Silent(_)) => {
             refused(StatusCode::BAD_GATEWAY, reason.to_string(), "edges_silent")
         }
+    }
+}
+
+/// SDKs show the id of a request with a prefix, such as `chatcmpl-` or `resp_`; the header `x-request-id` has none. That of
+/// a job ends with its region.
+fn digits_of(id: &str) -> Option<types::RequestId> {
+    match batch::job::parse_id(id).or_else(|| batch::response::parse_id(id)) {
+        Some(job) => Some(job.digits),
+        None => id.rsplit(['-', '_']).next()?.parse().ok(),
     }
 }
 
@@ -207,6 +215,7 @@ async fn metrics(State(pages): State<Arc<Pages>>) -> String {
     for (gauge, count) in [
         (&metrics.keys, counts.keys),
         (&metrics.tenants, counts.tenants),
+        (&metrics.tenant_memory_bytes, pages.edge.tenants.memory_bytes()),
         (&metrics.nodes, nodes),
         (&metrics.nodes_serving, nodes_serving),
     ] {

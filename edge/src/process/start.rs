@@ -152,6 +152,7 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
     let quota_client =
         EdgeClient { quotas: edge.quotas.clone(), clock: edge.clock, metrics: edge.metrics.clone() };
     background.spawn(quota_client::keep_asking(dialer.clone(), voters.clone(), quota_client, stop.clone()));
+    background.spawn(edge.clone().keep_allowances(stop.clone()));
     if let Some(exporting) = exporting {
         background.spawn(exporting);
     }

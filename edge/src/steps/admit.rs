@@ -4,6 +4,7 @@
 pub(crate) mod plan;
 
 use crate::Edge;
+use crate::base::origin::BATCH_LIMITS;
 use crate::base::quota::charge::{ExpectedUse, Used};
 use crate::base::quota::estimate::{Expected, Size, Tokens};
 use crate::base::quota::headers::RateLimits;
@@ -11,7 +12,7 @@ use crate::base::quota::reserve::Reservation;
 use crate::base::random;
 use crate::base::refusal::Refusal;
 use crate::base::tenant_table::Caller;
-use crate::steps::admitted::{Admitted, Plan};
+use crate::steps::admitted::{Admitted, Plan, price};
 use crate::steps::authorize::Authorized;
 use crate::steps::losses::Losses;
 use crate::steps::recipient::Recipient;
@@ -25,7 +26,7 @@ use openai::view::Shape;
 use routing::{Model, Prefix, RoutingTable};
 use std::mem::take;
 use std::sync::Arc;
-use types::intent::{NearAction, Resume};
+use types::intent::{Limit, NearAction, Resume};
 use types::{ModelName, Priority};
 
 /// The parameters of a request that the edge needs to know.
@@ -205,6 +206,31 @@ impl Chosen {
             saved_tokens: self.saved_tokens,
         }
     }
+}
+
+/// Admits a request that runs later. It may wait for its limits then, so it is rejected only where waiting cannot help.
+pub(crate) async fn check_job(
+    edge: &Edge,
+    caller: &Authorized,
+    parameters: &Parameters,
+    is_batch: bool,
+) -> Result<(), Refusal> {
+    let table = edge.routing_table()?;
+    let (name, Model { version, .. }) = model(&table, caller, &parameters.model)?;
+    let adapter = table.adapters.get(&name).map(Arc::as_ref);
+    let price = price(&table, adapter.map_or(&name, |adapter| &adapter.base), version, adapter, is_batch);
+    let Parameters { size, max_tokens, choices, .. } = *parameters;
+    let tokens = edge.estimates.expected((version, &caller.tenant), size, max_tokens, choices);
+    let expected = ExpectedUse { model: name.as_str(), requests: 0, tokens, price };
+    // One at a time, so that a limit that only makes it wait hides no other.
+    for limit in if is_batch { BATCH_LIMITS } else { &Limit::ALL } {
+        if let Err(over) = edge.reserve_only(*limit, caller, expected).await
+            && over.wait.is_none()
+        {
+            return Err(over.into());
+        }
+    }
+    Ok(())
 }
 
 /// Collects what all attempts of the request have in common.

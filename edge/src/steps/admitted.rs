@@ -226,14 +226,7 @@ impl Admitted {
 
     /// Looks up the price of its version. An adapter without one costs the same as its base.
     pub(crate) fn set_price(&mut self, table: &RoutingTable) {
-        let own = self.adapter.as_ref().and_then(|adapter| table.prices.get(&adapter.version));
-        self.price = own.or(table.prices.get(&self.version)).copied();
-        if self.origin.is_batch()
-            && let Some(percent) =
-                table.batch_percents.get(self.name()).or(table.batch_percents.get(&self.model))
-        {
-            self.price = self.price.map(|price| price.share(*percent));
-        }
+        self.price = price(table, &self.model, self.version, self.adapter.as_deref(), self.origin.is_batch());
     }
 
     /// Counts it as demand for its version.
@@ -270,4 +263,21 @@ impl Plan {
     pub(crate) fn is_impatient(&self) -> bool {
         self.is_tentative || !self.fallbacks.is_empty()
     }
+}
+
+/// `model` is the one whose replicas serve the request.
+pub(crate) fn price(
+    table: &RoutingTable,
+    model: &ModelName,
+    version: ModelVersion,
+    adapter: Option<&Adapter>,
+    is_batch: bool,
+) -> Option<Price> {
+    let own = adapter.and_then(|adapter| table.prices.get(&adapter.version));
+    let price = *own.or(table.prices.get(&version))?;
+    if !is_batch {
+        return Some(price);
+    }
+    let own = adapter.and_then(|adapter| table.batch_percents.get(&adapter.name));
+    Some(own.or(table.batch_percents.get(model)).map_or(price, |percent| price.share(*percent)))
 }

@@ -132,6 +132,13 @@ fn check_access(caller: &Caller) -> Result<(), Refusal> {
     if caller.origin.is_new_use() && !caller.key().works_from(address) {
         return Err(Refusal::AddressNotAllowed(address.map(|address| address.to_canonical())));
     }
+    if caller
+        .subject
+        .as_ref()
+        .is_some_and(|subject| caller.settings().suspended_subjects.contains(&subject.id))
+    {
+        return Err(Refusal::SubjectSuspended);
+    }
     match (caller.settings().suspended, caller.key().suspended) {
         (true, _) => Err(Refusal::Suspended),
         (false, true) => Err(Refusal::KeySuspended),

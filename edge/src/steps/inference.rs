@@ -1,6 +1,7 @@
 //! What a model is asked to do. It is read once, and all later steps work on it.
 
 use crate::steps::relay::protocol::Protocol;
+use batch::response::NewResponse;
 use bytes::Bytes;
 use guard::moderation::Asked;
 use openai::RequestView;
@@ -13,4 +14,6 @@ pub(crate) struct Inference<'a> {
     pub(crate) moderation: Option<Asked>,
     /// What a chat was read as, if its tenant has a cache. The cache takes it.
     pub(crate) view: Option<Box<RequestView>>,
+    /// Set if it is to become a background response.
+    pub(crate) job: Option<Box<NewResponse>>,
 }

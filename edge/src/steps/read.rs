@@ -45,12 +45,10 @@ pub(crate) async fn inference<'a>(
             let view = |body: &[u8]| RequestView::with_outline(body, Outline::from_body(body));
             let view = parse::read(&caller.tenant, &body, view).await?;
             caller.check_field(view.outline.engine_field.clone())?;
-            Chat { body, view, session: None }
+            Chat { body, view, session: None, job: None }
         }
         Kind::Respond => {
-            let chat = Box::pin(translate::response(edge, recipient, caller, record, body, held)).await?;
-            let Some(chat) = chat else { return Ok(None) };
-            chat
+            Box::pin(translate::response(edge, recipient, caller, record.id, body, held)).await?
         }
         Kind::Message => {
             Box::pin(translate::message(recipient, caller, record.id, body, held, Purpose::Respond)).await?
@@ -83,13 +81,13 @@ pub(crate) async fn inference<'a>(
         return Err(BadRequest::NotOffered { param: "moderation".to_owned(), reason: NO_GUARD }.into());
     }
     let (body, view, asked) = Box::pin(parse::read(&caller.tenant, &chat.body, without_moderation)).await?;
-    Ok(Some(of_chat(caller, request, Chat { body, view, session: chat.session }, Some(asked))))
+    Ok(Some(of_chat(caller, request, Chat { body, view, ..chat }, Some(asked))))
 }
 
 fn of_chat(
     caller: &Authorized,
     request: &mut Request,
-    Chat { body, view, session }: Chat,
+    Chat { body, view, session, job }: Chat,
     moderation: Option<Asked>,
 ) -> (Parameters, Inference<'static>) {
     let for_cache = caller.has_cache().then(|| Box::new(view.clone()));
@@ -111,7 +109,7 @@ fn of_chat(
         model: view.model,
         fields: Some(view.outline.fields.into()),
     };
-    (parameters, Inference { body, protocol: Protocol::Chat, moderation, view: for_cache })
+    (parameters, Inference { body, protocol: Protocol::Chat, moderation, view: for_cache, job })
 }
 
 /// The edge reads only the model of such a request, and the amount of its work.
@@ -146,7 +144,7 @@ async fn passed_through(
         ..Parameters::passed_through(model.clone(), size, output, request.traceparent.take())
     };
     let protocol = Protocol::PassThrough(Box::new(PassThroughRequest { path, content_type, model, work }));
-    Ok((parameters, Inference { body, protocol, moderation: None, view: None }))
+    Ok((parameters, Inference { body, protocol, moderation: None, view: None, job: None }))
 }
 
 fn realtime<'a>(
@@ -163,7 +161,7 @@ fn realtime<'a>(
         Parameters::passed_through(model.clone(), Size::from_tokens(RESERVED_TOKENS), 0, traceparent);
     let session = RealtimeRequest { caller, model, upgrade: Upgrade::read(client)?, held };
     let protocol = Protocol::Realtime(Box::new(session));
-    Ok((parameters, Inference { body: Bytes::new(), protocol, moderation: None, view: None }))
+    Ok((parameters, Inference { body: Bytes::new(), protocol, moderation: None, view: None, job: None }))
 }
 
 /// Takes the field `moderation` out of a chat, because servers reject it or check the text again.

@@ -5,10 +5,13 @@
 pub(crate) mod tap;
 pub(crate) mod turn;
 
+use crate::base::memory::{CountedBytes, SMALL_BYTES};
 use crate::base::network::client::{Api, Client, ClientGone};
+use crate::base::parse;
 use crate::base::quota::headers::RateLimits;
 use crate::base::refusal::stop::Stop;
 use crate::base::refusal::{self, Refusal};
+use crate::base::tenant_table::Caller;
 use crate::features::batches::draft::{Draft, Full};
 use crate::features::kept_responses::Keeper;
 use bytes::Bytes;
@@ -19,6 +22,7 @@ use parking_lot::Mutex;
 use std::time::Duration;
 use tap::{HeldEnd, Tap};
 use turn::Turn;
+use types::TenantName;
 
 /// Where a response goes. Only a client gets headers, and comments while it waits.
 pub(crate) enum Destination<'a> {
@@ -43,17 +47,36 @@ pub(crate) struct Recipient<'a> {
     destination: Destination<'a>,
     /// Translates responses for requests of the Responses API and of Anthropic's.
     translation: Option<Box<Translation>>,
+    /// How much of a stream that has read.
+    translated_bytes: usize,
     keeper: Option<Box<Keeper>>,
     /// While this is set, the end of the response waits in `held_end`.
     pub(crate) tap: Option<Box<Tap>>,
     held_end: Option<Box<HeldEnd>>,
+    /// What the response holds of its tenant's memory. `None` for the edge's own requests.
+    counted: Option<CountedBytes>,
+    /// The part of that which a job has counted in advance.
+    reserved_bytes: usize,
+    /// In whose turn it is translated.
+    tenant: Option<TenantName>,
     /// The form of errors without a client. A client has its own, from the head of its request.
     pub(crate) api: Api,
 }
 
 impl<'a> Recipient<'a> {
     pub(crate) fn new(destination: Destination<'a>) -> Self {
-        Self { destination, translation: None, keeper: None, tap: None, held_end: None, api: Api::OpenAi }
+        Self {
+            destination,
+            translation: None,
+            translated_bytes: 0,
+            keeper: None,
+            tap: None,
+            held_end: None,
+            counted: None,
+            reserved_bytes: 0,
+            tenant: None,
+            api: Api::OpenAi,
+        }
     }
 
     pub(crate) fn client(&mut self) -> Option<&mut Client> {
@@ -67,6 +90,42 @@ impl<'a> Recipient<'a> {
 
     pub(crate) fn turn(&mut self) -> Option<&mut Turn> {
         if let Destination::Turn(turn) = &mut self.destination { Some(turn) } else { None }
+    }
+
+    /// Counts the response for this caller's tenant from now on.
+    pub(crate) fn count_for(&mut self, caller: &Caller) {
+        self.counted = Some(CountedBytes::none(caller.entry.clone()));
+        self.tenant = Some(caller.tenant.clone());
+        self.reserved_bytes = caller.origin.line().map_or(0, |line| line.reserved_bytes);
+    }
+
+    /// Counts a response that is in memory as a whole, unless its tenant holds too much.
+    pub(crate) fn make_room(&mut self, bytes: usize) -> Result<(), Refusal> {
+        let copies = 1 + usize::from(self.collects());
+        let unreserved = (copies * bytes).saturating_sub(self.reserved_bytes);
+        match &mut self.counted {
+            Some(counted) if bytes > SMALL_BYTES && unreserved > 0 => counted.grow(unreserved)?,
+            Some(counted) => drop(counted.set(unreserved)),
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Counts the copies of a response that is passed through, when it has reached this size. The cache does without its
+    /// copy if the tenant holds much.
+    pub(crate) fn make_room_for_copies(&mut self, bytes: usize) -> Result<(), Refusal> {
+        let is_wanted = matches!(self.tap.as_deref(), Some(Tap::Bytes { is_held: false, .. }));
+        let bytes = bytes.min(COLLECTED_BYTES_MAX);
+        if is_wanted && self.counted.as_mut().is_some_and(|counted| !counted.grow_if_spare(bytes)) {
+            self.tap = None;
+        }
+        let is_needed = matches!(self.destination, Destination::Memory(_))
+            || matches!(self.tap.as_deref(), Some(Tap::Bytes { is_held: true, .. }));
+        if is_needed { self.make_room(bytes) } else { Ok(()) }
+    }
+
+    fn collects(&self) -> bool {
+        matches!(self.destination, Destination::Memory(_))
     }
 
     /// Translates everything that is sent from now on.
@@ -182,8 +241,16 @@ impl<'a> Recipient<'a> {
             }
         }
         if let Some(translation) = &mut self.translation {
-            part = translation.events(&part).into();
-            self.keep_if_complete().await;
+            self.translated_bytes += part.len();
+            // The last events repeat the whole response.
+            let bytes = if last { self.translated_bytes } else { part.len() };
+            if parse::is_quick(bytes) {
+                part = translation.events(&part).into();
+                let output = self.wants_output().then(|| self.translation.as_mut()?.take_output()).flatten();
+                self.keep(output).await;
+            } else {
+                part = Box::pin(self.translate_large(part)).await;
+            }
             // An empty chunk would end the response.
             if part.is_empty() && !last {
                 return Ok(());
@@ -205,14 +272,51 @@ impl<'a> Recipient<'a> {
     }
 
     /// Translates a complete chat response if the request has another API.
-    pub(crate) async fn translated(&mut self, chat: Bytes) -> Result<Bytes, BrokenResponse> {
+    pub(crate) async fn translated(
+        &mut self,
+        tenant: &TenantName,
+        chat: Bytes,
+    ) -> Result<Bytes, BrokenResponse> {
         if let Some(Tap::Chat { recording, .. }) = self.tap.as_deref_mut() {
             recording.add(&chat);
         }
-        let Some(translation) = &mut self.translation else { return Ok(chat) };
-        let response = translation.whole(&chat)?;
-        self.keep_if_complete().await;
+        let wants_output = self.wants_output();
+        let Some(mut translation) = self.translation.take() else { return Ok(chat) };
+        let translate = move |chat: &[u8]| {
+            let response = translation.whole(chat);
+            let output = (wants_output && response.is_ok()).then(|| translation.take_output()).flatten();
+            (response, output, translation)
+        };
+        let (response, output, translation) = parse::read(tenant, &chat, translate).await;
+        self.translation = Some(translation);
+        let response = response?;
+        // The translation keeps its items.
+        self.count(2 * response.len());
+        self.keep(output).await;
         Ok(response.into())
+    }
+
+    /// Translates a part of a stream in its tenant's turn.
+    async fn translate_large(&mut self, chat: Bytes) -> Bytes {
+        let wants_output = self.wants_output();
+        let Some(mut translation) = self.translation.take() else { return chat };
+        let translate = move || {
+            let events = translation.events(&chat);
+            (events, wants_output.then(|| translation.take_output()).flatten(), translation)
+        };
+        let tenant = self.tenant.as_ref().unwrap_or(&parse::NO_TENANT);
+        let (events, output, translation) = parse::in_turn(tenant, translate).await;
+        self.translation = Some(translation);
+        self.count(events.len() + output.as_ref().map_or(0, String::len));
+        self.keep(output).await;
+        events.into()
+    }
+
+    /// Counts a response that exists already.
+    fn count(&mut self, bytes: usize) {
+        if let Some(counted) = &mut self.counted {
+            counted.set(bytes.saturating_sub(self.reserved_bytes).max(counted.bytes()));
+        }
     }
 
     /// Sends a complete response as it is.
@@ -233,6 +337,13 @@ impl<'a> Recipient<'a> {
             // A turn always streams, so this is an error.
             Destination::Turn(turn) => {
                 turn.fail(status, &[headers, &[("x-request-id", request_id)]].concat(), &json);
+                Ok(())
+            }
+            Destination::Memory(collected)
+                if collected.body.is_empty() && json.len() <= COLLECTED_BYTES_MAX =>
+            {
+                // This copies nothing, unless the cache shares the bytes.
+                **collected = Collected { status, body: json.into() };
                 Ok(())
             }
             other => other.collect(Some(status), &json),
@@ -317,12 +428,17 @@ impl<'a> Recipient<'a> {
         }
     }
 
-    async fn keep_if_complete(&mut self) {
-        let is_wanted = self.keeper.is_some() || matches!(self.destination, Destination::Turn(_));
-        let translation = self.translation.as_mut().filter(|_| is_wanted);
-        let Some(output) = translation.and_then(|translation| translation.take_output()) else { return };
-        if let Some(own) = self.turn().and_then(|turn| turn.own.as_mut()) {
-            own.output = Some(output.clone());
+    fn wants_output(&self) -> bool {
+        self.keeper.is_some() || matches!(self.destination, Destination::Turn(_))
+    }
+
+    /// Keeps the items of a response that has just completed.
+    async fn keep(&mut self, output: Option<String>) {
+        let Some(mut output) = output else { return };
+        let tenant = self.tenant.as_ref().unwrap_or(&parse::NO_TENANT);
+        if let Destination::Turn(Turn { own: Some(own), .. }) = &mut self.destination {
+            (own.output, output) =
+                parse::work(tenant, output.len(), move || (Some(output.clone()), output)).await;
         }
         if let Some(keeper) = self.keeper.take() {
             Box::pin(keeper.keep(output)).await;

@@ -4,7 +4,7 @@
 mod tally;
 
 use crate::Edge;
-use crate::base::decision_log::{Decision, Ending, Event};
+use crate::base::decision_log::{Decision, Ending, Event, SentBy};
 use crate::base::entrance::Entrance;
 use crate::base::metrics::Finished;
 use crate::base::metrics::gen_ai::Operation;
@@ -140,12 +140,15 @@ impl<'a> Record<'a> {
             return Arc::new(Decision::unlisted(tenant));
         }
         self.tallied.authenticated(caller);
-        if let Some(line) = caller.origin.line() {
-            self.line.insert(line.clone()).id.get_or_init(|| self.id);
-        }
+        let line = caller.origin.line();
+        let sent_by = SentBy { principal: caller.principal(), job: line.map(|line| line.item.id.digits) };
         let context =
             self.edge.traces.as_ref().map(|it| it.context(self.id, traceparent, &tenant, self.started));
-        let decision = self.edge.decisions.begin(self.id, tenant.clone(), self.started, context);
+        let decision = self.edge.decisions.begin(self.id, tenant.clone(), sent_by, self.started, context);
+        if let Some(line) = line {
+            self.line.insert(line.clone()).id.get_or_init(|| self.id);
+            decision.add(line.event());
+        }
         self.tenant = Some(tenant);
         self.decision.insert(decision).clone()
     }
@@ -280,6 +283,11 @@ impl<'a> Record<'a> {
     /// Notes that a guard has kept these tokens of the response from the client.
     pub(crate) fn blocked(&mut self, tokens: u64) {
         (self.cause, self.unbilled_tokens) = (Some(Cause::Blocked), tokens);
+    }
+
+    /// Notes work that its tenant had no room for. It is free, and counts against limits.
+    pub(crate) fn undelivered(&mut self, work: Delivered) {
+        self.unbilled_tokens = work.prompt_tokens.saturating_add(work.completion_tokens);
     }
 
     pub(crate) fn unbilled(&mut self, tokens: u64) {

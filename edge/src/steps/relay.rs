@@ -10,6 +10,7 @@ pub(crate) mod screen;
 
 use crate::Edge;
 use crate::base::outcome::{Cause, Ended};
+use crate::base::parse;
 use crate::base::refusal::Refusal;
 use crate::base::refusal::stop::Stop;
 use crate::steps::admitted::Admitted;
@@ -173,7 +174,15 @@ async fn relay_whole<'a>(
         Ok(delivery) => delivery,
         Err(lost) => return Ok(Err(lost)),
     };
-    while !delivery.progress().is_complete() {
+    loop {
+        let progress = delivery.progress();
+        if let Err(refusal) = recipient.make_room(progress.whole_bytes()) {
+            record.undelivered(progress.delivered());
+            return Err(refusal.into());
+        }
+        if progress.is_complete() {
+            break;
+        }
         let advanced = keep_alive.during(recipient, pin!(delivery.advance())).await?;
         if let Err(lost) = advanced {
             delivery.failed();
@@ -184,11 +193,12 @@ async fn relay_whole<'a>(
     let progress = delivery.served();
     record.attempted(attempts.count(), Some(&node));
     let delivered = progress.delivered();
-    let json = match progress.into_whole() {
+    let tenant = &attempts.admitted.tenant;
+    let json = match parse::work(tenant, progress.whole_bytes(), || progress.into_whole()).await {
         Ok(json) => json,
         Err(unfit) => return Ok(Err(unfit.into())),
     };
-    let mut response = WholeResponse { json, delivered, ended: Ended::Complete };
+    let mut response = WholeResponse { json: json.into(), delivered, ended: Ended::Complete };
     if let Some(screen) = screen {
         response = screen.check_whole(attempts.admitted, response, record).await?;
     }
@@ -196,7 +206,7 @@ async fn relay_whole<'a>(
     if attempts.admitted.plan.is_some() {
         Box::pin(fix_version(attempts.edge, recipient, attempts.admitted, record)).await?;
     }
-    let json = recipient.translated(json.into()).await.map_err(|error| {
+    let json = recipient.translated(tenant, json).await.map_err(|error| {
         tracing::warn!(request = record.request_id(), "cannot translate the response for the client's API");
         let said = matches!(error, BrokenResponse::UnknownEnd(_)).then(|| error.to_string());
         Refusal::AttemptsFailed { attempts: attempts.count(), retry_after: None, said }

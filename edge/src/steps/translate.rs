@@ -15,6 +15,7 @@ use crate::steps::recipient::turn::Remembered;
 use crate::steps::record::Record;
 use crate::steps::request::body_bytes::{BODY_BYTES_MAX, BodyBytes};
 use crate::steps::request::prefix;
+use batch::response::NewResponse;
 use bytes::Bytes;
 use openai::RequestView;
 use openai::messages::{self, Purpose};
@@ -29,18 +30,20 @@ pub(crate) struct Chat {
     pub(crate) view: RequestView,
     /// A hash of the session that the original names.
     pub(crate) session: Option<u64>,
+    /// Set if it is to become a background response.
+    pub(crate) job: Option<Box<NewResponse>>,
 }
 
-/// Returns `None` for a background response, which has become a job and has been answered here.
 pub(crate) async fn response(
     edge: &Arc<Edge>,
     recipient: &mut Recipient<'_>,
     caller: &Authorized,
-    record: &mut Record<'_>,
+    id: RequestId,
     body: Bytes,
     held: &mut BodyBytes,
-) -> Result<Option<Chat>, Stop> {
-    let (id, owner, is_turn) = (record.id, caller.owner_of_responses(), caller.origin.is_turn());
+) -> Result<Chat, Refusal> {
+    let owner = caller.owner_of_responses();
+    let is_turn = caller.origin.is_turn();
     let (earlier, is_background) = if owner.is_some() || is_turn || caller.keeps_files() {
         earlier(edge, recipient, caller, &body)
             .await
@@ -50,11 +53,14 @@ pub(crate) async fn response(
     };
     let (bytes, can_keep) = (body.len() + earlier.as_ref().map_or(0, Earlier::bytes), owner.is_some());
     held.grow(bytes)?;
-    if let Some(client) = recipient.client().filter(|_| is_background && caller.keeps_files()) {
-        let request = (body, earlier.unwrap_or_default());
-        return Box::pin(calls::responses::create(edge, client, caller, record, request, held))
-            .await
-            .map(|()| None);
+    if is_background && caller.keeps_files() && recipient.client().is_some() {
+        // Its input, its conversation and its chat each repeat it.
+        held.grow(4 * bytes)?;
+        let id = calls::new_id(edge, caller)?;
+        let parse = move |body: &[u8]| NewResponse::parse(body, id, &earlier.unwrap_or_default());
+        let (job, translated) = parse::read_as_large_as(&caller.tenant, bytes, &body, parse).await?;
+        let chat = into_chat(recipient, caller, &body, translated, held).await?;
+        return Ok(Chat { job: Some(Box::new(job)), ..chat });
     }
     // Without any, errors say how responses can be kept.
     let earlier = earlier.filter(|earlier| can_keep || is_turn || earlier.bytes() > 0);
@@ -66,14 +72,23 @@ pub(crate) async fn response(
     if let Some(mut input) = input_to_keep {
         held.grow(input.len() + translated.chat.len())?;
         if let Some(turn) = recipient.turn() {
-            let input = if is_stored { input.clone() } else { std::mem::take(&mut input) };
-            turn.own = Some(Remembered { id: id.to_string(), input, output: None });
+            let bytes = input.len();
+            let split = move || if is_stored { (input.clone(), input) } else { (input, String::new()) };
+            let of_turn;
+            (of_turn, input) = parse::work(&caller.tenant, bytes, split).await;
+            turn.own = Some(Remembered { id: id.to_string(), input: of_turn, output: None });
         }
         if let Some(owner) = owner.filter(|_| is_stored) {
-            recipient.keep_response(Keeper { edge: edge.clone(), owner, id, input });
+            recipient.keep_response(Keeper {
+                edge: edge.clone(),
+                owner,
+                subject: caller.storing_subject(),
+                id,
+                input,
+            });
         }
     }
-    Ok(Some(into_chat(recipient, caller, &body, translated, held).await?))
+    into_chat(recipient, caller, &body, translated, held).await
 }
 
 /// Answers a turn with `generate: false`, from which the next one can continue.
@@ -122,7 +137,7 @@ async fn earlier(
     }
     let is_background = references.is_background;
     if let Some(owner) = caller.owner_of_responses() {
-        edge.add_earlier_responses(&owner, references, &mut earlier).await?;
+        edge.add_earlier_responses(&owner, caller, references, &mut earlier).await?;
     }
     Ok((earlier, is_background))
 }
@@ -159,7 +174,7 @@ async fn into_chat(
         RequestView::with_outline(chat, outline)
     })
     .await?;
-    Ok(Chat { body: chat, view, session: prefix::session_in(original, session) })
+    Ok(Chat { body: chat, view, session: prefix::session_in(original, session), job: None })
 }
 
 /// `POST /v1/messages/count_tokens`. Edges have no tokenizers, so this is what engines have counted for prompts of this

@@ -27,6 +27,12 @@ pub fn free_bytes(dir: &Path) -> Option<u64> {
     Some(disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
+/// The size of that disk.
+pub fn disk_bytes(dir: &Path) -> Option<u64> {
+    let disk = rustix::fs::statvfs(dir).ok()?;
+    Some(disk.f_blocks.saturating_mul(disk.f_frsize))
+}
+
 /// Every connection takes a file. The usual soft limit of 1,024 is meant for programs that use `select`.
 pub fn raise_open_files() {
     let mut limit = getrlimit(Resource::Nofile);

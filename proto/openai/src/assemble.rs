@@ -120,6 +120,11 @@ impl Assembler {
         if self.held > TEXT_BYTES_MAX { Err(BrokenResponse::TooLong) } else { Ok(text) }
     }
 
+    /// The size of what it has joined so far.
+    pub fn bytes(&self) -> usize {
+        self.held + self.logprobs.as_ref().map_or(0, Joined::bytes)
+    }
+
     /// Returns the whole response as JSON.
     pub fn finish(self, usage: Usage) -> Result<String, BrokenResponse> {
         let head = self.head.ok_or(BrokenResponse::Unfinished)?;

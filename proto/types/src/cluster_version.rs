@@ -30,7 +30,7 @@ use std::fmt;
 /// | 20 | 89205be | the mode of usage and its saved tokens, in the ledger |
 /// | 21 | e7cc94a | `role` of servers; `prefill` of deployments; `adapter` of versions |
 /// | 22 | 266b735 | removals of guards, issuers, private models and guarded regions are remembered |
-/// | 23 | | `subjects_share` of policies; `suspended_subjects` of tenants; `audience_claim` and `ca` of issuers |
+/// | 23 | d508250 | `subjects_share` of policies; `suspended_subjects` of tenants; `audience_claim` and `ca` of issuers |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 

@@ -29,12 +29,20 @@ pub(super) fn suspicious_keys(suspicions: &[Suspicion]) -> Vec<Finding> {
             latest.entry(&suspicion.tenant).or_insert(suspicion);
         }
     }
-    let finding = |it @ Suspicion { key, tenant, .. }: &Suspicion| {
-        let state = if it.was_suspended { "was suspended" } else { "may have leaked" };
+    let finding = |it @ Suspicion { key, subject, tenant, .. }: &Suspicion| {
+        let (state, remedy) = match subject {
+            None if it.was_suspended => ("was suspended", format!("key revoke {key}")),
+            None => ("may have leaked", format!("key revoke {key}")),
+            Some(id) if it.was_suspended => {
+                ("has a suspended subject", format!("tenant suspend {tenant} --subject {id}"))
+            }
+            Some(id) => {
+                ("has a token that may have leaked", format!("tenant suspend {tenant} --subject {id}"))
+            }
+        };
         let problem = format!("key {key} of {tenant} {state}: {}", it.in_words());
-        let key_id = key;
         let next = format!(
-            "`rhumb key list --suspicious --tenant {tenant}` shows all such keys; if it has leaked, run `rhumb key revoke {key_id}`"
+            "`rhumb key list --suspicious --tenant {tenant}` shows all such keys; if it has leaked, run `rhumb {remedy}`"
         );
         Finding::warning(problem, next).about("suspicious-key", tenant).since(Some(it.since_unix_ms))
     };
@@ -183,7 +191,8 @@ fn explain(Errors { code, tenant, model, key, .. }: &Errors, status: &Status) ->
             ("it is suspended".into(), format!("`rhumb tenant unsuspend {tenant}` ends that"))
         }
         "key_suspended" => {
-            (format!("its key{key} is suspended"), "`rhumb key unsuspend` with its ID ends that".into())
+            let next = "`rhumb key unsuspend` with its ID ends that, or `rhumb tenant unsuspend --subject` for a token";
+            (format!("its key{key} is suspended"), next.into())
         }
         "ip_not_authorized" => (
             format!("its key{key} is used from outside of its networks"),

@@ -31,7 +31,12 @@ impl World {
     fn send(&mut self, networks: Range<u32>, tokens: u64, is_blocked: bool) -> &mut Self {
         for (number, edge) in (0..).zip(&mut self.edges) {
             for network in networks.clone() {
-                edge.count(key(0), Some(IpAddr::V4((network << 8 | number).into())), tokens, is_blocked);
+                edge.count(
+                    key(0).into(),
+                    Some(IpAddr::V4((network << 8 | number).into())),
+                    tokens,
+                    is_blocked,
+                );
             }
         }
         self
@@ -73,9 +78,9 @@ fn fifty_new_networks_are_listed_within_two_minutes_among_10_000_busy_keys() {
     for phase in (0..60).step_by(7) {
         let mut world = World::new(START + 1_000);
         world.send(0..3, 1, false).wait(30).run(phase);
-        (1..10_000).for_each(|number| world.edges[0].count(key(number), None, 500, false));
+        (1..10_000).for_each(|number| world.edges[0].count(key(number).into(), None, 500, false));
         for network in 100..150 {
-            world.edges[0].count(key(0), Some(IpAddr::V6((network << 80).into())), 1, false);
+            world.edges[0].count(key(0).into(), Some(IpAddr::V6((network << 80).into())), 1, false);
             world.run(2);
         }
         assert_eq!(world.verdict(), Some((Measure::Networks, true)), "{phase}");
@@ -132,7 +137,7 @@ fn a_key_that_an_operator_has_unsuspended_stays_so() {
 #[test]
 fn a_new_key_may_do_what_the_key_that_it_replaces_has_done() {
     let busy = |world: &mut World, number| {
-        world.edges[0].count(key(number), None, 2_000_000, false);
+        world.edges[0].count(key(number).into(), None, 2_000_000, false);
         world.run(60).watch.suspicions().iter().any(|it| it.key == key(number))
     };
     let mut world = World::new(0);
@@ -141,4 +146,18 @@ fn a_new_key_may_do_what_the_key_that_it_replaces_has_done() {
     assert!(busy(&mut world, 2), "an old key has its own past");
     world.created = world.now;
     assert!(!busy(&mut world, 3));
+}
+
+#[test]
+fn a_subject_is_measured_alone_and_against_the_busiest_of_its_colleagues() {
+    let subject = |number| Principal { key: key(0), subject: Some(SubjectId([number; 16])) };
+    let mut world = World::new(0);
+    world.wait(3);
+    // Together they are far above the floor.
+    (1..100).for_each(|number| world.edges[0].count(subject(number), None, 900_000, false));
+    assert_eq!(world.wait(3).watch.suspicions(), []);
+    world.edges[0].count(subject(100), None, 4_000_000, false);
+    world.edges[0].count(subject(101), None, 5_000_000, false);
+    let suspected = Vec::from_iter(world.run(40).watch.suspicions().iter().map(|it| it.subject));
+    assert_eq!(suspected, [subject(101).subject]);
 }

@@ -3,6 +3,7 @@
 use super::Quotas;
 use crate::base::clock::Clock;
 use crate::base::metrics::Metrics;
+use ::quota::drawn::DrawnPage;
 use ::quota::{Ask, Message, Share};
 use quota_client::AllocatorClient;
 use std::sync::Arc;
@@ -64,6 +65,10 @@ impl AllocatorClient for EdgeClient {
                 self.quotas.ask_soon(&grant.limit.tenant);
             }
         }
+    }
+
+    fn drawn(&self, page: DrawnPage) {
+        self.quotas.allowances.receive(page);
     }
 
     fn lost(&self) {

@@ -14,6 +14,8 @@ pub(crate) struct Charge {
     pub(crate) scope: Scope,
     pub(crate) spec: LimitSpec,
     pub(crate) need: Credit,
+    /// The part of that which is no estimate.
+    pub(crate) least: Credit,
     /// Nothing was taken, because the limit does not apply while no voter answers.
     pub(crate) is_waived: bool,
 }
@@ -59,13 +61,9 @@ impl Charge {
 }
 
 /// The charges of all limits that apply: those of the tenant, of the tenant for the model, and of the key.
-pub(super) fn charges(caller: &Caller, expected: ExpectedUse<'_>, now: UnixMs) -> Vec<Charge> {
-    let (needs, mut charges) = (Needs::new(expected), Vec::new());
-    caller.each_limits(expected.model, |subject, limits| needs.add(&mut charges, subject, limits, now));
-    if caller.origin.is_batch() {
-        // Otherwise a batch would use up the rates that its tenant needs for clients that wait.
-        charges.retain(|charge| matches!(charge.scope.1, Limit::TokensPerDay | Limit::BudgetPerMonth));
-    }
+pub(super) fn charges(caller: &Caller, model: &str, needs: &Needs, now: UnixMs) -> Vec<Charge> {
+    let mut charges = Vec::new();
+    caller.each_limits(model, |subject, limits| needs.add(&mut charges, subject, limits, now));
     charges
 }
 
@@ -85,6 +83,15 @@ impl Needs {
         ])
     }
 
+    /// Leaves out the other kinds of limits.
+    pub(super) fn keep_only(&mut self, limits: &[Limit]) {
+        for (limit, need) in &mut self.0 {
+            if !limits.contains(limit) {
+                *need = Need::exactly(0);
+            }
+        }
+    }
+
     pub(super) fn add(
         &self,
         charges: &mut Vec<Charge>,
@@ -99,8 +106,9 @@ impl Needs {
         // A request that costs nothing needs no budget.
         for (limit, need) in self.0.into_iter().filter(|(_, need)| need.likely > 0) {
             if let Some(spec) = LimitSpec::from_limits(limits, limit, now) {
+                let least = need.least;
                 let need = need.within(&spec);
-                charges.push(Charge { scope: (subject(), limit), spec, need, is_waived: false });
+                charges.push(Charge { scope: (subject(), limit), spec, need, least, is_waived: false });
             }
         }
     }

@@ -1,7 +1,8 @@
 //! Reserves credit for one request, and settles what it used.
 
 use super::Quotas;
-use super::charge::{Charge, ExpectedUse, Used, charges};
+use super::allowance::Spent;
+use super::charge::{Charge, ExpectedUse, Needs, Used, charges};
 use super::headers::RateLimits;
 use super::over_limit::OverLimit;
 use super::store::{Claim, Conditions, QuotaStore};
@@ -9,6 +10,7 @@ use super::subject::Taken;
 use super::waiting::Waiting;
 use crate::base::clock::Clock;
 use crate::base::metrics::Metrics;
+use crate::base::tenant_table::buckets::Bucket;
 use crate::base::tenant_table::{Caller, TenantEntry};
 use ::quota::wait::RETRY_AFTER_UNANSWERED;
 use ::quota::{Contact, LocalBucket, Shortage, Wait, Window};
@@ -25,35 +27,48 @@ pub(crate) struct Reservation {
     entry: Option<Arc<TenantEntry>>,
     charges: Vec<Charge>,
     of_subject: Option<Box<Taken>>,
+    /// What an edge that is alone has taken for days and months, in place of their charges.
+    of_allowances: Option<Box<Spent>>,
 }
 
 /// Reserves what a request is expected to use, or says which limit has no room for it. It waits only for the
-/// allocator's response.
+/// allocator's response. `limits` are the kinds that count; `None` = all.
 pub(crate) async fn reserve(
     quotas: &Quotas,
     clock: &Clock,
     metrics: &Metrics,
     caller: &Caller,
     expected: ExpectedUse<'_>,
+    limits: Option<&[Limit]>,
 ) -> Result<Reservation, Box<OverLimit>> {
+    let mut needs = Needs::new(expected);
+    if let Some(limits) = limits {
+        needs.keep_only(limits);
+    }
     let of_subject = match &caller.subject {
-        Some(subject) => Taken::take(subject, expected, clock.uptime(), clock.wall())?,
+        Some(subject) => Taken::take(subject, &needs, clock.uptime(), clock.wall())?,
         None => None,
     };
-    let charges = charges(caller, expected, clock.wall());
+    let charges = charges(caller, expected.model, &needs, clock.wall());
     if charges.is_empty() || daemon::sabotage::is_off("limits") {
-        return Ok(Reservation { entry: None, charges: Vec::new(), of_subject });
+        return Ok(Reservation { entry: None, charges: Vec::new(), of_subject, of_allowances: None });
     }
     let quota = caller.entry.quota();
     let fails_open = caller.on_stale() == OnStale::Open;
     let arrived = clock.uptime();
     let claim = Claim { tenant: &caller.tenant, quota, charges, fails_open, arrived };
-    let mut pending = Pending { quotas, clock, metrics, caller, claim };
+    let mut pending = Pending { quotas, clock, metrics, caller, claim, of_allowances: None };
     let mut waiting = None;
     loop {
         let mut answered = std::pin::pin!(quota.answered.notified());
         answered.as_mut().enable();
         let conditions = pending.conditions();
+        if !conditions.contact.is_connected(conditions.now) {
+            pending.use_allowances(conditions)?;
+            if pending.claim.charges.is_empty() {
+                return Ok(pending.reservation(of_subject));
+            }
+        }
         let Some((at, shortage)) = quotas.store().take(&mut pending.claim, conditions).await else {
             return Ok(pending.reservation(of_subject));
         };
@@ -79,6 +94,7 @@ pub(crate) async fn reserve(
             Wait::Alone => {}
         }
         let conditions = pending.conditions();
+        pending.use_allowances(conditions)?;
         return match pending.claim.take_locally(LocalBucket::take_without_voters, conditions) {
             None => Ok(pending.reservation(of_subject)),
             Some((at, Shortage::RetryAfter(wait))) => Err(pending.over_limit(at, Some(wait))),
@@ -94,6 +110,7 @@ struct Pending<'a> {
     metrics: &'a Metrics,
     caller: &'a Caller,
     claim: Claim<'a>,
+    of_allowances: Option<Box<Spent>>,
 }
 
 impl Pending<'_> {
@@ -108,6 +125,26 @@ impl Pending<'_> {
         Conditions { contact, now, left }
     }
 
+    /// Takes the days and months for which this edge has too little credit from its allowances instead.
+    fn use_allowances(&mut self, conditions: Conditions) -> Result<(), Box<OverLimit>> {
+        let Self { quotas, clock, claim, of_allowances, .. } = self;
+        if claim.fails_open || !quotas.allowances.are_known() {
+            return Ok(());
+        }
+        let quota = claim.quota;
+        let lacks_credit = |charge: &mut Charge| {
+            let has_credit =
+                |bucket: &Bucket| bucket.spec.kind == charge.spec.kind && bucket.local.level() >= charge.need;
+            let can_fit = charge.spec.is_period() && charge.need <= charge.spec.capacity;
+            can_fit && !quota.buckets().get(&charge.scope).is_some_and(|bucket| has_credit(bucket))
+        };
+        for charge in claim.charges.extract_if(.., lacks_credit) {
+            let new = || Box::new(Spent::none(quotas.allowances.clone(), claim.tenant.clone(), clock.wall()));
+            of_allowances.get_or_insert_with(new).take(charge, conditions)?;
+        }
+        Ok(())
+    }
+
     fn wait(&self, contact: &Contact, now: Duration) -> Wait {
         Wait::decide(self.claim.charges.iter().map(|charge| &charge.spec), contact, self.claim.arrived, now)
     }
@@ -116,7 +153,8 @@ impl Pending<'_> {
         if !self.quotas.contact().is_connected(self.clock.uptime()) {
             self.metrics.paid_alone.inc();
         }
-        Reservation { entry: Some(self.caller.entry.clone()), charges: self.claim.charges, of_subject }
+        let Self { caller, claim, of_allowances, .. } = self;
+        Reservation { entry: Some(caller.entry.clone()), charges: claim.charges, of_subject, of_allowances }
     }
 
     /// When a limit that is used up has room again; `None` if clients should not wait that long.
@@ -152,6 +190,9 @@ impl Reservation {
         self.charges.clear();
         if let Some(taken) = &mut self.of_subject {
             taken.settle(used);
+        }
+        if let Some(spent) = &mut self.of_allowances {
+            spent.settle(used);
         }
     }
 
@@ -211,7 +252,7 @@ mod tests {
     use super::*;
     use crate::base::quota::store::{Embedded, Store};
     use ::quota::{Credit, Grant, LimitId, LimitSpec, Share, Subject, units};
-    use std::path::PathBuf;
+    use std::path::Path;
     use types::intent::Limits;
     use types::{TenantName, UnixMs};
 
@@ -219,7 +260,7 @@ mod tests {
     const DAY: UnixMs = UnixMs(24 * 60 * 60 * 1_000);
 
     fn quotas() -> (Quotas, TenantName) {
-        (Quotas::open(PathBuf::new(), Store::Embedded(Embedded)), "acme".parse().unwrap())
+        (Quotas::open(Path::new("none"), Store::Embedded(Embedded)), "acme".parse().unwrap())
     }
 
     /// Reserves 60,000 tokens of today, which a voter has just granted.
@@ -227,7 +268,7 @@ mod tests {
         let (limit, need) = (Limit::TokensPerDay, units(60_000));
         let limits = Limits { tokens_per_day: Some(90_000), ..Limits::NONE };
         let spec = LimitSpec::from_limits(&limits, limit, today).unwrap();
-        let charge = Charge { scope: (Subject::Tenant, limit), spec, need, is_waived: false };
+        let charge = Charge { scope: (Subject::Tenant, limit), spec, need, least: need, is_waived: false };
         let quota = entry.quota();
         let id = LimitId { tenant: tenant.clone(), subject: Subject::Tenant, limit };
         let grant = Grant::new(id, need);
@@ -241,7 +282,12 @@ mod tests {
             claim.take_locally(LocalBucket::take, Conditions { contact, now: SECOND, left: SECOND }),
             None
         );
-        Reservation { entry: Some(entry.clone()), charges: claim.charges, of_subject: None }
+        Reservation {
+            entry: Some(entry.clone()),
+            charges: claim.charges,
+            of_subject: None,
+            of_allowances: None,
+        }
     }
 
     /// What buckets return to the allocator in the next ten seconds.

@@ -1,7 +1,7 @@
 //! The limits of each subject of tokens. Every edge counts them alone and in memory, because small limits that are exact
 //! would each need the leader.
 
-use super::charge::{Charge, ExpectedUse, Needs, Used};
+use super::charge::{Charge, Needs, Used};
 use super::headers::RateLimits;
 use super::over_limit::OverLimit;
 use crate::base::tenant_table::subject::{Debts, Subject};
@@ -21,13 +21,13 @@ pub(super) struct Taken {
 impl Taken {
     pub(super) fn take(
         subject: &Subject,
-        expected: ExpectedUse<'_>,
+        needs: &Needs,
         uptime: Duration,
         now: UnixMs,
     ) -> Result<Option<Box<Self>>, Box<OverLimit>> {
         let Some(debts) = &subject.used else { return Ok(None) };
         let mut charges = Vec::new();
-        Needs::new(expected).add(&mut charges, &|| ::quota::Subject::Key(subject.key), &subject.limits, now);
+        needs.add(&mut charges, &|| ::quota::Subject::Key(subject.key), &subject.limits, now);
         let mut all = debts.lock();
         for charge @ Charge { scope: (_, limit), spec, need, .. } in &charges {
             // A new day has another kind.
@@ -89,6 +89,7 @@ impl Drop for Taken {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::quota::charge::ExpectedUse;
     use crate::base::quota::estimate::{Expected, Tokens};
     use serde_json::json;
     use types::intent::Limit;
@@ -107,7 +108,12 @@ mod tests {
         let take = |prompt, seconds: u64| {
             let tokens = Expected::exactly(Tokens { prompt, output: 0 });
             let expected = ExpectedUse { model: "m", requests: 1, tokens, price: None };
-            let taken = Taken::take(&subject, expected, Duration::from_secs(seconds), UnixMs(1000 * seconds));
+            let taken = Taken::take(
+                &subject,
+                &Needs::new(expected),
+                Duration::from_secs(seconds),
+                UnixMs(1000 * seconds),
+            );
             taken.map(Option::unwrap).map_err(|over| (over.limit, over.wait.map(|wait| wait.as_secs())))
         };
         assert_eq!(take(601, 0).err(), Some((Limit::TokensPerMinute, None)));

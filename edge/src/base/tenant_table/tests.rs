@@ -133,13 +133,13 @@ fn policy_change_applies_to_all_its_tenants_and_to_further_attempts_of_their_req
 #[test]
 fn usage_counts_survive_configuration_changes() {
     let (table, mut resources) = table([tenant("acme", None), stored(Resource::Key(key(1, "acme")))]);
-    table.owner(&api_key(1), CLIENT, NOW).unwrap().entry.body_bytes.store(7, Relaxed);
+    table.owner(&api_key(1), CLIENT, NOW).unwrap().entry.memory_bytes.store(7, Relaxed);
     let events = [Event::Put(policy("gold", None)), Event::Put(tenant("acme", Some("gold")))];
     apply(&mut resources, &events);
     table.take(&snapshot(&resources), Changed::These(&events)).unwrap();
     table.take(&snapshot(&resources), Changed::Whole).unwrap();
     let known = table.owner(&api_key(1), CLIENT, NOW).unwrap();
-    assert_eq!((known.priority(), known.entry.body_bytes.load(Relaxed)), (Priority::Batch, 7));
+    assert_eq!((known.priority(), known.entry.memory_bytes.load(Relaxed)), (Priority::Batch, 7));
 }
 
 #[test]

@@ -16,9 +16,11 @@ mod tries;
 mod upkeep;
 
 use crate::Edge;
+use crate::base::memory::CountedBytes;
 use crate::features::batches::stores::store::{AT_ONCE, Store};
 use batch::job::{Order, State, Status};
 use batch::names::{Item, Kind};
+use bytes::Bytes;
 use client::FollowerState;
 use daemon::sabotage;
 use futures_util::stream::FuturesUnordered;
@@ -50,18 +52,18 @@ struct Running(Arc<Jobs>, Item);
 /// A job in its store.
 struct Job {
     store: Arc<Store>,
-    item: Item,
-    order: Order,
+    item: Arc<Item>,
+    order: Arc<Order>,
 }
 
 /// The result of a line.
 struct Done {
     line: u32,
     is_success: bool,
-    text: Vec<u8>,
+    text: Bytes,
     record: Option<usage::Record>,
-    /// It is held until the store has the result, so no further lines run while that is down.
-    _room: OwnedSemaphorePermit,
+    /// Both are held until the store has the result, so no further lines run while that is down.
+    _room: (OwnedSemaphorePermit, CountedBytes),
 }
 
 /// This edge runs the job no longer.
@@ -153,7 +155,7 @@ impl Jobs {
         }
         match store.job(&item).await {
             Ok(Some((order, latest))) if latest.number == state.number => {
-                self.take(Job { store: store.clone(), item, order }, latest);
+                self.take(Job { store: store.clone(), item: item.into(), order: order.into() }, latest);
             }
             // The edge that was creating it has died.
             Ok(None) if item.id.created() + CREATION_MAX < self.edge.clock.wall() => {
@@ -167,12 +169,12 @@ impl Jobs {
         let bytes = job.order.response.as_ref().map_or(0, |terms| terms.bytes);
         if job.order.revision > self.edge.stores.revision()
             || !self.has_room(&job.item, bytes) && !self.is_over(&job, &state, bytes)
-            || self.running.lock().insert(job.item.clone(), bytes).is_some()
+            || self.running.lock().insert(Item::clone(&job.item), bytes).is_some()
         {
             return;
         }
         let (running, worker) =
-            (Running(self.clone(), job.item.clone()), self.edge.workers.for_name(&job.item));
+            (Running(self.clone(), Item::clone(&job.item)), self.edge.workers.for_name(&job.item));
         let run = async move {
             let (Running(jobs, item), metrics) = (&running, &running.0.edge.metrics);
             let _counted =
@@ -218,9 +220,11 @@ impl Drop for Running {
 }
 
 impl Job {
-    /// Whether an operator has cancelled it, or its key is gone.
+    /// Whether an operator has cancelled it, or its key is gone, or the rule that has let its token in.
     fn is_cancelled(&self, edge: &Edge) -> bool {
-        !edge.tenants.keeps_job(self.order.key, &self.order.id)
+        let Order { id, key, arrival, .. } = &*self.order;
+        let rule = arrival.as_ref().and_then(|arrival| arrival.rule.as_ref());
+        !edge.tenants.keeps_job(*key, id) || rule.is_some_and(|rule| edge.issuers.has_removed(rule, *key))
     }
 }
 

@@ -1,7 +1,8 @@
 //! The object stores of regions, which have the files and batches of tenants.
 //!
-//! [`store`] reads and writes objects, and [`items`] makes files and jobs of them.
+//! [`store`] reads and writes objects, [`items`] makes files and jobs of them, and [`account`] bounds each tenant.
 
+pub(crate) mod account;
 pub(crate) mod items;
 pub(crate) mod store;
 

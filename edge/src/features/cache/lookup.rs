@@ -21,6 +21,7 @@ use crate::steps::record::Record;
 use crate::steps::relay::fix_version;
 use crate::steps::relay::keep_alive::KeepAlive;
 use crate::steps::relay::protocol::Protocol;
+use batch::names::Item;
 use cache::{Directives, Key, Scope};
 use openai::{Endpoint, multipart};
 use std::pin::pin;
@@ -113,7 +114,7 @@ impl<'a> Visit<'a> {
     fn begin(edge: &'a Edge, caller: &'a Authorized, recipient: &mut Recipient<'_>) -> Option<Self> {
         let (lifetime, stamp) = caller.cache_in(&edge.region)?;
         let header = match caller.origin.line() {
-            Some(line) => line.cache_control.as_deref().map(str::as_bytes),
+            Some(line) => line.cache_control().map(str::as_bytes),
             None => recipient.client().and_then(|client| client.header("cache-control")),
         };
         let directives = Some(Directives::parse(header.unwrap_or_default())).filter(|it| it.may_store)?;
@@ -162,8 +163,22 @@ impl<'a> Visit<'a> {
         self.edge.cache.get(key).filter(|cached| self.age(cached) < age_max)
     }
 
+    /// Any edge can delete the results of a job, so only its store knows whether their copies may still be used.
+    async fn may_use_results_of(&self, job: &Item) -> bool {
+        if self.caller.origin.line().is_some_and(|line| *line.item == *job) {
+            return true;
+        }
+        let Ok(Some(store)) = self.edge.stores.get(&job.id.region) else { return false };
+        matches!(tokio::time::timeout(STORE_WAIT_MAX, store.has_results(job)).await, Ok(Ok(true)))
+    }
+
+    fn entry(&self, content: Content) -> Arc<Cached> {
+        let job = self.caller.origin.line().map(|line| line.item.clone());
+        Arc::new(Cached { content, job, stored: self.edge.clock.now() })
+    }
+
     fn put(&self, key: Key, content: Content) -> Arc<Cached> {
-        let cached = Arc::new(Cached { content, stored: self.edge.clock.now() });
+        let cached = self.entry(content);
         self.edge.cache.put(&self.owner, key, cached.clone(), cached.stored + self.lifetime);
         cached
     }
@@ -283,3 +298,5 @@ const BYPASS: Status = ("bypass", "rhumb; fwd=bypass");
 /// SDKs give up after ten minutes, so a request that has waited in vain still has time.
 const WAIT_MAX: Duration = Duration::from_secs(240);
 const SWEEP_EVERY: Duration = Duration::from_secs(2);
+/// A store that is down must not hold up a request that servers can answer.
+const STORE_WAIT_MAX: Duration = Duration::from_secs(1);

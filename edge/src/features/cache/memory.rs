@@ -33,17 +33,13 @@ pub(crate) type Landing = watch::Receiver<bool>;
 
 pub(crate) struct Cached {
     pub(crate) content: Content,
+    /// The job among whose results it is, and which it must not outlive.
+    pub(crate) job: Option<Arc<Item>>,
     pub(crate) stored: Monotonic,
 }
 
 pub(crate) enum Content {
-    Chat {
-        entry: cache::chat::Entry,
-        tokens: u64,
-        adjusted: String,
-        /// The background response that it is a copy of, and must not outlive.
-        original: Option<Box<Item>>,
-    },
+    Chat { entry: cache::chat::Entry, tokens: u64, adjusted: String },
     Vector(cache::embeddings::Vector),
 }
 
@@ -203,7 +199,8 @@ mod tests {
             let entry = recording.finish(1, 1).unwrap();
             let adjusted = "a".repeat(1000 - OVERHEAD_BYTES - entry.bytes());
             let cached = Cached {
-                content: Content::Chat { entry, tokens: 2, adjusted, original: None },
+                content: Content::Chat { entry, tokens: 2, adjusted },
+                job: None,
                 stored: at(seconds),
             };
             cache.put(owner, [number; 32], Arc::new(cached), at(seconds + u64::from(number)));

@@ -1,5 +1,6 @@
 //! Answers `/v1/moderations` with the guards of the tenant. That is free, and counts against its limits.
 
+use super::screen::FOLD_COST;
 use crate::Edge;
 use crate::base::parse;
 use crate::base::quota::charge::ExpectedUse;
@@ -33,7 +34,7 @@ pub(crate) async fn answer(
         return Ok(false);
     }
     let checker = GuardClient::new(edge, caller)?;
-    let read = parse::read(&caller.tenant, body, |body| {
+    let read = parse::read_as_large_as(&caller.tenant, body.len() * FOLD_COST, body, |body| {
         let request = Request::parse(body)?;
         let prompt = |text: String| Arc::new(Prompt::from_texts(&[&text]));
         let prompts = request.texts().map(|texts| texts.into_iter().map(prompt).collect::<Vec<_>>());

@@ -24,7 +24,7 @@ use guard::dialect::Side;
 use guard::moderation::Asked;
 use guard::prompt::Prompt;
 use guard::verdict::PATTERN;
-use openai::BadRequest;
+use openai::{BadRequest, Endpoint};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use types::intent::GuardMode;
@@ -58,61 +58,88 @@ pub(crate) async fn begin(
         // It has been rejected if a guard would block anything.
         Protocol::Realtime(_) => return Ok(None),
     };
-    let checker = GuardClient::new(edge, caller)?;
-    Box::pin(GuardedRequest::begin(checker, inference.moderation, form, &inference.body)).await.map(Some)
+    let screen = Box::new(GuardedRequest::new(GuardClient::new(edge, caller)?, inference.moderation));
+    Box::pin(screen.begin(form, &inference.body)).await.map(Some)
+}
+
+/// Rejects a chat that is about to be stored, if a pattern matches or it cannot be read. Models are asked when it runs.
+pub(crate) async fn search_before_storing(
+    edge: &Arc<Edge>,
+    caller: &Authorized,
+    Inference { body, moderation, .. }: Inference<'_>,
+) -> Result<(), Refusal> {
+    if !caller.is_guarded(&edge.region) {
+        return Ok(());
+    }
+    let screen = GuardedRequest::new(GuardClient::new(edge, caller)?, moderation);
+    match screen.search((Endpoint::Chat.path(), JSON.to_owned()), &body).await? {
+        Some(Searched { matched: Some(known), .. }) => {
+            Err(screen.checker.block(&known, Side::Input, PATTERN))
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// An input that has been read.
+struct Searched {
+    prompt: Arc<Prompt>,
+    /// A guard that blocks it by a pattern.
+    matched: Option<Arc<CompiledGuard>>,
 }
 
 impl GuardedRequest {
+    fn new(checker: GuardClient, asked: Option<Asked>) -> Self {
+        Self { checker, asked, reported: None, pending: None, waits: false }
+    }
+
     /// Rejects input that a pattern matches or that cannot be read, and prepares the calls of models.
-    async fn begin(
-        checker: GuardClient,
-        asked: Option<Asked>,
-        (path, content_type): (&str, String),
-        body: &Bytes,
-    ) -> Result<Box<Self>, Refusal> {
-        let mut screen = Box::new(Self { checker, asked, reported: None, pending: None, waits: false });
-        let [blocking, scoring] =
-            [GuardMode::Block, GuardMode::Score].map(|mode| screen.guards(Side::Input, mode));
-        let searched = blocking.clone();
-        let has_patterns = blocking.iter().any(|known| !known.guard.patterns.is_empty());
-        let work = if has_patterns { body.len() * SEARCH_COST } else { body.len() };
-        let read = parse::read_as_large_as(&screen.checker.tenant, work, body, move |body| {
-            let prompt = Prompt::read(&content_type, body)?;
-            let matched = searched.into_iter().find(|known| known.matches(&prompt) == Some(true));
-            Ok::<_, BadRequest>((Arc::new(prompt), matched))
-        });
-        let (prompt, matched) = match read.await {
-            Ok(read) => read,
-            Err(_)
-                if blocking.is_empty()
-                    && asked.is_none()
-                    && screen.guards(Side::Output, GuardMode::Block).is_empty() =>
-            {
-                return Ok(screen);
-            }
-            Err(bad) => return Err(bad.into()),
-        };
-        // The text of a transcript is in a format of the client's choice.
-        let is_transcript = matches!(path, "/v1/audio/transcriptions" | "/v1/audio/translations");
-        screen.check_readable(Side::Input, prompt.unreadable_input.as_deref())?;
-        screen.check_readable(
-            Side::Output,
-            prompt.unreadable_output.as_deref().or(is_transcript.then_some("file")),
-        )?;
-        screen.checker.score(scoring, Side::Input, prompt.clone());
+    async fn begin(mut self: Box<Self>, form: (&str, String), body: &Bytes) -> Result<Box<Self>, Refusal> {
+        let Some(Searched { prompt, matched }) = self.search(form, body).await? else { return Ok(self) };
+        self.checker.score(self.guards(Side::Input, GuardMode::Score), Side::Input, prompt.clone());
         if let Some(known) = matched {
-            return Err(screen.checker.block(&known, Side::Input, PATTERN));
+            return Err(self.checker.block(&known, Side::Input, PATTERN));
         }
-        screen.reported = asked.map(|_| prompt.clone());
-        screen.waits = blocking.iter().any(|known| known.guard.wait);
-        let checker = screen.checker.clone();
+        let blocking = self.guards(Side::Input, GuardMode::Block);
+        self.reported = self.asked.map(|_| prompt.clone());
+        self.waits = blocking.iter().any(|known| known.guard.wait);
+        let checker = self.checker.clone();
         let verdict = async move {
             checker.enforce(&blocking, Side::Input, |_| prompt.texts().collect()).await?;
             blocking.iter().for_each(|known| checker.count(known, Side::Input, "passed"));
             Ok(())
         };
-        screen.pending = Some(Box::pin(verdict));
-        Ok(screen)
+        self.pending = Some(Box::pin(verdict));
+        Ok(self)
+    }
+
+    /// Reads the input, and searches it for the patterns that block. `None` if it is malformed, and no guard would block.
+    fn search(
+        &self,
+        (path, content_type): (&str, String),
+        body: &Bytes,
+    ) -> impl Future<Output = Result<Option<Searched>, BadRequest>> + use<> {
+        let [of_input, of_output] =
+            [Side::Input, Side::Output].map(|side| self.guards(side, GuardMode::Block));
+        let may_be_malformed = of_input.is_empty() && of_output.is_empty() && self.asked.is_none();
+        let has_patterns = of_input.iter().any(|known| !known.guard.patterns.is_empty());
+        let work = body.len() * if has_patterns { SEARCH_COST } else { FOLD_COST };
+        // The text of a transcript is in a format of the client's choice.
+        let is_transcript = matches!(path, "/v1/audio/transcriptions" | "/v1/audio/translations");
+        let search = move |body: &[u8]| {
+            let prompt = match Prompt::read(&content_type, body) {
+                Ok(prompt) => prompt,
+                Err(_) if may_be_malformed => return Ok(None),
+                Err(bad) => return Err(bad),
+            };
+            check_readable(&of_input, Side::Input, prompt.unreadable_input.as_deref())?;
+            let unreadable_output = prompt.unreadable_output.as_deref().or(is_transcript.then_some("file"));
+            check_readable(&of_output, Side::Output, unreadable_output)?;
+            let matched = of_input.into_iter().find(|known| known.matches(&prompt) == Some(true));
+            Ok(Some(Searched { prompt: Arc::new(prompt), matched }))
+        };
+        let tenant = self.checker.tenant.clone();
+        let body = body.clone();
+        async move { parse::read_as_large_as(&tenant, work, &body, search).await }
     }
 
     /// Runs `then` as soon as the input has passed.
@@ -139,23 +166,29 @@ impl GuardedRequest {
         };
         self.checker.guards.iter().filter(|known| mode_of(known) == mode).cloned().collect()
     }
-
-    fn check_readable(&self, side: Side, unreadable: Option<&str>) -> Result<(), BadRequest> {
-        let Some(param) = unreadable else { return Ok(()) };
-        if self.guards(side, GuardMode::Block).iter().all(|known| known.guard.allow_unreadable) {
-            return Ok(());
-        }
-        let reason = match side {
-            Side::Input => {
-                "a guard checks this request, and can read only text, not images, audio, files or token ids"
-            }
-            Side::Output => {
-                "a guard checks the response, and cannot read audio, transcripts or alternative tokens"
-            }
-        };
-        Err(BadRequest::NotOffered { param: param.to_owned(), reason })
-    }
 }
 
+fn check_readable(
+    blocking: &[Arc<CompiledGuard>],
+    side: Side,
+    unreadable: Option<&str>,
+) -> Result<(), BadRequest> {
+    let Some(param) = unreadable else { return Ok(()) };
+    if blocking.iter().all(|known| known.guard.allow_unreadable) {
+        return Ok(());
+    }
+    let reason = match side {
+        Side::Input => {
+            "a guard checks this request, and can read only text, not images, audio, files or token ids"
+        }
+        Side::Output => {
+            "a guard checks the response, and cannot read audio, transcripts or alternative tokens"
+        }
+    };
+    Err(BadRequest::NotOffered { param: param.to_owned(), reason })
+}
+
+/// Normalising a text in three readings takes this many times as long as parsing it.
+pub(super) const FOLD_COST: usize = 32;
 /// Outside of ASCII, patterns with `\b` can take this many times as long as translating the same bytes.
 const SEARCH_COST: usize = 64;

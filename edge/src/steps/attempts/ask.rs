@@ -180,7 +180,8 @@ impl<'a> Question<'a> {
             let (error, retry_after) = Box::pin(error_of(sent, self.to.server)).await;
             return Err(Unanswered::Error { error, has_head: false, retry_after });
         }
-        let mut stream = Stream::from_server(sent, response, self.terms.stream, self.to.server.clone());
+        let mut stream =
+            Stream::from_server(sent, response, self.terms.stream, self.to.server.clone(), self.tenant);
         let mut wait = self.left();
         loop {
             let advanced = timeout(wait, stream.advance()).await;

@@ -60,7 +60,7 @@ impl<'a> Lease<'a> {
         }
         // An agent has a queue of its own, so there only a first event shows that a line has a slot.
         if server.is_some() {
-            admitted.origin.has_slot();
+            admitted.origin.note_slot();
         }
         let is_unseen = server.is_some() && health.is_unseen(&node);
         let (sent, held) = (Instant::now(), Some(held));
@@ -132,7 +132,7 @@ impl<'a> Lease<'a> {
 
     /// Records that the node has delivered a first event.
     pub(super) fn begun(&mut self) {
-        self.admitted.origin.has_slot();
+        self.admitted.origin.note_slot();
         if let Some(Observed { attempt, rtt, .. }) = self.observed.as_deref_mut() {
             (attempt.first_token, attempt.has_begun) = (self.sent.elapsed().saturating_sub(*rtt), true);
         }

@@ -2,6 +2,7 @@
 
 use crate::base::alarm::timeout;
 use crate::base::network::client::ClientGone;
+use crate::base::parse;
 use openai::ErrorObject;
 use openai::responses::turn::Lane;
 use std::sync::Arc;
@@ -33,7 +34,20 @@ impl Turn {
         Self { outbox, lane, earlier, own: None, has_begun: false, has_failed: false }
     }
 
-    pub(crate) async fn write(&mut self, events: &[u8]) -> Result<(), ClientGone> {
+    pub(crate) async fn write(&mut self, mut events: &[u8]) -> Result<(), ClientGone> {
+        // Each of the last events may repeat the whole response, so the outbox gets one at a time.
+        while !parse::is_quick(events.len())
+            && let Some(end) = memchr::memmem::find(events, EVENT_END)
+        {
+            let (first, rest) = events.split_at(end + EVENT_END.len());
+            self.send(first).await?;
+            tokio::task::yield_now().await;
+            events = rest;
+        }
+        self.send(events).await
+    }
+
+    async fn send(&mut self, events: &[u8]) -> Result<(), ClientGone> {
         self.lane.messages(events, |parts| {
             // In a stream, an `error` follows this event. Here, clients would take that for the end of their next turn.
             if !self.has_failed {
@@ -59,6 +73,7 @@ impl Remembered {
     }
 }
 
+const EVENT_END: &[u8] = b"\n\n";
 const FAILED: &[u8] = br#""type":"response.failed""#;
 /// A full outbox takes this long at the slowest pace that a stream over HTTP may have.
 const ROOM_WAIT_MAX: Duration = Duration::from_secs(90);

@@ -10,13 +10,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use telemetry::report::{Blame, code};
 use telemetry::tally::{Ending, Request};
-use types::{KeyId, ModelName};
+use types::{KeyId, ModelName, Principal, SubjectId};
 
 /// What only the tally needs to know of a request.
 #[derive(Default)]
 pub(super) struct Tallied {
     entry: Option<Arc<TenantEntry>>,
     key: Option<KeyId>,
+    subject: Option<SubjectId>,
     /// A model that runs nowhere.
     missing: Option<ModelName>,
     exact_cause: Option<(&'static str, Blame)>,
@@ -24,7 +25,10 @@ pub(super) struct Tallied {
 
 impl Tallied {
     pub(super) fn authenticated(&mut self, caller: &Caller) {
-        (self.entry, self.key) = (Some(caller.entry.clone()), Some(caller.key_id()));
+        let Principal { key, subject } = caller.principal();
+        self.entry = Some(caller.entry.clone());
+        self.key = Some(key);
+        self.subject = subject;
     }
 
     pub(super) fn refused(&mut self, refusal: &Refusal) {
@@ -74,8 +78,8 @@ impl Record<'_> {
         // A batch is far above any peak, and is meant to be.
         if let Some(key) = key.filter(|_| is_accepted && self.line.is_none()) {
             let tokens = request.prompt_tokens.saturating_add(request.completion_tokens);
-            tally.count_for_key(
-                key,
+            tally.count_activity(
+                Principal { key, subject: self.tallied.subject },
                 self.client.map(|it| it.ip()),
                 tokens,
                 request.cause == Some(Cause::Blocked),

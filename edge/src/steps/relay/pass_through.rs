@@ -41,7 +41,7 @@ pub(super) async fn relay_pass_through(
         record.left_at_engine(admitted.usual_prompt, attempts.node());
     }
     let PassThroughResponse { mut lease, mut upstream, first } = begun??;
-    let First { mut part, mut has_ended } = first;
+    let First { mut part, mut has_ended, mut counted } = first;
     let (status, content_type) = (upstream.status(), upstream.header("content-type").map(str::to_owned));
     let mut length = upstream.header("content-length").and_then(|length| length.parse().ok());
     let (is_events, is_json) = (has_type(&upstream, "text/event-stream"), has_type(&upstream, JSON));
@@ -54,7 +54,7 @@ pub(super) async fn relay_pass_through(
             usage.read(part);
         }
         let work = request.work.filter(|_| is_engine || usage.meter.is_prompt_estimated());
-        work.map_or_else(|| counted(&usage.meter), |work| measured(work.tokens(&usage.measures)))
+        work.map_or_else(|| metered(&usage.meter), |work| measured(work.tokens(&usage.measures)))
     };
 
     let mut delivered = read(&part);
@@ -76,6 +76,9 @@ pub(super) async fn relay_pass_through(
             .map_or(part, Bytes::from);
         length = Some(part.len() as u64);
     }
+    let mut size = part.len();
+    let expected = length.and_then(|length| usize::try_from(length).ok()).unwrap_or(size);
+    recipient.make_room_for_copies(expected).inspect_err(|_| record.undelivered(delivered))?;
     if admitted.plan.is_some() {
         fix_version(edge, recipient, admitted, record).await?;
     }
@@ -94,6 +97,7 @@ pub(super) async fn relay_pass_through(
         if has_ended {
             break;
         }
+        drop(counted.take());
         match keep_alive.during(recipient, pin!(next_part(&mut upstream))).await? {
             Ok(next) => (has_ended, part) = (next.is_none(), next.unwrap_or_default()),
             Err(error) => {
@@ -110,6 +114,10 @@ pub(super) async fn relay_pass_through(
             }
         }
         delivered = read(&part);
+        size += part.len();
+        if size > expected {
+            recipient.make_room_for_copies(size).inspect_err(|_| record.undelivered(delivered))?;
+        }
     }
     if !is_refusal {
         record.delivered(delivered, Ended::Complete);
@@ -124,7 +132,7 @@ fn measured((prompt_tokens, completion_tokens): (u64, u64)) -> Delivered {
     Delivered { prompt_tokens, is_prompt_estimated: true, completion_tokens, ..Delivered::default() }
 }
 
-fn counted(meter: &Meter) -> Delivered {
+fn metered(meter: &Meter) -> Delivered {
     let Billed { prompt, cached, completion, .. } = meter.billed();
     Delivered {
         prompt_tokens: prompt,

@@ -8,6 +8,7 @@ use super::fix_version;
 use super::keep_alive::KeepAlive;
 use crate::Edge;
 use crate::base::outcome::{Cause, Ended};
+use crate::base::parse;
 use crate::base::quota::charge::{ExpectedUse, Used};
 use crate::base::quota::estimate::{Expected, Tokens};
 use crate::base::refusal::Refusal;
@@ -29,16 +30,18 @@ use futures_util::future::join;
 use openai::BadRequest;
 use openai::realtime::{self, Session};
 use openai::responses::turn::Lane;
+use parking_lot::Mutex;
 use rollout::tally::End;
 use routing::{NodeHealth, Outcome};
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
-use types::Money;
 use types::intent::{GuardMode, Limit};
 use types::money::TOKENS_PER_SECOND;
-use websocket::{Broken, CloseCode, Message, Role, WebSocket};
+use types::{Money, TenantName};
+use websocket::{Broken, CloseCode, Message, Outbox, Role, WebSocket};
 
 /// A client's request for a session, which has not been accepted yet.
 pub(crate) struct RealtimeRequest<'a> {
@@ -60,7 +63,8 @@ struct Relay<'a, 'r> {
     held: &'a mut BodyBytes,
     client: WebSocket,
     server: WebSocket,
-    session: Session,
+    /// Shared with the threads that read large messages.
+    session: Arc<Mutex<Session>>,
     paid: Tokens,
     began: Instant,
     heard: Instant,
@@ -113,7 +117,7 @@ pub(super) async fn relay_realtime(
         held,
         client,
         server,
-        session,
+        session: Arc::new(Mutex::new(session)),
         paid,
         began,
         heard: began,
@@ -188,22 +192,27 @@ impl Relay<'_, '_> {
     async fn pass_on(&mut self, event: Event) -> Result<(), Closing> {
         self.heard = Instant::now();
         match event {
-            Event::Client(Ok(Message::Text(text))) => match self.session.read_client(text.as_bytes()) {
-                Ok(instead) => {
-                    self.pay().await?;
-                    self.record_usage();
-                    self.server.outbox().text(&[instead.as_deref().unwrap_or(&text).as_bytes()]);
+            Event::Client(Ok(Message::Text(text))) => {
+                let text = Bytes::from(text);
+                match self.read(&text, Session::read_client).await {
+                    Ok(instead) => {
+                        self.pay().await?;
+                        self.record_usage();
+                        send(&self.admitted.tenant, self.server.outbox(), instead.map_or(text, Bytes::from))
+                            .await;
+                    }
+                    Err(bad) => self.tell(&bad.into()),
                 }
-                Err(bad) => self.tell(&bad.into()),
-            },
+            }
             Event::Client(Ok(Message::Binary(_))) => {
                 return Err(Closing::new(CloseCode::Unsupported, "send audio as Base64 in JSON"));
             }
             Event::Client(Err(closing)) => return Err(closing),
             Event::Server(Ok(Message::Text(text))) => {
                 self.server_alive = self.heard;
-                self.session.read_server(text.as_bytes());
-                self.client.outbox().text(&[Bytes::from(text).as_ref()]);
+                let text = Bytes::from(text);
+                self.read(&text, Session::read_server).await;
+                send(&self.admitted.tenant, self.client.outbox(), text).await;
                 self.record_usage();
                 self.pay().await?;
             }
@@ -219,9 +228,19 @@ impl Relay<'_, '_> {
         Ok(())
     }
 
+    /// Lets the session read a message, in its tenant's turn if that is large.
+    async fn read<T: Send + 'static>(&mut self, message: &Bytes, read: fn(&mut Session, &[u8]) -> T) -> T {
+        let session = self.session.clone();
+        let bytes = message.len() * REWRITE_COST;
+        parse::read_as_large_as(&self.admitted.tenant, bytes, message, move |message| {
+            read(&mut session.lock(), message)
+        })
+        .await
+    }
+
     /// Takes from the limits what the session has used or is about to use, unless one has no room for it.
     async fn pay(&mut self) -> Result<(), Closing> {
-        let (prompt, output) = self.session.tokens(TOKENS_PER_SECOND);
+        let (prompt, output) = self.session.lock().tokens(TOKENS_PER_SECOND);
         let price = self.admitted.price;
         let unpaid = Tokens {
             prompt: prompt.saturating_sub(self.paid.prompt),
@@ -256,7 +275,7 @@ impl Relay<'_, '_> {
     }
 
     fn record_usage(&mut self) {
-        let (prompt, output) = self.session.tokens(TOKENS_PER_SECOND);
+        let (prompt, output) = self.session.lock().tokens(TOKENS_PER_SECOND);
         let delivered = Delivered {
             prompt_tokens: prompt,
             is_prompt_estimated: true,
@@ -316,6 +335,14 @@ impl Relay<'_, '_> {
     }
 }
 
+/// A large message is masked and copied in its tenant's turn. Nothing else uses the outbox meanwhile.
+async fn send(tenant: &TenantName, outbox: &Arc<Outbox>, text: Bytes) {
+    let outbox = outbox.clone();
+    parse::work(tenant, text.len(), move || outbox.text(&[&text])).await;
+}
+
+/// A client's event is parsed twice, and written again.
+const REWRITE_COST: usize = 4;
 pub(crate) const RESERVED_TOKENS: u64 = 10 * TOKENS_PER_SECOND;
 /// As at OpenAI. It bounds how long a connection can stay with one edge and one version.
 pub(crate) const CONNECTION_MAX: Duration = Duration::from_secs(3600);

@@ -9,6 +9,7 @@ use crate::steps::admitted::Admitted;
 use crate::steps::recipient::Recipient;
 use crate::steps::record::Record;
 use crate::steps::response::progress::Delivered;
+use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either};
 use std::pin::Pin;
 
@@ -45,7 +46,7 @@ pub(crate) type MaybeScreen<'a> = Option<&'a mut (dyn Screen + 'static)>;
 
 /// A response that is not streamed, with what is recorded for it.
 pub(crate) struct WholeResponse {
-    pub(crate) json: Vec<u8>,
+    pub(crate) json: Bytes,
     pub(crate) delivered: Delivered,
     pub(crate) ended: Ended,
 }

@@ -1,22 +1,20 @@
 //! Bounds what the requests of one tenant hold of the edge: their number, and the bytes of their bodies.
 
+use crate::base::memory::CountedBytes;
 use crate::base::refusal::Refusal;
 use crate::base::tenant_table::TenantEntry;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// One request, and the bytes of its body, as counted for its tenant until this is dropped.
-pub(crate) struct BodyBytes {
-    tenant: Arc<TenantEntry>,
-    held: usize,
-}
+pub(crate) struct BodyBytes(CountedBytes);
 
 impl BodyBytes {
     /// Counts a request whose body has not arrived yet.
     pub(crate) fn none(tenant: Arc<TenantEntry>) -> Result<Self, Refusal> {
         let before = tenant.requests.fetch_add(1, Relaxed);
         // Counted until the drop in either case, so that the sum stays right.
-        let held = Self { tenant, held: 0 };
+        let held = Self(CountedBytes::none(tenant));
         if before >= TENANT_REQUESTS_MAX { Err(Refusal::TooManyRequests) } else { Ok(held) }
     }
 
@@ -29,36 +27,31 @@ impl BodyBytes {
         held.grow(bytes).map(|()| held)
     }
 
-    /// Counts `total` bytes for this request, unless the tenant's requests hold too many.
+    /// Counts `total` bytes for this request, unless the tenant holds too many.
     pub(crate) fn grow(&mut self, total: usize) -> Result<(), Refusal> {
-        let more = total.saturating_sub(self.held);
-        let before = self.tenant.body_bytes.fetch_add(more, Relaxed);
-        self.held += more;
-        // Counted until the drop in either case, so that the sum stays right.
-        if before + more > TENANT_BODY_BYTES_MAX { Err(Refusal::TooManyBytes) } else { Ok(()) }
+        self.0.grow(total)
     }
 
     /// The same for a WebSocket, which also gives bytes back.
     pub(crate) fn set(&mut self, total: usize) -> Result<(), Refusal> {
-        if total > self.held {
+        if total > self.0.bytes() {
             return self.grow(total);
         }
-        if total < self.held {
-            self.tenant.body_bytes.fetch_sub(std::mem::replace(&mut self.held, total) - total, Relaxed);
+        if total < self.0.bytes() {
+            self.0.set(total);
         }
         Ok(())
     }
 
     /// Whether the tenant can spare these bytes for something that it can do without.
     pub(crate) fn can_spare(&self, bytes: usize) -> bool {
-        self.tenant.body_bytes.load(Relaxed) + bytes <= TENANT_BODY_BYTES_MAX / 2
+        self.0.can_spare(bytes)
     }
 }
 
 impl Drop for BodyBytes {
     fn drop(&mut self) {
-        self.tenant.body_bytes.fetch_sub(self.held, Relaxed);
-        self.tenant.requests.fetch_sub(1, Relaxed);
+        self.0.tenant.requests.fetch_sub(1, Relaxed);
     }
 }
 
@@ -66,8 +59,6 @@ impl Drop for BodyBytes {
 pub(crate) const BODY_BYTES_MAX: usize = 32 << 20;
 /// As many as one address may have connections: enough for a large service, too few for one tenant to take all.
 const TENANT_REQUESTS_MAX: usize = 12_000;
-/// Eight of the largest requests at once.
-const TENANT_BODY_BYTES_MAX: usize = 8 * BODY_BYTES_MAX;
 
 #[cfg(test)]
 mod tests {
@@ -86,7 +77,7 @@ mod tests {
         held.pop();
         assert_eq!(BodyBytes::none(tenant.clone()).unwrap().grow(largest), Ok(()));
         held.clear();
-        assert_eq!((tenant.body_bytes.load(Relaxed), tenant.requests.load(Relaxed)), (0, 0));
+        assert_eq!((tenant.memory_bytes.load(Relaxed), tenant.requests.load(Relaxed)), (0, 0));
     }
 
     #[test]

@@ -334,6 +334,15 @@ impl Progress {
         }
     }
 
+    /// The size of a whole response so far.
+    pub(crate) fn whole_bytes(&self) -> usize {
+        match &self.form {
+            Form::Whole(response) => response.bytes(),
+            Form::Json(json) => json.len(),
+            Form::Events(_) => 0,
+        }
+    }
+
     /// The JSON of the whole response.
     pub(crate) fn into_whole(self) -> Result<Vec<u8>, BrokenResponse> {
         let usage = Usage::new(self.prompt_tokens, self.position.position()).with_cached(self.cached_tokens);

@@ -3,6 +3,7 @@
 //! response.
 
 use crate::base::network::upstream::{Upstream, UpstreamError};
+use crate::base::parse;
 use crate::base::servers::{Pausing, Server};
 use crate::steps::losses::Sign;
 use memchr::memmem::Finder;
@@ -14,6 +15,8 @@ use routing::Outcome;
 use std::sync::{Arc, LazyLock};
 use stock::response::Broken;
 use stock::{Differs, Response, Transcript};
+use tokio::task::yield_now;
+use types::TenantName;
 use types::header::{CACHED_COMMENT, FAILURE_COMMENT, LOAD_COMMENT, WITNESS_COMMENT};
 use types::{EventId, Failure, LoadFrame, PrefixHash, StreamBroken, StreamPosition};
 
@@ -23,6 +26,8 @@ pub(crate) struct Stream {
     kind: Kind,
     batch: Batch,
     is_done: bool,
+    /// Whether the last batch that was taken had many events.
+    was_large: bool,
     last_load: Option<LoadFrame>,
     /// The failure that the node reported. No more events follow.
     reported: Option<Failure>,
@@ -39,8 +44,8 @@ enum Kind {
     Events(Box<Response>),
     /// The same if the server calls it JSON, with what has arrived. Some ignore `stream`, and some send the wrong type.
     Mislabelled(Box<Response>, Vec<u8>),
-    /// A whole response from such a server, as far as it has arrived.
-    Json(Box<Response>, Vec<u8>),
+    /// A whole response from such a server, as far as it has arrived. Its reader is taken at its end.
+    Json(Option<Box<Response>>, Vec<u8>, TenantName),
 }
 
 /// Checked events that the delivery has not taken over yet.
@@ -155,6 +160,7 @@ impl Stream {
             kind: Kind::Proven,
             batch: Batch::at(start),
             is_done: false,
+            was_large: false,
             last_load: None,
             reported: None,
             start,
@@ -168,6 +174,7 @@ impl Stream {
         response: Box<Response>,
         is_stream: bool,
         server: Arc<Server>,
+        tenant: &TenantName,
     ) -> Box<Self> {
         let is_json = is_stream
             && upstream.header("content-type").is_some_and(|kind| kind.starts_with("application/json"));
@@ -175,7 +182,7 @@ impl Stream {
         stream.kind = match (is_stream, is_json) {
             (true, false) => Kind::Events(response),
             (true, true) => Kind::Mislabelled(response, Vec::new()),
-            (false, _) => Kind::Json(response, Vec::new()),
+            (false, _) => Kind::Json(Some(response), Vec::new(), tenant.clone()),
         };
         stream.server = Some(server);
         stream
@@ -193,8 +200,12 @@ impl Stream {
 
     /// Waits until at least one more event has been read, or the stream is complete. Comments do not end the wait.
     pub(crate) async fn advance(&mut self) -> Result<(), StreamError> {
+        // A server that is faster than the edge never makes it wait, so other tenants would not get their turn.
+        if std::mem::take(&mut self.was_large) {
+            yield_now().await;
+        }
         if let Kind::Json(..) = self.kind {
-            return self.take_up_json().await.map_err(|error| self.redacted(error));
+            return Box::pin(self.take_up_json()).await.map_err(|error| self.redacted(error));
         }
         if let Kind::Mislabelled(..) = self.kind
             // Boxed, because it is rare.
@@ -242,6 +253,7 @@ impl Stream {
         if let Kind::Events(response) = &mut self.kind {
             response.commit(transcript);
         }
+        self.was_large = self.batch.events.len() > LARGE_BATCH_BYTES;
         let next = Batch::at(self.batch.position);
         std::mem::replace(&mut self.batch, next)
     }
@@ -352,11 +364,16 @@ impl Stream {
     }
 
     async fn take_up_json(&mut self) -> Result<(), StreamError> {
-        let Kind::Json(response, json) = &mut self.kind else { return Ok(()) };
+        let Kind::Json(response, json, tenant) = &mut self.kind else { return Ok(()) };
+        parse::yield_unless_quick(json.len()).await;
         if self.upstream.read_more(json).await? {
             return if json.len() <= JSON_BYTES_MAX { Ok(()) } else { Err(StreamError::TooLong) };
         }
-        self.batch.events = response.whole(std::mem::take(json))?;
+        let Some(mut response) = response.take() else { return Ok(()) };
+        let json = std::mem::take(json);
+        let (whole, response) =
+            parse::work(tenant, json.len(), move || (response.whole(json), response)).await;
+        self.batch.events = whole?;
         self.batch.count(response.meter());
         self.is_done = true;
         Ok(())
@@ -435,6 +452,8 @@ fn count_of_comment(comment: &[u8], prefix: &str) -> Option<u64> {
 const JSON_BYTES_MAX: usize = 64 << 20;
 /// The start of a reason that is not null. Inside a JSON string, the quotes would be escaped.
 static FINISHES: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(b"\"finish_reason\":\""));
+/// Some dozen events.
+const LARGE_BATCH_BYTES: usize = 8 << 10;
 
 #[cfg(test)]
 mod tests {

@@ -49,7 +49,7 @@ pub const MODEL_NOT_ALLOWED: &str = "model_not_allowed";
 pub const FILES_NOT_ALLOWED: &str = "files_not_allowed";
 /// 403: The operator has suspended the tenant.
 pub const TENANT_SUSPENDED: &str = "tenant_suspended";
-/// 403: The key is suspended, by an operator or because its use was suspicious.
+/// 403: The key, or the subject of the token, is suspended, by an operator or because its use was suspicious.
 pub const KEY_SUSPENDED: &str = "key_suspended";
 /// 403: The key only works from other addresses. The message has the one that the edge has seen.
 pub const IP_NOT_AUTHORIZED: &str = "ip_not_authorized";
@@ -87,7 +87,7 @@ pub const WEBSOCKET_NOT_SUPPORTED: &str = "websocket_not_supported";
 pub const RATE_LIMIT_EXCEEDED: &str = "rate_limit_exceeded";
 /// 429: The month's budget is used up, and no running request can return any of it. `type` is the same.
 pub const INSUFFICIENT_QUOTA: &str = "insufficient_quota";
-/// 429: The tenant has 10 GiB or 10,000 files in a region, or 100 batches that have not ended. Delete files, or wait.
+/// 429: The tenant has reached a bound of a region's store, which the message names. Delete files or responses, or wait.
 pub const STORAGE_FULL: &str = "storage_full";
 /// 431: The headers are larger than 64 KiB, or more than 128.
 pub const HEAD_TOO_LARGE: &str = "head_too_large";

@@ -6,7 +6,7 @@ pub use filter::{BadOnly, Filter, Only};
 
 use super::Word;
 use super::route::Predicted;
-use crate::{ModelName, NodeKey, TenantName, UnixMs, VersionName};
+use crate::{KeyId, ModelName, NodeKey, RegionName, SubjectId, TenantName, UnixMs, VersionName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +18,12 @@ pub struct RequestTrace {
     pub edge: String,
     /// Null if the request had no key that belongs to a tenant.
     pub tenant: Option<TenantName>,
+    /// The key that it was sent with, or that its token stands for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<KeyId>,
+    /// The subject of that token.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subject: Option<SubjectId>,
     /// The model that was tried last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub model: Option<ModelName>,
@@ -95,6 +101,11 @@ pub enum Event {
     Guarded { guard: String, of: Word, outcome: Word, why: String },
     /// The response, or some of its embeddings, came from the cache of the edge.
     Cached { saved_tokens: u64, age_seconds: u64 },
+    /// The request has created this batch or background response. That id explains where it ran.
+    Queued { job: String },
+    /// The request is a line of this batch, or a try of this background response. `created_by` is the request that has
+    /// created the job at an edge of `region`. Jobs of earlier releases lack these two.
+    Job { job: String, created_by: Option<String>, region: Option<RegionName> },
     /// An event of a newer edge, with all its fields.
     #[serde(untagged)]
     Other(serde_json::Map<String, serde_json::Value>),

@@ -144,6 +144,7 @@ impl Edge {
             scope: (Subject::Tenant, *limit),
             spec: *spec,
             need: *need,
+            least: *need,
             is_waived: false,
         };
         let charges = self.limits.iter().zip(needs).map(charge).collect();

@@ -33,7 +33,7 @@ async fn median_ns(quotas: &Quotas, limits: &[(Limit, LimitSpec)], rounds: usize
         let start = Instant::now();
         let charges = limits.iter().map(|(limit, spec)| {
             let need: Credit = if *limit == Limit::TokensPerMinute { units(700) } else { UNIT };
-            Charge { scope: (Subject::Tenant, *limit), spec: *spec, need, is_waived: false }
+            Charge { scope: (Subject::Tenant, *limit), spec: *spec, need, least: need, is_waived: false }
         });
         quotas.begin_use(&tenant, &entry);
         let quota = entry.quota();
@@ -68,7 +68,7 @@ async fn cost_of_taking_credit() {
     let rounds = if super::is_long() { 100_000 } else { 100 };
     let both = [requests(600_000, 60), tokens(60_000_000, 60)];
     let directory = tempfile::tempdir().unwrap();
-    let open = |store| Quotas::open(directory.path().join("share"), store);
+    let open = |store| Quotas::open(directory.path(), store);
     for limits in [&both[..1], &both[..]] {
         let took = median_ns(&open(Store::Embedded(Embedded)), limits, rounds).await;
         println!("embedded, {} limits: {took} ns", limits.len());

@@ -214,6 +214,7 @@ impl World {
             scope: (id.subject.clone(), id.limit),
             spec: *spec,
             need: *need,
+            least: *need,
             is_waived: false,
         };
         self.limits.iter().zip(needs).map(charge).collect()

@@ -1,19 +1,23 @@
 //! Creates batches, and starts and cancels jobs. `jobs` runs them.
 
 use super::{Located, Shelf};
+use crate::base::decision_log::Event;
 use crate::base::parse;
 use crate::base::random;
 use crate::base::refusal::Refusal;
+use crate::features::batches::stores::account::Room;
 use crate::features::batches::stores::store::{Store, Unavailable};
+use crate::steps::record::Record;
 use batch::file;
-use batch::job::{ACTIVE_MAX, NewBatch, Order, State, Status};
-use batch::names::{DATA, INPUT, Kind, ORDER};
+use batch::job::{ACTIVE_MAX, Arrival, NewBatch, Order, State, Status};
+use batch::names::{DATA, INPUT, Kind, SHARED, Size};
 use bytes::Bytes;
 use openai::BadRequest;
 use serde_json::Value;
+use types::StoredId;
 
 impl Shelf<'_> {
-    pub(super) async fn create_batch(&self, body: &Bytes) -> Result<Value, Refusal> {
+    pub(super) async fn create_batch(&self, body: &Bytes, record: &Record<'_>) -> Result<Value, Refusal> {
         let key = self.caller.key_id();
         let revision = self.edge.stores.revision();
         // It is checked there too, because even dropping a large one takes long.
@@ -24,8 +28,9 @@ impl Shelf<'_> {
         };
         let no_file = Refusal::NotFound(Kind::File);
         let order = parse::read(&self.caller.tenant, body, read).await?.ok_or(no_file.clone())?;
-        let input = self.locate(Kind::File, Some(order.input.clone()))?.ok_or(no_file.clone())?;
-        if self.file(&input).await?.ok_or(no_file.clone())?.purpose != "batch" {
+        let input = self.locate(Kind::File, Some(order.input.clone())).await?.ok_or(no_file.clone())?;
+        let file = self.file(&input).await?.ok_or(no_file.clone())?;
+        if file.purpose != "batch" {
             return Err(BadRequest::OutOfRange {
                 param: "input_file_id",
                 expected: "a file with the purpose batch",
@@ -37,12 +42,13 @@ impl Shelf<'_> {
                 "100 batches that have not ended; wait for some, or cancel them",
             ));
         }
-        let job = self.add(Kind::Job, input.store.clone()).await?;
+        let id = StoredId::new(input.store.region.clone(), self.edge.clock.wall(), random::bytes());
+        let (job, room) = self.add(Kind::Job, id, file.bytes).await?;
         // The copy lets its client delete the file at once.
         let copy = async {
             job.store.copy(&input.item.name(DATA), &job.item.name(INPUT)).await?.then_some(()).ok_or(no_file)
         };
-        self.start(&job, Order { id: job.item.id.clone(), ..order }, copy).await
+        self.start(&job, room, Order { id: job.item.id.clone(), ..order }, copy, record).await
     }
 
     /// How many jobs of this kind have not ended.
@@ -54,24 +60,41 @@ impl Shelf<'_> {
     pub(super) async fn start(
         &self,
         Located { store, item: job, .. }: &Located,
+        room: Room,
         mut order: Order,
         input: impl Future<Output = Result<(), Refusal>>,
+        record: &Record<'_>,
     ) -> Result<Value, Refusal> {
-        order.subject =
-            self.caller.subject.as_ref().map(|subject| (subject.id, subject.limits.tokens_per_day));
+        let subject = self.caller.subject.as_ref();
+        order.subject = subject.map(|subject| (subject.id, subject.limits.tokens_per_day));
+        order.arrival = Some(Arrival {
+            region: self.edge.region.clone(),
+            request: record.id,
+            rule: subject.and_then(|subject| subject.rule.clone()),
+        });
+        let bytes = room.bytes();
         let created = async {
+            store.note_size(job, Size { number: 0, bytes }, 0).await?;
             input.await?;
+            if job.subject.is_none() {
+                store.put(&job.name(SHARED), Bytes::new()).await?;
+            }
             store.put(&job.active(), Bytes::new()).await?;
-            Ok(store.write(&job.name(ORDER), &order).await?)
+            Ok(store.write_order(job, order).await?)
         };
-        if let Err(refusal) = created.await {
-            // The order may have been written, and its client is about to send another. The marker stays, because a
-            // write without a response may still arrive.
-            let _ = store.erase(job).await;
-            return Err(refusal);
-        }
+        let order = match created.await {
+            Ok(order) => order,
+            Err(refusal) => {
+                // The order may have been written, and its client is about to send another. The marker stays, because a
+                // write without a response may still arrive.
+                let _ = store.erase(job).await;
+                return Err(refusal);
+            }
+        };
+        room.used(bytes);
+        self.caller.decision.add(Event::Queued { job: job.public_id() });
         let _ = self.edge.stores.changed.send(job.clone());
-        Ok(order.for_client(&State::default()))
+        Ok(self.for_client(order, State::default()).await)
     }
 
     /// Writes the next entry of the job. Its runner finds that when it tries to write the same number.
@@ -85,7 +108,7 @@ impl Shelf<'_> {
                 }
                 Status::Cancelling | Status::Cancelled => {
                     let _ = self.edge.stores.changed.send(job.clone());
-                    return Ok(order.for_client(&state));
+                    return Ok(self.for_client(order, state).await);
                 }
                 status => return Err(Refusal::NotCancellable(status.as_str())),
             }

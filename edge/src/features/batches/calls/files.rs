@@ -1,21 +1,31 @@
 //! Uploads, downloads and deletes files, in little memory.
 
-use super::{CALL_BYTES, Located, Shelf};
+use super::{CALL_BYTES, Located, Shelf, new_id};
 use crate::base::network::client::Client;
+use crate::base::quota::charge::ExpectedUse;
+use crate::base::quota::estimate::{Expected, Size, Tokens};
 use crate::base::refusal::Refusal;
 use crate::base::refusal::stop::Stop;
+use crate::features::batches::stores::account::Room;
 use crate::features::batches::stores::store::{CHUNK_BYTES, PART_BYTES, Unavailable, Upload, chunks};
 use crate::steps::record::Record;
 use crate::steps::request::body_bytes::BodyBytes;
 use crate::steps::request::receive;
-use batch::file::{self, BYTES_MAX, File, Form};
-use batch::names::{ABOUT, DATA, Kind};
+use batch::file::{BYTES_MAX, File, Form};
+use batch::names::{DATA, Kind};
+use batch::totals::Totals;
 use bytes::Bytes;
 use openai::multipart::stream::{Piece, Reader};
 use serde_json::{Value, json};
+use types::intent::Limit;
 
 impl Shelf<'_> {
-    pub(super) async fn upload(&self, client: &mut Client, held: &mut BodyBytes) -> Result<Value, Stop> {
+    pub(super) async fn upload(
+        &self,
+        client: &mut Client,
+        held: &mut BodyBytes,
+        record: &mut Record<'_>,
+    ) -> Result<Value, Stop> {
         let reader = Reader::new(&receive::content_type(client)?.unwrap_or_default())?;
         let announced = receive::announced_length(client)?;
         if announced as u64 > BYTES_MAX + FORM_BYTES_MAX {
@@ -24,27 +34,39 @@ impl Shelf<'_> {
         // Up to three parts are in memory at once. A body without a length may be of any size.
         let part_bytes = if announced == 0 { PART_BYTES } else { announced.min(PART_BYTES) };
         held.grow(CALL_BYTES + 3 * part_bytes)?;
-        let store = self.edge.stores.nearest(self.caller.regions()).ok_or(Refusal::NoStore)?;
-        let located @ Located { store, item, end } = &self.add(Kind::File, store).await?;
+        self.count_as_request(client, record).await?;
+        let (located, mut room) =
+            self.add(Kind::File, new_id(self.edge, self.caller)?, announced as u64).await?;
+        let Located { store, item, end } = &located;
         let stored = async {
             let mut upload = store.upload(&item.name(DATA)).await?;
-            let received = receive_form(client, reader, &mut upload).await;
-            let file =
-                upload.end(received.and_then(|form| Ok(form.into_file(item.id.clone(), *end)?))).await?;
+            let received = receive_form(client, reader, &mut upload, &mut room).await;
+            let into_file = |form: Form| Ok(form.into_file(item.id.clone(), self.caller.key_id(), *end)?);
+            let file = upload.end(received.and_then(into_file)).await?;
             if file.expires < *end {
                 store.mark(item, file.expires, self.edge.stores.revision()).await?;
             }
-            store.write(&item.name(ABOUT), &file).await?;
-            Ok(file.for_client())
+            store.write_file(item, file.clone()).await?;
+            Ok(file)
         };
         let stored = stored.await;
         match &stored {
             // A write without a response may still arrive, so its marker stays to have it erased in time.
             Err(Stop::Refused(Refusal::StoreUnavailable)) => drop(store.erase(item).await),
-            Err(_) => drop(self.remove(located).await),
-            Ok(_) => {}
+            Err(_) => drop(self.remove(&located).await),
+            Ok(file) => room.used(file.bytes),
         }
-        stored
+        Ok(stored?.for_client())
+    }
+
+    /// Takes one of the tenant's requests per minute. No model works for an upload, so other limits do not count it.
+    async fn count_as_request(&self, client: &mut Client, record: &mut Record<'_>) -> Result<(), Refusal> {
+        let tokens = Expected::exactly(Tokens { prompt: 0, output: 0 });
+        let expected = ExpectedUse { model: "", requests: 1, tokens, price: None };
+        let reservation = self.edge.reserve_only(Limit::RequestsPerMinute, self.caller, expected).await?;
+        client.tell_limits(reservation.left().headers());
+        record.reserved(reservation, None, Size::from_tokens(0), false);
+        Ok(())
     }
 
     pub(super) async fn file(
@@ -77,9 +99,9 @@ impl Shelf<'_> {
     }
 
     pub(super) async fn delete_file(&self, located: &Located) -> Result<Value, Refusal> {
-        let File { id, .. } = self.file(located).await?.ok_or(Refusal::NotFound(Kind::File))?;
+        self.file(located).await?.ok_or(Refusal::NotFound(Kind::File))?;
         self.remove(located).await?;
-        Ok(json!({"id": format!("{}{id}", file::PREFIX), "object": "file", "deleted": true}))
+        Ok(json!({"id": located.item.public_id(), "object": "file", "deleted": true}))
     }
 }
 
@@ -88,11 +110,16 @@ async fn receive_form(
     client: &mut Client,
     mut reader: Reader,
     upload: &mut Upload<'_>,
+    room: &mut Room,
 ) -> Result<Form, Stop> {
     let (mut form, mut received, mut has_ended) = (Form::default(), 0, false);
     client.invite_body().await?;
     while let Some(part) = client.read_body().await? {
         received += part.len() as u64;
+        // Only a body without a length has to ask for more.
+        if received > room.bytes() {
+            room.add(Totals::from_bytes(CHUNK_BYTES.max(received - room.bytes()))).await?;
+        }
         if !has_ended {
             reader.push(&part);
         }

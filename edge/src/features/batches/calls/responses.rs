@@ -2,14 +2,17 @@
 
 use super::{CALL_BYTES, Located, Shelf};
 use crate::Edge;
+use crate::base::memory::{CountedBytes, SMALL_BYTES};
 use crate::base::network::client::Client;
 use crate::base::parse;
 use crate::base::random;
 use crate::base::refusal::Refusal;
 use crate::base::refusal::stop::Stop;
 use crate::features::batches::stores::store::Unavailable;
-use crate::steps::admit;
+use crate::features::guards::screen;
+use crate::steps::admit::{self, Parameters};
 use crate::steps::authorize::Authorized;
+use crate::steps::inference::Inference;
 use crate::steps::recipient::{Destination, Recipient};
 use crate::steps::record::Record;
 use crate::steps::relay::keep_alive::KeepAlive;
@@ -17,63 +20,76 @@ use crate::steps::request::body_bytes::{BODY_BYTES_MAX, BodyBytes};
 use crate::steps::request::receive::in_query;
 use batch::job::{Order, State};
 use batch::names::{DATA, INPUT, Kind};
-use batch::response::{ACTIVE_MAX, Events, Input, PREFIX, TENANT_ITEMS_MAX, Terms};
+use batch::response::{ACTIVE_MAX, NewResponse};
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use openai::BadRequest;
-use openai::responses::{Background, Earlier, References, ResponsesRequest};
+use openai::responses::{Earlier, References};
 use serde_json::{Value, json};
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
+/// Applies the rules of the edge where a background response arrives, before any of it is stored.
+pub(crate) async fn admit(
+    edge: &Arc<Edge>,
+    caller: &Authorized,
+    job: &NewResponse,
+    parameters: Parameters,
+    inference: Inference<'_>,
+) -> Result<(), Refusal> {
+    admit::check_job(edge, caller, &parameters, job.terms.window.is_some()).await?;
+    screen::search_before_storing(edge, caller, inference).await
+}
+
 pub(crate) async fn create(
     edge: &Edge,
-    client: &mut Client,
     caller: &Authorized,
-    record: &mut Record<'_>,
-    (body, earlier): (Bytes, Earlier),
+    job: Box<NewResponse>,
     held: &mut BodyBytes,
+    recipient: &mut Recipient<'_>,
+    record: &mut Record<'_>,
 ) -> Result<(), Stop> {
-    let (shelf, bytes) = (Shelf::new(edge, caller), body.len() + earlier.bytes());
-    let store = edge.stores.nearest(caller.regions()).ok_or(Refusal::NoStore)?;
-    let located @ Located { store, item, end } = &shelf.place(Kind::Response, store);
-    held.grow(3 * bytes)?;
-    let id = item.id.clone();
-    let read = move |body: &[u8]| {
-        batch::response::parse(body, &id, &earlier).map(|it| (it, Input::new(body, &earlier)))
-    };
-    let (Background { request, model, is_streamed, window, opening }, input) =
-        parse::read_as_large_as(&caller.tenant, bytes, &body, read).await?;
-    if request.translated.chat.len() > BODY_BYTES_MAX {
-        return Err(Refusal::BodyTooLarge { max: BODY_BYTES_MAX }.into());
+    let shelf = Shelf::new(edge, caller);
+    let client = recipient.client().ok_or(Stop::ClientGone)?;
+    let bytes = job.bytes();
+    let NewResponse { id, mut terms, input, items } = *job;
+    let store = edge.stores.get(&id.region).map_err(Refusal::from)?.ok_or(Refusal::NoStore)?;
+    if shelf.active(&store, Kind::Response).await.map_err(Refusal::from)? >= ACTIVE_MAX {
+        return Err(Refusal::TooManyRequests.into());
     }
-    admit::model(&*edge.routing_table()?, caller, &model)?;
-    let ResponsesRequest { input_to_keep, is_stored, translated } = request;
-    drop((body, translated));
-    shelf.check_room(located).await?;
+    let (located, room) = shelf.add(Kind::Response, id.clone(), bytes as u64).await?;
     let write = async {
-        store.mark(item, *end, edge.stores.revision()).await?;
-        store.write(&item.name(INPUT), &input).await?;
-        if let Some(items) = input_to_keep {
-            store.put(&item.name(DATA), items.into()).await?;
+        store.put(&located.item.name(INPUT), input).await?;
+        if let Some(items) = items {
+            store.put(&located.item.name(DATA), items).await?;
         }
         Ok(())
     };
-    let subject_limits = caller.subject.as_ref().filter(|_| window.is_none()).map(|subject| subject.limits);
-    let cache_control = client.header("cache-control").map(|it| String::from_utf8_lossy(it).into_owned());
-    let opening = Events::new(0, &opening);
-    let terms = Terms { window, is_streamed, is_stored, bytes, opening, subject_limits, cache_control };
-    let order = Order::for_response(item.id.clone(), caller.key_id(), edge.stores.revision(), terms);
-    let response = shelf.start(located, order, write).await?;
-    drop(input);
-    held.set(CALL_BYTES)?;
+    terms.subject_limits =
+        caller.subject.as_ref().filter(|_| terms.window.is_none()).map(|subject| subject.limits);
+    terms.cache_control = client.header("cache-control").map(|it| String::from_utf8_lossy(it).into_owned());
+    let is_streamed = terms.is_streamed;
+    let opening_bytes = terms.opening.bytes();
+    let order = Order::for_response(id, caller.key_id(), edge.stores.revision(), terms);
+    let response = shelf.start(&located, room, order, write, record).await?;
+    held.set(CALL_BYTES + opening_bytes)?;
     if is_streamed {
-        return shelf.stream(located, 0, client, record).await;
+        drop(response);
+        return shelf.stream(&located, 0, client, record).await;
     }
-    client.answer_json(200, record.request_id(), &[], response.to_string().into()).await?;
-    record.complete();
-    Ok(())
+    shelf.send(response, client, record).await
+}
+
+/// The memory that reading a response takes. Its order has it whole once it has ended, and is copied when it is parsed.
+/// `None` if it does not exist.
+pub(super) async fn bytes_to_read(
+    Located { store, item, .. }: &Located,
+) -> Result<Option<usize>, Unavailable> {
+    let bytes = store.size(&item.head()).await?;
+    // One that is larger than the bound can still be read, alone.
+    Ok(bytes.map(|bytes| usize::try_from(2 * bytes).unwrap_or(usize::MAX).min(READ_BYTES_MAX)))
 }
 
 /// Adds the complete background responses that a request refers to.
@@ -85,8 +101,11 @@ pub(crate) async fn add_earlier(
 ) -> Result<(), Refusal> {
     let shelf = Shelf::new(edge, caller);
     let ids = references.outputs.iter().filter_map(|text| Some((text, text.parse().ok()?)));
+    let mut counted = CountedBytes::none(caller.entry.clone());
     for (text, id) in ids.take(REFERENCES_MAX) {
-        let Some(located) = shelf.locate(Kind::Response, Some(id))? else { continue };
+        let Some(located) = shelf.locate(Kind::Response, Some(id)).await? else { continue };
+        let Some(bytes) = bytes_to_read(&located).await? else { continue };
+        counted.grow(earlier.bytes() + bytes)?;
         let response = shelf.show(&located).await?.unwrap_or_default();
         let is_previous = references.previous.as_ref() == Some(text);
         if response["store"] != true
@@ -98,9 +117,12 @@ pub(crate) async fn add_earlier(
             }
             continue;
         }
-        earlier.outputs.insert(text.clone(), response["output"].to_string().into());
+        let output = parse::in_turn(&caller.tenant, move || response["output"].to_string()).await;
+        earlier.outputs.insert(text.clone(), output.into());
         if is_previous {
-            let input = located.store.get(&located.item.name(DATA)).await?;
+            let name = located.item.name(DATA);
+            counted.grow(earlier.bytes() + located.store.size(&name).await?.unwrap_or(0) as usize)?;
+            let input = located.store.get(&name).await?;
             earlier.inputs.extend(input.map(|items| (text.clone(), items.into())));
         }
         if earlier.bytes() > BODY_BYTES_MAX {
@@ -125,17 +147,6 @@ pub(super) fn first_event(query: &str) -> Result<Option<u64>, BadRequest> {
 }
 
 impl Shelf<'_> {
-    async fn check_room(&self, Located { store, .. }: &Located) -> Result<(), Refusal> {
-        if self.active(store, Kind::Response).await? >= ACTIVE_MAX {
-            return Err(Refusal::TooManyRequests);
-        }
-        if store.count_item(&self.owner).await? < TENANT_ITEMS_MAX {
-            Ok(())
-        } else {
-            Err(Refusal::StorageFull("100,000 background responses; delete some, or send `store: false`"))
-        }
-    }
-
     pub(super) async fn stream(
         &self,
         located @ Located { store, item, .. }: &Located,
@@ -152,8 +163,14 @@ impl Shelf<'_> {
         );
         recipient.begin_events(record.request_id()).await?;
         let mut events = Some(opening);
+        let mut counted = CountedBytes::none(self.caller.entry.clone());
         loop {
             let text = events.as_ref().map_or("", |events| events.starting_at(from));
+            // The last entry repeats the whole response, and a client may read slowly.
+            counted.set(0);
+            if text.len() > SMALL_BYTES {
+                counted.grow(2 * text.len())?;
+            }
             // An empty chunk would end the response.
             if !text.is_empty() {
                 recipient.write(Bytes::copy_from_slice(text.as_bytes()), false).await?;
@@ -169,7 +186,7 @@ impl Shelf<'_> {
                     last.part.take()
                 }
             }
-            .map(|part| part.events);
+            .map(|part| Arc::unwrap_or_clone(part).events);
         }
         recipient.write(Bytes::new(), true).await?;
         record.complete();
@@ -217,7 +234,7 @@ impl Shelf<'_> {
         };
         let part = terms.last_without_input(&state, UNTAKEN);
         state.advance(state.ending(), self.edge.clock.wall());
-        (state.events, state.part) = (part.events.next(), Some(part));
+        (state.events, state.part) = (part.events.next(), Some(Arc::new(part)));
         state.sign(random::seed());
         store.append(item, &state).await
     }
@@ -230,9 +247,7 @@ impl Shelf<'_> {
         // Its streams get this long to read its last event.
         sleep(3 * POLL_EACH).await;
         self.remove(located).await?;
-        Ok(
-            json!({"id": format!("{PREFIX}{}", located.item.id), "object": "response.deleted", "deleted": true}),
-        )
+        Ok(json!({"id": located.item.public_id(), "object": "response.deleted", "deleted": true}))
     }
 
     /// Cancels it, and returns whether it has ended in time.
@@ -261,6 +276,7 @@ impl Shelf<'_> {
 const NOT_FOUND: Refusal = Refusal::NotFound(Kind::Response);
 /// Each takes a request to a store. Further ones count as expired.
 const REFERENCES_MAX: usize = 256;
+const READ_BYTES_MAX: usize = 4 * BODY_BYTES_MAX;
 const POLL_EACH: Duration = Duration::from_millis(100);
 /// Longer than the pause between two heartbeats.
 const ERASED_CHECK_EACH: Duration = Duration::from_secs(5);

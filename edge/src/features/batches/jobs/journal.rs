@@ -2,13 +2,15 @@
 
 use super::{Done, Job, Left};
 use crate::Edge;
+use crate::base::parse;
 use crate::base::random;
-use crate::features::batches::stores::store::Unavailable;
+use crate::features::batches::stores::store::{Unavailable, Writing};
 use batch::job::{Author, State};
-use batch::names::RESULTS;
+use batch::names::{INPUT, RESULTS, Size};
 use batch::response::Part;
-use bytes::Bytes;
 use daemon::sabotage;
+use object_store::PutPayload;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use types::RequestId;
@@ -21,6 +23,10 @@ pub(super) struct Journal<'a> {
     /// The latest entry, with the changes that the next one will have.
     pub(super) state: State,
     pub(super) written_at: Instant,
+    /// The last size of a batch that this runner has written, and the bytes of its results then.
+    pub(super) noted: (Option<Size>, u64),
+    /// Its tenant has too much in the store.
+    pub(super) is_overfull: bool,
 }
 
 impl Journal<'_> {
@@ -29,14 +35,14 @@ impl Journal<'_> {
         let (mut parts, mut records) = ([Vec::new(), Vec::new()], Vec::new());
         for Done { line, is_success, text, record, .. } in &results {
             self.state.add(*line, *is_success, text.len());
-            parts[usize::from(!is_success)].extend(text);
+            parts[usize::from(!is_success)].push(text.clone());
             records.extend(record.clone());
         }
         for Record { prompt_tokens, cached_tokens, completion_tokens, .. } in &records {
             let tokens = self.state.tokens.iter_mut().zip([prompt_tokens, cached_tokens, completion_tokens]);
             tokens.for_each(|(sum, tokens)| *sum = sum.saturating_add(*tokens));
         }
-        self.write(parts.map(Bytes::from), &records).await?;
+        self.write(parts.map(PutPayload::from_iter), &records).await?;
         for done in results {
             self.edge
                 .metrics
@@ -49,7 +55,9 @@ impl Journal<'_> {
 
     /// Writes the next entry of a background response.
     pub(super) async fn commit_part(&mut self, part: Part, bill: Option<Record>) -> Result<(), Left> {
-        (self.state.events, self.state.part) = (part.events.next(), Some(part));
+        let bytes = part.events.bytes();
+        let count = move || (part.events.next(), Some(Arc::new(part)));
+        (self.state.events, self.state.part) = parse::work(&self.job.item.owner.tenant, bytes, count).await;
         self.write(Default::default(), bill.as_slice()).await?;
         self.state.part.take_if(|_| !self.state.status.has_ended());
         Ok(())
@@ -62,22 +70,48 @@ impl Journal<'_> {
         self.commit_part(part, bill).await
     }
 
+    /// Counts the results of a batch for its tenant, once they have grown by some megabytes.
+    pub(super) async fn count_results(&mut self) -> Result<(), Left> {
+        let Job { store, item, .. } = self.job;
+        let State { number, result_bytes, .. } = self.state;
+        let (former, former_bytes) = self.noted;
+        if result_bytes < former_bytes + UNCOUNTED_BYTES_MAX {
+            return Ok(());
+        }
+        let count = async {
+            let input_bytes = store.size(&item.name(INPUT)).await?.unwrap_or(0);
+            let size = Size { number, bytes: input_bytes + result_bytes };
+            store.note_size(item, size, result_bytes - former_bytes).await?;
+            if let Some(former) = former {
+                store.delete(&former.name(item)).await?;
+            }
+            // At its end, a batch copies its results into files.
+            let can_end = store.lack_of_disk(result_bytes, Writing::New).await?.is_none();
+            Ok::<_, Unavailable>((size, !can_end || store.is_overfull(&item.owner).await?))
+        };
+        if let Ok((size, is_overfull)) = self.beside(count).await? {
+            self.noted = (Some(size), result_bytes);
+            self.is_overfull |= is_overfull;
+        }
+        Ok(())
+    }
+
     /// Whether other edges need a sign of life before this time has passed.
     pub(super) fn is_due_within(&self, time: Duration) -> bool {
         self.written_at.elapsed() + time > HEARTBEAT
     }
 
     /// Waits for the store as long as that takes.
-    async fn write(&mut self, parts: [Bytes; 2], records: &[Record]) -> Result<(), Left> {
+    async fn write(&mut self, parts: [PutPayload; 2], records: &[Record]) -> Result<(), Left> {
         let Job { store, item, .. } = self.job;
         loop {
             self.state.sign(self.author);
             let number = self.state.number;
-            let parts = RESULTS.iter().zip(&parts).filter(|(_, part)| !part.is_empty());
+            let parts = RESULTS.iter().zip(&parts).filter(|(_, part)| part.content_length() > 0);
             let parts: Vec<_> =
                 parts.map(|(kind, part)| (item.part(number, self.author, kind), part)).collect();
             for (name, part) in &parts {
-                let put = || store.put(name, Bytes::clone(part));
+                let put = || store.put(name, PutPayload::clone(part));
                 if sabotage::is_off("store-retries") {
                     drop(put().await);
                 } else {
@@ -146,4 +180,5 @@ pub(super) async fn retry_until_available<T, F: Future<Output = Result<T, Unavai
 }
 
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(3);
+const UNCOUNTED_BYTES_MAX: u64 = 4 << 20;
 const RETRY_AFTER: Duration = Duration::from_secs(1);

@@ -8,6 +8,7 @@ use super::tries::{self, TOO_LARGE};
 use super::{Job, Left, may_run};
 use crate::Edge;
 use crate::base::entrance::Entrance;
+use crate::base::memory::CountedBytes;
 use crate::base::origin::line::Line;
 use crate::base::outcome::Ended;
 use crate::base::parse;
@@ -17,7 +18,7 @@ use crate::features::batches::draft::Checkpoint;
 use crate::steps::recipient::Destination;
 use crate::steps::request::Kind;
 use batch::job::Status;
-use batch::names::INPUT;
+use batch::names::{DATA, INPUT};
 use batch::response::{Events, Input, Part, Terms};
 use bytes::Bytes;
 use futures_util::TryStreamExt;
@@ -25,6 +26,7 @@ use openai::ErrorObject;
 use openai::error::code;
 use openai::sse::write_event;
 use openai::translate::Translation;
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 use stock::Continuable;
@@ -39,8 +41,9 @@ struct Response<'a, 'j> {
     chat: Bytes,
     continuable: Continuable,
     /// It has read all that is `stored`.
-    translation: Translation,
+    translation: Arc<Mutex<Translation>>,
     stored: Checkpoint,
+    counted: CountedBytes,
     /// After this, it waits for no further engine.
     deadline: UnixMs,
 }
@@ -53,14 +56,14 @@ pub(super) async fn run(edge: &Arc<Edge>, journal: &mut Journal<'_>, terms: &Ter
         // With a completion window it takes only idle slots, but it wakes a model from zero.
         let is_demand = terms.window.is_none() || is_outage;
         let line = Arc::new(Line::for_response(
-            job.item.clone(),
-            terms,
+            &job.item,
+            &job.order,
             &response.stored,
             response.continuable,
             is_demand,
         ));
         let ended = response.send(&line, pause).await?;
-        is_outage = tries::is_outage(edge, tries::bill(edge, &job.order, &line).as_ref());
+        is_outage = tries::is_outage(edge, tries::bill(edge, &line).as_ref());
         let again = match &ended {
             Some(Err(Stop::Refused(refusal))) => tries::pause_after(refusal, &mut failures, is_outage),
             Some(Ok(Ended::Broken))
@@ -89,8 +92,9 @@ impl<'a, 'j> Response<'a, 'j> {
         let read = || async {
             let input = store.read::<Input>(item, &item.name(INPUT)).await?;
             let entries = store.entries_from(item, terms.opening.next(), &latest).await?;
-            let parts = entries
-                .try_filter_map(|entry| std::future::ready(Ok(entry.part.map(|part| part.checkpoint))));
+            let parts = entries.try_filter_map(|entry| {
+                std::future::ready(Ok(entry.part.map(|part| Arc::unwrap_or_clone(part).checkpoint)))
+            });
             Ok((input, parts.try_collect::<Vec<_>>().await?))
         };
         let ((input, parts), id) = (journal.beside(retry_until_available(read)).await?, item.id.clone());
@@ -126,8 +130,9 @@ impl<'a, 'j> Response<'a, 'j> {
             terms,
             continuable,
             chat: translated.chat.into(),
-            translation: translated.translation,
+            translation: Arc::new(Mutex::new(translated.translation)),
             stored,
+            counted: CountedBytes::none(edge.tenants.entry(&item.owner.tenant)),
             deadline,
         }))
     }
@@ -137,12 +142,11 @@ impl<'a, 'j> Response<'a, 'j> {
         let (edge, job) = (self.edge, self.journal.job);
         let request = {
             let edge = edge.clone();
-            let order = job.order.clone();
             let chat = self.chat.clone();
             let line = line.clone();
             async move {
                 sleep(pause).await;
-                let sender = tries::sender(&edge, &order, &line, Kind::Background)?;
+                let sender = tries::sender(&edge, &line, Kind::Background)?;
                 let draft = Destination::Draft(line.draft.as_ref().ok_or(Stop::ClientGone)?);
                 edge.answer_without_client(Entrance::BackgroundJob, sender, chat, draft).await
             }
@@ -173,12 +177,22 @@ impl<'a, 'j> Response<'a, 'j> {
         let is_leaving = is_resumable && !may_run(edge, &job.item);
         self.journal.state.runner.take_if(|_| is_leaving);
         if let Some((chat, checkpoint)) = taken {
-            let checkpoint = Checkpoint { bill: tries::bill(edge, &job.order, line), ..checkpoint };
-            let events = Events::new(self.journal.state.events, &self.translation.events(&chat));
-            let part = Part { events, checkpoint: serde_json::to_value(&checkpoint).map_err(|_| Left)? };
+            let checkpoint = Checkpoint { bill: tries::bill(edge, line), ..checkpoint };
+            let first = self.journal.state.events;
+            let translation = self.translation.clone();
+            let bytes = chat.len() * ENTRY_COST;
+            self.counted.set(self.text_bytes() + bytes);
+            let to_part = move || {
+                let events = Events::new(first, &translation.lock().events(&chat));
+                serde_json::to_value(&checkpoint)
+                    .map(|value| (Part { events, checkpoint: value }, checkpoint))
+            };
+            let (part, checkpoint) =
+                parse::work(&job.item.owner.tenant, bytes, to_part).await.map_err(|_| Left)?;
             self.journal.state.advance(Status::InProgress, edge.clock.wall());
             self.journal.commit_part(part, None).await?;
             self.stored.append(checkpoint);
+            self.counted.set(self.text_bytes());
             self.deadline = edge.clock.wall() + self.terms.pause_max();
         } else if is_leaving || self.journal.is_due_within(COMMIT_EACH) {
             self.journal.commit(Vec::new()).await?;
@@ -186,8 +200,13 @@ impl<'a, 'j> Response<'a, 'j> {
         if is_leaving { Err(Left) } else { Ok(()) }
     }
 
+    /// What it holds between entries: its input and the stored events, and each again in the translation.
+    fn text_bytes(&self) -> usize {
+        2 * (self.chat.len() + self.stored.released)
+    }
+
     /// Writes the last entry, which has the one bill.
-    async fn end(mut self, line: &Line, ended: Option<Result<Ended, Stop>>) -> Result<(), Left> {
+    async fn end(self, line: &Line, ended: Option<Result<Ended, Stop>>) -> Result<(), Left> {
         let mut chat = line.draft.as_ref().map(|draft| draft.lock().take_rest()).unwrap_or_default();
         let error = match ended {
             Some(Err(Stop::Refused(refusal))) => Some(refusal.to_client().1.to_json()),
@@ -198,15 +217,33 @@ impl<'a, 'j> Response<'a, 'j> {
             Some(Ok(_)) | None => None,
         };
         error.iter().for_each(|error| write_event(&mut chat, None, error.as_bytes()));
-        let stream = [self.translation.events(&chat), self.translation.cancel()].concat();
-        let bill = tries::bill(self.edge, &self.journal.job.order, line);
-        let part = Part {
-            events: Events::new(self.journal.state.events, &stream),
-            checkpoint: serde_json::Value::Null,
+        let bill = tries::bill(self.edge, line);
+        let text_bytes = self.text_bytes();
+        let Self { journal, terms, translation, stored, mut counted, .. } = self;
+        let Job { store, item, .. } = journal.job;
+        let first = journal.state.events;
+        // The last events repeat the whole response.
+        let bytes = terms.bytes + stored.released + chat.len();
+        let translate = move || {
+            let mut translation = translation.lock();
+            let mut events = translation.events(&chat);
+            events.extend(translation.cancel());
+            Events::new(first, &events)
         };
-        self.journal.end_with(part, self.stored.larger_bill(bill)).await
+        let events = journal.beside(parse::work(&item.owner.tenant, bytes, translate)).await?;
+        counted.set(text_bytes + 2 * events.bytes());
+        journal
+            .end_with(Part { events, checkpoint: serde_json::Value::Null }, stored.larger_bill(bill))
+            .await?;
+        // Nothing can continue it, and a guard may have blocked its prompt.
+        if error.is_some() {
+            let _ = store.delete(&item.name(DATA)).await;
+        }
+        Ok(())
     }
 }
 
 const LOST: (&str, &str) = ("server_error", "its input can no longer be read from the store");
+/// An entry has its events as chunks and translated, and each of those is written as JSON.
+const ENTRY_COST: usize = 4;
 const COMMIT_EACH: Duration = Duration::from_millis(250);

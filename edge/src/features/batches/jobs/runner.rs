@@ -5,13 +5,15 @@ use super::input::Input;
 use super::journal::{HEARTBEAT, Journal, retry_until_available};
 use super::{Job, Left, may_read, may_run, response};
 use crate::Edge;
+use crate::base::parse;
 use crate::base::random;
-use crate::features::batches::stores::store::{Unavailable, Upload, chunks};
-use batch::file::{File, TENANT_BYTES_MAX};
-use batch::job::{Order, PREFIX, State, Status};
+use crate::features::batches::stores::store::{Unavailable, Upload, Writing, chunks};
+use batch::file::{self, File};
+use batch::job::{Order, State, Status};
 use batch::lines::{Fault, Validation};
-use batch::names::{ABOUT, DATA, Item, Kind, ORDER, RESULTS, WORK, number_of_part};
+use batch::names::{DATA, Item, Kind, ORDER, RESULTS, Size, WORK, number_of_part};
 use batch::response::UNSTORED_KEPT;
+use batch::totals::{self, Totals};
 use parking_lot::Mutex;
 use std::pin::pin;
 use std::sync::Arc;
@@ -30,7 +32,16 @@ enum Unjoined {
 }
 
 pub(super) async fn run(edge: &Arc<Edge>, name: &str, job: &Job, state: State) {
-    let mut journal = Journal { edge, job, author: random::seed(), state, written_at: Instant::now() };
+    let noted = (None, state.result_bytes);
+    let mut journal = Journal {
+        edge,
+        job,
+        author: random::seed(),
+        state,
+        written_at: Instant::now(),
+        noted,
+        is_overfull: false,
+    };
     let is_barred = async {
         // A response that cannot be handed over may use the drain of its edge.
         let may_stay = if job.item.kind == Kind::Response { may_read } else { may_run };
@@ -67,13 +78,21 @@ async fn steps(edge: &Arc<Edge>, name: &str, journal: &mut Journal<'_>) -> Resul
             None => run_batch(edge, journal).await?,
         }
     }
-    let ended = Order { end: Some(journal.state.clone()), ..order.clone() };
+    let end = std::mem::take(&mut journal.state);
+    let number = end.number;
+    let bytes = order.event_bytes(&end);
+    let unended = order.clone();
+    let ended =
+        parse::work(&item.owner.tenant, bytes, move || Order { end: Some(end), ..Order::clone(&unended) })
+            .await;
     let close = async {
         if order.response.as_ref().is_some_and(|terms| !terms.is_stored) {
             store.mark(item, edge.clock.wall() + UNSTORED_KEPT, order.revision).await?;
         }
-        store.write(&item.name(ORDER), &ended).await?;
+        store.write_order(item, ended).await?;
         store.delete_all(&item.name(WORK)).await?;
+        let bytes = store.list(&item.directory()).await?.iter().map(|(_, bytes)| bytes).sum();
+        store.note_last_size(item, Size { number, bytes }).await?;
         store.delete(&item.active()).await
     };
     close.await.map_err(|_| Left)
@@ -150,6 +169,7 @@ async fn run_lines(edge: &Arc<Edge>, journal: &mut Journal<'_>) -> Result<(), Le
             if is_leaving {
                 return Err(Left);
             }
+            journal.count_results().await?;
             if journal.state.results() == journal.state.lines || reason_to_stop(journal) != reason {
                 return Ok(());
             }
@@ -162,7 +182,7 @@ async fn run_lines(edge: &Arc<Edge>, journal: &mut Journal<'_>) -> Result<(), Le
     }
 }
 
-fn reason_to_stop(Journal { edge, job, state, .. }: &mut Journal<'_>) -> Option<Reason> {
+fn reason_to_stop(Journal { edge, job, state, is_overfull, .. }: &mut Journal<'_>) -> Option<Reason> {
     let now = edge.clock.wall();
     if job.is_cancelled(edge) && may_run(edge, &job.item) {
         state.advance(Status::Cancelling, now);
@@ -172,8 +192,11 @@ fn reason_to_stop(Journal { edge, job, state, .. }: &mut Journal<'_>) -> Option<
             Some(("batch_cancelled", "the batch was cancelled before this line had a result"))
         }
         _ if state.is_expired || job.order.expires() <= now => Some(EXPIRED),
-        _ if state.result_bytes > TENANT_BYTES_MAX => {
+        _ if state.result_bytes > totals::MAX.bytes => {
             Some(("storage_full", "the results of this batch are larger than 10 GiB"))
+        }
+        _ if *is_overfull => {
+            Some(("storage_full", "the store of this batch is full, or has more than 20 GiB of this tenant"))
         }
         _ => None,
     }
@@ -192,7 +215,7 @@ async fn finalize(journal: &mut Journal<'_>) -> Result<(), Left> {
         .and_then(|policy| policy.keeps_files_in(&job.store.region))
         .ok_or(Left)?;
     for ((id, results), mut lines) in ids.into_iter().zip(RESULTS).zip([state.completed, state.failed]) {
-        let file = Item { owner: job.item.owner.clone(), kind: Kind::File, id };
+        let file = Item { kind: Kind::File, id, ..Item::clone(&job.item) };
         let expires = file.end(job.order.output_lifetime.map_or(keep, |lifetime| lifetime.min(keep)));
         while lines > 0 {
             let write = || async {
@@ -204,9 +227,14 @@ async fn finalize(journal: &mut Journal<'_>) -> Result<(), Left> {
                     Err(Unjoined::Short(found)) => return Ok(Some(found)),
                     Err(Unjoined::Store(unavailable)) => return Err(unavailable),
                 };
-                let (id, filename) = (file.id.clone(), format!("{PREFIX}{}_{results}.jsonl", job.item.id));
-                let about = File { id, filename, purpose: "batch_output".to_owned(), bytes, expires };
-                job.store.write(&file.name(ABOUT), &about).await.map(|()| None)
+                let (id, filename) = (file.id.clone(), file::name_of_results(&job.item.id, results));
+                // The results of a batch from an earlier release have no known owner either.
+                let key = job.order.arrival.as_ref().map(|_| job.order.key);
+                let about =
+                    File { id, filename, purpose: file::RESULTS_PURPOSE.to_owned(), bytes, expires, key };
+                job.store.write_file(&file, about).await?;
+                job.store.note_added(&file.owner, Totals { bytes, ..Totals::one(Kind::File) });
+                Ok(None)
             };
             let Some(found) = journal.beside(retry_until_available(write)).await? else { break };
             // An edge that was frozen finds the parts deleted. This commit fails then, so it cannot replace the whole file.
@@ -241,9 +269,12 @@ async fn join_parts(
             .and_then(|number| Some(job.item.part(number, state.author_of(number)?, results)))
             .is_some_and(|it| it == name)
     };
+    let mut parts = job.store.list(&job.item.name(WORK)).await?;
+    parts.retain(|(name, _)| counts(name));
+    job.store.check_disk(parts.iter().map(|(_, size)| size).sum(), Writing::Admitted).await?;
     let (mut found, mut bytes) = (0, 0);
-    for (name, size) in job.store.list(&job.item.name(WORK)).await? {
-        for range in chunks(if counts(&name) { size } else { 0 }) {
+    for (name, size) in parts {
+        for range in chunks(size) {
             let chunk = job.store.get_range(&name, range).await?.unwrap_or_default();
             (found, bytes) = (found + memchr::memchr_iter(b'\n', &chunk).count(), bytes + chunk.len() as u64);
             upload.write(&chunk).await?;

@@ -16,15 +16,12 @@ use usage::Record;
 
 /// The sender of one try, if it is let in now. So changes of the tenant apply to a job that runs, and the tries of one that
 /// has to wait leave no records.
-pub(super) fn sender(
-    edge: &Edge,
-    Order { key, subject, response, .. }: &Order,
-    line: &Arc<Line>,
-    kind: Kind,
-) -> Result<Sender<'static>, Refusal> {
+pub(super) fn sender(edge: &Edge, line: &Arc<Line>, kind: Kind) -> Result<Sender<'static>, Refusal> {
+    let Order { key, subject, arrival, response, .. } = &*line.order;
     let subject = subject.map(|(id, tokens_per_day)| {
         let all = response.as_ref().and_then(|terms| terms.subject_limits);
-        edge.issuers.limited(id, *key, all.unwrap_or(Limits { tokens_per_day, ..Limits::NONE }), None)
+        let rule = arrival.as_ref().and_then(|arrival| arrival.rule.clone());
+        edge.issuers.limited(id, *key, all.unwrap_or(Limits { tokens_per_day, ..Limits::NONE }), rule)
     });
     let proof = Proof { key: *key, subject };
     let origin = Origin::Job(line.clone());
@@ -33,9 +30,9 @@ pub(super) fn sender(
 }
 
 /// The usage of a try so far.
-pub(super) fn bill(edge: &Edge, order: &Order, line: &Line) -> Option<Record> {
+pub(super) fn bill(edge: &Edge, line: &Line) -> Option<Record> {
     let (opened, closed) = line.usage.lock().clone()?;
-    Some(edge.usage_recorder.log.closed_record(line.is_batch.then_some(order.id.digits), opened, closed))
+    Some(edge.usage_recorder.log.closed_record(line.is_batch.then_some(line.item.id.digits), opened, closed))
 }
 
 /// While no node serves its version, a failure says nothing about a line.
@@ -50,10 +47,9 @@ pub(super) fn pause_after(refusal: &Refusal, failures: &mut u32, is_outage: bool
             *failures += u32::from(!is_outage);
             return pause_after_failures(*failures);
         }
-        // Without its key, the job is about to be cancelled.
-        Refusal::Suspended | Refusal::KeySuspended | Refusal::BadKey | Refusal::RevokedKey(..) => {
-            Duration::from_secs(1)
-        }
+        Refusal::Suspended | Refusal::KeySuspended | Refusal::SubjectSuspended => Duration::from_secs(1),
+        // The job is about to be cancelled.
+        Refusal::BadKey | Refusal::RevokedKey(..) | Refusal::NoMatchingRule => Duration::from_secs(1),
         Refusal::NoRoute(NoRoute::Residency) => return None,
         _ => refusal.retry_after()?,
     };

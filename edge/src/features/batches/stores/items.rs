@@ -4,15 +4,14 @@ use super::store::{AT_ONCE, Store, Unavailable};
 use crate::base::parse;
 use batch::file::File;
 use batch::job::{Order, State};
-use batch::names::{ABOUT, ACTIVE, INDEX, Item, Kind, Marker, ORDER};
+use batch::names::{ABOUT, ACTIVE, INDEX, Item, Kind, Marker, ORDER, SHARED, shelf};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use tokio::task::coop::consume_budget;
 use types::intent::Revision;
-use types::{Owner, UnixMs};
+use types::{Owner, Principal, UnixMs};
 
 impl Store {
     /// Comes before anything else of an item, so that what a crash leaves behind is erased in time.
@@ -31,21 +30,33 @@ impl Store {
         owner: Option<&Owner>,
         is_wanted: impl Fn(&Marker) -> bool,
     ) -> Result<Vec<Marker>, Unavailable> {
-        let names = self
-            .list_if(&below(INDEX, owner), |name| Marker::parse(name).is_some_and(|it| is_wanted(&it)))
-            .await?;
-        Ok(names.iter().filter_map(|(name, _)| Marker::parse(name)).collect())
+        self.markers_in(&below(INDEX, owner), is_wanted).await
     }
 
-    /// Counts one more item of a tenant, and returns how many it had. Those of other edges count a minute later.
-    pub(crate) async fn count_item(&self, owner: &Owner) -> Result<u64, Unavailable> {
-        let directory = below(INDEX, Some(owner));
-        if let Some(count) = self.item_counts.get(&directory) {
-            return Ok(count.fetch_add(1, Relaxed));
+    /// The same for one subject, or for what belongs to the whole tenant.
+    pub(crate) async fn markers_on_shelf(
+        &self,
+        owner: &Owner,
+        subject: Option<Principal>,
+        is_wanted: impl Fn(&Marker) -> bool,
+    ) -> Result<Vec<Marker>, Unavailable> {
+        let directory = format!("{INDEX}/{}", shelf(owner, subject));
+        self.markers_in(&directory, |marker| marker.item.subject == subject && is_wanted(marker)).await
+    }
+
+    async fn markers_in(
+        &self,
+        directory: &str,
+        is_wanted: impl Fn(&Marker) -> bool,
+    ) -> Result<Vec<Marker>, Unavailable> {
+        let names =
+            self.list_if(directory, |name| Marker::parse(name).is_some_and(|it| is_wanted(&it))).await?;
+        let mut markers = Vec::new();
+        for (name, _) in names {
+            markers.extend(Marker::parse(&name));
+            consume_budget().await;
         }
-        let count = self.list(&directory).await?.len() as u64;
-        self.item_counts.insert(directory, Arc::new((count + 1).into()));
-        Ok(count)
+        Ok(markers)
     }
 
     /// The jobs that have not ended, oldest first.
@@ -71,6 +82,34 @@ impl Store {
             None => self.latest(job).await?,
         };
         Ok(Some((order, state)))
+    }
+
+    /// Whether it exists, and an earlier release has stored it without saying who it belongs to.
+    pub(crate) async fn has_unknown_owner(&self, item: &Item) -> Result<bool, Unavailable> {
+        let job = match item.kind {
+            Kind::File => match self.file(item).await? {
+                Some(file) if file.key.is_none() => {
+                    file.batch().map(|id| Item { kind: Kind::Job, id, ..item.clone() })
+                }
+                Some(_) | None => return Ok(false),
+            },
+            Kind::Job | Kind::Response if self.size(&item.head()).await?.is_none() => return Ok(false),
+            Kind::Job | Kind::Response => Some(item.clone()),
+        };
+        match job {
+            Some(job) => Ok(self.size(&job.name(SHARED)).await?.is_none()),
+            None => Ok(true),
+        }
+    }
+
+    /// False once the results of a job have been deleted.
+    pub(crate) async fn has_results(&self, job: &Item) -> Result<bool, Unavailable> {
+        if job.kind == Kind::Response {
+            return Ok(self.size(&job.head()).await?.is_some());
+        }
+        let Some(order) = self.read::<Order>(job, &job.head()).await? else { return Ok(false) };
+        let Some([id, _]) = order.end.and_then(|end| end.files) else { return Ok(true) };
+        Ok(self.size(&Item { kind: Kind::File, id, ..job.clone() }.head()).await?.is_some())
     }
 
     /// Entries have no gaps, so a search finds the last one in far fewer requests than a list would take.
@@ -110,28 +149,38 @@ impl Store {
     /// Tries to write this entry, and returns the one that has its number. Calling it again after an error is safe.
     pub(crate) async fn append(&self, job: &Item, entry: &State) -> Result<State, Unavailable> {
         let name = job.entry(entry.number);
-        let written = if self.create(&name, json(entry)).await? {
-            entry.clone()
+        let (json, entry) = to_json(job, entry.event_bytes(), entry.clone()).await;
+        let number = entry.number;
+        let written = if self.create(&name, json).await? {
+            entry
         } else {
             self.read(job, &name)
                 .await?
                 .ok_or_else(|| Unavailable(format!("{name} is still being written")))?
         };
-        self.known_entries.insert(job.clone(), entry.number);
+        self.known_entries.insert(job.clone(), number);
         Ok(written)
     }
 
     /// Erases all but its markers. It is out of sight after the first steps.
     pub(crate) async fn erase(&self, item: &Item) -> Result<(), Unavailable> {
-        self.delete(&item.name(if item.kind == Kind::File { ABOUT } else { ORDER })).await?;
+        self.delete(&item.head()).await?;
         if item.kind != Kind::File {
             self.delete(&item.active()).await?;
+            self.delete_all(&item.sizes()).await?;
         }
         self.delete_all(&item.directory()).await
     }
 
-    pub(crate) async fn write(&self, name: &str, value: &impl Serialize) -> Result<(), Unavailable> {
-        self.put(name, json(value)).await
+    pub(crate) async fn write_file(&self, item: &Item, file: File) -> Result<(), Unavailable> {
+        self.put(&item.head(), to_json(item, 0, file).await.0).await
+    }
+
+    /// Returns the order, which may be too large to copy.
+    pub(crate) async fn write_order(&self, job: &Item, order: Order) -> Result<Order, Unavailable> {
+        let bytes = order.event_bytes(order.end.as_ref().unwrap_or(&State::default()));
+        let (json, order) = to_json(job, bytes, order).await;
+        self.put(&job.head(), json).await.map(|()| order)
     }
 
     /// Reads one of the objects of an item.
@@ -150,6 +199,8 @@ fn below(directory: &str, owner: Option<&Owner>) -> String {
     owner.map_or_else(|| directory.to_owned(), |owner| format!("{directory}/{owner}"))
 }
 
-fn json(value: &impl Serialize) -> Bytes {
-    serde_json::to_vec(value).expect("the keys of its maps are text").into()
+/// Also gives back the value, which is about this large.
+async fn to_json<T: Serialize + Send + 'static>(item: &Item, bytes: usize, value: T) -> (Bytes, T) {
+    let write = move || (serde_json::to_vec(&value).expect("the keys of its maps are text").into(), value);
+    parse::work(&item.owner.tenant, bytes, write).await
 }

@@ -1,5 +1,6 @@
 //! The objects of one store. Each call has a deadline, and is counted.
 
+use super::account::Account;
 use crate::base::metrics::Metrics;
 use crate::base::refusal::Refusal;
 use batch::names::Item;
@@ -9,7 +10,7 @@ use moka::sync::Cache;
 use object_store::buffered::BufWriter;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
-use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode};
+use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
 use prometheus::IntCounterVec;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
@@ -31,8 +32,10 @@ pub(crate) struct Store {
     objects: OnceCell<Arc<dyn ObjectStore>>,
     /// The highest entry that this edge has seen of each job.
     pub(super) known_entries: Cache<Item, u64>,
-    /// How many items each tenant has. Counting them takes a list, which is too slow for each background response.
-    pub(super) item_counts: Cache<String, Arc<AtomicU64>>,
+    /// By the text of their owners.
+    pub(super) accounts: Cache<String, Arc<Account>>,
+    /// The bytes that have been admitted and are not written yet, for all tenants.
+    pub(super) promised_bytes: AtomicU64,
     requests: IntCounterVec,
     is_failing: AtomicBool,
 }
@@ -46,6 +49,15 @@ impl From<Unavailable> for Refusal {
     fn from(_: Unavailable) -> Self {
         Self::StoreUnavailable
     }
+}
+
+/// What a write is for, which decides how much of a disk it must leave free.
+#[derive(Clone, Copy)]
+pub(crate) enum Writing {
+    /// Something new. It leaves the whole reserve.
+    New,
+    /// Something that was accepted before. It may take half of the reserve, so that jobs can end.
+    Admitted,
 }
 
 /// An object of any size. It exists once it is finished.
@@ -62,7 +74,8 @@ impl Store {
             url,
             objects: OnceCell::new(),
             known_entries: Cache::new(KNOWN_JOBS_MAX),
-            item_counts: Cache::builder().max_capacity(KNOWN_JOBS_MAX).time_to_live(COUNTED_EACH).build(),
+            accounts: Cache::builder().time_to_idle(ACCOUNT_KEPT_FOR).build(),
+            promised_bytes: AtomicU64::new(0),
             requests: metrics.store_requests.clone(),
             is_failing: false.into(),
         }
@@ -99,14 +112,17 @@ impl Store {
             .map(|object| object.size))
     }
 
-    pub(crate) async fn put(&self, name: &str, content: Bytes) -> Result<(), Unavailable> {
-        let (objects, within) =
-            (self.objects().await?, if content.len() as u64 > CHUNK_BYTES { LONG } else { SHORT });
-        self.call(within, objects.put(&name.into(), content.into())).await.map(drop)
+    pub(crate) async fn put(&self, name: &str, content: impl Into<PutPayload>) -> Result<(), Unavailable> {
+        let content = content.into();
+        let bytes = content.content_length() as u64;
+        self.check_disk(bytes, Writing::Admitted).await?;
+        let within = if bytes > CHUNK_BYTES { LONG } else { SHORT };
+        self.call(within, self.objects().await?.put(&name.into(), content)).await.map(drop)
     }
 
     /// Returns false if the name is taken. After an error, it may have been written.
     pub(crate) async fn create(&self, name: &str, content: Bytes) -> Result<bool, Unavailable> {
+        self.check_disk(content.len() as u64, Writing::Admitted).await?;
         self.call(SHORT, create(self.objects().await?, name, content)).await
     }
 
@@ -138,6 +154,7 @@ impl Store {
             while all.len() < LISTED_MAX
                 && let Some(object) = listed.try_next().await?
             {
+                tokio::task::coop::consume_budget().await;
                 all.extend(
                     is_wanted(object.location.as_ref()).then(|| (object.location.into(), object.size)),
                 );
@@ -154,7 +171,9 @@ impl Store {
         if let Destination::Directory(root) = &self.url.destination {
             let name = Path::from(format!("{}/{directory}", self.prefix.join("/")));
             let path = root.join(name.as_ref());
-            let remove = async { Ok::<_, AnyError>(spawn_blocking(move || remove_tree(&path)).await??) };
+            let shelves = directory.matches('/').count().saturating_sub(1);
+            let remove =
+                async { Ok::<_, AnyError>(spawn_blocking(move || remove_tree(&path, shelves)).await??) };
             return self.call(LONG, remove).await;
         }
         let names = futures_util::stream::iter(self.list(directory).await?).map(Ok);
@@ -164,6 +183,35 @@ impl Store {
     pub(crate) async fn upload(&self, name: &str) -> Result<Upload<'_>, Unavailable> {
         let writer = BufWriter::with_capacity(self.objects().await?.clone(), name.into(), PART_BYTES);
         Ok(Upload { store: self, writer: writer.with_max_concurrency(2) })
+    }
+
+    /// Fails if the store is a directory, and these bytes would leave too little of its disk.
+    pub(crate) async fn check_disk(&self, bytes: u64, writing: Writing) -> Result<(), Unavailable> {
+        let Some(why) = self.lack_of_disk(bytes, writing).await? else { return Ok(()) };
+        self.call(SHORT, async { Err(why) }).await
+    }
+
+    /// Why [`Self::check_disk`] would fail.
+    pub(crate) async fn lack_of_disk(
+        &self,
+        bytes: u64,
+        writing: Writing,
+    ) -> Result<Option<String>, Unavailable> {
+        let Destination::Directory(root) = &self.url.destination else { return Ok(None) };
+        self.objects().await?;
+        let root = root.clone();
+        let disk =
+            timeout(SHORT, spawn_blocking(move || daemon::free_bytes(&root).zip(daemon::disk_bytes(&root))));
+        // Some network file systems have no size.
+        let Ok(Ok(Some((free, size @ 1..)))) = disk.await else { return Ok(None) };
+        let whole = DISK_RESERVE_BYTES.min(size / 5);
+        let reserve = match writing {
+            Writing::New => whole,
+            Writing::Admitted => whole / 2,
+        };
+        let why =
+            || format!("its disk has {} MiB left, and {} MiB must stay free", free >> 20, reserve >> 20);
+        Ok((free < reserve.saturating_add(bytes)).then(why))
     }
 
     async fn objects(&self) -> Result<&Arc<dyn ObjectStore>, Unavailable> {
@@ -248,13 +296,13 @@ fn found<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
     }
 }
 
-fn remove_tree(path: &std::path::Path) -> io::Result<()> {
+/// Also removes this many parents, which are named after a tenant or subject, unless they have more.
+fn remove_tree(path: &std::path::Path, parents: usize) -> io::Result<()> {
     match std::fs::remove_dir_all(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    // Its parent may be named after a tenant. It stays unless it is empty.
-    let _ = path.parent().map(std::fs::remove_dir);
+    let _ = path.ancestors().skip(1).take(parents).try_for_each(std::fs::remove_dir);
     Ok(())
 }
 
@@ -272,5 +320,7 @@ const SHORT: Duration = Duration::from_secs(10);
 const LONG: Duration = Duration::from_secs(120);
 const LISTED_MAX: usize = 1_000_000;
 const KNOWN_JOBS_MAX: u64 = 10_000;
-const COUNTED_EACH: Duration = Duration::from_secs(60);
+const ACCOUNT_KEPT_FOR: Duration = Duration::from_secs(600);
+/// The usage log and a voter may need this much of the disk that has a directory's store. Of a small one, a fifth.
+const DISK_RESERVE_BYTES: u64 = 2 << 30;
 const PROBE: &str = "probe";

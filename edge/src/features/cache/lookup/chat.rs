@@ -15,7 +15,6 @@ use crate::steps::record::Record;
 use crate::steps::relay::ADJUSTED;
 use crate::steps::relay::keep_alive::KeepAlive;
 use crate::steps::response::progress::Exactness;
-use batch::names::ORDER;
 use bytes::Bytes;
 use cache::Key;
 use openai::RequestView;
@@ -65,14 +64,12 @@ pub(super) async fn look<'a>(
     Ok(Looked::Miss(Miss::Chat(Box::new(ChatMiss { visit, key, version: admitted.version }))))
 }
 
-/// Any edge can delete a background response, so only its store knows whether a copy may still be used.
 async fn find(visit: &Visit<'_>, key: &Key) -> Option<Arc<Cached>> {
     let cached = visit.get(key)?;
-    if let Content::Chat { original: Some(item), .. } = &cached.content {
-        let store = visit.edge.stores.get(&item.id.region).ok()??;
-        store.size(&item.name(ORDER)).await.ok()??;
+    match &cached.job {
+        Some(job) if !visit.may_use_results_of(job).await => None,
+        Some(_) | None => Some(cached),
     }
-    Some(cached)
 }
 
 impl ChatMiss<'_> {
@@ -93,8 +90,7 @@ impl ChatMiss<'_> {
             && let Some(entry) = recording.finish(delivered.prompt_tokens, delivered.completion_tokens)
         {
             let tokens = delivered.prompt_tokens.saturating_add(delivered.completion_tokens);
-            let original = admitted.origin.line().and_then(|line| line.item.clone()).map(Box::new);
-            visit.put(key, Content::Chat { entry, tokens, adjusted, original });
+            visit.put(key, Content::Chat { entry, tokens, adjusted });
         }
         visit.wake_waiting();
         send_end(recipient, record).await
@@ -108,9 +104,10 @@ async fn send(
     recipient: &mut Recipient<'_>,
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
-    let Content::Chat { entry, tokens, adjusted, .. } = &cached.content else {
+    let Content::Chat { entry, tokens, adjusted } = &cached.content else {
         unreachable!("its key has the path of chats")
     };
+    recipient.make_room(entry.bytes())?;
     visit.admit_hit(chosen, (*tokens, visit.age(cached)), recipient, record).await?;
     if let Some(adjusted) = recipient.with_left_out(adjusted) {
         recipient.tell(ADJUSTED, &adjusted).await?;
@@ -122,7 +119,7 @@ async fn send(
         recipient.begin_events(id).await?;
         recipient.write(entry.events(id, created, admitted.include_usage).into(), true).await?;
     } else {
-        let json = recipient.translated(entry.whole(id, created).into()).await;
+        let json = recipient.translated(&admitted.tenant, entry.whole(id, created).into()).await;
         let failed = |error: openai::BrokenResponse| Refusal::AttemptsFailed {
             attempts: 0,
             retry_after: None,

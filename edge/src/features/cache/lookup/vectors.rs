@@ -2,6 +2,7 @@
 
 use super::{Looked, MISS, Miss, PARTIAL, Visit, bypass, is_as_asked, send_end, tell};
 use crate::Edge;
+use crate::base::memory::CountedBytes;
 use crate::base::parse;
 use crate::base::quota::estimate::Size;
 use crate::base::refusal::Refusal;
@@ -14,11 +15,13 @@ use crate::steps::recipient::tap::Tap;
 use crate::steps::recipient::{COLLECTED_BYTES_MAX, Collected, Recipient};
 use crate::steps::record::Record;
 use crate::steps::relay::keep_alive::KeepAlive;
-use crate::steps::request::body_bytes::BodyBytes;
+use batch::names::Item;
 use bytes::Bytes;
 use cache::ENTRY_BYTES_MAX;
 use cache::embeddings::{self, Inputs, Vector};
+use futures_util::future::join_all;
 use rollout::vectors::PATH;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use types::{ModelVersion, TenantName};
@@ -32,7 +35,7 @@ pub(crate) struct VectorsMiss<'a> {
     /// The request for all inputs.
     pub(super) whole: Bytes,
     /// Counts the response that is put together.
-    held: BodyBytes,
+    held: CountedBytes,
 }
 
 pub(super) async fn look<'a>(
@@ -50,18 +53,17 @@ pub(super) async fn look<'a>(
     else {
         return bypass(edge, recipient).await;
     };
-    let find = |visit: &Visit<'_>| Vec::from_iter(inputs.keys.iter().map(|key| visit.get(key)));
-    let mut found = find(&visit);
+    let mut found = find(&visit, &inputs).await;
     if found.iter().any(Option::is_none) {
         visit.take_turn(inputs.key, recipient, KeepAlive::for_whole()).await?;
-        found = find(&visit);
+        found = find(&visit, &inputs).await;
     }
     // A response that is put together must fit into memory.
     if response_bytes(&found) > COLLECTED_BYTES_MAX / 4 * 3 || !are_of_one_length(&found) {
         found.fill(None);
     }
     // A short request can ask for one vector many times, and its client may read slowly.
-    let mut held = BodyBytes::none(caller.entry.clone())?;
+    let mut held = CountedBytes::none(caller.entry.clone());
     held.grow(response_bytes(&found))?;
     let missing = missing(&found);
     if missing.is_empty() {
@@ -113,11 +115,8 @@ impl VectorsMiss<'_> {
                 parse::read(&visit.caller.tenant, &body, move |body| sent.split(&places, body, tokens)).await;
             for (at, vector) in missing.into_iter().zip(new.into_iter().flatten()) {
                 let (fits, content) = (vector.bytes() <= ENTRY_BYTES_MAX, Content::Vector(vector));
-                found[at] = Some(if fits {
-                    visit.put(inputs.keys[at], content)
-                } else {
-                    Arc::new(Cached { content, stored: visit.edge.clock.now() })
-                });
+                found[at] =
+                    Some(if fits { visit.put(inputs.keys[at], content) } else { visit.entry(content) });
             }
         }
         visit.wake_waiting();
@@ -142,6 +141,18 @@ impl VectorsMiss<'_> {
         };
         Ok(recipient.write_json(status, record.request_id(), &[], body).await?)
     }
+}
+
+async fn find(visit: &Visit<'_>, inputs: &Inputs) -> Vec<Option<Arc<Cached>>> {
+    let mut found = Vec::from_iter(inputs.keys.iter().map(|key| visit.get(key)));
+    let jobs = BTreeSet::from_iter(found.iter().flatten().filter_map(|cached| cached.job.clone()));
+    let check = |job: Arc<Item>| async move { visit.may_use_results_of(&job).await.then_some(job) };
+    let usable =
+        Vec::from_iter(join_all(jobs.into_iter().take(JOBS_MAX).map(check)).await.into_iter().flatten());
+    for cached in &mut found {
+        cached.take_if(|cached| cached.job.as_ref().is_some_and(|job| !usable.contains(job)));
+    }
+    found
 }
 
 fn vectors(found: &[Option<Arc<Cached>>]) -> impl Iterator<Item = &Vector> {
@@ -178,6 +189,9 @@ fn response_bytes(found: &[Option<Arc<Cached>>]) -> usize {
 
 async fn response(tenant: &TenantName, found: Vec<Option<Arc<Cached>>>) -> Bytes {
     let bytes = response_bytes(&found);
-    let join = move |_: &[u8]| embeddings::response(&Vec::from_iter(vectors(&found))).into();
-    parse::read_as_large_as(tenant, bytes, &Bytes::new(), join).await
+    let join = move || embeddings::response(&Vec::from_iter(vectors(&found))).into();
+    parse::work(tenant, bytes, join).await
 }
+
+/// Each takes requests to a store. The vectors of further ones are computed again.
+const JOBS_MAX: usize = 8;

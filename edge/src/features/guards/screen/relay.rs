@@ -3,6 +3,7 @@
 use super::GuardedRequest;
 use super::watch::OutputFilter;
 use crate::base::outcome::{Cause, Ended};
+use crate::base::parse;
 use crate::base::refusal::Refusal;
 use crate::base::refusal::stop::Stop;
 use crate::steps::admitted::Admitted;
@@ -13,11 +14,13 @@ use crate::steps::relay::end_broken;
 use crate::steps::relay::keep_alive::KeepAlive;
 use crate::steps::relay::screen::{Screen, WholeResponse};
 use crate::steps::response::progress::Delivered;
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use openai::Usage;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
+use types::TenantName;
 use types::intent::GuardMode;
 
 impl Screen for GuardedRequest {
@@ -56,7 +59,7 @@ impl Screen for GuardedRequest {
         response: WholeResponse,
         record: &'a mut Record<'_>,
     ) -> BoxFuture<'a, Result<WholeResponse, Refusal>> {
-        Box::pin(whole(OutputFilter::new(self, admitted), response, record))
+        Box::pin(whole(OutputFilter::new(self, admitted), &admitted.tenant, response, record))
     }
 }
 
@@ -129,7 +132,7 @@ impl Stream<'_, '_, '_> {
             let progress = delivery.progress();
             let (mut events, is_complete) = (progress.take_events(), progress.is_complete());
             events.truncate(events.strip_suffix(DONE).map_or(events.len(), <[u8]>::len));
-            self.watch.push(events, progress.delivered())?;
+            self.watch.push(events, progress.delivered()).await?;
             self.forward(is_complete).await?;
             if is_complete {
                 return Ok(Ok(()));
@@ -173,26 +176,30 @@ impl Stream<'_, '_, '_> {
 /// Checks a whole response. One that is blocked loses all of its text, and only its prompt is billed.
 async fn whole(
     mut watch: OutputFilter<'_>,
+    tenant: &TenantName,
     WholeResponse { mut json, mut delivered, mut ended }: WholeResponse,
     record: &mut Record<'_>,
 ) -> Result<WholeResponse, Refusal> {
-    watch.push_whole(&json)?;
+    watch.push_whole(json.clone()).await?;
     match watch.check(true).await {
         Ok(()) => {}
         Err(Refusal::Blocked { .. }) => {
             record.blocked(delivered.completion_tokens);
             (delivered, ended) = (with_output(delivered, Delivered::default()), Ended::Blocked);
-            json = watch.hold.filtered_whole(usage(delivered));
+            json = watch.hold.filtered_whole(usage(delivered)).into();
         }
         Err(refusal) => return Err(refusal),
     }
-    if let Some(report) = watch.report().await
-        && let Ok(Value::Object(mut response)) = serde_json::from_slice(&json)
-    {
-        response.insert("moderation".to_owned(), report);
-        json = Value::Object(response).to_string().into_bytes();
+    if let Some(report) = watch.report().await {
+        json = parse::read(tenant, &json, |json| with_report(json, report)).await.unwrap_or(json);
     }
     Ok(WholeResponse { json, delivered, ended })
+}
+
+fn with_report(json: &[u8], report: Value) -> Option<Bytes> {
+    let mut response: Map<String, Value> = serde_json::from_slice(json).ok()?;
+    response.insert("moderation".to_owned(), report);
+    Some(Value::Object(response).to_string().into())
 }
 
 /// What is known of the prompt by now, with the output that was `sent`.

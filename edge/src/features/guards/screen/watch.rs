@@ -1,12 +1,14 @@
 //! Checks one response. [`Hold`] decides which of its events may be sent; this asks the guards.
 
-use super::GuardedRequest;
 use super::checker::Failure;
+use super::{FOLD_COST, GuardedRequest, SEARCH_COST};
+use crate::base::parse;
 use crate::base::refusal::Refusal;
 use crate::base::refusal::stop::Stop;
 use crate::features::guards::table::CompiledGuard;
 use crate::steps::admitted::Admitted;
 use crate::steps::response::progress::Delivered;
+use bytes::Bytes;
 use guard::dialect::Side;
 use guard::hold::{Hold, Unreadable};
 use guard::prompt::Prompt;
@@ -51,8 +53,13 @@ impl<'a> OutputFilter<'a> {
         }
     }
 
-    pub(crate) fn push(&mut self, events: Vec<u8>, delivered: Delivered) -> Result<(), Refusal> {
-        let pushed = if self.is_readable { self.hold.push(&events, delivered) } else { Ok(()) };
+    pub(crate) async fn push(&mut self, events: Vec<u8>, delivered: Delivered) -> Result<(), Refusal> {
+        let is_readable = self.is_readable;
+        let bytes = events.len() * FOLD_COST;
+        let push = move |hold: &mut Hold<Delivered>| {
+            (if is_readable { hold.push(&events, delivered) } else { Ok(()) }, events)
+        };
+        let (pushed, events) = self.with_hold(bytes, push).await;
         if self.blocking.is_empty() {
             self.hold.release();
             self.passing = (events, Some(delivered));
@@ -60,9 +67,37 @@ impl<'a> OutputFilter<'a> {
         self.read(pushed)
     }
 
-    pub(crate) fn push_whole(&mut self, json: &[u8]) -> Result<(), Refusal> {
-        let pushed = self.hold.push_whole(json);
+    pub(crate) async fn push_whole(&mut self, json: Bytes) -> Result<(), Refusal> {
+        let pushed = self.with_hold(json.len() * FOLD_COST, move |hold| hold.push_whole(&json)).await;
         self.read(pushed)
+    }
+
+    /// Runs work on the hold that takes as long as parsing this many bytes.
+    async fn with_hold<T: Send + 'static>(
+        &mut self,
+        bytes: usize,
+        work: impl FnOnce(&mut Hold<Delivered>) -> T + Send + 'static,
+    ) -> T {
+        if parse::is_quick(bytes) {
+            return work(&mut self.hold);
+        }
+        let mut hold = std::mem::replace(&mut self.hold, Hold::new(true, 0, false));
+        let (done, hold) = parse::in_turn(&self.screen.checker.tenant, move || (work(&mut hold), hold)).await;
+        self.hold = hold;
+        done
+    }
+
+    /// The first guard whose patterns match.
+    async fn search(&mut self) -> Option<Arc<CompiledGuard>> {
+        let has_patterns = |known: &&Arc<CompiledGuard>| !known.guard.patterns.is_empty();
+        let guards = Vec::from_iter(self.blocking.iter().filter(has_patterns).cloned());
+        let bytes = self.hold.unsearched_bytes() * SEARCH_COST * guards.len().min(1);
+        let search = move |hold: &mut Hold<Delivered>| {
+            let searching = guards.iter().filter_map(|known| Some((known, known.patterns().ok()??)));
+            let (owners, patterns): (Vec<_>, Vec<_>) = searching.unzip();
+            hold.search(&patterns).map(|at| owners[at].clone())
+        };
+        self.with_hold(bytes, search).await
     }
 
     /// Checks what is due, or all if the response `is_complete`.
@@ -70,13 +105,11 @@ impl<'a> OutputFilter<'a> {
         if is_complete {
             self.hold.close();
         }
+        if let Some(known) = self.search().await {
+            return Err(self.screen.checker.block(&known, Side::Output, PATTERN));
+        }
         let Self { screen, blocking, hold, .. } = self;
         let checker = &screen.checker;
-        let searching = blocking.iter().filter_map(|known| Some((known, known.patterns().ok()??)));
-        let (owners, patterns): (Vec<_>, Vec<_>) = searching.unzip();
-        if let Some(at) = hold.search(&patterns) {
-            return Err(checker.block(owners[at], Side::Output, PATTERN));
-        }
         if hold.unchecked_bytes() > 0 {
             let due = *self.due.get_or_insert_with(|| Instant::now() + WAIT_MAX);
             if is_complete || hold.is_due() || due <= Instant::now() {
@@ -110,7 +143,7 @@ impl<'a> OutputFilter<'a> {
         // Under this name, the escapes of JSON are read too.
         let text = serde_json::json!({ "arguments": String::from_utf8_lossy(body) }).to_string();
         if watch.blocking.is_empty()
-            || watch.push_whole(text.as_bytes()).is_ok() && watch.check(true).await.is_ok()
+            || watch.push_whole(text.into()).await.is_ok() && watch.check(true).await.is_ok()
         {
             return None;
         }

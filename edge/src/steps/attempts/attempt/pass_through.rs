@@ -6,6 +6,7 @@
 
 use super::server::uneditable;
 use super::{Attempt, Failed, NodeFailed, REFUSAL_BYTES_MAX, REFUSAL_DEADLINE, Rejection, load_of};
+use crate::base::memory::{CountedBytes, SMALL_BYTES};
 use crate::base::network::upstream::{Upstream, UpstreamError, retry_after};
 use crate::base::parse;
 use crate::base::refusal::Refusal;
@@ -48,6 +49,8 @@ pub(crate) struct PassThroughResponse<'a> {
 pub(crate) struct First {
     pub(crate) part: Bytes,
     pub(crate) has_ended: bool,
+    /// Set for a large part.
+    pub(crate) counted: Option<CountedBytes>,
 }
 
 impl<'a> Attempts<'a> {
@@ -145,17 +148,24 @@ impl<'a> Attempt<'a> {
         let mut has_ended = first.is_none();
         let mut part = Vec::from(first.unwrap_or_default());
         let is_held = sent.status() < 400 && has_type(&sent, JSON);
+        let mut counted = None;
         while is_held && !has_ended && part.len() <= HELD_BYTES_MAX {
+            // If its tenant holds much, the rest stays at the server until the client reads.
+            let new = || CountedBytes::none(edge.tenants.entry(&self.admitted.tenant));
+            if part.len() > SMALL_BYTES && !counted.get_or_insert_with(new).grow_if_spare(part.capacity()) {
+                break;
+            }
             let more = next_part(&mut sent).await.map_err(Failed::after_sending)?;
             has_ended = more.is_none();
             part.extend_from_slice(&more.unwrap_or_default());
+            parse::yield_unless_quick(part.len()).await;
         }
         if let Some(server) = self.lease.server.as_ref().filter(|_| has_ended && sent.status() == 200)
             && let Some(error) = lack_of_result(request, &mut part, server)
         {
             return Err(self.failure_by_error(server, error.into(), Stage::Head, None));
         }
-        Ok((sent, First { part: part.into(), has_ended }))
+        Ok((sent, First { part: part.into(), has_ended, counted }))
     }
 
     /// Opens a WebSocket for a realtime session.
@@ -179,7 +189,7 @@ impl<'a> Attempt<'a> {
             .upgrade(&self.lease.entry, &path, headers, left.min(UPGRADE_MAX))
             .await?;
         if sent.is_upgraded() {
-            return Ok((sent, First { part: Bytes::new(), has_ended: false }));
+            return Ok((sent, First { part: Bytes::new(), has_ended: false, counted: None }));
         }
         // For a path that they lack, servers send all kinds of statuses. That of vLLM is 403, which is not about its key.
         if matches!(sent.status(), 401 | 429 | 502..) {

@@ -1,0 +1,64 @@
+"""Budgets while no voter answers."""
+
+import itertools
+import json
+
+import pytest
+from harness import Cluster, ask, eventually
+from harness.servers import Stage, stream
+
+BUDGET = 1_000
+# Each request costs its ten tokens.
+USAGE = {"prompt_tokens": 7, "completion_tokens": 3, "total_tokens": 10}
+
+
+@pytest.mark.short
+def test_edges_that_are_alone_spend_their_shares_of_what_was_left_once_and_pay_afterwards(cluster: Cluster) -> None:
+    server = cluster.enter_context(Stage(generate=lambda _: (200, stream({"content": "Hi"}, usage=USAGE))))
+    cluster.until_server(cluster.add(server.address, "--region", "us-east"), state="serving")
+    cluster.run("model", "price", "m", "--input", 10**6, "--output", 10**6)
+    home, other = cluster.hosts["c1"], cluster.join("e2", "us-east", "edge")
+    other.configure("edge", listen=f"{other.address}:8080")
+    other.start("edge")
+    fresh, spent, daily = (cluster.tenant(*limit) for limit in (["--budget-per-month", BUDGET], ["--budget-per-month", 100], ["--tokens-per-day", 100]))
+
+    def error(host, tenant):
+        return ask(f"{host.address}:8080", {"max_tokens": 3, "messages": [{"role": "user", "content": "a"}]}, tenant.key).error
+
+    def flood(host, tenant):
+        """What it spends until its first error."""
+        return 10 * len(list(itertools.takewhile(lambda _: error(host, tenant) is None, range(BUDGET))))
+
+    def saved(host, name):
+        return {limit["tenant"]: amount for limit, _, amount, *_ in json.loads((host.root / "var/lib/rhumb/edge/data" / name).read_text())}
+
+    # The second edge serves none of them before it is alone.
+    for tenant in spent, daily:
+        eventually("the limit applies", lambda: flood(home, tenant))
+    cluster.run("tenant", "set", spent.name, "--budget-per-month", 50)
+    cluster.run("tenant", "set", daily.name, "--tokens-per-day", 50)
+    for host in home, other:
+        eventually("the edge has saved what is spent", lambda: saved(host, "quota-drawn") == {spent.name: 50 * 10**9, daily.name: 50 * 10**6})
+    home.kill("control-plane")
+
+    for host in home, other:
+        eventually("a spent budget is spent", lambda: error(host, spent) == "insufficient_quota")
+        assert error(host, daily) == "rate_limit_exceeded"
+    # Each has a quarter of the 750 that are surely left, or twice that, and gets a sixth at once.
+    alone = [flood(host, fresh) for host in (home, other)]
+    assert all(30 <= amount <= 70 for amount in alone), alone
+    eventually("the debt is saved", lambda: saved(other, "quota-debts").get(fresh.name) == alone[1] * 10**9)
+    other.kill("edge")
+    other.start("edge")
+    eventually("it serves again", lambda: error(other, spent) == "insufficient_quota")
+    alone[1] += flood(other, fresh)
+    assert alone[1] <= 70
+
+    home.start("control-plane")
+    for host in home, other:
+        eventually("the debt is paid", lambda: not saved(host, "quota-debts"))
+    rest = 0
+    while error(home, fresh) != "insufficient_quota":
+        rest += flood(home, fresh)
+    eventually("the ledger has it all", lambda: sum(cluster.billed(fresh.name)) >= sum(alone) + rest)
+    assert 0.8 * BUDGET <= sum(cluster.billed(fresh.name)) <= BUDGET
