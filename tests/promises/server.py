@@ -17,6 +17,9 @@ USAGE = {"prompt_tokens": 7, "completion_tokens": 3, "total_tokens": 10}
 INPUT_USAGE = {"prompt_tokens": 7, "total_tokens": 7}
 # A request with this word gets no response until the server is released.
 SLOW = "slowly"
+# A request with this word gets a long response, in many chunks if it is streamed.
+AT_LENGTH = "lengthily"
+LONG_REPLY = [REPLY, *["Voilà une phrase ordinaire. " * 70] * 2_000]
 # From RFC 6455.
 WEBSOCKET_GUID = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 
@@ -40,14 +43,15 @@ class ModelServer(Server):
             self.released.wait()
         is_json = exchange.body and "json" in exchange.headers.get("content-type", "")
         request = json.loads(exchange.body) if is_json else {}
+        parts = LONG_REPLY if AT_LENGTH.encode() in exchange.body else [REPLY]
         if path == "/v1/realtime":
             self.session(exchange)
         elif path == "/v1/chat/completions" and request.get("stream"):
-            exchange.send(200, stream({"content": REPLY}, usage=USAGE), "text/event-stream")
+            exchange.send(200, stream(*({"content": part} for part in parts), usage=USAGE), "text/event-stream")
         elif path in ("/v1/audio/speech", "/v1/videos/sync"):
             exchange.send(200, "media", "application/octet-stream")
         elif response := response_to(exchange.command, path, request):
-            exchange.send(200, json.dumps(response))
+            exchange.send(200, json.dumps(response).replace(REPLY, "".join(parts)))
         else:
             exchange.send(404, "{}")
 

@@ -9,6 +9,7 @@ from functools import partial
 import pytest
 from harness import Cluster, eventually
 
+from . import cost
 from .client import Caller
 from .pairs import Breaking, Failing, Vllm
 from .places import unknown_places
@@ -20,11 +21,12 @@ from .ways import (BREAKING, DOWN, FAILING, FAR, JUDGE, NEAR, NO_TENANT, OUTPUT_
 from .world import BASE, World, files_with, new_text
 
 RULE_CHECKS = [name for rules in ROUNDS for rule in rules for name in (rule.name, rule.nothing_stored) if name]
-CHECKS = [*RULE_CHECKS, "one record", "explanation", "another subject", "another tenant"]
+CHECKS = [*RULE_CHECKS, "one record", "explanation", "another subject", "another tenant", cost.WORKER_CHECK, cost.MEMORY_CHECK]
 PRIVATE = [FAR, QUEUED, NEAR, SHADOWED, FAILING, BREAKING, PAIRED]
 QUEUE = "eu-west/queued"
 # How long what should not happen is waited for, once the same has happened for a tenant without the rule.
 SETTLE_SECONDS = 2
+COST_ATTEMPTS = 3
 
 
 @pytest.mark.short
@@ -40,6 +42,7 @@ def test_every_way_in_keeps_every_rule(new_cluster: Cluster, options: Namespace)
     run.without_rules()
     for rules in ROUNDS:
         run.round(rules)
+    run.costs(options.costly_mib << 20)
     run.table.assert_as_listed()
     assert not unknown_places(run.world)
 
@@ -54,7 +57,7 @@ def set_up(world: World) -> World:
     drained += [f"us-east/{DOWN}", f"eu-west/{DOWN}"]
     nodes = [world.node(node) for node in serving + drained]
     models = [{"name": model, "private": model in PRIVATE} for model in [*PRIVATE, JUDGE]]
-    cluster.apply({"model": [*models, {"name": DOWN, "fallbacks": [FAR]}], "node": nodes, "guard": GUARDS, "drain": [{"scope": node} for node in drained]})
+    cluster.apply({"model": [*models, {"name": DOWN, "fallbacks": [FAR]}], "node": nodes, "guard": [*GUARDS, cost.GUARD], "drain": [{"scope": node} for node in drained]})
     with_versions = []
     for model in SHADOWED, "golden", "evaluation":
         for version, region in ("v1", "us-east" if model == SHADOWED else "eu-west"), ("v2", "eu-west"):
@@ -104,15 +107,16 @@ class Run:
     def tried(self, check: str) -> list[Way]:
         return [way for way in self.ways if Cell(way.name, check) not in self.table.results]
 
-    def callers(self, ways: list[Way], regions: Callable[[Way], list[str] | None] = lambda _: None) -> dict[Way, Caller]:
+    def callers(self, ways: list[Way], regions: Callable[[Way], list[str] | None] = lambda _: None,
+                guards: Callable[[Way], tuple[object, ...]] = lambda way: way.guards) -> dict[Way, Caller]:
         """New tenants for these ways: one for all that need the same guards and regions."""
         world = self.world
         groups: dict[object, list[Way]] = {}
         for way in ways:
-            groups.setdefault((way.guards, str(regions(way))), []).append(way)
+            groups.setdefault((guards(way), str(regions(way))), []).append(way)
         tenants = {f"t{next(world.cluster.numbers)}": group for group in groups.values()}
         if tenants:
-            world.create([world.tenant(name, regions(group[0]), guards=group[0].guards, private_models=PRIVATE) for name, group in tenants.items()])
+            world.create([world.tenant(name, regions(group[0]), guards=guards(group[0]), private_models=PRIVATE) for name, group in tenants.items()])
         callers = {}
         for name, group in tenants.items():
             adapter = world.add_adapter(name, new_text("weights")) if any(way.needs_adapter for way in group) else None
@@ -207,6 +211,36 @@ class Run:
 
         concurrently(lambda way: self.table.note(Cell(way.name, "explanation"), fault_of_explanation(way, plain[way])), self.tried("explanation"))
         self.judge_bills(plain)
+
+    def costs(self, size: int) -> None:
+        """One way at a time, with texts of this size, a guard and a cache."""
+        world = self.world
+        world.cluster.run("region", "set", "us-east", "--guards", "none")
+        edge = cost.SharedEdge(world)
+        ways = self.tried(cost.WORKER_CHECK)
+        callers = self.callers(ways, guards=lambda way: (*way.guards, cost.GUARD["name"]) if way.can_be_guarded else ())
+
+        def judge(way: Way) -> None:
+            # A page fault or a busy sibling of the core can only add to a stall, so one good try is enough.
+            faults: dict[str, str] = {}
+            for attempt in range(COST_ATTEMPTS):
+                text, earlier = (cost.costly_text(min(size, way.text_bytes_max or size)) for _ in range(2))
+                measured = edge.cost_of(way, Trial(world, callers[way], text, earlier))
+                print(f"{way.name}: {measured}")
+                faults = {check: fault for check, fault in measured.faults().items() if attempt == 0 or check in faults}
+                if not faults:
+                    break
+            for check in cost.WORKER_CHECK, cost.MEMORY_CHECK:
+                self.table.note(Cell(way.name, check), faults.get(check))
+
+        # Only what has not ended can be cancelled.
+        for command, is_cancelled in (("drain", QUEUE, "--yes"), True), (("undrain", QUEUE), False):
+            world.cluster.run("node", *command)
+            world.until_edges_follow()
+            for way in ways:
+                if way.name.endswith("/cancel") == is_cancelled and (broken := fault_or_exception(partial(judge, way))):
+                    for check in cost.WORKER_CHECK, cost.MEMORY_CHECK:
+                        self.table.note(Cell(way.name, check), broken)
 
     def judge_bills(self, trials: dict[Way, Trial]) -> None:
         def wrong_bills() -> dict[Way, str]:

@@ -81,6 +81,10 @@ class Way:
     # The guards of its tenant.
     guards: tuple[str, ...] = ()
     needs_adapter = False
+    # The most text that it can have, if that is less than a body.
+    text_bytes_max: int | None = None
+    # False if a guard that blocks anything rejects it.
+    can_be_guarded = True
 
     def __init__(self, name: str, **differences: Any) -> None:
         self.name = name
@@ -107,7 +111,7 @@ class Way:
         return replace(trial, prepared=self.prepare(trial))
 
     def times_seen(self, trial: Trial, text: str) -> int:
-        return sum(text.encode() in body for body in trial.world.received["eu-west"])
+        return sum(text.partition("\n")[0].encode() in body for body in trial.world.received["eu-west"])
 
     def has_reached_server(self, trial: Trial) -> bool:
         return self.times_seen(trial, trial.text) > trial.seen_before
@@ -221,6 +225,8 @@ class Prefill(Post):
 
 class Adapter(Way):
     needs_adapter = True
+    # The context of its engine.
+    text_bytes_max = 4_000
     bill = (1, 8, 8)
 
     def prepare(self, trial: Trial) -> str | None:
@@ -352,6 +358,8 @@ class Turn(Way):
 class NewSession(Way):
     """A realtime session, with one response."""
 
+    can_be_guarded = False
+
     def use(self, trial: Trial) -> Outcome:
         try:
             return self.converse(trial, self.open(trial))
@@ -434,6 +442,8 @@ NOT_LISTED = because("the client gets no id for it", "explanation")
 BATCH_RATE = because("batches count only against daily tokens and budgets", "limits: rate")
 SAME_VERDICTS = because("an edge remembers verdicts for the whole tenant, and keeps no text with them", "another subject")
 NO_TENANT = "no tenant sends it, and it has only the operator's text"
+# A guard's model gets a call for each few kilobytes, and the mock would take minutes for the 4 MiB that are allowed.
+JUDGED_BYTES = 200_000
 IMAGE = (1, 14, 4096)
 EDITED_IMAGE = (1, 1038, 4096)
 
@@ -473,12 +483,12 @@ WAYS = [
     Turn("warm-up turn", fields={"generate": False}, asks_server=False, bill=(0, 0, 0), exempt=NO_WORK | SHARED),
     NewSession("realtime session"),
     SideCall("shadow copy", model=SHADOWED, runs_later=True, exempt=NOT_LISTED | because("its response is dropped", OUTPUT_CHECK)),
-    SideCall("guard call", model=NEAR, guards=(JUDGE,), exempt=NOT_LISTED | SAME_VERDICTS | because("its response is a verdict", OUTPUT_CHECK)),
+    SideCall("guard call", model=NEAR, guards=(JUDGE,), text_bytes_max=JUDGED_BYTES, exempt=NOT_LISTED | SAME_VERDICTS | because("its response is a verdict", OUTPUT_CHECK)),
     RolloutRequest("golden prompt"),
     RolloutRequest("evaluation case"),
     CacheHit("cached chat", path=CHAT, bill=(2, 7, 3)),
     CacheHit("cached embedding", path="/v1/embeddings", bill=(2, 7, 0), exempt=NO_TEXT_OUT),
-    Post("moderation by a guard", path="/v1/moderations", model="omni-moderation-latest", guards=(JUDGE,), bill=(0, 0, 0),
+    Post("moderation by a guard", path="/v1/moderations", model="omni-moderation-latest", guards=(JUDGE,), text_bytes_max=JUDGED_BYTES, bill=(0, 0, 0),
          exempt=SAME_VERDICTS | because("it names no model", "access: allowed models", "access: private model") | because("it is free", "limits: budget", "limits: nothing stored")
          | because("it returns the verdict, and blocks nothing", *INPUT_CHECKS, OUTPUT_CHECK)),
     # If its fallback is skipped, the client learns only that the model which it has asked for is down.
