@@ -61,4 +61,4 @@ def test_edges_that_are_alone_spend_their_shares_of_what_was_left_once_and_pay_a
     while error(home, fresh) != "insufficient_quota":
         rest += flood(home, fresh)
     eventually("the ledger has it all", lambda: sum(cluster.billed(fresh.name)) >= sum(alone) + rest)
-    assert 0.8 * BUDGET <= sum(cluster.billed(fresh.name)) <= BUDGET
+    assert 0.97 * BUDGET <= sum(cluster.billed(fresh.name)) <= BUDGET

@@ -158,7 +158,11 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
     }
     let drained = CancellationToken::new();
     let sender = client::usage::RollUpSender::new(dialer.clone(), voters.clone());
-    let shipping = tokio::spawn(keep_shipping(usage_recorder, sender, drained.clone()));
+    let owes_credit = {
+        let edge = edge.clone();
+        move || edge.quotas.has_debts_and_no_voter(edge.clock.uptime())
+    };
+    let shipping = tokio::spawn(keep_shipping(usage_recorder, sender, owes_credit, drained.clone()));
     background.spawn(receive_reports(edge.clone(), dialer.clone(), voters.clone(), stop.clone()));
     background.spawn(stop.clone().run_until_cancelled_owned(edge.clone().keep_sweeping_responses()));
     background.spawn(stop.clone().run_until_cancelled_owned(edge.clone().keep_refilling_voters()));

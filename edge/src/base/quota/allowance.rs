@@ -54,9 +54,12 @@ impl SavedAllowances {
         let to_drawn = |(limit, window, amount): DrawnRow| (limit, Drawn { window, amount });
         let to_debt =
             |(limit, window, amount, since): DebtRow| (limit, Debt { window, amount, since, in_bucket: 0 });
+        let owed = debts.load();
+        // Without its debts, the edge does not know what is left of its allowances.
+        let is_damaged = owed.is_none() && debts.path.exists();
         let state = Allowances::new(
-            drawn.load().map(|rows| rows.into_iter().map(to_drawn).collect()),
-            debts.load().into_iter().flatten().map(to_debt).collect(),
+            drawn.load().filter(|_| !is_damaged).map(|rows| rows.into_iter().map(to_drawn).collect()),
+            owed.into_iter().flatten().map(to_debt).collect(),
         );
         Self { state: Mutex::new(state), drawn, debts }
     }
@@ -66,9 +69,11 @@ impl SavedAllowances {
     }
 
     pub(super) fn receive(&self, page: DrawnPage) {
-        let is_last = page.is_last;
+        let DrawnPage { is_first, is_last, .. } = page;
         self.state.lock().receive(page);
         self.drawn.is_outdated.fetch_or(is_last, Relaxed);
+        // This replaces a file of debts that is damaged.
+        self.debts.is_outdated.fetch_or(is_first, Relaxed);
     }
 
     /// Blocks.
@@ -107,6 +112,10 @@ impl Quotas {
             // A list of a million limits is saved less often.
             pause = PAUSE_MIN.max(began.elapsed() * 4);
         }
+    }
+
+    pub(crate) fn has_debts_and_no_voter(&self, now: Duration) -> bool {
+        !self.contact().is_connected(now) && !self.allowances.state.lock().debts.is_empty()
     }
 
     fn pay_debts(&self, tenants: &TenantTable, now: UnixMs) {

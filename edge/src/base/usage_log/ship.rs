@@ -30,7 +30,15 @@ use types::roll_up::{RollUpRefusal, RolledUp};
 use usage::{Status, UsageLog};
 
 /// Sends records until `stop`, and then those that are left, if a voter accepts them.
-pub(crate) async fn keep_shipping(recorder: Arc<Recorder>, sender: RollUpSender, stop: CancellationToken) {
+///
+/// The ledger gets none while the edge `owes_credit` that it cannot ask for yet. The first draw of a day or month starts
+/// from the recorded usage, so it would count that debt twice.
+pub(crate) async fn keep_shipping(
+    recorder: Arc<Recorder>,
+    sender: RollUpSender,
+    owes_credit: impl Fn() -> bool,
+    stop: CancellationToken,
+) {
     let ledger = Ledger { sender, is_answering: true, not_before: Instant::now() };
     let last = {
         let (log, stop) = (recorder.log.clone(), stop.clone());
@@ -46,6 +54,9 @@ pub(crate) async fn keep_shipping(recorder: Arc<Recorder>, sender: RollUpSender,
     let mut tick = interval(EACH);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while stop.run_until_cancelled(tick.tick()).await.is_some() {
+        if owes_credit() {
+            shipper.ledger.not_before = shipper.ledger.not_before.max(Instant::now() + DEBTS_PAID_WITHIN);
+        }
         // An interrupted roll-up is sent again, which is safe.
         stop.run_until_cancelled(shipper.round()).await;
     }
@@ -497,6 +508,8 @@ const CLOSING_PAUSE: Duration = Duration::from_millis(50);
 const CLOSING_MAX: Duration = Duration::from_secs(1);
 /// Less than service managers give a process to exit.
 pub(crate) const LAST_WITHIN: Duration = Duration::from_secs(3);
+/// From the last look without a voter. The edge asks for its debts as soon as one answers.
+const DEBTS_PAID_WITHIN: Duration = Duration::from_secs(4);
 
 #[cfg(test)]
 mod tests {
