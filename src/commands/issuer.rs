@@ -132,6 +132,9 @@ impl Issuer {
                 let has_other_keys = discover || jwks_url.is_some() || jwks.is_some();
                 let (jwks_url, jwks) = has_other_keys.then_some((jwks_url, jwks)).unzip();
                 let ca = if no_ca { Some(None) } else { ca_file.map(read).transpose()?.map(Some) };
+                if let Some(Some(pem)) = &ca {
+                    outbound::oidc::client(Some(pem)).context("--ca-file must have certificates in PEM")?;
+                }
                 let audience_claim =
                     audience_claim.map(|claim| (claim != jwt::AUDIENCE_CLAIM).then_some(claim));
                 let change = IssuerChange { url, audience, audience_claim, jwks_url, jwks, ca };

@@ -84,7 +84,7 @@ def test_each_recipe_lets_in_the_tokens_of_its_provider_and_not_their_neighbours
 
     sandbox.run("issuer", "set", "cognito", "--audience-claim", "aud")
     eventually("its access tokens have no `aud`", lambda: error_for(sandbox, token(RECIPES["cognito"])) == INVALID)
-    for bad in "no certificate", "-----BEGIN CERTIFICATE-----\n-----BEGIN PRIVATE KEY-----":
+    for bad in "no certificate", "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----", "-----BEGIN CERTIFICATE-----\n-----BEGIN PRIVATE KEY-----":
         (file := sandbox.directory / "ca.pem").write_text(bad)
         sandbox.fails("certificates in PEM", "issuer", "set", "okta", "--ca-file", file)
 
