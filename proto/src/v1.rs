@@ -3888,6 +3888,9 @@ pub struct QuotaAsks {
     /// Only in an edge's first message: it returns to this voter whenever it can, and wants its share from it.
     #[prost(bool, tag = "7")]
     pub is_home: bool,
+    /// Only from a voter: the shares of its edges that it does not hear, in millionths of a limit.
+    #[prost(uint32, tag = "8")]
+    pub silent_millionths: u32,
 }
 /// An allocator's response for one limit.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -271,6 +271,11 @@ impl Ledger {
         }
     }
 
+    /// What a draw would find to be drawn already.
+    pub fn drawn_before(&self, draw: &Draw) -> u64 {
+        self.stocks.drawn(&(draw.limit.clone(), draw.window)).unwrap_or_else(|| used(&self.tenants, draw))
+    }
+
     /// What reported usage leaves of a stock whose limit was lowered below what had been drawn.
     pub fn unused_if_overdrawn(&self, draw: &Draw) -> Option<u64> {
         let drawn = self.stocks.drawn(&(draw.limit.clone(), draw.window))?;

@@ -1,8 +1,8 @@
 //! What an edge may spend of a day or month while no voter answers it.
 //!
 //! Its allowance is its share of what was [left](crate::drawn). All shares together are no more than that, however long
-//! the edges are alone. The leader may still be spending the same credit behind a cut, so only a sixth is there at once,
-//! and the rest comes over 72 hours. What an edge has spent is a debt, which it pays once a voter answers again.
+//! the edges are alone. A leader behind a cut [reserves](crate::reserve) it, but only while it remembers the edge. So a
+//! sixth is there at once, and the rest comes over 72 hours. What an edge has spent is a debt, which it pays once a voter answers again.
 
 use crate::contact::Contact;
 use crate::drawn::{self, Drawn, DrawnPage};
@@ -196,6 +196,22 @@ mod tests {
             assert!(2 * (at_once + later) <= left && after == 0, "{percent}");
             assert!(2 * (at_once + later + CENT) >= left / 4 * 3, "{percent}");
             assert!(at_once <= left / 12 + CENT && at_once >= left / 16, "{percent}");
+        }
+    }
+
+    #[test]
+    fn a_leader_behind_a_cut_and_the_edges_beyond_it_keep_to_the_budget_together() {
+        for (percent, millionths) in (0..=100).flat_map(|percent| [(percent, 166_666), (percent, 500_000)]) {
+            let drawn = BUDGET / 100 * percent;
+            let mut edge = told(drawn);
+            let alone: Credit = [0, 72, 200].map(|hour| flood(&mut edge, millionths, hour)).iter().sum();
+            let mut reserves = crate::reserve::Reserves::default();
+            reserves.set_silent(millionths);
+            let most = reserves.most((limit(0), 0), BUDGET, drawn);
+            assert_eq!(reserves.most((limit(0), 0), BUDGET, most), most, "later draws shrink no reserve");
+            assert!(most + alone <= BUDGET && most - drawn >= (BUDGET - drawn) / 2, "{percent}");
+            reserves.set_silent(0);
+            assert_eq!(reserves.most((limit(0), 0), BUDGET, most), BUDGET);
         }
     }
 

@@ -106,7 +106,7 @@ fn rounded_down(left: Credit, capacity: Credit) -> Credit {
     steps.take(STEPS).find(|step| *step <= left).unwrap_or(0)
 }
 
-fn step_down(amount: Credit) -> Credit {
+pub(crate) fn step_down(amount: Credit) -> Credit {
     amount / 4 * 3
 }
 

@@ -28,6 +28,7 @@
 //! - [`shared_bucket`]: a bucket that the edges of a region share, if they have a store for it.
 //! - [`contact`]: whether a voter answers an edge, and what the edge may do while none does.
 //! - [`drawn`] and [`allowance`]: what is left of days and months, and what such an edge may spend of that.
+//! - [`reserve`]: what the leader leaves of days and months for those edges.
 //! - [`shares`]: the share of each edge.
 //! - [`quorum`]: whether there can be a leader.
 //!
@@ -157,6 +158,7 @@ pub mod limit;
 pub mod local_bucket;
 pub mod mirror;
 pub mod quorum;
+pub mod reserve;
 pub mod shared_bucket;
 pub mod shares;
 mod standing;

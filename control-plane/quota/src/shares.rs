@@ -62,11 +62,16 @@ impl Shares {
         Share { millionths: share.assigned, voters: self.voters }
     }
 
-    /// What silent edges may issue themselves now, in millionths of what this voter issues.
-    pub fn withheld_millionths(&self, now: Duration) -> u32 {
+    /// What silent edges may issue themselves now, in millionths of each limit.
+    pub fn silent_millionths(&self, now: Duration) -> u32 {
         let silent =
             self.edges.values().filter(|share| now.saturating_sub(share.received_at) > WITHHELD_AFTER);
-        let sum: u64 = silent.map(|share| u64::from(share.relied_on)).sum();
+        silent.map(|share| share.relied_on).sum()
+    }
+
+    /// The same in millionths of what this voter issues.
+    pub fn withheld_millionths(&self, now: Duration) -> u32 {
+        let sum = u64::from(self.silent_millionths(now));
         let all = u64::from(self.all_millionths.max(1));
         u32::try_from(sum * 1_000_000 / all).unwrap_or(1_000_000).min(1_000_000)
     }

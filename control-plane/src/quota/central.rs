@@ -3,7 +3,8 @@
 
 use super::connections::Connections;
 use super::{Allocators, Quota};
-use ::quota::{Allocator, Ask, Credit, Grant, Issuer, LimitId, LimitSpec, Window};
+use ::quota::reserve::Reserves;
+use ::quota::{Allocator, Ask, CREDIT_MAX, Credit, Grant, Issuer, LimitId, LimitSpec, Window};
 use metering::{Command, Reply};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,6 +15,7 @@ pub(super) struct Central {
     pub(super) connections: Connections,
     /// What to draw from the ledger.
     draws: BTreeMap<LimitId, Ask>,
+    reserves: Reserves,
 }
 
 impl Quota {
@@ -29,7 +31,8 @@ impl Quota {
                 .with_new_after(super::specs::new_after(&self.0.intent))
                 .with_members(self.0.metering.members().all.len());
             let connections = Connections::new(allocator);
-            self.allocators().central = Some(Central { connections, draws: BTreeMap::new() });
+            self.allocators().central =
+                Some(Central { connections, draws: BTreeMap::new(), reserves: Reserves::default() });
             info!(term, "central quota allocator opened");
             let is_over =
                 standing.wait_for(|standing| !standing.is_leader || standing.term != term).await.is_err();
@@ -62,8 +65,9 @@ impl Quota {
         asks.iter().zip(specs).map(unused).collect()
     }
 
-    pub(super) fn tick_central(&self, Central { connections, draws }: &mut Central) {
+    pub(super) fn tick_central(&self, Central { connections, draws, reserves }: &mut Central) {
         let now = connections.now();
+        reserves.set_silent(self.silent_millionths(connections));
         // Without a majority, another voter may lead by now. It issues the credit then, and this one must not.
         let is_confirmed = self.0.metering.leading().is_some_and(|leading| leading.confirmed < CONFIRMED_MAX);
         connections.allocator.withhold(if is_confirmed { 0 } else { 1_000_000 }, now);
@@ -73,6 +77,25 @@ impl Quota {
         if !asks.is_empty() {
             draws.extend(asks.into_iter().map(|ask| (ask.limit.clone(), ask)));
             self.0.needs_draw.notify_one();
+        }
+    }
+
+    /// The shares of all edges that may be alone: those that their voters do not hear, and all of a voter that is missing.
+    fn silent_millionths(&self, central: &Connections) -> u32 {
+        let voters = u32::try_from(self.0.metering.members().voters().len()).unwrap_or(u32::MAX).max(1);
+        let missing = voters.saturating_sub(u32::try_from(central.clients.len()).unwrap_or(u32::MAX));
+        let reported = central.clients.values().map(|voter| voter.silent_millionths);
+        reported.fold(500_000 / voters * missing, u32::saturating_add)
+    }
+
+    /// Leaves out of each draw what silent edges may spend.
+    fn keep_reserves(&self, draws: &mut [Draw]) {
+        let as_credit = |amount| Credit::try_from(amount).unwrap_or(CREDIT_MAX).min(CREDIT_MAX);
+        let drawn = Vec::from_iter(draws.iter().map(|draw| self.0.metering.state().drawn_before(draw)));
+        let Some(Central { reserves, .. }) = &mut self.allocators().central else { return };
+        for (draw, drawn) in draws.iter_mut().zip(drawn) {
+            let stock = (draw.limit.clone(), draw.window);
+            draw.most = reserves.most(stock, as_credit(draw.most), as_credit(drawn)).unsigned_abs();
         }
     }
 
@@ -105,10 +128,11 @@ impl Quota {
             let specs = self.specs(asks.iter().map(|ask| &ask.limit), today);
             let draws =
                 asks.iter().zip(specs).filter_map(|(ask, spec)| Some((draw_of(ask, spec?, today)?, spec?)));
-            let (draws, specs): (Vec<Draw>, Vec<LimitSpec>) = draws.unzip();
+            let (mut draws, specs): (Vec<Draw>, Vec<LimitSpec>) = draws.unzip();
             if draws.is_empty() {
                 continue;
             }
+            self.keep_reserves(&mut draws);
             let amounts = match self.0.metering.write(Command::Draw(draws.clone())).await {
                 Ok(Reply::Drawn { amounts }) => amounts,
                 Ok(_) => continue,

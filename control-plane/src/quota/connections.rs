@@ -32,6 +32,8 @@ pub(super) struct Connected {
     pub(super) share: Option<Share>,
     /// The first message that contained this share.
     pub(super) share_since: u64,
+    /// For a voter: the shares of the edges that it does not hear.
+    pub(super) silent_millionths: u32,
     drawn_cursor: DrawnCursor,
     /// It goes out with the next message.
     drawn_page: Option<DrawnPage>,
@@ -84,6 +86,7 @@ impl Connections {
             is_at_home: false,
             share: None,
             share_since: 0,
+            silent_millionths: 0,
             drawn_cursor: DrawnCursor::default(),
             drawn_page: None,
         };

@@ -80,6 +80,10 @@ impl AllocatorClient for Quota {
         own.is_idle() && !own.is_orphan()
     }
 
+    fn silent_millionths(&self) -> u32 {
+        self.allocators().shares.silent_millionths(self.0.opened.elapsed())
+    }
+
     async fn is_urgent(&self) {
         self.0.needs_credit.notified().await;
     }

@@ -81,6 +81,7 @@ impl Quota {
         let wakes = !asks.is_empty() && connections.allocator.is_idle();
         let now = connections.now();
         let connected = connections.clients.get_mut(&client)?;
+        connected.silent_millionths = message.silent_millionths;
         let sent = connected.sent_at(message.heard);
         let idle = Duration::from_millis(message.heard_ms_ago.into());
         let receipt = Receipt {

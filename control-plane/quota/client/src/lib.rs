@@ -45,6 +45,10 @@ pub trait AllocatorClient: Sync {
     fn granted(&self, message: Message, share: Option<Share>);
     /// A message had news of what was drawn from days and months. Only edges get those.
     fn drawn(&self, _page: DrawnPage) {}
+    /// For a voter: the shares of the edges that it does not hear, in millionths of each limit.
+    fn silent_millionths(&self) -> u32 {
+        0
+    }
     /// The connection is lost.
     fn lost(&self);
     /// The number of voters, if none answers and their state is of interest; `None` otherwise or if it is unknown.
@@ -232,6 +236,7 @@ async fn exchange_on((send, mut grants): Stream, client: &impl AllocatorClient) 
                 heard,
                 heard_ms_ago: to_ms(received.elapsed()),
                 levels_seen: Some(levels_seen),
+                silent_millionths: client.silent_millionths(),
                 ..v1::QuotaAsks::default()
             });
         }
