@@ -143,7 +143,13 @@ async fn passed_through(
         is_for_vectors: path == rollout::vectors::PATH,
         ..Parameters::passed_through(model.clone(), size, output, request.traceparent.take())
     };
-    let protocol = Protocol::PassThrough(Box::new(PassThroughRequest { path, content_type, model, work }));
+    let protocol = Protocol::PassThrough(Box::new(PassThroughRequest {
+        path,
+        content_type,
+        model,
+        work,
+        is_transcription: false,
+    }));
     Ok((parameters, Inference { body, protocol, moderation: None, view: None, job: None }))
 }
 
@@ -159,7 +165,9 @@ fn realtime<'a>(
     let model = receive::model_in_query(client)?;
     let parameters =
         Parameters::passed_through(model.clone(), Size::from_tokens(RESERVED_TOKENS), 0, traceparent);
-    let session = RealtimeRequest { caller, model, upgrade: Upgrade::read(client)?, held };
+    let is_transcription =
+        receive::in_query(client.query(), "intent").is_some_and(|it| it == "transcription");
+    let session = RealtimeRequest { caller, model, is_transcription, upgrade: Upgrade::read(client)?, held };
     let protocol = Protocol::Realtime(Box::new(session));
     Ok((parameters, Inference { body: Bytes::new(), protocol, moderation: None, view: None, job: None }))
 }

@@ -25,6 +25,8 @@ pub struct Session {
     reported_output: u64,
     /// Since the last usage. Each counts as a token, in case the client leaves before the next one.
     deltas: u64,
+    /// What was left out of the client's last message, which it has yet to be told.
+    left_out: Option<BadRequest>,
 }
 
 /// The fields are named here so that duplicates are rejected: a server might read the other one.
@@ -52,6 +54,7 @@ impl Session {
             reported_input,
             reported_output,
             deltas,
+            left_out: None,
         }
     }
 
@@ -80,10 +83,16 @@ impl Session {
         for pointer in MODELS {
             let Some(model) = event.pointer_mut(pointer).filter(|model| !model.is_null()) else { continue };
             if *model != self.model && *model != self.served_name {
-                return Err(BadRequest::not_offered(
-                    pointer[1..].replace('/', "."),
-                    "a session keeps the model of its URL",
-                ));
+                let param = pointer[1..].replace('/', ".");
+                // Voice agents ask for transcripts by default, in the update that has their instructions.
+                let Some(setting) = pointer.strip_suffix("/model").filter(|it| it.ends_with("transcription"))
+                else {
+                    return Err(BadRequest::not_offered(param, "a session keeps the model of its URL"));
+                };
+                event.pointer_mut(setting).map(Value::take);
+                let why = "a session keeps the model of its URL, so the update applies without transcripts";
+                self.left_out = Some(BadRequest::not_offered(param, why));
+                continue;
             }
             *model = self.served_name.as_str().into();
         }
@@ -95,6 +104,10 @@ impl Session {
         self.audio_bytes_per_second =
             self.audio_bytes_per_second.min(bytes_per_second(&event["session"]).unwrap_or(u64::MAX));
         Ok(Some(event.to_string()))
+    }
+
+    pub fn take_left_out(&mut self) -> Option<BadRequest> {
+        self.left_out.take()
     }
 
     pub fn read_server(&mut self, message: &[u8]) {
@@ -137,6 +150,26 @@ impl Session {
     }
 }
 
+/// The `event_id` of a client's message, which an error about it repeats.
+pub fn event_id(message: &[u8]) -> Option<String> {
+    #[derive(Deserialize)]
+    struct Head {
+        event_id: String,
+    }
+    serde_json::from_slice::<Head>(message)
+        .ok()
+        .map(|head| head.event_id)
+        .filter(|id| id.len() <= EVENT_ID_BYTES_MAX)
+}
+
+/// An error of the edge as an event. SDKs reject one without its own `event_id`.
+pub fn error_event(id: &str, status: u16, error: &crate::ErrorObject, about: Option<&str>) -> String {
+    let mut error = serde_json::json!(error);
+    error["event_id"] = about.into();
+    serde_json::json!({"type": "error", "event_id": id, "status": status, "error": error, "headers": {}})
+        .to_string()
+}
+
 fn decoded_bytes(base64: &str) -> u64 {
     base64.trim_end_matches('=').len() as u64 * 3 / 4
 }
@@ -169,6 +202,8 @@ const MODELS: [&str; 5] = [
     "/session/input_audio_transcription/model",
     "/response/model",
 ];
+/// OpenAI's limit.
+const EVENT_ID_BYTES_MAX: usize = 512;
 /// vLLM's code for audio that it cannot decode. OpenAI's errors name the field instead.
 const INVALID_AUDIO: &str = "invalid_audio";
 /// Beyond this, all pieces are billed, whatever the server says.

@@ -30,6 +30,7 @@ impl OwnRequest<'_> {
         let Self { entrance, admitted, decision, path, body } = self;
         let mut protocol = match path {
             Some(path) => Protocol::PassThrough(Box::new(PassThroughRequest {
+                is_transcription: false,
                 path,
                 content_type: JSON.to_owned(),
                 model: admitted.model.to_string(),

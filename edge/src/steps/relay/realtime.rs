@@ -29,7 +29,6 @@ use bytes::Bytes;
 use futures_util::future::join;
 use openai::BadRequest;
 use openai::realtime::{self, Session};
-use openai::responses::turn::Lane;
 use parking_lot::Mutex;
 use rollout::tally::End;
 use routing::{NodeHealth, Outcome};
@@ -48,6 +47,8 @@ pub(crate) struct RealtimeRequest<'a> {
     pub(crate) caller: &'a Authorized,
     /// The name that the client has used.
     pub(crate) model: String,
+    /// Its URL has `intent=transcription`.
+    pub(crate) is_transcription: bool,
     pub(crate) upgrade: Upgrade,
     pub(crate) held: &'a mut BodyBytes,
 }
@@ -81,7 +82,7 @@ enum Event {
 pub(super) async fn relay_realtime(
     recipient: &mut Recipient<'_>,
     attempts: &mut Attempts<'_>,
-    RealtimeRequest { caller, model, upgrade, held }: &mut RealtimeRequest<'_>,
+    RealtimeRequest { caller, model, is_transcription, upgrade, held }: &mut RealtimeRequest<'_>,
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
     let (edge, admitted) = (attempts.edge, attempts.admitted);
@@ -90,6 +91,7 @@ pub(super) async fn relay_realtime(
         content_type: JSON.to_owned(),
         model: model.clone(),
         work: None,
+        is_transcription: *is_transcription,
     };
     let begun =
         KeepAlive::for_whole().during(recipient, Box::pin(attempts.begin_pass_through(&request))).await;
@@ -198,10 +200,14 @@ impl Relay<'_, '_> {
                     Ok(instead) => {
                         self.pay().await?;
                         self.record_usage();
+                        let left_out = self.session.lock().take_left_out();
+                        if let Some(bad) = left_out {
+                            self.reject(&text, bad).await;
+                        }
                         send(&self.admitted.tenant, self.server.outbox(), instead.map_or(text, Bytes::from))
                             .await;
                     }
-                    Err(bad) => self.tell(&bad.into()),
+                    Err(bad) => self.reject(&text, bad).await,
                 }
             }
             Event::Client(Ok(Message::Binary(_))) => {
@@ -325,13 +331,20 @@ impl Relay<'_, '_> {
     }
 
     fn refuse(&self, refusal: &Refusal) -> Closing {
-        self.tell(refusal);
+        self.tell(refusal, None);
         Closing::new(CloseCode::Policy, &refusal.to_string())
     }
 
-    fn tell(&self, refusal: &Refusal) {
+    async fn reject(&mut self, message: &Bytes, bad: openai::BadRequest) {
+        let about = parse::read(&self.admitted.tenant, message, realtime::event_id).await;
+        self.tell(&bad.into(), about.as_deref());
+    }
+
+    /// `about` is the id of the client's event that has caused it.
+    fn tell(&self, refusal: &Refusal, about: Option<&str>) {
         let (status, error) = refusal.to_client();
-        self.client.outbox().text(&[Lane::default().error(status, &[], &error).as_bytes()]);
+        let id = format!("event_{:016x}", crate::base::random::seed());
+        self.client.outbox().text(&[realtime::error_event(&id, status, &error, about).as_bytes()]);
     }
 }
 

@@ -35,6 +35,8 @@ pub(crate) struct PassThroughRequest {
     /// The name that the client used.
     pub(crate) model: String,
     pub(crate) work: Option<Work>,
+    /// For a realtime session that only transcribes.
+    pub(crate) is_transcription: bool,
 }
 
 /// A pass-through response whose first part has arrived.
@@ -119,7 +121,7 @@ impl<'a> Attempt<'a> {
         let mut headers = vec![("content-type", request.content_type.as_str())];
         headers.extend(internal.iter().map(|(name, value)| (*name, value.as_str())));
         if request.path == openai::realtime::PATH {
-            return Box::pin(self.upgrade(&headers[1..], left)).await;
+            return Box::pin(self.upgrade(&headers[1..], request.is_transcription, left)).await;
         }
         let entry = &self.lease.entry;
         let body = match &self.lease.server {
@@ -172,6 +174,7 @@ impl<'a> Attempt<'a> {
     async fn upgrade(
         &self,
         headers: &[(&'static str, &str)],
+        is_transcription: bool,
         left: Duration,
     ) -> Result<(Upstream, First), Failed> {
         let lacks_path = || {
@@ -181,7 +184,8 @@ impl<'a> Attempt<'a> {
         };
         let name = self.lease.served_name().ok_or_else(lacks_path)?;
         let url = reqwest::Url::parse_with_params("ws://server", [("model", name)]).expect("it is a URL");
-        let path = format!("{}?{}", openai::realtime::PATH, url.query().unwrap_or_default());
+        let intent = if is_transcription { "&intent=transcription" } else { "" };
+        let path = format!("{}?{}{intent}", openai::realtime::PATH, url.query().unwrap_or_default());
         let sent = self
             .lease
             .edge
