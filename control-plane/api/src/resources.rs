@@ -164,6 +164,9 @@ pub(super) async fn check(caller: Caller<ReadCluster>, Body(write): Body<Write>)
 }
 
 pub(super) async fn review(caller: Caller<ReadCluster>, Body(write): Body<Write>) -> Result<Json<Stranded>> {
+    if write.changes.is_empty() {
+        return Err(Code::InvalidValue.because("changes: must have at least one"));
+    }
     Ok(Json(
         operator::review::stranded_by(&caller.cluster(), &plan(write.changes, write.expect_shrink)).await?,
     ))
