@@ -124,6 +124,9 @@ enum Command {
     /// List, show and cancel the batches of tenants
     #[command(subcommand)]
     Batch(commands::batch::Batch),
+    /// List the stores of files and batches, and adopt or erase hidden data
+    #[command(subcommand)]
+    Store(commands::store::Store),
     /// Empty the response cache of a tenant
     #[command(subcommand)]
     Cache(commands::cache::Cache),
@@ -456,6 +459,7 @@ impl Cli {
             Command::Drill(drill) => return drill.run(),
             Command::Issuer(issuer) => block_on(issuer.run())?,
             Command::Batch(batch) => block_on(batch.run())?,
+            Command::Store(store) => block_on(store.run())?,
             Command::Cache(cache) => block_on(cache.run())?,
             Command::Guard(guard) => block_on(guard.run())?,
             Command::Tenant(tenant) => block_on(tenant.run())?,

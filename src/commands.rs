@@ -47,6 +47,7 @@ pub mod restore;
 pub mod rollout;
 pub mod split;
 pub mod status;
+pub mod store;
 pub mod tenant;
 pub mod tls;
 pub mod upgrade;

@@ -12,6 +12,7 @@ use crate::hosts::expiry::HostExpiry;
 use crate::jobs::{Done, Job, JobError, Jobs, Writer};
 use crate::metrics::Metrics;
 use crate::restored::{Recall, Reminder};
+use crate::stores::StoreUpkeep;
 use futures_util::future::BoxFuture;
 use raft::Raft;
 use state::{State, plan};
@@ -39,6 +40,7 @@ pub(crate) fn tasks(
         Some(jobs.task(HostExpiry::new(cluster.clone()))),
         Some(jobs.task(KeySuspension { cluster: cluster.clone(), history: fleet.history().clone() })),
         Some(jobs.task(Planning::new(fleet.clone(), cluster.clone()))),
+        Some(jobs.task(StoreUpkeep::new(cluster.clone(), fleet.clone()))),
         Some(jobs.task(Frontends::new(cluster.clone()))),
         Some(jobs.task(Orders::new(raft.clone()))),
         Some(jobs.task(Publishing::new(raft.clone(), config.dial_map.clone()))),

@@ -4,7 +4,7 @@ use crate::authorise::caller;
 use crate::metrics::Metrics;
 use client::addresses::random;
 use client::responses::remote::Remote;
-use client::responses::store::Store;
+use client::responses::store::{Retention, RetentionRules, Store};
 use client::responses::{MESSAGE_BYTES_MAX, SWEEP_EVERY, id_of, items_of, items_wire, owner_of};
 use parking_lot::Mutex;
 use proto::v1;
@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tonic::{Request, Response, Status};
 use types::access::Role;
-use types::intent::{Resource, ResourceId};
-use types::{Owner, RegionName};
+use types::intent::{Kind, Region, Resource, ResourceId, StorageOrders};
+use types::{ClusterVersion, Owner, RegionName};
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -44,7 +44,12 @@ impl Responses {
         loop {
             tokio::time::sleep(SWEEP_EVERY).await;
             let mut store = self.store.lock();
-            store.sweep(|owner| self.keep_for(owner, &self.region), self.now());
+            if store.bytes() > 0 {
+                let (orders, grace) = self.orders_and_grace();
+                let rules = RetentionRules { orders: &orders, grace, wall: raft::now() };
+                let keep = |owner: &Owner| self.keep_for(owner, &self.region);
+                store.sweep(|owner| Retention::new(owner, &self.region, keep(owner), &rules), self.now());
+            }
             self.metrics.kept_response_bytes.set(store.bytes().try_into().unwrap_or(i64::MAX));
         }
     }
@@ -54,6 +59,17 @@ impl Responses {
         let held =
             |region: &RegionName| self.store.lock().all(|it| self.keep_for(it, region).is_some(), self.now());
         others.keep_refilling(|| self.store.lock().bytes() == 0, held).await;
+    }
+
+    /// Until orders can be written, any change is taken for one.
+    fn orders_and_grace(&self) -> (StorageOrders, Duration) {
+        let state = self.intent.state();
+        let grace = match state.get(&ResourceId::Region(self.region.clone())).map(|it| &it.resource) {
+            _ if state.version() < ClusterVersion::ORDERS_ERASURES => Duration::ZERO,
+            Some(Resource::Region(region)) => region.grace(),
+            _ => Region::GRACE,
+        };
+        (state.by_kind(Kind::Erasure).collect(), grace)
     }
 
     fn now(&self) -> Duration {

@@ -147,7 +147,10 @@ fn fields_with(word: &str, code: &str) -> Vec<String> {
 fn ways_in(entrance: Entrance) -> Vec<String> {
     let rows: &[&str] = match entrance {
         Entrance::Http => return routes(),
-        Entrance::BatchLine => return batch::job::ENDPOINTS.map(|path| format!("batch line {path}")).into(),
+        Entrance::BatchLine => {
+            let paths = batch::job::ENDPOINTS.into_iter().chain([batch::messages::ENDPOINT]);
+            return paths.map(|path| format!("batch line {path}")).collect();
+        }
         Entrance::UsageQuery => return vec![format!("GET {}", own_usage::query::PATH)],
         // The request that opens a socket for turns does nothing else, and each turn is authenticated again.
         Entrance::WebSocket => &["realtime session"],
@@ -181,6 +184,9 @@ fn routes() -> Vec<String> {
             }
         }
     }
+    let words = strings_in(&calls).map(|word| format!("/ID/{word}"));
+    let below = BTreeSet::from_iter([String::new(), "/ID".to_owned()].into_iter().chain(words));
+    paths.extend(below.into_iter().map(|rest| format!("{}{rest}", batch::messages::PATH)));
     // Only the id of a background response makes a path below `/v1/responses`.
     let id = StoredId::new("us-east".parse().unwrap(), UnixMs(1), Default::default());
     let id = format!("{}{id}", batch::response::PREFIX);
@@ -206,6 +212,7 @@ fn is_among_the_paths(target: &Target) -> bool {
         Target::ListModels | Target::ListVoices | Target::ShowModel(_) => true,
         Target::Stored(call) => match **call {
             Call::Create(_) | Call::List(_) | Call::About(..) => true,
+            Call::CreateMessages | Call::ListMessages | Call::AboutMessages(..) => true,
         },
     }
 }

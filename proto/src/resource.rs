@@ -5,6 +5,7 @@ mod domain;
 mod guard;
 mod issuer;
 mod node;
+mod storage;
 mod version;
 
 use crate::bad::{BadMessage, parse, parse_all, required};
@@ -28,6 +29,7 @@ impl From<&Resource> for v1::Resource {
                 longitude_e6: region.longitude_e6,
                 guards: texts(&region.guards),
                 store: region.store.clone(),
+                grace_seconds: region.grace_seconds,
             }),
             Resource::Zone(zone) => {
                 Wire::Zone(v1::Zone { region: zone.region.to_string(), name: zone.name.to_string() })
@@ -123,6 +125,9 @@ impl From<&Resource> for v1::Resource {
             Resource::Acme(it) => Wire::Acme((&**it).into()),
             Resource::Guard(it) => Wire::Guard((&**it).into()),
             Resource::Issuer(it) => Wire::Issuer((&**it).into()),
+            Resource::FormerStore(it) => Wire::FormerStore(it.into()),
+            Resource::Erasure(it) => Wire::Erasure((&**it).into()),
+            Resource::Adoption(it) => Wire::Adoption(it.into()),
             Resource::Drain(drain) => Wire::Drain(v1::Drain {
                 scope: drain.scope.to_string(),
                 reason: drain.reason.clone(),
@@ -146,6 +151,7 @@ impl TryFrom<v1::Resource> for Resource {
                 longitude_e6: region.longitude_e6,
                 guards: parse_all("guards", &region.guards)?.into(),
                 store: region.store,
+                grace_seconds: region.grace_seconds,
             })),
             Wire::Zone(zone) => Ok(Self::Zone(Zone {
                 region: parse("region", &zone.region)?,
@@ -243,6 +249,9 @@ impl TryFrom<v1::Resource> for Resource {
             Wire::Acme(it) => Ok(Self::Acme(Box::new(it.try_into()?))),
             Wire::Guard(it) => Ok(Self::Guard(Box::new(it.try_into()?))),
             Wire::Issuer(it) => Ok(Self::Issuer(Box::new(it.try_into()?))),
+            Wire::FormerStore(it) => Ok(Self::FormerStore(it.try_into()?)),
+            Wire::Erasure(it) => Ok(Self::Erasure(Box::new(it.try_into()?))),
+            Wire::Adoption(it) => Ok(Self::Adoption(it.try_into()?)),
             Wire::Drain(drain) => Ok(Self::Drain(Drain {
                 scope: parse("scope", &drain.scope)?,
                 reason: drain.reason,

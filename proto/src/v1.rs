@@ -13,6 +13,41 @@ pub struct Region {
     /// Cluster version 19 or later.
     #[prost(string, optional, tag = "5")]
     pub store: ::core::option::Option<::prost::alloc::string::String>,
+    /// Cluster version 24 or later.
+    #[prost(uint32, optional, tag = "6")]
+    pub grace_seconds: ::core::option::Option<u32>,
+}
+/// Cluster version 24 or later.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FormerStore {
+    #[prost(string, tag = "1")]
+    pub region: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub replaced: u64,
+    #[prost(string, optional, tag = "3")]
+    pub url: ::core::option::Option<::prost::alloc::string::String>,
+}
+/// Cluster version 24 or later.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Erasure {
+    /// "<owner>/<scope>/<number>".
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub except_regions: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, optional, tag = "3")]
+    pub ordered: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "4")]
+    pub ended_unix_ms: ::core::option::Option<u64>,
+}
+/// Cluster version 24 or later.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Adoption {
+    /// "<tenant>.<when it was created>".
+    #[prost(string, tag = "1")]
+    pub owner: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub heir_created_unix_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Zone {
@@ -963,7 +998,7 @@ pub struct AcmeState {
 pub struct Resource {
     #[prost(
         oneof = "resource::Resource",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24"
     )]
     pub resource: ::core::option::Option<resource::Resource>,
 }
@@ -1013,6 +1048,12 @@ pub mod resource {
         Guard(super::Guard),
         #[prost(message, tag = "21")]
         Issuer(super::Issuer),
+        #[prost(message, tag = "22")]
+        FormerStore(super::FormerStore),
+        #[prost(message, tag = "23")]
+        Erasure(super::Erasure),
+        #[prost(message, tag = "24")]
+        Adoption(super::Adoption),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1107,6 +1148,9 @@ pub struct Removal {
     /// When the key would have expired.
     #[prost(uint64, optional, tag = "4")]
     pub expires_unix_ms: ::core::option::Option<u64>,
+    /// When the tenant had been created. Cluster version 24 or later.
+    #[prost(uint64, optional, tag = "5")]
+    pub created_unix_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadRequest {
@@ -1874,6 +1918,11 @@ pub struct Update {
     /// The revision that the subscriber has afterwards.
     #[prost(uint64, tag = "3")]
     pub revision: u64,
+    /// The clock of the voter when it sent this. 0 from releases before cluster version 24, like the next field.
+    #[prost(uint64, tag = "7")]
+    pub unix_ms: u64,
+    #[prost(uint32, tag = "8")]
+    pub cluster_version: u32,
     #[prost(oneof = "update::Content", tags = "4, 5, 6")]
     pub content: ::core::option::Option<update::Content>,
 }

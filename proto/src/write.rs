@@ -119,6 +119,7 @@ impl From<&Removal> for v1::Removal {
             revision: removal.revision.0,
             removed_unix_ms: removal.removed_unix_ms.0,
             expires_unix_ms: removal.expires_unix_ms.map(|at| at.0),
+            created_unix_ms: removal.created_unix_ms.map(|at| at.0),
         }
     }
 }
@@ -132,6 +133,7 @@ impl TryFrom<v1::Removal> for Removal {
             revision: Revision(wire.revision),
             removed_unix_ms: UnixMs(wire.removed_unix_ms),
             expires_unix_ms: wire.expires_unix_ms.map(UnixMs),
+            created_unix_ms: wire.created_unix_ms.map(UnixMs),
         })
     }
 }

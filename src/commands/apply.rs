@@ -7,7 +7,7 @@ use disk::files;
 use operator::apply::{self, Options};
 use operator::difference::{Action, Difference};
 use operator::document::Document;
-use operator::{Applied, Cluster, Plan};
+use operator::{Applied, Cluster, Plan, stores};
 use std::path::{Path, PathBuf};
 use terminal::confirm::confirm;
 use terminal::failure::Problems;
@@ -31,7 +31,8 @@ pub struct Apply {
     /// Allow removing more than 30 % of a kind
     #[arg(long)]
     expect_shrink: bool,
-    /// Also bring back keys, tenants, policies, guards and issuers that were removed after the file was written
+    /// Also bring back keys, tenants, policies, guards and issuers that were removed after the file was written, and
+    /// what those tenants have stored
     #[arg(long)]
     restore: bool,
     /// Allow more than 1,000 changes, in several writes; if one fails, those before it stay
@@ -71,7 +72,14 @@ impl Apply {
             if !confirm(&question(&plan.differences), self.yes)? {
                 return Ok(());
             }
+            let restored =
+                if restore { stores::owners_restored_by(&cluster, &plan).await? } else { Vec::new() };
             revision = Some(write(&cluster, &plan).await?);
+            let adoptions = stores::plan_adopt_all(&cluster, restored).await?;
+            if !adoptions.is_empty() {
+                say!("the restored tenants get back what they have stored:\n{adoptions}");
+                write(&cluster, &adoptions).await?;
+            }
         }
         let unconfirmed_edges = change::unconfirmed(&cluster, &plan, revision).await;
         let applied = Applied { changes: plan.differences, revision, unconfirmed_edges, stranded };

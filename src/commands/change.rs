@@ -39,7 +39,7 @@ pub struct Reviewed<T> {
     pub stranded: Stranded,
 }
 
-/// Names the models and tenants that would lose their last place.
+/// Names the models and tenants that would lose their last place, and the data that would be hidden or erased.
 pub async fn review(cluster: &Cluster, plan: &Plan) -> Stranded {
     let stranded = operator::review::stranded_by(cluster, plan).await;
     let stranded = stranded
@@ -119,6 +119,7 @@ pub async fn remove_unless_gone(
     };
     cluster.check(&plan).await?;
     say!("{plan}");
+    review(cluster, &plan).await;
     remove(at, cluster, &plan, id, yes).await
 }
 

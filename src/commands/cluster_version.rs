@@ -19,6 +19,9 @@ pub enum Cluster {
     ///
     /// Until then they keep the state from before. Check with `rhumb get` that the restored one is what you want.
     ConfirmRestore {
+        /// Only say which files and batches it would hide or cancel
+        #[arg(long)]
+        dry_run: bool,
         #[command(flatten)]
         at: ClusterOptions,
     },
@@ -35,8 +38,15 @@ impl Cluster {
                 anyhow::ensure!(raised.held_back_by.is_empty(), "not all voters support the newest version");
                 Ok(())
             }
-            Self::ConfirmRestore { at } => {
+            Self::ConfirmRestore { dry_run, at } => {
                 let cluster = at.connect().await?;
+                let effects = operator::review::effects_of_restore(&cluster).await.unwrap_or_default();
+                for effect in &effects {
+                    say!("warning: {}", effect.text);
+                }
+                if dry_run {
+                    return at.output.print(&effects, || "dry run: nothing was changed\n".to_owned());
+                }
                 let restored = approved(|| confirm_restore(&cluster)).await?;
                 for it in operator::access::operators(&cluster).await.unwrap_or_default() {
                     say!(
@@ -67,6 +77,7 @@ fn text(raised: &Raised) -> String {
 
 const CONFIRMED: &str = "edges and agents follow this cluster now\n\
     edges keep what was revoked or restricted after the backup, and log it as a warning: revoke it here too\n\
+    files and batches of tenants that the backup lacks are hidden, and `rhumb store list` shows them\n\
     all tokens and API tokens from before the restore are void\n";
 
 #[cfg(test)]

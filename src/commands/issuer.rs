@@ -180,6 +180,7 @@ impl One {
     ) -> anyhow::Result<()> {
         let (Self { name, at }, cluster) = (&self, self.at.connect().await?);
         let plan = plan(&issuer::read(&cluster, name).await?, name)?;
+        change::review(&cluster, &plan).await;
         let revision = change::set(&cluster, &plan, format!("issuer/{name}")).await?;
         let unconfirmed_edges = change::unconfirmed(&cluster, &plan, revision).await;
         let row = issuer::get(&cluster, name).await?;

@@ -137,6 +137,8 @@ impl Key {
             }
             Self::Revoke(One { id, at }) => {
                 let (cluster, plan) = (at.connect().await?, key::plan_revoke(id, None));
+                // It asks nothing, since the key may have leaked.
+                let stranded = change::review(&cluster, &plan).await;
                 let revision = match change::write(&cluster, &plan).await {
                     Err(gone @ Error::Rejected(_)) => {
                         return change::removed_before(&at, &cluster, gone, ResourceId::Key(id)).await;
@@ -146,7 +148,8 @@ impl Key {
                 say!("revoked key/{id} at revision {revision}");
                 let unconfirmed_edges = change::unconfirmed(&cluster, &plan, Some(revision)).await;
                 let change = Removed { id: ResourceId::Key(id), revision: Some(revision) };
-                at.output.print(&Confirmed { change, unconfirmed_edges }, String::new)
+                let change = Confirmed { change, unconfirmed_edges };
+                at.output.print(&change::Reviewed { change, stranded }, String::new)
             }
         }
     }

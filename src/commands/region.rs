@@ -1,6 +1,6 @@
 //! `rhumb region`: lists and drains regions, and sets their guards and stores.
 
-use crate::commands::change::{self, Confirmed};
+use crate::commands::change::{self, Confirmed, Reviewed};
 use crate::commands::drain::{self, DrainOptions};
 use crate::commands::{ClusterOptions, names};
 use clap::Subcommand;
@@ -22,12 +22,15 @@ pub enum Region {
         /// Name of the region
         name: RegionName,
         /// The guards that check all requests at its edges, separated by commas, or none
-        #[arg(long, value_name = "NAMES", value_delimiter = ',', required_unless_present = "store")]
+        #[arg(long, value_name = "NAMES", value_delimiter = ',', required_unless_present_any = ["store", "grace"])]
         guards: Option<Vec<GuardName>>,
         /// Where it keeps files and batches: s3://BUCKET/PREFIX, gs://…, az://…, file:///DIR, or none for a directory of its
-        /// edge. What the previous store has is neither moved nor erased
+        /// edge. What the previous store has stays there, and is read until it has expired
         #[arg(long, value_name = "URL")]
         store: Option<String>,
+        /// How long data that a change has hidden here stays, such as 3d, so that the change can be undone
+        #[arg(long, value_name = "TIME", value_parser = parse_grace)]
+        grace: Option<u32>,
         #[command(flatten)]
         at: ClusterOptions,
     },
@@ -56,9 +59,9 @@ impl Region {
                 let rows = region::list(&at.connect().await?).await?;
                 at.output.print(&rows, || render(&rows))
             }
-            Self::Set { name, guards, store, at } => {
+            Self::Set { name, guards, store, grace, at } => {
                 let guards = guards.map(|it| names::unless("none", it).unwrap_or_default());
-                set(&name, guards, store.map(|url| Some(url).filter(|url| url != "none")), &at).await
+                set(&name, guards, store.map(|url| Some(url).filter(|url| url != "none")), grace, &at).await
             }
             Self::Drain { name, how, at } => drain::begin(DrainScope::Region(name), how, &at).await,
             Self::Undrain { name, at } => drain::lift(DrainScope::Region(name), &at).await,
@@ -70,17 +73,24 @@ async fn set(
     name: &RegionName,
     guards: Option<Vec<GuardName>>,
     store: Option<Option<String>>,
+    grace_seconds: Option<u32>,
     at: &ClusterOptions,
 ) -> anyhow::Result<()> {
     let cluster = at.connect().await?;
-    let plan = region::plan_change(&cluster, name, guards, store).await?;
+    let plan = region::plan_change(&cluster, name, guards, store, grace_seconds).await?;
+    let stranded = change::review(&cluster, &plan).await;
     let revision = change::set(&cluster, &plan, format!("region/{name}")).await?;
     let unconfirmed_edges = change::unconfirmed(&cluster, &plan, revision).await;
     if at.output.json {
         let change = region::list(&cluster).await?.into_iter().find(|row| row.name == *name);
-        stdout::print_json(&Confirmed { change, unconfirmed_edges })?;
+        stdout::print_json(&Reviewed { change: Confirmed { change, unconfirmed_edges }, stranded })?;
     }
     Ok(())
+}
+
+fn parse_grace(text: &str) -> Result<u32, &'static str> {
+    let seconds = if text == "0" { 0 } else { terminal::duration::parse(text)?.as_secs() };
+    seconds.try_into().map_err(|_| "is too long")
 }
 
 fn render(rows: &[Row]) -> String {

@@ -251,6 +251,7 @@ impl Tenant {
                     plan => plan?,
                 };
                 say!("{plan}");
+                change::review(&cluster, &plan).await;
                 announce_tokens(&cluster, &name).await?;
                 change::remove(&at, &cluster, &plan, ResourceId::Tenant(name), yes).await
             }

@@ -46,6 +46,8 @@ def new_writes(cluster: MixedCluster, region: str) -> list[NewWrite]:
         NewWrite(23, {"policy": [{"name": "shared", "subjects_share": True}]}, ["cluster version 23", OLDER]),
         NewWrite(23, {"issuer": [ISSUER | {"audience_claim": "client_id"}]}, ["cluster version 23", OLDER]),
         NewWrite(23, ["tenant", "suspend", cluster.first_tenant, "--subject", "0" * 32], ["cluster version 23", OLDER]),
+        NewWrite(24, ["region", "set", region, "--grace", "1d"], ["cluster version 24", OLDER]),
+        NewWrite(24, ["store", "erase", "gone.1", "--yes"], ["cluster version 24", OLDER]),
     ]
 
 

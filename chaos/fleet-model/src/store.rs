@@ -24,6 +24,7 @@ impl Store {
             longitude_e6,
             guards: Default::default(),
             store: None,
+            grace_seconds: None,
         }));
         for zone in ZONES {
             self.put(Resource::Zone(Zone { region: region.clone(), name: name(zone) }));

@@ -24,6 +24,7 @@ mod once;
 mod output;
 mod resources;
 mod server;
+mod stores;
 mod tenants;
 mod usage;
 
@@ -205,7 +206,12 @@ fn routes() -> ApiRouter<Arc<Api>> {
             delete_with "/v1/resources/{*id}" resources::delete, "deleteResource", "Delete a resource";
             post_with "/v1/writes" resources::write, "write", "Change several resources atomically";
             post_with "/v1/writes/check" resources::check, "checkWrite", "Fail as a write would, and change nothing";
-            post_with "/v1/writes/review" resources::review, "reviewWrite", "Get who would lose the last place by a write";
+            post_with "/v1/writes/review" resources::review, "reviewWrite", "Get who would lose the last place or stored data by a write";
+        }
+        "stores" {
+            get_with "/v1/stores" stores::list, "listStores", "Get the stores of regions, their hidden data, and the erasures of the last week";
+            post_with "/v1/stores/erase" stores::erase, "eraseHiddenData", "Erase hidden data at once";
+            post_with "/v1/stores/adopt" stores::adopt, "adoptData", "Give a tenant what an earlier one of its name has stored";
         }
         "drains" {
             get_with "/v1/drains" drains::list, "listDrains", "List drains";

@@ -83,7 +83,9 @@ pub(super) async fn change(
 ) -> Result<Versioned<Changed<Row>>> {
     check(&caller, &name, &change)?;
     let read = |state: &State| known(state, &name).into_iter().chain(chosen_policy(state, &change)).collect();
-    let (after, applied) = caller.change(read, |known| Ok(change.plan(known, &name, expected)?)).await?;
+    let version = caller.read(State::version);
+    let (after, applied) =
+        caller.change(read, |known| Ok(change.plan(known, &name, expected, version)?)).await?;
     let result = row(&after, &name)?;
     Ok(Versioned(result.revision, Changed::new(result, applied)))
 }
@@ -94,7 +96,8 @@ pub(super) async fn delete(
     IfMatch(expected): IfMatch,
 ) -> Result<Json<Applied>> {
     caller.check_change(&name)?;
-    let plan = |known: &Resources| Ok(tenant::removal(known, &name, expected)?);
+    let version = caller.read(State::version);
+    let plan = |known: &Resources| Ok(tenant::removal(known, &name, expected, version)?);
     Ok(Json(caller.change(|state| known(state, &name), plan).await?.1))
 }
 

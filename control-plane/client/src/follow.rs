@@ -19,9 +19,9 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
-use types::Backoff;
 use types::error::chain;
 use types::intent::{Position, Revision};
+use types::{Backoff, ClusterVersion, UnixMs};
 
 /// Follows one interest for one consumer, which is called with every new snapshot.
 pub struct Follower<C> {
@@ -44,6 +44,28 @@ pub struct FollowerState {
     pub position: Option<Position>,
     /// Whether a voter is sending updates.
     pub is_live: bool,
+    /// What came with the last update that was accepted. It changes without a notification.
+    pub voter: Option<VoterState>,
+}
+
+/// A voter's clock and the version of its cluster. Releases before cluster version 24 send neither.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct VoterState {
+    pub sent: UnixMs,
+    pub received: Instant,
+    pub version: ClusterVersion,
+}
+
+impl VoterState {
+    fn from_update(update: &v1::Update) -> Option<Self> {
+        let version = ClusterVersion::new(update.cluster_version).unwrap_or(ClusterVersion::NEWEST);
+        (update.unix_ms > 0).then(|| Self { sent: UnixMs(update.unix_ms), received: Instant::now(), version })
+    }
+
+    /// The time by the voter's clock, less the time that its update has taken.
+    pub fn now(&self) -> UnixMs {
+        self.sent + self.received.elapsed()
+    }
 }
 
 /// Why a follower cannot start.
@@ -107,7 +129,7 @@ where
             last_good,
             current: Current::new(snapshot),
             trial,
-            state: watch::Sender::new(FollowerState { position, is_live: false }),
+            state: watch::Sender::new(FollowerState { position, is_live: false, voter: None }),
             refusals: 0,
         })
     }
@@ -274,6 +296,7 @@ where
     /// Validates and applies an update. Returns the revision in use afterwards, or None if more parts of a snapshot
     /// follow.
     fn accept(&mut self, validator: &mut Validator, update: v1::Update) -> Result<Option<Revision>, Refusal> {
+        let voter = VoterState::from_update(&update);
         let mut current = self.current.lock();
         match validator.accept(current.as_ref(), update)? {
             Accepted::Part => return Ok(None),
@@ -317,6 +340,7 @@ where
         self.state.send_if_modified(|state| {
             let is_new = state.position != position;
             state.position = position;
+            state.voter = voter;
             is_new
         });
         Ok(position.map(|position| position.revision))
@@ -334,7 +358,7 @@ where
             }),
             kinds,
             newer_kinds,
-            newest_version: types::ClusterVersion::NEWEST.number(),
+            newest_version: ClusterVersion::NEWEST.number(),
             region: self.interest.region.as_ref().map(ToString::to_string),
         }))
     }

@@ -207,6 +207,7 @@ mod tests {
                     longitude_e6: 0,
                     guards,
                     store: None,
+                    grace_seconds: None,
                 }),
                 revision,
             )

@@ -302,6 +302,7 @@ mod tests {
             revision: Revision(revision),
             removed_unix_ms: UnixMs(1_800_000_000_000),
             expires_unix_ms: None,
+            created_unix_ms: None,
         });
         let refused = restored(&mut differences, &removals, since.map(Revision), restore);
         let shown = differences.iter().map(ToString::to_string).collect();
@@ -347,6 +348,7 @@ mod tests {
                     revision: Revision(8),
                     removed_unix_ms: UnixMs(1),
                     expires_unix_ms: None,
+                    created_unix_ms: None,
                 };
                 let removals = Vec::from_iter(added(&differences).into_iter().map(removal));
                 !restored(&mut differences, &removals, since.map(Revision), restore).is_empty()

@@ -109,6 +109,9 @@ pub fn write<'a>(
             Resource::Acme(it) => entry("acme", it),
             Resource::Guard(it) => entry("guard", it),
             Resource::Issuer(it) => entry("issuer", it),
+            Resource::FormerStore(it) => entry("formerstore", it),
+            Resource::Erasure(it) => entry("erasure", it),
+            Resource::Adoption(it) => entry("adoption", it),
         }?;
         text.push('\n');
         text += &one;
@@ -167,6 +170,9 @@ fn resource(kind: Kind, table: Spanned<DeValue<'_>>) -> Result<Resource, toml::d
         Kind::Acme => Deserialize::deserialize(table).map(Resource::Acme),
         Kind::Guard => Deserialize::deserialize(table).map(Resource::Guard),
         Kind::Issuer => Deserialize::deserialize(table).map(Resource::Issuer),
+        Kind::FormerStore => Deserialize::deserialize(table).map(Resource::FormerStore),
+        Kind::Erasure => Deserialize::deserialize(table).map(Resource::Erasure),
+        Kind::Adoption => Deserialize::deserialize(table).map(Resource::Adoption),
     }
 }
 

@@ -8,6 +8,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::marker::PhantomData;
+use std::time::Duration;
 use types::access::Role;
 use types::admin::request::{Event, RequestTrace};
 use types::admin::route::{Route, RouteQuery};
@@ -40,10 +41,23 @@ pub fn request(id: &str) -> Result<Question<RequestTrace>> {
 
 /// A page of the admin port of each edge that reaches a voter, or of those in one region.
 pub async fn ask_edges(cluster: &Cluster, path: &str, from: Option<&RegionName>) -> Vec<(NodeKey, Response)> {
+    ask_some_edges(cluster, path, |edge| from.is_none_or(|from| edge.region == *from), Duration::MAX).await
+}
+
+/// The same for the edges that are `wanted`, each of which has this long to respond.
+pub(crate) async fn ask_some_edges(
+    cluster: &Cluster,
+    path: &str,
+    is_wanted: impl Fn(&NodeKey) -> bool,
+    within: Duration,
+) -> Vec<(NodeKey, Response)> {
     let mut edges = cluster.operator().processes().await;
-    edges.retain(|it| it.role == Role::Edge && from.is_none_or(|from| it.host.region == *from));
+    edges.retain(|it| it.role == Role::Edge && is_wanted(&it.host));
     let ask = |edge: Process| async move {
-        let page = edge.page(path).await.map_err(|error| Error::from(error).to_string());
+        let page = match tokio::time::timeout(within, edge.page(path)).await {
+            Ok(page) => page.map_err(|error| Error::from(error).to_string()),
+            Err(_) => Err("it has not responded in time".to_owned()),
+        };
         (edge.host, page.map(|page| (page.status, page.body.into())))
     };
     join_all(edges.into_iter().map(ask)).await

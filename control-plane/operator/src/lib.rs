@@ -6,9 +6,9 @@
 //! In reading order:
 //! - [`context`]: connects with a context file; [`cluster`]: reads and writes; [`error`]: how calls fail
 //! - [`resources`], [`difference`], [`plan`]: what exists, and what would change; [`document`]: resources as TOML
-//! - [`places`], with [`review`]: the clients that a plan would hurt
+//! - [`places`] and [`effects`], with [`review`]: the clients and the stored data that a plan would hurt
 //! - [`apply`]: gets and applies resources of any kind
-//! - [`tenant`], [`key`], with [`limits`] and [`patch`]; [`guard`]; [`issuer`]; [`batch`]; [`usage`]
+//! - [`tenant`], [`key`], with [`limits`] and [`patch`]; [`guard`]; [`issuer`]; [`batch`], [`stores`]; [`usage`]
 //! - [`model`], [`adapter`], [`price`], [`deployment`]; [`region`]; [`node`], [`drain`]
 //! - [`domain`]: the global name, with its keys and certificates
 //! - [`member`], [`cluster_version`], [`upgrade`]; [`access`], [`invitation`], [`join_token`], [`api_token`], [`audit`], [`drills`]
@@ -30,6 +30,7 @@ pub mod document;
 pub mod domain;
 pub mod drain;
 pub mod drills;
+pub mod effects;
 pub mod error;
 pub mod explain;
 pub mod fleet;
@@ -60,6 +61,7 @@ pub mod rollout;
 pub mod seed;
 pub mod split;
 pub mod status;
+pub mod stores;
 pub mod tenant;
 pub mod traffic;
 pub mod upgrade;

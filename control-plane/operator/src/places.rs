@@ -6,6 +6,7 @@
 #[cfg(test)]
 mod tests;
 
+use crate::effects::DataEffect;
 use crate::{Resources, prefill};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -40,6 +41,9 @@ pub struct Stranded {
     /// Adapters whose files stay in a region that their tenant loses. At most 100.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub adapters: Vec<StrandedAdapter>,
+    /// What it does to files, batches and responses. At most 100.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub data: Vec<DataEffect>,
 }
 
 /// An adapter that was copied to the store of a region which its tenant may not use.
@@ -352,7 +356,7 @@ impl Stranded {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.models.is_empty() && self.tenants.is_empty() && self.adapters.is_empty()
+        self.models.is_empty() && self.tenants.is_empty() && self.adapters.is_empty() && self.data.is_empty()
     }
 
     /// What a change would do, in a few sentences without a full stop.
@@ -371,7 +375,11 @@ impl Stranded {
         let adapters = self.adapters.iter().take(NAMED_MAX).map(StrandedAdapter::warning);
         let more_adapters = (self.adapters.len() > NAMED_MAX)
             .then(|| "the same holds for more adapters, which `rhumb adapter list` will name".to_owned());
-        models.into_iter().chain(tenants).chain(more).chain(adapters).chain(more_adapters).collect()
+        let data = self.data.iter().take(NAMED_MAX).map(|effect| effect.text.clone());
+        let more_data =
+            (self.data.len() > NAMED_MAX).then(|| "the same holds for more stored data".to_owned());
+        let places = models.into_iter().chain(tenants).chain(more).chain(adapters).chain(more_adapters);
+        places.chain(data).chain(more_data).collect()
     }
 }
 
@@ -384,7 +392,7 @@ impl StrandedAdapter {
     }
 }
 
-fn listed(names: &[impl Display]) -> String {
+pub(crate) fn listed(names: &[impl Display]) -> String {
     let named = Vec::from_iter(names.iter().take(NAMED_MAX).map(ToString::to_string)).join(", ");
     match names.len().saturating_sub(NAMED_MAX) {
         0 => named,

@@ -149,7 +149,13 @@ fn place_in_order(change: &Change) -> isize {
         Kind::Key => 14,
         Kind::Deployment | Kind::Issuer => 16,
         Kind::Drain | Kind::Pool | Kind::Split | Kind::Rollout | Kind::Freeze | Kind::Domain => 18,
-        Kind::Frontend | Kind::DnsKey | Kind::Certificate | Kind::Acme => 20,
+        Kind::Frontend
+        | Kind::DnsKey
+        | Kind::Certificate
+        | Kind::Acme
+        | Kind::FormerStore
+        | Kind::Erasure
+        | Kind::Adoption => 20,
     };
     match &change.operation {
         Operation::Put(Resource::Node(node)) if node.host().is_some() => place + 1,

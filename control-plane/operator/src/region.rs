@@ -22,6 +22,8 @@ pub struct Row {
     pub guards: Vec<GuardName>,
     /// Where it keeps files and batches; null for a directory of its edge.
     pub store: Option<String>,
+    /// How long data that a change has hidden here stays.
+    pub grace_seconds: u64,
     /// The write that last changed the region.
     pub revision: Revision,
 }
@@ -36,6 +38,7 @@ pub async fn list(cluster: &Cluster) -> Result<Vec<Row>> {
         drain: find(&known, &ResourceId::Drain(DrainScope::Region(region.name.clone()))).cloned(),
         guards: region.guards.to_vec(),
         store: region.store.clone(),
+        grace_seconds: region.grace().as_secs(),
         revision: stored.revision,
     };
     Ok(all(&known).map(row).collect())
@@ -47,11 +50,16 @@ pub async fn plan_change(
     name: &RegionName,
     guards: Option<Vec<GuardName>>,
     store: Patch<String>,
+    grace_seconds: Option<u32>,
 ) -> Result<Plan> {
     let known = cluster.read(&[Kind::Region]).await?;
     let kept = require::<Region>(&known, &ResourceId::Region(name.clone()))?.0.clone();
-    let region =
-        Region { guards: guards.map_or(kept.guards, Into::into), store: store.unwrap_or(kept.store), ..kept };
+    let region = Region {
+        guards: guards.map_or(kept.guards, Into::into),
+        store: store.unwrap_or(kept.store),
+        grace_seconds: grace_seconds.or(kept.grace_seconds),
+        ..kept
+    };
     Ok(Plan::put(&known, [Resource::Region(region)]))
 }
 

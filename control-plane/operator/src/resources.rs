@@ -3,9 +3,9 @@
 use crate::error::{Error, Result};
 use std::collections::BTreeMap;
 use types::intent::{
-    AcmeState as Acme, Certificate, Deployment, DnsKey, Domain, Drain, Fault, Freeze, Frontend, Guard,
-    Issuer, Key, Model, Node, Policy, Pool, Reason, Region, Resource, ResourceId, Revision, Rollout, Split,
-    Stored, Tenant, Version,
+    AcmeState as Acme, Adoption, Certificate, Deployment, DnsKey, Domain, Drain, Erasure, Fault, FormerStore,
+    Freeze, Frontend, Guard, Issuer, Key, Model, Node, Policy, Pool, Reason, Region, Resource, ResourceId,
+    Revision, Rollout, Split, Stored, Tenant, Version,
 };
 
 /// Stored resources by id, ordered by kind.
@@ -28,7 +28,7 @@ macro_rules! fields {
 }
 
 fields!(Region, Node, Policy, Tenant, Key, Model, Version, Deployment, Drain, Pool, Split, Rollout, Freeze);
-fields!(Domain, Frontend, DnsKey, Certificate, Acme, Guard, Issuer);
+fields!(Domain, Frontend, DnsKey, Certificate, Acme, Guard, Issuer, FormerStore, Erasure, Adoption);
 
 /// All resources of one kind.
 pub fn all<T: Fields>(known: &Resources) -> impl Iterator<Item = (&T, &Stored)> {

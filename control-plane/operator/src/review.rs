@@ -1,11 +1,16 @@
-//! Finds out which clients a plan would hurt, before it is written. [`Places`] decides; this reads no more than that needs.
+//! Finds out which clients and which stored data a plan would hurt, before it is written. [`Places`] and [`effects`]
+//! decide; this reads no more than they need.
 
+use crate::effects::{self, DataEffect, Reviewed};
 use crate::places::{LISTED_MAX, Places, Stranded};
-use crate::{Applied, Cluster, Error, Plan, Result, adapter, status};
+use crate::resources::{Resources, all, find};
+use crate::{Applied, Cluster, Error, Plan, Result, adapter, explain, model, status};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::timeout;
-use types::intent::{Change, Expect, Kind, Operation};
+use types::ClusterVersion;
+use types::admin::stores::{EdgeJobs, JOBS_PATH};
+use types::intent::{Change, Expect, Key, Kind, Operation, Policy, Resource, ResourceId, Tenant};
 
 /// Reviews a plan, writes it, and waits briefly until all connected edges use it. The result names the clients that it
 /// hurts.
@@ -20,7 +25,109 @@ pub async fn apply(cluster: &Cluster, plan: &Plan) -> Result<Applied> {
 pub async fn stranded_by(cluster: &Cluster, plan: &Plan) -> Result<Stranded> {
     let slow =
         |_| Error::unavailable(format!("no response from the control plane within {REVIEW_TIMEOUT:?}"));
-    timeout(REVIEW_TIMEOUT, Box::pin(read_and_compare(cluster, plan))).await.map_err(slow)?
+    let review = async {
+        let (stranded, data) =
+            tokio::try_join!(read_and_compare(cluster, plan), effects_on_data(cluster, plan))?;
+        Ok(Stranded { data, ..stranded })
+    };
+    timeout(REVIEW_TIMEOUT, Box::pin(review)).await.map_err(slow)?
+}
+
+/// What the confirmation of a restore does to stored data, as far as edges respond.
+pub async fn effects_of_restore(cluster: &Cluster) -> Result<Vec<DataEffect>> {
+    let edges = ask_for_jobs(cluster, "?intent=true").await;
+    let owners =
+        edges.iter().flat_map(|edge| edge.owners.iter().chain(edge.running.iter().map(|it| &it.owner)));
+    let keys = edges.iter().flat_map(|edge| &edge.running).map(|jobs| ResourceId::Key(jobs.key));
+    let ids = owners.map(|owner| ResourceId::Tenant(owner.tenant.clone())).chain(keys).collect();
+    let mut restored = cluster.read(&[Kind::Region]).await?;
+    read_more(cluster, &mut restored, ids).await?;
+    Ok(effects::of_restore(&restored, &edges))
+}
+
+async fn effects_on_data(cluster: &Cluster, plan: &Plan) -> Result<Vec<DataEffect>> {
+    let changes = Vec::from_iter(plan.differences.iter().map(|difference| &difference.change));
+    if !changes.iter().copied().any(may_affect_data) {
+        return Ok(Vec::new());
+    }
+    let operations = Vec::from_iter(changes.iter().map(|change| &change.operation));
+    let mut known = cluster.read(&[Kind::Region]).await?;
+    let mut named = BTreeSet::new();
+    for change in changes.iter().filter(|change| may_affect_data(change)) {
+        named.insert(change.operation.id());
+        match &change.operation {
+            Operation::Put(Resource::Policy(policy)) => {
+                named.extend(policy.name.as_str().parse().ok().map(ResourceId::Tenant));
+            }
+            Operation::Put(tenant @ Resource::Tenant(_)) => named.extend(tenant.granted_by()),
+            Operation::Put(_) | Operation::Delete(_) => {}
+        }
+    }
+    read_more(cluster, &mut known, named).await?;
+    // The tenants of keys, and then the policies of tenants.
+    for _ in 0..2 {
+        let granting = known.values().filter_map(|stored| stored.resource.granted_by()).collect();
+        read_more(cluster, &mut known, granting).await?;
+    }
+    let keeps_files = |(key, _): (&Key, _)| {
+        let tenant = find::<Tenant>(&known, &ResourceId::Tenant(key.tenant.clone()));
+        let policy = tenant.and_then(|it| find::<Policy>(&known, &ResourceId::Policy(it.policy.clone()?)));
+        policy.is_some_and(|policy| policy.keep_files_seconds.is_some())
+    };
+    let may_cancel = all::<Key>(&known).any(keeps_files) || known.keys().any(|id| id.kind() == Kind::Issuer);
+    let edges = if may_cancel { ask_for_jobs(cluster, "").await } else { Vec::new() };
+    let running = Vec::from_iter(edges.into_iter().flat_map(|edge| edge.running));
+    let effects = |version| Reviewed { known: &known, operations: &operations, version }.effects(&running);
+    let mut found = effects(ClusterVersion::NEWEST);
+    // That takes a call to each voter, and most changes have no effect in any version.
+    if found.iter().any(|it| matches!(it.by.kind(), Kind::Region | Kind::Policy | Kind::Tenant)) {
+        found = effects(model::cluster_version(cluster).await?);
+    }
+    found.truncate(LISTED_MAX);
+    Ok(found)
+}
+
+async fn read_more(cluster: &Cluster, known: &mut Resources, ids: BTreeSet<ResourceId>) -> Result<()> {
+    let missing = Vec::from_iter(ids.iter().filter(|id| !known.contains_key(id)));
+    for part in missing.chunks(NAMED_MAX) {
+        known.extend(cluster.read_ids(part).await?);
+    }
+    Ok(())
+}
+
+async fn ask_for_jobs(cluster: &Cluster, query: &str) -> Vec<EdgeJobs> {
+    let path = format!("{JOBS_PATH}{query}");
+    let ask = explain::ask_some_edges(cluster, &path, |_| true, JOBS_TIMEOUT);
+    let pages = timeout(2 * JOBS_TIMEOUT, ask).await.unwrap_or_default();
+    pages.iter().filter_map(|(_, page)| explain::page(page)).collect()
+}
+
+#[deny(clippy::wildcard_enum_match_arm)]
+fn may_affect_data(Change { expect, operation }: &Change) -> bool {
+    let is_put = matches!(operation, Operation::Put(_));
+    match operation.id().kind() {
+        Kind::Erasure => is_put,
+        Kind::Key | Kind::FormerStore | Kind::Adoption => !is_put,
+        Kind::Region | Kind::Policy | Kind::Tenant | Kind::Issuer => {
+            !matches!(expect, Expect::Absent | Expect::AbsentOrRemoved)
+        }
+        Kind::Zone
+        | Kind::Node
+        | Kind::Model
+        | Kind::Version
+        | Kind::Deployment
+        | Kind::Drain
+        | Kind::Pool
+        | Kind::Split
+        | Kind::Rollout
+        | Kind::Freeze
+        | Kind::Domain
+        | Kind::Frontend
+        | Kind::DnsKey
+        | Kind::Certificate
+        | Kind::Acme
+        | Kind::Guard => false,
+    }
 }
 
 async fn read_and_compare(cluster: &Cluster, plan: &Plan) -> Result<Stranded> {
@@ -32,14 +139,14 @@ async fn read_and_compare(cluster: &Cluster, plan: &Plan) -> Result<Stranded> {
     let ids = operations.iter().map(|operation| operation.id());
     let (layout, customers): (Vec<_>, Vec<_>) = ids.partition(|id| Places::LAYOUT.contains(&id.kind()));
     let named = Vec::from_iter(customers.iter().filter(|id| Places::CUSTOMERS.contains(&id.kind())));
-    let all = [Places::LAYOUT, Places::CUSTOMERS].concat();
+    let kinds = [Places::LAYOUT, Places::CUSTOMERS].concat();
     // There may be a million tenants, and most changes move nobody.
     let reads_named = named.len() <= NAMED_MAX;
     let first = async {
         if reads_named {
             cluster.read_ids_and_kinds(&named, &Places::LAYOUT).await
         } else {
-            cluster.read(&all).await
+            cluster.read(&kinds).await
         }
     };
     let health = async {
@@ -54,7 +161,7 @@ async fn read_and_compare(cluster: &Cluster, plan: &Plan) -> Result<Stranded> {
     if !status.places(&known).is_moved_by(operations.iter().copied()) {
         return Ok(Stranded::default());
     }
-    let known = if reads_named { cluster.read(&all).await? } else { known };
+    let known = if reads_named { cluster.read(&kinds).await? } else { known };
     let before = status.places(&known);
     let (mut stranded, after) = (before.stranded_by(operations.iter().copied()), before.after(operations));
     if before.has_other_residency(&after) {
@@ -91,10 +198,15 @@ fn may_strand(Change { expect, operation }: &Change) -> bool {
         | Kind::Certificate
         | Kind::Acme
         | Kind::Guard
-        | Kind::Issuer => false,
+        | Kind::Issuer
+        | Kind::FormerStore
+        | Kind::Erasure
+        | Kind::Adoption => false,
     }
 }
 
+/// A revocation must not wait for an edge that hangs.
+const JOBS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Well below what one read may name.
 const NAMED_MAX: usize = 500;
 /// A drain may be urgent. Without the status, all nodes count as up.

@@ -9,6 +9,7 @@ mod findings;
 mod firsthand;
 mod planned;
 mod reach;
+mod stores;
 mod verdict;
 mod versions;
 
@@ -236,15 +237,17 @@ async fn gather(operator: &client::Operator) -> Facts {
     let asked = operator.ask_voters().await;
     let mut facts = Facts::default();
     if let Some(voter) = furthest(&asked) {
-        let (resources, reports, servers, current, capacity) = tokio::join!(
+        let (resources, reports, servers, current, capacity, stores) = tokio::join!(
             voter.resources(&KINDS),
             voter.reports(),
             client::operator::status::servers(&asked),
             voter.show("findings"),
             voter.show::<Capacity>("capacity"),
+            voter.show("stores"),
         );
         // Older voters have neither.
         (facts.current, facts.gpus) = (current.unwrap_or_default(), capacity.unwrap_or_default().faults);
+        facts.stores = stores.unwrap_or_default();
         let mut failed = |what, why: &str| facts.errors.push(format!("cannot read {what}: {why}"));
         facts.resources = resources.inspect_err(|status| failed("regions and nodes", status.message())).ok();
         facts.reports = reports.inspect_err(|status| failed("the load of nodes", status.message())).ok();

@@ -8,16 +8,17 @@ use crate::error::{Conflict, Error, Invalid, Result};
 use crate::limits::LimitsChange;
 use crate::patch::{MapPatch, Patch, given, or_default};
 use crate::resources::{Resources, all, check_revision, find, require};
-use crate::{Cluster, Plan};
+use crate::{Cluster, Plan, model, stores};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use types::intent::{
-    EnginePriority, Kind, Limits, NearLimit, OnStale, Policy, PromptCache, Resource, ResourceId, Resume,
-    Revision, Stored, Tenant,
+    EnginePriority, ErasureScope, Kind, Limits, NearLimit, OnStale, Policy, PromptCache, Resource,
+    ResourceId, Resume, Revision, Stored, Tenant,
 };
 use types::{
-    GuardName, ModelName, PolicyName, Priority, RegionName, StoredId, SubjectId, TenantName, UnixMs,
+    ClusterVersion, GuardName, ModelName, PolicyName, Priority, RegionName, StoredId, SubjectId, TenantName,
+    UnixMs,
 };
 
 /// As many as a tenant can have running.
@@ -204,9 +205,15 @@ impl NewTenant {
 
 impl TenantChange {
     /// `known` has the tenant and its policy, or the policy of its name. A change of the policy also needs its other users.
-    pub fn plan(&self, known: &Resources, name: &TenantName, expected: Option<Revision>) -> Result<Plan> {
+    pub fn plan(
+        &self,
+        known: &Resources,
+        name: &TenantName,
+        expected: Option<Revision>,
+        version: ClusterVersion,
+    ) -> Result<Plan> {
         row(known, name, expected)?;
-        let (tenant, _) = require::<Tenant>(known, &ResourceId::Tenant(name.clone()))?;
+        let (tenant, stored) = require::<Tenant>(known, &ResourceId::Tenant(name.clone()))?;
         let policy = self.changes_policy().then(|| changeable_policy(known, tenant)).transpose()?;
         // A new policy is meant, also if a removed one had its name.
         let mut plan = Plan::put(known, self.apply_to(tenant.clone(), policy)).allowing_removed();
@@ -216,7 +223,23 @@ impl TenantChange {
             plan.differences.extend(differences);
             plan.expects_shrink = expects_shrink;
         }
+        if let Some(scope) = self.erases()
+            && version >= ClusterVersion::ORDERS_ERASURES
+        {
+            plan.differences.extend(stores::order(known, (tenant, stored), scope, Vec::new()).differences);
+        }
         Ok(plan)
+    }
+
+    /// To say that nothing is kept is an order to erase, unlike a file that only lacks the line.
+    fn erases(&self) -> Option<ErasureScope> {
+        let is_none = |seconds: Patch<u32>| matches!(seconds, Some(None | Some(0)));
+        match (is_none(self.keep_files_seconds), is_none(self.keep_responses_seconds)) {
+            (true, true) => Some(ErasureScope::All),
+            (true, false) => Some(ErasureScope::Files),
+            (false, true) => Some(ErasureScope::Responses),
+            (false, false) => None,
+        }
     }
 
     pub fn check(&self) -> Result<()> {
@@ -397,7 +420,13 @@ pub async fn plan_change(
     } else {
         read_one(cluster, name).await?
     };
-    change.plan(&known, name, expected)
+    // Only an order depends on it.
+    let version = if change.erases().is_some() {
+        model::cluster_version(cluster).await?
+    } else {
+        ClusterVersion::FIRST
+    };
+    change.plan(&known, name, expected, version)
 }
 
 pub async fn plan_remove(cluster: &Cluster, name: &TenantName, expected: Option<Revision>) -> Result<Plan> {
@@ -405,13 +434,24 @@ pub async fn plan_remove(cluster: &Cluster, name: &TenantName, expected: Option<
     if users(&known, &policy_name(name)).next().is_some() {
         known = cluster.read(KINDS).await?;
     }
-    removal(&known, name, expected)
+    removal(&known, name, expected, model::cluster_version(cluster).await?)
 }
 
-/// Also removes the policy of the same name, unless other tenants in `known` use it too.
-pub fn removal(known: &Resources, name: &TenantName, expected: Option<Revision>) -> Result<Plan> {
+/// Also erases what it has stored, and removes the policy of the same name unless other tenants in `known` use it too.
+pub fn removal(
+    known: &Resources,
+    name: &TenantName,
+    expected: Option<Revision>,
+    version: ClusterVersion,
+) -> Result<Plan> {
     row(known, name, expected)?;
-    Ok(Plan::remove(known.get(&ResourceId::Tenant(name.clone())).into_iter().chain(own_policy(known, name))))
+    let tenant @ (_, stored) = require::<Tenant>(known, &ResourceId::Tenant(name.clone()))?;
+    let mut plan = Plan::remove([stored].into_iter().chain(own_policy(known, name)));
+    // Also without a policy that keeps anything, since an earlier one may have.
+    if version >= ClusterVersion::ORDERS_ERASURES {
+        plan.differences.extend(stores::order(known, tenant, ErasureScope::All, Vec::new()).differences);
+    }
+    Ok(plan)
 }
 
 /// The policy of a tenant's name, if only that tenant uses it.
@@ -469,7 +509,12 @@ mod tests {
     use types::intent::Expect;
 
     fn plan(text: &str, change: Value) -> Result<Plan> {
-        from_value::<TenantChange>(change).unwrap().plan(&known(text), &"acme".parse().unwrap(), None)
+        from_value::<TenantChange>(change).unwrap().plan(
+            &known(text),
+            &"acme".parse().unwrap(),
+            None,
+            ClusterVersion::NEWEST,
+        )
     }
 
     fn set(text: &str, change: Value) -> String {

@@ -33,6 +33,7 @@ pub struct Started {
     pub host: NodeKey,
     pub version: String,
     /// The roles that ran before, and so must come back.
+    #[schemars(with = "Vec<Role>")]
     pub roles: BTreeSet<Role>,
 }
 

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use types::briefing::{Briefing, PoolLoad, Reading, Roster};
+use types::briefing::{Briefing, PoolLoad, Reading, Roster, StoreRoster};
 use types::fleet::{Demand, ServerView};
 use types::{ModelName, NodeKey, NodeName, RegionName};
 
@@ -20,6 +20,9 @@ pub struct Briefings {
     roster: Roster,
     suspects: BTreeSet<NodeKey>,
     in_demand: BTreeSet<ModelName>,
+    /// The same for all edges, but for its rank.
+    stores: StoreRoster,
+    store_ranks: BTreeMap<NodeKey, usize>,
 }
 
 impl Briefings {
@@ -60,6 +63,7 @@ impl Briefings {
                 .extend(demand.flows.iter().filter(|it| it.has_clients()).map(|it| it.model.clone()));
             all.edges.insert(edge, demand);
         }
+        all.rank_for_stores();
         all.roster.regions = all.staff.keys().cloned().collect();
         for (from, dark) in unreached {
             for region in dark.difference(&all.roster.regions) {
@@ -67,6 +71,22 @@ impl Briefings {
             }
         }
         all
+    }
+
+    /// Ranks follow the names of edges, so all voters tell the same.
+    fn rank_for_stores(&mut self) {
+        let mut counts = BTreeMap::<&RegionName, usize>::new();
+        for (edge, demand) in &self.edges {
+            let Some(stores) = &demand.stores else { continue };
+            self.stores.busy.extend(stores.busy.iter().cloned());
+            if !stores.is_leaving {
+                let count = counts.entry(&edge.region).or_default();
+                self.store_ranks.insert(edge.clone(), *count);
+                *count += 1;
+            }
+        }
+        self.stores.edges = self.store_ranks.len();
+        self.stores.regions = counts.into_keys().cloned().collect();
     }
 
     pub fn for_edge(&self, edge: &NodeKey) -> Briefing {
@@ -83,6 +103,7 @@ impl Briefings {
         let asks = demand.shared.iter().flat_map(|shared| &shared.asks);
         Briefing {
             roster: Some(Roster { peers, ..self.roster.clone() }),
+            stores: self.store_ranks.get(edge).map(|rank| StoreRoster { rank: *rank, ..self.stores.clone() }),
             suspects: remembered.filter(|node| self.suspects.contains(*node)).cloned().collect(),
             in_demand: asks.filter(|model| self.in_demand.contains(*model)).cloned().collect(),
             loads: loads.filter(|load| load.region != edge.region).cloned().collect(),

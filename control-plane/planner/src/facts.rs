@@ -129,7 +129,10 @@ impl Intent {
                 | Resource::Certificate(_)
                 | Resource::Acme(_)
                 | Resource::Guard(_)
-                | Resource::Issuer(_) => {}
+                | Resource::Issuer(_)
+                | Resource::FormerStore(_)
+                | Resource::Erasure(_)
+                | Resource::Adoption(_) => {}
             }
         }
         intent.models = parts

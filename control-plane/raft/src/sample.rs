@@ -25,6 +25,7 @@ pub(crate) fn resources() -> Vec<Resource> {
             longitude_e6: -74_000_000,
             guards: Default::default(),
             store: None,
+            grace_seconds: None,
         }),
         Resource::Zone(Zone { region: region(), name: "a".parse().unwrap() }),
         Resource::Node(Box::new(Node {

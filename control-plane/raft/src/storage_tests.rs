@@ -532,7 +532,7 @@ async fn removals_are_kept_on_disk_and_in_snapshots() {
 fn format_of_removals_is_unchanged() {
     let removal = |id: &str, expires_unix_ms| {
         let (revision, removed_unix_ms) = (Revision(15), UnixMs(1_700_000_000_000));
-        Removal { id: id.parse().unwrap(), revision, removed_unix_ms, expires_unix_ms }
+        Removal { id: id.parse().unwrap(), revision, removed_unix_ms, expires_unix_ms, created_unix_ms: None }
     };
     let mut text = String::new();
     for removal in [

@@ -2,6 +2,7 @@
 
 use super::Fleet;
 use crate::authorise::caller;
+use crate::stores::StoreFacts;
 use identity::Role;
 use proto::v1::fleet_server::FleetServer;
 use proto::{json, v1};
@@ -12,6 +13,13 @@ use types::fleet::{Inventory, NodeFetch};
 use types::{ClusterVersion, NodeKey};
 
 impl Fleet {
+    /// `None` until this voter has had the time to hear all edges.
+    pub(crate) fn store_facts(&self) -> Option<StoreFacts> {
+        let has_heard_all = self.0.epoch.elapsed() >= HEARD_ALL_IN;
+        let edges = has_heard_all.then(|| self.0.boards.demands.fresh(Instant::now()))?;
+        Some(StoreFacts::from_state(&self.0.raft.state(), edges))
+    }
+
     pub(crate) fn service(&self) -> FleetServer<Self> {
         FleetServer::new(self.clone()).max_decoding_message_size(REPORT_BYTES_MAX)
     }
@@ -64,6 +72,11 @@ impl v1::fleet_server::Fleet for Fleet {
                 json::text(&Vec::from_iter(
                     self.0.boards.inventories.fresh(Instant::now()).into_iter().flat_map(of),
                 ))
+            }
+            "stores" => {
+                let unheard =
+                    || Status::unavailable("this voter has just started, and has not heard all edges yet");
+                json::text(&self.store_facts().ok_or_else(unheard)?.for_operators())
             }
             "findings" => json::text(&self.0.history.current()),
             "episodes" => json::text(&self.0.history.episodes(parse(&query)?)),

@@ -4,7 +4,7 @@ use planner::Briefings;
 use proto::v1;
 use std::collections::BTreeMap;
 use types::NodeKey;
-use types::briefing::{Briefing, WATCHED_WHOLE_MAX};
+use types::briefing::WATCHED_WHOLE_MAX;
 
 #[derive(Default)]
 pub(super) struct Bulletin {
@@ -29,8 +29,11 @@ impl Bulletin {
         };
         let reports =
             self.by_region.iter().filter(is_watched).flat_map(|(_, reports)| reports).cloned().collect();
-        let briefing = self.briefings.for_edge(edge);
-        let briefing = Briefing { roster: briefing.roster.filter(|_| self.is_complete), ..briefing };
+        let mut briefing = self.briefings.for_edge(edge);
+        if !self.is_complete {
+            briefing.roster = None;
+            briefing.stores = None;
+        }
         v1::Picture { reports, briefing: proto::json::text(&briefing).into(), ..Default::default() }
     }
 }

@@ -190,6 +190,7 @@ mod tests {
             longitude_e6: 0,
             guards: Default::default(),
             store: None,
+            grace_seconds: None,
         };
         assert_eq!(models.filter(&put(Resource::Region(region))), None);
         assert_eq!(models.filter(&put(deployment(&["us-east"]))), None);

@@ -269,6 +269,8 @@ impl Subscriber {
             prev_revision: previous.0,
             revision: progress.sent_revision.0,
             content: Some(content),
+            unix_ms: raft::now().0,
+            cluster_version: self.raft.state().version().number(),
         };
         self.send(update).await?;
         self.metrics.count_sent(sent);
@@ -316,6 +318,8 @@ impl Subscriber {
                     prev_revision: if at == 0 { 0 } else { revision.0 },
                     revision: revision.0,
                     content: Some(Content::Snapshot(part)),
+                    unix_ms: raft::now().0,
+                    cluster_version: self.raft.state().version().number(),
                 };
                 self.send(update).await?;
             }

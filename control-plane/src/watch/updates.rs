@@ -269,6 +269,7 @@ mod tests {
                 longitude_e6: 0,
                 guards: Default::default(),
                 store: None,
+                grace_seconds: None,
             })
         };
         let mut resources = vec![region("us-east"), region("eu-west")];

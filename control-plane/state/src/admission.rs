@@ -80,7 +80,10 @@ fn check_by_kind(faults: &mut Faults, after: &After<'_>, subject: &str, resource
         | Resource::DnsKey(_)
         | Resource::Certificate(_)
         | Resource::Acme(_)
-        | Resource::Guard(_) => {}
+        | Resource::Guard(_)
+        | Resource::FormerStore(_)
+        | Resource::Erasure(_)
+        | Resource::Adoption(_) => {}
     }
     guards::check(faults, resource);
 }
@@ -186,7 +189,10 @@ fn free_text(resource: &Resource) -> Option<(&'static str, &str)> {
         | Resource::Certificate(_)
         | Resource::Acme(_)
         | Resource::Guard(_)
-        | Resource::Issuer(_) => None,
+        | Resource::Issuer(_)
+        | Resource::FormerStore(_)
+        | Resource::Erasure(_)
+        | Resource::Adoption(_) => None,
     }
 }
 

@@ -164,12 +164,18 @@ pub(crate) fn fields(faults: &mut Faults, resource: &Resource) {
         | Resource::DnsKey(_)
         | Resource::Certificate(_)
         | Resource::Acme(_)
-        | Resource::Guard(_) => {}
+        | Resource::Guard(_)
+        | Resource::FormerStore(_)
+        | Resource::Erasure(_)
+        | Resource::Adoption(_) => {}
         Resource::Issuer(issuer) => limits::issuer_fields(faults, &subject, issuer),
     }
 }
 
 fn region_fields(faults: &mut Faults, subject: &str, region: &Region) {
+    if let Some(seconds) = region.grace_seconds {
+        faults.range(subject, "grace_seconds", seconds.into(), 0, 365 * 24 * 3600);
+    }
     if let Some(Err(bad)) = region.store.as_deref().map(str::parse::<types::destination::StoreUrl>) {
         faults.add(subject, "store", Reason::Malformed { text: bad.to_string() });
     }
@@ -418,7 +424,10 @@ fn immutable_fields(faults: &mut Faults, state: &State, resource: &Resource) {
         | Resource::Certificate(_)
         | Resource::Acme(_)
         | Resource::Guard(_)
-        | Resource::Issuer(_) => {}
+        | Resource::Issuer(_)
+        | Resource::FormerStore(_)
+        | Resource::Erasure(_)
+        | Resource::Adoption(_) => {}
     }
 }
 

@@ -19,6 +19,8 @@ pub fn from_resource(resource: &Resource) -> Vec<Reference> {
         Resource::Pool(_) | Resource::Freeze(_) => Vec::new(),
         // A reference would be in the way when its key must be revoked.
         Resource::Issuer(_) => Vec::new(),
+        // They outlast their regions and tenants.
+        Resource::FormerStore(_) | Resource::Erasure(_) | Resource::Adoption(_) => Vec::new(),
         Resource::Region(region) => guards(&region.guards).collect(),
         Resource::Guard(guard) => {
             guard.model.iter().flat_map(|model| one("model", ResourceId::Model(model.clone()))).collect()

@@ -24,6 +24,7 @@ struct Removed {
     revision: Revision,
     at: UnixMs,
     expires: Option<UnixMs>,
+    created: Option<UnixMs>,
 }
 
 impl Removals {
@@ -38,11 +39,12 @@ impl Removals {
     }
 
     fn remember_up_to(&mut self, most: usize, removal: Removal) -> Option<ResourceId> {
-        let Removal { id, revision, removed_unix_ms: at, expires_unix_ms: expires } = removal;
+        let Removal { id, revision, removed_unix_ms: at, expires_unix_ms: expires, created_unix_ms: created } =
+            removal;
         let same_kind = self.0.entry(id.kind()).or_default();
         same_kind.by_age.insert((revision, id.clone()));
         same_kind.by_expiry.extend(expires.map(|expires| (expires, id.clone())));
-        same_kind.removed.insert(id, Removed { revision, at, expires });
+        same_kind.removed.insert(id, Removed { revision, at, expires, created });
         if same_kind.removed.len() <= most {
             return None;
         }
@@ -85,8 +87,14 @@ impl OfKind {
 
 impl Removed {
     fn removal(&self, id: &ResourceId) -> Removal {
-        let Self { revision, at, expires } = *self;
-        Removal { id: id.clone(), revision, removed_unix_ms: at, expires_unix_ms: expires }
+        let Self { revision, at, expires, created } = *self;
+        Removal {
+            id: id.clone(),
+            revision,
+            removed_unix_ms: at,
+            expires_unix_ms: expires,
+            created_unix_ms: created,
+        }
     }
 }
 
@@ -104,6 +112,7 @@ mod tests {
             revision: Revision(revision),
             removed_unix_ms: UnixMs(10 * revision),
             expires_unix_ms: expires.map(UnixMs),
+            created_unix_ms: None,
         }
     }
 

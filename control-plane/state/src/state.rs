@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 use types::intent::{
-    ClientId, Event, Fault, Incarnation, Kind, Operation, Position, Reason, Removal, Resource, ResourceId,
-    Restore, Revision, Stored, Write,
+    ClientId, Event, Fault, FormerStore, Incarnation, Kind, Operation, Position, Reason, Removal, Resource,
+    ResourceId, Restore, Revision, Stored, Write,
 };
 use types::{ClusterVersion, ServerKey, UnixMs};
 
@@ -142,6 +142,9 @@ impl State {
         let mut is_large_loss = write.expects_shrink;
         let (mut events, mut removals) = (Vec::new(), BTreeMap::new());
         for change in &write.changes {
+            if let Some(former) = self.former_store(&change.operation, revision) {
+                events.extend(self.put(&Resource::FormerStore(former), revision, at));
+            }
             match &change.operation {
                 Operation::Put(resource) => {
                     events.extend(self.put(resource, revision, at));
@@ -154,7 +157,7 @@ impl State {
                     is_large_loss |= self.losses.count(id.kind(), self.count(id.kind()));
                     let Some(gone) = self.delete(id) else { continue };
                     events.push(Event::Delete(id.clone()));
-                    self.remember_removal(&gone.resource, revision, at, &mut removals);
+                    self.remember_removal(&gone, revision, at, &mut removals);
                 }
             }
         }
@@ -168,6 +171,19 @@ impl State {
         let expects_shrink = write.expects_shrink;
         let written = Written { revision, events, expects_shrink, session, forgotten, removals, access };
         (self.reply(Vec::new()), Some(written))
+    }
+
+    /// The store that a region loses by this operation. It is part of the write itself, so it holds for every client.
+    fn former_store(&self, operation: &Operation, replaced: Revision) -> Option<FormerStore> {
+        let next = match operation {
+            _ if self.version < ClusterVersion::ORDERS_ERASURES => return None,
+            Operation::Put(Resource::Region(region)) => Some(&region.store),
+            Operation::Delete(ResourceId::Region(_)) => None,
+            Operation::Put(_) | Operation::Delete(_) => return None,
+        };
+        let Resource::Region(before) = &self.get(&operation.id())?.resource else { return None };
+        let former = FormerStore { region: before.name.clone(), replaced, url: before.store.clone() };
+        (next != Some(&before.store)).then_some(former)
     }
 
     fn reply(&self, faults: Vec<Fault>) -> WriteReply {
@@ -216,7 +232,7 @@ impl State {
 
     fn remember_removal(
         &mut self,
-        gone: &Resource,
+        Stored { resource: gone, created_unix_ms, .. }: &Stored,
         revision: Revision,
         at: UnixMs,
         changed: &mut BTreeMap<ResourceId, Option<Removal>>,
@@ -235,7 +251,10 @@ impl State {
             Resource::Key(key) => key.expires_unix_ms.at(),
             _ => None,
         };
-        let removal = Removal { id: id.clone(), revision, removed_unix_ms: at, expires_unix_ms };
+        let can_be_adopted = id.kind() == Kind::Tenant && self.version >= ClusterVersion::ORDERS_ERASURES;
+        let created_unix_ms = can_be_adopted.then_some(*created_unix_ms);
+        let removal =
+            Removal { id: id.clone(), revision, removed_unix_ms: at, expires_unix_ms, created_unix_ms };
         let forgotten = self.removals.remember(removal.clone());
         changed.insert(id, Some(removal));
         changed.extend(forgotten.map(|id| (id, None)));

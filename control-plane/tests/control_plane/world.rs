@@ -257,6 +257,7 @@ pub fn region(name: &str) -> Resource {
         longitude_e6: -2_000_000,
         guards: Default::default(),
         store: None,
+        grace_seconds: None,
     })
 }
 

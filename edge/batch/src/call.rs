@@ -1,7 +1,7 @@
 //! The paths of files, batches and background responses.
 
 use crate::names::Kind;
-use crate::{file, job, response};
+use crate::{file, job, messages, response};
 use types::StoredId;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -10,6 +10,10 @@ pub enum Call {
     List(Kind),
     /// An id in another form names nothing, so it is `None`.
     About(Kind, Option<StoredId>, Action),
+    /// The same three for Message Batches.
+    CreateMessages,
+    ListMessages,
+    AboutMessages(Option<StoredId>, Action),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,6 +34,9 @@ types::text_enum! { Action {
 impl Call {
     /// `None` for other paths. The error has the methods that this one allows.
     pub fn parse(method: &str, path: &str) -> Option<Result<Self, &'static str>> {
+        if let Some(rest) = path.strip_prefix(messages::PATH) {
+            return Self::parse_messages(method, rest);
+        }
         let mut parts = path.strip_prefix("/v1/")?.splitn(3, '/');
         let (kind, parse_id): (_, fn(&str) -> _) = match parts.next()? {
             "files" => (Kind::File, file::parse_id),
@@ -54,5 +61,28 @@ impl Call {
             _ => return None,
         };
         Some(action.map(|(id, action)| Self::About(kind, parse_id(id), action)))
+    }
+
+    fn parse_messages(method: &str, rest: &str) -> Option<Result<Self, &'static str>> {
+        if rest.is_empty() {
+            return Some(match method {
+                "GET" => Ok(Self::ListMessages),
+                "POST" => Ok(Self::CreateMessages),
+                _ => Err("GET, POST"),
+            });
+        }
+        let mut parts = rest.strip_prefix('/')?.splitn(2, '/');
+        let id = messages::parse_id(parts.next()?);
+        let action = match (parts.next(), method) {
+            (None, "GET") => Ok(Action::Show),
+            (None, "DELETE") => Ok(Action::Delete),
+            (None, _) => Err("GET, DELETE"),
+            (Some("results"), "GET") => Ok(Action::Download),
+            (Some("results"), _) => Err("GET"),
+            (Some("cancel"), "POST") => Ok(Action::Cancel),
+            (Some("cancel"), _) => Err("POST"),
+            (Some(_), _) => return None,
+        };
+        Some(action.map(|action| Self::AboutMessages(id, action)))
     }
 }

@@ -5,6 +5,7 @@ use openai::BadRequest;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::time::Duration;
+use types::intent::Revision;
 use types::{KeyId, StoredId, UnixMs};
 
 /// The stored form. Fields may be added.
@@ -18,6 +19,8 @@ pub struct File {
     pub expires: UnixMs,
     /// The key that has stored it. Earlier releases have not said who it belongs to.
     pub key: Option<KeyId>,
+    /// The expiry and the revision in its first marker. Earlier releases have not noted them.
+    pub marked: Option<(UnixMs, Revision)>,
 }
 
 /// The form of `expires_after`.
@@ -69,7 +72,12 @@ impl Form {
     }
 
     /// Its tenant keeps it until `end` at most.
-    pub fn into_file(self, id: StoredId, key: KeyId, end: UnixMs) -> Result<File, BadRequest> {
+    pub fn into_file(
+        self,
+        id: StoredId,
+        key: KeyId,
+        (end, revision): (UnixMs, Revision),
+    ) -> Result<File, BadRequest> {
         let get = |wanted| {
             self.fields
                 .iter()
@@ -88,7 +96,15 @@ impl Form {
         };
         let filename =
             self.filename.ok_or(BadRequest::OutOfRange { param: "file", expected: "a part of the form" })?;
-        Ok(File { id, filename, purpose, bytes: self.bytes, expires, key: Some(key) })
+        Ok(File {
+            id,
+            filename,
+            purpose,
+            bytes: self.bytes,
+            expires,
+            key: Some(key),
+            marked: Some((end, revision)),
+        })
     }
 }
 

@@ -41,6 +41,10 @@ pub struct Order {
     pub response: Option<Terms>,
     /// The last entry, once the job has ended. It spares readers the search for that.
     pub end: Option<State>,
+    /// The expiry in its first marker. `None` if an earlier release has written this.
+    pub until: Option<UnixMs>,
+    /// Set for a Message Batch, whose requests are counted and checked when it is created.
+    pub lines: Option<u32>,
 }
 
 /// Where a job was admitted, and by what right.
@@ -109,14 +113,20 @@ pub struct State {
     pub lines: u32,
     pub model: Option<String>,
     pub faults: Vec<Fault>,
+    /// Its models existed when it was validated. So one that is missing later is no fault of a line.
+    pub has_known_models: bool,
     /// The lines that have a result, as sorted ranges that do not touch.
     pub done: Vec<[u32; 2]>,
     pub completed: u32,
     pub failed: u32,
+    /// Of the failed ones, those that have not run for these two reasons.
+    pub cancelled: u32,
+    pub expired: u32,
     /// Some of them have not run, because the window has ended.
     pub is_expired: bool,
     /// Input, cached input and output.
     pub tokens: [u64; 3],
+    pub reasoning_tokens: u64,
     pub result_bytes: u64,
     pub waits_for: Option<String>,
     pub expected_end: Option<UnixMs>,
@@ -130,7 +140,7 @@ pub struct State {
 
 impl NewBatch {
     /// The order has the id of its input, until the caller has one for it.
-    pub fn into_order(self, input: StoredId, key: KeyId, revision: Revision) -> Result<Order, BadRequest> {
+    pub fn into_order(self, input: StoredId, key: KeyId) -> Result<Order, BadRequest> {
         let Self { endpoint, completion_window, metadata, output_expires_after, .. } = self;
         let fits =
             |(name, value): (&String, &String)| name.chars().count() <= 64 && value.chars().count() <= 512;
@@ -151,38 +161,36 @@ impl NewBatch {
         }
         let output_lifetime =
             output_expires_after.map(|it| it.lifetime("output_expires_after")).transpose()?;
-        Ok(Order {
-            id: input.clone(),
-            key,
-            revision,
-            subject: None,
-            arrival: None,
-            endpoint,
-            input,
-            metadata,
-            output_lifetime,
-            response: None,
-            end: None,
-        })
+        Ok(Order { metadata, output_lifetime, ..Order::new(input, key, endpoint) })
     }
 }
 
 impl Order {
-    pub fn for_response(id: StoredId, key: KeyId, revision: Revision, terms: Terms) -> Self {
-        let (endpoint, input, response) = ("/v1/responses".to_owned(), id.clone(), Some(terms));
+    /// Its id is also that of its input. Its revision is set when it is stored.
+    pub fn new(id: StoredId, key: KeyId, endpoint: String) -> Self {
         Self {
+            input: id.clone(),
             id,
             key,
-            revision,
+            revision: Revision::default(),
             subject: None,
             arrival: None,
             endpoint,
-            input,
             metadata: None,
             output_lifetime: None,
-            response,
+            response: None,
             end: None,
+            until: None,
+            lines: None,
         }
+    }
+
+    pub fn for_response(id: StoredId, key: KeyId, terms: Terms) -> Self {
+        Self { response: Some(terms), ..Self::new(id, key, "/v1/responses".to_owned()) }
+    }
+
+    pub fn is_message_batch(&self) -> bool {
+        self.endpoint == crate::messages::ENDPOINT
     }
 
     /// The size of the events that it has with this state. They can repeat a whole prompt.
@@ -219,7 +227,7 @@ impl Order {
                 "input_tokens": input,
                 "input_tokens_details": {"cached_tokens": cached},
                 "output_tokens": output,
-                "output_tokens_details": {"reasoning_tokens": 0},
+                "output_tokens_details": {"reasoning_tokens": state.reasoning_tokens},
                 "total_tokens": input.saturating_add(output),
             },
             "metadata": self.metadata,
@@ -232,6 +240,12 @@ impl Order {
 
     pub fn for_operator(&self, tenant: TenantName, state: State) -> Batch {
         let is_running = state.status == Status::InProgress;
+        let waits_for = match state.status {
+            status if status.has_ended() => None,
+            _ if state.runner.is_none() => Some("an edge in its tenant's regions".to_owned()),
+            Status::InProgress => state.waits_for,
+            _ => None,
+        };
         Batch {
             id: self.id.clone(),
             tenant,
@@ -245,7 +259,7 @@ impl Order {
             output_tokens: state.tokens[2],
             edge: state.edge,
             takeovers: state.takeovers,
-            waits_for: state.waits_for.filter(|_| is_running),
+            waits_for,
             expected_end_unix_ms: state.expected_end.filter(|_| is_running),
             expires_unix_ms: self.expires(),
         }

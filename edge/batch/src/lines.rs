@@ -15,6 +15,8 @@ pub struct Splitter {
     scanned: usize,
     number: u64,
     is_too_long: bool,
+    /// For a file of results, whose lines were bounded when they were written.
+    is_unbounded: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -47,10 +49,39 @@ pub struct Validation {
     ids: BTreeSet<String>,
     faults: Vec<Fault>,
     lines: u32,
-    model: Option<String>,
+    models: Vec<(String, u64)>,
 }
 
+/// A file whose lines are all well formed.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Valid {
+    pub lines: u32,
+    /// Each with the first line that names it.
+    pub models: Vec<(String, u64)>,
+}
+
+/// Why lines get a result without having run: a code and its message.
+pub type Reason = (&'static str, &'static str);
+
 impl Splitter {
+    pub fn unbounded() -> Self {
+        Self { is_unbounded: true, ..Self::default() }
+    }
+
+    /// The bytes that are not part of a returned line yet.
+    pub fn unread_bytes(&self) -> usize {
+        self.unread.len() - self.begin
+    }
+
+    /// Frees them. Returns how many there were, since they have to be pushed again.
+    pub fn rewind(&mut self) -> usize {
+        let bytes = self.unread_bytes();
+        self.unread = Vec::new();
+        self.begin = 0;
+        self.scanned = 0;
+        bytes
+    }
+
     pub fn push(&mut self, bytes: &[u8]) {
         self.unread.drain(..self.begin);
         self.scanned -= std::mem::take(&mut self.begin);
@@ -66,7 +97,7 @@ impl Splitter {
     pub fn next_line(&mut self) -> Option<Line<'_>> {
         loop {
             let Some(at) = memchr::memchr(b'\n', &self.unread[self.scanned..]) else {
-                if self.unread.len() - self.begin > LINE_BYTES_MAX {
+                if self.unread_bytes() > LINE_BYTES_MAX && !self.is_unbounded {
                     (self.unread, self.begin, self.is_too_long) = (Vec::new(), 0, true);
                 }
                 self.scanned = self.unread.len();
@@ -76,7 +107,8 @@ impl Splitter {
             (self.begin, self.scanned, self.number) = (end + 1, end + 1, self.number + 1);
             // Files that were joined have one at the start of each.
             begin += if self.unread[begin..end].starts_with(BOM) { BOM.len() } else { 0 };
-            let is_too_long = std::mem::take(&mut self.is_too_long) || end - begin > LINE_BYTES_MAX;
+            let is_too_long =
+                std::mem::take(&mut self.is_too_long) || end - begin > LINE_BYTES_MAX && !self.is_unbounded;
             if is_too_long || !self.unread[begin..end].trim_ascii().is_empty() {
                 return Some(Line {
                     number: self.number,
@@ -171,10 +203,24 @@ impl Validation {
                 Some(line.fault("too_many_lines", None, "a batch has at most 50,000 lines"))
             }
             Ok(Request { custom_id, model, .. }) => {
-                self.model.get_or_insert_with(|| model.chars().take(SHOWN_CHARS_MAX).collect());
-                (!self.ids.insert(custom_id)).then(|| {
-                    line.fault("duplicate_custom_id", Some("custom_id"), "an earlier line has this custom_id")
-                })
+                let model = String::from_iter(model.chars().take(SHOWN_CHARS_MAX));
+                let is_new = self.models.iter().all(|(known, _)| *known != model);
+                if !self.ids.insert(custom_id) {
+                    Some(line.fault(
+                        "duplicate_custom_id",
+                        Some("custom_id"),
+                        "an earlier line has this custom_id",
+                    ))
+                } else if is_new && self.models.len() == MODELS_MAX {
+                    Some(line.fault(
+                        "invalid_value",
+                        Some("body.model"),
+                        "a batch names at most 1,000 models",
+                    ))
+                } else {
+                    self.models.extend(is_new.then_some((model, line.number)));
+                    None
+                }
             }
             Err(fault) => Some(fault),
         };
@@ -182,8 +228,7 @@ impl Validation {
         self.faults.len() < FAULTS_MAX && self.lines <= LINES_MAX
     }
 
-    /// The number of lines, and the model of the first.
-    pub fn finish(self) -> Result<(u32, String), Vec<Fault>> {
+    pub fn finish(self) -> Result<Valid, Vec<Fault>> {
         let empty = || {
             vec![Fault {
                 code: "empty_file".to_owned(),
@@ -192,10 +237,10 @@ impl Validation {
                 line: None,
             }]
         };
-        if self.faults.is_empty() {
-            self.model.map(|model| (self.lines, model)).ok_or_else(empty)
-        } else {
-            Err(self.faults)
+        match self {
+            Self { lines: 0, .. } => Err(empty()),
+            Self { faults, .. } if !faults.is_empty() => Err(faults),
+            Self { lines, models, .. } => Ok(Valid { lines, models }),
         }
     }
 }
@@ -211,30 +256,67 @@ pub fn response(
     let is_json = std::str::from_utf8(body).is_ok_and(|json| serde_json::from_str::<&RawValue>(json).is_ok());
     let text = (!is_json).then(|| json!(String::from_utf8_lossy(body)).to_string());
     let (custom_id, version) = (json!(custom_id), json!(version));
-    let mut line = format!(
+    let head = format!(
         r#"{{"id":"batch_req_{request_id}","custom_id":{custom_id},"response":{{"status_code":{status},"request_id":"{request_id}","rhumb_version":{version},"body":"#
-    )
-    .into_bytes();
-    // Within JSON, a line break is only ever space between its parts.
-    line.extend(
-        text.as_ref().map_or(body, String::as_bytes).iter().filter(|byte| !matches!(byte, b'\n' | b'\r')),
     );
-    line.extend(b"},\"error\":null}\n");
+    let mut line = Vec::with_capacity(head.len() + body.len() + END.len());
+    push_on_one_line(&mut line, head.as_bytes());
+    push_on_one_line(&mut line, text.as_ref().map_or(body, String::as_bytes));
+    line.extend(END);
     line
 }
 
 /// The result of one that has not.
 pub fn unrun(custom_id: &str, id: &str, (code, message): (&str, &str)) -> Vec<u8> {
     let error = json!({"code": code, "message": message});
-    let line = json!({"id": format!("batch_req_{id}"), "custom_id": custom_id, "response": Value::Null, "error": error});
-    format!("{line}\n").into()
+    let json = json!({"id": format!("batch_req_{id}"), "custom_id": custom_id, "response": Value::Null, "error": error});
+    let mut line = Vec::new();
+    push_on_one_line(&mut line, json.to_string().as_bytes());
+    line.push(b'\n');
+    line
 }
 
+/// The reasoning tokens that a chat or a response reports.
+pub fn reasoning_tokens(body: &[u8]) -> u64 {
+    #[derive(Deserialize)]
+    struct Body {
+        usage: Value,
+    }
+    if memchr::memmem::find(body, b"\"reasoning_tokens\"").is_none() {
+        return 0;
+    }
+    let usage = serde_json::from_slice::<Body>(body).map(|body| body.usage).unwrap_or_default();
+    let count = |details| usage[details]["reasoning_tokens"].as_u64();
+    count("completion_tokens_details").or_else(|| count("output_tokens_details")).unwrap_or(0)
+}
+
+/// Adds JSON without anything at which a client splits lines. A line break there is only ever space between its parts.
+/// Python's `splitlines` also splits at three characters that can only be in its strings.
+pub(crate) fn push_on_one_line(line: &mut Vec<u8>, mut json: &[u8]) {
+    while let Some(at) = json.iter().position(|byte| matches!(byte, b'\n' | b'\r' | 0xc2 | 0xe2)) {
+        line.extend_from_slice(&json[..at]);
+        let (instead, rest): (&[u8], _) = match &json[at..] {
+            [b'\n' | b'\r', rest @ ..] => (b"", rest),
+            [0xc2, 0x85, rest @ ..] => (b"\\u0085", rest),
+            [0xe2, 0x80, 0xa8, rest @ ..] => (b"\\u2028", rest),
+            [0xe2, 0x80, 0xa9, rest @ ..] => (b"\\u2029", rest),
+            other => other.split_at(1),
+        };
+        line.extend_from_slice(instead);
+        json = rest;
+    }
+    line.extend_from_slice(json);
+}
+
+pub const CANCELLED: Reason = ("batch_cancelled", "the batch was cancelled before this line had a result");
+pub const EXPIRED: Reason = ("batch_expired", "this line could not run within the completion window");
+const END: &[u8] = b"},\"error\":null}\n";
+const MODELS_MAX: usize = 1_000;
 const NOT_JSON: &str = "invalid_json_line";
 const BOM: &[u8] = b"\xef\xbb\xbf";
 /// The largest body of any request.
-const LINE_BYTES_MAX: usize = 32 << 20;
+pub const LINE_BYTES_MAX: usize = 32 << 20;
 const LINES_MAX: u32 = 50_000;
-const FAULTS_MAX: usize = 100;
+pub const FAULTS_MAX: usize = 100;
 const ID_BYTES_MAX: usize = 512;
 const SHOWN_CHARS_MAX: usize = 256;

@@ -13,13 +13,15 @@
 //! | `jobs/SHELF/ID/work/…` | a copy of its input, and the results of each entry, until it has ended |
 //! | `responses/SHELF/ID/…` | a background response, like a job. `data` has its input for later requests |
 //! | `active/SHELF/ID`, `…/responses.ID` | nothing. Edges look here for jobs to run |
+//! | `active/edges/…` | the [lease](crate::lease) of each edge that runs jobs |
+//! | `grace/OWNER` | the [grace period](crate::retention::Grace) of what a change has hidden |
 //! | `sizes/OWNER/ID/N.BYTES` | nothing. The size of a job at its entry `N`, since it has too many objects to list them |
 
 use crate::job::{self, Author};
 use crate::{file, response};
 use std::hash::{Hash, Hasher};
 use std::time::Duration;
-use types::intent::{Policy, Revision};
+use types::intent::Revision;
 use types::{Owner, Principal, StoredId, UnixMs};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -124,7 +126,7 @@ impl Item {
         Some(Self { owner, subject, kind, id: id.parse().ok()? })
     }
 
-    /// When it is gone, if its tenant keeps files for this long.
+    /// When it is gone at the latest, if its tenant keeps files for this long.
     pub fn end(&self, keep: Duration) -> UnixMs {
         // A job outlives its window, in which it may still be running.
         self.id.created() + keep + if self.kind == Kind::File { Duration::ZERO } else { job::WINDOW }
@@ -143,14 +145,6 @@ impl Marker {
         let kind = Kind::ALL.into_iter().find(|it| it.as_str() == kind)?;
         let item = Item { owner, subject, kind, id: id.parse().ok()? };
         Some(Self { item, until: UnixMs(until.parse().ok()?), revision: Revision(revision.parse().ok()?) })
-    }
-
-    /// `known` is the revision of the intent that has this policy for its owner, or none. An edge that is behind the one
-    /// which has stored the item would take a new tenant for a removed one.
-    pub fn is_due(&self, policy: Option<&Policy>, known: Option<Revision>, now: UnixMs) -> bool {
-        let keep = policy.and_then(|policy| policy.keeps_files_in(&self.item.id.region));
-        self.until <= now
-            || known >= Some(self.revision) && keep.is_none_or(|keep| self.item.end(keep) <= now)
     }
 }
 
@@ -183,6 +177,11 @@ fn on_shelf<'a>(name: &'a str, directory: &str) -> Option<(Owner, Option<Princip
     }
 }
 
+/// The item that an object belongs to, for any name outside of the index.
+pub fn id_in(name: &str) -> Option<StoredId> {
+    name.split('/').skip(2).find_map(|part| part.strip_prefix(RESPONSE).unwrap_or(part).parse().ok())
+}
+
 /// The number of the entry that a part claims to belong to.
 pub fn number_of_part(name: &str) -> Option<u64> {
     name.rsplit_once('/')?.1.split_once('-')?.0.parse().ok()
@@ -193,6 +192,7 @@ pub const RESULTS: [&str; 2] = ["output", "error"];
 pub const FILES: &str = "files";
 pub const INDEX: &str = "index";
 pub const ACTIVE: &str = "active";
+pub const GRACE: &str = "grace";
 pub const SIZES: &str = "sizes";
 pub const DATA: &str = "data";
 pub const ABOUT: &str = "about";

@@ -1,14 +1,19 @@
 //! One page of a list of files or batches.
 
+use crate::messages;
 use openai::BadRequest;
 use serde_json::{Value, json};
+use std::cmp::Ordering;
 use types::StoredId;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Page {
     pub limit: usize,
-    after: Option<StoredId>,
-    is_ascending: bool,
+    /// The page begins after this id, in its order.
+    pub after: Option<StoredId>,
+    pub is_ascending: bool,
+    /// It is read in ascending order, and shown in descending order.
+    is_reversed: bool,
 }
 
 impl Page {
@@ -27,6 +32,7 @@ impl Page {
         Ok(Self {
             limit: limit.ok_or(bad("limit", "at least 1, and at most 10,000 files or 100 batches"))?,
             after: after.transpose()?,
+            is_reversed: false,
             is_ascending: match get("order").as_deref() {
                 None | Some("desc") => false,
                 Some("asc") => true,
@@ -35,23 +41,34 @@ impl Page {
         })
     }
 
-    /// The ids from its start on, in its order.
-    pub fn candidates(&self, mut ids: Vec<StoredId>) -> Vec<StoredId> {
-        ids.retain(|id| {
-            self.after.as_ref().is_none_or(|after| id != after && (id > after) == self.is_ascending)
-        });
-        ids.sort();
-        ids.dedup();
-        if !self.is_ascending {
-            ids.reverse();
+    /// The same for Anthropic's API, whose lists always show the newest first.
+    pub fn parse_messages(get: impl Fn(&str) -> Option<String>) -> Result<Self, BadRequest> {
+        let bad = |param, expected| BadRequest::OutOfRange { param, expected };
+        let id = |param| {
+            get(param).map(|id| messages::parse_id(&id).ok_or(bad(param, "an id of this list"))).transpose()
+        };
+        let limit = get("limit")
+            .map_or(Some(20), |limit| limit.parse().ok().filter(|limit| (1..=1_000).contains(limit)));
+        let limit = limit.ok_or(bad("limit", "from 1 to 1,000"))?;
+        match (id("after_id")?, id("before_id")?) {
+            (Some(_), Some(_)) => Err(bad("before_id", "absent if there is an after_id")),
+            (after, None) => Ok(Self { limit, after, is_ascending: false, is_reversed: false }),
+            (None, after) => Ok(Self { limit, after, is_ascending: true, is_reversed: true }),
         }
-        ids
+    }
+
+    /// How two ids follow each other in it.
+    pub fn compare(&self, one: &StoredId, other: &StoredId) -> Ordering {
+        if self.is_ascending { one.cmp(other) } else { other.cmp(one) }
     }
 
     /// `items` has one more than the limit, if there is one.
     pub fn for_client(&self, items: &[Value]) -> Value {
-        let data = &items[..items.len().min(self.limit)];
-        let id = |item: Option<&Value>| item.map(|item| item["id"].clone());
+        let mut data = Vec::from_iter(items.iter().take(self.limit));
+        if self.is_reversed {
+            data.reverse();
+        }
+        let id = |item: Option<&&Value>| item.map(|item| item["id"].clone());
         json!({"object": "list", "data": data, "first_id": id(data.first()), "last_id": id(data.last()), "has_more": items.len() > data.len()})
     }
 }

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use types::StoredId;
 use types::intent::Limits;
+use types::{StoredId, UnixMs};
 
 /// What its order says about it. Like all types here, this is a stored form. Fields may be added.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,6 +27,8 @@ pub struct Terms {
     /// All limits of its subject. With a window, only those of a batch apply.
     pub subject_limits: Option<Limits>,
     pub cache_control: Option<String>,
+    /// How long its tenant kept files when it was created.
+    pub keep: Option<Duration>,
 }
 
 /// A background response that has been read, and is not stored yet.
@@ -69,6 +71,18 @@ impl Terms {
         self.window.unwrap_or(WAIT_MAX)
     }
 
+    /// When it is gone, if its tenant keeps files for this long. It has an hour to end after its time to begin.
+    pub fn until(&self, id: &StoredId, state: &State, keep: Duration) -> UnixMs {
+        let at_first = id.created() + keep.max(self.wait_max() + RUN_TIME);
+        self.until_after(state).map_or(at_first, |until| until.min(at_first))
+    }
+
+    /// When it is gone at the latest, once it has ended.
+    pub fn until_after(&self, state: &State) -> Option<UnixMs> {
+        let ended = state.times.get(&state.status).filter(|_| state.status.has_ended())?;
+        Some(*ended + if self.is_stored { self.keep? } else { UNSTORED_KEPT })
+    }
+
     /// The same for one that has begun, and has lost its engine.
     pub fn pause_max(&self) -> Duration {
         self.window.unwrap_or(PAUSE_MAX)
@@ -85,10 +99,11 @@ impl Terms {
         if let Some(fields) = response.as_object_mut() {
             fields.extend([("status".into(), status.into()), ("error".into(), error)]);
         }
-        let event =
-            json!({"type": format!("response.{status}"), "sequence_number": first, "response": response});
+        // The API has no event of its own for a cancellation.
+        let kind = if state.status == Status::Cancelling { "response.incomplete" } else { "response.failed" };
+        let event = json!({"type": kind, "sequence_number": first, "response": response});
         Part {
-            events: Events { first, text: format!("event: response.{status}\ndata: {event}{END}") },
+            events: Events { first, text: format!("event: {kind}\ndata: {event}{END}") },
             checkpoint: Value::Null,
         }
     }
@@ -121,6 +136,7 @@ impl NewResponse {
             opening: Events::new(0, &opening),
             subject_limits: None,
             cache_control: None,
+            keep: None,
         };
         let input = serde_json::to_vec(&Input::new(body, earlier)).expect("the keys of its maps are text");
         Ok((Self { id, terms, input, items: input_to_keep }, translated))
@@ -188,7 +204,8 @@ pub const PREFIX: &str = "resp_";
 /// Those of a tenant in one store that have not ended.
 pub const ACTIVE_MAX: usize = 1_000;
 /// With `store: false`, its client has this long after the end to read it.
-pub const UNSTORED_KEPT: Duration = Duration::from_mins(10);
+const UNSTORED_KEPT: Duration = Duration::from_mins(10);
 const WAIT_MAX: Duration = Duration::from_hours(1);
+const RUN_TIME: Duration = Duration::from_hours(1);
 const PAUSE_MAX: Duration = Duration::from_mins(10);
 const END: &str = "\n\n";

@@ -4,7 +4,7 @@ use crate::names::{Item, Kind, Marker, Size};
 use crate::totals::Totals;
 use proptest::prelude::*;
 use serde_json::{Value, json};
-use types::intent::{Policy, Revision};
+use types::intent::Revision;
 use types::{KeyId, Owner, Principal, StoredId, SubjectId, UnixMs};
 
 const URL: &str = "/v1/embeddings";
@@ -26,7 +26,7 @@ fn validate(file: &[u8], at_once: usize) -> Result<u32, Vec<String>> {
         }
     }
     let shown = |fault: lines::Fault| format!("{} {}", fault.line.unwrap_or(0), fault.code);
-    validation.finish().map(|(lines, _)| lines).map_err(|faults| faults.into_iter().map(shown).collect())
+    validation.finish().map(|valid| valid.lines).map_err(|faults| faults.into_iter().map(shown).collect())
 }
 
 #[test]
@@ -113,24 +113,25 @@ fn a_tenant_has_its_files_and_the_latest_size_of_each_job_that_exists() {
 }
 
 #[test]
-fn only_an_edge_that_knows_enough_erases_before_the_time() {
-    let marker = marker(Kind::File, 255, None);
-    assert_eq!(Marker::parse(&marker.name()).as_ref(), Some(&marker));
-    for (policy, known, now, is_due) in [
-        (json!(null), Some(19), 8_999, false),
-        (json!(null), None, 8_999, false),
-        (json!(null), None, 9_000, true),
-        (json!(null), Some(20), 6, true),
-        (json!({"name": "p", "keep_files_seconds": 2}), Some(20), 2_004, false),
-        (json!({"name": "p", "keep_files_seconds": 2}), Some(20), 2_005, true),
-        (json!({"name": "p", "keep_files_seconds": 2, "regions": ["us"]}), Some(21), 6, true),
+fn an_edge_of_an_earlier_release_takes_no_lease_for_a_job() {
+    let lease = crate::lease::LeaseName { session: 7, beat: 2, generation: 1 };
+    assert_eq!(crate::lease::LeaseName::parse(&lease.name()), Some(lease));
+    assert_eq!(Item::from_active(&lease.name()), None);
+}
+
+#[test]
+fn results_have_no_character_at_which_python_splits_lines() {
+    let text = "a\u{85}b\u{2028}c\u{2029}d\u{2026}\u{a0}";
+    for line in [
+        crate::lines::response(text, "r", 200, None, format!("{{\r\n\"text\": \"{text}\"}}").as_bytes()),
+        crate::lines::unrun(text, "r", crate::lines::EXPIRED),
     ] {
-        let read: Option<Policy> = serde_json::from_value(policy.clone()).unwrap();
-        assert_eq!(
-            marker.is_due(read.as_ref(), known.map(Revision), UnixMs(now)),
-            is_due,
-            "{policy} {known:?} {now}"
-        );
+        for line in
+            [crate::messages::result(&line).unwrap(), line].map(|line| String::from_utf8(line).unwrap())
+        {
+            assert!(!line.trim_end().contains(['\n', '\r', '\u{85}', '\u{2028}', '\u{2029}']), "{line}");
+            assert_eq!(serde_json::from_str::<serde_json::Value>(&line).unwrap()["custom_id"], text);
+        }
     }
 }
 

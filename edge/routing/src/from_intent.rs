@@ -96,7 +96,10 @@ impl<'a> Builder<'a> {
             | Resource::Certificate(_)
             | Resource::Acme(_)
             | Resource::Guard(_)
-            | Resource::Issuer(_) => {}
+            | Resource::Issuer(_)
+            | Resource::FormerStore(_)
+            | Resource::Erasure(_)
+            | Resource::Adoption(_) => {}
         }
     }
 
@@ -298,6 +301,7 @@ mod tests {
             longitude_e6: 0,
             guards: Default::default(),
             store: None,
+            grace_seconds: None,
         })
     }
 

@@ -90,6 +90,7 @@ mod tests {
                     longitude_e6,
                     guards: Default::default(),
                     store: None,
+                    grace_seconds: None,
                 }),
                 Resource::Zone(types::intent::Zone {
                     region: region.parse().unwrap(),

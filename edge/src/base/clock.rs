@@ -1,6 +1,7 @@
 //! The clock that the edge's decisions use. Nothing else reads the time for them.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use time::OffsetDateTime;
 use types::{Monotonic, UnixMs};
 
 #[derive(Debug, Clone, Copy)]
@@ -30,4 +31,11 @@ impl Clock {
         let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         UnixMs(u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX))
     }
+}
+
+/// A time as Anthropic's API writes it.
+pub(crate) fn rfc3339(at: UnixMs) -> String {
+    let at = OffsetDateTime::from_unix_timestamp((at.0 / 1000) as i64).unwrap_or(OffsetDateTime::UNIX_EPOCH);
+    let (hour, minute, second) = at.to_hms();
+    format!("{}T{hour:02}:{minute:02}:{second:02}Z", at.date())
 }

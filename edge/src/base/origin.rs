@@ -75,7 +75,7 @@ impl Origin {
     /// Notes that it has a slot at a server, so that the next line of its batch may wait for one.
     pub(crate) fn note_slot(&self) {
         if let Some(line) = self.line() {
-            line.stop_waiting();
+            line.note_slot();
         }
     }
 

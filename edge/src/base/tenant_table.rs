@@ -4,6 +4,7 @@
 //! for each request, so a policy of many tenants changes in one place.
 
 pub(crate) mod buckets;
+mod retention;
 mod row;
 pub(crate) mod subject;
 
@@ -44,6 +45,8 @@ struct Rows {
     revoked: HashSet<KeyRow>,
     tenants: HashSet<TenantRow>,
     policies: HashSet<PolicyRow>,
+    /// How many of them let tenants keep files.
+    keeping_policies: usize,
     private_models: PrivateModels,
     /// `None` in a cluster without guards, for the same reason.
     guards: Option<Arc<GuardTable>>,
@@ -313,7 +316,10 @@ impl Rows {
                         self.revoked.retain(|key| key.tenant != *name);
                     }
                 }
-                Event::Delete(ResourceId::Policy(name)) => drop(self.policies.remove(name)),
+                Event::Delete(ResourceId::Policy(name)) => {
+                    let before = self.policies.take(name);
+                    self.count_keeping(before.as_deref(), None);
+                }
                 Event::Delete(ResourceId::Model(name)) => self.set_private(name, false),
                 Event::Delete(ResourceId::Guard(name)) => drop(self.guards().by_name.remove(name)),
                 Event::Delete(ResourceId::Region(name)) => self.set_guards(name, &[]),
@@ -332,7 +338,10 @@ impl Rows {
                     | ResourceId::DnsKey(..)
                     | ResourceId::Certificate(_)
                     | ResourceId::Acme(_)
-                    | ResourceId::Issuer(_),
+                    | ResourceId::Issuer(_)
+                    | ResourceId::FormerStore(..)
+                    | ResourceId::Erasure(_)
+                    | ResourceId::Adoption(_),
                 ) => {}
             }
         }
@@ -354,7 +363,10 @@ impl Rows {
         match &stored.resource {
             Resource::Key(_) => drop(KeyRow::from_stored(stored).map(|row| self.keys.replace(row))),
             Resource::Tenant(_) => drop(TenantRow::from_stored(stored).map(|row| self.tenants.replace(row))),
-            Resource::Policy(_) => drop(PolicyRow::from_stored(stored).map(|row| self.policies.replace(row))),
+            Resource::Policy(policy) => {
+                let before = PolicyRow::from_stored(stored).and_then(|row| self.policies.replace(row));
+                self.count_keeping(before.as_deref(), Some(policy));
+            }
             Resource::Model(model) => self.set_private(&model.name, model.private),
             Resource::Region(region) => self.set_guards(&region.name, &region.guards),
             Resource::Guard(guard) => {
@@ -376,7 +388,10 @@ impl Rows {
             | Resource::DnsKey(_)
             | Resource::Certificate(_)
             | Resource::Acme(_)
-            | Resource::Issuer(_) => {}
+            | Resource::Issuer(_)
+            | Resource::FormerStore(_)
+            | Resource::Erasure(_)
+            | Resource::Adoption(_) => {}
         }
     }
 

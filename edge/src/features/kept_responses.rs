@@ -11,6 +11,7 @@ use crate::base::refusal::Refusal;
 use crate::base::tenant_table::Caller;
 use bytes::Bytes;
 use client::responses::remote::Unreachable;
+use client::responses::store::{Retention, RetentionRules};
 use client::responses::{Items, ItemsId, SWEEP_EVERY};
 use openai::responses::{Earlier, References};
 use std::sync::Arc;
@@ -67,7 +68,16 @@ impl Edge {
         loop {
             tokio::time::sleep(SWEEP_EVERY).await;
             let mut store = self.kept_responses.lock();
-            store.sweep(|owner| self.keeps_responses_for(owner), self.clock.uptime());
+            if store.bytes() > 0 {
+                let grace = self.stores.grace(&self.region);
+                let wall = self.stores.clocks(self.clock.wall()).earlier;
+                let orders = self.stores.orders();
+                let rules = RetentionRules { orders: &orders, grace, wall };
+                let retention = |owner: &Owner| {
+                    Retention::new(owner, &self.region, self.keeps_responses_for(owner), &rules)
+                };
+                store.sweep(retention, self.clock.uptime());
+            }
             self.metrics.kept_response_bytes.set(store.bytes().try_into().unwrap_or(i64::MAX));
         }
     }

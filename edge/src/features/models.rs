@@ -10,7 +10,6 @@ use openai::messages::models as anthropic;
 use openai::models::{Model, ModelList};
 use serde::Serialize;
 use std::collections::BTreeSet;
-use time::OffsetDateTime;
 use types::{ModelName, UnixMs};
 
 pub(crate) async fn list(
@@ -63,8 +62,5 @@ fn openai_model((name, created): (&str, UnixMs)) -> Model {
 }
 
 fn anthropic_model((name, created): (&str, UnixMs)) -> anthropic::Model<'_> {
-    let created =
-        OffsetDateTime::from_unix_timestamp((created.0 / 1000) as i64).unwrap_or(OffsetDateTime::UNIX_EPOCH);
-    let (hour, minute, second) = created.to_hms();
-    anthropic::Model::new(name, format!("{}T{hour:02}:{minute:02}:{second:02}Z", created.date()))
+    anthropic::Model::new(name, crate::base::clock::rfc3339(created))
 }

@@ -9,9 +9,11 @@ pub(crate) mod server_tests;
 use crate::Edge;
 use crate::base::network::round_trips::Distances;
 use crate::base::network::tls::Certificates;
+use crate::features::batches::jobs::Jobs;
 use crate::process::admin::other_edges::{NoExplanation, OtherEdges};
 use crate::process::intent::FollowerStates;
 use axum::Router;
+use axum::extract::RawQuery;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
 use axum::http::{StatusCode, header};
@@ -27,6 +29,7 @@ use types::admin::dns::ROUND_TRIPS_PATH;
 use types::admin::limits::LIMITS_PATH;
 use types::admin::request::{Filter, Only, REQUESTS_PATH};
 use types::admin::route::RouteQuery;
+use types::admin::stores::{EdgeJobs, JOBS_PATH};
 use types::admin::traffic::TRAFFIC_PATH;
 
 /// What the pages show.
@@ -38,6 +41,7 @@ pub(crate) struct Pages {
     pub(crate) follower_states: FollowerStates,
     pub(crate) public: Option<Arc<Certificates>>,
     pub(crate) distances: Arc<Distances>,
+    pub(crate) jobs: Arc<Jobs>,
 }
 
 /// The query of `/requests/{id}`.
@@ -59,6 +63,7 @@ pub(crate) fn routes(pages: Pages) -> Router {
         .route("/requests/{id}", get(request))
         .route(LIMITS_PATH, get(limits))
         .route(BATCHES_PATH, get(batches))
+        .route(JOBS_PATH, get(jobs))
         .route("/route", get(route))
         .route("/running", get(running))
         .route("/unreachable", get(unreachable))
@@ -117,6 +122,15 @@ async fn batches(
         }
         Err(unreadable) => refused(StatusCode::BAD_REQUEST, unreadable.body_text(), "invalid_query"),
     }
+}
+
+async fn jobs(State(pages): State<Arc<Pages>>, RawQuery(query): RawQuery) -> Response {
+    let mut page = EdgeJobs { running: pages.jobs.by_sender(), ..EdgeJobs::default() };
+    if query.as_deref() == Some("intent=true") {
+        page.owners = pages.edge.tenants.newest_with_files();
+        page.stores = pages.edge.stores.named();
+    }
+    json(StatusCode::OK, proto::json::text(&page))
 }
 
 async fn limits(State(pages): State<Arc<Pages>>) -> Response {

@@ -72,6 +72,7 @@ fn demand(edge: &Arc<Edge>, golden: &Arc<Schedule>, evaluations: &Evaluations) -
         evaluations,
         shared,
         alike,
+        stores: Some(edge.stores.report(edge.leaving.is_cancelled())),
     })
 }
 

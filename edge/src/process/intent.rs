@@ -57,10 +57,11 @@ pub(crate) fn open(
         Ok(())
     });
     let tenants = consumer(edge, TENANTS, |edge, snapshot, changed| {
+        let changes_retention = edge.tenants.is_retention_changed_by(changed);
         edge.tenants.take(snapshot, changed).inspect(|()| {
             edge.quotas.follow(changed);
             edge.issuers.follow(snapshot, changed);
-            edge.stores.follow(snapshot, changed);
+            edge.stores.follow(snapshot, changed, changes_retention);
         })
     });
     let followers = Followers {

@@ -94,16 +94,19 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
     let (tried, settings) = (edge.clone(), config.clone());
     let (drain, balancers) = (edge.drain.clone(), config.balancers.clone());
     let listener = Listener::new(edge.clone(), metrics, drain, balancers, config.idle, workers);
+    let [_, (_, tenants)] = followers.states();
+    edge.stores.follower.get_or_init(|| tenants);
+    let name = format!("{}/{}", config.region, config.name);
+    let jobs = Jobs::new(edge.clone(), name.clone(), listener.connections.clone());
     let pages = Pages {
         edge: edge.clone(),
-        name: format!("{}/{}", config.region, config.name),
+        name,
+        jobs: jobs.clone(),
         other_edges: OtherEdges::new(config.other_edges),
         follower_states: followers.states(),
         public: public.clone(),
         distances: listener.distances.clone(),
     };
-    let [_, (_, tenants)] = followers.states();
-    let jobs = Jobs::new(edge.clone(), pages.name.clone(), tenants, listener.connections.clone());
     let (stop, background) = (CancellationToken::new(), TaskTracker::new());
     // Also ends the background tasks if this start fails.
     let stop_on_drop = stop.clone().drop_guard();
@@ -270,6 +273,9 @@ async fn receive_reports(edge: Arc<Edge>, dialer: Dialer, voters: VoterList, sto
             health.briefed(&briefing, &edge.routing_table().unwrap_or_default(), now);
         }
         *edge.in_demand.lock() = briefing.in_demand;
+        if let Some(roster) = briefing.stores {
+            edge.stores.brief(roster);
+        }
         let servers = edge.servers.all();
         for (key, reading) in briefing.readings {
             servers

@@ -38,9 +38,25 @@ pub fn open(cloud: Cloud, bucket: &str, location: Option<&str>) -> Result<Arc<dy
     })
 }
 
+/// The same for a caller that deletes many objects with each request, and copes if that fails. `None` if the cloud cannot.
+pub fn open_for_bulk_deletes(
+    cloud: Cloud,
+    bucket: &str,
+    location: Option<&str>,
+) -> Result<Option<Arc<dyn ObjectStore>>> {
+    Ok(match cloud {
+        Cloud::Aws => {
+            let s3 = location.into_iter().fold(s3(bucket)?, AmazonS3Builder::with_region);
+            Some(Arc::new(s3.with_disable_bulk_delete(false).with_retry(RETRY).build()?))
+        }
+        Cloud::Google => None,
+        Cloud::Azure => Some(open(cloud, bucket, location)?),
+    })
+}
+
 /// With the settings and credentials of the environment.
 pub fn s3(bucket: &str) -> Result<AmazonS3Builder> {
-    // Some stores lack DeleteObjects, and Rhumb only deletes single objects.
+    // Some stores lack DeleteObjects.
     let s3 = AmazonS3Builder::from_env().with_bucket_name(bucket).with_disable_bulk_delete(true);
     let in_headers = [AmazonS3ConfigKey::AccessKeyId, AmazonS3ConfigKey::Token];
     if !in_headers.iter().filter_map(|key| s3.get_config_value(key)).all(|text| can_be_signed(&text)) {
@@ -121,5 +137,5 @@ const RETRY: RetryConfig = RetryConfig {
 const CONNECT_MAX: Duration = Duration::from_secs(5);
 /// S3 closes idle connections after a longer time.
 const IDLE_MAX: Duration = Duration::from_secs(15);
-/// One for each part of a file that is fetched in parallel.
-const IDLE_CONNECTIONS_MAX: usize = 4;
+/// An edge has this many requests at one store while it erases, or streams many background responses.
+const IDLE_CONNECTIONS_MAX: usize = 128;

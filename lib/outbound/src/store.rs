@@ -41,6 +41,19 @@ pub fn open(destination: &Destination) -> Result<Connected, OpenError> {
     open_at(&StoreUrl { destination: destination.clone(), location: None })
 }
 
+/// `None` unless it is a bucket that may take many deletions in one request.
+pub fn open_for_bulk_deletes(url: &StoreUrl) -> Option<Connected> {
+    match &url.destination {
+        #[cfg(feature = "buckets")]
+        Destination::Bucket { cloud, name, prefix } => {
+            let store =
+                crate::buckets::open_for_bulk_deletes(*cloud, name, url.location.as_deref()).ok()??;
+            Some((store, Path::parse(prefix).ok()?))
+        }
+        _ => None,
+    }
+}
+
 /// Copies a file into a store, in parts. It blocks while it reads, so it is only for commands.
 pub async fn upload((store, prefix): &Connected, name: &str, file: &std::path::Path) -> io::Result<()> {
     let (mut file, mut part) = (File::open(file)?, vec![0; PART_BYTES]);

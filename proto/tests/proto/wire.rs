@@ -77,6 +77,7 @@ fn resource() -> impl Strategy<Value = Resource> {
                     name,
                     latitude_e6,
                     longitude_e6,
+                    grace_seconds: u32::try_from(latitude_e6).ok(),
                     guards,
                     store: (latitude_e6 > 0).then(|| "s3://files/eu".to_owned()),
                 })

@@ -12,6 +12,7 @@ pub mod replicas;
 pub mod request;
 pub mod rollouts;
 pub mod route;
+pub mod stores;
 pub mod traffic;
 
 /// A word from a set that may grow. The writer's constants are not copied, since edges record some for each request.

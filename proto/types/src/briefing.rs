@@ -33,6 +33,23 @@ pub struct Briefing {
     pub suspects: Vec<NodeKey>,
     /// The models in its [`Shared::asks`] that have clients at any edge.
     pub in_demand: BTreeSet<ModelName>,
+    /// `None` like `roster`, and for an edge that is leaving.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stores: Option<StoreRoster>,
+}
+
+/// Who can watch and sweep the stores of regions, and which of those have jobs.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StoreRoster {
+    /// The position of the edge that is told among those of its region.
+    pub rank: usize,
+    /// The number of edges in all regions.
+    pub edges: usize,
+    /// The regions that have one.
+    pub regions: BTreeSet<RegionName>,
+    /// The regions in whose stores an edge knows of jobs.
+    pub busy: BTreeSet<RegionName>,
 }
 
 /// Who takes part in the watch. The default is an edge that is alone.

@@ -31,6 +31,7 @@ use std::fmt;
 /// | 21 | e7cc94a | `role` of servers; `prefill` of deployments; `adapter` of versions |
 /// | 22 | 266b735 | removals of guards, issuers, private models and guarded regions are remembered |
 /// | 23 | d508250 | `subjects_share` of policies; `suspended_subjects` of tenants; `audience_claim` and `ca` of issuers |
+/// | 24 | VERSION24 | erasures, adoptions and former stores; `grace_seconds` of regions |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
@@ -104,8 +105,10 @@ impl ClusterVersion {
     pub const GOVERNS_SUBJECTS: Self = Self(23);
     /// An issuer can have its own CA, and another claim for its audience.
     pub const ADAPTS_TO_ISSUERS: Self = Self(23);
+    /// Stored data is erased only on an order or after a grace period, and former stores are remembered.
+    pub const ORDERS_ERASURES: Self = Self(24);
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self(23);
+    pub const NEWEST: Self = Self(24);
     /// The first version in which members can be added and removed.
     pub const CHANGES_MEMBERS: Self = Self(2);
 

@@ -184,6 +184,9 @@ pub struct Demand {
     /// More `servers` in short: one view, and the other nodes of its region to which it applies. Empty once it is read.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub alike: Vec<(ServerView, Vec<NodeName>)>,
+    /// `None` from older edges, which watch and sweep every store.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stores: Option<crate::admin::stores::EdgeStores>,
 }
 
 impl Demand {

@@ -7,7 +7,8 @@ use std::fmt;
 use std::str::FromStr;
 
 /// The tenant that has stored something. A later one with the same name is another owner.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
+#[serde(try_from = "String", into = "String")]
 pub struct Owner {
     pub tenant: TenantName,
     pub created: UnixMs,
@@ -25,6 +26,17 @@ impl fmt::Display for Owner {
         write!(f, "{}.{}", self.tenant, self.created.0)
     }
 }
+
+impl FromStr for Owner {
+    type Err = BadId;
+
+    fn from_str(text: &str) -> Result<Self, BadId> {
+        Self::parse(text)
+            .ok_or(BadId { kind: "owner", shape: "a tenant's name, a dot and the time of its creation" })
+    }
+}
+
+crate::schema::text_schemas! { Owner, ".+[.][0-9]+", " A tenant's name and the time of its creation, as `rhumb store list` shows them."; }
 
 /// Identifies a request from the edge to the usage ledger. The edge generates it from 16 random bytes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
@@ -241,7 +253,7 @@ impl FromStr for ReplicaId {
     }
 }
 
-text_form! { StoredId RequestId SubjectId KeyId Principal }
+text_form! { Owner StoredId RequestId SubjectId KeyId Principal }
 debug_as_text! { StoredId RequestId SubjectId KeyId Principal ReplicaId }
 
 /// A text that is not a valid id.

@@ -11,6 +11,7 @@
 //! | [`domain`], [`dns_record`], [`domain_keys`] | the global name, its zone, and its keys and certificates |
 //! | [`guard`] | what checks prompts and responses |
 //! | [`issuer`] | whose tokens stand for API keys |
+//! | [`storage`] | former stores, and the orders to erase or adopt what tenants have stored |
 //! | [`resource_id`] | how a resource is named, for example `tenant/acme` |
 //! | [`kind_rules`], [`ties`] | the row of each kind, and how a resource is tied to others |
 //! | [`limits`], [`treatment`] | limits, and the choices of a policy |
@@ -49,6 +50,7 @@ pub mod scaler;
 pub mod scaling;
 pub mod since;
 pub mod split;
+pub mod storage;
 pub mod ties;
 pub mod treatment;
 pub mod version;
@@ -81,6 +83,7 @@ pub use rollout::{Evaluation, Finding, Golden, Milestone, Rollout, RolloutSettin
 pub use scaler::Scaler;
 pub use scaling::{Fixed, Scaling, Weights};
 pub use split::{Share, Split, Traffic};
+pub use storage::{Adoption, Erasure, ErasureKey, ErasureScope, FormerStore, StorageOrders};
 pub use treatment::{BadNearLimit, BadOnStale, EnginePriority, NearAction, NearLimit, OnStale, PromptCache};
 pub use version::{ModelFile, Version, VersionEngine};
 pub use write::{

@@ -38,6 +38,7 @@ impl Add<Duration> for Monotonic {
     PartialEq,
     Eq,
     PartialOrd,
+    Hash,
     Ord,
     serde::Serialize,
     serde::Deserialize,

@@ -53,7 +53,10 @@ pub fn add_to(catalog: Catalog) -> Catalog {
         | intent::Kind::Frontend
         | intent::Kind::DnsKey
         | intent::Kind::Certificate
-        | intent::Kind::Acme => catalog,
+        | intent::Kind::Acme
+        | intent::Kind::FormerStore
+        | intent::Kind::Erasure
+        | intent::Kind::Adoption => catalog,
     });
     catalog.ephemeral("rhumb_key", key::FullKey)
 }

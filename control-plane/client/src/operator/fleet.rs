@@ -30,6 +30,11 @@ impl Operator {
         self.show_fleet("plan").await
     }
 
+    /// Needs a leader.
+    pub async fn stores(&self) -> Result<types::admin::stores::Stores, OperatorError> {
+        self.show_fleet("stores").await
+    }
+
     pub async fn supply(&self) -> Result<Vec<Supply>, OperatorError> {
         self.show_fleet("supply").await
     }

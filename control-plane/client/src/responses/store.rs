@@ -7,7 +7,8 @@ use super::{Items, ItemsId, MESSAGE_BYTES_MAX};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
-use types::{Owner, RequestId};
+use types::intent::{ErasureScope, StorageOrders};
+use types::{Owner, RegionName, RequestId, UnixMs};
 
 /// Times are since any start.
 pub struct Store {
@@ -40,6 +41,43 @@ struct Queue {
     oldest_first: VecDeque<RequestId>,
     lists: BTreeMap<RequestId, (Duration, Bytes)>,
     bytes: usize,
+    /// How long its lists stay. That is longer than the policy says during a grace period.
+    kept_for: Duration,
+    /// What the policy has said since it became less than that, and since when.
+    narrowed: Option<(Duration, Duration)>,
+}
+
+/// What the intent says about the responses of one owner.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Retention {
+    /// Zero if it may have none.
+    pub keep: Duration,
+    /// How long what a change hides stays.
+    pub grace: Duration,
+    /// The time since an operator last ordered their erasure.
+    pub ordered_ago: Option<Duration>,
+}
+
+impl Retention {
+    /// `keep` is what the policy of the owner allows in this region.
+    pub fn new(
+        owner: &Owner,
+        region: &RegionName,
+        keep: Option<Duration>,
+        rules: &RetentionRules<'_>,
+    ) -> Self {
+        let order = rules.orders.latest_erasure(owner, ErasureScope::Responses, region);
+        let ago = |ordered: UnixMs| Duration::from_millis(rules.wall.0.saturating_sub(ordered.0));
+        let ordered_ago = order.map(|(_, stored)| ago(stored.created_unix_ms));
+        Self { keep: keep.unwrap_or_default(), grace: rules.grace, ordered_ago }
+    }
+}
+
+/// What all owners have in common at one sweep.
+pub struct RetentionRules<'a> {
+    pub orders: &'a StorageOrders,
+    pub grace: Duration,
+    pub wall: UnixMs,
 }
 
 impl Default for Store {
@@ -110,18 +148,18 @@ impl Store {
         all
     }
 
-    /// Erases what is older than its owner's policy says now, and all of owners for which `keep` returns `None`.
-    pub fn sweep(&mut self, keep: impl Fn(&Owner) -> Option<Duration>, now: Duration) {
-        let is_due = |queue: &Queue, keep| {
-            queue.oldest_first.front().is_some_and(|id| queue.lists[id].0 + keep <= now)
+    /// Erases what has expired, what an order covers, and what has been hidden for the grace period.
+    pub fn sweep(&mut self, retention: impl Fn(&Owner) -> Retention, now: Duration) {
+        let is_due = |queue: &Queue, age_max| {
+            queue.oldest_first.front().is_some_and(|id| queue.lists[id].0.saturating_add(age_max) <= now)
         };
-        let due = self.queues.iter().filter_map(|(id, queue)| {
-            let keep = keep(&id.0).unwrap_or_default();
-            is_due(queue, keep).then(|| (id.clone(), keep))
+        let due = self.queues.iter_mut().filter_map(|(id, queue)| {
+            let age_max = queue.follow(retention(&id.0), now);
+            is_due(queue, age_max).then(|| (id.clone(), age_max))
         });
-        for (id, keep) in due.collect::<Vec<_>>() {
+        for (id, age_max) in due.collect::<Vec<_>>() {
             self.change(&id, |queue| {
-                while is_due(queue, keep) {
+                while is_due(queue, age_max) {
                     queue.pop();
                 }
             });
@@ -143,6 +181,22 @@ impl Store {
 }
 
 impl Queue {
+    /// Returns the age from which its lists are erased.
+    fn follow(&mut self, Retention { keep, grace, ordered_ago }: Retention, now: Duration) -> Duration {
+        // A policy that has changed before the first sweep is not known.
+        if self.kept_for.is_zero() && keep.is_zero() {
+            self.kept_for = grace;
+        }
+        let since = self.narrowed.filter(|(to, _)| *to == keep).map_or(now, |(_, since)| since);
+        if keep >= self.kept_for || since + grace <= now {
+            self.kept_for = keep;
+        }
+        self.narrowed = (keep < self.kept_for).then_some((keep, since));
+        // While nothing new is allowed, the order also covers what was on its way.
+        let slack = if keep.is_zero() { ORDER_SLACK } else { Duration::ZERO };
+        ordered_ago.map_or(self.kept_for, |ago| self.kept_for.min(ago.saturating_sub(slack)))
+    }
+
     /// A voter with two addresses gets each list twice.
     fn push(&mut self, id: RequestId, now: Duration, json: Bytes) {
         if !self.lists.contains_key(&id) {
@@ -164,6 +218,8 @@ fn size_of(json: &Bytes) -> usize {
     json.len() + ENTRY_BYTES
 }
 
+/// An order reaches all processes within this time, and their clocks differ by less.
+const ORDER_SLACK: Duration = Duration::from_secs(2);
 /// What a list costs besides its text, so that tiny ones are bounded too.
 const ENTRY_BYTES: usize = 200;
 
@@ -215,10 +271,34 @@ mod tests {
             outputs(&store, &successor, Duration::ZERO).is_empty()
                 && outputs(&store, &owner("stays"), HOUR).is_empty()
         );
-        let keep = |owner: &Owner| (owner.tenant.as_str() == "stays").then_some(HOUR);
+        let keep = |owner: &Owner| Retention {
+            keep: if owner.tenant.as_str() == "stays" { HOUR } else { Duration::ZERO },
+            ..Retention::default()
+        };
         store.sweep(keep, Duration::ZERO);
         assert_eq!((outputs(&store, &owner("stays"), HOUR / 2), store.bytes()), (vec![0], 1000));
         store.sweep(keep, HOUR);
         assert!(store.bytes() == 0 && store.queues.is_empty() && store.by_size.is_empty());
+    }
+
+    #[test]
+    fn hidden_responses_stay_for_the_grace_period_unless_they_expire_or_an_order_covers_them() {
+        // The hour in which the list is erased, if its tenant keeps it for ten and loses that in the second.
+        let erased_in = |grace: u32, undone_in: u32, ordered_in: Option<u32>| {
+            let mut store = Store::default();
+            let id = ItemsId { response: RequestId::from_random([0; 16]), is_input: false };
+            store.put(&owner("acme"), &(id, Bytes::new()), Duration::ZERO);
+            (1..).find(|hour| {
+                let keep = if (2..undone_in).contains(hour) { Duration::ZERO } else { 10 * HOUR };
+                let ordered_ago = ordered_in.and_then(|at| hour.checked_sub(at)).map(|hours| hours * HOUR);
+                store.sweep(|_| Retention { keep, grace: grace * HOUR, ordered_ago }, *hour * HOUR);
+                store.bytes() == 0
+            })
+        };
+        assert_eq!(
+            [erased_in(3, 99, None), erased_in(3, 5, None), erased_in(72, 99, None)],
+            [5, 10, 10].map(Some)
+        );
+        assert_eq!([erased_in(3, 99, Some(2)), erased_in(3, 3, Some(3))], [2, 3].map(Some));
     }
 }

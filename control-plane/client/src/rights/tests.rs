@@ -162,8 +162,14 @@ fn older_rights_keep_the_guards_of_a_region_and_no_older_guard() {
     let rights = |pattern: &str, named: &[&str]| {
         let guard = Guard { patterns: vec![pattern.to_owned()], ..Guard::named("g".parse().unwrap()) };
         let guards = Vec::from_iter(named.iter().map(|name| name.parse().unwrap())).into();
-        let region =
-            Region { name: "eu".parse().unwrap(), latitude_e6: 0, longitude_e6: 0, guards, store: None };
+        let region = Region {
+            name: "eu".parse().unwrap(),
+            latitude_e6: 0,
+            longitude_e6: 0,
+            guards,
+            store: None,
+            grace_seconds: None,
+        };
         table(vec![Some(Resource::Region(region)), Some(Resource::Guard(guard.into()))])
     };
     let newest = rights("new", &["g"]);

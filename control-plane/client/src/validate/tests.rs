@@ -15,7 +15,7 @@ fn snapshot(revision: u64, tenants: usize) -> Snapshot {
 }
 
 fn update(prev: u64, revision: u64, content: Content) -> v1::Update {
-    v1::Update { incarnation: 7, prev_revision: prev, revision, content: Some(content) }
+    v1::Update { incarnation: 7, prev_revision: prev, revision, content: Some(content), ..Default::default() }
 }
 
 fn put(name: &str, revision: u64) -> v1::Event {

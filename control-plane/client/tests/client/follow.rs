@@ -36,7 +36,10 @@ async fn updates_with_gaps_or_old_revisions_are_rejected() {
     subscription.send(part("b", Some(2))).await;
     watched.sees(10, &["a", "b"]).await;
     subscription.acked(10).await;
-    assert_eq!(*watched.state.borrow(), FollowerState { position: Some(position(10)), is_live: true });
+    assert_eq!(
+        *watched.state.borrow(),
+        FollowerState { position: Some(position(10)), is_live: true, voter: None }
+    );
     subscription.send(put(10, 12, "c")).await;
     watched.sees(12, &["a", "b", "c"]).await;
     subscription.acked(12).await;

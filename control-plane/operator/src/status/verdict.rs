@@ -36,6 +36,7 @@ pub(super) struct Facts {
     pub views: reach::Views,
     pub current: Current,
     pub gpus: Vec<GpuFault>,
+    pub stores: types::admin::stores::Stores,
     pub approvals: Vec<ApprovalRequest>,
     pub errors: Vec<String>,
 }
@@ -85,6 +86,7 @@ impl Status {
         let (explained, reach_problems) = facts.resources.map(add).unwrap_or_default();
         let mut found = [findings::all(&status, &explained, now), reach_problems, resource_problems].concat();
         found.extend(facts.gpus.iter().map(findings::gpu_finding));
+        found.extend(super::stores::findings(&facts.stores, now));
         found.extend(facts.approvals.iter().map(findings::approval_finding));
         found.extend(clients::suspicious_keys(&facts.current.suspicions));
         // What clients get matters most. Its causes follow.
@@ -408,6 +410,7 @@ mod tests {
             longitude_e6: 0,
             guards: Default::default(),
             store: None,
+            grace_seconds: None,
         };
         stored(Resource::Region(region))
     }

@@ -60,6 +60,9 @@ fn sample_without_keys(kind: Kind) -> Resource {
         })),
         Kind::Guard => parsed(json!({"name": "words", "patterns": ["secret"]})),
         Kind::Issuer => parsed(json!({"name": "corp", "url": "https://login.example.com", "audience": "a"})),
+        Kind::FormerStore => parsed(json!({"region": "us-east", "replaced": 1})),
+        Kind::Erasure => parsed(json!({"name": "gone.1/all/1"})),
+        Kind::Adoption => parsed(json!({"owner": "acme.1", "heir_created_unix_ms": 2})),
     }
 }
 

@@ -74,6 +74,7 @@ pub fn region(name: &str) -> Resource {
         longitude_e6: -1,
         guards: Default::default(),
         store: None,
+        grace_seconds: None,
     })
 }
 

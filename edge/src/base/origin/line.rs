@@ -5,6 +5,7 @@ use crate::features::batches::draft::{Checkpoint, Draft};
 use batch::job::Order;
 use batch::names::Item;
 use parking_lot::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use stock::Continuable;
 use tokio::sync::OwnedSemaphorePermit;
@@ -30,11 +31,26 @@ pub(crate) struct Line {
     /// Set if it continues one that has stored events.
     pub(crate) stored: Option<Checkpoint>,
     pub(crate) continuable: Continuable,
+    /// For the line of a batch: the crashes at which it has been in earlier tries, and in this one.
+    pub(crate) earlier_crashes: usize,
+    pub(crate) crashes: AtomicUsize,
+    is_control: bool,
+    has_slot: AtomicBool,
     turn: Mutex<Option<OwnedSemaphorePermit>>,
 }
 
+/// The fields of a [`Line`] that its batch chooses for each try.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct BatchTry {
+    pub(crate) reserved_bytes: usize,
+    pub(crate) is_demand: bool,
+    pub(crate) earlier_crashes: usize,
+    /// It has succeeded before, and only tests the servers.
+    pub(crate) is_control: bool,
+}
+
 impl Line {
-    fn new(item: &Arc<Item>, order: &Arc<Order>, is_demand: bool) -> Self {
+    pub(crate) fn new(item: &Arc<Item>, order: &Arc<Order>, is_demand: bool) -> Self {
         Self {
             item: item.clone(),
             order: order.clone(),
@@ -46,6 +62,10 @@ impl Line {
             draft: None,
             stored: None,
             continuable: Continuable::default(),
+            earlier_crashes: 0,
+            crashes: AtomicUsize::new(0),
+            is_control: false,
+            has_slot: AtomicBool::new(false),
             turn: Mutex::default(),
         }
     }
@@ -54,10 +74,15 @@ impl Line {
         item: &Arc<Item>,
         order: &Arc<Order>,
         turn: OwnedSemaphorePermit,
-        reserved_bytes: usize,
-        is_demand: bool,
+        BatchTry { reserved_bytes, is_demand, earlier_crashes, is_control }: BatchTry,
     ) -> Self {
-        Self { turn: Mutex::new(Some(turn)), reserved_bytes, ..Self::new(item, order, is_demand) }
+        Self {
+            turn: Mutex::new(Some(turn)),
+            reserved_bytes,
+            earlier_crashes,
+            is_control,
+            ..Self::new(item, order, is_demand)
+        }
     }
 
     pub(crate) fn for_response(
@@ -78,6 +103,9 @@ impl Line {
 
     /// The header of the request that has created a background response.
     pub(crate) fn cache_control(&self) -> Option<&str> {
+        if self.is_control {
+            return Some("no-cache, no-store");
+        }
         self.order.response.as_ref()?.cache_control.as_deref()
     }
 
@@ -89,6 +117,15 @@ impl Line {
             created_by: arrival.map(|arrival| arrival.request.to_string()),
             region: arrival.map(|arrival| arrival.region.clone()),
         }
+    }
+
+    pub(crate) fn note_slot(&self) {
+        self.has_slot.store(true, Relaxed);
+        self.stop_waiting();
+    }
+
+    pub(crate) fn has_slot(&self) -> bool {
+        self.has_slot.load(Relaxed)
     }
 
     /// Dropping the result lets the next line wait for a slot.

@@ -63,6 +63,10 @@ impl TenantRow {
         [self.0.revision, policy.0.revision]
     }
 
+    pub(super) fn last_revision(&self, policy: Option<&PolicyRow>) -> types::intent::Revision {
+        policy.map_or(self.0.revision, |policy| policy.0.revision.max(self.0.revision))
+    }
+
     pub(super) fn owner(&self) -> Owner {
         Owner { tenant: self.name.clone(), created: self.0.created_unix_ms }
     }

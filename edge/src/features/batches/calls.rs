@@ -2,6 +2,8 @@
 
 mod batches;
 mod files;
+mod lists;
+mod messages;
 pub(crate) mod responses;
 
 use crate::Edge;
@@ -11,23 +13,20 @@ use crate::base::parse;
 use crate::base::random;
 use crate::base::refusal::Refusal;
 use crate::base::refusal::stop::Stop;
+use crate::features::batches::retention;
 use crate::features::batches::stores::account::Room;
-use crate::features::batches::stores::store::{AT_ONCE, CHUNK_BYTES, Store, Unavailable};
+use crate::features::batches::stores::store::{CHUNK_BYTES, Store, Unavailable};
 use crate::steps::authorize::Authorized;
 use crate::steps::record::Record;
 use crate::steps::request::body_bytes::BodyBytes;
 use crate::steps::request::receive;
 use batch::call::{Action, Call};
-use batch::file;
-use batch::job::{self, Order, State};
-use batch::names::{Item, Kind};
-use batch::page::Page;
-use futures_util::future::try_join_all;
-use futures_util::{StreamExt, TryStreamExt, stream};
+use batch::job::{Order, State};
+use batch::names::{Item, Kind, Marker};
 use serde_json::Value;
-use std::collections::{BTreeMap, BTreeSet};
-use std::future::ready;
 use std::sync::Arc;
+use std::time::Duration;
+use types::intent::Revision;
 use types::{Owner, Principal, StoredId, UnixMs};
 
 /// What one caller can reach in the stores. A subject has its own items. Keys with a secret have those of the whole
@@ -44,8 +43,15 @@ struct Shelf<'a> {
 struct Located {
     store: Arc<Store>,
     item: Item,
-    /// When it is erased, by the tenant's policy of today.
-    end: UnixMs,
+    /// How long its tenant keeps files today.
+    keep: Duration,
+}
+
+/// A new file or job that has its marker, and nothing else yet.
+struct Begun {
+    located: Located,
+    marker: Marker,
+    room: Room,
 }
 
 pub(crate) async fn answer(
@@ -59,14 +65,20 @@ pub(crate) async fn answer(
         return Err(Refusal::FilesNotAllowed.into());
     }
     // This bounds the calls that a tenant has at once, and so its share of the stores. A list makes many requests there.
-    let bytes =
-        if let Call::List(_) | Call::Create(Kind::Job) = call { CHUNK_BYTES as usize } else { CALL_BYTES };
+    let is_large = matches!(call, Call::List(_) | Call::ListMessages | Call::Create(Kind::Job));
+    let bytes = if is_large { CHUNK_BYTES as usize } else { CALL_BYTES };
     let mut held = BodyBytes::whole(caller.entry.clone(), bytes)?;
     let shelf = Shelf::new(edge, caller);
     let response = match call {
         Call::Create(Kind::File) => shelf.upload(client, &mut held, record).await?,
         Call::Create(_) => shelf.create_batch(&receive::body(client, held).await?.0, record).await?,
         Call::List(kind) => shelf.list(kind, client.query()).await?,
+        Call::CreateMessages => shelf.create_message_batch(client, held, record).await?,
+        Call::ListMessages => shelf.list_message_batches(client.query()).await?,
+        Call::AboutMessages(id, action) => {
+            let located = shelf.locate(Kind::Job, id).await?.ok_or(Refusal::NotFound(Kind::Job))?;
+            return shelf.answer_about_message_batch(&located, action, client, &mut held, record).await;
+        }
         Call::About(kind, id, action) => {
             let located = shelf.locate(kind, id).await?.ok_or(Refusal::NotFound(kind))?;
             if kind == Kind::Response {
@@ -83,7 +95,10 @@ pub(crate) async fn answer(
                 (Kind::Response, Action::Delete) => shelf.delete_response(&located).await?,
                 (_, Action::Delete) => shelf.delete_file(&located).await?,
                 (Kind::Response, Action::Cancel) => shelf.cancel_response(&located).await?,
-                (_, Action::Cancel) => shelf.cancel(&located).await?,
+                (_, Action::Cancel) => {
+                    let (order, state) = shelf.cancel(&located).await?;
+                    shelf.for_client(order, state).await
+                }
                 (_, Action::Download) => return shelf.download(&located, client, &mut held, record).await,
             };
             return shelf.send(response, client, record).await;
@@ -95,7 +110,19 @@ pub(crate) async fn answer(
 /// The id of a new file or background response, in the store that is nearest.
 pub(crate) fn new_id(edge: &Edge, caller: &Authorized) -> Result<StoredId, Refusal> {
     let store = edge.stores.nearest(caller.regions()).ok_or(Refusal::NoStore)?;
-    Ok(StoredId::new(store.region.clone(), edge.clock.wall(), random::bytes()))
+    Ok(id_in(edge, &store))
+}
+
+/// An id has its time of creation, from which its lifetime counts. A clock that is behind must not shorten that.
+fn id_in(edge: &Edge, store: &Store) -> StoredId {
+    StoredId::new(store.region.clone(), retention::clocks(edge).later, random::bytes())
+}
+
+impl Located {
+    /// When it is hidden at the latest.
+    fn end(&self) -> UnixMs {
+        self.item.end(self.keep)
+    }
 }
 
 impl<'a> Shelf<'a> {
@@ -106,105 +133,139 @@ impl<'a> Shelf<'a> {
 
     /// `None` if the caller may not reach an item with this id.
     async fn locate(&self, kind: Kind, id: Option<StoredId>) -> Result<Option<Located>, Refusal> {
-        let Some(id) = id else { return Ok(None) };
-        let Some(mut located) = self.place(kind, self.subject, id)? else { return Ok(None) };
+        let Some(id) = id.filter(|id| self.caller.keeps_files_in(&id.region).is_some()) else {
+            return Ok(None);
+        };
+        let stores = self.edge.stores.of_region(&id.region);
+        let owners = self.edge.stores.orders().with_adopted(&self.owner);
+        let is_only_place = stores.len() * owners.len() == 1;
+        let mut failure = self.edge.stores.current(&id.region).err();
+        for store in &stores {
+            for owner in &owners {
+                let item = Item { owner: owner.clone(), subject: self.subject, kind, id: id.clone() };
+                let Some(located) = self.place(store, item) else { return Ok(None) };
+                match self.find(located, is_only_place && failure.is_none()).await {
+                    Ok(Some(found)) => return Ok((!self.is_erased(&found).await?).then_some(found)),
+                    Ok(None) => {}
+                    Err(unavailable) => failure = Some(unavailable),
+                }
+            }
+        }
+        failure.map_or(Ok(None), |unavailable| Err(unavailable.into()))
+    }
+
+    /// Looks on the caller's own shelf, and then on the tenant's. In the only place, the next read shows whether it exists.
+    async fn find(&self, mut located: Located, is_only_place: bool) -> Result<Option<Located>, Unavailable> {
         let Located { store, item, .. } = &mut located;
-        if item.subject.is_none() || store.size(&item.head()).await?.is_some() {
+        if item.subject.is_some() && store.size(&item.head()).await?.is_some() {
             return Ok(Some(located));
         }
         item.subject = None;
-        // What an earlier release has stored may be this subject's.
-        let may_reach = self.caller.storing_subject().is_none() || store.has_unknown_owner(item).await?;
+        let may_reach = match self.caller.storing_subject() {
+            // What an earlier release has stored may be this subject's.
+            Some(_) => store.has_unknown_owner(item).await?,
+            None => is_only_place || store.size(&item.head()).await?.is_some(),
+        };
         Ok(may_reach.then_some(located))
     }
 
-    /// `None` if the tenant may not have it there, or not any more.
-    fn place(
-        &self,
-        kind: Kind,
-        subject: Option<Principal>,
-        id: StoredId,
-    ) -> Result<Option<Located>, Unavailable> {
-        let Some(keep) = self.caller.keeps_files_in(&id.region) else { return Ok(None) };
-        let item = Item { owner: self.owner.clone(), subject, kind, id };
-        let end = item.end(keep);
-        let store = self.edge.stores.get(&item.id.region)?;
-        Ok(store.filter(|_| self.edge.clock.wall() < end).map(|store| Located { store, item, end }))
+    /// Whether an erasure covers it. That may still be running when its tenant is allowed files again.
+    async fn is_erased(&self, Located { store, item, .. }: &Located) -> Result<bool, Unavailable> {
+        let Some(order) = self.edge.stores.erased_before(&item.owner, &store.region) else {
+            return Ok(false);
+        };
+        Ok(store.markers_of(item).await?.iter().all(|marker| marker.revision < order))
     }
 
-    /// Begins a new file or job of this size, if its tenant has room for it.
-    async fn add(&self, kind: Kind, id: StoredId, bytes: u64) -> Result<(Located, Room), Refusal> {
-        let store = self.edge.stores.get(&id.region)?.ok_or(Refusal::NoStore)?;
-        let keep = self.caller.keeps_files_in(&id.region).ok_or(Refusal::NoStore)?;
+    /// `None` if the tenant may not have it there, or not any more.
+    fn place(&self, store: &Arc<Store>, item: Item) -> Option<Located> {
+        let keep = self
+            .caller
+            .keeps_files_in(&store.region)
+            .filter(|_| self.edge.stores.has_region(&store.region))?;
+        (self.edge.clock.wall() < item.end(keep)).then(|| Located { store: store.clone(), item, keep })
+    }
+
+    /// Begins a new file or job of this size, if its tenant has room for it. `until` gets the time that files are kept.
+    async fn add(
+        &self,
+        store: Arc<Store>,
+        (kind, id): (Kind, StoredId),
+        bytes: u64,
+        until: impl FnOnce(&Item, Duration) -> UnixMs,
+    ) -> Result<Begun, Refusal> {
         let item = Item { owner: self.owner.clone(), subject: self.caller.storing_subject(), kind, id };
         let room = store.make_room(&item, bytes).await?;
-        let end = item.end(keep);
-        store.mark(&item, end, self.edge.stores.revision()).await?;
-        Ok((Located { store, item, end }, room))
+        // In this order, so that an erasure either covers the item or is known to have come before its policy.
+        let revision = self.edge.stores.revision();
+        let keep = retention::keep(self.edge, &item).ok_or(Refusal::NoStore)?;
+        let marker = Marker { until: until(&item, keep), item: item.clone(), revision };
+        store.mark(&item, marker.until, revision).await?;
+        Ok(Begun { located: Located { store, item, keep }, marker, room })
     }
 
-    async fn remove(&self, Located { store, item, .. }: &Located) -> Result<(), Unavailable> {
+    /// Fails if an erasure has come while the item was being written, and may have missed a part of it.
+    fn check_not_erased(&self, Marker { item, revision, .. }: &Marker) -> Result<(), Refusal> {
+        let is_erased = self.edge.stores.erased_before(&item.owner, &item.id.region) > Some(*revision);
+        if is_erased { Err(Refusal::FilesNotAllowed) } else { Ok(()) }
+    }
+
+    /// Without the expiries and the revision of its markers, those have to be looked for.
+    async fn remove(
+        &self,
+        Located { store, item, .. }: &Located,
+        marked: Option<(&[UnixMs], Revision)>,
+    ) -> Result<(), Unavailable> {
         store.erase(item).await?;
-        for marker in store.markers_on_shelf(&self.owner, item.subject, |marker| marker.item == *item).await?
-        {
+        let mut markers = match marked {
+            Some((all, revision)) => {
+                Vec::from_iter(all.iter().map(|until| Marker { item: item.clone(), until: *until, revision }))
+            }
+            None => store.markers_of(item).await?,
+        };
+        markers.dedup();
+        for marker in markers {
             store.delete(&marker.name()).await?;
         }
-        store.note_erased(&self.owner);
+        store.note_erased(&item.owner);
         Ok(())
     }
 
     async fn show(&self, located: &Located) -> Result<Option<Value>, Unavailable> {
         Ok(match located.item.kind {
             Kind::File => self.file(located).await?.map(|file| file.for_client()),
-            Kind::Job | Kind::Response => {
-                let Some((order, mut state)) = located.store.job(&located.item).await? else {
-                    return Ok(None);
-                };
-                if order.expires() + responses::TAKEN_WITHIN < self.edge.clock.wall() {
-                    state = self.end_untaken(located, &order, state).await?;
+            Kind::Job | Kind::Response => match self.job(located).await? {
+                Some((order, state)) if !order.is_message_batch() => {
+                    Some(self.for_client(order, state).await)
                 }
-                Some(self.for_client(order, state).await)
-            }
+                Some(_) | None => None,
+            },
         })
+    }
+
+    async fn job(
+        &self,
+        located @ Located { store, item, keep }: &Located,
+    ) -> Result<Option<(Order, State)>, Unavailable> {
+        let Some((order, mut state)) = store.job(item).await? else { return Ok(None) };
+        if order.expires() + responses::TAKEN_WITHIN < retention::clocks(self.edge).earlier {
+            state = self.end_untaken(located, &order, state).await?;
+        }
+        let until = order.response.as_ref().map(|terms| terms.until(&item.id, &state, *keep));
+        Ok(until.is_none_or(|until| self.edge.clock.wall() < until).then_some((order, state)))
     }
 
     async fn for_client(&self, order: Order, state: State) -> Value {
         parse::work(&self.owner.tenant, order.event_bytes(&state), move || order.for_client(&state)).await
     }
 
-    async fn list(&self, kind: Kind, query: &str) -> Result<Value, Refusal> {
-        let get = |name: &str| receive::in_query(query, name);
-        let page = match kind {
-            Kind::File => Page::parse(get, file::PREFIX, [10_000, 10_000])?,
-            Kind::Job | Kind::Response => Page::parse(get, job::PREFIX, [20, 100])?,
-        };
-        let mut stores = self.edge.stores.in_use();
-        stores.retain(|store| self.caller.keeps_files_in(&store.region).is_some());
-        let shelves = BTreeSet::from([self.subject, self.caller.storing_subject()]);
-        let mut lists = Vec::new();
-        for store in &stores {
-            for subject in &shelves {
-                lists.push(store.markers_on_shelf(&self.owner, *subject, move |it| it.item.kind == kind));
-            }
-        }
-        let markers = try_join_all(lists).await?.into_iter().flatten();
-        let subjects = &BTreeMap::from_iter(markers.map(|marker| (marker.item.id, marker.item.subject)));
-        let show = |id: StoredId| async move {
-            let Some(located) = self.place(kind, subjects[&id], id)? else { return Ok(None) };
-            self.show(&located).await
-        };
-        let purpose = get("purpose").filter(|_| kind == Kind::File);
-        let is_wanted = |item: &Value| purpose.as_ref().is_none_or(|purpose| item["purpose"] == **purpose);
-        let items = stream::iter(page.candidates(subjects.keys().cloned().collect()))
-            .map(show)
-            .buffered(AT_ONCE)
-            .try_filter_map(|item| ready(Ok(item.filter(is_wanted))));
-        let items = items.take(page.limit + 1).try_collect::<Vec<_>>().await?;
-        Ok(parse::in_turn(&self.owner.tenant, move || page.for_client(&items)).await)
-    }
-
     async fn send(&self, response: Value, client: &mut Client, record: &mut Record<'_>) -> Result<(), Stop> {
-        let json = parse::in_turn(&self.owner.tenant, move || response.to_string()).await;
+        // Only lists and background responses can be large.
+        let json = if matches!(response["object"].as_str(), Some("list" | "response")) {
+            parse::in_turn(&self.owner.tenant, move || response.to_string()).await
+        } else {
+            response.to_string()
+        };
         let mut counted = CountedBytes::none(self.caller.entry.clone());
         counted.set(json.len());
         client.answer_json(200, record.request_id(), &[], json.into()).await?;

@@ -1,221 +1,319 @@
 //! Runs the batches and background responses that no other edge runs.
 //!
-//! - this file looks for them in the stores
+//! - this file takes them, as far as this edge has room
+//! - [`watch`] looks for them in a store, and [`lease`] tells other edges which ones this edge runs
 //! - [`runner`] takes one through its states
-//! - [`input`] reads the lines of a batch, and [`feed`] sends them as requests
+//! - [`input`] reads the lines of a batch, [`feed`] paces them, and [`send`] sends one until it has a result
 //! - [`response`] runs a background response, and both keep to the rules of [`tries`]
-//! - [`journal`] writes its entries, results and bills
-//! - [`upkeep`] erases what has expired, and bills what a dead process has left undecided
+//! - [`journal`] writes its entries, results and bills, and [`billing`] decides the bills that a dead process has left
 
+mod billing;
 mod feed;
 mod input;
 mod journal;
+mod lease;
 mod response;
 mod runner;
+mod send;
 mod tries;
-mod upkeep;
+mod watch;
 
 use crate::Edge;
 use crate::base::memory::CountedBytes;
-use crate::features::batches::stores::store::{AT_ONCE, Store};
-use batch::job::{Order, State, Status};
+use crate::base::random;
+use crate::features::batches::stores::store::Store;
+use crate::features::batches::{retention, upkeep};
+use batch::duty::LOOK_EACH;
+use batch::job::{Author, Order, State, Status};
+use batch::lines::Reason;
 use batch::names::{Item, Kind};
+use batch::places::Places;
 use bytes::Bytes;
-use client::FollowerState;
-use daemon::sabotage;
-use futures_util::stream::FuturesUnordered;
-use futures_util::{StreamExt, stream};
+use moka::sync::Cache;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::pin::pin;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, watch};
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
-use types::intent::Policy;
+use types::TenantName;
+use types::admin::stores::RunningJobs;
+use watch::Watch;
 
 pub(crate) struct Jobs {
     edge: Arc<Edge>,
     /// `<region>/<name>` of this edge.
     name: String,
-    tenants: watch::Receiver<FollowerState>,
+    /// It names the leases of this process.
+    session: u64,
     /// A drain waits for these tasks, so that they can hand their jobs over.
     runners: TaskTracker,
-    /// With the bytes of the input that each has in memory.
-    running: Mutex<BTreeMap<Item, usize>>,
+    running: Mutex<BTreeMap<Item, Arc<Job>>>,
+    /// How many of those wait.
+    waiting: AtomicUsize,
+    /// A job was given up before its end.
+    released: Notify,
+    places: Mutex<Places>,
+    turns: Cache<TenantName, Arc<TenantTurns>>,
+}
+
+/// What the batches of one tenant do one after the other.
+struct TenantTurns {
+    validations: Semaphore,
+    /// Held while a line runs that was at a crash, so that no other such line is at the next.
+    suspect: tokio::sync::Mutex<()>,
 }
 
 /// Dropping it lets a job be taken again, also after a panic.
-struct Running(Arc<Jobs>, Item);
+struct Running {
+    jobs: Arc<Jobs>,
+    job: Arc<Job>,
+    has_ended: bool,
+}
 
 /// A job in its store.
 struct Job {
     store: Arc<Store>,
     item: Arc<Item>,
     order: Arc<Order>,
+    /// This edge signs its entries with this.
+    author: Author,
+    taken: Instant,
+    /// It has nothing at a server. It then writes no entries, and counts against no place.
+    is_waiting: AtomicBool,
 }
 
 /// The result of a line.
 struct Done {
     line: u32,
+    result: LineResult,
+    /// Both are held until the store has the result, so no further lines run while that is down.
+    _room: (OwnedSemaphorePermit, CountedBytes),
+}
+
+#[derive(Default)]
+struct LineResult {
     is_success: bool,
     text: Bytes,
     record: Option<usage::Record>,
-    /// Both are held until the store has the result, so no further lines run while that is down.
-    _room: (OwnedSemaphorePermit, CountedBytes),
+    reasoning_tokens: u64,
+    /// Why it has not run.
+    reason: Option<Reason>,
 }
 
 /// This edge runs the job no longer.
 struct Left;
 
-/// The number of the latest entry of each job of other edges, and since when that has been so.
-type Sightings = Mutex<BTreeMap<Item, (u64, Instant)>>;
+/// The tasks for one store. Each store has its own, so that one that hangs holds up no other.
+struct StoreTasks {
+    watch: Arc<Watch>,
+    _looking: [AbortOnDropHandle<()>; 2],
+    upkeep: Option<AbortOnDropHandle<()>>,
+}
 
 impl Jobs {
-    pub(crate) fn new(
-        edge: Arc<Edge>,
-        name: String,
-        tenants: watch::Receiver<FollowerState>,
-        runners: TaskTracker,
-    ) -> Arc<Self> {
-        Arc::new(Self { edge, name, tenants, runners, running: Mutex::default() })
-    }
-
-    /// Never returns. Each store has tasks of its own, so that one that hangs holds up no other.
-    pub(crate) async fn keep_running(self: Arc<Self>) {
-        let _billing = AbortOnDropHandle::new(tokio::spawn(upkeep::keep_billing(self.edge.clone())));
-        let mut watched: Vec<(Arc<Store>, _)> = Vec::new();
-        let mut changed = self.edge.stores.changed.subscribe();
-        loop {
-            let stores = self.edge.stores.in_use();
-            watched.retain(|(store, _)| stores.iter().any(|it| Arc::ptr_eq(it, store)));
-            for store in stores {
-                if !watched.iter().any(|(it, _)| Arc::ptr_eq(it, &store)) {
-                    let sweeping =
-                        upkeep::keep_sweeping(self.edge.clone(), store.clone(), self.tenants.clone());
-                    let tasks = [tokio::spawn(self.clone().watch(store.clone())), tokio::spawn(sweeping)];
-                    watched.push((store, tasks.map(AbortOnDropHandle::new)));
-                }
-            }
-            let _ = tokio::time::timeout(LOOK_EACH, changed.recv()).await;
-        }
-    }
-
-    async fn watch(self: Arc<Self>, store: Arc<Store>) {
-        let (seen, mut changed) = (Sightings::default(), self.edge.stores.changed.subscribe());
-        let (mut rounds, mut considered) = (pin!(self.look(&store, &seen)), FuturesUnordered::new());
-        loop {
-            tokio::select! {
-                () = &mut rounds => {}
-                Some(()) = considered.next() => {}
-                // A round finds those that are missed.
-                job = changed.recv(), if considered.len() < AT_ONCE => {
-                    let job = job.ok().filter(|job| job.id.region == store.region);
-                    considered.extend(job.map(|job| self.consider(&store, job, &seen)));
-                }
-            }
-        }
+    pub(crate) fn new(edge: Arc<Edge>, name: String, runners: TaskTracker) -> Arc<Self> {
+        Arc::new(Self {
+            edge,
+            name,
+            session: random::seed(),
+            runners,
+            running: Mutex::default(),
+            waiting: AtomicUsize::new(0),
+            released: Notify::new(),
+            places: Mutex::default(),
+            turns: Cache::builder().time_to_idle(batch::job::WINDOW).build(),
+        })
     }
 
     /// Never returns.
-    async fn look(self: &Arc<Self>, store: &Arc<Store>, seen: &Sightings) {
-        let mut tick = interval(LOOK_EACH);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        for round in 0u64.. {
-            tick.tick().await;
-            // After an outage, runners get their full time to write again.
-            let mut jobs = store.active(None).await.unwrap_or_default();
-            seen.lock().retain(|job, _| jobs.binary_search_by(|it| it.id.cmp(&job.id)).is_ok());
-            // A job for which there is no room may only need to be ended.
-            jobs.retain(|job| self.has_room(job, 0) || round % FULL_LOOK_EACH == 0);
-            stream::iter(jobs).for_each_concurrent(AT_ONCE, |job| self.consider(store, job, seen)).await;
+    pub(crate) async fn keep_running(self: Arc<Self>) {
+        let _billing = AbortOnDropHandle::new(tokio::spawn(billing::keep_billing(self.edge.clone())));
+        let mut all = Vec::<StoreTasks>::new();
+        let mut changed = self.edge.stores.changed.subscribe();
+        let mut announced = None;
+        loop {
+            let stores = self.edge.stores.all();
+            all.retain(|tasks| stores.iter().any(|store| Arc::ptr_eq(store, &tasks.watch.store)));
+            for store in stores {
+                if !all.iter().any(|tasks| Arc::ptr_eq(&store, &tasks.watch.store)) {
+                    all.push(self.tasks_for(store));
+                }
+            }
+            let until = Instant::now() + LOOK_EACH;
+            for StoreTasks { watch, upkeep, .. } in &mut all {
+                let (duty, is_busy) = self.edge.stores.duty(&watch.store);
+                watch.assign(duty, is_busy);
+                let start = || {
+                    AbortOnDropHandle::new(tokio::spawn(upkeep::keep_up(
+                        self.edge.clone(),
+                        watch.store.clone(),
+                    )))
+                };
+                *upkeep = duty.sweeps.then(|| upkeep.take().unwrap_or_else(start));
+            }
+            loop {
+                // A job of a store that is new to this loop waits for the round above.
+                if let Some((store, job)) = announced.take()
+                    && let Some(tasks) = all.iter().find(|tasks| Arc::ptr_eq(&store, &tasks.watch.store))
+                {
+                    tasks.watch.announce(job);
+                }
+                tokio::select! {
+                    () = tokio::time::sleep_until(until) => break,
+                    () = self.edge.stores.briefed.notified() => break,
+                    // A look finds those that are missed.
+                    job = changed.recv() => announced = job.ok(),
+                }
+                if announced
+                    .as_ref()
+                    .is_some_and(|(store, _)| !all.iter().any(|it| Arc::ptr_eq(store, &it.watch.store)))
+                {
+                    break;
+                }
+            }
         }
     }
 
-    async fn consider(self: &Arc<Self>, store: &Arc<Store>, item: Item, seen: &Sightings) {
-        let is_open = !self.running.lock().contains_key(&item) && may_run(&self.edge, &item);
-        let Some(state) = (if is_open { store.latest(&item).await.ok() } else { None }) else {
-            seen.lock().remove(&item);
-            return;
-        };
-        let unchanged = {
-            let mut seen = seen.lock();
-            let (number, since) = seen.entry(item.clone()).or_insert((state.number, Instant::now()));
-            if std::mem::replace(number, state.number) != state.number {
-                *since = Instant::now();
-            }
-            since.elapsed()
-        };
-        let is_near = store.region == self.edge.region;
-        let timeout = state.runner.map_or(Duration::ZERO, |_| SILENCE_MAX)
-            + if is_near { Duration::ZERO } else { LOOK_EACH };
-        if unchanged < timeout || state.runner.is_some() && sabotage::is_off("takeovers") {
-            return;
-        }
-        match store.job(&item).await {
-            Ok(Some((order, latest))) if latest.number == state.number => {
-                self.take(Job { store: store.clone(), item: item.into(), order: order.into() }, latest);
-            }
-            // The edge that was creating it has died.
-            Ok(None) if item.id.created() + CREATION_MAX < self.edge.clock.wall() => {
-                drop(store.erase(&item).await);
-            }
-            Ok(_) | Err(_) => {}
-        }
+    fn tasks_for(self: &Arc<Self>, store: Arc<Store>) -> StoreTasks {
+        let leasing = tokio::spawn(lease::keep_leasing(self.clone(), store.clone()));
+        let (watch, watching) = Watch::start(self.clone(), store);
+        StoreTasks { watch, _looking: [leasing, watching].map(AbortOnDropHandle::new), upkeep: None }
     }
 
-    fn take(self: &Arc<Self>, job: Job, state: State) {
-        let bytes = job.order.response.as_ref().map_or(0, |terms| terms.bytes);
-        if job.order.revision > self.edge.stores.revision()
-            || !self.has_room(&job.item, bytes) && !self.is_over(&job, &state, bytes)
-            || self.running.lock().insert(Item::clone(&job.item), bytes).is_some()
+    /// The jobs of each key and rule.
+    pub(crate) fn by_sender(&self) -> Vec<RunningJobs> {
+        let mut counts = BTreeMap::<_, RunningJobs>::new();
+        for Job { item, order, .. } in self.running.lock().values().map(AsRef::as_ref) {
+            let rule = order.arrival.as_ref().and_then(|arrival| arrival.rule.clone());
+            let name = rule.clone().map(|rule| (rule.issuer, rule.claim, rule.has));
+            let first = || RunningJobs { owner: item.owner.clone(), key: order.key, rule, jobs: 0 };
+            counts.entry((order.key, name)).or_insert_with(first).jobs += 1;
+        }
+        counts.into_values().collect()
+    }
+
+    fn take(self: &Arc<Self>, store: Arc<Store>, item: Item, order: Order, state: State) {
+        let job = Arc::new(Job {
+            store,
+            item: item.into(),
+            order: order.into(),
+            author: random::seed(),
+            taken: Instant::now(),
+            is_waiting: false.into(),
+        });
+        // An edge whose intent is older may not know the key yet, and would take it for revoked.
+        let is_behind =
+            job.order.revision > self.edge.stores.known_revision() && job.is_cancelled(&self.edge);
+        if is_behind
+            || !job.may_run(&self.edge)
+            || !self.has_room(&job.item, job.bytes()) && !self.is_over(&job, &state)
         {
             return;
         }
-        let (running, worker) =
-            (Running(self.clone(), Item::clone(&job.item)), self.edge.workers.for_name(&job.item));
+        match self.running.lock().entry(Item::clone(&job.item)) {
+            Entry::Occupied(_) => return,
+            Entry::Vacant(vacant) => _ = vacant.insert(job.clone()),
+        }
+        job.store.note_busy();
+        let worker = self.edge.workers.for_name(&job.item);
+        let mut running = Running { jobs: self.clone(), job, has_ended: false };
         let run = async move {
-            let (Running(jobs, item), metrics) = (&running, &running.0.edge.metrics);
+            let Running { jobs, job, .. } = &running;
+            let metrics = &jobs.edge.metrics;
             let _counted =
-                if item.kind == Kind::Job { &metrics.batches } else { &metrics.background_responses }.guard();
-            runner::run(&jobs.edge, &jobs.name, &job, state).await;
+                if job.item.kind == Kind::Job { &metrics.batches } else { &metrics.background_responses }
+                    .guard();
+            let has_ended = runner::run(jobs, job, state).await;
+            running.end(has_ended);
         };
         self.runners.spawn_on(run, worker);
     }
 
+    /// A tenant's first job always fits, unless the edge has very many. So no others can keep it out by waiting.
     fn has_room(&self, job: &Item, bytes: usize) -> bool {
-        self.fits(job, bytes, 1, |_| true)
-            && self.fits(job, bytes, TENANT_SHARE, |other| other.owner == job.owner)
+        let all = self.load(|other| other.kind == job.kind);
+        let own = self.load(|other| other.kind == job.kind && other.owner == job.owner);
+        let is_first =
+            own.jobs == own.waiting && own.bytes + bytes <= FIRST_BYTES && all.jobs < 4 * TAKEN_MAX;
+        is_first || all.fits(job.kind, bytes, 1) && own.fits(job.kind, bytes, TENANT_SHARE)
     }
 
     /// Whether it needs no more engines. Few such jobs run at once, and not for long.
-    fn is_over(&self, job: &Job, state: &State, bytes: usize) -> bool {
+    fn is_over(&self, job: &Job, state: &State) -> bool {
         let is_over = state.status > Status::InProgress
             || job.is_cancelled(&self.edge)
-            || job.order.expires() <= self.edge.clock.wall();
-        let (count, held) = self.load(|other| other.kind == job.item.kind);
-        is_over && count < 2 * running_max(job.item.kind) && held + bytes <= 2 * BYTES_MAX
+            || job.order.expires() <= retention::clocks(&self.edge).earlier;
+        let load = self.load(|other| other.kind == job.item.kind);
+        is_over && load.jobs < 2 * TAKEN_MAX && load.bytes + job.bytes() <= 2 * BYTES_MAX
     }
 
-    /// Whether it fits beside the jobs that count, into this share of the edge.
-    fn fits(&self, job: &Item, bytes: usize, share: usize, counts: impl Fn(&Item) -> bool) -> bool {
-        let (count, held) = self.load(|other| other.kind == job.kind && counts(other));
-        count == 0 || count < running_max(job.kind) / share && held + bytes <= BYTES_MAX / share
+    fn load(&self, counts: impl Fn(&Item) -> bool) -> Load {
+        let mut load = Load::default();
+        for job in self.running.lock().values().filter(|job| counts(&job.item)) {
+            load.jobs += 1;
+            load.waiting += usize::from(job.is_waiting.load(Relaxed));
+            load.bytes += job.bytes();
+        }
+        load
     }
 
-    fn load(&self, counts: impl Fn(&Item) -> bool) -> (usize, usize) {
-        let running = self.running.lock();
-        running
-            .iter()
-            .filter(|(job, _)| counts(job))
-            .fold((0, 0), |(count, sum), (_, bytes)| (count + 1, sum + bytes))
+    fn turns_of(&self, tenant: &TenantName) -> Arc<TenantTurns> {
+        let new = || {
+            Arc::new(TenantTurns {
+                validations: Semaphore::new(VALIDATIONS_MAX),
+                suspect: Default::default(),
+            })
+        };
+        self.turns.get_with_by_ref(tenant, new)
+    }
+
+    fn set_waiting(&self, job: &Job, is_waiting: bool) {
+        match (job.is_waiting.swap(is_waiting, Relaxed), is_waiting) {
+            (false, true) => _ = self.waiting.fetch_add(1, Relaxed),
+            (true, false) => _ = self.waiting.fetch_sub(1, Relaxed),
+            _ => {}
+        }
+    }
+}
+
+/// Some of the jobs that an edge has taken.
+#[derive(Default)]
+struct Load {
+    jobs: usize,
+    waiting: usize,
+    /// The inputs of background responses, which are in memory.
+    bytes: usize,
+}
+
+impl Load {
+    /// Whether one more fits into this share of the edge. [`Places`] bound the batches that run.
+    fn fits(&self, kind: Kind, bytes: usize, share: usize) -> bool {
+        let has_place = kind == Kind::Job || self.jobs - self.waiting < RESPONSES_MAX / share;
+        self.jobs == 0
+            || has_place && self.jobs < TAKEN_MAX / share && self.bytes + bytes <= BYTES_MAX / share
+    }
+}
+
+impl Running {
+    fn end(&mut self, has_ended: bool) {
+        self.has_ended = has_ended;
     }
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
-        self.0.running.lock().remove(&self.1);
+        let Self { jobs, job, has_ended } = self;
+        jobs.set_waiting(job, false);
+        jobs.places.lock().leave(&job.item, jobs.edge.clock.uptime());
+        jobs.running.lock().remove(&job.item);
+        if !*has_ended {
+            job.store.note_busy();
+            jobs.released.notify_waiters();
+        }
     }
 }
 
@@ -226,33 +324,36 @@ impl Job {
         let rule = arrival.as_ref().and_then(|arrival| arrival.rule.as_ref());
         !edge.tenants.keeps_job(*key, id) || rule.is_some_and(|rule| edge.issuers.has_removed(rule, *key))
     }
+
+    fn may_run(&self, edge: &Edge) -> bool {
+        !edge.leaving.is_cancelled() && self.may_read(edge)
+    }
+
+    fn may_read(&self, edge: &Edge) -> bool {
+        let Item { owner, id, .. } = &*self.item;
+        may_read(edge, &self.item)
+            && edge.stores.erased_before(owner, &id.region) <= Some(self.order.revision)
+    }
+
+    fn bytes(&self) -> usize {
+        self.order.response.as_ref().map_or(0, |terms| terms.bytes)
+    }
 }
 
-fn running_max(kind: Kind) -> usize {
-    if kind == Kind::Job { BATCHES_MAX } else { RESPONSES_MAX }
-}
-
-fn may_run(edge: &Edge, job: &Item) -> bool {
-    !edge.leaving.is_cancelled() && may_read(edge, job)
-}
-
-/// An edge outside of a tenant's regions must not fetch its prompts.
+/// An edge outside of a tenant's regions must not fetch its prompts, and no edge those that are hidden.
 fn may_read(edge: &Edge, job: &Item) -> bool {
-    let allows = |policy: &Policy| {
-        [&edge.region, &job.id.region].iter().all(|region| policy.keeps_files_in(region).is_some())
-    };
-    edge.check_certificate().is_ok()
-        && edge.tenants.policy_of_owner(&job.owner).is_some_and(|policy| allows(&policy))
+    let is_here_allowed =
+        |owner| retention::policy(edge, owner).is_some_and(|it| it.keeps_files_in(&edge.region).is_some());
+    edge.check_certificate().is_ok() && retention::keep(edge, job).is_some() && is_here_allowed(&job.owner)
 }
 
-const LOOK_EACH: Duration = Duration::from_secs(2);
-/// In rounds.
-const FULL_LOOK_EACH: u64 = 15;
-/// Three heartbeats. The round after that takes the job over.
+/// Three heartbeats. The look after that takes the job over.
 const SILENCE_MAX: Duration = Duration::from_secs(9);
-const CREATION_MAX: Duration = Duration::from_secs(600);
-/// What one edge runs at once. A tenant gets one of this many shares.
-const BATCHES_MAX: usize = 64;
-const RESPONSES_MAX: usize = 2048;
+/// The jobs of one kind that an edge takes, also those that wait. A tenant gets one of [`TENANT_SHARE`] shares.
+const TAKEN_MAX: usize = 8_192;
+/// The background responses that it runs at once.
+const RESPONSES_MAX: usize = 2_048;
 const BYTES_MAX: usize = 512 << 20;
+const FIRST_BYTES: usize = 1 << 20;
 const TENANT_SHARE: usize = 8;
+const VALIDATIONS_MAX: usize = 2;

@@ -168,8 +168,15 @@ impl<'a> Visit<'a> {
         if self.caller.origin.line().is_some_and(|line| *line.item == *job) {
             return true;
         }
-        let Ok(Some(store)) = self.edge.stores.get(&job.id.region) else { return false };
-        matches!(tokio::time::timeout(STORE_WAIT_MAX, store.has_results(job)).await, Ok(Ok(true)))
+        let has_results = async {
+            for store in self.edge.stores.of_region(&job.id.region) {
+                if matches!(store.has_results(job).await, Ok(true)) {
+                    return true;
+                }
+            }
+            false
+        };
+        tokio::time::timeout(STORE_WAIT_MAX, has_results).await == Ok(true)
     }
 
     fn entry(&self, content: Content) -> Arc<Cached> {

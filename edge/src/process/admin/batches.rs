@@ -1,8 +1,9 @@
 //! The page of batches, as this edge finds them in its stores.
 
 use crate::Edge;
+use crate::features::batches::retention;
 use crate::features::batches::stores::store::{AT_ONCE, Store, Unavailable};
-use batch::names::{Item, Kind};
+use batch::names::{INDEX, Item, Kind};
 use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use std::time::Duration;
@@ -10,40 +11,61 @@ use types::admin::batches::{Batch, Batches, Selection};
 
 pub(super) async fn page(edge: &Edge, selection: &Selection) -> Batches {
     let read = |store: std::sync::Arc<Store>| async move {
-        let late = || Unavailable(format!("the store of {} has not responded in time", store.region));
-        tokio::time::timeout(READ_MAX, in_store(&store, selection)).await.unwrap_or_else(|_| Err(late()))
+        let late = || Unavailable::new(format!("the store of {} has not responded in time", store.region));
+        tokio::time::timeout(READ_MAX, in_store(edge, &store, selection))
+            .await
+            .unwrap_or_else(|_| Err(late()))
     };
     let mut page = Batches::default();
     for found in join_all(edge.stores.in_use().into_iter().map(read)).await {
         match found {
             Ok(items) => page.items.extend(items),
-            Err(Unavailable(why)) => page.problems.push(why),
+            Err(unavailable) => page.problems.push(unavailable.why),
         }
     }
     page
 }
 
-async fn in_store(store: &Store, selection: &Selection) -> Result<Vec<Batch>, Unavailable> {
-    let mut jobs = match selection {
-        Selection { id: Some(id), .. } if id.region != store.region => Vec::new(),
-        Selection { tenant: None, id: None } => store.active(None).await?,
-        Selection { .. } => store
-            .markers(None, |it| it.item.kind == Kind::Job)
-            .await?
-            .into_iter()
-            .map(|marker| marker.item)
-            .collect(),
+async fn in_store(
+    edge: &Edge,
+    store: &Store,
+    Selection { tenant, id }: &Selection,
+) -> Result<Vec<Batch>, Unavailable> {
+    let mut jobs = match tenant {
+        _ if id.as_ref().is_some_and(|id| id.region != store.region) => Vec::new(),
+        None => {
+            let active = store.active(None).await?;
+            // Only the index has a batch that has ended, and nothing says whose it is.
+            match id {
+                Some(id) if active.iter().all(|job| job.id != *id) => store.jobs_in(INDEX).await?,
+                _ => active,
+            }
+        }
+        Some(tenant) => {
+            let owner = edge.tenants.owner_named(tenant);
+            let owners = owner.map(|owner| edge.stores.orders().with_adopted(&owner));
+            let mut jobs = Vec::new();
+            for owner in owners.into_iter().flatten() {
+                jobs.extend(store.jobs_in(&format!("{INDEX}/{owner}")).await?);
+            }
+            jobs
+        }
     };
-    let Selection { tenant, id } = selection;
-    jobs.retain(|job| {
-        job.kind == Kind::Job
-            && tenant.iter().all(|it| *it == job.owner.tenant)
-            && id.iter().all(|it| *it == job.id)
-    });
+    jobs.retain(|job| job.kind == Kind::Job && id.iter().all(|it| *it == job.id));
     jobs.sort_by(|a, b| b.id.cmp(&a.id));
     jobs.truncate(LISTED_MAX);
     let read = |job: Item| async move {
-        Ok(store.job(&job).await?.map(|(order, state)| order.for_operator(job.owner.tenant, state)))
+        let found = match store.job(&job).await {
+            Err(Unavailable { is_damage: true, .. }) => None,
+            found => found?,
+        };
+        let mut batch = found.map(|(order, state)| order.for_operator(job.owner.tenant.clone(), state));
+        if let Some(why) = batch.as_mut().and_then(|batch| batch.waits_for.as_mut())
+            && retention::keep(edge, &job).is_none()
+        {
+            "its tenant to be allowed files in this region again; until then it is hidden".clone_into(why);
+        }
+        Ok(batch)
     };
     let found: Vec<_> = stream::iter(jobs).map(read).buffered(AT_ONCE).try_collect::<Vec<_>>().await?;
     Ok(found.into_iter().flatten().collect())

@@ -10,6 +10,7 @@ use crate::base::refusal::Refusal;
 use crate::process::probe::server::ServerProbe;
 use crate::steps::losses::{Crash, Loss, Sign};
 use futures_util::future::join_all;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout_at};
 use types::fleet::ExitCause;
@@ -19,10 +20,22 @@ impl Attempts<'_> {
     pub(super) async fn check_crashes(&self) -> Result<(), Refusal> {
         let (edge, now) = (self.edge, self.edge.clock.now());
         let losses = &self.admitted.losses;
-        if self.count == 0 && !edge.quarantine.lock().is_empty(now) {
+        let line = self.admitted.origin.line().filter(|line| line.draft.is_none());
+        let of_line = line.map_or(0, |line| line.earlier_crashes);
+        if self.count == 0 && (of_line > 0 || !edge.quarantine.lock().is_empty(now)) {
             // Outside of the lock, because a body may be large.
             let hash = self.hash();
-            losses.earlier.get_or_init(|| edge.quarantine.lock().crashes(hash, now));
+            losses.earlier.get_or_init(|| edge.quarantine.lock().crashes(hash, now).max(of_line));
+        }
+        // The lines of a batch move in step, so all would be at the next crash too. Their batch sends them one at a time.
+        if let Some(line) = line
+            && !losses.all().is_empty()
+            && let crashes @ 1.. = Box::pin(self.confirm_losses()).await.len()
+        {
+            line.crashes.store(crashes, Relaxed);
+            if of_line == 0 {
+                return Err(Refusal::CrashesEngines);
+            }
         }
         // Boxed, because the future is large and rarely needed.
         let is_fatal = losses.may_be_fatal() && Box::pin(self.has_crashed_engines()).await;

@@ -163,7 +163,8 @@ impl Writer for ResponseWriter {
 
     fn cancel(&mut self, out: &mut Vec<u8>) {
         self.break_off(Status::Cancelled);
-        self.write_state("response.cancelled", None, out);
+        // The API has no event of its own for this, and SDKs take an unknown one for the first that they know.
+        self.write_state("response.incomplete", None, out);
     }
 
     fn whole(&self) -> String {

@@ -361,6 +361,43 @@ impl Kind {
                 count_max: 1_000,
                 older_edges: IGNORE,
             },
+            Self::FormerStore => KindRules {
+                since: ClusterVersion::ORDERS_ERASURES,
+                right: None,
+                written_by: KindWriter::CommandsAndLeader,
+                followed_by: &[EdgeTenants],
+                is_private: true,
+                secret: KindSecret::None,
+                approved_as: &[Self::Region],
+                removal_approved_as: &[Self::Region],
+                count_max: 4_096,
+                older_edges: IGNORE,
+            },
+            Self::Erasure => KindRules {
+                since: ClusterVersion::ORDERS_ERASURES,
+                right: None,
+                written_by: KindWriter::CommandsAndLeader,
+                followed_by: &[EdgeTenants],
+                is_private: true,
+                secret: KindSecret::None,
+                approved_as: &[Self::Tenant],
+                removal_approved_as: &[Self::Tenant],
+                count_max: 2_000_000,
+                // They erase whatever the intent does not allow, which includes this.
+                older_edges: IGNORE,
+            },
+            Self::Adoption => KindRules {
+                since: ClusterVersion::ORDERS_ERASURES,
+                right: None,
+                written_by: KindWriter::CommandsAndLeader,
+                followed_by: &[EdgeTenants],
+                is_private: true,
+                secret: KindSecret::None,
+                approved_as: &[Self::Tenant],
+                removal_approved_as: &[Self::Tenant],
+                count_max: 1_000_000,
+                older_edges: IGNORE,
+            },
         }
     }
 

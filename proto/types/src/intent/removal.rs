@@ -13,4 +13,6 @@ pub struct Removal {
     pub removed_unix_ms: UnixMs,
     /// When the key would have expired. `None` for all other resources, and for keys without an end.
     pub expires_unix_ms: Option<UnixMs>,
+    /// When the tenant had been created, which names what it has stored. `None` for all other resources.
+    pub created_unix_ms: Option<UnixMs>,
 }

@@ -16,6 +16,7 @@ use super::resource_id::{DrainScope, Kind, ResourceId};
 use super::revision::Revision;
 use super::rollout::Rollout;
 use super::split::Split;
+use super::storage::{Adoption, Erasure, FormerStore};
 use super::treatment::{EnginePriority, NearLimit, OnStale, PromptCache};
 use super::version::Version;
 use crate::access::Role;
@@ -49,6 +50,9 @@ pub struct Region {
     /// Absent: a directory on the host of its edge.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store: Option<String>,
+    /// How long data that a change has hidden here stays, so that the change can be undone. Absent: three days.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub grace_seconds: Option<u32>,
 }
 
 /// A part of a region that can fail independently.
@@ -271,6 +275,9 @@ pub enum Resource {
     Acme(Box<AcmeState>),
     Guard(Box<Guard>),
     Issuer(Box<Issuer>),
+    FormerStore(FormerStore),
+    Erasure(Box<Erasure>),
+    Adoption(Adoption),
 }
 
 /// A resource with the metadata that the control plane adds.
@@ -311,7 +318,10 @@ impl Stored {
             | Resource::Domain(_)
             | Resource::Frontend(_)
             | Resource::Guard(_)
-            | Resource::Issuer(_) => None,
+            | Resource::Issuer(_)
+            | Resource::FormerStore(_)
+            | Resource::Erasure(_)
+            | Resource::Adoption(_) => None,
         };
         resource.map_or_else(|| self.clone(), |resource| Arc::new(Self { resource, ..**self }))
     }
@@ -326,6 +336,13 @@ impl Stored {
 }
 
 impl Region {
+    /// Long enough for a mistake of a Friday to be noticed on Monday.
+    pub const GRACE: Duration = Duration::from_hours(72);
+
+    pub fn grace(&self) -> Duration {
+        self.grace_seconds.map_or(Self::GRACE, |seconds| Duration::from_secs(seconds.into()))
+    }
+
     pub fn at(name: RegionName, place: Place) -> Self {
         let e6 = |degrees: f64| (degrees * 1e6).round() as i32;
         Self {
@@ -333,6 +350,7 @@ impl Region {
             latitude_e6: e6(place.latitude),
             longitude_e6: e6(place.longitude),
             store: None,
+            grace_seconds: None,
             guards: Rare::default(),
         }
     }
@@ -481,6 +499,9 @@ impl Resource {
             Self::Acme(state) => ResourceId::Acme(state.domain.clone()),
             Self::Guard(guard) => ResourceId::Guard(guard.name.clone()),
             Self::Issuer(issuer) => ResourceId::Issuer(issuer.name.clone()),
+            Self::FormerStore(store) => ResourceId::FormerStore(store.region.clone(), store.replaced.0),
+            Self::Erasure(erasure) => ResourceId::Erasure(erasure.name.clone().into()),
+            Self::Adoption(adoption) => ResourceId::Adoption(adoption.owner.clone()),
         }
     }
 
@@ -507,6 +528,9 @@ impl Resource {
             Self::Acme(_) => Kind::Acme,
             Self::Guard(_) => Kind::Guard,
             Self::Issuer(_) => Kind::Issuer,
+            Self::FormerStore(_) => Kind::FormerStore,
+            Self::Erasure(_) => Kind::Erasure,
+            Self::Adoption(_) => Kind::Adoption,
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Ids of resources: `<kind>/<name>`, for example `tenant/acme` or `node/us-east/n1`.
 
+use super::storage::ErasureKey;
 use crate::domain_name::DomainName;
-use crate::id::KeyId;
+use crate::id::{KeyId, Owner};
 use crate::name::{GuardName, IssuerName, ModelName, NodeName, PolicyName, RegionName, TenantName, ZoneName};
 use crate::text::text_form;
 use crate::version::ModelVersion;
@@ -36,6 +37,9 @@ pub enum Kind {
     Acme,
     Guard,
     Issuer,
+    FormerStore,
+    Erasure,
+    Adoption,
 }
 
 /// Names one resource.
@@ -66,6 +70,10 @@ pub enum ResourceId {
     Acme(DomainName),
     Guard(GuardName),
     Issuer(IssuerName),
+    /// With the revision at which it was replaced.
+    FormerStore(RegionName, u64),
+    Erasure(Box<ErasureKey>),
+    Adoption(Owner),
 }
 
 /// The replicas of one model in one region: `<region>/<model>`, with `~<track>` unless that is 0.
@@ -132,6 +140,9 @@ crate::text_enum! { Kind {
     Acme: "acme",
     Guard: "guard",
     Issuer: "issuer",
+    FormerStore: "formerstore",
+    Erasure: "erasure",
+    Adoption: "adoption",
 } }
 
 impl Kind {
@@ -166,6 +177,9 @@ impl ResourceId {
             Self::Acme(_) => Kind::Acme,
             Self::Guard(_) => Kind::Guard,
             Self::Issuer(_) => Kind::Issuer,
+            Self::FormerStore(..) => Kind::FormerStore,
+            Self::Erasure(_) => Kind::Erasure,
+            Self::Adoption(_) => Kind::Adoption,
         }
     }
 }
@@ -181,6 +195,9 @@ impl fmt::Display for ResourceId {
             Self::Tenant(name) => name.fmt(f),
             Self::Guard(name) => name.fmt(f),
             Self::Issuer(name) => name.fmt(f),
+            Self::FormerStore(region, replaced) => write!(f, "{region}/{replaced}"),
+            Self::Erasure(key) => key.fmt(f),
+            Self::Adoption(owner) => owner.fmt(f),
             Self::Key(id) => id.fmt(f),
             Self::Model(name) | Self::Deployment(name) | Self::Split(name) | Self::Rollout(name) => {
                 name.fmt(f)
@@ -233,6 +250,12 @@ impl FromStr for ResourceId {
             Kind::Acme => parse(name).map(Self::Acme),
             Kind::Guard => parse(name).map(Self::Guard),
             Kind::Issuer => parse(name).map(Self::Issuer),
+            Kind::FormerStore => name
+                .split_once('/')
+                .ok_or(())
+                .and_then(|(region, replaced)| Ok(Self::FormerStore(parse(region)?, parse(replaced)?))),
+            Kind::Erasure => parse(name).map(|key| Self::Erasure(Box::new(key))),
+            Kind::Adoption => parse(name).map(Self::Adoption),
         };
         id.map_err(bad)
     }

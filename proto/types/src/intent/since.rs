@@ -10,13 +10,14 @@ use super::older_edges::EdgePrecaution::{self, BarKeys, RejectWrite, Warn};
 use super::older_edges::IGNORE;
 use super::scaler::{Aws, Azure, Gcp, Keda, Kubernetes, Webhook};
 use super::{
-    Acme, AcmeState, Adapter, Agent, Certificate, Challenge, Deployment, Dialect, DnsKey, DnsRecord, Domain,
-    Drain, DrainScope, EngineKind, EngineSettings, Evaluation, External, Fault, Finding, Fixed, Freeze,
-    Frontend, Golden, Guard, GuardMode, Hosted, Issuer, Key, Launch, Learned, Limits, Location, Milestone,
-    Model, ModelFile, Needs, Node, NodeKey, NodeKind, OnFailure, OpenAiServer, Operation, Placement, Policy,
-    PolicyField, Pool, PoolKey, Prefill, Proof, Reason, RecordKind, Region, Replica, ReplicaSpec,
-    ReplicaState, Resource, ResourceId, Role, Rollout, RolloutSettings, RolloutState, Rule, Scaler, Scaling,
-    Share, Speaks, Split, Supervision, Tenant, Version, VersionEngine, Weights, Zone,
+    Acme, AcmeState, Adapter, Adoption, Agent, Certificate, Challenge, Deployment, Dialect, DnsKey,
+    DnsRecord, Domain, Drain, DrainScope, EngineKind, EngineSettings, Erasure, Evaluation, External, Fault,
+    Finding, Fixed, FormerStore, Freeze, Frontend, Golden, Guard, GuardMode, Hosted, Issuer, Key, Launch,
+    Learned, Limits, Location, Milestone, Model, ModelFile, Needs, Node, NodeKey, NodeKind, OnFailure,
+    OpenAiServer, Operation, Placement, Policy, PolicyField, Pool, PoolKey, Prefill, Proof, Reason,
+    RecordKind, Region, Replica, ReplicaSpec, ReplicaState, Resource, ResourceId, Role, Rollout,
+    RolloutSettings, RolloutState, Rule, Scaler, Scaling, Share, Speaks, Split, Supervision, Tenant, Version,
+    VersionEngine, Weights, Zone,
 };
 use crate::name::is_label;
 use crate::{ClusterVersion, Engine, Price};
@@ -522,6 +523,9 @@ impl ResourceId {
             | Self::Acme(_)
             | Self::Guard(_)
             | Self::Issuer(_)
+            | Self::FormerStore(_, _)
+            | Self::Erasure(_)
+            | Self::Adoption(_)
             | Self::Drain(DrainScope::Region(_) | DrainScope::Node(_)) => since,
         }
     }
@@ -540,9 +544,23 @@ impl Resource {
     fn collect_newer(&self) -> NewerParts {
         let since = self.id().collect_newer();
         match self {
-            Self::Region(Region { name: _, latitude_e6: _, longitude_e6: _, guards, store }) => since
+            Self::Region(Region {
+                name: _,
+                latitude_e6: _,
+                longitude_e6: _,
+                guards,
+                store,
+                grace_seconds,
+            }) => since
                 .or(!guards.is_empty(), "guards", ClusterVersion::GUARDS, NO_GUARDS)
-                .or(store.is_some(), "store", ClusterVersion::RUNS_BATCHES, &[Warn]),
+                .or(store.is_some(), "store", ClusterVersion::RUNS_BATCHES, &[Warn])
+                .or(grace_seconds.is_some(), "grace_seconds", ClusterVersion::ORDERS_ERASURES, &[Warn]),
+            Self::FormerStore(FormerStore { region: _, replaced: _, url: _ })
+            | Self::Adoption(Adoption { owner: _, heir_created_unix_ms: _ }) => since,
+            Self::Erasure(erasure) => {
+                let Erasure { name: _, except_regions: _, ordered: _, ended_unix_ms: _ } = **erasure;
+                since
+            }
             Self::Guard(guard) => since.guard(guard),
             Self::Issuer(issuer) => since.issuer(issuer),
             Self::Zone(Zone { region: _, name: _ })

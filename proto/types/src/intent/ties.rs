@@ -41,7 +41,10 @@ impl Resource {
             | Self::Certificate(_)
             | Self::Acme(_)
             | Self::Guard(_)
-            | Self::Issuer(_) => None,
+            | Self::Issuer(_)
+            | Self::FormerStore(_)
+            | Self::Erasure(_)
+            | Self::Adoption(_) => None,
         }
     }
 
@@ -68,7 +71,10 @@ impl Resource {
             | Self::Certificate(_)
             | Self::Acme(_)
             | Self::Guard(_)
-            | Self::Issuer(_) => &[],
+            | Self::Issuer(_)
+            | Self::FormerStore(_)
+            | Self::Erasure(_)
+            | Self::Adoption(_) => &[],
         }
     }
 
@@ -105,7 +111,10 @@ impl Resource {
             | Self::Certificate(_)
             | Self::Acme(_)
             | Self::Guard(_)
-            | Self::Issuer(_) => None,
+            | Self::Issuer(_)
+            | Self::FormerStore(_)
+            | Self::Erasure(_)
+            | Self::Adoption(_) => None,
         }
     }
 }
@@ -134,7 +143,10 @@ impl ResourceId {
             | Self::Certificate(_)
             | Self::Acme(_)
             | Self::Guard(_)
-            | Self::Issuer(_) => None,
+            | Self::Issuer(_)
+            | Self::FormerStore(..)
+            | Self::Erasure(_)
+            | Self::Adoption(_) => None,
         }
     }
 }

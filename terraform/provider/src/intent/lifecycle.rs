@@ -10,7 +10,7 @@ use operator::Resources;
 use std::collections::BTreeSet;
 use std::marker::PhantomData;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use types::intent::{Fault, Reason, ResourceId};
+use types::intent::{self, Fault, Reason, ResourceId};
 
 pub struct Managed<K> {
     schema: Schema,
@@ -83,6 +83,23 @@ impl<K: Kind> Managed<K> {
         } else {
             Ok(())
         }
+    }
+
+    /// Warns of what a change, a replacement or a destroy hides, cancels or erases.
+    async fn review(provider: &Provider, plan: &Plan) -> Option<Vec<Diagnostic>> {
+        let Plan { prior, config, planned, replaced_by, .. } = plan;
+        if prior.is_null()
+            || planned == prior
+            || !WITH_DATA.contains(&K::KIND)
+            || provider.settings.is_pending
+        {
+            return None;
+        }
+        let api = provider.api().ok()?;
+        let (id, known) = Self::load(api, prior, None).await.ok()?;
+        let is_removed = config.is_null() || !replaced_by.is_empty();
+        let changes = if is_removed { K::removal(&id, &known) } else { K::changes(planned, &known).ok()? };
+        Some(store::review(api, &changes).await)
     }
 
     /// Reads the resource and its context. A write must not start from a listing, which may be old.
@@ -192,7 +209,10 @@ impl<K: Kind> Resource for Managed<K> {
         }
         rules::check::<K>(plan)?;
         self.check_addresses(plan)?;
-        Self::check_values(provider, plan).await
+        Self::check_values(provider, plan).await?;
+        let warnings = Self::review(provider, plan).await;
+        plan.warnings.extend(warnings.into_iter().flatten());
+        Ok(())
     }
 
     async fn read(&self, provider: &Provider, state: &Value) -> Result<Value> {
@@ -269,6 +289,14 @@ fn overtaken(id: &ResourceId) -> Diagnostic {
     Diagnostic::new(format!("{id} has changed since the plan"), advice)
 }
 
+/// The kinds on which stored data and jobs depend.
+const WITH_DATA: [intent::Kind; 5] = [
+    intent::Kind::Region,
+    intent::Kind::Policy,
+    intent::Kind::Tenant,
+    intent::Kind::Key,
+    intent::Kind::Issuer,
+];
 /// The codes with which the API rejects a write that started from an older state.
 const OVERTAKEN: [&str; 3] = ["stale_revision", "already_exists", "not_found"];
 /// Each needs another write to the same resource within milliseconds.

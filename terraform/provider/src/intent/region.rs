@@ -37,7 +37,7 @@ impl Kind for Region {
                     "How long a destroy waits for running requests; `10m` if absent.",
                 ),
             ]);
-        schema.adopting(&["latitude", "longitude", GUARDS, "store"])
+        schema.adopting(&["latitude", "longitude", GUARDS, "store", GRACE])
     }
 
     fn changes(value: &Value, known: &Resources) -> Result<Plan> {
@@ -53,16 +53,27 @@ impl Kind for Region {
         let longitude = degrees("longitude", default.longitude, 180.0)?;
         let guards = guards(value, stored.map(|it| &it.guards[..]))?.into();
         let store = value["store"].as_str().map(str::to_owned).or_else(|| stored?.store.clone());
+        let grace_seconds = match value[GRACE] {
+            Value::Null | Value::Unknown => stored.and_then(|it| it.grace_seconds),
+            ref seconds => Some(
+                serde_json::from_value(seconds.to_json()).map_err(|why| Diagnostic::invalid(GRACE, why))?,
+            ),
+        };
         Ok(Plan::put(
             known,
-            [Resource::Region(Self { guards, store, ..Self::at(name, Place { latitude, longitude }) })],
+            [Resource::Region(Self {
+                guards,
+                store,
+                grace_seconds,
+                ..Self::at(name, Place { latitude, longitude })
+            })],
         ))
     }
 
     fn attributes(resource: &Resource, _: &Resources) -> Value {
         let Resource::Region(region) = resource else { return Value::Null };
         let Place { latitude, longitude } = region.place();
-        json!({"name": region.name, "latitude": latitude, "longitude": longitude, GUARDS: region.guards, "store": region.store})
+        json!({"name": region.name, "latitude": latitude, "longitude": longitude, GUARDS: region.guards, "store": region.store, GRACE: region.grace_seconds})
             .into()
     }
 
@@ -153,6 +164,7 @@ fn name(value: &Value) -> Result<RegionName> {
 
 /// Terraform destroys regions concurrently, and each must see the drains of the others.
 static TURN: Semaphore = Semaphore::const_new(1);
+const GRACE: &str = "grace_seconds";
 const TIMEOUT: &str = "drain_timeout";
 /// The timeout of OpenAI's SDKs.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(600);

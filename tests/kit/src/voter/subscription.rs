@@ -121,5 +121,11 @@ pub fn bookmark(prev_revision: u64, revision: u64) -> v1::Update {
 }
 
 fn update(prev_revision: u64, revision: u64, content: Content) -> v1::Update {
-    v1::Update { incarnation: INCARNATION, prev_revision, revision, content: Some(content) }
+    v1::Update {
+        incarnation: INCARNATION,
+        prev_revision,
+        revision,
+        content: Some(content),
+        ..Default::default()
+    }
 }

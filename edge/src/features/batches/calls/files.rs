@@ -1,6 +1,6 @@
 //! Uploads, downloads and deletes files, in little memory.
 
-use super::{CALL_BYTES, Located, Shelf, new_id};
+use super::{Begun, CALL_BYTES, Located, Shelf, new_id};
 use crate::base::network::client::Client;
 use crate::base::quota::charge::ExpectedUse;
 use crate::base::quota::estimate::{Expected, Size, Tokens};
@@ -12,7 +12,7 @@ use crate::steps::record::Record;
 use crate::steps::request::body_bytes::BodyBytes;
 use crate::steps::request::receive;
 use batch::file::{BYTES_MAX, File, Form};
-use batch::names::{DATA, Kind};
+use batch::names::{DATA, Item, Kind};
 use batch::totals::Totals;
 use bytes::Bytes;
 use openai::multipart::stream::{Piece, Reader};
@@ -35,25 +35,29 @@ impl Shelf<'_> {
         let part_bytes = if announced == 0 { PART_BYTES } else { announced.min(PART_BYTES) };
         held.grow(CALL_BYTES + 3 * part_bytes)?;
         self.count_as_request(client, record).await?;
-        let (located, mut room) =
-            self.add(Kind::File, new_id(self.edge, self.caller)?, announced as u64).await?;
-        let Located { store, item, end } = &located;
+        let id = new_id(self.edge, self.caller)?;
+        let store = self.edge.stores.current(&id.region).map_err(Refusal::from)?.ok_or(Refusal::NoStore)?;
+        let Begun { located, marker, mut room } =
+            self.add(store, (Kind::File, id), announced as u64, Item::end).await?;
+        let Located { store, item, .. } = &located;
+        let marked = (marker.until, marker.revision);
         let stored = async {
             let mut upload = store.upload(&item.name(DATA)).await?;
             let received = receive_form(client, reader, &mut upload, &mut room).await;
-            let into_file = |form: Form| Ok(form.into_file(item.id.clone(), self.caller.key_id(), *end)?);
+            let into_file = |form: Form| Ok(form.into_file(item.id.clone(), self.caller.key_id(), marked)?);
             let file = upload.end(received.and_then(into_file)).await?;
-            if file.expires < *end {
-                store.mark(item, file.expires, self.edge.stores.revision()).await?;
+            if file.expires < marker.until {
+                store.mark(item, file.expires, marker.revision).await?;
             }
             store.write_file(item, file.clone()).await?;
+            self.check_not_erased(&marker)?;
             Ok(file)
         };
         let stored = stored.await;
         match &stored {
             // A write without a response may still arrive, so its marker stays to have it erased in time.
             Err(Stop::Refused(Refusal::StoreUnavailable)) => drop(store.erase(item).await),
-            Err(_) => drop(self.remove(&located).await),
+            Err(_) => drop(self.remove(&located, Some((&[marker.until], marker.revision))).await),
             Ok(file) => room.used(file.bytes),
         }
         Ok(stored?.for_client())
@@ -71,10 +75,10 @@ impl Shelf<'_> {
 
     pub(super) async fn file(
         &self,
-        Located { store, item, end }: &Located,
+        located @ Located { store, item, .. }: &Located,
     ) -> Result<Option<File>, Unavailable> {
         let file = store.file(item).await?.filter(|file| self.edge.clock.wall() < file.expires);
-        Ok(file.map(|file| File { expires: file.expires.min(*end), ..file }))
+        Ok(file.map(|file| File { expires: file.expires.min(located.end()), ..file }))
     }
 
     pub(super) async fn download(
@@ -99,9 +103,23 @@ impl Shelf<'_> {
     }
 
     pub(super) async fn delete_file(&self, located: &Located) -> Result<Value, Refusal> {
-        self.file(located).await?.ok_or(Refusal::NotFound(Kind::File))?;
-        self.remove(located).await?;
+        if !self.remove_file(located).await? {
+            return Err(Refusal::NotFound(Kind::File));
+        }
         Ok(json!({"id": located.item.public_id(), "object": "file", "deleted": true}))
+    }
+
+    /// Returns false if it does not exist. One that is damaged can still be deleted.
+    pub(super) async fn remove_file(&self, located: &Located) -> Result<bool, Unavailable> {
+        match located.store.file(&located.item).await {
+            Ok(Some(File { expires, .. })) if expires <= self.edge.clock.wall() => return Ok(false),
+            Ok(Some(File { marked: Some((until, revision)), expires, .. })) => {
+                self.remove(located, Some((&[until, expires], revision))).await?;
+            }
+            Ok(Some(_)) | Err(Unavailable { is_damage: true, .. }) => self.remove(located, None).await?,
+            other => return other.map(|_| false),
+        }
+        Ok(true)
     }
 }
 

@@ -8,6 +8,7 @@ use crate::base::parse;
 use crate::base::random;
 use crate::base::refusal::Refusal;
 use crate::base::refusal::stop::Stop;
+use crate::features::batches::retention;
 use crate::features::batches::stores::store::Unavailable;
 use crate::features::guards::screen;
 use crate::steps::admit::{self, Parameters};
@@ -19,7 +20,7 @@ use crate::steps::relay::keep_alive::KeepAlive;
 use crate::steps::request::body_bytes::{BODY_BYTES_MAX, BodyBytes};
 use crate::steps::request::receive::in_query;
 use batch::job::{Order, State};
-use batch::names::{DATA, INPUT, Kind};
+use batch::names::{DATA, INPUT, Item, Kind};
 use batch::response::{ACTIVE_MAX, NewResponse};
 use bytes::Bytes;
 use futures_util::TryStreamExt;
@@ -55,15 +56,18 @@ pub(crate) async fn create(
     let client = recipient.client().ok_or(Stop::ClientGone)?;
     let bytes = job.bytes();
     let NewResponse { id, mut terms, input, items } = *job;
-    let store = edge.stores.get(&id.region).map_err(Refusal::from)?.ok_or(Refusal::NoStore)?;
+    let store = edge.stores.current(&id.region).map_err(Refusal::from)?.ok_or(Refusal::NoStore)?;
     if shelf.active(&store, Kind::Response).await.map_err(Refusal::from)? >= ACTIVE_MAX {
         return Err(Refusal::TooManyRequests.into());
     }
-    let (located, room) = shelf.add(Kind::Response, id.clone(), bytes as u64).await?;
+    let until = |item: &Item, keep| terms.until(&item.id, &State::default(), keep);
+    let begun = shelf.add(store.clone(), (Kind::Response, id.clone()), bytes as u64, until).await?;
+    let item = begun.located.item.clone();
+    terms.keep = Some(begun.located.keep);
     let write = async {
-        store.put(&located.item.name(INPUT), input).await?;
+        store.put(&item.name(INPUT), input).await?;
         if let Some(items) = items {
-            store.put(&located.item.name(DATA), items).await?;
+            store.put(&item.name(DATA), items).await?;
         }
         Ok(())
     };
@@ -72,14 +76,14 @@ pub(crate) async fn create(
     terms.cache_control = client.header("cache-control").map(|it| String::from_utf8_lossy(it).into_owned());
     let is_streamed = terms.is_streamed;
     let opening_bytes = terms.opening.bytes();
-    let order = Order::for_response(id, caller.key_id(), edge.stores.revision(), terms);
-    let response = shelf.start(&located, room, order, write, record).await?;
+    let order = Order::for_response(id, caller.key_id(), terms);
+    let (located, order) = shelf.start(begun, order, write, record).await?;
     held.set(CALL_BYTES + opening_bytes)?;
     if is_streamed {
-        drop(response);
+        drop(order);
         return shelf.stream(&located, 0, client, record).await;
     }
-    shelf.send(response, client, record).await
+    shelf.send(shelf.for_client(order, State::default()).await, client, record).await
 }
 
 /// The memory that reading a response takes. Its order has it whole once it has ended, and is copied when it is parsed.
@@ -154,7 +158,7 @@ impl Shelf<'_> {
         client: &mut Client,
         record: &mut Record<'_>,
     ) -> Result<(), Stop> {
-        let (order, mut last) = store.job(item).await.map_err(Refusal::from)?.ok_or(NOT_FOUND)?;
+        let (order, mut last) = self.job(located).await.map_err(Refusal::from)?.ok_or(NOT_FOUND)?;
         let opening = order.response.ok_or(NOT_FOUND)?.opening;
         let mut stored = pin!(store.entries_from(item, from, &last).await.map_err(Refusal::from)?);
         let (mut recipient, mut keep_alive) = (
@@ -199,18 +203,23 @@ impl Shelf<'_> {
         located @ Located { store, item, .. }: &Located,
         number: u64,
     ) -> Result<State, Refusal> {
-        let (name, mut checked) = (item.entry(number + 1), Instant::now());
+        let name = item.entry(number + 1);
+        let began = Instant::now();
+        let mut checked = began;
         loop {
-            if let Ok(Some(entry)) = store.read(item, &name).await {
+            let is_last = store.is_last_entry(item, number);
+            if !is_last && let Ok(Some(entry)) = store.read(item, &name).await {
                 return Ok(entry);
             }
             if checked.elapsed() > ERASED_CHECK_EACH {
                 checked = Instant::now();
-                if let Ok(None) = self.show(located).await {
+                if retention::keep(self.edge, item).is_none() || matches!(self.job(located).await, Ok(None)) {
                     return Err(NOT_FOUND);
                 }
             }
-            sleep(POLL_EACH).await;
+            // A response that waits for an engine may do so for hours.
+            sleep(if is_last { POLL_EACH / 4 } else { (began.elapsed() / 4).clamp(POLL_EACH, POLL_MAX) })
+                .await;
         }
     }
 
@@ -241,12 +250,14 @@ impl Shelf<'_> {
 
     /// It has to end first, or its tokens would be free.
     pub(super) async fn delete_response(&self, located: &Located) -> Result<Value, Refusal> {
-        if !self.end(located).await? {
-            return Err(Unavailable("its runner has not ended it".to_owned()).into());
+        let is_damaged =
+            matches!(located.store.job(&located.item).await, Err(Unavailable { is_damage: true, .. }));
+        if !is_damaged && !self.end(located).await? {
+            return Err(Unavailable::new("its runner has not ended it").into());
         }
         // Its streams get this long to read its last event.
         sleep(3 * POLL_EACH).await;
-        self.remove(located).await?;
+        self.remove(located, None).await?;
         Ok(json!({"id": located.item.public_id(), "object": "response.deleted", "deleted": true}))
     }
 
@@ -278,6 +289,7 @@ const NOT_FOUND: Refusal = Refusal::NotFound(Kind::Response);
 const REFERENCES_MAX: usize = 256;
 const READ_BYTES_MAX: usize = 4 * BODY_BYTES_MAX;
 const POLL_EACH: Duration = Duration::from_millis(100);
+const POLL_MAX: Duration = Duration::from_secs(2);
 /// Longer than the pause between two heartbeats.
 const ERASED_CHECK_EACH: Duration = Duration::from_secs(5);
 /// An edge in another region takes a job after two of its rounds.

@@ -1,12 +1,16 @@
-//! Reads the lines of a job from its store, a chunk at a time.
+//! Reads the lines of a job from its store, a chunk at a time. What it holds counts for the job's tenant.
 
 use super::journal::retry_until_available;
 use super::{Job, Left};
+use crate::Edge;
+use crate::base::memory::{CountedBytes, SMALL_BYTES};
 use crate::base::parse;
 use crate::features::batches::stores::store::{CHUNK_BYTES, Store};
-use batch::lines::{Line, Splitter};
+use batch::lines::{LINE_BYTES_MAX, Line, Splitter};
 use batch::names::INPUT;
 use bytes::Bytes;
+use std::time::Duration;
+use tokio::time::sleep;
 use types::TenantName;
 
 pub(super) struct Input<'a> {
@@ -16,11 +20,14 @@ pub(super) struct Input<'a> {
     size: u64,
     /// `None` after the end.
     offset: Option<u64>,
+    /// It grows with each read, so that a batch which waits after its first line holds little.
+    chunk_bytes: u64,
     splitter: Splitter,
+    counted: CountedBytes,
 }
 
 impl<'a> Input<'a> {
-    pub(super) async fn open(Job { store, item, .. }: &'a Job) -> Result<Self, Left> {
+    pub(super) async fn open(edge: &Edge, Job { store, item, .. }: &'a Job) -> Result<Self, Left> {
         let name = item.name(INPUT);
         let size = retry_until_available(|| store.size(&name)).await.ok_or(Left)?;
         Ok(Self {
@@ -29,7 +36,9 @@ impl<'a> Input<'a> {
             name,
             size,
             offset: Some(0),
+            chunk_bytes: FIRST_CHUNK_BYTES,
             splitter: Splitter::default(),
+            counted: CountedBytes::none(edge.tenants.entry(&item.owner.tenant)),
         })
     }
 
@@ -48,16 +57,51 @@ impl<'a> Input<'a> {
                 return Ok(Some(parse::read(self.tenant, &text, read).await));
             }
             let Some(start) = self.offset else { return Ok(None) };
-            let end = self.size.min(start + CHUNK_BYTES);
-            self.offset = (start < end).then_some(end);
-            match self.offset {
-                Some(_) => self.splitter.push(
-                    &retry_until_available(|| self.store.get_range(&self.name, start..end))
-                        .await
-                        .ok_or(Left)?,
-                ),
-                None => self.splitter.finish(),
+            let end = self.size.min(start + self.chunk_bytes);
+            if start == end {
+                self.offset = None;
+                self.splitter.finish();
+            } else if self.make_room((end - start) as usize).await {
+                let chunk = retry_until_available(|| self.store.get_range(&self.name, start..end)).await;
+                self.splitter.push(&chunk.ok_or(Left)?);
+                self.offset = Some(end);
+                self.chunk_bytes = CHUNK_BYTES.min(4 * self.chunk_bytes);
             }
         }
     }
+
+    /// Frees what it has read ahead, unless that is little.
+    pub(super) fn shrink(&mut self) {
+        if let Some(offset) = &mut self.offset
+            && self.counted.bytes() > SMALL_BYTES
+        {
+            *offset -= self.splitter.rewind() as u64;
+            self.chunk_bytes = FIRST_CHUNK_BYTES;
+            self.counted.set(0);
+        }
+    }
+
+    /// Returns false if it had to wait, and has given up the begun line for that: batches that each held a part of one
+    /// could wait for each other.
+    async fn make_room(&mut self, more: usize) -> bool {
+        let total = self.splitter.unread_bytes() + more;
+        if total <= SMALL_BYTES {
+            self.counted.set(total.max(self.counted.bytes()));
+            return true;
+        }
+        if self.counted.grow_if_spare(total) {
+            return true;
+        }
+        let longest = (self.size as usize).min(LINE_BYTES_MAX + CHUNK_BYTES as usize);
+        let is_short = self.splitter.unread_bytes() < SMALL_BYTES / 2;
+        self.shrink();
+        self.chunk_bytes = FIRST_CHUNK_BYTES;
+        while !is_short && !self.counted.can_spare(longest) {
+            sleep(MEMORY_CHECKED_EACH).await;
+        }
+        false
+    }
 }
+
+const FIRST_CHUNK_BYTES: u64 = SMALL_BYTES as u64 / 2;
+const MEMORY_CHECKED_EACH: Duration = Duration::from_millis(250);

@@ -1,27 +1,31 @@
 //! Writes the entries of a job. Results and bills count if their entry does, and only then.
 
-use super::{Done, Job, Left};
+use super::{Done, Job, Jobs, Left, LineResult};
 use crate::Edge;
 use crate::base::parse;
 use crate::base::random;
+use crate::features::batches::retention;
 use crate::features::batches::stores::store::{Unavailable, Writing};
-use batch::job::{Author, State};
-use batch::names::{INPUT, RESULTS, Size};
+use batch::job::State;
+use batch::lines::{CANCELLED, EXPIRED};
+use batch::names::{INPUT, Kind, RESULTS, Size};
 use batch::response::Part;
 use daemon::sabotage;
 use object_store::PutPayload;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use types::RequestId;
 use usage::{PendingRecords, Record};
 
 pub(super) struct Journal<'a> {
+    pub(super) jobs: &'a Jobs,
     pub(super) edge: &'a Edge,
     pub(super) job: &'a Job,
-    pub(super) author: Author,
     /// The latest entry, with the changes that the next one will have.
     pub(super) state: State,
+    /// When it last wrote an entry, or looked for one while it waits.
     pub(super) written_at: Instant,
     /// The last size of a batch that this runner has written, and the bytes of its results then.
     pub(super) noted: (Option<Size>, u64),
@@ -33,7 +37,15 @@ impl Journal<'_> {
     /// Writes the next entry with these results of a batch.
     pub(super) async fn commit(&mut self, results: Vec<Done>) -> Result<(), Left> {
         let (mut parts, mut records) = ([Vec::new(), Vec::new()], Vec::new());
-        for Done { line, is_success, text, record, .. } in &results {
+        for Done {
+            line, result: LineResult { is_success, text, record, reasoning_tokens, reason }, ..
+        } in &results
+        {
+            self.state.cancelled += u32::from(*reason == Some(CANCELLED));
+            self.state.expired += u32::from(*reason == Some(EXPIRED));
+            let generated = record.as_ref().map_or(0, |record| record.completion_tokens);
+            self.state.reasoning_tokens =
+                self.state.reasoning_tokens.saturating_add(generated.min(*reasoning_tokens));
             self.state.add(*line, *is_success, text.len());
             parts[usize::from(!is_success)].push(text.clone());
             records.extend(record.clone());
@@ -47,7 +59,7 @@ impl Journal<'_> {
             self.edge
                 .metrics
                 .batch_lines
-                .with_label_values(&[if done.is_success { "completed" } else { "failed" }])
+                .with_label_values(&[if done.result.is_success { "completed" } else { "failed" }])
                 .inc();
         }
         Ok(())
@@ -65,7 +77,7 @@ impl Journal<'_> {
 
     /// Writes its last one.
     pub(super) async fn end_with(&mut self, part: Part, bill: Option<Record>) -> Result<(), Left> {
-        self.state.advance(self.state.ending(), self.edge.clock.wall());
+        self.state.advance(self.state.ending(), retention::clocks(self.edge).later);
         self.state.runner = None;
         self.commit_part(part, bill).await
     }
@@ -96,20 +108,37 @@ impl Journal<'_> {
         Ok(())
     }
 
-    /// Whether other edges need a sign of life before this time has passed.
-    pub(super) fn is_due_within(&self, time: Duration) -> bool {
-        self.written_at.elapsed() + time > HEARTBEAT
+    /// Writes an entry if none has been written for a while. That finds a cancellation, and shows older edges that this one
+    /// lives. A job that waits only looks for a new entry, since it may wait for a day.
+    pub(super) async fn keep_alive(&mut self, next_call_in: Duration) -> Result<(), Left> {
+        let Job { store, item, is_waiting, .. } = self.job;
+        if is_waiting.load(Relaxed) {
+            let in_turn =
+                LOOK_OF_WAITING * u32::try_from(self.jobs.waiting.load(Relaxed)).unwrap_or(u32::MAX);
+            // A client that cancels a response waits for its end.
+            let most = if item.kind == Kind::Response { 3 * HEARTBEAT } else { Duration::MAX };
+            if self.written_at.elapsed() < in_turn.clamp(RETRY_AFTER, most) {
+                return Ok(());
+            }
+            self.written_at = Instant::now();
+            if !matches!(store.size(&item.entry(self.state.number + 1)).await, Ok(Some(_))) {
+                return Ok(());
+            }
+        } else if self.written_at.elapsed() + next_call_in <= HEARTBEAT {
+            return Ok(());
+        }
+        self.commit(Vec::new()).await
     }
 
     /// Waits for the store as long as that takes.
     async fn write(&mut self, parts: [PutPayload; 2], records: &[Record]) -> Result<(), Left> {
         let Job { store, item, .. } = self.job;
         loop {
-            self.state.sign(self.author);
+            self.state.sign(self.job.author);
             let number = self.state.number;
             let parts = RESULTS.iter().zip(&parts).filter(|(_, part)| part.content_length() > 0);
             let parts: Vec<_> =
-                parts.map(|(kind, part)| (item.part(number, self.author, kind), part)).collect();
+                parts.map(|(kind, part)| (item.part(number, self.job.author, kind), part)).collect();
             for (name, part) in &parts {
                 let put = || store.put(name, PutPayload::clone(part));
                 if sabotage::is_off("store-retries") {
@@ -120,7 +149,7 @@ impl Journal<'_> {
             }
             let held = self.hold(records).await?;
             let entry = retry_until_available(|| store.append(item, &self.state)).await;
-            if entry.author_of(number) == Some(self.author) || sabotage::is_off("fencing") {
+            if entry.author_of(number) == Some(self.job.author) || sabotage::is_off("fencing") {
                 if let Some(held) = held {
                     self.edge.usage_recorder.count(held).await;
                 }
@@ -130,7 +159,7 @@ impl Journal<'_> {
             for (name, _) in &parts {
                 let _ = store.delete(name).await;
             }
-            if entry.runner != Some(self.author) {
+            if entry.runner != Some(self.job.author) {
                 tracing::info!(job = %item.id, edge = entry.edge, "another edge runs this job");
                 return Err(Left);
             }
@@ -155,7 +184,7 @@ impl Journal<'_> {
         if records.is_empty() {
             return Ok(None);
         }
-        let condition = format!("{} {} {}", self.job.item.active(), self.state.number, self.author);
+        let condition = format!("{} {} {}", self.job.item.active(), self.state.number, self.job.author);
         let (log, records) = (self.edge.usage_recorder.log.clone(), records.to_vec());
         let held = tokio::task::spawn_blocking(move || {
             log.hold(RequestId::from_random(random::bytes()), condition, records)
@@ -181,4 +210,6 @@ pub(super) async fn retry_until_available<T, F: Future<Output = Result<T, Unavai
 
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(3);
 const UNCOUNTED_BYTES_MAX: u64 = 4 << 20;
+/// The jobs that wait at one edge take turns to look, so together they make ten requests a second.
+const LOOK_OF_WAITING: Duration = Duration::from_millis(100);
 const RETRY_AFTER: Duration = Duration::from_secs(1);

@@ -5,7 +5,7 @@
 
 use super::journal::{Journal, retry_until_available};
 use super::tries::{self, TOO_LARGE};
-use super::{Job, Left, may_run};
+use super::{Job, Left};
 use crate::Edge;
 use crate::base::entrance::Entrance;
 use crate::base::memory::CountedBytes;
@@ -15,6 +15,7 @@ use crate::base::parse;
 use crate::base::refusal::stop::Stop;
 use crate::base::refusal::{self, cut_off};
 use crate::features::batches::draft::Checkpoint;
+use crate::features::batches::retention;
 use crate::steps::recipient::Destination;
 use crate::steps::request::Kind;
 use batch::job::Status;
@@ -65,7 +66,7 @@ pub(super) async fn run(edge: &Arc<Edge>, journal: &mut Journal<'_>, terms: &Ter
         let ended = response.send(&line, pause).await?;
         is_outage = tries::is_outage(edge, tries::bill(edge, &line).as_ref());
         let again = match &ended {
-            Some(Err(Stop::Refused(refusal))) => tries::pause_after(refusal, &mut failures, is_outage),
+            Some(Err(Stop::Refused(refusal))) => tries::pause_after(refusal, &mut failures, is_outage, true),
             Some(Ok(Ended::Broken))
                 if line.draft.as_ref().is_some_and(|draft| draft.lock().may_try_again()) =>
             {
@@ -74,7 +75,7 @@ pub(super) async fn run(edge: &Arc<Edge>, journal: &mut Journal<'_>, terms: &Ter
             }
             _ => None,
         };
-        match again.filter(|_| edge.clock.wall() < response.deadline) {
+        match again.filter(|_| retention::clocks(edge).earlier < response.deadline) {
             Some(again) => pause = again,
             None => return response.end(&line, ended).await,
         }
@@ -88,7 +89,7 @@ impl<'a, 'j> Response<'a, 'j> {
         journal: &'a mut Journal<'j>,
         terms: &'a Terms,
     ) -> Result<Option<Self>, Left> {
-        let (Job { store, item, order }, latest) = (journal.job, journal.state.clone());
+        let (Job { store, item, order, .. }, latest) = (journal.job, journal.state.clone());
         let read = || async {
             let input = store.read::<Input>(item, &item.name(INPUT)).await?;
             let entries = store.entries_from(item, terms.opening.next(), &latest).await?;
@@ -154,7 +155,7 @@ impl<'a, 'j> Response<'a, 'j> {
         // In a task of its own, so that a slow store does not hold up its stream.
         let mut request = AbortOnDropHandle::new(tokio::spawn(request));
         loop {
-            if job.is_cancelled(edge) && may_run(edge, &job.item) {
+            if job.is_cancelled(edge) && job.may_run(edge) {
                 self.journal.state.advance(Status::Cancelling, edge.clock.wall());
             }
             if self.journal.state.status == Status::Cancelling {
@@ -174,7 +175,8 @@ impl<'a, 'j> Response<'a, 'j> {
         let (edge, job) = (self.edge, self.journal.job);
         let (taken, is_resumable) =
             line.draft.as_ref().map(|it| it.lock()).map(|mut it| (it.take(), it.is_resumable)).ok_or(Left)?;
-        let is_leaving = is_resumable && !may_run(edge, &job.item);
+        let is_leaving = is_resumable && !job.may_run(edge);
+        self.journal.jobs.set_waiting(job, !line.has_slot());
         self.journal.state.runner.take_if(|_| is_leaving);
         if let Some((chat, checkpoint)) = taken {
             let checkpoint = Checkpoint { bill: tries::bill(edge, line), ..checkpoint };
@@ -194,8 +196,14 @@ impl<'a, 'j> Response<'a, 'j> {
             self.stored.append(checkpoint);
             self.counted.set(self.text_bytes());
             self.deadline = edge.clock.wall() + self.terms.pause_max();
-        } else if is_leaving || self.journal.is_due_within(COMMIT_EACH) {
+        } else if is_leaving || line.has_slot() && self.journal.state.status < Status::InProgress {
+            // A server may send nothing before its whole response.
+            if line.has_slot() {
+                self.journal.state.advance(Status::InProgress, edge.clock.wall());
+            }
             self.journal.commit(Vec::new()).await?;
+        } else {
+            self.journal.keep_alive(COMMIT_EACH).await?;
         }
         if is_leaving { Err(Left) } else { Ok(()) }
     }

@@ -1,18 +1,22 @@
 //! Takes a job through its states, from wherever another edge has left it.
 
-use super::feed::{Feed, Reason};
+use super::feed::Feed;
 use super::input::Input;
 use super::journal::{HEARTBEAT, Journal, retry_until_available};
-use super::{Job, Left, may_read, may_run, response};
+use super::send::LineSender;
+use super::{Done, Job, Jobs, Left, response};
 use crate::Edge;
+use crate::base::origin::Origin;
+use crate::base::origin::line::Line;
 use crate::base::parse;
 use crate::base::random;
+use crate::features::batches::retention;
 use crate::features::batches::stores::store::{Unavailable, Upload, Writing, chunks};
+use crate::steps::admit;
 use batch::file::{self, File};
 use batch::job::{Order, State, Status};
-use batch::lines::{Fault, Validation};
+use batch::lines::{CANCELLED, EXPIRED, FAULTS_MAX, Fault, Reason, Valid, Validation};
 use batch::names::{DATA, Item, Kind, ORDER, RESULTS, Size, WORK, number_of_part};
-use batch::response::UNSTORED_KEPT;
 use batch::totals::{self, Totals};
 use parking_lot::Mutex;
 use std::pin::pin;
@@ -31,41 +35,38 @@ enum Unjoined {
     Store(#[from] Unavailable),
 }
 
-pub(super) async fn run(edge: &Arc<Edge>, name: &str, job: &Job, state: State) {
+/// Returns whether the job has ended.
+pub(super) async fn run(jobs: &Jobs, job: &Job, state: State) -> bool {
+    let edge = &jobs.edge;
     let noted = (None, state.result_bytes);
-    let mut journal = Journal {
-        edge,
-        job,
-        author: random::seed(),
-        state,
-        written_at: Instant::now(),
-        noted,
-        is_overfull: false,
-    };
+    let mut journal =
+        Journal { jobs, edge, job, state, written_at: Instant::now(), noted, is_overfull: false };
     let is_barred = async {
         // A response that cannot be handed over may use the drain of its edge.
-        let may_stay = if job.item.kind == Kind::Response { may_read } else { may_run };
-        while may_stay(edge, &job.item) {
+        let may_stay = if job.item.kind == Kind::Response { Job::may_read } else { Job::may_run };
+        while may_stay(job, edge) {
             sleep(COMMIT_EACH).await;
         }
         // It has this long to hand the job over.
         sleep(HEARTBEAT).await;
     };
-    tokio::select! {
-        _ = steps(edge, name, &mut journal) => {}
-        () = is_barred => {}
-    }
+    let has_ended = tokio::select! {
+        ended = steps(&mut journal) => ended.is_ok(),
+        () = is_barred => false,
+    };
     // It may have been erased while this edge was still writing.
     if matches!(job.store.size(&job.item.name(ORDER)).await, Ok(None)) {
         let _ = job.store.erase(&job.item).await;
     }
+    has_ended
 }
 
-async fn steps(edge: &Arc<Edge>, name: &str, journal: &mut Journal<'_>) -> Result<(), Left> {
-    let Job { store, item, order } = journal.job;
+async fn steps(journal: &mut Journal<'_>) -> Result<(), Left> {
+    let Jobs { edge, name, .. } = journal.jobs;
+    let Job { store, item, order, author, .. } = journal.job;
     if !journal.state.status.has_ended() {
-        let is_takeover = journal.state.runner.replace(journal.author).is_some();
-        let former = journal.state.edge.replace(name.to_owned());
+        let is_takeover = journal.state.runner.replace(*author).is_some();
+        let former = journal.state.edge.replace(name.clone());
         journal.state.takeovers += u32::from(is_takeover);
         journal.state.part = None;
         journal.commit(Vec::new()).await?;
@@ -75,19 +76,22 @@ async fn steps(edge: &Arc<Edge>, name: &str, journal: &mut Journal<'_>) -> Resul
         }
         match &order.response {
             Some(terms) => response::run(edge, journal, terms).await?,
-            None => run_batch(edge, journal).await?,
+            None => run_batch(journal).await?,
         }
     }
     let end = std::mem::take(&mut journal.state);
     let number = end.number;
+    // Its first marker has allowed for a long wait. Today's policy must not count, since a change of that has a grace period.
+    let until = order.response.as_ref().and_then(|terms| terms.until_after(&end));
+    let until = until.filter(|until| order.until.is_none_or(|first| *until < first));
     let bytes = order.event_bytes(&end);
     let unended = order.clone();
     let ended =
         parse::work(&item.owner.tenant, bytes, move || Order { end: Some(end), ..Order::clone(&unended) })
             .await;
     let close = async {
-        if order.response.as_ref().is_some_and(|terms| !terms.is_stored) {
-            store.mark(item, edge.clock.wall() + UNSTORED_KEPT, order.revision).await?;
+        if let Some(until) = until {
+            store.mark(item, until, order.revision).await?;
         }
         store.write_order(item, ended).await?;
         store.delete_all(&item.name(WORK)).await?;
@@ -98,20 +102,31 @@ async fn steps(edge: &Arc<Edge>, name: &str, journal: &mut Journal<'_>) -> Resul
     close.await.map_err(|_| Left)
 }
 
-async fn run_batch(edge: &Arc<Edge>, journal: &mut Journal<'_>) -> Result<(), Left> {
+async fn run_batch(journal: &mut Journal<'_>) -> Result<(), Left> {
+    let Journal { jobs, job, .. } = *journal;
     if journal.state.lines == 0 {
         validate(journal).await?;
     }
+    let sender = LineSender::new(
+        &jobs.edge,
+        job,
+        jobs.turns_of(&job.item.owner.tenant),
+        journal.state.has_known_models,
+    );
     while journal.state.results() < journal.state.lines {
-        run_lines(edge, journal).await?;
+        run_lines(journal, Feed::new(jobs, job, sender.clone())).await?;
     }
+    jobs.set_waiting(job, false);
+    jobs.places.lock().leave(&job.item, jobs.edge.clock.uptime());
     if journal.state.status.has_ended() { Ok(()) } else { finalize(journal).await }
 }
 
 async fn validate(journal: &mut Journal<'_>) -> Result<(), Left> {
-    let job = journal.job;
+    let Journal { jobs, edge, job, .. } = *journal;
     let check = async {
-        let mut input = Input::open(job).await?;
+        let turns = jobs.turns_of(&job.item.owner.tenant);
+        let _turn = turns.validations.acquire().await;
+        let mut input = Input::open(edge, job).await?;
         // It is shared with the threads that parse long lines.
         let validation = Arc::new(Mutex::new(Validation::default()));
         loop {
@@ -124,53 +139,88 @@ async fn validate(journal: &mut Journal<'_>) -> Result<(), Left> {
         let validation = std::mem::take(&mut *validation.lock());
         Ok(validation.finish())
     };
-    let (checked, now) = (journal.beside(check).await??, journal.edge.clock.wall());
+    let checked = journal.beside(check).await??;
     let state = &mut journal.state;
     match checked {
-        Ok((lines, model)) => (state.lines, state.model) = (lines, Some(model)),
-        Err(faults) => (state.faults, state.runner) = (faults, None),
+        Ok(Valid { lines, models }) => {
+            state.faults = unknown_models(edge, job, &models).ok_or(Left)?;
+            state.lines = if state.faults.is_empty() { lines } else { 0 };
+            state.has_known_models = true;
+            state.model = models.into_iter().next().map(|(name, _)| name);
+        }
+        Err(faults) => state.faults = faults,
     }
-    state.advance(if state.faults.is_empty() { Status::InProgress } else { Status::Failed }, now);
+    let is_valid = state.faults.is_empty();
+    state.runner.take_if(|_| !is_valid);
+    state.advance(if is_valid { Status::InProgress } else { Status::Failed }, edge.clock.wall());
     journal.commit(Vec::new()).await
 }
 
-/// Returns when all lines have a result, or the rest needs another one than so far.
-async fn run_lines(edge: &Arc<Edge>, journal: &mut Journal<'_>) -> Result<(), Left> {
-    let (job, reason, before, began) =
-        (journal.job, reason_to_stop(journal), journal.state.clone(), Instant::now());
+/// `None` if this edge cannot tell yet.
+fn unknown_models(edge: &Edge, job: &Job, models: &[(String, u64)]) -> Option<Vec<Fault>> {
+    let table = edge.routing_table().ok()?;
+    let origin = Origin::Job(Arc::new(Line::new(&job.item, &job.order, false)));
+    // Those of a Message Batch were checked when it was created. A batch whose key is gone is about to be cancelled.
+    let caller = edge.tenants.owner_by_id(job.order.key, origin, edge.clock.wall());
+    let Some(caller) = caller.ok().filter(|_| !job.order.is_message_batch()) else { return Some(Vec::new()) };
+    let fault = |(model, line): &(String, u64)| {
+        let error = admit::model(&table, &caller, model).err()?.to_client().1;
+        let param = Some("body.model".to_owned());
+        Some(Fault { code: error.code.unwrap_or_default(), message: error.message, param, line: Some(*line) })
+    };
+    Some(models.iter().filter_map(fault).take(FAULTS_MAX).collect())
+}
+
+/// Returns when all lines have a result, when the rest needs another one than so far, or to free what waits in memory.
+async fn run_lines(journal: &mut Journal<'_>, feed: Feed<'_>) -> Result<(), Left> {
+    let Journal { edge, job, .. } = *journal;
+    let reason = reason_to_stop(journal);
+    let before = journal.state.clone();
+    let began = Instant::now();
     journal.state.is_expired |= reason == Some(EXPIRED);
-    let (feed, (sender, mut receiver)) = (Feed::new(edge, job), mpsc::unbounded_channel());
+    let (sender, mut receiver) = mpsc::unbounded_channel();
+    feed.schedule();
     let feeding = async {
-        feed.send_lines(job, &before, reason, sender).await?;
+        feed.send_lines(&before, reason, sender).await?;
         std::future::pending().await
     };
     let committing = async {
-        let mut results = Vec::new();
+        let mut told_at = None::<Instant>;
         loop {
             let left = (journal.state.lines - journal.state.results()) as usize;
-            let mut due = pin!(sleep(COMMIT_EACH));
-            while results.len() < left.min(COMMIT_AT) {
-                tokio::select! {
-                    Some(done) = receiver.recv() => results.push(done),
-                    () = &mut due => break,
-                }
-            }
-            results.extend(std::iter::from_fn(|| receiver.try_recv().ok()));
-            let (is_leaving, state) = (!may_run(edge, &job.item), &mut journal.state);
+            let results = gather(&mut receiver, left).await;
+            let is_leaving = !job.may_run(edge);
+            let state = &mut journal.state;
             state.estimate(state.results() - before.results(), began.elapsed(), edge.clock.wall());
-            state.waits_for = feed.waits_for.lock().clone();
+            let waits_for = feed.schedule();
+            // Its words may change with each try, and each entry is a request.
+            let is_news = waits_for != state.waits_for && told_at.is_none_or(|at| at.elapsed() > TOLD_EACH);
+            let is_written = is_leaving || is_news || !results.is_empty();
+            if is_written {
+                told_at = waits_for
+                    .as_ref()
+                    .filter(|_| results.is_empty() && state.waits_for.is_some())
+                    .map(|_| Instant::now());
+                state.waits_for = waits_for;
+            }
             state.runner.take_if(|_| is_leaving);
             let may_scale =
-                edge.tenants.policy_of_owner(&job.item.owner).is_some_and(|policy| policy.scale_for_batches);
-            feed.needs_replicas.store(may_scale && state.is_late(&job.order), Relaxed);
-            if is_leaving || !results.is_empty() || journal.is_due_within(COMMIT_EACH) {
-                journal.commit(std::mem::take(&mut results)).await?;
+                retention::policy(edge, &job.item.owner).is_some_and(|policy| policy.scale_for_batches);
+            feed.sender.needs_replicas.store(may_scale && state.is_late(&job.order), Relaxed);
+            if is_written {
+                journal.commit(results).await?;
+            } else {
+                journal.keep_alive(COMMIT_EACH).await?;
             }
             if is_leaving {
                 return Err(Left);
             }
+            feed.note_commit();
             journal.count_results().await?;
-            if journal.state.results() == journal.state.lines || reason_to_stop(journal) != reason {
+            if journal.state.results() == journal.state.lines
+                || reason_to_stop(journal) != reason
+                || feed.holds_too_much()
+            {
                 return Ok(());
             }
         }
@@ -182,15 +232,35 @@ async fn run_lines(edge: &Arc<Edge>, journal: &mut Journal<'_>) -> Result<(), Le
     }
 }
 
+/// The results for the next entry. They are few enough for one object, also in a slow store.
+async fn gather(receiver: &mut mpsc::UnboundedReceiver<Done>, left: usize) -> Vec<Done> {
+    let mut results = Vec::new();
+    let mut bytes = 0;
+    let mut due = pin!(sleep(COMMIT_EACH));
+    while results.len() < left && bytes < PART_BYTES_MAX {
+        let next = if results.len() < COMMIT_AT {
+            tokio::select! {
+                biased;
+                Some(done) = receiver.recv() => Some(done),
+                () = &mut due => None,
+            }
+        } else {
+            receiver.try_recv().ok()
+        };
+        let Some(done) = next else { break };
+        bytes += done.result.text.len();
+        results.push(done);
+    }
+    results
+}
+
 fn reason_to_stop(Journal { edge, job, state, is_overfull, .. }: &mut Journal<'_>) -> Option<Reason> {
-    let now = edge.clock.wall();
-    if job.is_cancelled(edge) && may_run(edge, &job.item) {
+    let now = retention::clocks(edge).earlier;
+    if job.is_cancelled(edge) && job.may_run(edge) {
         state.advance(Status::Cancelling, now);
     }
     match state.status {
-        Status::Cancelling => {
-            Some(("batch_cancelled", "the batch was cancelled before this line had a result"))
-        }
+        Status::Cancelling => Some(CANCELLED),
         _ if state.is_expired || job.order.expires() <= now => Some(EXPIRED),
         _ if state.result_bytes > totals::MAX.bytes => {
             Some(("storage_full", "the results of this batch are larger than 10 GiB"))
@@ -204,16 +274,12 @@ fn reason_to_stop(Journal { edge, job, state, is_overfull, .. }: &mut Journal<'_
 
 async fn finalize(journal: &mut Journal<'_>) -> Result<(), Left> {
     let (edge, job) = (journal.edge, journal.job);
-    let new_id = |_| StoredId::new(job.store.region.clone(), edge.clock.wall(), random::bytes());
+    let new_id = |_| StoredId::new(job.store.region.clone(), retention::clocks(edge).later, random::bytes());
     let ids = journal.state.files.get_or_insert_with(|| RESULTS.map(new_id)).clone();
     journal.state.advance(Status::Finalizing, edge.clock.wall());
     journal.commit(Vec::new()).await?;
     let state = journal.state.clone();
-    let keep = edge
-        .tenants
-        .policy_of_owner(&job.item.owner)
-        .and_then(|policy| policy.keeps_files_in(&job.store.region))
-        .ok_or(Left)?;
+    let keep = retention::keep(edge, &job.item).ok_or(Left)?;
     for ((id, results), mut lines) in ids.into_iter().zip(RESULTS).zip([state.completed, state.failed]) {
         let file = Item { kind: Kind::File, id, ..Item::clone(&job.item) };
         let expires = file.end(job.order.output_lifetime.map_or(keep, |lifetime| lifetime.min(keep)));
@@ -230,8 +296,15 @@ async fn finalize(journal: &mut Journal<'_>) -> Result<(), Left> {
                 let (id, filename) = (file.id.clone(), file::name_of_results(&job.item.id, results));
                 // The results of a batch from an earlier release have no known owner either.
                 let key = job.order.arrival.as_ref().map(|_| job.order.key);
-                let about =
-                    File { id, filename, purpose: file::RESULTS_PURPOSE.to_owned(), bytes, expires, key };
+                let about = File {
+                    id,
+                    filename,
+                    purpose: file::RESULTS_PURPOSE.to_owned(),
+                    bytes,
+                    expires,
+                    key,
+                    marked: Some((expires, job.order.revision)),
+                };
                 job.store.write_file(&file, about).await?;
                 job.store.note_added(&file.owner, Totals { bytes, ..Totals::one(Kind::File) });
                 Ok(None)
@@ -283,7 +356,8 @@ async fn join_parts(
     if found == lines as usize { Ok(bytes) } else { Err(Unjoined::Short(found as u32)) }
 }
 
-const EXPIRED: Reason = ("batch_expired", "this line could not run within the completion window");
+const PART_BYTES_MAX: usize = 4 << 20;
+const TOLD_EACH: Duration = Duration::from_secs(10);
 const COMMIT_EACH: Duration = Duration::from_secs(1);
 /// This many results are written without waiting.
 const COMMIT_AT: usize = 256;

@@ -37,11 +37,21 @@ pub(super) fn bill(edge: &Edge, line: &Line) -> Option<Record> {
 
 /// While no node serves its version, a failure says nothing about a line.
 pub(super) fn is_outage(edge: &Edge, bill: Option<&Record>) -> bool {
-    bill.is_some_and(|it| !edge.health().is_served(it.version, None, edge.clock.now()))
+    let Some(bill) = bill else { return false };
+    // An adapter is billed under a version of its own, and served by the nodes of its base.
+    let table = edge.routing_table().ok();
+    let base = table.as_ref().and_then(|table| table.models.get(&table.adapters.get(&bill.model)?.base));
+    !edge.health().is_served(base.map_or(bill.version, |base| base.version), None, edge.clock.now())
 }
 
 /// `None` if this is the result of the line. What passes with time holds it up until the window ends.
-pub(super) fn pause_after(refusal: &Refusal, failures: &mut u32, is_outage: bool) -> Option<Duration> {
+/// That includes a missing model, if it `was_known` when the job was admitted.
+pub(super) fn pause_after(
+    refusal: &Refusal,
+    failures: &mut u32,
+    is_outage: bool,
+    was_known: bool,
+) -> Option<Duration> {
     let pause = match refusal {
         Refusal::AttemptsFailed { .. } | Refusal::GuardUnavailable => {
             *failures += u32::from(!is_outage);
@@ -50,7 +60,9 @@ pub(super) fn pause_after(refusal: &Refusal, failures: &mut u32, is_outage: bool
         Refusal::Suspended | Refusal::KeySuspended | Refusal::SubjectSuspended => Duration::from_secs(1),
         // The job is about to be cancelled.
         Refusal::BadKey | Refusal::RevokedKey(..) | Refusal::NoMatchingRule => Duration::from_secs(1),
-        Refusal::NoRoute(NoRoute::Residency) => return None,
+        Refusal::NoRoute(NoRoute::Residency)
+        | Refusal::UnknownModel { .. }
+        | Refusal::ModelNotAllowed { .. } => was_known.then_some(MODEL_CHECKED_EACH)?,
         _ => refusal.retry_after()?,
     };
     // An operator may raise the limit before it has room again.
@@ -63,4 +75,5 @@ pub(super) fn pause_after_failures(failures: u32) -> Option<Duration> {
 
 pub(super) const TOO_LARGE: (&str, &str) = ("response_too_large", "the response is larger than 64 MiB");
 const FAILURES_MAX: u32 = 6;
+const MODEL_CHECKED_EACH: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(10);

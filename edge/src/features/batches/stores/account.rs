@@ -1,9 +1,10 @@
 //! Counts what each tenant has in a store, before it is written.
 //!
-//! Counting takes three lists, which is too slow for each call. So an edge adds its own writes to its last count. It counts
-//! again after a minute, after it has added much, and before it rejects anything.
+//! Counting takes three lists of all that the tenant has. So an edge adds its own writes to its last count. It counts again
+//! beside a call: after a minute for each page that the last count took, or after it has added much. A call waits for that
+//! only if it would be rejected otherwise.
 
-use super::store::{Store, Unavailable, Writing};
+use super::store::{PAGE, Store, Unavailable, Writing};
 use crate::base::parse;
 use crate::base::refusal::Refusal;
 use batch::names::{FILES, Item, Kind, SIZES, Size};
@@ -32,6 +33,8 @@ struct AccountState {
     is_too_high: bool,
     /// What this edge has written since.
     added: Totals,
+    /// The part of that which a running count will include.
+    added_before_count: Totals,
     /// What it has admitted, and is still writing.
     promised: Totals,
 }
@@ -51,7 +54,8 @@ impl AccountState {
     }
 
     fn is_outdated(&self) -> bool {
-        self.added.is_much() || self.counted_at.is_none_or(|(at, _)| at.elapsed() > COUNTED_EACH)
+        let pages = u32::try_from(self.counted.items / PAGE as u64 + 1).unwrap_or(u32::MAX);
+        self.added.is_much() || self.counted_at.is_none_or(|(at, _)| at.elapsed() > COUNTED_EACH * pages)
     }
 
     /// A tenant that keeps sending to a full store must not keep that busy with lists.
@@ -119,6 +123,22 @@ impl Store {
         self.accounts.get_with(owner.to_string(), Arc::default)
     }
 
+    /// Starts a count if one is due. The first count of a small account ends before this returns.
+    async fn count_beside(self: &Arc<Self>, owner: &Owner, account: &Arc<Account>) {
+        if !account.state.lock().is_outdated() || account.counting.try_lock().is_err() {
+            return;
+        }
+        let is_first = account.state.lock().counted_at.is_none();
+        let store = self.clone();
+        let owner = owner.clone();
+        let account = account.clone();
+        let count =
+            tokio::spawn(async move { store.count_if(&owner, &account, AccountState::is_outdated).await });
+        if is_first {
+            let _ = tokio::time::timeout(FIRST_COUNT_WAIT, count).await;
+        }
+    }
+
     async fn count_if(
         &self,
         owner: &Owner,
@@ -133,20 +153,25 @@ impl Store {
         if !is_due(&account.state.lock()) {
             return Ok(());
         }
-        account.state.lock().is_too_high = false;
-        let added_before = account.state.lock().added;
+        let added_before = {
+            let mut state = account.state.lock();
+            state.is_too_high = false;
+            state.added_before_count = state.added;
+            state.added
+        };
         let began = Instant::now();
         let counted = self.count(owner).await?;
         let mut state = account.state.lock();
         state.counted = counted;
         state.counted_at = Some((Instant::now(), began.elapsed()));
         state.added = state.added - added_before;
+        state.added_before_count = Totals::default();
         Ok(())
     }
 
     async fn count(&self, owner: &Owner) -> Result<Totals, Unavailable> {
         let sizes = self.list(&format!("{SIZES}/{owner}")).await?;
-        let markers = self.markers(Some(owner), |_| true).await?;
+        let markers = self.markers(owner).await?;
         let files = self.list(&format!("{FILES}/{owner}")).await?;
         let sum = move || Totals::from_lists(&sizes, &markers, &files);
         let (totals, erased) = parse::in_turn(&owner.tenant, sum).await;
@@ -166,8 +191,11 @@ impl Room {
     pub(crate) async fn add(&mut self, more: Totals) -> Result<(), Refusal> {
         let Self { store, owner, account, kind, promised } = self;
         let exceeded = |state: &AccountState| (state.totals() + more).exceeded(*kind);
+        store.count_beside(owner, account).await;
+        // What it has added since a count that is still running must not grow without a bound.
         let is_due = |state: &AccountState| {
-            state.is_outdated() || exceeded(state).is_some() && state.may_be_counted_again()
+            (state.added - state.added_before_count).is_much()
+                || exceeded(state).is_some() && state.may_be_counted_again()
         };
         store.count_if(owner, account, is_due).await?;
         {
@@ -197,5 +225,6 @@ impl Drop for Room {
 }
 
 const COUNTED_EACH: Duration = Duration::from_secs(60);
-/// A client waits for a count, so each deletes only a few of the sizes that are left over.
+const FIRST_COUNT_WAIT: Duration = Duration::from_millis(500);
+/// A client may wait for a count, so each deletes only a few of the sizes that are left over.
 const TIDIED_MAX: usize = 16;

@@ -4,61 +4,15 @@ use super::store::{AT_ONCE, Store, Unavailable};
 use crate::base::parse;
 use batch::file::File;
 use batch::job::{Order, State};
-use batch::names::{ABOUT, ACTIVE, INDEX, Item, Kind, Marker, ORDER, SHARED, shelf};
+use batch::names::{ABOUT, ACTIVE, Item, Kind, ORDER, SHARED};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::task::coop::consume_budget;
-use types::intent::Revision;
-use types::{Owner, Principal, UnixMs};
+use std::time::{Duration, Instant};
+use types::Owner;
 
 impl Store {
-    /// Comes before anything else of an item, so that what a crash leaves behind is erased in time.
-    pub(crate) async fn mark(
-        &self,
-        item: &Item,
-        until: UnixMs,
-        revision: Revision,
-    ) -> Result<(), Unavailable> {
-        self.put(&Marker { item: item.clone(), until, revision }.name(), Bytes::new()).await
-    }
-
-    /// `None` lists all owners.
-    pub(crate) async fn markers(
-        &self,
-        owner: Option<&Owner>,
-        is_wanted: impl Fn(&Marker) -> bool,
-    ) -> Result<Vec<Marker>, Unavailable> {
-        self.markers_in(&below(INDEX, owner), is_wanted).await
-    }
-
-    /// The same for one subject, or for what belongs to the whole tenant.
-    pub(crate) async fn markers_on_shelf(
-        &self,
-        owner: &Owner,
-        subject: Option<Principal>,
-        is_wanted: impl Fn(&Marker) -> bool,
-    ) -> Result<Vec<Marker>, Unavailable> {
-        let directory = format!("{INDEX}/{}", shelf(owner, subject));
-        self.markers_in(&directory, |marker| marker.item.subject == subject && is_wanted(marker)).await
-    }
-
-    async fn markers_in(
-        &self,
-        directory: &str,
-        is_wanted: impl Fn(&Marker) -> bool,
-    ) -> Result<Vec<Marker>, Unavailable> {
-        let names =
-            self.list_if(directory, |name| Marker::parse(name).is_some_and(|it| is_wanted(&it))).await?;
-        let mut markers = Vec::new();
-        for (name, _) in names {
-            markers.extend(Marker::parse(&name));
-            consume_budget().await;
-        }
-        Ok(markers)
-    }
-
     /// The jobs that have not ended, oldest first.
     pub(crate) async fn active(&self, owner: Option<&Owner>) -> Result<Vec<Item>, Unavailable> {
         let mut jobs: Vec<_> = self
@@ -135,7 +89,9 @@ impl Store {
     ) -> Result<impl Stream<Item = Result<State, Unavailable>> + use<'a>, Unavailable> {
         let read = move |number| async move {
             let name = job.entry(number);
-            self.read::<State>(job, &name).await?.ok_or_else(|| Unavailable(format!("{name} is missing")))
+            self.read::<State>(job, &name)
+                .await?
+                .ok_or_else(|| Unavailable::new(format!("{name} is missing")))
         };
         let (mut first, mut end) =
             (if latest.events > event { 1 } else { latest.number + 1 }, latest.number + 1);
@@ -146,30 +102,29 @@ impl Store {
         Ok(stream::iter(first..=latest.number).map(read).buffered(AT_ONCE))
     }
 
+    /// Whether this edge runs the job, and has written no entry after this one. So its readers here need not ask the store.
+    pub(crate) fn is_last_entry(&self, job: &Item, number: u64) -> bool {
+        self.known_entries.get(job) == Some(number)
+            && self.written.get(job).is_some_and(|at| at.elapsed() < RUNS_HERE_FOR)
+    }
+
     /// Tries to write this entry, and returns the one that has its number. Calling it again after an error is safe.
     pub(crate) async fn append(&self, job: &Item, entry: &State) -> Result<State, Unavailable> {
         let name = job.entry(entry.number);
         let (json, entry) = to_json(job, entry.event_bytes(), entry.clone()).await;
         let number = entry.number;
         let written = if self.create(&name, json).await? {
+            if entry.runner.is_some() && entry.runner == entry.author_of(number) {
+                self.written.insert(job.clone(), Instant::now());
+            }
             entry
         } else {
             self.read(job, &name)
                 .await?
-                .ok_or_else(|| Unavailable(format!("{name} is still being written")))?
+                .ok_or_else(|| Unavailable::new(format!("{name} is still being written")))?
         };
         self.known_entries.insert(job.clone(), number);
         Ok(written)
-    }
-
-    /// Erases all but its markers. It is out of sight after the first steps.
-    pub(crate) async fn erase(&self, item: &Item) -> Result<(), Unavailable> {
-        self.delete(&item.head()).await?;
-        if item.kind != Kind::File {
-            self.delete(&item.active()).await?;
-            self.delete_all(&item.sizes()).await?;
-        }
-        self.delete_all(&item.directory()).await
     }
 
     pub(crate) async fn write_file(&self, item: &Item, file: File) -> Result<(), Unavailable> {
@@ -191,11 +146,16 @@ impl Store {
     ) -> Result<Option<T>, Unavailable> {
         let Some(json) = self.get(name).await? else { return Ok(None) };
         let parsed = parse::read(&item.owner.tenant, &json, |json| serde_json::from_slice(json)).await;
-        parsed.map(Some).map_err(|error| Unavailable(format!("{name} is damaged: {error}")))
+        parsed
+            .map(Some)
+            .map_err(|error| Unavailable { why: format!("{name} is damaged: {error}"), is_damage: true })
     }
 }
 
-fn below(directory: &str, owner: Option<&Owner>) -> String {
+/// A little longer than the pause between two heartbeats.
+const RUNS_HERE_FOR: Duration = Duration::from_secs(4);
+
+pub(super) fn below(directory: &str, owner: Option<&Owner>) -> String {
     owner.map_or_else(|| directory.to_owned(), |owner| format!("{directory}/{owner}"))
 }
 

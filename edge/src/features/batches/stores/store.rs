@@ -5,33 +5,47 @@ use crate::base::metrics::Metrics;
 use crate::base::refusal::Refusal;
 use batch::names::Item;
 use bytes::Bytes;
+use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 use moka::sync::Cache;
 use object_store::buffered::BufWriter;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
-use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
+use object_store::{Error, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
+use outbound::store::Connected;
+use parking_lot::Mutex;
 use prometheus::IntCounterVec;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::OnceCell;
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use types::RegionName;
-use types::destination::{Destination, StoreUrl};
+use types::admin::stores::SweptStore;
+use types::destination::{Cloud, Destination, StoreUrl};
 
 pub(crate) struct Store {
     pub(crate) region: RegionName,
+    /// Its URL as the intent has it; `None` for the default directory.
+    pub(crate) named: Option<String>,
     pub(super) url: StoreUrl,
     /// Clusters and regions may share a bucket. Without this, one would erase the files of tenants that it does not know.
     prefix: [String; 2],
     objects: OnceCell<Arc<dyn ObjectStore>>,
+    /// For many deletions in one request; `Some(None)` once it is known that the store cannot do that.
+    bulk: Mutex<Option<Option<Arc<dyn ObjectStore>>>>,
     /// The highest entry that this edge has seen of each job.
     pub(super) known_entries: Cache<Item, u64>,
+    /// When this edge has last written an entry of each job that it runs.
+    pub(super) written: Cache<Item, Instant>,
+    /// When this edge last knew of a job here that can run.
+    busy_at: Mutex<Option<Instant>>,
+    /// Set while this edge sweeps it.
+    pub(crate) swept: Mutex<Option<SweptStore>>,
     /// By the text of their owners.
     pub(super) accounts: Cache<String, Arc<Account>>,
     /// The bytes that have been admitted and are not written yet, for all tenants.
@@ -42,8 +56,26 @@ pub(crate) struct Store {
 
 /// Its cause is for operators.
 #[derive(Debug, Clone, thiserror::Error)]
-#[error("{0}")]
-pub(crate) struct Unavailable(pub(crate) String);
+#[error("{why}")]
+pub(crate) struct Unavailable {
+    pub(crate) why: String,
+    /// The store works, and one object cannot be parsed.
+    pub(crate) is_damage: bool,
+}
+
+impl Unavailable {
+    pub(crate) fn new(why: impl Into<String>) -> Self {
+        Self { why: why.into(), is_damage: false }
+    }
+}
+
+/// The names and sizes below a directory, in order. A bucket is asked for each page only when that is needed.
+pub(crate) struct Listing<'a> {
+    store: &'a Store,
+    objects: BoxStream<'static, Result<ObjectMeta, Error>>,
+    after: String,
+    count: usize,
+}
 
 impl From<Unavailable> for Refusal {
     fn from(_: Unavailable) -> Self {
@@ -67,14 +99,25 @@ pub(crate) struct Upload<'a> {
 }
 
 impl Store {
-    pub(super) fn new(region: RegionName, url: StoreUrl, cluster: &str, metrics: &Metrics) -> Self {
+    pub(super) fn new(
+        region: RegionName,
+        named: Option<String>,
+        url: StoreUrl,
+        cluster: &str,
+        metrics: &Metrics,
+    ) -> Self {
         Self {
             prefix: [cluster.to_owned(), region.to_string()],
             region,
+            named,
             url,
             objects: OnceCell::new(),
+            bulk: Mutex::default(),
+            written: Cache::new(KNOWN_JOBS_MAX),
+            busy_at: Mutex::default(),
+            swept: Mutex::default(),
             known_entries: Cache::new(KNOWN_JOBS_MAX),
-            accounts: Cache::builder().time_to_idle(ACCOUNT_KEPT_FOR).build(),
+            accounts: Cache::builder().max_capacity(ACCOUNTS_MAX).time_to_idle(ACCOUNT_KEPT_FOR).build(),
             promised_bytes: AtomicU64::new(0),
             requests: metrics.store_requests.clone(),
             is_failing: false.into(),
@@ -82,11 +125,23 @@ impl Store {
     }
 
     /// A directory is only created for its first file.
-    pub(super) fn exists(&self) -> bool {
+    pub(crate) fn exists(&self) -> bool {
         match &self.url.destination {
             Destination::Directory(directory) => self.objects.initialized() || directory.exists(),
             Destination::Bucket { .. } => true,
         }
+    }
+
+    pub(crate) fn is_directory(&self) -> bool {
+        matches!(self.url.destination, Destination::Directory(_))
+    }
+
+    pub(crate) fn note_busy(&self) {
+        *self.busy_at.lock() = Some(Instant::now());
+    }
+
+    pub(crate) fn is_busy(&self) -> bool {
+        self.busy_at.lock().is_some_and(|at| at.elapsed() < BUSY_FOR)
     }
 
     pub(crate) async fn get(&self, name: &str) -> Result<Option<Bytes>, Unavailable> {
@@ -117,7 +172,9 @@ impl Store {
         let bytes = content.content_length() as u64;
         self.check_disk(bytes, Writing::Admitted).await?;
         let within = if bytes > CHUNK_BYTES { LONG } else { SHORT };
-        self.call(within, self.objects().await?.put(&name.into(), content)).await.map(drop)
+        let objects = self.objects().await?;
+        let name = Path::from(name);
+        self.call(within, self.rewrite(|| objects.put(&name, content.clone()))).await.map(drop)
     }
 
     /// Returns false if the name is taken. After an error, it may have been written.
@@ -134,7 +191,49 @@ impl Store {
 
     pub(crate) async fn delete(&self, name: &str) -> Result<(), Unavailable> {
         let objects = self.objects().await?;
-        self.call(SHORT, async { found(objects.delete(&name.into()).await) }).await.map(drop)
+        let name = Path::from(name);
+        self.call(SHORT, self.rewrite(|| async { found(objects.delete(&name).await) })).await.map(drop)
+    }
+
+    /// Deletes up to a [`PAGE`] of objects with one request. Returns false unless all of them are known to be gone.
+    pub(super) async fn delete_in_bulk(&self, names: &[String]) -> bool {
+        let known = self.bulk.lock().clone();
+        let url = self.url.clone();
+        let bulk = match known {
+            Some(known) => known,
+            None => {
+                let opened = spawn_blocking(move || outbound::store::open_for_bulk_deletes(&url)).await;
+                let opened = opened.ok().flatten().map(|connected| self.with_prefix(connected));
+                self.bulk.lock().insert(opened).clone()
+            }
+        };
+        let Some(bulk) = bulk else { return false };
+        let paths = Vec::from_iter(names.iter().map(|name| Ok(Path::from(name.as_str()))));
+        let results =
+            timeout(LONG, bulk.delete_stream(stream::iter(paths).boxed()).collect::<Vec<_>>()).await;
+        let results = results.unwrap_or_default();
+        self.requests.with_label_values(&[self.region.as_str(), "ok"]).inc();
+        // A store without that call says "not found" for the whole request.
+        if matches!(results[..], [Err(Error::NotFound { .. })]) && names.len() > 1 {
+            *self.bulk.lock() = Some(None);
+        }
+        results.len() == names.len() && results.into_iter().all(|result| found(result).is_ok())
+    }
+
+    /// Google Cloud Storage allows one write or deletion of a name each second, which is longer than requests are retried.
+    async fn rewrite<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        write: impl Fn() -> F,
+    ) -> Result<T, Error> {
+        let is_google = matches!(self.url.destination, Destination::Bucket { cloud: Cloud::Google, .. });
+        let mut result = write().await;
+        for _ in 0..2 {
+            if is_google && matches!(result, Err(Error::Generic { .. })) {
+                sleep(GOOGLE_WRITE_EACH).await;
+                result = write().await;
+            }
+        }
+        result
     }
 
     /// The names and sizes at any depth, in order.
@@ -148,22 +247,36 @@ impl Store {
         directory: &str,
         is_wanted: impl Fn(&str) -> bool,
     ) -> Result<Vec<(String, u64)>, Unavailable> {
-        let mut listed = self.objects().await?.list(Some(&directory.into()));
-        let read = async {
-            let mut all = Vec::new();
-            while all.len() < LISTED_MAX
-                && let Some(object) = listed.try_next().await?
-            {
-                tokio::task::coop::consume_budget().await;
-                all.extend(
-                    is_wanted(object.location.as_ref()).then(|| (object.location.into(), object.size)),
-                );
+        let mut listing = self.list_after(directory, "").await?;
+        let mut all = Vec::new();
+        while all.len() < LISTED_MAX
+            && let Some((name, size)) = listing.next().await?
+        {
+            if is_wanted(&name) {
+                all.push((name, size));
             }
-            Ok::<_, Error>(all)
-        };
-        let mut all = self.call(LONG, read).await?;
-        all.sort();
+        }
         Ok(all)
+    }
+
+    /// Begins a list after this name, or at its start if that is empty.
+    pub(crate) async fn list_after(&self, directory: &str, after: &str) -> Result<Listing<'_>, Unavailable> {
+        let directory = Path::from(directory);
+        let mut objects = match after {
+            "" => self.objects().await?.list(Some(&directory)),
+            _ => self.objects().await?.list_with_offset(Some(&directory), &after.into()),
+        };
+        // A file system lists in any order.
+        if self.is_directory() {
+            let mut all: Vec<ObjectMeta> = self.call(LONG, objects.try_collect()).await?;
+            let sort = move || {
+                all.sort_by(|one, other| one.location.cmp(&other.location));
+                all
+            };
+            let all = spawn_blocking(sort).await.map_err(|error| Unavailable::new(error.to_string()))?;
+            objects = stream::iter(all).map(Ok).boxed();
+        }
+        Ok(Listing { store: self, objects, after: after.to_owned(), count: 0 })
     }
 
     pub(crate) async fn delete_all(&self, directory: &str) -> Result<(), Unavailable> {
@@ -176,7 +289,7 @@ impl Store {
                 async { Ok::<_, AnyError>(spawn_blocking(move || remove_tree(&path, shelves)).await??) };
             return self.call(LONG, remove).await;
         }
-        let names = futures_util::stream::iter(self.list(directory).await?).map(Ok);
+        let names = stream::iter(self.list(directory).await?).map(Ok);
         names.try_for_each_concurrent(AT_ONCE, |(name, _)| async move { self.delete(&name).await }).await
     }
 
@@ -214,13 +327,16 @@ impl Store {
         Ok((free < reserve.saturating_add(bytes)).then(why))
     }
 
+    fn with_prefix(&self, (objects, prefix): Connected) -> Arc<dyn ObjectStore> {
+        let prefix =
+            Path::from_iter(prefix.parts().chain(self.prefix.iter().map(|part| part.as_str().into())));
+        Arc::new(PrefixStore::new(objects, prefix))
+    }
+
     async fn objects(&self) -> Result<&Arc<dyn ObjectStore>, Unavailable> {
         let open = async {
             let url = self.url.clone();
-            let (objects, prefix) = spawn_blocking(move || outbound::store::create_at(&url)).await??;
-            let prefix =
-                Path::from_iter(prefix.parts().chain(self.prefix.iter().map(|part| part.as_str().into())));
-            let objects: Arc<dyn ObjectStore> = Arc::new(PrefixStore::new(objects, prefix));
+            let objects = self.with_prefix(spawn_blocking(move || outbound::store::create_at(&url)).await??);
             // Some stores ignore the condition, and would let two edges run the same job.
             if create(&objects, PROBE, Bytes::new()).await? && create(&objects, PROBE, Bytes::new()).await? {
                 return Err("it ignores `If-None-Match`, and batches need conditional writes".into());
@@ -258,7 +374,27 @@ impl Store {
         if !self.is_failing.swap(true, Relaxed) {
             tracing::warn!(why, "cannot use a store; its batches wait");
         }
-        Err(Unavailable(why))
+        Err(Unavailable::new(why))
+    }
+}
+
+impl Listing<'_> {
+    pub(crate) async fn next(&mut self) -> Result<Option<(String, u64)>, Unavailable> {
+        loop {
+            tokio::task::coop::consume_budget().await;
+            let object = match timeout(SHORT * 3, self.objects.try_next()).await {
+                // Most names come from a page that has arrived, and are no request.
+                Ok(Ok(object)) if !self.count.is_multiple_of(PAGE) || self.store.is_directory() => object,
+                Ok(result) => self.store.call(SHORT, async { result }).await?,
+                Err(elapsed) => self.store.call(SHORT, async { Err(elapsed) }).await?,
+            };
+            self.count += 1;
+            let Some(ObjectMeta { location, size, .. }) = object else { return Ok(None) };
+            // Some stores ignore where a list is to begin.
+            if location.as_ref() > self.after.as_str() {
+                return Ok(Some((location.into(), size)));
+            }
+        }
     }
 }
 
@@ -320,7 +456,13 @@ const SHORT: Duration = Duration::from_secs(10);
 const LONG: Duration = Duration::from_secs(120);
 const LISTED_MAX: usize = 1_000_000;
 const KNOWN_JOBS_MAX: u64 = 10_000;
-const ACCOUNT_KEPT_FOR: Duration = Duration::from_secs(600);
+const ACCOUNT_KEPT_FOR: Duration = Duration::from_hours(24);
+const ACCOUNTS_MAX: u64 = 200_000;
+/// The names that a bucket lists, or deletes, with one request.
+pub(crate) const PAGE: usize = 1_000;
+/// Longer than a job's runner may be silent, so that other edges go on watching until they can take over.
+const BUSY_FOR: Duration = Duration::from_secs(12);
+const GOOGLE_WRITE_EACH: Duration = Duration::from_millis(1_050);
 /// The usage log and a voter may need this much of the disk that has a directory's store. Of a small one, a fifth.
 const DISK_RESERVE_BYTES: u64 = 2 << 30;
 const PROBE: &str = "probe";

@@ -1,0 +1,204 @@
+//! When an item is erased. That takes its expiry, an operator's order, or the end of a grace period.
+//!
+//! | The intent says | The item is |
+//! |---|---|
+//! | that an erasure covers it | erased now |
+//! | nothing of its owner | hidden, and erased when it expires |
+//! | that its owner keeps less than when it was stored | hidden from its new end on, and erased after the [`Grace`] period |
+
+use crate::names::Marker;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+use types::UnixMs;
+use types::intent::Revision;
+
+/// What the intent says about one owner in one store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Standing {
+    /// `None` if it has no such tenant.
+    pub rule: Option<Rule>,
+    /// An erasure covers what was stored before this revision.
+    pub erased_before: Option<Revision>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rule {
+    /// `None` if the tenant may have nothing in this store.
+    pub keep: Option<Duration>,
+    /// The last change of the tenant or its policy.
+    pub revision: Revision,
+}
+
+/// The stored form of a grace period. Any change of the tenant begins a new one, since the edge that sweeps may have
+/// missed that the first was undone in between.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Grace {
+    rule: Rule,
+    ends: UnixMs,
+    /// An earlier rule whose period has ended. No later period keeps an item for longer than that allows.
+    settled: Option<Rule>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Fate {
+    pub erased_at: UnixMs,
+    /// From when its owner cannot reach it, if that is before its expiry.
+    pub hidden_from: Option<UnixMs>,
+}
+
+/// The time by an edge's clock and by a voter's.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Clocks {
+    /// Nothing is over until this says so.
+    pub earlier: UnixMs,
+    /// Lifetimes count from this.
+    pub later: UnixMs,
+}
+
+impl Clocks {
+    pub fn new(one: UnixMs, other: UnixMs) -> Self {
+        Self { earlier: one.min(other), later: one.max(other) }
+    }
+}
+
+impl Grace {
+    /// The period that holds under this rule: the `stored` one, or one that begins now.
+    pub fn under(rule: Rule, stored: Option<Self>, period: Duration, now: Clocks) -> Self {
+        if let Some(stored) = stored.filter(|stored| stored.rule == rule) {
+            return stored;
+        }
+        let narrowed = stored.filter(|stored| rule.keep <= stored.rule.keep);
+        let settled = narrowed.and_then(|it| if it.ends <= now.earlier { Some(it.rule) } else { it.settled });
+        let ends = if period.is_zero() { UnixMs(0) } else { now.later + period };
+        Self { rule, ends, settled }
+    }
+}
+
+impl Rule {
+    fn end(&self, marker: &Marker) -> UnixMs {
+        self.keep.map_or(UnixMs(0), |keep| marker.item.end(keep))
+    }
+}
+
+impl Standing {
+    pub fn is_erased(&self, stored_at: Revision) -> bool {
+        self.erased_before.is_some_and(|order| stored_at < order)
+    }
+
+    /// `grace` is the period [under](Grace::under) its rule. `known` is the revision of the intent: an edge that is behind
+    /// the one which has stored the item would take a new tenant for a lost one.
+    pub fn fate(&self, marker: &Marker, grace: Option<&Grace>, known: Revision) -> Fate {
+        let kept = Fate { erased_at: marker.until, hidden_from: None };
+        if self.is_erased(marker.revision) {
+            return Fate { erased_at: UnixMs(0), hidden_from: Some(UnixMs(0)) };
+        }
+        if marker.revision > known {
+            return kept;
+        }
+        let Some(Grace { rule, ends, settled }) = grace else {
+            return Fate { hidden_from: Some(UnixMs(0)), ..kept };
+        };
+        let end = rule.end(marker);
+        if end >= marker.until {
+            return kept;
+        }
+        let settled = settled.filter(|settled| marker.revision < settled.revision);
+        let expiry = settled.map_or(marker.until, |settled| marker.until.min(settled.end(marker)));
+        Fate { erased_at: expiry.min(end.max(*ends)), hidden_from: Some(end) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::names::{Item, Kind};
+    use proptest::prelude::*;
+    use types::StoredId;
+
+    const DAY: Duration = Duration::from_hours(24);
+
+    fn at(day: u32) -> UnixMs {
+        UnixMs(0) + day * DAY
+    }
+
+    fn rule(keep_days: Option<u32>, revision: u64) -> Rule {
+        Rule { keep: keep_days.map(|days| days * DAY), revision: Revision(revision) }
+    }
+
+    fn file(day: u32, keep_days: u32, revision: u64) -> Marker {
+        let id = StoredId::new("us".parse().unwrap(), at(day), [0; 10]);
+        let item = Item { owner: "a.1".parse().unwrap(), subject: None, kind: Kind::File, id };
+        Marker { item, until: at(day + keep_days), revision: Revision(revision) }
+    }
+
+    /// The day on which a file of day 0, which is kept for 30, is erased by daily sweeps. Each change has its day.
+    fn erased_on(changes: &[(u32, Option<u32>)]) -> u32 {
+        let mut grace = None;
+        let is_erased = |day: &u32| {
+            let latest = changes.iter().rfind(|(from, _)| from <= day);
+            let rule = latest.map_or(rule(Some(30), 0), |(from, keep)| rule(*keep, u64::from(*from)));
+            grace = Some(Grace::under(rule, grace, 3 * DAY, Clocks::new(at(*day), at(*day))));
+            let standing = Standing { rule: Some(rule), erased_before: None };
+            standing.fate(&file(0, 30, 0), grace.as_ref(), Revision(99)).erased_at <= at(*day)
+        };
+        (1..).find(is_erased).unwrap()
+    }
+
+    #[test]
+    fn a_change_erases_after_three_days_and_never_beyond_the_earlier_expiry() {
+        assert_eq!(erased_on(&[]), 30);
+        assert_eq!(erased_on(&[(5, None)]), 8);
+        assert_eq!(erased_on(&[(29, None)]), 30);
+        assert_eq!(erased_on(&[(5, None), (7, Some(30))]), 30, "undone in time");
+        assert_eq!(erased_on(&[(5, None), (7, Some(30)), (20, None)]), 23, "a new period");
+        assert_eq!(erased_on(&[(5, Some(2))]), 8);
+        assert_eq!(erased_on(&[(1, Some(10))]), 10);
+        assert_eq!(erased_on(&[(1, Some(10)), (9, None)]), 10, "ten days were settled");
+        assert_eq!(erased_on(&[(1, Some(10)), (5, Some(30)), (9, None)]), 12);
+    }
+
+    #[test]
+    fn an_unknown_owner_is_no_order_and_an_order_spares_what_came_after_it() {
+        let erased_at = |erased_before: Option<u64>, stored_at| {
+            let standing = Standing { rule: None, erased_before: erased_before.map(Revision) };
+            standing.fate(&file(0, 30, stored_at), None, Revision(99)).erased_at
+        };
+        assert_eq!(
+            [erased_at(None, 4), erased_at(Some(5), 4), erased_at(Some(5), 5)],
+            [at(30), at(0), at(30)]
+        );
+    }
+
+    proptest! {
+        /// One of the two clocks may be anywhere, and sweeps may be missed.
+        #[test]
+        fn nothing_is_erased_that_an_undone_change_would_bring_back(
+            days in prop::collection::vec((prop::option::of(prop::option::of(1..40u32)), 0..400u32, any::<bool>()), 1..29),
+        ) {
+            let (mut current, mut changed_on, mut grace) = (rule(Some(30), 0), 0, None);
+            // The last day on which the file could be read, or would have been with the rule of then.
+            let mut allowed_on = 0;
+            for (day, (change, wrong_day, is_swept)) in (1u32..).zip(days) {
+                if current.keep.is_some_and(|keep| keep > (day - 1) * DAY) {
+                    allowed_on = day - 1;
+                }
+                if let Some(keep) = change {
+                    (current, changed_on) = (rule(keep, day.into()), day);
+                }
+                if !is_swept {
+                    continue;
+                }
+                let now = Clocks::new(at(day), at(wrong_day));
+                grace = Some(Grace::under(current, grace, 3 * DAY, now));
+                let standing = Standing { rule: Some(current), erased_before: None };
+                let fate = standing.fate(&file(0, 30, 0), grace.as_ref(), Revision(99));
+                if fate.erased_at <= now.earlier {
+                    let has_settled = grace.is_some_and(|grace| grace.settled.is_some());
+                    prop_assert!(fate.hidden_from <= Some(at(day)) && allowed_on < day);
+                    prop_assert!(changed_on + 3 <= day || has_settled, "day {day}, changed on {changed_on}");
+                    break;
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! Writes this edge's [lease](batch::lease) in one store, for as long as it runs jobs there.
+
+use super::Jobs;
+use super::journal::HEARTBEAT;
+use crate::features::batches::stores::store::Store;
+use batch::lease::{LeaseName, LeasedJobs};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout_at};
+
+/// Never returns.
+pub(super) async fn keep_leasing(jobs: Arc<Jobs>, store: Arc<Store>) {
+    let mut name = LeaseName { session: jobs.session, beat: 0, generation: 0 };
+    let mut leased = LeasedJobs::new();
+    // Also those whose write has failed, since it may have arrived.
+    let mut written = Vec::<LeaseName>::new();
+    loop {
+        let began = Instant::now();
+        let released = jobs.released.notified();
+        let mut now = LeasedJobs::new();
+        for job in jobs.running.lock().values().filter(|job| Arc::ptr_eq(&job.store, &store)) {
+            store.note_busy();
+            if job.taken.elapsed() > LEASED_AFTER {
+                now.insert(job.item.id.clone(), job.author);
+            }
+        }
+        name.beat += 1;
+        name.generation += u64::from(now != leased);
+        leased = now;
+        let is_written =
+            leased.is_empty() || store.put(&name.name(), proto::json::text(&leased)).await.is_ok();
+        while is_written
+            && let Some(former) = written.last()
+            && store.delete(&former.name()).await.is_ok()
+        {
+            written.pop();
+        }
+        if !leased.is_empty() && written.len() < UNDELETED_MAX {
+            written.push(name);
+        }
+        // Another edge may take a released job as soon as it is in no lease.
+        if timeout_at(began + HEARTBEAT, released).await.is_ok() {
+            sleep(RELEASES_GATHERED_FOR).await;
+        }
+    }
+}
+
+/// Most background responses have ended by then, and need none.
+const LEASED_AFTER: Duration = Duration::from_secs(2);
+const RELEASES_GATHERED_FOR: Duration = Duration::from_millis(200);
+/// Other edges delete the rest once this process has ended.
+const UNDELETED_MAX: usize = 100;

@@ -1,0 +1,35 @@
+//! What the intent says about stored items now. [`batch::retention`] decides from that.
+
+use crate::Edge;
+use batch::names::Item;
+use batch::retention::{Clocks, Rule, Standing};
+use std::ops::Deref;
+use std::time::Duration;
+use types::intent::{Policy, Revision};
+use types::{Owner, RegionName};
+
+pub(crate) fn clocks(edge: &Edge) -> Clocks {
+    edge.stores.clocks(edge.clock.wall())
+}
+
+/// The policy of the tenant that has the data of this owner now.
+pub(crate) fn policy(edge: &Edge, owner: &Owner) -> Option<impl Deref<Target = Policy> + use<>> {
+    let heir = edge.stores.orders().heir(owner);
+    edge.tenants.policy_of_owner(&heir)
+}
+
+/// How long the tenant of an item may keep files in its store. `None` if the item is hidden for that reason.
+pub(crate) fn keep(edge: &Edge, item: &Item) -> Option<Duration> {
+    standing(edge, &item.owner, &item.id.region).rule?.keep
+}
+
+pub(crate) fn standing(edge: &Edge, owner: &Owner, region: &RegionName) -> Standing {
+    let heir = edge.stores.orders().heir(owner);
+    let rule = edge.tenants.revision_of_owner(&heir).map(|revision| {
+        let policy = edge.tenants.policy_of_owner(&heir).filter(|_| edge.stores.has_region(region));
+        Rule { keep: policy.and_then(|policy| policy.keeps_files_in(region)), revision }
+    });
+    // Until the cluster can store orders, a tenant that is gone has been deleted.
+    let deleted = edge.stores.lacks_orders().then(|| Rule { keep: None, revision: Revision::default() });
+    Standing { rule: rule.or(deleted), erased_before: edge.stores.erased_before(owner, region) }
+}
