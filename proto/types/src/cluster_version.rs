@@ -31,7 +31,7 @@ use std::fmt;
 /// | 21 | e7cc94a | `role` of servers; `prefill` of deployments; `adapter` of versions |
 /// | 22 | 266b735 | removals of guards, issuers, private models and guarded regions are remembered |
 /// | 23 | d508250 | `subjects_share` of policies; `suspended_subjects` of tenants; `audience_claim` and `ca` of issuers |
-/// | 24 | VERSION24 | erasures, adoptions and former stores; `grace_seconds` of regions |
+/// | 24 | 8c21cec | erasures, adoptions and former stores; `grace_seconds` of regions |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
