@@ -44,6 +44,8 @@ pub struct FollowerState {
     pub position: Option<Position>,
     /// Whether a voter is sending updates.
     pub is_live: bool,
+    /// Whether it has all that this voter has sent, which is not so after a rejected update or a part of a snapshot.
+    pub is_current: bool,
     /// What came with the last update that was accepted. It changes without a notification.
     pub voter: Option<VoterState>,
 }
@@ -129,7 +131,7 @@ where
             last_good,
             current: Current::new(snapshot),
             trial,
-            state: watch::Sender::new(FollowerState { position, is_live: false, voter: None }),
+            state: watch::Sender::new(FollowerState { position, ..FollowerState::default() }),
             refusals: 0,
         })
     }
@@ -262,6 +264,9 @@ where
                 continue;
             }
             let accepted = self.accept(&mut validator, update);
+            if !matches!(accepted, Ok(Some(_))) {
+                self.note_behind();
+            }
             let is_served = accepted.as_ref().err().is_none_or(Refusal::is_from_its_cluster);
             if is_served && self.set_live(true) {
                 tracing::info!(interest = self.interest.name, voter = %voter.address, "receiving live updates");
@@ -341,6 +346,7 @@ where
             let is_new = state.position != position;
             state.position = position;
             state.voter = voter;
+            state.is_current = true;
             is_new
         });
         Ok(position.map(|position| position.revision))
@@ -371,7 +377,14 @@ where
 
     /// Returns whether this changed anything.
     fn set_live(&self, is_live: bool) -> bool {
+        if !is_live {
+            self.note_behind();
+        }
         self.state.send_if_modified(|state| std::mem::replace(&mut state.is_live, is_live) != is_live)
+    }
+
+    fn note_behind(&self) {
+        self.state.send_if_modified(|state| std::mem::take(&mut state.is_current));
     }
 }
 

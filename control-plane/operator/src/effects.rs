@@ -10,7 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use types::admin::stores::{EdgeJobs, RunningJobs};
 use types::intent::{
-    Erasure, ErasureScope, Issuer, Operation, Policy, Region, Resource, ResourceId, RuleName, Tenant,
+    Erasure, ErasureScope, FormerStore, Issuer, Operation, Policy, Region, Resource, ResourceId, RuleName,
+    Tenant,
 };
 use types::{ClusterVersion, KeyId, RegionName};
 
@@ -212,21 +213,37 @@ impl Reviewed<'_> {
 }
 
 /// What happens when edges leave the state that they have for the `restored` one.
-pub(crate) fn of_restore(restored: &Resources, edges: &[EdgeJobs]) -> Vec<DataEffect> {
+pub(crate) fn of_restore(
+    restored: &Resources,
+    version: ClusterVersion,
+    edges: &[EdgeJobs],
+) -> Vec<DataEffect> {
     let mut effects = Vec::new();
     for owner in BTreeSet::from_iter(edges.iter().flat_map(|edge| &edge.owners)) {
         let by = ResourceId::Tenant(owner.tenant.clone());
         if restored.get(&by).is_none_or(|stored| stored.created_unix_ms != owner.created) {
-            let text = format!(
-                "this hides the files and batches of tenant {}, which the backup lacks; create it again, and run `rhumb store adopt {owner}`",
-                owner.tenant
-            );
-            effects.push(DataEffect { effect: Effect::Hides, by, text });
+            let data = format!("the files and batches of tenant {}, which the backup lacks", owner.tenant);
+            effects.push(if version < ClusterVersion::ORDERS_ERASURES {
+                let text =
+                    format!("this may erase {data}, {UNTIL_RAISED}; first run `rhumb cluster raise-version`");
+                DataEffect { effect: Effect::Erases, by, text }
+            } else {
+                let text = format!("this hides {data}; create it again, and run `rhumb store adopt {owner}`");
+                DataEffect { effect: Effect::Hides, by, text }
+            });
         }
     }
-    for (name, url) in BTreeSet::from_iter(edges.iter().flat_map(|edge| &edge.stores)) {
+    let former = edges
+        .iter()
+        .flat_map(|edge| &edge.former_stores)
+        .filter_map(|it| Some((&it.region, it.url.as_ref()?)));
+    for (name, url) in BTreeSet::from_iter(edges.iter().flat_map(|edge| &edge.stores).chain(former)) {
         let by = ResourceId::Region(name.clone());
-        if find::<Region>(restored, &by).is_none_or(|region| region.store.as_ref() != Some(url)) {
+        let is_current =
+            find::<Region>(restored, &by).is_some_and(|region| region.store.as_ref() == Some(url));
+        let is_former =
+            all::<FormerStore>(restored).any(|(it, _)| it.region == *name && it.url.as_ref() == Some(url));
+        if !is_current && !is_former {
             let text = format!(
                 "this hides the files and batches in {url}, which the backup lacks; run `rhumb region set {name} --store '{url}'`"
             );

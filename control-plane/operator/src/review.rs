@@ -40,9 +40,9 @@ pub async fn effects_of_restore(cluster: &Cluster) -> Result<Vec<DataEffect>> {
         edges.iter().flat_map(|edge| edge.owners.iter().chain(edge.running.iter().map(|it| &it.owner)));
     let keys = edges.iter().flat_map(|edge| &edge.running).map(|jobs| ResourceId::Key(jobs.key));
     let ids = owners.map(|owner| ResourceId::Tenant(owner.tenant.clone())).chain(keys).collect();
-    let mut restored = cluster.read(&[Kind::Region]).await?;
+    let mut restored = cluster.read(&[Kind::Region, Kind::FormerStore]).await?;
     read_more(cluster, &mut restored, ids).await?;
-    Ok(effects::of_restore(&restored, &edges))
+    Ok(effects::of_restore(&restored, model::cluster_version(cluster).await?, &edges))
 }
 
 async fn effects_on_data(cluster: &Cluster, plan: &Plan) -> Result<Vec<DataEffect>> {

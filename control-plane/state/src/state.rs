@@ -210,7 +210,10 @@ impl State {
         if before.as_ref().is_some_and(|before| before.resource == *resource) {
             return None;
         }
-        let created_unix_ms = before.as_ref().map_or(at, |before| before.created_unix_ms);
+        // An order that is given again covers all that was stored until now.
+        let is_new_order = matches!(&*resource, Resource::Erasure(erasure) if erasure.ordered.is_none());
+        let created_unix_ms =
+            before.as_ref().filter(|_| !is_new_order).map_or(at, |before| before.created_unix_ms);
         if let Some(before) = &before {
             self.referrers.remove(&before.resource);
         }

@@ -129,6 +129,7 @@ async fn jobs(State(pages): State<Arc<Pages>>, RawQuery(query): RawQuery) -> Res
     if query.as_deref() == Some("intent=true") {
         page.owners = pages.edge.tenants.newest_with_files();
         page.stores = pages.edge.stores.named();
+        page.former_stores = pages.edge.stores.former();
     }
     json(StatusCode::OK, proto::json::text(&page))
 }

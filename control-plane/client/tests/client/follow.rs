@@ -38,7 +38,7 @@ async fn updates_with_gaps_or_old_revisions_are_rejected() {
     subscription.acked(10).await;
     assert_eq!(
         *watched.state.borrow(),
-        FollowerState { position: Some(position(10)), is_live: true, voter: None }
+        FollowerState { position: Some(position(10)), is_live: true, is_current: true, voter: None }
     );
     subscription.send(put(10, 12, "c")).await;
     watched.sees(12, &["a", "b", "c"]).await;

@@ -77,8 +77,11 @@ fn a_restore_names_the_tenants_stores_and_keys_that_its_backup_lacks() {
     let restored = known(BEFORE);
     let kept = format!("acme.{}", restored[&"tenant/acme".parse().unwrap()].created_unix_ms.0);
     let running = [json!({"owner": kept, "key": "aaaaaaaaaaaaaaaa", "jobs": 1})];
-    let edge = json!({"owners": [kept, "new.9"], "stores": {"eu": "s3://new", "us": "s3://old"}, "running": running});
-    let effects = of_restore(&restored, &[from_value(edge).unwrap()]);
+    let mut edge = json!({"owners": [kept, "new.9"], "stores": {"eu": "s3://new", "us": "s3://old"}, "running": running});
+    edge["former_stores"] = json!([{"region": "us", "replaced": 7, "url": "s3://between"}]);
+    let edges = [from_value(edge).unwrap()];
+    assert_eq!(of_restore(&restored, ClusterVersion::RUNS_BATCHES, &edges)[0].effect, Effect::Erases);
+    let effects = of_restore(&restored, ClusterVersion::NEWEST, &edges);
     let causes = Vec::from_iter(effects.iter().map(|it| it.by.to_string()));
-    assert_eq!(causes, ["tenant/new", "region/eu", "key/aaaaaaaaaaaaaaaa"]);
+    assert_eq!(causes, ["tenant/new", "region/eu", "region/us", "key/aaaaaaaaaaaaaaaa"]);
 }

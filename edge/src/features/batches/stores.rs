@@ -18,7 +18,7 @@ use client::{Changed, Event, FollowerState, Snapshot};
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use store::{Store, Unavailable};
@@ -41,6 +41,8 @@ pub(crate) struct Stores {
     table: Mutex<Table>,
     /// The follower of the tenant table, which also brings the voters' clock.
     pub(crate) follower: OnceLock<watch::Receiver<FollowerState>>,
+    /// It stays true when a restore brings an earlier cluster version back, so that the restore erases nothing.
+    has_had_orders: AtomicBool,
     /// The last one that a voter has sent, and when.
     roster: Mutex<Option<(StoreRoster, Instant)>>,
     pub(crate) briefed: Notify,
@@ -72,6 +74,7 @@ impl Stores {
             metrics,
             table: Mutex::default(),
             follower: OnceLock::new(),
+            has_had_orders: false.into(),
             roster: Mutex::default(),
             briefed: Notify::new(),
             sweeps_due: AtomicU64::new(0),
@@ -164,8 +167,11 @@ impl Stores {
 
     /// True while the cluster cannot store an order to erase. Any change of the intent is taken for one then.
     pub(crate) fn lacks_orders(&self) -> bool {
-        let FollowerState { is_live, voter, .. } = self.follower_state();
-        is_live && voter.is_none_or(|voter| voter.version < ClusterVersion::ORDERS_ERASURES)
+        let FollowerState { is_current, voter, .. } = self.follower_state();
+        if voter.is_some_and(|voter| voter.version >= ClusterVersion::ORDERS_ERASURES) {
+            self.has_had_orders.store(true, Relaxed);
+        }
+        is_current && !self.has_had_orders.load(Relaxed)
     }
 
     pub(crate) fn grace(&self, region: &RegionName) -> Duration {
@@ -248,6 +254,10 @@ impl Stores {
             .collect()
     }
 
+    pub(crate) fn former(&self) -> Vec<FormerStore> {
+        self.table.lock().former.values().cloned().collect()
+    }
+
     /// The store for new files of a tenant with these regions.
     pub(crate) fn nearest(&self, allowed: Option<&[RegionName]>) -> Option<Arc<Store>> {
         let table = self.table.lock();
@@ -286,7 +296,7 @@ impl Stores {
         let nearest = Vec::from_iter(regions.into_iter().map(|region| &region.name));
         let mut duty = Duty::new(&store.region, &self.here, &nearest, knowledge);
         // Voters of earlier releases share out no duties.
-        duty.sweeps |= state.is_live && state.voter.is_none();
+        duty.sweeps |= state.is_current && state.voter.is_none();
         (duty, matches!(knowledge, Knowledge::Current(roster) if roster.busy.contains(&store.region)))
     }
 

@@ -7,7 +7,7 @@ mod erasures;
 mod sweep;
 
 use crate::Edge;
-use crate::features::batches::stores::store::Store;
+use crate::features::batches::stores::store::{Store, Unavailable};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +37,18 @@ pub(crate) async fn keep_up(edge: Arc<Edge>, store: Arc<Store>) {
 
 impl Upkeep {
     fn has_voter(&self) -> bool {
-        self.edge.stores.follower_state().is_live
+        self.edge.stores.follower_state().is_current
+    }
+
+    /// False for a default directory that has never had a file. A directory that an operator has named is created while it
+    /// is the current store. So if it is missing later, it may only lack its mount, and must not count as empty.
+    fn may_have_items(&self) -> Result<bool, Unavailable> {
+        match &self.store.named {
+            Some(url) if self.store.is_missing() && self.edge.stores.is_former(&self.store) => {
+                Err(Unavailable::new(format!("{url} is missing at the edge that sweeps it")))
+            }
+            named => Ok(named.is_some() || self.store.exists()),
+        }
     }
 
     fn report(&self, change: impl FnOnce(&mut SweptStore)) {

@@ -1,6 +1,6 @@
 //! What edges report about stores, and what voters make of that.
 
-use crate::intent::{ErasureKey, Revision, RuleName};
+use crate::intent::{ErasureKey, FormerStore, Revision, RuleName};
 use crate::{KeyId, NodeKey, Owner, RegionName, UnixMs};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -108,6 +108,9 @@ pub struct EdgeJobs {
     pub owners: Vec<Owner>,
     /// Only with `?intent=true`: the store that each region names.
     pub stores: BTreeMap<RegionName, String>,
+    /// Only with `?intent=true`.
+    #[serde(default)]
+    pub former_stores: Vec<FormerStore>,
 }
 
 /// The jobs of one key and rule.

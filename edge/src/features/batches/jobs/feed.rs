@@ -117,7 +117,7 @@ impl<'a> Feed<'a> {
 
     /// Whether it waits with many lines in memory. It should begin again then, with one.
     pub(super) fn holds_too_much(&self) -> bool {
-        self.job.is_waiting.load(Relaxed)
+        self.sender.is_waiting()
             && self.has_had_place.load(Relaxed)
             && ROOM - self.room.available_permits() > WAITING_ROOM
     }

@@ -90,6 +90,10 @@ async fn steps(journal: &mut Journal<'_>) -> Result<(), Left> {
         parse::work(&item.owner.tenant, bytes, move || Order { end: Some(end), ..Order::clone(&unended) })
             .await;
     let close = async {
+        // Its order must not come back after an erasure, since no marker would lead to it.
+        if store.size(&item.head()).await?.is_none() {
+            return Ok(());
+        }
         if let Some(until) = until {
             store.mark(item, until, order.revision).await?;
         }
@@ -192,14 +196,18 @@ async fn run_lines(journal: &mut Journal<'_>, feed: Feed<'_>) -> Result<(), Left
             let is_leaving = !job.may_run(edge);
             let state = &mut journal.state;
             state.estimate(state.results() - before.results(), began.elapsed(), edge.clock.wall());
+            let has_results = !results.is_empty();
+            if has_results {
+                feed.sender.note_progress();
+            }
             let waits_for = feed.schedule();
             // Its words may change with each try, and each entry is a request.
             let is_news = waits_for != state.waits_for && told_at.is_none_or(|at| at.elapsed() > TOLD_EACH);
-            let is_written = is_leaving || is_news || !results.is_empty();
+            let is_written = is_leaving || is_news || has_results;
             if is_written {
                 told_at = waits_for
                     .as_ref()
-                    .filter(|_| results.is_empty() && state.waits_for.is_some())
+                    .filter(|_| !has_results && state.waits_for.is_some())
                     .map(|_| Instant::now());
                 state.waits_for = waits_for;
             }
@@ -219,7 +227,7 @@ async fn run_lines(journal: &mut Journal<'_>, feed: Feed<'_>) -> Result<(), Left
             journal.count_results().await?;
             if journal.state.results() == journal.state.lines
                 || reason_to_stop(journal) != reason
-                || feed.holds_too_much()
+                || !has_results && receiver.is_empty() && feed.holds_too_much()
             {
                 return Ok(());
             }

@@ -117,6 +117,11 @@ impl LineSender {
         self.result_at.borrow().unwrap_or_default().max(*served_at) + WAITING_AFTER < self.now()
     }
 
+    /// A batch whose results wait for a slow store does not wait for a server.
+    pub(super) fn note_progress(&self) {
+        *self.served_at.lock() = self.now();
+    }
+
     pub(super) fn is_paused(&self) -> bool {
         self.controls.lock().values().any(|(_, evidence)| evidence.is_paused())
     }

@@ -79,6 +79,10 @@ impl Watch {
             let pause =
                 if is_urgent || is_reported || self.store.is_busy() { while_busy } else { while_idle };
             let pause = pause.filter(|_| edge.tenants.keeps_any_files() && self.store.exists());
+            // No look will remove the jobs that were announced.
+            if while_busy.is_none() {
+                self.seen.lock().clear();
+            }
             let left = pause
                 .map(|pause| last.map_or(Duration::ZERO, |(at, _)| (at + pause).saturating_sub(self.now())));
             if left != Some(Duration::ZERO) {

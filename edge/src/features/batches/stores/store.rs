@@ -126,9 +126,15 @@ impl Store {
 
     /// A directory is only created for its first file.
     pub(crate) fn exists(&self) -> bool {
+        self.objects.initialized() || !self.is_missing()
+    }
+
+    /// Whether it is a directory that has never been used, or whose disk is not mounted.
+    pub(crate) fn is_missing(&self) -> bool {
+        let [cluster, region] = &self.prefix;
         match &self.url.destination {
-            Destination::Directory(directory) => self.objects.initialized() || directory.exists(),
-            Destination::Bucket { .. } => true,
+            Destination::Directory(directory) => !directory.join(cluster).join(region).exists(),
+            Destination::Bucket { .. } => false,
         }
     }
 

@@ -15,7 +15,7 @@ type OrderId = (Revision, ErasureKey);
 
 #[derive(Clone)]
 enum Progress {
-    Due,
+    DueAt(Instant),
     Running,
     Failed(Instant, String),
     Done,
@@ -28,12 +28,13 @@ pub(super) async fn keep_erasing(upkeep: &Upkeep) {
     let mut running = FuturesUnordered::new();
     loop {
         let revision = upkeep.edge.stores.known_revision();
-        let due = |id: OrderId| (id.clone(), orders.get(&id).cloned().unwrap_or(Progress::Due));
+        // Edges that run its jobs or uploads write more until they know of the order.
+        let new = Progress::DueAt(Instant::now() + WRITERS_STOP_WITHIN);
+        let due = |id: OrderId| (id.clone(), orders.get(&id).unwrap_or(&new).clone());
         orders = open_orders(upkeep).into_iter().map(due).collect();
         for (id, progress) in &mut orders {
             let is_due = match progress {
-                Progress::Due => true,
-                Progress::Failed(retry_at, _) => *retry_at <= Instant::now(),
+                Progress::DueAt(at) | Progress::Failed(at, _) => *at <= Instant::now(),
                 Progress::Running | Progress::Done => false,
             };
             if is_due && running.len() < AT_ONCE && upkeep.has_voter() {
@@ -75,7 +76,7 @@ fn report(
         unended.next().map_or(revision, |(unlisted, _)| Revision(unlisted.0.saturating_sub(1)));
     let failure = orders.values().find_map(|progress| match progress {
         Progress::Failed(_, why) => Some(why.clone()),
-        Progress::Due | Progress::Running | Progress::Done => None,
+        Progress::DueAt(_) | Progress::Running | Progress::Done => None,
     });
     // The reason stays while its order is tried again.
     if failure.is_some() || erasing.is_empty() {
@@ -98,11 +99,11 @@ async fn run(
 }
 
 async fn erase(
-    Upkeep { edge, store, .. }: &Upkeep,
+    upkeep @ Upkeep { edge, store, .. }: &Upkeep,
     order: &ErasureKey,
     note_left: impl Fn(usize),
 ) -> Result<(), Unavailable> {
-    if !store.exists() {
+    if !upkeep.may_have_items()? {
         return Ok(());
     }
     let owners = edge.stores.orders().with_adopted(&order.owner);
@@ -116,9 +117,6 @@ async fn erase(
             continue;
         }
         note_left(markers.len());
-        store.erase_all(owner, &markers, total).await?;
-        // Edges that ran its jobs may have written more until they knew of the order.
-        sleep(RUNNERS_STOP_WITHIN).await;
         let resisting = store.erase_all(owner, &markers, total).await?;
         note_left(resisting.len());
         result = store.unmark(&markers, &resisting).await.and(result);
@@ -131,5 +129,5 @@ async fn erase(
 
 const AT_ONCE: usize = 8;
 const RETRY_AFTER: Duration = Duration::from_secs(10);
-const RUNNERS_STOP_WITHIN: Duration = Duration::from_secs(5);
+const WRITERS_STOP_WITHIN: Duration = Duration::from_secs(4);
 const REPORTED_MAX: usize = 100;

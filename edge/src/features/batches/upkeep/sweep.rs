@@ -35,7 +35,7 @@ pub(super) async fn keep_sweeping(upkeep: &Upkeep) {
         }
         let changes = edge.stores.sweeps_due();
         let mut sweep = Sweep::default();
-        let read = if store.exists() { sweep.run(upkeep).await } else { Ok(()) };
+        let read = sweep.run(upkeep).await;
         let Sweep { items, next_due, mut hidden, problem } = sweep;
         let has_failed = read.is_err() || problem.is_some();
         upkeep.problems.lock()[1] = read.clone().err().or(problem).map(|problem| problem.why);
@@ -74,6 +74,9 @@ pub(super) async fn keep_sweeping(upkeep: &Upkeep) {
 
 impl Sweep {
     async fn run(&mut self, upkeep: &Upkeep) -> Result<(), Unavailable> {
+        if !upkeep.may_have_items()? {
+            return Ok(());
+        }
         let store = &upkeep.store;
         let mut periods = read_periods(upkeep).await?;
         let mut listing = store.list_after(INDEX, "").await?;
