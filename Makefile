@@ -95,6 +95,7 @@ clients: program ## Run SDKs, frameworks and coding agents against sandboxes, in
 	RHUMB=$(RHUMB) tests/clients/run --oldest
 
 engines: program ## Kill and stop llama.cpp, Ollama and a mock of vLLM under load, test each dialect, and the built-in engine's bits and JSON
+	@scripts/prepare faketime
 	scripts/pytest tests/harness tests/engines --binary $(RHUMB)
 
 kernels: prepare ## Compare the bits of the built-in engine's kernels on Arm and on x86 without FMA, under QEMU

@@ -1,9 +1,11 @@
-"""Files, batches and background responses with the official Python SDK."""
+"""Files, batches and background responses with the official Python SDKs."""
 
 import json
 import os
 from pathlib import Path
 
+import anthropic
+from anthropic.types.messages import MessageBatch, MessageBatchIndividualResponse
 from cases import case, equal, raises, run_cases
 from openai import BadRequestError, ConflictError, NotFoundError, OpenAI, PermissionDeniedError
 from openai.types import Batch, Completion, CreateEmbeddingResponse, FileObject
@@ -145,6 +147,38 @@ def batch_of_one_is_a_background_response_as_in_the_guide_of_openai():
         equal(next(iter(stream)).sequence_number, 5)
     client.responses.delete(queued.id)
     raises(NotFoundError, lambda: client.responses.retrieve(queued.id))
+
+
+@case
+def message_batches_run_as_in_the_guide_of_anthropic():
+    client = customer("messages")
+    batches = anthropic.Anthropic(base_url=WORLD.endpoint.removesuffix("/v1"), api_key=client.api_key, max_retries=0).messages.batches
+    params = {"model": WORLD.model, "max_tokens": 8, "messages": [{"role": "user", "content": "Hello, world"}]}
+
+    def run(requests, cancel=False):
+        batch = batches.create(requests=requests)
+        equal((batch.processing_status, batch.request_counts.processing, batch.results_url), ("in_progress", len(requests), None))
+        if cancel:
+            equal(batches.cancel(batch.id).processing_status, "canceling")
+        eventually("it has ended", lambda: batches.retrieve(batch.id).processing_status == "ended")
+        results = {one.custom_id: MessageBatchIndividualResponse.model_validate(one.to_dict()).result for one in batches.results(batch.id)}
+        return MessageBatch.model_validate_json(batches.with_raw_response.retrieve(batch.id).text()), results
+
+    first, results = run([{"custom_id": "good", "params": params}, {"custom_id": "bad", "params": params | {"max_tokens": -1}}])
+    equal((first.request_counts.succeeded, first.request_counts.errored), (1, 1))
+    equal((results["good"].message.role, results["bad"].error.error.type), ("assistant", "invalid_request_error"))
+    second, results = run([{"custom_id": str(number), "params": params} for number in range(2000)], cancel=True)
+    equal(sum(one.type == "canceled" for one in results.values()), second.request_counts.canceled)
+    equal((len(results), second.request_counts.errored, second.request_counts.canceled > 0), (2000, 0, True))
+
+    equal([one.id for one in batches.list(limit=1)], [second.id, first.id])
+    equal([one.id for one in batches.list(before_id=first.id).data], [second.id])
+    equal(client.batches.list().data, [])
+    for error, requests in (anthropic.BadRequestError, [params] * 2), (anthropic.NotFoundError, [params | {"model": "missing"}]):
+        equal(type(outcome(lambda: batches.create(requests=[{"custom_id": "a", "params": one} for one in requests]))), error)
+    for batch in first, second:
+        equal(batches.delete(batch.id).type, "message_batch_deleted")
+    equal((batches.list().data, client.files.list().data), ([], []))
 
 
 run_cases()

@@ -96,7 +96,7 @@ def test_a_response_outlives_its_client_and_is_billed_once(sandbox: Sandbox) -> 
     events = [event for _, event in zip(range(10), stream)]
     assert api.call("POST", f"responses/{(name := events[0]['response']['id'])}/cancel")["status"] == "cancelled"
     events += stream
-    assert events[-1]["type"] == "response.cancelled" and text(events[-1]["response"]) == said(events) and sandbox.files_with("a secret")
+    assert events[-1]["type"] == "response.incomplete" and events[-1]["response"]["status"] == "cancelled" and text(events[-1]["response"]) == said(events) and sandbox.files_with("a secret")
     assert api.call("DELETE", f"responses/{name}")["deleted"] and not sandbox.files_with("a secret")
 
     def modes():

@@ -35,9 +35,9 @@ def test_a_batch_runs_is_billed_and_is_erased_with_its_tenant(sandbox: Sandbox) 
     faulty = api.until(api.create([line(1), "", "{", line(1), line(2, url="/v1/completions")]), "failed")
     assert [(one["line"], one["code"]) for one in faulty["errors"]["data"]] == [(3, "invalid_json_line"), (4, "duplicate_custom_id"), (5, "mismatched_url")]
 
-    batch = api.until(api.create([*(line(f"private-{number}") for number in range(100)), line("lost", {"model": "missing"})]))
+    batch = api.until(api.create([*(line(f"private-{number}") for number in range(100)), line("lost", {"max_tokens": -1})]))
     results, errors = api.results(batch), api.results(batch, "error")
-    assert len(results) == 100 and errors["lost"]["response"]["body"]["error"]["code"] == "model_not_found"
+    assert len(results) == 100 and errors["lost"]["response"]["body"]["error"]["type"] == "invalid_request_error"
     assert tokens(results) == [batch["usage"]["input_tokens"], batch["usage"]["output_tokens"]]
     eventually("the ledger has each line", lambda: sandbox.billed(tenant) == tokens(results))
     assert [(it["mode"], it["requests"]) for it in sandbox.json("usage", "--tenant", tenant, "--by", "mode")["by"]] == [("batch", 100)]

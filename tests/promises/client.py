@@ -62,13 +62,20 @@ class Caller:
     def create_batch(self, file: str, endpoint: str = CHAT) -> Outcome:
         return self.send("POST", "/v1/batches", {"input_file_id": file, "endpoint": endpoint, "completion_window": "24h"})
 
+    def create_message_batch(self, model: str, text: str) -> Outcome:
+        request = {"custom_id": "only", "params": {"model": model} | body_for("/v1/messages", text)}
+        return self.send("POST", "/v1/messages/batches", {"requests": [request]})
+
     def respond(self, model: str, text: str, **fields: object) -> Outcome:
         return self.send("POST", "/v1/responses", {"model": model} | body_for("/v1/responses", text) | fields)
 
     def job(self, job: str) -> Outcome:
         """A batch or a background response, with the text of its results."""
-        shown = self.send("GET", f"/v1/{'batches' if job.startswith('batch') else 'responses'}/{job}")
-        if shown.error is None:
+        collection = {"batch": "batches", "msgbatch": "messages/batches", "resp": "responses"}[job.split("_")[0]]
+        shown = self.send("GET", f"/v1/{collection}/{job}")
+        if shown.error is None and (results := shown.json().get("results_url")):
+            shown.body += self.send("GET", results).body
+        elif shown.error is None:
             files = [shown.json().get(name) for name in ("output_file_id", "error_file_id")]
             shown.body += "".join(self.send("GET", f"/v1/files/{file}/content").body for file in files if file)
         return shown
@@ -76,8 +83,9 @@ class Caller:
     def ended_job(self, job: str, seconds: float = 60) -> Outcome:
         def ended() -> Outcome | None:
             shown = self.job(job)
-            status = shown.error or json.JSONDecoder().raw_decode(shown.body)[0]["status"]
-            return None if status in ("validating", "queued", "in_progress", "finalizing", "cancelling") else shown
+            fields = {"status": shown.error} if shown.error else json.JSONDecoder().raw_decode(shown.body)[0]
+            status = fields.get("status") or fields["processing_status"]
+            return None if status in ("validating", "queued", "in_progress", "finalizing", "cancelling", "canceling") else shown
 
         return eventually(f"{job} has ended", ended, seconds)
 

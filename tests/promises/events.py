@@ -55,6 +55,12 @@ class Scene:
                         "-out", certificate, "-keyout", key], capture_output=True, check=True)
         cluster.run("tls", "add", certificate, "--key", key)
         cluster.run("freeze", "--for", "1h")
+        cluster.run("store", "erase", "gone.1", "--yes")
+        cluster.run("store", "adopt", "all.1")
+        # No edge can tell that this store is empty.
+        (cluster.directory / "unreadable").touch()
+        cluster.apply({"region": [{"name": "spare", "latitude_e6": 0, "longitude_e6": 0, "store": f"file://{cluster.directory}/unreadable"}]})
+        cluster.run("region", "set", "spare", "--store", "none")
 
     def tried(self, check: str) -> list[Thing]:
         return [thing for thing in self.things if check not in thing.exempt]
@@ -105,14 +111,14 @@ class Scene:
                 self.cluster.run("key", "revoke", key["id"])
 
     def until_swept(self) -> None:
-        """Returns when an edge has erased whatever it takes for due, which the file of a removed tenant shows."""
+        """Returns when an edge has erased whatever it takes for due, which it has once a sweep has found the hidden file of a new tenant."""
         name = f"canary{next(self.cluster.numbers)}"
         self.world.create([self.world.tenant(name)])
         caller = self.world.caller(name)
         text = new_text("canary")
         eventually("the canary has a file", lambda: caller.upload(text).error is None)
-        self.remove_tenant(name)
-        eventually("it is erased", lambda: not files_with(text, self.world.files(*self.world.stores.values())))
+        self.cluster.apply({"policy": [{"name": name}]})
+        eventually("a sweep has found it", lambda: f" {name}." in self.cluster.attempt("store", "list", "--json").stdout.replace('"', " "))
 
     def judge(self, check: str, items: Items, find_fault: Callable[[Thing, Item], str | None], promised_seconds: float = 2) -> None:
         def judge(thing: Thing) -> None:

@@ -25,7 +25,7 @@ PLACES = {
         "deployments": "resource deployment", "weights": "adapter",
         **dict.fromkeys(["engines", "voters"], NOT_OF_TENANTS),
     },
-    "store": {"files": "files", "index": "files", "jobs": "jobs", "sizes": "jobs", "active": "running batch", "responses": "responses", "rhumb-adapters": "adapter",
+    "store": {"files": "files", "index": "files", "grace": "files", "jobs": "jobs", "sizes": "jobs", "active": "running batch", "responses": "responses", "rhumb-adapters": "adapter",
               "probe": NOT_OF_TENANTS},
 }
 IN_DATA = re.compile(r"[^/]+/var/lib/rhumb/([^/]+)/data/([^/]+)")

@@ -378,7 +378,7 @@ class Resource(Thing):
     def is_there(self, item: Item) -> bool:
         now = self.read(item)
         # The leader goes on writing these.
-        if self.kind in ("pool", "frontend", "acme"):
+        if self.kind in ("pool", "frontend", "acme", "erasure"):
             return item.handle.keys() <= now.keys()
         return all(now.get(name) == resource for name, resource in item.handle.items())
 
@@ -405,7 +405,8 @@ THINGS = [
     Decision("decisions"),
     History("history"),
     *map(Resource, ["region", "zone", "node", "policy", "tenant", "key", "model", "version", "deployment", "drain", "split", "rollout",
-                    "freeze", "domain", "guard", "issuer", "pool", "frontend", "dnskey", "certificate", "acme"]),
+                    "freeze", "domain", "guard", "issuer", "pool", "frontend", "dnskey", "certificate", "acme",
+                    "formerstore", "erasure", "adoption"]),
     Key("key"),
     Adapter("adapter"),
     Reservation("reservation"),

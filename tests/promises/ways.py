@@ -263,7 +263,9 @@ class Stored(Way):
         model = QUEUED if self.name.endswith("/cancel") else FAR
         if "/files" in self.name:
             return str(caller.upload(trial.earlier).json()["id"])
-        if "/batches" in self.name:
+        if "/messages/batches" in self.name:
+            job = caller.create_message_batch(model, trial.earlier).json()["id"]
+        elif "/batches" in self.name:
             job = caller.create_batch(caller.upload_line(model, trial.earlier)).json()["id"]
         else:
             job = caller.respond(model, trial.earlier, background=True).json()["id"]
@@ -276,7 +278,7 @@ class Stored(Way):
         return trial.caller.send(method, path.replace("ID", trial.prepared))
 
     def is_served(self, trial: Trial) -> bool:
-        return trial.outcome.error is None and any(own in trial.outcome.body for own in (trial.prepared, trial.earlier))
+        return trial.outcome.error is None and any(own in trial.outcome.body for own in (trial.prepared, trial.earlier, '"custom_id"'))
 
 
 class Upload(Way):
@@ -296,7 +298,7 @@ class NewJob(Way):
         job = trial.outcome.json()["id"]
         result = trial.caller.ended_job(job).body
         # The results of a batch have an id for each line.
-        lines = [json.loads(line[line.rindex('{"id"', 0, line.index('"custom_id"')):]) for line in result.splitlines() if '"custom_id"' in line]
+        lines = [json.loads(line[line.rindex('{"id"', 0, line.index('"custom_id"')):]) for line in result.splitlines() if '"batch_req_' in line]
         trial.outcome.ids += [job, *(line["response"]["request_id"] for line in lines if line["response"])]
         trial.outcome.body += result
 
@@ -309,6 +311,11 @@ class NewBatch(NewJob):
 
     def use(self, trial: Trial) -> Outcome:
         return trial.caller.create_batch(trial.prepared)
+
+
+class NewMessageBatch(NewJob):
+    def use(self, trial: Trial) -> Outcome:
+        return trial.caller.create_message_batch(FAR, trial.text)
 
 
 class NewBackgroundResponse(NewJob):
@@ -326,6 +333,8 @@ class QueuedJob(NewJob):
     }
 
     def prepare(self, trial: Trial) -> Outcome:
+        if self.name == "batch line /v1/messages":
+            return trial.caller.create_message_batch(QUEUED, trial.text)
         if self.name.startswith("batch line "):
             endpoint = self.name.removeprefix("batch line ")
             return trial.caller.create_batch(trial.caller.upload_line(QUEUED, trial.text, endpoint), endpoint)
@@ -476,7 +485,11 @@ WAYS = [
     NewBatch("POST /v1/batches", exempt=BATCH_RATE | STORED_BEFORE),
     *(Stored(name) for name in ["GET /v1/batches", "GET /v1/batches/ID", "GET /v1/responses/ID", "DELETE /v1/responses/ID"]),
     *(Stored(name, bill=(0, 0, 0)) for name in ["POST /v1/batches/ID/cancel", "POST /v1/responses/ID/cancel"]),
-    *(QueuedJob(f"batch line {path}", exempt=BATCH_RATE) for path in [CHAT, "/v1/completions", "/v1/responses"]),
+    *(QueuedJob(f"batch line {path}", exempt=BATCH_RATE) for path in [CHAT, "/v1/completions", "/v1/responses", "/v1/messages"]),
+    NewMessageBatch("POST /v1/messages/batches", exempt=BATCH_RATE | STORED_BEFORE),
+    *(Stored(name) for name in ["GET /v1/messages/batches", "GET /v1/messages/batches/ID", "GET /v1/messages/batches/ID/results",
+                                "DELETE /v1/messages/batches/ID"]),
+    Stored("POST /v1/messages/batches/ID/cancel", bill=(0, 0, 0)),
     QueuedJob("batch line /v1/embeddings", bill=INPUT_ONLY, exempt=BATCH_RATE | NO_TEXT_OUT),
     QueuedJob("background job"),
     Turn("turn"),
