@@ -137,6 +137,23 @@ def test_a_batch_ends_and_says_so_if_its_store_loses_results(sandbox: Sandbox) -
     assert len(api.send("GET", f"files/{batch['output_file_id']}/content")[1].splitlines()) == 300 - lost
 
 
+@pytest.mark.parametrize("left", [None, b"", b"junk\n" * 300], ids=["missing", "empty", "damaged"])
+def test_a_batch_ends_with_its_results_so_far_if_its_store_loses_the_input(sandbox: Sandbox, left: bytes | None) -> None:
+    sandbox.offer({"m": [sandbox.engine(step=0.02, slots=4).address]})
+    tenant, api = customer(sandbox)
+    batch = api.create(map(line, range(3_000)))
+    eventually("it has stored results", lambda: api.completed(batch))
+    [path] = sandbox.data.rglob("work/input")
+    path.unlink()
+    if left is not None:
+        path.write_bytes(left)
+    assert api.call("POST", f"batches/{batch}/cancel")
+    batch = api.until(batch, "cancelled")
+    assert [one["code"] for one in batch["errors"]["data"]] == ["input_lost"]
+    results = api.results(batch)
+    eventually("the ledger equals the output", lambda: results and sandbox.billed(tenant) == tokens(results))
+
+
 def test_an_upload_that_breaks_off_leaves_nothing(sandbox: Sandbox) -> None:
     def begin_upload():
         connection = http.client.HTTPConnection(api.edge)

@@ -3,9 +3,9 @@
 //! Only a few lines wait for a slot at any time. So batches take turns, and the queues of an edge stay short. A batch
 //! without a [place](batch::places) sends one line at a time.
 
-use super::input::Input;
+use super::input::{Input, InputLost};
 use super::send::{LineSender, new_id};
-use super::{Done, Job, Jobs, Left, LineResult};
+use super::{Done, Job, Jobs, LineResult};
 use crate::base::memory::CountedBytes;
 use batch::job::State;
 use batch::lines::{self, Reason};
@@ -28,6 +28,19 @@ pub(super) struct Feed<'a> {
     has_had_place: AtomicBool,
 }
 
+/// Why some lines get no result.
+pub(super) enum Unfed {
+    InputLost,
+    /// The next runner tries them again.
+    Panic,
+}
+
+impl From<InputLost> for Unfed {
+    fn from(_: InputLost) -> Self {
+        Self::InputLost
+    }
+}
+
 impl<'a> Feed<'a> {
     pub(super) fn new(jobs: &'a Jobs, job: &'a Job, sender: Arc<LineSender>) -> Self {
         let room = Arc::new(Semaphore::new(ROOM));
@@ -40,7 +53,7 @@ impl<'a> Feed<'a> {
         state: &State,
         reason: Option<Reason>,
         results: mpsc::UnboundedSender<Done>,
-    ) -> Result<(), Left> {
+    ) -> Result<(), Unfed> {
         let edge = &self.jobs.edge;
         let mut input = Input::open(edge, self.job).await?;
         let mut running = JoinSet::new();
@@ -56,11 +69,11 @@ impl<'a> Feed<'a> {
                 self.until_open().await;
             }
             let parse = move |text: lines::Line<'_>| endpoint.map(|endpoint| text.parse(&endpoint));
-            let Some(request) = input.next(parse).await?.ok_or(Left)? else { continue };
-            let request = request.map_err(|_| Left)?;
+            let Some(request) = input.next(parse).await?.ok_or(InputLost)? else { continue };
+            let request = request.map_err(|_| InputLost)?;
             let size =
                 if reason.is_some() { 1 } else { request.body.len().div_ceil(ROOM_BYTES).clamp(1, ROOM) };
-            let permit = self.room.clone().acquire_many_owned(size as u32).await.map_err(|_| Left)?;
+            let permit = self.room.clone().acquire_many_owned(size as u32).await.map_err(|_| Unfed::Panic)?;
             let mut counted = CountedBytes::none(entry.clone());
             if let Some(why) = reason {
                 let text = lines::unrun(&request.custom_id, &new_id().to_string(), why).into();
@@ -81,13 +94,12 @@ impl<'a> Feed<'a> {
             };
             running.spawn_on(run, edge.workers.by_turn(line as usize));
             while let Some(ended) = running.try_join_next() {
-                ended.map_err(|_| Left)?;
+                ended.map_err(|_| Unfed::Panic)?;
             }
         }
         drop(input);
         self.sender.has_unsent.store(false, Relaxed);
-        // After a panic, the line has no result, and the next runner tries it again.
-        while running.join_next().await.transpose().map_err(|_| Left)?.is_some() {}
+        while running.join_next().await.transpose().map_err(|_| Unfed::Panic)?.is_some() {}
         Ok(())
     }
 

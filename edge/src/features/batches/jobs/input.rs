@@ -1,7 +1,7 @@
 //! Reads the lines of a job from its store, a chunk at a time. What it holds counts for the job's tenant.
 
+use super::Job;
 use super::journal::retry_until_available;
-use super::{Job, Left};
 use crate::Edge;
 use crate::base::memory::{CountedBytes, SMALL_BYTES};
 use crate::base::parse;
@@ -12,6 +12,9 @@ use bytes::Bytes;
 use std::time::Duration;
 use tokio::time::sleep;
 use types::TenantName;
+
+/// The store no longer has the input of a job as it was written.
+pub(super) struct InputLost;
 
 pub(super) struct Input<'a> {
     store: &'a Store,
@@ -27,9 +30,9 @@ pub(super) struct Input<'a> {
 }
 
 impl<'a> Input<'a> {
-    pub(super) async fn open(edge: &Edge, Job { store, item, .. }: &'a Job) -> Result<Self, Left> {
+    pub(super) async fn open(edge: &Edge, Job { store, item, .. }: &'a Job) -> Result<Self, InputLost> {
         let name = item.name(INPUT);
-        let size = retry_until_available(|| store.size(&name)).await.ok_or(Left)?;
+        let size = retry_until_available(|| store.size(&name)).await.ok_or(InputLost)?;
         Ok(Self {
             store,
             tenant: &item.owner.tenant,
@@ -46,7 +49,7 @@ impl<'a> Input<'a> {
     pub(super) async fn next<T: Send + 'static>(
         &mut self,
         read: impl FnOnce(Line<'_>) -> T + Send + 'static,
-    ) -> Result<Option<T>, Left> {
+    ) -> Result<Option<T>, InputLost> {
         // A chunk can have thousands of lines.
         tokio::task::coop::consume_budget().await;
         loop {
@@ -63,7 +66,7 @@ impl<'a> Input<'a> {
                 self.splitter.finish();
             } else if self.make_room((end - start) as usize).await {
                 let chunk = retry_until_available(|| self.store.get_range(&self.name, start..end)).await;
-                self.splitter.push(&chunk.ok_or(Left)?);
+                self.splitter.push(&chunk.ok_or(InputLost)?);
                 self.offset = Some(end);
                 self.chunk_bytes = CHUNK_BYTES.min(4 * self.chunk_bytes);
             }

@@ -1,7 +1,7 @@
 //! Takes a job through its states, from wherever another edge has left it.
 
-use super::feed::Feed;
-use super::input::Input;
+use super::feed::{Feed, Unfed};
+use super::input::{Input, InputLost};
 use super::journal::{HEARTBEAT, Journal, retry_until_available};
 use super::send::LineSender;
 use super::{Done, Job, Jobs, Left, response};
@@ -117,7 +117,9 @@ async fn run_batch(journal: &mut Journal<'_>) -> Result<(), Left> {
         jobs.turns_of(&job.item.owner.tenant),
         journal.state.has_known_models,
     );
-    while journal.state.results() < journal.state.lines {
+    while journal.state.results() < journal.state.lines
+        && !journal.state.faults.iter().any(|it| it.code == INPUT_LOST)
+    {
         run_lines(journal, Feed::new(jobs, job, sender.clone())).await?;
     }
     jobs.set_waiting(job, false);
@@ -143,7 +145,7 @@ async fn validate(journal: &mut Journal<'_>) -> Result<(), Left> {
         let validation = std::mem::take(&mut *validation.lock());
         Ok(validation.finish())
     };
-    let checked = journal.beside(check).await??;
+    let checked = journal.beside(check).await?.unwrap_or_else(|InputLost| Err(vec![input_lost()]));
     let state = &mut journal.state;
     match checked {
         Ok(Valid { lines, models }) => {
@@ -185,8 +187,10 @@ async fn run_lines(journal: &mut Journal<'_>, feed: Feed<'_>) -> Result<(), Left
     let (sender, mut receiver) = mpsc::unbounded_channel();
     feed.schedule();
     let feeding = async {
-        feed.send_lines(&before, reason, sender).await?;
-        std::future::pending().await
+        match feed.send_lines(&before, reason, sender).await {
+            Ok(()) => std::future::pending().await,
+            Err(unfed) => unfed,
+        }
     };
     let committing = async {
         let mut told_at = None::<Instant>;
@@ -234,10 +238,23 @@ async fn run_lines(journal: &mut Journal<'_>, feed: Feed<'_>) -> Result<(), Left
         }
     };
     // Lines that are still running end as if their client had left, and are not billed.
-    tokio::select! {
-        failed = feeding => failed,
-        ended = committing => ended,
+    let unfed = tokio::select! {
+        unfed = feeding => unfed,
+        ended = committing => return ended,
+    };
+    match unfed {
+        Unfed::Panic => Err(Left),
+        Unfed::InputLost => {
+            tracing::error!(batch = %job.item.id, "the input of a batch is missing from its store, or damaged");
+            journal.state.faults.push(input_lost());
+            Ok(())
+        }
     }
+}
+
+fn input_lost() -> Fault {
+    let message = "the store has lost the input of this batch; lines without a result have not been billed";
+    Fault { code: INPUT_LOST.to_owned(), message: message.to_owned(), param: None, line: None }
 }
 
 /// The results for the next entry. They are few enough for one object, also in a slow store.
@@ -364,6 +381,7 @@ async fn join_parts(
     if found == lines as usize { Ok(bytes) } else { Err(Unjoined::Short(found as u32)) }
 }
 
+const INPUT_LOST: &str = "input_lost";
 const PART_BYTES_MAX: usize = 4 << 20;
 const TOLD_EACH: Duration = Duration::from_secs(10);
 const COMMIT_EACH: Duration = Duration::from_secs(1);
