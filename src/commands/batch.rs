@@ -82,7 +82,7 @@ async fn read(cluster: &Cluster, selection: Selection) -> Vec<batches::Batch> {
 }
 
 fn parse_id(text: &str) -> Result<StoredId, BadId> {
-    text.trim_start_matches("batch_").parse()
+    text.trim_start_matches("msgbatch_").trim_start_matches("batch_").parse()
 }
 
 fn expected_end(batch: &batches::Batch) -> String {

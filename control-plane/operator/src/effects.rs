@@ -287,7 +287,12 @@ fn erased(Erasure { name, except_regions, .. }: &Erasure) -> String {
         [] => "in all regions".to_owned(),
         _ => format!("outside of {}", crate::places::listed(except_regions)),
     };
-    format!("this erases any {what} that tenant {} has {place}, and cannot be undone", name.owner.tenant)
+    // Its name may belong to another tenant by now.
+    let whose = match name.number {
+        0 => format!("the former tenant {}", name.owner),
+        _ => format!("tenant {}", name.owner.tenant),
+    };
+    format!("this erases any {what} that {whose} has {place}, and cannot be undone")
 }
 
 fn kinds_of_data(has_files: bool, has_responses: bool) -> Option<&'static str> {

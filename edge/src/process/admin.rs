@@ -178,7 +178,8 @@ async fn request(
 /// SDKs show the id of a request with a prefix, such as `chatcmpl-` or `resp_`; the header `x-request-id` has none. That of
 /// a job ends with its region.
 fn digits_of(id: &str) -> Option<types::RequestId> {
-    match batch::job::parse_id(id).or_else(|| batch::response::parse_id(id)) {
+    let of_jobs = [batch::job::parse_id, batch::messages::parse_id, batch::response::parse_id];
+    match of_jobs.iter().find_map(|parse| parse(id)) {
         Some(job) => Some(job.digits),
         None => id.rsplit(['-', '_']).next()?.parse().ok(),
     }
