@@ -107,6 +107,7 @@ def test_regions_that_are_narrowed_in_mid_batch_get_no_more_lines(cluster: Clust
     eventually("eu-west gets none", lambda: goes_on_without("eu-west"), 15)
     cluster.run("tenant", "set", tenant, "--regions", "eu-west", "--yes")
     eventually("the edge has given it up", lambda: metric(f"{cluster.hosts['c1'].address}:9101", "rhumb_edge_batches") == 0)
+    cluster.run("store", "erase", tenant, "--yes")
     eventually("the store of us-east has no prompts", lambda: not any(
         file.is_file() and b"private-" in file.read_bytes() for file in cluster.hosts["c1"].root.rglob("*")), 30)
 

@@ -100,7 +100,7 @@ def test_a_former_store_is_known_until_it_is_empty_and_one_that_is_gone_can_be_f
     gone.write_text("no directory")
     assert len(api.call("GET", "files")["data"]) == 1
     sandbox.run("store", "forget", "us-east", f"file://{gone}", "--yes")
-    assert known() == ["c"]
+    eventually("its edge no longer reports it", lambda: known() == ["c"])
 
 
 def test_whatever_operators_do_by_mistake_can_be_undone(cluster: Cluster, options: Namespace) -> None:

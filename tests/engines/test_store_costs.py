@@ -1,6 +1,8 @@
 """What a bucket is asked, which is what it costs. `-s` prints the counts that the manual shows."""
 
+import math
 import re
+import time
 import time
 
 import pytest
@@ -51,9 +53,12 @@ def test_each_call_keeps_to_its_budget_however_much_its_tenant_has(new_sandbox: 
     throughout("no tenant keeps files, so nothing is asked", lambda: len(bucket.requests) == idle, 3)
     tenant, api = customer(new_sandbox)
 
-    def within(what, act, **budget):
-        before = len(bucket.requests)
+    def within(what, act, each_second=0, **budget):
+        """A job also reads and writes for as long as it runs."""
+        before, began = len(bucket.requests), time.monotonic()
         result = act()
+        for kind in "PUT", "GET", "HEAD":
+            budget[kind] = budget.get(kind, 0) + each_second * math.ceil(time.monotonic() - began)
         counts = bucket.counts(before, tenant)
         print(f"{what}: {dict(counts)}")
         assert all(count <= budget.get(kind, 0) for kind, count in counts.items()), (what, counts)
@@ -70,7 +75,7 @@ def test_each_call_keeps_to_its_budget_however_much_its_tenant_has(new_sandbox: 
     older = copies(bucket, batch, 8_000, step_ms=60_000, only="jobs")
 
     file = within("upload", lambda: api.upload(line(1).encode()), PUT=3)["id"]
-    newest = within("a batch of one line", lambda: run_batch(file), PUT=18, GET=8, HEAD=10, LIST=5, DELETE=4)
+    newest = within("a batch of one line", lambda: run_batch(file), each_second=1, PUT=18, GET=8, HEAD=10, LIST=5, DELETE=4)
     within("show a batch", lambda: api.call("GET", f"batches/{newest}"), GET=1)
     page = within("list 20 of 8,000 batches", lambda: api.call("GET", "batches"), LIST=5, GET=37)
     assert [one["id"] for one in page["data"]] == [newest, batch, *older[:18]] and page["has_more"]
@@ -79,7 +84,7 @@ def test_each_call_keeps_to_its_budget_however_much_its_tenant_has(new_sandbox: 
         assert [one["id"] for one in page["data"]] == older[at + 1:at + 21] and page["has_more"] == (at < 7_990)
     within("list 4 files", lambda: api.call("GET", "files"), LIST=1, GET=4)
     within("delete a file", lambda: api.call("DELETE", f"files/{file}"), GET=1, LIST=1, DELETE=3)
-    response = within("a short background response", lambda: respond(api, bucket), PUT=12, GET=4, HEAD=5, LIST=4, DELETE=3)
+    response = within("a short background response", lambda: respond(api, bucket), each_second=4, PUT=12, GET=4, HEAD=5, LIST=4, DELETE=3)
     within("show it", lambda: api.call("GET", f"responses/{response}"), GET=1, HEAD=1)
 
     bucket.add(dict.fromkeys(bucket.named(f"{first.removeprefix('file-')}/about"), b""))

@@ -90,7 +90,7 @@ IDS = {
 
 def written(w: Workspace) -> list[str]:
     """What operators have written, with its revisions."""
-    by_leader = ("pool/", "frontend/", "rollout/")
+    by_leader = ("pool/", "frontend/", "rollout/", "formerstore/")
     return [f"{it['id']} {it['revision']}" for it in w.api.all("/resources?limit=1000") if not it["id"].startswith(by_leader)]
 
 
