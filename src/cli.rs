@@ -124,7 +124,7 @@ enum Command {
     /// List, show and cancel the batches of tenants
     #[command(subcommand)]
     Batch(commands::batch::Batch),
-    /// List the stores of files and batches, and adopt or erase hidden data
+    /// List stores, and adopt or erase hidden data
     #[command(subcommand)]
     Store(commands::store::Store),
     /// Empty the response cache of a tenant

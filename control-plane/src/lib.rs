@@ -64,6 +64,7 @@ mod responses;
 mod restored;
 mod servers;
 mod signal;
+mod store_facts;
 mod stores;
 mod uploads;
 mod usage;

@@ -1,12 +1,9 @@
 //! Follows the stores of regions by what edges report: ends erasures, and forgets former stores once they are empty.
 
-mod view;
-
-pub(crate) use view::StoreFacts;
-
 use crate::cluster::Cluster;
 use crate::fleet::Fleet;
 use crate::jobs::{Done, Job, JobError, Writer};
+use crate::store_facts::StoreFacts;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use tracing::info;

@@ -120,10 +120,13 @@ fn rhumb_commands(line: &str) -> Vec<Vec<String>> {
     commands.into_iter().filter_map(rhumb).collect()
 }
 
-/// An argument of `format!` stands for some name: of a role, which is also a valid plain name, of a domain or of a host.
+/// An argument of `format!` stands for some name: of a role, which is also a valid plain name, of a domain, host or owner.
 fn check(words: &[String], is_example: bool) -> Result<(), String> {
     let with = |argument| check_with(argument, words, is_example);
-    with("edge").or_else(|_| with("api.example.com")).or_else(|_| with("us-east/c1"))
+    with("edge")
+        .or_else(|_| with("api.example.com"))
+        .or_else(|_| with("us-east/c1"))
+        .or_else(|_| with("acme.1"))
 }
 
 fn check_with(argument: &str, words: &[String], is_example: bool) -> Result<(), String> {

@@ -23,7 +23,7 @@ pub fn template() -> String {
 /// In the order in which a newcomer needs them.
 const HEADINGS: &[(&str, &[&str])] = &[
     ("Sandbox", &["up", "down", "sandbox"]),
-    ("Tenants and usage", &["tenant", "key", "issuer", "guard", "cache", "batch", "usage"]),
+    ("Tenants and usage", &["tenant", "key", "issuer", "guard", "cache", "batch", "store", "usage"]),
     (
         "Models and capacity",
         &["model", "adapter", "deployment", "node", "region", "capacity", "headroom", "plan"],

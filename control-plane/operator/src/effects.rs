@@ -158,10 +158,8 @@ impl Reviewed<'_> {
             })
         };
         let which = if regions.keys().all(is_shortened) { "the older" } else { "the" };
-        let data = format!(
-            "{which} {what} of {whose} in {}",
-            crate::places::listed(&Vec::from_iter(regions.keys()))
-        );
+        let data =
+            format!("{which} {what} of {whose} in {}", crate::names::listed(&Vec::from_iter(regions.keys())));
         if !self.has_orders() {
             return Some((Effect::Erases, format!("this erases {data} at once, {UNTIL_RAISED}")));
         }
@@ -285,7 +283,7 @@ fn erased(Erasure { name, except_regions, .. }: &Erasure) -> String {
     };
     let place = match except_regions[..] {
         [] => "in all regions".to_owned(),
-        _ => format!("outside of {}", crate::places::listed(except_regions)),
+        _ => format!("outside of {}", crate::names::listed(except_regions)),
     };
     // Its name may belong to another tenant by now.
     let whose = match name.number {

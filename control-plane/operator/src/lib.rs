@@ -46,6 +46,7 @@ pub mod limits;
 pub mod member;
 pub mod model;
 pub mod moment;
+mod names;
 pub mod node;
 pub mod patch;
 pub mod places;

@@ -7,11 +7,11 @@
 mod tests;
 
 use crate::effects::DataEffect;
+use crate::names::{NAMED_MAX, listed};
 use crate::{Resources, prefill};
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Display;
 use types::intent::{Deployment, DrainScope, Kind, Node, Operation, Policy, Resource, ResourceId, Tenant};
 use types::{ModelName, NodeKey, PolicyName, RegionName, TenantName};
 
@@ -392,15 +392,5 @@ impl StrandedAdapter {
     }
 }
 
-pub(crate) fn listed(names: &[impl Display]) -> String {
-    let named = Vec::from_iter(names.iter().take(NAMED_MAX).map(ToString::to_string)).join(", ");
-    match names.len().saturating_sub(NAMED_MAX) {
-        0 => named,
-        more => format!("{named} and {more} more"),
-    }
-}
-
 /// Keeps a response small although a million tenants may share one residency.
 pub(crate) const LISTED_MAX: usize = 100;
-/// As many as a person reads before a confirmation.
-const NAMED_MAX: usize = 10;

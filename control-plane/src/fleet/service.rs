@@ -2,7 +2,7 @@
 
 use super::Fleet;
 use crate::authorise::caller;
-use crate::stores::StoreFacts;
+use crate::store_facts::StoreFacts;
 use identity::Role;
 use proto::v1::fleet_server::FleetServer;
 use proto::{json, v1};

@@ -31,7 +31,7 @@ pub(super) fn findings(Stores { stores, erasures, older_edges }: &Stores, now: U
             "the erasure of the data of {}, ordered on {}, has not ended in {}",
             name.owner,
             moment::shown(*ordered_unix_ms),
-            crate::places::listed(&Vec::from_iter(waits_for))
+            crate::names::listed(&Vec::from_iter(waits_for))
         );
         let next = "`rhumb store list` shows the edge that sweeps each store, and why it fails";
         found.push(Finding::warning(problem, next).about("late-erasure", name));

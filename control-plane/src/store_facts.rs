@@ -82,7 +82,7 @@ impl StoreFacts {
     }
 
     /// Ends the erasures that wait for no store, and removes the orders that no edge can need any more.
-    pub(super) fn changes_of_orders(&self, now: UnixMs) -> Vec<Change> {
+    pub(crate) fn changes_of_orders(&self, now: UnixMs) -> Vec<Change> {
         let change = |stored: &Arc<Stored>| {
             let operation = match &stored.resource {
                 Resource::Adoption(_) if stored.created_unix_ms + ADOPTION_KEPT < now => {
@@ -106,7 +106,7 @@ impl StoreFacts {
 
     /// The former stores that are in use again, or that are empty while each of the `known` edges has heard of their end.
     /// An edge that is cut off goes on writing to the store that it knows.
-    pub(super) fn needless_stores(&self, known: impl Fn() -> Vec<NodeKey>) -> Vec<ResourceId> {
+    pub(crate) fn needless_stores(&self, known: impl Fn() -> Vec<NodeKey>) -> Vec<ResourceId> {
         let is_needless = |stored: &&Arc<Stored>| {
             let Resource::FormerStore(former) = &stored.resource else { return false };
             if self.stores.contains(&(former.region.clone(), former.url.clone(), false)) {
