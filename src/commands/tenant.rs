@@ -334,7 +334,7 @@ async fn set(name: &TenantName, wanted: &TenantChange, yes: bool, at: &ClusterOp
 
 /// Says what the removal of a tenant does to its API tokens.
 async fn announce_tokens(cluster: &Cluster, name: &TenantName) -> operator::Result<()> {
-    let version = operator::model::cluster_version(cluster).await?;
+    let version = operator::cluster_version::current(cluster).await?;
     if version < ClusterVersion::ISSUES_API_TOKENS {
         return Ok(());
     }

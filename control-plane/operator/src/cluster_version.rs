@@ -1,10 +1,11 @@
 //! The version that the voters of a cluster use, and the confirmation of a restore.
 
-use crate::Result;
 use crate::cluster::{Cluster, call};
+use crate::{Error, Result};
 use schemars::JsonSchema;
 use serde::Serialize;
 use types::ClusterVersion;
+use types::intent::Kind;
 
 /// The cluster version before and after it was raised.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -20,6 +21,16 @@ pub struct Restored {
     /// Earlier incarnations of the cluster, oldest first.
     pub continues: Vec<u64>,
     pub revision: u64,
+}
+
+/// The highest that a voter reports.
+pub async fn current(cluster: &Cluster) -> Result<ClusterVersion> {
+    // It waits for a voter, and explains why none responds.
+    cluster.read(&[Kind::Region]).await?;
+    let replies = cluster.operator().status().await.into_iter().flatten();
+    let number = replies.map(|reply| reply.version.max(1)).max();
+    let number = number.ok_or_else(|| Error::unavailable("no voter of the control plane responded"))?;
+    Ok(ClusterVersion::new(number).unwrap_or(ClusterVersion::NEWEST))
 }
 
 /// False also if no voter responds.

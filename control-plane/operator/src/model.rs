@@ -7,13 +7,13 @@ pub mod upload;
 use crate::error::Conflict;
 use crate::resources::{Resources, all, find, require};
 use crate::version::{deployed, versions};
-use crate::{Cluster, Error, Plan, Result};
+use crate::{Cluster, Plan, Result};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use types::intent::{
     Kind, Model, ModelFile, Node, Resource, ResourceId, Revision, Stored, Version, VersionEngine,
 };
-use types::{ClusterVersion, ModelName, ModelVersion, Price, UnixMs, VersionName};
+use types::{ModelName, ModelVersion, Price, UnixMs, VersionName};
 
 /// An absent field keeps its value.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
@@ -191,16 +191,6 @@ pub async fn get(cluster: &Cluster, name: &ModelName) -> Result<Row> {
 /// By its name, its digest or the start of that.
 pub async fn version(cluster: &Cluster, model: &ModelName, name: &str) -> Result<Version> {
     crate::version::find(&cluster.read(&[Kind::Version]).await?, model, name).cloned()
-}
-
-/// The highest that a voter reports.
-pub async fn cluster_version(cluster: &Cluster) -> Result<ClusterVersion> {
-    // It waits for a voter, and explains why none responds.
-    cluster.read(&[Kind::Region]).await?;
-    let replies = cluster.operator().status().await.into_iter().flatten();
-    let number = replies.map(|reply| reply.version.max(1)).max();
-    let number = number.ok_or_else(|| Error::unavailable("no voter of the control plane responded"))?;
-    Ok(ClusterVersion::new(number).unwrap_or(ClusterVersion::NEWEST))
 }
 
 /// The default name of a version that is quantized to int8. Nothing else in the cluster shows that.

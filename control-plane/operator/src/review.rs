@@ -4,7 +4,7 @@
 use crate::effects::{self, DataEffect, Reviewed};
 use crate::places::{LISTED_MAX, Places, Stranded};
 use crate::resources::{Resources, all, find};
-use crate::{Applied, Cluster, Error, Plan, Result, adapter, explain, model, status};
+use crate::{Applied, Cluster, Error, Plan, Result, adapter, cluster_version, explain, status};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -42,7 +42,7 @@ pub async fn effects_of_restore(cluster: &Cluster) -> Result<Vec<DataEffect>> {
     let ids = owners.map(|owner| ResourceId::Tenant(owner.tenant.clone())).chain(keys).collect();
     let mut restored = cluster.read(&[Kind::Region, Kind::FormerStore]).await?;
     read_more(cluster, &mut restored, ids).await?;
-    Ok(effects::of_restore(&restored, model::cluster_version(cluster).await?, &edges))
+    Ok(effects::of_restore(&restored, cluster_version::current(cluster).await?, &edges))
 }
 
 async fn effects_on_data(cluster: &Cluster, plan: &Plan) -> Result<Vec<DataEffect>> {
@@ -81,7 +81,7 @@ async fn effects_on_data(cluster: &Cluster, plan: &Plan) -> Result<Vec<DataEffec
     let mut found = effects(ClusterVersion::NEWEST);
     // That takes a call to each voter, and most changes have no effect in any version.
     if found.iter().any(|it| matches!(it.by.kind(), Kind::Region | Kind::Policy | Kind::Tenant)) {
-        found = effects(model::cluster_version(cluster).await?);
+        found = effects(cluster_version::current(cluster).await?);
     }
     found.truncate(LISTED_MAX);
     Ok(found)

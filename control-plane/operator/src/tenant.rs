@@ -8,7 +8,7 @@ use crate::error::{Conflict, Error, Invalid, Result};
 use crate::limits::LimitsChange;
 use crate::patch::{MapPatch, Patch, given, or_default};
 use crate::resources::{Resources, all, check_revision, find, require};
-use crate::{Cluster, Plan, model, stores};
+use crate::{Cluster, Plan, cluster_version, stores};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -422,7 +422,7 @@ pub async fn plan_change(
     };
     // Only an order depends on it.
     let version = if change.erases().is_some() {
-        model::cluster_version(cluster).await?
+        cluster_version::current(cluster).await?
     } else {
         ClusterVersion::FIRST
     };
@@ -434,7 +434,7 @@ pub async fn plan_remove(cluster: &Cluster, name: &TenantName, expected: Option<
     if users(&known, &policy_name(name)).next().is_some() {
         known = cluster.read(KINDS).await?;
     }
-    removal(&known, name, expected, model::cluster_version(cluster).await?)
+    removal(&known, name, expected, cluster_version::current(cluster).await?)
 }
 
 /// Also erases what it has stored, and removes the policy of the same name unless other tenants in `known` use it too.

@@ -282,9 +282,11 @@ mod tests {
         let read = |message: &str| session().read_client(message.as_bytes()).ok();
         let served = Some(Some(r#"{"model":"org/voxtral","type":"session.update"}"#.to_owned()));
         assert_eq!(read(r#"{"model":"other","model":"speech","type":"session.update"}"#), served);
+        let transcribed = r#"{"type":"session.update","session":{"audio":{"input":{"transcription":{"model":["other"]}}}}}"#;
+        let without = r#"{"type":"session.update","session":{"audio":{"input":{"transcription":null}}}}"#;
+        assert_eq!(read(transcribed), Some(Some(without.to_owned())));
         for bad in [
             r#"{"type":"session.update","\u006dodel":"other"}"#,
-            r#"{"type":"session.update","session":{"audio":{"input":{"transcription":{"model":["other"]}}}}}"#,
             r#"{"type":"input_audio_buffer.append","audio":"","audio":"AAAA"}"#,
             r#"{"type":"input_audio_buffer.append","audio":[1]}"#,
             r#"{"type":"input_audio_buffer.append","type":"session.update","model":"other","audio":""}"#,

@@ -102,7 +102,8 @@ impl Add {
         let version = manifest.quantized(self.quantize.map(Into::into)).version();
         let cluster = self.at.connect().await?;
         if self.in_place
-            || !files.source.is_empty() && model::cluster_version(&cluster).await? < ClusterVersion::ROLLS_OUT
+            || !files.source.is_empty()
+                && operator::cluster_version::current(&cluster).await? < ClusterVersion::ROLLS_OUT
         {
             files = Files { source: files.source, ..Files::default() };
         }
@@ -122,7 +123,7 @@ impl Add {
     ) -> anyhow::Result<(Cluster, NewVersion, Option<PathBuf>)> {
         self.allow_in_place(place.as_ref().is_some_and(Place::is_local))?;
         let cluster = self.at.connect().await?;
-        let required = model::cluster_version(&cluster).await?.require(ClusterVersion::ROLLS_OUT);
+        let required = operator::cluster_version::current(&cluster).await?.require(ClusterVersion::ROLLS_OUT);
         required.map_err(|needs| operator::Error::NeedsUpgrade(format!("`--engine` {needs}")))?;
         let mut files = match (place, &self.from) {
             (Some(place), _) => files::stock_version(place, &engine, &self.include, self.in_place).await?,

@@ -188,7 +188,7 @@ async fn changed_key(
 async fn removal_effect(cluster: &Cluster, name: &TenantName) -> Result<String> {
     let tokens = api_token::for_tenant(cluster, name).await?;
     let tokens = Vec::from_iter(tokens.iter().map(|token| token.name.to_string())).join(", ");
-    let ends = operator::model::cluster_version(cluster).await? >= types::ClusterVersion::GOVERNS_TENANTS;
+    let ends = operator::cluster_version::current(cluster).await? >= types::ClusterVersion::GOVERNS_TENANTS;
     Ok(match (tokens.is_empty(), ends) {
         (true, _) => "Its usage stays in the ledger.".to_owned(),
         (false, true) => format!("Its usage stays in the ledger. These API tokens end for it: {tokens}."),
