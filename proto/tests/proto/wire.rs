@@ -370,11 +370,21 @@ fn domains_and_their_keys() -> Vec<Resource> {
     samples.map(|sample| from_value(sample).unwrap()).into()
 }
 
+fn records_of_stores() -> Vec<Resource> {
+    let samples = [
+        json!({"formerstore": {"region": "r", "replaced": 1, "url": "s3://old"}}),
+        json!({"erasure": {"name": "acme.1/files/2", "except_regions": ["r"], "ordered": 3, "ended_unix_ms": 4}}),
+        json!({"adoption": {"owner": "acme.1", "heir_created_unix_ms": 5}}),
+    ];
+    samples.map(|sample| from_value(sample).unwrap()).into()
+}
+
 #[test]
 fn every_kind_round_trips() {
     let mut samples =
         [guards(), scaled_deployments_and_pools(), versions_and_their_traffic(), domains_and_their_keys()]
             .concat();
+    samples.extend(records_of_stores());
     let generator = resource();
     let mut runner = TestRunner::deterministic();
     samples.extend((0..200).map(|_| generator.new_tree(&mut runner).unwrap().current()));

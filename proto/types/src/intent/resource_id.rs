@@ -373,6 +373,9 @@ mod tests {
             "acme/api.example.com",
             "guard/standard",
             "issuer/standard",
+            "formerstore/us-east/7",
+            "erasure/acme.1/all/7",
+            "adoption/acme.1",
         ];
         for text in texts {
             let id: ResourceId = text.parse().unwrap();
