@@ -3,7 +3,6 @@
 import math
 import re
 import time
-import time
 
 import pytest
 from harness import Sandbox, eventually, throughout
