@@ -383,7 +383,9 @@ class Resource(Thing):
         return all(now.get(name) == resource for name, resource in item.handle.items())
 
     def read(self, item: Item) -> dict[str, Any]:
-        return item.world.resources(self.kind)
+        found = item.world.resources(self.kind)
+        # The leader forgets the default directories, since they are empty.
+        return {name: it for name, it in found.items() if self.kind != "formerstore" or "url" in it}
 
 
 def requests_in_ledger(world: World, key_id: str) -> int:

@@ -278,7 +278,9 @@ class Stored(Way):
         return trial.caller.send(method, path.replace("ID", trial.prepared))
 
     def is_served(self, trial: Trial) -> bool:
-        return trial.outcome.error is None and any(own in trial.outcome.body for own in (trial.prepared, trial.earlier, '"custom_id"'))
+        # The results of a Message Batch have neither its id nor its prompt.
+        signs = ['"custom_id"'] if self.name.endswith("/results") else [trial.prepared, trial.earlier]
+        return trial.outcome.error is None and any(own in trial.outcome.body for own in signs)
 
 
 class Upload(Way):
