@@ -4,13 +4,8 @@ import json
 
 import pytest
 from harness import Sandbox, eventually, throughout
-from harness.batches import Batches, line, tokens
+from harness.batches import customer, line, tokens
 from harness.servers import stream
-
-
-def customer(sandbox, *options):
-    tenant = sandbox.tenant("--keep-files", "1d", *options)
-    return tenant.name, Batches(sandbox.edge, tenant.key)
 
 
 @pytest.mark.short

@@ -5,15 +5,10 @@ import signal
 
 import pytest
 from harness import Cluster, Sandbox, eventually, throughout
-from harness.batches import CHAT, Batches, line, tokens
+from harness.batches import CHAT, Batches, customer, line, tokens
 from harness.issuer import Issuer
 from harness.processes import send
 from harness.web import metric
-
-
-def customer(rhumb, *options):
-    tenant = rhumb.tenant("--keep-files", "1d", *options)
-    return tenant.name, Batches(rhumb.edge, tenant.key)
 
 
 def batch_from(api, content):

@@ -9,14 +9,9 @@ from argparse import Namespace
 
 import pytest
 from harness import Cluster, Sandbox, eventually, throughout
-from harness.batches import Batches, line, tokens
+from harness.batches import Batches, customer, line, tokens
 from harness.processes import send
 from harness.web import metric
-
-
-def customer(rhumb, *options):
-    tenant = rhumb.tenant("--keep-files", "1d", *options)
-    return tenant.name, Batches(rhumb.edge, tenant.key)
 
 
 @pytest.mark.short

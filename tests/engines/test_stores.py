@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 from harness import Sandbox, eventually, request, throughout, tools
-from harness.batches import Batches, line, tokens
+from harness.batches import customer, line, tokens
 from harness.processes import send
 from harness.seaweedfs import CREDENTIALS, SeaweedFS
 from harness.servers import Exchange, Server
@@ -26,11 +26,6 @@ def with_bucket(sandbox, address):
     sandbox.export(CREDENTIALS | {"AWS_ENDPOINT": f"http://{address}", "AWS_ALLOW_HTTP": "true"})
     sandbox.start().run("region", "set", "us-east", "--store", "s3://files/a/prefix?region=us-east-1")
     return customer(sandbox)
-
-
-def customer(sandbox):
-    tenant = sandbox.tenant("--keep-files", "1d")
-    return tenant.name, Batches(sandbox.edge, tenant.key)
 
 
 def edge_pid(sandbox):

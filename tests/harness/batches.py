@@ -7,6 +7,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any
 
+from .cluster import Cluster
+from .sandbox import Sandbox
 from .waiting import eventually
 from .web import Json
 
@@ -71,3 +73,9 @@ def parsed(status: int, body: bytes) -> Any:
 def tokens(results: dict[str, Json]) -> list[int]:
     """The tokens of prompts and of completions."""
     return [sum(one["response"]["body"]["usage"][f"{part}_tokens"] for one in results.values()) for part in ("prompt", "completion")]
+
+
+def customer(rhumb: Sandbox | Cluster, *options: str) -> tuple[str, Batches]:
+    """A new tenant that keeps files for a day, and its client."""
+    tenant = rhumb.tenant("--keep-files", "1d", *options)
+    return tenant.name, Batches(rhumb.edge, tenant.key)
