@@ -4,10 +4,11 @@ use crate::cluster::call;
 use crate::error::{Error, Invalid, Result};
 use crate::resources::{Resources, all, find, require};
 use crate::{Cluster, Plan};
+use std::sync::Arc;
 use types::admin::stores::Stores;
 use types::intent::{
     Adoption, Erasure, ErasureKey, ErasureScope, Expect, FormerStore, Kind, Operation, Policy, Resource,
-    ResourceId, Stored, Tenant,
+    ResourceId, StorageOrders, Stored, Tenant,
 };
 use types::{Owner, RegionName, TenantName};
 
@@ -136,16 +137,9 @@ fn erasure_of_hidden(known: &Resources, whose: &str) -> Result<Plan> {
 }
 
 fn is_adopted(known: &Resources, owner: &Owner, heir: &Stored) -> bool {
-    let mut owner = owner.clone();
-    // Each step uses another adoption, unless they form a circle.
-    for _ in all::<Adoption>(known) {
-        let Some(adoption) = find::<Adoption>(known, &ResourceId::Adoption(owner)) else { return false };
-        owner = adoption.heir();
-        if owner.created == heir.created_unix_ms {
-            return true;
-        }
-    }
-    false
+    let adoptions = Vec::from_iter(all::<Adoption>(known).map(|(_, stored)| Arc::new(stored.clone())));
+    let heir = Owner { tenant: owner.tenant.clone(), created: heir.created_unix_ms };
+    StorageOrders::from_iter(&adoptions).with_adopted(&heir).contains(owner)
 }
 
 fn invalid(text: String) -> Error {

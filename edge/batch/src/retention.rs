@@ -169,6 +169,15 @@ mod tests {
         );
     }
 
+    #[test]
+    fn an_edge_that_is_behind_the_one_that_has_stored_an_item_waits_for_its_expiry() {
+        let gone = rule(None, 0);
+        let grace = Grace::under(gone, None, Duration::ZERO, Clocks::new(at(1), at(1)));
+        let standing = Standing { rule: Some(gone), erased_before: None };
+        let erased_at = |known| standing.fate(&file(0, 30, 20), Some(&grace), Revision(known)).erased_at;
+        assert_eq!([erased_at(19), erased_at(20)], [at(30), at(0)]);
+    }
+
     proptest! {
         /// One of the two clocks may be anywhere, and sweeps may be missed.
         #[test]

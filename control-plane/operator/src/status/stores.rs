@@ -2,6 +2,7 @@
 
 use super::Finding;
 use crate::moment;
+use crate::names::{NAMED_MAX, listed};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use types::UnixMs;
@@ -31,7 +32,7 @@ pub(super) fn findings(Stores { stores, erasures, older_edges }: &Stores, now: U
             "the erasure of the data of {}, ordered on {}, has not ended in {}",
             name.owner,
             moment::shown(*ordered_unix_ms),
-            crate::names::listed(&Vec::from_iter(waits_for))
+            listed(&Vec::from_iter(waits_for))
         );
         let next = "`rhumb store list` shows the edge that sweeps each store, and why it fails";
         found.push(Finding::warning(problem, next).about("late-erasure", name));
@@ -60,7 +61,6 @@ fn failing(StoreState { region, url, is_former, content, .. }: &StoreState) -> O
 
 /// Three times what the largest tenant takes.
 const LATE_AFTER: Duration = Duration::from_mins(15);
-const NAMED_MAX: usize = 10;
 
 #[cfg(test)]
 mod tests {

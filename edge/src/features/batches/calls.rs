@@ -10,7 +10,6 @@ use crate::Edge;
 use crate::base::memory::CountedBytes;
 use crate::base::network::client::Client;
 use crate::base::parse;
-use crate::base::random;
 use crate::base::refusal::Refusal;
 use crate::base::refusal::stop::Stop;
 use crate::features::batches::retention;
@@ -110,12 +109,7 @@ pub(crate) async fn answer(
 /// The id of a new file or background response, in the store that is nearest.
 pub(crate) fn new_id(edge: &Edge, caller: &Authorized) -> Result<StoredId, Refusal> {
     let store = edge.stores.nearest(caller.regions()).ok_or(Refusal::NoStore)?;
-    Ok(id_in(edge, &store))
-}
-
-/// An id has its time of creation, from which its lifetime counts. A clock that is behind must not shorten that.
-fn id_in(edge: &Edge, store: &Store) -> StoredId {
-    StoredId::new(store.region.clone(), retention::clocks(edge).later, random::bytes())
+    Ok(retention::new_id(edge, &store.region))
 }
 
 impl Located {
@@ -206,8 +200,7 @@ impl<'a> Shelf<'a> {
 
     /// Fails if an erasure has come while the item was being written, and may have missed a part of it.
     fn check_not_erased(&self, Marker { item, revision, .. }: &Marker) -> Result<(), Refusal> {
-        let is_erased = self.edge.stores.erased_before(&item.owner, &item.id.region) > Some(*revision);
-        if is_erased { Err(Refusal::FilesNotAllowed) } else { Ok(()) }
+        if self.edge.stores.is_erased(item, *revision) { Err(Refusal::FilesNotAllowed) } else { Ok(()) }
     }
 
     /// Without the expiries and the revision of its markers, those have to be looked for.

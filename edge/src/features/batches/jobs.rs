@@ -271,6 +271,12 @@ impl Jobs {
         self.turns.get_with_by_ref(tenant, new)
     }
 
+    /// The job neither waits nor needs a place any more.
+    fn unschedule(&self, job: &Job) {
+        self.set_waiting(job, false);
+        self.places.lock().leave(&job.item, self.edge.clock.uptime());
+    }
+
     fn set_waiting(&self, job: &Job, is_waiting: bool) {
         match (job.is_waiting.swap(is_waiting, Relaxed), is_waiting) {
             (false, true) => _ = self.waiting.fetch_add(1, Relaxed),
@@ -307,8 +313,7 @@ impl Running {
 impl Drop for Running {
     fn drop(&mut self) {
         let Self { jobs, job, has_ended } = self;
-        jobs.set_waiting(job, false);
-        jobs.places.lock().leave(&job.item, jobs.edge.clock.uptime());
+        jobs.unschedule(job);
         jobs.running.lock().remove(&job.item);
         if !*has_ended {
             job.store.note_busy();
@@ -330,9 +335,7 @@ impl Job {
     }
 
     fn may_read(&self, edge: &Edge) -> bool {
-        let Item { owner, id, .. } = &*self.item;
-        may_read(edge, &self.item)
-            && edge.stores.erased_before(owner, &id.region) <= Some(self.order.revision)
+        may_read(edge, &self.item) && !edge.stores.is_erased(&self.item, self.order.revision)
     }
 
     fn bytes(&self) -> usize {

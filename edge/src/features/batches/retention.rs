@@ -1,15 +1,21 @@
 //! What the intent says about stored items now. [`batch::retention`] decides from that.
 
 use crate::Edge;
+use crate::base::random;
 use batch::names::Item;
 use batch::retention::{Clocks, Rule, Standing};
 use std::ops::Deref;
 use std::time::Duration;
 use types::intent::{Policy, Revision};
-use types::{Owner, RegionName};
+use types::{Owner, RegionName, StoredId};
 
 pub(crate) fn clocks(edge: &Edge) -> Clocks {
     edge.stores.clocks(edge.clock.wall())
+}
+
+/// An id has its time of creation, from which its lifetime counts. A clock that is behind must not shorten that.
+pub(crate) fn new_id(edge: &Edge, region: &RegionName) -> StoredId {
+    StoredId::new(region.clone(), clocks(edge).later, random::bytes())
 }
 
 /// The policy of the tenant that has the data of this owner now.

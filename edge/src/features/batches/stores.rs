@@ -195,6 +195,11 @@ impl Stores {
             .map(|(erasure, stored)| erasure.revision(stored))
     }
 
+    /// Whether an erasure covers an item that was stored at this revision.
+    pub(crate) fn is_erased(&self, item: &Item, stored_at: Revision) -> bool {
+        self.erased_before(&item.owner, &item.id.region) > Some(stored_at)
+    }
+
     /// The stores in which an item of this region may be, the current one first.
     pub(crate) fn of_region(&self, region: &RegionName) -> Vec<Arc<Store>> {
         let mut stores = self.table.lock().stores.get(region).cloned().unwrap_or_default();

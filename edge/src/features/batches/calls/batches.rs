@@ -1,10 +1,11 @@
 //! Creates batches, and starts and cancels jobs. `jobs` runs them.
 
-use super::{Begun, Located, Shelf, id_in};
+use super::{Begun, Located, Shelf};
 use crate::base::decision_log::Event;
 use crate::base::parse;
 use crate::base::random;
 use crate::base::refusal::Refusal;
+use crate::features::batches::retention;
 use crate::features::batches::stores::store::{Store, Unavailable};
 use crate::steps::record::Record;
 use batch::file;
@@ -50,7 +51,7 @@ impl Shelf<'_> {
                 "100 batches that have not ended; wait for some, or cancel them",
             ));
         }
-        let id = id_in(self.edge, &store);
+        let id = retention::new_id(self.edge, &store.region);
         self.add(store, (Kind::Job, id), bytes, Item::end).await
     }
 

@@ -92,9 +92,7 @@ impl Shelf<'_> {
         let mut candidates = Vec::new();
         for (store, Run { markers, .. }) in runs {
             for marker in markers {
-                let is_erased =
-                    self.edge.stores.erased_before(&marker.item.owner, &store.region) > Some(marker.revision);
-                if !is_erased
+                if !self.edge.stores.is_erased(&marker.item, marker.revision)
                     && frontier.as_ref().is_none_or(|end| page.compare(&marker.item.id, end).is_le())
                 {
                     candidates.extend(self.place(store, marker.item));

@@ -9,7 +9,6 @@ use crate::Edge;
 use crate::base::origin::Origin;
 use crate::base::origin::line::Line;
 use crate::base::parse;
-use crate::base::random;
 use crate::features::batches::retention;
 use crate::features::batches::stores::store::{Unavailable, Upload, Writing, chunks};
 use crate::steps::admit;
@@ -25,7 +24,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
-use types::StoredId;
 
 #[derive(Debug, thiserror::Error)]
 enum Unjoined {
@@ -122,8 +120,7 @@ async fn run_batch(journal: &mut Journal<'_>) -> Result<(), Left> {
     {
         run_lines(journal, Feed::new(jobs, job, sender.clone())).await?;
     }
-    jobs.set_waiting(job, false);
-    jobs.places.lock().leave(&job.item, jobs.edge.clock.uptime());
+    jobs.unschedule(job);
     if journal.state.status.has_ended() { Ok(()) } else { finalize(journal).await }
 }
 
@@ -299,7 +296,7 @@ fn reason_to_stop(Journal { edge, job, state, is_overfull, .. }: &mut Journal<'_
 
 async fn finalize(journal: &mut Journal<'_>) -> Result<(), Left> {
     let (edge, job) = (journal.edge, journal.job);
-    let new_id = |_| StoredId::new(job.store.region.clone(), retention::clocks(edge).later, random::bytes());
+    let new_id = |_| retention::new_id(edge, &job.store.region);
     let ids = journal.state.files.get_or_insert_with(|| RESULTS.map(new_id)).clone();
     journal.state.advance(Status::Finalizing, edge.clock.wall());
     journal.commit(Vec::new()).await?;
