@@ -1,10 +1,11 @@
 //! Turns the bytes that have arrived into messages.
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use std::io::{self, Cursor, Read, Write};
 use tungstenite::Utf8Bytes;
+use tungstenite::error::ProtocolError;
 use tungstenite::protocol::frame::FrameHeader;
-use tungstenite::protocol::frame::coding::{CloseCode, OpCode};
+use tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
 use tungstenite::protocol::{Role, WebSocketConfig, WebSocketContext};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -93,15 +94,37 @@ impl Inbox {
             {
                 return Err(Broken::TooLarge(self.bytes_max));
             }
-            let end = head.position() as usize + self.announced;
-            if self.unread.len() < end {
-                break;
+            let start = head.position() as usize;
+            let end = start + self.announced;
+            let is_data = matches!(header.opcode, OpCode::Data(_));
+            if !is_data && self.announced > CONTROL_BYTES_MAX {
+                return Err(tungstenite::Error::from(ProtocolError::ControlFrameTooBig).into());
             }
-            if let Some(received) = self.take_frame(end, matches!(header.opcode, OpCode::Data(_)))? {
-                return Ok(received);
+            if self.unread.len() >= end {
+                if let Some(received) = self.take_frame(end, is_data)? {
+                    return Ok(received);
+                }
+            } else if self.unread.len() >= start + PIECE_BYTES {
+                self.split_frame(&header, start)?;
+            } else {
+                break;
             }
         }
         Ok(Received::Nothing)
+    }
+
+    /// Rewrites the next frame, whose payload begins at `start`, as a first piece and its continuation. A large frame is
+    /// then unmasked and checked while it arrives, and does not hold up its thread at the end.
+    fn split_frame(&mut self, header: &FrameHeader, start: usize) -> Result<(), Broken> {
+        let (piece, rest) = self.unread[start..].split_at(PIECE_BYTES);
+        let mut frames = BytesMut::with_capacity(self.unread.len() + start).writer();
+        FrameHeader { is_final: false, ..header.clone() }.format(PIECE_BYTES as u64, &mut frames)?;
+        frames.get_mut().extend_from_slice(piece);
+        let continuation = FrameHeader { opcode: OpCode::Data(Data::Continue), ..header.clone() };
+        continuation.format((self.announced - PIECE_BYTES) as u64, &mut frames)?;
+        frames.get_mut().extend_from_slice(rest);
+        self.unread = frames.into_inner();
+        Ok(())
     }
 
     fn take_frame(&mut self, end: usize, is_data: bool) -> Result<Option<Received>, Broken> {
@@ -159,5 +182,9 @@ impl Write for Frame<'_> {
     }
 }
 
+/// The pieces of a large frame. A multiple of four, so that the same mask fits each.
+const PIECE_BYTES: usize = 64 << 10;
+/// From RFC 6455, section 5.5.
+const CONTROL_BYTES_MAX: usize = 125;
 /// 32 MiB in frames of 512 bytes.
 const FRAMES_MAX: usize = 1 << 16;

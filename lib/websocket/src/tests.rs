@@ -32,6 +32,7 @@ fn frames_that_break_the_protocol_or_a_limit_get_their_close_code() {
         (frame(0x80, b"continues nothing"), 1002),
         ([frame(0x01, b"a"), frame(0x81, b"b")].concat(), 1002),
         (frame(0x09, b"half a ping"), 1002),
+        (vec![0x89, 0xfe, 1, 0, 0, 0, 0, 0], 1002),
         (frame(0x81, b"\xff"), 1007),
         ([&[0x81, 0xff][..], &[0xff; 12]].concat(), 1009),
         (endless, 1009),
@@ -44,6 +45,23 @@ fn frames_that_break_the_protocol_or_a_limit_get_their_close_code() {
             &bytes[..3]
         );
     }
+}
+
+#[tokio::test]
+async fn a_large_frame_is_checked_while_it_arrives() {
+    let receive = async |payload: &[u8], sent: usize| {
+        let mask = [1, 2, 3, 4];
+        let masked = Vec::from_iter(payload.iter().zip(mask.iter().cycle()).map(|(byte, mask)| byte ^ mask));
+        let bytes =
+            [&[0x81, 0xff], &(payload.len() as u64).to_be_bytes()[..], &mask, &masked[..sent]].concat();
+        let mut socket = WebSocket::new(Box::new(std::io::Cursor::new(bytes)), Role::Server, payload.len());
+        (socket.next().await, socket.incomplete_bytes())
+    };
+    // Pieces end inside of its characters.
+    let text = "€".repeat(100_000);
+    assert_eq!(receive(text.as_bytes(), 300_000).await, (Ok(Message::Text(text.as_str().into())), 0));
+    assert_eq!(receive(text.as_bytes(), 200_000).await, (Err(Broken::Gone), 300_000));
+    assert_eq!(receive(&text.as_bytes()[1..], 100_000).await.0, Err(Broken::NotUtf8));
 }
 
 #[tokio::test]
