@@ -163,6 +163,16 @@ def test_an_error_names_the_input_of_the_client(sandbox: Sandbox) -> None:
 
 
 @pytest.mark.short
+def test_inputs_that_are_sent_again_without_the_cache_must_fit_the_limits(sandbox: Sandbox) -> None:
+    engine, _, key = cached(sandbox, "--tokens-per-day", "2000")
+    text = "word " * 100
+    assert vectors(sandbox, key, text)[0] == "miss"
+    assert vectors(sandbox, key, *[text] * 2_000, "short")[0] == "partial"
+    assert vectors(sandbox, key, *[text] * 2_000, "too long")[0] == 429
+    assert max(map(len, engine.calls)) == 1
+
+
+@pytest.mark.short
 @pytest.mark.parametrize("guards", [[], ["--guards", "g"]], ids=["plain", "guarded"])
 def test_a_hit_has_the_usage_that_a_stream_did_not_ask_for(sandbox: Sandbox, guards) -> None:
     sandbox.apply({"guard": [{"name": "g", "patterns": ["forbidden"]}]})

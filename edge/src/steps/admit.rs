@@ -208,6 +208,28 @@ impl Chosen {
     }
 }
 
+/// Reserves for all inputs of a request, after only those that the cache lacks were admitted and have failed.
+pub(crate) async fn reserve_whole(
+    edge: &Edge,
+    caller: &Authorized,
+    admitted: &mut Admitted,
+    size: Size,
+    record: &mut Record<'_>,
+) -> Result<(), Refusal> {
+    record.release();
+    let tokens = edge.estimates.expected((admitted.version, &caller.tenant), size, Some(0), admitted.choices);
+    admitted.usual_prompt = tokens.usual_prompt;
+    let expected =
+        ExpectedUse { model: admitted.name().as_str(), requests: 1, tokens, price: admitted.price };
+    let (reservation, result) = match edge.reserve(caller, expected).await {
+        Ok(reservation) => (reservation, Ok(())),
+        // A server has got a part of it, so it still counts as a request.
+        Err(over) => (edge.reserve_only(Limit::RequestsPerMinute, caller, expected).await?, Err(over.into())),
+    };
+    record.reserved(reservation, admitted.price, size, false);
+    result
+}
+
 /// Admits a request that runs later. It may wait for its limits then, so it is rejected only where waiting cannot help.
 pub(crate) async fn check_job(
     edge: &Edge,

@@ -6,7 +6,7 @@ use crate::base::refusal::stop::Stop;
 use crate::features::cache::lookup::Miss;
 use crate::features::guards::screen::GuardedRequest;
 use crate::features::guards::screen::watch::OutputFilter;
-use crate::steps::admit::plan;
+use crate::steps::admit::{self, plan};
 use crate::steps::admitted::Admitted;
 use crate::steps::attempts::Attempts;
 use crate::steps::authorize::Authorized;
@@ -40,12 +40,19 @@ pub(crate) async fn deliver(
             inference.protocol.relay(recipient, &mut attempts, screen, record).await
         };
         let Err(stop) = relayed else { return Ok(()) };
-        miss.attempts_failed(inference, recipient);
+        let unreserved = miss.attempts_failed(inference, recipient);
         // A server's error names an input by its place, so it must be about the request that the client has sent.
-        if take(&mut admitted.is_partly_cached) && matches!(stop, Stop::Engine { .. }) {
+        let again = if take(&mut admitted.is_partly_cached) && matches!(stop, Stop::Engine { .. }) {
+            Ok(())
+        } else {
+            Box::pin(plan::change(edge, caller, admitted, stop, record)).await
+        };
+        let Err(stop) = again else {
+            if let Some(size) = unreserved {
+                Box::pin(admit::reserve_whole(edge, caller, admitted, size, record)).await?;
+            }
             continue;
-        }
-        let Err(stop) = Box::pin(plan::change(edge, caller, admitted, stop, record)).await else { continue };
+        };
         return Err(match &mut guarded {
             // An error can quote the text that a model has generated.
             Some(guarded) if !admitted.is_passed_through => {

@@ -10,6 +10,7 @@ use crate::Edge;
 use crate::base::decision_log::Event;
 use crate::base::network::client::ClientGone;
 use crate::base::outcome::Ended;
+use crate::base::quota::estimate::Size;
 use crate::base::refusal::stop::Stop;
 use crate::features::cache::memory::{Cached, Content, Flight, Owner};
 use crate::steps::admit::Chosen;
@@ -85,13 +86,19 @@ pub(crate) async fn look<'a>(
 }
 
 impl Miss<'_> {
-    /// Vectors of two versions must not be mixed, so another one gets all inputs.
-    pub(crate) fn attempts_failed(&mut self, inference: &mut Inference<'_>, recipient: &mut Recipient<'_>) {
-        if let Self::Vectors(miss) = self {
-            inference.body = miss.whole.clone();
-            recipient.tap = None;
-            *self = Self::Uncached;
-        }
+    /// Vectors of two versions must not be mixed, so another one gets all inputs. Returns their size if only a part of
+    /// them was admitted.
+    pub(crate) fn attempts_failed(
+        &mut self,
+        inference: &mut Inference<'_>,
+        recipient: &mut Recipient<'_>,
+    ) -> Option<Size> {
+        let Self::Vectors(miss) = self else { return None };
+        let whole_size = miss.whole_size;
+        inference.body = miss.whole.clone();
+        recipient.tap = None;
+        *self = Self::Uncached;
+        whole_size
     }
 
     /// Stores the response that has been delivered, and then sends its end.

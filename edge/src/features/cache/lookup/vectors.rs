@@ -34,6 +34,8 @@ pub(crate) struct VectorsMiss<'a> {
     version: ModelVersion,
     /// The request for all inputs.
     pub(super) whole: Bytes,
+    /// The size of that request, if a server gets only a part of it.
+    pub(super) whole_size: Option<Size>,
     /// Counts the response that is put together.
     held: CountedBytes,
 }
@@ -75,6 +77,7 @@ pub(super) async fn look<'a>(
     }
     let is_partial = missing.len() < found.len();
     let whole = body.clone();
+    let whole_size = is_partial.then_some(chosen.size);
     if is_partial {
         *body = inputs.request_for(&whole, &missing).into();
         chosen.admitted.is_partly_cached = true;
@@ -89,6 +92,7 @@ pub(super) async fn look<'a>(
         found,
         version: chosen.admitted.version,
         whole,
+        whole_size,
         held,
     }))))
 }
