@@ -62,3 +62,40 @@ def test_edges_that_are_alone_spend_their_shares_of_what_was_left_once_and_pay_a
         rest += flood(home, fresh)
     eventually("the ledger has it all", lambda: sum(cluster.billed(fresh.name)) >= sum(alone) + rest)
     assert 0.97 * BUDGET <= sum(cluster.billed(fresh.name)) <= BUDGET
+
+
+@pytest.mark.short
+def test_a_spent_budget_stays_spent_with_older_routes_and_with_damaged_debts(cluster: Cluster) -> None:
+    server = cluster.enter_context(Stage(generate=lambda _: (200, stream({"content": "Hi"}, usage=USAGE))))
+    cluster.until_server(cluster.add(server.address, "--region", "us-east"), state="serving")
+    home = cluster.hosts["c1"]
+    data = home.root / "var/lib/rhumb/edge/data"
+    tenant = cluster.tenant("--budget-per-month", 100)
+
+    def error(key):
+        return ask(cluster.edge, {"max_tokens": 3, "messages": [{"role": "user", "content": "a"}]}, key).error
+
+    def newest_routes():
+        return max(data.glob("routing/good-*.picture"))
+
+    def restart():
+        home.kill("edge")
+        home.start("edge")
+        eventually("it serves again", lambda: error(cluster.key) is None)
+
+    eventually("the server is saved", lambda: server.address.encode() in newest_routes().read_bytes())
+    free = newest_routes()
+    cluster.run("model", "price", "m", "--input", 10**6, "--output", 10**6)
+    eventually("the price is saved", lambda: newest_routes() != free)
+    eventually("the budget is spent", lambda: error(tenant.key) == "insufficient_quota")
+    cluster.run("tenant", "set", tenant.name, "--budget-per-month", 50)
+    eventually("that is saved", lambda: str(50 * 10**9) in (data / "quota-drawn").read_text())
+    home.kill("control-plane")
+    # As after two crashes.
+    newest_routes().with_suffix(".trials").write_text("2")
+    restart()
+    assert "an older snapshot is in use" in (cluster.directory / "c1/edge.log").read_text()
+    assert error(tenant.key) == "insufficient_quota"
+    (data / "quota-debts").write_text("[[")
+    restart()
+    assert error(tenant.key) in ("insufficient_quota", "rate_limit_exceeded")

@@ -11,8 +11,8 @@ mod journal;
 
 use crate::interest::Interest;
 use crate::resources::Resources;
-use crate::rights;
 use crate::snapshot::Snapshot;
+use crate::{prices, rights};
 use bytes::Bytes;
 use disk::{Readers, write_atomically, write_atomically_with};
 use journal::Journal;
@@ -163,8 +163,9 @@ impl LastGood {
         if let Err(error) = trial.record(before.saturating_add(1)) {
             tracing::warn!(file = %trial.trials.display(), %error, "cannot record that a saved snapshot is in use");
         }
-        let snapshot = match newest.filter(|_| self.has_rights) {
-            Some(newest) => self.read_unchanged(newest, path),
+        let snapshot = match newest {
+            Some(newest) if self.has_rights => self.read_unchanged(newest, path),
+            Some(newest) => self.read_repriced(newest, path),
             None => self.read(path),
         };
         match snapshot {
@@ -280,6 +281,19 @@ impl LastGood {
             0 => Err(BadFile::NothingLeft),
             _ => Ok(Snapshot { is_partial: true, ..left }),
         }
+    }
+
+    /// Reads an older file, with the prices of the newest one unless that is damaged.
+    fn read_repriced(&self, newest: &Path, older: &Path) -> Result<Snapshot, BadFile> {
+        let mut older = self.read(older)?;
+        if let Ok(changed) = self.decode(newest, |all| prices::changed_since(&older.resources, all)) {
+            for stored in changed.resources() {
+                older.resources.insert(stored.clone());
+                // No voter has had this state, so none can send changes to it.
+                older.is_partial = true;
+            }
+        }
+        Ok(older)
     }
 
     /// `gather` gets the resources in the order of their ids.

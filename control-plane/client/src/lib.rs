@@ -33,6 +33,7 @@ mod load;
 pub mod operator;
 pub mod own_address;
 pub mod preflight;
+mod prices;
 pub mod process_stream;
 pub mod renew;
 mod resources;
