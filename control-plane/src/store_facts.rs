@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use types::admin::stores::{ErasureState, StoreState, Stores, SweptStore};
+use types::destination::is_same_store;
 use types::fleet::Demand;
 use types::intent::{Change, Erasure, ErasureScope, Expect, Kind, Operation, Resource, ResourceId, Stored};
 use types::{NodeKey, RegionName, UnixMs};
@@ -27,13 +28,19 @@ impl StoreFacts {
 
     fn new(resources: Vec<Arc<Stored>>, edges: BTreeMap<NodeKey, Arc<Demand>>) -> Self {
         let mut stores = Vec::<(RegionName, Option<String>, bool)>::new();
-        for stored in &resources {
+        // Of several spellings, edges use the current one, or else the latest.
+        let (regions, others): (Vec<_>, Vec<_>) =
+            resources.iter().partition(|stored| stored.resource.kind() == Kind::Region);
+        for stored in regions.into_iter().chain(others.into_iter().rev()) {
             let (region, url, is_former) = match &stored.resource {
                 Resource::Region(region) => (&region.name, &region.store, false),
                 Resource::FormerStore(former) => (&former.region, &former.url, true),
                 _ => continue,
             };
-            if !stores.iter().any(|(known, at, _)| known == region && at == url) {
+            if !stores
+                .iter()
+                .any(|(known, at, _)| known == region && is_same_store(at.as_deref(), url.as_deref()))
+            {
                 stores.push((region.clone(), url.clone(), is_former));
             }
         }
@@ -104,12 +111,12 @@ impl StoreFacts {
         self.resources.iter().filter_map(change).collect()
     }
 
-    /// The former stores that are in use again, or that are empty while each of the `known` edges has heard of their end.
-    /// An edge that is cut off goes on writing to the store that it knows.
+    /// The former stores that are in use again or have a later spelling, or that are empty while each of the `known` edges
+    /// has heard of their end. An edge that is cut off goes on writing to the store that it knows.
     pub(crate) fn needless_stores(&self, known: impl Fn() -> Vec<NodeKey>) -> Vec<ResourceId> {
         let is_needless = |stored: &&Arc<Stored>| {
             let Resource::FormerStore(former) = &stored.resource else { return false };
-            if self.stores.contains(&(former.region.clone(), former.url.clone(), false)) {
+            if !self.stores.contains(&(former.region.clone(), former.url.clone(), true)) {
                 return true;
             }
             let reports = Vec::from_iter(self.reports_of(&former.region, &former.url));

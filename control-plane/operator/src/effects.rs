@@ -9,6 +9,7 @@ use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use types::admin::stores::{EdgeJobs, RunningJobs};
+use types::destination::is_same_store;
 use types::intent::{
     Erasure, ErasureScope, FormerStore, Issuer, Operation, Policy, Region, Resource, ResourceId, RuleName,
     Tenant,
@@ -92,7 +93,7 @@ impl Reviewed<'_> {
     fn of_region(&self, before: &Region) -> Option<(Effect, String)> {
         let Region { name, store, .. } = before;
         let after = self.after::<Region>(&ResourceId::Region(name.clone()));
-        if after.is_some_and(|after| after.store == *store) || after.is_none() && store.is_none() {
+        if is_same_store(store.as_deref(), after.and_then(|after| after.store.as_deref())) {
             return None;
         }
         let store = named(store);
@@ -237,10 +238,10 @@ pub(crate) fn of_restore(
         .filter_map(|it| Some((&it.region, it.url.as_ref()?)));
     for (name, url) in BTreeSet::from_iter(edges.iter().flat_map(|edge| &edge.stores).chain(former)) {
         let by = ResourceId::Region(name.clone());
-        let is_current =
-            find::<Region>(restored, &by).is_some_and(|region| region.store.as_ref() == Some(url));
-        let is_former =
-            all::<FormerStore>(restored).any(|(it, _)| it.region == *name && it.url.as_ref() == Some(url));
+        let is_current = find::<Region>(restored, &by)
+            .is_some_and(|region| is_same_store(region.store.as_deref(), Some(url)));
+        let is_former = all::<FormerStore>(restored)
+            .any(|(it, _)| it.region == *name && is_same_store(it.url.as_deref(), Some(url)));
         if !is_current && !is_former {
             let text = format!(
                 "this hides the files and batches in {url}, which the backup lacks; run `rhumb region set {name} --store '{url}'`"

@@ -114,6 +114,19 @@ impl StoreUrl {
     }
 }
 
+/// Whether two URLs of stores name the same objects. `None` is the default directory.
+pub fn is_same_store(one: Option<&str>, other: Option<&str>) -> bool {
+    let place = |url: Option<&str>| {
+        let mut url = url?.parse::<StoreUrl>().ok()?;
+        // The name of a bucket is unique over all regions of S3. That of a container is only so in its account.
+        if matches!(url.destination, Destination::Bucket { cloud: Cloud::Aws, .. }) {
+            url.location = None;
+        }
+        Some(url)
+    };
+    one == other || place(one).is_some_and(|one| Some(one) == place(other))
+}
+
 impl fmt::Display for StoreUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let is_azure = matches!(self.destination, Destination::Bucket { cloud: Cloud::Azure, .. });
@@ -164,6 +177,20 @@ impl Cloud {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_store_is_the_same_in_any_spelling() {
+        for (one, other, is_same) in [
+            ("file:///a/b", "file:///a//./b/", true),
+            ("s3://raw/a", "s3://raw/a/?region=eu-west-1", true),
+            ("s3://raw", "s3://raw/a", false),
+            ("s3://raw", "gs://raw", false),
+            ("az://raw?account=a", "az://raw?account=b", false),
+            ("bad", "worse", false),
+        ] {
+            assert_eq!(is_same_store(Some(one), Some(other)), is_same, "{one} {other}");
+        }
+    }
 
     #[test]
     fn destinations_round_trip() {

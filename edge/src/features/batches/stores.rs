@@ -25,7 +25,7 @@ use store::{Store, Unavailable};
 use tokio::sync::{Notify, broadcast, watch};
 use types::admin::stores::EdgeStores;
 use types::briefing::StoreRoster;
-use types::destination::{Destination, StoreUrl};
+use types::destination::{Destination, StoreUrl, is_same_store};
 use types::intent::{
     ErasureScope, FormerStore, Region, Resource, ResourceId, Revision, StorageOrders, Stored,
 };
@@ -125,7 +125,7 @@ impl Stores {
         let mut stores = BTreeMap::<RegionName, Vec<Arc<Store>>>::new();
         for (region, named) in current.chain(former).chain(directories) {
             let of_region = stores.entry(region.clone()).or_default();
-            if of_region.iter().all(|store| store.named != *named) {
+            if !of_region.iter().any(|store| is_same_store(store.named.as_deref(), named.as_deref())) {
                 let before =
                     table.stores.get(region).into_iter().flatten().find(|store| store.named == *named);
                 of_region.extend(before.cloned().or_else(|| self.open(region, named.clone())));

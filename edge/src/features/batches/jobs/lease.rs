@@ -7,10 +7,16 @@ use batch::lease::{LeaseName, LeasedJobs};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
+use types::destination::is_same_store;
 
 /// Never returns.
 pub(super) async fn keep_leasing(jobs: Arc<Jobs>, store: Arc<Store>) {
-    let mut name = LeaseName { session: jobs.session, beat: 0, generation: 0 };
+    // This process may have leased the same store under another spelling, and its numbers must go on rising.
+    let first = jobs.edge.clock.uptime().as_millis() as u64;
+    let mut name = LeaseName { session: jobs.session, beat: first, generation: first };
+    let is_here = |other: &Store| {
+        other.region == store.region && is_same_store(other.named.as_deref(), store.named.as_deref())
+    };
     let mut leased = LeasedJobs::new();
     // Also those whose write has failed, since it may have arrived.
     let mut written = Vec::<LeaseName>::new();
@@ -18,7 +24,7 @@ pub(super) async fn keep_leasing(jobs: Arc<Jobs>, store: Arc<Store>) {
         let began = Instant::now();
         let released = jobs.released.notified();
         let mut now = LeasedJobs::new();
-        for job in jobs.running.lock().values().filter(|job| Arc::ptr_eq(&job.store, &store)) {
+        for job in jobs.running.lock().values().filter(|job| is_here(&job.store)) {
             store.note_busy();
             if job.taken.elapsed() > LEASED_AFTER {
                 now.insert(job.item.id.clone(), job.author);
