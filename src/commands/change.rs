@@ -188,7 +188,9 @@ fn render(Unconfirmed { edge, rejected, outdated, silent_seconds, .. }: &Unconfi
         );
     }
     if *rejected {
-        return format!("{edge} has rejected it and keeps its previous state; the log of the edge says why");
+        return format!(
+            "{edge} has rejected it or an earlier change, and keeps its previous state until it accepts one; its log says why"
+        );
     }
     let silent = match silent_seconds {
         0..120 => format!("{silent_seconds} s"),

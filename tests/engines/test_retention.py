@@ -69,6 +69,8 @@ def test_the_data_of_a_pruned_tenant_is_a_finding_until_it_is_adopted_or_erased(
     api = new_client("adopted")
     later = api.upload(b"later")["id"]
     assert api.call("GET", f"files/{files['adopted']}") == "not_found", "a name alone gives nobody another's data"
+    for command in ("adopt", owners["adopted"][:-1]), ("erase", owners["adopted"][1:], "--yes"):
+        sandbox.fails(f"did you mean {owners['adopted']}?", "store", *command)
     sandbox.run("store", "adopt", owners["adopted"])
     eventually("it has both", lambda: [one["id"] for one in api.call("GET", "files")["data"]] == [later, files["adopted"]])
     sandbox.run("apply", "-f", sandbox.file({"tenant": [{"name": "restored", "policy": "restored"}]}), "--restore", "--yes")
@@ -88,6 +90,8 @@ def test_a_former_store_is_known_until_it_is_empty_and_one_that_is_gone_can_be_f
         assert "stay in" in said(sandbox, "region", "set", "us-east", "--store", f"file://{sandbox.directory}/{name}")
         files[api.upload(name.encode())["id"]] = name.encode()
     assert {one["id"]: content(api, one["id"]) for one in api.call("GET", "files")["data"]} == files
+    assert "stay in" not in said(sandbox, "region", "set", "us-east", "--store", f"file://{sandbox.directory}/./c")
+    sandbox.fails("is the current store", "store", "forget", "us-east", f"file://{sandbox.directory}/c", "--yes")
     for file in [file for file, text in files.items() if text == b"a"]:
         assert api.call("DELETE", f"files/{file}")["deleted"]
 

@@ -151,7 +151,8 @@ impl Reviewed<'_> {
         let files = lost(Policy::keeps_files_in);
         let responses = lost(Policy::keeps_responses_in);
         let what = kinds_of_data(!files.is_empty(), !responses.is_empty())?;
-        let regions = BTreeMap::from_iter(files.iter().chain(&responses).map(|it| (&it.name, it.grace())));
+        let regions =
+            BTreeMap::from_iter(files.iter().chain(&responses).map(|it| (&it.name, self.grace(it))));
         let is_shortened = |region: &&RegionName| {
             after.is_some_and(|it| {
                 if files.is_empty() { it.keeps_responses_in(region) } else { it.keeps_files_in(region) }
@@ -167,13 +168,22 @@ impl Reviewed<'_> {
         if tenant.is_some_and(|tenant| self.is_ordered(tenant)) {
             return None;
         }
-        let grace = span(regions.values().copied().min()?);
+        let grace = regions.values().copied().min()?;
+        if grace.is_zero() {
+            return Some((Effect::Erases, format!("this erases {data}, at once where `--grace` is 0")));
+        }
+        let grace = span(grace);
         let mut text = format!("this hides {data}; they are erased in {grace}, unless it is undone before");
         if !regions.keys().all(is_shortened) {
             let name = tenant.map_or("TENANT", |tenant| tenant.name.as_str());
             text += &format!("; `rhumb store erase {name}` erases them at once");
         }
         Some((Effect::Hides, text))
+    }
+
+    /// The same write may change the grace period, and edges then use the new one.
+    fn grace(&self, region: &Region) -> Duration {
+        self.after(&ResourceId::Region(region.name.clone())).map_or(Region::GRACE, Region::grace)
     }
 
     /// The resource whose change takes this sender's right away.

@@ -40,7 +40,7 @@ pub struct Unconfirmed {
     pub edge: EdgeId,
     /// Whether it is connected to the control plane.
     pub connected: bool,
-    /// Whether it has rejected the change and keeps its previous state.
+    /// Whether it has rejected the change or an earlier one, and keeps its previous state.
     pub rejected: bool,
     /// Whether its release is too old for the change. It then ignores a suspension, a tenant's models and that a model is private, and rejects the keys of guarded tenants.
     pub outdated: bool,

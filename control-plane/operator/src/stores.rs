@@ -6,9 +6,10 @@ use crate::resources::{Resources, all, find, require};
 use crate::{Cluster, Plan};
 use std::sync::Arc;
 use types::admin::stores::Stores;
+use types::destination::is_same_store;
 use types::intent::{
-    Adoption, Erasure, ErasureKey, ErasureScope, Expect, FormerStore, Kind, Operation, Policy, Resource,
-    ResourceId, StorageOrders, Stored, Tenant,
+    Adoption, Erasure, ErasureKey, ErasureScope, Expect, FormerStore, Kind, Operation, Policy, Region,
+    Resource, ResourceId, StorageOrders, Stored, Tenant,
 };
 use types::{Owner, RegionName, TenantName};
 
@@ -20,13 +21,18 @@ pub async fn list(cluster: &Cluster) -> Result<Stores> {
 pub async fn plan_erase(cluster: &Cluster, whose: &str) -> Result<Plan> {
     let as_tenant = whose.parse().ok().map(ResourceId::Tenant);
     let as_owner = Owner::parse(whose);
-    let ids = Vec::from_iter(as_tenant.into_iter().chain(as_owner.map(|it| ResourceId::Tenant(it.tenant))));
+    let ids =
+        Vec::from_iter(as_tenant.into_iter().chain(as_owner.clone().map(|it| ResourceId::Tenant(it.tenant))));
     let mut known = cluster.read_ids_and_kinds(&Vec::from_iter(&ids), &[Kind::Adoption]).await?;
     let policies = Vec::from_iter(known.values().filter_map(|stored| stored.resource.granted_by()));
     if !policies.is_empty() {
         known.extend(cluster.read_ids(&Vec::from_iter(&policies)).await?);
     }
-    erasure_of_hidden(&known, whose)
+    let plan = erasure_of_hidden(&known, whose)?;
+    if let Some(owner) = as_owner {
+        check_spelling(cluster, &owner).await?;
+    }
+    Ok(plan)
 }
 
 /// Gives the tenant of its name what an owner has stored.
@@ -37,7 +43,29 @@ pub async fn plan_adopt(cluster: &Cluster, owner: &Owner) -> Result<Plan> {
     if heir == owner.created {
         return Err(invalid(format!("{owner} is tenant/{} itself", owner.tenant)));
     }
+    check_spelling(cluster, owner).await?;
     Ok(Plan::put(&known, [Resource::Adoption(Adoption { owner: owner.clone(), heir_created_unix_ms: heir })]))
+}
+
+/// Rejects an owner that no store reports, if a similar one is reported. Others pass, since reports lag and leave out
+/// stored responses.
+async fn check_spelling(cluster: &Cluster, owner: &Owner) -> Result<()> {
+    let Stores { stores, erasures, .. } = list(cluster).await.unwrap_or_default();
+    let mut hidden = stores.iter().flat_map(|store| &store.content.hidden);
+    let is_known =
+        hidden.clone().any(|it| it.owner == *owner) || erasures.iter().any(|it| it.name.owner == *owner);
+    let may_be_unlisted = stores.iter().any(|it| it.content.more_hidden > 0 || it.content.problem.is_some());
+    if is_known || may_be_unlisted {
+        return Ok(());
+    }
+    match hidden
+        .find(|it| it.is_unknown && (it.owner.tenant == owner.tenant || it.owner.created == owner.created))
+    {
+        Some(similar) => {
+            Err(invalid(format!("no store reports hidden data of {owner}; did you mean {}?", similar.owner)))
+        }
+        None => Ok(()),
+    }
 }
 
 /// The earlier owners of the tenants that a plan brings back. Their removals are forgotten once it is written.
@@ -69,8 +97,13 @@ pub async fn plan_adopt_all(cluster: &Cluster, owners: Vec<Owner>) -> Result<Pla
 
 /// Gives up a former store, with all that it may still have. `None` is the default directory.
 pub async fn plan_forget(cluster: &Cluster, region: &RegionName, url: Option<&str>) -> Result<Plan> {
-    let known = cluster.read(&[Kind::FormerStore]).await?;
-    let named = all::<FormerStore>(&known).filter(|(it, _)| it.region == *region && it.url.as_deref() == url);
+    let known = cluster.read(&[Kind::Region, Kind::FormerStore]).await?;
+    let current = find::<Region>(&known, &ResourceId::Region(region.clone()));
+    if current.is_some_and(|it| is_same_store(it.store.as_deref(), url)) {
+        return Err(invalid(format!("that is the current store of {region}; first give the region another")));
+    }
+    let named = all::<FormerStore>(&known)
+        .filter(|(it, _)| it.region == *region && is_same_store(it.url.as_deref(), url));
     let plan = Plan::remove(named.map(|(_, stored)| stored));
     if plan.is_empty() {
         return Err(invalid(format!("{region} has no such former store; `rhumb store list` shows them")));

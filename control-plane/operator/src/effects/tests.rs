@@ -36,7 +36,7 @@ fn review(written: &str, removed: &[&str], version: ClusterVersion) -> Vec<(Effe
 
 #[test]
 fn each_way_to_lose_data_is_named() {
-    let policy = |fields| format!("[[policy]]\nname = 'acme'\n{fields}");
+    let policy = |fields: &str| format!("[[policy]]\nname = 'acme'\n{fields}");
     let other_store = "[[region]]\nname = 'us'\nlatitude_e6 = 0\nlongitude_e6 = 0".to_owned();
     for (written, removed, effect, words) in [
         (policy(""), None, Effect::Hides, "of policy acme in eu, us; they are erased in 10 hours"),
@@ -52,6 +52,12 @@ fn each_way_to_lose_data_is_named() {
             None,
             Effect::Hides,
             "of tenant acme in eu, us",
+        ),
+        (
+            policy(&format!("{other_store}\nstore = 's3://old/'\ngrace_seconds = 0")),
+            None,
+            Effect::Erases,
+            "`--grace` is 0",
         ),
         (other_store, None, Effect::Leaves, "stay in s3://old"),
         (String::new(), Some("region/us"), Effect::Hides, "erases them in 3 days"),
