@@ -25,6 +25,7 @@ class Bucket(Server):
         self.latency = latency
         self.held: str | None = None
         self.throttled_each = 0
+        self.exists = True
         self.objects: dict[str, bytes] = {}
         # Each as its kind and its name or prefix.
         self.requests: list[tuple[str, str]] = []
@@ -57,6 +58,8 @@ class Bucket(Server):
         time.sleep(self.latency)
         if is_throttled:
             return reply(call, 503, b"<Error><Code>SlowDown</Code></Error>")
+        if not self.exists:
+            return reply(call, 404, b"<Error><Code>NoSuchBucket</Code></Error>")
         match kind:
             case "LIST":
                 reply(call, 200, self.page(query))

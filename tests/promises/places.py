@@ -19,7 +19,7 @@ PLACES = {
     "edge": {
         "tenants": "resource tenant", "routing": "resource node", "issuers": "keys of issuers", "usage": "usage log",
         **dict.fromkeys(["quota-share", "quota-drawn", "quota-debts"], "budgets"),
-        "voters": NOT_OF_TENANTS,
+        **dict.fromkeys(["used-stores", "voters"], NOT_OF_TENANTS),
     },
     "region-agent": {
         "deployments": "resource deployment", "weights": "adapter",

@@ -158,7 +158,7 @@ impl<'a> Shelf<'a> {
         let may_reach = match self.caller.storing_subject() {
             // What an earlier release has stored may be this subject's.
             Some(_) => store.has_unknown_owner(item).await?,
-            None => is_only_place || store.size(&item.head()).await?.is_some(),
+            None => is_only_place || store.checked_size(&item.head()).await?.is_some(),
         };
         Ok(may_reach.then_some(located))
     }

@@ -7,6 +7,7 @@ pub(crate) mod account;
 pub(crate) mod erase;
 pub(crate) mod index;
 pub(crate) mod items;
+mod mount;
 pub(crate) mod store;
 
 use crate::base::config::Config;
@@ -37,6 +38,8 @@ pub(crate) struct Stores {
     /// It has a directory for each region that names no store. Unless it is shared, only this edge's region uses it.
     directory: PathBuf,
     is_shared: bool,
+    /// The directory in which each [`mount`] notes that this edge has used it.
+    marks: PathBuf,
     metrics: Arc<Metrics>,
     table: Mutex<Table>,
     /// The follower of the tenant table, which also brings the voters' clock.
@@ -71,6 +74,7 @@ impl Stores {
             cluster: cluster.to_owned(),
             directory: config.shared_stores.clone().unwrap_or_else(|| config.data.join("stores")),
             is_shared: config.shared_stores.is_some(),
+            marks: config.data.join("used-stores"),
             metrics,
             table: Mutex::default(),
             follower: OnceLock::new(),
@@ -143,7 +147,7 @@ impl Stores {
             },
             None => return None,
         };
-        Some(Arc::new(Store::new(region.clone(), named, url, &self.cluster, &self.metrics)))
+        Some(Arc::new(Store::new(region.clone(), named, url, &self.cluster, &self.marks, &self.metrics)))
     }
 
     /// The revision that the tenant table has at least.

@@ -91,7 +91,7 @@ pub(crate) async fn create(
 pub(super) async fn bytes_to_read(
     Located { store, item, .. }: &Located,
 ) -> Result<Option<usize>, Unavailable> {
-    let bytes = store.size(&item.head()).await?;
+    let bytes = store.checked_size(&item.head()).await?;
     // One that is larger than the bound can still be read, alone.
     Ok(bytes.map(|bytes| usize::try_from(2 * bytes).unwrap_or(usize::MAX).min(READ_BYTES_MAX)))
 }

@@ -32,7 +32,7 @@ pub(super) struct Input<'a> {
 impl<'a> Input<'a> {
     pub(super) async fn open(edge: &Edge, Job { store, item, .. }: &'a Job) -> Result<Self, InputLost> {
         let name = item.name(INPUT);
-        let size = retry_until_available(|| store.size(&name)).await.ok_or(InputLost)?;
+        let size = retry_until_available(|| store.checked_size(&name)).await.ok_or(InputLost)?;
         Ok(Self {
             store,
             tenant: &item.owner.tenant,

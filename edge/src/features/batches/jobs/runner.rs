@@ -53,7 +53,7 @@ pub(super) async fn run(jobs: &Jobs, job: &Job, state: State) -> bool {
         () = is_barred => false,
     };
     // It may have been erased while this edge was still writing.
-    if matches!(job.store.size(&job.item.name(ORDER)).await, Ok(None)) {
+    if matches!(job.store.checked_size(&job.item.name(ORDER)).await, Ok(None)) {
         let _ = job.store.erase(&job.item).await;
     }
     has_ended

@@ -1,6 +1,7 @@
 //! The objects of one store. Each call has a deadline, and is counted.
 
 use super::account::Account;
+use super::mount::Mount;
 use crate::base::metrics::Metrics;
 use crate::base::refusal::Refusal;
 use batch::names::Item;
@@ -36,6 +37,8 @@ pub(crate) struct Store {
     /// Clusters and regions may share a bucket. Without this, one would erase the files of tenants that it does not know.
     prefix: [String; 2],
     objects: OnceCell<Arc<dyn ObjectStore>>,
+    /// Set for a directory that an operator has named.
+    mount: Option<Mount>,
     /// For many deletions in one request; `Some(None)` once it is known that the store cannot do that.
     bulk: Mutex<Option<Option<Arc<dyn ObjectStore>>>>,
     /// The highest entry that this edge has seen of each job.
@@ -104,9 +107,17 @@ impl Store {
         named: Option<String>,
         url: StoreUrl,
         cluster: &str,
+        marks: &std::path::Path,
         metrics: &Metrics,
     ) -> Self {
+        let mount = match &url.destination {
+            Destination::Directory(root) if named.is_some() => {
+                Some(Mount::new(&root.join(cluster).join(region.as_str()), marks))
+            }
+            Destination::Directory(_) | Destination::Bucket { .. } => None,
+        };
         Self {
+            mount,
             prefix: [cluster.to_owned(), region.to_string()],
             region,
             named,
@@ -126,7 +137,7 @@ impl Store {
 
     /// A directory is only created for its first file.
     pub(crate) fn exists(&self) -> bool {
-        self.objects.initialized() || !self.is_missing()
+        self.objects.initialized() || !self.is_missing() || self.mount.as_ref().is_some_and(Mount::was_used)
     }
 
     /// Whether it is a directory that has never been used, or whose disk is not mounted.
@@ -171,6 +182,16 @@ impl Store {
             .call(SHORT, async { found(objects.head(&name.into()).await) })
             .await?
             .map(|object| object.size))
+    }
+
+    /// The same, and fails if the whole store is gone. That takes a second request, since the response to the first has no
+    /// body that could tell it from a missing object.
+    pub(crate) async fn checked_size(&self, name: &str) -> Result<Option<u64>, Unavailable> {
+        let size = self.size(name).await?;
+        if size.is_none() {
+            self.get(PROBE).await?;
+        }
+        Ok(size)
     }
 
     pub(crate) async fn put(&self, name: &str, content: impl Into<PutPayload>) -> Result<(), Unavailable> {
@@ -288,6 +309,7 @@ impl Store {
     pub(crate) async fn delete_all(&self, directory: &str) -> Result<(), Unavailable> {
         // Lists hide the files that a dead process has not finished, and those have prompts too.
         if let Destination::Directory(root) = &self.url.destination {
+            self.check_mount().await?;
             let name = Path::from(format!("{}/{directory}", self.prefix.join("/")));
             let path = root.join(name.as_ref());
             let shelves = directory.matches('/').count().saturating_sub(1);
@@ -339,13 +361,26 @@ impl Store {
         Arc::new(PrefixStore::new(objects, prefix))
     }
 
+    async fn check_mount(&self) -> Result<(), Unavailable> {
+        let Some(mount) = self.mount.clone() else { return Ok(()) };
+        let check =
+            async { Ok::<_, AnyError>(timeout(SHORT, spawn_blocking(move || mount.check())).await???) };
+        // Only a failure counts as a request.
+        let Err(error) = check.await else { return Ok(()) };
+        self.call(SHORT, async { Err(error) }).await
+    }
+
     async fn objects(&self) -> Result<&Arc<dyn ObjectStore>, Unavailable> {
+        self.check_mount().await?;
         let open = async {
             let url = self.url.clone();
             let objects = self.with_prefix(spawn_blocking(move || outbound::store::create_at(&url)).await??);
             // Some stores ignore the condition, and would let two edges run the same job.
             if create(&objects, PROBE, Bytes::new()).await? && create(&objects, PROBE, Bytes::new()).await? {
                 return Err("it ignores `If-None-Match`, and batches need conditional writes".into());
+            }
+            if let Some(mount) = self.mount.clone() {
+                spawn_blocking(move || mount.note_use()).await?;
             }
             Ok::<_, AnyError>(objects)
         };
@@ -431,9 +466,11 @@ async fn create(objects: &Arc<dyn ObjectStore>, name: &str, content: Bytes) -> R
     }
 }
 
+/// `None` for a missing object. A missing bucket has the same status, and stays an error.
 fn found<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+    let is_bucket_missing = |said: &str| said.contains("NoSuchBucket") || said.contains("ContainerNotFound");
     match result {
-        Err(Error::NotFound { .. }) => Ok(None),
+        Err(Error::NotFound { source, .. }) if !is_bucket_missing(&source.to_string()) => Ok(None),
         other => other.map(Some),
     }
 }
