@@ -4,7 +4,7 @@ use state::State;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use types::admin::stores::{ErasureState, StoreState, Stores, SweptStore};
+use types::admin::stores::{DamagedJob, ErasureState, StoreState, Stores, SweptStore};
 use types::destination::is_same_store;
 use types::fleet::Demand;
 use types::intent::{Change, Erasure, ErasureScope, Expect, Kind, Operation, Resource, ResourceId, Stored};
@@ -85,7 +85,14 @@ impl StoreFacts {
             erasures.into_iter().take(ERASURES_SHOWN_MAX).map(|(it, stored)| self.state_of(it, stored));
         let older =
             self.edges.iter().filter(|(_, demand)| demand.stores.is_none()).map(|(edge, _)| edge.clone());
-        Stores { stores, erasures: erasures.collect(), older_edges: older.take(EDGES_SHOWN_MAX).collect() }
+        let reports = self.edges.values().filter_map(|demand| demand.stores.as_ref());
+        let damaged = BTreeSet::from_iter(reports.flat_map(|report| &report.damaged_jobs));
+        Stores {
+            stores,
+            erasures: erasures.collect(),
+            older_edges: older.take(EDGES_SHOWN_MAX).collect(),
+            damaged_jobs: damaged.into_iter().take(DamagedJob::LISTED_MAX).cloned().collect(),
+        }
     }
 
     /// Ends the erasures that wait for no store, and removes the orders that no edge can need any more.

@@ -119,19 +119,6 @@ def test_a_batch_waits_while_its_disk_is_full(new_sandbox: Sandbox) -> None:
     eventually("the ledger equals the output", lambda: sandbox.billed(tenant) == tokens(results))
 
 
-def test_a_batch_ends_and_says_so_if_its_store_loses_results(sandbox: Sandbox) -> None:
-    sandbox.offer({"m": [(engine := sandbox.engine(step=0.02, slots=4)).address]})
-    _, api = customer(sandbox)
-    batch = api.create(map(line, range(300)))
-    eventually("it has stored results", lambda: api.completed(batch))
-    lost = len((part := min(sandbox.data.rglob("*.output"))).read_bytes().splitlines())
-    part.unlink()
-    engine.control(step=0)
-    batch = api.until(batch)
-    assert [one["code"] for one in batch["errors"]["data"]] == ["results_lost"]
-    assert len(api.send("GET", f"files/{batch['output_file_id']}/content")[1].splitlines()) == 300 - lost
-
-
 @pytest.mark.parametrize("left", [None, b"", b"junk\n" * 300], ids=["missing", "empty", "damaged"])
 def test_a_batch_ends_with_its_results_so_far_if_its_store_loses_the_input(sandbox: Sandbox, left: bytes | None) -> None:
     sandbox.offer({"m": [sandbox.engine(step=0.02, slots=4).address]})

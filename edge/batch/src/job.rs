@@ -138,6 +138,36 @@ pub struct State {
     pub part: Option<Arc<Part>>,
 }
 
+/// What a store has lost of a job. The job then ends with what it has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Loss {
+    Input,
+    /// Its last entry. Nothing says which lines that has billed, so none may run again.
+    Progress,
+    Results,
+}
+
+types::text_enum! { Loss {
+    Input: "input_lost",
+    Progress: "progress_lost",
+    Results: "results_lost",
+} }
+
+impl Loss {
+    pub fn fault(self) -> Fault {
+        let message = match self {
+            Self::Input => {
+                "the store has lost the input of this batch; lines without a result have not been billed"
+            }
+            Self::Progress => {
+                "the store has lost the progress of this batch; lines without a result have not been billed"
+            }
+            Self::Results => "the store has lost results of this batch",
+        };
+        Fault { code: self.as_str().to_owned(), message: message.to_owned(), param: None, line: None }
+    }
+}
+
 impl NewBatch {
     /// The order has the id of its input, until the caller has one for it.
     pub fn into_order(self, input: StoredId, key: KeyId) -> Result<Order, BadRequest> {
@@ -286,9 +316,33 @@ impl State {
     pub fn ending(&self) -> Status {
         match self.status {
             Status::Cancelling => Status::Cancelled,
+            _ if self.results() == 0 && self.has_lost(Loss::Progress) => Status::Failed,
             _ if self.is_expired => Status::Expired,
             _ => Status::Completed,
         }
+    }
+
+    pub fn has_lost(&self, loss: Loss) -> bool {
+        self.faults.iter().any(|fault| fault.code == loss.as_str())
+    }
+
+    /// Stands in for a later entry that is damaged, as if the runner had written that.
+    #[must_use]
+    pub fn in_place_of(mut self, number: u64) -> Self {
+        if self.status != Status::Finalizing && !self.has_lost(Loss::Progress) {
+            self.faults.push(Loss::Progress.fault());
+        }
+        if let Some(runner) = self.runner {
+            self.sign(runner);
+        }
+        Self { number, part: None, ..self }
+    }
+
+    /// The same entry, written and run by no edge.
+    #[must_use]
+    pub fn disowned(mut self) -> Self {
+        self.authors.push((self.number, Author::default()));
+        Self { runner: None, ..self }
     }
 
     /// Whether it would end too close to its deadline, or after it.

@@ -5,12 +5,13 @@
 //! it is erased. [`call`] has its paths in the API, and [`messages`] the forms of Anthropic's.
 //!
 //! [`duty`] says which edges watch a store, and a [`lease`] which jobs an edge runs. [`places`] shares an edge between
-//! batches, and [`alike`] tells a bad line from a bad moment.
+//! batches, and [`alike`] tells a bad line from a bad moment. Only [`intact`] results reach a client.
 
 pub mod alike;
 pub mod call;
 pub mod duty;
 pub mod file;
+pub mod intact;
 pub mod job;
 pub mod lease;
 pub mod lines;

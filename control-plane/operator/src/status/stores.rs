@@ -6,10 +6,14 @@ use crate::names::{NAMED_MAX, listed};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use types::UnixMs;
-use types::admin::stores::{ErasureState, StoreState, Stores};
+use types::admin::stores::{DamagedJob, ErasureState, StoreState, Stores};
 
-pub(super) fn findings(Stores { stores, erasures, older_edges }: &Stores, now: UnixMs) -> Vec<Finding> {
+pub(super) fn findings(
+    Stores { stores, erasures, older_edges, damaged_jobs }: &Stores,
+    now: UnixMs,
+) -> Vec<Finding> {
     let mut found = Vec::from_iter(stores.iter().filter_map(failing));
+    found.extend(damaged_jobs.iter().map(damaged));
     let mut unknown = BTreeMap::<_, u64>::new();
     for hidden in stores.iter().flat_map(|store| &store.content.hidden).filter(|it| it.is_unknown) {
         *unknown.entry(&hidden.owner).or_default() += hidden.items;
@@ -46,6 +50,13 @@ pub(super) fn findings(Stores { stores, erasures, older_edges }: &Stores, now: U
         found.push(Finding::warning(problem, next).about("older-sweeper", ""));
     }
     found
+}
+
+fn damaged(DamagedJob { id, tenant, region, directory }: &DamagedJob) -> Finding {
+    let problem =
+        format!("{id} of tenant {tenant} cannot run, because it is damaged in the store of {region}");
+    let next = format!("restore {directory} from a copy, or delete its `order` and `log` to give the job up");
+    Finding::warning(problem, next).about("damaged-job", id).in_region(region)
 }
 
 fn failing(StoreState { region, url, is_former, content, .. }: &StoreState) -> Option<Finding> {

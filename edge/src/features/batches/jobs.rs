@@ -2,7 +2,7 @@
 //!
 //! - this file takes them, as far as this edge has room
 //! - [`watch`] looks for them in a store, and [`lease`] tells other edges which ones this edge runs
-//! - [`runner`] takes one through its states
+//! - [`runner`] takes one through its states, and [`results`] writes the files of a batch
 //! - [`input`] reads the lines of a batch, [`feed`] paces them, and [`send`] sends one until it has a result
 //! - [`response`] runs a background response, and both keep to the rules of [`tries`]
 //! - [`journal`] writes its entries, results and bills, and [`billing`] decides the bills that a dead process has left
@@ -13,6 +13,7 @@ mod input;
 mod journal;
 mod lease;
 mod response;
+mod results;
 mod runner;
 mod send;
 mod tries;

@@ -17,14 +17,14 @@ use batch::names::Item;
 use batch::retention::Clocks;
 use client::{Changed, Event, FollowerState, Snapshot};
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use store::{Store, Unavailable};
 use tokio::sync::{Notify, broadcast, watch};
-use types::admin::stores::EdgeStores;
+use types::admin::stores::{DamagedJob, EdgeStores};
 use types::briefing::StoreRoster;
 use types::destination::{Destination, StoreUrl, is_same_store};
 use types::intent::{
@@ -327,7 +327,15 @@ impl Stores {
         let stores = || table.stores.values().flatten();
         let busy = stores().filter(|store| store.is_busy()).map(|store| store.region.clone());
         let swept = stores().filter_map(|store| store.swept.lock().clone());
-        EdgeStores { revision, is_leaving, busy: busy.collect(), swept: swept.collect() }
+        let damaged = stores().flat_map(|store| store.damaged_jobs.iter());
+        let damaged = BTreeSet::from_iter(damaged.map(|(job, ())| DamagedJob {
+            id: job.public_id(),
+            tenant: job.owner.tenant.clone(),
+            region: job.id.region.clone(),
+            directory: format!("{}/{}/{}", self.cluster, job.id.region, job.directory()),
+        }));
+        let damaged_jobs = damaged.into_iter().take(DamagedJob::LISTED_MAX).collect();
+        EdgeStores { revision, is_leaving, busy: busy.collect(), swept: swept.collect(), damaged_jobs }
     }
 }
 

@@ -5,9 +5,9 @@ use crate::features::batches::retention;
 use crate::features::batches::stores::store::{AT_ONCE, Store, Unavailable};
 use batch::names::{INDEX, Item, Kind};
 use futures_util::future::join_all;
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, stream};
 use std::time::Duration;
-use types::admin::batches::{Batch, Batches, Selection};
+use types::admin::batches::{Batches, Selection};
 
 pub(super) async fn page(edge: &Edge, selection: &Selection) -> Batches {
     let read = |store: std::sync::Arc<Store>| async move {
@@ -19,7 +19,10 @@ pub(super) async fn page(edge: &Edge, selection: &Selection) -> Batches {
     let mut page = Batches::default();
     for found in join_all(edge.stores.in_use().into_iter().map(read)).await {
         match found {
-            Ok(items) => page.items.extend(items),
+            Ok(Batches { items, problems }) => {
+                page.items.extend(items);
+                page.problems.extend(problems);
+            }
             Err(unavailable) => page.problems.push(unavailable.why),
         }
     }
@@ -30,7 +33,7 @@ async fn in_store(
     edge: &Edge,
     store: &Store,
     Selection { tenant, id }: &Selection,
-) -> Result<Vec<Batch>, Unavailable> {
+) -> Result<Batches, Unavailable> {
     let mut jobs = match tenant {
         _ if id.as_ref().is_some_and(|id| id.region != store.region) => Vec::new(),
         None => {
@@ -55,10 +58,7 @@ async fn in_store(
     jobs.sort_by(|a, b| b.id.cmp(&a.id));
     jobs.truncate(LISTED_MAX);
     let read = |job: Item| async move {
-        let found = match store.job(&job).await {
-            Err(Unavailable { is_damage: true, .. }) => None,
-            found => found?,
-        };
+        let found = store.job(&job).await?;
         let mut batch = found.map(|(order, state)| order.for_operator(job.owner.tenant.clone(), state));
         if let Some(why) = batch.as_mut().and_then(|batch| batch.waits_for.as_mut())
             && retention::keep(edge, &job).is_none()
@@ -67,8 +67,15 @@ async fn in_store(
         }
         Ok(batch)
     };
-    let found: Vec<_> = stream::iter(jobs).map(read).buffered(AT_ONCE).try_collect::<Vec<_>>().await?;
-    Ok(found.into_iter().flatten().collect())
+    let mut page = Batches::default();
+    let mut batches = stream::iter(jobs).map(read).buffered(AT_ONCE);
+    while let Some(batch) = batches.next().await {
+        match batch {
+            Err(Unavailable { why, is_damage: true }) => page.problems.push(why),
+            batch => page.items.extend(batch?),
+        }
+    }
+    Ok(page)
 }
 
 /// Voters wait a little longer for an edge's page.

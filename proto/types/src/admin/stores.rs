@@ -1,7 +1,7 @@
 //! What edges report about stores, and what voters make of that.
 
 use crate::intent::{ErasureKey, FormerStore, Revision, RuleName};
-use crate::{KeyId, NodeKey, Owner, RegionName, UnixMs};
+use crate::{KeyId, NodeKey, Owner, RegionName, TenantName, UnixMs};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +21,23 @@ pub struct EdgeStores {
     /// The stores that it sweeps.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub swept: Vec<SweptStore>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub damaged_jobs: Vec<DamagedJob>,
+}
+
+/// A batch or background response that no edge can run, because its order or its entries cannot be parsed.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+pub struct DamagedJob {
+    /// As its client has it.
+    pub id: String,
+    pub tenant: TenantName,
+    pub region: RegionName,
+    /// Where a store of that region has its objects.
+    pub directory: String,
+}
+
+impl DamagedJob {
+    pub const LISTED_MAX: usize = 10;
 }
 
 /// A store, as the edge that sweeps it has found it.
@@ -69,6 +86,8 @@ pub struct Stores {
     pub erasures: Vec<ErasureState>,
     /// Edges of a release that erases without an order or a grace period. At most 10.
     pub older_edges: Vec<NodeKey>,
+    /// At most 10.
+    pub damaged_jobs: Vec<DamagedJob>,
 }
 
 /// The default directory has one of these for each edge that has its own.

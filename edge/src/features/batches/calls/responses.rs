@@ -208,8 +208,12 @@ impl Shelf<'_> {
         let mut checked = began;
         loop {
             let is_last = store.is_last_entry(item, number);
-            if !is_last && let Ok(Some(entry)) = store.read(item, &name).await {
-                return Ok(entry);
+            if !is_last {
+                match store.read(item, &name).await {
+                    Ok(Some(entry)) => return Ok(entry),
+                    Err(damage @ Unavailable { is_damage: true, .. }) => return Err(damage.into()),
+                    Ok(None) | Err(_) => {}
+                }
             }
             if checked.elapsed() > ERASED_CHECK_EACH {
                 checked = Instant::now();

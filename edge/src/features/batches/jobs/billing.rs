@@ -1,7 +1,6 @@
 //! Bills the lines that a dead process has left undecided.
 
 use crate::Edge;
-use batch::job::State;
 use batch::names::Item;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +29,7 @@ async fn was_written(edge: &Edge, condition: &str) -> Option<bool> {
     edge.stores.current(&job.id.region).ok()??;
     let mut has_order = false;
     for store in edge.stores.of_region(&job.id.region) {
-        if let Some(entry) = store.read::<State>(&job, &job.entry(number)).await.ok()? {
+        if let Some(entry) = store.entry(&job, number).await.ok()? {
             return Some(entry.author_of(number) == Some(author));
         }
         has_order |= store.size(&job.head()).await.ok()?.is_some();

@@ -16,9 +16,10 @@ use crate::base::refusal::stop::Stop;
 use crate::base::refusal::{self, cut_off};
 use crate::features::batches::draft::Checkpoint;
 use crate::features::batches::retention;
+use crate::features::batches::stores::items::unless_damaged;
 use crate::steps::recipient::Destination;
 use crate::steps::request::Kind;
-use batch::job::Status;
+use batch::job::{Loss, Status};
 use batch::names::{DATA, INPUT};
 use batch::response::{Events, Input, Part, Terms};
 use bytes::Bytes;
@@ -28,6 +29,7 @@ use openai::error::code;
 use openai::sse::write_event;
 use openai::translate::Translation;
 use parking_lot::Mutex;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use stock::Continuable;
@@ -91,12 +93,20 @@ impl<'a, 'j> Response<'a, 'j> {
     ) -> Result<Option<Self>, Left> {
         let (Job { store, item, order, .. }, latest) = (journal.job, journal.state.clone());
         let read = || async {
-            let input = store.read::<Input>(item, &item.name(INPUT)).await?;
-            let entries = store.entries_from(item, terms.opening.next(), &latest).await?;
-            let parts = entries.try_filter_map(|entry| {
-                std::future::ready(Ok(entry.part.map(|part| Arc::unwrap_or_clone(part).checkpoint)))
-            });
-            Ok((input, parts.try_collect::<Vec<_>>().await?))
+            let mut parts = Vec::new();
+            let read_parts = async {
+                let mut entries = pin!(store.entries_from(item, terms.opening.next(), &latest).await?);
+                while let Some(entry) = entries.try_next().await? {
+                    parts.extend(entry.part.map(|part| Arc::unwrap_or_clone(part).checkpoint));
+                }
+                Ok(())
+            };
+            // Its client may have read events that are lost, so no others may take their place.
+            if unless_damaged(read_parts.await)?.is_none() || latest.has_lost(Loss::Progress) {
+                return Ok((None, parts));
+            }
+            let input = unless_damaged(store.read::<Input>(item, &item.name(INPUT)).await)?;
+            Ok((input.flatten(), parts))
         };
         let ((input, parts), id) = (journal.beside(retry_until_available(read)).await?, item.id.clone());
         let is_lost = input.is_none();
@@ -251,7 +261,7 @@ impl<'a, 'j> Response<'a, 'j> {
     }
 }
 
-const LOST: (&str, &str) = ("server_error", "its input can no longer be read from the store");
+const LOST: (&str, &str) = ("server_error", "its input or its events can no longer be read from the store");
 /// An entry has its events as chunks and translated, and each of those is written as JSON.
 const ENTRY_COST: usize = 4;
 const COMMIT_EACH: Duration = Duration::from_millis(250);

@@ -2,7 +2,8 @@
 
 use super::feed::{Feed, Unfed};
 use super::input::{Input, InputLost};
-use super::journal::{HEARTBEAT, Journal, retry_until_available};
+use super::journal::{HEARTBEAT, Journal};
+use super::results::finalize;
 use super::send::LineSender;
 use super::{Done, Job, Jobs, Left, response};
 use crate::Edge;
@@ -10,13 +11,11 @@ use crate::base::origin::Origin;
 use crate::base::origin::line::Line;
 use crate::base::parse;
 use crate::features::batches::retention;
-use crate::features::batches::stores::store::{Unavailable, Upload, Writing, chunks};
 use crate::steps::admit;
-use batch::file::{self, File};
-use batch::job::{Order, State, Status};
+use batch::job::{Loss, Order, State, Status};
 use batch::lines::{CANCELLED, EXPIRED, FAULTS_MAX, Fault, Reason, Valid, Validation};
-use batch::names::{DATA, Item, Kind, ORDER, RESULTS, Size, WORK, number_of_part};
-use batch::totals::{self, Totals};
+use batch::names::{Kind, ORDER, Size, WORK};
+use batch::totals;
 use parking_lot::Mutex;
 use std::pin::pin;
 use std::sync::Arc;
@@ -24,14 +23,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
-
-#[derive(Debug, thiserror::Error)]
-enum Unjoined {
-    #[error("it has {0} lines")]
-    Short(u32),
-    #[error(transparent)]
-    Store(#[from] Unavailable),
-}
 
 /// Returns whether the job has ended.
 pub(super) async fn run(jobs: &Jobs, job: &Job, state: State) -> bool {
@@ -106,7 +97,7 @@ async fn steps(journal: &mut Journal<'_>) -> Result<(), Left> {
 
 async fn run_batch(journal: &mut Journal<'_>) -> Result<(), Left> {
     let Journal { jobs, job, .. } = *journal;
-    if journal.state.lines == 0 {
+    if journal.state.lines == 0 && !journal.state.has_lost(Loss::Progress) {
         validate(journal).await?;
     }
     let sender = LineSender::new(
@@ -116,7 +107,8 @@ async fn run_batch(journal: &mut Journal<'_>) -> Result<(), Left> {
         journal.state.has_known_models,
     );
     while journal.state.results() < journal.state.lines
-        && !journal.state.faults.iter().any(|it| it.code == INPUT_LOST)
+        && !journal.state.has_lost(Loss::Input)
+        && !journal.state.has_lost(Loss::Progress)
     {
         run_lines(journal, Feed::new(jobs, job, sender.clone())).await?;
     }
@@ -142,7 +134,7 @@ async fn validate(journal: &mut Journal<'_>) -> Result<(), Left> {
         let validation = std::mem::take(&mut *validation.lock());
         Ok(validation.finish())
     };
-    let checked = journal.beside(check).await?.unwrap_or_else(|InputLost| Err(vec![input_lost()]));
+    let checked = journal.beside(check).await?.unwrap_or_else(|InputLost| Err(vec![Loss::Input.fault()]));
     let state = &mut journal.state;
     match checked {
         Ok(Valid { lines, models }) => {
@@ -243,15 +235,10 @@ async fn run_lines(journal: &mut Journal<'_>, feed: Feed<'_>) -> Result<(), Left
         Unfed::Panic => Err(Left),
         Unfed::InputLost => {
             tracing::error!(batch = %job.item.id, "the input of a batch is missing from its store, or damaged");
-            journal.state.faults.push(input_lost());
+            journal.state.faults.push(Loss::Input.fault());
             Ok(())
         }
     }
-}
-
-fn input_lost() -> Fault {
-    let message = "the store has lost the input of this batch; lines without a result have not been billed";
-    Fault { code: INPUT_LOST.to_owned(), message: message.to_owned(), param: None, line: None }
 }
 
 /// The results for the next entry. They are few enough for one object, also in a slow store.
@@ -294,91 +281,6 @@ fn reason_to_stop(Journal { edge, job, state, is_overfull, .. }: &mut Journal<'_
     }
 }
 
-async fn finalize(journal: &mut Journal<'_>) -> Result<(), Left> {
-    let (edge, job) = (journal.edge, journal.job);
-    let new_id = |_| retention::new_id(edge, &job.store.region);
-    let ids = journal.state.files.get_or_insert_with(|| RESULTS.map(new_id)).clone();
-    journal.state.advance(Status::Finalizing, edge.clock.wall());
-    journal.commit(Vec::new()).await?;
-    let state = journal.state.clone();
-    let keep = retention::keep(edge, &job.item).ok_or(Left)?;
-    for ((id, results), mut lines) in ids.into_iter().zip(RESULTS).zip([state.completed, state.failed]) {
-        let file = Item { kind: Kind::File, id, ..Item::clone(&job.item) };
-        let expires = file.end(job.order.output_lifetime.map_or(keep, |lifetime| lifetime.min(keep)));
-        while lines > 0 {
-            let write = || async {
-                job.store.mark(&file, expires, job.order.revision).await?;
-                let mut upload = job.store.upload(&file.name(DATA)).await?;
-                let joined = join_parts(job, &state, results, lines, &mut upload).await;
-                let bytes = match upload.end(joined).await {
-                    Ok(bytes) => bytes,
-                    Err(Unjoined::Short(found)) => return Ok(Some(found)),
-                    Err(Unjoined::Store(unavailable)) => return Err(unavailable),
-                };
-                let (id, filename) = (file.id.clone(), file::name_of_results(&job.item.id, results));
-                // The results of a batch from an earlier release have no known owner either.
-                let key = job.order.arrival.as_ref().map(|_| job.order.key);
-                let about = File {
-                    id,
-                    filename,
-                    purpose: file::RESULTS_PURPOSE.to_owned(),
-                    bytes,
-                    expires,
-                    key,
-                    marked: Some((expires, job.order.revision)),
-                };
-                job.store.write_file(&file, about).await?;
-                job.store.note_added(&file.owner, Totals { bytes, ..Totals::one(Kind::File) });
-                Ok(None)
-            };
-            let Some(found) = journal.beside(retry_until_available(write)).await? else { break };
-            // An edge that was frozen finds the parts deleted. This commit fails then, so it cannot replace the whole file.
-            let message = format!("the store has lost {} lines of the {results} file", lines.abs_diff(found));
-            journal.state.faults.push(Fault {
-                code: "results_lost".to_owned(),
-                message,
-                param: None,
-                line: None,
-            });
-            journal.commit(Vec::new()).await?;
-            tracing::error!(batch = %job.item.id, found, lines, "results of a batch are missing from its store");
-            lines = found;
-        }
-    }
-    journal.state.advance(journal.state.ending(), edge.clock.wall());
-    journal.state.runner = None;
-    journal.commit(Vec::new()).await
-}
-
-/// Returns the length of the file, if that has all of its `lines`.
-async fn join_parts(
-    job: &Job,
-    state: &State,
-    results: &str,
-    lines: u32,
-    upload: &mut Upload<'_>,
-) -> Result<u64, Unjoined> {
-    let counts = |name: &str| {
-        let number = number_of_part(name).filter(|number| *number <= state.number);
-        number
-            .and_then(|number| Some(job.item.part(number, state.author_of(number)?, results)))
-            .is_some_and(|it| it == name)
-    };
-    let mut parts = job.store.list(&job.item.name(WORK)).await?;
-    parts.retain(|(name, _)| counts(name));
-    job.store.check_disk(parts.iter().map(|(_, size)| size).sum(), Writing::Admitted).await?;
-    let (mut found, mut bytes) = (0, 0);
-    for (name, size) in parts {
-        for range in chunks(size) {
-            let chunk = job.store.get_range(&name, range).await?.unwrap_or_default();
-            (found, bytes) = (found + memchr::memchr_iter(b'\n', &chunk).count(), bytes + chunk.len() as u64);
-            upload.write(&chunk).await?;
-        }
-    }
-    if found == lines as usize { Ok(bytes) } else { Err(Unjoined::Short(found as u32)) }
-}
-
-const INPUT_LOST: &str = "input_lost";
 const PART_BYTES_MAX: usize = 4 << 20;
 const TOLD_EACH: Duration = Duration::from_secs(10);
 const COMMIT_EACH: Duration = Duration::from_secs(1);

@@ -154,7 +154,13 @@ impl Watch {
         let edge = &jobs.edge;
         let is_open =
             !jobs.running.lock().contains_key(&item) && !edge.leaving.is_cancelled() && may_read(edge, &item);
-        let Some(state) = (if is_open { store.latest(&item).await.ok() } else { None }) else {
+        let note_damage = |error: &Unavailable| {
+            if error.is_damage {
+                store.damaged_jobs.insert(item.clone(), ());
+            }
+        };
+        let latest = if is_open { store.latest(&item).await.inspect_err(note_damage).ok() } else { None };
+        let Some(state) = latest else {
             self.seen.lock().remove(&item);
             return;
         };
@@ -175,8 +181,9 @@ impl Watch {
         if unchanged < silence + head_start || state.runner.is_some() && sabotage::is_off("takeovers") {
             return;
         }
-        match store.job(&item).await {
+        match store.job(&item).await.inspect_err(note_damage) {
             Ok(Some((order, latest))) if latest.number == state.number => {
+                store.damaged_jobs.invalidate(&item);
                 jobs.take(store.clone(), item, order, latest);
             }
             // The edge that was creating it has died.

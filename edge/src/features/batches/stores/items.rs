@@ -79,7 +79,22 @@ impl Store {
             number += if self.size(&job.entry(number + step)).await?.is_some() { step } else { 0 };
         }
         self.known_entries.insert(job.clone(), number);
-        Ok(self.read(job, &job.entry(number)).await?.unwrap_or_default())
+        Ok(self.entry(job, number).await?.unwrap_or_default())
+    }
+
+    /// Reads an entry. If it is damaged, the nearest intact one before it [stands in](State::in_place_of).
+    pub(crate) async fn entry(&self, job: &Item, number: u64) -> Result<Option<State>, Unavailable> {
+        let damage = match self.read(job, &job.entry(number)).await {
+            Err(damage @ Unavailable { is_damage: true, .. }) => damage,
+            read => return read,
+        };
+        for earlier in (1..number).rev().take(DAMAGED_ENTRIES_MAX) {
+            if let Some(state) = unless_damaged(self.read::<State>(job, &job.entry(earlier)).await)?.flatten()
+            {
+                return Ok(Some(state.in_place_of(number)));
+            }
+        }
+        if number == 1 { Ok(Some(State::default().in_place_of(number))) } else { Err(damage) }
     }
 
     /// The entries of a background response, in order: from the first that has this event or a later one, up to `latest`.
@@ -93,7 +108,7 @@ impl Store {
             let name = job.entry(number);
             self.read::<State>(job, &name)
                 .await?
-                .ok_or_else(|| Unavailable::new(format!("{name} is missing")))
+                .ok_or_else(|| Unavailable::damaged(format!("{name} is missing")))
         };
         let (mut first, mut end) =
             (if latest.events > event { 1 } else { latest.number + 1 }, latest.number + 1);
@@ -121,9 +136,12 @@ impl Store {
             }
             entry
         } else {
-            self.read(job, &name)
-                .await?
-                .ok_or_else(|| Unavailable::new(format!("{name} is still being written")))?
+            let found = match unless_damaged(self.read(job, &name).await)? {
+                Some(found) => found,
+                // It may have been a cancellation or a takeover, so no runner may take it for its own.
+                None => self.entry(job, number).await?.map(State::disowned),
+            };
+            found.ok_or_else(|| Unavailable::new(format!("{name} is still being written")))?
         };
         self.known_entries.insert(job.clone(), number);
         Ok(written)
@@ -148,14 +166,26 @@ impl Store {
     ) -> Result<Option<T>, Unavailable> {
         let Some(json) = self.get(name).await? else { return Ok(None) };
         let parsed = parse::read(&item.owner.tenant, &json, |json| serde_json::from_slice(json)).await;
+        // The parser's own words could quote a prompt.
         parsed
             .map(Some)
-            .map_err(|error| Unavailable { why: format!("{name} is damaged: {error}"), is_damage: true })
+            .map_err(|error| Unavailable::damaged(format!("{name} is damaged at column {}", error.column())))
     }
 }
 
 /// A little longer than the pause between two heartbeats.
 const RUNS_HERE_FOR: Duration = Duration::from_secs(4);
+
+/// How far back an intact entry is looked for. Each takes a request.
+const DAMAGED_ENTRIES_MAX: usize = 16;
+
+/// `None` for a damaged object, which no further try can read.
+pub(crate) fn unless_damaged<T>(read: Result<T, Unavailable>) -> Result<Option<T>, Unavailable> {
+    match read {
+        Err(Unavailable { is_damage: true, .. }) => Ok(None),
+        read => read.map(Some),
+    }
+}
 
 pub(super) fn below(directory: &str, owner: Option<&Owner>) -> String {
     owner.map_or_else(|| directory.to_owned(), |owner| format!("{directory}/{owner}"))

@@ -45,6 +45,8 @@ pub(crate) struct Store {
     pub(super) known_entries: Cache<Item, u64>,
     /// When this edge has last written an entry of each job that it runs.
     pub(super) written: Cache<Item, Instant>,
+    /// The jobs that this edge has lately found too damaged to run.
+    pub(crate) damaged_jobs: Cache<Item, ()>,
     /// When this edge last knew of a job here that can run.
     busy_at: Mutex<Option<Instant>>,
     /// Set while this edge sweeps it.
@@ -69,6 +71,10 @@ pub(crate) struct Unavailable {
 impl Unavailable {
     pub(crate) fn new(why: impl Into<String>) -> Self {
         Self { why: why.into(), is_damage: false }
+    }
+
+    pub(crate) fn damaged(why: String) -> Self {
+        Self { why, is_damage: true }
     }
 }
 
@@ -125,6 +131,7 @@ impl Store {
             objects: OnceCell::new(),
             bulk: Mutex::default(),
             written: Cache::new(KNOWN_JOBS_MAX),
+            damaged_jobs: Cache::builder().max_capacity(KNOWN_JOBS_MAX).time_to_live(DAMAGE_KEPT_FOR).build(),
             busy_at: Mutex::default(),
             swept: Mutex::default(),
             known_entries: Cache::new(KNOWN_JOBS_MAX),
@@ -499,6 +506,8 @@ const SHORT: Duration = Duration::from_secs(10);
 const LONG: Duration = Duration::from_secs(120);
 const LISTED_MAX: usize = 1_000_000;
 const KNOWN_JOBS_MAX: u64 = 10_000;
+/// Longer than the pause between two looks at a job.
+const DAMAGE_KEPT_FOR: Duration = Duration::from_secs(45);
 const ACCOUNT_KEPT_FOR: Duration = Duration::from_hours(24);
 const ACCOUNTS_MAX: u64 = 200_000;
 /// The names that a bucket lists, or deletes, with one request.
