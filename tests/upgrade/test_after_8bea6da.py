@@ -1,7 +1,8 @@
 """The features from cluster version 22 on, beside processes and a command line that know none of them."""
 
 import pytest
-from harness.batches import Batches, line
+from harness import eventually
+from harness.batches import Batches, line, tokens
 from harness.issuer import Issuer
 from harness.web import Json
 
@@ -81,3 +82,30 @@ def test_an_old_edge_shows_nobody_what_a_subject_has_stored_at_a_new_one(mixed: 
     client = Batches(new.address, secret)
     shared = client.until(client.create([line(1)])), client.call("POST", "responses", QUESTION)["id"]
     assert [seen(old, secret, shared), seen(new, ann, shared)] == [[True] * 3, [False] * 3]
+
+
+def test_new_edges_end_and_erase_the_jobs_that_an_old_one_has_begun(raised: MixedCluster) -> None:
+    old, new, _ = raised.edges
+    stores = raised.directory / "stores"
+    raised.new.run("region", "set", old.region, "--store", f"file://{stores}/former")
+    raised.new.run("tenant", "create", "corp", "--keep-files", "1d")
+    key = raised.new.new_key("corp")
+    at_old = Batches(old.address, key)
+    at_new = Batches(new.address, key)
+    raised.imitation.control(step=0.2, slots=8)
+    response = at_old.call("POST", "responses", QUESTION | {"background": True, "max_output_tokens": 400})["id"]
+    batch = at_old.create(map(line, range(400)))
+    eventually("it has stored results", lambda: at_new.completed(batch))
+    assert raised.new.json("batch", "show", batch)["edge"].startswith(old.region)
+    raised.replace([old], raised.new)
+    raised.new.run("region", "set", old.region, "--store", f"file://{stores}/current")
+    assert at_new.completed(batch) < 400
+    raised.imitation.control(step=0)
+    results = at_new.results(at_new.until(batch))
+    assert len(results) == 400
+    usage = eventually("the response has ended", lambda: at_new.call("GET", f"responses/{response}")["usage"], 120)
+    prompts, completions = tokens(results)
+    expected = [prompts + usage["input_tokens"], completions + usage["output_tokens"]]
+    eventually("the ledger equals the outputs", lambda: raised.new.billed("corp") == expected)
+    raised.new.run("tenant", "set", "corp", "--keep-files", "0", "--yes")
+    eventually("all of it is erased", lambda: {path.name for path in stores.rglob("*") if path.is_file() and "corp" in str(path)} == set())
