@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use types::admin::stores::{EdgeJobs, RunningJobs};
+use types::admin::stores::{EdgeJobs, FileOwner, RunningJobs};
 use types::destination::is_same_store;
 use types::intent::{
     Erasure, ErasureScope, FormerStore, Issuer, Operation, Policy, Region, Resource, ResourceId, RuleName,
@@ -123,7 +123,7 @@ impl Reviewed<'_> {
         let what =
             kinds_of_data(policy.keep_files_seconds.is_some(), policy.keep_responses_seconds.is_some())?;
         let name = &tenant.name;
-        if self.is_ordered(tenant) {
+        if self.is_ordered(tenant, ErasureScope::All) {
             None
         } else if self.has_orders() {
             let text = format!(
@@ -143,13 +143,17 @@ impl Reviewed<'_> {
         whose: &str,
         tenant: Option<&Tenant>,
     ) -> Option<(Effect, String)> {
-        let lost = |keep: fn(&Policy, &RegionName) -> Option<Duration>| {
+        let lost = |scope, keep: fn(&Policy, &RegionName) -> Option<Duration>| {
+            // The order has its own effect.
+            if self.has_orders() && tenant.is_some_and(|tenant| self.is_ordered(tenant, scope)) {
+                return Vec::new();
+            }
             let is_lost =
                 |it: &&Region| after.and_then(|after| keep(after, &it.name)) < keep(before, &it.name);
             Vec::from_iter(all::<Region>(self.known).map(|(region, _)| region).filter(is_lost))
         };
-        let files = lost(Policy::keeps_files_in);
-        let responses = lost(Policy::keeps_responses_in);
+        let files = lost(ErasureScope::Files, Policy::keeps_files_in);
+        let responses = lost(ErasureScope::Responses, Policy::keeps_responses_in);
         let what = kinds_of_data(!files.is_empty(), !responses.is_empty())?;
         let regions =
             BTreeMap::from_iter(files.iter().chain(&responses).map(|it| (&it.name, self.grace(it))));
@@ -164,9 +168,6 @@ impl Reviewed<'_> {
             format!("{which} {what} of {whose} in {}", crate::names::listed(&Vec::from_iter(regions.keys())));
         if !self.has_orders() {
             return Some((Effect::Erases, format!("this erases {data} at once, {UNTIL_RAISED}")));
-        }
-        if tenant.is_some_and(|tenant| self.is_ordered(tenant)) {
-            return None;
         }
         let grace = regions.values().copied().min()?;
         if grace.is_zero() {
@@ -199,9 +200,12 @@ impl Reviewed<'_> {
         (find(self.known, &id).is_some_and(has_rule) && !self.after(&id).is_some_and(has_rule)).then_some(id)
     }
 
-    fn is_ordered(&self, tenant: &Tenant) -> bool {
-        let is_order = |it: &&Operation| matches!(it, Operation::Put(Resource::Erasure(erasure)) if erasure.name.owner.tenant == tenant.name);
-        self.operations.iter().any(is_order)
+    fn is_ordered(&self, tenant: &Tenant, scope: ErasureScope) -> bool {
+        self.operations.iter().any(|operation| {
+            let Operation::Put(Resource::Erasure(erasure)) = operation else { return false };
+            erasure.name.owner.tenant == tenant.name
+                && [scope, ErasureScope::All].contains(&erasure.name.scope)
+        })
     }
 
     fn has_orders(&self) -> bool {
@@ -228,7 +232,7 @@ pub(crate) fn of_restore(
     edges: &[EdgeJobs],
 ) -> Vec<DataEffect> {
     let mut effects = Vec::new();
-    for owner in BTreeSet::from_iter(edges.iter().flat_map(|edge| &edge.owners)) {
+    for held @ FileOwner { owner, .. } in BTreeSet::from_iter(edges.iter().flat_map(|edge| &edge.owners)) {
         let by = ResourceId::Tenant(owner.tenant.clone());
         if restored.get(&by).is_none_or(|stored| stored.created_unix_ms != owner.created) {
             let data = format!("the files and batches of tenant {}, which the backup lacks", owner.tenant);
@@ -240,6 +244,17 @@ pub(crate) fn of_restore(
                 let text = format!("this hides {data}; create it again, and run `rhumb store adopt {owner}`");
                 DataEffect { effect: Effect::Hides, by, text }
             });
+        } else if keeps_less(restored, held) {
+            let name = &owner.tenant;
+            let (effect, fate) = if version < ClusterVersion::ORDERS_ERASURES {
+                (Effect::Erases, "erase them at once")
+            } else {
+                (Effect::Hides, "hide them, and erase them after the grace period")
+            };
+            let text = format!(
+                "the backup does not allow all files of tenant {name}, and new edges {fate}; set its `--keep-files` and `--regions` again"
+            );
+            effects.push(DataEffect { effect, by, text });
         }
     }
     let former = edges
@@ -265,6 +280,17 @@ pub(crate) fn of_restore(
     };
     effects.extend(cancellations(edges.iter().flat_map(|edge| &edge.running), lacked));
     effects
+}
+
+/// Whether a tenant keeps files for less time or in fewer regions than an edge knows.
+fn keeps_less(restored: &Resources, FileOwner { owner, keep_seconds, regions }: &FileOwner) -> bool {
+    let tenant = restored.get(&ResourceId::Tenant(owner.tenant.clone()));
+    let policy = tenant.and_then(|tenant| find::<Policy>(restored, &tenant.resource.granted_by()?));
+    let keep = Duration::from_secs((*keep_seconds).into());
+    all::<Region>(restored).any(|(Region { name, .. }, _)| {
+        let was_allowed = regions.as_ref().is_none_or(|regions| regions.contains(name));
+        was_allowed && policy.and_then(|policy| policy.keeps_files_in(name)) < Some(keep)
+    })
 }
 
 fn cancellations<'a>(

@@ -36,12 +36,15 @@ pub async fn stranded_by(cluster: &Cluster, plan: &Plan) -> Result<Stranded> {
 /// What the confirmation of a restore does to stored data, as far as edges respond.
 pub async fn effects_of_restore(cluster: &Cluster) -> Result<Vec<DataEffect>> {
     let edges = ask_for_jobs(cluster, "?intent=true").await;
-    let owners =
-        edges.iter().flat_map(|edge| edge.owners.iter().chain(edge.running.iter().map(|it| &it.owner)));
+    let owners = edges.iter().flat_map(|edge| {
+        edge.owners.iter().map(|it| &it.owner).chain(edge.running.iter().map(|it| &it.owner))
+    });
     let keys = edges.iter().flat_map(|edge| &edge.running).map(|jobs| ResourceId::Key(jobs.key));
     let ids = owners.map(|owner| ResourceId::Tenant(owner.tenant.clone())).chain(keys).collect();
     let mut restored = cluster.read(&[Kind::Region, Kind::FormerStore]).await?;
     read_more(cluster, &mut restored, ids).await?;
+    let policies = restored.values().filter_map(|stored| stored.resource.granted_by()).collect();
+    read_more(cluster, &mut restored, policies).await?;
     Ok(effects::of_restore(&restored, cluster_version::current(cluster).await?, &edges))
 }
 

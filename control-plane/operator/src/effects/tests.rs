@@ -83,11 +83,34 @@ fn a_restore_names_the_tenants_stores_and_keys_that_its_backup_lacks() {
     let restored = known(BEFORE);
     let kept = format!("acme.{}", restored[&"tenant/acme".parse().unwrap()].created_unix_ms.0);
     let running = [json!({"owner": kept, "key": "aaaaaaaaaaaaaaaa", "jobs": 1})];
-    let mut edge = json!({"owners": [kept, "new.9"], "stores": {"eu": "s3://new", "us": "s3://old"}, "running": running});
+    let owners = [&kept, "new.9"].map(|owner| json!({"owner": owner, "keep_seconds": 86_400}));
+    let mut edge =
+        json!({"owners": owners, "stores": {"eu": "s3://new", "us": "s3://old"}, "running": running});
     edge["former_stores"] = json!([{"region": "us", "replaced": 7, "url": "s3://between"}]);
     let edges = [from_value(edge).unwrap()];
     assert_eq!(of_restore(&restored, ClusterVersion::RUNS_BATCHES, &edges)[0].effect, Effect::Erases);
     let effects = of_restore(&restored, ClusterVersion::NEWEST, &edges);
     let causes = Vec::from_iter(effects.iter().map(|it| it.by.to_string()));
     assert_eq!(causes, ["tenant/new", "region/eu", "region/us", "key/aaaaaaaaaaaaaaaa"]);
+}
+
+#[test]
+fn a_restore_names_a_tenant_that_kept_more_than_its_backup_allows() {
+    let restored = known(&BEFORE.replace("= 86400", "= 86400\nregions = ['eu']"));
+    let owner = format!("acme.{}", restored[&"tenant/acme".parse().unwrap()].created_unix_ms.0);
+    for (seconds, regions, effects) in
+        [(86_400, json!(["eu"]), 0), (86_401, json!(["eu"]), 1), (3_600, json!(null), 1)]
+    {
+        let edge = json!({"owners": [{"owner": owner, "keep_seconds": seconds, "regions": regions}]});
+        assert_eq!(
+            of_restore(&restored, ClusterVersion::NEWEST, &[from_value(edge).unwrap()]).len(),
+            effects
+        );
+    }
+}
+
+#[test]
+fn an_order_about_responses_does_not_cover_the_loss_of_files() {
+    let written = "[[policy]]\nname = 'acme'\n[[erasure]]\nname = 'acme.1/responses/7'";
+    assert!(review(written, &[], ClusterVersion::NEWEST).iter().any(|(effect, _)| *effect == Effect::Hides));
 }

@@ -1,8 +1,8 @@
 //! What the tenant table says about stored data.
 
-use super::row::TenantRow;
 use super::{Rows, TenantTable};
 use client::{Changed, Event};
+use types::admin::stores::FileOwner;
 use types::intent::{Policy, Resource, ResourceId, Revision};
 use types::{Owner, RegionName, TenantName};
 
@@ -15,20 +15,26 @@ impl TenantTable {
         Some(self.rows.read().as_ref()?.tenants.get(tenant)?.owner())
     }
 
-    /// Those that a backup is most likely to lack.
-    pub(crate) fn newest_with_files(&self) -> Vec<Owner> {
+    /// The tenants that were changed last, which a backup is most likely to lack or to have in an older form.
+    pub(crate) fn newest_with_files(&self) -> Vec<FileOwner> {
         let rows = self.rows.read();
         let Some(rows) = rows.as_ref().filter(|rows| rows.keeping_policies > 0) else { return Vec::new() };
-        let keeping = rows
-            .tenants
-            .iter()
-            .filter(|it| rows.policy_of(it).flatten().is_some_and(|it| kept(&it).is_some()));
-        let mut owners = Vec::from_iter(keeping.map(TenantRow::owner));
-        if owners.len() > NEWEST_MAX {
-            owners.select_nth_unstable_by_key(NEWEST_MAX, |owner| std::cmp::Reverse(owner.created));
-            owners.truncate(NEWEST_MAX);
+        let mut keeping = Vec::from_iter(rows.tenants.iter().filter_map(|tenant| {
+            let policy = rows.policy_of(tenant)??;
+            Some((tenant, policy.keep_files_seconds?, policy))
+        }));
+        if keeping.len() > NEWEST_MAX {
+            keeping.select_nth_unstable_by_key(NEWEST_MAX, |(tenant, _, policy)| {
+                std::cmp::Reverse(tenant.last_revision(Some(policy)))
+            });
+            keeping.truncate(NEWEST_MAX);
         }
-        owners
+        let owners = keeping.into_iter().map(|(tenant, keep_seconds, policy)| FileOwner {
+            owner: tenant.owner(),
+            keep_seconds,
+            regions: policy.regions.clone(),
+        });
+        owners.collect()
     }
 
     /// The last change of a tenant or its policy. `None` if there is no such tenant.

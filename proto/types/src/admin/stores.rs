@@ -123,13 +123,22 @@ pub struct ErasureState {
 #[serde(default)]
 pub struct EdgeJobs {
     pub running: Vec<RunningJobs>,
-    /// Only with `?intent=true`: the newest tenants that keep files.
-    pub owners: Vec<Owner>,
+    /// Only with `?intent=true`: the tenants that keep files and were changed last.
+    pub owners: Vec<FileOwner>,
     /// Only with `?intent=true`: the store that each region names.
     pub stores: BTreeMap<RegionName, String>,
     /// Only with `?intent=true`.
     #[serde(default)]
     pub former_stores: Vec<FormerStore>,
+}
+
+/// For how long and where a tenant keeps files.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct FileOwner {
+    pub owner: Owner,
+    pub keep_seconds: u32,
+    /// `None`: in all regions.
+    pub regions: Option<Vec<RegionName>>,
 }
 
 /// The jobs of one key and rule.
