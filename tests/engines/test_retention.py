@@ -92,8 +92,9 @@ def test_a_former_store_is_known_until_it_is_empty_and_one_that_is_gone_can_be_f
     assert {one["id"]: content(api, one["id"]) for one in api.call("GET", "files")["data"]} == files
     assert "stay in" not in said(sandbox, "region", "set", "us-east", "--store", f"file://{sandbox.directory}/./c")
     sandbox.fails("is the current store", "store", "forget", "us-east", f"file://{sandbox.directory}/c", "--yes")
+    shutil.copytree(sandbox.directory / "a", sandbox.directory / "c", dirs_exist_ok=True)
     for file in [file for file, text in files.items() if text == b"a"]:
-        assert api.call("DELETE", f"files/{file}")["deleted"]
+        assert api.call("DELETE", f"files/{file}")["deleted"] and api.call("GET", f"files/{file}") == "not_found"
 
     def known():
         return sorted(store["url"].rsplit("/", 1)[1] for store in stores(sandbox)["stores"] if store["url"])

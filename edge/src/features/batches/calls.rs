@@ -209,6 +209,20 @@ impl<'a> Shelf<'a> {
         Located { store, item, .. }: &Located,
         marked: Option<(&[UnixMs], Revision)>,
     ) -> Result<(), Unavailable> {
+        // An operator may have copied a former store into the current one. One that fails must not stop all deletions.
+        for other in self.edge.stores.of_region(&store.region) {
+            if !Arc::ptr_eq(&other, store) && matches!(other.size(&item.head()).await, Ok(Some(_))) {
+                Self::remove_from(&other, item, marked).await?;
+            }
+        }
+        Self::remove_from(store, item, marked).await
+    }
+
+    async fn remove_from(
+        store: &Store,
+        item: &Item,
+        marked: Option<(&[UnixMs], Revision)>,
+    ) -> Result<(), Unavailable> {
         store.erase(item).await?;
         let mut markers = match marked {
             Some((all, revision)) => {
