@@ -89,7 +89,9 @@ def test_a_spent_budget_stays_spent_with_older_routes_and_with_damaged_debts(clu
     eventually("the price is saved", lambda: newest_routes() != free)
     eventually("the budget is spent", lambda: error(tenant.key) == "insufficient_quota")
     cluster.run("tenant", "set", tenant.name, "--budget-per-month", 50)
-    eventually("that is saved", lambda: str(50 * 10**9) in (data / "quota-drawn").read_text())
+    cluster.tenant(name="created-later")
+    eventually("the lower budget is saved", lambda: b"created-later" in max(data.glob("tenants/good-*.picture")).read_bytes())
+    eventually("what is spent is saved", lambda: str(50 * 10**9) in (data / "quota-drawn").read_text())
     home.kill("control-plane")
     # As after two crashes.
     newest_routes().with_suffix(".trials").write_text("2")
@@ -98,4 +100,4 @@ def test_a_spent_budget_stays_spent_with_older_routes_and_with_damaged_debts(clu
     assert error(tenant.key) == "insufficient_quota"
     (data / "quota-debts").write_text("[[")
     restart()
-    assert error(tenant.key) in ("insufficient_quota", "rate_limit_exceeded")
+    assert error(tenant.key) == "insufficient_quota"

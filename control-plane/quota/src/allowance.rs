@@ -15,12 +15,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use types::UnixMs;
 
-/// The allowances of one edge. The edge keeps the public fields on its disk.
+/// The allowances of one edge. The edge keeps `drawn` and `debts` on its disk.
 #[derive(Debug, Default)]
 pub struct Allowances {
     /// `None` until a voter has sent its whole list. Voters of earlier releases send none.
     pub drawn: Option<Arc<BTreeMap<LimitId, Drawn>>>,
     pub debts: BTreeMap<LimitId, Debt>,
+    /// True from a start with damaged debts until a voter's next list.
+    pub has_lost_debts: bool,
     /// The list of a new connection, which replaces `drawn` once it is complete.
     arriving: Option<BTreeMap<LimitId, Drawn>>,
 }
@@ -47,7 +49,14 @@ pub enum NoAllowance {
 
 impl Allowances {
     pub fn new(drawn: Option<BTreeMap<LimitId, Drawn>>, debts: BTreeMap<LimitId, Debt>) -> Self {
-        Self { drawn: drawn.map(Arc::new), debts, arriving: None }
+        Self { drawn: drawn.map(Arc::new), debts, has_lost_debts: false, arriving: None }
+    }
+
+    /// Whether it knows what is left of this allowance. Without its debts, it only knows that of a limit that is spent.
+    pub fn knows(&self, limit: &LimitId, spec: &LimitSpec) -> bool {
+        self.drawn
+            .as_ref()
+            .is_some_and(|drawn| !self.has_lost_debts || drawn::left(spec, drawn.get(limit)) <= 0)
     }
 
     pub fn receive(&mut self, DrawnPage { limits, is_first, is_last }: DrawnPage) {
@@ -61,6 +70,7 @@ impl Allowances {
         }
         if is_last && let Some(whole) = self.arriving.take() {
             self.drawn = Some(Arc::new(whole));
+            self.has_lost_debts = false;
         }
     }
 

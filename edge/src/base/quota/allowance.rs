@@ -55,17 +55,17 @@ impl SavedAllowances {
         let to_debt =
             |(limit, window, amount, since): DebtRow| (limit, Debt { window, amount, since, in_bucket: 0 });
         let owed = debts.load();
-        // Without its debts, the edge does not know what is left of its allowances.
         let is_damaged = owed.is_none() && debts.path.exists();
-        let state = Allowances::new(
-            drawn.load().filter(|_| !is_damaged).map(|rows| rows.into_iter().map(to_drawn).collect()),
+        let mut state = Allowances::new(
+            drawn.load().map(|rows| rows.into_iter().map(to_drawn).collect()),
             owed.into_iter().flatten().map(to_debt).collect(),
         );
+        state.has_lost_debts = is_damaged;
         Self { state: Mutex::new(state), drawn, debts }
     }
 
-    pub(super) fn are_known(&self) -> bool {
-        self.state.lock().drawn.is_some()
+    pub(super) fn knows(&self, tenant: &TenantName, charge: &Charge) -> bool {
+        self.state.lock().knows(&limit_of(tenant, charge), &charge.spec)
     }
 
     pub(super) fn receive(&self, page: DrawnPage) {
@@ -145,7 +145,7 @@ impl Spent {
     }
 
     pub(super) fn take(&mut self, charge: Charge, at: Conditions) -> Result<(), Box<OverLimit>> {
-        let limit = (&self.limit_of(&charge), &charge.spec);
+        let limit = (&limit_of(&self.tenant, &charge), &charge.spec);
         let taken = self.allowances.state.lock().take(
             limit,
             (charge.need, charge.least),
@@ -172,14 +172,19 @@ impl Spent {
         for charge in std::mem::take(&mut self.charges) {
             let Kind::Period { window } = charge.spec.kind else { continue };
             let amounts = (charge.need, charge.used(used));
-            self.allowances.state.lock().settle(&self.limit_of(&charge), window, amounts, self.arrived);
+            self.allowances.state.lock().settle(
+                &limit_of(&self.tenant, &charge),
+                window,
+                amounts,
+                self.arrived,
+            );
             self.allowances.debts.is_outdated.store(true, Relaxed);
         }
     }
+}
 
-    fn limit_of(&self, Charge { scope: (subject, limit), .. }: &Charge) -> LimitId {
-        LimitId { tenant: self.tenant.clone(), subject: subject.clone(), limit: *limit }
-    }
+fn limit_of(tenant: &TenantName, Charge { scope: (subject, limit), .. }: &Charge) -> LimitId {
+    LimitId { tenant: tenant.clone(), subject: subject.clone(), limit: *limit }
 }
 
 impl Drop for Spent {

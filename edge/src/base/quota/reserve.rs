@@ -128,15 +128,17 @@ impl Pending<'_> {
     /// Takes the days and months for which this edge has too little credit from its allowances instead.
     fn use_allowances(&mut self, conditions: Conditions) -> Result<(), Box<OverLimit>> {
         let Self { quotas, clock, claim, of_allowances, .. } = self;
-        if claim.fails_open || !quotas.allowances.are_known() {
+        if claim.fails_open {
             return Ok(());
         }
-        let quota = claim.quota;
+        let Claim { quota, tenant, .. } = *claim;
         let lacks_credit = |charge: &mut Charge| {
             let has_credit =
                 |bucket: &Bucket| bucket.spec.kind == charge.spec.kind && bucket.local.level() >= charge.need;
             let can_fit = charge.spec.is_period() && charge.need <= charge.spec.capacity;
-            can_fit && !quota.buckets().get(&charge.scope).is_some_and(|bucket| has_credit(bucket))
+            can_fit
+                && quotas.allowances.knows(tenant, charge)
+                && !quota.buckets().get(&charge.scope).is_some_and(|bucket| has_credit(bucket))
         };
         for charge in claim.charges.extract_if(.., lacks_credit) {
             let new = || Box::new(Spent::none(quotas.allowances.clone(), claim.tenant.clone(), clock.wall()));
