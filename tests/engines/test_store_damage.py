@@ -83,7 +83,7 @@ def test_a_damaged_job_ends_with_an_exact_bill_or_is_a_finding(cluster: Cluster)
     [order] = objects(stuck, "order")
     intact = order.read_bytes()
     for job, pattern in zip([stuck, lost, *responses], ["order", "log/????????", "log/????????", "log/00000003", "work/input"]):
-        objects(job, pattern)[-1].write_bytes(b"{")
+        objects(job, pattern)[-1].write_bytes(b"{}" if job == lost else b"{")
     cluster.hosts["c1"].start("edge")
 
     eventually("it is a finding", lambda: [it["subject"] for it in cluster.status()["findings"] if it["kind"] == "damaged-job"] == [stuck])

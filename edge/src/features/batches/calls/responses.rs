@@ -203,13 +203,12 @@ impl Shelf<'_> {
         located @ Located { store, item, .. }: &Located,
         number: u64,
     ) -> Result<State, Refusal> {
-        let name = item.entry(number + 1);
         let began = Instant::now();
         let mut checked = began;
         loop {
             let is_last = store.is_last_entry(item, number);
             if !is_last {
-                match store.read(item, &name).await {
+                match store.read_entry(item, number + 1).await {
                     Ok(Some(entry)) => return Ok(entry),
                     Err(damage @ Unavailable { is_damage: true, .. }) => return Err(damage.into()),
                     Ok(None) | Err(_) => {}

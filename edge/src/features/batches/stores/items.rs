@@ -84,17 +84,27 @@ impl Store {
 
     /// Reads an entry. If it is damaged, the nearest intact one before it [stands in](State::in_place_of).
     pub(crate) async fn entry(&self, job: &Item, number: u64) -> Result<Option<State>, Unavailable> {
-        let damage = match self.read(job, &job.entry(number)).await {
+        let damage = match self.read_entry(job, number).await {
             Err(damage @ Unavailable { is_damage: true, .. }) => damage,
             read => return read,
         };
         for earlier in (1..number).rev().take(DAMAGED_ENTRIES_MAX) {
-            if let Some(state) = unless_damaged(self.read::<State>(job, &job.entry(earlier)).await)?.flatten()
-            {
+            if let Some(state) = unless_damaged(self.read_entry(job, earlier).await)?.flatten() {
                 return Ok(Some(state.in_place_of(number)));
             }
         }
         if number == 1 { Ok(Some(State::default().in_place_of(number))) } else { Err(damage) }
+    }
+
+    /// Reads an entry as it is stored. All of its fields have defaults, so only its number shows that it is one.
+    pub(crate) async fn read_entry(&self, job: &Item, number: u64) -> Result<Option<State>, Unavailable> {
+        let name = job.entry(number);
+        match self.read::<State>(job, &name).await? {
+            Some(other) if other.number != number => {
+                Err(Unavailable::damaged(format!("{name} is damaged: it has another number")))
+            }
+            entry => Ok(entry),
+        }
     }
 
     /// The entries of a background response, in order: from the first that has this event or a later one, up to `latest`.
@@ -106,7 +116,7 @@ impl Store {
     ) -> Result<impl Stream<Item = Result<State, Unavailable>> + use<'a>, Unavailable> {
         let read = move |number| async move {
             let name = job.entry(number);
-            self.read::<State>(job, &name)
+            self.read_entry(job, number)
                 .await?
                 .ok_or_else(|| Unavailable::damaged(format!("{name} is missing")))
         };
@@ -136,7 +146,7 @@ impl Store {
             }
             entry
         } else {
-            let found = match unless_damaged(self.read(job, &name).await)? {
+            let found = match unless_damaged(self.read_entry(job, number).await)? {
                 Some(found) => found,
                 // It may have been a cancellation or a takeover, so no runner may take it for its own.
                 None => self.entry(job, number).await?.map(State::disowned),

@@ -195,8 +195,12 @@ impl Store {
     /// body that could tell it from a missing object.
     pub(crate) async fn checked_size(&self, name: &str) -> Result<Option<u64>, Unavailable> {
         let size = self.size(name).await?;
-        if size.is_none() {
-            self.get(PROBE).await?;
+        if size.is_none() && self.get_range(name, 0..1).await?.is_some() {
+            return self
+                .size(name)
+                .await?
+                .map(Some)
+                .ok_or_else(|| Unavailable::new(format!("{name} comes and goes")));
         }
         Ok(size)
     }
