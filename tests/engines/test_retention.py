@@ -3,12 +3,13 @@
 import itertools
 import random
 import shutil
+import subprocess
 from argparse import Namespace
 from pathlib import Path
 
 import pytest
 from harness import Cluster, Sandbox, eventually, throughout
-from harness.batches import Batches
+from harness.batches import Batches, customer, line, tokens
 
 
 def stores(rhumb):
@@ -106,6 +107,21 @@ def test_a_former_store_is_known_until_it_is_empty_and_one_that_is_gone_can_be_f
     assert len(api.call("GET", "files")["data"]) == 1
     sandbox.run("store", "forget", "us-east", f"file://{gone}", "--yes")
     eventually("its edge no longer reports it", lambda: known() == ["c"])
+
+
+def test_a_batch_whose_store_is_copied_runs_once(sandbox: Sandbox) -> None:
+    sandbox.offer({"m": [sandbox.engine(step=0.02, slots=4).address]})
+    sandbox.run("region", "set", "us-east", "--store", f"file://{sandbox.directory}/a")
+    tenant, api = customer(sandbox)
+    batch = api.create(map(line, range(200)))
+    eventually("it has stored results", lambda: api.completed(batch))
+    # Files come and go meanwhile.
+    subprocess.run(["cp", "--recursive", "a", "b"], cwd=sandbox.directory, check=False)
+    sandbox.run("region", "set", "us-east", "--store", f"file://{sandbox.directory}/b")
+    results = api.results(ended := api.until(batch))
+    assert len(results) == 200 and api.call("GET", "batches")["data"] == [ended]
+    eventually("the ledger equals the output", lambda: sandbox.billed(tenant) == tokens(results))
+    throughout("no edge takes the copy over", lambda: sandbox.billed(tenant) == tokens(results), 16)
 
 
 def test_whatever_operators_do_by_mistake_can_be_undone(cluster: Cluster, options: Namespace) -> None:

@@ -139,13 +139,19 @@ impl<'a> Shelf<'a> {
                 let item = Item { owner: owner.clone(), subject: self.subject, kind, id: id.clone() };
                 let Some(located) = self.place(store, item) else { return Ok(None) };
                 match self.find(located, is_only_place && failure.is_none()).await {
-                    Ok(Some(found)) => return Ok((!self.is_erased(&found).await?).then_some(found)),
+                    Ok(Some(found)) if self.is_erased(&found).await? => return Ok(None),
+                    Ok(Some(found)) => return Ok(Some(self.at_home(found).await?)),
                     Ok(None) => {}
                     Err(unavailable) => failure = Some(unavailable),
                 }
             }
         }
         failure.map_or(Ok(None), |unavailable| Err(unavailable.into()))
+    }
+
+    /// The same item in the store whose copy of it counts.
+    async fn at_home(&self, found: Located) -> Result<Located, Unavailable> {
+        Ok(Located { store: self.edge.stores.home_of(&found.item, &found.store).await?, ..found })
     }
 
     /// Looks on the caller's own shelf, and then on the tenant's. In the only place, the next read shows whether it exists.

@@ -4,6 +4,7 @@
 //! them, and [`account`] bounds each tenant.
 
 pub(crate) mod account;
+mod copies;
 pub(crate) mod erase;
 pub(crate) mod index;
 pub(crate) mod items;
@@ -209,6 +210,11 @@ impl Stores {
         let mut stores = self.table.lock().stores.get(region).cloned().unwrap_or_default();
         stores.retain(|store| store.exists());
         stores
+    }
+
+    /// The store that counts for an item which was found in this one. It is another if that has a [copy](copies).
+    pub(crate) async fn home_of(&self, item: &Item, found: &Arc<Store>) -> Result<Arc<Store>, Unavailable> {
+        copies::furthest(&self.of_region(&found.region), found, item).await
     }
 
     /// The store for the new items of a region. `Ok(None)` if there is no such region.

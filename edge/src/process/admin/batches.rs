@@ -6,11 +6,12 @@ use crate::features::batches::stores::store::{AT_ONCE, Store, Unavailable};
 use batch::names::{INDEX, Item, Kind};
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
+use std::sync::Arc;
 use std::time::Duration;
 use types::admin::batches::{Batches, Selection};
 
 pub(super) async fn page(edge: &Edge, selection: &Selection) -> Batches {
-    let read = |store: std::sync::Arc<Store>| async move {
+    let read = |store: Arc<Store>| async move {
         let late = || Unavailable::new(format!("the store of {} has not responded in time", store.region));
         tokio::time::timeout(READ_MAX, in_store(edge, &store, selection))
             .await
@@ -31,7 +32,7 @@ pub(super) async fn page(edge: &Edge, selection: &Selection) -> Batches {
 
 async fn in_store(
     edge: &Edge,
-    store: &Store,
+    store: &Arc<Store>,
     Selection { tenant, id }: &Selection,
 ) -> Result<Batches, Unavailable> {
     let mut jobs = match tenant {
@@ -58,7 +59,7 @@ async fn in_store(
     jobs.sort_by(|a, b| b.id.cmp(&a.id));
     jobs.truncate(LISTED_MAX);
     let read = |job: Item| async move {
-        let found = store.job(&job).await?;
+        let found = edge.stores.home_of(&job, store).await?.job(&job).await?;
         let mut batch = found.map(|(order, state)| order.for_operator(job.owner.tenant.clone(), state));
         if let Some(why) = batch.as_mut().and_then(|batch| batch.waits_for.as_mut())
             && retention::keep(edge, &job).is_none()

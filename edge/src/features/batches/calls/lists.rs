@@ -42,11 +42,13 @@ impl Shelf<'_> {
         mut page: Page,
         show: impl Fn(Located) -> Shown<'s> + Sync,
     ) -> Result<Value, Refusal> {
+        let show = &show;
+        let show = move |found: Located| async move { show(self.at_home(found).await?).await };
         let mut items = Vec::new();
         while items.len() <= page.limit {
             let (candidates, frontier) = self.candidates(kind, &page).await?;
             let at_once = AT_ONCE.min(page.limit + 1);
-            let mut shown = stream::iter(candidates).map(&show).buffered(at_once);
+            let mut shown = stream::iter(candidates).map(show).buffered(at_once);
             while items.len() <= page.limit
                 && let Some(item) = shown.next().await
             {

@@ -184,7 +184,9 @@ impl Watch {
         match store.job(&item).await.inspect_err(note_damage) {
             Ok(Some((order, latest))) if latest.number == state.number => {
                 store.damaged_jobs.invalidate(&item);
-                jobs.take(store.clone(), item, order, latest);
+                if edge.stores.home_of(&item, store).await.is_ok_and(|home| Arc::ptr_eq(&home, store)) {
+                    jobs.take(store.clone(), item, order, latest);
+                }
             }
             // The edge that was creating it has died.
             Ok(None) if item.id.created() + CREATION_MAX < retention::clocks(edge).earlier => {

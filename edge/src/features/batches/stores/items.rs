@@ -69,7 +69,7 @@ impl Store {
     }
 
     /// Entries have no gaps, so a search finds the last one in far fewer requests than a list would take.
-    pub(crate) async fn latest(&self, job: &Item) -> Result<State, Unavailable> {
+    pub(super) async fn count_entries(&self, job: &Item) -> Result<u64, Unavailable> {
         let (mut number, mut step) = (self.known_entries.get(job).unwrap_or(0), 1);
         while self.size(&job.entry(number + step)).await?.is_some() {
             (number, step) = (number + step, step * 2);
@@ -79,6 +79,11 @@ impl Store {
             number += if self.size(&job.entry(number + step)).await?.is_some() { step } else { 0 };
         }
         self.known_entries.insert(job.clone(), number);
+        Ok(number)
+    }
+
+    pub(crate) async fn latest(&self, job: &Item) -> Result<State, Unavailable> {
+        let number = self.count_entries(job).await?;
         Ok(self.entry(job, number).await?.unwrap_or_default())
     }
 
