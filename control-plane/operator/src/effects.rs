@@ -93,7 +93,7 @@ impl Reviewed<'_> {
     fn of_region(&self, before: &Region) -> Option<(Effect, String)> {
         let Region { name, store, .. } = before;
         let after = self.after::<Region>(&ResourceId::Region(name.clone()));
-        if is_same_store(store.as_deref(), after.and_then(|after| after.store.as_deref())) {
+        if after.is_some_and(|after| is_same_store(store.as_deref(), after.store.as_deref())) {
             return None;
         }
         let store = named(store);
@@ -111,7 +111,7 @@ impl Reviewed<'_> {
             None => (
                 Effect::Hides,
                 format!(
-                    "this hides the files and batches of {name}, and erases them in {}",
+                    "this hides any files and batches of {name}, and erases them in {}",
                     span(Region::GRACE)
                 ),
             ),

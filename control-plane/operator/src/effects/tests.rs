@@ -61,6 +61,7 @@ fn each_way_to_lose_data_is_named() {
         ),
         (other_store, None, Effect::Leaves, "stay in s3://old"),
         (String::new(), Some("region/us"), Effect::Hides, "erases them in 3 days"),
+        (String::new(), Some("region/eu"), Effect::Hides, "any files and batches of eu"),
         (String::new(), Some("tenant/acme"), Effect::Hides, "until they expire"),
         (String::new(), Some("key/aaaaaaaaaaaaaaaa"), Effect::Cancels, "cancels 2 batches"),
         (policy("[[erasure]]\nname = 'acme.1/files/7'"), None, Effect::Erases, "cannot be undone"),
