@@ -70,7 +70,7 @@ fn failing(StoreState { region, url, is_former, content, .. }: &StoreState) -> O
     Some(Finding::warning(problem, next).about("store", format!("{region} {url}")).in_region(region))
 }
 
-/// Three times what the largest tenant takes.
+/// Far longer than the largest tenant takes.
 const LATE_AFTER: Duration = Duration::from_mins(15);
 
 #[cfg(test)]
