@@ -27,7 +27,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     seed = os.environ.setdefault("RHUMB_TEST_SEED", str(random.randrange(10**6)))
     add("--seed", type=int, default=seed, help="repeats the chunks of the strict servers")
     add("--row", default="", help="only the dialects whose name contains this")
-    add("--costly-mib", type=int, default=4, help="the size of the costliest requests in the table of ways in; at most 15, since some have two texts")
+    add("--costly-mib", type=int, default=4, help="the size of the costliest requests in the table of ways in; at most 31")
     add("--streams", type=int, default=40, help="streams in all, while engines are killed or stopped")
     add("--at-once", type=int, default=8, help="how many of them run concurrently")
     add("--kills", type=int, default=1, help="how often an engine is killed or stopped")

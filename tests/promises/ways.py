@@ -167,6 +167,8 @@ class Get(Way):
 
 
 class ContinuedResponse(Way):
+    # Both texts must fit into one body.
+    text_bytes_max = 15 << 20
     bill = (2, 14, 6)
     needs_owner = True
 

@@ -55,7 +55,7 @@ impl<'a> Input<'a> {
         loop {
             if let Some(Line { number, text }) = self.splitter.next_line() {
                 let is_too_long = text.is_none();
-                let text = Bytes::copy_from_slice(text.unwrap_or_default());
+                let text = copy_in_turns(text.unwrap_or_default()).await;
                 let read = move |text: &[u8]| read(Line { number, text: (!is_too_long).then_some(text) });
                 return Ok(Some(parse::read(self.tenant, &text, read).await));
             }
@@ -66,11 +66,22 @@ impl<'a> Input<'a> {
                 self.splitter.finish();
             } else if self.make_room((end - start) as usize).await {
                 let chunk = retry_until_available(|| self.store.get_range(&self.name, start..end)).await;
-                self.splitter.push(&chunk.ok_or(InputLost)?);
+                self.push(chunk.ok_or(InputLost)?).await;
                 self.offset = Some(end);
                 self.chunk_bytes = CHUNK_BYTES.min(4 * self.chunk_bytes);
             }
         }
+    }
+
+    /// Adds a chunk. That may move a long line to a larger buffer.
+    async fn push(&mut self, chunk: Bytes) {
+        let mut splitter = std::mem::take(&mut self.splitter);
+        let bytes = splitter.unread_bytes();
+        let push = move || {
+            splitter.push(&chunk);
+            splitter
+        };
+        self.splitter = parse::work(self.tenant, bytes, push).await;
     }
 
     /// Frees what it has read ahead, unless that is little.
@@ -104,6 +115,16 @@ impl<'a> Input<'a> {
         }
         false
     }
+}
+
+/// Copies a line, and lets other requests run meanwhile if it is long.
+async fn copy_in_turns(line: &[u8]) -> Bytes {
+    let mut copy = Vec::with_capacity(line.len());
+    for piece in line.chunks(CHUNK_BYTES as usize) {
+        copy.extend_from_slice(piece);
+        parse::yield_unless_quick(piece.len()).await;
+    }
+    copy.into()
 }
 
 const FIRST_CHUNK_BYTES: u64 = SMALL_BYTES as u64 / 2;
