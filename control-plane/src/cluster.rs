@@ -8,12 +8,10 @@ use crate::edges::Edges;
 use crate::renew::Renew;
 use client::{Dialer, Operator};
 use futures_util::future::join_all;
-use identity::Role;
 use metering::Ledger;
 use raft::{Raft, Unavailable};
 use state::State;
 use tracing::info;
-use types::access::Holder;
 use types::{ClusterVersion, NodeKey};
 
 #[derive(Clone)]
@@ -57,12 +55,11 @@ impl Cluster {
         let hour = u32::try_from(raft::now().0 / MS_AN_HOUR).unwrap_or(u32::MAX);
         let mut edges = self.edges.status(self.metering.state().logs().iter(), hour);
         let state = self.raft.state();
-        // Groups lose edges all the time. The removal of a host always revokes its voter.
+        // Groups lose edges all the time.
         edges.retain(|it| {
-            let host = NodeKey { region: it.edge.region.clone(), node: it.edge.name.clone() };
-            let revoked = state.access().trust().map(|trust| &trust.revoked);
-            state.access().host(&host).is_some()
-                || !revoked.is_some_and(|it| it.contains_key(&Holder::Process(Role::ControlPlane, host)))
+            !state
+                .access()
+                .is_removed(&NodeKey { region: it.edge.region.clone(), node: it.edge.name.clone() })
         });
         edges
     }

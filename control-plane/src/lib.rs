@@ -256,7 +256,7 @@ async fn serve(prepared: Prepared, api: Option<Api>, shutdown: CancellationToken
     let boards = Arc::new(Boards::default());
     let history = History::open(raft.clone(), boards.clone(), &config.data).await;
     let fleet = Fleet::new(raft.clone(), boards.clone(), history.clone());
-    let signal = Signal::new(access_control.clone(), boards, metrics.clone(), stop.clone());
+    let signal = Signal::new(access_control.clone(), boards.clone(), metrics.clone(), stop.clone());
     let edges = Edges::default();
     let watch = WatchService::new(
         raft.clone(),
@@ -266,8 +266,15 @@ async fn serve(prepared: Prepared, api: Option<Api>, shutdown: CancellationToken
         tasks.clone(),
         stop.clone(),
     );
-    let quota =
-        Quota::new(raft.clone(), metering.clone(), config.region.clone(), metrics.clone(), &tasks, &stop);
+    let quota = Quota::new(
+        raft.clone(),
+        metering.clone(),
+        config.region.clone(),
+        config.data.clone(),
+        metrics.clone(),
+        &tasks,
+        &stop,
+    );
     let renew = Renew::new(authority.clone(), config.authority.clone(), config.certificate_life);
     let backups = Backups::new(raft.clone(), metering.clone(), renew.clone());
     let cluster_calls = Cluster {
@@ -387,7 +394,7 @@ async fn serve(prepared: Prepared, api: Option<Api>, shutdown: CancellationToken
     tasks.spawn(process.attend(dialer.clone(), attended, stop.clone()));
     tasks.spawn(fleet.keep_recording(signal.clone(), stop.clone()));
     tasks.spawn(signal.publish());
-    tasks.spawn(quota.run(dialer.clone()));
+    tasks.spawn(quota.run(dialer.clone(), boards));
     tasks.spawn(keep_renewed(signer, identity, config.identity.clone(), stop.clone()));
     info!(region = %config.region, name = %config.name, id = config.id, listen = %config.listen, "voter started");
     daemon::systemd::ready();

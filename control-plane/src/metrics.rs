@@ -50,6 +50,7 @@ pub(crate) struct Metrics {
     pub(crate) kept_responses_evicted: IntCounter,
     pub(crate) quota_limits: IntGauge,
     pub(crate) quota_customers: IntGauge,
+    pub(crate) quota_reserved_millionths: IntGauge,
     pub(crate) connections: IntGauge,
     connections_refused: IntCounterVec,
     pub(crate) job_failures: IntCounterVec,
@@ -212,6 +213,10 @@ impl Metrics {
             ),
             quota_limits: gauge("quota_limits", "Limits for which this voter tracks credit."),
             quota_customers: gauge("quota_customers", "Edges that get quota credit from this voter."),
+            quota_reserved_millionths: gauge(
+                "quota_reserved_millionths",
+                "The part of budgets and daily limits that is left for this voter's silent edges.",
+            ),
             connections: gauge("connections", "Open connections."),
             api_responses: counters(
                 "api_responses_total",

@@ -5,21 +5,25 @@
 //! - [`connections`]: an allocator and the clients that are connected to it.
 //! - [`central`]: the central allocator's life, and what it draws from the ledger.
 //! - [`drawn`]: what edges are told of the ledger, for when they are alone.
+//! - [`holders`]: the edges that may be alone with a share from this voter.
 //! - [`parent`]: asks the leader for the credit that this voter lacks.
 //! - [`specs`]: the limits as operators configured them.
 //!
-//! Nothing is stored. An allocator opens empty, and the leader's ends with its leadership. Only small limits outlast
+//! No credit is stored. An allocator opens empty, and the leader's ends with its leadership. Only small limits outlast
 //! it, in the memory of the voters.
 
 mod central;
 mod connections;
 mod drawn;
+mod holders;
 mod parent;
 mod service;
 mod specs;
 
+use crate::board::Boards;
 use crate::metrics::Metrics;
 use ::quota::drawn::DrawnList;
+use ::quota::holders::Holders;
 use ::quota::{Allocator, ClientId, Issuer, Shares};
 use central::Central;
 use client::Dialer;
@@ -30,6 +34,7 @@ use proto::v1::quota_server::QuotaServer;
 use raft::Raft;
 use state::State;
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
@@ -49,6 +54,7 @@ struct Shared {
     /// The group whose leader has the central allocator.
     metering: Raft<Ledger>,
     region: RegionName,
+    data: PathBuf,
     opened: Instant,
     allocators: Mutex<Allocators>,
     drawn: Mutex<DrawnList>,
@@ -74,6 +80,7 @@ struct Allocators {
     /// The central allocator, for voters, while this voter leads.
     central: Option<Central>,
     shares: Shares,
+    holders: Holders,
 }
 
 impl Quota {
@@ -81,6 +88,7 @@ impl Quota {
         intent: Raft<State>,
         metering: Raft<Ledger>,
         region: RegionName,
+        data: PathBuf,
         metrics: Arc<Metrics>,
         tasks: &TaskTracker,
         stop: &CancellationToken,
@@ -97,7 +105,9 @@ impl Quota {
                 serves_edges: false,
                 central: None,
                 shares: Shares::for_voter(voters),
+                holders: holders::load(&data),
             }),
+            data,
             drawn: Mutex::default(),
             needs_credit: Notify::new(),
             needs_draw: Notify::new(),
@@ -114,7 +124,7 @@ impl Quota {
     }
 
     /// Runs the allocators, and asks the leader for credit, until cancelled.
-    pub(crate) async fn run(self, dialer: Dialer) {
+    pub(crate) async fn run(self, dialer: Dialer, boards: Arc<Boards>) {
         let stop = self.0.stop.clone();
         let running = async {
             tokio::join!(
@@ -123,7 +133,8 @@ impl Quota {
                 self.draw(),
                 self.follow(&dialer),
                 self.follow_voters(),
-                self.list_drawn()
+                self.list_drawn(),
+                self.keep_holders(&boards)
             );
         };
         stop.run_until_cancelled(running).await;
@@ -134,7 +145,7 @@ impl Quota {
         loop {
             let _ = tokio::time::timeout(pause, self.0.needs_tick.notified()).await;
             let mut allocators = self.allocators();
-            let Allocators { own, serves_edges, central, shares } = &mut *allocators;
+            let Allocators { own, serves_edges, central, shares, .. } = &mut *allocators;
             let withheld = shares.withheld_millionths(self.0.opened.elapsed());
             let now = own.now();
             own.allocator.withhold(withheld, now);

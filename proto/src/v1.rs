@@ -3940,6 +3940,9 @@ pub struct QuotaAsks {
     /// Only from a voter: the shares of its edges that it does not hear, in millionths of a limit.
     #[prost(uint32, tag = "8")]
     pub silent_millionths: u32,
+    /// For how long the first of those has been silent.
+    #[prost(uint32, tag = "9")]
+    pub silent_ms: u32,
 }
 /// An allocator's response for one limit.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

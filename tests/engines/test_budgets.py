@@ -2,10 +2,12 @@
 
 import itertools
 import json
+import time
 
 import pytest
-from harness import Cluster, ask, eventually
+from harness import Cluster, ask, eventually, throughout
 from harness.servers import Stage, stream
+from harness.web import metric
 
 BUDGET = 1_000
 # Each request costs its ten tokens.
@@ -39,6 +41,7 @@ def test_edges_that_are_alone_spend_their_shares_of_what_was_left_once_and_pay_a
     cluster.run("tenant", "set", daily.name, "--tokens-per-day", 50)
     for host in home, other:
         eventually("the edge has saved what is spent", lambda: saved(host, "quota-drawn") == {spent.name: 50 * 10**9, daily.name: 50 * 10**6})
+        eventually("it has its share", lambda: (host.root / "var/lib/rhumb/edge/data/quota-share").read_text() == "250000 1")
     home.kill("control-plane")
 
     for host in home, other:
@@ -58,8 +61,13 @@ def test_edges_that_are_alone_spend_their_shares_of_what_was_left_once_and_pay_a
     for host in home, other:
         eventually("the debt is paid", lambda: not saved(host, "quota-debts"))
     rest = 0
-    while error(home, fresh) != "insufficient_quota":
+
+    def is_used_up():
+        nonlocal rest
         rest += flood(home, fresh)
+        return error(home, fresh) == "insufficient_quota" and sum(cluster.billed(fresh.name)) >= 0.97 * BUDGET
+
+    eventually("the rest is spent", is_used_up)
     eventually("the ledger has it all", lambda: sum(cluster.billed(fresh.name)) >= sum(alone) + rest)
     assert 0.97 * BUDGET <= sum(cluster.billed(fresh.name)) <= BUDGET
 
@@ -101,3 +109,43 @@ def test_a_spent_budget_stays_spent_with_older_routes_and_with_damaged_debts(clu
     (data / "quota-debts").write_text("[[")
     restart()
     assert error(tenant.key) == "insufficient_quota"
+
+
+@pytest.mark.short
+def test_a_silent_edge_keeps_its_share_over_restarts_of_its_voter_until_its_host_is_removed(cluster: Cluster) -> None:
+    server = cluster.enter_context(Stage(generate=lambda _: (200, stream({"content": "Hi"}, usage=USAGE))))
+    cluster.until_server(cluster.add(server.address, "--region", "us-east"), state="serving")
+    cluster.run("model", "price", "m", "--input", 10**6, "--output", 10**6)
+    home = cluster.hosts["c1"]
+    other = cluster.join("e2", "us-east", "edge")
+    other.configure("edge", listen=f"{other.address}:8080")
+    other.start("edge")
+    tenant = cluster.tenant("--budget-per-month", BUDGET)
+    spent = 0
+
+    def saved():
+        rows = json.loads((home.root / "var/lib/rhumb/control-plane/data/quota-shares").read_text())
+        return {edge: (millionths, since and time.time() - since / 1000 > 5) for edge, millionths, since in rows}.get("us-east/e2")
+
+    def is_used_up():
+        nonlocal spent
+        while not (error := ask(cluster.edge, {"max_tokens": 3, "messages": [{"role": "user", "content": "a"}]}, tenant.key).error):
+            spent += 10
+        return error == "insufficient_quota"
+
+    def restart_voter():
+        home.kill("control-plane")
+        home.start("control-plane")
+        eventually("the voter has the edge back", lambda: metric(f"{home.address}:9103", "rhumb_control_plane_quota_customers") == 1)
+
+    eventually("the second edge has a quarter", lambda: saved() == (250_000, None))
+    other.kill("edge")
+    eventually("it has been silent for longer than a restart takes", lambda: saved() == (250_000, True))
+    # It may spend a quarter of the 750 that were surely left. The second leader finds only that left.
+    for _ in range(2):
+        restart_voter()
+        eventually("the rest is spent", lambda: is_used_up() and spent >= 780)
+        throughout("its share stays", lambda: is_used_up() is not None and spent <= BUDGET - 750 / 4, 2)
+    cluster.run("host", "remove", "us-east/e2", "--yes")
+    eventually("its share is spent too", lambda: is_used_up() and spent >= 0.95 * BUDGET)
+    assert spent <= BUDGET

@@ -276,6 +276,12 @@ impl Ledger {
         self.stocks.drawn(&(draw.limit.clone(), draw.window)).unwrap_or_else(|| used(&self.tenants, draw))
     }
 
+    /// The reported usage of a stock before this hour.
+    pub fn used_before(&self, draw: &Draw, hour: u32) -> u64 {
+        let later = Draw { since_hour: hour.max(draw.since_hour), ..draw.clone() };
+        used(&self.tenants, draw).saturating_sub(used(&self.tenants, &later))
+    }
+
     /// What reported usage leaves of a stock whose limit was lowered below what had been drawn.
     pub fn unused_if_overdrawn(&self, draw: &Draw) -> Option<u64> {
         let drawn = self.stocks.drawn(&(draw.limit.clone(), draw.window))?;

@@ -1,8 +1,8 @@
 //! What an edge may spend of a day or month while no voter answers it.
 //!
 //! Its allowance is its share of what was [left](crate::drawn). All shares together are no more than that, however long
-//! the edges are alone. A leader behind a cut [reserves](crate::reserve) it, but only while it remembers the edge. So a
-//! sixth is there at once, and the rest comes over 72 hours. What an edge has spent is a debt, which it pays once a voter answers again.
+//! the edges are alone. A leader behind a cut [reserves](crate::reserve) it. A sixth is there at once, and the rest
+//! comes over 72 hours. What an edge has spent is a debt, which it pays once a voter answers again.
 
 use crate::contact::Contact;
 use crate::drawn::{self, Drawn, DrawnPage};
@@ -145,7 +145,8 @@ fn due_at(debt: Debt, allowance: Credit, window: Window) -> UnixMs {
 
 const AT_ONCE: Fraction = Fraction { numerator: 1, denominator: 6 };
 /// As long as edges promise to serve without the control plane.
-const SPREAD_MS: u64 = 72 * 3600 * 1000;
+pub(crate) const ALONE_MAX: Duration = Duration::from_hours(72);
+const SPREAD_MS: u64 = ALONE_MAX.as_secs() * 1000;
 /// A voter may be back by then.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 
@@ -217,6 +218,8 @@ mod tests {
             let alone: Credit = [0, 72, 200].map(|hour| flood(&mut edge, millionths, hour)).iter().sum();
             let mut reserves = crate::reserve::Reserves::default();
             reserves.set_silent(millionths);
+            // A new leader draws before it hears when the silence began.
+            reserves.most((limit(0), 0), BUDGET, BUDGET);
             let most = reserves.most((limit(0), 0), BUDGET, drawn);
             assert_eq!(reserves.most((limit(0), 0), BUDGET, most), most, "later draws shrink no reserve");
             assert!(most + alone <= BUDGET && most - drawn >= (BUDGET - drawn) / 2, "{percent}");

@@ -29,7 +29,7 @@
 //! - [`contact`]: whether a voter answers an edge, and what the edge may do while none does.
 //! - [`drawn`] and [`allowance`]: what is left of days and months, and what such an edge may spend of that.
 //! - [`reserve`]: what the leader leaves of days and months for those edges.
-//! - [`shares`]: the share of each edge.
+//! - [`shares`] and [`holders`]: the share of each edge, and who may still rely on one.
 //! - [`quorum`]: whether there can be a leader.
 //!
 //! # Who issues credit
@@ -124,7 +124,7 @@
 //! | all voters dead | C + N·t + Σ<sub>E</sub>(s·C + r) | N·t/2 over all edges, s·N·t at each |
 //! | leaderless and `hold` | the same | N·t over all edges, 2s·N·t at each, whichever voters still live |
 //! | concurrent requests | N, those still running at edges that are cut off or have handed over to a new process, and s·N (one at least) at each of these; leaderless and `hold`: 2s·N | |
-//! | a day or month of N | N, also if all edges are alone. While the leader still grants to others: N + Σ<sub>E</sub> s·(what was left), a sixth of that at once and the rest over 72 hours | N less what was unspent at a process that died: some 5 s of demand, at least N/256; if it was the leader, also R |
+//! | a day or month of N | N, also if all edges are alone, or some for up to 72 hours | N less what was unspent at a process that died: some 5 s of demand, at least N/256; if it was the leader, also R |
 //!
 //! R is the most that requests had reserved at the same time and did not use, since a leader last died. It is held
 //! by the leader for the next requests, and lost with its process. A hundred concurrent requests that reserve 50,000
@@ -154,6 +154,7 @@ pub mod allocator;
 pub mod allowance;
 pub mod contact;
 pub mod drawn;
+pub mod holders;
 pub mod limit;
 pub mod local_bucket;
 pub mod mirror;

@@ -14,8 +14,6 @@ pub struct Shares {
     all_millionths: u32,
     voters: u32,
     edges: BTreeMap<String, EdgeShare>,
-    /// When edges that are gone are forgotten next.
-    forget_at: Duration,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -43,12 +41,8 @@ impl Shares {
     }
 
     /// The share to send to an edge. If it differs from the last one, the edge has to receive it to be current.
-    pub fn assign(&mut self, edge: &str, now: Duration) -> Share {
+    pub fn assign(&mut self, edge: &str) -> Share {
         // Hundreds of edges call this ten times a second, so the usual call must not look at all of them.
-        if now >= self.forget_at {
-            self.edges.retain(|_, share| now.saturating_sub(share.received_at) < FORGOTTEN_AFTER);
-            self.forget_at = now + FORGET_EACH;
-        }
         let fair = self.all_millionths / u32::try_from(self.edges.len()).unwrap_or(u32::MAX).max(1);
         if self.edges.get(edge).is_some_and(|share| share.assigned == fair) {
             return Share { millionths: fair, voters: self.voters };
@@ -62,11 +56,14 @@ impl Shares {
         Share { millionths: share.assigned, voters: self.voters }
     }
 
+    /// Frees the shares of edges that have been silent for long.
+    pub fn forget_gone(&mut self, now: Duration) {
+        self.edges.retain(|_, share| now.saturating_sub(share.received_at) < FORGOTTEN_AFTER);
+    }
+
     /// What silent edges may issue themselves now, in millionths of each limit.
     pub fn silent_millionths(&self, now: Duration) -> u32 {
-        let silent =
-            self.edges.values().filter(|share| now.saturating_sub(share.received_at) > WITHHELD_AFTER);
-        silent.map(|share| share.relied_on).sum()
+        self.edges.values().filter(|share| share.is_silent(now)).map(|share| share.relied_on).sum()
     }
 
     /// The same in millionths of what this voter issues.
@@ -75,12 +72,27 @@ impl Shares {
         let all = u64::from(self.all_millionths.max(1));
         u32::try_from(sum * 1_000_000 / all).unwrap_or(1_000_000).min(1_000_000)
     }
+
+    /// The most that each edge may rely on.
+    pub(crate) fn relied_on(&self) -> impl Iterator<Item = (&str, u32)> {
+        self.edges.iter().map(|(edge, share)| (edge.as_str(), share.relied_on))
+    }
+
+    /// `None` for an edge that is unknown or forgotten.
+    pub(crate) fn is_silent(&self, edge: &str, now: Duration) -> Option<bool> {
+        self.edges.get(edge).map(|share| share.is_silent(now))
+    }
+}
+
+impl EdgeShare {
+    fn is_silent(&self, now: Duration) -> bool {
+        now.saturating_sub(self.received_at) > WITHHELD_AFTER
+    }
 }
 
 /// Otherwise, a process that has ended would keep its share for ever. An edge that lives but is cut off from all voters
 /// for longer continues to issue: [`crate`] states by how much that exceeds the limit.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(600);
-const FORGET_EACH: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {
@@ -91,20 +103,22 @@ mod tests {
         let second = Duration::from_secs(1);
         let mut shares = Shares::for_voter(5);
         shares.received("a", false, second);
-        assert_eq!(shares.assign("a", second).millionths, 100_000);
+        assert_eq!(shares.assign("a").millionths, 100_000);
         shares.received("a", true, second);
         shares.received("b", false, second);
-        assert_eq!(shares.assign("b", second).millionths, 0, "a still relies on all of it");
-        assert_eq!(shares.assign("a", second).millionths, 50_000);
-        assert_eq!(shares.assign("b", second).millionths, 0, "a has not received it yet");
+        assert_eq!(shares.assign("b").millionths, 0, "a still relies on all of it");
+        assert_eq!(shares.assign("a").millionths, 50_000);
+        assert_eq!(shares.assign("b").millionths, 0, "a has not received it yet");
         shares.received("a", true, second * 2);
-        assert_eq!(shares.assign("b", second * 2).millionths, 50_000);
+        assert_eq!(shares.assign("b").millionths, 50_000);
         shares.received("b", true, second * 2);
         // Edge b falls silent. What it may rely on is not issued here any more, until it is forgotten.
         shares.received("a", true, second * 10);
         assert_eq!(shares.withheld_millionths(second * 10), 500_000);
-        assert_eq!(shares.assign("a", second * 100).millionths, 50_000);
+        shares.forget_gone(second * 100);
+        assert_eq!(shares.assign("a").millionths, 50_000);
         shares.received("a", true, second * 700);
-        assert_eq!(shares.assign("a", second * 700).millionths, 100_000);
+        shares.forget_gone(second * 700);
+        assert_eq!(shares.assign("a").millionths, 100_000);
     }
 }

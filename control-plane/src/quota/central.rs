@@ -3,7 +3,7 @@
 
 use super::connections::Connections;
 use super::{Allocators, Quota};
-use ::quota::reserve::Reserves;
+use ::quota::reserve::{Reserves, Silence};
 use ::quota::{Allocator, Ask, CREDIT_MAX, Credit, Grant, Issuer, LimitId, LimitSpec, Window};
 use metering::{Command, Reply};
 use std::collections::BTreeMap;
@@ -67,7 +67,7 @@ impl Quota {
 
     pub(super) fn tick_central(&self, Central { connections, draws, reserves }: &mut Central) {
         let now = connections.now();
-        reserves.set_silent(self.silent_millionths(connections));
+        reserves.set_silent(self.silence(connections).millionths);
         // Without a majority, another voter may lead by now. It issues the credit then, and this one must not.
         let is_confirmed = self.0.metering.leading().is_some_and(|leading| leading.confirmed < CONFIRMED_MAX);
         connections.allocator.withhold(if is_confirmed { 0 } else { 1_000_000 }, now);
@@ -80,18 +80,37 @@ impl Quota {
         }
     }
 
-    /// The shares of all edges that may be alone: those that their voters do not hear, and all of a voter that is missing.
-    fn silent_millionths(&self, central: &Connections) -> u32 {
+    /// All edges that may be alone: those that their voters do not hear, and all of a voter that is missing.
+    fn silence(&self, central: &Connections) -> Silence {
         let voters = u32::try_from(self.0.metering.members().voters().len()).unwrap_or(u32::MAX).max(1);
-        let missing = voters.saturating_sub(u32::try_from(central.clients.len()).unwrap_or(u32::MAX));
-        let reported = central.clients.values().map(|voter| voter.silent_millionths);
-        reported.fold(500_000 / voters * missing, u32::saturating_add)
+        let reported = central.clients.values().filter_map(|voter| voter.silence);
+        let missing = voters.saturating_sub(u32::try_from(reported.clone().count()).unwrap_or(u32::MAX));
+        let of_missing = Silence { millionths: 500_000 / voters * missing, longest: Duration::ZERO };
+        reported.fold(of_missing, Silence::and)
+    }
+
+    /// The hour in which an edge fell silent, if that was under an earlier leader.
+    fn inherited_silence_hour(&self) -> Option<u32> {
+        let allocators = self.allocators();
+        let connections = &allocators.central.as_ref()?.connections;
+        let longest = self.silence(connections).longest;
+        let began = Duration::from_millis(raft::now().0).saturating_sub(longest);
+        if longest > connections.now() + RECONNECTED_WITHIN {
+            u32::try_from(began.as_secs() / 3_600).ok()
+        } else {
+            None
+        }
     }
 
     /// Leaves out of each draw what silent edges may spend.
     fn keep_reserves(&self, draws: &mut [Draw]) {
         let as_credit = |amount| Credit::try_from(amount).unwrap_or(CREDIT_MAX).min(CREDIT_MAX);
-        let drawn = Vec::from_iter(draws.iter().map(|draw| self.0.metering.state().drawn_before(draw)));
+        let silence_hour = self.inherited_silence_hour();
+        let before_silence = |draw| match silence_hour {
+            Some(hour) => self.0.metering.state().used_before(draw, hour),
+            None => self.0.metering.state().drawn_before(draw),
+        };
+        let drawn = Vec::from_iter(draws.iter().map(before_silence));
         let Some(Central { reserves, .. }) = &mut self.allocators().central else { return };
         for (draw, drawn) in draws.iter_mut().zip(drawn) {
             let stock = (draw.limit.clone(), draw.window);
@@ -176,3 +195,5 @@ const CONFIRMED_MAX: Duration = Duration::from_millis(900);
 const DRAWS_MAX: usize = 1_000;
 /// A daily or monthly limit stays used up until its window ends or it is raised.
 const EXHAUSTED_RETRY_AFTER: Duration = Duration::from_secs(1);
+/// All edges of a voter that has restarted are silent for about this long.
+const RECONNECTED_WITHIN: Duration = Duration::from_secs(3);

@@ -1,6 +1,7 @@
 //! An allocator and the clients that are connected to it.
 
 use ::quota::drawn::{DrawnCursor, DrawnList, DrawnPage};
+use ::quota::reserve::Silence;
 use ::quota::{Allocator, ClientId, Grant, Message, Share};
 use identity::Name;
 use identity::refusal::Warnings;
@@ -32,8 +33,8 @@ pub(super) struct Connected {
     pub(super) share: Option<Share>,
     /// The first message that contained this share.
     pub(super) share_since: u64,
-    /// For a voter: the shares of the edges that it does not hear.
-    pub(super) silent_millionths: u32,
+    /// For a voter: the edges that it does not hear. `None` before its first message.
+    pub(super) silence: Option<Silence>,
     drawn_cursor: DrawnCursor,
     /// It goes out with the next message.
     drawn_page: Option<DrawnPage>,
@@ -86,7 +87,7 @@ impl Connections {
             is_at_home: false,
             share: None,
             share_since: 0,
-            silent_millionths: 0,
+            silence: None,
             drawn_cursor: DrawnCursor::default(),
             drawn_page: None,
         };

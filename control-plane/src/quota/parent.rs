@@ -1,6 +1,7 @@
 //! Asks the leader's central allocator for the credit that this voter's allocator lacks.
 
 use super::{Quota, VOTERS_CHECKED_EACH};
+use ::quota::reserve::Silence;
 use ::quota::{Ask, Message, Share};
 use client::{Dialer, WarmChannel};
 use quota_client::{AllocatorClient, exchange_with_leader};
@@ -80,8 +81,9 @@ impl AllocatorClient for Quota {
         own.is_idle() && !own.is_orphan()
     }
 
-    fn silent_millionths(&self) -> u32 {
-        self.allocators().shares.silent_millionths(self.0.opened.elapsed())
+    fn silence(&self) -> Silence {
+        let allocators = self.allocators();
+        allocators.holders.silence(&allocators.shares, self.0.opened.elapsed())
     }
 
     async fn is_urgent(&self) {

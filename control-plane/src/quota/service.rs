@@ -3,6 +3,7 @@
 use super::connections::{Connections, Messages};
 use super::{Allocators, Quota};
 use crate::authorise::caller;
+use ::quota::reserve::Silence;
 use ::quota::{Ask, ClientId, Receipt};
 use identity::{Name, Role};
 use proto::v1;
@@ -81,7 +82,10 @@ impl Quota {
         let wakes = !asks.is_empty() && connections.allocator.is_idle();
         let now = connections.now();
         let connected = connections.clients.get_mut(&client)?;
-        connected.silent_millionths = message.silent_millionths;
+        connected.silence = Some(Silence {
+            millionths: message.silent_millionths,
+            longest: Duration::from_millis(message.silent_ms.into()),
+        });
         let sent = connected.sent_at(message.heard);
         let idle = Duration::from_millis(message.heard_ms_ago.into());
         let receipt = Receipt {
@@ -104,7 +108,7 @@ impl Quota {
             let edge = format!("{}/{}", connected.name.region, connected.name.name);
             let is_current = message.heard >= connected.share_since && connected.share.is_some();
             shares.received(&edge, is_current, sent.saturating_duration_since(self.0.opened));
-            let share = shares.assign(&edge, self.0.opened.elapsed());
+            let share = shares.assign(&edge);
             if connected.share != Some(share) {
                 (connected.share, connected.share_since) = (Some(share), connected.number + 1);
             }

@@ -14,8 +14,8 @@ use crate::State;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use types::access::{
-    Act, ApprovalRequest, AuditEntry, Digest, Host, Invitation, KeyOrigin, Operator, Record, SignOuts,
-    Touched, Trust,
+    Act, ApprovalRequest, AuditEntry, Digest, Holder, Host, Invitation, KeyOrigin, Operator, Record, Role,
+    SignOuts, Touched, Trust,
 };
 use types::intent::{Change, Kind, Operation, Write};
 use types::{ClusterVersion, KeyId, NodeKey, NodeName, UnixMs};
@@ -95,6 +95,12 @@ impl Access {
     pub fn host(&self, name: &NodeKey) -> Option<&Host> {
         let Record::Host(found) = self.records.get(&format!("host/{name}"))? else { return None };
         Some(found)
+    }
+
+    /// Whether there was a host of this name. Its removal always revokes its voter.
+    pub fn is_removed(&self, name: &NodeKey) -> bool {
+        let voter = Holder::Process(Role::ControlPlane, name.clone());
+        self.host(name).is_none() && self.trust().is_some_and(|trust| trust.revoked.contains_key(&voter))
     }
 
     pub fn hosts(&self) -> impl Iterator<Item = &Host> {

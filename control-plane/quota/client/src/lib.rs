@@ -17,6 +17,7 @@ use client::voter_list::VoterList;
 use proto::v1;
 use proto::v1::quota_client::QuotaClient;
 use quota::drawn::DrawnPage;
+use quota::reserve::Silence;
 use quota::{Ask, Message, Report, Share};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
@@ -25,7 +26,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Response, Status, Streaming};
 use types::Backoff;
-use wire::{ask_to_wire, drawn_from_wire, message_from_wire, report_to_wire, to_ms};
+use wire::{ask_to_wire, drawn_from_wire, message_from_wire, report_to_wire, silence_to_wire, to_ms};
 
 /// The client of an allocator: an edge with its buckets, or a voter with its own allocator.
 pub trait AllocatorClient: Sync {
@@ -45,9 +46,9 @@ pub trait AllocatorClient: Sync {
     fn granted(&self, message: Message, share: Option<Share>);
     /// A message had news of what was drawn from days and months. Only edges get those.
     fn drawn(&self, _page: DrawnPage) {}
-    /// For a voter: the shares of the edges that it does not hear, in millionths of each limit.
-    fn silent_millionths(&self) -> u32 {
-        0
+    /// For a voter: the edges that it does not hear.
+    fn silence(&self) -> Silence {
+        Silence::default()
     }
     /// The connection is lost.
     fn lost(&self);
@@ -147,7 +148,7 @@ pub async fn exchange_with_leader(
     client: &impl AllocatorClient,
 ) -> Status {
     let (asks, report) = (asks.iter().map(ask_to_wire).collect(), Some(report_to_wire(&report)));
-    let (send, sent) = first_message(v1::QuotaAsks { asks, report, ..v1::QuotaAsks::default() });
+    let (send, sent) = first_message(v1::QuotaAsks { asks, report, ..silence_to_wire(client.silence()) });
     let mut service = QuotaClient::new(leader).max_decoding_message_size(MESSAGE_BYTES_MAX);
     match accepted(service.exchange(sent)).await {
         Ok(grants) => exchange_on((send, grants), client).await,
@@ -236,8 +237,7 @@ async fn exchange_on((send, mut grants): Stream, client: &impl AllocatorClient) 
                 heard,
                 heard_ms_ago: to_ms(received.elapsed()),
                 levels_seen: Some(levels_seen),
-                silent_millionths: client.silent_millionths(),
-                ..v1::QuotaAsks::default()
+                ..silence_to_wire(client.silence())
             });
         }
     }

@@ -2,6 +2,7 @@
 
 use proto::v1;
 use quota::drawn::{Drawn, DrawnPage};
+use quota::reserve::Silence;
 use quota::{Ask, Credit, Grant, Levels, LimitId, Message, Report, Share, Unlisted};
 use std::time::Duration;
 use types::UnixMs;
@@ -137,6 +138,11 @@ fn grant_from_wire(wire: &v1::QuotaGrant) -> Option<Grant> {
         recall: wire.call_ms.map(from_ms),
         recalls_all: wire.call_all,
     })
+}
+
+/// A message that says only this.
+pub(super) fn silence_to_wire(Silence { millionths, longest }: Silence) -> v1::QuotaAsks {
+    v1::QuotaAsks { silent_millionths: millionths, silent_ms: to_ms(longest), ..v1::QuotaAsks::default() }
 }
 
 pub(super) fn to_ms(time: Duration) -> u32 {
