@@ -1,5 +1,6 @@
 //! Turns the bytes that have arrived into messages.
 
+use crate::fragments::Fragments;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use std::io::{self, Cursor, Read, Write};
 use tungstenite::Utf8Bytes;
@@ -46,14 +47,7 @@ pub(crate) struct Inbox {
     unread: BytesMut,
     /// The length that the next frame has announced.
     announced: usize,
-    begun: Option<Box<Begun>>,
-}
-
-/// A message of which some frames have arrived.
-struct Begun {
-    protocol: WebSocketContext,
-    frames: usize,
-    bytes: usize,
+    begun: Option<Box<Fragments>>,
 }
 
 /// One frame, as the stream that tungstenite reads. The outbox has the replies, so those of tungstenite are dropped.
@@ -78,7 +72,7 @@ impl Inbox {
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        self.announced + self.begun.as_ref().map_or(0, |begun| begun.bytes)
+        self.announced + self.begun.as_ref().map_or(0, |begun| begun.len())
     }
 
     pub(crate) fn push(&mut self, bytes: &[u8]) {
@@ -101,7 +95,7 @@ impl Inbox {
                 return Err(tungstenite::Error::from(ProtocolError::ControlFrameTooBig).into());
             }
             if self.unread.len() >= end {
-                if let Some(received) = self.take_frame(end, is_data)? {
+                if let Some(received) = self.take_frame(&header, end)? {
                     return Ok(received);
                 }
             } else if self.unread.len() >= start + PIECE_BYTES {
@@ -127,33 +121,53 @@ impl Inbox {
         Ok(())
     }
 
-    fn take_frame(&mut self, end: usize, is_data: bool) -> Result<Option<Received>, Broken> {
-        let mut begun = self.begun.take().unwrap_or_else(|| {
-            let config = WebSocketConfig::default().read_buffer_size(end.clamp(1 << 10, 64 << 10));
-            let config = config.max_frame_size(None).max_message_size(None);
-            Box::new(Begun { protocol: WebSocketContext::new(self.role, Some(config)), frames: 0, bytes: 0 })
-        });
-        let read = begun.protocol.read(&mut Frame(&self.unread[..end]));
-        let length = std::mem::take(&mut self.announced);
-        (begun.frames, begun.bytes) =
-            (begun.frames + usize::from(is_data), begun.bytes + if is_data { length } else { 0 });
+    /// Returns `None` if more frames of its message follow.
+    fn take_frame(&mut self, header: &FrameHeader, end: usize) -> Result<Option<Received>, Broken> {
+        let message = match header.opcode {
+            OpCode::Data(kind) if !header.is_final || self.begun.is_some() => {
+                let begun = self.read_fragment(kind, end)?;
+                if !header.is_final {
+                    self.begun = Some(begun);
+                    return Ok(None);
+                }
+                begun.finish()?
+            }
+            OpCode::Data(_) | OpCode::Control(_) => self.read_frame(end)?,
+        };
+        Ok(Some(match message {
+            tungstenite::Message::Text(text) => Received::Message(Message::Text(text)),
+            tungstenite::Message::Binary(bytes) => Received::Message(Message::Binary(bytes)),
+            tungstenite::Message::Close(frame) => return Err(Broken::Closed(frame.map(|it| it.code))),
+            tungstenite::Message::Ping(payload) => Received::Control { ping: Some(payload) },
+            tungstenite::Message::Pong(_) | tungstenite::Message::Frame(_) => {
+                Received::Control { ping: None }
+            }
+        }))
+    }
+
+    fn read_fragment(&mut self, kind: Data, end: usize) -> tungstenite::Result<Box<Fragments>> {
+        let mut begun = match (self.begun.take(), kind) {
+            (Some(begun), Data::Continue) => begun,
+            (None, Data::Text | Data::Binary) => Box::new(Fragments::new(kind == Data::Text)),
+            (Some(_), _) => return Err(ProtocolError::ExpectedFragment(kind).into()),
+            (None, _) => return Err(ProtocolError::UnexpectedContinueFrame.into()),
+        };
+        // tungstenite returns the payload of a frame only if that is a whole message.
+        self.unread[0] = (self.unread[0] & RESERVED_BITS) | FINAL_BINARY_BITS;
+        begun.push(&self.read_frame(end)?.into_data(), self.bytes_max)?;
+        Ok(begun)
+    }
+
+    fn read_frame(&mut self, end: usize) -> tungstenite::Result<tungstenite::Message> {
+        let config = WebSocketConfig::default().read_buffer_size(end.clamp(1 << 10, 64 << 10));
+        let config = config.max_frame_size(None).max_message_size(None);
+        let read = WebSocketContext::new(self.role, Some(config)).read(&mut Frame(&self.unread[..end]));
+        self.announced = 0;
         self.unread.advance(end);
         if self.unread.is_empty() {
             self.unread = BytesMut::new();
         }
-        let received = match read {
-            Ok(tungstenite::Message::Text(text)) => return Ok(Some(Received::Message(Message::Text(text)))),
-            Ok(tungstenite::Message::Binary(bytes)) => {
-                return Ok(Some(Received::Message(Message::Binary(bytes))));
-            }
-            Ok(tungstenite::Message::Close(frame)) => return Err(Broken::Closed(frame.map(|it| it.code))),
-            Ok(tungstenite::Message::Ping(payload)) => Some(Received::Control { ping: Some(payload) }),
-            Ok(_) => Some(Received::Control { ping: None }),
-            Err(tungstenite::Error::Io(_)) => None,
-            Err(error) => return Err(error.into()),
-        };
-        self.begun = (begun.frames > 0).then_some(begun);
-        Ok(received)
+        read
     }
 }
 
@@ -184,6 +198,9 @@ impl Write for Frame<'_> {
 
 /// The pieces of a large frame. A multiple of four, so that the same mask fits each.
 const PIECE_BYTES: usize = 64 << 10;
+/// In the first byte of a frame. From RFC 6455, section 5.2.
+const RESERVED_BITS: u8 = 0x70;
+const FINAL_BINARY_BITS: u8 = 0x82;
 /// From RFC 6455, section 5.5.
 const CONTROL_BYTES_MAX: usize = 125;
 /// 32 MiB in frames of 512 bytes.

@@ -1,10 +1,11 @@
 //! WebSocket connections over any stream, in bounded memory.
 //!
-//! tungstenite checks, unmasks and joins the frames. Its own stream would keep buffers as large as the largest message so
-//! far, and allocate what a frame announces. So it gets only frames that have arrived, and lives for one message.
+//! tungstenite checks and unmasks the frames. Its own stream would keep buffers as large as the largest message so
+//! far, and allocate what a frame announces. So it gets only frames that have arrived, and lives for one of them.
 //!
 //! A connection runs in one task. Anything in that task adds to its [`Outbox`], and polling the [`WebSocket`] sends that.
 
+mod fragments;
 mod inbox;
 mod outbox;
 
@@ -94,7 +95,7 @@ impl WebSocket {
 
     /// Reads through the stack, so that an idle connection has no buffer.
     fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Broken>> {
-        let mut room = [MaybeUninit::uninit(); READ_BYTES];
+        let mut room = [const { MaybeUninit::uninit() }; READ_BYTES];
         let mut read = ReadBuf::uninit(&mut room);
         ready!(Pin::new(&mut self.stream).poll_read(cx, &mut read)).map_err(|_| Broken::Gone)?;
         self.inbox.push(read.filled());
