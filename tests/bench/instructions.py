@@ -1,7 +1,7 @@
 """Counts the instructions of an edge or an agent with valgrind, by phase.
 
-Each cost belongs to the innermost frame of its call chain that names a phase. Work that is done every second and not for
-each request is left out, so the counts hardly depend on how long valgrind takes.
+Each cost belongs to the innermost frame of its call chain that names a phase. Work that is done every second or for a new
+connection, and not for each request, is left out, so the counts hardly depend on how long valgrind takes.
 """
 
 import collections, functools, http.client, http.server, json, re, socket, subprocess, threading
@@ -34,7 +34,7 @@ AGENT_PHASES = {
     "scheduler": r"scheduler::current_thread",
 }
 AGENT_EVERY_SECOND = (r"region_agent::(servers::(relay|stock)|replicas|supervisor|gpus|inventory|pools|admin|slots)|ingress::loads|"
-                      r"outbound::|tonic::|axum::|^<?client::|h2::client|hyper::proto::h2::client")
+                      r"outbound::|tonic::|axum::|^<?client::|h2::client|hyper::proto::h2::client|Server::handshake")
 ROLES = {"edge": (PHASES, EVERY_SECOND), "region-agent": (AGENT_PHASES, AGENT_EVERY_SECOND)}
 CONNECTIONS = 32
 # More than a stream's start costs, by far.
@@ -194,7 +194,7 @@ def count(edge, cases, folder, chains_to=None, role="edge"):
     return counted
 
 
-def undisturbed(edge, case, begin, tries=5):
+def undisturbed(edge, case, begin, tries=10):
     """Runs a case until none of its requests is refused. Returns how many requests or events it has."""
     connections = [http.client.HTTPConnection(edge.address, timeout=120) for _ in range(CONNECTIONS)]
     try:

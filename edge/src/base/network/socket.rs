@@ -201,7 +201,8 @@ pub(super) async fn read_some(
     into: &mut BytesMut,
 ) -> io::Result<usize> {
     poll_fn(|cx| {
-        let mut room = [MaybeUninit::uninit(); READ_BYTES];
+        // Without `const`, a development build fills it at each poll.
+        let mut room = [const { MaybeUninit::uninit() }; READ_BYTES];
         let mut read = ReadBuf::uninit(&mut room);
         ready!(Pin::new(&mut *stream).poll_read(cx, &mut read))?;
         into.extend_from_slice(read.filled());
