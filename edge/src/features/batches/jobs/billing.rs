@@ -29,8 +29,10 @@ async fn was_written(edge: &Edge, condition: &str) -> Option<bool> {
     edge.stores.current(&job.id.region).ok()??;
     let mut has_order = false;
     for store in edge.stores.of_region(&job.id.region) {
-        if let Some(entry) = store.entry(&job, number).await.ok()? {
-            return Some(entry.author_of(number) == Some(author));
+        if store.entry(&job, number).await.ok()?.is_some() {
+            // If the job was copied, its client gets the results of only one copy.
+            let home = edge.stores.home_of(&job, &store).await.ok()?;
+            return Some(home.entry(&job, number).await.ok()??.author_of(number) == Some(author));
         }
         has_order |= store.size(&job.head()).await.ok()?.is_some();
     }
