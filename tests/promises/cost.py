@@ -6,7 +6,6 @@ of that worker, so they do not depend on the load of the host.
 
 import contextlib
 import http.client
-import json
 import os
 import re
 import select
@@ -15,20 +14,17 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from harness.web import metric
+from harness import get
 
-from .server import AT_LENGTH, LONG_REPLY
+from .server import AT_LENGTH
 from .ways import Trial, Way
 from .world import World, new_text
 
 WORKER_CHECK = "cost: worker"
 MEMORY_CHECK = "cost: memory"
 HELD_MS_MAX = 20
-# The manual has these figures: for buffers of connections, and for the copies that exist while a request or its response
-# is parsed, searched or translated. Those are bounded by the turns of its tenant, and not by its count.
+# For the buffers of connections and the stacks of threads, which belong to no tenant.
 BUFFERS_MIB_MAX = 16
-WORKING_COPIES_MAX = 5
-LONG_REPLY_BYTES = len("".join(LONG_REPLY).encode())
 # It matches nothing, so it reads all of each text.
 GUARD = {"name": "thorough", "patterns": [r"[a-z0-9._]+@[a-z0-9.]+\.example"], "allow_unreadable": True}
 
@@ -40,15 +36,16 @@ class Cost:
     # The peaks of resident memory and of what the edge has counted for tenants, above the start.
     added_mib: float = 0
     counted_mib: float = 0
-    # The texts of its requests and their responses.
-    text_mib: float = 0
+    # The peak of what it has reserved for working copies.
+    reserved_mib: float = 0
 
     def faults(self) -> dict[str, str]:
         faults = {}
         if self.held_ms > HELD_MS_MAX:
             faults[WORKER_CHECK] = f"it holds the worker for {self.held_ms:.0f} ms of CPU time"
-        if self.added_mib > self.counted_mib + BUFFERS_MIB_MAX + WORKING_COPIES_MAX * self.text_mib:
-            faults[MEMORY_CHECK] = f"it takes {self.added_mib:.0f} MiB, and {self.counted_mib:.0f} MiB are counted"
+        counted = self.counted_mib + self.reserved_mib
+        if self.added_mib > counted + BUFFERS_MIB_MAX:
+            faults[MEMORY_CHECK] = f"it takes {self.added_mib:.0f} MiB, and {counted:.0f} MiB are counted"
         return faults
 
 
@@ -77,20 +74,23 @@ class SharedEdge:
         world.until_edges_follow()
         self.admin = f"{home.address}:9101"
         [self.process] = [Path(f"/proc/{pid}") for pid in home.processes["edge"].pids()]
-        tasks = list((self.process / "task").iterdir())
-        self.worker = min((task for task in tasks if (task / "comm").read_text() == "edge-0\n"), key=lambda task: int(task.name))
-        for task in tasks:
-            with contextlib.suppress(ProcessLookupError):
+        workers = []
+        for task in (self.process / "task").iterdir():
+            # Threads of the pool come and go.
+            with contextlib.suppress(ProcessLookupError, FileNotFoundError):
                 os.sched_setaffinity(int(task.name), cores)
+                if (task / "comm").read_text() == "edge-0\n":
+                    workers.append(task)
+        self.worker = min(workers, key=lambda task: int(task.name))
 
     def cost_of(self, way: Way, trial: Trial) -> Cost:
-        cost = Cost(text_mib=(len(json.dumps(trial.text)) + LONG_REPLY_BYTES) / 2**20)
+        cost = Cost()
         is_over = threading.Event()
         watchers = [threading.Thread(target=watch, args=(cost, is_over)) for watch in (self.watch_worker, self.watch_count)]
         # This resets the peak.
         (self.process / "clear_refs").write_text("5")
         before = self.mib("VmRSS")
-        counted_before = self.counted_mib()
+        counted_before, _ = self.counts()
         for watcher in watchers:
             watcher.start()
         try:
@@ -121,11 +121,17 @@ class SharedEdge:
                 quiet.getresponse().read()
 
     def watch_count(self, cost: Cost, is_over: threading.Event) -> None:
-        while not is_over.wait(0.01):
-            cost.counted_mib = max(cost.counted_mib, self.counted_mib())
+        was_over = False
+        while not was_over:
+            was_over = is_over.wait(0.01)
+            counted, reserved = self.counts()
+            cost.counted_mib = max(cost.counted_mib, counted)
+            cost.reserved_mib = max(cost.reserved_mib, reserved)
 
-    def counted_mib(self) -> float:
-        return metric(self.admin, "rhumb_edge_tenant_memory_bytes", "rhumb_edge_kept_response_bytes") / 2**20
+    def counts(self) -> tuple[float, float]:
+        """The MiB that are counted now, and the most that were reserved since the last call."""
+        mib = {name: int(value) / 2**20 for name, value in re.findall(r"^rhumb_edge_(\w+)_bytes (\d+)$", get(self.admin, "/metrics")[1], re.M)}
+        return mib["tenant_memory"] + mib["kept_response"], mib["working_copy_peak"]
 
     def worker_ms(self) -> float:
         return int((self.worker / "schedstat").read_text().split()[0]) / 1e6

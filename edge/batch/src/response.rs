@@ -149,6 +149,10 @@ impl NewResponse {
 }
 
 impl Input {
+    pub fn bytes(&self) -> usize {
+        self.inputs.values().chain(self.outputs.values()).chain([&self.body]).map(String::len).sum()
+    }
+
     fn new(body: &[u8], Earlier { inputs, outputs }: &Earlier) -> Self {
         let text = |json: &[u8]| String::from_utf8_lossy(json).into_owned();
         let [inputs, outputs] =

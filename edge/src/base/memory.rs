@@ -1,9 +1,11 @@
 //! Bounds what one tenant holds of this edge's memory: the bodies of its requests, its responses and its jobs' results.
 
 use crate::base::refusal::Refusal;
-use crate::base::tenant_table::TenantEntry;
+use crate::base::tenant_table::{TenantEntry, TenantTable};
+use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use types::TenantName;
 
 /// Bytes that count for a tenant until this is dropped.
 pub(crate) struct CountedBytes {
@@ -55,6 +57,27 @@ impl CountedBytes {
 impl Drop for CountedBytes {
     fn drop(&mut self) {
         self.set(0);
+    }
+}
+
+/// Counts the copy of a request that is edited for a server, until its last slice is dropped.
+pub(crate) fn counted_copy(tenants: &TenantTable, tenant: &TenantName, copy: Vec<u8>) -> Bytes {
+    if copy.len() <= SMALL_BYTES {
+        return copy.into();
+    }
+    let mut counted = CountedBytes::none(tenants.entry(tenant));
+    counted.set(copy.len());
+    Bytes::from_owner(CountedCopy { copy, _counted: counted })
+}
+
+struct CountedCopy {
+    copy: Vec<u8>,
+    _counted: CountedBytes,
+}
+
+impl AsRef<[u8]> for CountedCopy {
+    fn as_ref(&self) -> &[u8] {
+        &self.copy
     }
 }
 

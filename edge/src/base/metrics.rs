@@ -42,6 +42,7 @@ pub(crate) struct Metrics {
     pub(crate) found_cached_tokens: IntCounter,
     pub(crate) kept_response_bytes: IntGauge,
     pub(crate) tenant_memory_bytes: IntGauge,
+    pub(crate) working_copy_peak_bytes: IntGauge,
     pub(crate) responses_not_copied: IntCounter,
     pub(crate) held_requests: Gauge,
     pub(crate) preempted: IntCounter,
@@ -259,6 +260,10 @@ impl Metrics {
             tenant_memory_bytes: gauge(
                 "rhumb_edge_tenant_memory_bytes",
                 "Memory for the requests, responses and unstored results of all tenants. Each may have 256 MiB.",
+            ),
+            working_copy_peak_bytes: gauge(
+                "rhumb_edge_working_copy_peak_bytes",
+                "The most memory that was reserved to parse, search and translate large texts, since the last scrape. Each tenant may have 160 MiB.",
             ),
             kept_response_bytes: gauge(
                 "rhumb_edge_kept_response_bytes",

@@ -195,7 +195,8 @@ impl Server {
 
     /// A request of the edge's own for such a server.
     pub(crate) fn without_partner(body: &[u8]) -> Bytes {
-        stock::prefill::with_fields(body, &stock::prefill::no_room(fastrand::u64(..))).into()
+        let no_room = stock::prefill::no_room(fastrand::u64(..));
+        stock::prefill::with_fields(&Bytes::copy_from_slice(body), &no_room).concat().into()
     }
 
     /// Records that a response has advanced.

@@ -232,6 +232,7 @@ async fn metrics(State(pages): State<Arc<Pages>>) -> String {
         (&metrics.keys, counts.keys),
         (&metrics.tenants, counts.tenants),
         (&metrics.tenant_memory_bytes, pages.edge.tenants.memory_bytes()),
+        (&metrics.working_copy_peak_bytes, crate::base::parse::take_peak_bytes()),
         (&metrics.nodes, nodes),
         (&metrics.nodes_serving, nodes_serving),
     ] {

@@ -249,7 +249,7 @@ impl<'a> Recipient<'a> {
                 let output = self.wants_output().then(|| self.translation.as_mut()?.take_output()).flatten();
                 self.keep(output).await;
             } else {
-                part = Box::pin(self.translate_large(part)).await;
+                part = Box::pin(self.translate_large(part, bytes)).await;
             }
             // An empty chunk would end the response.
             if part.is_empty() && !last {
@@ -296,8 +296,8 @@ impl<'a> Recipient<'a> {
         Ok(response.into())
     }
 
-    /// Translates a part of a stream in its tenant's turn.
-    async fn translate_large(&mut self, chat: Bytes) -> Bytes {
+    /// Translates a part of a stream in its tenant's turn. The events have about `bytes`.
+    async fn translate_large(&mut self, chat: Bytes, bytes: usize) -> Bytes {
         let wants_output = self.wants_output();
         let Some(mut translation) = self.translation.take() else { return chat };
         let translate = move || {
@@ -305,7 +305,7 @@ impl<'a> Recipient<'a> {
             (events, wants_output.then(|| translation.take_output()).flatten(), translation)
         };
         let tenant = self.tenant.as_ref().unwrap_or(&parse::NO_TENANT);
-        let (events, output, translation) = parse::in_turn(tenant, translate).await;
+        let (events, output, translation) = parse::in_turn(tenant, bytes, translate).await;
         self.translation = Some(translation);
         self.count(events.len() + output.as_ref().map_or(0, String::len));
         self.keep(output).await;

@@ -30,7 +30,14 @@ impl Edited {
 
     /// What to send, in this order. `original` must be the body that was edited.
     pub fn slices(self, original: &Bytes) -> Vec<Bytes> {
-        let (mut written, mut taken, mut slices) = (Bytes::from(self.written), 0, Vec::new());
+        self.slices_with(original, Bytes::from)
+    }
+
+    /// The same, with the new bytes in the buffer that `share` returns.
+    pub fn slices_with(self, original: &Bytes, share: impl FnOnce(Vec<u8>) -> Bytes) -> Vec<Bytes> {
+        let mut written = share(self.written);
+        let mut taken = 0;
+        let mut slices = Vec::new();
         for (place, range) in self.kept {
             slices.extend([written.split_to(place - taken), original.slice(range)]);
             taken = place;

@@ -5,6 +5,7 @@
 
 use crate::json::Object;
 use crate::request::obstacle;
+use bytes::Bytes;
 use openai::view::Shape;
 use serde_json::{Value, json};
 
@@ -80,14 +81,14 @@ pub fn for_sglang(body: &[u8], model: &str, room: &str) -> Option<Vec<u8>> {
     body.remove("stream_options");
     body.set("model", model);
     body.set("stream", false);
-    Some(with_fields(body.to_json().as_bytes(), room))
+    Some(with_fields(&body.to_json().into(), room).concat())
 }
 
-/// Appends fields to an object that has some.
-pub fn with_fields(body: &[u8], fields: &str) -> Vec<u8> {
+/// Appends fields to an object that has some. Returns the slices to send, so that a long prompt is not copied.
+pub fn with_fields(body: &Bytes, fields: &str) -> Vec<Bytes> {
     match body.trim_ascii_end().strip_suffix(b"}") {
-        Some(open) => [open, b",", fields.as_bytes(), b"}"].concat(),
-        None => body.to_vec(),
+        Some(open) => vec![body.slice_ref(open), format!(",{fields}}}").into()],
+        None => vec![body.clone()],
     }
 }
 
@@ -129,7 +130,10 @@ mod tests {
     fn only_an_object_is_handed_over() {
         let fields = |response: &str| Handover::read(response.as_bytes()).map(|it| it.fields);
         let handed = fields(r#"{"kv_transfer_params": {"ids": [1e400]}}"#).unwrap();
-        assert_eq!(with_fields(b"{\"a\":1}\n", &handed), br#"{"a":1,"kv_transfer_params":{"ids": [1e400]}}"#);
+        assert_eq!(
+            with_fields(&"{\"a\":1}\n".into(), &handed).concat(),
+            br#"{"a":1,"kv_transfer_params":{"ids": [1e400]}}"#
+        );
         for params in ["null", "{}", "7", r#""},\"model\":""#] {
             assert_eq!(fields(&format!(r#"{{"{PARAMS}":{params}}}"#)), Err(NoHandover::Missing), "{params}");
         }

@@ -273,9 +273,9 @@ impl<'a> Shelf<'a> {
     }
 
     async fn send(&self, response: Value, client: &mut Client, record: &mut Record<'_>) -> Result<(), Stop> {
-        // Only lists and background responses can be large.
+        // Only lists and background responses can be large. Their calls have counted this copy.
         let json = if matches!(response["object"].as_str(), Some("list" | "response")) {
-            parse::in_turn(&self.owner.tenant, move || response.to_string()).await
+            parse::in_turn(&self.owner.tenant, 0, move || response.to_string()).await
         } else {
             response.to_string()
         };

@@ -34,7 +34,7 @@ pub(crate) async fn answer(
         return Ok(false);
     }
     let checker = GuardClient::new(edge, caller)?;
-    let read = parse::read_as_large_as(&caller.tenant, body.len() * FOLD_COST, body, |body| {
+    let read = parse::read_at_cost(&caller.tenant, FOLD_COST, body, |body| {
         let request = Request::parse(body)?;
         let prompt = |text: String| Arc::new(Prompt::from_texts(&[&text]));
         let prompts = request.texts().map(|texts| texts.into_iter().map(prompt).collect::<Vec<_>>());

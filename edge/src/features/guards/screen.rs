@@ -122,7 +122,7 @@ impl GuardedRequest {
             [Side::Input, Side::Output].map(|side| self.guards(side, GuardMode::Block));
         let may_be_malformed = of_input.is_empty() && of_output.is_empty() && self.asked.is_none();
         let has_patterns = of_input.iter().any(|known| !known.guard.patterns.is_empty());
-        let work = body.len() * if has_patterns { SEARCH_COST } else { FOLD_COST };
+        let cost = if has_patterns { SEARCH_COST } else { FOLD_COST };
         // The text of a transcript is in a format of the client's choice.
         let is_transcript = matches!(path, "/v1/audio/transcriptions" | "/v1/audio/translations");
         let search = move |body: &[u8]| {
@@ -139,7 +139,7 @@ impl GuardedRequest {
         };
         let tenant = self.checker.tenant.clone();
         let body = body.clone();
-        async move { parse::read_as_large_as(&tenant, work, &body, search).await }
+        async move { parse::read_at_cost(&tenant, cost, &body, search).await }
     }
 
     /// Runs `then` as soon as the input has passed.

@@ -4,6 +4,7 @@
 
 use crate::base::alarm::timeout;
 use crate::base::decision_log::{Decision, Event};
+use crate::base::memory::counted_copy;
 use crate::base::network::upstream::{Upstream, UpstreamError, retry_after};
 use crate::base::parse;
 use crate::base::servers::{Run, Server};
@@ -155,9 +156,15 @@ impl<'a> Question<'a> {
 
     /// Sends one call.
     pub(crate) async fn send(&self, mut call: Call) -> Result<Asked, Unanswered> {
-        let mut edited = call.body.take().map(|edited| edited.slices(&self.body));
+        let mut edited =
+            call.body.take().map(|edited| edited.slices_with(&self.body, |copy| self.counted(copy)));
         if self.pair.is_some() || self.to.server.is_dependent() {
-            let body = edited.take().map_or_else(|| self.body.clone(), |slices| slices.concat().into());
+            let body = match edited.take() {
+                Some(slices) => self.counted(
+                    Box::pin(parse::work(self.tenant, self.body.len(), move || slices.concat())).await,
+                ),
+                None => self.body.clone(),
+            };
             match self.pair {
                 Some(pair) => return Box::pin(pair.send(self, call, body)).await,
                 // Only requests of the edge's own get here.
@@ -165,6 +172,10 @@ impl<'a> Question<'a> {
             }
         }
         self.exchange(call, edited).await
+    }
+
+    pub(super) fn counted(&self, copy: Vec<u8>) -> Bytes {
+        counted_copy(&self.to.edge.tenants, self.tenant, copy)
     }
 
     /// `edited` replaces the body.

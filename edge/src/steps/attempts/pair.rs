@@ -109,7 +109,7 @@ impl<'a> Pair<'a> {
         let body = prefill::with_fields(&body, &handover.fields);
         tokio::select! {
             biased;
-            asked = question.exchange(call, Some(vec![body.into()])) => match asked {
+            asked = question.exchange(call, Some(body)) => match asked {
                 Err(Unanswered::Error { error, .. }) => Err(failed(format!("the transfer failed: {error}")).into()),
                 asked => asked,
             },
@@ -135,7 +135,7 @@ impl<'a> Pair<'a> {
             parse::read(question.tenant, &body, move |body| prefill::for_sglang(body, &model, &room)).await;
         let request = request.ok_or(stock::adapt::Uneditable)?;
         let (began, away) = (Instant::now(), Away::new(self.edge, question.to.key));
-        let mut decoded = pin!(question.exchange(call, Some(vec![decode.into()])));
+        let mut decoded = pin!(question.exchange(call, Some(decode)));
         let mut prefilled = pin!(self.post(question, path, request));
         let asked = tokio::select! {
             biased;
@@ -179,7 +179,9 @@ impl<'a> Pair<'a> {
         path: &str,
         request: Vec<u8>,
     ) -> Result<Vec<u8>, Unanswered> {
-        let (began, left, body) = (Instant::now(), question.left(), [request.into()]);
+        let began = Instant::now();
+        let left = question.left();
+        let body = [question.counted(request)];
         let posted = async {
             let mut sent =
                 self.edge.upstreams.send(&self.node, "POST", path, question.headers, &body, left).await?;

@@ -237,8 +237,7 @@ impl Relay<'_, '_> {
     /// Lets the session read a message, in its tenant's turn if that is large.
     async fn read<T: Send + 'static>(&mut self, message: &Bytes, read: fn(&mut Session, &[u8]) -> T) -> T {
         let session = self.session.clone();
-        let bytes = message.len() * REWRITE_COST;
-        parse::read_as_large_as(&self.admitted.tenant, bytes, message, move |message| {
+        parse::read_at_cost(&self.admitted.tenant, REWRITE_COST, message, move |message| {
             read(&mut session.lock(), message)
         })
         .await

@@ -121,7 +121,7 @@ pub(crate) async fn add_earlier(
             }
             continue;
         }
-        let output = parse::in_turn(&caller.tenant, move || response["output"].to_string()).await;
+        let output = parse::in_turn(&caller.tenant, bytes, move || response["output"].to_string()).await;
         earlier.outputs.insert(text.clone(), output.into());
         if is_previous {
             let name = located.item.name(DATA);

@@ -110,6 +110,7 @@ impl<'a, 'j> Response<'a, 'j> {
         };
         let ((input, parts), id) = (journal.beside(retry_until_available(read)).await?, item.id.clone());
         let is_lost = input.is_none();
+        let bytes = input.as_ref().map_or(0, Input::bytes);
         let parse = move || {
             let mut stored = Checkpoint::default();
             let is_whole = parts
@@ -122,7 +123,7 @@ impl<'a, 'j> Response<'a, 'j> {
             });
             (translated, stored)
         };
-        let (translated, stored) = journal.beside(parse::in_turn(&item.owner.tenant, parse)).await?;
+        let (translated, stored) = journal.beside(parse::in_turn(&item.owner.tenant, bytes, parse)).await?;
         let Some((continuable, translated)) = translated else {
             tracing::error!(job = %item.id, is_lost, "cannot read a background response from its store");
             // Otherwise a newer edge may be able to read it.

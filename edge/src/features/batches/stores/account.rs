@@ -173,8 +173,9 @@ impl Store {
         let sizes = self.list(&format!("{SIZES}/{owner}")).await?;
         let markers = self.markers(owner).await?;
         let files = self.list(&format!("{FILES}/{owner}")).await?;
+        let bytes = (sizes.len() + markers.len() + files.len()) * size_of::<Totals>();
         let sum = move || Totals::from_lists(&sizes, &markers, &files);
-        let (totals, erased) = parse::in_turn(&owner.tenant, sum).await;
+        let (totals, erased) = parse::in_turn(&owner.tenant, bytes, sum).await;
         for id in erased.into_iter().take(TIDIED_MAX) {
             self.delete_all(&Item { owner: owner.clone(), subject: None, kind: Kind::Job, id }.sizes())
                 .await?;

@@ -2,7 +2,7 @@
 
 use super::{Looked, MISS, Miss, PARTIAL, Visit, bypass, is_as_asked, send_end, tell};
 use crate::Edge;
-use crate::base::memory::CountedBytes;
+use crate::base::memory::{CountedBytes, counted_copy};
 use crate::base::parse;
 use crate::base::quota::estimate::Size;
 use crate::base::refusal::Refusal;
@@ -78,8 +78,12 @@ pub(super) async fn look<'a>(
     let is_partial = missing.len() < found.len();
     let whole = body.clone();
     let whole_size = is_partial.then_some(chosen.size);
+    let inputs = Arc::new(inputs);
     if is_partial {
-        *body = inputs.request_for(&whole, &missing).into();
+        let inputs = inputs.clone();
+        let shorter =
+            parse::read(&caller.tenant, &whole, move |whole| inputs.request_for(whole, &missing)).await;
+        *body = counted_copy(&edge.tenants, &caller.tenant, shorter);
         chosen.admitted.is_partly_cached = true;
         chosen.size = Size::measure(body, 0);
         chosen.saved_tokens = Some(saved(&visit, &found).0);
@@ -88,7 +92,7 @@ pub(super) async fn look<'a>(
     recipient.tap = Some(Box::new(Tap::Bytes { response: Collected::default(), is_held: is_partial }));
     Ok(Looked::Miss(Miss::Vectors(Box::new(VectorsMiss {
         visit,
-        inputs: Arc::new(inputs),
+        inputs,
         found,
         version: chosen.admitted.version,
         whole,

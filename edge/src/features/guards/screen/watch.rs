@@ -55,11 +55,11 @@ impl<'a> OutputFilter<'a> {
 
     pub(crate) async fn push(&mut self, events: Vec<u8>, delivered: Delivered) -> Result<(), Refusal> {
         let is_readable = self.is_readable;
-        let bytes = events.len() * FOLD_COST;
+        let bytes = events.len();
         let push = move |hold: &mut Hold<Delivered>| {
             (if is_readable { hold.push(&events, delivered) } else { Ok(()) }, events)
         };
-        let (pushed, events) = self.with_hold(bytes, push).await;
+        let (pushed, events) = self.with_hold(bytes, FOLD_COST, push).await;
         if self.blocking.is_empty() {
             self.hold.release();
             self.passing = (events, Some(delivered));
@@ -68,21 +68,23 @@ impl<'a> OutputFilter<'a> {
     }
 
     pub(crate) async fn push_whole(&mut self, json: Bytes) -> Result<(), Refusal> {
-        let pushed = self.with_hold(json.len() * FOLD_COST, move |hold| hold.push_whole(&json)).await;
+        let pushed = self.with_hold(json.len(), FOLD_COST, move |hold| hold.push_whole(&json)).await;
         self.read(pushed)
     }
 
-    /// Runs work on the hold that takes as long as parsing this many bytes.
+    /// Runs work on the hold that takes `cost` times as long as parsing this many bytes.
     async fn with_hold<T: Send + 'static>(
         &mut self,
         bytes: usize,
+        cost: usize,
         work: impl FnOnce(&mut Hold<Delivered>) -> T + Send + 'static,
     ) -> T {
-        if parse::is_quick(bytes) {
+        if parse::is_quick(bytes * cost) {
             return work(&mut self.hold);
         }
         let mut hold = std::mem::replace(&mut self.hold, Hold::new(true, 0, false));
-        let (done, hold) = parse::in_turn(&self.screen.checker.tenant, move || (work(&mut hold), hold)).await;
+        let (done, hold) =
+            parse::in_turn(&self.screen.checker.tenant, bytes, move || (work(&mut hold), hold)).await;
         self.hold = hold;
         done
     }
@@ -91,13 +93,13 @@ impl<'a> OutputFilter<'a> {
     async fn search(&mut self) -> Option<Arc<CompiledGuard>> {
         let has_patterns = |known: &&Arc<CompiledGuard>| !known.guard.patterns.is_empty();
         let guards = Vec::from_iter(self.blocking.iter().filter(has_patterns).cloned());
-        let bytes = self.hold.unsearched_bytes() * SEARCH_COST * guards.len().min(1);
+        let bytes = self.hold.unsearched_bytes() * guards.len().min(1);
         let search = move |hold: &mut Hold<Delivered>| {
             let searching = guards.iter().filter_map(|known| Some((known, known.patterns().ok()??)));
             let (owners, patterns): (Vec<_>, Vec<_>) = searching.unzip();
             hold.search(&patterns).map(|at| owners[at].clone())
         };
-        self.with_hold(bytes, search).await
+        self.with_hold(bytes, SEARCH_COST, search).await
     }
 
     /// Checks what is due, or all if the response `is_complete`.

@@ -6,7 +6,7 @@
 
 use super::server::uneditable;
 use super::{Attempt, Failed, NodeFailed, REFUSAL_BYTES_MAX, REFUSAL_DEADLINE, Rejection, load_of};
-use crate::base::memory::{CountedBytes, SMALL_BYTES};
+use crate::base::memory::{CountedBytes, SMALL_BYTES, counted_copy};
 use crate::base::network::upstream::{Upstream, UpstreamError, retry_after};
 use crate::base::parse;
 use crate::base::refusal::Refusal;
@@ -131,7 +131,10 @@ impl<'a> Attempt<'a> {
                 let adapted = parse::read(&self.admitted.tenant, &self.body, move |body| {
                     adapter.apply(engine, &content_type, body)
                 });
-                adapted.await.map_err(uneditable)?.map_or_else(|| self.body.clone(), Bytes::from)
+                match adapted.await.map_err(uneditable)? {
+                    Some(copy) => counted_copy(&edge.tenants, &self.admitted.tenant, copy),
+                    None => self.body.clone(),
+                }
             }
             None => self.body.clone(),
         };
