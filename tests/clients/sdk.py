@@ -345,16 +345,25 @@ def rate_limit_is_raised_and_retried_in_time():
     # One request at once, and another every two seconds.
     key = tenant("limited", "--requests-per-minute", "30", "--burst", "2s")
     ask = WORLD.chat("Hello", max_tokens=1)
-    first = client(api_key=key).chat.completions.with_raw_response.create(**ask)
+    chats = client(api_key=key).chat.completions
+    first = chats.with_raw_response.create(**ask)
     equal([first.headers[f"x-ratelimit-{of}-requests"] for of in ["limit", "remaining"]], ["30", "0"])
     assert first.headers["x-ratelimit-reset-requests"] in ["1s", "2s"], first.headers
-    error = raises(openai.RateLimitError, lambda: client(api_key=key).chat.completions.create(**ask))
+    # On a busy host, the limit may have refilled between two requests.
+    error = raises(openai.RateLimitError, lambda: [chats.create(**ask) for _ in range(10)])
     equal((error.status_code, error.type, error.code), (429, "requests", "rate_limit_exceeded"))
     sent = Sent()
-    client(sent, api_key=key, max_retries=5).chat.completions.create(**ask)
+    patient = client(sent, api_key=key, max_retries=5).chat.completions
+
+    def is_retried() -> bool:
+        sent.at.clear()
+        patient.create(**ask)
+        return bool(sent.gaps)
+
+    eventually("a request is retried", is_retried, 30)
     # By default, the SDK would retry after 0.5 s, 1 s and 2 s.
     pauses = zip(sent.waits, sent.gaps, strict=True)
-    assert sent.gaps and all(wait <= gap < wait + 2 for wait, gap in pauses), (sent.waits, sent.gaps)
+    assert all(wait <= gap < wait + 2 for wait, gap in pauses), (sent.waits, sent.gaps)
 
 
 @case

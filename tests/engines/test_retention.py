@@ -1,6 +1,7 @@
 """Stored data survives what operators change, and goes when they order it."""
 
 import itertools
+import json
 import random
 import shutil
 import subprocess
@@ -13,7 +14,11 @@ from harness.batches import Batches, customer, line, tokens
 
 
 def stores(rhumb):
-    return eventually("voters have heard the edges", lambda: rhumb.attempt("store", "list").returncode == 0) and rhumb.json("store", "list")
+    def listed():
+        done = rhumb.attempt("store", "list", "--json")
+        return done.returncode == 0 and json.loads(done.stdout)
+
+    return eventually("voters have heard the edges", listed)
 
 
 def hidden(rhumb):

@@ -21,6 +21,7 @@ class Outcome:
     # The ids that the client can give to an operator.
     ids: list[str] = field(default_factory=list)
     is_cache_hit: bool = False
+    retry_after_seconds: float = 0
 
     def json(self) -> Any:
         assert self.error is None, self
@@ -46,7 +47,8 @@ class Caller:
             response = connection.getresponse()
             text = response.read().decode()
         error = None if response.status == 200 else error_in(json.loads(text))
-        return Outcome(error, text, [response.getheader("x-request-id", "")], "hit" in response.getheader("cache-status", ""))
+        is_hit = "hit" in response.getheader("cache-status", "")
+        return Outcome(error, text, [response.getheader("x-request-id", "")], is_hit, float(response.getheader("retry-after", "0")))
 
     def chat(self, model: str, text: str) -> Outcome:
         return self.send("POST", CHAT, {"model": model} | body_for(CHAT, text))

@@ -163,8 +163,7 @@ def restart(scene: Scene) -> None:
     agent = scene.world.agent
     assert agent
     scene.begin_event()
-    # An edge saves changes a second after it has got them.
-    time.sleep(2)
+    until_saved(scene, items)
     scene.home.kill("control-plane")
     scene.put(items, without_voters=True)
     scene.home.kill("edge")
@@ -272,6 +271,17 @@ def new_edge(scene: Scene) -> None:
     scene.judge("new edge: is lost", at_edge(there, old), is_kept, promised_seconds=20)
 
 
+def until_saved(scene: Scene, items: Items) -> None:
+    """An edge saves changes about a second after it has got them."""
+    marker = new_text("saved")
+    scene.cluster.apply({"tenant": [{"name": marker}], "model": [{"name": marker}]})
+    data = scene.home.root / "var/lib/rhumb/edge/data"
+    for part in "tenants", "routing":
+        eventually(f"the edge has saved its {part}", lambda: any(marker.encode() in file.read_bytes() for file in data.glob(f"{part}/good-*.picture")))
+    for thing, item in items.items():
+        eventually(f"the edge has saved the {thing.name}", lambda: thing.is_saved(item, data))
+
+
 def at_edge(items: Items, edge: str) -> Items:
     return {thing: replace(item, caller=replace(item.caller, edge=edge)) for thing, item in items.items()}
 
@@ -279,7 +289,7 @@ def at_edge(items: Items, edge: str) -> Items:
 def until_credit_is_issued(scene: Scene) -> None:
     """Returns when limits are enforced by a voter again. A new leader issues nothing in its first second."""
     key = scene.world.caller("all")
-    scene.cluster.run("key", "set", key.key_id, "--budget-per-month", 1000)
+    scene.cluster.run("key", "set", key.key_id, "--budget-per-month", 100_000)
     scene.world.until_edges_follow()
     # An edge that has not found its voter yet lets one request pass, but no second one.
     eventually("a budget is usable", lambda: all(key.chat(COSTLY, new_text("question")).error is None for _ in range(2)))

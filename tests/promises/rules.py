@@ -60,9 +60,9 @@ class Rate(Rule):
     passed: Counter[str] = field(default_factory=Counter)
 
     def before_use(self, trial: Trial) -> None:
-        """Takes what has been refilled."""
+        """Takes what has been refilled, or would be before the way is used. A voter that is late causes a short 429 too."""
         self.began.setdefault(trial.caller.tenant, time.monotonic())
-        eventually("the limit is used up", lambda: trial.caller.chat(NEAR, new_text("filler")).error == "rate_limit_exceeded")
+        eventually("the limit is used up", lambda: trial.caller.chat(NEAR, new_text("filler")).retry_after_seconds >= 10)
 
     def find_fault(self, way: Way, trial: Trial, files: Files) -> str | None:
         tenant = trial.caller.tenant

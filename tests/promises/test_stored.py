@@ -38,6 +38,6 @@ def test_what_is_stored_stays_and_what_is_erased_is_gone(directory: Path, option
             event(Scene(world, things, table))
             assert not unknown_places(world)
 
-    # Events mostly wait for the timers of edges.
-    concurrently(run, EVENTS)
+    # Events often wait for the timers of edges. More clusters than this would starve each other on two cores.
+    concurrently(run, EVENTS, 3)
     table.assert_as_listed()

@@ -142,6 +142,7 @@ class Run:
     def prepare(self, *groups: dict[Way, Trial]) -> None:
         """Prepares the ways of each group, while jobs for the model `QUEUED` have to wait."""
         self.world.cluster.run("node", "drain", QUEUE, "--yes")
+        self.world.until_edges_route_by("drain")
         self.world.until_edges_follow()
 
         def prepare(way: Way, trial: Trial) -> None:
@@ -162,6 +163,7 @@ class Run:
         self.prepare(controls, *trials)
 
         concurrently(lambda pair: [pair[0].impose(world, caller) for caller in distinct(pair[1])], zip(rules, groups))
+        world.until_edges_route_by("region")
         world.until_edges_follow()
 
         def use_under(rule: Rule, way: Way, trial: Trial) -> None:
@@ -236,6 +238,7 @@ class Run:
         # Only what has not ended can be cancelled.
         for command, is_cancelled in (("drain", QUEUE, "--yes"), True), (("undrain", QUEUE), False):
             world.cluster.run("node", *command)
+            world.until_edges_route_by("drain")
             world.until_edges_follow()
             for way in ways:
                 if way.name.endswith("/cancel") == is_cancelled and (broken := fault_or_exception(partial(judge, way))):
@@ -254,7 +257,7 @@ class Run:
             return wrong
 
         try:
-            eventually("the ledger has every record", lambda: not wrong_bills(), 30)
+            eventually("the ledger has every record", lambda: not wrong_bills())
             time.sleep(SETTLE_SECONDS)
         except TimeoutError:
             pass

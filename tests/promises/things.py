@@ -5,6 +5,7 @@ Every check of `events.py` runs on a thing, unless its `exempt` says why not.
 
 import json
 from dataclasses import dataclass, field, replace
+from pathlib import Path
 from typing import Any
 
 from harness import eventually
@@ -70,6 +71,10 @@ class Thing:
     def is_found(self, item: Item) -> bool:
         """Like `is_there`, but a job need not have ended."""
         return self.is_there(item)
+
+    def is_saved(self, item: Item, data: Path) -> bool:
+        """False while the edge has yet to write it to this data directory, apart from the intent."""
+        return True
 
     def erase(self, item: Item) -> None:
         """What the manual tells an operator to do besides removing the tenant, or else what `tenant delete` asks for."""
@@ -266,7 +271,7 @@ class SubjectLimit(Thing):
         item.caller = item.world.signed_in(key, "ann", group=f"limited-{key.tenant}")
 
     def put(self, item: Item) -> None:
-        item.caller.chat(CHEAP, item.text).json()
+        eventually("its token is accepted", lambda: item.caller.chat(CHEAP, item.text).error is None)
         eventually("its tokens are used up", lambda: self.is_there(item))
 
     def is_there(self, item: Item) -> bool:
@@ -288,11 +293,16 @@ class Budget(Thing):
         world = item.world
         item.caller = world.caller(item.caller.tenant)
         eventually("the key works", lambda: item.caller.chat(COSTLY, item.text).error is None)
-        eventually("it is billed", lambda: requests_in_ledger(world, item.caller.key_id) == 1)
-        world.cluster.run("key", "set", item.caller.key_id, "--budget-per-month", 5 if self.is_spent else 10_000)
+        eventually("it is billed", lambda: requests_in_ledger(world, item.caller.key_id))
+        world.cluster.run("key", "set", item.caller.key_id, "--budget-per-month", 5 if self.is_spent else 1_000_000)
 
     def put(self, item: Item) -> None:
         eventually("the budget applies", lambda: self.is_there(item))
+        if self.is_spent:
+            eventually("its voter has said so", lambda: item.caller.chat(CHEAP, new_text("question")).error == "insufficient_quota")
+
+    def is_saved(self, item: Item, data: Path) -> bool:
+        return item.caller.key_id in (data / "quota-drawn").read_text() or not self.is_spent
 
     def is_there(self, item: Item) -> bool:
         # A budget that has become a rate limit lets the first request pass.

@@ -4,6 +4,7 @@ A way is prepared while its caller may do everything: a socket is opened, a file
 imposed, and the way is used. Every check of `rules.py` runs on a way, unless its `exempt` says why not.
 """
 
+import contextlib
 import json
 import threading
 from dataclasses import dataclass, field, replace
@@ -249,7 +250,7 @@ class SideCall(Post):
         return True
 
     def finish(self, trial: Trial) -> None:
-        eventually("the call has arrived", lambda: self.has_reached_server(trial), 20)
+        eventually("the call has arrived", lambda: self.has_reached_server(trial))
 
 
 class Stored(Way):
@@ -400,7 +401,18 @@ class OpenSession(NewSession):
     AUDIO_SECONDS = 18
 
     def prepare(self, trial: Trial) -> Socket:
-        return self.open(trial)
+        socket = self.open(trial)
+        is_over = threading.Event()
+        trial.world.cluster.callback(is_over.set)
+
+        # An edge closes a session after 60 s without a message, and the other ways may take longer to prepare.
+        def keep_open() -> None:
+            with contextlib.suppress(ConnectionClosed):
+                while not is_over.wait(15):
+                    socket.say("response.cancel")
+
+        threading.Thread(target=keep_open, daemon=True).start()
+        return socket
 
     def use(self, trial: Trial) -> Outcome:
         socket = trial.prepared

@@ -12,7 +12,7 @@ from harness import Cluster, eventually
 from harness.cluster import Host
 from harness.engines import control
 from harness.issuer import Issuer
-from harness.web import Json
+from harness.web import Json, metric
 
 from .client import Caller
 from .server import REPLY, ModelServer
@@ -121,6 +121,13 @@ class World:
         latest = self.caller("all")
         for edge in self.edges:
             eventually(f"{edge} knows the latest key", lambda: replace(latest, edge=edge).send("GET", "/v1/models").error is None)
+
+    def until_edges_route_by(self, kind: str) -> None:
+        """The same for the resources of a kind that routing depends on. Those come on another stream."""
+        newest = max(one["revision"] for one in self.cluster.json("get", kind))
+        for edge in self.edges:
+            admin = f"{edge.partition(':')[0]}:9101"
+            eventually(f"{edge} has the latest {kind}", lambda: metric(admin, 'rhumb_edge_intent_revision{interest="routing"}') >= newest)
 
     def files(self, *directories: Path) -> dict[Path, bytes]:
         """All that Rhumb has written in these directories, or on any host and in any store."""
