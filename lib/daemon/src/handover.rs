@@ -238,8 +238,7 @@ async fn ask(stream: &UnixStream) -> Result<Vec<(SocketKind, Socket)>, HandoverE
     stream.try_write(&greeting()).map_err(HandoverError::Conversation)?;
     let receive = || {
         let mut reply = [0; 1 + SocketKind::ALL.len()];
-        let mut space =
-            [const { MaybeUninit::uninit() }; rustix::cmsg_space!(ScmRights(SocketKind::ALL.len()))];
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(SocketKind::ALL.len()))];
         let mut control = RecvAncillaryBuffer::new(&mut space);
         let mut parts = [IoSliceMut::new(&mut reply)];
         let received = recvmsg(stream, &mut parts, &mut control, RecvFlags::CMSG_CLOEXEC)?;
@@ -289,8 +288,7 @@ async fn give(stream: &mut UnixStream, sockets: &[(SocketKind, OwnedFd)]) -> Res
     reply.extend(sockets.iter().map(|(kind, _)| kind.letter()));
     let sockets: Vec<_> = sockets.iter().map(|(_, socket)| socket.as_fd()).collect();
     let send = || {
-        let mut space =
-            [const { MaybeUninit::uninit() }; rustix::cmsg_space!(ScmRights(SocketKind::ALL.len()))];
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(SocketKind::ALL.len()))];
         let mut control = SendAncillaryBuffer::new(&mut space);
         if !control.push(SendAncillaryMessage::ScmRights(&sockets)) {
             return Err(io::ErrorKind::InvalidInput.into());
