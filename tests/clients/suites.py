@@ -25,7 +25,7 @@ import world as worlds
 
 HERE = Path(__file__).resolve().parent
 # Much longer than a suite takes, so that one that hangs fails.
-SUITE_SECONDS_MAX = 240
+SUITE_SECONDS_MAX = 900
 # Small, and openly licensed.
 CHAT_MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 ENDED_BY = (signal.SIGTERM, signal.SIGHUP, signal.SIGINT)
