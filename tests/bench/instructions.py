@@ -101,7 +101,7 @@ def small(edge, connections, rounds=10):
     return rounds * len(connections)
 
 
-def history(api, size, edge, connections, rounds=5):
+def history(api, size, edge, connections, rounds=15):
     body = histories.body(api, histories.SIZES[size], Vllm.model)
     for _ in range(rounds):
         post(connections[0], edge, histories.PATHS[api], body)

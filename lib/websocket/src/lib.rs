@@ -95,7 +95,7 @@ impl WebSocket {
 
     /// Reads through the stack, so that an idle connection has no buffer.
     fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Broken>> {
-        let mut room = [const { MaybeUninit::uninit() }; READ_BYTES];
+        let mut room = const { [MaybeUninit::uninit(); READ_BYTES] };
         let mut read = ReadBuf::uninit(&mut room);
         ready!(Pin::new(&mut self.stream).poll_read(cx, &mut read)).map_err(|_| Broken::Gone)?;
         self.inbox.push(read.filled());

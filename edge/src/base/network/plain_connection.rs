@@ -261,7 +261,7 @@ impl Connection {
 }
 
 fn parse_head(head: &[u8]) -> Result<ResponseHead, BadResponse> {
-    let mut headers = [const { MaybeUninit::uninit() }; HEADERS_MAX];
+    let mut headers = const { [MaybeUninit::uninit(); HEADERS_MAX] };
     let mut response = httparse::Response::new(&mut []);
     if ParserConfig::default()
         .parse_response_with_uninit_headers(&mut response, head, &mut headers)?

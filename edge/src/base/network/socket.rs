@@ -202,7 +202,7 @@ pub(super) async fn read_some(
 ) -> io::Result<usize> {
     poll_fn(|cx| {
         // Without `const`, a development build fills it at each poll.
-        let mut room = [const { MaybeUninit::uninit() }; READ_BYTES];
+        let mut room = const { [MaybeUninit::uninit(); READ_BYTES] };
         let mut read = ReadBuf::uninit(&mut room);
         ready!(Pin::new(&mut *stream).poll_read(cx, &mut read))?;
         into.extend_from_slice(read.filled());
