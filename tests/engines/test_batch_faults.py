@@ -14,7 +14,7 @@ def test_batches_that_wait_hold_no_place_write_nothing_and_say_why(sandbox: Sand
     sandbox.run("node", "drain", down, "--yes")
     _, api = customer(sandbox)
     waiting = [api.create(line(number, {"model": "down"}) for number in range(40)) for _ in range(12)]
-    assert len(api.results(api.until(api.create(map(line, range(300))), seconds=120))) == 300
+    assert len(api.results(api.until(api.create(map(line, range(300))), seconds=30))) == 300
     eventually("each says why", lambda: [bool(one["waits_for"]) for one in sandbox.json("batch", "list")] == [True] * 12)
 
     def entries():

@@ -289,7 +289,7 @@ def at_edge(items: Items, edge: str) -> Items:
 def until_credit_is_issued(scene: Scene) -> None:
     """Returns when limits are enforced by a voter again. A new leader issues nothing in its first second."""
     key = scene.world.caller("all")
-    scene.cluster.run("key", "set", key.key_id, "--budget-per-month", 100_000)
+    scene.cluster.run("key", "set", key.key_id, "--budget-per-month", 1000)
     scene.world.until_edges_follow()
     # An edge that has not found its voter yet lets one request pass, but no second one.
     eventually("a budget is usable", lambda: all(key.chat(COSTLY, new_text("question")).error is None for _ in range(2)))

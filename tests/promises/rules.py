@@ -62,7 +62,12 @@ class Rate(Rule):
     def before_use(self, trial: Trial) -> None:
         """Takes what has been refilled, or would be before the way is used. A voter that is late causes a short 429 too."""
         self.began.setdefault(trial.caller.tenant, time.monotonic())
-        eventually("the limit is used up", lambda: trial.caller.chat(NEAR, new_text("filler")).retry_after_seconds >= 10)
+
+        def is_used_up() -> bool:
+            outcome = trial.caller.chat(NEAR, new_text("filler"))
+            return outcome.error == "rate_limit_exceeded" and outcome.retry_after_seconds >= 10
+
+        eventually("the limit is used up", is_used_up)
 
     def find_fault(self, way: Way, trial: Trial, files: Files) -> str | None:
         tenant = trial.caller.tenant

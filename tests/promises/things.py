@@ -293,8 +293,8 @@ class Budget(Thing):
         world = item.world
         item.caller = world.caller(item.caller.tenant)
         eventually("the key works", lambda: item.caller.chat(COSTLY, item.text).error is None)
-        eventually("it is billed", lambda: requests_in_ledger(world, item.caller.key_id))
-        world.cluster.run("key", "set", item.caller.key_id, "--budget-per-month", 5 if self.is_spent else 1_000_000)
+        eventually("it is billed", lambda: requests_in_ledger(world, item.caller.key_id) == 1)
+        world.cluster.run("key", "set", item.caller.key_id, "--budget-per-month", 5 if self.is_spent else 10_000)
 
     def put(self, item: Item) -> None:
         eventually("the budget applies", lambda: self.is_there(item))
