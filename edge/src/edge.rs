@@ -316,10 +316,14 @@ impl Edge {
             tokio::pin!(changed);
             changed.as_mut().enable();
             let is_down = self.health().node(node).is_some_and(NodeHealth::is_down);
-            if is_down && is_elsewhere() {
+            if !is_down {
+                changed.await;
+            } else if is_elsewhere() {
                 return;
+            } else {
+                // Another node can become usable without a change of its state, as when its breaker closes.
+                Box::pin(tokio::time::sleep(ELSEWHERE_CHECK)).await;
             }
-            changed.await;
         }
     }
 
@@ -343,3 +347,4 @@ const SCORING_KIB_MAX: usize = 64 << 10;
 pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(530);
 /// As often as servers are observed.
 const STUCK_CHECK: Duration = Duration::from_secs(1);
+const ELSEWHERE_CHECK: Duration = Duration::from_millis(100);
