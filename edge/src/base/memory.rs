@@ -60,14 +60,29 @@ impl Drop for CountedBytes {
     }
 }
 
-/// Counts the copy of a request that is edited for a server, until its last slice is dropped.
-pub(crate) fn counted_copy(tenants: &TenantTable, tenant: &TenantName, copy: Vec<u8>) -> Bytes {
+/// Counts the copy of a request that is edited for a server, until its last slice is dropped. While it was made, it
+/// counted as a [working copy](super::parse).
+pub(crate) fn counted_copy(
+    tenants: &TenantTable,
+    tenant: &TenantName,
+    copy: Vec<u8>,
+) -> Result<Bytes, NoRoomForCopy> {
     if copy.len() <= SMALL_BYTES {
-        return copy.into();
+        return Ok(copy.into());
     }
     let mut counted = CountedBytes::none(tenants.entry(tenant));
-    counted.set(copy.len());
-    Bytes::from_owner(CountedCopy { copy, _counted: counted })
+    counted.grow(copy.len()).map_err(|_| NoRoomForCopy)?;
+    Ok(Bytes::from_owner(CountedCopy { copy, _counted: counted }))
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("its tenant holds too much of this edge's memory for an edited copy of the request")]
+pub(crate) struct NoRoomForCopy;
+
+impl From<NoRoomForCopy> for Refusal {
+    fn from(NoRoomForCopy: NoRoomForCopy) -> Self {
+        Self::TooManyBytes
+    }
 }
 
 struct CountedCopy {

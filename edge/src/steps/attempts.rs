@@ -153,6 +153,7 @@ impl<'a> Attempts<'a> {
                     }
                     return Err(Stop::Engine { status, body: body.into() });
                 }
+                Err(Failed::NoRoom(full)) => return Err(full.into()),
                 Err(Failed::Node(failed)) => match self.failed(*failed) {
                     Ok(()) => {}
                     Err(stop) => break stop,

@@ -28,14 +28,13 @@ impl Edited {
         edited
     }
 
-    /// What to send, in this order. `original` must be the body that was edited.
-    pub fn slices(self, original: &Bytes) -> Vec<Bytes> {
-        self.slices_with(original, Bytes::from)
-    }
-
-    /// The same, with the new bytes in the buffer that `share` returns.
-    pub fn slices_with(self, original: &Bytes, share: impl FnOnce(Vec<u8>) -> Bytes) -> Vec<Bytes> {
-        let mut written = share(self.written);
+    /// What to send, in this order. `original` must be the body that was edited, and `share` takes the new bytes.
+    pub fn slices_with<E>(
+        self,
+        original: &Bytes,
+        share: impl FnOnce(Vec<u8>) -> Result<Bytes, E>,
+    ) -> Result<Vec<Bytes>, E> {
+        let mut written = share(self.written)?;
         let mut taken = 0;
         let mut slices = Vec::new();
         for (place, range) in self.kept {
@@ -43,7 +42,12 @@ impl Edited {
             taken = place;
         }
         slices.push(written);
-        slices
+        Ok(slices)
+    }
+
+    #[cfg(test)]
+    pub(crate) fn slices(self, original: &Bytes) -> Vec<Bytes> {
+        self.slices_with(original, |written| Ok::<_, ()>(written.into())).unwrap()
     }
 }
 

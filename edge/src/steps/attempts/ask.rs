@@ -4,7 +4,7 @@
 
 use crate::base::alarm::timeout;
 use crate::base::decision_log::{Decision, Event};
-use crate::base::memory::counted_copy;
+use crate::base::memory::{NoRoomForCopy, counted_copy};
 use crate::base::network::upstream::{Upstream, UpstreamError, retry_after};
 use crate::base::parse;
 use crate::base::servers::{Run, Server};
@@ -57,6 +57,8 @@ pub(crate) struct Asked {
 pub(crate) enum Unanswered {
     #[error(transparent)]
     Uneditable(#[from] Uneditable),
+    #[error(transparent)]
+    NoRoom(#[from] NoRoomForCopy),
     /// No head has arrived.
     #[error(transparent)]
     Upstream(#[from] UpstreamError),
@@ -156,13 +158,13 @@ impl<'a> Question<'a> {
 
     /// Sends one call.
     pub(crate) async fn send(&self, mut call: Call) -> Result<Asked, Unanswered> {
-        let mut edited =
-            call.body.take().map(|edited| edited.slices_with(&self.body, |copy| self.counted(copy)));
+        let edited = call.body.take().map(|edited| edited.slices_with(&self.body, |copy| self.counted(copy)));
+        let mut edited = edited.transpose()?;
         if self.pair.is_some() || self.to.server.is_dependent() {
             let body = match edited.take() {
                 Some(slices) => self.counted(
                     Box::pin(parse::work(self.tenant, self.body.len(), move || slices.concat())).await,
-                ),
+                )?,
                 None => self.body.clone(),
             };
             match self.pair {
@@ -174,7 +176,11 @@ impl<'a> Question<'a> {
         self.exchange(call, edited).await
     }
 
-    pub(super) fn counted(&self, copy: Vec<u8>) -> Bytes {
+    pub(super) fn counted(&self, copy: Vec<u8>) -> Result<Bytes, NoRoomForCopy> {
+        // A stream must not be lost for this. The resume buffer bounds the requests that can be resumed.
+        if self.replayed.is_some() {
+            return Ok(copy.into());
+        }
         counted_copy(&self.to.edge.tenants, self.tenant, copy)
     }
 

@@ -6,6 +6,7 @@ mod setbacks;
 
 use crate::base::alarm::{self, Alarm};
 use crate::base::decision_log::{Decision, Event};
+use crate::base::memory::NoRoomForCopy;
 use crate::base::network::upstream::{Upstream, UpstreamError, retry_after};
 use crate::base::outcome::NotResumable;
 use crate::edge::PAUSE_MAX;
@@ -148,6 +149,8 @@ pub(crate) enum Failed {
         /// Set if a broken server might say the same.
         suspect: Option<Box<Suspect>>,
     },
+    /// Nothing was sent.
+    NoRoom(NoRoomForCopy),
 }
 
 /// Facts from the head of a response.
@@ -245,7 +248,7 @@ impl<'a> Attempt<'a> {
     ) -> Result<(Lease<'a>, T), Failed> {
         let label = match &outcome {
             Ok(_) => "answered",
-            Err(Failed::Request { .. }) => "refused",
+            Err(Failed::Request { .. } | Failed::NoRoom(_)) => "refused",
             Err(Failed::Node(failed)) if failed.is_spill_over() => "no-room",
             Err(Failed::Node(_)) => {
                 self.lease.count_failure();
@@ -267,6 +270,10 @@ impl<'a> Attempt<'a> {
                 self.lease.judge(End::Rejected);
                 self.lease.end(if suspect.is_some() { Outcome::Unknown } else { Outcome::Served });
                 Err(Failed::Request { status, body, suspect })
+            }
+            Err(Failed::NoRoom(full)) => {
+                self.decision.add(Event::Failed { attempt: self.number, why: full.to_string() });
+                Err(Failed::NoRoom(full))
             }
             Err(Failed::Node(failed)) => {
                 tracing::debug!(node = %self.lease.node, reason = %failed.reason, "attempt failed");

@@ -145,6 +145,7 @@ impl<'a> Pair<'a> {
                     Err(Unanswered::Error { error, .. }) if error.is_rejection() => {
                         return Err(Unanswered::Error { error, has_head: false, retry_after: None });
                     }
+                    Err(full @ Unanswered::NoRoom(_)) => return Err(full),
                     Err(loading) if loading.is_loading_adapter() => return Err(loading),
                     other => drop(other.map_err(as_prefills)?),
                 }
@@ -181,7 +182,7 @@ impl<'a> Pair<'a> {
     ) -> Result<Vec<u8>, Unanswered> {
         let began = Instant::now();
         let left = question.left();
-        let body = [question.counted(request)];
+        let body = [question.counted(request)?];
         let posted = async {
             let mut sent =
                 self.edge.upstreams.send(&self.node, "POST", path, question.headers, &body, left).await?;
@@ -280,7 +281,7 @@ fn as_prefills(unanswered: Unanswered) -> PrefillFailed {
     let outcome = match &unanswered {
         Unanswered::Prefill(failed) => failed.outcome,
         Unanswered::Error { error, .. } => outcome_of(error),
-        Unanswered::Upstream(UpstreamError::Unavailable { .. }) => Outcome::Unknown,
+        Unanswered::Upstream(UpstreamError::Unavailable { .. }) | Unanswered::NoRoom(_) => Outcome::Unknown,
         _ => Outcome::Failed,
     };
     PrefillFailed { why: chain(&unanswered), outcome }

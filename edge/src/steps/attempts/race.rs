@@ -113,6 +113,7 @@ impl<'a> Attempts<'a> {
                 return Ok(answering);
             }
             Err(Failed::Node(failed)) => (*failed, winner == "first"),
+            Err(Failed::NoRoom(_)) if winner == "second" => return first.await,
             Err(refused) => return Err(refused),
         };
         self.round.record_failure(failed.stage, failed.replica.as_ref());

@@ -149,7 +149,7 @@ impl<'a> Attempts<'a> {
                 Ok(answering) => return Ok(answering),
                 Err(Failed::Node(failed)) => self.failed(*failed).map_err(|_| self.unsaved())?,
                 // The request was valid when it began, so this says nothing about it.
-                Err(Failed::Request { .. }) => return Err(self.unsaved()),
+                Err(Failed::Request { .. } | Failed::NoRoom(_)) => return Err(self.unsaved()),
             }
         }
     }

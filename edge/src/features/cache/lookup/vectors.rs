@@ -83,7 +83,7 @@ pub(super) async fn look<'a>(
         let inputs = inputs.clone();
         let shorter =
             parse::read(&caller.tenant, &whole, move |whole| inputs.request_for(whole, &missing)).await;
-        *body = counted_copy(&edge.tenants, &caller.tenant, shorter);
+        *body = counted_copy(&edge.tenants, &caller.tenant, shorter)?;
         chosen.admitted.is_partly_cached = true;
         chosen.size = Size::measure(body, 0);
         chosen.saved_tokens = Some(saved(&visit, &found).0);

@@ -87,6 +87,7 @@ impl<'a> Attempts<'a> {
                     }
                     return Err(Stop::Engine { status, body: body.into() });
                 }
+                Err(Failed::NoRoom(full)) => return Err(full.into()),
                 Err(Failed::Node(failed)) => {
                     if let Err(stop) = self.failed(*failed) {
                         return Err(self.give_up(stop).await);
@@ -132,7 +133,9 @@ impl<'a> Attempt<'a> {
                     adapter.apply(engine, &content_type, body)
                 });
                 match adapted.await.map_err(uneditable)? {
-                    Some(copy) => counted_copy(&edge.tenants, &self.admitted.tenant, copy),
+                    Some(copy) => {
+                        counted_copy(&edge.tenants, &self.admitted.tenant, copy).map_err(Failed::NoRoom)?
+                    }
                     None => self.body.clone(),
                 }
             }

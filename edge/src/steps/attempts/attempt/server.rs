@@ -203,6 +203,7 @@ impl Attempt<'_> {
                 unsuitable("the server cannot be asked for token ids".to_owned())
             }
             Unanswered::Uneditable(error) => uneditable(error),
+            Unanswered::NoRoom(full) => Failed::NoRoom(full),
             Unanswered::Prefill(failed) => {
                 set_back(format!("its prefill server failed: {failed}"), Setback::Prefill(failed))
             }
