@@ -177,7 +177,7 @@ pub async fn start(
 
 /// Says what will run, and what will be in its way.
 async fn announce(cluster: &Cluster, NewRollout { model, version, .. }: &NewRollout) -> anyhow::Result<()> {
-    let known = cluster.read(&[Kind::Version, Kind::Deployment]).await?;
+    let known = cluster.read(&[Kind::Version, Kind::Deployment, Kind::Guard]).await?;
     let new = version::find(&known, model, version)?;
     let old = version::find(&known, model, &version::current(&known, model).to_string()).ok();
     for version in old.into_iter().chain([new]) {
@@ -185,6 +185,9 @@ async fn announce(cluster: &Cluster, NewRollout { model, version, .. }: &NewRoll
             .engine
             .iter()
             .for_each(|it| say!("{} runs: {}", version.label(), super::model::command_line(it)));
+    }
+    if let Some(text) = rollout::lack_of_evidence(&known, model) {
+        say!("warning: {text}");
     }
     room::obstacles(cluster, &known, new).await.iter().for_each(|obstacle| say!("note: {obstacle}"));
     Ok(())

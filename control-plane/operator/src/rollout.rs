@@ -11,8 +11,8 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::BTreeSet;
 use types::intent::{
-    Deployment, Evaluation, Freeze, Kind, Model, Node, NodeKind, OpenAiServer, Resource, ResourceId, Rollout,
-    RolloutSettings, RolloutState, Version,
+    Deployment, Evaluation, Freeze, Guard, Kind, Model, Node, NodeKind, OpenAiServer, Resource, ResourceId,
+    Rollout, RolloutSettings, RolloutState, Version,
 };
 use types::{ModelName, RegionName, UnixMs};
 
@@ -122,6 +122,9 @@ impl NewRollout {
             rollout.stage = rollout.stages();
         }
         rollout.note(now, format!("{how}: from {} to {}", version::label(known, from), to.label()));
+        if !is_undo && let Some(text) = lack_of_evidence(known, model) {
+            rollout.note(now, text);
+        }
         let mut wanted = vec![version::priced_like_deployed(known, to), Resource::Rollout(Box::new(rollout))];
         // Otherwise they would count as the new version once that is promoted.
         for (node, server) in servers(known, model).filter(|(_, server)| server.version.is_none()) {
@@ -145,6 +148,15 @@ impl NewRollout {
         }
         Ok(if self.regions.is_empty() { regions } else { self.regions.clone() })
     }
+}
+
+/// What to tell the operator if guards use the model, since their calls keep to its deployed version.
+pub fn lack_of_evidence(known: &Resources, model: &ModelName) -> Option<String> {
+    let (guard, _) = all::<Guard>(known).find(|(guard, _)| guard.model.as_ref() == Some(model))?;
+    Some(format!(
+        "guard {} asks only the deployed version, so its calls are no evidence; without other clients, this waits for `rhumb rollout promote`",
+        guard.name
+    ))
 }
 
 impl Order {
@@ -252,6 +264,6 @@ fn check_freeze(known: &Resources, now: UnixMs) -> Result<()> {
     }
 }
 
-const KINDS: [Kind; 6] =
-    [Kind::Model, Kind::Version, Kind::Deployment, Kind::Node, Kind::Rollout, Kind::Freeze];
+const KINDS: [Kind; 7] =
+    [Kind::Guard, Kind::Model, Kind::Version, Kind::Deployment, Kind::Node, Kind::Rollout, Kind::Freeze];
 const STARTED: &str = "started";

@@ -340,8 +340,9 @@ impl Region {
         }
         let (new, old) = self.compared(measure);
         // A version that mends a broken one has to do so for most requests. But clients may well set low limits,
-        // and a classifier responds with one token.
-        let old = if matches!(measure, Measure::Limit | Measure::Empty) { old } else { old.min(0.3) };
+        // a classifier responds with one token, and a guard may be strict.
+        let may_be_usual = matches!(measure, Measure::Limit | Measure::Empty | Measure::Blocked);
+        let old = if may_be_usual { old } else { old.min(0.3) };
         is_tolerable(new, old, f64::from(settings.tolerance_per_million) / 1e6)
     }
 

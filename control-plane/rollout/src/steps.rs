@@ -313,6 +313,7 @@ fn complaint(measure: Measure) -> &'static str {
         Measure::TokenTime => "more responses are slow for each token",
         Measure::Limit => "more responses run to the client's limit",
         Measure::Length => "more responses are far longer or shorter",
+        Measure::Blocked => "guards block more responses",
         Measure::Crashed => "its replicas crash more often",
         Measure::Vectors => "its embeddings differ from those of the old version",
     }

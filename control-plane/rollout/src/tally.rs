@@ -64,6 +64,8 @@ pub enum End {
     Empty,
     Cut,
     NoRoom,
+    /// By a guard, because of the response.
+    Blocked,
 }
 
 /// One rollout at this edge.
@@ -142,6 +144,7 @@ impl Tally {
                 (Measure::Rejected, Some(end == End::Rejected)),
                 (Measure::Empty, Some(end == End::Empty)),
                 (Measure::Cut, Some(end == End::Cut)),
+                (Measure::Blocked, Some(end == End::Blocked)),
                 (Measure::Limit, output.map(|output| output.is_at_limit)),
                 (Measure::Length, output.and_then(|output| lengths.is_odd(output.tokens))),
             ];

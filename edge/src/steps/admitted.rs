@@ -75,7 +75,7 @@ pub(crate) struct Admitted {
     pub(crate) counted: Option<Counted>,
     /// An engine has its prompt, and has neither rejected nor failed it.
     pub(crate) is_at_engine: AtomicBool,
-    /// Its attempt then says nothing about its version.
+    /// A guard has blocked its input, or has failed. Its attempt then says nothing about its version.
     pub(crate) is_stopped_by_guard: AtomicBool,
     /// At all versions and models that it has tried.
     pub(crate) losses: Losses,

@@ -17,7 +17,7 @@ pub(crate) mod stall_timeout;
 mod cold;
 mod crashes;
 mod hold;
-mod observed;
+pub(crate) mod observed;
 mod preempt;
 mod race;
 pub(crate) mod resume;

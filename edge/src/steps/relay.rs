@@ -22,6 +22,7 @@ use crate::steps::relay::delivery::{Delivery, Lost};
 use crate::steps::relay::keep_alive::KeepAlive;
 use crate::steps::relay::screen::{MaybeScreen, WholeResponse};
 use openai::BrokenResponse;
+use rollout::tally::End;
 use std::pin::pin;
 
 /// Makes attempts until one begins a response, and relays that. Starts over if a whole response is lost on the way.
@@ -190,6 +191,7 @@ async fn relay_whole<'a>(
         }
     }
     let node = delivery.node().clone();
+    let evidence = if screen.is_some() { delivery.take_evidence() } else { None };
     let progress = delivery.served();
     record.attempted(attempts.count(), Some(&node));
     let delivered = progress.delivered();
@@ -201,6 +203,12 @@ async fn relay_whole<'a>(
     let mut response = WholeResponse { json: json.into(), delivered, ended: Ended::Complete };
     if let Some(screen) = screen {
         response = screen.check_whole(attempts.admitted, response, record).await?;
+        if let Some(mut evidence) = evidence {
+            if response.ended == Ended::Blocked {
+                evidence.attempt.end = Some(End::Blocked);
+            }
+            evidence.report(attempts.edge, &node);
+        }
     }
     let WholeResponse { json, delivered, ended } = response;
     if attempts.admitted.plan.is_some() {

@@ -102,6 +102,8 @@ pub enum Measure {
     Crashed,
     /// Its embeddings differ from those of the old version.
     Vectors,
+    /// A guard has blocked its response.
+    Blocked,
 }
 
 crate::text_enum! { Measure {
@@ -118,6 +120,7 @@ crate::text_enum! { Measure {
     Length: "length",
     Crashed: "crashed",
     Vectors: "vectors",
+    Blocked: "blocked",
 } }
 
 impl Measure {

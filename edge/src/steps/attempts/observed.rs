@@ -79,6 +79,7 @@ impl Observed {
             Some(End::Empty) => "empty",
             Some(End::Cut) => "cut",
             Some(End::NoRoom) => "no-room",
+            Some(End::Blocked) => "blocked",
         };
         let version = if draw.arm == Arm::New { "new" } else { "old" };
         edge.metrics.rollout_attempts.with_label_values(&[rollout.model.as_str(), version, outcome]).inc();

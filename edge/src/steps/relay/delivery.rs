@@ -12,6 +12,7 @@ use crate::features::batches::draft::{Head, Source, Step};
 use crate::steps::attempts::Attempts;
 use crate::steps::attempts::attempt::Answering;
 use crate::steps::attempts::lease::Lease;
+use crate::steps::attempts::observed::Observed;
 use crate::steps::attempts::resume::Unsaved;
 use crate::steps::attempts::stall_timeout::StallTimeout;
 use crate::steps::recipient::Recipient;
@@ -199,6 +200,18 @@ impl<'a, 'b> Delivery<'a, 'b> {
             lease.end(Outcome::Unknown);
         }
         self.progress
+    }
+
+    /// Takes the evidence of a complete response that guards have yet to check. The caller reports it.
+    pub(crate) fn take_evidence(&mut self) -> Option<Box<Observed>> {
+        let mut observed = self.answering.lease.observed.take()?;
+        observed.completed(&self.progress);
+        Some(observed)
+    }
+
+    /// Cancels the request at its engine, because a guard has blocked the response.
+    pub(crate) fn blocked(mut self) {
+        self.answering.lease.judge(End::Blocked);
     }
 
     pub(crate) fn failed(self) {

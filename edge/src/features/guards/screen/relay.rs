@@ -83,7 +83,6 @@ impl Stream<'_, '_, '_> {
         self.sent = with_output(delivery.progress().delivered(), self.sent);
         self.record.delivered(self.sent, Ended::ClientGone);
         let relayed = self.until_complete(&mut delivery).await;
-        admitted.is_stopped_by_guard.store(matches!(relayed, Err(Stop::Refused(_))), Relaxed);
         let (node, all) = (delivery.node().clone(), delivery.progress().delivered());
         self.record.attempted(delivery.attempts(), Some(&node));
         if all.joins.count > 0 {
@@ -100,8 +99,7 @@ impl Stream<'_, '_, '_> {
                 return Ok(Some(lost));
             }
             Err(Stop::Refused(Refusal::Blocked { .. })) => {
-                // This cancels the request at its engine.
-                drop(delivery);
+                delivery.blocked();
                 self.sent = with_output(all, self.sent);
                 self.record.blocked(all.completion_tokens.saturating_sub(self.sent.completion_tokens));
                 let mut chunks = self.watch.hold.filtered_chunks();
@@ -111,6 +109,7 @@ impl Stream<'_, '_, '_> {
                 (chunks, Ended::Blocked)
             }
             Err(Stop::Refused(refusal)) => {
+                admitted.is_stopped_by_guard.store(true, Relaxed);
                 self.record.broken(Cause::GuardUnavailable);
                 self.recipient.end_events(Vec::new(), &refusal.to_client().1.to_json()).await?;
                 return Ok(None);
