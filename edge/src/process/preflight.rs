@@ -2,6 +2,7 @@
 
 use crate::Edge;
 use crate::base::config::Config;
+use client::Dialer;
 use client::preflight::{self, Job};
 use routing::RoutingTable;
 use types::admin::preflight::{Check, grouped};
@@ -26,7 +27,8 @@ pub(crate) fn jobs(edge: &Edge, config: &Config) -> Vec<Job> {
         jobs.push(Job::new(name, async move { [outbound::preflight::reach(name, &url).await.optional()] }));
     }
     let connect = |name: &'static str, address: HostPort, is_optional| {
-        let dialer = edge.dialer.clone();
+        // Neither of their clients uses `dial_map`.
+        let dialer = Dialer::new(edge.dialer.identity().clone());
         Job::new(
             name,
             async move { [Check { is_optional, ..preflight::connect(&dialer, name, &address).await }] },
