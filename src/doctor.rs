@@ -103,7 +103,7 @@ impl Doctor {
             let problem = format!("no voter knows a host {unknown}, so nothing was tried from it");
             report
                 .findings
-                .push(Finding::fault(problem, "`rhumb host list` has the names").about("checks", unknown));
+                .push(Finding::fault(problem, "`rhumb host list` has the names").local("checks", unknown));
         }
         report.findings.splice(..0, status.findings);
         Ok(report)

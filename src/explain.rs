@@ -224,7 +224,10 @@ fn render_request(request: &RequestTrace) -> String {
     let whose = tenant.as_ref().map_or("without a known key".to_owned(), |it| format!("of tenant {it}"));
     let mut text = format!("request {id} {whose}, reported by edge {edge}\n");
     let subject = request.subject.map(|subject| format!(", subject {subject}")).unwrap_or_default();
-    text.extend(request.key.map(|key| format!("key {key}{subject}\n")));
+    let issuer = request.issuer.as_ref().map(|issuer| format!(" of issuer {issuer}")).unwrap_or_default();
+    text.extend(request.key.map(|key| format!("key {key}{subject}{issuer}\n")));
+    text.extend(request.address.map(|address| format!("address {address}\n")));
+    text.extend(request.response_id.as_ref().map(|id| format!("response {}\n", id.escape_debug())));
     let name = request.version_name.as_ref().map(|name| format!("{name}, ")).unwrap_or_default();
     text.extend(request.version.as_ref().map(|version| format!("version {name}{version}\n")));
     text.extend(request.trace_id.as_ref().map(|trace| format!("trace {trace}\n")));

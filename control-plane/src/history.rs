@@ -1,9 +1,10 @@
 //! What clients get, now and in the past. Each voter keeps its own, outside of Raft, from the reports of all edges.
 //!
-//! The package `telemetry` decides, and `series` stores. [`observer`] fills the journal of findings, and
-//! [`keys`] looks for abuse. A voter never fails
+//! The package `telemetry` decides, and `series` stores. [`observer`] fills the journal of findings, [`keys`] looks for
+//! abuse, and [`budgets`] for those that run out. A voter never fails
 //! because of any of this: what it cannot write or read is a gap.
 
+mod budgets;
 pub(crate) mod keys;
 mod observer;
 
@@ -15,17 +16,21 @@ use series::Store;
 use state::State;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Instant;
-use telemetry::Finding;
+use std::time::{Duration, Instant};
+use telemetry::abuse::excuses::Excuses;
 use telemetry::frame::Frame;
+use telemetry::health::HealthDetector;
 use telemetry::journal::{Current, Episode, Journal};
 use telemetry::recorder::Recorder;
 use telemetry::series::{Query, Split};
-use telemetry::watch::TroubleDetector;
+use telemetry::watch::{Kind, TroubleDetector};
+use telemetry::{Finding, graph};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tonic::Status;
 use tracing::warn;
+use types::access::{AuditEntry, Effect};
+use types::intent::ResourceId;
 use types::{ModelName, Monotonic, RegionName, UnixMs};
 
 /// Cheap to clone.
@@ -38,6 +43,10 @@ struct Shared {
     directory: PathBuf,
     epoch: Instant,
     watch: Mutex<TroubleDetector>,
+    health: Mutex<HealthDetector>,
+    budgets: Mutex<telemetry::budget::Warnings>,
+    /// With the number of the last entry of the audit log that they know.
+    excuses: Mutex<(Excuses, u64)>,
     /// Only blocking threads lock it, since it is held while the disk is written.
     past: Mutex<Past>,
     journal: Mutex<Journal>,
@@ -69,6 +78,9 @@ impl History {
             directory,
             epoch,
             watch,
+            health: Mutex::default(),
+            budgets: Mutex::default(),
+            excuses: Mutex::default(),
             past,
             journal,
             keys: Mutex::default(),
@@ -97,8 +109,21 @@ impl History {
     }
 
     pub(crate) fn current(&self) -> Current {
-        let troubles = self.0.watch.lock().troubles(self.0.now(), raft::now());
-        Current { troubles, suspicions: self.suspicions(), findings: self.findings() }
+        let wall = raft::now();
+        let troubles = self.0.watch.lock().troubles(self.0.now(), wall);
+        let dependencies = Some(self.0.health.lock().healths(self.0.now(), wall));
+        let budgets = self.0.budgets.lock().clone();
+        let suspicions = self.suspicions();
+        let findings = self.findings();
+        let state = self.0.raft.state();
+        let of_tenants =
+            troubles.iter().filter(|it| matches!(it.kind, Kind::TenantOutage | Kind::LimitedTenant));
+        let tenants = of_tenants.filter_map(|it| state.get(&ResourceId::Tenant(it.subject.parse().ok()?)));
+        let links = tenants.flat_map(|stored| graph::links(&stored.resource)).collect();
+        let recent = state.access().audit_after(0).rev().take_while(|it| wall < it.unix_ms + CHANGES_WITHIN);
+        let changes =
+            recent.filter(|it| may_cause_fault(it)).take(CHANGES_MAX).map(|it| (**it).clone()).collect();
+        Current { troubles, suspicions, dependencies, budgets, changes, links, findings }
     }
 
     pub(crate) fn findings(&self) -> Vec<Finding> {
@@ -150,14 +175,19 @@ impl Shared {
             Vec::from_iter(reports.keys().map(|edge| state.access().host(edge).is_some()))
         };
         let (past, mut watch) = (&mut *self.past.lock(), self.watch.lock());
+        let mut health = self.health.lock();
         let mut slices = Vec::new();
         for ((edge, report), has_joined) in reports.iter().zip(joined) {
             let new = past.recorder.add(edge, report, now, wall);
-            new.iter().for_each(|it| watch.add(edge, has_joined, it, now));
+            for slice in &new {
+                watch.add(edge, has_joined, slice, now);
+                health.add(edge, slice.dependencies.as_deref(), now);
+            }
             slices.extend(new);
         }
         watch.round(now);
-        drop(watch);
+        health.round(now);
+        drop((watch, health));
         self.watch_keys(&slices, wall);
         let samples = occupancy
             .into_iter()
@@ -196,6 +226,15 @@ impl Past {
     }
 }
 
+/// False for sign-ins, and for new tenants and keys, which may come by the thousand.
+fn may_cause_fault(entry: &AuditEntry) -> bool {
+    let is_customer = |id: &str| ["key/", "tenant/", "policy/"].iter().any(|kind| id.starts_with(kind));
+    entry.changes.iter().any(|it| it.effect != Effect::Added || !is_customer(&it.id))
+}
+
+/// With little traffic, a finding appears minutes after its first failure. The journal then keeps its change.
+const CHANGES_WITHIN: Duration = Duration::from_mins(15);
+const CHANGES_MAX: usize = 100;
 /// Plots must leave the voter's other work some CPU.
 const READERS_MAX: usize = 2;
 const SERVED_WITHIN_MS: u64 = 86_400_000;

@@ -375,6 +375,7 @@ async fn serve(prepared: Prepared, api: Option<Api>, shutdown: CancellationToken
         renew.keep_authority(identity.clone(), dialer.clone(), others).boxed(),
         jobs.clone().log_terms().boxed(),
         fleet.clone().follow().boxed(),
+        history.clone().keep_checking_budgets(metering.clone()).boxed(),
     ];
     let keda = keda.map(|listener| fleet::keda::serve(listener, raft.clone()).boxed());
     let observer =

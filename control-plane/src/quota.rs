@@ -20,6 +20,8 @@ mod parent;
 mod service;
 mod specs;
 
+pub(crate) use specs::configured_limits;
+
 use crate::board::Boards;
 use crate::metrics::Metrics;
 use ::quota::drawn::DrawnList;

@@ -7,6 +7,7 @@ pub(crate) mod intent;
 pub(crate) mod preflight;
 pub(crate) mod prepare;
 pub(crate) mod probe;
+mod problems;
 pub(crate) mod ready;
 pub(crate) mod shutdown;
 pub(crate) mod start;

@@ -129,6 +129,7 @@ impl Set {
         let Self { name, options, at } = self;
         let cluster = at.connect().await?;
         let plan = guard::plan_set(&cluster, &name, options.into()).await?;
+        change::review(&cluster, &plan).await;
         let revision = change::set(&cluster, &plan, format!("guard/{name}")).await?;
         let unconfirmed_edges = change::unconfirmed(&cluster, &plan, revision).await;
         if at.output.json {

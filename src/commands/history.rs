@@ -4,12 +4,12 @@ use crate::commands::ClusterOptions;
 use crate::commands::status::render::{cell, paragraphs, section};
 use clap::Args;
 use operator::history::{self, Events, Group, Percentiles, Query, Series, Split};
-use operator::moment;
+use operator::{Entity, EntityKind, moment};
 use serde::Serialize;
 use std::time::Duration;
 use terminal::table::printable;
 use terminal::{duration, say};
-use types::{ModelName, RegionName, UnixMs};
+use types::{ModelName, RegionName, TenantName, UnixMs};
 
 #[derive(Debug, Args)]
 pub struct History {
@@ -22,6 +22,12 @@ pub struct History {
     /// Count only requests that went to this region
     #[arg(long, value_name = "REGION")]
     region: Option<RegionName>,
+    /// List only the findings and changes that concern this tenant
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["about", "model", "region"])]
+    tenant: Option<TenantName>,
+    /// The same for a guard, issuer, key, model, node or store, such as guard/standard
+    #[arg(long, value_name = "KIND/NAME", conflicts_with_all = ["model", "region"])]
+    about: Option<Entity>,
     #[command(flatten)]
     at: ClusterOptions,
 }
@@ -36,13 +42,20 @@ struct Past {
 
 impl History {
     pub async fn run(self) -> anyhow::Result<()> {
-        let Self { since, model, region, at } = self;
+        let Self { since, model, region, tenant, about, at } = self;
+        let about = about.or(tenant.map(|name| EntityKind::Tenant.named(name)));
         let (cluster, until) = (at.connect().await?, moment::now());
         let from = UnixMs(until.0.saturating_sub(since.as_millis().try_into().unwrap_or(u64::MAX)));
         let (by, heading) = if model.is_some() { (Split::Region, "REGION") } else { (Split::Model, "MODEL") };
         let query = Query { from, until, points: 60, model, region, by: Some(by) };
-        let (series, events) =
-            tokio::try_join!(history::series(&cluster, &query), history::events(&cluster, from, until))?;
+        let (mut series, events) = tokio::try_join!(
+            history::series(&cluster, &query),
+            history::events(&cluster, from, until, about.clone())
+        )?;
+        // The figures are those of all requests.
+        if about.is_some() {
+            series.groups.clear();
+        }
         if !events.has_all_marks {
             say!(
                 "note: changes and drills may be missing; `rhumb audit list` has all, while there is a leader"

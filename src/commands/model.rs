@@ -117,6 +117,7 @@ impl Model {
                     batch_price_percent: batch_price,
                 };
                 let plan = model::plan_change(&cluster, &name, timeouts.into(), others).await?;
+                change::review(&cluster, &plan).await;
                 change::set(&cluster, &plan, format!("model/{name}")).await?;
                 Ok(())
             }
@@ -134,6 +135,7 @@ impl Model {
                     plan => {
                         let plan = plan?;
                         say!("{plan}");
+                        change::review(&cluster, &plan).await;
                         change::remove(&at, &cluster, &plan, id, yes).await
                     }
                 }

@@ -4,17 +4,42 @@ use super::{Edges, Way, ask_directly};
 use crate::commands::status::render::cell;
 use clap::Args;
 use operator::{moment, requests};
+use std::time::Duration;
 use terminal::options::Output;
-use terminal::say;
 use terminal::table::table;
+use terminal::{duration, say};
 use types::admin::request::{Filter, Only, RequestTrace};
-use types::{ModelName, NodeKey, RegionName, TenantName};
+use types::{GuardName, IssuerName, KeyId, ModelName, Network, NodeKey, RegionName, TenantName};
 
 #[derive(Debug, Args)]
 pub struct List {
     /// Only those of this tenant
     #[arg(long, value_name = "NAME")]
     tenant: Option<TenantName>,
+    /// Only those that were sent with this key, or with a token that stands for it
+    #[arg(long, value_name = "KEY-ID")]
+    key: Option<KeyId>,
+    /// Only those with a token of this subject: its `sub`, or the hash that requests show
+    #[arg(long)]
+    subject: Option<String>,
+    /// Only those with a token of this issuer
+    #[arg(long, value_name = "NAME")]
+    issuer: Option<IssuerName>,
+    /// Only those from this address or network
+    #[arg(long, value_name = "NETWORK")]
+    address: Option<Network>,
+    /// Only those with this x-request-id, or whose response has this id
+    #[arg(long)]
+    id: Option<String>,
+    /// Only those that began within this time, such as 10m
+    #[arg(long, value_name = "TIME", value_parser = duration::parse_some)]
+    since: Option<Duration>,
+    /// Only those that began at least this long ago
+    #[arg(long, value_name = "TIME", value_parser = duration::parse_some)]
+    until: Option<Duration>,
+    /// Only those that this guard has blocked, flagged or failed to check
+    #[arg(long, value_name = "NAME")]
+    guard: Option<GuardName>,
     /// Only those for this model
     #[arg(long, value_name = "NAME")]
     model: Option<ModelName>,
@@ -45,9 +70,26 @@ pub struct List {
 
 impl List {
     pub async fn run(self) -> anyhow::Result<()> {
-        let Self { tenant, model, region, node, status, code, only, last, edges, output } = self;
-        let filter = Filter { tenant, model, region, node, status, code, only, limit: Some(last) };
-        let list = match edges.way(None).await? {
+        let ago = |time| moment::ago(time).0;
+        let filter = Filter {
+            tenant: self.tenant,
+            key: self.key,
+            subject: self.subject,
+            issuer: self.issuer,
+            address: self.address,
+            id: self.id,
+            from_unix_ms: self.since.map(ago),
+            until_unix_ms: self.until.map(ago),
+            model: self.model,
+            guard: self.guard,
+            region: self.region,
+            node: self.node,
+            status: self.status,
+            code: self.code,
+            only: self.only,
+            limit: Some(self.last),
+        };
+        let list = match self.edges.way(None).await? {
             Way::Voters(cluster) => requests::list(&cluster, &filter).await?,
             Way::Direct(addresses) => {
                 let responses = ask_directly(addresses, &requests::path(&filter)?).await;
@@ -58,13 +100,24 @@ impl List {
         if !list.silent_edges.is_empty() {
             say!("note: these edges have not sent their requests: {}", list.silent_edges.join(", "));
         }
-        let head =
-            ["TIME (UTC)", "ID", "TENANT", "MODEL", "EDGE", "NODE", "STATUS", "OUTCOME", "FIRST TOKEN"];
-        output.print(&list, || table(head, list.items.iter().map(row)))
+        let head = [
+            "TIME (UTC)",
+            "ID",
+            "TENANT",
+            "MODEL",
+            "EDGE",
+            "NODE",
+            "STATUS",
+            "OUTCOME",
+            "FIRST TOKEN",
+            "KEY",
+            "ADDRESS",
+        ];
+        self.output.print(&list, || table(head, list.items.iter().map(row)))
     }
 }
 
-fn row(request: &RequestTrace) -> [String; 9] {
+fn row(request: &RequestTrace) -> [String; 11] {
     let end = request.ended.as_ref();
     let outcome = end.map_or("running".to_owned(), |end| {
         let slow = if end.is_slow { ", slow" } else { "" };
@@ -81,5 +134,7 @@ fn row(request: &RequestTrace) -> [String; 9] {
         cell(end.and_then(|end| end.status), ""),
         outcome,
         cell(end.and_then(|end| end.first_token_ms), " ms"),
+        cell(request.key, ""),
+        cell(request.address, ""),
     ]
 }

@@ -38,7 +38,7 @@ fn judge(layout: &Layout, processes: &[Process], links: &[LinkReport]) -> Firsth
             let finding = Finding::fault(format!("region {region} is cut off from all others"), next);
             known
                 .findings
-                .push((finding.about("cut-off", region).in_region(region), access::Role::OF_HOSTS.into()));
+                .push((finding.local("cut-off", region).in_region(region), access::Role::OF_HOSTS.into()));
             known
                 .regions
                 .entry(region.clone())
@@ -50,7 +50,7 @@ fn judge(layout: &Layout, processes: &[Process], links: &[LinkReport]) -> Firsth
         let problem = format!("the link between {from} and {to} has faults: {}", link::state(faults));
         let next = format!("`rhumb sandbox link {from} {to} --heal` removes them");
         let finding = Finding { is_fault: faults.is_cut || faults.resets, ..Finding::warning(problem, next) };
-        known.findings.push((finding.about("link", format!("{from} {to}")), Vec::new()));
+        known.findings.push((finding.local("link", format!("{from} {to}")), Vec::new()));
         faulty.retain(|link| ![(from, to), (to, from)].contains(&(&link.from, &link.to)));
     }
     known
@@ -75,7 +75,7 @@ fn check_host(host: &Host, processes: &[Process]) -> (State, Vec<(Finding, Vec<a
         let lead =
             if state == State::Down { format!("region {region} is down") } else { format!("in {region}") };
         let finding =
-            Finding::fault(format!("{lead}: {names} {what}"), next).about(kind, region).in_region(region);
+            Finding::fault(format!("{lead}: {names} {what}"), next).local(kind, region).in_region(region);
         (!roles.is_empty())
             .then(|| (finding, roles.iter().filter_map(|role| role.as_str().parse().ok()).collect()))
     };

@@ -58,7 +58,7 @@ pub async fn read(paths: &Paths) -> anyhow::Result<Status> {
         // Another sandbox may use its addresses now, so nothing is probed.
         Err(error @ ControlError::NothingRuns { .. }) => {
             let findings =
-                vec![Finding::fault("the sandbox does not run", "`rhumb up` starts it").about("sandbox", "")];
+                vec![Finding::fault("the sandbox does not run", "`rhumb up` starts it").local("sandbox", "")];
             let cluster = ClusterStatus { findings, ..failed(error.to_string()) };
             return Ok(Status::new(cluster, layout.hosts().map(Probed::down)));
         }

@@ -4,6 +4,7 @@
 use super::caller::{Caller, Diagnose, ReadTenants};
 use super::error::Result;
 use super::input::{Path, Query};
+use super::tenants;
 use axum::Json;
 use operator::status::Status;
 use operator::{api_token, explain, fleet, preflight, requests, rollout};
@@ -13,6 +14,7 @@ use types::admin::batches::{Batches, Selection};
 use types::admin::fleet::{Capacity, Headroom, ModelPlan};
 use types::admin::request::{Filter, RequestTrace};
 use types::admin::route::{Route, RouteQuery};
+use types::intent::ResourceId;
 use types::{ModelName, RegionName};
 
 #[derive(Deserialize, JsonSchema)]
@@ -63,6 +65,27 @@ pub(super) async fn requests(
     Query(filter): Query<Filter>,
 ) -> Result<Json<requests::List>> {
     Ok(Json(requests::list(&caller.cluster(), &filter).await?))
+}
+
+/// The token may be in a tenant's hands, so this names no nodes, and nothing of an earlier tenant of the same name.
+pub(super) async fn requests_of_tenant(
+    caller: Caller<ReadTenants>,
+    Path(tenants::Name { name }): Path<tenants::Name>,
+    Query(mut filter): Query<Filter>,
+) -> Result<Json<requests::List>> {
+    caller.check_tenant(&name)?;
+    let id = ResourceId::Tenant(name.clone());
+    let created = caller.read(|state| Some(state.get(&id)?.created_unix_ms));
+    filter.from_unix_ms = filter.from_unix_ms.max(Some(created.ok_or(operator::Error::NotFound(id))?.0));
+    if *filter.tenant.get_or_insert_with(|| name.clone()) != name {
+        return Ok(Json(requests::List::default()));
+    }
+    let mut list = requests::list(&caller.cluster(), &filter).await?;
+    for request in &mut list.items {
+        request.nodes.clear();
+        request.steps.clear();
+    }
+    Ok(Json(list))
 }
 
 pub(super) async fn batches(

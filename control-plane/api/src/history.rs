@@ -4,6 +4,7 @@ use super::caller::{Caller, Diagnose};
 use super::error::Result;
 use super::input::Query;
 use axum::Json;
+use operator::error::Invalid;
 use operator::history::{self, Events, Series, Split};
 use operator::moment;
 use schemars::JsonSchema;
@@ -17,6 +18,9 @@ pub(super) struct Period {
     from_unix_ms: Option<u64>,
     /// Absent: now.
     until_unix_ms: Option<u64>,
+    /// Only what concerns this tenant, key, guard, issuer, model, node or store, as `KIND/NAME`.
+    #[schemars(pattern("^(tenant|key|policy|guard|issuer|model|node|store|region)/.+$"))]
+    about: Option<String>,
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -42,18 +46,20 @@ pub(super) async fn series(
     Query(selection): Query<Selection>,
 ) -> Result<Json<Series>> {
     let Selection { from_unix_ms, until_unix_ms, points, model, region, by } = selection;
-    let (from, until) = Period { from_unix_ms, until_unix_ms }.bounds();
+    let (from, until) = Period { from_unix_ms, until_unix_ms, about: None }.bounds();
     let query = history::Query { from, until, points: points.unwrap_or(360), model, region, by };
     Ok(Json(history::series(&caller.cluster(), &query).await?))
 }
 
 pub(super) async fn events(caller: Caller<Diagnose>, Query(period): Query<Period>) -> Result<Json<Events>> {
     let (from, until) = period.bounds();
-    Ok(Json(history::events(&caller.cluster(), from, until).await?))
+    let about = period.about.map(|text| text.parse()).transpose();
+    let about = about.map_err(|bad| operator::Error::from(Invalid::Request(format!("about: {bad}"))))?;
+    Ok(Json(history::events(&caller.cluster(), from, until, about).await?))
 }
 
 impl Period {
-    fn bounds(self) -> (UnixMs, UnixMs) {
+    fn bounds(&self) -> (UnixMs, UnixMs) {
         let until = self.until_unix_ms.unwrap_or(moment::now().0);
         (UnixMs(self.from_unix_ms.unwrap_or(until.saturating_sub(3_600_000))), UnixMs(until))
     }

@@ -240,6 +240,7 @@ fn routes() -> ApiRouter<Arc<Api>> {
             get_with "/v1/explain/routes/{region}" diagnosis::route, "explainRoute", "Explain where a request would go now";
             get_with "/v1/explain/requests/{id}" diagnosis::request, "explainRequest", "Explain where a request went";
             get_with "/v1/requests" diagnosis::requests, "listRequests", "Get the latest requests that match a filter";
+            get_with "/v1/tenants/{name}/requests" diagnosis::requests_of_tenant, "listRequestsOfTenant", "Get the latest requests of one tenant, without their nodes and steps";
             get_with "/v1/batches" diagnosis::batches, "listBatches", "Get the batches that have not ended, or the latest of a tenant";
             get_with "/v1/capacity" diagnosis::capacity, "getCapacity", "Get the used and free GPUs of each region";
             get_with "/v1/headroom" diagnosis::headroom, "getHeadroom", "Get whether the loss of a region would be survived";

@@ -55,7 +55,7 @@ pub(crate) struct ClusterCache {
     edges_seen: Latest<BTreeMap<NodeKey, Vec<EdgeSeen>>>,
     series: LatestBy<(Period, Selection, Option<Split>), Series>,
     events: LatestBy<Period, Events>,
-    batches: LatestBy<TenantName, Batches>,
+    batches: LatestBy<Option<TenantName>, Batches>,
     usage_over_time: LatestBy<(TenantName, Period, Dimension), Report>,
 }
 
@@ -129,8 +129,18 @@ impl ClusterCache {
     ) -> CachedValue<requests::List> {
         let is_shared = filter == Filter { only: Some(Only::Troubled), ..Filter::default() };
         let site = self.site.clone();
-        let read =
-            async move { Ok(requests::List::new(&filter, site.ask_edges(&requests::path(&filter)?).await)) };
+        let read = async move {
+            let responses = site.ask_edges(&requests::path(&filter)?).await;
+            let asked = responses.len();
+            let list = requests::List::new(&filter, responses);
+            if list.silent_edges.len() == asked {
+                return Err(Error::Unavailable {
+                    cause: "no edge has sent its requests".to_owned(),
+                    uncertain: None,
+                });
+            }
+            Ok(list)
+        };
         if is_shared {
             self.troubled.get(read_timeout, read).await
         } else {
@@ -187,13 +197,16 @@ impl ClusterCache {
         self.limits_met.get(read_timeout, read).await
     }
 
-    pub(crate) async fn batches(&self, read_timeout: Duration, tenant: &TenantName) -> CachedValue<Batches> {
-        let (site, path) = (
-            self.site.clone(),
-            operator::batch::path(&batches::Selection { tenant: Some(tenant.clone()), id: None }),
-        );
-        let read = async move { Ok(operator::batch::from_pages(&site.ask_edges(&path).await)) };
-        self.batches.about(tenant.clone()).get(read_timeout, read).await
+    /// The latest of a tenant, or all that have not ended.
+    pub(crate) async fn batches(
+        &self,
+        read_timeout: Duration,
+        tenant: Option<&TenantName>,
+    ) -> CachedValue<Batches> {
+        let cluster = self.cluster();
+        let selection = batches::Selection { tenant: tenant.cloned(), id: None };
+        let read = async move { Ok(operator::batch::list(&cluster, &selection).await) };
+        self.batches.about(tenant.cloned()).get(read_timeout, read).await
     }
 
     pub(crate) async fn capacity(&self, read_timeout: Duration) -> CachedValue<Capacity> {
@@ -262,7 +275,7 @@ impl ClusterCache {
 
     pub(crate) async fn events(&self, read_timeout: Duration, period: Period) -> CachedValue<Events> {
         let (cluster, (from, until), latest) = (self.cluster(), period.bounds(), self.events.about(period));
-        latest.get(read_timeout, async move { history::events(&cluster, from, until).await }).await
+        latest.get(read_timeout, async move { history::events(&cluster, from, until, None).await }).await
     }
 
     fn cluster(&self) -> Cluster {

@@ -1,6 +1,9 @@
 //! The pages that only read. Each collects what its template needs; what they share is here.
 
+pub(crate) mod batches;
+pub(crate) mod dependencies;
 pub(crate) mod edges;
+mod events;
 pub(crate) mod history;
 pub(crate) mod models;
 pub(crate) mod overview;

@@ -34,6 +34,7 @@ impl Templates {
             String::from_iter(form_urlencoded::byte_serialize(text.as_bytes()))
         });
         templates.add_filter("sentence", sentence);
+        templates.add_filter("labelled", labelled);
         templates.add_filter("truncate", |text: &str, most: usize| match text.char_indices().nth(most) {
             Some((end, _)) => format!("{}…", &text[..end]),
             None => text.to_owned(),
@@ -91,6 +92,28 @@ fn with_commands(text: &str, options: &str) -> Value {
         _ => format!("<code>{}</code>", escaped(part)),
     });
     Value::from_safe_string(parts.collect())
+}
+
+/// Gives each cell of some rendered rows its heading, which narrow screens show beside it. Their text is escaped, so each
+/// `<` begins a tag.
+fn labelled(rows: &str, headings: Vec<String>) -> Value {
+    let mut column = 0;
+    let mut html = String::new();
+    for part in rows.split_inclusive('<') {
+        let (tag, rest) = part.split_at(part.find([' ', '>']).unwrap_or(0));
+        html += tag;
+        match (tag, headings.get(column)) {
+            ("tr", _) => column = 0,
+            ("td", Some(heading)) => {
+                html += &format!(r#" data-label="{}""#, HtmlEscape(heading.trim_start_matches('#')));
+                column += 1;
+            }
+            ("th", _) => column += 1,
+            _ => {}
+        }
+        html += rest;
+    }
+    Value::from_safe_string(html)
 }
 
 /// Messages begin in lower case. One that begins with a name, which has other signs than letters, stays so.
@@ -165,6 +188,7 @@ macro_rules! templates {
 const TEMPLATES: &[(&str, &str)] = templates! {
     "frame" "page" "parts" "map" "overview" "region" "models" "model" "plots" "history" "edges" "rollouts" "tenants"
     "tenant" "tenant_parts" "requests" "drills" "audit" "change" "edit" "try" "login" "missing"
+    "guards" "issuers" "nodes" "batches" "dependency" "dependency_parts"
 };
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use crate::series::{Interner, Series};
 use crate::stocks::{StockId, Stocks};
 use crate::usage::Snapshot;
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 use types::intent::Limit;
 use types::roll_up::{Mode, RollUp, RollUpRefusal, RolledUp, Sums, UsageLine};
@@ -334,6 +335,12 @@ impl Ledger {
             None => self.tenants.iter().map(share).collect(),
         };
         Snapshot { revision: self.head.revision, detail: self.head.detail, tenants }
+    }
+
+    /// The usage of the first tenant, or of the one after this. Queries on it do not block the ledger.
+    pub fn next_tenant(&self, after: Option<&TenantName>) -> Option<(TenantName, Arc<Rows>)> {
+        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
+        self.tenants.range::<TenantName, _>((start, Bound::Unbounded)).next().map(share)
     }
 
     pub fn head(&self) -> Head {

@@ -2,6 +2,7 @@
 
 use crate::cluster::{Cluster, call};
 use std::collections::BTreeMap;
+use telemetry::Entity;
 use types::access::{AuditEntry, BrokenChain, Effect, Touched};
 
 #[derive(Debug, thiserror::Error)]
@@ -44,6 +45,11 @@ pub fn in_words(entry: &AuditEntry) -> String {
         }
     };
     entry.what.split_inclusive("; ").flat_map(|part| part.split_inclusive(", ")).map(in_words).collect()
+}
+
+/// What a change is about; nothing for a kind of a newer release.
+pub(crate) fn entities(touched: &Touched) -> Vec<Entity> {
+    touched.id.parse().map(|id| Entity::changed_with(&id, &touched.fields)).unwrap_or_default()
 }
 
 fn sentence(Touched { id, effect, tenant, fields }: &Touched) -> String {

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::marker::PhantomData;
 use std::time::Duration;
 use types::access::Role;
-use types::admin::request::{Event, RequestTrace};
+use types::admin::request::{Event, ID_BYTES_MAX, RequestTrace, is_plain_id};
 use types::admin::route::{Route, RouteQuery};
 use types::{NodeKey, RegionName};
 
@@ -31,9 +31,7 @@ pub fn route(query: &RouteQuery) -> Question<Route> {
 
 /// How a request was routed, and how it ended. `id` is that of its response, or its `x-request-id` header.
 pub fn request(id: &str) -> Result<Question<RequestTrace>> {
-    // None of these needs encoding in a path.
-    let is_plain = id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
-    if !is_plain || !(1..=ID_BYTES_MAX).contains(&id.len()) {
+    if !is_plain_id(id) {
         return Err(Invalid::RequestId(id.chars().take(ID_BYTES_MAX).collect()).into());
     }
     Ok(Question { path: format!("/requests/{id}"), response: PhantomData })
@@ -159,8 +157,6 @@ pub fn millis(us: u64) -> String {
 }
 
 const OTHER_RELEASE: &str = "the edge may run another release of Rhumb";
-/// Rhumb's own have 32 digits and a short prefix.
-const ID_BYTES_MAX: usize = 128;
 
 #[cfg(test)]
 mod tests {

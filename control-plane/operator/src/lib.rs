@@ -12,7 +12,7 @@
 //! - [`model`], [`adapter`], [`price`], [`deployment`]; [`region`]; [`node`], [`drain`]
 //! - [`domain`]: the global name, with its keys and certificates
 //! - [`member`], [`cluster_version`], [`upgrade`]; [`access`], [`invitation`], [`join_token`], [`api_token`], [`audit`], [`drills`]
-//! - [`status`], with [`hosts`]; [`history`]; [`explain`], [`requests`]; [`fleet`]; [`traffic`]
+//! - [`status`], with [`hosts`]; [`history`], [`scope`]; [`explain`], [`requests`]; [`fleet`]; [`traffic`]
 //! - [`moment`]: the clock, and times as text
 
 pub mod access;
@@ -59,6 +59,7 @@ pub mod requests;
 pub mod resources;
 pub mod review;
 pub mod rollout;
+pub mod scope;
 pub mod seed;
 pub mod split;
 pub mod status;
@@ -73,6 +74,7 @@ pub use cluster::Cluster;
 pub use error::{Error, Result};
 pub use plan::{Applied, Plan};
 pub use resources::Resources;
+pub use telemetry::{Entity, EntityKind, graph};
 
 /// Handlers of servers need futures that are `Send`, which an async closure can prevent unnoticed.
 #[cfg(test)]
@@ -85,7 +87,7 @@ fn futures_are_send(cluster: &Cluster, host: &types::NodeKey, document: &documen
         drain::wait(cluster, &scope, |_| ()).await?;
         usage::report(cluster, &usage::Query::default()).await?;
         node::test::Test::start(cluster, host, None, None).await?.finish().await?;
-        history::events(cluster, moment::now(), moment::now()).await?;
+        history::events(cluster, moment::now(), moment::now(), None).await?;
         status::read(cluster).await;
         preflight::run(cluster, &[]).await;
         explain::request("")?.ask(cluster, None).await?;

@@ -34,6 +34,10 @@ pub fn from_now(wait: Duration) -> UnixMs {
     UnixMs(now().0.saturating_add(u64::try_from(wait.as_millis()).unwrap_or(u64::MAX)))
 }
 
+pub fn ago(time: Duration) -> UnixMs {
+    UnixMs(now().0.saturating_sub(time.as_millis().try_into().unwrap_or(u64::MAX)))
+}
+
 /// `2026-11-20 15:04 UTC`.
 pub fn shown(at: UnixMs) -> String {
     let seconds = i64::try_from(at.0 / 1000).unwrap_or(i64::MAX);

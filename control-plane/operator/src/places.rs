@@ -3,8 +3,11 @@
 //! A place is a region in which a server has the model, or in which its deployment has replicas or can get some.
 //! Whether the places that remain have enough room is another question, which [`crate::fleet::headroom`] answers.
 
+mod dependents;
 #[cfg(test)]
 mod tests;
+
+pub use dependents::Dependents;
 
 use crate::effects::DataEffect;
 use crate::names::{NAMED_MAX, listed};
@@ -27,6 +30,8 @@ pub struct Places<'a> {
     policies: BTreeMap<&'a PolicyName, &'a Policy>,
     tenants: BTreeMap<&'a TenantName, &'a Tenant>,
     private: BTreeSet<&'a ModelName>,
+    /// The resources of the graph, without nodes and deployments, for which there are places.
+    linked: BTreeMap<ResourceId, &'a Resource>,
 }
 
 /// The models and tenants that have no place left, so that their requests fail.
@@ -41,6 +46,9 @@ pub struct Stranded {
     /// Adapters whose files stay in a region that their tenant loses. At most 100.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub adapters: Vec<StrandedAdapter>,
+    /// The tenants of each guard, issuer, adapter, store, fallback or model that it takes away. At most 100.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dependents: Vec<Dependents>,
     /// What it does to files, batches and responses. At most 100.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub data: Vec<DataEffect>,
@@ -97,6 +105,8 @@ impl<'a> Places<'a> {
     pub const LAYOUT: [Kind; 3] = [Kind::Node, Kind::Deployment, Kind::Drain];
     /// Without these, only models are named.
     pub const CUSTOMERS: [Kind; 3] = [Kind::Policy, Kind::Tenant, Kind::Model];
+    /// These say what else needs a model.
+    pub const DEPENDENT: [Kind; 3] = [Kind::Region, Kind::Guard, Kind::Version];
 
     /// Resources of other kinds are ignored.
     pub fn new(resources: impl IntoIterator<Item = &'a Resource>) -> Self {
@@ -188,6 +198,9 @@ impl<'a> Places<'a> {
     }
 
     fn put(&mut self, resource: &'a Resource) {
+        if !Self::LAYOUT.contains(&resource.kind()) {
+            self.linked.insert(resource.id(), resource);
+        }
         match resource {
             Resource::Node(node) => drop(self.nodes.insert(&node.key, node)),
             Resource::Deployment(it) => drop(self.deployments.insert(&it.model, it)),
@@ -201,6 +214,7 @@ impl<'a> Places<'a> {
 
     /// A region or a model can only go together with the nodes and deployments that name it.
     fn delete(&mut self, id: &ResourceId) {
+        self.linked.remove(id);
         match id {
             ResourceId::Node(key) => drop(self.nodes.remove(key)),
             ResourceId::Deployment(model) => drop(self.deployments.remove(model)),
@@ -281,6 +295,7 @@ fn compare<'a>(
         Some((*tenant, Moved { from: earlier, to: after.reach(tenant, &holders) }))
     });
     let mut stranded = Stranded::new(had, has, &after.private, reaches, |moved| had.lost(has, moved));
+    stranded.dependents = dependents::hurt((before, had), (after, has));
     // A shorter list of models is meant to take some away, but hardly all that the tenant can reach.
     for tenant in after.tenants.values().filter(|tenant| before.has_other_models(tenant)) {
         let (reach, listed) = (after.reach(tenant, &holders), tenant.models.as_deref().unwrap_or_default());
@@ -295,6 +310,19 @@ fn compare<'a>(
     stranded
 }
 
+/// A tenant's own token may get a review, so that must not name the private models of others.
+fn may_use(tenant: &Tenant, model: &ModelName, private: &BTreeSet<&ModelName>) -> bool {
+    let is_known = !private.contains(model) || tenant.private_models.contains(model);
+    is_known && tenant.models.as_ref().is_none_or(|models| models.contains(model))
+}
+
+impl Offer<'_> {
+    fn fits(&self, reach: Reach<'_>) -> bool {
+        reach.regions.is_none_or(|regions| regions.contains(self.region))
+            && (self.reserved_for.is_empty() || reach.holder.is_some_and(|it| self.reserved_for.contains(it)))
+    }
+}
+
 impl<'a> Offers<'a> {
     fn holders(&self) -> impl Iterator<Item = &'a TenantName> {
         self.0.values().flatten().flat_map(|offer| offer.reserved_for)
@@ -302,11 +330,7 @@ impl<'a> Offers<'a> {
 
     /// The models that have a place within this reach.
     fn within(&self, reach: Reach<'_>) -> impl Iterator<Item = &'a ModelName> {
-        let fits = move |offer: &Offer<'_>| {
-            reach.regions.is_none_or(|regions| regions.contains(offer.region))
-                && (offer.reserved_for.is_empty()
-                    || reach.holder.is_some_and(|it| offer.reserved_for.contains(it)))
-        };
+        let fits = move |offer: &Offer<'_>| offer.fits(reach);
         self.0.iter().filter(move |(_, offers)| offers.iter().any(fits)).map(|(model, _)| *model)
     }
 
@@ -332,11 +356,7 @@ impl Stranded {
         let models = before.0.keys().copied().filter(|model| !after.0.contains_key(model)).cloned().collect();
         let (mut stranded, mut judged) = (Self { models, ..Self::default() }, BTreeMap::new());
         for (tenant, moved) in tenants {
-            // A tenant's own token may get this, so it must not name the private models of others.
-            let may_use = |model: &&ModelName| {
-                let is_known = !private.contains(model) || tenant.private_models.contains(model);
-                is_known && tenant.models.as_ref().is_none_or(|models| models.contains(model))
-            };
+            let may_use = |model: &&ModelName| may_use(tenant, model, private);
             let mut models =
                 judged.entry(moved).or_insert_with(|| lost(moved)).iter().copied().filter(may_use).peekable();
             if tenant.suspended || models.peek().is_none() {
@@ -356,7 +376,11 @@ impl Stranded {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.models.is_empty() && self.tenants.is_empty() && self.adapters.is_empty() && self.data.is_empty()
+        self.models.is_empty()
+            && self.tenants.is_empty()
+            && self.adapters.is_empty()
+            && self.dependents.is_empty()
+            && self.data.is_empty()
     }
 
     /// What a change would do, in a few sentences without a full stop.
@@ -379,7 +403,10 @@ impl Stranded {
         let more_data =
             (self.data.len() > NAMED_MAX).then(|| "the same holds for more stored data".to_owned());
         let places = models.into_iter().chain(tenants).chain(more).chain(adapters).chain(more_adapters);
-        places.chain(data).chain(more_data).collect()
+        let dependents = self.dependents.iter().take(NAMED_MAX).map(|it| it.text.clone());
+        let more_dependents =
+            (self.dependents.len() > NAMED_MAX).then(|| "the same holds for more dependencies".to_owned());
+        places.chain(dependents).chain(more_dependents).chain(data).chain(more_data).collect()
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use telemetry::Finding;
+use telemetry::FindingKind;
 use types::intent::{Deployment, Node};
 use types::{Engine, ModelName, NodeKey, ServerStatus};
 
@@ -37,7 +38,7 @@ pub(crate) fn findings(
     let offers = nodes.iter().filter_map(|node| Some(node.server()?.models.iter().map(move |it| (node, it))));
     offers
         .flatten()
-        .filter_map(|(node, model)| Some(finding(node, model)?.about("role", &node.key)))
+        .filter_map(|(node, model)| Some(finding(node, model)?.about(FindingKind::Role, &node.key)))
         .collect()
 }
 

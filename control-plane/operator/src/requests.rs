@@ -32,6 +32,15 @@ pub fn path(filter: &Filter) -> Result<String> {
     if filter.code.as_ref().is_some_and(|code| code.len() > Filter::CODE_BYTES_MAX) {
         return Err(Invalid::Request("code: is longer than any error code".to_owned()).into());
     }
+    for (field, text) in [("subject", &filter.subject), ("id", &filter.id)] {
+        if text.as_ref().is_some_and(|text| text.len() > Filter::TEXT_BYTES_MAX) {
+            return Err(Invalid::Request(format!(
+                "{field}: is longer than {} bytes",
+                Filter::TEXT_BYTES_MAX
+            ))
+            .into());
+        }
+    }
     // Without any query, an edge takes its reader for one of an earlier release.
     let filter = Filter { limit: filter.limit.or(Some(Filter::LIMIT)), ..filter.clone() };
     let query = serde_urlencoded::to_string(filter).expect("names and numbers always serialise");

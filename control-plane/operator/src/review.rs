@@ -2,15 +2,19 @@
 //! decide; this reads no more than they need.
 
 use crate::effects::{self, DataEffect, Reviewed};
-use crate::places::{LISTED_MAX, Places, Stranded};
+use crate::model::audience;
+use crate::places::{Dependents, LISTED_MAX, Places, Stranded};
 use crate::resources::{Resources, all, find};
-use crate::{Applied, Cluster, Error, Plan, Result, adapter, cluster_version, explain, status};
+use crate::{Applied, Cluster, Error, Plan, Result, adapter, cluster_version, explain, names, status};
 use std::collections::BTreeSet;
 use std::time::Duration;
+use telemetry::{EntityKind, graph};
 use tokio::time::timeout;
-use types::ClusterVersion;
 use types::admin::stores::{EdgeJobs, JOBS_PATH};
-use types::intent::{Change, Expect, Key, Kind, Operation, Policy, Resource, ResourceId, Tenant};
+use types::intent::{
+    Change, Expect, Issuer, Key, Kind, Operation, Policy, Resource, ResourceId, Tenant, Version,
+};
+use types::{ClusterVersion, ModelName};
 
 /// Reviews a plan, writes it, and waits briefly until all connected edges use it. The result names the clients that it
 /// hurts.
@@ -25,12 +29,36 @@ pub async fn apply(cluster: &Cluster, plan: &Plan) -> Result<Applied> {
 pub async fn stranded_by(cluster: &Cluster, plan: &Plan) -> Result<Stranded> {
     let slow =
         |_| Error::unavailable(format!("no response from the control plane within {REVIEW_TIMEOUT:?}"));
-    let review = async {
-        let (stranded, data) =
-            tokio::try_join!(read_and_compare(cluster, plan), effects_on_data(cluster, plan))?;
-        Ok(Stranded { data, ..stranded })
+    let (stranded, data) = tokio::join!(
+        timeout(REVIEW_TIMEOUT, Box::pin(read_and_compare(cluster, plan))),
+        timeout(REVIEW_TIMEOUT, Box::pin(effects_on_data(cluster, plan))),
+    );
+    let data = data.map_err(slow)??;
+    let mut stranded = match stranded.map_err(slow).flatten() {
+        // A million tenants may take too long, and the loss of data must be told all the same.
+        Err(_) if !data.is_empty() => Stranded::default(),
+        stranded => stranded?,
     };
-    timeout(REVIEW_TIMEOUT, Box::pin(review)).await.map_err(slow)?
+    let of_models = timeout(LEDGER_TIMEOUT, recent_users(cluster, &stranded.models)).await;
+    stranded.dependents.splice(..0, of_models.unwrap_or_default());
+    stranded.dependents.truncate(LISTED_MAX);
+    Ok(Stranded { data, ..stranded })
+}
+
+/// Only the ledger knows which tenants depend on a model.
+async fn recent_users(cluster: &Cluster, models: &[ModelName]) -> Vec<Dependents> {
+    let mut found = Vec::new();
+    for model in models.iter().take(names::NAMED_MAX) {
+        let tenants = audience::recent_users(cluster, model).await.unwrap_or_default();
+        if !tenants.is_empty() {
+            found.push(Dependents::new(
+                EntityKind::Model.named(model),
+                &format!("in the last day, {model} was used by"),
+                tenants,
+            ));
+        }
+    }
+    found
 }
 
 /// What the confirmation of a restore does to stored data, as far as edges respond.
@@ -66,12 +94,7 @@ async fn effects_on_data(cluster: &Cluster, plan: &Plan) -> Result<Vec<DataEffec
             Operation::Put(_) | Operation::Delete(_) => {}
         }
     }
-    read_more(cluster, &mut known, named).await?;
-    // The tenants of keys, and then the policies of tenants.
-    for _ in 0..2 {
-        let granting = known.values().filter_map(|stored| stored.resource.granted_by()).collect();
-        read_more(cluster, &mut known, granting).await?;
-    }
+    read_with_grantors(cluster, &mut known, named).await?;
     let keeps_files = |(key, _): (&Key, _)| {
         let tenant = find::<Tenant>(&known, &ResourceId::Tenant(key.tenant.clone()));
         let policy = tenant.and_then(|it| find::<Policy>(&known, &ResourceId::Policy(it.policy.clone()?)));
@@ -141,8 +164,8 @@ async fn read_and_compare(cluster: &Cluster, plan: &Plan) -> Result<Stranded> {
     let operations = Vec::from_iter(changes().map(|change| &change.operation));
     let ids = operations.iter().map(|operation| operation.id());
     let (layout, customers): (Vec<_>, Vec<_>) = ids.partition(|id| Places::LAYOUT.contains(&id.kind()));
-    let named = Vec::from_iter(customers.iter().filter(|id| Places::CUSTOMERS.contains(&id.kind())));
-    let kinds = [Places::LAYOUT, Places::CUSTOMERS].concat();
+    let kinds = [&graph::SHARED_KINDS[..], &[Kind::Policy, Kind::Tenant]].concat();
+    let named = Vec::from_iter(customers.iter().filter(|id| kinds.contains(&id.kind())));
     // There may be a million tenants, and most changes move nobody.
     let reads_named = named.len() <= NAMED_MAX;
     let first = async {
@@ -160,20 +183,75 @@ async fn read_and_compare(cluster: &Cluster, plan: &Plan) -> Result<Stranded> {
         }
     };
     let (known, status) = tokio::join!(first, health);
-    let (known, status) = (known?, status.unwrap_or_default());
-    if !status.places(&known).is_moved_by(operations.iter().copied()) {
+    let mut known = known?;
+    let status = status.unwrap_or_default();
+    let relinked =
+        Vec::from_iter(operations.iter().filter(|it| is_relinked(&known, it)).map(|it| it.id().kind()));
+    let needs_all = status.places(&known).is_moved_by(operations.iter().copied())
+        || relinked.iter().any(|kind| ![Kind::Tenant, Kind::Issuer, Kind::Version].contains(kind));
+    if !needs_all && relinked.is_empty() {
         return Ok(Stranded::default());
     }
-    let known = if reads_named { cluster.read(&kinds).await? } else { known };
+    if reads_named {
+        known.extend(cluster.read(if needs_all { &kinds } else { &graph::SHARED_KINDS }).await?);
+    }
+    read_clients(cluster, &mut known, &operations).await?;
     let before = status.places(&known);
     let (mut stranded, after) = (before.stranded_by(operations.iter().copied()), before.after(operations));
     if before.has_other_residency(&after) {
-        let stored = cluster.read(&[Kind::Region, Kind::Version]).await?;
-        let earlier = BTreeSet::from_iter(adapter::stranded(&stored, &before).map(|it| it.name));
-        let new = adapter::stranded(&stored, &after).filter(|it| !earlier.contains(&it.name));
+        let earlier = BTreeSet::from_iter(adapter::stranded(&known, &before).map(|it| it.name));
+        let new = adapter::stranded(&known, &after).filter(|it| !earlier.contains(&it.name));
         stranded.adapters = new.take(LISTED_MAX).collect();
     }
     Ok(stranded)
+}
+
+/// Whether an operation changes the graph, or what stands behind an issuer or a store. Places cover its nodes.
+fn is_relinked(known: &Resources, operation: &Operation) -> bool {
+    let before = known.get(&operation.id()).map(|stored| &stored.resource);
+    match (before, operation) {
+        (None, Operation::Put(new)) => !new.guards().is_empty(),
+        (None, Operation::Delete(_)) => false,
+        (Some(Resource::Node(_) | Resource::Deployment(_) | Resource::Policy(_)), _) => false,
+        (Some(Resource::Issuer(_)), _) | (Some(Resource::Guard(_)), Operation::Delete(_)) => true,
+        (Some(Resource::Region(old)), Operation::Put(Resource::Region(new))) if old.store != new.store => {
+            true
+        }
+        (Some(old), Operation::Put(new)) => graph::links(old) != graph::links(new),
+        (Some(old), Operation::Delete(_)) => !graph::links(old).is_empty(),
+    }
+}
+
+/// Reads the keys, tenants and policies that the changed resources name.
+async fn read_clients(cluster: &Cluster, known: &mut Resources, operations: &[&Operation]) -> Result<()> {
+    let mut ids = BTreeSet::new();
+    for operation in operations {
+        let id = operation.id();
+        ids.extend(
+            find::<Issuer>(known, &id).iter().flat_map(|it| &it.rules).map(|it| ResourceId::Key(it.key)),
+        );
+        ids.extend(
+            find::<Version>(known, &id)
+                .and_then(|it| Some(ResourceId::Tenant(it.adapter.as_ref()?.tenant.clone()))),
+        );
+        if let Operation::Put(tenant @ Resource::Tenant(_)) = operation {
+            ids.extend(tenant.granted_by());
+        }
+    }
+    read_with_grantors(cluster, known, ids).await
+}
+
+/// Also reads the tenants of keys, and then the policies of tenants.
+async fn read_with_grantors(
+    cluster: &Cluster,
+    known: &mut Resources,
+    mut ids: BTreeSet<ResourceId>,
+) -> Result<()> {
+    while !ids.is_empty() {
+        read_more(cluster, known, ids.clone()).await?;
+        ids = ids.iter().filter_map(|id| known.get(id)?.resource.granted_by()).collect();
+    }
+    Ok(())
 }
 
 #[deny(clippy::wildcard_enum_match_arm)]
@@ -184,13 +262,12 @@ fn may_strand(Change { expect, operation }: &Change) -> bool {
         // A new deployment may reserve a region in which servers have the model already.
         Kind::Deployment => true,
         Kind::Drain => is_put,
-        Kind::Node => !is_put || !is_new,
-        Kind::Policy | Kind::Tenant => is_put && !is_new,
-        Kind::Region
-        | Kind::Zone
+        Kind::Node | Kind::Region | Kind::Model | Kind::Guard | Kind::Issuer => !is_put || !is_new,
+        Kind::Version => !is_put,
+        Kind::Policy => is_put && !is_new,
+        Kind::Tenant => matches!(operation, Operation::Put(tenant) if !is_new || !tenant.guards().is_empty()),
+        Kind::Zone
         | Kind::Key
-        | Kind::Model
-        | Kind::Version
         | Kind::Pool
         | Kind::Split
         | Kind::Rollout
@@ -200,8 +277,6 @@ fn may_strand(Change { expect, operation }: &Change) -> bool {
         | Kind::DnsKey
         | Kind::Certificate
         | Kind::Acme
-        | Kind::Guard
-        | Kind::Issuer
         | Kind::FormerStore
         | Kind::Erasure
         | Kind::Adoption => false,
@@ -210,6 +285,7 @@ fn may_strand(Change { expect, operation }: &Change) -> bool {
 
 /// A revocation must not wait for an edge that hangs.
 const JOBS_TIMEOUT: Duration = Duration::from_secs(1);
+const LEDGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Well below what one read may name.
 const NAMED_MAX: usize = 500;
 /// A drain may be urgent. Without the status, all nodes count as up.

@@ -1,10 +1,15 @@
 //! The status of a cluster. [`read`] gathers facts from the voters, `verdict` derives health from them, `planned` adds
-//! the planner's replicas, `reach` what edges see, and `clients` what requests get. `findings` says what to do, and
-//! `advice` which drain would help without hurting. Commands, the console and alerts all get their findings from here.
+//! the planner's replicas, `reach` what edges see, `clients` what requests get, and `dependencies` what those rely on.
+//! `findings` says what to do, `causes` what follows from what, and `advice` which drain would help without hurting.
+//! Commands, the console and alerts all get their findings from here.
 
 pub mod advice;
+mod budgets;
+mod causes;
 mod clients;
+mod dependencies;
 mod domains;
+mod endings;
 mod findings;
 mod firsthand;
 mod planned;
@@ -15,7 +20,8 @@ mod versions;
 
 pub use findings::{check_clock, check_disk, clock_offset};
 pub use firsthand::Firsthand;
-pub use telemetry::Finding;
+pub use telemetry::finding::{Incident, incidents};
+pub use telemetry::{Finding, FindingKind};
 
 use crate::cluster::furthest;
 use crate::hosts::Hosts;
@@ -24,7 +30,11 @@ use crate::{Cluster, Resources, access, fleet, moment, prefill};
 use futures_util::future::BoxFuture;
 use schemars::JsonSchema;
 use serde::Serialize;
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
+use telemetry::Entity;
+use telemetry::graph::Graph;
 use types::admin::fleet::{Capacity, ModelPlan};
 use types::fleet::NodeFetch;
 use types::intent::{Drain, Kind, Resource};
@@ -67,6 +77,12 @@ pub struct Status {
     pub jobs: Vec<Job>,
     /// What is wrong or soon will be. Faults come first.
     pub findings: Vec<Finding>,
+    /// The guards, issuers and stores, and the models with fallbacks, adapters or prefill servers, that have worked for
+    /// edges in the last five minutes and have no finding. The health of any other without a finding is unknown.
+    pub working: BTreeSet<Entity>,
+    /// Without most tenants.
+    #[serde(skip)]
+    pub graph: Arc<Graph>,
     /// What could not be read, although a voter responded.
     pub errors: Vec<String>,
 }
@@ -205,6 +221,9 @@ pub fn observe(cluster: Cluster) -> BoxFuture<'static, Vec<Finding>> {
         let Status { voters, mut findings, .. } = read_without_advice(&cluster).await;
         if voters.iter().filter(|voter| voter.answers).count() <= voters.len() / 2 {
             findings.retain(|finding| !firsthand::FROM_SILENCE.contains(&&*finding.kind));
+            for finding in &mut findings {
+                finding.caused_by.take_if(|cause| firsthand::FROM_SILENCE.contains(&&*cause.kind));
+            }
         }
         findings
     })
@@ -237,18 +256,24 @@ async fn gather(operator: &client::Operator) -> Facts {
     let asked = operator.ask_voters().await;
     let mut facts = Facts::default();
     if let Some(voter) = furthest(&asked) {
-        let (resources, reports, servers, current, capacity, stores) = tokio::join!(
+        let (resources, reports, servers, current, capacity, stores, headroom) = tokio::join!(
             voter.resources(&KINDS),
             voter.reports(),
             client::operator::status::servers(&asked),
             voter.show("findings"),
             voter.show::<Capacity>("capacity"),
             voter.show("stores"),
+            voter.show("headroom"),
         );
-        // Older voters have neither.
-        (facts.current, facts.gpus) = (current.unwrap_or_default(), capacity.unwrap_or_default().faults);
+        facts.gpus = capacity.unwrap_or_default().faults;
         facts.stores = stores.unwrap_or_default();
+        facts.headroom = headroom.unwrap_or_default();
         let mut failed = |what, why: &str| facts.errors.push(format!("cannot read {what}: {why}"));
+        match current {
+            Ok(current) => facts.current = current,
+            Err(older) if older.code() == tonic::Code::Unimplemented => {}
+            Err(status) => failed("what clients get", status.message()),
+        }
         facts.resources = resources.inspect_err(|status| failed("regions and nodes", status.message())).ok();
         facts.reports = reports.inspect_err(|status| failed("the load of nodes", status.message())).ok();
         facts.servers = servers;
@@ -287,7 +312,10 @@ impl State {
     }
 }
 
-const KINDS: [Kind; 13] = [
+const KINDS: [Kind; 16] = [
+    Kind::Model,
+    Kind::Guard,
+    Kind::Issuer,
     Kind::Region,
     Kind::Node,
     Kind::Drain,

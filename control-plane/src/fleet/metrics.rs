@@ -23,7 +23,12 @@ impl Fleet {
 
         let help = "1 for each finding of `rhumb status`, as this voter sees it.";
         let findings = gauges("finding", help, &["kind", "subject", "severity"])?;
-        for Finding { kind, subject, is_fault, .. } in self.0.history.findings() {
+        let help = "1 for each finding that is an effect of another, whose kind is `cause`.";
+        let effects = gauges("finding_effect", help, &["kind", "subject", "cause"])?;
+        for Finding { kind, subject, is_fault, caused_by, .. } in self.0.history.findings() {
+            if let Some(cause) = caused_by {
+                effects.with_label_values(&[&*kind, &subject, &cause.kind]).set(1.0);
+            }
             findings
                 .with_label_values(&[&*kind, &subject, if is_fault { "fault" } else { "warning" }])
                 .set(1.0);

@@ -7,11 +7,13 @@ use parking_lot::Mutex;
 use state::State;
 use std::cmp::Reverse;
 use std::time::Duration;
+use telemetry::abuse::excuses::{EXCUSED_FOR, Excuses};
 use telemetry::abuse::{AbuseDetector, KeyFacts, Suspicion};
 use telemetry::activity::Activity;
+use telemetry::graph::{self, Link};
 use telemetry::report::Slice;
 use types::access::Action;
-use types::intent::{Change, Expect, Key, Operation, Resource, ResourceId, Stored, Tenant};
+use types::intent::{Change, Expect, Key, Kind, Operation, Resource, ResourceId, Stored, Tenant};
 use types::{ClusterVersion, KeyId, Principal, UnixMs};
 
 #[derive(Clone)]
@@ -31,12 +33,22 @@ impl History {
 
 impl Shared {
     pub(super) fn watch_keys(&self, slices: &[&Slice], now: UnixMs) {
+        self.note_excuses(now);
         let keys_changed = self.watch(&self.keys, slices.iter().flat_map(|slice| &slice.keys), now);
         let subjects_changed =
             self.watch(&self.subjects, slices.iter().flat_map(|slice| &slice.subjects), now);
         if keys_changed || subjects_changed || self.keys_saved.lock().elapsed() > SAVE_EVERY {
             self.save_keys();
         }
+    }
+
+    fn note_excuses(&self, now: UnixMs) {
+        let (excuses, last) = &mut *self.excuses.lock();
+        let state = self.raft.state();
+        let unread = state.access().audit_after(*last).rev();
+        unread.take_while(|it| now < it.unix_ms + EXCUSED_FOR).for_each(|entry| excuses.note(entry));
+        *last = state.access().audit_after(0).next_back().map_or(0, |entry| entry.number);
+        excuses.forget(now);
     }
 
     /// Returns whether a suspicion has come or gone, or has led to a suspension.
@@ -46,7 +58,8 @@ impl Shared {
         activities: impl Iterator<Item = (&'a Principal, &'a Activity)>,
         now: UnixMs,
     ) -> bool {
-        let known = |sender| facts(&self.raft.state(), sender);
+        let (excuses, _) = &*self.excuses.lock();
+        let known = |sender| facts(&self.raft.state(), excuses, sender);
         let decided = |all: Vec<Suspicion>| (all.len(), all.iter().filter(|it| it.was_suspended).count());
         let mut detector = detector.lock();
         let before = decided(detector.suspicions());
@@ -89,13 +102,26 @@ impl Job for KeySuspension {
     }
 }
 
-fn facts(state: &State, Principal { key, subject }: Principal) -> Option<KeyFacts> {
+fn facts(state: &State, excuses: &Excuses, Principal { key, subject }: Principal) -> Option<KeyFacts> {
     let (key, stored) = key_in(state, key)?;
     let is_suspended = match subject {
         Some(subject) => key.suspended || tenant_of(state, key)?.0.suspended_subjects.contains(&subject),
         None => key.suspended,
     };
-    Some(KeyFacts { tenant: key.tenant.clone(), created: stored.created_unix_ms, is_suspended })
+    let guarded_regions = state
+        .by_kind(Kind::Region)
+        .map(AsRef::as_ref)
+        .filter(|it: &&Stored| !it.resource.guards().is_empty());
+    let links =
+        guarded_regions.chain([stored, tenant_of(state, key)?.1]).flat_map(|it| graph::links(&it.resource));
+    let entities = Vec::from_iter(links.flat_map(|Link(from, _, to)| [from, to]));
+    let created = stored.created_unix_ms;
+    Some(KeyFacts {
+        tenant: key.tenant.clone(),
+        created,
+        is_suspended,
+        is_excused: excuses.for_key(created, &entities),
+    })
 }
 
 /// `None` unless the key or its subject is active, and its tenant's policy asks for a suspension.

@@ -5,7 +5,7 @@ use ::quota::{LimitId, LimitSpec, Subject};
 use raft::Raft;
 use state::State;
 use types::UnixMs;
-use types::intent::{Kind, Resource, ResourceId};
+use types::intent::{Kind, Limits, Resource, ResourceId};
 
 impl Quota {
     /// What each limit allows on the day of `today`; `None` if it does not exist.
@@ -28,6 +28,12 @@ pub(super) fn new_after(intent: &Raft<State>) -> UnixMs {
 }
 
 fn spec(state: &State, id: &LimitId, now: UnixMs) -> Option<LimitSpec> {
+    let (limits, created) = configured_limits(state, id)?;
+    Some(LimitSpec { created: Some(created), ..LimitSpec::from_limits(&limits, id.limit, now)? })
+}
+
+/// The limits of the same tenant, model or key, and when that tenant or key was created.
+pub(crate) fn configured_limits(state: &State, id: &LimitId) -> Option<(Limits, UnixMs)> {
     let stored = state.get(&match &id.subject {
         Subject::Key(key) => ResourceId::Key(*key),
         Subject::Tenant | Subject::Model(_) => ResourceId::Tenant(id.tenant.clone()),
@@ -38,8 +44,5 @@ fn spec(state: &State, id: &LimitId, now: UnixMs) -> Option<LimitSpec> {
         (Resource::Tenant(tenant), _) => *tenant.limits,
         _ => return None,
     };
-    Some(LimitSpec {
-        created: Some(stored.created_unix_ms),
-        ..LimitSpec::from_limits(&limits, id.limit, now)?
-    })
+    Some((limits, stored.created_unix_ms))
 }

@@ -3,7 +3,10 @@
 //! What the subject of a token does counts against that subject, and not against the key that all its colleagues have.
 //!
 //! Use is measured over all edges, in this minute and the last. It becomes part of the peak after one to two hours. So
-//! a burst cannot excuse itself, and a tenant that has grown is not suspected again the next day.
+//! a burst cannot excuse itself, and a tenant that has grown is not suspected again the next day. What begins with an
+//! operator's change has one of the [`excuses`] for that time.
+
+pub mod excuses;
 
 use crate::activity::{Activity, Measure};
 use schemars::JsonSchema;
@@ -58,6 +61,8 @@ pub struct KeyFacts {
     pub tenant: TenantName,
     pub created: UnixMs,
     pub is_suspended: bool,
+    /// By [`Measure`]: whether a recent change explains a rise.
+    pub is_excused: [bool; 3],
 }
 
 /// By [`Measure`].
@@ -103,7 +108,8 @@ impl AbuseDetector {
         let (amounts, now) = (Measure::ALL.map(|measure| recent[1].amount(measure)), self.now);
         // A lower peak changes no verdict.
         let matters = Measure::ALL.into_iter().any(|it| amounts[it as usize] > it.floor() / FACTOR);
-        let Some(KeyFacts { tenant, created, is_suspended }) = matters.then(|| known(sender)).flatten()
+        let Some(KeyFacts { tenant, created, is_suspended, is_excused }) =
+            matters.then(|| known(sender)).flatten()
         else {
             return;
         };
@@ -120,8 +126,10 @@ impl AbuseDetector {
                 .for_each(|(_, amounts)| raise(&mut peak, *amounts));
         }
 
-        let is_excessive =
-            |it: &Measure| amounts[*it as usize] >= it.floor().max(peak[*it as usize].saturating_mul(FACTOR));
+        let is_excessive = |it: &Measure| {
+            !is_excused[*it as usize]
+                && amounts[*it as usize] >= it.floor().max(peak[*it as usize].saturating_mul(FACTOR))
+        };
         let has_watched = |ms: u64| self.since <= created || self.since.0.saturating_add(ms) <= now.0;
         let Some(measure) = Measure::ALL.into_iter().find(is_excessive).filter(|_| has_watched(2 * HOUR_MS))
         else {

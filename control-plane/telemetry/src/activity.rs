@@ -21,7 +21,7 @@ pub struct Activity {
 pub enum Measure {
     /// The /24 or /48 networks of its clients.
     Networks,
-    /// The requests that a guard has blocked.
+    /// The prompts that a guard has blocked.
     Blocked,
     Tokens,
 }

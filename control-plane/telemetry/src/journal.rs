@@ -2,12 +2,17 @@
 
 use crate::Finding;
 use crate::abuse::Suspicion;
+use crate::budget::Warnings;
+use crate::finding::FindingId;
+use crate::graph::Link;
+use crate::health::Healths;
 use crate::watch::Trouble;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::time::Duration;
 use types::UnixMs;
+use types::access::AuditEntry;
 
 /// In the order in which they were first seen.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -29,6 +34,13 @@ pub struct Episode {
 pub struct Current {
     pub troubles: Vec<Trouble>,
     pub suspicions: Vec<Suspicion>,
+    /// `None` from an older voter.
+    pub dependencies: Option<Healths>,
+    pub budgets: Warnings,
+    /// Those of the last minutes, newest first.
+    pub changes: Vec<AuditEntry>,
+    /// What the tenants in trouble need, since a status reads no tenants.
+    pub links: Vec<Link>,
     /// As of its last look, for their dates.
     pub findings: Vec<Finding>,
 }
@@ -38,7 +50,10 @@ impl Journal {
     pub fn observe(&mut self, mut findings: Vec<Finding>, now: UnixMs) -> bool {
         let ended_before = Vec::from_iter(self.0.iter().map(|episode| episode.has_ended));
         self.0.iter_mut().for_each(|episode| episode.has_ended = true);
-        findings.sort_by_key(|finding| !finding.is_fault);
+        // If they are too many, causes and what clients get come before the nodes of a lost region.
+        findings.sort_by_key(|finding| {
+            (!finding.is_fault, finding.caused_by.is_some() && finding.cause.is_empty())
+        });
         for finding in findings.into_iter().take(OPEN_MAX) {
             let since = finding.since_unix_ms.unwrap_or(now).min(now);
             let latest = self.0.iter().rposition(|it| it.finding.is_same(&finding));
@@ -97,6 +112,14 @@ impl Episode {
         self.finding.since_unix_ms.unwrap_or(self.until_unix_ms)
     }
 
+    pub fn is_effect_of(&self, other: &Self) -> bool {
+        let is_named =
+            |cause: &FindingId| cause.kind == other.finding.kind && cause.subject == other.finding.subject;
+        self.finding.caused_by.as_ref().is_some_and(is_named)
+            && other.since() <= self.until_unix_ms
+            && self.since() <= other.until_unix_ms
+    }
+
     /// Joins what several voters have seen of the same. The newest come first.
     pub fn merge(mut all: Vec<Self>) -> Vec<Self> {
         all.sort_by_cached_key(|it| {
@@ -135,7 +158,7 @@ mod tests {
         for (second, letters) in observations {
             let finding = |letter: char| Finding {
                 is_fault: letter.is_uppercase(),
-                ..Finding::fault(format!("at {second}"), "").about("k", letter.to_lowercase())
+                ..Finding::fault(format!("at {second}"), "").local("k", letter.to_lowercase())
             };
             journal.observe(letters.chars().map(finding).collect(), UnixMs(second * 1_000));
         }
@@ -167,7 +190,7 @@ mod tests {
     fn another_cause_is_another_episode_unless_the_errors_never_stopped() {
         let mut journal = Journal::default();
         for (now, since, cause) in [(10, 5, "failed"), (13, 5, "full"), (22, 18, "suspended")] {
-            let finding = Finding { cause: cause.into(), ..Finding::fault("", "").about("k", "a") };
+            let finding = Finding { cause: cause.into(), ..Finding::fault("", "").local("k", "a") };
             journal.observe(vec![finding.since(Some(UnixMs(since * 1_000)))], UnixMs(now * 1_000));
         }
         assert_eq!(shown(Episode::merge(journal.0)), "a:18- a:5-13");

@@ -1,6 +1,8 @@
 //! What an edge tells the voters about its requests, as JSON. Readers skip what they do not know.
 
 use crate::activity::Activity;
+use crate::cause::ExactCause;
+use crate::dependency::{Dependency, UseRow};
 use crate::frame::Counts;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -38,6 +40,8 @@ pub struct Slice {
     /// The same for the subjects of tokens. Older voters could not read them among the keys.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub subjects: BTreeMap<Principal, Activity>,
+    /// `None` from an older edge.
+    pub dependencies: Option<Vec<UseRow>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -63,7 +67,7 @@ pub struct Outcomes {
 /// Requests of one tenant that have ended with the same cause.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Errors {
-    /// One of [`code`], or of the label `code` of `rhumb_edge_failures_total`.
+    /// The text of a [`Cause`](crate::cause::Cause) or an [`ExactCause`].
     pub code: Word,
     pub blame: Blame,
     pub count: u64,
@@ -72,6 +76,9 @@ pub struct Errors {
     /// The model and the key of the latest one.
     pub model: Option<ModelName>,
     pub key: Option<KeyId>,
+    /// The guard, issuer or store that has stopped it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stopped_by: Option<Dependency>,
 }
 
 /// Who can end an error.
@@ -84,22 +91,6 @@ pub enum Blame {
     Limit,
     #[serde(other)]
     Tenant,
-}
-
-/// Causes that are more exact than the codes of metrics, or that voters treat in their own way.
-pub mod code {
-    pub const KEY_EXPIRED: &str = "key_expired";
-    pub const KEY_REVOKED: &str = "key_revoked";
-    /// The model exists, and runs nowhere.
-    pub const NO_SERVER: &str = "no_server";
-    /// The model runs only in regions that the tenant may not use.
-    pub const NO_PLACE: &str = "no_place";
-    /// The edge has served the model, which no longer exists.
-    pub const MODEL_REMOVED: &str = "model_removed";
-    pub const DRAINED: &str = "drained";
-    pub const GAVE_UP: &str = "client_gave_up";
-    pub const RATE_LIMIT: &str = "rate_limit_exceeded";
-    pub const STARTING: &str = "model_starting";
 }
 
 impl Outcomes {
@@ -120,8 +111,10 @@ impl Errors {
     }
 
     /// Whether they count against their model, and not only against their tenant.
-    pub(crate) fn is_about_model(&self) -> bool {
-        matches!(self.blame, Blame::Operator | Blame::Unclear) || self.code == code::MODEL_REMOVED
+    pub fn is_about_model(&self) -> bool {
+        let may_be_models =
+            matches!(self.blame, Blame::Operator | Blame::Unclear) && self.stopped_by.is_none();
+        may_be_models || self.code == ExactCause::ModelRemoved.as_str()
     }
 
     pub(crate) fn add_to(&self, all: &mut Vec<Self>) {
@@ -140,6 +133,6 @@ impl Errors {
 }
 
 /// A finding names a few tenants. An outage can hit a million.
-const NAMED_MAX: usize = 8;
+pub const NAMED_MAX: usize = 8;
 /// More than there are codes besides.
-const CAUSES_MAX: usize = 48;
+const CAUSES_MAX: usize = 64;

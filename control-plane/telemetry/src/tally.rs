@@ -1,8 +1,10 @@
 //! Counts requests at an edge. Names come from its tables, never from a request, so a scanner adds nothing here.
 
 use crate::activity::Activities;
+use crate::cause::ExactCause;
+use crate::dependency::{Dependency, Uses};
 use crate::frame::Counts;
-use crate::report::{Blame, Errors, ModelRow, Outcomes, Report, Slice, code};
+use crate::report::{Blame, Errors, ModelRow, Outcomes, Report, Slice};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
@@ -23,6 +25,7 @@ pub struct Tally {
     closed: VecDeque<Closed>,
     keys: Activities,
     subjects: Activities,
+    pub dependencies: Uses,
 }
 
 /// A request that has ended.
@@ -34,6 +37,7 @@ pub struct Request<'a> {
     pub model: Option<&'a ModelName>,
     pub region: &'a RegionName,
     pub ending: Ending,
+    pub stopped_by: Option<&'a Dependency>,
     pub first_token: Option<Duration>,
     pub is_slow: bool,
     /// The mean, after the first token.
@@ -60,7 +64,19 @@ struct Closed {
 impl Tally {
     pub fn new(boot: u64, now: Monotonic) -> Self {
         let (number, models, tenants, failed_attempts, served, closed, keys, subjects) = Default::default();
-        Self { boot, number, began: now, models, tenants, failed_attempts, served, closed, keys, subjects }
+        Self {
+            boot,
+            number,
+            began: now,
+            models,
+            tenants,
+            failed_attempts,
+            served,
+            closed,
+            keys,
+            subjects,
+            dependencies: Uses::default(),
+        }
     }
 
     pub fn count(&mut self, request: &Request<'_>) {
@@ -72,6 +88,7 @@ impl Tally {
                 tenant: request.tenant.cloned(),
                 model: request.model.cloned(),
                 key: request.key,
+                stopped_by: request.stopped_by.cloned(),
             }),
             Ending::Served | Ending::Left => None,
         };
@@ -102,8 +119,9 @@ impl Tally {
             return;
         };
         // A new tenant that has yet to get a request right is in no trouble.
-        let is_of_interest =
-            request.was_served || error.blame == Blame::Operator || error.code == code::KEY_EXPIRED;
+        let is_of_interest = request.was_served
+            || error.blame == Blame::Operator
+            || error.code == ExactCause::KeyExpired.as_str();
         if is_of_interest && (self.tenants.len() < TENANTS_MAX || self.tenants.contains_key(tenant)) {
             let (outcomes, until) = self.tenants.entry(tenant.clone()).or_default();
             error.add_to(&mut outcomes.errors);
@@ -181,6 +199,7 @@ impl Tally {
             failed_attempts: take(&mut self.failed_attempts),
             keys: self.keys.report(self.number),
             subjects: self.subjects.report(self.number),
+            dependencies: Some(self.dependencies.report()),
         }
     }
 }
@@ -211,5 +230,5 @@ const REPORTED_MAX: usize = 100;
 const NODES_MAX: usize = 100;
 const TENANTS_MAX: usize = 10_000;
 /// As long as a voter waits for the next error.
-const FOLLOWED_SLICES: u64 = crate::watch::QUIET_MAX.as_secs();
+const FOLLOWED_SLICES: u64 = crate::span::QUIET_MAX.as_secs();
 const SERVED_MAX: Duration = Duration::from_secs(86_400);

@@ -3,7 +3,9 @@
 //! One mistake of a client is no finding, and neither is one failure among thousands of requests. An outage is a run of
 //! errors without a success, whatever their status. It is the operator's fault only if a tenant alone cannot cause it.
 
-use crate::report::{Blame, Errors, Outcomes, Slice, code};
+use crate::cause::{Cause, ExactCause};
+use crate::report::{Blame, Errors, Outcomes, Slice};
+use crate::span::{QUIET_MAX, QUIET_MIN, Span};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -90,13 +92,6 @@ struct Run {
     regions: BTreeSet<RegionName>,
 }
 
-#[derive(Clone, Copy)]
-struct Span {
-    first: Monotonic,
-    last: Monotonic,
-    count: u64,
-}
-
 impl TroubleDetector {
     /// For a voter that has restarted.
     pub fn remember_served(&mut self, models: impl IntoIterator<Item = ModelName>) {
@@ -130,7 +125,8 @@ impl TroubleDetector {
         slice.tenants.iter().for_each(|(tenant, outcomes)| add(Subject::Tenant(tenant.clone()), outcomes));
         for (node, count) in &slice.failed_attempts {
             let (code, blame, count) = ("attempt".into(), Blame::Operator, *count);
-            let errors = vec![Errors { code, blame, count, tenant: None, model: None, key: None }];
+            let errors =
+                vec![Errors { code, blame, count, tenant: None, model: None, key: None, stopped_by: None }];
             add(Subject::Nodes(node.region.clone()), &Outcomes { errors, ..Outcomes::default() });
             if self.failing_nodes.len() < SUBJECTS_MAX {
                 self.failing_nodes.entry(node.clone()).or_insert(Span::new(now)).add(count, now);
@@ -214,7 +210,8 @@ impl TroubleDetector {
         let found = match subject {
             Subject::Model(model) => {
                 let is_ours = |it: &Errors| {
-                    it.is_operators() && (it.code != code::NO_SERVER || self.served.contains(model))
+                    it.is_operators()
+                        && (it.code != ExactCause::NoServer.as_str() || self.served.contains(model))
                 };
                 let outage = outage.map(|run| {
                     let unclear = run.causes.iter().filter(|it| it.blame == Blame::Unclear);
@@ -225,7 +222,7 @@ impl TroubleDetector {
                 [outage.or(errors), symptom(Kind::SlowModel, Symptom::Slow, FEW)]
             }
             Subject::Tenant(_) => {
-                let is_ours = |it: &Errors| it.is_operators() && it.code != code::NO_SERVER;
+                let is_ours = |it: &Errors| it.is_operators() && it.code != ExactCause::NoServer.as_str();
                 let outage =
                     outage.map(|run| (Kind::TenantOutage, run.count(is_ours) >= FAILURES_MIN, run, None));
                 [outage.or(symptom(Kind::LimitedTenant, Symptom::Limited, MISTAKES_MIN)), None]
@@ -266,7 +263,7 @@ impl Record {
         }
         let has = |symptom, it: &Errors| match symptom {
             // A model without a server fails either always or never.
-            Symptom::Failed => it.blame == Blame::Operator && it.code != code::NO_SERVER,
+            Symptom::Failed => it.blame == Blame::Operator && it.code != ExactCause::NoServer.as_str(),
             Symptom::Limited => it.blame == Blame::Limit,
             Symptom::Slow => false,
         };
@@ -328,32 +325,15 @@ impl Run {
 
     fn is_outage(&self) -> bool {
         let lasts = self.span.last.since(self.span.first);
-        // A limit for each minute ends by itself, and so does the start of a model.
-        let passes = |it: &Errors| it.code == code::RATE_LIMIT || it.code == code::STARTING;
+        let passes = |it: &Errors| PASSING.contains(&&*it.code);
         let counts = |it: &Errors| lasts > PASSES_WITHIN || !passes(it);
         lasts >= OUTAGE_MIN
             && (self.count(counts) >= MISTAKES_MIN
                 || self.count(|it| counts(it) && it.blame == Blame::Operator) >= FEW)
     }
 
-    /// Without requests, nobody knows whether an outage has ended. It is taken to end when the next errors are overdue.
     fn quiet_max(&self) -> Duration {
-        let Span { first, last, count } = self.span;
-        if self.is_outage() {
-            last.since(first).mul_f64(5.0 / count as f64).clamp(QUIET_MIN, QUIET_MAX)
-        } else {
-            QUIET_MAX
-        }
-    }
-}
-
-impl Span {
-    fn new(now: Monotonic) -> Self {
-        Self { first: now, last: now, count: 0 }
-    }
-
-    fn add(&mut self, count: u64, now: Monotonic) {
-        (self.last, self.count) = (now, self.count.saturating_add(count));
+        if self.is_outage() { self.span.overdue_after() } else { QUIET_MAX }
     }
 }
 
@@ -375,8 +355,13 @@ const FEW: u64 = 5;
 const MISTAKES_MIN: u64 = 10;
 const OUTAGE_MIN: Duration = Duration::from_secs(3);
 const PASSES_WITHIN: Duration = Duration::from_secs(70);
-const QUIET_MIN: Duration = Duration::from_secs(10);
-pub(crate) const QUIET_MAX: Duration = Duration::from_secs(300);
+/// The causes that end by themselves.
+const PASSING: [&str; 4] = [
+    Cause::RateLimit.as_str(),
+    Cause::ModelStarting.as_str(),
+    ExactCause::TooMuchInFlight.as_str(),
+    ExactCause::GuardBusy.as_str(),
+];
 /// From when its report is overdue, until the edge may have been removed on purpose.
 const SILENT: std::ops::Range<Duration> = Duration::from_secs(5)..Duration::from_secs(900);
 const SUBJECTS_MAX: usize = 10_000;

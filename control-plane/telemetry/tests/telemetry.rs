@@ -3,9 +3,10 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::time::Duration;
+use telemetry::cause::{Cause, ExactCause};
 use telemetry::frame::Frame;
 use telemetry::recorder::Recorder;
-use telemetry::report::{Blame, Report, code};
+use telemetry::report::{Blame, Report};
 use telemetry::series::{BadQuery, Query, Series, Split, Sum};
 use telemetry::tally::{Ending, Request, Tally};
 use telemetry::watch::{Trouble, TroubleDetector};
@@ -15,9 +16,9 @@ const SERVED: Ending = Ending::Served;
 const FAILED: Ending = Ending::Error("upstream_failed", Blame::Operator);
 const REJECTED: Ending = Ending::Error("rejected_by_server", Blame::Unclear);
 const INVALID: Ending = Ending::Error("invalid_request", Blame::Tenant);
-const EXPIRED: Ending = Ending::Error(code::KEY_EXPIRED, Blame::Tenant);
-const LIMITED: Ending = Ending::Error(code::RATE_LIMIT, Blame::Limit);
-const NO_SERVER: Ending = Ending::Error(code::NO_SERVER, Blame::Operator);
+const EXPIRED: Ending = Ending::Error(ExactCause::KeyExpired.as_str(), Blame::Tenant);
+const LIMITED: Ending = Ending::Error(Cause::RateLimit.as_str(), Blame::Limit);
+const NO_SERVER: Ending = Ending::Error(ExactCause::NoServer.as_str(), Blame::Operator);
 
 struct World {
     edges: [(NodeKey, Tally); 2],
@@ -46,6 +47,7 @@ impl World {
             model: model.parse().ok().as_ref(),
             region: &name.region,
             ending,
+            stopped_by: None,
             first_token: (ending == SERVED).then_some(Duration::from_millis(200)),
             is_slow: false,
             per_token: None,

@@ -9,6 +9,7 @@ use crate::base::trace_context::Context;
 use parking_lot::Mutex;
 use routing::Prediction;
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -18,7 +19,8 @@ pub(crate) use types::admin::request::{Ending, Event};
 use types::admin::request::{Filter, RequestTrace, Step};
 use types::admin::route::Predicted;
 use types::{
-    ApiKey, ModelName, ModelVersion, NodeKey, Principal, RequestId, TenantName, UnixMs, VersionName,
+    ApiKey, IssuerName, ModelName, ModelVersion, NodeKey, Principal, RequestId, SubjectId, TenantName,
+    UnixMs, VersionName,
 };
 
 /// The latest requests of one edge. Those without a valid key are only among the troubled ones: unauthenticated clients
@@ -39,16 +41,20 @@ pub(crate) struct Decision {
     pub(crate) began_unix_ms: UnixMs,
     /// `None` if its key belongs to no tenant.
     pub(crate) tenant: Option<TenantName>,
-    sent_by: Option<SentBy>,
+    sent_by: SentBy,
     /// `None` unless this edge exports traces.
     pub(crate) context: Option<Context>,
     progress: Mutex<Progress>,
     steps: Arc<AtomicUsize>,
 }
 
-#[derive(Debug, Clone, Copy)]
+/// Who has sent a request, as far as that is proven.
+#[derive(Debug, Default)]
 pub(crate) struct SentBy {
-    pub(crate) principal: Principal,
+    pub(crate) principal: Option<Principal>,
+    pub(crate) issuer: Option<IssuerName>,
+    /// Only this log keeps it.
+    pub(crate) client: Option<SocketAddr>,
     /// The digits of the job whose line the request is. They explain it too.
     pub(crate) job: Option<RequestId>,
 }
@@ -58,6 +64,7 @@ struct Progress {
     model: Option<ModelName>,
     version: Option<ModelVersion>,
     version_name: Option<VersionName>,
+    response_id: Option<Box<str>>,
     steps: Vec<Step>,
     steps_left_out: u32,
     ended: Option<Ending>,
@@ -79,7 +86,7 @@ impl DecisionLog {
             began: Instant::now(),
             began_unix_ms,
             tenant: Some(tenant),
-            sent_by: Some(sent_by),
+            sent_by,
             context,
             progress: Mutex::default(),
             steps: self.steps.clone(),
@@ -102,8 +109,17 @@ impl DecisionLog {
 
     /// JSON of one request, or of the latest one of a job; `edge` is the name of this edge.
     pub(crate) fn explain(&self, id: RequestId, edge: &str) -> Option<String> {
-        let found = self.ring.lock().iter().rfind(|it| it.has_id(id)).cloned();
-        let found = found.or_else(|| self.troubled.lock().all().find(|it| it.has_id(id)).cloned());
+        self.explain_latest(|it| it.id == id || it.sent_by.job == Some(id), edge)
+    }
+
+    /// The same by the id that a server has given its response.
+    pub(crate) fn explain_response(&self, id: &str, edge: &str) -> Option<String> {
+        self.explain_latest(|it| it.progress.lock().response_id.as_deref() == Some(id), edge)
+    }
+
+    fn explain_latest(&self, is_meant: impl Fn(&Decision) -> bool, edge: &str) -> Option<String> {
+        let found = self.ring.lock().iter().rfind(|it| is_meant(it)).cloned();
+        let found = found.or_else(|| self.troubled.lock().all().find(|it| is_meant(it)).cloned());
         found.map(|decision| proto::json::text(&decision.explained(edge)))
     }
 
@@ -112,10 +128,11 @@ impl DecisionLog {
         &self,
         id: RequestId,
         tenant: Option<TenantName>,
+        sent_by: SentBy,
         began_unix_ms: UnixMs,
     ) -> Arc<Decision> {
         let (began, progress, steps) = (Instant::now(), Mutex::default(), self.steps.clone());
-        Arc::new(Decision { id, began, began_unix_ms, tenant, sent_by: None, context: None, progress, steps })
+        Arc::new(Decision { id, began, began_unix_ms, tenant, sent_by, context: None, progress, steps })
     }
 
     /// Keeps a request that has failed, was slow or needed a second attempt.
@@ -123,13 +140,19 @@ impl DecisionLog {
         self.troubled.lock().keep(decision, cause);
     }
 
-    /// The latest that match, without other steps than those of guards. It takes milliseconds.
-    pub(crate) fn list(&self, filter: &Filter, edge: &str) -> Vec<RequestTrace> {
+    /// The latest that match, without other steps than those of guards. It takes milliseconds. `subjects` are those that the
+    /// filter's subject may mean.
+    pub(crate) fn list(&self, filter: &Filter, subjects: &[SubjectId], edge: &str) -> Vec<RequestTrace> {
         let mut all = Vec::from_iter(self.troubled.lock().all().cloned());
         if filter.only.is_none() {
             all.extend(self.ring.lock().iter().cloned());
             all.sort_unstable_by_key(Arc::as_ptr);
             all.dedup_by_key(|decision| Arc::as_ptr(decision));
+        }
+        if filter.subject.is_some() {
+            all.retain(|it| {
+                it.sent_by.principal.and_then(|it| it.subject).is_some_and(|it| subjects.contains(&it))
+            });
         }
         all.sort_unstable_by_key(|decision| std::cmp::Reverse(decision.began));
         filter.select(all.iter().map(|decision| decision.listed(&decision.progress.lock(), edge)))
@@ -146,15 +169,26 @@ impl Decision {
             began: Instant::now(),
             began_unix_ms: UnixMs(0),
             tenant: Some(tenant),
-            sent_by: None,
+            sent_by: SentBy::default(),
             context: None,
             progress,
             steps,
         }
     }
 
-    fn has_id(&self, id: RequestId) -> bool {
-        self.id == id || self.sent_by.is_some_and(|sent_by| sent_by.job == Some(id))
+    /// Notes the id in the first bytes that a server has sent.
+    pub(crate) fn response_began(&self, start: &[u8]) {
+        self.progress.lock().response_id = stock::response_id::find(start);
+    }
+
+    /// The guard that had this outcome last, and whether that was for the input.
+    pub(crate) fn last_guard(&self, wanted: &str) -> Option<(String, bool)> {
+        self.progress.lock().steps.iter().rev().find_map(|step| match &step.event {
+            Event::Guarded { guard, of, outcome, .. } if outcome == wanted => {
+                Some((guard.clone(), of == "input"))
+            }
+            _ => None,
+        })
     }
 
     pub(crate) fn add(&self, event: Event) {
@@ -212,8 +246,11 @@ impl Decision {
             id: self.id.to_string(),
             edge: edge.to_owned(),
             tenant: self.tenant.clone(),
-            key: self.sent_by.map(|sent_by| sent_by.principal.key),
-            subject: self.sent_by.and_then(|sent_by| sent_by.principal.subject),
+            key: self.sent_by.principal.map(|it| it.key),
+            subject: self.sent_by.principal.and_then(|it| it.subject),
+            issuer: self.sent_by.issuer.clone(),
+            address: self.sent_by.client.map(|it| it.ip().to_canonical()),
+            response_id: progress.response_id.as_deref().map(str::to_owned),
             model: progress.model.clone(),
             trace_id: self.context.filter(|_| progress.is_traced).map(|context| context.trace_id()),
             version: progress.version.map(|version| version.to_string()),
@@ -281,8 +318,7 @@ mod tests {
     }
 
     fn begin(log: &DecisionLog, number: u64) -> Arc<Decision> {
-        let sent_by = SentBy { principal: types::KeyId::from_random([0; 10]).into(), job: None };
-        log.begin(id(number), "acme".parse().unwrap(), sent_by, UnixMs(7), None)
+        log.begin(id(number), "acme".parse().unwrap(), SentBy::default(), UnixMs(7), None)
     }
 
     #[test]
@@ -326,8 +362,12 @@ mod tests {
     fn floods_of_failures_push_out_only_their_own_kind() {
         let log = DecisionLog::default();
         let fail = |number: u64, tenant: Option<&str>, cause| {
-            let decision =
-                log.unauthenticated(id(number), tenant.map(|it| it.parse().unwrap()), UnixMs(number));
+            let decision = log.unauthenticated(
+                id(number),
+                tenant.map(|it| it.parse().unwrap()),
+                SentBy::default(),
+                UnixMs(number),
+            );
             log.keep_troubled(decision, Some(cause));
         };
         fail(0, Some("acme"), Cause::NoCapacity);

@@ -127,7 +127,7 @@ pub(crate) struct UsageMetrics {
     open: IntGauge,
     unshipped: IntGaugeVec,
     bytes: IntGauge,
-    full: IntGauge,
+    pub(crate) full: IntGauge,
     refused: IntCounter,
     tallied: IntCounter,
     syncs: IntCounter,

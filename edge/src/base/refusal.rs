@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 use std::time::Duration;
 use types::intent::Limit;
-use types::{KeyId, TenantName};
+use types::{KeyId, RegionName, TenantName};
 
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub(crate) enum Refusal {
@@ -133,8 +133,9 @@ pub(crate) enum Refusal {
     FilesNotAllowed,
     #[error("this edge has no store for files in the tenant's regions; contact the operator of this service")]
     NoStore,
+    /// With the region of the store, unless only one object is the problem.
     #[error("this edge cannot reach the store for files and batches; try again")]
-    StoreUnavailable,
+    StoreUnavailable(Option<RegionName>),
     #[error("there is no such {}; it may have expired", match .0 { Kind::File => "file", Kind::Job => "batch", Kind::Response => "response" })]
     NotFound(Kind),
     #[error("this tenant already has {0}")]
@@ -205,7 +206,7 @@ impl Refusal {
             Self::Blocked { .. } => (400, REQUEST, code::CONTENT_POLICY_VIOLATION),
             Self::GuardUnavailable => (503, SERVER, code::GUARD_UNAVAILABLE),
             Self::FilesNotAllowed | Self::NoStore => (403, REQUEST, code::FILES_NOT_ALLOWED),
-            Self::StoreUnavailable => (503, SERVER, code::STORE_UNAVAILABLE),
+            Self::StoreUnavailable(_) => (503, SERVER, code::STORE_UNAVAILABLE),
             Self::NotFound(_) => (404, REQUEST, code::NOT_FOUND),
             Self::StorageFull(_) => (429, REQUEST, code::STORAGE_FULL),
             Self::NotCancellable(_) => (409, REQUEST, code::BATCH_NOT_CANCELLABLE),
@@ -217,35 +218,67 @@ impl Refusal {
         (status, if about_model { error.about("model") } else { error })
     }
 
-    /// `status` is that of [`Self::to_client`].
-    pub(crate) fn cause(&self, status: u16) -> Cause {
-        match (self, status) {
-            (Self::UnknownModel { .. }, _) => Cause::ModelNotFound,
-            (Self::Suspended, _) => Cause::TenantSuspended,
-            (Self::KeySuspended | Self::SubjectSuspended, _) => Cause::KeySuspended,
-            (Self::AddressNotAllowed(_), _) => Cause::AddressNotAllowed,
-            (Self::NoMatchingRule, _) => Cause::NoMatchingRule,
-            (Self::IssuerUnavailable, _) => Cause::IssuerUnavailable,
-            (Self::ModelNotAllowed { .. }, _) => Cause::ModelNotAllowed,
-            (Self::NoRoute(NoRoute::Residency), _) => Cause::NoAllowedRegion,
-            (Self::ServersLimited { .. } | Self::NoRoute(NoRoute::RateLimited { .. }), _) => {
-                Cause::ServersLimited
-            }
-            (Self::NoRoute(_), _) => Cause::NoCapacity,
-            (Self::Starting { .. }, _) => Cause::ModelStarting,
-            (Self::AttemptsFailed { .. }, _) => Cause::UpstreamFailed,
-            (Self::CrashesEngines, _) => Cause::RejectedByServer,
-            (Self::Blocked { .. }, _) => Cause::Blocked,
-            (Self::GuardUnavailable, _) => Cause::GuardUnavailable,
-            (Self::StoreUnavailable, _) => Cause::StoreUnavailable,
-            (Self::UsageLogFull, _) => Cause::UsageLogFull,
-            (Self::OverLimit(over), _) if over.limit == Limit::BudgetPerMonth && over.wait.is_none() => {
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub(crate) fn cause(&self) -> Cause {
+        match self {
+            Self::UnknownModel { .. } => Cause::ModelNotFound,
+            Self::Suspended => Cause::TenantSuspended,
+            Self::KeySuspended | Self::SubjectSuspended => Cause::KeySuspended,
+            Self::AddressNotAllowed(_) => Cause::AddressNotAllowed,
+            Self::NoMatchingRule => Cause::NoMatchingRule,
+            Self::IssuerUnavailable => Cause::IssuerUnavailable,
+            Self::ModelNotAllowed { .. } => Cause::ModelNotAllowed,
+            Self::NoRoute(NoRoute::Residency) => Cause::NoAllowedRegion,
+            Self::ServersLimited { .. } | Self::NoRoute(NoRoute::RateLimited { .. }) => Cause::ServersLimited,
+            Self::NoRoute(_) => Cause::NoCapacity,
+            Self::Starting { .. } => Cause::ModelStarting,
+            Self::AttemptsFailed { .. } => Cause::UpstreamFailed,
+            Self::CrashesEngines => Cause::RejectedByServer,
+            Self::Blocked { .. } => Cause::Blocked,
+            Self::GuardUnavailable => Cause::GuardUnavailable,
+            Self::StoreUnavailable(_) => Cause::StoreUnavailable,
+            Self::UsageLogFull => Cause::UsageLogFull,
+            Self::OverLimit(over) if over.limit == Limit::BudgetPerMonth && over.wait.is_none() => {
                 Cause::Budget
             }
-            (Self::TooManyBadKeys { .. }, _) | (_, 401) => Cause::InvalidKey,
-            (_, 429) => Cause::RateLimit,
-            (_, 500..) => Cause::NotReady,
-            _ => Cause::InvalidRequest,
+            Self::OverLimit(_)
+            | Self::TooManyRequests
+            | Self::TooManyBytes
+            | Self::GuardBusy
+            | Self::UsageReadTooOften { .. }
+            | Self::StorageFull(_) => Cause::RateLimit,
+            Self::NoKey
+            | Self::BadKey
+            | Self::TooManyBadKeys { .. }
+            | Self::ExpiredKey(..)
+            | Self::RevokedKey(..)
+            | Self::BadToken(_)
+            | Self::ExpiredToken
+            | Self::UnknownSigner { .. } => Cause::InvalidKey,
+            Self::NotReady { .. } | Self::UsageUnreachable | Self::KeptResponsesUnreachable => {
+                Cause::NotReady
+            }
+            Self::NoHost
+            | Self::UnknownPath { .. }
+            | Self::WrongMethod { .. }
+            | Self::WebSocket
+            | Self::BadUpgrade(_)
+            | Self::ConnectionEnds(_)
+            | Self::AnthropicVersion
+            | Self::TwoKeys
+            | Self::Encoded { .. }
+            | Self::ContentType
+            | Self::BodyTooLarge { .. }
+            | Self::BodyTooSlow(_)
+            | Self::BodyStalled
+            | Self::BodyMalformed
+            | Self::Bad(_)
+            | Self::NotServed { .. }
+            | Self::TooMuchText { .. }
+            | Self::FilesNotAllowed
+            | Self::NoStore
+            | Self::NotFound(_)
+            | Self::NotCancellable(_) => Cause::InvalidRequest,
         }
     }
 
@@ -270,7 +303,7 @@ impl Refusal {
             | Self::KeptResponsesUnreachable
             | Self::UsageUnreachable
             | Self::IssuerUnavailable
-            | Self::StoreUnavailable
+            | Self::StoreUnavailable(_)
             | Self::GuardUnavailable
             | Self::GuardBusy
             | Self::UsageLogFull => Duration::from_secs(2),

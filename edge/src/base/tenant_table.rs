@@ -275,6 +275,10 @@ impl TenantTable {
         Some(tenant.stamp(&rows.as_ref()?.policy_of(tenant)??))
     }
 
+    pub(crate) fn tenant_of_key(&self, id: KeyId) -> Option<TenantName> {
+        Some(self.rows.read().as_ref()?.keys.get(&id)?.tenant.clone())
+    }
+
     pub(crate) fn has_key(&self, tenant: &TenantName, id: KeyId) -> bool {
         self.rows.read().as_ref().and_then(|rows| rows.keys.get(&id)).is_some_and(|key| key.tenant == *tenant)
     }

@@ -3,6 +3,7 @@
 //! A signature takes as long as a whole request, so a token is remembered by its hash. It is verified again once any issuer
 //! or its [`keys`] have changed.
 
+pub(crate) mod health;
 mod keys;
 
 use crate::base::clock::Clock;
@@ -32,6 +33,8 @@ pub(crate) struct Issuers {
     /// Some of those with their text, because to compare a token takes a tenth of the time to hash it.
     recent: Vec<ArcSwapOption<(Box<str>, Verified)>>,
     debts: Cache<(KeyId, SubjectId), Arc<Debts>>,
+    /// The key as which each subject was last let in, so that its rejection is not taken for a stranger's.
+    admitted: Cache<SubjectId, KeyId>,
 }
 
 #[derive(Clone)]
@@ -49,6 +52,7 @@ impl Issuers {
             fetcher: Arc::new(Fetcher::new(directory, metrics)),
             verified: Cache::builder().max_capacity(TOKENS_MAX).time_to_live(REMEMBERED_MAX).build(),
             recent: (0..RECENT).map(|_| ArcSwapOption::empty()).collect(),
+            admitted: Cache::builder().max_capacity(TOKENS_MAX).time_to_live(DAY).build(),
             // The default policy might never admit a new subject, which would then have no limits.
             debts: Cache::builder()
                 .max_capacity(TOKENS_MAX)
@@ -116,6 +120,7 @@ impl Issuers {
             return Ok(verified.subject);
         }
         let (subject, ends) = Box::pin(self.verify(token, clock)).await?;
+        self.admitted.insert(subject.id, subject.key);
         self.verified.insert(hash, Verified { subject: subject.clone(), ends, epoch });
         Ok(subject)
     }
@@ -123,9 +128,7 @@ impl Issuers {
     async fn verify(&self, token: &str, clock: Clock) -> Result<(Arc<Subject>, UnixMs), Refusal> {
         let known = self.known.load_full().ok_or(Refusal::NotReady { missing: "tenant table" })?;
         let token = Token::parse(token)?;
-        let with_url = || known.iter().filter(|(issuer, _)| token.is_from(&issuer.url));
-        let found = with_url().find(|(issuer, _)| token.is_for(issuer.into())).or_else(|| with_url().next());
-        let (issuer, keys) = found.ok_or(BadToken::Claim("iss"))?;
+        let (issuer, keys) = issuer_of(&known, &token).ok_or(BadToken::Claim("iss"))?;
         let valid = token.check(&issuer.url, issuer.into(), clock.wall())?;
         keys.check(&token, clock).await?;
         let rule = token.first_rule(&issuer.rules).ok_or(Refusal::NoMatchingRule)?;
@@ -139,6 +142,12 @@ impl Issuers {
         let Some(name) = &subject.rule else { return Ok(subject.clone()) };
         let limits = self.limits_of_rule(name, subject.key)?;
         Ok(self.limited(subject.id, subject.key, limits, Some(name.clone())))
+    }
+
+    /// The subjects that an operator may mean: the text is a hash, or the `sub` at any issuer.
+    pub(crate) fn subjects_named(&self, text: &str) -> Vec<SubjectId> {
+        let known = self.known.load_full().unwrap_or_default();
+        known.iter().map(|(issuer, _)| jwt::subject_id(&issuer.url, text)).chain(text.parse()).collect()
     }
 
     /// Whether a rule is gone, or stands for another key.
@@ -166,6 +175,12 @@ impl Issuers {
     }
 }
 
+/// Several issuers may have the same URL, each with an audience of its own.
+fn issuer_of<'a>(known: &'a [(Issuer, Arc<Keys>)], token: &Token<'_>) -> Option<&'a (Issuer, Arc<Keys>)> {
+    let with_url = || known.iter().filter(|(issuer, _)| token.is_from(&issuer.url));
+    with_url().find(|(issuer, _)| token.is_for(issuer.into())).or_else(|| with_url().next())
+}
+
 /// Its time does not tell where they differ. `subtle` hides each byte from the optimiser, and takes 60 times as long.
 fn is_same(one: &str, other: &str) -> bool {
     one.len() == other.len()
@@ -173,7 +188,7 @@ fn is_same(one: &str, other: &str) -> bool {
 }
 
 const RECENT: usize = 1024;
-/// With their subjects, they take about 100 MB.
+/// With their subjects, they take about 130 MB.
 const TOKENS_MAX: u64 = 200_000;
 const REMEMBERED_MAX: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);

@@ -27,7 +27,7 @@ use std::time::Instant;
 use types::admin::batches::{BATCHES_PATH, Selection};
 use types::admin::dns::ROUND_TRIPS_PATH;
 use types::admin::limits::LIMITS_PATH;
-use types::admin::request::{Filter, Only, REQUESTS_PATH};
+use types::admin::request::{Filter, Only, REQUESTS_PATH, is_plain_id};
 use types::admin::route::RouteQuery;
 use types::admin::stores::{EdgeJobs, JOBS_PATH};
 use types::admin::traffic::TRAFFIC_PATH;
@@ -98,11 +98,12 @@ async fn requests(
     };
     let list = move || {
         if filter != Filter::default() {
-            return pages.edge.decisions.list(&filter, &pages.name);
+            let subjects = filter.subject.as_deref().map(|it| pages.edge.issuers.subjects_named(it));
+            return pages.edge.decisions.list(&filter, &subjects.unwrap_or_default(), &pages.name);
         }
         // Voters of earlier releases send no query, and cannot read a request without a tenant.
         let mut troubled =
-            pages.edge.decisions.list(&Filter { only: Some(Only::Troubled), ..filter }, &pages.name);
+            pages.edge.decisions.list(&Filter { only: Some(Only::Troubled), ..filter }, &[], &pages.name);
         troubled.retain(|request| request.tenant.is_some());
         troubled
     };
@@ -155,18 +156,19 @@ async fn request(
         Err(unreadable) => return refused(StatusCode::BAD_REQUEST, unreadable.body_text(), "invalid_query"),
     };
     let not_found = |message: &str| refused(StatusCode::NOT_FOUND, message, "request_not_found");
-    let Some(id) = digits_of(&id) else {
-        return not_found(
-            "not a request id of Rhumb; for responses of other servers, use the header x-request-id",
-        );
-    };
-    if let Some(page) = pages.edge.decisions.explain(id, &pages.name) {
+    // It becomes a part of the path for other edges.
+    if !is_plain_id(&id) {
+        return not_found("not a request id of Rhumb, nor that of a response; use the header x-request-id");
+    }
+    let decisions = &pages.edge.decisions;
+    let by_own_id = digits_of(&id).and_then(|id| decisions.explain(id, &pages.name));
+    if let Some(page) = by_own_id.or_else(|| decisions.explain_response(&id, &pages.name)) {
         return json(StatusCode::OK, page);
     }
     if scope.only_here {
         return not_found("this edge has no record of the request");
     }
-    match pages.other_edges.explain(id).await {
+    match pages.other_edges.explain(&id).await {
         Ok(page) => json(StatusCode::OK, page),
         Err(reason @ NoExplanation::Unknown(_)) => not_found(&reason.to_string()),
         Err(reason @ NoExplanation::Silent(_)) => {

@@ -24,6 +24,8 @@ pub(crate) fn next(
         demand.unpack();
     }
     let json = json::text(&demand).into();
+    edge.stores.report_health(&edge.telemetry);
+    edge.issuers.report_health(&edge.telemetry, &edge.tenants, edge.clock);
     let traffic = edge.telemetry.lock().report(reply.is_some(), edge.clock.now());
     // Voters would reject the demand along with it.
     let traffic = Some(json::text(&traffic)).filter(|it| it.len() <= TRAFFIC_BYTES_MAX).unwrap_or_default();

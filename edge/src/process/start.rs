@@ -131,6 +131,7 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
         background.spawn(stop.clone().run_until_cancelled_owned(public.files.clone().follow_files()));
     }
     let reporter = edge.clone();
+    let problems = super::problems::Problems::default();
     let process =
         Process::new(pages, config.admin, config.data.clone(), &config.identity).with_status(move |status| {
             status.unreachable_agents = reporter.unreachable.lock().len().try_into().ok();
@@ -139,6 +140,7 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
             status.public_port = public_port.map(u32::from);
             status.public_addresses.clone_from(&public_addresses);
             status.problems = public.iter().flat_map(|public| public.problems()).collect();
+            status.problems.extend(problems.list(&reporter));
         });
     let tests = ServerTests::new(edge.clone());
     let process = process.with_server_tests(move |request| tests.answer(request));

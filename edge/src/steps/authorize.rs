@@ -58,7 +58,7 @@ impl Edge {
     ) -> Result<Authorized, Refusal> {
         self.check_certificate()?;
         let caller = match credential {
-            Credential::Shown(text) => self.caller_showing(text, origin).await?,
+            Credential::Shown(text) => self.caller_showing(text, origin, record).await?,
             Credential::Proven(proof) => self.caller_of(&proof, origin)?,
         };
         // This comes first, so that a rejection is recorded with its tenant.
@@ -85,14 +85,21 @@ impl Edge {
     }
 
     /// The credential is looked at first, so that a valid one works from an address that is being throttled.
-    async fn caller_showing(&self, credential: &str, origin: Origin) -> Result<Caller, Refusal> {
+    async fn caller_showing(
+        &self,
+        credential: &str,
+        origin: Origin,
+        record: &mut Record<'_>,
+    ) -> Result<Caller, Refusal> {
         let address = origin.address();
         let found = match ApiKey::parse(credential) {
             Ok(key) => {
                 let owner = self.tenants.owner(&key, origin, self.clock.wall());
                 owner.map_err(|refused| refusal(refused, key.id()))
             }
-            Err(_) if jwt::Token::is_meant(credential) => Box::pin(self.bearer(credential, origin)).await,
+            Err(_) if jwt::Token::is_meant(credential) => {
+                Box::pin(self.bearer(credential, origin, record)).await
+            }
             Err(_) => Err(Refusal::BadKey),
         };
         if let (Err(Refusal::BadKey | Refusal::BadToken(_)), Some(address)) = (&found, address)
@@ -103,8 +110,12 @@ impl Edge {
         found
     }
 
-    async fn bearer(&self, token: &str, origin: Origin) -> Result<Caller, Refusal> {
-        let subject = self.issuers.subject(token, self.clock).await?;
+    async fn bearer(&self, token: &str, origin: Origin, record: &mut Record<'_>) -> Result<Caller, Refusal> {
+        let subject = self.issuers.subject(token, self.clock).await.inspect_err(|refusal| {
+            if let Some(rejected) = self.issuers.recognize(token, refusal, self.clock) {
+                record.token_rejected(rejected, refusal);
+            }
+        })?;
         self.caller_with(subject.key, Some(subject), origin)
     }
 

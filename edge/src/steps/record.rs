@@ -141,7 +141,12 @@ impl<'a> Record<'a> {
         }
         self.tallied.authenticated(caller);
         let line = caller.origin.line();
-        let sent_by = SentBy { principal: caller.principal(), job: line.map(|line| line.item.id.digits) };
+        let sent_by = SentBy {
+            principal: Some(caller.principal()),
+            issuer: self.tallied.issuer.clone(),
+            client: self.client,
+            job: line.map(|line| line.item.id.digits),
+        };
         let context =
             self.edge.traces.as_ref().map(|it| it.context(self.id, traceparent, &tenant, self.started));
         let decision = self.edge.decisions.begin(self.id, tenant.clone(), sent_by, self.started, context);
@@ -160,6 +165,9 @@ impl<'a> Record<'a> {
     pub(crate) fn version_chosen(&mut self, admitted: &Admitted, name: Option<&VersionName>) {
         (self.model, self.version) = (Some(admitted.name().clone()), Some(admitted.version));
         (self.is_batch, self.is_paced) = (admitted.priority == Priority::Batch, admitted.stream);
+        if let Some(plan) = &admitted.plan {
+            self.tallied.planned(admitted.name(), plan);
+        }
         if let Some(decision) = &self.decision {
             decision.version_chosen(admitted.name().clone(), admitted.version, name.cloned());
         }
@@ -311,8 +319,16 @@ impl<'a> Record<'a> {
         if let Refusal::ExpiredKey(tenant, _) | Refusal::RevokedKey(tenant, _) = refusal {
             self.tenant = Some(tenant.clone());
         }
+        self.tallied.refused(refusal);
         if self.decision.is_none() && !self.is_own() {
-            let decision = self.edge.decisions.unauthenticated(self.id, self.tenant.clone(), self.started);
+            let sent_by = SentBy {
+                principal: self.tallied.principal(),
+                issuer: self.tallied.issuer.clone(),
+                client: self.client,
+                job: None,
+            };
+            let decision =
+                self.edge.decisions.unauthenticated(self.id, self.tenant.clone(), sent_by, self.started);
             decision.add(Event::Refused { why: refusal.to_string() });
             self.decision = Some(decision);
         }
@@ -325,7 +341,7 @@ impl<'a> Record<'a> {
             // The client has named a model that its servers should have.
             Refusal::UnknownModel { .. } if self.attempts > 0 => Cause::UpstreamFailed,
             Refusal::NotServed { .. } if self.is_at_faulty_server() => Cause::UpstreamFailed,
-            _ => refusal.cause(status),
+            _ => refusal.cause(),
         };
         (self.ended, self.cause) = (Ended::Refused, Some(cause));
         if cause == Cause::Blocked {
@@ -333,7 +349,6 @@ impl<'a> Record<'a> {
             self.unbilled_tokens = self.reserved.as_ref().map_or(0, |reserved| reserved.size.tokens());
             self.ended = Ended::Blocked;
         }
-        self.tallied.refused(refusal);
         self.all_failed = matches!(refusal, Refusal::AttemptsFailed { .. } | Refusal::ServersLimited { .. });
         if let Refusal::OverLimit(over) = refusal {
             self.edge.metrics.over_limit.with_label_values(&[over.limit.as_str()]).inc();

@@ -29,3 +29,5 @@ pub struct Hosted {
 pub const NOT_STARTED: &str = "its agent has not started it yet";
 /// The detail for a request that should be sent to the same server again.
 pub const LOADS_ADAPTER: &str = "it is loading the adapter";
+/// The start of the detail for a request whose adapter the engine has rejected, or the agent cannot fetch.
+pub const CANNOT_LOAD_ADAPTER: &str = "it cannot load the adapter";

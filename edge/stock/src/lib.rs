@@ -50,6 +50,7 @@ mod redact;
 mod replay;
 mod request;
 pub mod response;
+pub mod response_id;
 mod resume;
 pub mod self_test;
 pub mod sleep;

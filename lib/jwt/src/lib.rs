@@ -7,7 +7,7 @@ mod keys;
 mod token;
 
 pub use keys::{BadKeySet, KeySet};
-pub use token::{AUDIENCE_CLAIM, Audience, BadToken, Claims, Token, Valid, texts};
+pub use token::{AUDIENCE_CLAIM, Audience, BadToken, Claims, Token, Valid, subject_id, texts};
 
 use url::{Host, Url};
 

@@ -127,8 +127,7 @@ impl<'a> Token<'a> {
         if self.claims.contains_key("nbf") && now < time("nbf", -SKEW_SECONDS)? {
             return Err(BadToken::Early);
         }
-        let digest = ring::digest::digest(&ring::digest::SHA256, format!("{issuer} {subject}").as_bytes());
-        Ok(Valid { subject: SubjectId(std::array::from_fn(|at| digest.as_ref()[at])), ends })
+        Ok(Valid { subject: subject_id(issuer, subject), ends })
     }
 
     pub fn first_rule<'r>(&self, rules: &'r [Rule]) -> Option<&'r Rule> {
@@ -148,6 +147,12 @@ impl<'a> Token<'a> {
         !(claim == "email" && is_unverified)
             && nested(&self.claims, claim).is_some_and(|value| items(value).iter().any(is_equal))
     }
+}
+
+/// The hash that stands for the `sub` of the issuer with this URL.
+pub fn subject_id(issuer: &str, sub: &str) -> SubjectId {
+    let digest = ring::digest::digest(&ring::digest::SHA256, format!("{issuer} {sub}").as_bytes());
+    SubjectId(std::array::from_fn(|at| digest.as_ref()[at]))
 }
 
 /// The texts of a claim that is one, or a list.

@@ -39,7 +39,7 @@ macro_rules! text_enum {
             #[allow(dead_code, reason = "some enums only need the texts")]
             pub const ALL: [Self; [$($text),+].len()] = [$(Self::$variant),+];
 
-            pub fn as_str(self) -> &'static str {
+            pub const fn as_str(self) -> &'static str {
                 match self {
                     $(Self::$variant => $text,)+
                 }

@@ -19,7 +19,7 @@ use openai::pass_through::VOICES;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use stock::hosted::LOADS_ADAPTER;
+use stock::hosted::{CANNOT_LOAD_ADAPTER, LOADS_ADAPTER};
 use tokio::net::TcpStream;
 use tokio_util::task::AbortOnDropHandle;
 use types::{Condition, header};
@@ -90,7 +90,7 @@ async fn exchange(
                 Ok(in_use) => Some(in_use),
                 Err(NotLoaded::Yet) => return unavailable(Condition::Loading, LOADS_ADAPTER),
                 Err(NotLoaded::Failed(why)) => {
-                    return unavailable(Condition::WrongModel, &format!("it cannot load the adapter: {why}"));
+                    return unavailable(Condition::WrongModel, &format!("{CANNOT_LOAD_ADAPTER}: {why}"));
                 }
             }
         }

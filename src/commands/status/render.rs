@@ -2,7 +2,7 @@
 
 use crate::commands::hosts;
 use operator::moment;
-use operator::status::{Finding, Job, Server, State, Status, Voter};
+use operator::status::{Finding, Incident, Job, Server, State, Status, Voter, incidents};
 use sandbox::status::Status as SandboxStatus;
 use terminal::table::{printable, table};
 use types::admin::fleet::{ModelPlan, RegionPlan};
@@ -88,15 +88,23 @@ pub fn sandbox(SandboxStatus { cluster, regions }: &SandboxStatus) -> String {
     ])
 }
 
-/// Each with what to do about it.
+/// Each cause with what to do about it, and with its effects below it.
 pub fn findings(findings: &[Finding]) -> Option<String> {
-    let lines = |Finding { is_fault, problem, next, since_unix_ms, .. }: &Finding| {
-        let since =
-            since_unix_ms.map(|since| format!("  since: {} UTC\n", moment::exact(since))).unwrap_or_default();
-        let severity = if *is_fault { "fault" } else { "warning" };
-        format!("{severity}: {}\n{since}  next: {}\n", printable(problem), printable(next))
+    let lines = |Incident { cause, effects }| {
+        let Finding { is_fault, problem, next, since_unix_ms, after_change, .. } = cause;
+        let mut text = format!("{}: {}\n", if *is_fault { "fault" } else { "warning" }, printable(problem));
+        text.extend(since_unix_ms.map(|since| format!("  since: {} UTC\n", moment::exact(since))));
+        if let Some(change) = after_change {
+            let at = moment::time_of_day(change.unix_ms);
+            text += &format!("  after: {}, by {} at {at}\n", printable(&change.text), printable(&change.by));
+        }
+        text += &format!("  next: {}\n", printable(next));
+        for Finding { problem, next, .. } in effects {
+            text += &format!("  effect: {}\n    next: {}\n", printable(problem), printable(next));
+        }
+        text
     };
-    (!findings.is_empty()).then(|| findings.iter().map(lines).collect())
+    (!findings.is_empty()).then(|| incidents(findings).into_iter().map(lines).collect())
 }
 
 fn voters(voters: &[Voter]) -> Option<String> {

@@ -1,6 +1,6 @@
 //! The way in: edges, the global name with its name servers, and certificates.
 
-use super::situation::Situation;
+use super::situation::{self, Situation};
 use super::{READ_TIMEOUT, Search};
 use crate::Console;
 use crate::login::Visitor;
@@ -30,7 +30,6 @@ pub(crate) async fn show(
         cluster_cache.edges_seen(READ_TIMEOUT),
     );
     findings.retain(|finding| KINDS.contains(&&*finding.kind));
-    findings.truncate(LISTED_MAX);
     let (nothing, nobody) = (Resources::new(), Hosts::default());
     let (known, hosts) =
         (domains.value().unwrap_or(&nothing), status.value().map_or(&nobody, |it| &it.hosts));
@@ -56,7 +55,7 @@ pub(crate) async fn show(
         })
     });
     let content = context! {
-        problems => Serde(findings),
+        problems => situation::listed(&findings),
         edges => Serde(search.paged(edges, edge)),
         names => Vec::from_iter(names),
         name_servers => Vec::from_iter(processes(hosts, known, Role::Dns).into_iter().take(LISTED_MAX).map(row)),
@@ -93,7 +92,8 @@ fn row((host, running): (&NodeKey, Option<&Running>)) -> Value {
 }
 
 /// The findings that concern this page.
-const KINDS: [&str; 9] = [
+const KINDS: [&str; 10] = [
+    "health-unknown",
     "edges",
     "edge-errors",
     "domain",

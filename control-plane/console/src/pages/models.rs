@@ -1,7 +1,7 @@
 //! Models: where each runs, however it got there, and how well.
 
 use super::past::{self, Chart, Period};
-use super::situation::Situation;
+use super::situation::{self, Situation};
 use super::{READ_TIMEOUT, Search};
 use crate::Console;
 use crate::cluster_cache::Selection;
@@ -12,8 +12,9 @@ use minijinja::value::Serde;
 use minijinja::{Value, context};
 use operator::history::Split;
 use operator::resources::{all, find};
+use operator::scope::Scope;
 use operator::status::{self, Finding, Status};
-use operator::{Resources, version};
+use operator::{EntityKind, Resources, version};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use types::intent::{Adapter, Deployment, Model, Node, ResourceId, Version};
@@ -87,9 +88,10 @@ pub(crate) async fn show(
     let adapters = Vec::from_iter(layout.adapters.iter().filter(|(_, adapter)| adapter.base == name));
     let adapter =
         |(name, it): (&&ModelName, &&Adapter)| context! { name => name.as_str(), ..Value::from(Serde(it)) };
+    let scope = Scope::new(EntityKind::Model.named(&name), &layout.status.graph);
     let content = context! {
         adapters => Serde(search.paged(adapters, adapter)),
-        problems => Serde(Vec::from_iter(about(&findings, &name))),
+        problems => situation::listed(&scope.findings(&findings)),
         nodes => Serde(search.paged(nodes, node)),
         plans => Vec::from_iter(plans),
         headroom => Serde(Vec::from_iter(headroom.rows().iter().filter(|row| row.model == name))),
@@ -150,5 +152,6 @@ impl<'a> Layout<'a> {
 }
 
 fn about<'a>(findings: &'a [Finding], model: &ModelName) -> impl Iterator<Item = &'a Finding> {
-    findings.iter().filter(move |finding| past::model_of(finding) == Some(model.as_str()))
+    let model = EntityKind::Model.named(model);
+    findings.iter().filter(move |finding| finding.entities.first() == Some(&model))
 }

@@ -14,7 +14,7 @@ use minijinja::value::Serde;
 use minijinja::{Value, context};
 use operator::moment;
 use operator::resources::find;
-use operator::status::{Region, Status};
+use operator::status::{Region, Status, incidents};
 use std::sync::Arc;
 use std::time::Duration;
 use types::intent::{self, ResourceId};
@@ -28,7 +28,7 @@ pub(crate) async fn show(
     let cluster_cache = &console.cluster_cache;
     let all = Selection::default();
     // What needs a leader must not hold up the rest.
-    let (Situation { status, rates, regions, findings: mut problems }, layout, rollouts, past) = tokio::join!(
+    let (Situation { status, rates, regions, findings }, layout, rollouts, past) = tokio::join!(
         Situation::read(&console, READ_TIMEOUT),
         cluster_cache.layout(FIRST_READ_TIMEOUT),
         cluster_cache.rollouts(FIRST_READ_TIMEOUT),
@@ -42,7 +42,8 @@ pub(crate) async fn show(
             stored.map(|it| Place { latitude: degrees(it.latitude_e6), longitude: degrees(it.longitude_e6) });
         stored.unwrap_or_else(|| places::locate(name))
     };
-    let faults = problems.iter().filter(|problem| problem.is_fault).count();
+    let mut problems = incidents(&findings);
+    let faults = problems.iter().filter(|problem| problem.cause.is_fault).count();
     let (warnings, left_out) =
         (problems.len() - faults, problems.drain(problems.len().min(PROBLEMS_MAX)..).count());
     let row =

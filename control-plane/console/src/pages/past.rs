@@ -1,5 +1,6 @@
 //! The past: plots of what clients got, with what was wrong and what was changed. Other pages show parts of it.
 
+use super::events;
 use crate::Console;
 use crate::cluster_cache::Selection;
 use crate::login::Visitor;
@@ -8,9 +9,10 @@ use axum::extract::{Query, State};
 use axum::response::Response;
 use minijinja::value::Serde;
 use minijinja::{Value, context};
-use operator::history::{Events, Group, Percentiles, Point, Series, Split};
+use operator::EntityKind;
+use operator::history::{Group, Percentiles, Point, Series, Split};
 use operator::moment;
-use operator::status::Finding;
+use operator::scope::Scope;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,22 +61,6 @@ pub(crate) struct Chosen {
     region: String,
 }
 
-/// A finding or a mark, as plots and their list show it.
-#[derive(Serialize)]
-struct Event<'a> {
-    kind: &'a str,
-    from: UnixMs,
-    /// `None` for a mark, and for a finding that has not ended.
-    until: Option<UnixMs>,
-    text: &'a str,
-    by: Option<&'a str>,
-    /// Where it begins and ends in a plot, in percent.
-    x: [f64; 2],
-    number: usize,
-    /// False if its number would hide that of the one before.
-    is_labelled: bool,
-}
-
 pub(crate) async fn show(
     State(console): State<Arc<Console>>,
     visitor: Visitor,
@@ -105,14 +91,15 @@ impl Console {
         charts: &[Chart],
     ) -> Value {
         let cluster_cache = &self.cluster_cache;
-        let (seen, events) = tokio::join!(
+        let (seen, events, status) = tokio::join!(
             cluster_cache.series(read_timeout, period, of, None),
-            cluster_cache.events(read_timeout, period)
+            cluster_cache.events(read_timeout, period),
+            cluster_cache.status(read_timeout),
         );
         let shared = context! { period => period.links(), doubt => Serde(&seen.staleness) };
         let Some((series, Group { points, .. })) = seen.value().and_then(|it| Some((it, it.groups.first()?)))
         else {
-            return context! { plots => (), events => (), ..shared };
+            return context! { plots => (), ..shared };
         };
         let unborn =
             if period.range.is_none() { points.iter().take_while(|it| it.is_none()).count() } else { 0 };
@@ -128,16 +115,21 @@ impl Console {
             step_ms,
             points.iter().map(Option::is_some),
         );
-        let listed = events.value().map(|events| list(events, of, &axis)).unwrap_or_default();
+        let graph = status.value().map(|status| status.graph.clone()).unwrap_or_default();
+        let model = of.model.iter().map(|model| EntityKind::Model.named(model));
+        let entities = model.chain(of.region.iter().map(|region| EntityKind::Region.named(region)));
+        let scopes = Vec::from_iter(entities.map(|entity| Scope::new(entity, &graph)));
         context! {
             plots => Serde(Vec::from_iter(charts.iter().map(|chart| chart.plot(&points)))),
-            left_out => listed.first().map_or(0, |it| it.number - 1),
-            events => Serde(listed),
-            has_events => events.value().is_some(),
-            has_all_marks => events.value().is_some_and(|it| it.has_all_marks),
+            happened => events::list(&events, &scopes, Some(&axis)),
             axis => Serde(axis),
             ..shared
         }
+    }
+
+    /// The events of a page that has no plots for them.
+    pub(crate) async fn happened(&self, read_timeout: Duration, period: Period, scope: Scope) -> Value {
+        events::list(&self.cluster_cache.events(read_timeout, period.at_least_a_day()).await, &[scope], None)
     }
 }
 
@@ -238,55 +230,6 @@ impl Chart {
     }
 }
 
-/// The newest events that concern a selection, oldest first. Faults are the last to be left out.
-fn list<'a>(Events { findings, marks, .. }: &'a Events, of: &Selection, axis: &Axis) -> Vec<Event<'a>> {
-    let concerns = |finding: &Finding| {
-        let is_other_model =
-            model_of(finding).zip(of.model.as_ref()).is_some_and(|(its, model)| its != model.as_str());
-        !is_other_model
-            && finding.region.as_ref().zip(of.region.as_ref()).is_none_or(|(its, region)| its == region)
-    };
-    let event = |kind, from, until, end, text, by| Event {
-        kind,
-        from,
-        until,
-        text,
-        by,
-        x: [from, end].map(|at| axis.x(at)),
-        number: 0,
-        is_labelled: true,
-    };
-    let findings = findings.iter().filter(|it| concerns(&it.finding)).map(|it| {
-        let (kind, until) =
-            (if it.finding.is_fault { "fault" } else { "warning" }, it.has_ended.then_some(it.until_unix_ms));
-        event(kind, it.since(), until, until.unwrap_or(UnixMs(u64::MAX)), it.finding.problem.as_str(), None)
-    });
-    let marks = marks
-        .iter()
-        .map(|it| event(it.kind.as_str(), it.unix_ms, None, it.unix_ms, &it.text, it.by.as_deref()));
-    // A warning that spans the whole plot explains nothing in it.
-    let mut all = Vec::from_iter(
-        findings.chain(marks).filter(|it| it.x[1] > 0.0 && (it.kind != "warning" || it.x != [0.0, 100.0])),
-    );
-    all.sort_by_key(|it| (it.kind != "fault", it.kind == "change", std::cmp::Reverse(it.from)));
-    let left_out = all.drain(all.len().min(EVENTS_MAX)..).count();
-    all.reverse();
-    all.sort_by_key(|it| it.from);
-    let mut free_from = 0.0;
-    for (number, event) in (left_out + 1..).zip(&mut all) {
-        (event.number, event.is_labelled) = (number, event.x[0] >= free_from);
-        free_from = if event.is_labelled { event.x[0] + LABEL_PERCENT } else { free_from };
-    }
-    all
-}
-
-/// The model that a finding is about, if it is about one.
-pub(super) fn model_of(finding: &Finding) -> Option<&str> {
-    let is_models =
-        ["model-outage", "model-errors", "slow-model", "plan", "rollout", "files"].contains(&&*finding.kind);
-    finding.subject.split(' ').next().filter(|_| is_models)
-}
-
 /// The figures of one group in the whole period. A group without requests has zeros.
 pub(super) fn totals(series: &Series, name: &str) -> Value {
     let total =
@@ -303,6 +246,3 @@ pub(super) fn all_totals(series: &Series) -> Vec<Value> {
 }
 
 pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(3);
-const EVENTS_MAX: usize = 40;
-/// The width of a number on a phone.
-const LABEL_PERCENT: f64 = 5.0;

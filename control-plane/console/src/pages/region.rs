@@ -1,7 +1,8 @@
 //! One region: its problems, nodes, GPUs, hosts, and replicas with the planner's reasons.
 
+use super::dependencies::node_row;
 use super::past::{Chart, Period};
-use super::situation::Situation;
+use super::situation::{self, Situation};
 use super::{READ_TIMEOUT, Search};
 use crate::Console;
 use crate::cluster_cache::Selection;
@@ -11,7 +12,7 @@ use axum::response::Response;
 use minijinja::value::Serde;
 use minijinja::{Value, context};
 use operator::status::{Node, Status};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use types::intent::DrainScope;
 
@@ -36,21 +37,12 @@ pub(crate) async fn show(
     };
     let (name, status) = (&region.name, seen.value().unwrap_or(&unknown));
     problems.retain(|problem| problem.region.as_ref() == Some(name));
-    problems.truncate(LISTED_MAX);
     let drained = BTreeSet::from_iter(status.drains.iter().flatten().map(|drain| &drain.scope));
-    let hosts = BTreeMap::from_iter(status.hosts.0.iter().map(|host| (&host.name, host)));
     let nodes = status.nodes.iter().flatten();
     let mut nodes =
         Vec::from_iter(nodes.filter(|it| it.name.region == *name && search.matches(it.name.node.as_str())));
     nodes.sort_by_key(|node| !node.state.is_fault());
-    let node = |node: &Node| {
-        context! {
-            is_drained => drained.contains(&DrainScope::Node(node.name.clone())),
-            server => Serde(status.server(&node.name)),
-            address => hosts.get(&node.name).map(|host| host.address.as_str()),
-            ..Value::from(Serde(node))
-        }
-    };
+    let node = |node: &Node| node_row(status, node);
     let plans = status.plans.iter().filter_map(|plan| {
         let mut here = plan.regions.iter().find(|it| it.region == *name)?.clone();
         here.replicas.sort_by_key(|replica| replica.state == "serving");
@@ -63,7 +55,7 @@ pub(crate) async fn show(
         name => name.as_str(),
         region => Serde(region),
         is_drained => drained.contains(&DrainScope::Region(name.clone())),
-        problems => Serde(problems),
+        problems => situation::listed(&problems),
         past,
         served => rates.now.served(name),
         has_leader => status.leader.is_some(),

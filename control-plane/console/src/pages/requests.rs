@@ -23,6 +23,14 @@ pub(crate) struct Chosen {
     #[serde(skip_serializing)]
     id: String,
     tenant: String,
+    #[serde(deserialize_with = "super::id_if_key")]
+    key: String,
+    subject: String,
+    issuer: String,
+    address: String,
+    /// How far to look back, such as `10m`.
+    since: String,
+    guard: String,
     model: String,
     region: String,
     node: String,
@@ -58,7 +66,7 @@ pub(crate) async fn show(
 async fn list(console: &Console, visitor: &Visitor, chosen: &Chosen) -> Response {
     match chosen.filter() {
         Ok(filter) => {
-            let command = command(&filter);
+            let command = command(&filter, chosen.since.trim());
             let list = console.cluster_cache.requests(filter, READ_TIMEOUT).await;
             let content =
                 context! { id => "", chosen => Serde(chosen), command, list => Serde(list.value()) };
@@ -73,13 +81,42 @@ async fn list(console: &Console, visitor: &Visitor, chosen: &Chosen) -> Response
 
 impl Chosen {
     fn filter(&self) -> Result<Filter, String> {
-        let Self { id: _, tenant, model, region, node, outcome, only } = self;
-        if [tenant, model, region, node, outcome].iter().any(|text| text.contains("rk_")) {
-            return Err("requests cannot be found by their API key; give the name of its tenant".to_owned());
+        let Self {
+            id: _,
+            tenant,
+            key,
+            subject,
+            issuer,
+            address,
+            since,
+            guard,
+            model,
+            region,
+            node,
+            outcome,
+            only,
+        } = self;
+        if [tenant, issuer, address, since, guard, model, region, node, outcome]
+            .iter()
+            .any(|text| text.contains("rk_"))
+            || subject.trim().starts_with("rk_")
+        {
+            return Err("requests cannot be found by their API key; give its ID in the field Key".to_owned());
         }
+        let since =
+            parsed::<String>("since", since)?.map(|text| terminal::duration::parse(&text)).transpose();
+        let since = since.map_err(|bad| format!("the filter `since` is not valid: {bad}"))?;
         let status = outcome.trim().parse().ok();
         Ok(Filter {
             tenant: parsed("tenant", tenant)?,
+            key: parsed("key", key)?,
+            subject: parsed("subject", subject)?,
+            issuer: parsed("issuer", issuer)?,
+            address: parsed("address", address)?,
+            id: None,
+            from_unix_ms: since.map(|time| operator::moment::ago(time).0),
+            until_unix_ms: None,
+            guard: parsed("guard", guard)?,
             model: parsed("model", model)?,
             region: parsed("region", region)?,
             node: parsed("node", node)?,
@@ -97,13 +134,22 @@ fn parsed<T: FromStr<Err: Display>>(field: &str, text: &str) -> Result<Option<T>
 }
 
 /// The command that lists the same.
-fn command(Filter { tenant, model, region, node, status, code, only, limit: _ }: &Filter) -> String {
+fn command(filter: &Filter, since: &str) -> String {
     fn option(name: &str, value: Option<impl ToString>) -> String {
         value.map(|value| format!(" --{name} {}", quoted(&value.to_string()))).unwrap_or_default()
     }
+    let Filter {
+        tenant, key, subject, issuer, address, guard, model, region, node, status, code, only, ..
+    } = filter;
     [
         "rhumb request list".to_owned(),
         option("tenant", tenant.as_ref()),
+        option("key", *key),
+        option("subject", subject.as_ref()),
+        option("issuer", issuer.as_ref()),
+        option("address", *address),
+        option("since", (!since.is_empty()).then_some(since)),
+        option("guard", guard.as_ref()),
         option("model", model.as_ref()),
         option("region", region.as_ref()),
         option("node", node.as_ref()),

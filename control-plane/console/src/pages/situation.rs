@@ -3,7 +3,12 @@
 use crate::Console;
 use crate::latest::CachedValue;
 use crate::rates::Rates;
-use operator::status::{Finding, Firsthand, Region, State, Status, advice};
+use minijinja::Value;
+use minijinja::value::Serde;
+use operator::Entity;
+use operator::graph::Graph;
+use operator::scope::Scope;
+use operator::status::{Finding, Firsthand, Region, State, Status, advice, incidents};
 use std::sync::Arc;
 use std::time::Duration;
 use types::RegionName;
@@ -34,8 +39,12 @@ impl Situation {
                 "`rhumb status` names the missing voters",
             )
         });
-        let mut findings =
-            firsthand.merge(silence.into_iter().chain(known.findings.iter().cloned()).collect());
+        let unread = known
+            .errors
+            .iter()
+            .map(|error| Finding::warning(error, "findings may be missing until that works"));
+        let mut findings = firsthand
+            .merge(silence.into_iter().chain(unread).chain(known.findings.iter().cloned()).collect());
         if advice::is_needed(&findings) {
             let (places, headroom) =
                 tokio::join!(cluster_cache.places(read_timeout), cluster_cache.headroom(read_timeout));
@@ -43,6 +52,32 @@ impl Situation {
         }
         Self { regions: regions(known, firsthand, &findings), status, rates, findings }
     }
+
+    /// Without most tenants.
+    pub(super) fn graph(&self) -> Arc<Graph> {
+        self.status.value().map(|status| status.graph.clone()).unwrap_or_default()
+    }
+
+    /// `fault`, `warning`, `healthy` or `unknown`. The lack of a finding proves nothing by itself.
+    pub(super) fn health(&self, entity: &Entity) -> &'static str {
+        let current = self.status.value().filter(|_| self.status.staleness.is_none());
+        match self.findings.iter().find(|finding| finding.entities.first() == Some(entity)) {
+            Some(finding) if finding.is_fault => "fault",
+            Some(_) => "warning",
+            None if current.is_some_and(|status| status.working.contains(entity)) => "healthy",
+            None => "unknown",
+        }
+    }
+
+    /// What the macro `problems` shows for a page.
+    pub(super) fn problems(&self, scope: &Scope) -> Value {
+        listed(&scope.findings(&self.findings))
+    }
+}
+
+/// The first causes, each with its effects.
+pub(super) fn listed(findings: &[Finding]) -> Value {
+    Serde(Vec::from_iter(incidents(findings).into_iter().take(LISTED_MAX))).into()
 }
 
 /// As the voters know them, unless something worse is known.
@@ -63,3 +98,5 @@ fn regions(status: &Status, firsthand: &Firsthand, findings: &[Finding]) -> Vec<
     }
     regions
 }
+
+const LISTED_MAX: usize = 25;

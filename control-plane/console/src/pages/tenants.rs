@@ -1,10 +1,11 @@
 //! Tenants, with their limits, keys, usage and cost.
 
-mod cache;
 mod guards;
+mod latest;
 pub(crate) mod over_time;
 
 use super::past::Period;
+use super::situation::Situation;
 use super::{READ_TIMEOUT, Search, with_status};
 use crate::Console;
 use crate::edit::status_of;
@@ -15,10 +16,12 @@ use http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use minijinja::value::Serde;
 use minijinja::{Value, context};
 use operator::error::Invalid;
+use operator::graph;
 use operator::resources::{all, require};
+use operator::scope::Scope;
 use operator::tenant::limits_met;
 use operator::usage::{self, Amounts};
-use operator::{Error, Resources, key, tenant};
+use operator::{EntityKind, Error, Resources, key, tenant};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,18 +32,25 @@ use types::admin::limits::LimitMet;
 use types::intent::{Issuer, Key, ResourceId, Rule, Stored, Tenant};
 use types::roll_up::Dimension;
 
-/// Tenants that meet a limit come first, then those that cost most. The id of a key finds its tenant.
+/// Tenants with a finding or at a limit come first, then those that cost most. The id of a key finds its tenant.
 pub(crate) async fn list(
     State(console): State<Arc<Console>>,
     visitor: Visitor,
     Query(search): Query<Search>,
 ) -> Response {
     let cluster_cache = &console.cluster_cache;
-    let (customers, usage, met) = tokio::join!(
+    let (situation, customers, usage, met) = tokio::join!(
+        Situation::read(&console, READ_TIMEOUT),
         cluster_cache.customers(READ_TIMEOUT),
         cluster_cache.usage(READ_TIMEOUT),
         cluster_cache.limits_met(READ_TIMEOUT)
     );
+    let mut hurt = BTreeMap::<&str, bool>::new();
+    for finding in &situation.findings {
+        for tenant in finding.entities.iter().filter(|it| it.is(EntityKind::Tenant)) {
+            *hurt.entry(tenant.name()).or_default() |= finding.is_fault;
+        }
+    }
     let nothing = Resources::new();
     let known = customers.value().unwrap_or(&nothing);
     let rows = usage.value().into_iter().flat_map(|report| &report.by);
@@ -52,10 +62,14 @@ pub(crate) async fn list(
     let mut tenants = Vec::from_iter(all::<Tenant>(known).filter(|(tenant, _)| is_meant(&tenant.name)));
     tenants.sort_by_cached_key(|(tenant, _)| {
         let amount = used.get(tenant.name.as_str()).map(|it| (it.cost, it.requests));
-        (met_by(met.rows(), &tenant.name).is_empty(), Reverse(amount))
+        (
+            Reverse(hurt.get(tenant.name.as_str())),
+            met_by(met.rows(), &tenant.name).is_empty(),
+            Reverse(amount),
+        )
     });
     let row = |(tenant, stored): (&Tenant, &Stored)| {
-        context! { used => Serde(used.get(tenant.name.as_str())), met => met_by(met.rows(), &tenant.name), ..Value::from(Serde(tenant::Row::new(known, (tenant, stored)))) }
+        context! { has_fault => hurt.get(tenant.name.as_str()).copied(), used => Serde(used.get(tenant.name.as_str())), met => met_by(met.rows(), &tenant.name), ..Value::from(Serde(tenant::Row::new(known, (tenant, stored)))) }
     };
     let content = context! { tenants => Serde(search.paged(tenants, row)), totals => Serde(usage.value().map(|it| it.totals)) };
     console.page("tenants.html", &visitor, &[&customers.staleness, &usage.staleness], content)
@@ -76,7 +90,9 @@ pub(crate) async fn show(
         );
         async move { timeout(USAGE_TIMEOUT, usage::report(cluster, &query)).await.ok()?.ok() }
     };
-    let (customers, met, models, days, by_key, past) = tokio::join!(
+    let (situation, latest, customers, met, models, days, by_key, past) = tokio::join!(
+        Situation::read(&console, READ_TIMEOUT),
+        latest::requests(&console, &name),
         console.cluster_cache.customers(USAGE_TIMEOUT),
         console.cluster_cache.limits_met(READ_TIMEOUT),
         by(Dimension::Model),
@@ -107,13 +123,16 @@ pub(crate) async fn show(
     let row = tenant::Row::new(known, tenant);
     let batches = async {
         row.keep_files_seconds?;
-        Some(context! { found => Serde(console.cluster_cache.batches(USAGE_TIMEOUT, &name).await.value()) })
+        Some(
+            context! { found => Serde(console.cluster_cache.batches(USAGE_TIMEOUT, Some(&name)).await.value()) },
+        )
     };
-    let (histories, batches, cache, guards) = tokio::join!(
+    let scope = scope(&situation, known, tenant);
+    let (histories, batches, happened, guards) = tokio::join!(
         timeout(USAGE_TIMEOUT, key::add_histories(&cluster, &mut keys.rows)),
         batches,
-        cache::card(&console, &row),
-        guards::card(&console, known, tenant.0)
+        console.happened(visitor.timeout_for_plots(), period, scope.clone()),
+        guards::card(&console, &situation, known, tenant.0)
     );
     let suspicions =
         keys.rows.iter().filter_map(|it| Some((it.id.to_string(), it.suspicion.as_ref()?.in_words())));
@@ -129,6 +148,11 @@ pub(crate) async fn show(
         rows.filter_map(|row| Some((row.group.first()?.1.as_str(), row.amounts))).collect();
     let content = context! {
         name => name.as_str(),
+        cache => latest::cache(&row, latest.as_deref()),
+        errors => latest.as_deref().map(latest::errors),
+        problems => situation.problems(&scope),
+        happened,
+        has_usage_by_key => by_key.is_some(),
         tenant => Serde(row),
         met => met_by(met.rows(), &name),
         keys => Serde(keys),
@@ -140,10 +164,18 @@ pub(crate) async fn show(
         past,
         guards,
         batches,
-        cache,
         rules => Serde(rules),
     };
-    console.page("tenant.html", &visitor, &[&customers.staleness], content)
+    console.page("tenant.html", &visitor, &[&customers.staleness, &situation.status.staleness], content)
+}
+
+/// Adds one tenant, with its policy and its keys, to the graph of the status.
+fn scope(situation: &Situation, known: &Resources, (tenant, stored): (&Tenant, &Stored)) -> Scope {
+    let mut graph = Arc::unwrap_or_clone(situation.graph());
+    let policy = stored.resource.granted_by().and_then(|id| known.get(&id));
+    let keys = all::<Key>(known).filter(|(key, _)| key.tenant == tenant.name).map(|(_, stored)| stored);
+    graph.extend(keys.chain([stored]).chain(policy).flat_map(|it| graph::links(&it.resource)));
+    Scope::new(EntityKind::Tenant.named(&tenant.name), &graph)
 }
 
 /// Takes the parameters of `GET /v1/usage`. A form also sends those that were left empty.

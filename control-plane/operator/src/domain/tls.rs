@@ -6,6 +6,7 @@ use crate::{Plan, Result, moment};
 use serde::Serialize;
 use std::time::Duration;
 use telemetry::Finding;
+use telemetry::FindingKind;
 use types::intent::{AcmeState, Certificate, Domain, Resource, ResourceId};
 use types::{DomainName, ServerKey, UnixMs};
 
@@ -82,7 +83,7 @@ pub(crate) fn findings(known: &Resources, now: UnixMs) -> Vec<Finding> {
             let problem = format!("the order of a certificate for {name} has failed: {problem}");
             found.push(Finding {
                 is_fault: is_expired || ends_unix_ms.is_none(),
-                ..Finding::warning(problem, next).about("order", &name)
+                ..Finding::warning(problem, next).about(FindingKind::Order, &name)
             });
         }
         let Some(certificate) = find::<Certificate>(known, &ResourceId::Certificate(name.clone())) else {
@@ -101,7 +102,7 @@ pub(crate) fn findings(known: &Resources, now: UnixMs) -> Vec<Finding> {
             };
             found.push(Finding {
                 is_fault: is_expired,
-                ..Finding::warning(problem, next).about("public-certificate", &name)
+                ..Finding::warning(problem, next).about(FindingKind::PublicCertificate, &name)
             });
         }
     }

@@ -136,3 +136,58 @@ fn a_server_of_another_version_is_no_place() {
     let text = servers + "[[deployment]]\nmodel = 'chat'\nplacements = []\n" + &version("2");
     assert_eq!([by_drain(&text, "us/new"), by_drain(&text, "us/old")], ["chat", ""]);
 }
+
+#[test]
+fn those_that_depend_on_a_guard_an_issuer_a_store_or_a_fallback_are_named() {
+    let key = |id: &str, tenant| {
+        format!("[[key]]\nid = '{}'\ntenant = '{tenant}'\nhash = '{HASH}'\n", id.repeat(16))
+    };
+    let rule =
+        |id: &str| format!("[[issuer.rules]]\nclaim = 'groups'\nhas = '{id}'\nkey = '{}'\n", id.repeat(16));
+    let eu = server("eu/j", "['judge']");
+    let us = server("us/j", "['judge']");
+    let spare = server("us/spare", "['spare']");
+    let text = [
+        &eu,
+        &us,
+        &spare,
+        &server("eu/s", "['chat']"),
+        "[[region]]\nname = 'us'\nlatitude_e6 = 0\nlongitude_e6 = 0\nstore = 's3://old'\n",
+        "[[model]]\nname = 'chat'\nfallbacks = ['spare']\n[[guard]]\nname = 'g'\nmodel = 'judge'\n",
+        &resident("globex", "['eu']"),
+        "guards = ['g']\n[[policy]]\nname = 'p'\nfallbacks = true\nkeep_files_seconds = 9999\n",
+        "[[tenant]]\nname = 'acme'\npolicy = 'p'\nguards = ['g']\n[[tenant]]\nname = 'plain'\n",
+        &key("a", "acme"),
+        &key("b", "plain"),
+        "[[issuer]]\nname = 'corp'\nurl = 'https://a.example'\naudience = 'rhumb'\n",
+        &rule("a"),
+        &rule("b"),
+    ]
+    .concat();
+    let hurt = |text: &str, old: &str, new: &str| {
+        let known = known(text);
+        let differences = between(&known, &Document::parse(&text.replace(old, new)).unwrap(), true);
+        let stranded =
+            Places::from_known(&known).stranded_by(differences.iter().map(|it| &it.change.operation));
+        Vec::from_iter(stranded.dependents.iter().map(|it| format!("{}: {}", it.of, listed(&it.tenants))))
+            .join("; ")
+    };
+    for (old, new, expected) in [
+        (&*us, "", ""),
+        (&eu, "", "guard/g: globex"),
+        (&format!("{eu}{us}"), "", "guard/g: acme, globex"),
+        ("model = 'judge'", "model = 'spare'", "guard/g: globex"),
+        (&spare, "", "fallbacks/chat: acme"),
+        ("fallbacks = ['spare']", "", "fallbacks/chat: acme"),
+        ("s3://old", "s3://new", "store/us: acme"),
+        ("'rhumb'", "'rhumb-prod'", "issuer/corp: acme, plain"),
+        (&rule("b"), "", "issuer/corp: plain"),
+        ("guards = ['g']", "", ""),
+    ] {
+        assert_eq!(hurt(&text, old, new), expected, "{old}");
+    }
+    let at_all_edges = text.replace("store =", "guards = ['g']\nstore =");
+    assert_eq!(hurt(&at_all_edges, &format!("{eu}{us}"), ""), "guard/g: acme, globex, plain");
+}
+
+const HASH: &str = "0000000000000000000000000000000000000000000000000000000000000000";

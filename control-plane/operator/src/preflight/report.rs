@@ -111,7 +111,7 @@ fn findings(hosts: &Hosts, checks: &[Row]) -> Vec<Finding> {
             Kind::Permission | Kind::Other => format!("{names} cannot use {action} on {target}: {detail}"),
         };
         let is_fault = rows.iter().any(|row| !row.check.is_optional);
-        Finding { is_fault, ..Finding::fault(problem, next).about(kind.as_str(), subject(&rows[0].check)) }
+        Finding { is_fault, ..Finding::fault(problem, next).local(kind.as_str(), subject(&rows[0].check)) }
     };
     let failed = checks.iter().filter(|row| row.check.result == Outcome::Fails);
     let groups = grouped(failed, |row| (row.check.kind, subject(&row.check), row.check.next.clone()));
@@ -119,7 +119,7 @@ fn findings(hosts: &Hosts, checks: &[Row]) -> Vec<Finding> {
     findings.sort_by_key(|finding| !finding.is_fault);
     if findings.len() > LINES_MAX {
         let more = findings.split_off(LINES_MAX - 1);
-        let summary = Finding::fault(format!("{} more checks fail", more.len()), IN_JSON).about("checks", "");
+        let summary = Finding::fault(format!("{} more checks fail", more.len()), IN_JSON).local("checks", "");
         findings.push(Finding { is_fault: more[0].is_fault, ..summary });
     }
     findings

@@ -7,8 +7,17 @@ use types::admin::fleet::Headroom;
 use types::intent::{DrainScope, Kind};
 
 /// What [`add`] needs to know.
-pub const KINDS: [Kind; 6] =
-    [Kind::Node, Kind::Deployment, Kind::Drain, Kind::Policy, Kind::Tenant, Kind::Model];
+pub const KINDS: [Kind; 9] = [
+    Kind::Node,
+    Kind::Deployment,
+    Kind::Drain,
+    Kind::Policy,
+    Kind::Tenant,
+    Kind::Model,
+    Kind::Region,
+    Kind::Guard,
+    Kind::Version,
+];
 
 pub fn is_needed(findings: &[Finding]) -> bool {
     findings.iter().any(|finding| finding.drain.is_some())
@@ -57,7 +66,7 @@ mod tests {
 
     #[test]
     fn advice_reads_all_that_a_review_does() {
-        assert_eq!(KINDS[..], [Places::LAYOUT, Places::CUSTOMERS].concat());
+        assert_eq!(KINDS[..], [Places::LAYOUT, Places::CUSTOMERS, Places::DEPENDENT].concat());
     }
 
     #[test]

@@ -5,6 +5,7 @@ use crate::hosts::{Hosts, Row, Running};
 use crate::resources::{Resources, all};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use telemetry::FindingKind;
 use types::access::Role;
 use types::intent::{Domain, Frontend};
 
@@ -26,7 +27,7 @@ pub(super) fn findings(known: &Resources, hosts: &Hosts) -> Vec<Finding> {
                     format!("{name} has no address, because its regions have no edge"),
                     "add an edge there, or change the name with `rhumb domain setup --residency`",
                 )
-                .about("domain", &name),
+                .about(FindingKind::Domain, &name),
             ),
             [_] => {}
             ref ports => found.push(
@@ -36,7 +37,7 @@ pub(super) fn findings(known: &Resources, hosts: &Hosts) -> Vec<Finding> {
                     ),
                     "`rhumb domain show` lists them; give all the same `tls.listen` or `public_port`",
                 )
-                .about("domain", &name),
+                .about(FindingKind::Domain, &name),
             ),
         }
     }
@@ -48,7 +49,7 @@ pub(super) fn findings(known: &Resources, hosts: &Hosts) -> Vec<Finding> {
         let next = "add another in a different region, with `rhumb invite --roles dns`";
         found.push(
             Finding::warning(format!("the only name server is that on {}", only.host), next)
-                .about("few-name-servers", ""),
+                .about(FindingKind::FewNameServers, ""),
         );
     }
     let runs = |role| hosts.processes().any(|(_, process)| process.role == role);
@@ -56,7 +57,7 @@ pub(super) fn findings(known: &Resources, hosts: &Hosts) -> Vec<Finding> {
         let next = format!("run `rhumb doctor` on their hosts, such as {}", first.host);
         let finding =
             Finding::fault("no name server runs or reaches a voter, so names may not resolve", next);
-        found.push(finding.about("name-servers", "").in_region(&first.host.region));
+        found.push(finding.about(FindingKind::NameServers, "").in_region(&first.host.region));
     }
     for (row, edge) in hosts.processes().filter(|(_, process)| process.role == Role::Edge) {
         let is_taken = |(host, address): &&(&types::NodeKey, SocketAddr)| {
@@ -72,7 +73,7 @@ pub(super) fn findings(known: &Resources, hosts: &Hosts) -> Vec<Finding> {
                 problem,
                 "correct `public_addresses` of one of them; an address belongs to one region",
             )
-            .about("address", &row.name)
+            .about(FindingKind::Address, &row.name)
         }));
     }
     found

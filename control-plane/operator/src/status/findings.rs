@@ -5,6 +5,7 @@ use crate::hosts::{Hosts, Row};
 use crate::moment::shown;
 use std::collections::BTreeSet;
 use std::time::Duration;
+use telemetry::{Entity, EntityKind, FindingKind};
 use types::access::{ApprovalRequest, Role};
 use types::admin::fleet::GpuFault;
 use types::fleet::{FetchState, NodeFetch};
@@ -16,14 +17,14 @@ pub fn check_disk(host: &str, free_bytes: u64) -> Option<Finding> {
     let problem = format!("the disk of {host} has {} MB left", free_bytes / 1_000_000);
     let next = "free some space there; a voter exits when its disk is full, and systemd starts it again";
     let finding = Finding { is_fault: free_bytes < FREE_BYTES_MIN, ..Finding::warning(problem, next) };
-    (free_bytes < FREE_BYTES_LOW).then_some(finding.about("disk", host))
+    (free_bytes < FREE_BYTES_LOW).then_some(finding.about(FindingKind::Disk, host))
 }
 
 /// `None` if the clock is close enough to that of a voter.
 pub fn check_clock(host: &str, ahead_ms: i64) -> Option<Finding> {
     let problem = format!("the clock of {host} is {} that of a voter", clock_offset(ahead_ms)?);
     let next = "correct the one that is wrong, for example with `timedatectl set-ntp true`";
-    Some(Finding::fault(problem, next).about("clock", host))
+    Some(Finding::fault(problem, next).about(FindingKind::Clock, host))
 }
 
 /// `60 minutes behind`, if a clock is too far from that of a voter.
@@ -36,7 +37,10 @@ pub fn clock_offset(ahead_ms: i64) -> Option<String> {
 }
 
 pub(super) fn all(status: &Status, explained: &BTreeSet<NodeKey>, now: UnixMs) -> Vec<Finding> {
-    let mut found = check_regions(status.regions.as_deref().unwrap_or_default());
+    let mut found = check_regions(
+        status.regions.as_deref().unwrap_or_default(),
+        status.nodes.as_deref().unwrap_or_default(),
+    );
     found.extend(check_hosts(&status.hosts, now));
     found.extend(check_voters(status, now));
     let faulty =
@@ -52,7 +56,7 @@ pub(super) fn all(status: &Status, explained: &BTreeSet<NodeKey>, now: UnixMs) -
                 format!("server {node} rejects some requests, so edges change those for {losses}"),
                 next,
             )
-            .about("lessons", node),
+            .about(FindingKind::Lessons, node),
         );
     }
     found.extend(status.plans.iter().flat_map(planned::findings));
@@ -65,29 +69,33 @@ pub(super) fn all(status: &Status, explained: &BTreeSet<NodeKey>, now: UnixMs) -
         };
         let problem = format!("{node} lacks the files of version {} of {}{others}", fetch.label, fetch.model);
         Finding::warning(problem, "fix the cause that `rhumb status` names; agents keep trying")
-            .about("files", &fetch.model)
+            .about(FindingKind::Files, &fetch.model)
     }));
     found.extend(status.jobs.iter().filter(|job| job.failures > 0).map(|Job { name, result, .. }| {
         Finding::warning(
             format!("the leader's job {name} failed: {result}"),
             "fix the cause; the job is retried",
         )
-        .about("job", name)
+        .about(FindingKind::Job, name)
     }));
     found.extend(status.drains.iter().flatten().map(drain_finding));
     found
 }
 
-fn check_regions(regions: &[Region]) -> Vec<Finding> {
+fn check_regions(regions: &[Region], nodes: &[Node]) -> Vec<Finding> {
     let is_out = |region: &Region| matches!(region.state, State::Down | State::Drained);
     let none = (!regions.is_empty() && regions.iter().all(is_out)).then(|| {
         Finding::fault("no region accepts requests", "each is down or drained, as follows")
-            .about("regions", "")
+            .about(FindingKind::Regions, "")
     });
     let down = regions.iter().filter(|region| region.state == State::Down).map(|Region { name, .. }| {
         let next = format!("`rhumb headroom --without {name}` shows whether the others carry its load");
+        let own =
+            Vec::from_iter(nodes.iter().filter(|it| it.name.region == *name && it.state != State::Drained));
+        let only_node = if let [only] = own[..] { Some(EntityKind::Node.named(&only.name)) } else { None };
         Finding::fault(format!("region {name} is down"), next)
-            .about("region", name)
+            .about(FindingKind::Region, name)
+            .involving(only_node)
             .in_region(name)
             .helped_by(DrainScope::Region(name.clone()))
     });
@@ -102,13 +110,16 @@ fn drain_finding(Drain { scope, reason, until_unix_ms, .. }: &Drain) -> Finding 
     let until = until_unix_ms.map(|until| format!(" until {}", shown(until))).unwrap_or_default();
     let problem =
         format!("{noun} {scope} is drained{until}{}{reason}", if reason.is_empty() { "" } else { ": " });
-    Finding::warning(problem, format!("{end} ends that")).about("drain", scope).in_region(region)
+    Finding::warning(problem, format!("{end} ends that"))
+        .about(FindingKind::Drain, scope)
+        .involving([Entity::from_drain(scope)])
+        .in_region(region)
 }
 
 pub(super) fn gpu_finding(GpuFault { node, gpu, problem }: &GpuFault) -> Finding {
     let which = gpu.map_or("the GPUs".to_owned(), |index| format!("GPU {index}"));
     Finding::fault(format!("{which} of {node}: {problem}"), "repair or replace the host")
-        .about("gpu", node)
+        .about(FindingKind::Gpu, node)
         .in_region(&node.region)
         .helped_by(DrainScope::Node(node.clone()))
 }
@@ -116,7 +127,7 @@ pub(super) fn gpu_finding(GpuFault { node, gpu, problem }: &GpuFault) -> Finding
 pub(super) fn approval_finding(ApprovalRequest { by, digest, .. }: &ApprovalRequest) -> Finding {
     let next = format!("`rhumb approval give {}` shows it, and asks", digest.short());
     Finding::warning(format!("a change by {by} waits for a second operator"), next)
-        .about("approval", digest.short())
+        .about(FindingKind::Approval, digest.short())
 }
 
 fn check_voters(Status { voters, cluster, version, .. }: &Status, now: UnixMs) -> Vec<Finding> {
@@ -129,20 +140,37 @@ fn check_voters(Status { voters, cluster, version, .. }: &Status, now: UnixMs) -
         };
         found.push(
             Finding::fault("the control plane has no leader, so nothing can be changed", next)
-                .about("leader", ""),
+                .about(FindingKind::Leader, ""),
         );
+    }
+    if voters.iter().any(|voter| voter.leads_intent) && !voters.iter().any(|voter| voter.leads_usage) {
+        let next = format!("unless an election ends this within seconds, {}", check_links());
+        found.push(
+            Finding::fault("the usage ledger has no leader, so usage waits at edges", next)
+                .about(FindingKind::UsageLeader, ""),
+        );
+    }
+    for Voter { name, intent_lag, usage_lag, .. } in voters {
+        if let Some(lag) = intent_lag.max(usage_lag).filter(|lag| *lag > LAG_ENTRIES_MAX) {
+            let finding = Finding::warning(
+                format!("voter {name} is {lag} entries behind"),
+                "check its disk and its network",
+            );
+            found.push(finding.about(FindingKind::VoterBehind, name).effect_of(FindingKind::Voter, name));
+        }
     }
     if cluster.is_some() && voters.len() < 3 {
         let next = "add hosts with `rhumb invite` until there are three voters";
         found.push(
-            Finding::warning("the control plane survives the loss of no voter", next).about("few-voters", ""),
+            Finding::warning("the control plane survives the loss of no voter", next)
+                .about(FindingKind::FewVoters, ""),
         );
     }
     let supported = voters.iter().map(|voter| voter.newest_version).min().flatten();
     if let Some((version, newer)) = version.zip(supported).filter(|(version, newer)| newer > version) {
         let problem = format!("the cluster uses version {version}, and its voters support {newer}");
         let next = "when all hosts run the new release and will keep it, run `rhumb cluster raise-version`";
-        found.push(Finding::warning(problem, next).about("cluster-version", ""));
+        found.push(Finding::warning(problem, next).about(FindingKind::ClusterVersion, ""));
     }
     found
 }
@@ -153,7 +181,7 @@ fn check_voter(voter: &Voter, now: UnixMs) -> Option<Finding> {
         return replacement.map(|id| {
             let next = format!("start it, or keep the voter with `rhumb member remove {name}`");
             Finding::warning(format!("member {id} has yet to replace voter {name}"), next)
-                .about("replacement", name)
+                .about(FindingKind::Replacement, name)
         });
     }
     let next = match replacement {
@@ -168,7 +196,12 @@ fn check_voter(voter: &Voter, now: UnixMs) -> Option<Finding> {
     let why = problem.as_deref().unwrap_or("the other voters do not hear it");
     let region = name.parse().ok().map(|host: NodeKey| host.region);
     let finding = Finding { region, ..Finding::fault(format!("voter {name} is missing: {why}"), next) };
-    Some(finding.about("voter", name).since(silent_seconds.map(|seconds| earlier(now, seconds))))
+    Some(
+        finding
+            .about(FindingKind::Voter, name)
+            .effect_of(FindingKind::Host, name)
+            .since(silent_seconds.map(|seconds| earlier(now, seconds))),
+    )
 }
 
 fn check_links() -> String {
@@ -182,25 +215,26 @@ fn node_finding(status: &Status, Node { name, state, .. }: &Node, now: UnixMs) -
             format!("server {name} is {}: {}", server.status.state, server.status.detail),
             server.advice.unwrap_or_default(),
         )
-        .about("server", name),
+        .about(FindingKind::Server, name),
         None if *state == State::Down => Finding::fault(
             format!("the agent of node {name} does not report"),
             "run `rhumb doctor` on that host",
         )
-        .about("agent", name)
+        .about(FindingKind::Agent, name)
+        .effect_of(FindingKind::Host, name)
         .since(Some(earlier(now, DOWN_AFTER_SECONDS))),
         None if status.fetches.iter().any(|it| it.node == *name && it.fetch.state != FetchState::Ready) => {
             Finding::fault(
                 format!("some replicas on node {name} wait for their files"),
                 "`rhumb status` shows how far they are",
             )
-            .about("replicas", name)
+            .about(FindingKind::Replicas, name)
         }
         None => Finding::fault(
             format!("some replicas on node {name} are not ready"),
             format!("`rhumb logs engine {} --host {}` shows why", name.region, name.node),
         )
-        .about("replicas", name),
+        .about(FindingKind::Replicas, name),
     }
 }
 
@@ -215,7 +249,7 @@ fn check_hosts(hosts: &Hosts, now: UnixMs) -> Vec<Finding> {
         let problem = format!("hosts of groups are silent: {}, such as {}", vanished.len(), first.name);
         let next =
             "they are removed when they expire; with --leave-at-shutdown, hosts leave when they terminate";
-        found.push(Finding::warning(problem, next).about("group", ""));
+        found.push(Finding::warning(problem, next).about(FindingKind::Group, ""));
     }
     if hosts.processes().any(|(_, process)| process.trusted_authorities > 1) {
         let problem = "a rotation of the CA is not finished, so certificates of the former authority are still accepted";
@@ -224,7 +258,7 @@ fn check_hosts(hosts: &Hosts, now: UnixMs) -> Vec<Finding> {
                 problem,
                 "unless it is running now, run `rhumb certificate rotate-authority` again",
             )
-            .about("ca-rotation", ""),
+            .about(FindingKind::CaRotation, ""),
         );
     }
     if let Some(end) = hosts.authority_ends().filter(|end| *end < now + AUTHORITY_AHEAD) {
@@ -233,14 +267,16 @@ fn check_hosts(hosts: &Hosts, now: UnixMs) -> Vec<Finding> {
                 format!("the CA {}", expiry(end, now)),
                 "run `rhumb certificate rotate-authority`",
             )
-            .about("ca", ""),
+            .about(FindingKind::Ca, ""),
         );
     }
     let releases: BTreeSet<&str> = hosts.processes().map(|(_, process)| process.release.as_str()).collect();
     if releases.len() > 1 {
         let problem = format!("hosts run different releases: {}", Vec::from_iter(releases).join(", "));
-        found
-            .push(Finding::warning(problem, "finish the upgrade with `rhumb upgrade`").about("releases", ""));
+        found.push(
+            Finding::warning(problem, "finish the upgrade with `rhumb upgrade`")
+                .about(FindingKind::Releases, ""),
+        );
     }
     found
 }
@@ -262,7 +298,7 @@ fn check_host(Row { name, missing, processes, .. }: &Row, now: UnixMs) -> Vec<Fi
                 format!("on {name}, these do not run or reach no voter: {}", Role::list(missing)),
                 next,
             )
-            .about("host", name),
+            .about(FindingKind::Host, name),
         );
     }
     let addresses = |role| -> BTreeSet<&str> {
@@ -278,7 +314,7 @@ fn check_host(Row { name, missing, processes, .. }: &Row, now: UnixMs) -> Vec<Fi
                 problem,
                 "run `rhumb leave --local` on the copy, and let it join with a token of its own",
             )
-            .about("host-copy", name),
+            .about(FindingKind::HostCopy, name),
         );
     }
     let worst_clock =
@@ -299,16 +335,16 @@ fn check_host(Row { name, missing, processes, .. }: &Row, now: UnixMs) -> Vec<Fi
         let subject = format!("{name}/{role}");
         found.extend(process.waits_for.as_ref().map(|why| {
             Finding::fault(format!("the {role} on {name} is not ready: {why}"), &logs)
-                .about("not-ready", &subject)
+                .about(FindingKind::NotReady, &subject)
         }));
         found.extend(process.stalled.as_ref().map(|why| {
             let next =
                 format!("it keeps its last good snapshot, misses later changes, and tries again; {logs}");
-            Finding::fault(format!("the {role} on {name} {why}"), next).about("stalled", &subject)
+            Finding::fault(format!("the {role} on {name} {why}"), next).about(FindingKind::Stalled, &subject)
         }));
         let problem = |text| {
             Finding::warning(format!("the {role} on {name} reports: {text}"), &logs)
-                .about("process", &subject)
+                .about(FindingKind::Process, &subject)
         };
         found.extend(process.problems.iter().map(problem));
         if process.certificate_end_unix_ms < now + RENEWAL_AHEAD {
@@ -318,7 +354,7 @@ fn check_host(Row { name, missing, processes, .. }: &Row, now: UnixMs) -> Vec<Fi
                     format!("the certificate of the {role} on {name} {expiry}, and is not renewed"),
                     &logs,
                 )
-                .about("certificate", &subject),
+                .about(FindingKind::Certificate, &subject),
             );
         }
         if let Some(end) = process.public_certificate_end_unix_ms.filter(|end| *end < now + PUBLIC_AHEAD) {
@@ -326,7 +362,7 @@ fn check_host(Row { name, missing, processes, .. }: &Row, now: UnixMs) -> Vec<Fi
             let next = "replace the files that `[tls]` in its edge.toml names; the edge needs no restart";
             found.push(
                 Finding { is_fault: end <= now, ..Finding::warning(problem, next) }
-                    .about("public-certificate", name),
+                    .about(FindingKind::PublicCertificate, name),
             );
         }
     }
@@ -344,6 +380,8 @@ const FREE_BYTES_MIN: u64 = 16 << 20;
 const CLOCK_SECONDS_MAX: u64 = 60;
 /// Voters keep the report of an agent for this long.
 const DOWN_AFTER_SECONDS: u64 = 5;
+/// The same as in the alert.
+const LAG_ENTRIES_MAX: u64 = 10_000;
 const DAY: u64 = 86_400;
 /// With the usual life, a certificate has five days left when it is renewed.
 const RENEWAL_AHEAD: Duration = Duration::from_secs(3 * DAY);

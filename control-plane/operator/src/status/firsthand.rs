@@ -20,7 +20,13 @@ impl Firsthand {
             let is_effect = |it: &mut Finding| {
                 it.region == own.region && roles.iter().any(|role| silence_of(*role).contains(&&*it.kind))
             };
-            own.clone().since(reported.extract_if(.., is_effect).filter_map(|it| it.since_unix_ms).min())
+            let replaced = Vec::from_iter(reported.extract_if(.., is_effect));
+            for cause in reported.iter_mut().filter_map(|it| it.caused_by.as_mut()) {
+                if replaced.iter().any(|it| it.id() == *cause) {
+                    *cause = own.id();
+                }
+            }
+            own.clone().since(replaced.iter().filter_map(|it| it.since_unix_ms).min())
         };
         let mut all = Vec::from_iter(self.findings.iter().map(explain));
         all.splice(..0, reported.extract_if(.., |it| it.kind == "regions"));

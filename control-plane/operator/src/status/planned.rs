@@ -2,8 +2,9 @@
 
 use super::{Finding, Node, Server, State};
 use std::collections::BTreeMap;
+use telemetry::FindingKind;
 use types::NodeKey;
-use types::admin::fleet::ModelPlan;
+use types::admin::fleet::{Headroom, ModelPlan};
 use types::intent::EngineKind;
 
 /// Agents report load only for the built-in engine. A stock engine counts at its agent, and a pod is a node of its own.
@@ -54,7 +55,17 @@ pub(super) fn findings(plan: &ModelPlan) -> impl Iterator<Item = Finding> {
             .map(move |problem| (true, subject.clone(), format!("{subject}{role}: {problem}")))
     });
     limit.chain(problems).map(move |(is_fault, subject, problem)| {
-        Finding { is_fault, ..Finding::warning(problem, &next) }.about("plan", subject)
+        Finding { is_fault, ..Finding::warning(problem, &next) }.about(FindingKind::Plan, subject)
+    })
+}
+
+/// One for each model. Requests that may use only one region never survive its loss.
+pub(super) fn lack_of_headroom(rows: &[Headroom]) -> impl Iterator<Item = Finding> {
+    let short = rows.iter().rev().filter(|it| it.is_enough == Some(false) && it.regions.len() > 1);
+    BTreeMap::from_iter(short.map(|it| (&it.model, &it.without))).into_iter().map(|(model, region)| {
+        let problem = format!("without {region}, the other regions would have too few replicas of {model}");
+        Finding::warning(problem, "`rhumb headroom` shows how many are missing")
+            .about(FindingKind::Headroom, model)
     })
 }
 

@@ -4,6 +4,7 @@ use super::{Finding, Node, State};
 use client::operator::processes::Process;
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
+use telemetry::FindingKind;
 use types::NodeKey;
 use types::briefing::WATCHED_WHOLE_MAX;
 
@@ -40,7 +41,9 @@ pub(super) fn apply(views: &Views, nodes: &mut BTreeMap<NodeKey, Node>) -> (BTre
         if is_enough && watchers.all(|(_, view)| view.contains_key(name)) {
             *state = State::Down;
             let problem = format!("no edge reaches node {name}, although its agent runs: {why}");
-            findings.push(Finding::fault(problem, NEXT).about("unreachable", &*name).in_region(&name.region));
+            findings.push(
+                Finding::fault(problem, NEXT).about(FindingKind::Unreachable, &*name).in_region(&name.region),
+            );
         } else {
             *state = State::Degraded;
             failing
@@ -59,7 +62,7 @@ pub(super) fn apply(views: &Views, nodes: &mut BTreeMap<NodeKey, Node>) -> (BTre
             format!("edge {edge} does not reach {names}{more}, which other edges do: {}", nodes[0].1),
             NEXT,
         )
-        .about("unreachable", edge)
+        .about(FindingKind::Unreachable, edge)
         .in_region(&nodes[0].0.region)
     }));
     (changed, findings)

@@ -5,6 +5,7 @@ use crate::moment;
 use crate::names::{NAMED_MAX, listed};
 use std::collections::BTreeMap;
 use std::time::Duration;
+use telemetry::FindingKind;
 use types::UnixMs;
 use types::admin::stores::{DamagedJob, ErasureState, StoreState, Stores};
 
@@ -26,7 +27,7 @@ pub(super) fn findings(
             "create tenant {} again and run `rhumb store adopt {owner}`, or run `rhumb store erase {owner}`",
             owner.tenant
         );
-        found.push(Finding::warning(problem, next).about("unknown-owner", owner));
+        found.push(Finding::warning(problem, next).about(FindingKind::UnknownOwner, owner));
     }
     let is_late = |it: &&ErasureState| it.ended_unix_ms.is_none() && it.ordered_unix_ms + LATE_AFTER < now;
     for ErasureState { name, ordered_unix_ms, waits_for, .. } in
@@ -39,7 +40,7 @@ pub(super) fn findings(
             listed(&Vec::from_iter(waits_for))
         );
         let next = "`rhumb store list` shows the edge that sweeps each store, and why it fails";
-        found.push(Finding::warning(problem, next).about("late-erasure", name));
+        found.push(Finding::warning(problem, next).about(FindingKind::LateErasure, name));
     }
     if let Some(edge) = older_edges.first()
         && stores.iter().any(|store| store.content.items > Some(0))
@@ -47,7 +48,7 @@ pub(super) fn findings(
         let problem =
             format!("the edge {edge} runs an older release, which erases files without a grace period");
         let next = "upgrade it before you restore the cluster, or change a store or what tenants keep";
-        found.push(Finding::warning(problem, next).about("older-sweeper", ""));
+        found.push(Finding::warning(problem, next).about(FindingKind::OlderSweeper, ""));
     }
     found
 }
@@ -56,7 +57,7 @@ fn damaged(DamagedJob { id, tenant, region, directory }: &DamagedJob) -> Finding
     let problem =
         format!("{id} of tenant {tenant} cannot run, because it is damaged in the store of {region}");
     let next = format!("restore {directory} from a copy, or delete its `order` and `log` to give the job up");
-    Finding::warning(problem, next).about("damaged-job", id).in_region(region)
+    Finding::warning(problem, next).about(FindingKind::DamagedJob, id).in_region(region)
 }
 
 fn failing(StoreState { region, url, is_former, content, .. }: &StoreState) -> Option<Finding> {
@@ -67,7 +68,11 @@ fn failing(StoreState { region, url, is_former, content, .. }: &StoreState) -> O
     } else {
         "let edges list and delete there, and lift any hold on its objects".to_owned()
     };
-    Some(Finding::warning(problem, next).about("store", format!("{region} {url}")).in_region(region))
+    Some(
+        Finding::warning(problem, next)
+            .about(FindingKind::Store, format!("{region} {url}"))
+            .in_region(region),
+    )
 }
 
 /// Far longer than the largest tenant takes.

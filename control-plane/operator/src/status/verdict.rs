@@ -1,8 +1,8 @@
 //! Derives the status of a cluster from what its voters said. Pure.
 
 use super::{
-    Finding, Job, Node, Region, Server, State, Status, Voter, clients, domains, findings, planned, reach,
-    versions,
+    Finding, Job, Node, Region, Server, State, Status, Voter, budgets, causes, clients, dependencies,
+    domains, findings, planned, reach, versions,
 };
 use crate::cluster::recency;
 use crate::domain::tls;
@@ -12,9 +12,10 @@ use proto::signal::NodeReport;
 use proto::v1::{JobStatus, MemberStatus, StatusReply};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use telemetry::graph::Graph;
 use telemetry::journal::Current;
 use types::access::ApprovalRequest;
-use types::admin::fleet::{GpuFault, ModelPlan};
+use types::admin::fleet::{GpuFault, Headroom, ModelPlan};
 use types::fleet::NodeFetch;
 use types::intent::{self, Drain, DrainScope, Resource, Stored};
 use types::{
@@ -35,6 +36,7 @@ pub(super) struct Facts {
     pub hosts: Hosts,
     pub views: reach::Views,
     pub current: Current,
+    pub headroom: Vec<Headroom>,
     pub gpus: Vec<GpuFault>,
     pub stores: types::admin::stores::Stores,
     pub approvals: Vec<ApprovalRequest>,
@@ -73,7 +75,10 @@ impl Status {
             ..Self::default()
         };
         let known = facts.resources.iter().flatten().map(|stored| (stored.resource.id(), stored.clone()));
-        let known = known.collect();
+        let known: crate::Resources = known.collect();
+        let mut graph = Graph::from_resources(known.values().map(|stored| &stored.resource));
+        graph.extend(facts.current.links.iter().cloned());
+        status.graph = graph.into();
         let resource_problems = [
             versions::findings(&known, now),
             tls::findings(&known, now),
@@ -88,22 +93,45 @@ impl Status {
         found.extend(facts.gpus.iter().map(findings::gpu_finding));
         found.extend(super::stores::findings(&facts.stores, now));
         found.extend(facts.approvals.iter().map(findings::approval_finding));
-        found.extend(clients::suspicious_keys(&facts.current.suspicions));
-        // What clients get matters most. Its causes follow.
-        status.findings = [clients::findings(&facts.current.troubles, &status), found].concat();
-        status.findings.sort_by_key(|finding| !finding.is_fault);
-        for finding in &mut status.findings {
-            let is_same = |it: &&Finding| it.is_same(finding) && it.is_fault == finding.is_fault;
-            let noted = facts.current.findings.iter().find(is_same);
-            let noted = noted.filter(|it| it.cause == finding.cause).and_then(|it| it.since_unix_ms);
-            finding.since_unix_ms = noted.into_iter().chain(finding.since_unix_ms).min();
-        }
+        found.extend(planned::lack_of_headroom(&facts.headroom));
+        status.add_findings(found, &facts.current, &known, now);
         status.healthy = status.voters.iter().all(|voter| voter.answers && !voter.lost)
             && voters.intent_leader.is_some()
             && voters.usage_leader.is_some()
             && status.regions.as_ref().is_some_and(|all| !all.iter().any(|region| region.state.is_fault()))
             && !status.findings.iter().any(|finding| finding.is_fault);
         status
+    }
+
+    /// Adds what clients get to the findings `of_cluster`, and gives each its cause and its date.
+    fn add_findings(
+        &mut self,
+        of_cluster: Vec<Finding>,
+        current: &Current,
+        known: &crate::Resources,
+        now: UnixMs,
+    ) {
+        let mut all = clients::findings(&current.troubles, self);
+        if let Some(healths) = &current.dependencies {
+            all.extend(dependencies::findings(healths, known));
+            self.working = dependencies::working(healths);
+        }
+        all.extend(of_cluster);
+        all.extend(clients::suspicious_keys(&current.suspicions));
+        all.extend(budgets::findings(&current.budgets));
+        causes::name_changes(&mut all, &self.graph, &current.changes, &current.findings, now);
+        causes::link(&mut all, &self.graph);
+        all.sort_by_key(|finding| !finding.is_fault);
+        for finding in &mut all {
+            let is_same = |it: &&Finding| it.is_same(finding) && it.is_fault == finding.is_fault;
+            let noted = current.findings.iter().find(is_same);
+            let noted = noted.filter(|it| it.cause == finding.cause).and_then(|it| it.since_unix_ms);
+            finding.since_unix_ms = noted.into_iter().chain(finding.since_unix_ms).min();
+            if let Some(entity) = finding.entities.first() {
+                self.working.remove(entity);
+            }
+        }
+        self.findings = all;
     }
 
     /// Returns the nodes whose state is explained otherwise, and the findings about what edges reach.

@@ -3,6 +3,7 @@
 use super::Finding;
 use crate::resources::{Resources, all, find};
 use crate::{moment, version};
+use telemetry::FindingKind;
 use types::UnixMs;
 use types::intent::{Freeze, Node, ResourceId, Rollout, RolloutState, Traffic, Version};
 
@@ -15,7 +16,7 @@ pub(super) fn findings(known: &Resources, now: UnixMs) -> Vec<Finding> {
     for (Freeze { reason, until_unix_ms }, _) in all(known) {
         let (until, colon) = (moment::shown(*until_unix_ms), if reason.is_empty() { "" } else { ": " });
         warn(
-            "freeze",
+            FindingKind::Freeze,
             String::new(),
             format!("rollouts and scale-down are frozen until {until}{colon}{reason}"),
             "`rhumb unfreeze` ends that".to_owned(),
@@ -30,7 +31,12 @@ pub(super) fn findings(known: &Resources, now: UnixMs) -> Vec<Finding> {
             _ => continue,
         };
         let problem = format!("the rollout of {model} to {} {what}", version::label(known, rollout.to));
-        warn("rollout", model.to_string(), problem, format!("`rhumb rollout status {model}` says more"));
+        warn(
+            FindingKind::Rollout,
+            model.to_string(),
+            problem,
+            format!("`rhumb rollout status {model}` says more"),
+        );
     }
     for (node, _) in all::<Node>(known) {
         let stated = node.server().and_then(|it| find::<Version>(known, &ResourceId::Version(it.version?)));
@@ -46,7 +52,7 @@ pub(super) fn findings(known: &Resources, now: UnixMs) -> Vec<Finding> {
                 "`rhumb rollout start {model} {label}` rolls it out; `rhumb node remove {key}` removes it"
             );
             warn(
-                "unused-server",
+                FindingKind::UnusedServer,
                 key.to_string(),
                 format!("{key} serves version {label} of {model}, which gets no requests"),
                 next,

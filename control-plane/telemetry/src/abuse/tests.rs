@@ -10,6 +10,7 @@ struct World {
     now: u64,
     created: u64,
     is_suspended: bool,
+    excuses: excuses::Excuses,
 }
 
 const START: u64 = 100 * DAY_MS;
@@ -21,8 +22,14 @@ fn key(number: u32) -> KeyId {
 impl World {
     fn new(created: u64) -> Self {
         let edges = (0..10).map(|_| Activities::default()).collect();
-        let mut world =
-            Self { edges, watch: AbuseDetector::default(), now: START, created, is_suspended: false };
+        let mut world = Self {
+            edges,
+            watch: AbuseDetector::default(),
+            now: START,
+            created,
+            is_suspended: false,
+            excuses: Default::default(),
+        };
         world.run(1);
         world
     }
@@ -44,7 +51,10 @@ impl World {
 
     fn run(&mut self, seconds: u64) -> &mut Self {
         let (created, is_suspended) = (UnixMs(self.created), self.is_suspended);
-        let known = |_| Some(KeyFacts { tenant: "acme".parse().unwrap(), created, is_suspended });
+        self.excuses.forget(UnixMs(self.now));
+        let is_excused =
+            self.excuses.for_key(created, &["tenant/acme", "guard/own"].map(|it| it.parse().unwrap()));
+        let known = |_| Some(KeyFacts { tenant: "acme".parse().unwrap(), created, is_suspended, is_excused });
         for _ in 0..seconds {
             self.now += 1_000;
             self.watch.round(UnixMs(self.now), known);
@@ -160,4 +170,28 @@ fn a_subject_is_measured_alone_and_against_the_busiest_of_its_colleagues() {
     world.edges[0].count(subject(101), None, 5_000_000, false);
     let suspected = Vec::from_iter(world.run(40).watch.suspicions().iter().map(|it| it.subject));
     assert_eq!(suspected, [subject(101).subject]);
+}
+
+#[test]
+fn what_began_with_a_change_is_no_evidence_then_or_later() {
+    for (id, field, expected) in [
+        ("guard/own", "patterns", None),
+        ("tenant/acme", "guards", None),
+        ("guard/other", "patterns", Some((Measure::Blocked, true))),
+        ("tenant/acme", "limits", Some((Measure::Blocked, true))),
+    ] {
+        let mut world = World::new(START + 1_000);
+        let by = "operator/ada".parse().unwrap();
+        let mut entry = types::access::AuditEntry::after(None, UnixMs(START + 2_000), by, String::new());
+        let changes = serde_json::json!([{"id": id, "effect": "changed", "fields": [field]}]);
+        entry.changes = serde_json::from_value(changes).unwrap();
+        world.excuses.note(&entry);
+        for hour in 0..5 {
+            assert_eq!(world.send(0..10, 1, true).verdict(), expected, "{id} {field}, hour {hour}");
+            if expected.is_some() {
+                break;
+            }
+            world.wait(1);
+        }
+    }
 }

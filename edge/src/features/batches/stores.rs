@@ -6,6 +6,7 @@
 pub(crate) mod account;
 mod copies;
 pub(crate) mod erase;
+mod health;
 pub(crate) mod index;
 pub(crate) mod items;
 mod mount;

@@ -105,7 +105,7 @@ impl GuardedRequest {
         let checker = self.checker.clone();
         let verdict = async move {
             checker.enforce(&blocking, Side::Input, |_| prompt.texts().collect()).await?;
-            blocking.iter().for_each(|known| checker.count(known, Side::Input, "passed"));
+            blocking.iter().for_each(|known| checker.pass(known, Side::Input));
             Ok(())
         };
         self.pending = Some(Box::pin(verdict));

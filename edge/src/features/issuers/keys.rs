@@ -30,6 +30,8 @@ pub(super) struct Keys {
     issuer: Issuer,
     fetcher: Arc<Fetcher>,
     current: ArcSwapOption<Fetched>,
+    /// Why the last fetch has failed.
+    pub(super) failure: ArcSwapOption<String>,
     /// Locked during a fetch.
     fetches: Arc<Mutex<Fetches>>,
     /// When the newest issuer that has these keys was created, in Unix milliseconds.
@@ -48,7 +50,6 @@ struct Fetches {
     succeeded: Option<Monotonic>,
     /// What `newest_issuer` was when the latest began.
     for_issuer: u64,
-    has_failed: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -70,6 +71,7 @@ impl Keys {
             issuer,
             fetcher,
             current: ArcSwapOption::empty(),
+            failure: ArcSwapOption::empty(),
             fetches: Arc::default(),
             newest_issuer: AtomicU64::new(0),
         };
@@ -104,12 +106,25 @@ impl Keys {
         let _ = std::fs::remove_file(self.path());
     }
 
+    fn valid(&self, clock: Clock) -> Option<Arc<Fetched>> {
+        self.current.load_full().filter(|keys| keys.age(clock) < KEPT_MAX)
+    }
+
+    pub(super) fn are_missing(&self, clock: Clock) -> bool {
+        self.valid(clock).is_none()
+    }
+
+    /// Unlike [`Self::check`], it fetches nothing.
+    pub(super) fn have_signed(&self, token: &Token<'_>, clock: Clock) -> bool {
+        self.valid(clock).is_some_and(|keys| keys.set.has_signed(token))
+    }
+
     /// Checks the signature. If no key has made it, the issuer may have a new one.
     pub(super) async fn check(self: &Arc<Self>, token: &Token<'_>, clock: Clock) -> Result<(), Refusal> {
         let mut tried: Option<Arc<Fetched>> = None;
         let mut is_signed = || {
             let is_new = |keys: &Arc<Fetched>| tried.as_ref().is_none_or(|tried| tried.set != keys.set);
-            let keys = self.current.load_full().filter(|keys| keys.age(clock) < KEPT_MAX).filter(is_new);
+            let keys = self.valid(clock).filter(is_new);
             keys.is_some_and(|keys| tried.insert(keys).set.has_signed(token))
         };
         if is_signed() {
@@ -125,7 +140,7 @@ impl Keys {
         let since = fetches.asked.map_or(ASKED_EVERY, |asked| clock.now().since(asked));
         if since < ASKED_EVERY {
             let retry_after = ASKED_EVERY - since;
-            return Err(if fetches.has_failed {
+            return Err(if self.failure.load().is_some() {
                 Refusal::IssuerUnavailable
             } else {
                 Refusal::UnknownSigner { retry_after }
@@ -145,7 +160,7 @@ impl Keys {
         // Keys from the disk count as old, since one may have been withdrawn while the edge was down.
         let is_old = fetches.succeeded.is_none_or(|at| clock.now().since(at) >= FETCHED_EVERY);
         let has_new_issuer = fetches.for_issuer < self.newest_issuer.load(SeqCst);
-        if self.issuer.jwks.is_none() && (is_old || has_new_issuer || fetches.has_failed) {
+        if self.issuer.jwks.is_none() && (is_old || has_new_issuer || self.failure.load().is_some()) {
             tokio::spawn(self.clone().fetch(fetches, clock));
         }
     }
@@ -155,7 +170,8 @@ impl Keys {
         fetches.for_issuer = self.newest_issuer.load(SeqCst);
         let issuer = &self.issuer.name;
         let fetched = self.download().await;
-        let had_failed = std::mem::replace(&mut fetches.has_failed, fetched.is_err());
+        let had_failed =
+            self.failure.swap(fetched.as_ref().err().map(|error| Arc::new(error.to_string()))).is_some();
         let outcome = if fetched.is_ok() { "fetched" } else { "failed" };
         self.fetcher.metrics.issuer_fetches.with_label_values(&[issuer.as_str(), outcome]).inc();
         let (set, jwks) = match fetched {

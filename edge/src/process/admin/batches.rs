@@ -72,7 +72,7 @@ async fn in_store(
     let mut batches = stream::iter(jobs).map(read).buffered(AT_ONCE);
     while let Some(batch) = batches.next().await {
         match batch {
-            Err(Unavailable { why, is_damage: true }) => page.problems.push(why),
+            Err(Unavailable { why, is_damage: true, .. }) => page.problems.push(why),
             batch => page.items.extend(batch?),
         }
     }

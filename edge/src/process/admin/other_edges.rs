@@ -7,7 +7,6 @@ use std::fmt::{self, Display};
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::sync::Semaphore;
-use types::RequestId;
 
 /// The admin addresses of the other edges.
 pub(crate) struct OtherEdges {
@@ -43,7 +42,7 @@ impl OtherEdges {
     }
 
     /// Returns the page of the first edge that has a record of the request.
-    pub(crate) async fn explain(&self, id: RequestId) -> Result<Vec<u8>, NoExplanation> {
+    pub(crate) async fn explain(&self, id: &str) -> Result<Vec<u8>, NoExplanation> {
         let ask = async |address| (address, self.ask(address, id).await);
         let mut responses: FuturesUnordered<_> = self.addresses.iter().copied().map(ask).collect();
         let mut silent = Vec::new();
@@ -63,7 +62,7 @@ impl OtherEdges {
     }
 
     /// Returns `None` if the other edge has no record either.
-    async fn ask(&self, address: SocketAddr, id: RequestId) -> Result<Option<Vec<u8>>, NoResponse> {
+    async fn ask(&self, address: SocketAddr, id: &str) -> Result<Option<Vec<u8>>, NoResponse> {
         // `only_here` keeps it from asking others in turn, without end.
         let path = format!("/requests/{id}?only_here=true");
         let asked = async {

@@ -250,6 +250,7 @@ impl<'a> Attempt<'a> {
             Ok(_) => "answered",
             Err(Failed::Request { .. } | Failed::NoRoom(_)) => "refused",
             Err(Failed::Node(failed)) if failed.is_spill_over() => "no-room",
+            Err(Failed::Node(failed)) if failed.is_about_adapter() => "failed",
             Err(Failed::Node(_)) => {
                 self.lease.count_failure();
                 "failed"

@@ -87,6 +87,10 @@ impl<'a, 'b> Delivery<'a, 'b> {
             delivery.joined();
         }
         delivery.take_over()?;
+        // The built-in engine and translations use the id of the request.
+        if delivery.answering.lease.server.is_some() && !delivery.attempts.admitted.is_translated {
+            delivery.attempts.decision.response_began(delivery.progress.unsent());
+        }
         Ok(delivery)
     }
 

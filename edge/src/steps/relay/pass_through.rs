@@ -46,6 +46,9 @@ pub(super) async fn relay_pass_through(
     let mut length = upstream.header("content-length").and_then(|length| length.parse().ok());
     let (is_events, is_json) = (has_type(&upstream, "text/event-stream"), has_type(&upstream, JSON));
     let is_refusal = status >= 400;
+    if is_events || is_json {
+        attempts.decision.response_began(&part);
+    }
     let mut usage = UsageSearch::new(Meter::new(admitted.usual_prompt, 0));
     // Engines count the tokens of audio only in some formats, among which the client could choose its bill.
     let is_engine = lease.server.as_ref().and_then(|server| server.run()?.listing.engine).is_some();

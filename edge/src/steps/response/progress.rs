@@ -165,6 +165,14 @@ impl Progress {
         Self { finishes_alone, ..self }
     }
 
+    /// The bytes of a server that wait to be written.
+    pub(crate) fn unsent(&self) -> &[u8] {
+        match &self.form {
+            Form::Events(bytes) | Form::Json(bytes) => bytes,
+            Form::Whole(_) => &[],
+        }
+    }
+
     /// Adds events from a stream. Returns the reason if the response can no longer be resumed because of them.
     pub(crate) fn take(&mut self, batch: Batch) -> Result<Option<NotResumable>, BrokenResponse> {
         let Batch {

@@ -6,9 +6,10 @@ pub use filter::{BadOnly, Filter, Only};
 
 use super::Word;
 use super::route::Predicted;
-use crate::{KeyId, ModelName, NodeKey, RegionName, SubjectId, TenantName, UnixMs, VersionName};
+use crate::{IssuerName, KeyId, ModelName, NodeKey, RegionName, SubjectId, TenantName, UnixMs, VersionName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::net::IpAddr;
 
 /// How a request was routed, and how it ended.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
@@ -24,6 +25,15 @@ pub struct RequestTrace {
     /// The subject of that token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subject: Option<SubjectId>,
+    /// The issuer of that token.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub issuer: Option<IssuerName>,
+    /// Of its client. The lines of batches and background responses have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address: Option<IpAddr>,
+    /// The `id` of its response, if a server has chosen that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub response_id: Option<String>,
     /// The model that was tried last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub model: Option<ModelName>,
@@ -134,6 +144,14 @@ pub struct Ending {
     pub is_slow: bool,
 }
 
+/// Whether a text can be the id of a request or a response, and needs no encoding in a path.
+pub fn is_plain_id(id: &str) -> bool {
+    (1..=ID_BYTES_MAX).contains(&id.len())
+        && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+}
+
+/// Rhumb's own have 32 digits and a short prefix.
+pub const ID_BYTES_MAX: usize = 128;
 /// Lists the latest requests that match a [`Filter`] in the query. Earlier releases ignore that, and list some that
 /// were in trouble.
 pub const REQUESTS_PATH: &str = "/requests";

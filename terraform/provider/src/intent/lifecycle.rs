@@ -88,10 +88,7 @@ impl<K: Kind> Managed<K> {
     /// Warns of what a change, a replacement or a destroy hides, cancels or erases.
     async fn review(provider: &Provider, plan: &Plan) -> Option<Vec<Diagnostic>> {
         let Plan { prior, config, planned, replaced_by, .. } = plan;
-        if prior.is_null()
-            || planned == prior
-            || !WITH_DATA.contains(&K::KIND)
-            || provider.settings.is_pending
+        if prior.is_null() || planned == prior || !REVIEWED.contains(&K::KIND) || provider.settings.is_pending
         {
             return None;
         }
@@ -289,8 +286,12 @@ fn overtaken(id: &ResourceId) -> Diagnostic {
     Diagnostic::new(format!("{id} has changed since the plan"), advice)
 }
 
-/// The kinds on which stored data and jobs depend.
-const WITH_DATA: [intent::Kind; 5] = [
+/// The kinds on which stored data, jobs and requests depend.
+const REVIEWED: [intent::Kind; 9] = [
+    intent::Kind::Guard,
+    intent::Kind::Model,
+    intent::Kind::Node,
+    intent::Kind::Deployment,
     intent::Kind::Region,
     intent::Kind::Policy,
     intent::Kind::Tenant,

@@ -82,14 +82,18 @@ pub async fn check(api: &Api, plan: &Plan) -> Result<(), Error> {
     api.ask("/writes/check", &body(plan)).await
 }
 
-/// What the write would do to stored data. A review that fails says nothing, so that it holds up no change.
+/// What the write would do to stored data and to tenants. A review that fails says nothing, and holds up no change.
 pub async fn review(api: &Api, plan: &Plan) -> Vec<Diagnostic> {
     let review: Json = api.ask("/writes/review", &body(plan)).await.unwrap_or_default();
     let warning = |effect: &Json| {
         let summary = format!("this change of {} affects stored data", effect["by"].as_str()?);
         Some(Diagnostic::new(summary, effect["text"].as_str()?))
     };
-    review["data"].as_array().into_iter().flatten().filter_map(warning).collect()
+    let of_tenants = |lost: &Json| {
+        Some(Diagnostic::new(format!("tenants depend on {}", lost["of"].as_str()?), lost["text"].as_str()?))
+    };
+    let list = |name: &str| review[name].as_array().into_iter().flatten();
+    list("data").filter_map(warning).chain(list("dependents").filter_map(of_tenants)).collect()
 }
 
 fn body(plan: &Plan) -> Json {

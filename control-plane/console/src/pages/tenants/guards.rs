@@ -2,10 +2,11 @@
 
 use super::USAGE_TIMEOUT;
 use crate::Console;
+use crate::pages::situation::Situation;
 use minijinja::value::Serde;
 use minijinja::{Value, context};
-use operator::Resources;
 use operator::resources::{all, find};
+use operator::{EntityKind, Resources};
 use std::collections::BTreeMap;
 use tokio::time::timeout;
 use types::admin::request::{Event, Filter, RequestTrace};
@@ -13,7 +14,12 @@ use types::intent::{Guard, Region, ResourceId, Tenant};
 use types::{GuardName, RegionName};
 
 /// `None` if no guard applies to the tenant.
-pub(super) async fn card(console: &Console, known: &Resources, tenant: &Tenant) -> Option<Value> {
+pub(super) async fn card(
+    console: &Console,
+    situation: &Situation,
+    known: &Resources,
+    tenant: &Tenant,
+) -> Option<Value> {
     // No regions stand for all of them.
     let mut named: BTreeMap<&GuardName, Vec<&RegionName>> = BTreeMap::new();
     for (region, _) in all::<Region>(known) {
@@ -25,7 +31,9 @@ pub(super) async fn card(console: &Console, known: &Resources, tenant: &Tenant) 
     }
     let row = |(name, regions): (&GuardName, Vec<&RegionName>)| {
         let guard = find::<Guard>(known, &ResourceId::Guard(name.clone()))?;
-        Some(context! { guard => Serde(guard), regions => Serde(regions) })
+        Some(
+            context! { guard => Serde(guard), regions => Serde(regions), health => situation.health(&EntityKind::Guard.named(name)) },
+        )
     };
     let filter = Filter {
         tenant: Some(tenant.name.clone()),
@@ -34,7 +42,11 @@ pub(super) async fn card(console: &Console, known: &Resources, tenant: &Tenant) 
         ..Filter::default()
     };
     let read = timeout(USAGE_TIMEOUT, console.cluster_cache.requests(filter, USAGE_TIMEOUT)).await.ok();
-    let blocked = read.as_ref().and_then(|read| read.value()).map(|list| &list.items[..]);
+    let blocked = read
+        .as_ref()
+        .and_then(|read| read.value())
+        .filter(|list| list.silent_edges.is_empty())
+        .map(|list| &list.items[..]);
     Some(context! {
         rows => Vec::from_iter(named.into_iter().filter_map(row)),
         blocked => blocked.map(<[_]>::len),

@@ -149,7 +149,7 @@ async fn copy_input(
     let began = Instant::now();
     while store.size(&name).await? != Some(bytes) {
         if began.elapsed() > COPY_WAIT_MAX {
-            return Err(Refusal::StoreUnavailable);
+            return Err(Refusal::StoreUnavailable(None));
         }
         sleep(COPY_POLL_EACH).await;
     }

@@ -56,7 +56,7 @@ impl Shelf<'_> {
         let stored = stored.await;
         match &stored {
             // A write without a response may still arrive, so its marker stays to have it erased in time.
-            Err(Stop::Refused(Refusal::StoreUnavailable)) => drop(store.erase(item).await),
+            Err(Stop::Refused(Refusal::StoreUnavailable(_))) => drop(store.erase(item).await),
             Err(_) => drop(self.remove(&located, Some((&[marker.until], marker.revision))).await),
             Ok(file) => room.used(file.bytes),
         }

@@ -54,7 +54,7 @@ impl Shelf<'_> {
             {
                 match item {
                     Ok(item) => items.extend(item),
-                    Err(Unavailable { why, is_damage: true }) => {
+                    Err(Unavailable { why, is_damage: true, .. }) => {
                         tracing::warn!(why, "a list leaves out an item");
                     }
                     Err(unavailable) => return Err(unavailable.into()),

@@ -1,6 +1,7 @@
 //! The objects of one store. Each call has a deadline, and is counted.
 
 use super::account::Account;
+use super::health::StoreHealth;
 use super::mount::Mount;
 use crate::base::metrics::Metrics;
 use crate::base::refusal::Refusal;
@@ -19,7 +20,7 @@ use prometheus::IntCounterVec;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::OnceCell;
@@ -56,7 +57,7 @@ pub(crate) struct Store {
     /// The bytes that have been admitted and are not written yet, for all tenants.
     pub(super) promised_bytes: AtomicU64,
     requests: IntCounterVec,
-    is_failing: AtomicBool,
+    pub(super) health: Mutex<StoreHealth>,
 }
 
 /// Its cause is for operators.
@@ -66,15 +67,17 @@ pub(crate) struct Unavailable {
     pub(crate) why: String,
     /// The store works, and one object cannot be parsed.
     pub(crate) is_damage: bool,
+    /// The region of the store, if a call to it has failed.
+    store: Option<RegionName>,
 }
 
 impl Unavailable {
     pub(crate) fn new(why: impl Into<String>) -> Self {
-        Self { why: why.into(), is_damage: false }
+        Self { why: why.into(), is_damage: false, store: None }
     }
 
     pub(crate) fn damaged(why: String) -> Self {
-        Self { why, is_damage: true }
+        Self { why, is_damage: true, store: None }
     }
 }
 
@@ -87,8 +90,8 @@ pub(crate) struct Listing<'a> {
 }
 
 impl From<Unavailable> for Refusal {
-    fn from(_: Unavailable) -> Self {
-        Self::StoreUnavailable
+    fn from(unavailable: Unavailable) -> Self {
+        Self::StoreUnavailable(unavailable.store)
     }
 }
 
@@ -138,7 +141,7 @@ impl Store {
             accounts: Cache::builder().max_capacity(ACCOUNTS_MAX).time_to_idle(ACCOUNT_KEPT_FOR).build(),
             promised_bytes: AtomicU64::new(0),
             requests: metrics.store_requests.clone(),
-            is_failing: false.into(),
+            health: Mutex::default(),
         }
     }
 
@@ -409,7 +412,7 @@ impl Store {
         let error: AnyError = match timeout(within, call).await {
             Ok(Ok(done)) => {
                 self.requests.with_label_values(&[self.region.as_str(), "ok"]).inc();
-                self.is_failing.store(false, Relaxed);
+                self.health.lock().worked();
                 return Ok(done);
             }
             Ok(Err(error)) => error.into(),
@@ -423,10 +426,10 @@ impl Store {
             self.region,
             cause.map(|cause| format!(": {cause}")).unwrap_or_default()
         );
-        if !self.is_failing.swap(true, Relaxed) {
+        if self.health.lock().failed(&why) {
             tracing::warn!(why, "cannot use a store; its batches wait");
         }
-        Err(Unavailable::new(why))
+        Err(Unavailable { store: Some(self.region.clone()), ..Unavailable::new(why) })
     }
 }
 

@@ -91,9 +91,7 @@ async fn once(
         Ok(_) if response.status >= 400 => Err(Failure::Rejected(response.status)),
         Ok(_) => Ok(response.body),
         Err(Stop::Engine { status, .. }) => Err(Failure::Rejected(status)),
-        Err(Stop::Refused(refusal)) => {
-            Err(Failure::Unreachable(refusal.cause(refusal.to_client().0).as_str()))
-        }
+        Err(Stop::Refused(refusal)) => Err(Failure::Unreachable(refusal.cause().as_str())),
         Err(Stop::ClientGone) => Err(Failure::Unreadable("its response is too long".to_owned())),
     }
 }

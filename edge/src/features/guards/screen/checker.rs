@@ -18,6 +18,7 @@ use guard::verdict::{PATTERN, Verdict};
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use telemetry::dependency::{Service, Tries};
 use types::intent::OnFailure;
 use types::{ModelVersion, Priority, TenantName};
 
@@ -120,7 +121,7 @@ impl GuardClient {
             tokio::spawn(self.edge.leaving.clone().run_until_cancelled_owned(async move {
                 match checker.judge(&known, side, &prompt, Wanted::Flag).await.as_ref().map(Verdict::flagged)
                 {
-                    Ok(None) => checker.count(&known, side, "passed"),
+                    Ok(None) => checker.pass(&known, side),
                     Ok(Some(category)) => checker.flag(&known, side, "flagged", category),
                     Err(failure) => drop(checker.fail(&known, side, failure)),
                 }
@@ -156,6 +157,7 @@ impl GuardClient {
 
     pub(crate) fn block(&self, known: &CompiledGuard, side: Side, category: &str) -> Refusal {
         self.flag(known, side, "blocked", category);
+        self.report(known, passing(side), Tries::BAD, category);
         Refusal::Blocked { category: category.to_owned() }
     }
 
@@ -165,11 +167,25 @@ impl GuardClient {
             Failure::TooLong => ("over-share", Refusal::TooMuchText { max: TEXT_BYTES_MAX }),
             _ => ("failed", Refusal::GuardUnavailable),
         };
-        self.note(known, side, outcome, failure.to_string());
+        let why = failure.to_string();
+        if refusal == Refusal::GuardUnavailable {
+            self.report(known, Service::GuardGivesVerdicts, Tries::BAD, &why);
+        }
+        self.note(known, side, outcome, why);
         refusal
     }
 
-    pub(crate) fn count(&self, known: &CompiledGuard, side: Side, outcome: &str) {
+    pub(crate) fn pass(&self, known: &CompiledGuard, side: Side) {
+        self.count(known, side, "passed");
+        self.report(known, passing(side), Tries::GOOD, "");
+    }
+
+    fn report(&self, known: &CompiledGuard, service: Service, tries: Tries, why: &str) {
+        let tenant = std::slice::from_ref(&self.tenant);
+        self.edge.telemetry.lock().dependencies.add(service, known.guard.name.as_str(), tries, tenant, why);
+    }
+
+    fn count(&self, known: &CompiledGuard, side: Side, outcome: &str) {
         let labels = [known.guard.name.as_str(), side.as_str(), outcome];
         self.edge.metrics.guard_checks.with_label_values(&labels).inc();
     }
@@ -325,6 +341,9 @@ impl GuardClient {
                 .map_err(|error| Failure::Unreadable(error.to_string()))
         };
         let verdicts = response.and_then(read);
+        if verdicts.is_ok() {
+            self.report(known, Service::GuardGivesVerdicts, Tries::GOOD, "");
+        }
         (texts, verdicts)
     }
 
@@ -342,6 +361,13 @@ impl GuardClient {
         let residency = edge.tenants.residency(&self.tenant);
         let regions = table.regions_for(name.as_str(), &self.tenant, residency.regions());
         Ok(routing::version(&mut edge.health(), model, regions.as_deref(), edge.clock.now()))
+    }
+}
+
+fn passing(side: Side) -> Service {
+    match side {
+        Side::Input => Service::GuardPassesPrompts,
+        Side::Output => Service::GuardPassesResponses,
     }
 }
 

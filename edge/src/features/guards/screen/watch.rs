@@ -127,7 +127,7 @@ impl<'a> OutputFilter<'a> {
             }
         }
         for known in blocking.iter().filter(|_| is_complete) {
-            checker.count(known, Side::Output, "passed");
+            checker.pass(known, Side::Output);
             // With `allow`, a part may have passed without a verdict.
             let texts = hold.texts().filter(|_| known.guard.on_failure == OnFailure::Refuse);
             texts.for_each(|text| checker.remember_as_input(known, text));

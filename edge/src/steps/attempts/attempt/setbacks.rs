@@ -2,7 +2,7 @@
 //! setback the same server is asked again. That is still one attempt, with one bill.
 
 use super::server::unsuitable;
-use super::{Attempt, Failed, Head, Setback};
+use super::{Attempt, Failed, Head, NodeFailed, Setback};
 use crate::base::decision_log::Event;
 use crate::base::demand::Counted;
 use crate::base::servers::Server;
@@ -13,6 +13,8 @@ use routing::prefill::{self, Decode};
 use routing::{Family, Outcome, Purpose};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use stock::hosted::{CANNOT_LOAD_ADAPTER, LOADS_ADAPTER};
+use telemetry::dependency::{Service, Tries};
 use types::{Engine, NodeKey};
 
 impl<'a> Attempt<'a> {
@@ -28,6 +30,7 @@ impl<'a> Attempt<'a> {
         }
         // The prefill servers that have failed, and what that means for them if the request succeeds after all.
         let (mut tried, mut outcomes, mut loading) = (Vec::new(), Vec::new(), None);
+        let mut is_overdue = false;
         let asked = loop {
             let may_pair = tried.is_empty() || server.is_dependent() && tried.len() < PREFILL_TRIES_MAX;
             let (pair, sent) = (may_pair.then(|| self.pair(server, &tried)).flatten(), Instant::now());
@@ -56,6 +59,14 @@ impl<'a> Attempt<'a> {
                         self.decision.add(Event::LoadsAdapter { attempt: self.number });
                         Away::new(edge, &self.lease.node)
                     });
+                    if !is_overdue && began.elapsed() > ADAPTER_OVERDUE_AFTER {
+                        is_overdue = true;
+                        self.report(
+                            Service::AdapterLoads,
+                            Tries::BAD,
+                            &format!("{}: {LOADS_ADAPTER}", self.lease.node),
+                        );
+                    }
                     tokio::time::sleep(ASK_AGAIN_AFTER).await;
                 }
                 (setback, pair) => {
@@ -76,7 +87,29 @@ impl<'a> Attempt<'a> {
         for (key, outcome) in tried.iter().zip(outcomes).filter(|_| asked.is_ok()) {
             edge.health().settled(key, outcome, edge.clock.now());
         }
+        if self.admitted.adapter.is_some() {
+            match &asked {
+                Ok(_) => self.report(Service::AdapterLoads, Tries::GOOD, ""),
+                Err(Failed::Node(failed)) if failed.is_about_adapter() && !is_overdue => {
+                    self.report(
+                        Service::AdapterLoads,
+                        Tries::BAD,
+                        &format!("{}: {}", self.lease.node, failed.reason),
+                    );
+                }
+                Err(_) => {}
+            }
+        }
         asked
+    }
+
+    fn report(&self, service: Service, tries: Tries, why: &str) {
+        let admitted = self.admitted;
+        if !admitted.origin.is_edge() {
+            let model = if service == Service::AdapterLoads { admitted.name() } else { &admitted.model };
+            let tenant = std::slice::from_ref(&admitted.tenant);
+            self.lease.edge.telemetry.lock().dependencies.add(service, model.as_str(), tries, tenant, why);
+        }
     }
 
     /// `None` if the server is to compute the prompt itself.
@@ -99,6 +132,8 @@ impl<'a> Attempt<'a> {
         let Some((key, cost)) = prefill::choose(&table, &mut health, decode, request, now, fastrand::u64(..))
         else {
             edge.metrics.prefills.with_label_values(&["no-server"]).inc();
+            drop(health);
+            self.report(Service::PrefillHandsOver, Tries::BAD, "");
             return None;
         };
         let mut pair = Pair::new(edge, key.clone(), table.nodes.get(&key)?.clone())?;
@@ -123,6 +158,13 @@ impl<'a> Attempt<'a> {
     fn note_prefill(&self, node: &NodeKey, took: Duration, failure: Option<String>) {
         let outcome = if failure.is_some() { "failed" } else { "handed-over" };
         self.lease.edge.metrics.prefills.with_label_values(&[outcome]).inc();
+        match failure {
+            // The failure may quote a server, and that may quote the prompt.
+            Some(_) => {
+                self.report(Service::PrefillHandsOver, Tries::BAD, &format!("the last from {node} failed"));
+            }
+            None => self.report(Service::PrefillHandsOver, Tries::GOOD, ""),
+        }
         self.decision.add(Event::Prefill {
             attempt: self.number,
             node: node.clone(),
@@ -139,6 +181,14 @@ impl<'a> Attempt<'a> {
     }
 }
 
+impl NodeFailed {
+    /// Whether the node works, and lacks only the request's adapter.
+    pub(super) fn is_about_adapter(&self) -> bool {
+        matches!(self.setback, Some(Setback::Adapter)) || self.reason.starts_with(CANNOT_LOAD_ADAPTER)
+    }
+}
+
+const ADAPTER_OVERDUE_AFTER: Duration = Duration::from_secs(5);
 const PREFILL_TRIES_MAX: usize = 3;
 const PROBE_SHOWS_IN: Duration = Duration::from_millis(400);
 /// The agent has held the request for a while already.

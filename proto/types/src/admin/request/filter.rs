@@ -1,7 +1,7 @@
 //! Chooses requests for a list. Each edge does that with its own, and the reader again with those of all edges.
 
-use super::{Ending, RequestTrace};
-use crate::{ModelName, NodeKey, RegionName, TenantName};
+use super::{Ending, Event, RequestTrace, Step};
+use crate::{GuardName, IssuerName, KeyId, ModelName, Network, NodeKey, RegionName, TenantName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
@@ -13,7 +13,23 @@ use std::collections::BTreeMap;
 #[schemars(rename = "RequestFilter")]
 pub struct Filter {
     pub tenant: Option<TenantName>,
+    pub key: Option<KeyId>,
+    /// The `sub` of its token, or the hash that requests show in its place.
+    #[schemars(length(max = Filter::TEXT_BYTES_MAX))]
+    pub subject: Option<String>,
+    pub issuer: Option<IssuerName>,
+    /// The address of its client, or a network around that.
+    pub address: Option<Network>,
+    /// The `id` of its response, or its header `x-request-id`.
+    #[schemars(length(max = Filter::TEXT_BYTES_MAX))]
+    pub id: Option<String>,
+    /// It began at this time or later.
+    pub from_unix_ms: Option<u64>,
+    /// It began before this time.
+    pub until_unix_ms: Option<u64>,
     pub model: Option<ModelName>,
+    /// A guard that has blocked or flagged it, or has failed to check it.
+    pub guard: Option<GuardName>,
     /// The region of its edge, or of a node that got an attempt.
     pub region: Option<RegionName>,
     /// A node that got an attempt.
@@ -53,6 +69,8 @@ pub struct BadOnly;
 
 impl Filter {
     pub const CODE_BYTES_MAX: usize = 64;
+    /// OpenID Connect allows a `sub` of 255 characters.
+    pub const TEXT_BYTES_MAX: usize = 512;
     pub const LIMIT_MAX: u16 = 500;
     pub const LIMIT: u16 = 50;
 
@@ -80,7 +98,17 @@ impl Filter {
             request.edge.split('/').next() == Some(region.as_str())
                 || request.nodes.iter().any(|node| node.region == *region)
         };
-        (self.tenant.is_none() || self.tenant == request.tenant)
+        let has_met = |name: &GuardName| {
+            let is_its =
+                |step: &Step| matches!(&step.event, Event::Guarded { guard, .. } if guard == name.as_str());
+            request.steps.iter().any(is_its)
+        };
+        let has_id = |id: &String| id.ends_with(&request.id) || request.response_id.as_ref() == Some(id);
+        self.matches_sender(request)
+            && self.id.as_ref().is_none_or(has_id)
+            && self.from_unix_ms.is_none_or(|from| from <= request.began_unix_ms.0)
+            && self.until_unix_ms.is_none_or(|until| request.began_unix_ms.0 < until)
+            && self.guard.as_ref().is_none_or(has_met)
             && (self.model.is_none() || self.model == request.model)
             && self.region.as_ref().is_none_or(is_in)
             && self.node.as_ref().is_none_or(|node| request.nodes.contains(node))
@@ -89,6 +117,15 @@ impl Filter {
             && self.only.is_none_or(|only| {
                 ended(&|end| only.matches(end) || only == Only::Troubled && request.nodes.len() > 1)
             })
+    }
+
+    fn matches_sender(&self, request: &RequestTrace) -> bool {
+        (self.tenant.is_none() || self.tenant == request.tenant)
+            && (self.key.is_none() || self.key == request.key)
+            && (self.issuer.is_none() || self.issuer == request.issuer)
+            // Only the edge can tell which one, since the hash of a subject depends on its issuer.
+            && (self.subject.is_none() || request.subject.is_some())
+            && self.address.is_none_or(|network| request.address.is_some_and(|it| network.contains(it)))
     }
 }
 
@@ -116,6 +153,7 @@ mod tests {
         from_value(json!({
             "id": at.to_string(), "edge": "us/e1", "tenant": tenant, "model": tenant.and(Some("m")), "version": null,
             "began_unix_ms": at, "nodes": nodes, "steps": [], "steps_left_out": 0, "ended": ended,
+            "address": format!("10.0.0.{at}"), "response_id": format!("cmpl-{at}x"),
         }))
         .unwrap()
     }
@@ -142,6 +180,11 @@ mod tests {
             (json!({"node": "eu/n1", "code": "client_gone"}), "4"),
             (json!({"only": "troubled"}), "3 2"),
             (json!({"only": "slow"}), ""),
+            (json!({"address": "10.0.0.2/31"}), "3 2"),
+            (json!({"from_unix_ms": 2, "until_unix_ms": 4}), "3 2"),
+            (json!({"id": "cmpl-2x"}), "2"),
+            (json!({"id": "resp_3"}), "3"),
+            (json!({"key": "aaaaaaaaaaaaaaaa"}), ""),
         ] {
             assert_eq!(ids(filter.clone(), &all), expected, "{filter}");
         }
