@@ -46,6 +46,11 @@ def gpu(title: str, description: str, unit: str, name: str) -> Panel:
     return Panel(title, description, unit, f"rhumb_agent_gpu_{name}{{{REGION}}}", "{{instance}} GPU {{gpu}}", "No GPU reports this")
 
 
+def outcomes(title: str, description: str, counter: str, *labels: str) -> Panel:
+    query = rate(f"rhumb_{counter}_total", REGION, by=", ".join(labels))
+    return Panel(title, description, "ops", query, ": ".join("{{%s}}" % label for label in labels), "Not in use")
+
+
 def placed(panel: Panel, kind: str, x: int, y: int, width: int, height: int) -> Json:
     return {
         "id": y * 24 + x + 1, "type": kind, "title": panel.title, "description": panel.description, "datasource": SOURCE,
@@ -73,6 +78,7 @@ def dashboard(title: str, variables: list[str], numbers: list[Panel], graphs: li
 
 
 OF_MODEL, NAME, NOT_SCALED = 'gen_ai_request_model=~"$model"', "gen_ai_request_model", "No model is autoscaled"
+CAUSES = "max by (severity, kind, subject) (rhumb_finding unless on (kind, subject) rhumb_finding_effect)"
 ALL = [
     dashboard("Global", [], [
         *summary("", ""),
@@ -110,6 +116,19 @@ ALL = [
         Panel("Billed per hour", "In the cluster's currency.", "short", rate("rhumb_edge_cost_total", MODEL, by="model") + " * 3600", "{{model}}"),
         Panel("Replicas", "`rhumb plan explain` has the reasons.", "short", f"sum by (state) (rhumb_planner_replicas{{{MODEL}}})", "{{state}}", NOT_SCALED),
         Panel("Waiting requests", "At edges and engines.", "short", f"sum by (model) (rhumb_planner_waiting_requests{{{MODEL}}})", "{{model}}", NOT_SCALED),
+    ]),
+    dashboard("Dependencies", ["region"], [
+        Panel("Findings", "Without their effects, in all regions. `rhumb doctor` explains them.", "short", f"count({CAUSES})", empty="None"),
+        Panel("Running batches", "At edges.", "short", f"sum(rhumb_edge_batches{{{REGION}}})", empty="No edges"),
+    ], [
+        Panel("Findings", "Without their effects, in all regions.", "short", CAUSES, "{{severity}}: {{kind}} {{subject}}", "None"),
+        outcomes("Guard checks", "`failed` also counts texts that passed unchecked.", "edge_guard_checks", "guard", "outcome"),
+        outcomes("Fetches of issuers' keys", "Tokens work with the old keys while these fail.", "edge_issuer_fetches", "issuer", "outcome"),
+        outcomes("Calls to stores", "For files, batches and stored responses.", "edge_store_requests", "store", "outcome"),
+        outcomes("Lines of batches", "Those whose result is stored.", "edge_batch_lines", "outcome"),
+        outcomes("Fallbacks", "Requests that another version or model has served.", "edge_fallbacks", "reason"),
+        outcomes("Prefills", "A decode server computes the prompts that are not handed over.", "edge_prefills", "outcome"),
+        outcomes("Loads of adapters", "Each delays the request that needs it.", "agent_adapter_loads", "outcome"),
     ]),
     dashboard("GPU", ["region"], [
         Panel("GPUs", "Those that agents have seen.", "short", f"count(rhumb_agent_gpu_faulty{{{REGION}}})", empty="None"),

@@ -22,6 +22,11 @@ def one(series, *values):
     return [{series: value if isinstance(value, str) else f"{value}+0x90"} for value in values]
 
 
+def finding(kind, severity="fault", cause=None):
+    effect = {f'rhumb_finding_effect{{kind="{kind}",subject="a",cause="{cause}"}}': "1+0x90"} if cause else {}
+    return {f'rhumb_finding{{severity="{severity}",kind="{kind}",subject="a"}}': "1+0x90"} | effect
+
+
 DAY, NO_NODES = 86400, {"rhumb_edge_nodes_serving": "0+0x90"}
 CHECKS, FETCHES = "rhumb_edge_guard_checks_total", "rhumb_edge_issuer_fetches_total"
 STORE = "rhumb_edge_store_requests_total"
@@ -32,6 +37,11 @@ STORIES = {
     "LatencyBudgetBurns": [slow(110), slow(90)],
     "Outage": one('rhumb_finding{severity="fault",kind="model-outage"}', 1) + one('rhumb_finding{severity="warning",kind="tenant-outage"}', 1),
     "Fault": one('rhumb_finding{severity="fault",kind="agent"}', 1, "_x88 1 1") + one('rhumb_finding{severity="warning",kind="drain"}', 1),
+    "Warning": [finding("drain", "warning"), finding("agent"), finding("attempts", "warning", cause="agent")],
+    "ClientsLockedOut": [finding("tokens-rejected"), finding("guard-blocks", "warning")],
+    "DependencyBypassed": [finding("fallback", "warning"), finding("fallback", "warning", cause="server")],
+    "BudgetRunsOut": [finding("budget", "warning"), finding("unpriced", "warning")],
+    "BudgetLimitsNothing": [finding("unpriced", "warning"), finding("budget", "warning")],
     "NoLeader": one("rhumb_control_plane_leader", "1+0x60", 1, "1+0x89 0"),
     # A cluster that is scaled to zero has no node either.
     "EdgeHasNoNodes": [NO_NODES | {'rhumb_edge_failures_total{fault="capacity"}': "0+1x90"}, NO_NODES],
@@ -60,6 +70,24 @@ STORIES = {
     "NoHeadroom": one('rhumb_headroom_ratio{regions="a,b"}', 0.9, 1) + one('rhumb_headroom_ratio{regions="a"}', 0),
     "GpuFaulty": one("rhumb_agent_gpu_faulty", 1, 0),
 }
+# Findings, and all the alerts that they fire.
+INCIDENTS = [
+    (finding("guard-fails") | finding("tenant-outage", cause="guard-fails") | finding("model-errors", cause="guard-fails"), ["GuardFails"]),
+    (finding("server") | finding("model-outage", cause="server"), ["Fault", "Outage"]),
+    (finding("tokens-rejected") | finding("tenant-outage", cause="tokens-rejected"), ["ClientsLockedOut"]),
+    (finding("guard-blocks", "warning"), ["Warning"]),
+    (finding("issuer-keys", "warning"), ["IssuerUnreachable"]),
+    (finding("store-fails"), ["StoreFails"]),
+    (finding("of-a-newer-release"), ["Fault"]),
+]
+
+
+def case(series, among, firing):
+    """Of the alerts that match `among`, exactly those in `firing` fire, each once."""
+    query = f'count by (alertname) (ALERTS{{alertname=~"Rhumb{among}",alertstate="firing"}})'
+    samples = [{"labels": f'{{alertname="Rhumb{alert}"}}', "value": 1} for alert in firing]
+    return {"interval": "1m", "input_series": [{"series": name, "values": values} for name, values in series.items()],
+            "promql_expr_test": [{"expr": query, "eval_time": "90m", "exp_samples": samples}]}
 
 
 def check(alerts, operations, directory):
@@ -68,9 +96,7 @@ def check(alerts, operations, directory):
     sections = {title.lower().replace(" ", "-") for title in re.findall(r"^#+ (.*)", operations.read_text(), re.M)}
     links = re.findall(r"operations.md#(.*)", text)
     assert len(links) == len(STORIES) and set(links) <= sections, set(links) - sections
-    tests = [{"interval": "1m", "input_series": [{"series": name, "values": values} for name, values in series.items()],
-              "promql_expr_test": [{"expr": f'count(ALERTS{{alertname="Rhumb{alert}",alertstate="firing"}})', "eval_time": "90m",
-                                    "exp_samples": [{"labels": "{}", "value": 1}] if at == 0 else []}]}
-             for alert, story in STORIES.items() for at, series in enumerate(story)]
+    tests = [case(series, alert, [alert] if at == 0 else []) for alert, story in STORIES.items() for at, series in enumerate(story)]
+    tests += [case(series | {"rhumb_control_plane_leader": "1+0x90"}, ".+", firing) for series, firing in INCIDENTS]
     (directory / "stories.yml").write_text(json.dumps({"rule_files": [str(alerts)], "evaluation_interval": "5m", "tests": tests}))
     subprocess.run(["promtool", "test", "rules", directory / "stories.yml"], check=True)
