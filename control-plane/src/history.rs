@@ -120,7 +120,10 @@ impl History {
             troubles.iter().filter(|it| matches!(it.kind, Kind::TenantOutage | Kind::LimitedTenant));
         let tenants = of_tenants.filter_map(|it| state.get(&ResourceId::Tenant(it.subject.parse().ok()?)));
         let links = tenants.flat_map(|stored| graph::links(&stored.resource)).collect();
-        let recent = state.access().audit_after(0).rev().take_while(|it| wall < it.unix_ms + CHANGES_WITHIN);
+        let failing = dependencies.iter().flat_map(|it| &it.failing);
+        let all_worked = failing.filter_map(|it| it.worked_unix_ms).min().unwrap_or(wall);
+        let recent =
+            state.access().audit_after(0).rev().take_while(|it| all_worked < it.unix_ms + CHANGES_WITHIN);
         let changes =
             recent.filter(|it| may_cause_fault(it)).take(CHANGES_MAX).map(|it| (**it).clone()).collect();
         Current { troubles, suspicions, dependencies, budgets, changes, links, findings }

@@ -138,14 +138,16 @@ impl Key {
             Self::Revoke(One { id, at }) => {
                 let (cluster, plan) = (at.connect().await?, key::plan_revoke(id, None));
                 // It asks nothing, since the key may have leaked.
-                let stranded = change::review(&cluster, &plan).await;
+                let (stranded, row) = tokio::join!(change::review(&cluster, &plan), key::get(&cluster, id));
+                let whose =
+                    row.map(|row| format!("; it belonged to tenant {}", row.tenant)).unwrap_or_default();
                 let revision = match change::write(&cluster, &plan).await {
                     Err(gone @ Error::Rejected(_)) => {
                         return change::removed_before(&at, &cluster, gone, ResourceId::Key(id)).await;
                     }
                     written => written?,
                 };
-                say!("revoked key/{id} at revision {revision}");
+                say!("revoked key/{id} at revision {revision}{whose}");
                 let unconfirmed_edges = change::unconfirmed(&cluster, &plan, Some(revision)).await;
                 let change = Removed { id: ResourceId::Key(id), revision: Some(revision) };
                 let change = Confirmed { change, unconfirmed_edges };

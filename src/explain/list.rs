@@ -70,6 +70,12 @@ pub struct List {
 
 impl List {
     pub async fn run(self) -> anyhow::Result<()> {
+        if let (Some(since), Some(until)) = (self.since, self.until) {
+            anyhow::ensure!(
+                until < since,
+                "--until must be shorter than --since, since both count back from now"
+            );
+        }
         let ago = |time| moment::ago(time).0;
         let filter = Filter {
             tenant: self.tenant,
@@ -98,7 +104,10 @@ impl List {
             }
         };
         if !list.silent_edges.is_empty() {
-            say!("note: these edges have not sent their requests: {}", list.silent_edges.join(", "));
+            say!(
+                "note: these edges have not sent their requests, or are too old for this filter: {}",
+                list.silent_edges.join(", ")
+            );
         }
         let head = [
             "TIME (UTC)",

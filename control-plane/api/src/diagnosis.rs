@@ -76,11 +76,13 @@ pub(super) async fn requests_of_tenant(
     caller.check_tenant(&name)?;
     let id = ResourceId::Tenant(name.clone());
     let created = caller.read(|state| Some(state.get(&id)?.created_unix_ms));
-    filter.from_unix_ms = filter.from_unix_ms.max(Some(created.ok_or(operator::Error::NotFound(id))?.0));
-    if *filter.tenant.get_or_insert_with(|| name.clone()) != name {
+    let created = created.ok_or(operator::Error::NotFound(id))?;
+    if *filter.tenant.get_or_insert_with(|| name.clone()) != name || filter.node.is_some() {
         return Ok(Json(requests::List::default()));
     }
     let mut list = requests::list(&caller.cluster(), &filter).await?;
+    // Those of an earlier tenant with that name. Older edges cannot filter by time.
+    list.items.retain(|request| created <= request.began_unix_ms);
     for request in &mut list.items {
         request.nodes.clear();
         request.steps.clear();

@@ -169,6 +169,23 @@ impl<'a> Places<'a> {
             || after.tenants.values().any(|tenant| self.has_other_models(tenant))
     }
 
+    /// The models that are still served after these operations, and lose their last prefill server.
+    pub(crate) fn slowed_by(&self, operations: impl IntoIterator<Item = &'a Operation>) -> Vec<ModelName> {
+        let after = self.after(operations);
+        let served = after.offers();
+        let lost = &self.with_prefill() - &after.with_prefill();
+        lost.into_iter().filter(|model| served.0.contains_key(model)).cloned().collect()
+    }
+
+    fn with_prefill(&self) -> BTreeSet<&'a ModelName> {
+        let is_open = |node: &&Node| {
+            !self.down.contains(&node.key) && !node.drain_scopes().any(|it| self.drained.contains(&it))
+        };
+        let servers = self.nodes.values().copied().filter(is_open).filter_map(Node::server);
+        let deployed = self.deployments.values().filter(|it| it.prefill.is_some()).map(|it| &it.model);
+        servers.filter(|it| it.is_prefill()).flat_map(|it| it.models.iter()).chain(deployed).collect()
+    }
+
     pub(crate) fn has_other_residency(&self, after: &Self) -> bool {
         let has_other_regions =
             |old: &&Policy| after.policies.get(&old.name).is_some_and(|new| new.regions != old.regions);

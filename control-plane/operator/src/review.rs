@@ -39,23 +39,24 @@ pub async fn stranded_by(cluster: &Cluster, plan: &Plan) -> Result<Stranded> {
         Err(_) if !data.is_empty() => Stranded::default(),
         stranded => stranded?,
     };
-    let of_models = timeout(LEDGER_TIMEOUT, recent_users(cluster, &stranded.models)).await;
+    let harm = |model: &ModelName| format!("in the last day, {model} was used by");
+    let of_models = timeout(LEDGER_TIMEOUT, recent_users(cluster, &stranded.models, harm)).await;
     stranded.dependents.splice(..0, of_models.unwrap_or_default());
     stranded.dependents.truncate(LISTED_MAX);
     Ok(Stranded { data, ..stranded })
 }
 
 /// Only the ledger knows which tenants depend on a model.
-async fn recent_users(cluster: &Cluster, models: &[ModelName]) -> Vec<Dependents> {
+async fn recent_users(
+    cluster: &Cluster,
+    models: &[ModelName],
+    harm: fn(&ModelName) -> String,
+) -> Vec<Dependents> {
     let mut found = Vec::new();
     for model in models.iter().take(names::NAMED_MAX) {
         let tenants = audience::recent_users(cluster, model).await.unwrap_or_default();
         if !tenants.is_empty() {
-            found.push(Dependents::new(
-                EntityKind::Model.named(model),
-                &format!("in the last day, {model} was used by"),
-                tenants,
-            ));
+            found.push(Dependents::new(EntityKind::Model.named(model), &harm(model), tenants));
         }
     }
     found
@@ -189,8 +190,11 @@ async fn read_and_compare(cluster: &Cluster, plan: &Plan) -> Result<Stranded> {
         Vec::from_iter(operations.iter().filter(|it| is_relinked(&known, it)).map(|it| it.id().kind()));
     let needs_all = status.places(&known).is_moved_by(operations.iter().copied())
         || relinked.iter().any(|kind| ![Kind::Tenant, Kind::Issuer, Kind::Version].contains(kind));
+    let slowed = status.places(&known).slowed_by(operations.iter().copied());
+    let harm = |model: &ModelName| format!("{model} will have no prefill server, which delays requests of");
+    let dependents = timeout(LEDGER_TIMEOUT, recent_users(cluster, &slowed, harm)).await.unwrap_or_default();
     if !needs_all && relinked.is_empty() {
-        return Ok(Stranded::default());
+        return Ok(Stranded { dependents, ..Stranded::default() });
     }
     if reads_named {
         known.extend(cluster.read(if needs_all { &kinds } else { &graph::SHARED_KINDS }).await?);
@@ -198,6 +202,7 @@ async fn read_and_compare(cluster: &Cluster, plan: &Plan) -> Result<Stranded> {
     read_clients(cluster, &mut known, &operations).await?;
     let before = status.places(&known);
     let (mut stranded, after) = (before.stranded_by(operations.iter().copied()), before.after(operations));
+    stranded.dependents.extend(dependents);
     if before.has_other_residency(&after) {
         let earlier = BTreeSet::from_iter(adapter::stranded(&known, &before).map(|it| it.name));
         let new = adapter::stranded(&known, &after).filter(|it| !earlier.contains(&it.name));

@@ -95,6 +95,10 @@ impl Tries {
     pub const GOOD: Self = Self { good: 1, bad: 0 };
     pub const BAD: Self = Self { good: 0, bad: 1 };
 
+    pub(crate) fn bad_share(self) -> f64 {
+        self.bad as f64 / (self.bad as f64 + self.good as f64)
+    }
+
     pub(crate) fn add(&mut self, more: Self) {
         self.good = self.good.saturating_add(more.good);
         self.bad = self.bad.saturating_add(more.bad);

@@ -44,7 +44,7 @@ kinds! {
     GuardFails: "guard-fails", Some(Guard), [GuardFails];
     /// A guard blocks more than 90 % of the prompts or responses. It is a fault if that began with a change.
     GuardBlocks: "guard-blocks", Some(Guard), [ClientsLockedOut];
-    /// More than half of the tokens of customers have unexpected claims. It is a fault if that began with a change.
+    /// Nearly all tokens of a tenant have unexpected claims. It is a fault if that began with a change.
     TokensRejected: "tokens-rejected", Some(Issuer), [ClientsLockedOut];
     /// Most tokens are of subjects that were let in before, and that match no rule now.
     TokensUnmatched: "tokens-unmatched", Some(Issuer), [];
@@ -78,7 +78,7 @@ kinds! {
     DamagedJob: "damaged-job", None, [];
     /// All regions are down or drained.
     Regions: "regions", None, [];
-    /// All nodes of a region are down.
+    /// All nodes of a region are down or hung.
     Region: "region", Some(Region), [];
     /// A server does not serve.
     Server: "server", Some(Node), [];

@@ -178,6 +178,12 @@ impl Graph {
         self.needs.get(entity).into_iter().flat_map(BTreeMap::keys)
     }
 
+    /// What it needs directly, in this way.
+    pub fn needs_as(&self, entity: &Entity, wanted: Need) -> impl Iterator<Item = &Entity> + use<'_> {
+        let all = self.needs.get(entity).into_iter().flatten();
+        all.filter(move |(_, need)| **need == wanted).map(|(other, _)| other)
+    }
+
     /// What needs it directly.
     pub fn needed_by(&self, entity: &Entity) -> impl Iterator<Item = &Entity> + use<'_> {
         self.needed_by.get(entity).into_iter().flat_map(BTreeMap::keys)
@@ -209,10 +215,7 @@ impl Graph {
 
     fn cause_within<T: Copy>(&self, entity: &Entity, outages: &BTreeMap<Entity, T>, depth: u8) -> Option<T> {
         let cause = |other| self.cause_within(other, outages, depth.checked_sub(1)?);
-        let needed = |wanted| {
-            let all = self.needs.get(entity).into_iter().flatten();
-            all.filter(move |(_, need)| **need == wanted).map(|(other, _)| other)
-        };
+        let needed = |need| self.needs_as(entity, need);
         let of_all_alternatives = || {
             let mut causes = needed(Need::OneOf).filter(|it| !self.is_drained(it)).map(cause);
             let first = causes.next()??;

@@ -34,7 +34,10 @@ pub struct Healths {
 pub struct Failing {
     pub dependency: Dependency,
     pub since_unix_ms: UnixMs,
-    /// Its failures since then.
+    /// When it has last worked for anybody, if this voter knows.
+    #[serde(default)]
+    pub worked_unix_ms: Option<UnixMs>,
+    /// Its failures since it began to fail.
     pub count: u64,
     pub why: String,
     /// Some for which it fails.
@@ -66,6 +69,15 @@ struct Course {
     excess: Option<Span>,
     /// When the failures since the last success began.
     failing_since: Option<Monotonic>,
+    flapping: Option<Flapping>,
+}
+
+/// A run of excesses, each of which may be too short to count.
+#[derive(Clone, Copy)]
+struct Flapping {
+    excesses: u32,
+    failures: Span,
+    tries: Tries,
 }
 
 /// When a service fails.
@@ -110,7 +122,10 @@ impl HealthDetector {
         self.older_edges.retain(|_, heard| now.since(*heard) <= QUIET_MIN);
         self.records.retain(|dependency, record| {
             record.courses.retain(|_, course| course.round(Tolerance::from_service(dependency.service), now));
-            record.worked_at.take_if(|at| now.since(*at) > QUIET_MAX);
+            // There may be too many adapters to remember them for long.
+            let kept_for =
+                if dependency.service == Service::AdapterLoads { QUIET_MAX } else { SUCCESS_KEPT_FOR };
+            record.worked_at.take_if(|at| now.since(*at) > kept_for);
             !record.courses.is_empty() || record.worked_at.is_some()
         });
         self.parts = self.records.values().map(|record| record.courses.len()).sum();
@@ -122,7 +137,9 @@ impl HealthDetector {
         for (dependency, record) in &self.records {
             match record.failing(dependency, now, wall) {
                 Some(failing) => all.failing.push(failing),
-                None if record.worked_at.is_some() => all.working.push(dependency.clone()),
+                None if record.worked_at.is_some_and(|at| now.since(at) <= QUIET_MAX) => {
+                    all.working.push(dependency.clone());
+                }
                 None => {}
             }
         }
@@ -140,15 +157,17 @@ impl Record {
     fn failing(&self, dependency: &Dependency, now: Monotonic, wall: UnixMs) -> Option<Failing> {
         let tolerance = Tolerance::from_service(dependency.service);
         let mut excesses =
-            Vec::from_iter(self.courses.iter().filter_map(|(part, it)| Some((part, it.excess?))));
+            Vec::from_iter(self.courses.iter().filter_map(|(part, it)| Some((part, it.failures()?))));
         excesses.sort_by_key(|(_, span)| Reverse(span.count));
         let (_, worst) = *excesses.iter().find(|(_, span)| tolerance.is_exceeded_by(span))?;
         // Where it works for most, a tenant with one blocked prompt is not hurt by it.
         let is_general =
             excesses.iter().any(|(part, span)| **part == Part::All && tolerance.is_exceeded_by(span));
+        let dated = |at| UnixMs(wall.0.saturating_sub(now.since(at).as_millis() as u64));
         let mut failing = Failing {
             dependency: dependency.clone(),
-            since_unix_ms: UnixMs(wall.0.saturating_sub(now.since(worst.first).as_millis() as u64)),
+            since_unix_ms: dated(worst.first),
+            worked_unix_ms: self.worked_at.map(dated),
             count: worst.count,
             why: self.why.clone(),
             tenants: Vec::new(),
@@ -183,16 +202,31 @@ impl Course {
             if self.share() <= tolerance.share_max {
                 self.excess = None;
             } else if arrived.bad > 0 {
+                let flapping = self.flapping.get_or_insert(Flapping {
+                    excesses: 0,
+                    failures: Span::new(now),
+                    tries: Tries::default(),
+                });
+                flapping.excesses += u32::from(self.excess.is_none());
+                flapping.failures.add(arrived.bad, now);
                 self.excess.get_or_insert(Span::new(self.failing_since.unwrap_or(now))).add(arrived.bad, now);
             }
         }
-        !self.window.is_empty() || self.excess.is_some()
+        self.flapping.take_if(|it| {
+            it.tries.add(arrived);
+            it.tries.bad_share() <= tolerance.share_max || now.since(it.failures.last) > FLAPS_WITHIN
+        });
+        !self.window.is_empty() || self.excess.is_some() || self.flapping.is_some()
+    }
+
+    fn failures(&self) -> Option<Span> {
+        self.flapping.filter(|it| it.excesses >= FLAPS_MIN).map(|it| it.failures).or(self.excess)
     }
 
     fn share(&self) -> f64 {
         let mut sum = Tries::default();
         self.window.iter().for_each(|(_, tries)| sum.add(*tries));
-        sum.bad as f64 / (sum.bad as f64 + sum.good as f64)
+        sum.bad_share()
     }
 }
 
@@ -202,7 +236,9 @@ impl Tolerance {
             Service::GuardGivesVerdicts => (0.01, 5),
             // A tenant can cause these, so a developer who tries a request a few times must not.
             Service::GuardPassesPrompts | Service::GuardPassesResponses => (0.9, 10),
-            Service::IssuerFitsTokens | Service::IssuerHasRules => (0.5, 10),
+            // The issuer also signs tokens for other applications. Any token that fits shows that the settings do.
+            Service::IssuerFitsTokens => (0.99, 10),
+            Service::IssuerHasRules => (0.5, 10),
             // Edges repeat these each second for as long as they last.
             Service::IssuerHasKeys | Service::IssuerRenewsKeys => (0.0, 7),
             Service::StoreResponds => (0.05, 3),
@@ -221,6 +257,10 @@ impl Tolerance {
 const WINDOW: Duration = Duration::from_secs(5);
 /// One burst of parallel requests is no finding.
 const LASTS_MIN: Duration = Duration::from_secs(2);
+const FLAPS_MIN: u32 = 3;
+const FLAPS_WITHIN: Duration = Duration::from_secs(60);
+/// The first request after a change may come on Monday.
+const SUCCESS_KEPT_FOR: Duration = Duration::from_hours(72);
 const RECORDS_MAX: usize = 5_000;
 /// They take some 30 MB.
 const PARTS_MAX: usize = 100_000;
@@ -290,6 +330,19 @@ mod tests {
             };
             assert_eq!(judge(service, uses), None, "{service:?}");
         }
+    }
+
+    #[test]
+    fn a_guard_that_fails_now_and_then_is_found() {
+        let uses = |second: u64| {
+            vec![if second <= 800 && second.is_multiple_of(8) { tries("t", 0, 2) } else { tries("t", 2, 0) }]
+        };
+        assert_eq!(judge(Service::GuardGivesVerdicts, uses), Some((16, "t".to_owned(), 860)));
+    }
+
+    #[test]
+    fn tokens_for_another_application_lock_out_nobody() {
+        assert_eq!(judge(Service::IssuerFitsTokens, |_| vec![tries("t", 1, 20)]), None);
     }
 
     #[test]

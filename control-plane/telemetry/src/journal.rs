@@ -37,7 +37,7 @@ pub struct Current {
     /// `None` from an older voter.
     pub dependencies: Option<Healths>,
     pub budgets: Warnings,
-    /// Those of the last minutes, newest first.
+    /// Those of the last minutes, or since a failing dependency has last worked. The newest come first.
     pub changes: Vec<AuditEntry>,
     /// What the tenants in trouble need, since a status reads no tenants.
     pub links: Vec<Link>,

@@ -182,6 +182,11 @@ pub fn id_in(name: &str) -> Option<StoredId> {
     name.split('/').skip(2).find_map(|part| part.strip_prefix(RESPONSE).unwrap_or(part).parse().ok())
 }
 
+/// Whose object or directory this is.
+pub fn owner_in(name: &str) -> Option<Owner> {
+    name.split('/').nth(1)?.parse().ok()
+}
+
 /// The number of the entry that a part claims to belong to.
 pub fn number_of_part(name: &str) -> Option<u64> {
     name.rsplit_once('/')?.1.split_once('-')?.0.parse().ok()

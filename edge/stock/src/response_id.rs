@@ -5,6 +5,12 @@ use types::admin::request::ID_BYTES_MAX;
 
 /// `start` is a whole response, or the first events of a stream. Nothing is parsed, since each request pays for this.
 pub fn find(start: &[u8]) -> Option<Box<str>> {
+    // Azure's first event has an empty one.
+    in_event(start)
+        .or_else(|| in_event(&start[memmem::find(&start[..start.len().min(SEARCHED_BYTES)], b"\n\n")? + 2..]))
+}
+
+fn in_event(start: &[u8]) -> Option<Box<str>> {
     let json = start.strip_prefix(b"data: ").unwrap_or(start);
     let after_name = match json.strip_prefix(b"{\"id\"") {
         Some(rest) => rest,
@@ -41,6 +47,7 @@ mod tests {
             format!(r#"{{"id":"gen-1",{choices}}}"#),
             format!(r#"{{ "object": "chat.completion", "id" : "gen-1", {choices}}}"#),
             format!("data: {{{choices},\"id\":\"gen-1\"}}\n\ndata: [DONE]\n\n"),
+            "data: {\"id\":\"\",\"choices\":[]}\n\ndata: {\"id\":\"gen-1\"}\n\n".to_owned(),
         ] {
             assert_eq!(super::find(response.as_bytes()).as_deref(), Some("gen-1"), "{response}");
             (0..response.len()).for_each(|end| drop(super::find(&response.as_bytes()[..end])));

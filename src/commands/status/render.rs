@@ -95,7 +95,7 @@ pub fn findings(findings: &[Finding]) -> Option<String> {
         let mut text = format!("{}: {}\n", if *is_fault { "fault" } else { "warning" }, printable(problem));
         text.extend(since_unix_ms.map(|since| format!("  since: {} UTC\n", moment::exact(since))));
         if let Some(change) = after_change {
-            let at = moment::time_of_day(change.unix_ms);
+            let at = moment::exact(change.unix_ms);
             text += &format!("  after: {}, by {} at {at}\n", printable(&change.text), printable(&change.by));
         }
         text += &format!("  next: {}\n", printable(next));

@@ -16,4 +16,5 @@ fuzz_target!(|input: &[u8]| {
     let error = ServerError::new(500, input.to_vec());
     assert!(error.is_like(&error));
     UsageSearch::default().read(input);
+    let _ = stock::response_id::find(input);
 });

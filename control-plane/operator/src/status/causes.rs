@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use telemetry::cause::{Cause, ExactCause};
 use telemetry::finding::PrecedingChange;
-use telemetry::graph::Graph;
+use telemetry::graph::{Graph, Need};
+use telemetry::journal::Current;
 use telemetry::{Entity, EntityKind, FindingKind};
 use types::UnixMs;
 use types::access::{AuditEntry, Effect, Touched};
@@ -20,11 +21,15 @@ pub(super) fn link(findings: &mut [Finding], graph: &Graph) {
     let stated = |finding: &Finding| places.get(finding.caused_by.as_ref()?).copied();
     let outages = outages(findings);
     let by_graph = |finding: &Finding| {
-        let mut causes = suspects(finding).into_iter().map(|it| graph.root_cause(&it, &outages));
+        let mut causes = suspects(finding, graph).into_iter().map(|it| graph.root_cause(&it, &outages));
         let first = causes.next()??;
         causes.all(|it| it.is_some()).then_some(first)
     };
-    let causes = Vec::from_iter(findings.iter().map(|it| stated(it).or_else(|| by_graph(it))));
+    let causes = Vec::from_iter(findings.iter().map(|it| {
+        stated(it)
+            .or_else(|| by_graph(it))
+            .or_else(|| findings.iter().position(|other| follows_from(it, other, graph)))
+    }));
     for at in 0..findings.len() {
         let chain = std::iter::successors(Some(at), |at| causes[*at]);
         let root = chain.take(CHAIN_MAX).last().unwrap_or(at);
@@ -47,15 +52,35 @@ fn outages(findings: &[Finding]) -> BTreeMap<Entity, usize> {
     exact_last.map(|(_, entity, at)| (entity, at)).collect()
 }
 
+/// Effects on a model of what happens to those that use it, which is against the direction of the graph.
+fn follows_from(finding: &Finding, other: &Finding, graph: &Graph) -> bool {
+    if finding.is(FindingKind::SlowModel) && other.is(FindingKind::Fallback) {
+        // Requests reach a fallback late, and add to its load.
+        return graph.has_pair(
+            &EntityKind::Fallbacks.named(&other.subject),
+            &EntityKind::Model.named(&finding.subject),
+        );
+    }
+    let tenants = || finding.entities.iter().filter(|it| it.is(EntityKind::Tenant)).map(Entity::name);
+    finding.is(FindingKind::ModelErrors)
+        && other.is(FindingKind::TenantOutage)
+        && finding.cause == other.cause
+        && tenants().eq([other.subject.as_str()])
+}
+
 /// A finding is an effect if all of these have stopped working.
-fn suspects(finding: &Finding) -> Vec<Entity> {
+fn suspects(finding: &Finding, graph: &Graph) -> Vec<Entity> {
     use FindingKind::{
-        Agent, Attempts, Fallback, GuardFails, ModelErrors, ModelOutage, Region, Replicas, Server, SlowModel,
-        Store, TenantOutage, Unreachable,
+        Agent, Attempts, Fallback, GuardFails, ModelErrors, ModelOutage, Plan, Prefill, Region, Replicas,
+        Server, SlowModel, Store, TenantOutage, Unreachable,
     };
     let involved = |kind| finding.entities.iter().filter(|it| it.is(kind)).cloned().collect();
     match finding.known_kind() {
         Some(TenantOutage) => involved(EntityKind::Model),
+        Some(Plan) => involved(EntityKind::Agents),
+        Some(Prefill) => {
+            finding.entity().iter().flat_map(|it| graph.needs_as(it, Need::Sometimes)).cloned().collect()
+        }
         Some(Attempts | Region) => involved(EntityKind::Node),
         Some(
             ModelOutage | ModelErrors | SlowModel | Fallback | GuardFails | Store | Server | Agent
@@ -65,24 +90,23 @@ fn suspects(finding: &Finding) -> Vec<Entity> {
     }
 }
 
-/// Names the change that came just before each finding. `changes` has the newest first, and `noted` what the journal has.
-pub(super) fn name_changes(
-    findings: &mut [Finding],
-    graph: &Graph,
-    changes: &[AuditEntry],
-    noted: &[Finding],
-    now: UnixMs,
-) {
+/// Names the change that came just before each finding, or after its dependency has last worked.
+pub(super) fn name_changes(findings: &mut [Finding], graph: &Graph, current: &Current, now: UnixMs) {
+    let Current { changes, findings: noted, .. } = current;
     let touched = |entry| Vec::from_iter(touched_by(entry));
     let changes = Vec::from_iter(changes.iter().map(|entry| (entry, touched(entry))));
     for finding in findings {
         let noted = noted.iter().find(|it| it.is_same(finding) && it.cause == finding.cause);
         let began = finding.since_unix_ms.or(noted.and_then(|it| it.since_unix_ms)).unwrap_or(now);
-        let is_just_before = |at: UnixMs| at <= began + CLOCK_MARGIN && began <= at + CHANGE_WITHIN;
+        let worked = last_success(finding, current).unwrap_or(began);
+        let is_just_before = |at: UnixMs| {
+            at <= began + CLOCK_MARGIN && (began <= at + CHANGE_WITHIN || worked <= at + REPORTED_WITHIN)
+        };
         let recent = Vec::from_iter(changes.iter().filter(|(entry, _)| is_just_before(entry.unix_ms)));
         let needed = if recent.is_empty() { BTreeSet::new() } else { needed_by(finding, graph) };
         let is_related = |(touched, entity): &(&Touched, Entity)| {
-            needed.contains(entity) || has_relinked(touched, entity, finding)
+            needed.contains(entity) && !is_harmless(touched, finding)
+                || has_relinked(touched, entity, finding)
         };
         let related = recent.into_iter().find(|(_, touched)| touched.iter().any(is_related));
         let found = related.map(|(entry, _)| PrecedingChange {
@@ -96,6 +120,27 @@ pub(super) fn name_changes(
             finding.is_fault = finding.after_change.is_some();
         }
     }
+}
+
+fn last_success(finding: &Finding, current: &Current) -> Option<UnixMs> {
+    let failing = current.dependencies.iter().flat_map(|it| &it.failing);
+    let own = failing.filter(|it| {
+        it.dependency.service.finding() == finding.known_kind() && it.dependency.name == finding.subject
+    });
+    own.filter_map(|it| it.worked_unix_ms).min()
+}
+
+/// Whether a change has only touched fields that cannot cause this kind of finding.
+fn is_harmless(touched: &Touched, finding: &Finding) -> bool {
+    let harmless: &[&str] = match finding.known_kind() {
+        Some(FindingKind::GuardBlocks) => &["timeout_ms", "on_failure"],
+        Some(FindingKind::GuardFails) => &["patterns", "threshold", "on_failure"],
+        Some(FindingKind::TokensRejected) => &["rules"],
+        Some(FindingKind::IssuerKeys) => &["rules", "audience", "audience_claim"],
+        Some(FindingKind::StoreFails) => &["grace_seconds", "guards"],
+        _ => &[],
+    };
+    !touched.fields.is_empty() && touched.fields.iter().all(|field| harmless.contains(&field.as_str()))
 }
 
 fn touched_by(entry: &AuditEntry) -> impl Iterator<Item = (&Touched, Entity)> {
@@ -131,6 +176,8 @@ fn has_relinked(touched: &Touched, entity: &Entity, finding: &Finding) -> bool {
 }
 
 const CHANGE_WITHIN: Duration = Duration::from_secs(60);
+/// A voter learns of a success this much later.
+const REPORTED_WITHIN: Duration = Duration::from_secs(3);
 /// One voter dates a change, and another may date the finding.
 const CLOCK_MARGIN: Duration = Duration::from_millis(500);
 /// More than the longest chain of effects.

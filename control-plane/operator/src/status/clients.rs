@@ -113,7 +113,9 @@ fn describe(trouble: &Trouble, status: &Status, is_local: bool) -> Option<Findin
                 [only] if is_local => Some(DrainScope::Node(only.clone())),
                 _ => None,
             };
-            return Some(Finding { region, drain, ..finding.about(FindingKind::Attempts, subject) });
+            let finding =
+                finding.about(FindingKind::Attempts, subject).effect_of(FindingKind::Region, subject);
+            return Some(Finding { region, drain, ..finding });
         }
         Kind::SilentEdges => {
             let region = region.filter(|name| status.regions.iter().flatten().any(|it| it.name == *name))?;

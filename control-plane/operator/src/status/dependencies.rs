@@ -28,7 +28,7 @@ pub(super) fn findings(healths: &Healths, known: &Resources) -> Vec<Finding> {
             a_few(&healths.older_edges, false)
         );
         found.push(
-            Finding::warning(problem, "upgrade them with `rhumb upgrade`")
+            Finding::warning(problem, "`rhumb upgrade --help` shows how to upgrade them")
                 .about(FindingKind::HealthUnknown, ""),
         );
     }
@@ -68,7 +68,7 @@ fn describe(
         Finding::warning(problem, &of_guard)
     };
     let of_keys = format!(
-        "`rhumb issuer show {name}` says where they are; if edges may not reach that, `rhumb issuer set --help` shows how to give them the keys"
+        "`rhumb issuer show {name}` says where they are; if that URL is right and edges may not reach it, `rhumb issuer set --help` shows how to give them the keys"
     );
     Some(match dependency.service {
         Service::GuardGivesVerdicts => {
@@ -98,6 +98,14 @@ fn describe(
                     "it expects the URL {} and the audience {:?}; `rhumb issuer test {name}` compares a token with those",
                     issuer.url, issuer.audience
                 ),
+            )
+        }
+        Service::IssuerHasRules if !known.contains_key(&ResourceId::Issuer(name.parse().ok()?)) => {
+            Finding::warning(
+                format!(
+                    "issuer {name} was removed, and clients of {whom} still send its tokens ({count} requests)"
+                ),
+                "unless that is meant, `rhumb issuer set --help` shows how to add it again",
             )
         }
         Service::IssuerHasRules => Finding::warning(
@@ -131,7 +139,10 @@ fn describe(
                 format!(
                     "model {name} leaves most requests of {whom} to its fallbacks, at the prices of {others}: {count} so far ({why})"
                 ),
-                format!("`rhumb route explain --model {name}` says why for each node"),
+                format!(
+                    "`rhumb route explain --model {name} --from {}` says why for each node",
+                    regions.first().map_or("REGION", types::RegionName::as_str)
+                ),
             )
         }
         Service::PrefillHandsOver => {

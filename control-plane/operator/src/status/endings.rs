@@ -40,7 +40,7 @@ pub(super) fn explain(errors: &Errors, status: &Status) -> Explanation {
 
 /// Each ends with the code that clients see.
 fn explain_exact(cause: ExactCause, words: Words, status: &Status) -> Explanation {
-    let Words { tenant, model, key, dependency, examples, settings } = words;
+    let Words { tenant, model, key, examples, settings, .. } = words;
     let new_key =
         format!("`rhumb key create --tenant {tenant}` makes a new one, which its clients must then use");
     match cause {
@@ -52,7 +52,7 @@ fn explain_exact(cause: ExactCause, words: Words, status: &Status) -> Explanatio
         ),
         ExactCause::TokenRejected => (
             "its tokens are rejected (invalid_api_key)".into(),
-            format!("`rhumb issuer show {dependency}` shows what they need, and {examples}"),
+            format!("`rhumb issuer list` shows what they need, and {examples}"),
         ),
         ExactCause::NoServer => (
             "nothing serves it (model_not_found)".into(),
@@ -141,9 +141,10 @@ fn explain_cause(cause: Cause, words: Words) -> Explanation {
             "engines fail".into(),
             format!("`rhumb status` names nodes that are not healthy, and {examples}"),
         ),
-        Cause::StoreUnavailable => {
-            ("a store for files is down".into(), "`rhumb batch list` says which, and why".into())
-        }
+        Cause::StoreUnavailable => (
+            "a store for files is down".into(),
+            format!("`rhumb store list` shows where it is, and {examples}"),
+        ),
         Cause::NotReady => ("an edge lacks something from the control plane".into(), at_edge),
         Cause::UsageLogFull => ("an edge cannot record usage".into(), at_edge),
         Cause::EdgeStopped => (

@@ -37,10 +37,7 @@ pub fn clock_offset(ahead_ms: i64) -> Option<String> {
 }
 
 pub(super) fn all(status: &Status, explained: &BTreeSet<NodeKey>, now: UnixMs) -> Vec<Finding> {
-    let mut found = check_regions(
-        status.regions.as_deref().unwrap_or_default(),
-        status.nodes.as_deref().unwrap_or_default(),
-    );
+    let mut found = check_regions(status.regions.as_deref().unwrap_or_default(), status);
     found.extend(check_hosts(&status.hosts, now));
     found.extend(check_voters(status, now));
     let faulty =
@@ -82,24 +79,34 @@ pub(super) fn all(status: &Status, explained: &BTreeSet<NodeKey>, now: UnixMs) -
     found
 }
 
-fn check_regions(regions: &[Region], nodes: &[Node]) -> Vec<Finding> {
+fn check_regions(regions: &[Region], status: &Status) -> Vec<Finding> {
     let is_out = |region: &Region| matches!(region.state, State::Down | State::Drained);
     let none = (!regions.is_empty() && regions.iter().all(is_out)).then(|| {
         Finding::fault("no region accepts requests", "each is down or drained, as follows")
             .about(FindingKind::Regions, "")
     });
-    let down = regions.iter().filter(|region| region.state == State::Down).map(|Region { name, .. }| {
-        let next = format!("`rhumb headroom --without {name}` shows whether the others carry its load");
-        let own =
-            Vec::from_iter(nodes.iter().filter(|it| it.name.region == *name && it.state != State::Drained));
-        let only_node = if let [only] = own[..] { Some(EntityKind::Node.named(&only.name)) } else { None };
-        Finding::fault(format!("region {name} is down"), next)
-            .about(FindingKind::Region, name)
-            .involving(only_node)
-            .in_region(name)
-            .helped_by(DrainScope::Region(name.clone()))
-    });
-    none.into_iter().chain(down).collect()
+    none.into_iter().chain(regions.iter().filter_map(|region| check_region(region, status))).collect()
+}
+
+fn check_region(Region { name, state, .. }: &Region, status: &Status) -> Option<Finding> {
+    let own = Vec::from_iter(
+        status.nodes.iter().flatten().filter(|it| it.name.region == *name && it.state != State::Drained),
+    );
+    let is_silent = |node: &&Node| {
+        node.state == State::Down
+            || status.server(&node.name).is_some_and(|it| it.status.state == types::Condition::Hung)
+    };
+    let problem = match state {
+        State::Down => format!("region {name} is down"),
+        State::Degraded if own.len() > 1 && own.iter().all(is_silent) => {
+            format!("no node in region {name} responds")
+        }
+        _ => return None,
+    };
+    let next = format!("`rhumb headroom --without {name}` shows whether the others carry its load");
+    let only_node = if let [only] = own[..] { Some(EntityKind::Node.named(&only.name)) } else { None };
+    let finding = Finding::fault(problem, next).about(FindingKind::Region, name).involving(only_node);
+    Some(finding.in_region(name).helped_by(DrainScope::Region(name.clone())))
 }
 
 fn drain_finding(Drain { scope, reason, until_unix_ms, .. }: &Drain) -> Finding {

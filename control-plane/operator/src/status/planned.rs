@@ -2,7 +2,8 @@
 
 use super::{Finding, Node, Server, State};
 use std::collections::BTreeMap;
-use telemetry::FindingKind;
+use telemetry::graph::{Link, Need};
+use telemetry::{EntityKind, FindingKind};
 use types::NodeKey;
 use types::admin::fleet::{Headroom, ModelPlan};
 use types::intent::EngineKind;
@@ -36,27 +37,45 @@ pub(super) fn add_stock_engines(
 }
 
 /// A limit that an operator has set is only a warning, unless the model cannot be served at all.
-pub(super) fn findings(plan: &ModelPlan) -> impl Iterator<Item = Finding> {
+pub(super) fn findings(plan: &ModelPlan) -> Vec<Finding> {
     let (model, is_served) =
         (&plan.model, plan.regions.iter().any(|it| it.serving + it.starting + it.unmanaged > 0));
     let next = format!("`rhumb plan explain {model}` says more");
     // vLLM's decode replicas compute prompts themselves.
     let (is_needed, role) =
         if plan.is_prefill() { (plan.engine == EngineKind::Sglang, ", prefill") } else { (true, "") };
-    let limit = plan
-        .limit
-        .iter()
-        .map(move |limit| (is_needed && !is_served, model.to_string(), format!("{model}{role}: {limit}")));
-    let problems = plan.regions.iter().flat_map(move |region| {
-        let subject = format!("{model} in {}", region.region);
-        region
-            .problems
-            .iter()
-            .map(move |problem| (true, subject.clone(), format!("{subject}{role}: {problem}")))
-    });
-    limit.chain(problems).map(move |(is_fault, subject, problem)| {
-        Finding { is_fault, ..Finding::warning(problem, &next) }.about(FindingKind::Plan, subject)
-    })
+    let finding = |subject: String, problem: &String| {
+        Finding::fault(format!("{subject}{role}: {problem}"), &next).about(FindingKind::Plan, subject)
+    };
+    let mut found = Vec::new();
+    if let Some(limit) = &plan.limit {
+        let agents = plan.regions.iter().map(|it| EntityKind::Agents.named(&it.region));
+        found.push(Finding {
+            is_fault: is_needed && !is_served,
+            ..finding(model.to_string(), limit).involving(agents)
+        });
+    }
+    for region in &plan.regions {
+        for problem in &region.problems {
+            let agents = EntityKind::Agents.named(&region.region);
+            found.push(finding(format!("{model} in {}", region.region), problem).involving([agents]));
+        }
+    }
+    found
+}
+
+/// Edges name the planner's replicas as nodes, and the intent does not have them as such.
+pub(super) fn links(plans: &[ModelPlan]) -> Vec<Link> {
+    let mut links = Vec::new();
+    for region in plans.iter().flat_map(|plan| &plan.regions) {
+        let node = |name: &str| EntityKind::Node.named(format!("{}/{name}", region.region));
+        for replica in &region.replicas {
+            links.extend(
+                replica.on.iter().map(|host| Link(node(replica.name.as_str()), Need::Always, node(host))),
+            );
+        }
+    }
+    links
 }
 
 /// One for each model. Requests that may use only one region never survive its loss.

@@ -78,6 +78,7 @@ impl Status {
         let known: crate::Resources = known.collect();
         let mut graph = Graph::from_resources(known.values().map(|stored| &stored.resource));
         graph.extend(facts.current.links.iter().cloned());
+        graph.extend(planned::links(&status.plans));
         status.graph = graph.into();
         let resource_problems = [
             versions::findings(&known, now),
@@ -119,7 +120,7 @@ impl Status {
         all.extend(of_cluster);
         all.extend(clients::suspicious_keys(&current.suspicions));
         all.extend(budgets::findings(&current.budgets));
-        causes::name_changes(&mut all, &self.graph, &current.changes, &current.findings, now);
+        causes::name_changes(&mut all, &self.graph, current, now);
         causes::link(&mut all, &self.graph);
         all.sort_by_key(|finding| !finding.is_fault);
         for finding in &mut all {

@@ -62,7 +62,9 @@ fn only_a_change_of_a_dependency_just_before_is_named_and_makes_a_fault() {
         ("node/us/j1", "base_url", 99, true),
         ("tenant/acme", "guards", 99, true),
         ("region/us", "guards", 99, true),
-        ("guard/g", "patterns", 30, false),
+        // It has last worked in second 20.
+        ("guard/g", "patterns", 30, true),
+        ("guard/g", "patterns", 10, false),
         ("guard/g", "patterns", 105, false),
         ("guard/other", "patterns", 99, false),
         ("tenant/acme", "limits", 99, false),
@@ -73,15 +75,33 @@ fn only_a_change_of_a_dependency_just_before_is_named_and_makes_a_fault() {
             Finding::warning("", "").about(GuardBlocks, "g").involving([EntityKind::Tenant.named("acme")]);
         let mut now = [finding.since(Some(UnixMs(100_000)))];
         let mut next_day = now.clone();
-        let changes = [entry("node/us/c", "base_url", 100), entry(id, field, second)];
-        name_changes(&mut now, &graph(""), &changes, &[], UnixMs(110_000));
+        let changes = vec![
+            entry("node/us/c", "base_url", 100),
+            entry("guard/g", "timeout_ms", 100),
+            entry(id, field, second),
+        ];
+        let failing = json!({
+            "dependency": {"service": "guard-passes-prompts", "name": "g"}, "since_unix_ms": 100_000,
+            "worked_unix_ms": 20_000, "count": 10, "why": "", "tenants": [], "regions": []});
+        let dependencies = serde_json::from_value(json!({"failing": [failing]})).unwrap();
+        name_changes(
+            &mut now,
+            &graph(""),
+            &Current { changes, dependencies, ..Current::default() },
+            UnixMs(110_000),
+        );
         let named = now[0].after_change.as_ref().map(|it| it.unix_ms);
         assert_eq!(
             (named, now[0].is_fault),
-            (is_named.then_some(UnixMs(99_000)), is_named),
+            (is_named.then_some(UnixMs(second * 1_000)), is_named),
             "{id} {field} {second}"
         );
-        name_changes(&mut next_day, &graph(""), &[], &now, UnixMs(90_000_000));
+        name_changes(
+            &mut next_day,
+            &graph(""),
+            &Current { findings: now.to_vec(), ..Current::default() },
+            UnixMs(90_000_000),
+        );
         assert_eq!(next_day, now);
     }
 }

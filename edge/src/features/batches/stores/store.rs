@@ -85,6 +85,7 @@ impl Unavailable {
 pub(crate) struct Listing<'a> {
     store: &'a Store,
     objects: BoxStream<'static, Result<ObjectMeta, Error>>,
+    directory: Path,
     after: String,
     count: usize,
 }
@@ -173,7 +174,7 @@ impl Store {
 
     pub(crate) async fn get(&self, name: &str) -> Result<Option<Bytes>, Unavailable> {
         let objects = self.objects().await?;
-        self.call(SHORT, async { found(async { objects.get(&name.into()).await?.bytes().await }.await) })
+        self.short_call(name, async { found(async { objects.get(&name.into()).await?.bytes().await }.await) })
             .await
     }
 
@@ -189,7 +190,7 @@ impl Store {
     pub(crate) async fn size(&self, name: &str) -> Result<Option<u64>, Unavailable> {
         let objects = self.objects().await?;
         Ok(self
-            .call(SHORT, async { found(objects.head(&name.into()).await) })
+            .short_call(name, async { found(objects.head(&name.into()).await) })
             .await?
             .map(|object| object.size))
     }
@@ -212,16 +213,20 @@ impl Store {
         let content = content.into();
         let bytes = content.content_length() as u64;
         self.check_disk(bytes, Writing::Admitted).await?;
-        let within = if bytes > CHUNK_BYTES { LONG } else { SHORT };
         let objects = self.objects().await?;
         let name = Path::from(name);
-        self.call(within, self.rewrite(|| objects.put(&name, content.clone()))).await.map(drop)
+        let put = self.rewrite(|| objects.put(&name, content.clone()));
+        if bytes > CHUNK_BYTES {
+            self.call(LONG, put).await.map(drop)
+        } else {
+            self.short_call(name.as_ref(), put).await.map(drop)
+        }
     }
 
     /// Returns false if the name is taken. After an error, it may have been written.
     pub(crate) async fn create(&self, name: &str, content: Bytes) -> Result<bool, Unavailable> {
         self.check_disk(content.len() as u64, Writing::Admitted).await?;
-        self.call(SHORT, create(self.objects().await?, name, content)).await
+        self.short_call(name, create(self.objects().await?, name, content)).await
     }
 
     /// Returns false if there is nothing to copy.
@@ -317,7 +322,7 @@ impl Store {
             let all = spawn_blocking(sort).await.map_err(|error| Unavailable::new(error.to_string()))?;
             objects = stream::iter(all).map(Ok).boxed();
         }
-        Ok(Listing { store: self, objects, after: after.to_owned(), count: 0 })
+        Ok(Listing { store: self, objects, directory, after: after.to_owned(), count: 0 })
     }
 
     pub(crate) async fn delete_all(&self, directory: &str) -> Result<(), Unavailable> {
@@ -404,6 +409,14 @@ impl Store {
         }
     }
 
+    async fn short_call<T>(
+        &self,
+        name: &str,
+        call: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Unavailable> {
+        self.call(SHORT, self.watch(name, Box::pin(call))).await
+    }
+
     async fn call<T, E: Into<AnyError>>(
         &self,
         within: Duration,
@@ -426,9 +439,7 @@ impl Store {
             self.region,
             cause.map(|cause| format!(": {cause}")).unwrap_or_default()
         );
-        if self.health.lock().failed(&why) {
-            tracing::warn!(why, "cannot use a store; its batches wait");
-        }
+        self.health.lock().failed(&why);
         Err(Unavailable { store: Some(self.region.clone()), ..Unavailable::new(why) })
     }
 }
@@ -437,7 +448,8 @@ impl Listing<'_> {
     pub(crate) async fn next(&mut self) -> Result<Option<(String, u64)>, Unavailable> {
         loop {
             tokio::task::coop::consume_budget().await;
-            let object = match timeout(SHORT * 3, self.objects.try_next()).await {
+            let next = self.store.watch(self.directory.as_ref(), self.objects.try_next());
+            let object = match timeout(SHORT * 3, next).await {
                 // Most names come from a page that has arrived, and are no request.
                 Ok(Ok(object)) if !self.count.is_multiple_of(PAGE) || self.store.is_directory() => object,
                 Ok(result) => self.store.call(SHORT, async { result }).await?,
