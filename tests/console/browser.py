@@ -48,6 +48,16 @@ def press(page: Page, name: str, role: str = "button") -> None:
     page.get_by_role(role, name=name, exact=True).press("Enter")
 
 
+def cut_off(page: Page) -> list[str]:
+    """What scrolls sideways on a laptop or a phone. It leaves the page at the width of the phone."""
+    found = []
+    for width in 1280, 390:
+        page.set_viewport_size({"width": width, "height": 844})
+        found += page.evaluate("""[...document.querySelectorAll("html, nav, .scrolls")].filter(it => it.scrollWidth > it.clientWidth + 1)
+            .map(it => `${location.pathname} at ${innerWidth}: ${it.ariaLabel ?? it.tagName}`)""")
+    return found
+
+
 class Browser:
     """The pages of one case, and the errors that they have logged."""
 
@@ -101,7 +111,6 @@ class Browser:
             assert not found, (page.url, scheme, [(it["id"], it["nodes"][0]["html"], it["nodes"][0]["failureSummary"]) for it in found])
 
     def fits_a_phone(self, page: Page, name: str) -> None:
-        page.set_viewport_size({"width": 390, "height": 844})
-        assert page.evaluate("document.documentElement.scrollWidth") <= 390, f"{name} is too wide for a phone"
+        assert not cut_off(page), name
         self.check(page, name)
         page.set_viewport_size(DESKTOP)

@@ -20,7 +20,7 @@ import pytest
 from harness import Sandbox, eventually, free_port, get, request, tools
 from harness.batches import Batches, line
 
-from .browser import Browser, expect, launch_chromium, press, shows
+from .browser import Browser, cut_off, expect, launch_chromium, press, shows
 
 # They expect a cluster without a slow request.
 pytestmark = [pytest.mark.console, pytest.mark.alone, pytest.mark.xdist_group("console")]
@@ -98,10 +98,12 @@ def test_every_page_has_its_data_and_is_accessible(sandbox: Sandbox, browser: Br
     for path, text in {"": "All is well", "regions/us-east": "us-east/n1", "models": MODEL,
                        f"models/{MODEL}": "eu-west/n1", "history?range=15m": "Time for each further token", "edges": "api.rhumb.test", "rollouts": "rhumb rollout start",
                        "tenants": "600 requests per minute", "tenants/default": "Tokens in each hour, by key", "requests": "The latest", "drills": "region-loss",
+                       "nodes": "eu-west/n1", "guards": "rhumb guard set", "issuers": "rhumb issuer set", "batches": "Batches",
                        "audit": "added tenant acme", "try": "Prompt", "regions/mars": "no region mars"}.items():
         page.goto(browser.url + path)
         shows(page, text)
         browser.check(page, re.sub("[/?=]", "-", path) or "overview")
+        assert not cut_off(page)
         page.set_viewport_size({"width": 360, "height": 700})
         assert page.evaluate("document.documentElement.scrollWidth") <= 360, f"/{path} is too wide for a phone"
         assert page.locator("header").bounding_box()["height"] < 100

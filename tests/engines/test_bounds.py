@@ -6,12 +6,14 @@ import json
 import shutil
 import socket
 import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 from harness import Sandbox, eventually, throughout
 from harness.batches import CHAT, line
-from harness.servers import Server
+from harness.servers import Server, stream
 
 from .test_stores import added_mib, customer, edge_pid
 
@@ -47,6 +49,28 @@ def unread(sandbox, key, path, body):
     connection.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 16 << 10)
     connection.request("POST", path, json.dumps(body), {"authorization": f"Bearer {key}"})
     return sandbox.enter_context(connection.getresponse()).status
+
+
+def test_copies_that_are_edited_for_a_server_stay_within_the_bound(sandbox: Sandbox) -> None:
+    """Its messages are rewritten, so each request takes twice its 22 MiB. The sixth fits only without its copy."""
+    may_respond = threading.Event()
+
+    def generate(body):
+        if "seed" in body:
+            may_respond.wait(60)
+        return 200, stream({"content": "Hi"})
+
+    server = sandbox.stage(generate=generate)
+    sandbox.until_server(sandbox.add(server.address, "--quirk", "no-developer-role"), state="serving")
+    body = {"seed": 7, "messages": [{"role": "developer", "content": "a" * (22 << 20)}, {"role": "user", "content": "Hi"}]}
+    with ThreadPoolExecutor(6) as pool:
+        sent = []
+        for count in range(1, 7):
+            sent.append(pool.submit(sandbox.ask, "m", body))
+            eventually("it has arrived or ended", lambda: sent[-1].done() or sum("seed" in it for it in server.bodies) == count)
+        held = sandbox.metric("tenant_memory_bytes")
+        may_respond.set()
+    assert [it.result().status for it in sent] == [200] * 5 + [429] and held <= TENANT_MIB << 20, held
 
 
 def test_a_slow_reader_of_many_large_responses_holds_only_its_own_bound(sandbox: Sandbox) -> None:

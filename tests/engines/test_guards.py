@@ -295,3 +295,24 @@ def test_no_unchecked_byte_arrives_while_100_streams_and_100_calls_of_the_guard_
         assert text and whole.startswith(text) and any(window.startswith(text) for window in passed), (number, text)
         resumed += len(plan.requests) > 1
     assert resumed >= 90
+
+
+@pytest.mark.parametrize("is_stream", [True, False])
+def test_a_version_whose_responses_are_blocked_is_rolled_back(sandbox: Sandbox, is_stream: bool) -> None:
+    for version, text in ("v1", "Aye"), ("v2", INSULT):
+        said = {"messages": [{"content": codecs.encode(text, "rot13")}]}
+        server = sandbox.stage(generate=lambda body, said=said: parrot(body | said))
+        sandbox.until_server(sandbox.add(server.address, "--version", version), state="serving")
+    sandbox.run("guard", "set", "g", "--pattern", INSULT)
+    tenant = sandbox.tenant("--guards", "g")
+    sandbox.run("rollout", "start", "m", "v2", "--steps", "50", "--step-time", "2s", "--tolerance", "5")
+
+    def has_ended():
+        for _ in range(50):
+            sandbox.ask("m", {"stream": is_stream, "messages": [{"role": "user", "content": str(time.monotonic())}]}, tenant.key)
+        return {sandbox.json("rollout", "status", "m")["state"]} & {"promoted", "rolled-back"}
+
+    assert eventually("the rollout ends", has_ended) == {"rolled-back"}
+    assert "guards block more responses" in sandbox.show("rollout", "status", "m")
+    sandbox.run("guard", "set", "judge", "--model", "m")
+    assert "its calls are no evidence" in sandbox.show("rollout", "start", "m", "v2", "--steps", "50")

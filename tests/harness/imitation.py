@@ -74,6 +74,8 @@ class Settings:
     mode: str | None = None
     # What it returns instead of its `kv_transfer_params`.
     hands_over: object = None
+    # `work`, `fail` or `hang`.
+    adapter_loads: str = "work"
 
 
 def decode(ids: list[int]) -> str:
@@ -180,7 +182,9 @@ class Imitation:
                 adapters = [model | {"id": name, "parent": settings.name} for name in self.adapters or {}]
                 return 200, {"object": "list", "data": [model | {"max_model_len": CONTEXT}, *adapters]}
             case "/v1/load_lora_adapter" | "/v1/unload_lora_adapter" if os.environ.get("VLLM_ALLOW_RUNTIME_LORA_UPDATING"):
-                return self.change_adapter(request)
+                while settings.adapter_loads == "hang":
+                    await asyncio.sleep(0.1)
+                return (500, "No adapter fits.") if settings.adapter_loads == "fail" else self.change_adapter(request)
             case "/kv":
                 while settings.mode and request["id"] not in self.handed:
                     await asyncio.sleep(0.005)

@@ -26,8 +26,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     # Workers inherit the variable, so that a run has one seed.
     seed = os.environ.setdefault("RHUMB_TEST_SEED", str(random.randrange(10**6)))
     add("--seed", type=int, default=seed, help="repeats the chunks of the strict servers")
-    add("--row", default="", help="only the dialects whose name contains this")
+    add("--row", default="", help="only the dialects or dependencies whose name contains this")
     add("--costly-mib", type=int, default=4, help="the size of the costliest requests in the table of ways in; at most 31")
+    add("--healthy-seconds", type=int, default=3, help="how long a cluster with every feature must have no finding")
     add("--streams", type=int, default=40, help="streams in all, while engines are killed or stopped")
     add("--at-once", type=int, default=8, help="how many of them run concurrently")
     add("--kills", type=int, default=1, help="how often an engine is killed or stopped")

@@ -21,14 +21,16 @@ import dashboards
 import pytest
 import reference
 
-from harness import Sandbox, eventually, free_port, get, request, tools
+from harness import Cluster, Sandbox, eventually, free_port, get, request, tools
 from harness.tools import ROOT
 from harness.web import Json
+from promises import dependencies
 
 from . import rules
 
 pytestmark = [pytest.mark.monitoring, pytest.mark.xdist_group("monitoring")]
 ALERTS = ROOT / "packaging/helm/rhumb/files/alerts.yml"
+[DEPENDENCIES] = [it for it in dashboards.ALL if it["uid"] == "rhumb-dependencies"]
 MODEL = "rhumb-house"
 CANARY = "zebracanary"
 OUTAGE = """title = "All agents are killed"
@@ -62,12 +64,12 @@ class Collector:
 class Prometheus:
     """It has the configuration of the manual, and sends alerts to the address `alertmanager`."""
 
-    def __init__(self, sandbox: Sandbox) -> None:
+    def __init__(self, sandbox: Sandbox | Cluster, voter: str) -> None:
         self.address = new_address()
         self.alertmanager = new_address()
         config = re.search(r"```yaml\n(.*?)```", (ROOT / "docs/tasks/monitoring.md").read_text(), re.S)[1]
         config = config.replace("/usr/share/rhumb/alerts.yml", str(ALERTS))
-        config = config.replace("http://10.0.0.4:9103/discovery", f"http://{voter(sandbox)}/discovery")
+        config = config.replace("http://10.0.0.4:9103/discovery", f"http://{voter}/discovery")
         config += "global: {scrape_interval: 1s, evaluation_interval: 1s}\n"
         config += "alerting: " + json.dumps({"alertmanagers": [{"static_configs": [{"targets": [self.alertmanager]}]}]})
         sandbox.spawn("prometheus", ["prometheus", "--config.file", write(sandbox, "prometheus.yml", config),
@@ -100,7 +102,7 @@ def sandbox(shared_sandbox: Sandbox, collector: Collector) -> Sandbox:
 
 @pytest.fixture(scope="module")
 def prometheus(sandbox: Sandbox) -> Prometheus:
-    return Prometheus(sandbox)
+    return Prometheus(sandbox, voter(sandbox))
 
 
 @pytest.fixture(scope="module")
@@ -237,7 +239,7 @@ def test_every_panel_has_data(sandbox: Sandbox, prometheus: Prometheus) -> None:
         sandbox.run("guard", "set", name, "--input", "score", "--output", "off", *options)
     sandbox.run("region", "set", "us-east", "--guards", "words,judge")
     sandbox.run("tenant", "set", sandbox.facts["tenant"], "--cache", "1m")
-    queries = {panel["targets"][0]["expr"] for dashboard in dashboards.ALL for panel in dashboard["panels"]}
+    queries = {panel["targets"][0]["expr"] for dashboard in dashboards.ALL if dashboard != DEPENDENCIES for panel in dashboard["panels"]}
 
     def all_have_data() -> bool:
         ask(sandbox, max_tokens=30, headers={"cache-control": "no-cache"})
@@ -253,6 +255,22 @@ def test_every_panel_has_data(sandbox: Sandbox, prometheus: Prometheus) -> None:
     assert not queries
     sandbox.run("region", "set", "us-east", "--guards", "none")
     sandbox.run("tenant", "set", sandbox.facts["tenant"], "--cache", "0")
+
+
+def test_the_panels_of_dependencies_have_data_and_their_findings_reach_alerts(new_cluster: Cluster) -> None:
+    site = dependencies.start_site(new_cluster)
+    kinds = dependencies.Fallback, dependencies.Tokens, dependencies.Adapter, dependencies.Prefill, dependencies.Busy
+    fallback, tokens, *others = (kind(site, "main") for kind in kinds)
+    site.start([fallback, tokens, *others])
+    prometheus = Prometheus(new_cluster, f"{new_cluster.hosts['c1'].address}:9103")
+    fallback.silently()
+    tokens.loudly()
+    for panel in DEPENDENCIES["panels"]:
+        query = panel["targets"][0]["expr"].replace("$__rate_interval", "1m").replace("$region", ".*")
+        eventually(f"{query} has data", lambda: prometheus.has_data(query))
+    eventually("the cause pages", lambda: prometheus.has_data('ALERTS{alertname="RhumbClientsLockedOut",alertstate="firing"}'), 120)
+    assert prometheus.has_data('ALERTS{alertname="RhumbDependencyBypassed"}')
+    assert not prometheus.has_data('ALERTS{alertname=~"RhumbOutage|RhumbFault"}')
 
 
 def test_a_stream_that_outlasts_the_drain_is_the_edges_fault(sandbox: Sandbox, collector: Collector) -> None:

@@ -47,6 +47,17 @@ def test_an_old_file_brings_back_no_guard_or_issuer_after_the_version_is_raised(
     raised.assert_no_update_was_rejected()
 
 
+def test_the_health_of_a_guard_is_unknown_while_an_old_edge_runs(mixed: MixedCluster) -> None:
+    def is_unknown() -> bool:
+        return "health-unknown" in mixed.new.attempt("status", "--json").stdout
+
+    mixed.old.run("guard", "set", "words", "--pattern", "secret")
+    mixed.replace(mixed.voters, mixed.new)
+    eventually("a finding says so", is_unknown)
+    mixed.replace(mixed.edges, mixed.new)
+    eventually("it has ended", lambda: not is_unknown())
+
+
 def test_an_old_edge_shows_nobody_what_a_subject_has_stored_at_a_new_one(mixed: MixedCluster) -> None:
     """Before the version is raised, and with old voters."""
     for region in REGIONS:
