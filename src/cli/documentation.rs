@@ -120,13 +120,14 @@ fn rhumb_commands(line: &str) -> Vec<Vec<String>> {
     commands.into_iter().filter_map(rhumb).collect()
 }
 
-/// An argument of `format!` stands for some name: of a role, which is also a valid plain name, of a domain, host or owner.
+/// An argument of `format!` stands for some name: of a role, which is also a valid plain name, of a domain, host, owner or key.
 fn check(words: &[String], is_example: bool) -> Result<(), String> {
     let with = |argument| check_with(argument, words, is_example);
     with("edge")
         .or_else(|_| with("api.example.com"))
         .or_else(|_| with("us-east/c1"))
         .or_else(|_| with("acme.1"))
+        .or_else(|_| with("aaaaaaaaaaaaaaaa"))
 }
 
 fn check_with(argument: &str, words: &[String], is_example: bool) -> Result<(), String> {
@@ -159,6 +160,7 @@ const PLACEHOLDERS: &[(&str, &str)] = &[
     ("ADMIN-ADDRESS", "127.0.0.1:9101"),
     ("KEY-ID", "aaaaaaaaaaaaaaaa"),
     ("{key_id}", "aaaaaaaaaaaaaaaa"),
+    ("AMOUNT", "500"),
     ("BATCH-ID", "batch_00000000000000000000000000000000-us-east"),
     ("DAY", "2026-01-01"),
     ("MODEL", "name"),

@@ -232,7 +232,7 @@ pub mod tests {
         let expected = json!({
             "healthy": true, "leader": "us-east", "incarnation": null, "revision": null, "regions": [region],
             "servers": [], "cluster": null, "version": null, "consequence": null, "voters": [], "nodes": null,
-            "drains": [], "plans": [], "hosts": [], "jobs": [], "findings": [], "errors": [],
+            "drains": [], "plans": [], "hosts": [], "jobs": [], "findings": [], "working": [], "errors": [],
             "fetches": [],
         });
         assert_eq!(status(with(2, 2), &[]).to_json(), expected);

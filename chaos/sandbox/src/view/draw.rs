@@ -75,7 +75,10 @@ fn findings(all: &[Finding]) -> impl Iterator<Item = Line<'static>> {
         Line::from(vec![severity, faint(since), plain(format!(": {}", printable(problem)))])
     };
     let more = (all.len() > FINDINGS_MAX).then(|| format!("`rhumb doctor` lists all {}", all.len()));
-    all.iter().take(FINDINGS_MAX).map(line).chain(more.map(|more| faint(more).into()))
+    // There is little room, and the effects of one fault must not hide another.
+    let mut causes_first = Vec::from_iter(all);
+    causes_first.sort_by_key(|it| (!it.is_fault, it.caused_by.is_some()));
+    causes_first.into_iter().take(FINDINGS_MAX).map(line).chain(more.map(|more| faint(more).into()))
 }
 
 fn regions(regions: &[Region]) -> Vec<Column> {

@@ -32,11 +32,14 @@ pub(super) fn findings(Warnings { low, more_low, unpriced }: &Warnings) -> Vec<F
 fn low_budget(LowBudget { limit, budget, spent, runs_out_unix_ms }: &LowBudget) -> Finding {
     let LimitId { tenant, subject, .. } = limit;
     let (part, command) = match subject {
-        Subject::Tenant => (String::new(), format!("tenant set {tenant}")),
-        Subject::Model(model) => {
-            (format!(" for model {model}"), format!("tenant set {tenant} --model {model}"))
+        Subject::Tenant => (String::new(), format!("`rhumb tenant set {tenant} --budget-per-month AMOUNT`")),
+        Subject::Model(model) => (
+            format!(" for model {model}"),
+            format!("`rhumb tenant set {tenant} --model {model} --budget-per-month AMOUNT`"),
+        ),
+        Subject::Key(key) => {
+            (format!(" for key {key}"), format!("`rhumb key set {key} --budget-per-month AMOUNT`"))
         }
-        Subject::Key(key) => (format!(" for key {key}"), format!("key set {key}")),
     };
     let percent = u128::from(spent.0) * 100 / u128::from(budget.0.max(1));
     let end = match runs_out_unix_ms {
@@ -45,7 +48,7 @@ fn low_budget(LowBudget { limit, budget, spent, runs_out_unix_ms }: &LowBudget) 
     };
     Finding::warning(
         format!("tenant {tenant} has spent {percent} % of its monthly budget of {budget}{part}{end}"),
-        format!("to allow more, run `rhumb {command} --budget-per-month AMOUNT`"),
+        format!("to allow more, run {command}"),
     )
     .about(FindingKind::Budget, format!("{tenant}{part}"))
 }
