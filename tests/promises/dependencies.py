@@ -303,8 +303,8 @@ class Prefill(Dependency):
         self.decode = self.cluster.engine(transfers=True, prefill=0)
         self.prefill = self.cluster.engine(transfers=True, prefill=0)
         options = "--region", "us-east", "--model", f"{self.model}=m", "--role"
-        self.cluster.add(self.decode.address, *options, "decode")
-        self.node = self.cluster.add(self.prefill.address, *options, "prefill", "--from-tokens", 100)
+        self.cluster.add(self.decode.address, *options, "decode", "--name", f"{self.name}-decode")
+        self.node = self.cluster.add(self.prefill.address, *options, "prefill", "--from-tokens", 100, "--name", self.name)
         self.add_tenant()
 
     def loudly(self):
