@@ -5,7 +5,6 @@ import re
 import time
 from collections import Counter
 
-import pytest
 from harness import eventually, throughout
 from harness.tools import ROOT
 
