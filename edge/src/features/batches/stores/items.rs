@@ -83,8 +83,10 @@ impl Store {
     }
 
     pub(crate) async fn latest(&self, job: &Item) -> Result<State, Unavailable> {
-        let number = self.count_entries(job).await?;
-        Ok(self.entry(job, number).await?.unwrap_or_default())
+        match self.count_entries(job).await? {
+            0 => Ok(State::default()),
+            number => Ok(self.entry(job, number).await?.unwrap_or_default()),
+        }
     }
 
     /// Reads an entry. If it is damaged, the nearest intact one before it [stands in](State::in_place_of).
