@@ -25,7 +25,9 @@ PHASES = {
     "futures": r"edge::(answer|steps|base::(servers|network))",
     "scheduler": r"scheduler::current_thread",
 }
-EVERY_SECOND = r"edge::process::(probe|admin)|axum::|tonic::|rustls::|h2::|hyper::|parquet|client::(quota|follow|signal|attend)|quota::ask"
+# The file of usage records that an edge writes after each full hour. It has the requests of all earlier cases.
+EVERY_HOUR = r"parquet|object_store|usage::export::(columns|store|.*::(cut|put))"
+EVERY_SECOND = rf"edge::process::(probe|admin)|axum::|tonic::|rustls::|h2::|hyper::|client::(quota|follow|signal|attend)|quota::ask|{EVERY_HOUR}"
 AGENT_PHASES = {
     "TLS": r"rustls::|ring_core|aes_gcm|aesni",
     "HTTP/2 to the edge": r"h2::|hyper::proto::h2",
