@@ -31,11 +31,13 @@ impl Excuses {
         self.0.iter_mut().for_each(|changed| changed.retain(|_, at| now < *at + EXCUSED_FOR));
     }
 
-    /// For a key that depends on these entities. One that is younger than a change has never known anything else.
+    /// For a key that depends on these entities.
     pub fn for_key(&self, created: UnixMs, entities: &[Entity]) -> [bool; 3] {
-        self.0
-            .each_ref()
-            .map(|changed| entities.iter().any(|it| changed.get(it).is_some_and(|at| created < *at)))
+        Measure::ALL.map(|measure| {
+            let mut changes = entities.iter().filter_map(|it| self.0[measure as usize].get(it));
+            // No earlier limit has held a younger key back. But a customer whose prompts are all blocked tries a new key.
+            changes.any(|at| created < *at || measure == Measure::Blocked)
+        })
     }
 }
 

@@ -174,13 +174,16 @@ fn a_subject_is_measured_alone_and_against_the_busiest_of_its_colleagues() {
 
 #[test]
 fn what_began_with_a_change_is_no_evidence_then_or_later() {
-    for (id, field, expected) in [
-        ("guard/own", "patterns", None),
-        ("tenant/acme", "guards", None),
-        ("guard/other", "patterns", Some((Measure::Blocked, true))),
-        ("tenant/acme", "limits", Some((Measure::Blocked, true))),
+    let [older, younger] = [START + 1_000, START + 3_000];
+    for (id, field, created, expected) in [
+        ("guard/own", "patterns", older, None),
+        ("guard/own", "patterns", younger, None),
+        ("tenant/acme", "guards", older, None),
+        ("tenant/acme", "guards", younger, None),
+        ("guard/other", "patterns", older, Some((Measure::Blocked, true))),
+        ("tenant/acme", "limits", older, Some((Measure::Blocked, true))),
     ] {
-        let mut world = World::new(START + 1_000);
+        let mut world = World::new(created);
         let by = "operator/ada".parse().unwrap();
         let mut entry = types::access::AuditEntry::after(None, UnixMs(START + 2_000), by, String::new());
         let changes = serde_json::json!([{"id": id, "effect": "changed", "fields": [field]}]);
