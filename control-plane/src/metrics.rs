@@ -215,7 +215,7 @@ impl Metrics {
             quota_customers: gauge("quota_customers", "Edges that get quota credit from this voter."),
             quota_reserved_millionths: gauge(
                 "quota_reserved_millionths",
-                "The part of budgets and daily limits that is left for this voter's silent edges.",
+                "The part of budgets and daily limits that is left for silent edges, as far as this voter knows.",
             ),
             connections: gauge("connections", "Open connections."),
             api_responses: counters(

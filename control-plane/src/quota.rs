@@ -5,7 +5,7 @@
 //! - [`connections`]: an allocator and the clients that are connected to it.
 //! - [`central`]: the central allocator's life, and what it draws from the ledger.
 //! - [`drawn`]: what edges are told of the ledger, for when they are alone.
-//! - [`holders`]: the edges that may be alone with a share from this voter.
+//! - [`holders`]: the edges that may be alone with a share.
 //! - [`parent`]: asks the leader for the credit that this voter lacks.
 //! - [`specs`]: the limits as operators configured them.
 //!
@@ -26,6 +26,7 @@ use crate::board::Boards;
 use crate::metrics::Metrics;
 use ::quota::drawn::DrawnList;
 use ::quota::holders::Holders;
+use ::quota::reserve::{Silence, Unpaid};
 use ::quota::{Allocator, ClientId, Issuer, Shares};
 use central::Central;
 use client::Dialer;
@@ -83,6 +84,9 @@ struct Allocators {
     central: Option<Central>,
     shares: Shares,
     holders: Holders,
+    /// Of the edges of all voters.
+    silence_of_all: Silence,
+    unpaid: Unpaid,
 }
 
 impl Quota {
@@ -107,7 +111,9 @@ impl Quota {
                 serves_edges: false,
                 central: None,
                 shares: Shares::for_voter(voters),
-                holders: holders::load(&data),
+                holders: holders::load(&data.join(holders::OWN_FILE)),
+                silence_of_all: Silence::default(),
+                unpaid: Unpaid::default(),
             }),
             data,
             drawn: Mutex::default(),

@@ -3943,6 +3943,11 @@ pub struct QuotaAsks {
     /// For how long the first of those has been silent.
     #[prost(uint32, tag = "9")]
     pub silent_ms: u32,
+    /// The same two for the edges of all voters, as far as this one knows.
+    #[prost(uint32, tag = "10")]
+    pub all_silent_millionths: u32,
+    #[prost(uint32, tag = "11")]
+    pub all_silent_ms: u32,
 }
 /// An allocator's response for one limit.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -2,7 +2,9 @@
 
 import itertools
 import json
+import re
 import time
+from collections import Counter
 
 import pytest
 from harness import Cluster, ask, eventually, throughout
@@ -149,3 +151,60 @@ def test_a_silent_edge_keeps_its_share_over_restarts_of_its_voter_until_its_host
     cluster.run("host", "remove", "us-east/e2", "--yes")
     eventually("its share is spent too", lambda: is_used_up() and spent >= 0.95 * BUDGET)
     assert spent <= BUDGET
+
+
+def test_an_edge_behind_a_cut_keeps_its_share_over_new_leaders_and_the_loss_of_its_voter(cluster: Cluster) -> None:
+    server = cluster.enter_context(Stage(generate=lambda _: (200, stream({"content": "Hi"}, usage=USAGE))))
+    cluster.until_server(cluster.add(server.address, "--region", "us-east"), state="serving")
+    cluster.run("model", "price", "m", "--input", 10**6, "--output", 10**6)
+    tenant = cluster.tenant("--budget-per-month", BUDGET)
+    cluster.add_two_voters("eu-west")
+    home, second, lost = (cluster.hosts[name] for name in ("c1", "c2", "c3"))
+    other = cluster.join("e2", "eu-west", "edge")
+    other.configure("edge", listen=f"{other.address}:8080")
+    joined = other.config("edge").read_text()
+    spent = Counter()
+
+    def start_other(voter, region="eu-west"):
+        """It knows only this one."""
+        listed = f'{{ address = "{voter.address}:7001", server_name = "{voter.name}.control-plane.{region}.rhumb.internal" }}'
+        other.config("edge").write_text(re.sub(r"(?s)control_plane = \[.*?\]", f"control_plane = [{listed}]", joined))
+        (other.root / "var/lib/rhumb/edge/data/voters").unlink(missing_ok=True)
+        other.start("edge")
+
+    def has_a_sixth(is_silent):
+        lists = [json.loads((voter.root / "var/lib/rhumb/control-plane/data/quota-shares-all").read_text()) for voter in (home, second)]
+        return [(share, bool(since) and time.time() - since / 1000 > 5) for rows in lists for edge, share, since in rows
+                if edge == "eu-west/e2"] == [(166_666, is_silent)] * 2
+
+    def flood(host):
+        while not ask(f"{host.address}:8080", {"max_tokens": 3, "messages": [{"role": "user", "content": "a"}]}, tenant.key).error:
+            spent[host] += 10
+        return spent[host]
+
+    def assert_reserved(when):
+        # A new tenant can spend more than a share only once a leader draws credit.
+        probe = cluster.tenant("--budget-per-month", BUDGET)
+        eventually("a leader draws", lambda: ask(cluster.edge, {"max_tokens": 400}, probe.key).is_done)
+        throughout(f"its share stays {when}", lambda: flood(home) <= BUDGET - 750 / 6, 3)
+
+    start_other(lost)
+    eventually("the other voters know its share", lambda: has_a_sixth(False) and (other.root / "var/lib/rhumb/edge/data/quota-drawn").exists())
+    other.kill("edge")
+    start_other(other)
+    eventually("it serves alone", lambda: flood(other))
+    eventually("it has been silent for longer than a restart takes", lambda: has_a_sixth(True))
+    eventually("the rest is spent", lambda: flood(home) >= 850)
+    lost.kill()
+    for voter in home, second:
+        voter.kill("control-plane")
+        voter.start("control-plane")
+    assert_reserved("under a new leader")
+    cluster.run("host", "remove", "eu-west/c3", "--yes")
+    assert_reserved("without its voter")
+
+    other.kill("edge")
+    start_other(second, "us-east")
+    eventually("the rest of its share is spent too", lambda: flood(home) + flood(other) >= 0.95 * BUDGET)
+    throughout("nothing is spent twice", lambda: flood(home) + flood(other) <= BUDGET, 3)
+    eventually("the ledger has it all", lambda: sum(cluster.billed(tenant.name)) == spent.total())

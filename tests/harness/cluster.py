@@ -68,9 +68,9 @@ class Cluster(Rhumb):
         self.key = self.tenant(name="all").key
         return self
 
-    def add_two_voters(self) -> None:
-        for name in "c2", "c3":
-            self.join(name, "us-east", "control-plane").start("control-plane")
+    def add_two_voters(self, last_region: str = "us-east") -> None:
+        for name, region in ("c2", "us-east"), ("c3", last_region):
+            self.join(name, region, "control-plane").start("control-plane")
         eventually("they vote", lambda: len(self.status()["voters"]) == 3)
         # It would take up to a minute to learn of them.
         self.hosts["c1"].kill("edge")

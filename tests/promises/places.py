@@ -14,7 +14,7 @@ PLACES = {
     "control-plane": {
         "log": "resource tenant", "snapshots": "resource tenant", "image.redb": "resource tenant", "uploads": "resource version",
         "metering": "ledger", "history": "history",
-        **dict.fromkeys(["addresses.toml", "boot", "lock", "member.toml", "quota-shares", "starts.toml"], NOT_OF_TENANTS),
+        **dict.fromkeys(["addresses.toml", "boot", "lock", "member.toml", "quota-shares", "quota-shares-all", "starts.toml"], NOT_OF_TENANTS),
     },
     "edge": {
         "tenants": "resource tenant", "routing": "resource node", "issuers": "keys of issuers", "usage": "usage log",

@@ -2,7 +2,8 @@
 //!
 //! Its allowance is its share of what was [left](crate::drawn). All shares together are no more than that, however long
 //! the edges are alone. A leader behind a cut [reserves](crate::reserve) it. A sixth is there at once, and the rest
-//! comes over 72 hours. What an edge has spent is a debt, which it pays once a voter answers again.
+//! comes over 72 hours. What an edge has spent is a debt, which it pays once a voter answers again. Until then the
+//! leader reserves that instead, or other edges could spend it a second time.
 
 use crate::contact::Contact;
 use crate::drawn::{self, Drawn, DrawnPage};
@@ -14,6 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use types::UnixMs;
+use types::fleet::Debts;
 
 /// The allowances of one edge. The edge keeps `drawn` and `debts` on its disk.
 #[derive(Debug, Default)]
@@ -57,6 +59,16 @@ impl Allowances {
         self.drawn
             .as_ref()
             .is_some_and(|drawn| !self.has_lost_debts || drawn::left(spec, drawn.get(limit)) <= 0)
+    }
+
+    pub fn report_debts(&self) -> Debts {
+        if self.debts.len() > LISTED_DEBTS_MAX {
+            return Debts::TooMany;
+        }
+        let row = |(limit, debt): (&LimitId, &Debt)| {
+            Some((limit.clone(), debt.window, debt.amount.try_into().ok()?))
+        };
+        Debts::Listed(self.debts.iter().filter_map(row).collect())
     }
 
     pub fn receive(&mut self, DrawnPage { limits, is_first, is_last }: DrawnPage) {
@@ -120,10 +132,9 @@ impl Debt {
     /// Lets the edge's bucket of the limit ask for it. It stays a debt until that has been granted, because the voters may
     /// be lost again. Returns whether anything is still owed.
     pub fn pay_from(&mut self, bucket: &mut LocalBucket) -> bool {
-        if bucket.level() >= 0 {
-            self.amount -= std::mem::take(&mut self.in_bucket);
-        }
-        bucket.owe(self.amount - self.in_bucket);
+        let unpaid = (-bucket.level()).min(self.in_bucket).max(0);
+        self.amount -= self.in_bucket - unpaid;
+        bucket.owe(self.amount - unpaid);
         self.in_bucket = self.amount;
         self.amount != 0
     }
@@ -143,6 +154,8 @@ fn due_at(debt: Debt, allowance: Credit, window: Window) -> UnixMs {
     }
 }
 
+/// Some 25 KB in each report of an edge.
+const LISTED_DEBTS_MAX: usize = 200;
 const AT_ONCE: Fraction = Fraction { numerator: 1, denominator: 6 };
 /// As long as edges promise to serve without the control plane.
 pub(crate) const ALONE_MAX: Duration = Duration::from_hours(72);
@@ -277,8 +290,33 @@ mod tests {
         let debt = edge.debts.get_mut(&limit(0)).unwrap();
         assert!(debt.pay_from(&mut bucket) && debt.pay_from(&mut bucket));
         let ask = bucket.ask(&limit(0), &spec, &contact, now).unwrap();
-        assert!(ask.need > 0 && ask.want == spent && debt.amount == spent);
+        assert_eq!(
+            [ask.need, ask.want, debt.amount],
+            [spent; 3],
+            "beside a busy edge, it gets only its need"
+        );
+        let too_little = Grant { retry_after: Some(Duration::ZERO), ..Grant::new(limit(0), 0) };
+        bucket.granted(&too_little, &spec, now);
+        assert_eq!(bucket.ask(&limit(0), &spec, &contact, now).unwrap().need, spent - spent / 2);
         bucket.granted(&Grant::new(limit(0), spent), &spec, now);
         assert!(!debt.pay_from(&mut bucket) && bucket.is_idle());
+    }
+
+    #[test]
+    fn the_leader_learns_the_unpaid_part_of_each_debt() {
+        let mut edge = told(0);
+        let spent = flood(&mut edge, 500_000, 0);
+        let mut bucket = LocalBucket::default();
+        let debt = edge.debts.get_mut(&limit(0)).unwrap();
+        debt.pay_from(&mut bucket);
+        bucket.granted(&Grant::new(limit(0), spent - 7), &spec(UnixMs(0)), Duration::ZERO);
+        assert!(debt.pay_from(&mut bucket) && bucket.level() == -7);
+        let stock = (limit(0), debt.window);
+        let mut unpaid = crate::reserve::Unpaid::default();
+        unpaid.add(&edge.report_debts());
+        unpaid.add(&edge.report_debts());
+        assert_eq!(unpaid.amount(&stock), 14, "of two such edges");
+        (1..=200).for_each(|tenant| edge.settle(&limit(tenant), stock.1, (0, 1), UnixMs(0)));
+        assert_eq!(edge.report_debts(), Debts::TooMany);
     }
 }

@@ -1,10 +1,14 @@
-//! The edges that hold a share from one voter, for as long as they promise to serve alone.
+//! The edges that hold a share, for as long as they promise to serve alone.
 //!
 //! [`Shares`] forgets an edge after minutes, and at a restart. That is enough for rates, whose excess ends with the cut.
 //! But an [allowance](crate::allowance) is spent over days, so the leader must [reserve](crate::reserve) it for as long.
+//!
+//! A voter has two lists: the edges to which it has given a share, and all that have reported one. The second stands in
+//! for a voter that is missing, was removed, or has lost its disk.
 
 use crate::Shares;
 use crate::allowance::ALONE_MAX;
+use crate::contact::WITHHELD_AFTER;
 use crate::reserve::Silence;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +24,7 @@ pub struct Holders {
 /// What the whole cluster knows of an edge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Presence {
-    /// Any voter hears it.
+    /// Any voter hears it, and knows its debts.
     Heard,
     Silent,
     /// Its host was removed.
@@ -50,12 +54,14 @@ impl Holders {
     }
 
     pub fn note_shares(&mut self, shares: &Shares) {
-        for (edge, millionths) in shares.relied_on() {
-            if let Some(holder) = self.edges.get_mut(edge) {
-                holder.millionths = millionths;
-            } else if self.edges.len() < HOLDERS_MAX {
-                self.edges.insert(edge.to_owned(), Holder { millionths, silent_since: None });
-            }
+        shares.relied_on().for_each(|(edge, millionths)| self.note_share(edge, millionths));
+    }
+
+    pub fn note_share(&mut self, edge: &str, millionths: u32) {
+        if let Some(holder) = self.edges.get_mut(edge) {
+            holder.millionths = millionths;
+        } else if self.edges.len() < HOLDERS_MAX {
+            self.edges.insert(edge.to_owned(), Holder { millionths, silent_since: None });
         }
     }
 
@@ -71,21 +77,30 @@ impl Holders {
         });
     }
 
-    /// All edges of this voter that may be alone. `now` is the time of `shares`.
+    /// All edges of this list or of `shares` that may be alone. `now` is the time of `shares`.
     pub fn silence(&self, shares: &Shares, now: Duration) -> Silence {
-        let recent = Silence { millionths: shares.silent_millionths(now), longest: Duration::ZERO };
-        let of_holder = |(edge, holder): (&String, &Holder)| {
-            let longest = Duration::from_millis(self.wall.0.saturating_sub(holder.silent_since?.0));
-            match shares.is_silent(edge, now) {
-                None => Some(Silence { millionths: holder.millionths, longest }),
-                Some(true) => Some(Silence { millionths: 0, longest }),
-                Some(false) => None,
+        let mut silence = Silence { millionths: shares.silent_millionths(now), longest: Duration::ZERO };
+        let mut moved = 0_u32;
+        for (edge, holder) in &self.edges {
+            let longest =
+                holder.silent_since.map(|since| Duration::from_millis(self.wall.0.saturating_sub(since.0)));
+            match (longest, shares.silent_for(edge, now)) {
+                (Some(longest), None) => {
+                    silence = silence.and(Silence { millionths: holder.millionths, longest })
+                }
+                (Some(longest), Some(away)) if away > WITHHELD_AFTER => {
+                    silence.longest = longest.max(silence.longest)
+                }
+                (None, Some(away)) if away > MOVED_AFTER => moved = moved.saturating_add(holder.millionths),
+                (Some(_) | None, _) => {}
             }
-        };
-        self.edges.iter().filter_map(of_holder).fold(recent, Silence::and)
+        }
+        Silence { millionths: silence.millionths.saturating_sub(moved), ..silence }
     }
 }
 
+/// An edge that is still heard this long after it has left asks another voter.
+const MOVED_AFTER: Duration = Duration::from_secs(8);
 /// Twice as many as can be connected to a voter.
 const HOLDERS_MAX: usize = 16_384;
 
@@ -129,8 +144,9 @@ mod tests {
     #[test]
     fn nothing_is_reserved_while_another_voter_hears_the_edge_or_once_it_is_removed() {
         let (mut holders, mut shares) = cut_off();
-        let course = [(Presence::Heard, 1), (Presence::Silent, 100), (Presence::Removed, 101)];
+        let course =
+            [(Presence::Heard, 0), (Presence::Heard, 1), (Presence::Silent, 100), (Presence::Removed, 101)];
         let reserved = course.map(|(it, hours)| reported(&mut holders, &mut shares, it, hours).millionths);
-        assert_eq!(reserved, [0, 500_000, 0]);
+        assert_eq!(reserved, [0, 0, 500_000, 0]);
     }
 }

@@ -79,8 +79,8 @@ impl Shares {
     }
 
     /// `None` for an edge that is unknown or forgotten.
-    pub(crate) fn is_silent(&self, edge: &str, now: Duration) -> Option<bool> {
-        self.edges.get(edge).map(|share| share.is_silent(now))
+    pub(crate) fn silent_for(&self, edge: &str, now: Duration) -> Option<Duration> {
+        self.edges.get(edge).map(|share| now.saturating_sub(share.received_at))
     }
 }
 

@@ -80,13 +80,9 @@ impl Quota {
         }
     }
 
-    /// All edges that may be alone: those that their voters do not hear, and all of a voter that is missing.
     fn silence(&self, central: &Connections) -> Silence {
         let voters = u32::try_from(self.0.metering.members().voters().len()).unwrap_or(u32::MAX).max(1);
-        let reported = central.clients.values().filter_map(|voter| voter.silence);
-        let missing = voters.saturating_sub(u32::try_from(reported.clone().count()).unwrap_or(u32::MAX));
-        let of_missing = Silence { millionths: 500_000 / voters * missing, longest: Duration::ZERO };
-        reported.fold(of_missing, Silence::and)
+        Silence::in_cluster(voters, central.clients.values().filter_map(|voter| voter.silence))
     }
 
     /// The hour in which an edge fell silent, if that was under an earlier leader.
@@ -102,7 +98,7 @@ impl Quota {
         }
     }
 
-    /// Leaves out of each draw what silent edges may spend.
+    /// Leaves out of each draw what silent edges may spend, and what others have yet to pay.
     fn keep_reserves(&self, draws: &mut [Draw]) {
         let as_credit = |amount| Credit::try_from(amount).unwrap_or(CREDIT_MAX).min(CREDIT_MAX);
         let silence_hour = self.inherited_silence_hour();
@@ -111,10 +107,15 @@ impl Quota {
             None => self.0.metering.state().drawn_before(draw),
         };
         let drawn = Vec::from_iter(draws.iter().map(before_silence));
-        let Some(Central { reserves, .. }) = &mut self.allocators().central else { return };
+        let Allocators { central: Some(Central { reserves, .. }), unpaid, .. } = &mut *self.allocators()
+        else {
+            return;
+        };
         for (draw, drawn) in draws.iter_mut().zip(drawn) {
             let stock = (draw.limit.clone(), draw.window);
-            draw.most = reserves.most(stock, as_credit(draw.most), as_credit(drawn)).unsigned_abs();
+            let owed = unpaid.amount(&stock);
+            let most = reserves.most(stock, as_credit(draw.most), as_credit(drawn));
+            draw.most = most.unsigned_abs().saturating_sub(owed);
         }
     }
 

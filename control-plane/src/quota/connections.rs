@@ -1,7 +1,7 @@
 //! An allocator and the clients that are connected to it.
 
 use ::quota::drawn::{DrawnCursor, DrawnList, DrawnPage};
-use ::quota::reserve::Silence;
+use ::quota::reserve::SilenceReport;
 use ::quota::{Allocator, ClientId, Grant, Message, Share};
 use identity::Name;
 use identity::refusal::Warnings;
@@ -34,7 +34,7 @@ pub(super) struct Connected {
     /// The first message that contained this share.
     pub(super) share_since: u64,
     /// For a voter: the edges that it does not hear. `None` before its first message.
-    pub(super) silence: Option<Silence>,
+    pub(super) silence: Option<SilenceReport>,
     drawn_cursor: DrawnCursor,
     /// It goes out with the next message.
     drawn_page: Option<DrawnPage>,

@@ -1,7 +1,7 @@
 //! Asks the leader's central allocator for the credit that this voter's allocator lacks.
 
 use super::{Quota, VOTERS_CHECKED_EACH};
-use ::quota::reserve::Silence;
+use ::quota::reserve::SilenceReport;
 use ::quota::{Ask, Message, Share};
 use client::{Dialer, WarmChannel};
 use quota_client::{AllocatorClient, exchange_with_leader};
@@ -81,9 +81,10 @@ impl AllocatorClient for Quota {
         own.is_idle() && !own.is_orphan()
     }
 
-    fn silence(&self) -> Silence {
+    fn silence(&self) -> SilenceReport {
         let allocators = self.allocators();
-        allocators.holders.silence(&allocators.shares, self.0.opened.elapsed())
+        let own = allocators.holders.silence(&allocators.shares, self.0.opened.elapsed());
+        SilenceReport { own, all: allocators.silence_of_all }
     }
 
     async fn is_urgent(&self) {

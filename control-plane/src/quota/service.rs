@@ -3,7 +3,7 @@
 use super::connections::{Connections, Messages};
 use super::{Allocators, Quota};
 use crate::authorise::caller;
-use ::quota::reserve::Silence;
+use ::quota::reserve::{Silence, SilenceReport};
 use ::quota::{Ask, ClientId, Receipt};
 use identity::{Name, Role};
 use proto::v1;
@@ -82,9 +82,10 @@ impl Quota {
         let wakes = !asks.is_empty() && connections.allocator.is_idle();
         let now = connections.now();
         let connected = connections.clients.get_mut(&client)?;
-        connected.silence = Some(Silence {
-            millionths: message.silent_millionths,
-            longest: Duration::from_millis(message.silent_ms.into()),
+        let silence = |millionths, ms: u32| Silence { millionths, longest: Duration::from_millis(ms.into()) };
+        connected.silence = Some(SilenceReport {
+            own: silence(message.silent_millionths, message.silent_ms),
+            all: silence(message.all_silent_millionths, message.all_silent_ms),
         });
         let sent = connected.sent_at(message.heard);
         let idle = Duration::from_millis(message.heard_ms_ago.into());

@@ -75,6 +75,8 @@ fn demand(edge: &Arc<Edge>, golden: &Arc<Schedule>, evaluations: &Evaluations) -
         shared,
         alike,
         stores: Some(edge.stores.report(edge.leaving.is_cancelled())),
+        share_millionths: edge.quotas.contact().share().millionths,
+        debts: edge.quotas.report_debts(),
     })
 }
 

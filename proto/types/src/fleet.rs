@@ -187,6 +187,22 @@ pub struct Demand {
     /// `None` from older edges, which watch and sweep every store.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stores: Option<crate::admin::stores::EdgeStores>,
+    /// The part of each limit that it allows while no voter answers. 0 from older edges.
+    pub share_millionths: u32,
+    pub debts: Debts,
+}
+
+/// What an edge has spent of days and months while no voter answered, and has not paid yet.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Debts {
+    /// From older edges.
+    #[default]
+    Unknown,
+    /// Each limit with its window and the amount.
+    Listed(Vec<(crate::LimitId, u32, u64)>),
+    /// Its whole share stays reserved until it has paid most.
+    TooMany,
 }
 
 impl Demand {

@@ -17,7 +17,7 @@ use client::voter_list::VoterList;
 use proto::v1;
 use proto::v1::quota_client::QuotaClient;
 use quota::drawn::DrawnPage;
-use quota::reserve::Silence;
+use quota::reserve::SilenceReport;
 use quota::{Ask, Message, Report, Share};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
@@ -47,8 +47,8 @@ pub trait AllocatorClient: Sync {
     /// A message had news of what was drawn from days and months. Only edges get those.
     fn drawn(&self, _page: DrawnPage) {}
     /// For a voter: the edges that it does not hear.
-    fn silence(&self) -> Silence {
-        Silence::default()
+    fn silence(&self) -> SilenceReport {
+        SilenceReport::default()
     }
     /// The connection is lost.
     fn lost(&self);

@@ -2,7 +2,7 @@
 
 use proto::v1;
 use quota::drawn::{Drawn, DrawnPage};
-use quota::reserve::Silence;
+use quota::reserve::SilenceReport;
 use quota::{Ask, Credit, Grant, Levels, LimitId, Message, Report, Share, Unlisted};
 use std::time::Duration;
 use types::UnixMs;
@@ -141,8 +141,14 @@ fn grant_from_wire(wire: &v1::QuotaGrant) -> Option<Grant> {
 }
 
 /// A message that says only this.
-pub(super) fn silence_to_wire(Silence { millionths, longest }: Silence) -> v1::QuotaAsks {
-    v1::QuotaAsks { silent_millionths: millionths, silent_ms: to_ms(longest), ..v1::QuotaAsks::default() }
+pub(super) fn silence_to_wire(SilenceReport { own, all }: SilenceReport) -> v1::QuotaAsks {
+    v1::QuotaAsks {
+        silent_millionths: own.millionths,
+        silent_ms: to_ms(own.longest),
+        all_silent_millionths: all.millionths,
+        all_silent_ms: to_ms(all.longest),
+        ..v1::QuotaAsks::default()
+    }
 }
 
 pub(super) fn to_ms(time: Duration) -> u32 {

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
+use types::fleet::Debts;
 use types::intent::Limit;
 use types::{TenantName, UnixMs};
 
@@ -118,9 +119,14 @@ impl Quotas {
         !self.contact().is_connected(now) && !self.allowances.state.lock().debts.is_empty()
     }
 
+    pub(crate) fn report_debts(&self) -> Debts {
+        self.allowances.state.lock().report_debts()
+    }
+
     fn pay_debts(&self, tenants: &TenantTable, now: UnixMs) {
         let debts = &mut self.allowances.state.lock().debts;
         let before = debts.len();
+        let mut has_paid = false;
         debts.retain(|id, debt| {
             let spec = tenants.limit_spec(id, now);
             let Some(spec) = spec.filter(|spec| spec.kind == Kind::Period { window: debt.window }) else {
@@ -133,9 +139,12 @@ impl Quotas {
             let bucket = buckets.entry((id.subject.clone(), id.limit)).or_insert_with(new);
             bucket.local.follow(&bucket.spec, &spec);
             bucket.spec = spec;
-            debt.pay_from(&mut bucket.local)
+            let owed = debt.amount;
+            let is_owed = debt.pay_from(&mut bucket.local);
+            has_paid |= debt.amount != owed;
+            is_owed
         });
-        self.allowances.debts.is_outdated.fetch_or(debts.len() < before, Relaxed);
+        self.allowances.debts.is_outdated.fetch_or(has_paid || debts.len() < before, Relaxed);
     }
 }
 
