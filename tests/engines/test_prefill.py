@@ -75,7 +75,10 @@ def test_a_long_prompt_is_computed_by_a_prefill_server_and_billed_once(sandbox: 
     assert sandbox.ask("m", turn, tenant.key).is_done and not prefill.control(), "the decode server has most of it"
     assert sandbox.ask("m", long(stream=False, stream_options=None)).is_done and len(prefill.control()) == 1
     assert [transfer(sandbox, node)["result"] for node in nodes.values()] == ["works"] * 2
-    decode.control(transfers=False, metrics=["vllm:external_prefix_cache_hits_total 0\n", 1])
+    decode.control(transfers=False)
+    assert "computed the prompt itself" in transfer(sandbox, nodes[prefill])["detail"]
+    decode.control(transfers=True, recomputes=True)
+    prefill.control(hands_over={"do_remote_prefill": True, "remote_host": "127.0.0.1", "remote_port": decode.port, "remote_request_id": 1})
     assert "computed the prompt itself" in transfer(sandbox, nodes[prefill])["detail"]
 
 

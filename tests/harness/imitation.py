@@ -20,6 +20,7 @@ import random
 import signal
 import time
 import zlib
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -72,6 +73,8 @@ class Settings:
     # It has vLLM's connector, or this role of SGLang.
     transfers: bool = False
     mode: str | None = None
+    # After a failed transfer, as with `kv_load_failure_policy`.
+    recomputes: bool = False
     # What it returns instead of its `kv_transfer_params`.
     hands_over: object = None
     # `work`, `fail` or `hang`.
@@ -143,6 +146,7 @@ class Imitation:
         self.queued, self.slots = 0, functools.cache(lambda count: asyncio.Semaphore(count or 10**6))
         self.stopping, self.can_sleep, self.is_asleep = asyncio.Event(), False, False
         self.host, self.port, self.received, self.computing = "", 0, 0, asyncio.Lock()
+        self.nixl: Counter[str] = Counter()
         # The prompts that wait for a decode server, and when and with how many tokens each beginning was seen.
         self.handed: dict[int, list[int]] = {}
         self.seen: dict[str, tuple[float, int]] = {}
@@ -195,7 +199,7 @@ class Imitation:
                 self.generated += settings.waiting
                 values = {"num_requests_running": self.running + 2 * bool(settings.waiting),
                           "num_requests_waiting": settings.waiting + self.queued, "generation_tokens_total": self.generated}
-                values |= {"external_prefix_cache_hits_total": self.received} if settings.transfers else {}
+                values |= {"external_prefix_cache_hits_total": self.received, **self.nixl}
                 return 200, "".join(f'vllm:{name}{{engine="0"}} {value}.0\n' for name, value in values.items())
             case "/sleep?level=1" | "/wake_up" if os.environ.get("VLLM_SERVER_DEV_MODE") == "1":
                 self.is_asleep = self.can_sleep and path != "/wake_up"
@@ -239,7 +243,7 @@ class Imitation:
         adapters[name] = zlib.crc32(weights)
         return 200, "Success"
 
-    async def receive(self, request: Json) -> list[int] | None:
+    async def receive(self, request: Json, tokens: int) -> list[int] | None:
         """The prompt that a prefill server has computed, or `None` if this one has to. It waits without any limit."""
         params = request.get("kv_transfer_params") or {}
         if self.settings.mode == "decode" and request["bootstrap_host"] != "2.2.2.2":
@@ -248,15 +252,22 @@ class Imitation:
             host, port, number = (params[f"remote_{it}"] for it in ("host", "port", "request_id"))
         else:
             return None
+        # The real one also counts them before they arrive.
+        self.received += tokens
         self.queued, self.running = self.queued + 1, self.running - 1
         try:
             (reader, writer), body = await asyncio.open_connection(host, port), json.dumps({"id": number}).encode()
             with contextlib.closing(writer):
                 writer.write(b"POST /kv HTTP/1.0\r\ncontent-length: %d\r\n\r\n%s" % (len(body), body))
                 prompt = [int(token) for token in json.loads((await reader.read()).partition(b"\r\n\r\n")[2])]
+        except (OSError, ValueError):
+            self.nixl["nixl_num_failed_transfers_total"] += 1
+            if self.settings.recomputes:
+                return None
+            raise
         finally:
             self.queued, self.running = self.queued - 1, self.running + 1
-        self.received += len(prompt)
+        self.nixl["nixl_xfer_time_seconds_count"] += 1
         return prompt
 
     async def compute(self, request: Json, prompt: list[int]) -> Json:
@@ -310,7 +321,7 @@ class Imitation:
         if request.get("stream"):
             writer.write(b"HTTP/1.0 200 OK\r\ncontent-type: text/event-stream\r\n\r\n")
         try:
-            received = await self.receive(request)
+            received = await self.receive(request, len(prompt))
         except (OSError, ValueError):
             error: Json = {"error": {"message": "Internal server error", "type": "InternalServerError", "code": 500}}
             if not request.get("stream"):

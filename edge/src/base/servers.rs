@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use stock::dialect::{Lesson, Lessons, Pinned};
+use stock::transfers::Transfers;
 use stock::{Gauges, Listing, SelfTest};
 use tokio::sync::Semaphore;
 use types::briefing::Reading;
@@ -62,6 +63,7 @@ pub(crate) struct Facts {
     pub(crate) is_ollama: Option<bool>,
     /// What the last readable metrics said.
     pub(crate) takes_adapters: Option<bool>,
+    pub(crate) transfers: Transfers,
     /// What the last probe found.
     pub(crate) probe_fault: Option<Fault>,
     pub(crate) is_probe_late: bool,

@@ -18,7 +18,7 @@
 //! - [`terms`] writes the request, with the fields that clients must not choose ([`adapt`]), in the server's [`dialect`].
 //!   The result is [`Edited`], not copied.
 //! - [`response`] turns the server's response into the client's.
-//! - [`prefill`] divides a request between two servers.
+//! - [`prefill`] divides a request between two servers, and [`transfers`] notices when that is in vain.
 //! - [`media`] measures the work that is not counted in tokens.
 //!
 //! How a stream survives its server:
@@ -56,6 +56,7 @@ pub mod self_test;
 pub mod sleep;
 pub mod terms;
 pub mod transcript;
+pub mod transfers;
 
 pub use edited::Edited;
 pub use listing::{ListedModel, Listing};

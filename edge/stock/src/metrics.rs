@@ -1,5 +1,6 @@
 //! Reads the load of an engine from its Prometheus page. What the page lacks is unknown, never zero.
 
+use crate::transfers::TransferCounters;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,6 +21,8 @@ pub struct Gauges {
     pub is_asleep: bool,
     /// Whether vLLM was started with `--enable-lora`; `None` if the page is unreadable.
     pub takes_adapters: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub transfers: Option<TransferCounters>,
     /// The size of the KV cache of one rank.
     kv_tokens: Option<f64>,
     steps: Option<f64>,
@@ -114,6 +117,7 @@ impl Gauges {
             }),
             // It has no series before the first request, but is announced in a comment.
             takes_adapters: count(names.running).map(|_| text.contains("vllm:lora_requests_info")),
+            transfers: page.transfers(),
             kv_tokens: (names.kv_tokens)(&page).filter(|tokens| *tokens >= 1.0),
             steps: page.sum(names.steps).filter(|_| counts_work),
             work: page.sum(names.work).filter(|_| counts_work),
@@ -216,6 +220,16 @@ impl Page<'_> {
 
     fn mean(&self, names: &[&str]) -> Option<f64> {
         self.values(names).map(|values| values.iter().sum::<f64>() / values.len() as f64)
+    }
+
+    /// The names are from the source of vLLM 0.32.
+    fn transfers(&self) -> Option<TransferCounters> {
+        let count = |name| self.sum(&[name]).map(|count| count as u64);
+        Some(TransferCounters {
+            tokens: count("vllm:external_prefix_cache_hits_total")?,
+            completed: count("vllm:nixl_xfer_time_seconds_count").unwrap_or(0),
+            failed: count("vllm:nixl_num_failed_transfers_total").unwrap_or(0),
+        })
     }
 
     /// The value of a label, if it is a number.

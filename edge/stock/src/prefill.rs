@@ -92,13 +92,6 @@ pub fn with_fields(body: &Bytes, fields: &str) -> Vec<Bytes> {
     }
 }
 
-/// The prompt tokens that vLLM has received from other servers, by its metrics page.
-pub fn received_tokens(metrics: &[u8]) -> Option<f64> {
-    let lines = str::from_utf8(metrics).ok()?.lines();
-    let own = lines.filter(|line| line.starts_with("vllm:external_prefix_cache_hits_total"));
-    own.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).reduce(|sum, more| sum + more)
-}
-
 const PARAMS: &str = "kv_transfer_params";
 
 #[cfg(test)]

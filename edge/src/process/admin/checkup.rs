@@ -78,13 +78,14 @@ impl<'a> Examiner<'a> {
         let examiner = Examiner { to: decode, ..self };
         let transferred = async {
             decode.run().await.map_err(|fault| Failure::Broken(fault.detail))?;
-            let before = decode.received_tokens().await;
+            let before = decode.transfers().await;
             let chat = transfer_chat(&decode.server.request_name(self.model, None), fastrand::u64(..));
             let question = Question { pair: Some(&pair), ..examiner.question(chat)? };
             self.receive(question.ask()).await?;
+            let Some(before) = before else { return Ok(true) };
             // Its metrics follow a moment later.
             for _ in 0..METRICS_POLLS {
-                if before.is_none() || decode.received_tokens().await > before {
+                if decode.transfers().await.is_some_and(|now| now.has_received_since(before)) {
                     return Ok(true);
                 }
                 tokio::time::sleep(METRICS_PAUSE).await;

@@ -16,12 +16,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use stock::hosted::Hosted;
 use stock::sleep::NO_LOADING;
-use stock::{Listing, SelfTest};
+use stock::transfers::TransferCounters;
+use stock::{Gauges, Listing, SelfTest};
 use tokio::time::sleep;
 use types::error::chain;
 use types::fleet::Exit;
 use types::intent::Dialect;
-use types::{BaseUrl, Condition, LoadFrame, LoadState, NodeKey, header};
+use types::{BaseUrl, Condition, Engine, LoadFrame, LoadState, NodeKey, header};
 
 /// Asks one server about itself.
 #[derive(Clone, Copy)]
@@ -194,9 +195,10 @@ impl ServerProbe<'_> {
         (status == 200).then(|| response.into())
     }
 
-    /// The prompt tokens that it has got from prefill servers, if it counts them.
-    pub(crate) async fn received_tokens(self) -> Option<f64> {
-        stock::prefill::received_tokens(&self.fetch("/metrics", None, RESPONSE_TIMEOUT).await.ok()?.1)
+    /// What it has got from prefill servers, if it counts that.
+    pub(crate) async fn transfers(self) -> Option<TransferCounters> {
+        let (_, page) = self.fetch("/metrics", None, RESPONSE_TIMEOUT).await.ok()?;
+        parse::read(&parse::NO_TENANT, &page, |page| Gauges::parse(Engine::Vllm, page).transfers).await
     }
 
     /// When and why its engine has ended lately, the earliest first; `None` if its agent does not tell.

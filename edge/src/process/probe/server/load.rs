@@ -106,6 +106,9 @@ impl ServerProbe<'_> {
             let before = std::mem::replace(&mut facts.gauges, gauges);
             facts.read_at = (source == Source::Own && is_shared && !has_agent).then(|| began.into_std());
             facts.takes_adapters = gauges.takes_adapters.or(facts.takes_adapters);
+            if let Some(Relayed { gauges, at }) = reading {
+                facts.transfers.note_reading(gauges.transfers, at);
+            }
             let last_read = facts.last_read;
             facts.last_read = gauges.running.map_or(last_read, |_| gauges);
             if gauges.has_restarted_since(&last_read) {

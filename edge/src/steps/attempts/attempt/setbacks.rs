@@ -48,6 +48,12 @@ impl<'a> Attempt<'a> {
             match (setback, pair) {
                 (Some(Setback::Prefill(failed)), Some(pair)) => {
                     self.note_prefill(&pair.key, sent.elapsed(), Some(failed.why));
+                    // The failure may quote a server, and that may quote the prompt.
+                    self.report(
+                        Service::PrefillHandsOver,
+                        Tries::BAD,
+                        &format!("the last from {} failed", pair.key),
+                    );
                     if failed.outcome == Outcome::Failed {
                         edge.health().note_error(&pair.key, None, edge.clock.now());
                     }
@@ -75,6 +81,7 @@ impl<'a> Attempt<'a> {
                     } else if let Some((pair, took)) = pair.as_ref().and_then(|it| Some((it, it.took.get()?)))
                     {
                         self.note_prefill(&pair.key, *took, None);
+                        self.report_handover(server, sent);
                         tried.push(pair.key.clone());
                         outcomes.push(Outcome::Served);
                     }
@@ -109,6 +116,17 @@ impl<'a> Attempt<'a> {
             let model = if service == Service::AdapterLoads { admitted.name() } else { &admitted.model };
             let tenant = std::slice::from_ref(&admitted.tenant);
             self.lease.edge.telemetry.lock().dependencies.add(service, model.as_str(), tries, tenant, why);
+        }
+    }
+
+    fn report_handover(&self, decode: &Server, sent: Instant) {
+        let clock = self.lease.edge.clock;
+        let fate = decode.facts().transfers.note_handover(clock.at(sent), clock.now());
+        match fate {
+            Ok(()) => self.report(Service::PrefillHandsOver, Tries::GOOD, ""),
+            Err(why) => {
+                self.report(Service::PrefillHandsOver, Tries::BAD, &format!("{} {why}", self.lease.node))
+            }
         }
     }
 
@@ -158,13 +176,6 @@ impl<'a> Attempt<'a> {
     fn note_prefill(&self, node: &NodeKey, took: Duration, failure: Option<String>) {
         let outcome = if failure.is_some() { "failed" } else { "handed-over" };
         self.lease.edge.metrics.prefills.with_label_values(&[outcome]).inc();
-        match failure {
-            // The failure may quote a server, and that may quote the prompt.
-            Some(_) => {
-                self.report(Service::PrefillHandsOver, Tries::BAD, &format!("the last from {node} failed"));
-            }
-            None => self.report(Service::PrefillHandsOver, Tries::GOOD, ""),
-        }
         self.decision.add(Event::Prefill {
             attempt: self.number,
             node: node.clone(),
