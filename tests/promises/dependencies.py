@@ -15,6 +15,7 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
+from engines.sockets import open_socket
 from harness import eventually, request
 from harness.batches import CHAT, Batches, line
 from harness.bucket import Bucket, reply
@@ -23,6 +24,7 @@ from harness.issuer import Issuer, Signer
 from harness.processes import send
 from harness.rhumb import toml
 from harness.servers import Stage, stream
+from harness.web import get
 
 USAGE = {"prompt_tokens": 5, "completion_tokens": 5}
 PATIENCE_SECONDS = 7
@@ -60,7 +62,8 @@ class Site:
             threading.Thread(target=self.keep_using, args=[thing], daemon=True).start()
 
         each(start, things)
-        eventually("nothing is wrong", lambda: all(it.statuses[200] for it in things) and not self.findings(), 90)
+        # The requests that have failed until here take some seconds to reach the voter.
+        eventually("nothing is wrong", lambda: all(it.statuses[200] >= 8 for it in things) and not self.findings(), 90)
 
     def keep_using(self, thing):
         def use():
@@ -320,6 +323,18 @@ class Prefill(Dependency):
         return "node", "remove", self.node, "--yes"
 
 
+class Decode(Prefill):
+    """It computes prompts again, so that no call fails."""
+
+    def loudly(self):
+        self.decode.control(recomputes=True)
+        return super().silently()._replace(cause=None)
+
+    def silently(self):
+        self.decode.control(transfers=False)
+        return Expected("prefill", self.model)
+
+
 class Agent(Dependency):
     kinds = ["agents"]
 
@@ -418,6 +433,7 @@ class Edge(Dependency):
         self.edge = f"{self.host.address}:8080"
         self.host.configure("edge", listen=self.edge)
         self.host.start("edge")
+        eventually("it is ready", lambda: get(f"{self.host.address}:9101", "/readyz")[0] == 200)
 
     def loudly(self, how=signal.SIGKILL):
         send(how, self.host.processes["edge"].pids())
@@ -428,7 +444,7 @@ class Edge(Dependency):
 
 
 class Busy(Tokens):
-    """A tenant with the features that have no row: batches, the cache, stored responses, a large budget and some blocked prompts."""
+    """A tenant with the features that have no row: batches, WebSockets, the cache, stored responses, a large budget and some blocked prompts."""
 
     def create(self):
         super().create()
@@ -444,7 +460,23 @@ class Busy(Tokens):
             client.create([line(1, {"model": self.model})])
             client.call("POST", "responses", {"model": self.model, "input": "forbidden"})
             client.call("POST", "responses", {"model": self.model, "input": "Hello"})
+            with open_socket(self.cluster, self.credential) as socket:
+                self.statuses[socket.turn(model=self.model, input=secrets.token_hex(8))[-1]["type"]] += 1
         return self.cluster.ask(self.model, {}, self.credential).status
 
 
-KINDS = [Adapter, Agent, Edge, Prefill, Model, Node, Region, Guard, Classifier, Tokens, Store, Fallback, Limit, Key]
+class Rollout(Dependency):
+    """A model that moves to an equal version."""
+
+    def create(self):
+        for version in "v1", "v2":
+            options = "--region", "us-east", "--model", f"{self.model}=m", "--version", version, "--name", f"{self.name}-{version}"
+            self.cluster.until_server(self.cluster.add(self.cluster.engine(prefill=0).address, *options), state="serving")
+        self.add_tenant()
+        self.run("rollout", "start", self.model, "v2", "--step-time", "20m")
+
+    def removal(self):
+        return "key", "revoke", self.key_id
+
+
+KINDS = [Adapter, Agent, Edge, Prefill, Decode, Model, Node, Region, Guard, Classifier, Tokens, Store, Fallback, Limit, Key]

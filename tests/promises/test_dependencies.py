@@ -8,7 +8,7 @@ from collections import Counter
 from harness import eventually, throughout
 from harness.tools import ROOT
 
-from .dependencies import KINDS, Busy, each, start_site
+from .dependencies import KINDS, Busy, Rollout, each, start_site
 
 # The times are printed, not asserted.
 SECONDS_MAX = 45
@@ -77,7 +77,7 @@ def test_each_of_many_faults_is_one_finding_that_names_whom_it_hurts(new_cluster
 
 def test_what_works_has_no_finding_and_its_removal_names_its_tenant(new_cluster, options):
     site = start_site(new_cluster)
-    things = [kind(site, "healthy") for kind in [*KINDS, Busy]]
+    things = [kind(site, "healthy") for kind in [*KINDS, Busy, Rollout]]
     site.start(things)
 
     def has_no_finding():
