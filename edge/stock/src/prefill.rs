@@ -33,8 +33,8 @@ pub enum NoHandover {
 pub fn for_vllm(body: &[u8], shape: Shape, model: &str) -> Option<Vec<u8>> {
     let mut body: Object<'_> = serde_json::from_slice(body).ok()?;
     // Probabilities of the prompt are not in the KV cache, and a trusted router may have arranged a transfer itself.
-    let is_whole =
-        body.is_set("echo") || ["prompt_logprobs", PARAMS].iter().any(|it| body.json(it).is_some());
+    let is_whole = body.is_set("echo")
+        || ["prompt_logprobs", "prompt_logprob_token_ids", PARAMS].iter().any(|it| body.json(it).is_some());
     if is_whole || obstacle(&body, shape).is_some() {
         return None;
     }

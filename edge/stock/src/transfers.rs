@@ -26,7 +26,8 @@ pub struct Transfers {
     /// When it first responded to a handover that it has not counted.
     uncounted_since: Option<Monotonic>,
     is_ignoring: bool,
-    is_failing: bool,
+    /// How many more handovers count as failed. With `NixlPushConnector`, no success is counted that would end it.
+    failures_left: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -39,14 +40,14 @@ pub enum Recomputed {
 
 impl TransferCounters {
     pub fn has_received_since(self, before: Self) -> bool {
-        self.tokens > before.tokens && self.is_failing_since(before) != Some(true)
+        self.tokens > before.tokens && self.failures_since(before).unwrap_or(0) == 0
     }
 
-    /// `None` if no transfer has ended in between.
-    fn is_failing_since(self, before: Self) -> Option<bool> {
+    /// By how many they exceed the successes. `None` if no transfer has ended in between.
+    fn failures_since(self, before: Self) -> Option<u64> {
         let failed = self.failed.saturating_sub(before.failed);
         let completed = self.completed.saturating_sub(before.completed);
-        (failed > 0 || completed > 0).then_some(failed > completed)
+        (failed > 0 || completed > 0).then_some(failed.saturating_sub(completed))
     }
 }
 
@@ -58,7 +59,13 @@ impl Transfers {
             *self = Self { counters, fetched_at: at, ..Self::default() };
             return;
         };
-        self.is_failing = new.is_failing_since(old).unwrap_or(self.is_failing);
+        match new.failures_since(old) {
+            Some(0) => self.failures_left = 0,
+            Some(more) => {
+                self.failures_left = self.failures_left.saturating_add(more).min(more.saturating_mul(2))
+            }
+            None => {}
+        }
         if new.tokens > old.tokens {
             self.fetched_at = at;
             self.uncounted_since = None;
@@ -74,7 +81,8 @@ impl Transfers {
         }
         if self.is_ignoring {
             Err(Recomputed::Ignored)
-        } else if self.is_failing {
+        } else if self.failures_left > 0 {
+            self.failures_left -= 1;
             Err(Recomputed::Failed)
         } else {
             Ok(())
@@ -124,7 +132,8 @@ mod tests {
             ("no metrics", [None; 3], Ok(())),
             ("no connector", [Some([0; 3]); 3], Err(Recomputed::Ignored)),
             ("it fetches again", [first, first, Some([20, 2, 0])], Ok(())),
-            ("transfers fail", [first, failed, Some([30, 1, 1])], Err(Recomputed::Failed)),
+            ("transfers fail", [first, failed, Some([40, 1, 3])], Err(Recomputed::Failed)),
+            ("one fails, and successes are not counted", [first, failed, Some([30, 1, 1])], Ok(())),
             ("they work again", [first, failed, Some([30, 2, 1])], Ok(())),
             ("it has restarted", [first, failed, Some([0; 3])], Ok(())),
         ] {
