@@ -133,6 +133,7 @@ const TABLE: &[Rule] = &[
     rule("Servers/List", NONE, Some(Viewer)),
     // Edges call any voter, voters call the leader.
     rule("Quota/Exchange", &[Role::Edge, Role::ControlPlane], None),
+    rule("Quota/Pay", EDGES, None),
     rule("Responses/Keep", &[Role::Edge, Role::ControlPlane], None),
     // Voters only learn whether it has restarted.
     rule("Responses/Fetch", &[Role::Edge, Role::ControlPlane], None),

@@ -6,6 +6,7 @@
 //! - [`central`]: the central allocator's life, and what it draws from the ledger.
 //! - [`drawn`]: what edges are told of the ledger, for when they are alone.
 //! - [`holders`]: the edges that may be alone with a share.
+//! - [`payments`]: what they have spent, once they are back.
 //! - [`parent`]: asks the leader for the credit that this voter lacks.
 //! - [`specs`]: the limits as operators configured them.
 //!
@@ -17,6 +18,7 @@ mod connections;
 mod drawn;
 mod holders;
 mod parent;
+mod payments;
 mod service;
 mod specs;
 

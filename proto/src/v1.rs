@@ -4016,6 +4016,14 @@ pub struct QuotaGrants {
     #[prost(message, optional, tag = "7")]
     pub drawn: ::core::option::Option<QuotaDrawnPage>,
 }
+/// What an edge has spent while no voter answered.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QuotaPayment {
+    #[prost(message, repeated, tag = "1")]
+    pub debts: ::prost::alloc::vec::Vec<QuotaDrawn>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QuotaPaid {}
 /// Generated client implementations.
 pub mod quota_client {
     #![allow(
@@ -4118,6 +4126,25 @@ pub mod quota_client {
             req.extensions_mut().insert(GrpcMethod::new("rhumb.v1.Quota", "Exchange"));
             self.inner.streaming(req, path, codec).await
         }
+        /// Draws the debts of an edge from the ledger. A repeated call draws them again.
+        pub async fn pay(
+            &mut self,
+            request: impl tonic::IntoRequest<super::QuotaPayment>,
+        ) -> std::result::Result<tonic::Response<super::QuotaPaid>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/rhumb.v1.Quota/Pay");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("rhumb.v1.Quota", "Pay"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -4144,6 +4171,11 @@ pub mod quota_server {
             &self,
             request: tonic::Request<tonic::Streaming<super::QuotaAsks>>,
         ) -> std::result::Result<tonic::Response<Self::ExchangeStream>, tonic::Status>;
+        /// Draws the debts of an edge from the ledger. A repeated call draws them again.
+        async fn pay(
+            &self,
+            request: tonic::Request<super::QuotaPayment>,
+        ) -> std::result::Result<tonic::Response<super::QuotaPaid>, tonic::Status>;
     }
     #[derive(Debug)]
     pub struct QuotaServer<T> {
@@ -4261,6 +4293,49 @@ pub mod quota_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/rhumb.v1.Quota/Pay" => {
+                    #[allow(non_camel_case_types)]
+                    struct PaySvc<T: Quota>(pub Arc<T>);
+                    impl<T: Quota> tonic::server::UnaryService<super::QuotaPayment>
+                    for PaySvc<T> {
+                        type Response = super::QuotaPaid;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::QuotaPayment>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Quota>::pay(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PaySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

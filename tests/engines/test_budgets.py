@@ -207,4 +207,37 @@ def test_an_edge_behind_a_cut_keeps_its_share_over_new_leaders_and_the_loss_of_i
     start_other(second, "us-east")
     eventually("the rest of its share is spent too", lambda: flood(home) + flood(other) >= 0.95 * BUDGET)
     throughout("nothing is spent twice", lambda: flood(home) + flood(other) <= BUDGET, 3)
+    eventually("its debt is paid", lambda: (other.root / "var/lib/rhumb/edge/data/quota-debts").read_text() == "[]")
     eventually("the ledger has it all", lambda: sum(cluster.billed(tenant.name)) == spent.total())
+
+
+@pytest.mark.short
+def test_debts_are_paid_however_little_is_left_and_however_many_they_are(cluster: Cluster) -> None:
+    server = cluster.enter_context(Stage(generate=lambda _: (200, stream({"content": "Hi"}, usage=USAGE))))
+    cluster.until_server(cluster.add(server.address, "--region", "us-east"), state="serving")
+    cluster.run("model", "price", "m", "--input", 10**6, "--output", 10**6)
+    home = cluster.hosts["c1"]
+    debts = home.root / "var/lib/rhumb/edge/data/quota-debts"
+    most, lowered, removed = (cluster.tenant("--budget-per-month", BUDGET) for _ in range(3))
+    spent = Counter()
+
+    def flood(tenant):
+        while not ask(cluster.edge, {"max_tokens": 3, "messages": [{"role": "user", "content": "a"}]}, tenant.key).error:
+            spent[tenant.name] += 10
+        return spent[tenant.name]
+
+    home.kill("edge")
+    cluster.run("tenant", "set", lowered.name, "--budget-per-month", 500)
+    cluster.run("tenant", "set", removed.name, "--no-limit", "budget-per-month")
+    # As after three days alone.
+    today = time.gmtime()
+    names = [most.name, lowered.name, removed.name, *(f"other-{number}" for number in range(2_500))]
+    rest = [today.tm_year * 12 + today.tm_mon - 1, 900 * 10**9, 0]
+    debts.write_text(json.dumps([[{"tenant": name, "subject": "tenant", "limit": "budget-per-month"}, *rest] for name in names]))
+    home.start("edge")
+    eventually("all are paid", lambda: debts.read_text() == "[]")
+    cluster.run("tenant", "set", removed.name, "--budget-per-month", BUDGET)
+    cluster.tenant(name="known-after-that")
+    # The estimate of a last request does not fit.
+    eventually("the rest is spent", lambda: min(flood(most), flood(removed)) >= 70)
+    throughout("nothing is spent twice", lambda: max(flood(most), flood(removed)) <= 100 and flood(lowered) == 0, 2)

@@ -3,12 +3,12 @@
 //! Its allowance is its share of what was [left](crate::drawn). All shares together are no more than that, however long
 //! the edges are alone. A leader behind a cut [reserves](crate::reserve) it. A sixth is there at once, and the rest
 //! comes over 72 hours. What an edge has spent is a debt, which it pays once a voter answers again. Until then the
-//! leader reserves that instead, or other edges could spend it a second time.
+//! leader reserves that instead, or other edges could spend it a second time. It is paid to the ledger, and not from
+//! a bucket, which could not get credit that is reserved.
 
 use crate::contact::Contact;
 use crate::drawn::{self, Drawn, DrawnPage};
 use crate::limit::{LimitId, LimitSpec, Window};
-use crate::local_bucket::LocalBucket;
 use crate::token_bucket::Fraction;
 use crate::{CREDIT_MAX, Credit};
 use std::collections::BTreeMap;
@@ -37,8 +37,6 @@ pub struct Debt {
     pub amount: Credit,
     /// The pace counts from here.
     pub since: UnixMs,
-    /// The part of the amount that the edge's bucket is asking for.
-    pub in_bucket: Credit,
 }
 
 /// Why an allowance has no room for a request.
@@ -71,6 +69,19 @@ impl Allowances {
         Debts::Listed(self.debts.iter().filter_map(row).collect())
     }
 
+    /// The debts to pay next. They stay debts until [`Self::paid`], because the voters may be lost again.
+    pub fn next_payment(&self) -> Vec<(LimitId, Drawn)> {
+        let owed = self.debts.iter().filter(|(_, debt)| debt.amount > 0).take(PAID_AT_ONCE_MAX);
+        owed.map(|(limit, debt)| (limit.clone(), Drawn { window: debt.window, amount: debt.amount }))
+            .collect()
+    }
+
+    pub fn paid(&mut self, payment: &[(LimitId, Drawn)], wall: UnixMs) {
+        for (limit, Drawn { window, amount }) in payment {
+            self.settle(limit, *window, (*amount, 0), wall);
+        }
+    }
+
     pub fn receive(&mut self, DrawnPage { limits, is_first, is_last }: DrawnPage) {
         if is_first {
             self.arriving = Some(BTreeMap::new());
@@ -99,8 +110,7 @@ impl Allowances {
         let window = Window::for_limit(limit.limit, wall).ok_or(NoAllowance::UsedUp)?;
         let left = drawn::left(spec, self.drawn.as_ref().and_then(|drawn| drawn.get(limit)));
         let debt = self.debts.get(limit).filter(|debt| debt.window == window.number);
-        let mut debt =
-            debt.copied().unwrap_or(Debt { window: window.number, amount: 0, since: wall, in_bucket: 0 });
+        let mut debt = debt.copied().unwrap_or(Debt { window: window.number, amount: 0, since: wall });
         if left <= debt.amount.max(0) {
             return Err(NoAllowance::UsedUp);
         }
@@ -120,23 +130,10 @@ impl Allowances {
 
     /// Corrects what a request has taken in this window by what it has used.
     pub fn settle(&mut self, limit: &LimitId, window: u32, (taken, used): (Credit, Credit), wall: UnixMs) {
-        let debt =
-            self.debts.entry(limit.clone()).or_insert(Debt { window, amount: 0, since: wall, in_bucket: 0 });
+        let debt = self.debts.entry(limit.clone()).or_insert(Debt { window, amount: 0, since: wall });
         if debt.window == window {
             debt.amount = debt.amount.saturating_add(used - taken).clamp(-CREDIT_MAX, CREDIT_MAX);
         }
-    }
-}
-
-impl Debt {
-    /// Lets the edge's bucket of the limit ask for it. It stays a debt until that has been granted, because the voters may
-    /// be lost again. Returns whether anything is still owed.
-    pub fn pay_from(&mut self, bucket: &mut LocalBucket) -> bool {
-        let unpaid = (-bucket.level()).min(self.in_bucket).max(0);
-        self.amount -= self.in_bucket - unpaid;
-        bucket.owe(self.amount - unpaid);
-        self.in_bucket = self.amount;
-        self.amount != 0
     }
 }
 
@@ -154,6 +151,8 @@ fn due_at(debt: Debt, allowance: Credit, window: Window) -> UnixMs {
     }
 }
 
+/// One write to the ledger.
+pub const PAID_AT_ONCE_MAX: usize = 1_000;
 /// Some 25 KB in each report of an edge.
 const LISTED_DEBTS_MAX: usize = 200;
 const AT_ONCE: Fraction = Fraction { numerator: 1, denominator: 6 };
@@ -280,43 +279,22 @@ mod tests {
     }
 
     #[test]
-    fn a_debt_is_asked_for_without_a_request_and_counts_until_it_is_granted() {
+    fn a_debt_is_reported_until_it_is_paid_also_if_it_grows_meanwhile() {
         let mut edge = told(0);
         let spent = flood(&mut edge, 500_000, 0);
-        let (spec, now) = (spec(UnixMs(0)), Duration::from_secs(9));
-        let mut contact = Contact::new(Share::default());
-        contact.received(None, now);
-        let mut bucket = LocalBucket::default();
-        let debt = edge.debts.get_mut(&limit(0)).unwrap();
-        assert!(debt.pay_from(&mut bucket) && debt.pay_from(&mut bucket));
-        let ask = bucket.ask(&limit(0), &spec, &contact, now).unwrap();
-        assert_eq!(
-            [ask.need, ask.want, debt.amount],
-            [spent; 3],
-            "beside a busy edge, it gets only its need"
-        );
-        let too_little = Grant { retry_after: Some(Duration::ZERO), ..Grant::new(limit(0), 0) };
-        bucket.granted(&too_little, &spec, now);
-        assert_eq!(bucket.ask(&limit(0), &spec, &contact, now).unwrap().need, spent - spent / 2);
-        bucket.granted(&Grant::new(limit(0), spent), &spec, now);
-        assert!(!debt.pay_from(&mut bucket) && bucket.is_idle());
-    }
-
-    #[test]
-    fn the_leader_learns_the_unpaid_part_of_each_debt() {
-        let mut edge = told(0);
-        let spent = flood(&mut edge, 500_000, 0);
-        let mut bucket = LocalBucket::default();
-        let debt = edge.debts.get_mut(&limit(0)).unwrap();
-        debt.pay_from(&mut bucket);
-        bucket.granted(&Grant::new(limit(0), spent - 7), &spec(UnixMs(0)), Duration::ZERO);
-        assert!(debt.pay_from(&mut bucket) && bucket.level() == -7);
-        let stock = (limit(0), debt.window);
-        let mut unpaid = crate::reserve::Unpaid::default();
-        unpaid.add(&edge.report_debts());
-        unpaid.add(&edge.report_debts());
-        assert_eq!(unpaid.amount(&stock), 14, "of two such edges");
-        (1..=200).for_each(|tenant| edge.settle(&limit(tenant), stock.1, (0, 1), UnixMs(0)));
+        let window = edge.debts[&limit(0)].window;
+        let of_two_edges = |edge: &Allowances| {
+            let mut unpaid = crate::reserve::Unpaid::default();
+            unpaid.add(&edge.report_debts());
+            unpaid.add(&edge.report_debts());
+            unpaid.amount(&(limit(0), window))
+        };
+        let payment = edge.next_payment();
+        assert_eq!(of_two_edges(&edge), 2 * spent.unsigned_abs());
+        edge.settle(&limit(0), window, (0, 7), UnixMs(0));
+        edge.paid(&payment, UnixMs(0));
+        assert_eq!(of_two_edges(&edge), 14);
+        (1..=200).for_each(|tenant| edge.settle(&limit(tenant), window, (0, 1), UnixMs(0)));
         assert_eq!(edge.report_debts(), Debts::TooMany);
     }
 }

@@ -49,9 +49,6 @@ pub struct LocalBucket {
     /// The smallest need for which the allocator had too little credit.
     exhausted_amount: Credit,
     issues_since: Option<Duration>,
-    /// A debt is asked for like the need of a waiting request, since no request may follow it here. This is the part to
-    /// ask for, or 0. It shrinks while the allocator has less.
-    instalment: Credit,
     /// The bucket that the edges of a region share, if they have a store for it.
     shared: Option<Box<SharedBucket>>,
 }
@@ -240,10 +237,9 @@ impl LocalBucket {
         }
     }
 
-    /// Takes over what the edge has spent of its allowance. Below zero, that has paid too much.
-    pub(crate) fn owe(&mut self, amount: Credit) {
-        self.bucket.level = self.bucket.level.saturating_sub(amount);
-        self.instalment = self.instalment.max(amount);
+    /// Takes what the edge has paid too much for its allowance.
+    pub fn refund(&mut self, amount: Credit) {
+        self.bucket.level = self.bucket.level.saturating_add(amount);
     }
 
     /// This limit has rejected a request.
@@ -288,11 +284,6 @@ impl LocalBucket {
             self.late += self.bucket.level.saturating_sub(needs(&self.waiting)).clamp(0, grant.credit.max(0));
         }
         self.asked_at = None;
-        self.instalment = match grant.retry_after {
-            Some(_) => self.instalment - self.instalment / 2,
-            None => self.instalment.saturating_mul(2),
-        };
-        self.instalment = self.instalment.min(-self.bucket.level.min(0));
         self.must_report |= grant.credit > 0;
         self.elsewhere = Some(grant.left.max(0));
         self.exhausted_until = grant.retry_after.map_or(Duration::ZERO, |wait| now + wait);
@@ -356,7 +347,7 @@ impl LocalBucket {
             if missing <= 0 || !(may_ask || has_grown) || self.is_exhausted(missing, now) {
                 return None;
             }
-            ask.need = least_useful(missing, level, spec).max(self.instalment.min(missing));
+            ask.need = least_useful(missing, level, spec);
             // For a daily or monthly limit, no more than that is taken from others ahead of its use.
             let ahead = standing.max(if spec.is_rate() { in_time(AHEAD_WHEN_SHORT) } else { 0 });
             ask.want = needs(&self.waiting).saturating_add(ahead).saturating_sub(level).max(missing);
@@ -380,9 +371,6 @@ impl LocalBucket {
             ask.want = in_time(FILL_TO).min(spec.capacity / 8).max(refill).saturating_sub(level);
             if ask.want <= 0 {
                 return None;
-            }
-            if self.instalment > 0 && level < 0 {
-                ask.need = least_useful(-level, level, spec).max(self.instalment.min(-level));
             }
         } else {
             // Credit in a shared bucket has to be transferred back first.

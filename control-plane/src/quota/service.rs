@@ -7,7 +7,7 @@ use ::quota::reserve::{Silence, SilenceReport};
 use ::quota::{Ask, ClientId, Receipt};
 use identity::{Name, Role};
 use proto::v1;
-use quota_client::{ask_from_wire, report_from_wire};
+use quota_client::{amount_from_wire, ask_from_wire, report_from_wire};
 use std::time::Duration;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -46,6 +46,11 @@ impl v1::quota_server::Quota for Quota {
             }
         });
         Ok(Response::new(messages))
+    }
+
+    async fn pay(&self, request: Request<v1::QuotaPayment>) -> Result<Response<v1::QuotaPaid>, Status> {
+        self.draw_debts(request.get_ref().debts.iter().filter_map(amount_from_wire).collect()).await?;
+        Ok(Response::new(v1::QuotaPaid {}))
     }
 }
 

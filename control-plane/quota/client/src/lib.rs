@@ -4,21 +4,23 @@
 //! sides notice within a second or so that the other is gone. While there is no credit, [`voters`] finds out whether a
 //! leader is possible.
 
+mod payments;
 pub mod voters;
 mod wire;
 
-pub use wire::{ask_from_wire, drawn_to_wire, message_to_wire, report_from_wire};
+pub use wire::{amount_from_wire, ask_from_wire, drawn_to_wire, message_to_wire, report_from_wire};
 
 use crate::voters::watch_voters;
 use client::WarmChannel;
 use client::addresses::{Tour, VoterAddress, random};
 use client::dial::Dialer;
 use client::voter_list::VoterList;
+use parking_lot::Mutex;
 use proto::v1;
 use proto::v1::quota_client::QuotaClient;
-use quota::drawn::DrawnPage;
+use quota::drawn::{Drawn, DrawnPage};
 use quota::reserve::SilenceReport;
-use quota::{Ask, Message, Report, Share};
+use quota::{Ask, LimitId, Message, Report, Share};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -46,6 +48,12 @@ pub trait AllocatorClient: Sync {
     fn granted(&self, message: Message, share: Option<Share>);
     /// A message had news of what was drawn from days and months. Only edges get those.
     fn drawn(&self, _page: DrawnPage) {}
+    /// For an edge that a voter answers: debts to pay now.
+    fn next_payment(&self) -> Vec<(LimitId, Drawn)> {
+        Vec::new()
+    }
+    /// The ledger has them.
+    fn paid(&self, _payment: &[(LimitId, Drawn)]) {}
     /// For a voter: the edges that it does not hear.
     fn silence(&self) -> SilenceReport {
         SilenceReport::default()
@@ -68,10 +76,12 @@ pub async fn keep_asking(
     stop: CancellationToken,
 ) {
     let voters = voters.into();
+    let current = Mutex::new(None);
     let asking = async {
         let mut tour = Tour::new(voters.clone());
         let mut short_stays = 0;
         while let Some(voter) = tour.voter() {
+            *current.lock() = Some(voter.clone());
             let began = Instant::now();
             let nearest = voters.now().first().filter(|_| !tour.is_at_nearest()).cloned();
             // The nearest voter may be listed with two addresses.
@@ -80,6 +90,7 @@ pub async fn keep_asking(
                 status = exchange(&dialer, &voter, is_home, &client) => (voter, status),
                 (nearest, stream) = until_accepted(&dialer, nearest, RETURN.delay(short_stays)) => {
                     client.lost();
+                    *current.lock() = Some(nearest.clone());
                     let returned = Instant::now();
                     let status = exchange_on(stream, &client).await;
                     // A voter that accepts edges and drops them must not keep them away from the others.
@@ -104,7 +115,7 @@ pub async fn keep_asking(
             }
         }
     };
-    let running = async { tokio::join!(asking, watching) };
+    let running = async { tokio::join!(asking, watching, payments::keep_paying(&dialer, &current, &client)) };
     stop.run_until_cancelled(running).await;
 }
 

@@ -39,26 +39,27 @@ pub fn message_to_wire(message: &Message, number: u64, share: Option<Share>) -> 
     }
 }
 
+pub(super) fn amount_to_wire((limit, drawn): &(LimitId, Drawn)) -> v1::QuotaDrawn {
+    v1::QuotaDrawn { limit: Some(limit.into()), window: drawn.window, amount: unsigned(drawn.amount) }
+}
+
+/// `None` if the message is invalid.
+pub fn amount_from_wire(wire: &v1::QuotaDrawn) -> Option<(LimitId, Drawn)> {
+    let amount = Credit::try_from(wire.amount).unwrap_or(Credit::MAX).min(quota::CREDIT_MAX);
+    Some((LimitId::try_from(wire.limit.as_ref()?).ok()?, Drawn { window: wire.window, amount }))
+}
+
 pub fn drawn_to_wire(page: &DrawnPage) -> v1::QuotaDrawnPage {
-    let entry = |(limit, drawn): &(LimitId, Drawn)| v1::QuotaDrawn {
-        limit: Some(limit.into()),
-        window: drawn.window,
-        amount: unsigned(drawn.amount),
-    };
     v1::QuotaDrawnPage {
-        limits: page.limits.iter().map(entry).collect(),
+        limits: page.limits.iter().map(amount_to_wire).collect(),
         is_first: page.is_first,
         is_last: page.is_last,
     }
 }
 
 pub(super) fn drawn_from_wire(wire: &v1::QuotaDrawnPage) -> DrawnPage {
-    let entry = |entry: &v1::QuotaDrawn| {
-        let amount = Credit::try_from(entry.amount).unwrap_or(Credit::MAX).min(quota::CREDIT_MAX);
-        Some((LimitId::try_from(entry.limit.as_ref()?).ok()?, Drawn { window: entry.window, amount }))
-    };
     DrawnPage {
-        limits: wire.limits.iter().filter_map(entry).collect(),
+        limits: wire.limits.iter().filter_map(amount_from_wire).collect(),
         is_first: wire.is_first,
         is_last: wire.is_last,
     }

@@ -1,5 +1,5 @@
-//! Keeps this edge's [`Allowances`] on its disk, lets requests spend them while no voter answers, and pays the debts
-//! afterwards.
+//! Keeps this edge's [`Allowances`] on its disk, lets requests spend them while no voter answers, and closes the
+//! debts once they are paid.
 
 use super::Quotas;
 use super::charge::{Charge, Used};
@@ -53,8 +53,7 @@ impl SavedAllowances {
     pub(super) fn open(directory: &Path) -> Self {
         let [drawn, debts] = [DRAWN, DEBTS].map(|name| SavedFile::new(directory.join(name)));
         let to_drawn = |(limit, window, amount): DrawnRow| (limit, Drawn { window, amount });
-        let to_debt =
-            |(limit, window, amount, since): DebtRow| (limit, Debt { window, amount, since, in_bucket: 0 });
+        let to_debt = |(limit, window, amount, since): DebtRow| (limit, Debt { window, amount, since });
         let owed = debts.load();
         let is_damaged = owed.is_none() && debts.path.exists();
         let mut state = Allowances::new(
@@ -77,6 +76,15 @@ impl SavedAllowances {
         self.debts.is_outdated.fetch_or(is_first, Relaxed);
     }
 
+    pub(super) fn next_payment(&self) -> Vec<(LimitId, Drawn)> {
+        self.state.lock().next_payment()
+    }
+
+    pub(super) fn paid(&self, payment: &[(LimitId, Drawn)], now: UnixMs) {
+        self.state.lock().paid(payment, now);
+        self.debts.is_outdated.store(true, Relaxed);
+    }
+
     /// Blocks.
     fn save(&self, now: UnixMs) {
         self.debts.save(|| {
@@ -97,13 +105,13 @@ impl SavedAllowances {
 }
 
 impl Quotas {
-    /// Saves changes and pays debts, until `stop`.
+    /// Saves changes and closes paid debts, until `stop`.
     pub(crate) async fn keep_allowances(&self, tenants: &TenantTable, clock: Clock, stop: CancellationToken) {
         let mut pause = PAUSE_MIN;
         while !stop.is_cancelled() {
             stop.run_until_cancelled(tokio::time::sleep(pause)).await;
             if tenants.is_loaded() && self.contact().is_connected(clock.uptime()) {
-                self.pay_debts(tenants, clock.wall());
+                self.close_paid_debts(tenants, clock.wall());
             }
             let began = Instant::now();
             let allowances = self.allowances.clone();
@@ -123,14 +131,13 @@ impl Quotas {
         self.allowances.state.lock().report_debts()
     }
 
-    fn pay_debts(&self, tenants: &TenantTable, now: UnixMs) {
-        let debts = &mut self.allowances.state.lock().debts;
-        let before = debts.len();
-        let mut has_paid = false;
-        debts.retain(|id, debt| {
-            let spec = tenants.limit_spec(id, now);
+    /// A request may end after its reservation was paid. What it has not used goes to the bucket.
+    fn close_paid_debts(&self, tenants: &TenantTable, now: UnixMs) {
+        for (id, debt) in self.allowances.state.lock().debts.extract_if(.., |_, debt| debt.amount <= 0) {
+            self.allowances.debts.is_outdated.store(true, Relaxed);
+            let spec = tenants.limit_spec(&id, now).filter(|_| debt.amount < 0);
             let Some(spec) = spec.filter(|spec| spec.kind == Kind::Period { window: debt.window }) else {
-                return false;
+                continue;
             };
             let entry = tenants.entry(&id.tenant);
             self.begin_use(&id.tenant, &entry);
@@ -139,12 +146,8 @@ impl Quotas {
             let bucket = buckets.entry((id.subject.clone(), id.limit)).or_insert_with(new);
             bucket.local.follow(&bucket.spec, &spec);
             bucket.spec = spec;
-            let owed = debt.amount;
-            let is_owed = debt.pay_from(&mut bucket.local);
-            has_paid |= debt.amount != owed;
-            is_owed
-        });
-        self.allowances.debts.is_outdated.fetch_or(has_paid || debts.len() < before, Relaxed);
+            bucket.local.refund(-debt.amount);
+        }
     }
 }
 

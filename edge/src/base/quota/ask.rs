@@ -3,8 +3,8 @@
 use super::Quotas;
 use crate::base::clock::Clock;
 use crate::base::metrics::Metrics;
-use ::quota::drawn::DrawnPage;
-use ::quota::{Ask, Message, Share};
+use ::quota::drawn::{Drawn, DrawnPage};
+use ::quota::{Ask, LimitId, Message, Share};
 use quota_client::AllocatorClient;
 use std::sync::Arc;
 use std::time::Instant;
@@ -69,6 +69,18 @@ impl AllocatorClient for EdgeClient {
 
     fn drawn(&self, page: DrawnPage) {
         self.quotas.allowances.receive(page);
+    }
+
+    fn next_payment(&self) -> Vec<(LimitId, Drawn)> {
+        if self.quotas.contact().is_connected(self.clock.uptime()) {
+            self.quotas.allowances.next_payment()
+        } else {
+            Vec::new()
+        }
+    }
+
+    fn paid(&self, payment: &[(LimitId, Drawn)]) {
+        self.quotas.allowances.paid(payment, self.clock.wall());
     }
 
     fn lost(&self) {
