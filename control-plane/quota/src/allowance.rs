@@ -166,7 +166,7 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 mod tests {
     use super::*;
     use crate::drawn::{DrawnCursor, DrawnList};
-    use crate::{Grant, Share, Subject};
+    use crate::{Share, Subject};
     use types::Money;
     use types::intent::{Limit, Limits};
 

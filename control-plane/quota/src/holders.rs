@@ -86,10 +86,10 @@ impl Holders {
                 holder.silent_since.map(|since| Duration::from_millis(self.wall.0.saturating_sub(since.0)));
             match (longest, shares.silent_for(edge, now)) {
                 (Some(longest), None) => {
-                    silence = silence.and(Silence { millionths: holder.millionths, longest })
+                    silence = silence.and(Silence { millionths: holder.millionths, longest });
                 }
                 (Some(longest), Some(away)) if away > WITHHELD_AFTER => {
-                    silence.longest = longest.max(silence.longest)
+                    silence.longest = longest.max(silence.longest);
                 }
                 (None, Some(away)) if away > MOVED_AFTER => moved = moved.saturating_add(holder.millionths),
                 (Some(_) | None, _) => {}

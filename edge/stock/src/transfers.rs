@@ -62,7 +62,7 @@ impl Transfers {
         match new.failures_since(old) {
             Some(0) => self.failures_left = 0,
             Some(more) => {
-                self.failures_left = self.failures_left.saturating_add(more).min(more.saturating_mul(2))
+                self.failures_left = self.failures_left.saturating_add(more).min(more.saturating_mul(2));
             }
             None => {}
         }

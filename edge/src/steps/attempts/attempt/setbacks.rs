@@ -125,7 +125,7 @@ impl<'a> Attempt<'a> {
         match fate {
             Ok(()) => self.report(Service::PrefillHandsOver, Tries::GOOD, ""),
             Err(why) => {
-                self.report(Service::PrefillHandsOver, Tries::BAD, &format!("{} {why}", self.lease.node))
+                self.report(Service::PrefillHandsOver, Tries::BAD, &format!("{} {why}", self.lease.node));
             }
         }
     }
