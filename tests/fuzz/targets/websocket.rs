@@ -6,6 +6,8 @@ use inbox::{Broken, Inbox, Message, Received};
 use libfuzzer_sys::fuzz_target;
 use tungstenite::protocol::Role;
 
+#[path = "../../../lib/websocket/src/fragments.rs"]
+mod fragments;
 #[allow(dead_code, reason = "the rest is for the connection around it")]
 #[path = "../../../lib/websocket/src/inbox.rs"]
 mod inbox;
