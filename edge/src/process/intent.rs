@@ -95,6 +95,12 @@ impl Followers {
         stop: &CancellationToken,
         tasks: &TaskTracker,
     ) {
+        // An edge stays with the voter that answers first, so a drill might kill one that no edge follows.
+        let voters = if sabotage::is_off("static-stability") {
+            VoterList::from(Vec::from_iter(voters.now().first().cloned()))
+        } else {
+            voters.clone()
+        };
         for follower in [self.routing, self.tenants] {
             tasks.spawn(follower.run(dialer.clone(), voters.clone(), stop.clone()));
         }
