@@ -232,7 +232,8 @@ def test_revisions_guard_changes(sandbox: Sandbox) -> None:
     for method, body in [("PUT", {}), ("DELETE", None)]:
         api.fails(412, "stale_revision", method, "/drains/ap-south", body, if_match='"1"')
     api.ok("DELETE", "/drains/ap-south", if_match=etag)
-    assert api.all("/resources?limit=7") == api.all("/resources?limit=1000")
+    # Edges write the progress of erasures meanwhile, so two listings may be of different states.
+    eventually("small pages list the same as a large one", lambda: api.all("/resources?limit=7") == api.all("/resources?limit=1000"))
 
 
 @pytest.mark.short

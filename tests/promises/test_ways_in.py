@@ -207,6 +207,10 @@ class Run:
 
         concurrently(lambda each: judge_apart(*each), [each for each in apart if each[1].needs_owner], 16)
         concurrently(lambda pair: use(*pair), plain.items(), 16)
+        # A job that is still cancelling may send a line, and that would be billed.
+        for way, trial in plain.items():
+            if way.name.endswith("/cancel"):
+                trial.caller.ended_job(trial.prepared)
         self.let_jobs_run()
         concurrently(lambda pair: assert_works(*pair), plain.items(), 16)
         concurrently(lambda each: judge_apart(*each), [each for each in apart if not each[1].needs_owner], 16)
