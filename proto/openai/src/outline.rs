@@ -82,7 +82,7 @@ impl Outline {
         Self::scan(body, Strings::Unchecked)
     }
 
-    pub(crate) fn scan(body: &[u8], strings: Strings) -> Self {
+    pub fn scan(body: &[u8], strings: Strings) -> Self {
         let mut reader = Reader { body, ..Reader::default() };
         reader.outline.fields.reserve(FIELDS_USUAL);
         let flaw = scan::walk(body, strings, |depth, token| reader.read(depth, token)).err();

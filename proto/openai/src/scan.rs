@@ -25,7 +25,8 @@ pub enum Flaw {
 }
 
 /// The range of a string includes its quotes.
-pub(crate) enum Token {
+#[derive(Debug)]
+pub enum Token {
     Name(Range<usize>),
     Text(Range<usize>),
     /// A number, `true`, `false` or `null`.
@@ -34,8 +35,8 @@ pub(crate) enum Token {
     Close(usize),
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Strings {
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Strings {
     Unchecked,
     /// They are known to be valid, so only their ends have to be found.
     Checked,
@@ -57,7 +58,7 @@ pub fn check(json: &[u8]) -> Result<(), Flaw> {
 }
 
 /// Calls `found` with each token and its depth, up to the first flaw. A bracket has the depth of its content.
-pub(crate) fn walk(json: &[u8], strings: Strings, mut found: impl FnMut(usize, Token)) -> Result<(), Flaw> {
+pub fn walk(json: &[u8], strings: Strings, mut found: impl FnMut(usize, Token)) -> Result<(), Flaw> {
     let mut scanner = Scanner::new(json, strings);
     // The lowest bit is that of the innermost bracket, and is set for an object.
     let (mut objects, mut depth) = (0_u128, 0);

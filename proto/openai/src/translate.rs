@@ -15,7 +15,7 @@ pub(crate) mod conversation;
 pub(crate) mod functions;
 pub(crate) mod lists;
 pub(crate) mod message;
-pub(crate) mod names;
+pub mod names;
 pub(crate) mod reader;
 pub(crate) mod text;
 
@@ -121,6 +121,15 @@ impl Translation {
     /// An error about the chat, with the names that the client used. `None` if it names no field that differs.
     pub fn renamed(&self, error: &ErrorObject) -> Option<ErrorObject> {
         self.names.renamed(error)
+    }
+
+    pub fn names(&self) -> &FieldNames {
+        &self.names
+    }
+
+    /// Leaves later errors as they are, because they have the client's names already.
+    pub fn stop_renaming(&mut self) {
+        self.names = FieldNames::default();
     }
 
     /// The output of a complete response, for later requests. Returns it once.
