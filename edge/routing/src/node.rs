@@ -263,6 +263,11 @@ impl NodeHealth {
         !self.is_down() && !self.hangs() && !self.proof.is_failing()
     }
 
+    /// Whether it works, and reports requests of other edges or clients.
+    pub fn serves_others(&self, version: ModelVersion, now: Monotonic) -> bool {
+        self.may_work() && self.load(version, now).outstanding > self.in_flight.into()
+    }
+
     /// Whether the request at this place is known to wait in the engine's queue.
     pub fn has_queued(&self, place: Place) -> bool {
         self.queue.has(place)
