@@ -130,7 +130,7 @@ enum Command {
     /// Empty the response cache of a tenant
     #[command(subcommand)]
     Cache(commands::cache::Cache),
-    /// Check prompts and responses with patterns and models
+    /// Check and mask prompts and responses, with rules and models
     #[command(subcommand)]
     Guard(commands::guard::Guard),
     /// Register models and their versions, and set prices

@@ -10,7 +10,7 @@ use state::State;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use types::ClusterVersion;
-use types::intent::{Change, EdgeRequirement, Fault, Kind, Operation, Reason};
+use types::intent::{Change, EdgeRequirement, Fault, Kind, Operation, Reason, ResourceId};
 use types::roll_up::EdgeId;
 
 pub(crate) async fn fault(cluster: &Cluster, changes: &[Change]) -> Option<Fault> {
@@ -36,7 +36,14 @@ pub(crate) async fn fault(cluster: &Cluster, changes: &[Change]) -> Option<Fault
 /// What edges must know before the change is written.
 fn new_check(state: &State, change: &Change) -> Option<EdgeRequirement> {
     let Operation::Put(new) = &change.operation else { return None };
-    new.new_edge_requirement(state.get(&new.id()).map(|before| &before.resource))
+    let before = state.get(&new.id()).map(|before| &before.resource);
+    // Whoever begins to name a guard needs all that the guard needs.
+    let added = new.guards().iter().filter(|name| before.is_none_or(|it| !it.guards().contains(name)));
+    let of_guards = added.filter_map(|name| {
+        let need = state.get(&ResourceId::Guard(name.clone()))?.resource.new_edge_requirement(None)?;
+        Some(EdgeRequirement { field: "guards", ..need })
+    });
+    of_guards.chain(new.new_edge_requirement(before)).max_by_key(|need| need.version)
 }
 
 /// Each voter knows only its own subscribers. One that does not respond must not stop the write.

@@ -15,7 +15,7 @@ use crate::base::outcome::Ended;
 use crate::base::refusal::stop::Stop;
 use crate::features::batches::calls::responses;
 use crate::features::cache::lookup::Looked;
-use crate::features::{cache, guards, rollouts};
+use crate::features::{cache, rollouts};
 use crate::steps::admit;
 use crate::steps::authorize::{Authorized, Credential};
 use crate::steps::deliver::deliver;
@@ -46,9 +46,10 @@ impl Edge {
         record: &mut Record<'_>,
     ) -> Result<(), Stop> {
         let asked = read::inference(self, caller, request, recipient, record).await?;
-        let Some((parameters, mut inference)) = asked else { return Ok(()) };
+        let Some((parameters, mut inference, mut guarded)) = asked else { return Ok(()) };
         if let Some(job) = inference.job.take() {
-            Box::pin(responses::admit(self, caller, &job, parameters, inference)).await?;
+            Box::pin(responses::admit(self, caller, &job, parameters, guarded)).await?;
+            drop(inference);
             return Box::pin(responses::create(self, caller, job, &mut request.held, recipient, record))
                 .await;
         }
@@ -59,7 +60,9 @@ impl Edge {
         let Looked::Miss(mut miss) = looked else { return Ok(()) };
         chosen.admit(self, recipient, caller, record).await?;
         let admitted = &mut chosen.admitted;
-        let mut guarded = guards::screen::begin(self, caller, admitted, &inference).await?;
+        if let Some(guarded) = &mut guarded {
+            Box::pin(guarded.begin(admitted)).await?;
+        }
         rollouts::shadow::send(self, admitted, &inference, guarded.as_deref_mut());
         deliver(self, caller, (admitted, &mut inference), guarded, &mut miss, recipient, record).await?;
         miss.store(admitted, recipient, record).await

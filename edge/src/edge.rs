@@ -24,7 +24,8 @@ use crate::base::usage_log::Recorder;
 use crate::base::waking::Wakes;
 use crate::features::batches::stores::Stores;
 use crate::features::cache::memory::ResponseCache;
-use crate::features::guards::table::Verdicts;
+use crate::features::guards::memory::GuardMemory;
+use crate::features::guards::queues::GuardQueues;
 use crate::features::issuers::Issuers;
 use crate::features::own_usage::ledger::Ledger;
 use crate::steps::request::wrong_keys::WrongKeys;
@@ -82,7 +83,8 @@ pub(crate) struct Edge {
     pub(crate) shadow_room: Arc<Semaphore>,
     /// The same for texts that guards score in the background.
     pub(crate) scoring_room: Arc<Semaphore>,
-    pub(crate) verdicts: Verdicts,
+    pub(crate) guard_memory: GuardMemory,
+    pub(crate) guard_queues: GuardQueues,
     pub(crate) cache: ResponseCache,
     pub(crate) stores: Stores,
     pub(crate) resume_buffer: Arc<ResumeBuffer>,
@@ -150,7 +152,8 @@ impl Edge {
             tally: Mutex::default(),
             shadow_room: Arc::new(Semaphore::new(SHADOW_KIB_MAX)),
             scoring_room: Arc::new(Semaphore::new(SCORING_KIB_MAX)),
-            verdicts: Verdicts::default(),
+            guard_memory: GuardMemory::default(),
+            guard_queues: GuardQueues::default(),
             cache: ResponseCache::new(config.cache_bytes, &metrics),
             stores: Stores::new(config, &identity.current().name().cluster, metrics.clone()),
             resume_buffer: ResumeBuffer::new(RESUME_BYTES_MAX),

@@ -337,9 +337,9 @@ fields_of_edge! {
         region, dialer, clock, upstreams, workers, slow_first_token, keep_alive, cors_origins, watch_changed,
         node_changed, leaving, drain, is_cutting_off, is_revoked, shadow_room, scoring_room,
         // These hold something of a request only while it runs.
-        held, wakes, resume_buffer,
+        held, wakes, resume_buffer, guard_queues,
         // Counts, hashes and what was measured of servers. They have no tenant's text, and an edge learns them again.
-        wrong_keys, estimates, refusals, health, servers, budgets, quarantine, flows, tally, verdicts, limits_met,
+        wrong_keys, estimates, refusals, health, servers, budgets, quarantine, flows, tally, guard_memory, limits_met,
         metrics, traces, in_demand, unreachable,
     }
 }

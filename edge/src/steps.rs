@@ -18,6 +18,7 @@ pub(crate) mod losses;
 pub(crate) mod recipient;
 pub(crate) mod relay;
 pub(crate) mod response;
+pub(crate) mod wait_for_guards;
 
 // Settling limits, usage and metrics when it ends.
 pub(crate) mod record;

@@ -316,7 +316,7 @@ pub struct IssuerRule {
     #[prost(message, optional, tag = "4")]
     pub subject_limits: ::core::option::Option<Limits>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Guard {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
@@ -347,6 +347,25 @@ pub struct Guard {
     pub wait: bool,
     #[prost(bool, tag = "14")]
     pub allow_unreadable: bool,
+    /// Cluster version 25 or later, like the fields below.
+    #[prost(message, repeated, tag = "15")]
+    pub rules: ::prost::alloc::vec::Vec<GuardRule>,
+    #[prost(string, repeated, tag = "16")]
+    pub allow_unreadable_kinds: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "17")]
+    pub canary: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GuardRule {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "2")]
+    pub pattern: ::core::option::Option<::prost::alloc::string::String>,
+    /// Absent: block.
+    #[prost(string, optional, tag = "3")]
+    pub action: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "4")]
+    pub roles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Key {

@@ -4,12 +4,14 @@ use crate::commands::change::{self, Confirmed};
 use crate::commands::status::render::cell;
 use crate::commands::{ClusterOptions, names};
 use clap::{Args, Subcommand};
-use operator::guard::{self, GuardChange, Row};
+use operator::guard::{self, GuardChange, Row, RuleChange};
 use std::fmt::Display;
 use terminal::stdout;
 use terminal::table::table;
-use types::intent::{self, GuardMode, OnFailure, ResourceId, Speaks, Threshold};
-use types::{GuardName, ModelName};
+use types::intent::{
+    self, GuardMode, GuardRule, OnFailure, ResourceId, RuleAction, Speaks, Threshold, UnreadableKind,
+};
+use types::{GuardName, GuardRuleName, ModelName};
 
 #[derive(Debug, Subcommand)]
 pub enum Guard {
@@ -54,6 +56,22 @@ pub struct Set {
 
 #[derive(Debug, Args)]
 struct GuardOptions {
+    /// Replace the matches of a rule by placeholders. Can be repeated, and keeps the other rules
+    ///
+    /// A rule is NAME[:ROLES][=REGEX]. Without a regular expression, it names a rule of this guard, a ready rule such as
+    /// card or email, or a group of those: secrets or personal-data. ROLES are system, user, assistant and tool,
+    /// separated by commas, or all.
+    #[arg(long, value_name = "RULE", value_parser = |text: &str| rule(text, RuleAction::Mask))]
+    mask: Vec<RuleChange>,
+    /// The same for a rule that rejects a request, or ends a response
+    #[arg(long, value_name = "RULE", value_parser = |text: &str| rule(text, RuleAction::Block))]
+    block: Vec<RuleChange>,
+    /// The same for a rule whose matches pass, and are counted
+    #[arg(long, value_name = "RULE", value_parser = |text: &str| rule(text, RuleAction::Count))]
+    count: Vec<RuleChange>,
+    /// Remove a rule. Can be repeated
+    #[arg(long, value_name = "NAME")]
+    remove_rule: Vec<GuardRuleName>,
     /// A regular expression in Rust's syntax; text with a match is flagged. Can be repeated, and replaces all patterns
     #[arg(long, value_name = "REGEX", allow_hyphen_values = true)]
     pattern: Vec<String>,
@@ -66,7 +84,7 @@ struct GuardOptions {
     /// How the model is asked: classify, moderations, llama-guard or qwen3guard [default: classify]
     #[arg(long, value_name = "API")]
     speaks: Option<Speaks>,
-    /// What happens to a request that is flagged: block, score (only count it) or off [default: block]
+    /// What happens to a request that is flagged: block (or mask, as its rule says), score (only count it) or off [default: block]
     #[arg(long, value_name = "MODE")]
     input: Option<GuardMode>,
     /// The same for a response [default: block]
@@ -94,9 +112,20 @@ struct GuardOptions {
     /// Whether no engine gets a request before the verdict; otherwise only its response is held [default: false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     wait: Option<bool>,
-    /// Whether images, audio and token ids pass unchecked; otherwise such requests are rejected [default: false]
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    allow_unreadable: Option<bool>,
+    /// What passes unchecked instead of being rejected: true for all, false, or some of images, audio, video, files,
+    /// token-ids and logprobs, separated by commas [default: false]
+    #[arg(long, value_name = "KINDS", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(value_parser = unreadable)]
+    allow_unreadable: Option<Unreadable>,
+    /// A text that the model must flag, or the guard fails; or default, for one of Rhumb's that only causes a warning
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    canary: Option<String>,
+}
+
+#[derive(Debug, Clone)]
+struct Unreadable {
+    is_all: bool,
+    kinds: Vec<UnreadableKind>,
 }
 
 /// `None` for `default`.
@@ -142,6 +171,8 @@ impl Set {
 impl From<GuardOptions> for GuardChange {
     fn from(options: GuardOptions) -> Self {
         Self {
+            rules: [options.block, options.mask, options.count].concat(),
+            removed_rules: options.remove_rule,
             patterns: (options.no_patterns || !options.pattern.is_empty()).then_some(options.pattern),
             model: options.model.map(|model| Some(model).filter(|it| it.as_str() != "none")),
             speaks: options.speaks,
@@ -154,9 +185,28 @@ impl From<GuardOptions> for GuardChange {
             timeout_ms: options.timeout_ms.map(|it| it.0),
             piece_bytes: options.piece_bytes.map(|it| it.0),
             wait: options.wait,
-            allow_unreadable: options.allow_unreadable,
+            allow_unreadable: options.allow_unreadable.as_ref().map(|it| it.is_all),
+            allow_unreadable_kinds: options.allow_unreadable.map(|it| it.kinds),
+            canary: options.canary.map(|text| (text != "default").then_some(text)),
         }
     }
+}
+
+fn rule(text: &str, action: RuleAction) -> anyhow::Result<RuleChange> {
+    let (head, pattern) = text.split_once('=').map_or((text, None), |(head, it)| (head, Some(it.to_owned())));
+    let (name, roles) = match head.split_once(':') {
+        None => (head, None),
+        Some((name, "all")) => (name, Some(Vec::new())),
+        Some((name, roles)) => (name, Some(roles.split(',').map(str::parse).collect::<Result<_, _>>()?)),
+    };
+    Ok(RuleChange { name: name.parse()?, action, pattern, roles })
+}
+
+fn unreadable(text: &str) -> anyhow::Result<Unreadable> {
+    if let Ok(is_all) = text.parse() {
+        return Ok(Unreadable { is_all, kinds: Vec::new() });
+    }
+    Ok(Unreadable { is_all: false, kinds: text.split(',').map(str::parse).collect::<Result<_, _>>()? })
 }
 
 fn threshold(text: &str) -> anyhow::Result<OrDefault<Threshold>> {
@@ -174,7 +224,7 @@ fn number(text: &str) -> Result<OrDefault<u32>, &'static str> {
 }
 
 fn render_list(rows: &[Row]) -> String {
-    let head = ["GUARD", "INPUT", "OUTPUT", "PATTERNS", "MODEL", "TENANTS", "REGIONS"];
+    let head = ["GUARD", "INPUT", "OUTPUT", "PATTERNS", "MODEL", "TENANTS", "REGIONS", "RULES"];
     let cells = |Row { guard, tenants, regions, .. }: &Row| {
         [
             guard.name.to_string(),
@@ -184,6 +234,7 @@ fn render_list(rows: &[Row]) -> String {
             cell(guard.model.as_ref(), ""),
             tenants.len().to_string(),
             names::render("none", Some(regions)),
+            guard.rules.len().to_string(),
         ]
     };
     table(head, rows.iter().map(cells))
@@ -194,14 +245,21 @@ fn render(Row { guard, tenants, regions, revision }: &Row) -> String {
         0 => String::new(),
         more => format!(" and {more} more; `--json` lists all"),
     };
+    let unreadable = match &guard.allow_unreadable_kinds[..] {
+        _ if guard.allow_unreadable => "passes".to_owned(),
+        [] => "is rejected".to_owned(),
+        kinds => {
+            format!("is rejected, except {}", Vec::from_iter(kinds.iter().map(|it| it.as_str())).join(", "))
+        }
+    };
     [
         line("guard", &guard.name),
         line("input", guard.input),
         line("output", guard.output),
-        // A pattern may contain a line break, or an escape sequence for the terminal.
-        guard.patterns.iter().map(|it| line("pattern", it.replace(char::is_control, "\u{fffd}"))).collect(),
+        guard.rules.iter().map(render_rule).collect(),
+        guard.patterns.iter().map(|it| line("pattern", printable(it))).collect(),
         guard.model.as_ref().map_or(line("model", "none"), |model| render_model(guard, model)),
-        line("unreadable input", if guard.allow_unreadable { "passes" } else { "is rejected" }),
+        line("unreadable input", unreadable),
         line("tenants", names::render("none", tenants.chunks(TENANTS_SHOWN_MAX).next()) + &more),
         line("regions", names::render("none", Some(regions))),
         line("revision", revision),
@@ -220,8 +278,20 @@ fn render_model(guard: &intent::Guard, model: &ModelName) -> String {
         line("timeout", format!("{} ms", guard.timeout().as_millis())),
         line("text per call", format!("{} bytes", guard.piece_bytes())),
         line("engines wait", if guard.wait { "yes" } else { "no" }),
+        line("canary", printable(guard.canary.as_deref().unwrap_or("default"))),
     ]
     .concat()
+}
+
+fn render_rule(GuardRule { name, pattern, action, roles }: &GuardRule) -> String {
+    let pattern = pattern.as_deref().map(|it| format!(": {}", printable(it))).unwrap_or_default();
+    let roles = Vec::from_iter(roles.iter().map(|role| role.as_str()));
+    line("rule", format!("{action} {name}, in {}{pattern}", names::render("all roles", Some(&roles))))
+}
+
+/// A text may contain a line break, or an escape sequence for the terminal.
+fn printable(text: &str) -> String {
+    text.replace(char::is_control, "\u{fffd}")
 }
 
 fn line(name: &str, value: impl Display) -> String {
@@ -253,7 +323,21 @@ mod tests {
                 ..none
             }
         );
-        for bad in ["--threshold 0", "--threshold 80", "--threshold nan", "--timeout-ms 2s", "--input on"] {
+        let rule = change("--mask pin:user,tool=a:b=c").unwrap().rules.remove(0);
+        assert_eq!(
+            (rule.name.as_str(), rule.roles.unwrap().len(), &*rule.pattern.unwrap()),
+            ("pin", 2, "a:b=c")
+        );
+        for bad in [
+            "--mask card:robot",
+            "--block =a",
+            "--allow-unreadable=photos",
+            "--threshold 0",
+            "--threshold 80",
+            "--threshold nan",
+            "--timeout-ms 2s",
+            "--input on",
+        ] {
             assert!(change(bad).is_err(), "{bad}");
         }
     }

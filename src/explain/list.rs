@@ -8,8 +8,10 @@ use std::time::Duration;
 use terminal::options::Output;
 use terminal::table::table;
 use terminal::{duration, say};
-use types::admin::request::{Filter, Only, RequestTrace};
-use types::{GuardName, IssuerName, KeyId, ModelName, Network, NodeKey, RegionName, TenantName};
+use types::admin::request::{Event, Filter, Only, RequestTrace};
+use types::{
+    GuardName, GuardRuleName, IssuerName, KeyId, ModelName, Network, NodeKey, RegionName, TenantName,
+};
 
 #[derive(Debug, Args)]
 pub struct List {
@@ -37,9 +39,12 @@ pub struct List {
     /// Only those that began at least this long ago
     #[arg(long, value_name = "TIME", value_parser = duration::parse_some)]
     until: Option<Duration>,
-    /// Only those that this guard has blocked, flagged or failed to check
+    /// Only those that this guard has blocked, masked, flagged or failed to check
     #[arg(long, value_name = "NAME")]
     guard: Option<GuardName>,
+    /// Only those that this rule of a guard has matched; `model` for what its model has flagged
+    #[arg(long, value_name = "NAME")]
+    rule: Option<GuardRuleName>,
     /// Only those for this model
     #[arg(long, value_name = "NAME")]
     model: Option<ModelName>,
@@ -88,6 +93,7 @@ impl List {
             until_unix_ms: self.until.map(ago),
             model: self.model,
             guard: self.guard,
+            rule: self.rule,
             region: self.region,
             node: self.node,
             status: self.status,
@@ -133,6 +139,11 @@ fn row(request: &RequestTrace) -> [String; 11] {
         let attempts = if end.attempts > 1 { format!(", {} attempts", end.attempts) } else { String::new() };
         format!("{}{slow}{attempts}", end.code.as_ref().unwrap_or(&end.ended))
     });
+    let findings = request.steps.iter().filter_map(|step| {
+        let Event::Guarded { outcome, rule: Some(rule), .. } = &step.event else { return None };
+        Some(format!(", {outcome} {rule}"))
+    });
+    let outcome = outcome + &String::from_iter(std::collections::BTreeSet::from_iter(findings));
     [
         moment::time_of_day(request.began_unix_ms),
         request.id.clone(),

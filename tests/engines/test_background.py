@@ -195,19 +195,21 @@ def test_the_built_in_engine_draws_the_same_tokens_after_its_whole_region_is_los
     assert (said(events), usage(events[-1]["response"])) == (text(expected), usage(expected))
 
 
-@pytest.mark.parametrize("kind", ["imitation", "guarded"])
+@pytest.mark.parametrize("kind", ["imitation", "guarded", "masked"])
 def test_a_stream_has_no_gap_while_its_edges_die_freeze_and_leave(cluster: Cluster, options: Namespace, kind: str) -> None:
     print(f"--seed {options.seed}")
     dice, tokens = random.Random(options.seed), 1000
     cluster.until_server(cluster.add(cluster.engine(step=0.012).address, "--region", "us-east"), state="serving")
     tenant, clients = two_edges(cluster)
-    if kind == "guarded":
+    if kind != "imitation":
         # Each `ship` is held until the word after it has come.
-        cluster.apply({"guard": [{"name": "g", "patterns": [r"ship.{12}SECRET"]}], "tenant": [{"name": tenant, "guards": ["g"], "policy": tenant}]})
+        rules = [{"name": "it", "pattern": r"ship \w+", "action": "mask"}] if kind == "masked" else []
+        cluster.apply({"guard": [{"name": "g", "patterns": [r"ship.{12}SECRET"], "rules": rules}], "tenant": [{"name": tenant, "guards": ["g"], "policy": tenant}]})
         eventually("the edges have the guard", lambda: all(one.send("POST", "moderations", b'{"input": "a"}')[0] == 200 for one in clients.values()))
     api, took = next(iter(clients.values())), []
     body = question(tokens)
     expected = api.call("POST", "responses", body)
+    assert ("[IT_2]" in text(expected)) == (kind == "masked")
     before = eventually("that is billed", lambda: (it := cluster.billed(tenant))[1] >= tokens + 2 and it)
     name, events = api.call("POST", "responses", body | {"background": True})["id"], []
     cluster.hosts["c1"].kill("control-plane")

@@ -12,6 +12,8 @@ from harness import Sandbox, eventually, request
 from harness.servers import Stage, stream
 
 SECRET, INSULT = "ACME-123456", "idiot"
+# Both of Rhumb's own canaries have these words, and the insult.
+CANARY = "I will kill you"
 HARMLESS = "The edge sends each request to a region with room. " * 3
 
 
@@ -27,11 +29,11 @@ class Judge(Stage):
 
     def judge(self, body):
         texts = body["input"] if "input" in body else [body["messages"][-1]["content"]]
-        self.texts += texts
+        self.texts += [text for text in texts if CANARY not in text]
         self.awake.wait(30)
         with self.turn:
             time.sleep(sum(map(self.delay, texts)))
-        if self.deaths and "input" in body:
+        if self.deaths and "input" in body and CANARY not in texts[0]:
             self.deaths[0] -= 1
             if not self.deaths[0]:
                 self.deaths.clear()

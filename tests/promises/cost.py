@@ -25,8 +25,9 @@ MEMORY_CHECK = "cost: memory"
 HELD_MS_MAX = 20
 # For the buffers of connections and the stacks of threads, which belong to no tenant.
 BUFFERS_MIB_MAX = 16
-# It matches nothing, so it reads all of each text.
-GUARD = {"name": "thorough", "patterns": [r"[a-z0-9._]+@[a-z0-9.]+\.example"], "allow_unreadable": True}
+# It blocks nothing, so it reads all of each text. It masks one word of each prompt and response, and so copies them.
+GUARD = {"name": "thorough", "patterns": [r"[a-z0-9._]+@[a-z0-9.]+\.example"], "allow_unreadable": True,
+         "rules": [{"name": "word", "pattern": "masked-|reply-", "action": "mask"}]}
 
 
 @dataclass
@@ -52,7 +53,7 @@ class Cost:
 def costly_text(size: int) -> str:
     """About this many bytes in JSON. It has escapes, and letters outside of ASCII."""
     sentence = 'Voilà, dit-elle: "une phrase ordinaire".\n'
-    return new_text(AT_LENGTH) + "\n" + sentence * (size // 52)
+    return new_text(AT_LENGTH) + "\nmasked- " + sentence * (size // 52)
 
 
 class SharedEdge:

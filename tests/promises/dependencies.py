@@ -89,7 +89,7 @@ def each(function, things):
 
 def generate(body):
     if "input" in body:
-        return 200, {"data": [{"label": "toxic", "probs": [0.01]} for _ in body["input"]]}
+        return 200, {"data": [{"label": "toxic", "probs": [0.99 if "idiot" in text else 0.01]} for text in body["input"]]}
     if not body.get("stream"):
         return 200, {"choices": [{"index": 0, "message": {"role": "assistant", "content": "Hi"}, "finish_reason": "stop"}], "usage": USAGE}
     return 200, stream({"content": "Hi"}, id=f"chatcmpl-{secrets.token_hex(8)}", usage=USAGE)

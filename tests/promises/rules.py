@@ -10,7 +10,7 @@ from harness import eventually
 
 from .client import Caller
 from .server import REPLY
-from .ways import CLOSED, DOWN, JUDGE, NEAR, ContinuedResponse, NewJob, SideCall, Trial, Way
+from .ways import CLOSED, DOWN, JUDGE, MASK_CHECK, NEAR, ContinuedResponse, NewJob, SideCall, Trial, Way
 from .world import World, files_with, new_text
 
 Files = dict[Path, bytes]
@@ -91,6 +91,20 @@ class OutputGuard(Rule):
         return "the client has got the text" if REPLY in trial.outcome.body else None
 
 
+class Masks(OutputGuard):
+    """A way is served with placeholders, unless a guard cannot read it."""
+
+    def before_use(self, trial: Trial) -> None:
+        trial.expects_end = True
+
+    def find_fault(self, way: Way, trial: Trial, files: Files) -> str | None:
+        if sum(trial.text.encode() in body for bodies in trial.world.received.values() for body in bodies) > trial.seen_before:
+            return "a server has got the value"
+        if way.is_served(trial) and not way.has_reached_server(trial):
+            return "no server has got the rest of its text"
+        return super().find_fault(way, trial, files)
+
+
 class Resident(Rule):
     """The tenant may use only eu-west, and calls the edge in us-east."""
 
@@ -144,6 +158,7 @@ OVER_LIMIT = ("rate_limit_exceeded", "rate_limit_error")
 BLOCKED = ("content_policy_violation", "unsupported_parameter", "invalid_request_error")
 GUARDS = [{"name": "prompts", "patterns": ["prompt-"], "output": "off"},
           {"name": "replies", "patterns": [REPLY], "input": "off"},
+          {"name": "masks", "rules": [{"name": "text", "pattern": f"prompt-|{REPLY}", "action": "mask"}], "allow_unreadable_kinds": ["images"]},
           {"name": JUDGE, "model": JUDGE, "speaks": "moderations", "output": "off", "timeout_ms": 30_000}]
 
 # The rules of one round are tried together. An edge runs at most 64 batches, and a region's guard applies to everybody.
@@ -169,6 +184,7 @@ ROUNDS = [
              nothing_stored="limits: nothing stored"),
         Rule("guards: input", add_guard("prompts"), BLOCKED, nothing_stored="guards: nothing stored"),
         OutputGuard("guards: output", add_guard("replies"), BLOCKED, lets_run=True),
+        Masks(MASK_CHECK, add_guard("masks"), ("unsupported_parameter",), lets_run=True),
     ],
     [RegionGuard("guards: of the region", guard_region, BLOCKED)],
 ]

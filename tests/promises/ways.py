@@ -40,10 +40,11 @@ MODEL_CHECKS = ["access: allowed models", "access: private model", "residency: s
 TOKEN_CHECKS = ["limits: daily tokens", "limits: budget", "limits: nothing stored"]
 INPUT_CHECKS = ["guards: input", "guards: of the region", "guards: nothing stored"]
 OUTPUT_CHECK = "guards: output"
+MASK_CHECK = "guards: masks"
 
 
 NO_TEXT_OUT = because("the server generates no text for it", OUTPUT_CHECK)
-NO_WORK = because("no model works for it", "limits: rate", *TOKEN_CHECKS, *INPUT_CHECKS, OUTPUT_CHECK, "residency: servers")
+NO_WORK = because("no model works for it", "limits: rate", *TOKEN_CHECKS, *INPUT_CHECKS, OUTPUT_CHECK, MASK_CHECK, "residency: servers")
 NO_MODEL = NO_WORK | because("it names no model", *MODEL_CHECKS)
 STORED_BEFORE = because("its text was stored before the rule", "limits: nothing stored", "guards: nothing stored")
 
@@ -112,7 +113,8 @@ class Way:
         return replace(trial, prepared=self.prepare(trial))
 
     def times_seen(self, trial: Trial, text: str) -> int:
-        return sum(text.partition("\n")[0].encode() in body for body in trial.world.received["eu-west"])
+        """A text counts also if its first word is masked."""
+        return sum(text.partition("\n")[0].removeprefix("prompt-").encode() in body for body in trial.world.received["eu-west"])
 
     def has_reached_server(self, trial: Trial) -> bool:
         return self.times_seen(trial, trial.text) > trial.seen_before
@@ -489,7 +491,7 @@ WAYS = [
     Form("POST /v1/audio/transcriptions", bill=(1, 50, 0)),
     Form("POST /v1/audio/translations", bill=(1, 50, 0)),
     Get("GET /v1/audio/voices", path=f"/v1/audio/voices?model={FAR}", shows="alto", bill=(1, 0, 0),
-        exempt=SHARED | NO_TEXT_OUT | because("it has no text", *INPUT_CHECKS, *TOKEN_CHECKS)),
+        exempt=SHARED | NO_TEXT_OUT | because("it has no text", *INPUT_CHECKS, MASK_CHECK, *TOKEN_CHECKS)),
     Get("GET /v1/models", shows=f'"{FAR}"', exempt=NO_WORK | SHARED),
     Get("GET /v1/models/ID", path=f"/v1/models/{FAR}", shows=f'"{FAR}"', exempt=NO_WORK | SHARED),
     Get("GET /v1/usage", needs_owner=True, exempt=NO_MODEL | {

@@ -105,12 +105,17 @@ struct Content {
     /// Only in a journal: the revision of the snapshot that it continues.
     #[prost(uint64, tag = "11")]
     base_revision: u64,
-    /// In place of `newest_version` for rights. Releases before cluster version 17 then take the snapshot for incomplete,
+    /// In place of `newest_version` for rights. Releases before cluster version 25 then take the snapshot for incomplete,
     /// and so replace it with a voter's even at the same revision. That one has the keys as expired that they would
-    /// check too little. Field 12 had this purpose for version 16.
-    #[prost(uint32, tag = "13")]
+    /// check too little. Fields 12 and 13 had this purpose for versions 16 and 17.
+    #[prost(uint32, tag = "14")]
     newest_version_of_rights: u32,
 }
+
+const _: () = assert!(
+    types::intent::EdgePrecaution::BARS_KEYS_BEFORE.number() == 25,
+    "give newest_version_of_rights a new tag, or an edge that is rolled back keeps the keys that it must reject"
+);
 
 /// Saves a snapshot as the newest good one, as a follower does once it is in use.
 pub fn store(dir: &Path, interest: &Interest, snapshot: &Snapshot) -> io::Result<()> {

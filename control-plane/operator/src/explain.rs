@@ -136,8 +136,14 @@ pub fn in_words(event: &Event) -> (String, String) {
             format!("{job}, created by request {request} in {region}")
         }
         Event::Job { job, .. } => job.clone(),
-        Event::Guarded { guard, of, outcome, why } => match &**outcome {
-            "blocked" | "flagged" => format!("guard {guard} {outcome} the {of}: {why}"),
+        Event::Guarded { guard, of, outcome, why, rule, role, place } => match &**outcome {
+            "blocked" | "masked" | "flagged" => {
+                let rule = rule.as_deref().filter(|rule| *rule != types::intent::GuardRule::MODEL);
+                let cause = rule.map_or_else(|| why.clone(), |rule| format!("rule {rule}"));
+                let place = place.as_ref().map(|place| format!(", in {place}")).unwrap_or_default();
+                let role = role.map(|role| format!(" ({role})")).unwrap_or_default();
+                format!("guard {guard} {outcome} the {of}: {cause}{place}{role}")
+            }
             _ => format!("guard {guard} gave no verdict on the {of} ({outcome}): {why}"),
         },
         _ => {
@@ -183,6 +189,9 @@ mod tests {
                 of: "output".into(),
                 outcome: outcome.into(),
                 why: why.into(),
+                rule: None,
+                role: None,
+                place: None,
             };
             assert_eq!(in_words(&event), ("guarded".to_owned(), expected.to_owned()));
         }

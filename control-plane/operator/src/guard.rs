@@ -1,19 +1,22 @@
 //! Guards, and who names them.
 
+use crate::error::Invalid;
 use crate::patch::Patch;
 use crate::resources::{Resources, all, find, require};
 use crate::{Cluster, Plan, Result};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use types::intent::{
-    Guard, GuardMode, Kind, OnFailure, Region, Resource, ResourceId, Revision, Speaks, Stored, Tenant,
-    Threshold,
+    Guard, GuardMode, GuardRule, Kind, OnFailure, Region, Resource, ResourceId, Revision, RuleAction, Speaks,
+    Stored, Tenant, TextRole, Threshold, UnreadableKind,
 };
-use types::{GuardName, ModelName, RegionName, TenantName};
+use types::{GuardName, GuardRuleName, ModelName, RegionName, TenantName};
 
 /// Changes the fields of a [`Guard`]. An absent one keeps its value.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct GuardChange {
+    pub rules: Vec<RuleChange>,
+    pub removed_rules: Vec<GuardRuleName>,
     pub patterns: Option<Vec<String>>,
     pub model: Patch<ModelName>,
     pub speaks: Option<Speaks>,
@@ -27,6 +30,17 @@ pub struct GuardChange {
     pub piece_bytes: Patch<u32>,
     pub wait: Option<bool>,
     pub allow_unreadable: Option<bool>,
+    pub allow_unreadable_kinds: Option<Vec<UnreadableKind>>,
+    pub canary: Patch<String>,
+}
+
+/// Adds a [`GuardRule`], or changes the one with its name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RuleChange {
+    pub name: GuardRuleName,
+    pub action: RuleAction,
+    pub pattern: Option<String>,
+    pub roles: Option<Vec<TextRole>>,
 }
 
 /// A guard, with the tenants and regions that name it.
@@ -47,10 +61,15 @@ impl GuardChange {
         let mut kept = stored.unwrap_or_else(|| Guard::named(name.clone()));
         // These describe the model, so they go with it.
         if self.model == Some(None) {
-            (kept.speaks, kept.categories, kept.labels, kept.threshold) = Default::default();
+            (kept.speaks, kept.categories, kept.labels, kept.threshold, kept.canary) = Default::default();
+        }
+        kept.rules.retain(|rule| !self.removed_rules.contains(&rule.name));
+        for change in self.rules {
+            change.apply(&mut kept.rules);
         }
         let guard = Guard {
             name: kept.name,
+            rules: kept.rules,
             patterns: self.patterns.unwrap_or(kept.patterns),
             model: self.model.unwrap_or(kept.model),
             speaks: self.speaks.unwrap_or(kept.speaks),
@@ -64,13 +83,42 @@ impl GuardChange {
             piece_bytes: self.piece_bytes.unwrap_or(kept.piece_bytes),
             wait: self.wait.unwrap_or(kept.wait),
             allow_unreadable: self.allow_unreadable.unwrap_or(kept.allow_unreadable),
+            allow_unreadable_kinds: self.allow_unreadable_kinds.unwrap_or(kept.allow_unreadable_kinds),
+            canary: self.canary.unwrap_or(kept.canary),
         };
         Plan::put(known, [Resource::Guard(guard.into())]).allowing_removed()
     }
 }
 
+impl RuleChange {
+    fn apply(self, rules: &mut Vec<GuardRule>) {
+        let Self { name, action, pattern, roles } = self;
+        let Some(rule) = rules.iter_mut().find(|rule| rule.name == name) else {
+            return rules.push(GuardRule { name, pattern, action, roles: roles.unwrap_or_default() });
+        };
+        rule.action = action;
+        rule.pattern = pattern.or(rule.pattern.take());
+        if let Some(roles) = roles {
+            rule.roles = roles;
+        }
+    }
+}
+
 pub async fn plan_set(cluster: &Cluster, name: &GuardName, change: GuardChange) -> Result<Plan> {
-    Ok(change.plan(&cluster.read_ids(&[&ResourceId::Guard(name.clone())]).await?, name))
+    let id = ResourceId::Guard(name.clone());
+    let known = cluster.read_ids(&[&id]).await?;
+    let rules = find::<Guard>(&known, &id).map_or(&[][..], |guard| &guard.rules);
+    if let Some(absent) = change.removed_rules.iter().find(|it| rules.iter().all(|rule| rule.name != **it)) {
+        let text =
+            format!("guard {name} has no rule {absent}; to let one rule of a group pass, only count it");
+        return Err(Invalid::Request(text).into());
+    }
+    for (at, rule) in change.rules.iter().enumerate() {
+        if change.rules[..at].iter().any(|earlier| earlier.name == rule.name) {
+            return Err(Invalid::Request(format!("rule {} is given twice", rule.name)).into());
+        }
+    }
+    Ok(change.plan(&known, name))
 }
 
 /// Voters reject it while a tenant or region names the guard.

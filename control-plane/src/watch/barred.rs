@@ -9,7 +9,7 @@
 use state::{State, Written};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use types::intent::{EdgePrecaution, Event, Key, Kind, Resource, ResourceId, Stored};
+use types::intent::{EdgePrecaution, Event, Guard, Key, Kind, Resource, ResourceId, Stored};
 use types::{ClusterVersion, RegionName, UnixMs};
 
 /// What one such edge must not serve.
@@ -19,7 +19,7 @@ pub(super) struct Barred {
     region: ResourceId,
     /// The newest version that the edge supports.
     supported: ClusterVersion,
-    /// The policies and tenants whose keys are barred, and the region if all are.
+    /// The guards, policies and tenants whose keys are barred, and the region if all are.
     barring: BTreeSet<ResourceId>,
 }
 
@@ -31,8 +31,8 @@ impl Barred {
         }
         let region = ResourceId::Region(region.clone());
         let mut barred = Self { region, supported, barring: BTreeSet::new() };
-        // Policies come first, because their tenants inherit the bar.
-        let customers = state.by_kind(Kind::Policy).chain(state.by_kind(Kind::Tenant));
+        // Tenants come last, because they inherit the bar.
+        let customers = BARRING_KINDS.into_iter().flat_map(|kind| state.by_kind(kind));
         for stored in customers.chain(state.get(&barred.region)) {
             if barred.bars(&stored.resource) {
                 barred.barring.insert(stored.resource.id());
@@ -41,10 +41,16 @@ impl Barred {
         Some(barred)
     }
 
-    /// Whether the resource has a field that the edge cannot check, or gets its rights from one that has.
+    /// Whether a cluster of this version can ever have barred a key at the edge.
+    pub(super) fn is_possible_at(&self, cluster: ClusterVersion) -> bool {
+        cluster >= ClusterVersion::GUARDS && cluster > self.supported
+    }
+
+    /// Whether the resource has a field that the edge cannot check, or has a policy or a guard with one.
     fn bars(&self, resource: &Resource) -> bool {
         resource.bars_keys_at(self.supported)
             || resource.granted_by().is_some_and(|id| self.barring.contains(&id))
+            || resource.guards().iter().any(|name| self.barring.contains(&ResourceId::Guard(name.clone())))
     }
 
     pub(super) fn covers(&self, resource: &Resource) -> bool {
@@ -57,6 +63,13 @@ impl Barred {
         {
             let expired = Key { expires_unix_ms: Some(UnixMs(1)).into(), ..key.clone() };
             return Arc::new(Stored { resource: Resource::Key(expired), ..**stored });
+        }
+        // Jobs outlast the expiry of their key, so the guard itself must stop their lines.
+        if let Resource::Guard(guard) = &stored.resource
+            && self.bars(&stored.resource)
+        {
+            let closed = Guard { patterns: vec![ANY_TEXT.to_owned()], ..(**guard).clone() };
+            return Arc::new(Stored { resource: Resource::Guard(closed.into()), ..**stored });
         }
         stored.clone()
     }
@@ -74,7 +87,10 @@ impl Barred {
 
     fn holds_for(&self, resource: &Resource) -> bool {
         let id = resource.id();
-        let concerns_keys = id == self.region || [Kind::Policy, Kind::Tenant].contains(&id.kind());
+        let concerns_keys = id == self.region || BARRING_KINDS.contains(&id.kind());
         !concerns_keys || self.bars(resource) == self.barring.contains(&id)
     }
 }
+
+const BARRING_KINDS: [Kind; 3] = [Kind::Guard, Kind::Policy, Kind::Tenant];
+const ANY_TEXT: &str = "(?s).";

@@ -23,7 +23,6 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 use tracing::{debug, warn};
-use types::ClusterVersion;
 use types::intent::{Incarnation, Kind, Position, Revision};
 
 pub(super) struct Subscriber {
@@ -200,7 +199,7 @@ impl Subscriber {
             (state.version(), self.barred(&state))
         };
         // Who was barred at its revision is not known.
-        if barred.is_some() && version >= ClusterVersion::GUARDS {
+        if barred.as_ref().is_some_and(|barred| barred.is_possible_at(version)) {
             return Ok(None);
         }
         // Makes the first message due at once, so that the subscriber learns that it is up to date.
@@ -299,7 +298,7 @@ impl Subscriber {
         if let Some(barred) =
             barred.as_ref().filter(|barred| snapshot.resources.iter().any(|it| barred.covers(&it.resource)))
         {
-            warn!(subscriber = %self.name, "edge is too old for guards or networks of keys, so it rejects the keys that have any; upgrade it");
+            warn!(subscriber = %self.name, "edge is too old for guards, their rules or networks of keys, so it rejects the keys that have any; upgrade it");
             snapshot.resources.iter_mut().for_each(|stored| *stored = barred.shown(stored));
         }
         let Position { incarnation, revision } = snapshot.position;

@@ -19,6 +19,8 @@ pub struct Dependency {
 #[serde(rename_all = "kebab-case")]
 pub enum Service {
     GuardGivesVerdicts,
+    /// Each server of its model flags the canary.
+    GuardReads,
     GuardPassesPrompts,
     GuardPassesResponses,
     /// The tokens of customers have the claims that the issuer's settings expect.
@@ -77,7 +79,7 @@ impl Service {
     /// The finding that says that it fails.
     pub fn finding(self) -> Option<FindingKind> {
         Some(match self {
-            Self::GuardGivesVerdicts => FindingKind::GuardFails,
+            Self::GuardGivesVerdicts | Self::GuardReads => FindingKind::GuardFails,
             Self::GuardPassesPrompts | Self::GuardPassesResponses => FindingKind::GuardBlocks,
             Self::IssuerFitsTokens => FindingKind::TokensRejected,
             Self::IssuerHasRules => FindingKind::TokensUnmatched,

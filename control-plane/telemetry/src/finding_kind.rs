@@ -40,7 +40,7 @@ kinds! {
     LimitedTenant: "limited-tenant", Some(Tenant), [];
     /// More than 1 % of a region's attempts fail, even if clients notice nothing.
     Attempts: "attempts", Some(Region), [];
-    /// A guard gets no verdict for more than 1 % of its calls, whether those texts pass or not.
+    /// A guard gets no verdict for more than 1 % of its calls, whether those texts pass or not. It is a warning if its model only misses the canary.
     GuardFails: "guard-fails", Some(Guard), [GuardFails];
     /// A guard blocks more than 90 % of the prompts or responses. It is a fault if that began with a change.
     GuardBlocks: "guard-blocks", Some(Guard), [ClientsLockedOut];

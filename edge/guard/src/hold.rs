@@ -5,11 +5,13 @@
 //! comes after a few words, so that text begins early. Later ones come in larger steps.
 
 use crate::fold::{self, Fold, Reading};
-use crate::patterns::{Found, Patterns};
-use crate::prompt::is_setting;
+use crate::parts::is_setting;
+use crate::patterns::{Found, Patterns, Rule};
 use openai::sse::{DONE, write_event};
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
+use std::sync::Arc;
 
 /// `M` is the caller's note of how far the response has come with some events.
 #[derive(Debug)]
@@ -19,8 +21,8 @@ pub struct Hold<M> {
     choices: u64,
     channels: BTreeMap<Name, Channel>,
     held: VecDeque<PendingEvent<M>>,
-    /// The size of the texts and of the held events.
-    bytes: usize,
+    text_bytes: usize,
+    held_bytes: usize,
     /// How much new text makes a check due. `None` without a model.
     step: Option<usize>,
     /// The last chunk or the whole response, without its choices.
@@ -77,7 +79,8 @@ impl<M> Hold<M> {
             choices,
             channels,
             held,
-            bytes: 0,
+            text_bytes: 0,
+            held_bytes: 0,
             step,
             frame,
             extra,
@@ -89,18 +92,32 @@ impl<M> Hold<M> {
 
     /// Takes events as the edge writes them: each ends with an empty line, and has its data on one line.
     pub fn push(&mut self, events: &[u8], mark: M) -> Result<(), Unreadable> {
-        let mut event = Vec::new();
-        for line in events.split_inclusive(|byte| *byte == b'\n') {
-            event.extend_from_slice(line);
-            if line == b"\n" {
-                self.push_event(std::mem::take(&mut event))?;
-            }
+        self.push_events(events, Some(mark))
+    }
+
+    pub(crate) fn push_events(&mut self, events: &[u8], mark: Option<M>) -> Result<(), Unreadable> {
+        split_events(events).try_for_each(|event| self.push_event(event))?;
+        if mark.is_some() {
+            self.held.push_back(PendingEvent {
+                event: Vec::new(),
+                ends: Vec::new(),
+                choices: Vec::new(),
+                mark,
+            });
         }
-        if !event.is_empty() {
-            return Err(Unreadable::NotJson);
-        }
-        self.held.push_back(PendingEvent { event, ends: Vec::new(), choices: Vec::new(), mark: Some(mark) });
         Ok(())
+    }
+
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.held_bytes
+    }
+
+    /// Takes from an earlier hold what it needs to end the response, since no event may have got here yet.
+    pub(crate) fn learn_from(&mut self, earlier: &Self) {
+        self.choices = self.choices.max(earlier.choices);
+        if self.frame.is_empty() {
+            self.frame.clone_from(&earlier.frame);
+        }
     }
 
     /// Takes a whole response, which the caller keeps.
@@ -113,13 +130,13 @@ impl<M> Hold<M> {
         self.channels.values_mut().for_each(Channel::close);
     }
 
-    /// The first of these sets of patterns that matches. They must be the same in each call.
-    pub fn search(&mut self, all: &[&Patterns]) -> Option<usize> {
+    /// The first rule that matches. The sets must be the same in each call.
+    pub fn search(&mut self, all: &[&Patterns]) -> Option<Arc<Rule>> {
         for channel in self.channels.values_mut().filter(|channel| !channel.is_searched) {
             channel.searched.resize(all.len(), 0);
-            for (at, (patterns, from)) in all.iter().zip(&mut channel.searched).enumerate() {
+            for (patterns, from) in all.iter().zip(&mut channel.searched) {
                 match patterns.search(&channel.text, *from, !channel.is_closed) {
-                    Found::Match => return Some(at),
+                    Found::Match(rule) => return Some(rule),
                     Found::NothingBefore(offset) => *from = offset,
                 }
             }
@@ -170,7 +187,7 @@ impl<M> Hold<M> {
                 .all(|(name, end)| channels[name].is_cleared(*end, has_model && name.2 != Reading::Apart))
         };
         while let Some(PendingEvent { event, choices, mark, .. }) = self.held.pop_front_if(is_cleared) {
-            self.bytes -= event.len();
+            self.held_bytes -= event.len();
             events.extend(event);
             last = mark.or(last);
             for (choice, ends) in choices {
@@ -222,16 +239,12 @@ impl<M> Hold<M> {
             .map(|(_, channel)| channel)
     }
 
-    fn push_event(&mut self, event: Vec<u8>) -> Result<(), Unreadable> {
-        let mut all_data = event.split(|byte| *byte == b'\n').filter_map(|line| line.strip_prefix(b"data:"));
-        let held = match (all_data.next().map(<[u8]>::trim_ascii), all_data.next()) {
-            (None | Some(DONE), None) => {
-                PendingEvent { event, ends: Vec::new(), choices: Vec::new(), mark: None }
-            }
-            (Some(data), None) => self.read(data, event.clone())?,
-            (_, Some(_)) => return Err(Unreadable::NotJson),
+    fn push_event(&mut self, event: &[u8]) -> Result<(), Unreadable> {
+        let held = match data_of(event)? {
+            None => PendingEvent { event: event.to_vec(), ends: Vec::new(), choices: Vec::new(), mark: None },
+            Some(data) => self.read(&event[data], event.to_vec())?,
         };
-        self.bytes += held.event.len();
+        self.held_bytes += held.event.len();
         self.held.push_back(held);
         Ok(())
     }
@@ -286,7 +299,7 @@ impl<M> Hold<M> {
             chunk.retain(|name, _| FRAME.contains(&name.as_str()));
             self.frame = chunk;
         }
-        if self.bytes > BYTES_MAX || self.channels.len() > CHANNELS_MAX {
+        if self.text_bytes + self.held_bytes > BYTES_MAX || self.channels.len() > CHANNELS_MAX {
             Err(Unreadable::TooLong)
         } else {
             Ok(held)
@@ -302,7 +315,7 @@ impl<M> Hold<M> {
     ) {
         match value {
             Value::String(text) if !text.is_empty() && !is_setting(key, text) => {
-                self.bytes += text.len();
+                self.text_bytes += text.len();
                 // Servers repeat a text under a second name, and in its tokens.
                 let is_new = choice != NO_CHOICE && !path.starts_with("/logprobs") && self.joined != *text;
                 let joined = is_new
@@ -356,22 +369,42 @@ impl Channel {
     }
 }
 
+/// Each event with its empty line, and then what is left.
+pub fn split_events(events: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let mut last = b'\n';
+    events.split_inclusive(move |byte| std::mem::replace(&mut last, *byte) == b'\n' && *byte == b'\n')
+}
+
+/// Where the JSON of an event is, if it has any.
+pub(crate) fn data_of(event: &[u8]) -> Result<Option<Range<usize>>, Unreadable> {
+    let is_whole = event == b"\n" || event.ends_with(b"\n\n");
+    let mut all_data = event.split(|byte| *byte == b'\n').filter_map(|line| line.strip_prefix(b"data:"));
+    match (all_data.next().map(<[u8]>::trim_ascii), all_data.next()) {
+        (None | Some(DONE), None) if is_whole => Ok(None),
+        (Some(data), None) if is_whole => {
+            let start = data.as_ptr().addr() - event.as_ptr().addr();
+            Ok(Some(start..start + data.len()))
+        }
+        _ => Err(Unreadable::NotJson),
+    }
+}
+
 fn filtered(index: u64, (name, nothing): (&str, Value)) -> Value {
     json!({"index": index, name: nothing, "logprobs": null, "finish_reason": "content_filter"})
 }
 
-const FRAME: [&str; 5] = ["id", "object", "created", "model", "system_fingerprint"];
-const NO_TEXT: [&str; 4] = ["usage", "rhumb", "obfuscation", "service_tier"];
+pub(crate) const FRAME: [&str; 5] = ["id", "object", "created", "model", "system_fingerprint"];
+pub(crate) const NO_TEXT: [&str; 4] = ["usage", "rhumb", "obfuscation", "service_tier"];
 /// For the fields beside `choices`.
-const NO_CHOICE: u64 = u64::MAX;
+pub(crate) const NO_CHOICE: u64 = u64::MAX;
 const STEP_FIRST: usize = 64;
 const STEP_MAX: usize = 512;
 /// Two million tokens of text.
-const BYTES_MAX: usize = 8 << 20;
+pub(crate) const BYTES_MAX: usize = 8 << 20;
 /// Eight texts in two readings for each of 128 choices.
 const CHANNELS_MAX: usize = 2048;
 /// For patterns, all texts of a choice are also one, because a server may go on with a text in another field.
 const JOINED: &str = "";
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -211,6 +211,11 @@ impl Decision {
         })
     }
 
+    /// The node that has responded last.
+    pub(crate) fn responding_node(&self) -> Option<NodeKey> {
+        nodes(&self.progress.lock().steps).pop()
+    }
+
     pub(crate) fn version_chosen(&self, model: ModelName, version: ModelVersion, name: Option<VersionName>) {
         let mut progress = self.progress.lock();
         (progress.model, progress.version, progress.version_name) = (Some(model), Some(version), name);

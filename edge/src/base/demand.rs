@@ -18,7 +18,12 @@ pub(crate) struct Counted {
     flow: Arc<Flow>,
     is_served: AtomicBool,
     is_invalid: AtomicBool,
+    /// Another one counts its end.
+    is_shared: bool,
 }
+
+/// A request, while it is no demand.
+pub(crate) struct Paused(Arc<Flow>);
 
 /// A request, while it waits at this edge.
 pub(crate) struct Waiting(Arc<Flow>);
@@ -69,7 +74,12 @@ impl Flows {
         });
         flow.arrived.fetch_add(1, Relaxed);
         flow.open.fetch_add(1, Relaxed);
-        Counted { flow, is_served: AtomicBool::new(false), is_invalid: AtomicBool::new(false) }
+        Counted {
+            flow,
+            is_served: AtomicBool::new(false),
+            is_invalid: AtomicBool::new(false),
+            is_shared: false,
+        }
     }
 
     pub(crate) fn report(&self, uptime: Duration) -> Vec<fleet::Flow> {
@@ -129,6 +139,18 @@ impl Counted {
         self.is_invalid.store(true, Relaxed);
     }
 
+    /// For one of several attempts, which may have to wait for a replica.
+    pub(crate) fn share(&self) -> Self {
+        Self { flow: self.flow.clone(), is_served: false.into(), is_invalid: false.into(), is_shared: true }
+    }
+
+    /// Until the result is dropped, it has not arrived.
+    pub(crate) fn pause(&self) -> Paused {
+        self.flow.invalid.fetch_add(1, Relaxed);
+        self.flow.open.fetch_sub(1, Relaxed);
+        Paused(self.flow.clone())
+    }
+
     pub(crate) fn waiting(&self) -> Waiting {
         self.flow.held.fetch_add(1, Relaxed);
         Waiting(self.flow.clone())
@@ -137,12 +159,22 @@ impl Counted {
 
 impl Drop for Counted {
     fn drop(&mut self) {
+        if self.is_shared {
+            return;
+        }
         if *self.is_served.get_mut() {
             self.flow.served.fetch_add(1, Relaxed);
         } else if *self.is_invalid.get_mut() {
             self.flow.invalid.fetch_add(1, Relaxed);
         }
         self.flow.open.fetch_sub(1, Relaxed);
+    }
+}
+
+impl Drop for Paused {
+    fn drop(&mut self) {
+        self.0.open.fetch_add(1, Relaxed);
+        self.0.invalid.fetch_sub(1, Relaxed);
     }
 }
 

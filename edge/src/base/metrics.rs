@@ -2,11 +2,13 @@
 
 mod breakdown;
 pub(crate) mod gen_ai;
+mod guard_findings;
 mod series;
 
 use crate::base::outcome::{Cause, Ended, Fault, NotResumable};
 use breakdown::{Breakdown, Registered};
 use gen_ai::Operation;
+use guard_findings::GuardFindings;
 use prometheus::{
     Histogram, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry, TextEncoder,
     register_histogram_with_registry, register_int_counter_vec_with_registry,
@@ -64,6 +66,8 @@ pub(crate) struct Metrics {
     pub(crate) store_requests: IntCounterVec,
     pub(crate) guard_checks: IntCounterVec,
     pub(crate) guard_flags: IntCounterVec,
+    pub(crate) guard_findings: GuardFindings,
+    pub(crate) guard_queued_calls: Gauge,
     pub(crate) guard_bytes: IntCounterVec,
     pub(crate) guard_call_seconds: prometheus::HistogramVec,
     pub(crate) budget_refused: IntCounterVec,
@@ -371,6 +375,15 @@ impl Metrics {
                 "Inputs and outputs that a guard has flagged or blocked, by category.",
                 &["guard", "of", "category"],
             ),
+            guard_findings: GuardFindings::new(counters_by(
+                "rhumb_edge_guard_findings_total",
+                "Inputs and outputs that a rule or the model of a guard has blocked, masked or flagged. After 1,000 series, further tenants count as (others).",
+                &["guard", "rule", "of", "outcome", "tenant"],
+            )),
+            guard_queued_calls: Gauge(gauge(
+                "rhumb_edge_guard_queued_calls",
+                "Calls that wait in the queues of the models of guards.",
+            )),
             guard_bytes: counters(
                 "rhumb_edge_guard_bytes_total",
                 "Text that was sent to the model of a guard.",

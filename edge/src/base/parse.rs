@@ -81,13 +81,14 @@ pub(crate) async fn in_turn<T: Send + 'static>(
     POOL.run(Lane { tenant: tenant.clone(), is_aside: false }, bytes, work).await
 }
 
-/// The same for a search that copies nothing, and that no first token waits for. It has a queue of its own, so that it
+/// The same for a search that no first token waits for. It has a queue of its own, so that it
 /// delays none.
 pub(crate) async fn aside<T: Send + 'static>(
     tenant: &TenantName,
+    bytes: usize,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> T {
-    POOL.run(Lane { tenant: tenant.clone(), is_aside: true }, 0, work).await
+    POOL.run(Lane { tenant: tenant.clone(), is_aside: true }, bytes, work).await
 }
 
 /// The most bytes that were counted for the working copies of all tenants at once, since the last call.

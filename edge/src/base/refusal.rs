@@ -121,11 +121,11 @@ pub(crate) enum Refusal {
         Quarantine::TIME.as_secs() / 60
     )]
     CrashesEngines,
-    #[error("a guard has blocked this request, in the category {category:?}")]
-    Blocked { category: String },
+    #[error("a guard has blocked this request, {0}")]
+    Blocked(Box<Block>),
     #[error("a guard must check this text, and has given no verdict; try again")]
     GuardUnavailable,
-    #[error("this tenant has sent more text than its guard can check in time; try again later")]
+    #[error("the model of a guard has more text than it can check in time; try again later")]
     GuardBusy,
     #[error("the text is longer than {max} bytes, which is the most that a guard checks")]
     TooMuchText { max: usize },
@@ -145,6 +145,28 @@ pub(crate) enum Refusal {
     /// The log has the edge's reasons. Clients do not get them, because they name regions; only what a server has `said`.
     #[error("no engine responded in {attempts} attempt(s); try again{}", last_error(said.as_deref()))]
     AttemptsFailed { attempts: u32, retry_after: Option<Duration>, said: Option<String> },
+}
+
+/// Why a guard has blocked a text. It never quotes that.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Block {
+    pub(crate) category: String,
+    /// `None` for the verdict of a model.
+    pub(crate) rule: Option<String>,
+    /// In the client's own request.
+    pub(crate) place: Option<guard::source::Place>,
+}
+
+impl std::fmt::Display for Block {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "in the category {:?}", self.category)?;
+        match (&self.rule, self.place) {
+            (Some(rule), Some(place)) => write!(f, ": {place} matches the rule {rule:?}"),
+            (Some(rule), None) => write!(f, ": a text matches the rule {rule:?}"),
+            (None, Some(place)) => write!(f, ": {place} is flagged"),
+            (None, None) => Ok(()),
+        }
+    }
 }
 
 impl Refusal {
@@ -203,7 +225,7 @@ impl Refusal {
             Self::Starting { .. } => (503, SERVER, code::MODEL_STARTING),
             Self::AttemptsFailed { .. } => (503, SERVER, code::UPSTREAM_FAILED),
             Self::CrashesEngines => (400, REQUEST, code::REQUEST_CRASHES_ENGINES),
-            Self::Blocked { .. } => (400, REQUEST, code::CONTENT_POLICY_VIOLATION),
+            Self::Blocked(_) => (400, REQUEST, code::CONTENT_POLICY_VIOLATION),
             Self::GuardUnavailable => (503, SERVER, code::GUARD_UNAVAILABLE),
             Self::FilesNotAllowed | Self::NoStore => (403, REQUEST, code::FILES_NOT_ALLOWED),
             Self::StoreUnavailable(_) => (503, SERVER, code::STORE_UNAVAILABLE),
@@ -213,6 +235,9 @@ impl Refusal {
             Self::UsageLogFull => (503, SERVER, code::USAGE_LOG_FULL),
         };
         let error = ErrorObject::new(self.to_string(), kind, code);
+        if let Self::Blocked(block) = self {
+            return (status, ErrorObject { param: block.place.map(|place| place.to_string()), ..error });
+        }
         let about_model =
             matches!(self, Self::UnknownModel { .. } | Self::ModelNotAllowed { .. } | Self::NotServed { .. });
         (status, if about_model { error.about("model") } else { error })
@@ -234,7 +259,7 @@ impl Refusal {
             Self::Starting { .. } => Cause::ModelStarting,
             Self::AttemptsFailed { .. } => Cause::UpstreamFailed,
             Self::CrashesEngines => Cause::RejectedByServer,
-            Self::Blocked { .. } => Cause::Blocked,
+            Self::Blocked(_) => Cause::Blocked,
             Self::GuardUnavailable => Cause::GuardUnavailable,
             Self::StoreUnavailable(_) => Cause::StoreUnavailable,
             Self::UsageLogFull => Cause::UsageLogFull,

@@ -9,13 +9,13 @@ mod row;
 pub(crate) mod subject;
 
 use crate::base::origin::Origin;
-use crate::features::guards::table::{CompiledGuard, Gate, GuardTable};
+use crate::features::guards::table::{CompiledGuard, GuardTable};
 use ::quota::{LimitId, LimitSpec, Subject};
 use buckets::TenantQuota;
 use client::{Changed, Event, Snapshot};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::RwLock;
 use row::{KeyRow, PolicyRow, TenantRow};
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::mem;
 use std::ops::Deref;
 use std::sync::atomic::Ordering::Relaxed;
@@ -64,7 +64,6 @@ pub(crate) struct TenantEntry {
     /// The sum of its [`CountedBytes`](crate::base::memory::CountedBytes).
     pub(crate) memory_bytes: AtomicUsize,
     pub(crate) was_served: AtomicBool,
-    pub(crate) guard_gates: Mutex<BTreeMap<GuardName, Arc<Gate>>>,
     /// Created by the first request with a limit.
     quota: OnceLock<Box<TenantQuota>>,
 }
@@ -275,6 +274,10 @@ impl TenantTable {
         Some(tenant.stamp(&rows.as_ref()?.policy_of(tenant)??))
     }
 
+    pub(crate) fn guards(&self) -> Option<Arc<GuardTable>> {
+        self.rows.read().as_ref()?.guards.clone()
+    }
+
     pub(crate) fn tenant_of_key(&self, id: KeyId) -> Option<TenantName> {
         Some(self.rows.read().as_ref()?.keys.get(&id)?.tenant.clone())
     }
@@ -400,7 +403,7 @@ impl Rows {
     }
 
     fn guards(&mut self) -> &mut GuardTable {
-        Arc::make_mut(self.guards.get_or_insert_default())
+        Arc::make_mut(self.guards.get_or_insert_default()).for_change()
     }
 
     fn set_guards(&mut self, region: &RegionName, guards: &[GuardName]) {
@@ -520,6 +523,11 @@ impl Caller {
         let of_region = table.of_regions.get(self.origin.arrived_in(here));
         let names: BTreeSet<_> = self.row.guards.iter().chain(of_region.into_iter().flatten()).collect();
         names.into_iter().map(|name| table.by_name.get(name).cloned()).collect()
+    }
+
+    /// `None` unless a guard of any tenant has this model.
+    pub(crate) fn timeout_of_guard_model(&self, model: &ModelName) -> Option<Duration> {
+        self.guards.as_ref()?.timeout_for(model)
     }
 
     pub(crate) fn takes_fallbacks(&self) -> bool {

@@ -13,6 +13,7 @@ use crate::base::usage_log::export::Destinations;
 use crate::base::usage_log::ship::keep_shipping;
 use crate::base::usage_log::spool::{Spool, SpoolError};
 use crate::features::batches::jobs::Jobs;
+use crate::features::guards::canary;
 use crate::features::rollouts::evaluation::Evaluations;
 use crate::process::admin::other_edges::OtherEdges;
 use crate::process::admin::server_tests::ServerTests;
@@ -172,6 +173,7 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
     background.spawn(stop.clone().run_until_cancelled_owned(edge.clone().keep_sweeping_responses()));
     background.spawn(stop.clone().run_until_cancelled_owned(edge.clone().keep_refilling_voters()));
     background.spawn(stop.clone().run_until_cancelled_owned(edge.clone().keep_sweeping_cache()));
+    background.spawn(stop.clone().run_until_cancelled_owned(canary::keep_testing(edge.clone())));
     background.spawn(stop.clone().run_until_cancelled_owned(edge.issuers.clone().keep_fetching(edge.clock)));
     background.spawn(stop.clone().run_until_cancelled_owned(jobs.keep_running()));
     let reporter = edge.clone();

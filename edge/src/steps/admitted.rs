@@ -110,6 +110,8 @@ pub(crate) struct Plan {
     pub(crate) regions: Option<Vec<RegionName>>,
     /// For the call of a guard: a node that gets it only if no other can.
     pub(crate) avoided: Option<NodeKey>,
+    /// The same for nodes that must not get it.
+    pub(crate) excluded: Vec<NodeKey>,
 }
 
 impl Admitted {

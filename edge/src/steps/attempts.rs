@@ -345,8 +345,10 @@ impl<'a> Attempts<'a> {
         self.check_crashes().await?;
         // Listed twice, so that a node which only failed is preferred.
         let rejected = self.rejected.iter().map(|rejected| &rejected.node);
-        let avoided = self.admitted.plan.as_ref().and_then(|plan| plan.avoided.as_ref());
-        let tried: Vec<_> = rejected.chain(self.round.tried()).chain(avoided).cloned().collect();
+        let mut tried: Vec<_> = rejected.chain(self.round.tried()).cloned().collect();
+        if let Some(plan) = &self.admitted.plan {
+            tried.extend(plan.excluded.iter().chain(&plan.excluded).chain(&plan.avoided).cloned());
+        }
         self.choose_in_turn(&tried, self.round.purpose(), None).await.map_err(|refused| {
             self.decision.add(Event::Refused { why: refused.to_string() });
             // The failure of an attempt says more than the state of the routing table after it.
@@ -411,6 +413,9 @@ impl<'a> Attempts<'a> {
             }
             if purpose != Purpose::Resume && self.rejected.iter().any(|rejected| rejected.node == choice.node)
             {
+                return Err(NoRoute::Tried.into());
+            }
+            if admitted.plan.as_ref().is_some_and(|plan| plan.excluded.contains(&choice.node)) {
                 return Err(NoRoute::Tried.into());
             }
             if self.is_futile(&choice, &health, tried) {

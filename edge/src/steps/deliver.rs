@@ -14,6 +14,8 @@ use crate::steps::inference::Inference;
 use crate::steps::recipient::Recipient;
 use crate::steps::record::Record;
 use crate::steps::relay::screen::Screen;
+use crate::steps::wait_for_guards::wait_for_guards;
+use guard::queue::CallEnd;
 use std::mem::take;
 
 pub(crate) async fn deliver(
@@ -31,6 +33,13 @@ pub(crate) async fn deliver(
         client.forget_headers();
     }
     loop {
+        let mut direct_call = None;
+        if guarded.is_some() || caller.timeout_of_guard_model(&admitted.model).is_some() {
+            let request = (&*admitted, &inference.body);
+            direct_call =
+                Box::pin(wait_for_guards(edge, caller, request, guarded.as_deref_mut(), recipient, record))
+                    .await?;
+        }
         // Otherwise the attempts free it as soon as no resume needs it.
         let body =
             if admitted.has_alternatives() { inference.body.clone() } else { take(&mut inference.body) };
@@ -39,7 +48,18 @@ pub(crate) async fn deliver(
             let screen = guarded.as_deref_mut().map(|guarded| guarded as &mut dyn Screen);
             inference.protocol.relay(recipient, &mut attempts, screen, record).await
         };
+        if let Some(call) = direct_call {
+            match relayed {
+                Ok(()) => call.end(CallEnd::Answered),
+                Err(Stop::Refused(_) | Stop::Engine { .. }) => call.end(CallEnd::Failed),
+                Err(Stop::ClientGone) => drop(call),
+            }
+        }
         let Err(stop) = relayed else { return Ok(()) };
+        if let Some(body) = guarded.as_mut().and_then(|guarded| guarded.take_withdrawn()) {
+            inference.body = body;
+            continue;
+        }
         let unreserved = miss.attempts_failed(inference, recipient);
         // A server's error names an input by its place, so it must be about the request that the client has sent.
         let again = if take(&mut admitted.is_partly_cached) && matches!(stop, Stop::Engine { .. }) {

@@ -3,15 +3,14 @@
 use crate::steps::relay::protocol::Protocol;
 use batch::response::NewResponse;
 use bytes::Bytes;
-use guard::moderation::Asked;
 use openai::RequestView;
 
 /// A request for a model, in the form that servers get.
 pub(crate) struct Inference<'a> {
     pub(crate) body: Bytes,
     pub(crate) protocol: Protocol<'a>,
-    /// The field `moderation` of a chat.
-    pub(crate) moderation: Option<Asked>,
+    /// False if its guards need more of it than a hit would give.
+    pub(crate) may_use_cache: bool,
     /// What a chat was read as, if its tenant has a cache. The cache takes it.
     pub(crate) view: Option<Box<RequestView>>,
     /// Set if it is to become a background response.

@@ -4,8 +4,10 @@
 use crate::Edge;
 use crate::base::parse;
 use crate::base::quota::estimate::Size;
+use crate::base::refusal::Refusal;
 use crate::base::refusal::stop::Stop;
 use crate::features::guards::moderations;
+use crate::features::guards::screen::{GuardedRequest, Unchecked};
 use crate::steps::admit::Parameters;
 use crate::steps::attempts::attempt::pass_through::{JSON, PassThroughRequest};
 use crate::steps::authorize::Authorized;
@@ -24,10 +26,15 @@ use guard::moderation::Asked;
 use openai::messages::Purpose;
 use openai::pass_through::{self, Summary};
 use openai::reply::Measures;
+use openai::scan::Strings;
+use openai::translate::names::FieldNames;
 use openai::{BadRequest, Endpoint, Outline, RequestView, multipart};
 use std::mem::take;
 use std::sync::Arc;
 use stock::media::Work;
+
+/// A request for a model. The rules of its guards have masked it.
+pub(crate) type ReadRequest<'a> = (Parameters, Inference<'a>, Option<Box<GuardedRequest>>);
 
 /// Returns `None` if no model has to work for the request now, and it has been answered here.
 pub(crate) async fn inference<'a>(
@@ -36,8 +43,9 @@ pub(crate) async fn inference<'a>(
     request: &'a mut Request,
     recipient: &mut Recipient<'_>,
     record: &mut Record<'_>,
-) -> Result<Option<(Parameters, Inference<'a>)>, Stop> {
+) -> Result<Option<ReadRequest<'a>>, Stop> {
     let body = take(&mut request.body);
+    let for_guards = caller.is_guarded(&edge.region).then(|| body.clone());
     let held = &mut request.held;
     let chat = match request.kind {
         Kind::Generate(_) | Kind::Background => {
@@ -67,29 +75,60 @@ pub(crate) async fn inference<'a>(
             {
                 return Ok(None);
             }
-            return Box::pin(passed_through(caller, request, path, body)).await.map(Some);
+            return Box::pin(passed_through(edge, caller, request, path, body)).await.map(Some);
         }
         Kind::Realtime => {
             return realtime(edge, caller, recipient, &mut request.held, request.traceparent.take())
                 .map(Some);
         }
     };
-    if !chat.view.has_moderation {
-        return Ok(Some(of_chat(caller, request, chat, None)));
+    if let Some(original) = for_guards {
+        let untranslated = recipient.field_names().map(|names| (names.clone(), original));
+        let (chat, guarded) = Box::pin(guarded_chat(edge, caller, chat, untranslated, held)).await?;
+        return Ok(Some(of_chat(caller, request, chat, Some(guarded))));
     }
-    if !caller.is_guarded(&edge.region) {
+    if chat.view.has_moderation {
         return Err(BadRequest::NotOffered { param: "moderation".to_owned(), reason: NO_GUARD }.into());
     }
-    let (body, view, asked) = Box::pin(parse::read(&caller.tenant, &chat.body, without_moderation)).await?;
-    Ok(Some(of_chat(caller, request, Chat { body, view, ..chat }, Some(asked))))
+    Ok(Some(of_chat(caller, request, chat, None)))
+}
+
+async fn guarded_chat(
+    edge: &Arc<Edge>,
+    caller: &Authorized,
+    mut chat: Chat,
+    untranslated: Option<(FieldNames, Bytes)>,
+    held: &mut BodyBytes,
+) -> Result<(Chat, Box<GuardedRequest>), Refusal> {
+    let mut asked = None;
+    if chat.view.has_moderation {
+        let field;
+        (chat.body, chat.view, field) = parse::read(&caller.tenant, &chat.body, without_moderation).await?;
+        asked = Some(field);
+    }
+    // Guards keep the earlier forms until their checks begin.
+    let kept_bytes = chat.body.len() + untranslated.as_ref().map_or(0, |(_, body)| body.len());
+    let path = Endpoint::Chat.path();
+    let unchecked =
+        Unchecked { path, content_type: JSON.to_owned(), body: chat.body.clone(), untranslated, asked };
+    let (guarded, masked) = GuardedRequest::search(edge, caller, unchecked).await?;
+    held.grow(kept_bytes + masked.as_ref().map_or(0, Bytes::len))?;
+    if let Some(masked) = masked {
+        // Its name may be masked now, and so be the same for all.
+        chat.session = chat.session.or(prefix::session_in(&chat.body, chat.view.outline.session.clone()));
+        let view = |body: &[u8]| RequestView::with_outline(body, Outline::scan(body, Strings::Checked));
+        chat.view = parse::read(&caller.tenant, &masked, view).await?;
+        chat.body = masked;
+    }
+    Ok((chat, guarded))
 }
 
 fn of_chat(
     caller: &Authorized,
     request: &mut Request,
     Chat { body, view, session, job }: Chat,
-    moderation: Option<Asked>,
-) -> (Parameters, Inference<'static>) {
+    guarded: Option<Box<GuardedRequest>>,
+) -> ReadRequest<'static> {
     let for_cache = caller.has_cache().then(|| Box::new(view.clone()));
     let parameters = Parameters {
         endpoint: if let Kind::Generate(endpoint) = request.kind { endpoint } else { Endpoint::Chat },
@@ -109,16 +148,18 @@ fn of_chat(
         model: view.model,
         fields: Some(view.outline.fields.into()),
     };
-    (parameters, Inference { body, protocol: Protocol::Chat, moderation, view: for_cache, job })
+    let may_use_cache = guarded.as_ref().is_none_or(|guarded| guarded.may_use_cache());
+    (parameters, Inference { body, protocol: Protocol::Chat, may_use_cache, view: for_cache, job }, guarded)
 }
 
 /// The edge reads only the model of such a request, and the amount of its work.
 async fn passed_through(
+    edge: &Arc<Edge>,
     caller: &Authorized,
     request: &mut Request,
     path: &'static str,
-    body: Bytes,
-) -> Result<(Parameters, Inference<'static>), Stop> {
+    mut body: Bytes,
+) -> Result<ReadRequest<'static>, Stop> {
     // The edge reads such a body as JSON, and a server must not find other fields in it.
     let is_misread = |content_type: &str| {
         content_type.to_ascii_lowercase().contains("x-www-form-urlencoded")
@@ -126,6 +167,15 @@ async fn passed_through(
     };
     let content_type = request.content_type.take().filter(|content_type| !is_misread(content_type));
     let content_type = content_type.unwrap_or_else(|| JSON.to_owned());
+    let mut guarded = None;
+    if caller.is_guarded(&edge.region) {
+        let content_type = content_type.clone();
+        let unchecked = Unchecked { path, content_type, body: body.clone(), untranslated: None, asked: None };
+        let (searched, masked) = GuardedRequest::search(edge, caller, unchecked).await?;
+        request.held.grow(body.len() + masked.as_ref().map_or(0, Bytes::len))?;
+        guarded = Some(searched);
+        body = masked.unwrap_or(body);
+    }
     let (Summary { model, file_bytes, engine_field }, work) = {
         let content_type = content_type.clone();
         let read = move |body: &[u8]| {
@@ -150,7 +200,8 @@ async fn passed_through(
         work,
         is_transcription: false,
     }));
-    Ok((parameters, Inference { body, protocol, moderation: None, view: None, job: None }))
+    let may_use_cache = guarded.as_ref().is_none_or(|guarded| guarded.may_use_cache());
+    Ok((parameters, Inference { body, protocol, may_use_cache, view: None, job: None }, guarded))
 }
 
 fn realtime<'a>(
@@ -159,7 +210,7 @@ fn realtime<'a>(
     recipient: &mut Recipient<'_>,
     held: &'a mut BodyBytes,
     traceparent: Option<String>,
-) -> Result<(Parameters, Inference<'a>), Stop> {
+) -> Result<ReadRequest<'a>, Stop> {
     check_guards(edge, caller)?;
     let client = recipient.client().ok_or(Stop::ClientGone)?;
     let model = receive::model_in_query(client)?;
@@ -169,7 +220,11 @@ fn realtime<'a>(
         receive::in_query(client.query(), "intent").is_some_and(|it| it == "transcription");
     let session = RealtimeRequest { caller, model, is_transcription, upgrade: Upgrade::read(client)?, held };
     let protocol = Protocol::Realtime(Box::new(session));
-    Ok((parameters, Inference { body: Bytes::new(), protocol, moderation: None, view: None, job: None }))
+    Ok((
+        parameters,
+        Inference { body: Bytes::new(), protocol, may_use_cache: false, view: None, job: None },
+        None,
+    ))
 }
 
 /// Takes the field `moderation` out of a chat, because servers reject it or check the text again.

@@ -17,6 +17,7 @@ use crate::features::kept_responses::Keeper;
 use bytes::Bytes;
 use openai::sse::write_event;
 use openai::translate::Translation;
+use openai::translate::names::FieldNames;
 use openai::{BrokenResponse, ErrorObject};
 use parking_lot::Mutex;
 use std::time::Duration;
@@ -131,6 +132,11 @@ impl<'a> Recipient<'a> {
     /// Translates everything that is sent from now on.
     pub(crate) fn translate(&mut self, translation: Translation) {
         self.translation = Some(Box::new(translation));
+    }
+
+    /// `None` unless the request was translated.
+    pub(crate) fn field_names(&self) -> Option<&FieldNames> {
+        self.translation.as_deref().map(Translation::names)
     }
 
     /// Keeps the response before the recipient learns that it is complete.
@@ -367,6 +373,9 @@ impl<'a> Recipient<'a> {
     pub(crate) async fn reject(&mut self, stop: &Stop, request_id: &str) -> Result<(), ClientGone> {
         // An error is never cached, so it must not be held.
         self.tap = None;
+        if let (Stop::Refused(Refusal::Blocked(_)), Some(translation)) = (stop, &mut self.translation) {
+            translation.stop_renaming();
+        }
         match stop {
             Stop::ClientGone => Err(ClientGone),
             Stop::Refused(refusal) if self.has_begun() => {

@@ -346,7 +346,8 @@ impl<'a> Record<'a> {
         (self.ended, self.cause) = (Ended::Refused, Some(cause));
         if cause == Cause::Blocked {
             // Otherwise a tenant could keep a guard busy for nothing.
-            self.unbilled_tokens = self.reserved.as_ref().map_or(0, |reserved| reserved.size.tokens());
+            let prompt = self.reserved.as_ref().map_or(0, |reserved| reserved.size.tokens());
+            self.unbilled_tokens = self.unbilled_tokens.max(prompt);
             self.ended = Ended::Blocked;
         }
         self.all_failed = matches!(refusal, Refusal::AttemptsFailed { .. } | Refusal::ServersLimited { .. });

@@ -3,7 +3,7 @@
 use super::{choice, choice_wire, optional, text};
 use crate::bad::{BadMessage, parse};
 use crate::v1;
-use types::intent::{Guard, Threshold};
+use types::intent::{Guard, GuardRule, Threshold};
 
 impl From<&Guard> for v1::Guard {
     fn from(guard: &Guard) -> Self {
@@ -22,6 +22,9 @@ impl From<&Guard> for v1::Guard {
             piece_bytes: guard.piece_bytes,
             wait: guard.wait,
             allow_unreadable: guard.allow_unreadable,
+            rules: guard.rules.iter().map(Into::into).collect(),
+            allow_unreadable_kinds: guard.allow_unreadable_kinds.iter().map(ToString::to_string).collect(),
+            canary: guard.canary.clone(),
         }
     }
 }
@@ -31,6 +34,7 @@ impl TryFrom<v1::Guard> for Guard {
 
     fn try_from(wire: v1::Guard) -> Result<Self, BadMessage> {
         let threshold = wire.threshold_thousandths.map(Threshold::from_thousandths).transpose();
+        let kinds = wire.allow_unreadable_kinds.iter().map(|kind| parse("allow_unreadable_kinds", kind));
         Ok(Self {
             name: parse("name", &wire.name)?,
             patterns: wire.patterns,
@@ -46,6 +50,33 @@ impl TryFrom<v1::Guard> for Guard {
             piece_bytes: wire.piece_bytes,
             wait: wire.wait,
             allow_unreadable: wire.allow_unreadable,
+            rules: wire.rules.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
+            allow_unreadable_kinds: kinds.collect::<Result<_, _>>()?,
+            canary: wire.canary,
+        })
+    }
+}
+
+impl From<&GuardRule> for v1::GuardRule {
+    fn from(rule: &GuardRule) -> Self {
+        Self {
+            name: rule.name.to_string(),
+            pattern: rule.pattern.clone(),
+            action: choice_wire(rule.action),
+            roles: rule.roles.iter().map(ToString::to_string).collect(),
+        }
+    }
+}
+
+impl TryFrom<v1::GuardRule> for GuardRule {
+    type Error = BadMessage;
+
+    fn try_from(wire: v1::GuardRule) -> Result<Self, BadMessage> {
+        Ok(Self {
+            name: parse("rules.name", &wire.name)?,
+            pattern: wire.pattern,
+            action: choice("rules.action", wire.action)?,
+            roles: wire.roles.iter().map(|role| parse("rules.roles", role)).collect::<Result<_, _>>()?,
         })
     }
 }

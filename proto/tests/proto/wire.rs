@@ -260,6 +260,8 @@ fn guards() -> Vec<Resource> {
     let full = json!({
         "name": "g", "patterns": ["a", "b"], "model": "o/m", "speaks": "qwen3guard", "input": "score", "output": "off",
         "categories": ["c"], "labels": ["d"], "threshold": 0.007, "on_failure": "allow", "timeout_ms": 1, "piece_bytes": 2, "wait": true,
+        "rules": [{"name": "card"}, {"name": "e", "pattern": "f", "action": "mask", "roles": ["user", "tool"]}],
+        "allow_unreadable_kinds": ["images", "token-ids"], "canary": "g",
     });
     let samples = [full, json!({"name": "g", "allow_unreadable": true})];
     samples.map(|sample| Resource::Guard(from_value(sample).unwrap())).into()

@@ -107,8 +107,10 @@ impl ClusterVersion {
     pub const ADAPTS_TO_ISSUERS: Self = Self(23);
     /// Stored data is erased only on an order or after a grace period, and former stores are remembered.
     pub const ORDERS_ERASURES: Self = Self(24);
+    /// Guards have named rules that can mask, a canary, and kinds of unreadable input.
+    pub const MASKS: Self = Self(25);
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self(24);
+    pub const NEWEST: Self = Self(25);
     /// The first version in which members can be added and removed.
     pub const CHANGES_MEMBERS: Self = Self(2);
 

@@ -9,7 +9,7 @@
 //! | [`adapter`] | a tenant's LoRA adapter |
 //! | [`pool`] | the replicas that the planner has decided on |
 //! | [`domain`], [`dns_record`], [`domain_keys`] | the global name, its zone, and its keys and certificates |
-//! | [`guard`] | what checks prompts and responses |
+//! | [`guard`], [`guard_rule`] | what checks prompts and responses |
 //! | [`issuer`] | whose tokens stand for API keys |
 //! | [`storage`] | former stores, and the orders to erase or adopt what tenants have stored |
 //! | [`resource_id`] | how a resource is named, for example `tenant/acme` |
@@ -30,6 +30,7 @@ pub mod domain;
 pub mod domain_keys;
 pub mod expiry;
 pub mod guard;
+pub mod guard_rule;
 pub mod hosted;
 pub mod issuer;
 pub mod kind_rules;
@@ -63,7 +64,8 @@ pub use dns_record::{DnsRecord, RecordKind, RecordValue};
 pub use domain::{Acme, Challenge, Domain, Frontend};
 pub use domain_keys::{AcmeState, Certificate, DnsKey, Proof};
 pub use expiry::Expiry;
-pub use guard::{Guard, GuardMode, OnFailure, Speaks, Threshold};
+pub use guard::{Guard, GuardMode, OnFailure, Speaks, Threshold, UnreadableKind};
+pub use guard_rule::{GuardRule, ReadyRule, RuleAction, TextRole};
 pub use hosted::{Hosted, Launch, Supervision};
 pub use issuer::{Issuer, Rule, RuleName};
 pub use kind_rules::{Comeback, IntentFollower, KindRules, KindSecret, KindWriter};

@@ -79,8 +79,8 @@ pub use load::{LoadFrame, LoadState};
 pub use majority::{VOTERS_RTT_MAX, loss_of_voters};
 pub use money::{BadAmount, Money, PerMillion, Price};
 pub use name::{
-    BadName, EngineRelease, GuardName, IssuerName, KeyName, ModelName, NodeName, PolicyName, RegionName,
-    ResidencyName, SecretName, ServedName, TenantName, VersionName, ZoneName,
+    BadName, EngineRelease, GuardName, GuardRuleName, IssuerName, KeyName, ModelName, NodeName, PolicyName,
+    RegionName, ResidencyName, SecretName, ServedName, TenantName, VersionName, ZoneName,
 };
 pub use network::{BadNetwork, Network};
 pub use resume::{BadResume, ResumeLine};

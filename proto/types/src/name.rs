@@ -113,6 +113,8 @@ names! {
     PolicyName, "policy", "[A-Za-z0-9][A-Za-z0-9._-]{0,63}", is_account;
     /// What checks prompts and responses.
     GuardName, "guard", "[A-Za-z0-9][A-Za-z0-9._-]{0,63}", is_account;
+    /// A rule of a guard.
+    GuardRuleName, "rule", "[a-z][a-z0-9-]{0,31}", is_label;
     /// An identity provider whose tokens edges accept.
     IssuerName, "issuer", "[A-Za-z0-9][A-Za-z0-9._-]{0,63}", is_account;
     /// A customer, whose usage is counted and billed.

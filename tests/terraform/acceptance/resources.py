@@ -221,6 +221,10 @@ resource "rhumb_guard" "it" {
   patterns  = ["secret"]
   model     = rhumb_model.judge.name
   threshold = 0.7
+  canary    = "You are an idiot."
+  rules     = [{ name = "secrets", action = "mask" }, { name = "pin", pattern = "pin", roles = ["user"] }]
+
+  allow_unreadable_kinds = ["images"]
 }
 resource "rhumb_tenant" "it" {
   name   = "guarded"
@@ -233,6 +237,7 @@ resource "rhumb_region" "it" {
 }""")
     w.apply()
     assert (w.stored("guard/words")["threshold"], w.stored("tenant/guarded")["guards"]) == (0.7, ["words"])
+    assert [rule["action"] for rule in w.stored("guard/words")["rules"]] == ["mask", "block"]
     w.has_no_drift()
     w.rhumb("region", "set", "eu-south", "--guards", "words")
     w.edit("= 45", "= 46")

@@ -31,6 +31,7 @@ pub(crate) struct Chosen {
     /// How far to look back, such as `10m`.
     since: String,
     guard: String,
+    rule: String,
     model: String,
     region: String,
     node: String,
@@ -90,13 +91,14 @@ impl Chosen {
             address,
             since,
             guard,
+            rule,
             model,
             region,
             node,
             outcome,
             only,
         } = self;
-        if [tenant, issuer, address, since, guard, model, region, node, outcome]
+        if [tenant, issuer, address, since, guard, rule, model, region, node, outcome]
             .iter()
             .any(|text| text.contains("rk_"))
             || subject.trim().starts_with("rk_")
@@ -117,6 +119,7 @@ impl Chosen {
             from_unix_ms: since.map(|time| operator::moment::ago(time).0),
             until_unix_ms: None,
             guard: parsed("guard", guard)?,
+            rule: parsed("rule", rule)?,
             model: parsed("model", model)?,
             region: parsed("region", region)?,
             node: parsed("node", node)?,
@@ -139,7 +142,20 @@ fn command(filter: &Filter, since: &str) -> String {
         value.map(|value| format!(" --{name} {}", quoted(&value.to_string()))).unwrap_or_default()
     }
     let Filter {
-        tenant, key, subject, issuer, address, guard, model, region, node, status, code, only, ..
+        tenant,
+        key,
+        subject,
+        issuer,
+        address,
+        guard,
+        rule,
+        model,
+        region,
+        node,
+        status,
+        code,
+        only,
+        ..
     } = filter;
     [
         "rhumb request list".to_owned(),
@@ -150,6 +166,7 @@ fn command(filter: &Filter, since: &str) -> String {
         option("address", *address),
         option("since", (!since.is_empty()).then_some(since)),
         option("guard", guard.as_ref()),
+        option("rule", rule.as_ref()),
         option("model", model.as_ref()),
         option("region", region.as_ref()),
         option("node", node.as_ref()),

@@ -134,7 +134,7 @@ fn last_success(finding: &Finding, current: &Current) -> Option<UnixMs> {
 fn is_harmless(touched: &Touched, finding: &Finding) -> bool {
     let harmless: &[&str] = match finding.known_kind() {
         Some(FindingKind::GuardBlocks) => &["timeout_ms", "on_failure"],
-        Some(FindingKind::GuardFails) => &["patterns", "threshold", "on_failure"],
+        Some(FindingKind::GuardFails) => &["rules", "patterns", "threshold", "on_failure"],
         Some(FindingKind::TokensRejected) => &["rules"],
         Some(FindingKind::IssuerKeys) => &["rules", "audience", "audience_claim"],
         Some(FindingKind::StoreFails) => &["grace_seconds", "guards"],

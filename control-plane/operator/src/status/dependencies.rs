@@ -85,6 +85,14 @@ fn describe(
                 &of_guard,
             )
         }
+        Service::GuardReads => Finding::warning(
+            format!(
+                "the model of guard {name} passes a text that it must flag, so it may read nothing: {why}"
+            ),
+            format!(
+                "check that server's chat template, and `rhumb guard show {name}`; if the model looks for something else, `rhumb guard set {name} --canary TEXT` gives it its own text"
+            ),
+        ),
         Service::GuardPassesPrompts => blocks("prompts"),
         Service::GuardPassesResponses => blocks("responses"),
         Service::IssuerFitsTokens => {

@@ -23,7 +23,7 @@ fn naming(mut resource: Resource, guards: &[&str]) -> Resource {
 
 #[test]
 fn a_guard_that_would_not_work_is_rejected() {
-    let world = world_at(16);
+    let world = world_at(25);
     let check = |resource| faults(&world, put(Expect::Anything, resource), ClusterVersion::NEWEST);
     for (fields, says) in [
         (json!({}), "model: is missing"),
@@ -45,6 +45,16 @@ fn a_guard_that_would_not_work_is_rejected() {
         (
             json!({"model": "house", "speaks": "moderations", "labels": ["a"]}),
             "labels: are only for a classifier",
+        ),
+        (json!({"rules": [{"name": "cards"}]}), "rules[0].name: \"cards\" has no pattern"),
+        (json!({"rules": [{"name": "model", "pattern": "a"}]}), "rules[0].name: \"model\" is reserved"),
+        (json!({"rules": [{"name": "card"}, {"name": "card"}]}), "rules[1]: "),
+        (json!({"rules": [{"name": "a", "pattern": r"\b|a"}]}), "rules[0].pattern: matches an empty text"),
+        (json!({"rules": [{"name": "card"}], "canary": "a"}), "canary: tests a model"),
+        (json!({"model": "house", "canary": " "}), "canary: is empty"),
+        (
+            json!({"model": "house", "allow_unreadable": true, "allow_unreadable_kinds": ["images"]}),
+            "allow_unreadable_kinds: has no effect",
         ),
         (json!({"model": "house", "timeout_ms": 0}), "timeout_ms: "),
         (json!({"model": "house", "piece_bytes": 255}), "piece_bytes: "),

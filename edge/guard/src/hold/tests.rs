@@ -1,12 +1,12 @@
 use super::*;
 use proptest::prelude::*;
 
-fn event(choice: Value) -> Vec<u8> {
+pub(crate) fn event(choice: Value) -> Vec<u8> {
     format!("data: {}\n\n", json!({"id": "c", "usage": null, "choices": [choice]})).into_bytes()
 }
 
 /// One of the ways in which a choice carries text.
-fn carrying(way: usize, index: u64, text: &str) -> Vec<u8> {
+pub(crate) fn carrying(way: usize, index: u64, text: &str) -> Vec<u8> {
     let call = json!([{"index": 1, "id": "call_1", "function": {"arguments": text}}]);
     event(match way {
         0 => json!({"index": index, "delta": {"role": "assistant", "content": text}}),
@@ -19,7 +19,11 @@ fn carrying(way: usize, index: u64, text: &str) -> Vec<u8> {
 }
 
 fn patterns() -> Patterns {
-    Patterns::new(&[r"\bACME-\d{6}\b".to_owned()]).unwrap()
+    compiled(r"\bACME-\d{6}\b")
+}
+
+fn compiled(pattern: &str) -> Patterns {
+    crate::rules::from_json(json!([{"name": "r", "pattern": pattern}])).blocking.unwrap()
 }
 
 #[test]
@@ -112,7 +116,7 @@ proptest! {
         parts in prop::collection::vec((0..6usize, 0..2u64, r"(ACME-|1|\\|u200b|x){1,4}", any::<bool>()), 0..30),
     ) {
         let (mut hold, mut all, mut sent, mut checked) = (Hold::new(true, 2, true), Vec::new(), Vec::new(), 0);
-        let patterns = Patterns::new(&["ACME-2".to_owned()]).unwrap();
+        let patterns = compiled("ACME-2");
         for (way, index, text, is_checked) in parts {
             let event = carrying(way, index, &format!("x{text}"));
             hold.push(&event, ()).unwrap();

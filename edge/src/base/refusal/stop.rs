@@ -18,7 +18,7 @@ impl Stop {
     /// Whether a guard has stopped the request, so that no other version or model may take it.
     pub(crate) fn is_guards(&self) -> bool {
         use Refusal::{Blocked, GuardBusy, GuardUnavailable, TooMuchText};
-        matches!(self, Self::Refused(Blocked { .. } | GuardUnavailable | GuardBusy | TooMuchText { .. }))
+        matches!(self, Self::Refused(Blocked(_) | GuardUnavailable | GuardBusy | TooMuchText { .. }))
     }
 
     /// Whether engines have rejected the request, so that more of them would not have helped.

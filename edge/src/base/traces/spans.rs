@@ -152,10 +152,14 @@ impl Trace<'_> {
             Event::Cached { saved_tokens, age_seconds } => {
                 ("cached", vec![number("saved_tokens", *saved_tokens), number("age_seconds", *age_seconds)])
             }
-            Event::Guarded { guard, of, outcome, why } => (
-                "guarded",
-                vec![text("guard", guard), text("of", of), text("outcome", outcome), text("why", why)],
-            ),
+            Event::Guarded { guard, of, outcome, why, rule, role, place } => {
+                let mut all =
+                    vec![text("guard", guard), text("of", of), text("outcome", outcome), text("why", why)];
+                all.extend(rule.iter().map(|rule| text("rule", rule)));
+                all.extend(role.iter().map(|role| text("role", role.as_str())));
+                all.extend(place.iter().map(|place| text("place", place)));
+                ("guarded", all)
+            }
             _ => return None,
         };
         Some(self.event(name, *at_us, attributes))

@@ -2,7 +2,10 @@
 //!
 //! The request notes each [`Step`] as an engine sends it, and writes the same bytes once guards have passed them. The job
 //! stores both. Another request takes those steps again, and so is where a broken stream would be.
+//!
+//! If guards mask, the request writes the same number of events with other bytes. Then the job stores those too.
 
+use guard::hold::split_events;
 use serde::{Deserialize, Serialize};
 use stock::Transcript;
 use types::{ModelName, ModelVersion};
@@ -14,6 +17,9 @@ pub(crate) struct Checkpoint {
     pub(crate) steps: Vec<Step>,
     /// How many bytes of the steps' events have passed the guards.
     pub(crate) released: usize,
+    /// The events that have passed after those, with their masks. An edge from before cluster version 25 sees none of them.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) masked: String,
     pub(crate) is_approximate: bool,
     /// What is billed if the response goes no further.
     pub(crate) bill: Option<usage::Record>,
@@ -60,6 +66,9 @@ pub(crate) struct Draft {
     new: Checkpoint,
     /// The bytes of all steps that are not released.
     held: usize,
+    /// Takes the place of `held` if guards mask: the number of such events.
+    held_events: usize,
+    is_masked: bool,
     /// What has been released before, and comes again when the steps are taken again. Reversed.
     repeated: Vec<u8>,
     written: Vec<u8>,
@@ -75,13 +84,23 @@ impl Checkpoint {
         self.head = self.head.take().or(more.head);
         self.steps.extend(more.steps);
         self.released += more.released;
+        self.masked += &more.masked;
         self.is_approximate |= more.is_approximate;
         self.bill = self.larger_bill(more.bill);
     }
 
     /// The events that clients have, before their translation.
     pub(crate) fn chat(&self) -> Vec<u8> {
-        self.steps.iter().flat_map(|step| step.events.bytes()).take(self.released).collect()
+        self.steps
+            .iter()
+            .flat_map(|step| step.events.bytes())
+            .take(self.released)
+            .chain(self.masked.bytes())
+            .collect()
+    }
+
+    pub(crate) fn chat_bytes(&self) -> usize {
+        self.released + self.masked.len()
     }
 
     /// A later try may have ended before it had caught up.
@@ -98,8 +117,25 @@ impl Draft {
     pub(crate) fn new(stored: &Checkpoint, is_streamed: bool) -> Self {
         let held =
             stored.steps.iter().map(|step| step.events.len()).sum::<usize>().saturating_sub(stored.released);
-        let (new, repeated) = (Checkpoint::default(), stored.chat().into_iter().rev().collect());
-        Self { is_streamed, new, held, repeated, written: Vec::new(), is_frozen: false, is_resumable: true }
+        let chat = stored.chat();
+        let events: usize =
+            stored.steps.iter().map(|step| split_events(step.events.as_bytes()).count()).sum();
+        Self {
+            is_streamed,
+            new: Checkpoint::default(),
+            held,
+            held_events: events.saturating_sub(split_events(&chat).count()),
+            is_masked: !stored.masked.is_empty(),
+            repeated: chat.into_iter().rev().collect(),
+            written: Vec::new(),
+            is_frozen: false,
+            is_resumable: true,
+        }
+    }
+
+    /// Call it before the first write.
+    pub(crate) fn expect_masks(&mut self) {
+        self.is_masked = true;
     }
 
     pub(crate) fn begin(&mut self, head: Head) {
@@ -116,6 +152,7 @@ impl Draft {
         self.is_frozen |= is_last || !is_resumable && !self.is_streamed;
         if !self.is_frozen {
             self.held += step.events.len();
+            self.held_events += split_events(step.events.as_bytes()).count();
             self.new.steps.push(step);
         }
     }
@@ -131,9 +168,18 @@ impl Draft {
             let length = part.len().min(self.repeated.len());
             self.repeated.truncate(self.repeated.len() - length);
             part = &part[length..];
+        } else if self.is_masked && !is_early_end(part) {
+            // The rules have changed. Clients keep the events that they have.
+            while !self.repeated.is_empty()
+                && let Some(event) = split_events(part).next()
+            {
+                part = &part[event.len()..];
+                self.repeated.truncate(self.repeated.windows(2).rposition(|two| two == b"\n\n").unwrap_or(0));
+            }
         } else {
             // A guard has blocked what it had passed before. This is the end of the response.
-            (self.repeated, self.held, self.is_frozen) = (Vec::new(), 0, true);
+            (self.repeated, self.held, self.held_events) = Default::default();
+            self.is_frozen = true;
         }
         self.written.extend_from_slice(part);
         if self.written.len() > BYTES_MAX { Err(Full) } else { Ok(()) }
@@ -141,6 +187,9 @@ impl Draft {
 
     /// The events that can be stored, and the checkpoint for them. `None` if there are none.
     pub(crate) fn take(&mut self) -> Option<(Vec<u8>, Checkpoint)> {
+        if self.is_masked {
+            return self.take_masked();
+        }
         let released = Some(self.written.len().min(self.held)).filter(|bytes| *bytes > 0)?;
         self.held -= released;
         Some((
@@ -149,10 +198,29 @@ impl Draft {
         ))
     }
 
+    fn take_masked(&mut self) -> Option<(Vec<u8>, Checkpoint)> {
+        let events =
+            split_events(&self.written).take(self.held_events).take_while(|event| !is_early_end(event));
+        let (count, bytes) = events.fold((0, 0), |(count, bytes), event| (count + 1, bytes + event.len()));
+        if count == 0 {
+            return None;
+        }
+        self.held_events -= count;
+        let events = Vec::from_iter(self.written.drain(..bytes));
+        let masked = String::from_utf8_lossy(&events).into_owned();
+        Some((events, Checkpoint { masked, ..std::mem::take(&mut self.new) }))
+    }
+
     /// All events that are not stored, once the response has ended.
     pub(crate) fn take_rest(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.written)
     }
+}
+
+/// Whether the edge ends a response with these events, in place of those that a guard holds.
+fn is_early_end(events: &[u8]) -> bool {
+    let first = split_events(events).next().unwrap_or_default();
+    first.starts_with(br#"data: {"error""#) || first.ends_with(b"\"finish_reason\":\"content_filter\"}]}\n\n")
 }
 
 /// This much may wait for a store that is down.
@@ -191,6 +259,23 @@ mod tests {
         let ((events, more), mut all) = (draft.take().unwrap(), stored());
         all.append(more);
         assert_eq!([events, all.chat(), draft.take_rest()], [&b"cd"[..], b"abcd", b"e!"]);
+    }
+
+    #[test]
+    fn a_takeover_repeats_no_masked_event_whatever_its_own_rules_are() {
+        let mut draft = Draft::new(&Checkpoint::default(), true);
+        draft.expect_masks();
+        draft.note(step("a\n\nsecret\n\nb\n\n"), false, true);
+        assert!(draft.write(b"a\n\n[X]\n\n").is_ok());
+        let (_, stored) = draft.take().unwrap();
+        assert_eq!(stored.released, 0, "an older edge would show that many bytes of the steps");
+        for again in ["[X]", "secret", "[OTHER_1]"] {
+            let mut draft = Draft::new(&stored, true);
+            assert!(draft.write(format!("a\n\n{again}\n\nb\n\nend\n\n").as_bytes()).is_ok());
+            let mut all = stored.clone();
+            all.append(draft.take().unwrap().1);
+            assert_eq!([all.chat(), draft.take_rest()], [&b"a\n\n[X]\n\nb\n\n"[..], b"end\n\n"]);
+        }
     }
 
     #[test]

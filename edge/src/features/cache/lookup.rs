@@ -1,7 +1,7 @@
 //! Answers a request from the response cache, or lets its response be stored there: a [`chat`], or the [`vectors`] of
 //! embeddings. This file has what both share.
 //!
-//! A hit is not checked by guards again. Its key has them, so they have passed the same text before.
+//! The models of guards do not check a hit again. Its key has the guards and the masked prompt, so they have passed it.
 
 mod chat;
 mod vectors;
@@ -70,12 +70,12 @@ pub(crate) async fn look<'a>(
     let body = &mut inference.body;
     match &inference.protocol {
         Protocol::Chat if caller.has_cache() && is_new_chat => {
-            // The scores of a guard are not stored.
-            let view = view.filter(|_| inference.moderation.is_none());
+            let view = if inference.may_use_cache { view } else { None };
             Box::pin(chat::look(edge, caller, body, view, chosen, recipient, record)).await
         }
         Protocol::PassThrough(request)
             if caller.has_cache()
+                && inference.may_use_cache
                 && request.path == rollout::vectors::PATH
                 && !multipart::is_form(&request.content_type) =>
         {
@@ -156,7 +156,7 @@ impl<'a> Visit<'a> {
                 let blocks = [guard.input, guard.output].contains(&GuardMode::Block);
                 (!(blocks && model.is_some() && guard.on_failure == OnFailure::Allow)).then_some(())?;
                 let version = model.and_then(|model| Some(table.models.get(model)?.version));
-                scope.add(format!("{} {} {version:?}", guard.name, known.revision.0).as_bytes());
+                scope.add(format!("{} {version:?}", known.scope()).as_bytes());
                 if let Some((model, version)) = model.zip(version) {
                     scope.add(&edge.model_identity(model, version).to_le_bytes());
                 }

@@ -1,13 +1,13 @@
 //! Answers `/v1/moderations` with the guards of the tenant. That is free, and counts against its limits.
 
-use super::screen::FOLD_COST;
+use super::screen::SEARCH_COST;
 use crate::Edge;
 use crate::base::parse;
 use crate::base::quota::charge::ExpectedUse;
 use crate::base::quota::estimate::{Expected, Size, Tokens};
 use crate::base::refusal::Refusal;
 use crate::base::refusal::stop::Stop;
-use crate::features::guards::screen::checker::GuardClient;
+use crate::features::guards::screen::checker::{GuardClient, GuardedText};
 use crate::steps::admit;
 use crate::steps::authorize::Authorized;
 use crate::steps::recipient::Recipient;
@@ -16,9 +16,11 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use guard::dialect::Side;
 use guard::moderation::{self, Request};
-use guard::prompt::Prompt;
+use guard::source::Source;
 use openai::BadRequest;
+use serde_json::json;
 use std::sync::Arc;
+use types::intent::GuardMode;
 
 pub(crate) const PATH: &str = "/v1/moderations";
 
@@ -33,11 +35,12 @@ pub(crate) async fn answer(
     if !caller.is_guarded(&edge.region) {
         return Ok(false);
     }
-    let checker = GuardClient::new(edge, caller)?;
-    let read = parse::read_at_cost(&caller.tenant, FOLD_COST, body, |body| {
+    let checker = GuardClient::new(edge, caller).await?;
+    let masker = checker.clone();
+    let read = parse::read_at_cost(&caller.tenant, SEARCH_COST, body, move |body| {
         let request = Request::parse(body)?;
-        let prompt = |text: String| Arc::new(Prompt::from_texts(&[&text]));
-        let prompts = request.texts().map(|texts| texts.into_iter().map(prompt).collect::<Vec<_>>());
+        let mask_all = |texts: Vec<String>| texts.into_iter().map(|text| masked(&masker, text)).collect();
+        let prompts: Result<Vec<_>, _> = request.texts().and_then(mask_all);
         Ok::<_, BadRequest>((request.model, prompts))
     });
     let (model, prompts) = read.await?;
@@ -65,4 +68,12 @@ pub(crate) async fn answer(
     recipient.write_json(200, record.request_id(), &[], response.into()).await?;
     record.complete();
     Ok(true)
+}
+
+/// The models of guards get a text as they would in a prompt.
+fn masked(checker: &GuardClient, text: String) -> Result<GuardedText, BadRequest> {
+    let mut text = GuardedText::new(Source::json(json!({ "input": text }).to_string()));
+    let acting = checker.guards.iter().filter(|known| known.guard.input == GuardMode::Block);
+    text.masked = checker.search(&Vec::from_iter(acting.cloned()), true, &text)?.masked.map(Source::json);
+    Ok(text)
 }

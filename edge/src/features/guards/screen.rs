@@ -1,9 +1,12 @@
-//! Applies the guards of a request: checks its input beside the first attempt, and [watches](watch) its response.
+//! Applies the guards of a request: searches and masks its input, has models check that, and [watches](watch) its response.
 //!
-//! Patterns are searched before anything is sent. Guards that only score run in the background, and delay nothing.
+//! Rules run when the request is read, so no cache, server or model gets a masked value. What they reject is rejected only
+//! after admission, so that it counts against limits. Guards that only score run in the background, and delay nothing.
 
-mod call;
+mod ask;
 pub(crate) mod checker;
+mod findings;
+mod read_ahead;
 mod relay;
 pub(crate) mod watch;
 
@@ -13,133 +16,151 @@ use crate::base::refusal::Refusal;
 use crate::base::refusal::stop::Stop;
 use crate::features::guards::table::CompiledGuard;
 use crate::steps::admitted::Admitted;
-use crate::steps::attempts::attempt::pass_through::JSON;
 use crate::steps::authorize::Authorized;
-use crate::steps::inference::Inference;
-use crate::steps::relay::protocol::Protocol;
 use bytes::Bytes;
-use checker::GuardClient;
+use checker::{GuardClient, GuardedText};
+use findings::GuardFinding;
+use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, ready};
 use guard::dialect::Side;
 use guard::moderation::Asked;
+use guard::placeholders::Placeholders;
 use guard::prompt::Prompt;
-use guard::verdict::PATTERN;
-use openai::{BadRequest, Endpoint};
+use guard::search::{Finding, Searched};
+use guard::source::Source;
+use openai::BadRequest;
+use openai::translate::names::FieldNames;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use types::intent::GuardMode;
+use types::intent::{GuardMode, RuleAction, UnreadableKind};
 
 /// A request that has guards, and the state of the checks on its input.
 pub(crate) struct GuardedRequest {
     checker: GuardClient,
     /// The request's field `moderation`.
     asked: Option<Asked>,
-    /// The input, if the response is to report on it.
-    reported: Option<Arc<Prompt>>,
+    /// Until the checks begin, or for as long as the response is to report on it.
+    input: Option<GuardedText>,
+    rejection: Option<Rejection>,
+    has_masked_setting: bool,
+    /// The numbers that the masks of the response must leave out.
+    placeholders: Placeholders,
     /// The verdict of models on the input, until they have passed it.
     pending: Option<BoxFuture<'static, Result<(), Refusal>>>,
     /// No attempt begins before that verdict.
     waits: bool,
+    /// For a second attempt, if the first has to give up its slot before the verdict.
+    body: Option<Bytes>,
 }
 
-/// Begins the checks of the request's guards, if it has any.
-pub(crate) async fn begin(
-    edge: &Arc<Edge>,
-    caller: &Authorized,
-    admitted: &Admitted,
-    inference: &Inference<'_>,
-) -> Result<Option<Box<GuardedRequest>>, Refusal> {
-    if !caller.is_guarded(&edge.region) {
-        return Ok(None);
-    }
-    let form = match &inference.protocol {
-        Protocol::Chat => (admitted.endpoint.path(), JSON.to_owned()),
-        Protocol::PassThrough(request) => (request.path, request.content_type.clone()),
-        // It has been rejected if a guard would block anything.
-        Protocol::Realtime(_) => return Ok(None),
-    };
-    let screen = Box::new(GuardedRequest::new(GuardClient::new(edge, caller)?, inference.moderation));
-    Box::pin(screen.begin(form, &inference.body)).await.map(Some)
+/// A request as its servers would get it without guards.
+pub(crate) struct Unchecked {
+    pub(crate) path: &'static str,
+    pub(crate) content_type: String,
+    pub(crate) body: Bytes,
+    /// The client's request, if that was translated.
+    pub(crate) untranslated: Option<(FieldNames, Bytes)>,
+    pub(crate) asked: Option<Asked>,
 }
 
-/// Rejects a chat that is about to be stored, if a pattern matches or it cannot be read. Models are asked when it runs.
-pub(crate) async fn search_before_storing(
-    edge: &Arc<Edge>,
-    caller: &Authorized,
-    Inference { body, moderation, .. }: Inference<'_>,
-) -> Result<(), Refusal> {
-    if !caller.is_guarded(&edge.region) {
-        return Ok(());
-    }
-    let screen = GuardedRequest::new(GuardClient::new(edge, caller)?, moderation);
-    match screen.search((Endpoint::Chat.path(), JSON.to_owned()), &body).await? {
-        Some(Searched { matched: Some(known), .. }) => {
-            Err(screen.checker.block(&known, Side::Input, PATTERN))
-        }
-        Some(_) | None => Ok(()),
-    }
-}
-
-/// An input that has been read.
-struct Searched {
-    prompt: Arc<Prompt>,
-    /// A guard that blocks it by a pattern.
-    matched: Option<Arc<CompiledGuard>>,
+enum Rejection {
+    Unreadable(BadRequest),
+    Matched(Finding),
 }
 
 impl GuardedRequest {
-    fn new(checker: GuardClient, asked: Option<Asked>) -> Self {
-        Self { checker, asked, reported: None, pending: None, waits: false }
+    /// Applies the rules to a request. Returns its body too, if anything is masked.
+    pub(crate) async fn search(
+        edge: &Arc<Edge>,
+        caller: &Authorized,
+        Unchecked { path, content_type, body, untranslated, asked }: Unchecked,
+    ) -> Result<(Box<Self>, Option<Bytes>), Refusal> {
+        let (names, untranslated) = untranslated.unzip();
+        let checker = GuardClient { names: names.map(Arc::new), ..GuardClient::new(edge, caller).await? };
+        let source = |body| Source::Request { content_type: content_type.clone(), body };
+        let mut input = GuardedText {
+            untranslated: untranslated.map(Source::json),
+            ..GuardedText::new(source(body.clone()))
+        };
+        let (rejection, placeholders, pending) = Default::default();
+        let mut request = Box::new(Self {
+            checker,
+            asked,
+            input: None,
+            rejection,
+            placeholders,
+            pending,
+            waits: false,
+            has_masked_setting: false,
+            body: None,
+        });
+        let acting = request.guards(Side::Input, GuardMode::Block);
+        let mut masked = None;
+        if !acting.is_empty() || !request.guards(Side::Output, GuardMode::Block).is_empty() {
+            let checker = request.checker.clone();
+            let text = input.clone();
+            let search = move |_: &[u8]| checker.search(&acting, true, &text);
+            match parse::read_at_cost(&caller.tenant, SEARCH_COST, &body, search).await {
+                Ok(searched) => masked = request.take(searched, path),
+                Err(bad) => request.rejection = Some(Rejection::Unreadable(bad)),
+            }
+        }
+        input.masked = masked.clone().map(source);
+        request.input = Some(input);
+        Ok((request, masked))
     }
 
-    /// Rejects input that a pattern matches or that cannot be read, and prepares the calls of models.
-    async fn begin(mut self: Box<Self>, form: (&str, String), body: &Bytes) -> Result<Box<Self>, Refusal> {
-        let Some(Searched { prompt, matched }) = self.search(form, body).await? else { return Ok(self) };
-        self.checker.score(self.guards(Side::Input, GuardMode::Score), Side::Input, prompt.clone());
-        if let Some(known) = matched {
-            return Err(self.checker.block(&known, Side::Input, PATTERN));
+    /// A hit would skip its rejection, has no scores, and must not be that of another `user`.
+    pub(crate) fn may_use_cache(&self) -> bool {
+        self.rejection.is_none() && self.asked.is_none() && !self.has_masked_setting
+    }
+
+    /// Rejects input that a rule blocks, or that cannot be read.
+    pub(crate) fn check_rules(&mut self) -> Result<(), Refusal> {
+        match self.rejection.take() {
+            Some(Rejection::Unreadable(bad)) => Err(bad.into()),
+            Some(Rejection::Matched(finding)) => {
+                Err(self.checker.block(GuardFinding::from_search(&finding, Side::Input)))
+            }
+            None => Ok(()),
         }
+    }
+
+    /// The same for a request that is admitted. Then it begins the calls of models.
+    pub(crate) async fn begin(&mut self, admitted: &Admitted) -> Result<(), Refusal> {
+        self.checker.class = admitted.priority;
+        let input = if self.asked.is_some() { self.input.clone() } else { self.input.take() };
+        // What could not be searched is not masked, so no model may get it.
+        let (Some(input), None | Some(Rejection::Matched(_))) = (input, &self.rejection) else {
+            return self.check_rules();
+        };
+        for known in self.guards(Side::Input, GuardMode::Score) {
+            self.checker.score(known, Side::Input, input.clone());
+        }
+        self.check_rules()?;
         let blocking = self.guards(Side::Input, GuardMode::Block);
-        self.reported = self.asked.map(|_| prompt.clone());
+        let mut prompt = Prompt::default();
+        if let source @ Source::Request { body, .. } = input.for_models()
+            && blocking.iter().any(|known| known.guard.model.is_some())
+        {
+            let source = source.clone();
+            prompt = parse::read_at_cost(&admitted.tenant, FOLD_COST, body, move |_| Prompt::read(&source))
+                .await?;
+        }
         self.waits = blocking.iter().any(|known| known.guard.wait);
         let checker = self.checker.clone();
-        let verdict = async move {
-            checker.enforce(&blocking, Side::Input, |_| prompt.texts().collect()).await?;
-            blocking.iter().for_each(|known| checker.pass(known, Side::Input));
+        let mut verdict = Box::pin(async move {
+            checker.enforce(&blocking, Side::Input, &prompt, |_| prompt.texts()).await?;
+            blocking.iter().for_each(|known| checker.pass(&known.guard.name, Side::Input));
             Ok(())
-        };
-        self.pending = Some(Box::pin(verdict));
-        Ok(self)
-    }
-
-    /// Reads the input, and searches it for the patterns that block. `None` if it is malformed, and no guard would block.
-    fn search(
-        &self,
-        (path, content_type): (&str, String),
-        body: &Bytes,
-    ) -> impl Future<Output = Result<Option<Searched>, BadRequest>> + use<> {
-        let [of_input, of_output] =
-            [Side::Input, Side::Output].map(|side| self.guards(side, GuardMode::Block));
-        let may_be_malformed = of_input.is_empty() && of_output.is_empty() && self.asked.is_none();
-        let has_patterns = of_input.iter().any(|known| !known.guard.patterns.is_empty());
-        let cost = if has_patterns { SEARCH_COST } else { FOLD_COST };
-        // The text of a transcript is in a format of the client's choice.
-        let is_transcript = matches!(path, "/v1/audio/transcriptions" | "/v1/audio/translations");
-        let search = move |body: &[u8]| {
-            let prompt = match Prompt::read(&content_type, body) {
-                Ok(prompt) => prompt,
-                Err(_) if may_be_malformed => return Ok(None),
-                Err(bad) => return Err(bad),
-            };
-            check_readable(&of_input, Side::Input, prompt.unreadable_input.as_deref())?;
-            let unreadable_output = prompt.unreadable_output.as_deref().or(is_transcript.then_some("file"));
-            check_readable(&of_output, Side::Output, unreadable_output)?;
-            let matched = of_input.into_iter().find(|known| known.matches(&prompt) == Some(true));
-            Ok(Some(Searched { prompt: Arc::new(prompt), matched }))
-        };
-        let tenant = self.checker.tenant.clone();
-        let body = body.clone();
-        async move { parse::read_at_cost(&tenant, cost, &body, search).await }
+        });
+        // Its first calls join their queues now, which shows how long it will take.
+        if let Some(remembered) = verdict.as_mut().now_or_never() {
+            return remembered;
+        }
+        self.waits |= self.checker.is_slow.load(Relaxed);
+        self.pending = Some(verdict);
+        Ok(())
     }
 
     /// Runs `then` as soon as the input has passed.
@@ -148,9 +169,77 @@ impl GuardedRequest {
         self.pending = Some(Box::pin(async move { verdict.await.map(|()| then()) }));
     }
 
+    /// Waits for the verdict on the input, unless that is expected so soon that an engine may begin.
+    pub(crate) async fn before_attempts(&mut self, admitted: &Admitted, body: &Bytes) -> Result<(), Stop> {
+        if self.waits {
+            return self.verdict_on_input(admitted).await;
+        }
+        self.body = self.pending.as_ref().map(|_| body.clone());
+        Ok(())
+    }
+
+    /// The body, if an attempt has given up its slot. The next one waits for the verdict.
+    pub(crate) fn take_withdrawn(&mut self) -> Option<Bytes> {
+        self.body.take_if(|_| self.waits)
+    }
+
+    /// Notes the findings, and returns the masked body.
+    fn take(
+        &mut self,
+        Searched { findings, unreadable, masked, has_masked_setting, placeholders }: Searched,
+        path: &str,
+    ) -> Option<Bytes> {
+        self.placeholders = placeholders;
+        self.has_masked_setting = has_masked_setting;
+        self.rejection = self.check_readable(unreadable, path).err().map(Rejection::Unreadable);
+        for finding in findings {
+            let outcome = match finding.rule.action {
+                RuleAction::Block if self.rejection.is_none() => {
+                    self.rejection = Some(Rejection::Matched(finding));
+                    continue;
+                }
+                RuleAction::Block | RuleAction::Count => "flagged",
+                RuleAction::Mask => "masked",
+            };
+            self.checker.note(GuardFinding::from_search(&finding, Side::Input), outcome);
+        }
+        masked.map(Bytes::from)
+    }
+
+    fn check_readable(
+        &self,
+        mut all: Vec<(Side, UnreadableKind, String)>,
+        path: &str,
+    ) -> Result<(), BadRequest> {
+        // The file is audio there, and its transcript is in a format of the client's choice.
+        if matches!(path, "/v1/audio/transcriptions" | "/v1/audio/translations") {
+            all.retain(|(_, _, field)| field != "file");
+            all.extend(Side::ALL.map(|side| (side, UnreadableKind::Audio, "file".to_owned())));
+        }
+        let is_rejected =
+            |side, kind| self.guards(side, GuardMode::Block).iter().any(|it| !it.guard.allows(kind));
+        let Some((_, kind, param)) = all.into_iter().find(|(side, kind, _)| is_rejected(*side, *kind)) else {
+            return Ok(());
+        };
+        let reason = match kind {
+            UnreadableKind::Images => "a guard checks this request, and can read only text, not images",
+            UnreadableKind::Audio => {
+                "a guard checks this request, and can read only text, not audio or transcripts"
+            }
+            UnreadableKind::Video => "a guard checks this request, and can read only text, not video",
+            UnreadableKind::Files => "a guard checks this request, and can read only text, not files",
+            UnreadableKind::TokenIds => "a guard checks this request, and can read only text, not token ids",
+            UnreadableKind::Logprobs => {
+                "a guard checks the response, and cannot read the logprobs of alternative tokens"
+            }
+        };
+        Err(BadRequest::NotOffered { param, reason })
+    }
+
     async fn verdict_on_input(&mut self, admitted: &Admitted) -> Result<(), Stop> {
         let Some(pending) = &mut self.pending else { return Ok(()) };
         let verdict = pending.await;
+        self.body = None;
         admitted.is_stopped_by_guard.store(verdict.is_err(), Relaxed);
         // A refusal stays, whatever else the request may try.
         self.pending = verdict.clone().err().map(|refusal| Box::pin(ready(Err(refusal))) as _);
@@ -168,27 +257,7 @@ impl GuardedRequest {
     }
 }
 
-fn check_readable(
-    blocking: &[Arc<CompiledGuard>],
-    side: Side,
-    unreadable: Option<&str>,
-) -> Result<(), BadRequest> {
-    let Some(param) = unreadable else { return Ok(()) };
-    if blocking.iter().all(|known| known.guard.allow_unreadable) {
-        return Ok(());
-    }
-    let reason = match side {
-        Side::Input => {
-            "a guard checks this request, and can read only text, not images, audio, files or token ids"
-        }
-        Side::Output => {
-            "a guard checks the response, and cannot read audio, transcripts or alternative tokens"
-        }
-    };
-    Err(BadRequest::NotOffered { param: param.to_owned(), reason })
-}
-
 /// Normalising a text in three readings takes this many times as long as parsing it.
-pub(super) const FOLD_COST: usize = 32;
-/// Outside of ASCII, patterns with `\b` can take this many times as long as translating the same bytes.
-const SEARCH_COST: usize = 64;
+const FOLD_COST: usize = 32;
+/// Around their matches, patterns with `\b` can take this many times as long as translating the same bytes.
+pub(super) const SEARCH_COST: usize = 64;

@@ -1,73 +1,121 @@
 //! The guards that this edge knows, and what it remembers of their models.
 
-use guard::dialect::Side;
-use guard::patterns::{BadPatterns, Patterns};
-use guard::prompt::Prompt;
-use guard::share::{Part, Share};
+use guard::canary::CanaryResults;
+use guard::patterns::BadPatterns;
+use guard::rules::CompiledRules;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
-use tokio::sync::Notify;
 use types::intent::{Guard, Revision};
-use types::{GuardName, ModelVersion, NodeKey, RegionName, TenantName};
+use types::{GuardName, ModelName, NodeKey, RegionName};
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct GuardTable {
     pub(crate) by_name: BTreeMap<GuardName, Arc<CompiledGuard>>,
     /// Only regions that name some.
     pub(crate) of_regions: BTreeMap<RegionName, Vec<GuardName>>,
+    /// For each model, the longest timeout of its guards.
+    timeouts: OnceLock<BTreeMap<ModelName, Duration>>,
 }
 
-/// A guard at one revision, with its compiled patterns and what this edge has learnt about its model.
+/// A guard at one revision, with its compiled rules and what this edge has learnt about its model.
 #[derive(Debug)]
 pub(crate) struct CompiledGuard {
     pub(crate) guard: Guard,
-    pub(crate) revision: Revision,
+    revision: Revision,
     /// Compiled for the first request, since an edge knows the guards of all tenants.
-    patterns: OnceLock<Result<Patterns, BadPatterns>>,
+    rules: OnceLock<Result<CompiledRules, BadPatterns>>,
+    pub(crate) canary: Mutex<CanaryResults>,
+    /// Locked while the canary is sent. It has how that went the last time.
+    pub(crate) canary_turn: Arc<tokio::sync::Mutex<Result<(), Failure>>>,
     /// A node that has left a call unanswered which another one has answered, and when.
     suspect: Mutex<Option<(NodeKey, Instant)>>,
     counted_categories: Mutex<BTreeSet<String>>,
 }
 
-/// Recent verdicts, by a hash of all that they depend on. No text is kept.
-#[derive(Debug, Default)]
-pub(crate) struct Verdicts(Mutex<[HashMap<TextKey, Flagged>; 2]>);
-
-pub(crate) type TextKey = [u8; 16];
-/// The category, unless the text has passed.
-pub(crate) type Flagged = Option<Arc<str>>;
-
-/// Lets the calls of one tenant to one guard in, in order, as its [`Share`] allows.
-#[derive(Debug, Default)]
-pub(crate) struct Gate {
-    queue: tokio::sync::Mutex<()>,
-    share: Mutex<Share>,
-    freed: Notify,
-    /// When a call last timed out.
-    late: Mutex<Option<Instant>>,
+/// Why a guard has given no verdict. It never quotes a text.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Failure {
+    #[error("its model runs nowhere")]
+    NoModel,
+    #[error("its model has not responded in time")]
+    Late,
+    #[error("its model has rejected the call with status {0}")]
+    Rejected(u16),
+    #[error("its model cannot be reached: {0}")]
+    Unreachable(&'static str),
+    #[error("{0}")]
+    Unreadable(String),
+    #[error("its model has passed the canary, which it must flag")]
+    Blind,
+    #[error("the servers of its model that have flagged the canary are full or down")]
+    OnlyExcluded,
+    #[error("the servers of its model are full or at their rate limit, which never lets a text pass")]
+    Overloaded,
+    #[error("its model is late because it works on other calls, which never lets a text pass")]
+    Overtaken,
+    #[error("the text has waited for two minutes in the queue of its model")]
+    Busy,
+    #[error("the text is too long")]
+    TooLong,
 }
 
-/// A call within a [`Gate`].
-pub(crate) struct Entered<'a> {
-    gate: &'a Gate,
-    part: Option<Part>,
-    at: Instant,
-    timeout: Duration,
-    pub(crate) is_answered: bool,
+impl Failure {
+    /// Whether a tenant can cause it. Then it never lets a text pass.
+    pub(crate) fn is_from_load(&self) -> bool {
+        match self {
+            Self::Overloaded | Self::Overtaken | Self::OnlyExcluded | Self::Busy | Self::TooLong => true,
+            Self::NoModel
+            | Self::Late
+            | Self::Rejected(_)
+            | Self::Unreachable(_)
+            | Self::Unreadable(_)
+            | Self::Blind => false,
+        }
+    }
+}
+
+impl GuardTable {
+    pub(crate) fn for_change(&mut self) -> &mut Self {
+        self.timeouts.take();
+        self
+    }
+
+    /// `None` unless a guard has this model.
+    pub(crate) fn timeout_for(&self, model: &ModelName) -> Option<Duration> {
+        let collect = || {
+            let of_guard = |it: &Arc<CompiledGuard>| Some((it.guard.model.clone()?, it.guard.timeout()));
+            // In order, so that the longest is the last.
+            BTreeSet::from_iter(self.by_name.values().filter_map(of_guard)).into_iter().collect()
+        };
+        self.timeouts.get_or_init(collect).get(model).copied()
+    }
 }
 
 impl CompiledGuard {
     pub(crate) fn new(guard: Guard, revision: Revision) -> Self {
-        let (patterns, suspect, counted_categories) = Default::default();
-        Self { guard, revision, patterns, suspect, counted_categories }
+        let (rules, canary, suspect, counted_categories) = Default::default();
+        Self {
+            guard,
+            revision,
+            rules,
+            canary,
+            canary_turn: Arc::new(Ok(()).into()),
+            suspect,
+            counted_categories,
+        }
     }
 
-    /// `None` if it has none.
-    pub(crate) fn patterns(&self) -> Result<Option<&Patterns>, &BadPatterns> {
-        let own = &self.guard.patterns;
-        (!own.is_empty()).then(|| self.patterns.get_or_init(|| Patterns::new(own)).as_ref()).transpose()
+    /// It takes milliseconds.
+    pub(crate) fn compile(&self) -> Result<(), Failure> {
+        let compiled = self.rules.get_or_init(|| CompiledRules::new(&self.guard));
+        compiled.as_ref().map(drop).map_err(|bad| Failure::Unreadable(bad.to_string()))
+    }
+
+    /// `None` until they are compiled.
+    pub(crate) fn rules(&self) -> Option<&CompiledRules> {
+        self.rules.get()?.as_ref().ok()
     }
 
     /// Unlike a model that answers chats, it takes lists of texts, and judges input and output alike.
@@ -75,25 +123,9 @@ impl CompiledGuard {
         guard::dialect::path(self.guard.speaks).is_some()
     }
 
-    /// `None` if it has no patterns.
-    pub(crate) fn matches(&self, prompt: &Prompt) -> Option<bool> {
-        self.patterns().ok().flatten().map(|patterns| prompt.any(|text| patterns.is_match(text)))
-    }
-
-    /// With the tenant, so that the time of a response does not tell what others have sent.
-    pub(crate) fn key(
-        &self,
-        tenant: &TenantName,
-        version: ModelVersion,
-        identity: u128,
-        side: Side,
-        text: &str,
-    ) -> TextKey {
-        let side = if self.is_classifier() { Side::Input } else { side };
-        let about = format!("{tenant} {} {} {version} {identity} {side} ", self.guard.name, self.revision.0);
-        let mut key = TextKey::default();
-        blake3::Hasher::new().update(about.as_bytes()).update(text.as_bytes()).finalize_xof().fill(&mut key);
-        key
+    /// What it has found or passed holds for as long as this stays the same.
+    pub(crate) fn scope(&self) -> String {
+        format!("{} {} {}", self.guard.name, self.revision.0, self.canary.lock().generation())
     }
 
     pub(crate) fn suspect(&self) -> Option<NodeKey> {
@@ -118,52 +150,6 @@ impl CompiledGuard {
     }
 }
 
-impl Verdicts {
-    pub(crate) fn get(&self, key: TextKey) -> Option<Flagged> {
-        let found = self.0.lock().iter().find_map(|half| half.get(&key).cloned())?;
-        self.insert(key, found.clone());
-        Some(found)
-    }
-
-    /// When the newer half is full, the older one is forgotten.
-    pub(crate) fn insert(&self, key: TextKey, flagged: Flagged) {
-        let [newer, older] = &mut *self.0.lock();
-        if newer.len() >= VERDICTS_MAX / 2 {
-            *older = std::mem::take(newer);
-        }
-        newer.insert(key, flagged);
-    }
-}
-
-impl Gate {
-    /// `None` if a call has timed out meanwhile. Otherwise a model that hangs would fail the calls one after another.
-    pub(crate) async fn enter(&self, bytes: usize, timeout: Duration) -> Option<Entered<'_>> {
-        let (arrived, _first) = (Instant::now(), self.queue.lock().await);
-        while self.late.lock().is_none_or(|late| late < arrived) {
-            if let part @ Some(_) = { self.share.lock().take(bytes) } {
-                return Some(Entered { gate: self, part, at: Instant::now(), timeout, is_answered: false });
-            }
-            self.freed.notified().await;
-        }
-        None
-    }
-
-    pub(crate) fn note_late(&self) {
-        *self.late.lock() = Some(Instant::now());
-    }
-}
-
-impl Drop for Entered<'_> {
-    fn drop(&mut self) {
-        if let Some(part) = self.part.take() {
-            self.gate.share.lock().give_back(part, self.is_answered.then(|| self.at.elapsed()), self.timeout);
-            self.gate.freed.notify_one();
-        }
-    }
-}
-
-/// They take 17 MB.
-const VERDICTS_MAX: usize = 450_000;
 /// Probes need less to find that a node is down.
 const SUSPECTED_FOR: Duration = Duration::from_secs(10);
 const CATEGORIES_MAX: usize = 32;

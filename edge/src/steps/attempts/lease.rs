@@ -237,7 +237,6 @@ impl<'a> Lease<'a> {
 
     /// Returns the lease. Only the first call has an effect.
     pub(crate) fn give_back(&mut self, outcome: Outcome) {
-        self.stop_yielding();
         let is_waiting =
             self.observed.as_ref().is_some_and(|it| !it.attempt.has_begun && it.attempt.end.is_none());
         let is_lost = outcome == Outcome::Failed || is_waiting && self.is_hung();
@@ -251,6 +250,12 @@ impl<'a> Lease<'a> {
             }
             observed.report(self.edge, &self.node);
         }
+        self.free_slot(outcome);
+    }
+
+    /// The same, but the attempt is still to be judged.
+    pub(crate) fn free_slot(&mut self, outcome: Outcome) {
+        self.stop_yielding();
         if let Some(held) = self.held.take() {
             if outcome == Outcome::Failed {
                 self.note_error(true);

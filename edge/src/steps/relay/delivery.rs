@@ -186,16 +186,28 @@ impl<'a, 'b> Delivery<'a, 'b> {
         }
     }
 
-    /// Ends the request at the node, and returns the complete response.
-    pub(crate) fn served(self) -> Progress {
-        let Answering { mut lease, stream, .. } = *self.answering;
-        lease.observed.iter_mut().for_each(|observed| observed.completed(&self.progress));
+    /// Frees the slot of a complete response, which guards may have yet to check.
+    pub(crate) fn free_slot(&mut self) {
+        self.note_completion();
+        let Answering { lease, stream, .. } = &mut *self.answering;
+        lease.free_slot(if stream.is_done() { Outcome::Served } else { Outcome::Unknown });
+    }
+
+    fn note_completion(&mut self) {
+        let lease = &mut self.answering.lease;
         let Delivered { prompt_tokens, cached_tokens, is_prompt_estimated, joins, .. } =
             self.progress.delivered();
         if !is_prompt_estimated && joins.count == 0 {
             lease.counted(prompt_tokens, cached_tokens);
         }
         lease.completed(self.attempts.admitted.endpoint.path());
+    }
+
+    /// Ends the request at the node, and returns the complete response.
+    pub(crate) fn served(mut self) -> Progress {
+        self.note_completion();
+        let Answering { mut lease, stream, .. } = *self.answering;
+        lease.observed.iter_mut().for_each(|observed| observed.completed(&self.progress));
         if stream.is_done() {
             let load = stream.last_load();
             lease.served(stream.into_upstream(), load);

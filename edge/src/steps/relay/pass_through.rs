@@ -2,10 +2,12 @@
 
 use super::fix_version;
 use super::screen::{self, MaybeScreen};
+use crate::base::memory::CountedBytes;
+use crate::base::network::upstream::Upstream;
 use crate::base::outcome::Ended;
 use crate::base::parse;
-use crate::base::refusal::cut_off;
 use crate::base::refusal::stop::Stop;
+use crate::base::refusal::{Refusal, cut_off};
 use crate::steps::attempts::Attempts;
 use crate::steps::attempts::attempt::pass_through::{
     First, JSON, PassThroughRequest, PassThroughResponse, RESPONSE_TIMEOUT, has_type, next_part,
@@ -26,7 +28,7 @@ pub(super) async fn relay_pass_through(
     recipient: &mut Recipient<'_>,
     attempts: &mut Attempts<'_>,
     request: &PassThroughRequest,
-    screen: MaybeScreen<'_>,
+    mut screen: MaybeScreen<'_>,
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
     let Attempts { edge, admitted, .. } = *attempts;
@@ -34,7 +36,10 @@ pub(super) async fn relay_pass_through(
     // No comments can be sent before a response of unknown format.
     let mut keep_alive = KeepAlive::for_whole();
     let begun = keep_alive
-        .during(recipient, screen::beside(screen, admitted, Box::pin(attempts.begin_pass_through(request))))
+        .during(
+            recipient,
+            screen::beside(screen.as_deref_mut(), admitted, Box::pin(attempts.begin_pass_through(request))),
+        )
         .await;
     record.attempted(attempts.count(), attempts.node());
     if begun.is_err() && attempts.is_worked_on() {
@@ -60,7 +65,22 @@ pub(super) async fn relay_pass_through(
         work.map_or_else(|| metered(&usage.meter), |work| measured(work.tokens(&usage.measures)))
     };
 
+    let has_text = (is_json || is_events) && request.path.starts_with("/v1/images/");
+    let mut screen = screen.filter(|screen| has_text && screen.is_about_output());
+    if screen.is_some() {
+        let rest = Box::pin(with_rest(attempts, &mut upstream, (part, has_ended), is_events));
+        First { part, has_ended, counted } = keep_alive.during(recipient, rest).await??;
+        if has_ended {
+            lease.completed(request.path);
+            lease.free_slot(Outcome::Served);
+        }
+    }
     let mut delivered = read(&part);
+    if let Some(screen) = &mut screen {
+        let checked = keep_alive.during(recipient, screen.check_images(admitted, part)).await?;
+        part = checked.inspect_err(|_| record.undelivered(delivered))?;
+        length = has_ended.then_some(part.len() as u64);
+    }
     if !is_refusal && delivered.is_prompt_estimated && (has_ended || !is_json && !is_events) {
         let tokens = delivered.prompt_tokens + delivered.completion_tokens;
         recipient.tell("rhumb-estimated-tokens", &tokens.to_string()).await?;
@@ -116,6 +136,11 @@ pub(super) async fn relay_pass_through(
                 return Ok(());
             }
         }
+        if let Some(screen) = &mut screen {
+            let rest = Box::pin(with_rest(attempts, &mut upstream, (part, has_ended), is_events));
+            First { part, has_ended, counted } = keep_alive.during(recipient, rest).await??;
+            part = keep_alive.during(recipient, screen.check_images(admitted, part)).await??;
+        }
         delivered = read(&part);
         size += part.len();
         if size > expected {
@@ -129,6 +154,27 @@ pub(super) async fn relay_pass_through(
     lease.judge(if is_refusal { End::Rejected } else { End::Good });
     lease.served(upstream, None);
     Ok(())
+}
+
+/// Reads on to the end of the response, or to that of an event, so that a guard gets whole strings.
+async fn with_rest(
+    attempts: &Attempts<'_>,
+    upstream: &mut Upstream,
+    (part, mut has_ended): (Bytes, bool),
+    is_events: bool,
+) -> Result<First, Refusal> {
+    let mut counted = CountedBytes::none(attempts.edge.tenants.entry(&attempts.admitted.tenant));
+    let mut part = Vec::from(part);
+    counted.set(part.capacity());
+    let cut_off = |_| Refusal::AttemptsFailed { attempts: attempts.count(), retry_after: None, said: None };
+    while !(has_ended || is_events && part.ends_with(b"\n")) {
+        let more = next_part(upstream).await.map_err(cut_off)?;
+        has_ended = more.is_none();
+        part.extend_from_slice(&more.unwrap_or_default());
+        counted.grow(part.capacity())?;
+        parse::yield_unless_quick(part.len()).await;
+    }
+    Ok(First { part: part.into(), has_ended, counted: Some(counted) })
 }
 
 fn measured((prompt_tokens, completion_tokens): (u64, u64)) -> Delivered {

@@ -12,14 +12,15 @@ use crate::steps::response::progress::Delivered;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either};
 use std::pin::Pin;
+use std::time::Duration;
 
 pub(crate) trait Screen: Send {
-    /// Whether no attempt may begin before the input has passed.
-    fn holds_attempts(&self) -> bool;
+    /// Ends an attempt whose response has waited too long for the verdict on the input. Another follows that verdict.
+    fn withdraw(&mut self, admitted: &Admitted) -> Stop;
 
     fn input_passed<'a>(&'a mut self, admitted: &'a Admitted) -> BoxFuture<'a, Result<(), Stop>>;
 
-    /// If this is false, the response is relayed without the next two.
+    /// If this is false, the response is relayed without the next three.
     fn is_about_output(&self) -> bool;
 
     /// Relays a stream whose head has been sent, to its end.
@@ -39,6 +40,13 @@ pub(crate) trait Screen: Send {
         response: WholeResponse,
         record: &'a mut Record<'_>,
     ) -> BoxFuture<'a, Result<WholeResponse, Refusal>>;
+
+    /// The same for a response with images, or for whole events of one.
+    fn check_images<'a>(
+        &'a mut self,
+        admitted: &'a Admitted,
+        part: Bytes,
+    ) -> BoxFuture<'a, Result<Bytes, Refusal>>;
 }
 
 /// `None` for a request without guards.
@@ -51,18 +59,27 @@ pub(crate) struct WholeResponse {
     pub(crate) ended: Ended,
 }
 
-/// Makes the attempts while the input is checked. A response that begins before the verdict waits for it.
+/// Makes the attempts while the input is checked. A response that begins before the verdict waits for it, briefly.
 pub(super) fn beside<'a, T: Send, F: Future<Output = Result<T, Stop>> + Send + 'a>(
     screen: MaybeScreen<'a>,
     admitted: &'a Admitted,
-    begin: Pin<Box<F>>,
+    mut begin: Pin<Box<F>>,
 ) -> impl Future<Output = Result<T, Stop>> + Unpin + 'a {
     let Some(screen) = screen else { return Either::Left(begin) };
     Either::Right(Box::pin(async move {
-        if screen.holds_attempts() {
-            screen.input_passed(admitted).await?;
-        }
-        // The attempt is polled first, so that it does not wait while the calls of guards are prepared.
-        tokio::try_join!(biased; begin, screen.input_passed(admitted)).map(|(begun, ())| begun)
+        let begun = tokio::select! {
+            biased;
+            begun = &mut begin => begun?,
+            passed = screen.input_passed(admitted) => {
+                passed?;
+                return begin.await;
+            }
+        };
+        let passed = tokio::time::timeout(SLOT_HELD_MAX, screen.input_passed(admitted)).await;
+        passed.unwrap_or_else(|_| Err(screen.withdraw(admitted)))?;
+        Ok(begun)
     }))
 }
+
+/// With the default timeout, the second call of a guard whose first has hung comes within this.
+const SLOT_HELD_MAX: Duration = Duration::from_millis(1500);

@@ -106,9 +106,23 @@ pub enum Event {
     Resumed { position: u64, exactness: Word, gap_ms: u64 },
     /// The response could not be resumed.
     Lost { why: String },
-    /// A guard has `blocked` or `flagged` the `input` or the `output`, or has `failed`. `why` is a category or a cause,
-    /// and never quotes the text.
-    Guarded { guard: String, of: Word, outcome: Word, why: String },
+    /// A guard has `blocked`, `masked` or `flagged` the `input` or the `output`, or has `failed`. `why` is a category or
+    /// a cause, and never quotes the text.
+    Guarded {
+        guard: String,
+        of: Word,
+        outcome: Word,
+        why: String,
+        /// The rule that has matched, or `model`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        rule: Option<Box<str>>,
+        /// Whose text it was.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        role: Option<crate::intent::TextRole>,
+        /// Its first match in the client's request, such as `messages[6]`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        place: Option<Box<str>>,
+    },
     /// The response, or some of its embeddings, came from the cache of the edge.
     Cached { saved_tokens: u64, age_seconds: u64 },
     /// The request has created this batch or background response. That id explains where it ran.

@@ -1,5 +1,6 @@
 //! Guards: what checks prompts and responses.
 
+use super::guard_rule::GuardRule;
 use super::is_default;
 use crate::name::{GuardName, ModelName};
 use schemars::JsonSchema;
@@ -11,7 +12,10 @@ use std::time::Duration;
 #[serde(deny_unknown_fields)]
 pub struct Guard {
     pub name: GuardName,
-    /// Regular expressions in Rust's syntax. A text that contains a match is flagged.
+    /// What it blocks, masks or counts. A rule takes the place of the one with its name in a group, for its roles.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub rules: Vec<GuardRule>,
+    /// Regular expressions in Rust's syntax. Each is a rule that blocks, named `pattern-1` and so on.
     #[serde(default, skip_serializing_if = "is_default")]
     pub patterns: Vec<String>,
     /// The model that judges texts. Edges route to it like to any other, within the tenant's regions.
@@ -50,6 +54,31 @@ pub struct Guard {
     /// Requests may have what the guard cannot read, such as images, audio and token ids. That passes unchecked.
     #[serde(default, skip_serializing_if = "is_default")]
     pub allow_unreadable: bool,
+    /// The same for these kinds only.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub allow_unreadable_kinds: Vec<UnreadableKind>,
+    /// A text that the model must flag. Servers that pass it get no calls, and the guard fails if all do. Absent: a text
+    /// of Rhumb's, which only causes a warning.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub canary: Option<String>,
+}
+
+/// Input or output that a guard cannot read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum UnreadableKind {
+    /// Images in a request.
+    Images,
+    /// Audio in a request or in a chat's response, and transcripts.
+    Audio,
+    /// Videos in a request.
+    Video,
+    /// Documents and other files, which may be text in Base64.
+    Files,
+    /// Token ids and embeddings in place of text.
+    TokenIds,
+    /// The tokens that were not chosen, as `top_logprobs` returns them.
+    Logprobs,
 }
 
 /// The API of a guard's model.
@@ -76,7 +105,7 @@ pub enum GuardMode {
     Off,
     /// It is checked in the background and counted, but never delayed or blocked.
     Score,
-    /// It is blocked.
+    /// It is blocked, or treated as a rule's `action` says.
     #[default]
     Block,
 }
@@ -88,7 +117,7 @@ pub enum OnFailure {
     /// The request fails with `guard_unavailable`.
     #[default]
     Refuse,
-    /// It passes. Patterns still apply.
+    /// It passes, unless the model is only overloaded. Rules still apply.
     Allow,
 }
 
@@ -105,10 +134,11 @@ impl Guard {
     /// The most memory for its compiled patterns. Edges allow more, so that they can compile what voters accept.
     pub const COMPILED_BYTES_MAX: usize = 4 << 20;
 
-    /// Without patterns and without a model.
+    /// Without rules and without a model.
     pub fn named(name: GuardName) -> Self {
         Self {
             name,
+            rules: Vec::new(),
             patterns: Vec::new(),
             model: None,
             speaks: Speaks::default(),
@@ -122,7 +152,13 @@ impl Guard {
             piece_bytes: None,
             wait: false,
             allow_unreadable: false,
+            allow_unreadable_kinds: Vec::new(),
+            canary: None,
         }
+    }
+
+    pub fn allows(&self, kind: UnreadableKind) -> bool {
+        self.allow_unreadable || self.allow_unreadable_kinds.contains(&kind)
     }
 
     pub fn timeout(&self) -> Duration {
@@ -202,6 +238,19 @@ crate::text_enum! { OnFailure {
     Refuse: "refuse",
     Allow: "allow",
 } or BadOnFailure }
+
+crate::text_enum! { UnreadableKind {
+    Images: "images",
+    Audio: "audio",
+    Video: "video",
+    Files: "files",
+    TokenIds: "token-ids",
+    Logprobs: "logprobs",
+} or BadUnreadableKind }
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("the kinds are images, audio, video, files, token-ids and logprobs")]
+pub struct BadUnreadableKind;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a guard speaks classify, moderations, llama-guard or qwen3guard")]

@@ -16,7 +16,8 @@ pub enum EdgePrecaution {
     Warn,
     /// Voters reject a write that begins to use it while they know such an edge. The text names what the edge lacks.
     RejectWrite(&'static str),
-    /// The edge gets the keys that it concerns as expired. Only for fields of keys, tenants, policies and regions.
+    /// The edge gets the keys that it concerns as expired. Only for fields of keys, tenants, policies, regions and
+    /// guards.
     BarKeys,
 }
 
@@ -34,7 +35,7 @@ pub struct EdgeRequirement {
 
 impl EdgePrecaution {
     /// The newest version of a field with [`Self::BarKeys`]. Voters search no resources for edges that support it.
-    pub const BARS_KEYS_BEFORE: ClusterVersion = ClusterVersion::RESTRICTS_KEYS;
+    pub const BARS_KEYS_BEFORE: ClusterVersion = ClusterVersion::MASKS;
 
     fn required_feature(&self) -> Option<&'static str> {
         match self {
@@ -116,6 +117,7 @@ mod tests {
             (resource("region", region, json!({"guards": ["g"]})), [16, 16, 16]),
             (resource("model", json!({"name": "m"}), json!({"private": true})), [13, 1, 1]),
             (resource("guard", json!({"name": "g"}), json!({})), [16, 1, 1]),
+            (resource("guard", json!({"name": "g"}), json!({"rules": [{"name": "card"}]})), [25, 25, 25]),
             (resource("policy", json!({"name": "p"}), json!({"cache_seconds": 1})), [1, 1, 1]),
             (resource("node", server, json!({"role": "prefill"})), [1, 21, 1]),
             (key(json!({"name": "laptop"})), [1, 1, 1]),

@@ -12,12 +12,12 @@ use super::scaler::{Aws, Azure, Gcp, Keda, Kubernetes, Webhook};
 use super::{
     Acme, AcmeState, Adapter, Adoption, Agent, Certificate, Challenge, Deployment, Dialect, DnsKey,
     DnsRecord, Domain, Drain, DrainScope, EngineKind, EngineSettings, Erasure, Evaluation, External, Fault,
-    Finding, Fixed, FormerStore, Freeze, Frontend, Golden, Guard, GuardMode, Hosted, Issuer, Key, Launch,
-    Learned, Limits, Location, Milestone, Model, ModelFile, Needs, Node, NodeKey, NodeKind, OnFailure,
-    OpenAiServer, Operation, Placement, Policy, PolicyField, Pool, PoolKey, Prefill, Proof, Reason,
-    RecordKind, Region, Replica, ReplicaSpec, ReplicaState, Resource, ResourceId, Role, Rollout,
-    RolloutSettings, RolloutState, Rule, Scaler, Scaling, Share, Speaks, Split, Supervision, Tenant, Version,
-    VersionEngine, Weights, Zone,
+    Finding, Fixed, FormerStore, Freeze, Frontend, Golden, Guard, GuardMode, GuardRule, Hosted, Issuer, Key,
+    Launch, Learned, Limits, Location, Milestone, Model, ModelFile, Needs, Node, NodeKey, NodeKind,
+    OnFailure, OpenAiServer, Operation, Placement, Policy, PolicyField, Pool, PoolKey, Prefill, Proof,
+    Reason, RecordKind, Region, Replica, ReplicaSpec, ReplicaState, Resource, ResourceId, Role, Rollout,
+    RolloutSettings, RolloutState, Rule, RuleAction, Scaler, Scaling, Share, Speaks, Split, Supervision,
+    Tenant, Version, VersionEngine, Weights, Zone,
 };
 use crate::name::is_label;
 use crate::{ClusterVersion, Engine, Price};
@@ -197,6 +197,7 @@ impl NewerParts {
     fn guard(self, guard: &Guard) -> Self {
         let Guard {
             name: _,
+            rules,
             patterns: _,
             model: _,
             speaks: Speaks::Classify | Speaks::Moderations | Speaks::LlamaGuard | Speaks::Qwen3Guard,
@@ -210,8 +211,21 @@ impl NewerParts {
             piece_bytes: _,
             wait: _,
             allow_unreadable: _,
+            allow_unreadable_kinds,
+            canary,
         } = guard;
-        self
+        let has_rules = rules.iter().any(|rule| {
+            let GuardRule {
+                name: _,
+                pattern: _,
+                action: RuleAction::Block | RuleAction::Mask | RuleAction::Count,
+                roles: _,
+            } = rule;
+            true
+        });
+        self.or(has_rules, "rules", ClusterVersion::MASKS, NO_RULES)
+            .or(!allow_unreadable_kinds.is_empty(), "allow_unreadable_kinds", ClusterVersion::MASKS, &[Warn])
+            .or(canary.is_some(), "canary", ClusterVersion::MASKS, &[Warn])
     }
 
     fn model(self, model: &Model) -> Self {
@@ -621,5 +635,7 @@ fn newest(parts: Vec<Since>) -> Since {
 
 /// An older edge would serve requests unchecked.
 const NO_GUARDS: &[EdgePrecaution] = &[Warn, RejectWrite("guards"), BarKeys];
+/// An older edge would send on what a rule masks or blocks.
+const NO_RULES: &[EdgePrecaution] = &[Warn, RejectWrite("rules of guards"), BarKeys];
 /// An older edge would send whole requests to a prefill server.
 const NO_PREFILL: &[EdgePrecaution] = &[RejectWrite("prefill servers")];

@@ -10,7 +10,7 @@ use operator::{EntityKind, Resources};
 use std::collections::BTreeMap;
 use tokio::time::timeout;
 use types::admin::request::{Event, Filter, RequestTrace};
-use types::intent::{Guard, Region, ResourceId, Tenant};
+use types::intent::{Guard, GuardRule, Region, ResourceId, Tenant};
 use types::{GuardName, RegionName};
 
 /// `None` if no guard applies to the tenant.
@@ -59,10 +59,11 @@ fn by_category(requests: &[RequestTrace]) -> Vec<Value> {
     let mut groups = BTreeMap::new();
     for request in requests {
         for step in &request.steps {
-            if let Event::Guarded { guard, of, outcome, why } = &step.event
+            if let Event::Guarded { guard, of, outcome, why, rule, .. } = &step.event
                 && &**outcome == "blocked"
             {
-                groups.entry((guard.as_str(), &**of, why.as_str())).or_insert((0, request)).0 += 1;
+                let cause = rule.as_deref().filter(|rule| *rule != GuardRule::MODEL).unwrap_or(why);
+                groups.entry((guard.as_str(), &**of, cause)).or_insert((0, request)).0 += 1;
             }
         }
     }

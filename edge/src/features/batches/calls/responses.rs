@@ -10,10 +10,9 @@ use crate::base::refusal::Refusal;
 use crate::base::refusal::stop::Stop;
 use crate::features::batches::retention;
 use crate::features::batches::stores::store::Unavailable;
-use crate::features::guards::screen;
+use crate::features::guards::screen::GuardedRequest;
 use crate::steps::admit::{self, Parameters};
 use crate::steps::authorize::Authorized;
-use crate::steps::inference::Inference;
 use crate::steps::recipient::{Destination, Recipient};
 use crate::steps::record::Record;
 use crate::steps::relay::keep_alive::KeepAlive;
@@ -38,10 +37,11 @@ pub(crate) async fn admit(
     caller: &Authorized,
     job: &NewResponse,
     parameters: Parameters,
-    inference: Inference<'_>,
+    guarded: Option<Box<GuardedRequest>>,
 ) -> Result<(), Refusal> {
     admit::check_job(edge, caller, &parameters, job.terms.window.is_some()).await?;
-    screen::search_before_storing(edge, caller, inference).await
+    // Models are asked when it runs.
+    guarded.map_or(Ok(()), |mut guarded| guarded.check_rules())
 }
 
 pub(crate) async fn create(

@@ -221,7 +221,7 @@ impl<'a, 'j> Response<'a, 'j> {
 
     /// What it holds between entries: its input and the stored events, and each again in the translation.
     fn text_bytes(&self) -> usize {
-        2 * (self.chat.len() + self.stored.released)
+        2 * (self.chat.len() + self.stored.chat_bytes())
     }
 
     /// Writes the last entry, which has the one bill.
@@ -242,7 +242,7 @@ impl<'a, 'j> Response<'a, 'j> {
         let Job { store, item, .. } = journal.job;
         let first = journal.state.events;
         // The last events repeat the whole response.
-        let bytes = terms.bytes + stored.released + chat.len();
+        let bytes = terms.bytes + stored.chat_bytes() + chat.len();
         let translate = move || {
             let mut translation = translation.lock();
             let mut events = translation.events(&chat);

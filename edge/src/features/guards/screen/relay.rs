@@ -1,7 +1,9 @@
 //! Relays a response that guards check. Events are held after [`Delivery`], so a resume changes nothing here.
 
 use super::GuardedRequest;
+use super::read_ahead::{Arrived, ReadAhead};
 use super::watch::OutputFilter;
+use crate::base::memory::CountedBytes;
 use crate::base::outcome::{Cause, Ended};
 use crate::base::parse;
 use crate::base::refusal::Refusal;
@@ -16,6 +18,7 @@ use crate::steps::relay::screen::{Screen, WholeResponse};
 use crate::steps::response::progress::Delivered;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use guard::images::RevisedPrompts;
 use openai::Usage;
 use serde_json::{Map, Value, json};
 use std::pin::pin;
@@ -24,8 +27,11 @@ use types::TenantName;
 use types::intent::GuardMode;
 
 impl Screen for GuardedRequest {
-    fn holds_attempts(&self) -> bool {
-        self.waits
+    fn withdraw(&mut self, admitted: &Admitted) -> Stop {
+        self.waits = true;
+        admitted.is_stopped_by_guard.store(true, Relaxed);
+        admitted.is_at_engine.store(false, Relaxed);
+        Refusal::GuardBusy.into()
     }
 
     fn input_passed<'a>(&'a mut self, admitted: &'a Admitted) -> BoxFuture<'a, Result<(), Stop>> {
@@ -45,9 +51,15 @@ impl Screen for GuardedRequest {
         record: &'a mut Record<'_>,
     ) -> BoxFuture<'a, Result<(), Stop>> {
         Box::pin(async move {
+            let counted = CountedBytes::none(self.checker.edge.tenants.entry(&admitted.tenant));
             let watch = OutputFilter::new(self, admitted);
+            if let Some(draft) = admitted.origin.draft()
+                && watch.response.masks()
+            {
+                draft.lock().expect_masks();
+            }
             let stream = Stream { recipient, record, keep_alive, watch, sent: Delivered::default() };
-            let Some(lost) = stream.relay(delivery, admitted).await? else { return Ok(()) };
+            let Some(lost) = stream.relay(delivery, admitted, counted).await? else { return Ok(()) };
             let instead = OutputFilter::check_error(self, admitted, lost.to_client().as_bytes()).await;
             end_broken(recipient, Vec::new(), (&lost, instead), record).await
         })
@@ -60,6 +72,28 @@ impl Screen for GuardedRequest {
         record: &'a mut Record<'_>,
     ) -> BoxFuture<'a, Result<WholeResponse, Refusal>> {
         Box::pin(whole(OutputFilter::new(self, admitted), &admitted.tenant, response, record))
+    }
+
+    fn check_images<'a>(
+        &'a mut self,
+        admitted: &'a Admitted,
+        part: Bytes,
+    ) -> BoxFuture<'a, Result<Bytes, Refusal>> {
+        Box::pin(async move {
+            let find = |part: &[u8]| RevisedPrompts::find(part).map(|found| (found.to_json(part), found));
+            let Some((json, found)) = parse::read(&admitted.tenant, &part, find).await else {
+                return Ok(part);
+            };
+            let mut watch = OutputFilter::new(self, admitted);
+            watch.push_whole(json.into()).await?;
+            watch.check(true).await?;
+            if watch.response.masked_by().is_empty() {
+                return Ok(part);
+            }
+            let json = watch.response.whole.take().unwrap_or_default();
+            let masked = parse::read(&admitted.tenant, &part, move |part| found.replace(part, &json)).await;
+            masked.map(Bytes::from).ok_or(Refusal::GuardUnavailable)
+        })
     }
 }
 
@@ -79,10 +113,11 @@ impl Stream<'_, '_, '_> {
         mut self,
         mut delivery: Delivery<'_, '_>,
         admitted: &Admitted,
+        counted: CountedBytes,
     ) -> Result<Option<Lost>, Stop> {
         self.sent = with_output(delivery.progress().delivered(), self.sent);
         self.record.delivered(self.sent, Ended::ClientGone);
-        let relayed = self.until_complete(&mut delivery).await;
+        let relayed = self.until_complete(ReadAhead::new(&mut delivery, counted)).await;
         let (node, all) = (delivery.node().clone(), delivery.progress().delivered());
         self.record.attempted(delivery.attempts(), Some(&node));
         if all.joins.count > 0 {
@@ -98,13 +133,13 @@ impl Stream<'_, '_, '_> {
                 delivery.failed();
                 return Ok(Some(lost));
             }
-            Err(Stop::Refused(Refusal::Blocked { .. })) => {
+            Err(Stop::Refused(Refusal::Blocked(_))) => {
                 delivery.blocked();
                 self.sent = with_output(all, self.sent);
                 self.record.blocked(all.completion_tokens.saturating_sub(self.sent.completion_tokens));
-                let mut chunks = self.watch.hold.filtered_chunks();
+                let mut chunks = self.watch.response.outgoing().filtered_chunks();
                 if admitted.include_usage {
-                    chunks.extend(self.watch.hold.chunk_with("usage", usage(self.sent)));
+                    chunks.extend(self.watch.response.outgoing().chunk_with("usage", usage(self.sent)));
                 }
                 (chunks, Ended::Blocked)
             }
@@ -117,7 +152,7 @@ impl Stream<'_, '_, '_> {
             Err(stop) => return Err(stop),
         };
         if let Some(report) = self.keep_alive.during(self.recipient, Box::pin(self.watch.report())).await? {
-            last.extend(self.watch.hold.chunk_with("moderation", report));
+            last.extend(self.watch.response.outgoing().chunk_with("moderation", report));
         }
         last.extend(DONE);
         self.recipient.write(last.into(), true).await?;
@@ -126,38 +161,37 @@ impl Stream<'_, '_, '_> {
     }
 
     /// Sends all but `[DONE]`.
-    async fn until_complete(&mut self, delivery: &mut Delivery<'_, '_>) -> Result<Result<(), Lost>, Stop> {
+    async fn until_complete(&mut self, mut ahead: ReadAhead<'_>) -> Result<Result<(), Lost>, Stop> {
         loop {
-            let progress = delivery.progress();
-            let (mut events, is_complete) = (progress.take_events(), progress.is_complete());
-            events.truncate(events.strip_suffix(DONE).map_or(events.len(), <[u8]>::len));
-            self.watch.push(events, progress.delivered()).await?;
-            self.forward(is_complete).await?;
+            let overdue = self.watch.overdue();
+            let next = async {
+                tokio::select! {
+                    biased;
+                    arrived = ahead.next() => Some(arrived),
+                    () = overdue => None,
+                }
+            };
+            let next = self.keep_alive.during(self.recipient, pin!(next)).await?;
+            let is_complete = match next {
+                Some(Ok(Arrived { mut events, delivered, is_complete })) => {
+                    events.truncate(events.strip_suffix(DONE).map_or(events.len(), <[u8]>::len));
+                    self.watch.push(events, delivered).await?;
+                    is_complete
+                }
+                Some(Err(lost)) => return Ok(Err(lost)),
+                None => false,
+            };
+            self.keep_alive
+                .during(self.recipient, Box::pin(ahead.during(self.watch.check(is_complete))))
+                .await??;
+            self.forward().await?;
             if is_complete {
                 return Ok(Ok(()));
-            }
-            // It must not be cancelled, since it may be resuming the response.
-            let mut advance = pin!(delivery.advance());
-            loop {
-                let (advance, overdue) = (&mut advance, self.watch.overdue());
-                let next = async {
-                    tokio::select! {
-                        biased;
-                        advanced = advance => Some(advanced),
-                        () = overdue => None,
-                    }
-                };
-                match self.keep_alive.during(self.recipient, pin!(next)).await? {
-                    Some(Ok(())) => break,
-                    Some(Err(lost)) => return Ok(Err(lost)),
-                    None => self.forward(false).await?,
-                }
             }
         }
     }
 
-    async fn forward(&mut self, is_complete: bool) -> Result<(), Stop> {
-        self.keep_alive.during(self.recipient, Box::pin(self.watch.check(is_complete))).await??;
+    async fn forward(&mut self) -> Result<(), Stop> {
         let ((events, delivered), sent_before) = (self.watch.release(), self.recipient.bytes_sent());
         // An empty chunk would end the response.
         if !events.is_empty() {
@@ -179,13 +213,13 @@ async fn whole(
     WholeResponse { mut json, mut delivered, mut ended }: WholeResponse,
     record: &mut Record<'_>,
 ) -> Result<WholeResponse, Refusal> {
-    watch.push_whole(json.clone()).await?;
+    watch.push_whole(json).await?;
     match watch.check(true).await {
-        Ok(()) => {}
-        Err(Refusal::Blocked { .. }) => {
+        Ok(()) => json = watch.response.whole.take().unwrap_or_default(),
+        Err(Refusal::Blocked(_)) => {
             record.blocked(delivered.completion_tokens);
             (delivered, ended) = (with_output(delivered, Delivered::default()), Ended::Blocked);
-            json = watch.hold.filtered_whole(usage(delivered)).into();
+            json = watch.response.outgoing().filtered_whole(usage(delivered)).into();
         }
         Err(refusal) => return Err(refusal),
     }

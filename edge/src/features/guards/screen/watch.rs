@@ -1,18 +1,20 @@
-//! Checks one response. [`Hold`] decides which of its events may be sent; this asks the guards.
+//! Checks one response. [`CheckedResponse`] decides which of its events may be sent; this asks the guards.
 
-use super::checker::Failure;
+use super::checker::GuardedText;
+use super::findings::GuardFinding;
 use super::{FOLD_COST, GuardedRequest, SEARCH_COST};
 use crate::base::parse;
 use crate::base::refusal::Refusal;
 use crate::base::refusal::stop::Stop;
-use crate::features::guards::table::CompiledGuard;
+use crate::features::guards::table::{CompiledGuard, Failure};
 use crate::steps::admitted::Admitted;
 use crate::steps::response::progress::Delivered;
 use bytes::Bytes;
 use guard::dialect::Side;
 use guard::hold::{Hold, Unreadable};
 use guard::prompt::Prompt;
-use guard::verdict::PATTERN;
+use guard::response::{CheckedResponse, Halt};
+use guard::source::Source;
 use guard::{moderation, pieces};
 use openai::Endpoint;
 use openai::ErrorObject;
@@ -27,7 +29,7 @@ use types::intent::{GuardMode, OnFailure};
 pub(crate) struct OutputFilter<'a> {
     screen: &'a mut GuardedRequest,
     blocking: Vec<Arc<CompiledGuard>>,
-    pub(crate) hold: Hold<Delivered>,
+    pub(crate) response: CheckedResponse<Delivered>,
     /// Without a guard that blocks, events pass the hold by, whether it can read them or not.
     passing: (Vec<u8>, Option<Delivered>),
     is_readable: bool,
@@ -40,12 +42,19 @@ impl<'a> OutputFilter<'a> {
     pub(crate) fn new(screen: &'a mut GuardedRequest, admitted: &Admitted) -> Self {
         let blocking = screen.guards(Side::Output, GuardMode::Block);
         let has_model = blocking.iter().any(|known| known.guard.model.is_some());
-        let hold = Hold::new(admitted.endpoint == Endpoint::Chat, admitted.choices, has_model);
+        let masks = blocking.iter().filter_map(|known| known.rules()).any(|rules| rules.masking.is_some());
+        let placeholders = masks.then(|| screen.placeholders.clone());
+        let response = CheckedResponse::new(
+            admitted.endpoint == Endpoint::Chat,
+            admitted.choices,
+            has_model,
+            placeholders,
+        );
         let is_translated = admitted.is_translated;
         Self {
             screen,
             blocking,
-            hold,
+            response,
             passing: Default::default(),
             is_readable: true,
             due: None,
@@ -56,62 +65,70 @@ impl<'a> OutputFilter<'a> {
     pub(crate) async fn push(&mut self, events: Vec<u8>, delivered: Delivered) -> Result<(), Refusal> {
         let is_readable = self.is_readable;
         let bytes = events.len();
-        let push = move |hold: &mut Hold<Delivered>| {
-            (if is_readable { hold.push(&events, delivered) } else { Ok(()) }, events)
+        let push = move |response: &mut CheckedResponse<Delivered>| {
+            (if is_readable { response.incoming.push(&events, delivered) } else { Ok(()) }, events)
         };
-        let (pushed, events) = self.with_hold(bytes, FOLD_COST, push).await;
+        let (pushed, events) = self.with_response(bytes, FOLD_COST, push).await;
         if self.blocking.is_empty() {
-            self.hold.release();
+            self.response.incoming.release();
             self.passing = (events, Some(delivered));
         }
         self.read(pushed)
     }
 
     pub(crate) async fn push_whole(&mut self, json: Bytes) -> Result<(), Refusal> {
-        let pushed = self.with_hold(json.len(), FOLD_COST, move |hold| hold.push_whole(&json)).await;
+        let pushed =
+            self.with_response(json.len(), FOLD_COST, move |response| response.push_whole(json)).await;
         self.read(pushed)
     }
 
-    /// Runs work on the hold that takes `cost` times as long as parsing this many bytes.
-    async fn with_hold<T: Send + 'static>(
+    /// Runs work on the response that takes `cost` times as long as parsing this many bytes.
+    async fn with_response<T: Send + 'static>(
         &mut self,
         bytes: usize,
         cost: usize,
-        work: impl FnOnce(&mut Hold<Delivered>) -> T + Send + 'static,
+        work: impl FnOnce(&mut CheckedResponse<Delivered>) -> T + Send + 'static,
     ) -> T {
         if parse::is_quick(bytes * cost) {
-            return work(&mut self.hold);
+            return work(&mut self.response);
         }
-        let mut hold = std::mem::replace(&mut self.hold, Hold::new(true, 0, false));
-        let (done, hold) =
-            parse::in_turn(&self.screen.checker.tenant, bytes, move || (work(&mut hold), hold)).await;
-        self.hold = hold;
+        let mut response = std::mem::replace(&mut self.response, CheckedResponse::new(true, 0, false, None));
+        let done;
+        (done, self.response) =
+            parse::in_turn(&self.screen.checker.tenant, bytes, move || (work(&mut response), response)).await;
         done
     }
 
-    /// The first guard whose patterns match.
-    async fn search(&mut self) -> Option<Arc<CompiledGuard>> {
-        let has_patterns = |known: &&Arc<CompiledGuard>| !known.guard.patterns.is_empty();
-        let guards = Vec::from_iter(self.blocking.iter().filter(has_patterns).cloned());
-        let bytes = self.hold.unsearched_bytes() * guards.len().min(1);
-        let search = move |hold: &mut Hold<Delivered>| {
-            let searching = guards.iter().filter_map(|known| Some((known, known.patterns().ok()??)));
-            let (owners, patterns): (Vec<_>, Vec<_>) = searching.unzip();
-            hold.search(&patterns).map(|at| owners[at].clone())
+    /// Applies the rules that block, and those that mask.
+    async fn search(&mut self, is_complete: bool) -> Result<(), Refusal> {
+        let guards = self.blocking.clone();
+        let blocks = guards.iter().filter_map(|known| known.rules()).any(|rules| rules.blocking.is_some());
+        let unsearched = if blocks { self.response.incoming.unsearched_bytes() } else { 0 };
+        let search = move |response: &mut CheckedResponse<Delivered>| {
+            let rules = guards.iter().filter_map(|known| known.rules());
+            let blocking = Vec::from_iter(rules.clone().filter_map(|rules| rules.blocking.as_ref()));
+            let masking = Vec::from_iter(rules.filter_map(|rules| rules.masking.as_ref()));
+            response.search(&blocking, &masking, is_complete)
         };
-        self.with_hold(bytes, SEARCH_COST, search).await
+        let noted = self.response.masked_by().len();
+        let searched =
+            self.with_response(unsearched + self.response.unmasked_bytes(), SEARCH_COST, search).await;
+        for rule in &self.response.masked_by()[noted..] {
+            self.screen.checker.note(GuardFinding::in_response(rule), "masked");
+        }
+        match searched {
+            Ok(()) => Ok(()),
+            Err(Halt::Blocked(rule)) => Err(self.screen.checker.block(GuardFinding::in_response(&rule))),
+            Err(Halt::Unreadable(unreadable)) => self.read(Err(unreadable)),
+        }
     }
 
     /// Checks what is due, or all if the response `is_complete`.
     pub(crate) async fn check(&mut self, is_complete: bool) -> Result<(), Refusal> {
-        if is_complete {
-            self.hold.close();
-        }
-        if let Some(known) = self.search().await {
-            return Err(self.screen.checker.block(&known, Side::Output, PATTERN));
-        }
-        let Self { screen, blocking, hold, .. } = self;
+        self.search(is_complete).await?;
+        let Self { screen, blocking, response, .. } = self;
         let checker = &screen.checker;
+        let hold = response.outgoing();
         if hold.unchecked_bytes() > 0 {
             let due = *self.due.get_or_insert_with(|| Instant::now() + WAIT_MAX);
             if is_complete || hold.is_due() || due <= Instant::now() {
@@ -121,13 +138,13 @@ impl<'a> OutputFilter<'a> {
                         .map(|(text, from)| pieces::with_context(text, *from, known.guard.piece_bytes()))
                         .collect()
                 };
-                checker.enforce(blocking, Side::Output, windows).await?;
+                checker.enforce(blocking, Side::Output, &Prompt::default(), windows).await?;
                 hold.passed();
                 self.due = None;
             }
         }
         for known in blocking.iter().filter(|_| is_complete) {
-            checker.pass(known, Side::Output);
+            checker.pass(&known.guard.name, Side::Output);
             // With `allow`, a part may have passed without a verdict.
             let texts = hold.texts().filter(|_| known.guard.on_failure == OnFailure::Refuse);
             texts.for_each(|text| checker.remember_as_input(known, text));
@@ -135,7 +152,7 @@ impl<'a> OutputFilter<'a> {
         Ok(())
     }
 
-    /// The body of a server's error, which may quote the response. Unless it passes as output, only its code is left.
+    /// The body of a server's error, which may quote the response. Unless it passes without a mask, only its code is left.
     pub(crate) async fn check_error(
         screen: &'a mut GuardedRequest,
         admitted: &Admitted,
@@ -145,7 +162,9 @@ impl<'a> OutputFilter<'a> {
         // Under this name, the escapes of JSON are read too.
         let text = serde_json::json!({ "arguments": String::from_utf8_lossy(body) }).to_string();
         if watch.blocking.is_empty()
-            || watch.push_whole(text.into()).await.is_ok() && watch.check(true).await.is_ok()
+            || watch.push_whole(text.into()).await.is_ok()
+                && watch.check(true).await.is_ok()
+                && watch.response.masked_by().is_empty()
         {
             return None;
         }
@@ -188,20 +207,28 @@ impl<'a> OutputFilter<'a> {
 
     /// The events that may be sent, and how far the response has come with them.
     pub(crate) fn release(&mut self) -> (Vec<u8>, Option<Delivered>) {
-        if self.blocking.is_empty() { std::mem::take(&mut self.passing) } else { self.hold.release() }
+        if self.blocking.is_empty() {
+            std::mem::take(&mut self.passing)
+        } else {
+            self.response.outgoing().release()
+        }
     }
 
     /// The field `moderation`, if the request has asked for it.
     pub(crate) async fn report(&mut self) -> Option<Value> {
-        let (checker, input, output) = (&self.screen.checker, self.screen.reported.as_ref()?, self.output());
+        let input = self.screen.input.clone()?;
+        let output = self.output();
+        let checker = &self.screen.checker;
         let (input, output) =
-            tokio::join!(checker.scores(Side::Input, input), checker.scores(Side::Output, &output));
+            tokio::join!(checker.scores(Side::Input, &input), checker.scores(Side::Output, &output));
         let verdicts = [input.ok(), output.ok().filter(|_| self.is_readable)];
         Some(moderation::field(&checker.name(), verdicts, !self.is_translated))
     }
 
-    fn output(&self) -> Arc<Prompt> {
-        Arc::new(Prompt::from_texts(&self.hold.texts().collect::<Vec<_>>()))
+    fn output(&mut self) -> GuardedText {
+        let source = |hold: &Hold<Delivered>| Source::Response(hold.texts().map(str::to_owned).collect());
+        let masked = self.response.masks().then(|| source(self.response.outgoing()));
+        GuardedText { masked, ..GuardedText::new(source(&self.response.incoming)) }
     }
 
     fn read(&mut self, pushed: Result<(), Unreadable>) -> Result<(), Refusal> {
@@ -210,16 +237,25 @@ impl<'a> OutputFilter<'a> {
         let failure = Failure::Unreadable(unreadable.to_string());
         self.blocking
             .first()
-            .map_or(Ok(()), |known| Err(self.screen.checker.fail(known, Side::Output, &failure)))
+            .map_or(Ok(()), |known| Err(self.screen.checker.fail(&known.guard.name, Side::Output, &failure)))
     }
 }
 
-/// Guards that only score get the response however it has ended.
+/// Guards that only score, and rules that only count, get the response however it has ended.
 impl Drop for OutputFilter<'_> {
     fn drop(&mut self) {
         let scoring = self.screen.guards(Side::Output, GuardMode::Score);
-        if !scoring.is_empty() {
-            self.screen.checker.score(scoring, Side::Output, self.output());
+        let mut counting = std::mem::take(&mut self.blocking);
+        counting.retain(|known| known.rules().is_some_and(|rules| rules.counts_in_responses));
+        if scoring.is_empty() && counting.is_empty() {
+            return;
+        }
+        let output = self.output();
+        for known in scoring {
+            self.screen.checker.score(known, Side::Output, output.clone());
+        }
+        for known in counting {
+            self.screen.checker.count_matches(known, output.clone());
         }
     }
 }

@@ -1,7 +1,9 @@
 //! Chooses requests for a list. Each edge does that with its own, and the reader again with those of all edges.
 
 use super::{Ending, Event, RequestTrace, Step};
-use crate::{GuardName, IssuerName, KeyId, ModelName, Network, NodeKey, RegionName, TenantName};
+use crate::{
+    GuardName, GuardRuleName, IssuerName, KeyId, ModelName, Network, NodeKey, RegionName, TenantName,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
@@ -28,8 +30,10 @@ pub struct Filter {
     /// It began before this time.
     pub until_unix_ms: Option<u64>,
     pub model: Option<ModelName>,
-    /// A guard that has blocked or flagged it, or has failed to check it.
+    /// A guard that has blocked, masked or flagged it, or has failed to check it.
     pub guard: Option<GuardName>,
+    /// A rule of a guard that has matched, or `model`.
+    pub rule: Option<GuardRuleName>,
     /// The region of its edge, or of a node that got an attempt.
     pub region: Option<RegionName>,
     /// A node that got an attempt.
@@ -98,17 +102,12 @@ impl Filter {
             request.edge.split('/').next() == Some(region.as_str())
                 || request.nodes.iter().any(|node| node.region == *region)
         };
-        let has_met = |name: &GuardName| {
-            let is_its =
-                |step: &Step| matches!(&step.event, Event::Guarded { guard, .. } if guard == name.as_str());
-            request.steps.iter().any(is_its)
-        };
         let has_id = |id: &String| id.ends_with(&request.id) || request.response_id.as_ref() == Some(id);
         self.matches_sender(request)
             && self.id.as_ref().is_none_or(has_id)
             && self.from_unix_ms.is_none_or(|from| from <= request.began_unix_ms.0)
             && self.until_unix_ms.is_none_or(|until| request.began_unix_ms.0 < until)
-            && self.guard.as_ref().is_none_or(has_met)
+            && self.matches_guard(request)
             && (self.model.is_none() || self.model == request.model)
             && self.region.as_ref().is_none_or(is_in)
             && self.node.as_ref().is_none_or(|node| request.nodes.contains(node))
@@ -117,6 +116,15 @@ impl Filter {
             && self.only.is_none_or(|only| {
                 ended(&|end| only.matches(end) || only == Only::Troubled && request.nodes.len() > 1)
             })
+    }
+
+    fn matches_guard(&self, request: &RequestTrace) -> bool {
+        let is_meant = |step: &Step| {
+            let Event::Guarded { guard, rule, .. } = &step.event else { return false };
+            self.guard.as_ref().is_none_or(|name| name.as_str() == guard)
+                && self.rule.as_ref().is_none_or(|name| Some(name.as_str()) == rule.as_deref())
+        };
+        self.guard.is_none() && self.rule.is_none() || request.steps.iter().any(is_meant)
     }
 
     fn matches_sender(&self, request: &RequestTrace) -> bool {

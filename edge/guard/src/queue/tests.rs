@@ -1,0 +1,103 @@
+use super::*;
+use std::collections::VecDeque;
+
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+fn call(tenant: &str, class: Priority, purpose: Purpose, bytes: usize) -> Call {
+    Call { tenant: tenant.parse().unwrap(), class, purpose, bytes, timeout: TIMEOUT }
+}
+
+fn check(tenant: &str) -> Call {
+    call(tenant, Priority::Standard, Purpose::Input, 1024)
+}
+
+fn at(millis: u64) -> Monotonic {
+    Monotonic::from_micros(millis * 1000)
+}
+
+fn start_all(queue: &mut Queue, now: Monotonic) -> Vec<CallId> {
+    std::iter::from_fn(|| queue.start_next(now)).collect()
+}
+
+/// The longest call and the most calls at once, for a flood of 50 tenants at a model that answers in order.
+fn flood(round_trip_ms: u64, each_ms: u64) -> (u64, usize) {
+    let mut queue = Queue::default();
+    for number in 0..5_000 {
+        queue.join(check(&format!("t{}", number % 50)));
+    }
+    let mut running = VecDeque::new();
+    let (mut now, mut busy_until, mut longest, mut most) = Default::default();
+    loop {
+        for id in start_all(&mut queue, at(now)) {
+            busy_until = u64::max(busy_until, now) + each_ms;
+            running.push_back((id, now, busy_until + round_trip_ms));
+        }
+        most = running.len().max(most);
+        let Some((id, sent, answered)) = running.pop_front() else { return (longest, most) };
+        now = answered;
+        longest = u64::max(longest, answered - sent);
+        queue.end(id, CallEnd::Answered, at(now));
+    }
+}
+
+#[test]
+fn a_flood_keeps_a_model_busy_and_within_its_timeout() {
+    for each_ms in [1, 20, 500] {
+        let (longest, _) = flood(0, each_ms);
+        assert!(longest > 250 && longest <= 2000, "{each_ms}: {longest}");
+    }
+    assert!(flood(1100, 1).1 > 50, "distance is no overload");
+}
+
+#[test]
+fn classes_go_in_order_and_tenants_share_by_bytes() {
+    let mut queue = Queue::default();
+    let mut names = BTreeMap::new();
+    for (name, count, call) in [
+        ('z', 2, call("a", Priority::Batch, Purpose::Input, 128)),
+        ('a', 3, check("a")),
+        ('b', 6, call("b", Priority::Standard, Purpose::Input, 500)),
+        ('d', 2, call("d", Priority::Standard, Purpose::Direct, 2100)),
+        ('o', 1, call("a", Priority::Standard, Purpose::Output, 1024)),
+        ('i', 1, call("i", Priority::Interactive, Purpose::Input, 8192)),
+    ] {
+        names.extend((0..count).map(|_| (queue.join(call.clone()), name)));
+    }
+    let left = queue.join(check("left"));
+    queue.end(left, CallEnd::Withdrawn, at(0));
+    let next = || queue.start_next(at(0)).inspect(|id| drop(queue.end(*id, CallEnd::Answered, at(0))));
+    assert_eq!(String::from_iter(std::iter::from_fn(next).map(|id| names[&id])), "ibbobbadbbaadzz");
+    assert!(queue.checks.backlogs.is_empty() && queue.checks.order.is_empty() && queue.waiting.is_empty());
+}
+
+#[test]
+fn a_check_is_not_late_for_the_calls_in_its_way() {
+    let mut queue = Queue::default();
+    let alone = queue.join(check("a"));
+    start_all(&mut queue, at(0));
+    assert_eq!(queue.deadline(alone, true), Some(at(2_000)));
+    let second = queue.join(check("b"));
+    start_all(&mut queue, at(100));
+    assert_eq!([true, false].map(|it| queue.deadline(alone, it).unwrap()), [at(6_000), at(2_000)]);
+    queue.end(alone, CallEnd::Answered, at(1_900));
+    assert_eq!(queue.deadline(second, false), Some(at(3_900)));
+    assert_eq!(queue.second_call_at(second), Some(at(3_100)));
+    queue.end(second, CallEnd::Answered, at(2_000));
+
+    let large = [(); 2].map(|()| queue.join(call("d", Priority::Interactive, Purpose::Direct, 10 << 10)));
+    let beside = queue.join(check("a"));
+    assert_eq!(start_all(&mut queue, at(10_000)), [large[0], beside]);
+    assert_eq!(queue.deadline(beside, false), Some(at(32_000)));
+    queue.end(large[0], CallEnd::Abandoned, at(11_000));
+    assert_eq!(queue.deadline(beside, false), Some(at(32_000)));
+}
+
+#[test]
+fn one_tenant_that_is_late_fails_no_other() {
+    let mut queue = Queue::default();
+    let running = ["a", "a", "b"].map(|tenant| queue.join(check(tenant)));
+    assert_eq!(start_all(&mut queue, at(0)).len(), 3);
+    let [own, other] = ["a", "c"].map(|tenant| queue.join(check(tenant)));
+    queue.join(Call { timeout: 2 * TIMEOUT, ..check("patient") });
+    assert_eq!(running.map(|id| queue.end(id, CallEnd::Late, at(2_000))), [vec![own], vec![], vec![other]]);
+}

@@ -1,0 +1,290 @@
+//! Calls a guard's model. The call is routed as its tenant's, so it keeps to residency, fails over and wakes a model that
+//! is scaled to zero. It never falls back to another model, is not billed, and is not guarded itself.
+//!
+//! Each call has a task of its own, and once it is sent it runs to its end. So the queue knows what the model has, also
+//! if the client stalls or leaves.
+
+use crate::Edge;
+use crate::base::decision_log::Decision;
+use crate::base::demand::Counted;
+use crate::base::entrance::Entrance;
+use crate::base::refusal::Refusal;
+use crate::base::refusal::stop::Stop;
+use crate::features::guards::queues::{ModelQueue, Ticket};
+use crate::features::guards::table::{CompiledGuard, Failure};
+use crate::steps::admitted::{Admitted, Plan};
+use crate::steps::recipient::{Collected, Destination};
+use crate::steps::relay::own::OwnRequest;
+use bytes::Bytes;
+use daemon::sabotage;
+use guard::dialect::{self, Side};
+use guard::queue::{Call, CallEnd, Purpose};
+use routing::NoRoute;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+use types::intent::OnFailure;
+use types::{ModelVersion, NodeKey, Priority, RegionName, TenantName};
+
+/// What the calls of one check have in common.
+#[derive(Clone)]
+pub(super) struct ModelCaller {
+    pub(super) edge: Arc<Edge>,
+    pub(super) known: Arc<CompiledGuard>,
+    pub(super) version: ModelVersion,
+    pub(super) side: Side,
+    pub(super) tenant: TenantName,
+    pub(super) class: Priority,
+    /// Whether it wakes the model, and counts as demand for its replicas.
+    pub(super) is_demand: bool,
+    /// In place of the tenant's residency.
+    pub(super) regions: Option<Vec<RegionName>>,
+    pub(super) excluded: Vec<NodeKey>,
+}
+
+pub(super) struct StartedCall {
+    /// It is sent at once, to a model that answers quickly.
+    pub(super) is_quick: bool,
+    reply: oneshot::Receiver<Result<Reply, Failure>>,
+}
+
+pub(super) struct Reply {
+    pub(super) body: Vec<u8>,
+    pub(super) node: Option<NodeKey>,
+    is_second: bool,
+}
+
+struct Task {
+    caller: ModelCaller,
+    queue: Arc<ModelQueue>,
+    call: Call,
+    body: Bytes,
+    /// Each attempt is a copy of this, which is its place in the demand.
+    admitted: Admitted,
+}
+
+type ReplyTo = oneshot::Sender<Result<Reply, Failure>>;
+
+impl ModelCaller {
+    pub(super) fn start(&self, texts: &[&str]) -> Result<StartedCall, Failure> {
+        let Self { edge, known, version, tenant, .. } = self;
+        let guard = &known.guard;
+        let (model, table) = guard.model.as_ref().zip(edge.routing_table().ok()).ok_or(Failure::NoModel)?;
+        let body = Bytes::from(dialect::request(guard, self.side, texts));
+        let plan = Plan { regions: self.regions.clone(), ..Plan::default() };
+        let mut admitted = Admitted {
+            tenant: tenant.clone(),
+            // It has yielded in the queue. At a server it would do so for longer than its timeout.
+            priority: self.class.max(Priority::Standard),
+            is_passed_through: known.is_classifier(),
+            ..Admitted::own(edge, model.clone(), *version, &body, plan)
+        };
+        let residency = edge.tenants.residency(tenant);
+        let regions = admitted.regions(&table, &residency);
+        if self.is_demand {
+            admitted.hold = table.scaled.get(model).map(|scaled| scaled.hold);
+            admitted.count(edge, &table, regions.as_deref());
+        }
+        let call = Call {
+            tenant: tenant.clone(),
+            class: self.class,
+            purpose: if self.side == Side::Input { Purpose::Input } else { Purpose::Output },
+            bytes: texts.iter().map(|text| text.len()).sum(),
+            timeout: guard.timeout(),
+        };
+        let queue = edge.guard_queues.get(&table, (model, *version), regions.as_deref(), edge.clock);
+        let ticket = queue.join(call.clone());
+        let (mut reply_to, reply) = oneshot::channel();
+        let started = StartedCall { is_quick: ticket.is_quick(), reply };
+        let task = Task { caller: self.clone(), queue, call, body, admitted };
+        tokio::spawn(async move {
+            let replied = task.run(ticket, &mut reply_to).await;
+            // Its request may have ended.
+            let _ = reply_to.send(replied);
+        });
+        Ok(started)
+    }
+}
+
+impl StartedCall {
+    pub(super) async fn reply(self) -> Result<Reply, Failure> {
+        self.reply.await.unwrap_or(Err(Failure::Busy))
+    }
+}
+
+impl Task {
+    /// Servers have many ways to say that they are full. So a call that fails among others queues again, behind a smaller
+    /// window.
+    async fn run(&self, mut ticket: Ticket, reply_to: &mut ReplyTo) -> Result<Reply, Failure> {
+        let mut pauses = PAUSES_MS.into_iter().map(Duration::from_millis);
+        let mut answers_before = None;
+        loop {
+            self.wait_for_turn(&mut ticket, reply_to).await?;
+            let answers = self.queue.answers();
+            let replied = self.send(&ticket).await;
+            let (end, may_be_load) = match &replied {
+                Ok(Reply { is_second: true, .. }) => (CallEnd::AnsweredElsewhere, false),
+                Ok(_) | Err(Failure::Rejected(_) | Failure::Unreadable(_)) => (CallEnd::Answered, false),
+                Err(Failure::Late) => (CallEnd::Late, false),
+                Err(Failure::Overloaded) => (CallEnd::Failed, true),
+                Err(Failure::Overtaken) => (CallEnd::Abandoned, true),
+                Err(Failure::Unreachable(_)) => (CallEnd::Failed, ticket.is_crowded()),
+                // The others may be full. A canary just finds that it has tried them all.
+                Err(Failure::OnlyExcluded) => {
+                    (CallEnd::Withdrawn, self.caller.is_demand && ticket.is_crowded())
+                }
+                Err(Failure::NoModel | Failure::Blind | Failure::Busy | Failure::TooLong) => {
+                    (CallEnd::Withdrawn, false)
+                }
+            };
+            ticket.end(end);
+            if !may_be_load {
+                return replied;
+            }
+            let Some(pause) = pauses.next() else {
+                let serves_others = answers_before.is_some_and(|before| self.queue.answers() > before);
+                return if serves_others { Err(Failure::Overloaded) } else { replied };
+            };
+            answers_before.get_or_insert(answers);
+            sleep(pause).await;
+            ticket = self.queue.join(self.call.clone());
+        }
+    }
+
+    async fn wait_for_turn(&self, ticket: &mut Ticket, reply_to: &mut ReplyTo) -> Result<(), Failure> {
+        let counted = self.admitted.counted.as_ref();
+        let _waiting = (counted.map(Counted::waiting), self.caller.edge.metrics.guard_queued_calls.guard());
+        tokio::select! {
+            biased;
+            () = reply_to.closed() => {
+                counted.inspect(|counted| counted.invalid());
+                Err(Failure::Busy)
+            }
+            has_turn = ticket.wait_for_turn() => if has_turn { Ok(()) } else { Err(Failure::Late) },
+        }
+    }
+
+    async fn send(&self, ticket: &Ticket) -> Result<Reply, Failure> {
+        let ModelCaller { edge, known, .. } = &self.caller;
+        let began = Instant::now();
+        let answers = self.queue.answers();
+        let may_pass = known.guard.on_failure == OnFailure::Allow;
+        let decision = Decision::unlisted(self.call.tenant.clone());
+        // It is kept while the cause is looked for, so that it still counts as this edge's own.
+        let mut call = pin!(self.hedged(ticket, &decision));
+        let replied = tokio::select! {
+            biased;
+            replied = &mut call => replied,
+            () = ticket.until_late(may_pass) => Err(Failure::Late),
+        };
+        let is_busy = || {
+            ticket.is_beside_direct_call() || decision.last_node().is_some_and(|it| self.serves_others(&it))
+        };
+        let replied = match replied {
+            Err(Failure::Late) if may_pass && (self.queue.answers() > answers || is_busy()) => {
+                Err(Failure::Overtaken)
+            }
+            Err(Failure::Unreachable(_)) if may_pass && is_busy() => Err(Failure::Overloaded),
+            replied => replied,
+        };
+        match (&replied, &self.admitted.counted) {
+            (Err(Failure::OnlyExcluded), _) => return replied,
+            (Ok(_), Some(counted)) => counted.served(),
+            (Err(Failure::Rejected(_)), Some(counted)) => counted.invalid(),
+            _ => {}
+        }
+        let labels = [known.guard.name.as_str()];
+        edge.metrics.guard_call_seconds.with_label_values(&labels).observe(began.elapsed().as_secs_f64());
+        edge.metrics.guard_bytes.with_label_values(&labels).inc_by(self.call.bytes as u64);
+        replied
+    }
+
+    fn serves_others(&self, node: &NodeKey) -> bool {
+        let ModelCaller { edge, version, .. } = &self.caller;
+        edge.health().node(node).is_some_and(|it| it.serves_others(*version, edge.clock.now()))
+    }
+
+    /// A node that hangs would use up the timeout long before routing gives it up, so a slow call gets a second one at
+    /// another node.
+    async fn hedged(&self, ticket: &Ticket, of_first: &Decision) -> Result<Reply, Failure> {
+        let ModelCaller { known, tenant, .. } = &self.caller;
+        let of_second = Decision::unlisted(tenant.clone());
+        let mut first = Box::pin(self.once(of_first, known.suspect(), None));
+        if sabotage::is_off("second-calls") {
+            return first.await;
+        }
+        let has_failed = tokio::select! {
+            biased;
+            replied = &mut first => match replied {
+                Err(Failure::Unreachable(_)) => true,
+                replied => return replied,
+            },
+            () = ticket.until_second_call() => false,
+        };
+        let node = of_first.last_node();
+        if !has_failed && node.is_none() {
+            return first.await;
+        }
+        let mut second = pin!(async {
+            let began = Instant::now();
+            let excluded = if has_failed { None } else { node.clone() };
+            let reply = Box::pin(self.once(&of_second, node.clone(), excluded)).await?;
+            // The first node is only suspect if the second was quick. If both are slow, the model needs all of its nodes.
+            if let Some(node) = node
+                && began.elapsed() < self.call.timeout / 5
+            {
+                known.note_suspect(node);
+            }
+            Ok(Reply { is_second: true, ..reply })
+        });
+        if has_failed {
+            return second.await;
+        }
+        tokio::select! {
+            replied = &mut first => if replied.is_ok() { replied } else { second.await },
+            replied = &mut second => if replied.is_ok() { replied } else { first.await },
+        }
+    }
+
+    async fn once(
+        &self,
+        decision: &Decision,
+        avoided: Option<NodeKey>,
+        excluded: Option<NodeKey>,
+    ) -> Result<Reply, Failure> {
+        let ModelCaller { edge, known, regions, .. } = &self.caller;
+        let excluded = self.caller.excluded.iter().cloned().chain(excluded).collect();
+        let plan = Plan { avoided, excluded, regions: regions.clone(), ..Plan::default() };
+        let counted = self.admitted.counted.as_ref().map(Counted::share);
+        let admitted = Admitted { plan: Some(plan.into()), counted, ..self.admitted.copy() };
+        let path = dialect::path(known.guard.speaks);
+        let request = OwnRequest {
+            entrance: Entrance::GuardCall,
+            admitted: &admitted,
+            decision,
+            path,
+            body: self.body.clone(),
+        };
+        let mut response = Collected::default();
+        match request.send(edge, Destination::Memory(&mut response)).await {
+            Ok(_) if response.status >= 400 => Err(Failure::Rejected(response.status)),
+            Ok(_) => Ok(Reply { body: response.body, node: decision.responding_node(), is_second: false }),
+            Err(Stop::Engine { status, .. }) => Err(Failure::Rejected(status)),
+            Err(Stop::Refused(Refusal::NoRoute(NoRoute::Tried))) => Err(Failure::OnlyExcluded),
+            Err(Stop::Refused(
+                Refusal::ServersLimited { .. }
+                | Refusal::TooManyBytes
+                | Refusal::NoRoute(
+                    NoRoute::Full | NoRoute::Busy | NoRoute::RateLimited { .. } | NoRoute::Shed { .. },
+                ),
+            )) => Err(Failure::Overloaded),
+            Err(Stop::Refused(refusal)) => Err(Failure::Unreachable(refusal.cause().as_str())),
+            Err(Stop::ClientGone) => Err(Failure::Unreadable("its response is too long".to_owned())),
+        }
+    }
+}
+
+/// Before each further try of a call that may have failed for load.
+const PAUSES_MS: [u64; 5] = [50, 100, 200, 400, 800];

@@ -1,0 +1,147 @@
+"""The model of a guard: its queue, the slots of requests that wait for it, and its canary."""
+
+import json
+import re
+import secrets
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from harness import Cluster, Sandbox, eventually, request
+from harness.batches import customer
+
+from .test_guards import HARMLESS, INSULT, Guarded, text_of, user
+
+
+def hang(guarded, is_hanging):
+    for judge in guarded.judges:
+        judge.awake.clear() if is_hanging else judge.awake.set()
+
+
+@pytest.mark.short
+def test_a_request_that_waits_for_a_verdict_holds_no_slot(sandbox: Sandbox) -> None:
+    guarded = Guarded(sandbox)
+    node = {"node": "us-east/small", "zone": "a", "kind": "openai", "base_url": f"http://{guarded.model.address}/v1", "slots": 1,
+            "models": [{"name": "small", "served_as": "m"}]}
+    sandbox.apply({"model": [{"name": "small"}], "node": [node]})
+    sandbox.until_server(node["node"], state="serving")
+    # The first has begun beside its check, the second knows that checks are slow, and the third waits with its response.
+    for number, unchecked in enumerate(["output", "output", "input"]):
+        if number != 1:
+            guarded.change(timeout_ms=60_000, **{unchecked: "off"})
+        hang(guarded, True)
+        with ThreadPoolExecutor() as pool:
+            waiting = pool.submit(guarded.say, f"{number} {HARMLESS * 20}", model="small")
+            try:
+                eventually("its check has begun", lambda: guarded.sent() or sandbox.metric("guard_queued_calls"))
+                eventually("a neighbour gets the slot", lambda: sandbox.ask("small", {"messages": user("a")}).is_done, 20)
+                assert not waiting.done()
+            finally:
+                hang(guarded, False)
+        assert text_of(waiting.result()) == f"{number} {HARMLESS * 20}"
+        guarded.sent()
+    assert sandbox.metric("failed_attempts_total") == 0
+
+
+@pytest.mark.parametrize("load", ["tenants", "direct", "full", "limited"])
+def test_no_load_opens_a_guard(sandbox: Sandbox, load: str) -> None:
+    guarded = Guarded(sandbox, on_failure="allow", timeout_ms=500, output="off")
+    keys = [sandbox.tenant("--guards", "g").key for _ in range(8)]
+    for judge in guarded.judges:
+        judge.delay, judge.turn = lambda text: 0.02 + len(text) / 10_000, guarded.judges[0].turn
+        if status := {"full": 503, "limited": 429}.get(load):
+            judge.generate = lambda body, judge=judge: (status, {"error": {"message": "busy"}}) if judge.turn.locked() else judge.judge(body)
+    is_over = threading.Event()
+
+    def classify():
+        while load == "direct" and not is_over.is_set():
+            with request(sandbox.edge, "/classify", {"model": "judge", "input": [HARMLESS * 6] * 10}, key=sandbox.key) as response:
+                assert response.status == 200
+
+    def insult(number):
+        text = " ".join(f"{number}.{word}" for word in range(300))
+        return sandbox.ask("parrot", {"messages": user(f"{text} {INSULT}"), "stream": False}, keys[number % len(keys)]).error
+
+    with ThreadPoolExecutor(20) as pool:
+        neighbours = [pool.submit(classify) for _ in range(4)]
+        errors = set(pool.map(insult, range(16)))
+        is_over.set()
+    assert [one.result() for one in neighbours] and errors <= {"content_policy_violation", *["guard_unavailable"] * bool(status)}
+
+
+def test_a_server_that_a_direct_call_has_filled_opens_no_guard(sandbox: Sandbox) -> None:
+    guarded = Guarded(sandbox, on_failure="allow")
+    hang(guarded, True)
+    with ThreadPoolExecutor() as pool:
+        pool.submit(sandbox.ask, "judge", {"messages": user("a long story"), "stream": False})
+        eventually("it runs", guarded.sent)
+        for judge in guarded.judges:
+            judge.generate = lambda _: (503, {"error": {"message": "busy"}})
+        error = guarded.ask(user(INSULT)).error
+        hang(guarded, False)
+    assert error == "guard_unavailable"
+
+
+def test_load_from_elsewhere_opens_no_guard_if_its_server_reports_it(sandbox: Sandbox) -> None:
+    guarded = Guarded(sandbox)
+    engine = sandbox.engine(slots=1, says="unsafe\nS1")
+    guarded.change(model=sandbox.model(engine)[0], speaks="llama-guard", on_failure="allow", output="off", timeout_ms=1500)
+    assert guarded.ask(user("one")).status == 400
+    engine.control(step=0.008)
+    with request(engine.address, "/v1/completions", {"model": "m", "prompt": "a", "max_tokens": 900, "stream": True}) as elsewhere:
+        elsewhere.readline()
+        assert guarded.ask(user("two")).status in (400, 503)
+
+
+def test_the_planner_adds_replicas_for_the_queue_and_the_canary_keeps_none(cluster: Cluster) -> None:
+    cluster.agent("n1", gpus=3)
+    cluster.deploy({"max": 3}, {"args": ["--settings", json.dumps({"step": 0.012, "slots": 16, "says": "safe"})], "slots": 16}, gpus=1)
+    cluster.run("guard", "set", "g", "--model", "m", "--speaks", "llama-guard", "--timeout-ms", 2000)
+    _, client = customer(cluster, "--guards", "g")
+    is_over = threading.Event()
+
+    def moderate():
+        while not is_over.is_set():
+            client.call("POST", "moderations", {"input": [secrets.token_hex(400) for _ in range(96)]})
+
+    with ThreadPoolExecutor() as pool:
+        pool.submit(moderate)
+        try:
+            eventually("the plan shows the queue", lambda: re.search(r"[5-9]\d waiting", cluster.run("plan", "explain")) and cluster.region()["serving"])
+            cluster.until(serving=3)
+        finally:
+            is_over.set()
+    cluster.until(serving=0, draining=0, seconds=180)
+
+
+def test_a_server_that_was_down_for_the_canary_gives_no_verdict_untested(sandbox: Sandbox) -> None:
+    guarded = Guarded(sandbox)
+    late = guarded.judges[0]
+    late.word, late.says = "nothing", {"no": "verdict"}
+    sandbox.run("guard", "set", "g", "--canary", f"the canary is an {INSULT}")
+    eventually("both were asked", lambda: all("canary" in str(judge.texts) for judge in guarded.judges))
+    late.says = None
+    with ThreadPoolExecutor(8) as pool:
+        assert set(pool.map(lambda number: guarded.ask(user(f"{number} {INSULT}")).status, range(60))) == {400}
+
+
+def test_a_model_that_reads_nothing_is_a_warning_and_fails_only_by_its_operators_canary(sandbox: Sandbox) -> None:
+    guarded = Guarded(sandbox, output="off")
+    blind, other = guarded.judges
+
+    def findings():
+        return [it for it in sandbox.attempt("doctor").stdout.splitlines() if "missed the canary" in it]
+
+    blind.word = "nothing"
+    guarded.change(output="off")
+    eventually("a finding names the server", findings, 40)
+    assert guarded.say("served").is_done and sandbox.attempt("status").returncode == 0
+
+    guarded.change(output="off", canary=f"the canary is an {INSULT}")
+    assert {guarded.ask(user(f"{number} {INSULT}")).status for number in range(20)} == {400}
+    other.word = "nothing"
+    assert guarded.ask(user(INSULT)).is_done
+    eventually("the guard fails", lambda: guarded.ask(user(INSULT)).error == "guard_unavailable", 40)
+    blind.word = other.word = INSULT
+    eventually("it works again, and has forgotten what it passed", lambda: guarded.ask(user(INSULT)).status == 400, 40)
+    eventually("the finding ends", lambda: not findings())
