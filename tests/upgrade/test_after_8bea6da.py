@@ -58,6 +58,27 @@ def test_the_health_of_a_guard_is_unknown_while_an_old_edge_runs(mixed: MixedClu
     eventually("it has ended", lambda: not is_unknown())
 
 
+def test_a_mask_waits_for_the_old_edge_which_rejects_its_tenants_after_a_rollback(raised: MixedCluster) -> None:
+    late = raised.edges[0]
+    raised.new.run("guard", "set", "cards", "--pattern", "secret")
+    raised.new.run("tenant", "create", "guarded", "--guards", "cards")
+    key, unguarded = raised.new.new_key("guarded"), raised.new.new_key(raised.first_tenant)
+    assert f"edge {late.region}/" in raised.new.rejection("guard", "set", "cards", "--mask", "card")
+
+    raised.replace([late], raised.new)
+    eventually("the rule is accepted", lambda: raised.new.attempt("guard", "set", "cards", "--mask", "card").returncode == 0)
+    assert "rules: is set" in raised.old.rejection("guard", "set", "cards", "--timeout-ms", "900")
+
+    raised.replace([late], raised.old)
+    eventually(f"the old {late} rejects only that tenant", lambda: late.accepts(unguarded) and not late.accepts(key))
+    assert f"edge {late.region}/" in raised.new.rejection("tenant", "set", raised.first_tenant, "--guards", "cards")
+    raised.replace([late], raised.new)
+    client = Batches(late.address, key)
+    eventually(f"the new {late} has the rule", lambda: b'"card":true' in client.send("POST", "moderations", b'{"input": "4111111111111111"}')[1])
+    assert isinstance(client.call("POST", "responses", QUESTION), dict)
+    raised.assert_no_update_was_rejected()
+
+
 def test_an_old_edge_shows_nobody_what_a_subject_has_stored_at_a_new_one(mixed: MixedCluster) -> None:
     """Before the version is raised, and with old voters."""
     for region in REGIONS:

@@ -48,6 +48,7 @@ def new_writes(cluster: MixedCluster, region: str) -> list[NewWrite]:
         NewWrite(23, ["tenant", "suspend", cluster.first_tenant, "--subject", "0" * 32], ["cluster version 23", OLDER]),
         NewWrite(24, ["region", "set", region, "--grace", "1d"], ["cluster version 24", OLDER]),
         NewWrite(24, ["store", "erase", "gone.1", "--yes"], ["cluster version 24", OLDER]),
+        NewWrite(25, ["guard", "set", "cards", "--pattern", "secret", "--mask", "card"], ["cluster version 25", OLDER]),
     ]
 
 
