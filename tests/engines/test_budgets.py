@@ -16,11 +16,15 @@ BUDGET = 1_000
 USAGE = {"prompt_tokens": 7, "completion_tokens": 3, "total_tokens": 10}
 
 
-@pytest.mark.short
-def test_edges_that_are_alone_spend_their_shares_of_what_was_left_once_and_pay_afterwards(cluster: Cluster) -> None:
+def serve_priced_model(cluster):
     server = cluster.enter_context(Stage(generate=lambda _: (200, stream({"content": "Hi"}, usage=USAGE))))
     cluster.until_server(cluster.add(server.address, "--region", "us-east"), state="serving")
     cluster.run("model", "price", "m", "--input", 10**6, "--output", 10**6)
+
+
+@pytest.mark.short
+def test_edges_that_are_alone_spend_their_shares_of_what_was_left_once_and_pay_afterwards(cluster: Cluster) -> None:
+    serve_priced_model(cluster)
     home, other = cluster.hosts["c1"], cluster.join("e2", "us-east", "edge")
     other.configure("edge", listen=f"{other.address}:8080")
     other.start("edge")
@@ -115,9 +119,7 @@ def test_a_spent_budget_stays_spent_with_older_routes_and_with_damaged_debts(clu
 
 @pytest.mark.short
 def test_a_silent_edge_keeps_its_share_over_restarts_of_its_voter_until_its_host_is_removed(cluster: Cluster) -> None:
-    server = cluster.enter_context(Stage(generate=lambda _: (200, stream({"content": "Hi"}, usage=USAGE))))
-    cluster.until_server(cluster.add(server.address, "--region", "us-east"), state="serving")
-    cluster.run("model", "price", "m", "--input", 10**6, "--output", 10**6)
+    serve_priced_model(cluster)
     home = cluster.hosts["c1"]
     other = cluster.join("e2", "us-east", "edge")
     other.configure("edge", listen=f"{other.address}:8080")
@@ -154,9 +156,7 @@ def test_a_silent_edge_keeps_its_share_over_restarts_of_its_voter_until_its_host
 
 
 def test_an_edge_behind_a_cut_keeps_its_share_over_new_leaders_and_the_loss_of_its_voter(cluster: Cluster) -> None:
-    server = cluster.enter_context(Stage(generate=lambda _: (200, stream({"content": "Hi"}, usage=USAGE))))
-    cluster.until_server(cluster.add(server.address, "--region", "us-east"), state="serving")
-    cluster.run("model", "price", "m", "--input", 10**6, "--output", 10**6)
+    serve_priced_model(cluster)
     tenant = cluster.tenant("--budget-per-month", BUDGET)
     cluster.add_two_voters("eu-west")
     home, second, lost = (cluster.hosts[name] for name in ("c1", "c2", "c3"))
@@ -213,9 +213,7 @@ def test_an_edge_behind_a_cut_keeps_its_share_over_new_leaders_and_the_loss_of_i
 
 @pytest.mark.short
 def test_debts_are_paid_however_little_is_left_and_however_many_they_are(cluster: Cluster) -> None:
-    server = cluster.enter_context(Stage(generate=lambda _: (200, stream({"content": "Hi"}, usage=USAGE))))
-    cluster.until_server(cluster.add(server.address, "--region", "us-east"), state="serving")
-    cluster.run("model", "price", "m", "--input", 10**6, "--output", 10**6)
+    serve_priced_model(cluster)
     home = cluster.hosts["c1"]
     debts = home.root / "var/lib/rhumb/edge/data/quota-debts"
     most, lowered, removed = (cluster.tenant("--budget-per-month", BUDGET) for _ in range(3))
@@ -241,3 +239,35 @@ def test_debts_are_paid_however_little_is_left_and_however_many_they_are(cluster
     # The estimate of a last request does not fit.
     eventually("the rest is spent", lambda: min(flood(most), flood(removed)) >= 70)
     throughout("nothing is spent twice", lambda: max(flood(most), flood(removed)) <= 100 and flood(lowered) == 0, 2)
+
+
+@pytest.mark.parametrize("store", ["edge", "redis"])
+def test_each_limit_of_tenants_and_keys_is_usable_without_a_voter_and_is_charged_once(cluster: Cluster, store: str) -> None:
+    serve_priced_model(cluster)
+    home = cluster.hosts["c1"]
+    data = home.root / "var/lib/rhumb/edge/data"
+    if store == "redis":
+        cluster.spawn("redis", ["redis-server", "--bind", home.address, "--port", 6391, "--save", "", "--protected-mode", "no"])
+        home.config("edge").write_text(home.config("edge").read_text() + f'\n[quota]\nredis = "redis://{home.address}:6391"\n')
+        home.kill("edge")
+        home.start("edge")
+    keys = {}
+    for limit in "--budget-per-month", "--tokens-per-day":
+        keys["key", limit] = cluster.json("key", "create", "--tenant", cluster.tenant().name, limit, BUDGET)["key"]
+        keys["tenant", limit] = cluster.tenant(limit, BUDGET).key
+    spent = Counter()
+
+    def flood():
+        for name, key in keys.items():
+            while spent[name] <= BUDGET and not ask(cluster.edge, {"max_tokens": 3, "messages": [{"role": "user", "content": "a"}]}, key).error:
+                spent[name] += 10
+        return [spent[name] for name in keys]
+
+    eventually("it has its share", lambda: (data / "quota-share").read_text() == "500000 1" and (data / "quota-drawn").exists())
+    home.kill("control-plane")
+    eventually("each is usable", lambda: min(flood()) >= 60)
+    eventually("the debts are saved", lambda: len(json.loads((data / "quota-debts").read_text())) == len(keys))
+    home.start("control-plane")
+    eventually("they are paid", lambda: (data / "quota-debts").read_text() == "[]")
+    eventually("the rest is spent", lambda: min(flood()) >= 0.96 * BUDGET)
+    throughout("nothing is spent twice", lambda: max(flood()) <= BUDGET, 2)
