@@ -40,6 +40,10 @@ def test_rules_mask_block_and_count_on_each_api_and_name_their_place(sandbox: Sa
             status, response = guarded.post(path, {"model": "parrot", "stream": is_stream} | body)
             assert status == 200 and "[EMAIL_2]" in str(response) and "@" not in str(response), response
             assert guarded.model.bodies[-1]["messages"][-2]["content"] == "[AWS_KEY_1] [EMAIL_1] [AWS_KEY_1]"
+    for path, field, kind in ("/v1/responses", "input", "input_text"), ("/v1/messages", "messages", "text"):
+        parts = [{"type": kind, "text": text} for text in (CARD[:7], CARD[7:] + ".")]
+        assert guarded.post(path, {"model": "parrot", field: user(parts)} | ({"max_tokens": 99} if kind == "text" else {}))[0] == 200
+        assert guarded.model.bodies[-1]["messages"] == user("[CARD_1]\n\n.")
     status, response = guarded.post("/v1/moderations", {"input": f"pay {CARD}"})
     assert response["results"][0]["categories"]["card"]
     judged = " ".join(guarded.sent())

@@ -8,6 +8,7 @@ use crate::fold::{self, Folded, Reading};
 use crate::source::{Format, Item, is_name, malformed};
 use openai::BadRequest;
 use openai::scan::{self, Strings, Token};
+use openai::translate::text::parts_of;
 use std::ops::Range;
 use types::intent::{TextRole, UnreadableKind};
 
@@ -35,6 +36,8 @@ pub(crate) struct Part {
     /// It is the content of a message, or a part of that.
     pub(crate) is_content: bool,
     pub(crate) is_number: bool,
+    /// What a model reads between the part before and this one.
+    pub(crate) separator: &'static str,
     /// Where the object around it begins.
     pub(crate) object: usize,
 }
@@ -113,6 +116,7 @@ impl Parts {
             reading: Reading::for_key(key),
             is_content,
             is_number: false,
+            separator: "\n",
             object,
             decoding: Folded::default(),
         });
@@ -183,6 +187,9 @@ impl Walk<'_> {
         let Some(Level { start, key, .. }) = self.levels.last() else { return };
         let field = self.item.field;
         let raw = quoted.start + 1..quoted.end - 1;
+        if field == "messages" && matches!(key.as_str(), "text" | "content") {
+            return self.content(raw, *start);
+        }
         let mut text = String::with_capacity(raw.len());
         let decoding = fold::append(&self.json[raw.clone()], Reading::Escaped, &mut text);
         if key == "role" && field == "messages" && self.levels.len() == 2 {
@@ -205,6 +212,24 @@ impl Walk<'_> {
             }
         } else if key == "signature" {
             self.parts.signatures.push((*start, quoted));
+        }
+    }
+
+    /// Takes the text of a message, in which a translation may have joined several parts.
+    fn content(&mut self, raw: Range<usize>, object: usize) {
+        for within in parts_of(&self.json[raw.clone()]) {
+            if self.parts.list.len() > PARTS_MAX {
+                return;
+            }
+            let own = raw.start + within.start..raw.start + within.end;
+            let mut text = String::with_capacity(own.len());
+            let decoding = fold::append(&self.json[own.clone()], Reading::Escaped, &mut text);
+            if let Some(part) = self.parts.add(&text, own, "content", object) {
+                part.decoding = decoding;
+                if within.start > 0 {
+                    part.separator = "\n\n";
+                }
+            }
         }
     }
 

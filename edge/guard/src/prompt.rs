@@ -27,11 +27,13 @@ impl Prompt {
             let Parts { text: decoded, list, text_count, role, signatures, .. } = Parts::read(item)?;
             parts::count(&mut count, list.len() + signatures.len())?;
             let mut text = String::with_capacity(decoded.len());
-            for part in list.into_iter().take(text_count) {
+            for (at, part) in list.into_iter().take(text_count).enumerate() {
+                if at > 0 {
+                    text.push_str(part.separator);
+                }
                 fold::append(&decoded[part.range], part.reading, &mut text);
-                text.push('\n');
             }
-            if text.pop().is_some() {
+            if text_count > 0 {
                 all.push(PromptText { text, role, place: item.place() });
             }
             Ok(())

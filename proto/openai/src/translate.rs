@@ -17,7 +17,7 @@ pub(crate) mod lists;
 pub(crate) mod message;
 pub mod names;
 pub(crate) mod reader;
-pub(crate) mod text;
+pub mod text;
 
 use crate::assemble::BrokenResponse;
 use crate::error::ErrorObject;

@@ -96,7 +96,7 @@ impl ItemMatches {
 impl Searcher<'_> {
     fn search(&mut self) -> Result<(), BadRequest> {
         let (all, others) = self.parts.list.split_at(self.parts.text_count);
-        let differing = self.search_joined(all, None, |_| "\n")?;
+        let differing = self.search_joined(all, None, |part| part.separator)?;
         // Templates join the parts of a message with or without a line break.
         if all.iter().skip(1).any(|part| part.is_content) {
             self.search_joined(all, None, |part| if part.is_content { "" } else { "\n" })?;
@@ -121,14 +121,15 @@ impl Searcher<'_> {
     ) -> Result<Vec<usize>, BadRequest> {
         let decoded = |part: &Part| &self.parts.text[part.range.clone()];
         let mut text = String::with_capacity(parts.iter().map(|part| part.range.len() + 1).sum());
-        let mut starts = Vec::new();
+        let mut spans = Vec::new();
         let mut foldings = Vec::new();
         for (at, part) in parts.iter().enumerate() {
             if at > 0 {
                 text.push_str(before(part));
             }
-            starts.push(text.len());
+            let start = text.len();
             foldings.push(fold::append(decoded(part), reading.unwrap_or(part.reading), &mut text));
+            spans.push(start..text.len());
         }
         let mut matches = Vec::new();
         for patterns in self.patterns {
@@ -142,21 +143,23 @@ impl Searcher<'_> {
             }
             wanted == Wanted::All
         });
-        // A content continues no other field, and a new sentence no other part. A mask would take its first word.
+        // A mask must not take the first word of a content that continues nothing.
         for Match { value, .. } in &mut matches {
-            let first = starts.partition_point(|start| *start <= value.start) - 1;
-            let mut touched = (first + 1..parts.len()).take_while(|at| starts[*at] < value.end);
+            let first = spans.partition_point(|span| span.start <= value.start) - 1;
+            let mut touched = (first + 1..parts.len()).take_while(|at| spans[*at].start < value.end);
             if let Some(other) = touched.find(|at| {
-                parts[*at].is_content
-                    && (!parts[first].is_content || begins_sentence(&text[starts[*at]..value.end]))
+                let (head, tail) = text[value.clone()].split_at(spans[*at].start - value.start);
+                parts[*at].is_content && (!parts[first].is_content || is_new_word(head, tail))
             }) {
-                value.end = starts[other];
+                value.end = spans[other].start;
             }
         }
         let mut offsets = Vec::from_iter(matches.iter_mut().flat_map(Match::offsets));
         offsets.sort_unstable();
-        for ((part, start), folded) in parts.iter().zip(starts).zip(&foldings).rev() {
-            let own = offsets.split_off(offsets.partition_point(|offset| **offset < start));
+        for ((part, Range { start, end }), folded) in parts.iter().zip(spans).zip(&foldings).rev() {
+            let mut own = offsets.split_off(offsets.partition_point(|offset| **offset < start));
+            // A match may begin or end within a separator.
+            own.iter_mut().for_each(|offset| **offset = end.min(**offset));
             let decoded = &self.parts.text[part.range.clone()];
             folded.unfold(decoded, reading.unwrap_or(part.reading), (start, part.range.start), own);
         }
@@ -180,9 +183,11 @@ impl Searcher<'_> {
     }
 }
 
-/// Whether it is one word of three letters or more, of which only the first is a capital.
-fn begins_sentence(text: &str) -> bool {
-    matches!(text.as_bytes(), [b'A'..=b'Z', rest @ ..] if rest.len() > 1 && rest.iter().all(u8::is_ascii_lowercase))
+/// Whether the `tail` of a match is more likely a word of its own: it begins a sentence, or follows a complete address.
+fn is_new_word(head: &str, tail: &str) -> bool {
+    let begins_sentence = matches!(tail.as_bytes(), [b'A'..=b'Z', rest @ ..] if rest.len() > 1 && rest.iter().all(u8::is_ascii_lowercase));
+    let ends_address = [".com", ".org", ".net", ".edu", ".gov"].iter().any(|ending| head.ends_with(ending));
+    begins_sentence || ends_address && tail.bytes().all(|byte| byte.is_ascii_alphabetic())
 }
 
 /// `matches` are in order, and do not overlap.

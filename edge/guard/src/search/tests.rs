@@ -89,6 +89,32 @@ fn a_value_is_masked_wherever_parts_and_escapes_split_it() {
 }
 
 #[test]
+fn a_value_is_masked_across_the_parts_that_a_translation_has_joined() {
+    let sent = |rules: &CompiledRules, texts: &[&str]| {
+        let parts = Value::from_iter(texts.iter().map(|text| json!({"type": "text", "text": text})));
+        let body = json!({"model": "m", "max_tokens": 1, "system": parts, "messages": [{"role": "user", "content": parts}]}).to_string();
+        let chat = openai::messages::translate(body.as_bytes(), "id", openai::messages::Purpose::Respond)
+            .unwrap()
+            .chat;
+        let masked = try_search(rules, &Source::json(chat)).unwrap().masked.unwrap();
+        let messages = &serde_json::from_slice::<Value>(&masked).unwrap()["messages"];
+        assert_eq!(messages[0]["content"], messages[1]["content"]);
+        messages[0]["content"].as_str().unwrap().to_owned()
+    };
+    for (value, placeholder) in [("4111 1111 1111 1111", "[CARD_1]"), ("ann@example.com.au", "[EMAIL_1]")] {
+        for at in 1..value.len() {
+            let texts = [r"é\ \", " ", &value[..at], &value[at..], "!"];
+            assert_eq!(sent(&READY, &texts), [texts[0], " ", placeholder, "", "!"].join("\n\n"));
+        }
+    }
+    assert_eq!(sent(&READY, &["Regards\n\na@b.org", "what now"]), "Regards\n\n[EMAIL_1]\n\nwhat now");
+    let lines = from_json(json!([{"name": "x", "pattern": "a\n\nb|c\n|\nd", "action": "mask"}]));
+    assert_eq!(sent(&lines, &["a", "b c", "d"]), "[X_1]\n\n [X_2]\n\n[X_3]");
+    let alike = r#"{"messages": [{"content": "\\n\u000Aa"}]}"#;
+    assert_eq!(crate::prompt::Prompt::read(&Source::json(alike)).unwrap().texts(), ["\\n\na"]);
+}
+
+#[test]
 fn masks_fit_the_place_of_their_value() {
     let thoughts = |text: &str, signature: Value| json!({"reasoning_details": [{"signature": signature, "text": text}, {"text": " [EMAIL_1]", "signature": "BB"}]});
     for (message, expected) in [

@@ -9,8 +9,9 @@
 
 use super::call_ids::{CallIds, for_server};
 use super::carrier::{Carrier, Fields, Holder};
-use super::message::{Call, Invocation, Message, PARAGRAPH, Part};
+use super::message::{Call, Invocation, Message, Part};
 use super::names::Origin;
+use super::text::PARAGRAPH;
 use serde::de::IgnoredAny;
 use serde_json::json;
 use std::borrow::Cow;

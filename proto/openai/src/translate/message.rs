@@ -1,7 +1,7 @@
 //! A message of a chat, in its plainest form.
 
 use super::carrier::Fields;
-use super::text::Text;
+use super::text::{BETWEEN_PARTS, Text};
 use crate::error::BadRequest;
 use crate::outline::file_bytes;
 use serde::Serialize;
@@ -70,7 +70,7 @@ pub(super) struct Invocation<'a> {
 impl<'a> Message<'a> {
     pub(super) fn new(role: impl Into<Cow<'a, str>>, content: Vec<Part<'a>>) -> Self {
         let mut message = Self { role: role.into(), ..Self::default() };
-        message.extend(content, PARAGRAPH);
+        message.extend(content, BETWEEN_PARTS);
         message
     }
 
@@ -123,5 +123,3 @@ fn content<S: serde::Serializer>(parts: &[Part<'_>], to: S) -> Result<S::Ok, S::
         parts => parts.serialize(to),
     }
 }
-
-pub(super) const PARAGRAPH: &str = "\n\n";

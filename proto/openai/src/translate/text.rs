@@ -2,15 +2,19 @@
 
 use crate::error::{BadRequest, parse_within};
 use memchr::memmem::Finder;
+use serde::ser::Error;
 use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;
 use std::borrow::Cow;
+use std::ops::Range;
 use std::sync::LazyLock;
 
 pub(crate) enum Text<'a> {
     /// A string of JSON, which cannot fail to decode.
     Escaped(&'a RawValue),
     Plain(Cow<'a, str>),
+    /// Several texts as one string of JSON, with its quotes.
+    Joined(String),
 }
 
 impl<'a> Text<'a> {
@@ -30,6 +34,7 @@ impl<'a> Text<'a> {
         match self {
             Self::Escaped(json) => &json.get().as_bytes()[1..json.get().len() - 1],
             Self::Plain(text) => text.as_bytes(),
+            Self::Joined(json) => &json.as_bytes()[1..json.len() - 1],
         }
     }
 
@@ -46,13 +51,24 @@ impl<'a> Text<'a> {
         match self {
             Self::Escaped(json) => serde_json::from_str(json.get()).unwrap_or_default(),
             Self::Plain(text) => text,
+            Self::Joined(json) => serde_json::from_str(&json).unwrap_or_default(),
         }
     }
 
+    /// `between` is spelled as in JSON.
     pub(crate) fn append(&mut self, between: &str, more: Self) {
-        let mut text = std::mem::replace(self, Self::Plain("".into())).into_plain();
-        text.to_mut().extend([between, &more.into_plain()]);
-        *self = Self::Plain(text);
+        let mut json = std::mem::replace(self, Self::Plain("".into())).into_json().into_owned();
+        json.pop();
+        json.extend([between, &more.into_json()[1..]]);
+        *self = Self::Joined(json);
+    }
+
+    fn into_json(self) -> Cow<'a, str> {
+        match self {
+            Self::Escaped(json) => json.get().into(),
+            Self::Plain(text) => serde_json::to_string(&text).expect("it is a string").into(),
+            Self::Joined(json) => json.into(),
+        }
     }
 }
 
@@ -61,6 +77,23 @@ impl Serialize for Text<'_> {
         match self {
             Self::Escaped(json) => json.serialize(to),
             Self::Plain(text) => to.serialize_str(text),
+            Self::Joined(json) => {
+                serde_json::from_str::<&RawValue>(json).map_err(S::Error::custom)?.serialize(to)
+            }
         }
     }
 }
+
+/// Where the client's parts are in the text of a translated message. `escaped` is its JSON, without quotes.
+pub fn parts_of(escaped: &str) -> impl Iterator<Item = Range<usize>> {
+    static BORDER: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(BETWEEN_PARTS));
+    let is_escape =
+        |at: &usize| escaped[..*at].bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 0;
+    let ends = BORDER.find_iter(escaped.as_bytes()).filter(is_escape).chain([escaped.len()]);
+    ends.scan(0, |start, end| Some(std::mem::replace(start, end + BETWEEN_PARTS.len())..end))
+}
+
+/// An empty line, which joins two messages.
+pub(super) const PARAGRAPH: &str = r"\n\n";
+/// An empty line in a spelling of its own, which joins the parts of one message. So guards can find a value across them.
+pub(super) const BETWEEN_PARTS: &str = r"\n\u000A";
