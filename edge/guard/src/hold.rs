@@ -7,7 +7,7 @@
 use crate::fold::{self, Fold, Reading};
 use crate::parts::is_setting;
 use crate::patterns::{Found, Patterns, Rule};
-use openai::sse::{DONE, write_event};
+use openai::sse::{DONE, split_events, write_event};
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -367,12 +367,6 @@ impl Channel {
         let is_searched = self.is_closed || self.searched.iter().all(|searched| end <= *searched);
         is_searched && end <= if has_model { self.checked } else { self.text.len() }
     }
-}
-
-/// Each event with its empty line, and then what is left.
-pub fn split_events(events: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let mut last = b'\n';
-    events.split_inclusive(move |byte| std::mem::replace(&mut last, *byte) == b'\n' && *byte == b'\n')
 }
 
 /// Where the JSON of an event is, if it has any.

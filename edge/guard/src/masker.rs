@@ -22,6 +22,8 @@ pub(crate) struct Masker<M> {
     /// Some servers give their only choice another index in each chunk.
     has_one_choice: bool,
     channels: BTreeMap<Name, Channel>,
+    /// For each choice, the index of its latest call.
+    last_calls: BTreeMap<u64, u64>,
     held: VecDeque<PendingEvent<M>>,
     pub(crate) held_bytes: usize,
     placeholders: Placeholders,
@@ -74,13 +76,13 @@ impl From<Unreadable> for Halt {
 
 impl<M> Masker<M> {
     pub(crate) fn new(has_one_choice: bool, placeholders: Placeholders) -> Self {
-        let (channels, held, unsigned, rules) = Default::default();
-        Self { has_one_choice, channels, held, held_bytes: 0, placeholders, unsigned, rules }
+        let (channels, last_calls, held, unsigned, rules) = Default::default();
+        Self { has_one_choice, channels, last_calls, held, held_bytes: 0, placeholders, unsigned, rules }
     }
 
     /// Takes events that a hold has read.
     pub(crate) fn push(&mut self, events: &[u8], mark: Option<M>, all: &[&Patterns]) -> Result<(), Halt> {
-        for event in hold::split_events(events) {
+        for event in openai::sse::split_events(events) {
             self.push_event(event, hold::data_of(event)?.unwrap_or_default(), all, true)?;
         }
         if mark.is_some() {
@@ -135,6 +137,7 @@ impl<M> Masker<M> {
         may_grow: bool,
     ) -> Result<(), Halt> {
         let mut chunk = if data.is_empty() { Map::new() } else { parse(&event[data.clone()])? };
+        strings::number_calls(&mut chunk, self.has_one_choice, &mut self.last_calls);
         let mut pieces = Vec::new();
         // For each channel that grows, the number of its last piece.
         let mut grown = BTreeMap::new();

@@ -20,6 +20,12 @@ pub fn write_event(out: &mut Vec<u8>, id: Option<&dyn Display>, data: &[u8]) {
     out.extend_from_slice(b"\n\n");
 }
 
+/// Splits what this module has written: each event with its empty line, and then what is left.
+pub fn split_events(events: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let mut last = b'\n';
+    events.split_inclusive(move |byte| std::mem::replace(&mut last, *byte) == b'\n' && *byte == b'\n')
+}
+
 /// Writes a comment, which clients ignore.
 pub fn write_comment(out: &mut Vec<u8>, text: &dyn Display) {
     use std::io::Write;

@@ -21,7 +21,9 @@ fn relayed(rules: &CompiledRules, events: &[Vec<u8>]) -> (Vec<Value>, Option<Str
             other => other.unwrap(),
         }
         let (events, _) = response.outgoing().release();
-        sent.extend(hold::split_events(&events).map(|it| parse(&it[5..]).unwrap()["choices"][0].clone()));
+        sent.extend(
+            openai::sse::split_events(&events).map(|it| parse(&it[5..]).unwrap()["choices"][0].clone()),
+        );
     }
     assert_eq!(sent.len(), events.len());
     (sent, None)
@@ -66,6 +68,22 @@ fn no_field_has_a_part_of_a_value() {
     }
     let (sent, _) = relayed(&READY, &[carrying(1, 0, "[EMAIL_1] a@b.org"), carrying(0, 0, "Hello a@b.org")]);
     assert_eq!([1, 0].map(|way| joined(&sent, PATHS[way])), ["[EMAIL_1] [EMAIL_2]", "Hello [EMAIL_2]"]);
+}
+
+#[test]
+fn a_call_that_loses_its_index_is_still_one_text() {
+    for lost in [json!({}), json!({"index": null}), json!({"index": -1}), json!({"id": "b"})] {
+        let pieces = [
+            (json!({"index": 1, "id": "b"}), "[\"4111"),
+            (lost, "11111111"),
+            (json!({"index": 1}), "1111\"]"),
+        ];
+        let events = pieces.map(|(mut call, arguments)| {
+            call["function"] = json!({"arguments": arguments});
+            event(json!({"delta": {"tool_calls": [call]}}))
+        });
+        assert_eq!(joined(&relayed(&READY, &events).0, PATHS[2]), r#"["[CARD_1]"]"#);
+    }
 }
 
 #[test]

@@ -5,7 +5,7 @@
 //!
 //! If guards mask, the request writes the same number of events with other bytes. Then the job stores those too.
 
-use guard::hold::split_events;
+use openai::sse::split_events;
 use serde::{Deserialize, Serialize};
 use stock::Transcript;
 use types::{ModelName, ModelVersion};
