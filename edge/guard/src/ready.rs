@@ -40,9 +40,11 @@ fn formats(rule: ReadyRule) -> &'static [(&'static str, Check)] {
             (r"(?:GOCSPX-|ya29\.(?:[a-z]\.)?)[A-Za-z0-9_-]{28,}", anywhere),
         ],
         ReadyRule::AnthropicKey => &[("sk-ant-[A-Za-z0-9_-]{24,}", at_word_start)],
-        ReadyRule::OpenAiKey => {
-            &[("sk-(?:(?:proj|svcacct|admin|None|or-v1)-[A-Za-z0-9_-]{20,}|[A-Za-z0-9]{32,})", at_word_start)]
-        }
+        ReadyRule::OpenAiKey => &[
+            ("sk-(?:(?:proj|svcacct|admin|None|or-v1)-[A-Za-z0-9_-]{20,}|[A-Za-z0-9]{32,})", at_word_start),
+            // Other providers of that API: Groq, xAI, Perplexity and NVIDIA.
+            ("(?:gsk_|xai-|pplx-)[A-Za-z0-9]{40,}|nvapi-[A-Za-z0-9_-]{56,}", at_word_start),
+        ],
         ReadyRule::HuggingFaceToken => &[("hf_[A-Za-z0-9]{34,}", at_word_start)],
         ReadyRule::RhumbKey => &[("rk_[a-z2-7]{16}_[A-Za-z0-9]{43}", anywhere)],
         ReadyRule::GitHubToken => &[("gh[pousr]_[A-Za-z0-9]{36,}|github_pat_[A-Za-z0-9_]{36,}", anywhere)],
@@ -94,6 +96,7 @@ fn formats(rule: ReadyRule) -> &'static [(&'static str, Check)] {
         ],
         ReadyRule::Card => &[
             ("[2-6][0-9]{12,18}", checks::card),
+            (r"[2-6][0-9]{3}(?:\.[0-9]{4}){3}", checks::card),
             (r"[2-6][0-9]{3}(?:[ \u{a0}\u{202f}-][0-9]{4}){3}", checks::card),
             (r"[46][0-9]{3}(?:[ \u{a0}\u{202f}-][0-9]{4}){3}[ \u{a0}\u{202f}-][0-9]{3}", checks::card),
             ("3[0-9]{3}[ -](?:[0-9]{6}[ -][0-9]{4,5}|[0-9]{4}[ -][0-9]{4}[ -][0-9]{3})", checks::card),

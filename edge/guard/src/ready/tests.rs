@@ -18,7 +18,14 @@ fn samples(rule: ReadyRule) -> &'static [&'static str] {
         }
         ReadyRule::GoogleKey => &["«AIza#35»", "«GOCSPX-#28»", "«ya29.#90»"],
         ReadyRule::AnthropicKey => &["«sk-ant-api03-#95»"],
-        ReadyRule::OpenAiKey => &["«sk-#48»", "Bearer «sk-proj-#40_#40»"],
+        ReadyRule::OpenAiKey => &[
+            "«sk-#48»",
+            "«gsk_#52»",
+            "«xai-#80»",
+            "«pplx-#48»",
+            "«nvapi-#30_#33»",
+            "Bearer «sk-proj-#40_#40»",
+        ],
         ReadyRule::HuggingFaceToken => &["«hf_#34»"],
         ReadyRule::RhumbKey => &["«rk_aaaaaaaaaaaaaaaa_#43»"],
         ReadyRule::GitHubToken => &["«ghp_#36»", "«github_pat_#22_#59»"],
@@ -49,6 +56,7 @@ fn samples(rule: ReadyRule) -> &'static [&'static str] {
         ],
         ReadyRule::Card => &[
             "«4111111111111111».0",
+            "«4111.1111.1111.1111».",
             "[«4111 1111 1111 1111»]",
             "2024 «5555 5555 5555 4444» 123",
             "_«3782-822463-10005»_",
