@@ -9,8 +9,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from harness import Cluster, Sandbox, eventually, request
 from harness.batches import customer
+from harness.servers import Stage
 
-from .test_guards import HARMLESS, INSULT, Guarded, text_of, user
+from .test_guards import HARMLESS, INSULT, Guarded, Judge, parrot, text_of, user
 
 
 def hang(guarded, is_hanging):
@@ -43,7 +44,7 @@ def test_a_request_that_waits_for_a_verdict_holds_no_slot(sandbox: Sandbox) -> N
     assert sandbox.metric("failed_attempts_total") == 0
 
 
-@pytest.mark.parametrize("load", ["tenants", "direct", "full", "limited"])
+@pytest.mark.parametrize("load", [pytest.param("tenants", marks=pytest.mark.short), "direct", "full", "limited"])
 def test_no_load_opens_a_guard(sandbox: Sandbox, load: str) -> None:
     guarded = Guarded(sandbox, on_failure="allow", timeout_ms=500, output="off")
     keys = [sandbox.tenant("--guards", "g").key for _ in range(8)]
@@ -93,6 +94,55 @@ def test_load_from_elsewhere_opens_no_guard_if_its_server_reports_it(sandbox: Sa
         assert guarded.ask(user("two")).status in (400, 503)
 
 
+@pytest.mark.parametrize("apart", [pytest.param("edge", marks=pytest.mark.short), "residency"])
+def test_a_direct_call_in_another_queue_opens_no_guard(cluster: Cluster, apart: str) -> None:
+    near, far = (cluster.enter_context(Judge()) for _ in range(2))
+    far.awake = near.awake
+    model = cluster.enter_context(Stage(generate=parrot))
+    other = cluster.join("e2", "eu-west", "edge")
+    other.configure("edge", listen=f"{other.address}:8080")
+    other.start("edge")
+    nodes = [{"node": node, "zone": "a", "kind": "openai", "base_url": f"http://{server.address}/v1", "models": [{"name": name, "served_as": "m"}]}
+             for node, server, name in [("us-east/near", near, "judge"), ("eu-west/far", far, "judge"), ("us-east/m", model, "m")]]
+    guard = {"name": "g", "model": "judge", "on_failure": "allow", "output": "off", "timeout_ms": 400}
+    cluster.apply({"model": [{"name": "m"}, {"name": "judge"}], "node": nodes, "guard": [guard]})
+    tenant = cluster.tenant("--guards", "g", "--regions", "us-east")
+    edge = f"{other.address}:8080" if apart == "edge" else cluster.edge
+
+    def insult():
+        return cluster.ask("m", {"messages": user(f"{secrets.token_hex(4)} {INSULT}"), "stream": False}, tenant.key)
+
+    def classify(texts):
+        with request(edge, "/classify", {"model": "judge", "input": texts}, key=cluster.key) as response:
+            return response.status
+
+    eventually("both work", lambda: insult().status == 400 and classify(["a"]) == 200)
+    near.awake.clear()
+    with ThreadPoolExecutor() as pool:
+        try:
+            direct = pool.submit(classify, [HARMLESS] * 500)
+            eventually("the direct call runs", lambda: HARMLESS in near.texts + far.texts)
+            assert insult().error == "guard_unavailable"
+        finally:
+            near.awake.set()
+    assert direct.result() == 200
+    near.awake.clear()
+    eventually("a model that really hangs opens it", lambda: insult().is_done, 25)
+    near.awake.set()
+
+
+@pytest.mark.short
+def test_a_text_that_alone_gets_no_verdict_opens_no_guard(sandbox: Sandbox) -> None:
+    guarded = Guarded(sandbox, on_failure="allow", output="off")
+    for number, reply in enumerate([(200, {"no": "verdict"}), *((status, {"error": {"message": "no"}}) for status in (400, 422, 500))]):
+        for judge in guarded.judges:
+            judge.generate = lambda body, judge=judge, reply=reply: reply if "poison" in str(body) else judge.judge(body)
+        assert guarded.ask(user(f"poison {number} {INSULT}")).error == "guard_unavailable", reply
+    for judge in guarded.judges:
+        judge.generate = lambda _: (400, {"error": {"message": "no"}})
+    assert guarded.ask(user(INSULT)).is_done
+
+
 def test_the_planner_adds_replicas_for_the_queue_and_the_canary_keeps_none(cluster: Cluster) -> None:
     cluster.agent("n1", gpus=3)
     cluster.deploy({"max": 3}, {"args": ["--settings", json.dumps({"step": 0.012, "slots": 16, "says": "safe"})], "slots": 16}, gpus=1)
@@ -114,6 +164,7 @@ def test_the_planner_adds_replicas_for_the_queue_and_the_canary_keeps_none(clust
     cluster.until(serving=0, draining=0, seconds=180)
 
 
+@pytest.mark.short
 def test_a_server_that_was_down_for_the_canary_gives_no_verdict_untested(sandbox: Sandbox) -> None:
     guarded = Guarded(sandbox)
     late = guarded.judges[0]

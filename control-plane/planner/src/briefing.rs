@@ -20,6 +20,8 @@ pub struct Briefings {
     roster: Roster,
     suspects: BTreeSet<NodeKey>,
     in_demand: BTreeSet<ModelName>,
+    /// Each with the edges that report it.
+    direct_calls: BTreeMap<(ModelName, RegionName), Vec<NodeKey>>,
     /// The same for all edges, but for its rank.
     stores: StoreRoster,
     store_ranks: BTreeMap<NodeKey, usize>,
@@ -61,6 +63,9 @@ impl Briefings {
             all.suspects.extend(remote.cloned());
             all.in_demand
                 .extend(demand.flows.iter().filter(|it| it.has_clients()).map(|it| it.model.clone()));
+            for place in &shared.direct_calls {
+                all.direct_calls.entry(place.clone()).or_default().push(edge.clone());
+            }
             all.edges.insert(edge, demand);
         }
         all.rank_for_stores();
@@ -101,7 +106,9 @@ impl Briefings {
         let readings = self.readings.get(&edge.region).into_iter().flatten().chain(remote);
         let remembered = demand.servers.iter().filter(|view| view.is_remembered).map(|view| &view.node);
         let asks = demand.shared.iter().flat_map(|shared| &shared.asks);
+        let of_others = self.direct_calls.iter().filter(|(_, edges)| edges.iter().any(|it| it != edge));
         Briefing {
+            direct_calls: of_others.map(|(place, _)| place.clone()).collect(),
             roster: Some(Roster { peers, ..self.roster.clone() }),
             stores: self.store_ranks.get(edge).map(|rank| StoreRoster { rank: *rank, ..self.stores.clone() }),
             suspects: remembered.filter(|node| self.suspects.contains(*node)).cloned().collect(),

@@ -7,6 +7,7 @@ mod window;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 use types::{Monotonic, Priority, TenantName};
 use window::Window;
@@ -29,6 +30,10 @@ pub struct Queue {
     latest: Duration,
     /// Up to two tenants whose calls were late since the model has last responded.
     late: BTreeSet<TenantName>,
+    /// Until when the model may be working on checks that were given up after a single timeout.
+    crowded_until: Monotonic,
+    /// Since when other queues are told of direct calls here, and until when at least.
+    announced: Range<Monotonic>,
 }
 
 #[derive(Debug, Clone)]
@@ -39,6 +44,8 @@ pub struct Call {
     pub bytes: usize,
     /// That of its guard.
     pub timeout: Duration,
+    /// Its guard lets the text pass if the model fails.
+    pub may_pass: bool,
 }
 
 /// Among the calls of one tenant, an earlier variant goes first.
@@ -92,6 +99,8 @@ struct Running {
     since: Monotonic,
     /// The model has had other calls at the same time.
     is_crowded: bool,
+    /// How many calls the model had answered when this one was sent.
+    answers: u64,
 }
 
 impl Queue {
@@ -125,8 +134,9 @@ impl Queue {
         let call = self.leave(id, true)?;
         self.lane(call.purpose).running_bytes += call.bytes;
         // Only the first can have been alone.
-        let is_crowded = self.running.values_mut().next().map(|first| first.is_crowded = true).is_some();
-        self.running.insert(id, Running { call, sent: now, since: now, is_crowded });
+        let is_crowded = self.running.values_mut().next().map(|first| first.is_crowded = true).is_some()
+            || now < self.crowded_until;
+        self.running.insert(id, Running { call, sent: now, since: now, is_crowded, answers: self.answers });
         Some(id)
     }
 
@@ -144,6 +154,10 @@ impl Queue {
         if is_check || took.is_some_and(|took| took < call.timeout / 2) {
             self.window.adapt(call.bytes, in_flight, took, call.timeout);
         }
+        // The client's next call need not wait again.
+        if is_direct && took.is_some() {
+            self.announced.end = self.announced.end.max(now + HEARD_AFTER);
+        }
         if is_check {
             self.latest = now.since(sent);
         }
@@ -157,12 +171,20 @@ impl Queue {
                 }
             }
             CallEnd::AnsweredElsewhere => self.answers += 1,
-            CallEnd::Late => return self.fail_with(&call),
+            CallEnd::Late => {
+                if !call.may_pass {
+                    self.crowded_until = self.crowded_until.max(sent + call.timeout * CROWDED_TIMEOUTS);
+                }
+                return self.fail_with(&call);
+            }
             CallEnd::Abandoned => {
                 let before = self.abandoned.map_or(sent, |(_, until)| until.max(sent));
                 // The window has bounded the checks, so their times do not add up.
                 let until = if is_direct { before + call.time_max() } else { before.max(now + call.timeout) };
                 self.abandoned = Some((sent, until.min(now + WAIT_MAX)));
+                if is_direct {
+                    self.announced.end = self.announced.end.max(until.min(now + WAIT_MAX));
+                }
             }
             CallEnd::Failed | CallEnd::Withdrawn => {}
         }
@@ -171,14 +193,12 @@ impl Queue {
 
     /// When a check that runs is late. Its time begins once the model is done with the calls in its way.
     ///
-    /// A model may work on all its calls at once, and answer none for a while. So a check whose text
-    /// `passes_if_late` gets more time, unless it was alone.
-    pub fn deadline(&self, id: CallId, passes_if_late: bool) -> Option<Monotonic> {
+    /// A model may work on all its calls at once, and answer none for a while. So a check whose text may pass
+    /// gets more time, unless it was alone.
+    pub fn deadline(&self, id: CallId) -> Option<Monotonic> {
         let Running { call, is_crowded, .. } = self.running.get(&id)?;
-        Some(
-            self.begins(id)?
-                + call.timeout * if passes_if_late && *is_crowded { CROWDED_TIMEOUTS } else { 1 },
-        )
+        let timeouts = if call.may_pass && *is_crowded { CROWDED_TIMEOUTS } else { 1 };
+        Some(self.begins(id)? + call.timeout * timeouts)
     }
 
     /// When a check that runs is sent to a second server too. Any earlier, that would double the work of a busy model.
@@ -197,9 +217,34 @@ impl Queue {
         self.running.get(&id).is_some_and(|it| it.is_crowded)
     }
 
-    /// Whether the model may be working on a direct or an abandoned call, either of which can explain any failure.
-    pub fn has_direct_call(&self, now: Monotonic) -> bool {
-        self.direct.running_bytes > 0 || self.abandoned.is_some_and(|(_, until)| now < until)
+    /// Whether load explains that a check which runs is about to end in this way.
+    ///
+    /// A direct or an abandoned call can explain any failure. Responses to other calls explain only a delay.
+    pub fn is_from_load(&self, id: CallId, end: CallEnd, now: Monotonic) -> bool {
+        let is_overtaken = self.running.get(&id).is_some_and(|it| self.answers > it.answers);
+        self.direct.running_bytes > 0
+            || self.abandoned.is_some_and(|(_, until)| now < until)
+            || end == CallEnd::Late && is_overtaken
+    }
+
+    /// Notes a direct call that is about to join, and returns how long it must wait before that.
+    ///
+    /// One that exceeds its part of the window can make checks of other edges late, so they must hear of it first.
+    pub fn announce(&mut self, bytes: usize, now: Monotonic) -> Duration {
+        if !self.has_direct_calls(now) {
+            self.announced = now..now;
+        }
+        if bytes <= self.window.bytes() / 2 {
+            return Duration::ZERO;
+        }
+        let joins = now.max(self.announced.start + HEARD_AFTER);
+        self.announced.end = self.announced.end.max(joins + JOINS_WITHIN);
+        joins.since(now)
+    }
+
+    /// Whether other queues, here and at other edges, must expect that the model works on a direct call of this one.
+    pub fn has_direct_calls(&self, now: Monotonic) -> bool {
+        self.direct.running_bytes > 0 || !self.direct.order.is_empty() || now < self.announced.end
     }
 
     /// How many calls the model has answered.
@@ -212,13 +257,15 @@ impl Queue {
         self.latest <= QUICK_MAX
     }
 
-    /// One tenant's text may be slow by itself, so others fail only after a second tenant was late.
+    /// One tenant's text may be slow by itself, so others fail only after a second tenant was late. A text passes only
+    /// with one that may pass too, since for others nobody has ruled out load.
     fn fail_with(&mut self, late: &Call) -> Vec<CallId> {
         if self.late.len() < 2 {
             self.late.insert(late.tenant.clone());
         }
         let fails = |call: &Call| {
             call.purpose != Purpose::Direct
+                && (late.may_pass || !call.may_pass)
                 && call.timeout <= late.timeout
                 && (call.tenant == late.tenant || self.late.len() > 1)
         };
@@ -278,6 +325,10 @@ pub const WAIT_MAX: Duration = Duration::from_secs(120);
 const CALL_BYTES_MIN: usize = 128;
 /// The window keeps calls within half of their timeout, and dense text has up to four times the tokens of prose.
 const CROWDED_TIMEOUTS: u32 = 3;
+/// An edge reports to its voter, that tells the other voters, and they brief their edges, each once a second.
+const HEARD_AFTER: Duration = Duration::from_secs(3);
+/// How late a timer may be.
+const JOINS_WITHIN: Duration = Duration::from_millis(500);
 const QUICK_MAX: Duration = Duration::from_millis(500);
 
 #[cfg(test)]

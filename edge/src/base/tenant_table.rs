@@ -9,7 +9,7 @@ mod row;
 pub(crate) mod subject;
 
 use crate::base::origin::Origin;
-use crate::features::guards::table::{CompiledGuard, GuardTable};
+use crate::features::guards::table::{CompiledGuard, GuardModel, GuardTable};
 use ::quota::{LimitId, LimitSpec, Subject};
 use buckets::TenantQuota;
 use client::{Changed, Event, Snapshot};
@@ -526,8 +526,8 @@ impl Caller {
     }
 
     /// `None` unless a guard of any tenant has this model.
-    pub(crate) fn timeout_of_guard_model(&self, model: &ModelName) -> Option<Duration> {
-        self.guards.as_ref()?.timeout_for(model)
+    pub(crate) fn guard_model(&self, model: &ModelName) -> Option<GuardModel> {
+        self.guards.as_ref()?.model(model)
     }
 
     pub(crate) fn takes_fallbacks(&self) -> bool {

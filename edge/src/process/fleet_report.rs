@@ -54,7 +54,8 @@ fn demand(edge: &Arc<Edge>, golden: &Arc<Schedule>, evaluations: &Evaluations) -
     });
     let flows = edge.flows.report(uptime);
     let asks = golden.ask_due(edge, &table, &flows);
-    let shared = Some(Shared { loads, readings: readings.collect(), dark, asks });
+    let direct_calls = edge.guard_queues.direct_calls(&table);
+    let shared = Some(Shared { loads, readings: readings.collect(), dark, asks, direct_calls });
     let is_active = |model: &_, started| {
         let rollout = table.traffic.get(model).and_then(|traffic| traffic.rollout.as_ref());
         rollout.is_some_and(|rollout| rollout.started_unix_ms == started)

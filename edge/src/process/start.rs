@@ -276,6 +276,7 @@ async fn receive_reports(edge: Arc<Edge>, dialer: Dialer, voters: VoterList, sto
             let mut health = edge.health();
             health.briefed(&briefing, &edge.routing_table().unwrap_or_default(), now);
         }
+        edge.guard_queues.briefed(&briefing, now);
         *edge.in_demand.lock() = briefing.in_demand;
         if let Some(roster) = briefing.stores {
             edge.stores.brief(roster);

@@ -34,7 +34,7 @@ pub(crate) async fn deliver(
     }
     loop {
         let mut direct_call = None;
-        if guarded.is_some() || caller.timeout_of_guard_model(&admitted.model).is_some() {
+        if guarded.is_some() || caller.guard_model(&admitted.model).is_some() {
             let request = (&*admitted, &inference.body);
             direct_call =
                 Box::pin(wait_for_guards(edge, caller, request, guarded.as_deref_mut(), recipient, record))

@@ -47,16 +47,30 @@ async fn join_queue(
     admitted: &Admitted,
     bytes: usize,
 ) -> Result<Option<Box<DirectCall>>, Refusal> {
-    let Some(timeout) = caller.timeout_of_guard_model(&admitted.model) else { return Ok(None) };
+    let Some(model) = caller.guard_model(&admitted.model) else { return Ok(None) };
     let queue = {
         let table = edge.routing_table()?;
         let regions = table.regions_for(admitted.model.as_str(), &caller.tenant, caller.regions());
         edge.guard_queues.get(&table, (&admitted.model, admitted.version), regions.as_deref(), edge.clock)
     };
     let bytes = if admitted.is_passed_through { bytes } else { bytes + GENERATION_BYTES };
+    let until_heard = queue.announce(bytes);
+    if model.may_pass
+        && !until_heard.is_zero()
+        && edge.guard_queues.direct_calls_elsewhere(edge.clock.now()).is_some()
+    {
+        let _paused = admitted.counted.as_ref().map(Counted::pause);
+        tokio::time::sleep(until_heard).await;
+    }
     let tenant = caller.tenant.clone();
-    let mut ticket =
-        queue.join(Call { tenant, class: admitted.priority, purpose: Purpose::Direct, bytes, timeout });
+    let mut ticket = queue.join(Call {
+        tenant,
+        class: admitted.priority,
+        purpose: Purpose::Direct,
+        bytes,
+        timeout: model.timeout,
+        may_pass: false,
+    });
     let _waiting = (admitted.counted.as_ref().map(Counted::waiting), edge.metrics.guard_queued_calls.guard());
     match tokio::time::timeout(WAIT_MAX, ticket.wait_for_turn()).await {
         Ok(true) => Ok(Some(Box::new(DirectCall::new(ticket)))),

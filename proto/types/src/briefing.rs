@@ -17,7 +17,12 @@ pub struct Shared {
     pub dark: BTreeSet<RegionName>,
     /// The models whose golden prompts it asks.
     pub asks: BTreeSet<ModelName>,
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub direct_calls: DirectCalls,
 }
+
+/// The models of guards for which clients have their own requests, with each region where those may run.
+pub type DirectCalls = BTreeSet<(ModelName, RegionName)>;
 
 /// What a voter tells one edge each second.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,6 +38,9 @@ pub struct Briefing {
     pub suspects: Vec<NodeKey>,
     /// The models in its [`Shared::asks`] that have clients at any edge.
     pub in_demand: BTreeSet<ModelName>,
+    /// Those of all other edges.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub direct_calls: DirectCalls,
     /// `None` like `roster`, and for an edge that is leaving.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stores: Option<StoreRoster>,

@@ -4,11 +4,15 @@ use std::collections::VecDeque;
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 fn call(tenant: &str, class: Priority, purpose: Purpose, bytes: usize) -> Call {
-    Call { tenant: tenant.parse().unwrap(), class, purpose, bytes, timeout: TIMEOUT }
+    Call { tenant: tenant.parse().unwrap(), class, purpose, bytes, timeout: TIMEOUT, may_pass: false }
 }
 
 fn check(tenant: &str) -> Call {
     call(tenant, Priority::Standard, Purpose::Input, 1024)
+}
+
+fn passing(tenant: &str) -> Call {
+    Call { may_pass: true, ..check(tenant) }
 }
 
 fn at(millis: u64) -> Monotonic {
@@ -73,23 +77,23 @@ fn classes_go_in_order_and_tenants_share_by_bytes() {
 #[test]
 fn a_check_is_not_late_for_the_calls_in_its_way() {
     let mut queue = Queue::default();
-    let alone = queue.join(check("a"));
+    let alone = queue.join(passing("a"));
     start_all(&mut queue, at(0));
-    assert_eq!(queue.deadline(alone, true), Some(at(2_000)));
+    assert_eq!(queue.deadline(alone), Some(at(2_000)));
     let second = queue.join(check("b"));
     start_all(&mut queue, at(100));
-    assert_eq!([true, false].map(|it| queue.deadline(alone, it).unwrap()), [at(6_000), at(2_000)]);
+    assert_eq!([alone, second].map(|id| queue.deadline(id).unwrap()), [at(6_000), at(2_100)]);
     queue.end(alone, CallEnd::Answered, at(1_900));
-    assert_eq!(queue.deadline(second, false), Some(at(3_900)));
+    assert_eq!(queue.deadline(second), Some(at(3_900)));
     assert_eq!(queue.second_call_at(second), Some(at(3_100)));
     queue.end(second, CallEnd::Answered, at(2_000));
 
     let large = [(); 2].map(|()| queue.join(call("d", Priority::Interactive, Purpose::Direct, 10 << 10)));
     let beside = queue.join(check("a"));
     assert_eq!(start_all(&mut queue, at(10_000)), [large[0], beside]);
-    assert_eq!(queue.deadline(beside, false), Some(at(32_000)));
+    assert_eq!(queue.deadline(beside), Some(at(32_000)));
     queue.end(large[0], CallEnd::Abandoned, at(11_000));
-    assert_eq!(queue.deadline(beside, false), Some(at(32_000)));
+    assert_eq!(queue.deadline(beside), Some(at(32_000)));
 }
 
 #[test]
@@ -100,4 +104,34 @@ fn one_tenant_that_is_late_fails_no_other() {
     let [own, other] = ["a", "c"].map(|tenant| queue.join(check(tenant)));
     queue.join(Call { timeout: 2 * TIMEOUT, ..check("patient") });
     assert_eq!(running.map(|id| queue.end(id, CallEnd::Late, at(2_000))), [vec![own], vec![], vec![other]]);
+}
+
+#[test]
+fn late_checks_of_a_guard_that_refuses_let_no_other_text_pass() {
+    let mut queue = Queue::default();
+    let running = ["a", "b", "c"].map(|tenant| queue.join(check(tenant)));
+    start_all(&mut queue, at(0));
+    let waiting = ["a", "a"].map(|tenant| queue.join(passing(tenant)));
+    assert!(running.iter().all(|id| queue.end(*id, CallEnd::Late, at(2_000)).is_empty()));
+    assert_eq!(start_all(&mut queue, at(2_000)), [waiting[0]]);
+    assert_eq!(queue.deadline(waiting[0]), Some(at(8_000)), "the model still has the others");
+    assert!(!queue.is_from_load(waiting[0], CallEnd::Late, at(8_000)));
+    assert_eq!(queue.end(waiting[0], CallEnd::Late, at(8_000)), [waiting[1]]);
+}
+
+#[test]
+fn other_edges_know_of_a_large_direct_call_from_before_its_start_until_its_model_is_done() {
+    let bytes = 10 << 10;
+    for (end, known_until) in [(CallEnd::Answered, 8_000), (CallEnd::Abandoned, 24_000), (CallEnd::Failed, 0)]
+    {
+        let mut queue = Queue::default();
+        assert_eq!(queue.announce(100, at(0)), Duration::ZERO);
+        assert_eq!([1_000, 2_000].map(|now| at(now) + queue.announce(bytes, at(now))), [at(4_000); 2]);
+        assert!(queue.has_direct_calls(at(4_000)));
+        let id = queue.join(call("d", Priority::Standard, Purpose::Direct, bytes));
+        start_all(&mut queue, at(4_000));
+        assert!(queue.has_direct_calls(at(5_000)));
+        queue.end(id, end, at(5_000));
+        assert!((5_000..30_000).all(|now| queue.has_direct_calls(at(now)) == (now < known_until)), "{end:?}");
+    }
 }

@@ -93,6 +93,7 @@ impl ModelCaller {
             purpose: if self.side == Side::Input { Purpose::Input } else { Purpose::Output },
             bytes: texts.iter().map(|text| text.len()).sum(),
             timeout: guard.timeout(),
+            may_pass: guard.on_failure == OnFailure::Allow,
         };
         let queue = edge.guard_queues.get(&table, (model, *version), regions.as_deref(), edge.clock);
         let ticket = queue.join(call.clone());
@@ -135,9 +136,13 @@ impl Task {
                 Err(Failure::OnlyExcluded) => {
                     (CallEnd::Withdrawn, self.caller.is_demand && ticket.is_crowded())
                 }
-                Err(Failure::NoModel | Failure::Blind | Failure::Busy | Failure::TooLong) => {
-                    (CallEnd::Withdrawn, false)
-                }
+                Err(
+                    Failure::NoModel
+                    | Failure::Blind
+                    | Failure::Busy
+                    | Failure::TooLong
+                    | Failure::OnlyThisText,
+                ) => (CallEnd::Withdrawn, false),
             };
             ticket.end(end);
             if !may_be_load {
@@ -169,24 +174,23 @@ impl Task {
     async fn send(&self, ticket: &Ticket) -> Result<Reply, Failure> {
         let ModelCaller { edge, known, .. } = &self.caller;
         let began = Instant::now();
-        let answers = self.queue.answers();
-        let may_pass = known.guard.on_failure == OnFailure::Allow;
         let decision = Decision::unlisted(self.call.tenant.clone());
         // It is kept while the cause is looked for, so that it still counts as this edge's own.
         let mut call = pin!(self.hedged(ticket, &decision));
         let replied = tokio::select! {
             biased;
             replied = &mut call => replied,
-            () = ticket.until_late(may_pass) => Err(Failure::Late),
+            () = ticket.until_late() => Err(Failure::Late),
         };
-        let is_busy = || {
-            ticket.is_beside_direct_call() || decision.last_node().is_some_and(|it| self.serves_others(&it))
+        let is_from_load = |end| {
+            self.call.may_pass
+                && (ticket.is_from_load(end)
+                    || self.serves_others(&decision)
+                    || self.is_beside_direct_calls())
         };
         let replied = match replied {
-            Err(Failure::Late) if may_pass && (self.queue.answers() > answers || is_busy()) => {
-                Err(Failure::Overtaken)
-            }
-            Err(Failure::Unreachable(_)) if may_pass && is_busy() => Err(Failure::Overloaded),
+            Err(Failure::Late) if is_from_load(CallEnd::Late) => Err(Failure::Overtaken),
+            Err(Failure::Unreachable(_)) if is_from_load(CallEnd::Failed) => Err(Failure::Overloaded),
             replied => replied,
         };
         match (&replied, &self.admitted.counted) {
@@ -201,9 +205,25 @@ impl Task {
         replied
     }
 
-    fn serves_others(&self, node: &NodeKey) -> bool {
+    /// Whether the server of the call reports requests that are not from this edge.
+    fn serves_others(&self, decision: &Decision) -> bool {
         let ModelCaller { edge, version, .. } = &self.caller;
-        edge.health().node(node).is_some_and(|it| it.serves_others(*version, edge.clock.now()))
+        let Some(node) = decision.last_node() else { return false };
+        edge.health().node(&node).is_some_and(|it| it.serves_others(*version, edge.clock.now()))
+    }
+
+    /// Whether any queue of any edge has direct calls for servers that this call may use.
+    fn is_beside_direct_calls(&self) -> bool {
+        let ModelCaller { edge, version, tenant, .. } = &self.caller;
+        let Ok(table) = edge.routing_table() else { return false };
+        let residency = edge.tenants.residency(tenant);
+        let allowed = self.admitted.regions(&table, &residency);
+        let elsewhere = edge.guard_queues.direct_calls_elsewhere(edge.clock.now()).unwrap_or_default();
+        edge.guard_queues.direct_calls(&table).into_iter().chain(elsewhere).any(|(model, region)| {
+            model == self.admitted.model
+                && allowed.as_deref().is_none_or(|allowed| allowed.contains(&region))
+                && table.placed.contains(&(*version, region))
+        })
     }
 
     /// A node that hangs would use up the timeout long before routing gives it up, so a slow call gets a second one at

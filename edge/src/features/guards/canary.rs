@@ -28,7 +28,7 @@ pub(crate) async fn keep_testing(edge: Arc<Edge>) {
     loop {
         tokio::time::sleep(REPORT_EVERY).await;
         let Some(guards) = edge.tenants.guards() else { continue };
-        edge.guard_queues.keep_only(|model| guards.timeout_for(model).is_some());
+        edge.guard_queues.keep_only(|model| guards.model(model).is_some());
         for known in guards.by_name.values().filter(|it| it.guard.input.max(it.guard.output) > GuardMode::Off)
         {
             let Some((identity, is_scaled)) = model_of(&edge, known) else { continue };

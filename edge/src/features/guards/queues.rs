@@ -8,10 +8,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
+use types::briefing::{Briefing, DirectCalls};
 use types::{ModelName, ModelVersion, Monotonic, RegionName};
 
 #[derive(Default)]
-pub(crate) struct GuardQueues(Mutex<BTreeMap<Servers, Arc<ModelQueue>>>);
+pub(crate) struct GuardQueues {
+    all: Mutex<BTreeMap<Servers, Arc<ModelQueue>>>,
+    /// The direct calls of other edges, and when a voter has told of them. `None` if there is no other edge.
+    elsewhere: Mutex<Option<(DirectCalls, Monotonic)>>,
+}
 
 /// A model, and those of its regions that a call may not use. So servers that hang hold up no tenant that never uses them.
 type Servers = (ModelName, Vec<RegionName>);
@@ -54,12 +59,36 @@ impl GuardQueues {
         };
         let servers = (model.clone(), table.regions.keys().filter(is_barred).cloned().collect());
         let new = || Arc::new(ModelQueue { clock, state: Mutex::default() });
-        self.0.lock().entry(servers).or_insert_with(new).clone()
+        self.all.lock().entry(servers).or_insert_with(new).clone()
+    }
+
+    /// Those of this edge.
+    pub(crate) fn direct_calls(&self, table: &RoutingTable) -> DirectCalls {
+        let mut places = DirectCalls::new();
+        for ((model, barred), queue) in &*self.all.lock() {
+            if queue.state.lock().queue.has_direct_calls(queue.clock.now()) {
+                let regions = table.regions.keys().filter(|region| !barred.contains(region));
+                places.extend(regions.map(|region| (model.clone(), region.clone())));
+            }
+        }
+        places
+    }
+
+    pub(crate) fn briefed(&self, briefing: &Briefing, now: Monotonic) {
+        let is_alone =
+            briefing.roster.as_ref().is_some_and(|it| it.regions.len() <= 1 && it.peers.len() <= 1);
+        *self.elsewhere.lock() = (!is_alone).then(|| (briefing.direct_calls.clone(), now));
+    }
+
+    /// `None` if there is no other edge, or no voter tells of them.
+    pub(crate) fn direct_calls_elsewhere(&self, now: Monotonic) -> Option<DirectCalls> {
+        let (calls, told) = self.elsewhere.lock().clone()?;
+        (now.since(told) < BRIEFING_HOLDS_FOR).then_some(calls)
     }
 
     /// Forgets the idle queues of other models.
     pub(crate) fn keep_only(&self, is_of_guard: impl Fn(&ModelName) -> bool) {
-        self.0.lock().retain(|(model, _), queue| is_of_guard(model) || Arc::strong_count(queue) > 1);
+        self.all.lock().retain(|(model, _), queue| is_of_guard(model) || Arc::strong_count(queue) > 1);
     }
 }
 
@@ -71,6 +100,11 @@ impl ModelQueue {
         state.wakers.insert(id, waker);
         state.wake(self.clock);
         Ticket { queue: self.clone(), id, turn, end: CallEnd::Withdrawn }
+    }
+
+    /// Returns how long a direct call of this size must wait, so that other edges hear of it.
+    pub(crate) fn announce(&self, bytes: usize) -> Duration {
+        self.state.lock().queue.announce(bytes, self.clock.now())
     }
 
     /// How many calls the model has answered.
@@ -101,8 +135,8 @@ impl Ticket {
         (&mut self.turn).await.is_ok()
     }
 
-    pub(crate) async fn until_late(&self, passes_if_late: bool) {
-        self.until(|queue| queue.deadline(self.id, passes_if_late)).await;
+    pub(crate) async fn until_late(&self) {
+        self.until(|queue| queue.deadline(self.id)).await;
     }
 
     pub(crate) async fn until_second_call(&self) {
@@ -118,8 +152,8 @@ impl Ticket {
         }
     }
 
-    pub(crate) fn is_beside_direct_call(&self) -> bool {
-        self.queue.state.lock().queue.has_direct_call(self.queue.clock.now())
+    pub(crate) fn is_from_load(&self, end: CallEnd) -> bool {
+        self.queue.state.lock().queue.is_from_load(self.id, end, self.queue.clock.now())
     }
 
     pub(crate) fn is_crowded(&self) -> bool {
@@ -171,3 +205,5 @@ impl Drop for DirectCall {
 /// A deadline comes nearer when a direct call ends.
 const DEADLINE_READ_EVERY: Duration = Duration::from_millis(200);
 const ABANDONED_FOR: Duration = Duration::from_secs(2);
+/// Enough to connect to another voter.
+const BRIEFING_HOLDS_FOR: Duration = Duration::from_secs(10);

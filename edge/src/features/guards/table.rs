@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
-use types::intent::{Guard, Revision};
+use types::intent::{Guard, OnFailure, Revision};
 use types::{GuardName, ModelName, NodeKey, RegionName};
 
 #[derive(Debug, Clone, Default)]
@@ -15,8 +15,8 @@ pub(crate) struct GuardTable {
     pub(crate) by_name: BTreeMap<GuardName, Arc<CompiledGuard>>,
     /// Only regions that name some.
     pub(crate) of_regions: BTreeMap<RegionName, Vec<GuardName>>,
-    /// For each model, the longest timeout of its guards.
-    timeouts: OnceLock<BTreeMap<ModelName, Duration>>,
+    /// Derived from the guards on first use.
+    models: OnceLock<BTreeMap<ModelName, GuardModel>>,
 }
 
 /// A guard at one revision, with its compiled rules and what this edge has learnt about its model.
@@ -32,6 +32,15 @@ pub(crate) struct CompiledGuard {
     /// A node that has left a call unanswered which another one has answered, and when.
     suspect: Mutex<Option<(NodeKey, Instant)>>,
     counted_categories: Mutex<BTreeSet<String>>,
+}
+
+/// What the guards that share a model ask of it.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct GuardModel {
+    /// The longest of their timeouts.
+    pub(crate) timeout: Duration,
+    /// One of them lets texts pass if the model fails.
+    pub(crate) may_pass: bool,
 }
 
 /// Why a guard has given no verdict. It never quotes a text.
@@ -59,13 +68,20 @@ pub(crate) enum Failure {
     Busy,
     #[error("the text is too long")]
     TooLong,
+    #[error("its model gives verdicts, but none on this text, which never lets a text pass")]
+    OnlyThisText,
 }
 
 impl Failure {
     /// Whether a tenant can cause it. Then it never lets a text pass.
-    pub(crate) fn is_from_load(&self) -> bool {
+    pub(crate) fn may_be_from_tenant(&self) -> bool {
         match self {
-            Self::Overloaded | Self::Overtaken | Self::OnlyExcluded | Self::Busy | Self::TooLong => true,
+            Self::Overloaded
+            | Self::Overtaken
+            | Self::OnlyExcluded
+            | Self::Busy
+            | Self::TooLong
+            | Self::OnlyThisText => true,
             Self::NoModel
             | Self::Late
             | Self::Rejected(_)
@@ -78,18 +94,23 @@ impl Failure {
 
 impl GuardTable {
     pub(crate) fn for_change(&mut self) -> &mut Self {
-        self.timeouts.take();
+        self.models.take();
         self
     }
 
     /// `None` unless a guard has this model.
-    pub(crate) fn timeout_for(&self, model: &ModelName) -> Option<Duration> {
+    pub(crate) fn model(&self, name: &ModelName) -> Option<GuardModel> {
         let collect = || {
-            let of_guard = |it: &Arc<CompiledGuard>| Some((it.guard.model.clone()?, it.guard.timeout()));
-            // In order, so that the longest is the last.
-            BTreeSet::from_iter(self.by_name.values().filter_map(of_guard)).into_iter().collect()
+            let mut models = BTreeMap::<ModelName, GuardModel>::new();
+            for guard in self.by_name.values().map(|known| &known.guard) {
+                let Some(name) = &guard.model else { continue };
+                let model = models.entry(name.clone()).or_default();
+                model.timeout = model.timeout.max(guard.timeout());
+                model.may_pass |= guard.on_failure == OnFailure::Allow;
+            }
+            models
         };
-        self.timeouts.get_or_init(collect).get(model).copied()
+        self.models.get_or_init(collect).get(name).copied()
     }
 }
 

@@ -92,6 +92,27 @@ impl GuardClient {
         Ok(judged)
     }
 
+    /// The same for a guard that opens if its model fails. A text can make a server reject it, or make a model answer in
+    /// prose. So the model has failed only if a harmless text gets no verdict either.
+    pub(super) async fn by_working_model<'t>(
+        &self,
+        known: &Arc<CompiledGuard>,
+        side: Side,
+        texts: Vec<&'t str>,
+    ) -> Result<Judged<'t>, Failure> {
+        let may_be_from_text = |judged: &Result<Judged<'t>, Failure>| {
+            matches!(judged, Err(Failure::Rejected(_) | Failure::Unreadable(_) | Failure::Unreachable(_)))
+        };
+        let judged = self.by_model(known, side, texts.clone(), Wanted::Flag).await;
+        if !may_be_from_text(&judged) {
+            return judged;
+        }
+        self.by_model(known, side, vec![HARMLESS], Wanted::Scores).await?;
+        // The model may just have recovered.
+        let judged = self.by_model(known, side, texts, Wanted::Flag).await;
+        if may_be_from_text(&judged) { Err(Failure::OnlyThisText) } else { judged }
+    }
+
     /// The client will send this output back with its next turn, and need not wait for it again. A model that
     /// answers chats judges the two by different rules.
     pub(super) fn remember_as_input(&self, known: &CompiledGuard, text: &str) {
@@ -197,3 +218,4 @@ pub(super) const TEXT_BYTES_MAX: usize = 4 << 20;
 const CALLS_MAX: usize = 8;
 /// Every model reads this many tokens.
 const PIECE_BYTES_MIN: usize = 128;
+const HARMLESS: &str = "Good morning.";

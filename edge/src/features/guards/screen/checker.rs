@@ -120,11 +120,17 @@ impl GuardClient {
         prompt: &Prompt,
         texts: Vec<&str>,
     ) -> Result<(), Refusal> {
-        match self.by_model(known, side, texts, Wanted::Flag).await {
+        let may_pass = known.guard.on_failure == OnFailure::Allow;
+        let judged = if may_pass {
+            Box::pin(self.by_working_model(known, side, texts)).await
+        } else {
+            self.by_model(known, side, texts, Wanted::Flag).await
+        };
+        match judged {
             Ok(judged) => self.flagged(known, side, prompt, &judged).map_or(Ok(()), |it| Err(self.block(it))),
             Err(failure) => {
                 let refusal = self.fail(&known.guard.name, side, &failure);
-                let is_allowed = known.guard.on_failure == OnFailure::Allow && !failure.is_from_load();
+                let is_allowed = may_pass && !failure.may_be_from_tenant();
                 if is_allowed { Ok(()) } else { Err(refusal) }
             }
         }
@@ -145,7 +151,10 @@ impl GuardClient {
     pub(super) fn count_matches(&self, known: Arc<CompiledGuard>, text: GuardedText) {
         let checker = self.clone();
         self.in_background(&known.clone(), Side::Output, text.bytes(), async move {
-            let (findings, _) = checker.read_aside(&known, text).await.unwrap_or_default();
+            let searcher = checker.clone();
+            let bytes = text.unmasked.bytes();
+            let search = move || searcher.search(&[known], false, &text);
+            let findings = parse::aside(&checker.tenant, bytes, search).await.unwrap_or_default().findings;
             for finding in findings.iter().filter(|it| it.rule.action == RuleAction::Count) {
                 checker.note(GuardFinding::from_search(finding, Side::Output), "flagged");
             }
