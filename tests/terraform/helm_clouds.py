@@ -147,13 +147,13 @@ def the_policy_allows_what_the_manual_asks(render: Render) -> None:
     voter, edge, agent = (objects[it]["spec"]["template"]["metadata"]["labels"]
                           for it in [("StatefulSet", "rhumb-control-plane"), ("Deployment", "rhumb-edge"), ("DaemonSet", "rhumb-agent")])
     for namespace, source, target, ports, is_open in [
-        ("default", agent, agent, [7443, 29500, 29999, 32768, 60999], True),
+        ("default", agent, agent, [7443, 21000, 24999, 29500, 29999, 32768, 60999], True),
         ("default", agent, edge, [8443], True),
         ("default", edge, agent, [7443], True),
         ("default", edge, voter, [7001], True),
         ("keda", {}, voter, [7002], True),
         # Any pod that reaches the ports of engines can run code there.
-        ("default", edge, agent, [29500, 40000], False),
+        ("default", edge, agent, [21000, 29500, 40000], False),
         ("other", agent, agent, [29500], False),
         ("default", agent, agent, [9102], False),
         ("other", {}, voter, [7000, 7001, 7002, 9103], False),
