@@ -58,7 +58,7 @@ locals {
             StringLike   = { "kms:ViaService" = "s3.*.amazonaws.com" }
           }
         },
-        { Action = ["s3:PutObject", "s3:DeleteObject"], Resource = ["${local.buckets.backups}/*"] },
+        { Action = ["s3:PutObject", "s3:DeleteObject", "s3:AbortMultipartUpload"], Resource = ["${local.buckets.backups}/*"] },
         { Action = ["kms:GenerateDataKey"], Resource = [aws_kms_key.this.arn], Condition = local.through_services },
         # AWS has no narrower form of these.
         { Action = ["autoscaling:DescribeAutoScalingGroups", "autoscaling:DescribeScalingActivities"], Resource = ["*"] },

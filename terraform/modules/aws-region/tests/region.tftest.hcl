@@ -127,6 +127,11 @@ run "a_store" {
   }
 
   assert {
+    condition     = alltrue([for it in local.statements.voter : contains(it.Action, "s3:AbortMultipartUpload") if contains(it.Action, "s3:PutObject")])
+    error_message = "A voter must be able to abort each upload that it can begin."
+  }
+
+  assert {
     condition = anytrue([
       for it in local.statements.edge : it.Resource[0] == "arn:aws:s3:::${aws_s3_bucket.this["store"].bucket_prefix}*"
       if contains(it.Action, "s3:DeleteObject")
