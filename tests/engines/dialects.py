@@ -1,7 +1,7 @@
 """What servers reject, and how they write. One row for each, in its own words and statuses.
 
-The rows of vLLM 0.32, llama.cpp and Ollama follow the real servers, or their source. The others follow what their users
-have reported. No row follows what Rhumb does: that is what they test.
+The rows of vLLM 0.32, SGLang 1.0.1, llama.cpp and Ollama follow the real servers, or their source. The others follow what
+their users have reported. No row follows what Rhumb does: that is what they test.
 """
 
 import json
@@ -134,6 +134,10 @@ def roles_do_not_alternate(chat: Chat) -> object:
     return not re.fullmatch("s?(u|t+)(a(u|t+))*", "".join(role[0] for role in chat.roles))
 
 
+def sglang_error(words: str, status: int) -> object:
+    return {"object": "error"} | vllm_error(words, status)["error"]
+
+
 def vllm_error(words: str, status: int) -> object:
     kind = "BadRequestError" if status < 500 else "InternalServerError"
     return {"error": {"message": words, "type": kind, "param": None, "code": status}}
@@ -214,8 +218,21 @@ DIALECTS = {
                     "Error: Jinja Exception: Conversation roles must alternate user/assistant/user/assistant/...")],
         gives_up=[GiveUp("break"), GiveUp("error", "Compute error.")]),
     "SGLang": Dialect(
-        "sglang", rejects_in_stream=True, habits=("nulls",), no_arguments="",
-        error=lambda words, status: {"object": "error"} | vllm_error(words, status)["error"],
+        "sglang", habits=("nulls",), no_arguments="", error=sglang_error,
+        rules=[Rule(lambda chat: chat.tokens > CONTEXT - 6,
+                    "Input length ({1.tokens} tokens) exceeds the maximum allowed length (32762 tokens). This model's maximum "
+                    "context length is 32762 tokens on this server. Use a shorter input or enable --allow-auto-truncate."),
+               Rule(lambda chat: chat.total > CONTEXT,
+                    "Requested token count exceeds the model's maximum context length. This model's maximum context length is "
+                    "32768 tokens on this server. You requested a total of {1.total} tokens: {1.tokens} tokens from the input "
+                    "messages and {1.limit} tokens for the completion. Please reduce the number of tokens in the input "
+                    "messages or the completion to fit within the limit."),
+               Rule(lambda chat: chat.body.get("stream") and chat.body.get("return_token_ids"),
+                    "return_token_ids is not supported with streaming on /v1/chat/completions. Please set stream=false when "
+                    "using return_token_ids=true.")],
+        gives_up=[GiveUp("reason", "abort")]),
+    "older SGLang": Dialect(
+        "sglang", rejects_in_stream=True, habits=("nulls",), no_arguments="", error=sglang_error,
         rules=[Rule(lambda chat: chat.total > CONTEXT,
                     "Requested token count exceeds the model's maximum context length of 32768 tokens. You requested a total "
                     "of {1.total} tokens: {1.tokens} tokens from the input messages and {1.limit} tokens for the completion. "

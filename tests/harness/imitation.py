@@ -6,6 +6,9 @@ character, and seeds, penalties and parsers that start again with each request.
 It can hand a prompt to another one, also as SGLang does, and load adapters, each of which changes its tokens.
 On SIGTERM it ends all requests, and new ones too, with `finish_reason: "abort"` and `[DONE]`, and exits a moment later.
 
+With `-m sglang.launch_server` in place of `serve`, or `owned_by` set to `sglang`, it differs where SGLang 1.0.1 does: in
+names of models, metrics, errors and adapters, and in how it crashes and stops.
+
 `POST /control` changes any of `Settings`, and returns the requests since its last call.
 """
 
@@ -18,13 +21,14 @@ import json
 import os
 import random
 import signal
+import sys
 import time
 import zlib
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
 # Other suites copy this file to their hosts, so it imports nothing of the harness.
 Json = dict[str, Any]
@@ -33,6 +37,8 @@ WORDS = [" north", " by", " east", " the", " ship", " holds", " her", " course",
 VOCABULARY = [bytes([byte]) for byte in range(256)] + [word.encode() for word in WORDS]
 COMPASS = list("🧭".encode())
 CONTEXT = 1024
+# That of the built-in model, so that the same adapters fit the imitation and real engines.
+HIDDEN_SIZE = 192
 
 
 @dataclass
@@ -62,7 +68,7 @@ class Settings:
     metrics: tuple[str, int] | None = None
     # Added to the ids that it reports.
     id_offset: int = 0
-    # It exits with an error when a prompt contains this text, after this number of tokens.
+    # It crashes when a prompt contains this text, after this number of tokens.
     dies_of: tuple[str, int] | None = None
     # The text of each chat that is not streamed.
     says: str | None = None
@@ -139,6 +145,16 @@ def delta(request: Json, pieces: list[tuple[int, str]]) -> Json:
     return fields | ({"tool_calls": list(calls.values())} if calls else {})
 
 
+def log(line: str) -> None:
+    print(time.strftime("[%Y-%m-%d %H:%M:%S]"), line, file=sys.stderr, flush=True)
+
+
+def shapes(weights: bytes) -> list[list[int]]:
+    """Those of the tensors in a safetensors file. Raises `ValueError` if its header is broken."""
+    header = json.loads(weights[8:8 + int.from_bytes(weights[:8], "little")])
+    return [tensor["shape"] for name, tensor in header.items() if name != "__metadata__"]
+
+
 class Imitation:
     def __init__(self) -> None:
         self.settings, self.running, self.generated = Settings(), 0, 0
@@ -152,6 +168,26 @@ class Imitation:
         self.seen: dict[str, tuple[float, int]] = {}
         # A checksum of the weights of each adapter. `None` without `--enable-lora`.
         self.adapters: dict[str, int] | None = None
+        # For SGLang: the weights of each adapter that it has ever loaded, those of a wrong shape, and its admin key.
+        self.adapter_files: dict[str, Path] = {}
+        self.unfit_adapters: set[str] = set()
+        self.admin_key: str | None = None
+
+    @property
+    def is_sglang(self) -> bool:
+        return self.settings.owned_by == "sglang"
+
+    def crash(self) -> NoReturn:
+        """SGLang freezes with its connections open, and then kills itself. Only its log tells that from a kill."""
+        if self.is_sglang:
+            log("Scheduler hit an exception: Traceback (most recent call last):")
+            log("SIGQUIT received. signum=None, frame=None. It usually means one child failed.")
+            if os.environ.get("SGLANG_PYSPY_DUMP_BEFORE_CRASH", "1").lower() not in ("0", "false"):
+                log("Sleeping 5 seconds before crash diagnostics to let GPU activity settle.")
+                time.sleep(5)
+            log(f"kill_process_tree called: parent_pid={os.getpid()}, include_parent=True, pid={os.getpid()}")
+            os.kill(os.getpid(), signal.SIGKILL)
+        os._exit(1)
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(ConnectionError, asyncio.IncompleteReadError, asyncio.CancelledError), contextlib.closing(writer):
@@ -163,7 +199,9 @@ class Imitation:
                 asyncio.create_task(reader.read()).add_done_callback(task.cancel)
             if answer := await self.answer(first.split()[1], headers, request, writer):
                 status, body = answer
-                body = body if status == 200 else {"error": {"message": body, "code": status}}
+                if status != 200 and isinstance(body, str):
+                    error = {"message": body, "code": status}
+                    body = {"object": "error", **error} if self.is_sglang else {"error": error}
                 body = (body if isinstance(body, str) else json.dumps(body)).encode()
                 wait = b"retry-after: %d\r\n" % self.settings.retry_after if self.settings.retry_after else b""
                 writer.write(b"HTTP/1.0 %d X\r\n%scontent-length: %d\r\n\r\n%s" % (status, wait, len(body), body))
@@ -182,10 +220,22 @@ class Imitation:
             case "/v1/models" if settings.list_error:
                 return settings.list_error
             case "/v1/models":
-                model = {"id": settings.name, "owned_by": settings.owned_by, "root": settings.root}
+                model = {"id": settings.name, "owned_by": settings.owned_by, "root": settings.name if self.is_sglang else settings.root}
                 adapters = [model | {"id": name, "parent": settings.name} for name in self.adapters or {}]
                 return 200, {"object": "list", "data": [model | {"max_model_len": CONTEXT}, *adapters]}
-            case "/v1/load_lora_adapter" | "/v1/unload_lora_adapter" if os.environ.get("VLLM_ALLOW_RUNTIME_LORA_UPDATING"):
+            case "/model_info" if self.is_sglang:
+                return 200, {"model_path": settings.root, "served_model_name": settings.name, "weight_version": "default",
+                             "disaggregation_mode": settings.mode or "null"}
+            case "/load_lora_adapter" | "/unload_lora_adapter" if self.is_sglang:
+                if not self.admin_key:
+                    return 403, {"error": "This endpoint requires admin API key, but this server was started without one (admin-api-key)."}
+                if headers.get("authorization") != f"Bearer {self.admin_key}":
+                    return 401, {"error": "Unauthorized"}
+                while settings.adapter_loads == "hang":
+                    await asyncio.sleep(0.1)
+                error = "No adapter fits." if settings.adapter_loads == "fail" else self.change_sglang_adapter(request)
+                return 400 if error else 200, {"success": not error, "error_message": error}
+            case "/v1/load_lora_adapter" | "/v1/unload_lora_adapter" if not self.is_sglang and os.environ.get("VLLM_ALLOW_RUNTIME_LORA_UPDATING"):
                 while settings.adapter_loads == "hang":
                     await asyncio.sleep(0.1)
                 return (500, "No adapter fits.") if settings.adapter_loads == "fail" else self.change_adapter(request)
@@ -199,6 +249,10 @@ class Imitation:
                 self.generated += settings.waiting
                 values = {"num_requests_running": self.running + 2 * bool(settings.waiting),
                           "num_requests_waiting": settings.waiting + self.queued, "generation_tokens_total": self.generated}
+                if self.is_sglang:
+                    names = {"num_running_reqs": "num_requests_running", "num_queue_reqs": "num_requests_waiting",
+                             "generation_tokens_total": "generation_tokens_total", "realtime_tokens_total": "generation_tokens_total"}
+                    return 200, "".join(f'sglang:{name}{{engine="0"}} {values[of_vllm]}.0\n' for name, of_vllm in names.items())
                 values |= {"external_prefix_cache_hits_total": self.received, **self.nixl}
                 return 200, "".join(f'vllm:{name}{{engine="0"}} {value}.0\n' for name, value in values.items())
             case "/sleep?level=1" | "/wake_up" if os.environ.get("VLLM_SERVER_DEV_MODE") == "1":
@@ -212,7 +266,9 @@ class Imitation:
             case "/v1/chat/completions" | "/v1/completions":
                 if "x-request-id" in headers:
                     self.requests.append(request)
-                if request.get("model") not in (settings.name, *(self.adapters or {})):
+                if self.is_sglang and (rejection := self.sglang_rejection(request)):
+                    return 400, rejection
+                if not self.is_sglang and request.get("model") not in (settings.name, *(self.adapters or {})):
                     return 404, "The model does not exist."
                 if settings.mode and "bootstrap_room" not in request:
                     return 400, "Disaggregated request received without bootstrap room id."
@@ -242,6 +298,41 @@ class Imitation:
             return 500, "Error while deserializing header; 2 GiB already allocated"
         adapters[name] = zlib.crc32(weights)
         return 200, "Success"
+
+    def change_sglang_adapter(self, request: Json) -> str:
+        """Returns the error, if any. It does not look at the shapes."""
+        name, adapters = request["lora_name"], self.adapters
+        assert adapters is not None
+        if "lora_path" not in request:
+            return f"LoRA with name {name} does not exist." if adapters.pop(name, None) is None else ""
+        if name in adapters:
+            return f"Failed to load LoRA adapter {name} because it is already loaded"
+        file = Path(request["lora_path"], "adapter_model.safetensors")
+        try:
+            shapes(weights := file.read_bytes())
+        except (OSError, ValueError):
+            return "Error while deserializing header"
+        adapters[name] = zlib.crc32(weights)
+        self.adapter_files[name] = file
+        if any(HIDDEN_SIZE not in shape for shape in shapes(weights)):
+            self.unfit_adapters.add(name)
+        return ""
+
+    def sglang_rejection(self, request: Json) -> str:
+        """Returns the error, if any. A request for an adapter that was unloaded loads it again."""
+        if "messages" in request and request.get("stream") and request.get("return_token_ids"):
+            return "return_token_ids is not supported with streaming on /v1/chat/completions."
+        name = self.adapter_name(request)
+        if not name or name in (self.adapters or {}):
+            return ""
+        if name not in self.adapter_files:
+            return f"Got LoRA adapter that has never been loaded: {name}"
+        return self.change_sglang_adapter({"lora_name": name, "lora_path": self.adapter_files[name].parent})
+
+    def adapter_name(self, request: Json) -> str:
+        """SGLang serves its base model under any name without a colon, even that of an adapter."""
+        model = str(request.get("model"))
+        return model.partition(":")[2] if self.is_sglang else model
 
     async def receive(self, request: Json, tokens: int) -> list[int] | None:
         """The prompt that a prefill server has computed, or `None` if this one has to. It waits without any limit."""
@@ -294,20 +385,20 @@ class Imitation:
         is_chat, settings = "messages" in request, self.settings
         prompt = json.dumps(request["messages"]) if is_chat else request["prompt"]
         dies_after = settings.dies_of[1] if settings.dies_of and settings.dies_of[0] in prompt else None
-        if dies_after == 0:
-            os._exit(1)
+        if dies_after == 0 or self.adapter_name(request) in self.unfit_adapters:
+            self.crash()
         if isinstance(prompt, str):
             prompt = list(f"{zlib.crc32(prompt.encode()):08x}".rjust(0 if settings.prefill is None else len(prompt) // 4).encode())
         if request.get("min_tokens", 0) > request.get("max_tokens", CONTEXT):
             return 400, "min_tokens must be less than or equal to max_tokens"
-        request = request | {"adapter": (self.adapters or {}).get(request["model"], 0)}
+        request = request | {"adapter": (self.adapters or {}).get(self.adapter_name(request), 0)}
         limit = 1 if settings.mode == "prefill" else None
         if max(prompt) >= len(VOCABULARY):
             return 400, "Token id is out of vocabulary"
         limit = limit or request.get("max_completion_tokens") or request.get("max_tokens", CONTEXT - len(prompt) if is_chat else 16)
         names = {"id": f"cmpl-{random.getrandbits(64):x}", "created": int(time.time()), "model": request["model"],
                  "object": "chat.completion.chunk" if is_chat else "text_completion"}
-        last: Json = {"system_fingerprint": settings.fingerprint}
+        last: Json = {} if self.is_sglang else {"system_fingerprint": settings.fingerprint}
         wants_usage = settings.reports_usage and request.get("stream_options", {}).get("include_usage")
 
         def send(choices: list[Json], **more: object) -> None:
@@ -341,10 +432,10 @@ class Imitation:
             while self.computing.locked():
                 await asyncio.sleep(settings.step)
             if position == dies_after:
-                os._exit(1)
+                self.crash()
             while self.settings.hangs:
                 await asyncio.sleep(0.05)
-            if self.stopping.is_set():
+            if self.stopping.is_set() and not self.is_sglang:
                 reason, nothing = "abort", {"delta": {"content": ""}} if is_chat else {"text": ""}
                 send([nothing | {"index": 0, "finish_reason": reason, "token_ids": shown([])}])
                 break
@@ -385,8 +476,16 @@ async def join_group(options: argparse.Namespace) -> list[object]:
 
 async def main() -> None:
     parser, imitation = argparse.ArgumentParser(), Imitation()
-    parser.add_argument("command", choices=["serve"])
-    parser.add_argument("model", nargs="?", type=os.listdir)
+    is_sglang = sys.argv[1:3] == ["-m", "sglang.launch_server"]
+    if is_sglang:
+        for name in "-m", "--admin-api-key", "--max-device-loras", "--max-host-loras", "--lora-backend":
+            parser.add_argument(name)
+        parser.add_argument("--model-path", default=Settings.root)
+        parser.add_argument("--lora-target-modules", nargs="+")
+        parser.add_argument("--enable-metrics", action="store_true")
+    else:
+        parser.add_argument("command", choices=["serve"])
+        parser.add_argument("model", nargs="?", type=os.listdir)
     parser.add_argument("--host", default="127.0.0.1")
     parser.add_argument("--port", type=int, required=True)
     parser.add_argument("--settings", type=json.loads, default={})
@@ -401,6 +500,9 @@ async def main() -> None:
     for name, default in [("--nnodes", 1), ("--node-rank", 0), ("--master-port", 29500), ("--max-loras", 1), ("--max-lora-rank", 16)]:
         parser.add_argument(name, type=int, default=default)
     options = parser.parse_args()
+    if is_sglang:
+        options.settings = {"owned_by": "sglang", "root": options.model_path} | options.settings
+        imitation.admin_key = options.admin_api_key or os.environ.get("SGLANG_ADMIN_API_KEY")
     imitation.settings = Settings(**{"name": options.served_model_name or "m", "transfers": bool(options.kv_transfer_config)} | options.settings)
     imitation.host, imitation.port, imitation.adapters = options.host, options.port, {} if options.enable_lora else None
     imitation.can_sleep = options.enable_sleep_mode
@@ -412,6 +514,8 @@ async def main() -> None:
     server = await asyncio.start_server(imitation.serve, options.host, options.port, backlog=1024)
     await imitation.stopping.wait()
     await asyncio.sleep(0.3)
+    while imitation.is_sglang and imitation.running + imitation.queued:
+        await asyncio.sleep(0.05)
     server.close()
 
 
