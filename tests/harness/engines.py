@@ -20,6 +20,11 @@ PARAMETER num_thread 1
 """
 
 
+def best_resume(kind: str) -> str:
+    """The strictest `--resume` with which this engine's streams continue. SGLang streams no token ids in a chat."""
+    return "approximate" if kind.startswith("sglang") else "exact"
+
+
 class Command(NamedTuple):
     # The `kind` of a node that an agent starts with it.
     kind: str
@@ -33,7 +38,8 @@ class Command(NamedTuple):
 class Engine:
     """One server on a port of its own. It calls its model `m`."""
 
-    def __init__(self, kind: str, spawn: Callable[..., Process], directory: Path) -> None:
+    def __init__(self, kind: str, spawn: Callable[..., Process], directory: Path, *flags: str) -> None:
+        self.flags = flags
         self.kind, self.spawn, self.directory, self.port = kind, spawn, directory, free_port()
         self.name, self.address = f"{kind}-{self.port}", f"127.0.0.1:{self.port}"
         self.start()
@@ -44,7 +50,7 @@ class Engine:
         if self.kind == "ollama":
             places = {"OLLAMA_HOST": self.address, "OLLAMA_MODELS": str(self.directory / self.name), "HOME": str(self.directory)}
             listen, env = [], env | places
-        self.process = self.spawn(self.name, [*command.program, *command.first, *command.args, *listen], env)
+        self.process = self.spawn(self.name, [*command.program, *command.first, *command.args, *self.flags, *listen], env)
         eventually(f"{self.kind} is up", self.is_up, 600)
         if self.kind == "ollama":
             (file := self.directory / "Modelfile").write_text(f"FROM {tools.gguf()}\n{MODELFILE}")
@@ -52,7 +58,16 @@ class Engine:
 
     def is_up(self) -> bool:
         self.process.assert_running()
+        # SGLang lists its models before it has warmed up, and then stalls for seconds.
+        if self.kind in ("sglang", "sglang-prefill", "sglang-decode") and get(self.address, "/health")[0] != 200:
+            return False
         return get(self.address, "/v1/models")[0] == 200
+
+    def bootstrap_port(self) -> int:
+        """Where decode servers of SGLang look for this prefill server."""
+        if self.kind != "sglang-prefill":
+            return self.port
+        return int(json.loads(get(self.address, "/server_info")[1])["disaggregation_bootstrap_port"])
 
     def control(self, **settings: object) -> list[Json]:
         return control(self.address, **settings)
@@ -63,7 +78,7 @@ class Engine:
             before = cpu_seconds(pids := self.process.pids())
             time.sleep(0.02)
             return cpu_seconds(pids) - before
-        return metric(self.address, "vllm:num_requests_running", "llamacpp:requests_processing")
+        return metric(self.address, "vllm:num_requests_running", "llamacpp:requests_processing", "sglang:num_running_reqs")
 
     def kill(self) -> None:
         self.process.end()
@@ -78,6 +93,10 @@ def control(address: str, **settings: Any) -> list[Json]:
 
 def imitation() -> Command:
     return Command("vllm", [sys.executable, Path(__file__).with_name("imitation.py")], ["serve"], [], {})
+
+
+def sglang_imitation() -> Command:
+    return imitation()._replace(kind="sglang", first=["-m", "sglang.launch_server"])
 
 
 def llama_cpp(slots: int = 8) -> Command:
@@ -108,6 +127,29 @@ def vllm_with_nixl(role: str) -> Command:
     return command._replace(args=[*command.args, *connector], env=command.env | env)
 
 
+def sglang() -> Command:
+    on_cpu = ["--device", "cpu", "--attention-backend", "torch_native", "--sampling-backend", "pytorch", "--disable-overlap-schedule"]
+    # By default, it takes most of the memory for its cache, and polls for requests with a whole core.
+    frugal = ["--max-total-tokens", 16384, "--sleep-on-idle"]
+    args = ["--model-path", tools.MODEL / "house", "--served-model-name", "m", "--dtype", "float32", "--enable-metrics",
+            "--tool-call-parser", "hermes", *on_cpu, *frugal]
+    env = {"SGLANG_USE_CPU_ENGINE": "1", "SGLANG_EXTERNAL_MODEL_PACKAGE": "only_llama", "OMP_NUM_THREADS": "1",
+           "SGLANG_HOST_IP": "127.0.0.1", "GLOO_SOCKET_IFNAME": "lo", "HF_HUB_OFFLINE": "1"}
+    return Command("sglang", [tools.sglang()], ["-m", "sglang.launch_server"], args, env)
+
+
+def sglang_with_nixl(role: str) -> Command:
+    command = sglang()
+    transfers = ["--disaggregation-mode", role, "--disaggregation-transfer-backend", "nixl", "--disaggregation-bootstrap-port", free_port()]
+    if role == "decode":
+        # The default needs CUDA.
+        transfers += ["--disaggregation-decode-retraction-backup", "cpu_tensor"]
+    # By default, a prefill server polls NIXL with eight threads.
+    env = {"UCX_TLS": "tcp,self", "UCX_NET_DEVICES": "lo", "SGLANG_DISAGGREGATION_NIXL_BACKEND_PARAMS": '{"num_threads": "0"}'}
+    return command._replace(args=[*command.args, *transfers], env=command.env | env)
+
+
 COMMANDS: dict[str, Callable[[], Command]] = {
-    "imitation": imitation, "llama.cpp": llama_cpp, "ollama": ollama, "vllm": vllm,
+    "imitation": imitation, "llama.cpp": llama_cpp, "ollama": ollama, "vllm": vllm, "sglang": sglang, "sglang-imitation": sglang_imitation,
+    "sglang-prefill": lambda: sglang_with_nixl("prefill"), "sglang-decode": lambda: sglang_with_nixl("decode"),
     "vllm-prefill": lambda: vllm_with_nixl("kv_producer"), "vllm-decode": lambda: vllm_with_nixl("kv_consumer")}

@@ -16,7 +16,7 @@ from .tools import ROOT
 
 Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
 DIRECTORY = pytest.StashKey[Path]()
-ON_REQUEST = ["vllm", "stores", "upgrade"]
+ON_REQUEST = ["vllm", "sglang", "stores", "upgrade"]
 LOG_LINES = 12
 
 
@@ -97,7 +97,8 @@ def turn(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     if marker := metafunc.definition.get_closest_marker("engines"):
-        marks = {"vllm": [pytest.mark.vllm, pytest.mark.alone], marker.kwargs.get("short"): [pytest.mark.short]}
+        marks = {"vllm": [pytest.mark.vllm, pytest.mark.alone], "sglang": [pytest.mark.sglang, pytest.mark.alone],
+                 marker.kwargs.get("short"): [pytest.mark.short]}
         metafunc.parametrize("kind", [pytest.param(kind, marks=marks.get(kind, [])) for kind in marker.args])
 
 

@@ -116,7 +116,7 @@ class Agent:
     def __init__(self, sandbox: Sandbox, kind: str = "imitation") -> None:
         self.sandbox, self.command, self.workers = sandbox, COMMANDS[kind](), sandbox.directory / "workers"
         self.admin = sandbox.edge.rsplit(":", 1)[0] + ":9102"
-        program = sandbox.programs / {"vllm": "vllm", "llama.cpp": "llama-server"}[self.command.kind]
+        program = sandbox.programs / {"vllm": "vllm", "llama.cpp": "llama-server", "sglang": "python3"}[self.command.kind]
         # `sleep` stands for a worker that does not notice the death of its engine.
         program.write_text(f'#!/bin/sh\nsleep 900 &\necho $! >> {self.workers}\n'
                            f'exec {shlex.join(map(str, self.command.program))} "$@"\n')

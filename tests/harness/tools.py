@@ -11,6 +11,15 @@ MODEL = ROOT / "engine/model"
 VLLM = "0.32.0"
 # They share its environment, because PyTorch takes gigabytes.
 TRAINING, NIXL = ["trl==1.20.*", "peft==0.22.*"], ["nixl==1.5.1", "nixl-cu13==1.5.1"]
+SGLANG = "1.0.1"
+# What SGLang imports on a CPU, and vLLM's environment lacks.
+SGLANG_IMPORTS = ["distro==1.9.0", "easydict==1.15", "gguf==0.19.0", "meteorjson==3.13.0", "nvidia-ml-py==13.620.70",
+                  "scipy==1.17.1", "soundfile==0.13.1", "zstandard==0.26.0"]
+# Its adapters and transfers assume a GPU: they pin memory, and register the KV cache as that of a device.
+SGLANG_EDITS = [("lora/layers.py", "pin_memory=True", "pin_memory=False"),
+                ("lora/backend/torch_backend.py", "pin_memory=True", "pin_memory=False"),
+                ("lora/backend/torch_backend.py", ".pin_memory()", ""),
+                ("disaggregation/nixl/transport.py", '"DRAM" if device < 0 else "VRAM"', '"DRAM"')]
 
 
 def llama_server() -> Path:
@@ -44,6 +53,29 @@ def vllm() -> Path:
         (info / "METADATA").write_text(f"Metadata-Version: 2.1\nName: vllm\nVersion: {VLLM}+cpu\n")
 
     return cache.environment("vllm", (VLLM, TRAINING, NIXL), install) / "bin/vllm"
+
+
+def sglang() -> Path:
+    """An interpreter that has SGLang. Its wheel depends on packages for GPUs, so it borrows those of vLLM instead."""
+    def install(python: Path) -> None:
+        # With links, the edits would reach uv's own cache.
+        cache.run(shared / "bin/uv", "pip", "install", "-q", "--python", python, "--link-mode", "copy", "--no-deps", *packages)
+        site = next(python.parents[1].glob("lib/*/site-packages"))
+        for name, text in files.items():
+            (site / name).parent.mkdir(exist_ok=True)
+            (site / name).write_text(text)
+        for name, old, new in SGLANG_EDITS:
+            source = site / "sglang/srt" / name
+            assert old in source.read_text(), f"{name} no longer has {old}"
+            source.write_text(source.read_text().replace(old, new))
+
+    shared = vllm().parents[1]
+    packages = [f"sglang=={SGLANG}", *SGLANG_IMPORTS]
+    files = {"vllm.pth": f"{next(shared.glob('lib/*/site-packages'))}\n",
+             "sgl_kernel.py": Path(__file__).with_name("sgl_kernel.py").read_text(),
+             # With this as its package of models, SGLang does not import all other architectures at each start.
+             "only_llama/llama.py": "from sglang.srt.models.llama import EntryClass\n"}
+    return cache.environment("sglang", (packages, files, SGLANG_EDITS), install) / "bin/python"
 
 
 def moto() -> Path:
