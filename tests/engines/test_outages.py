@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from harness import Response, Sandbox, ask, processes
-from harness.engines import Engine
+from harness.engines import Engine, best_resume
 
 from .apis import APIS, WAYS, Chats, Client, Reply
 
@@ -62,11 +62,12 @@ def disturb(sandbox: Sandbox, options: Namespace, model: str, engines: dict[str,
 
 
 # Nothing resumes the streams of Ollama.
-@pytest.mark.engines("imitation", "llama.cpp", "vllm", short="llama.cpp")
+@pytest.mark.engines("imitation", "llama.cpp", "vllm", "sglang", short="llama.cpp")
 def test_sigkill_changes_no_stream(sandbox: Sandbox, options: Namespace, kind: str) -> None:
     # At its usual pace, the imitation would have finished its answers before the clients have read half of them.
     engines = [sandbox.engine(step=0.03) if kind == "imitation" else sandbox.engine(kind) for _ in range(2)]
     model, nodes = sandbox.model(*engines)
+    key = sandbox.tenant("--resume", best_resume(kind)).key
     bodies = [{"messages": [{"role": "user", "content": f"{number}: what is an edge?"}], "max_tokens": 100,
                "ignore_eos": True, "stream_options": {"include_usage": True}} for number in range(40)]
     with ThreadPoolExecutor(options.at_once) as pool:
@@ -74,7 +75,7 @@ def test_sigkill_changes_no_stream(sandbox: Sandbox, options: Namespace, kind: s
     expected = [one.joined() if one.joined() == other.joined() else None for one, other in zip(*runs, strict=True)]
 
     def send(number: int, on_chunk: Callable) -> tuple[Response, dict | None]:
-        return sandbox.ask(model, bodies[number % len(bodies)], on_chunk=on_chunk), expected[number % len(bodies)]
+        return sandbox.ask(model, bodies[number % len(bodies)], key, on_chunk=on_chunk), expected[number % len(bodies)]
 
     answers = disturb(sandbox, options, model, dict(zip(nodes, engines)), send, range(30, 80, 10), lambda victim, _: victim.kill())
     compared = [(answer, joined) for answer, joined in answers if joined]
@@ -86,11 +87,12 @@ def test_sigkill_changes_no_stream(sandbox: Sandbox, options: Namespace, kind: s
     assert pauses and compared and not broken and not differing
 
 
-@pytest.mark.engines("imitation", "llama.cpp", "ollama", "vllm", short="imitation")
+@pytest.mark.engines("imitation", "llama.cpp", "ollama", "vllm", "sglang", short="imitation")
 def test_sigterm_cuts_no_stream(sandbox: Sandbox, options: Namespace, kind: str) -> None:
     """Each restart and rollout sends it. The streams are of all three APIs, and a real engine must then answer an agent."""
     engines = [sandbox.engine(step=0.004) if kind == "imitation" else sandbox.engine(kind) for _ in range(2)]
     nodes = sandbox.offer({"m": [engine.address for engine in engines]})
+    key = sandbox.tenant("--resume", best_resume(kind)).key
 
     def directly(engine: Engine, question: str) -> Reply:
         client = Chats(engine.address, "none", "m", True, 100)
@@ -102,7 +104,7 @@ def test_sigterm_cuts_no_stream(sandbox: Sandbox, options: Namespace, kind: str)
     expected = [(question, one) for question, one, other in zip(QUESTIONS, *runs, strict=True) if one.text == other.text]
 
     def send(number: int, on_event: Callable) -> tuple[Reply, Reply]:
-        client = list(APIS.values())[number % 3](sandbox.edge, sandbox.key, "m", True, 100)
+        client = list(APIS.values())[number % 3](sandbox.edge, key, "m", True, 100)
         client.on_event, (question, whole) = on_event, expected[number % len(expected)]
         return whole, say(client, question)
 

@@ -27,7 +27,7 @@ def offer(sandbox, prefill, decode, *options, model="m"):
     """Returns the node of each engine."""
     nodes = {it: sandbox.add(it.address, "--model", f"{model}=m", "--role", "decode") for it in decode}
     for it in prefill:
-        port = ("--bootstrap-port", it.port) if options == ("sglang",) else options or ("--from-tokens", 100)
+        port = ("--bootstrap-port", it.bootstrap_port()) if options == ("sglang",) else options or ("--from-tokens", 100)
         nodes[it] = sandbox.add(it.address, "--model", f"{model}=m", "--role", "prefill", *port)
     eventually("all serve", lambda: set(nodes.values()) <= {it["name"] for it in sandbox.status()["servers"] if it["state"] == "serving"}, 300)
     return nodes
@@ -210,6 +210,25 @@ def test_two_real_servers_give_the_tokens_of_one_while_they_are_killed(sandbox: 
         return True
 
     disturb(sandbox, tenant, second, nodes, faults, restart, length=600)
+
+
+@pytest.mark.engines("sglang-imitation", "sglang")
+def test_a_pair_of_sglang_gives_the_tokens_of_one_server_and_nothing_without_its_prefill_server(sandbox: Sandbox, kind: str) -> None:
+    is_real = kind == "sglang"
+    prefill, decode = (sandbox.engine(f"sglang-{role}") if is_real else sandbox.engine(kind, mode=role) for role in ("prefill", "decode"))
+    # llama.cpp gives the same tokens for these questions, and starts in a second.
+    alone = sandbox.engine("llama.cpp" if is_real else kind)
+    nodes, tenant = offer(sandbox, [prefill], [decode], "sglang"), sandbox.tenant()
+    until_paired(sandbox, length=600)
+    bodies = [{"messages": [{"role": "user", "content": f"What is {subject}?"}], "max_tokens": 16, "stream_options": {"include_usage": True}}
+              for subject in ("Rhumb", "an edge", "a region")]
+    expected = [said(ask(alone.address, body)) for body in bodies]
+    assert [said(sandbox.ask("m", body, tenant.key)) for body in bodies] == expected
+    eventually("each is billed once", lambda: sandbox.billed(tenant.name) == [sum(usage[part] for _, usage in expected) for part in (0, 1)])
+    print(found := transfer(sandbox, nodes[prefill]))
+    assert found["result"] == "works"
+    prefill.kill()
+    assert sandbox.ask("m", bodies[0]).status == 503
 
 
 @pytest.mark.alone
