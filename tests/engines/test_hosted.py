@@ -10,15 +10,15 @@ from harness.processes import is_alive
 from harness.sandbox import LONG
 
 
-@pytest.mark.engines("imitation", "llama.cpp", "vllm", short="imitation")
+@pytest.mark.engines("imitation", "llama.cpp", "vllm", "sglang-imitation", "sglang", short="imitation")
 def test_an_engine_dies_under_an_agent(sandbox: Sandbox, kind: str) -> None:
     """It dies in a stream. The answer and its bill stay the same, and nothing of the engine is left behind."""
     agent = Agent(sandbox, kind)
     agent.start("one", "two")
     sandbox.until_server("us-east/one", engine=agent.command.kind, running=0)
-    expected, (tenant, key) = ask(agent.servers()["one"]["addr"], LONG).joined(), sandbox.tenant()
+    expected, (tenant, key) = ask(agent.servers()["one"]["addr"], LONG).joined(), sandbox.tenant("--resume", engines.best_resume(kind))
     answer, victim = agent.during_a_stream(lambda server: os.kill(server["pid"], signal.SIGKILL), key)
-    assert (answer.resumed, answer.joined()) == ("exact", expected), answer.error
+    assert (answer.resumed, answer.joined()) == (engines.best_resume(kind), expected), answer.error
     print(f"the stream paused for {answer.longest_pause:.2f} s")
     eventually("it is billed once", lambda: expected["usage"] == sandbox.billed(tenant))
     agent.until_restarted(victim)
@@ -28,6 +28,21 @@ def test_an_engine_dies_under_an_agent(sandbox: Sandbox, kind: str) -> None:
     os.kill(agent.pid(), signal.SIGKILL)
     eventually("engines end with their agent", lambda: not agent.living_workers() and not any(map(is_alive, pids)))
     sandbox.until_server("us-east/one", state="agent-down")
+
+
+@pytest.mark.engines("imitation", "sglang-imitation", "sglang", short="sglang-imitation")
+def test_a_request_that_has_crashed_its_engine_twice_is_rejected(sandbox: Sandbox, kind: str) -> None:
+    """After a crash, SGLang sends SIGKILL to itself. The real one crashes on a seed, whose kernel is not installed."""
+    agent = Agent(sandbox, kind)
+    agent.start("one", args=agent.args if kind == "sglang" else ["--settings", '{"dies_of": ["kraken", 0]}'])
+    fatal = {"messages": [{"role": "user", "content": "kraken"}], "temperature": 1, "seed": 7}
+    server = agent.servers()["one"]
+    first = sandbox.ask("m", fatal)
+    assert first.error, first
+    agent.until_restarted(server)
+    eventually("it serves others", lambda: sandbox.ask("m").is_done)
+    second = sandbox.ask("m", fatal)
+    assert (second.status, second.error) == (400, "request_crashes_engines"), second
 
 
 def test_an_agent_restarts_an_engine_that_hangs(sandbox: Sandbox) -> None:

@@ -15,8 +15,9 @@ from argparse import Namespace
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from harness import Cluster, eventually, get, imitation, request, tools
-from harness.engines import vllm
+from harness import Cluster, ask, eventually, get, imitation, request, tools
+from harness.engines import COMMANDS, vllm
+from harness.lora import SGLANG_FLAGS, write_adapter
 from harness.processes import send
 from harness.seaweedfs import CREDENTIALS, SeaweedFS
 from harness.web import metric
@@ -73,7 +74,7 @@ def models(cluster, key):
 def loaded(host):
     """The adapters in each of its engines."""
     lists = {name: json.loads(get(it["addr"], "/v1/models")[1])["data"] for name, it in host.servers().items() if it["state"] == "serving"}
-    return {name: [it["id"] for it in entries if "parent" in it] for name, entries in lists.items()}
+    return {name: [it["id"] for it in entries if it.get("parent")] for name, entries in lists.items()}
 
 
 @pytest.mark.short
@@ -228,6 +229,32 @@ def test_an_adapter_stays_on_few_replicas_until_they_are_busy(cluster: Cluster) 
         return sum(map(bool, loaded(host).values()))
 
     assert holders(1, 30) <= 2 and holders(30, 90) >= 4
+
+
+@pytest.mark.engines("sglang-imitation", "sglang", short="sglang-imitation")
+def test_an_agent_loads_evicts_and_unloads_the_adapters_of_sglang(cluster: Cluster, kind: str) -> None:
+    host = cluster.agent("n1", engine=kind)
+    command = COMMANDS[kind]()
+    cluster.run("region", "set", "us-east", "--store", f"file://{cluster.directory}/store")
+    cluster.deploy({"min": 1, "max": 1}, {"kind": "sglang", "args": [*map(str, command.args), *SGLANG_FLAGS], "env": command.env, "slots": 8})
+    acme, other = cluster.tenant(), cluster.tenant()
+    cluster.until(seconds=600, serving=1)
+    eventually("the base serves", lambda: cluster.ask("m", BODY).is_done)
+    [(replica, server)] = host.servers().items()
+    texts = {"m": ask(server["addr"], BODY).joined()["text"]}
+    for animal in "otter", "heron", "seal":
+        name = add(cluster, acme, write_adapter(cluster.directory / animal), name=animal)["name"]
+        texts[name] = text(cluster, name, acme.key)
+    assert len(set(texts.values())) == 4, texts
+    assert {name: text(cluster, name, acme.key) for name in texts} == texts
+    held = loaded(host)[replica]
+    assert len(held) == 2 and texts[name] in [ask(server["addr"], BODY | {"model": f"m:{it}"}).joined()["text"] for it in held]
+    assert [cluster.ask(it, BODY, other.key).status for it in (name, held[0], f"m:{held[0]}")] == [404] * 3
+    with request(server["addr"], "/unload_lora_adapter", {"lora_name": held[0]}) as response:
+        assert response.status == 401, "only the agent has the admin key"
+    for name in texts.keys() - {"m"}:
+        cluster.run("adapter", "remove", name, "--yes")
+    eventually("its engine has unloaded them", lambda: loaded(host) == {replica: []})
 
 
 @pytest.mark.vllm
