@@ -236,6 +236,20 @@ class Classifier(Node, Guard):
     on_failure = "refuse"
 
 
+class Canary(Guard):
+    """A guard whose model stops reading. Rhumb's own canary only warns; the operator's fails the guard."""
+
+    def loudly(self):
+        self.run("guard", "set", self.name, "--canary", "a text that it does not flag")
+        return Expected("guard-fails", self.name, is_after_change=True)
+
+    def silently(self):
+        self.server.generate = lambda body: generate(body | {"input": [""] * len(body.get("input", []))})
+        # Otherwise the next canary is up to 30 s away.
+        self.run("guard", "set", self.name, "--timeout-ms", 3000)
+        return Expected("guard-fails", self.name)
+
+
 class Tokens(Dependency):
     kinds = ["issuer"]
 
@@ -479,4 +493,4 @@ class Rollout(Dependency):
         return "key", "revoke", self.key_id
 
 
-KINDS = [Adapter, Agent, Edge, Prefill, Decode, Model, Node, Region, Guard, Classifier, Tokens, Store, Fallback, Limit, Key]
+KINDS = [Adapter, Agent, Edge, Prefill, Decode, Model, Node, Region, Guard, Classifier, Canary, Tokens, Store, Fallback, Limit, Key]

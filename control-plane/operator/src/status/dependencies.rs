@@ -87,7 +87,7 @@ fn describe(
         }
         Service::GuardReads => Finding::warning(
             format!(
-                "the model of guard {name} passes a text that it must flag, so it may read nothing: {why}"
+                "the model of guard {name} passes a text that it must flag, so it may read nothing of {whom}: {why}"
             ),
             format!(
                 "check that server's chat template, and `rhumb guard show {name}`; if the model looks for something else, `rhumb guard set {name} --canary TEXT` gives it its own text"

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use telemetry::dependency::{Service, Tries};
 use types::intent::GuardMode;
-use types::{NodeKey, Priority};
+use types::{NodeKey, Priority, TenantName};
 
 /// Why a test runs.
 #[derive(PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub(crate) async fn keep_testing(edge: Arc<Edge>) {
         for known in guards.by_name.values().filter(|it| it.guard.input.max(it.guard.output) > GuardMode::Off)
         {
             let Some((identity, is_scaled)) = model_of(&edge, known) else { continue };
-            report(&edge, known);
+            report(&edge, known, &[]);
             if known.canary.lock().is_due(identity, is_scaled, edge.clock.now())
                 && let Ok(mut last) = known.canary_turn.clone().try_lock_owned()
             {
@@ -49,7 +49,9 @@ pub(crate) async fn keep_testing(edge: Arc<Edge>) {
 pub(super) async fn blind_nodes(
     edge: &Arc<Edge>,
     known: &Arc<CompiledGuard>,
+    tenant: &TenantName,
 ) -> Result<Vec<NodeKey>, Failure> {
+    report(edge, known, std::slice::from_ref(tenant));
     known.canary.lock().note_use();
     if known.guard.canary.is_none() {
         return Ok(Vec::new());
@@ -152,7 +154,7 @@ fn model_of(edge: &Edge, known: &CompiledGuard) -> Option<(ModelIdentity, bool)>
     Some(((version, edge.model_identity(name, version)), table.scaled.contains_key(name)))
 }
 
-fn report(edge: &Edge, known: &CompiledGuard) {
+fn report(edge: &Edge, known: &CompiledGuard, tenants: &[TenantName]) {
     let (tries, why) = {
         let canary = known.canary.lock();
         match canary.blind_nodes().next() {
@@ -162,7 +164,13 @@ fn report(edge: &Edge, known: &CompiledGuard) {
             None => return,
         }
     };
-    edge.telemetry.lock().dependencies.add(Service::GuardReads, known.guard.name.as_str(), tries, &[], &why);
+    edge.telemetry.lock().dependencies.add(
+        Service::GuardReads,
+        known.guard.name.as_str(),
+        tries,
+        tenants,
+        &why,
+    );
 }
 
 const REPORT_EVERY: Duration = Duration::from_secs(1);

@@ -51,7 +51,7 @@ impl GuardClient {
             return Err(Failure::TooLong);
         }
         let caller = ModelCaller {
-            excluded: canary::blind_nodes(&self.edge, known).await?,
+            excluded: canary::blind_nodes(&self.edge, known, &self.tenant).await?,
             edge: self.edge.clone(),
             known: known.clone(),
             version: self.version(known)?,
