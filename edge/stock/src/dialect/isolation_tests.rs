@@ -135,3 +135,22 @@ fn a_request_gets_and_pays_what_it_would_on_a_fresh_edge() {
     };
     seeds.for_each(check);
 }
+
+#[test]
+fn a_limit_that_is_too_low_for_an_effort_costs_no_later_request_its_effort() {
+    for words in [
+        "`max_tokens` must be greater than `thinking.budget_tokens`.",
+        "This effort needs more output tokens.",
+    ] {
+        let strict = |body: &Value| {
+            let is_cramped =
+                body["reasoning_effort"].is_string() && body["max_tokens"].as_u64() <= Some(4096);
+            is_cramped.then(|| (400, words.to_owned()))
+        };
+        let request = |limit| json!({"messages": [{"role": "user", "content": "a"}], "reasoning_effort": "high", "max_tokens": limit});
+        let mut used = Server::new("gateway", strict);
+        outcome(&mut used, "a", &request(50));
+        let fresh = outcome(&mut Server::new("gateway", strict), "a", &request(16_000));
+        assert_eq!(outcome(&mut used, "a", &request(16_000)), fresh, "{words}");
+    }
+}

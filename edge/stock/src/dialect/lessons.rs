@@ -157,6 +157,14 @@ impl<Sent: Future<Output = Reply>, Send: Fn(Probe) -> Sent> Prober<'_, Send> {
             Reply::Failed => return Verdict::Unknown,
         };
         let named = change.shown_by(&error, Probe::new(&self.served_name, sample, dialect).limit());
+        // The probe's own low limit may be the cause, as at a gateway that turns an effort into a budget of tokens.
+        if change.loses()
+            && error.words().contains("tokens")
+            && let Some(roomy) = probe::with_room_to_think(sample)
+            && matches!(self.ask(&roomy, dialect).await, Reply::Accepted)
+        {
+            return Verdict::Needless;
+        }
         let helps = async || matches!(self.ask(sample, change.applied_to(dialect)).await, Reply::Accepted);
         let repeats = match named {
             Some(_) => 1,

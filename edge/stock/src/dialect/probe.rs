@@ -47,6 +47,13 @@ pub(super) fn like(fields: &str, request: &Object<'_>, terms: &Terms) -> Option<
     Some(sample.to_json())
 }
 
+/// The same sample with a limit above any budget for thoughts. `None` if it asks for none.
+pub(super) fn with_room_to_think(sample: &str) -> Option<String> {
+    let mut sample = Object::parse(sample).filter(|it| it.is_set("reasoning_effort"))?;
+    sample.set("max_tokens", THINKING_TOKENS);
+    Some(sample.to_json())
+}
+
 /// The fields of one probe that has all of these samples. Its tools get different names.
 pub(super) fn merged(samples: &[&str]) -> String {
     let (mut all, mut tools, mut messages) = (Map::new(), Vec::new(), Vec::new());
@@ -117,3 +124,5 @@ pub(super) use {schema, tool, turns};
 const PROMPT: &str = "Say OK.";
 /// The least that all providers accept.
 const TOKENS_MIN: u32 = 16;
+/// The most that all models of Anthropic which think accept. The prompt needs a few dozen.
+const THINKING_TOKENS: u32 = 32_000;
