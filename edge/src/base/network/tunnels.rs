@@ -8,7 +8,8 @@
 //!   |<== TLS and HTTP/2, as if it had dialled|
 //! ```
 //!
-//! The greeting proves nothing, so a connection takes the place of another only after its handshake.
+//! The greeting proves nothing, so a connection takes the place of another only after its handshake. One that
+//! fills up is replaced too, and ends with its last stream.
 
 use super::agents::{CONNECT_WITH_TLS_MAX, Window, handshake};
 use super::upstream::Cause;
@@ -21,6 +22,7 @@ use pingora_core::protocols::http::v2::client::Http2Session;
 use pingora_http::RequestHeader;
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -38,6 +40,8 @@ pub(crate) struct Tunnels {
 
 struct Tunnel {
     by_worker: Box<[Mutex<Option<ConnectionRef>>]>,
+    /// For each of them, whether the agent has been asked for another because it is nearly full.
+    is_filling: Box<[AtomicBool]>,
     arrived: Notify,
 }
 
@@ -50,6 +54,7 @@ impl Tunnels {
         let before = self.agents.load();
         let new = || Tunnel {
             by_worker: (0..self.workers.count()).map(|_| Mutex::default()).collect(),
+            is_filling: (0..self.workers.count()).map(|_| AtomicBool::new(false)).collect(),
             arrived: Notify::new(),
         };
         let tunnel =
@@ -93,6 +98,7 @@ impl Tunnels {
                 handshake(&tls, TcpStream::from_std(stream)?, &name, STREAMS_MAX as usize, Window::Narrow);
             let connection = timeout(CONNECT_WITH_TLS_MAX, shaken).await??;
             *tunnel.by_worker[index].lock() = Some(connection);
+            tunnel.is_filling[index].store(false, Relaxed);
             tunnel.arrived.notify_waiters();
             Ok(())
         });
@@ -104,11 +110,24 @@ impl Tunnels {
         let tunnel = self.agents.load().get(server_name).cloned().ok_or(NOT_CONNECTED)?;
         let deadline = tokio::time::Instant::now() + ARRIVES_WITHIN;
         loop {
-            let (arrived, (before, from_own)) =
-                (tunnel.arrived.notified(), tunnel.by_worker.split_at(workers::index()));
-            for place in from_own.iter().chain(before) {
-                let connection = place.lock().clone().filter(|it| it.can_accept_streams(1));
-                if let Some(connection) = connection
+            let arrived = tunnel.arrived.notified();
+            let own = workers::index();
+            for index in (own..tunnel.by_worker.len()).chain(0..own) {
+                let connection = tunnel.by_worker[index].lock().clone().filter(|it| it.can_accept_streams(1));
+                let Some(connection) = connection else { continue };
+                if !connection.can_accept_streams(SPARE_STREAMS)
+                    && !tunnel.is_filling[index].swap(true, Relaxed)
+                {
+                    let asked = ask_to_redial(connection.clone(), server_name.to_owned());
+                    let tunnel = tunnel.clone();
+                    tokio::spawn(async move {
+                        if !matches!(timeout(CONNECT_WITH_TLS_MAX, asked).await, Ok(Ok(()))) {
+                            tunnel.is_filling[index].store(false, Relaxed);
+                        }
+                    });
+                }
+                // The last stream is kept for that request.
+                if connection.can_accept_streams(2)
                     && let Ok(Some(session)) = connection.spawn_stream().await
                 {
                     return Ok(session);
@@ -148,6 +167,8 @@ async fn ask_to_redial(connection: ConnectionRef, server_name: String) -> Result
 
 /// For all agents together. Beyond it, requests share the connection of another worker, which costs some CPU time.
 const CONNECTIONS_WANTED: usize = 4_096;
+/// For the requests that arrive while the next connection is made.
+const SPARE_STREAMS: usize = STREAMS_MAX as usize / 4;
 const NOT_CONNECTED: &str = "its agent dials out, and has no connection to this edge";
 /// Four round trips across a continent, and the pause before the agent dials again.
 const ARRIVES_WITHIN: Duration = Duration::from_secs(1);
