@@ -19,7 +19,8 @@ BYTES_PER_SECOND = 32_000
 
 
 class Speech:
-    def __init__(self, name: str, refusal: int | None) -> None:
+    def __init__(self, name: str, refusal: int | None, is_full: bool) -> None:
+        self.is_full = is_full
         self.name, self.refusal, self.generated, self.audio_bytes = name, refusal, 0, 0
         self.generating: set[ServerConnection] = set()
 
@@ -42,6 +43,8 @@ class Speech:
 
         has_model, heard, said = False, 0, 0
         with contextlib.suppress(ConnectionClosed):
+            if self.is_full:
+                return await send("error", error={"type": "rate_limit_exceeded", "code": "too_many_sessions"})
             await send("session.created", id="sess-1", created=1)
             async for message in connection:
                 match event := json.loads(message):
@@ -89,8 +92,9 @@ async def main() -> None:
     parser.add_argument("--port", type=int, required=True)
     parser.add_argument("--served-model-name", default="org/voxtral")
     parser.add_argument("--refusal", type=int, help="the status for a WebSocket; that of vLLM with another model is 403")
+    parser.add_argument("--full", action="store_true", help="it ends each session as a full SGLang does")
     options, _ = parser.parse_known_args()
-    speech = Speech(options.served_model_name, options.refusal)
+    speech = Speech(options.served_model_name, options.refusal, options.full)
 
     class Connection(ServerConnection):
         def data_received(self, data: bytes) -> None:

@@ -134,6 +134,14 @@ def test_a_session_goes_only_where_it_may_and_can(sandbox: Sandbox) -> None:
     assert client.rest() == ([], 1012)
 
 
+def test_a_session_leaves_a_server_that_accepts_it_and_is_full(sandbox: Sandbox) -> None:
+    offer(sandbox, SpeechServer(sandbox, "--full").address)
+    assert refusal(sandbox, sandbox.key, PATH)[0] == 429
+    offer(sandbox, SpeechServer(sandbox, "--full").address, SpeechServer(sandbox).address, model="twins")
+    clients = [session(sandbox, sandbox.key, "twins") for _ in range(20)]
+    assert [transcribe(client, 1) for client in clients] == [1] * 20
+
+
 def test_silent_sessions_do_not_make_a_server_look_hung(sandbox: Sandbox) -> None:
     [direct], agent = offer(sandbox, SpeechServer(sandbox).address), Agent(sandbox)
     (sandbox.programs / "vllm").write_text(f'#!/bin/sh\nexec {shlex.join(map(str, SPEECH))} "$@" --served-model-name m\n')

@@ -12,6 +12,7 @@ pub(crate) mod attempt;
 pub(crate) mod blame;
 pub(crate) mod lease;
 pub(crate) mod pair;
+pub(crate) mod session;
 pub(crate) mod stall_timeout;
 
 mod cold;

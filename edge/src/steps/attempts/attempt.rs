@@ -500,6 +500,13 @@ impl NodeFailed {
         }
     }
 
+    /// A server that has accepted a realtime session, and then said that it is full.
+    pub(crate) fn without_session(node: NodeKey) -> Self {
+        let failed =
+            Self::new("it has no room for another session".to_owned(), Stage::NoHead, Outcome::Unknown);
+        Self { node: Some(node), rejection: Some(Rejection::RateLimit), ..failed }
+    }
+
     /// A stream that broke after its head.
     pub(crate) fn broken(error: &StreamError, replica: Option<ReplicaId>) -> Self {
         let is_reported = error.end() == Some(End::Failed);

@@ -17,8 +17,9 @@ use crate::base::tenant_table::Caller;
 use crate::steps::admit;
 use crate::steps::admitted::Admitted;
 use crate::steps::attempts::Attempts;
-use crate::steps::attempts::attempt::pass_through::{JSON, PassThroughRequest, PassThroughResponse};
+use crate::steps::attempts::attempt::pass_through::{JSON, PassThroughRequest};
 use crate::steps::attempts::lease::Lease;
+use crate::steps::attempts::session::BegunSession;
 use crate::steps::authorize::{Authorized, Proof};
 use crate::steps::recipient::Recipient;
 use crate::steps::record::Record;
@@ -40,7 +41,7 @@ use std::time::{Duration, Instant};
 use types::intent::{GuardMode, Limit};
 use types::money::TOKENS_PER_SECOND;
 use types::{Money, TenantName};
-use websocket::{Broken, CloseCode, Message, Outbox, Role, WebSocket};
+use websocket::{Broken, CloseCode, Message, Outbox, WebSocket};
 
 /// A client's request for a session, which has not been accepted yet.
 pub(crate) struct RealtimeRequest<'a> {
@@ -93,11 +94,11 @@ pub(super) async fn relay_realtime(
         work: None,
         is_transcription: *is_transcription,
     };
-    let begun =
-        KeepAlive::for_whole().during(recipient, Box::pin(attempts.begin_pass_through(&request))).await;
+    let begun = KeepAlive::for_whole()
+        .during(recipient, Box::pin(attempts.begin_session(&request, BODY_BYTES_MAX)))
+        .await;
     record.attempted(attempts.count(), attempts.node());
-    let PassThroughResponse { mut lease, upstream, .. } = begun??;
-    lease.session_begun();
+    let BegunSession { mut lease, server, first } = begun??;
     let proof = caller.proof();
     let caller = edge.check_again(&proof, caller.origin.clone())?;
     if admitted.plan.is_some() {
@@ -106,7 +107,6 @@ pub(super) async fn relay_realtime(
     record.served_by(&lease.node.region);
     let client = upgrade.accept(recipient.client().ok_or(Stop::ClientGone)?, record.request_id()).await?;
     let _open = edge.metrics.websockets.guard();
-    let server = WebSocket::new(upstream.into_duplex(), Role::Client, BODY_BYTES_MAX);
     let session = Session::new(model.clone(), lease.served_name().unwrap_or_default());
     let (paid, began) = (Tokens { prompt: 0, output: 0 }, Instant::now());
     let mut relay = Relay {
@@ -125,7 +125,7 @@ pub(super) async fn relay_realtime(
         heard: began,
         server_alive: began,
     };
-    let Closing { code, reason } = relay.run().await;
+    let Closing { code, reason } = relay.run(first).await;
     let Relay { client, server, .. } = relay;
     if record.ended() != Ended::Broken && code != CloseCode::Abnormal {
         record.delivered(record.so_far(), Ended::Complete);
@@ -154,12 +154,17 @@ pub(crate) fn check_guards(edge: &Edge, caller: &Caller) -> Result<(), Refusal> 
 }
 
 impl Relay<'_, '_> {
-    async fn run(&mut self) -> Closing {
+    async fn run(&mut self, first: Option<Result<Message, Broken>>) -> Closing {
         let (edge, lease) = (self.edge, self.lease);
         let (mut lost, mut drain) =
             (pin!(edge.until_lost(&lease.node, || true)), pin!(edge.drain.cancelled()));
         let mut checks = tokio::time::interval(CHECK_EVERY);
         self.record_usage();
+        if let Some(first) = first
+            && let Err(closing) = self.pass_on(Event::Server(first)).await
+        {
+            return closing;
+        }
         loop {
             let step = tokio::select! {
                 biased;
