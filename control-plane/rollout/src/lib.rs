@@ -15,6 +15,7 @@
 //! current step is measured again.
 
 pub mod cases;
+mod curve;
 mod judge;
 mod pace;
 mod retreat;

@@ -1,11 +1,28 @@
 //! Knows how long the old version takes and how much it says, so that both versions are measured against the same line.
+//! The line of a time rises with the load of the replica, or a busy version would look worse than an idle one.
 
+use crate::curve::Curve;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 /// The times of the old version in one region, by their kind and the bits of their tokens.
 #[derive(Debug, Default)]
-pub(crate) struct Paces(BTreeMap<(Time, u32), Usual<Duration>>);
+pub(crate) struct Paces(BTreeMap<(Time, u32), Pace>);
+
+#[derive(Debug, Default)]
+struct Pace {
+    /// Each time with the requests that its replica was running.
+    usual: Usual<(Duration, u64)>,
+    curve: Option<Curve>,
+}
+
+/// What a time depends on, besides the version.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Work {
+    pub(crate) tokens: u64,
+    /// The requests at its replica; at least its own.
+    pub(crate) running: u64,
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Time {
@@ -30,11 +47,11 @@ impl Paces {
     pub(crate) fn is_slow(
         &self,
         kind: Time,
-        tokens: u64,
+        Work { tokens, running }: Work,
         time: Duration,
         slowdown_percent: u32,
     ) -> Option<bool> {
-        let high = |(key, usual): (&(Time, u32), &Usual<Duration>)| Some((key.1, usual.marks?[1]));
+        let high = |(key, pace): (&(Time, u32), &Pace)| Some((key.1, pace.high_at(running)?));
         let size = kind.size(tokens);
         let usual = match kind {
             // A longer response spreads the time of its prompt over more tokens, and a shorter one takes less in all. So
@@ -53,11 +70,28 @@ impl Paces {
     }
 
     /// With `is_idle`, the old version has too little to do to show what is usual, so it only fills gaps.
-    pub(crate) fn add(&mut self, kind: Time, tokens: u64, time: Duration, is_idle: bool) {
-        let usual = self.0.entry((kind, kind.size(tokens))).or_default();
-        if !is_idle || usual.added < VALUES_MAX {
-            usual.add(if kind == Time::Whole { time / count(tokens) } else { time });
+    pub(crate) fn add(&mut self, kind: Time, Work { tokens, running }: Work, time: Duration, is_idle: bool) {
+        let pace = self.0.entry((kind, kind.size(tokens))).or_default();
+        if !is_idle || pace.usual.added < VALUES_MAX {
+            pace.add(if kind == Time::Whole { time / count(tokens) } else { time }, running);
         }
+    }
+}
+
+impl Pace {
+    fn add(&mut self, time: Duration, running: u64) {
+        self.usual.add((time, running));
+        if self.usual.added.is_multiple_of(SORTED_EVERY) {
+            let samples =
+                self.usual.values.iter().map(|(time, running)| (*running as f64, time.as_secs_f64()));
+            self.curve = Some(Curve::from_samples(&Vec::from_iter(samples)));
+        }
+    }
+
+    /// The 95th percentile at this load.
+    fn high_at(&self, running: u64) -> Option<Duration> {
+        let [_, (high, _), _] = self.usual.marks?;
+        Duration::try_from_secs_f64(high.as_secs_f64() * self.curve?.factor_at(running as f64)).ok()
     }
 }
 

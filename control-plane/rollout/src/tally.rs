@@ -1,6 +1,6 @@
 //! Collects what an edge sees of the versions of rollouts, in batches for the voters.
 
-use crate::pace::{Paces, Time, Usual};
+use crate::pace::{Paces, Time, Usual, Work};
 use crate::retreat::Retreat;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -40,6 +40,8 @@ pub struct Attempt {
     /// response that came as a whole.
     pub tokens: u64,
     pub is_whole: bool,
+    /// The most requests that its replica was seen to have meanwhile, from all edges.
+    pub running: u64,
     /// The time that a stream has waited for its events after the first.
     pub gaps: Duration,
     /// Set if the response was generated to its end.
@@ -176,14 +178,15 @@ impl Tally {
                 streamed.map(|it| attempt.gaps.div_f64(it.tokens as f64 - 1.0)),
             ),
         ];
+        let work = Work { tokens: attempt.tokens, running: attempt.running.max(1) };
         for (measure, kind, time) in times {
             let Some(time) = time else { continue };
-            let is_slow = paces.is_slow(kind, attempt.tokens, time, rollout.settings.slowdown_percent);
+            let is_slow = paces.is_slow(kind, work, time, rollout.settings.slowdown_percent);
             if let Some(is_slow) = is_slow.filter(|is_slow| *is_slow || attempt.has_begun) {
                 sheet.count(row, measure, is_slow, None);
             }
             if draw.arm == Arm::Old && attempt.has_begun {
-                paces.add(kind, attempt.tokens, time, draw.percent > 25 || draw.is_trial);
+                paces.add(kind, work, time, draw.percent > 25 || draw.is_trial);
             }
         }
     }

@@ -263,6 +263,11 @@ impl NodeHealth {
         !self.is_down() && !self.hangs() && !self.proof.is_failing()
     }
 
+    /// Its requests, of all edges.
+    pub fn running(&self, version: ModelVersion, now: Monotonic) -> u64 {
+        self.load(version, now).outstanding
+    }
+
     /// Whether it works, and reports requests of other edges or clients.
     pub fn serves_others(&self, version: ModelVersion, now: Monotonic) -> bool {
         self.may_work() && self.load(version, now).outstanding > self.in_flight.into()

@@ -103,3 +103,22 @@ fn healthy_versions_are_promoted_in_an_hour() {
     }
     assert!(rolled_back <= runs / 1_000);
 }
+
+#[test]
+fn a_version_is_not_rolled_back_for_being_busier() {
+    let first =
+        std::env::var("RHUMB_TEST_SEED").map_or_else(|_| fastrand::u32(..).into(), |it| it.parse().unwrap());
+    println!("RHUMB_TEST_SEED={first}");
+    let runs = runs(8, 1_000);
+    let is_rolled_back = |seed: &u64| {
+        let mut world = World::new(*seed);
+        world.surge = 4.0;
+        world.is_streamed = seed.is_multiple_of(2);
+        world.rollout.settings.steps = vec![25, 95];
+        world.rollout.regions.truncate(1);
+        world.run(3_600) != RolloutState::Promoted
+    };
+    let wrong = Vec::from_iter((first..first + runs).filter(is_rolled_back));
+    println!("traffic rises fourfold: {} of {runs} not promoted", wrong.len());
+    assert!(wrong.len() as u64 <= (4 * runs / 1_000).max(1), "{wrong:?}");
+}

@@ -33,6 +33,8 @@ pub struct World {
     pub mishaps: f64,
     /// The chance that a connection breaks, whatever it leads to.
     pub resets: f64,
+    /// How many times as busy replicas are in the steps above a quarter, when the old version has little to do.
+    pub surge: f64,
     pub is_streamed: bool,
     pub max_tokens: u64,
     pub lost: Option<&'static str>,
@@ -104,6 +106,7 @@ impl World {
             poisoned: 0.0,
             mishaps: 0.0,
             resets: 0.0,
+            surge: 1.0,
             is_streamed: true,
             max_tokens: 4_000,
             room: REPLICAS,
@@ -301,6 +304,11 @@ impl World {
         let percent = if draw.arm == Arm::New { draw.percent } else { 100 - draw.percent };
         let load =
             f64::from(percent) / 100.0 * REPLICAS as f64 / self.replica_count(&draw.region, draw.arm) as f64;
+        // A slower version has each request for longer, and so more of them at once.
+        let lasts = self.versions.map(|it| it.first_token_ms + self.versions[0].tokens * it.token_ms);
+        let surge = if draw.percent > 25 { self.surge } else { 1.0 };
+        let load = load * surge * lasts[draw.arm as usize] / lasts[0] * (0.5 + self.rng.f64());
+        let running = 1 + (8.0 * load) as u64;
         let slowdown = (1.0 + 2.0 * load) / 3.0 * if is_slow { 10.0 } else { 1.0 };
         let mut time =
             |mean_ms: f64| Duration::from_secs_f64(-mean_ms * slowdown * (1.0 - self.rng.f64()).ln() / 1e3);
@@ -311,7 +319,7 @@ impl World {
         // A full batch takes half as long again for each step as an empty one.
         let gaps = Duration::from_secs_f64(tokens as f64 * token_ms * (0.5 + slowdown / 2.0) / 1e3);
         let output = has_begun.then_some(Output { tokens, is_at_limit: tokens == self.max_tokens });
-        let attempt = Attempt { end: Some(end), has_begun, output, ..Attempt::default() };
+        let attempt = Attempt { end: Some(end), has_begun, output, running, ..Attempt::default() };
         let attempt = if self.is_streamed {
             Attempt { first_token, longest_gap: has_begun.then_some(gap), gaps, ..attempt }
         } else {

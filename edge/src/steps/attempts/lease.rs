@@ -133,7 +133,9 @@ impl<'a> Lease<'a> {
     /// Records that the node has delivered a first event.
     pub(super) fn begun(&mut self) {
         self.admitted.origin.note_slot();
+        let running = if self.observed.is_some() { self.running() } else { 0 };
         if let Some(Observed { attempt, rtt, .. }) = self.observed.as_deref_mut() {
+            attempt.running = running;
             (attempt.first_token, attempt.has_begun) = (self.sent.elapsed().saturating_sub(*rtt), true);
         }
         if let Some(server) = &self.server {
@@ -223,6 +225,11 @@ impl<'a> Lease<'a> {
         }
     }
 
+    /// The requests of all edges at its node.
+    fn running(&self) -> u64 {
+        self.edge.health().node(&self.node).map_or(0, |it| it.running(self.version, self.edge.clock.now()))
+    }
+
     /// Whether its server hangs. Without metrics that is only a suspicion, so the wait must be unusually long too.
     pub(super) fn is_hung(&self) -> bool {
         let seen = self.edge.health().node(&self.node).map(|it| (it.trial_time().is_some(), it.is_stuck()));
@@ -244,6 +251,7 @@ impl<'a> Lease<'a> {
             self.observed.take().filter(|_| !self.admitted.is_stopped_by_guard.load(Relaxed))
         {
             let Observed { attempt, rtt, .. } = &mut *observed;
+            attempt.running = attempt.running.max(self.running());
             attempt.end = attempt.end.or(is_lost.then_some(End::Lost));
             if !attempt.has_begun {
                 attempt.first_token = self.sent.elapsed().saturating_sub(*rtt);
