@@ -1,6 +1,7 @@
 //! Chooses the prefill server for a request that goes to a decode server: one in the same zone, with the same version and
 //! weights. So residency and rollouts hold, and no KV cache crosses a zone.
 
+use crate::Prediction;
 use crate::health::Health;
 use crate::node::{NodeHealth, NodeState};
 use crate::pick::{Criteria, pick};
@@ -16,6 +17,16 @@ pub struct Decode<'a> {
     pub node: &'a NodeKey,
     /// It cannot compute the prompt itself, so a doubtful prefill server is better than none.
     pub is_dependent: bool,
+    /// Its predicted time for the prompt if it computes that itself, behind those that it has.
+    pub alone_us: u64,
+}
+
+/// Why a prompt gets no prefill server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NoPrefill {
+    NoServer,
+    /// Behind the queue of the best one, the first token would come later than without it.
+    Slower,
 }
 
 /// `request.tried` are the prefill servers that have failed it. Pass the cost to [`Health::begin`].
@@ -26,10 +37,11 @@ pub fn choose(
     request: RouteRequest<'_>,
     now: Monotonic,
     random: u64,
-) -> Option<(NodeKey, Cost)> {
-    let (region, usable) = usable(table, health, decode.node, request, now)?;
+) -> Result<(NodeKey, Cost), NoPrefill> {
+    let (region, usable) = usable(table, health, decode.node, request, now).ok_or(NoPrefill::NoServer)?;
     let request = RouteRequest { version: request.version.for_prefill(), ..request };
-    let (pool, recall) = (health.index.pools(request.version).get(region)?, health.recall(&request, now));
+    let pool = health.index.pools(request.version).get(region).ok_or(NoPrefill::NoServer)?;
+    let recall = health.recall(&request, now);
     let (own, others): (Vec<&Member>, Vec<_>) = pool.members.iter().partition(|it| usable.contains(&it.slot));
     let is = |member: &Member, test: &dyn Fn(&NodeHealth) -> bool| health.slot(member.slot).is_some_and(test);
     let criteria = Criteria {
@@ -46,11 +58,24 @@ pub fn choose(
     // Nothing else would close its circuit breaker. One that hangs gets the edge's own requests instead.
     let is_due = |node: &NodeHealth| node.may_work() && node.would_admit(now).is_ok();
     let on_trial = own.iter().find(|it| it.state == NodeState::Broken && is(it, &is_due)).copied();
-    let picked = || Some(pick(pool, &pool.sums.usual(0), &criteria)?.0);
+    let picked = pick(pool, &pool.sums.usual(0), &criteria);
+    if on_trial.is_none()
+        && !decode.is_dependent
+        && picked.is_some_and(|(_, it, _)| is_slower(it, decode.alone_us))
+    {
+        return Err(NoPrefill::Slower);
+    }
     let doubtful = || own.iter().find(|it| decode.is_dependent && is(it, &NodeHealth::may_work)).copied();
-    let (slot, nodes) = (on_trial.or_else(picked).or_else(doubtful)?.slot, own.len() as u64);
+    let slot = on_trial.or(picked.map(|it| it.0)).or_else(doubtful).ok_or(NoPrefill::NoServer)?.slot;
+    let nodes = own.len() as u64;
     health.affinity.remember(&request, &recall, slot, (region, nodes), now);
-    Some((health.slot(slot)?.key.clone(), recall.cost_at(slot, &request)))
+    Ok((health.slot(slot).ok_or(NoPrefill::NoServer)?.key.clone(), recall.cost_at(slot, &request)))
+}
+
+/// A prefill server also spares running streams a pause. So it wins if it is idle, or only a little slower.
+fn is_slower(Prediction { queue_us, slot_us, prefill_us, .. }: Prediction, alone_us: u64) -> bool {
+    let wait_us = queue_us.max(slot_us);
+    wait_us > 0 && wait_us + prefill_us > alone_us.saturating_add(alone_us / 10)
 }
 
 /// Like [`route()`], but it passes over the servers that depend on a prefill server and have none.

@@ -283,7 +283,7 @@ impl Metrics {
             ),
             prefills: counters(
                 "rhumb_edge_prefills_total",
-                "Prompts for a prefill server, by whether it handed them over, failed, or there was none.",
+                "Prompts for a prefill server, by whether it handed them over, failed, would have been slower, or there was none.",
                 "outcome",
             ),
             expected_cached_tokens: counter(

@@ -474,6 +474,7 @@ impl<'a> Attempts<'a> {
                 tokens: choice.cost.prefill_tokens,
                 is_long: choice.cost.uncached_tokens() >= least,
                 queue: Duration::from_micros(choice.predicted.slot_us),
+                alone_us: choice.predicted.queue_us + choice.predicted.prefill_us,
             }),
         }))
     }

@@ -28,10 +28,34 @@ fn list(world: &mut World, name: &str, weights: u64) {
 }
 
 fn partners(world: &mut World, is_dependent: bool, seconds: u64) -> Vec<String> {
-    let decode = Decode { node: &key("us-east/d-a"), is_dependent };
-    let chosen = (0..50)
-        .filter_map(|random| choose(&world.table, &mut world.health, decode, request(), at(seconds), random));
+    let decode = Decode { node: &key("us-east/d-a"), is_dependent, alone_us: u64::MAX };
+    let chosen = (0..50).filter_map(|random| {
+        choose(&world.table, &mut world.health, decode, request(), at(seconds), random).ok()
+    });
     BTreeSet::from_iter(chosen.map(|(key, _)| key.node.to_string())).into_iter().collect()
+}
+
+#[test]
+fn a_burst_is_shared_between_a_prefill_server_and_those_that_can_do_without() {
+    for is_dependent in [false, true] {
+        let mut world =
+            world(&["us-east/d1-a", "us-east/d2-a", "us-east/d3-a", "us-east/d4-a", "us-east/p-a"]);
+        let request = crate::RouteRequest { prompt_tokens: 8_000, ..request() };
+        let mut paired = Vec::new();
+        // Without a prefill server, the burst would end with the busiest of the others.
+        let mut longest_queue = 0;
+        for random in 0..16 {
+            let choice = world.route(request, 0, random).unwrap();
+            let _held = world.health.begin(&choice.node, choice.cost, at(0));
+            longest_queue = longest_queue.max(world.health.node(&choice.node).unwrap().in_flight as usize);
+            let alone_us = choice.predicted.queue_us + choice.predicted.prefill_us;
+            let decode = Decode { node: &choice.node, is_dependent, alone_us };
+            let chosen = choose(&world.table, &mut world.health, decode, request, at(0), random);
+            paired.extend(chosen.map(|(key, cost)| world.health.begin(&key, cost, at(0))));
+        }
+        let expected = if is_dependent { 16..=16 } else { 3..=longest_queue };
+        assert!(expected.contains(&paired.len()), "{}", paired.len());
+    }
 }
 
 #[test]

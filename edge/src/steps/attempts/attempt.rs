@@ -69,6 +69,8 @@ pub(crate) struct Prompt {
     pub(crate) is_long: bool,
     /// How long it is expected to wait there.
     pub(crate) queue: Duration,
+    /// How long that node is expected to need for it, and for the prompts before it.
+    pub(crate) alone_us: u64,
 }
 
 /// A failure after which the same server is asked again.

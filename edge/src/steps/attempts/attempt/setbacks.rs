@@ -9,7 +9,7 @@ use crate::base::servers::Server;
 use crate::steps::attempts::pair::{Away, Pair};
 use crate::steps::attempts::route_request;
 use crate::steps::response::stream::Stream;
-use routing::prefill::{self, Decode};
+use routing::prefill::{self, Decode, NoPrefill};
 use routing::{Family, Outcome, Purpose};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -145,14 +145,22 @@ impl<'a> Attempt<'a> {
         let (edge, counted) = (lease.edge, self.count_prefill());
         let (mut health, now) = (edge.health(), edge.clock.now());
         let table = edge.routing_table().ok()?;
-        let decode = Decode { node: &lease.node, is_dependent: server.is_dependent() };
+        let decode =
+            Decode { node: &lease.node, is_dependent: server.is_dependent(), alone_us: prompt.alone_us };
         let request = route_request(admitted, None, prompt.tokens, tried, Purpose::First, Family::default());
-        let Some((key, cost)) = prefill::choose(&table, &mut health, decode, request, now, fastrand::u64(..))
-        else {
-            edge.metrics.prefills.with_label_values(&["no-server"]).inc();
-            drop(health);
-            self.report(Service::PrefillHandsOver, Tries::BAD, "");
-            return None;
+        let (key, cost) = match prefill::choose(&table, &mut health, decode, request, now, fastrand::u64(..))
+        {
+            Ok(chosen) => chosen,
+            Err(NoPrefill::Slower) => {
+                edge.metrics.prefills.with_label_values(&["slower"]).inc();
+                return None;
+            }
+            Err(NoPrefill::NoServer) => {
+                edge.metrics.prefills.with_label_values(&["no-server"]).inc();
+                drop(health);
+                self.report(Service::PrefillHandsOver, Tries::BAD, "");
+                return None;
+            }
         };
         let mut pair = Pair::new(edge, key.clone(), table.nodes.get(&key)?.clone())?;
         (pair.adapter, pair.queue) = (admitted.adapter.as_ref().map(|it| it.version), prompt.queue);
