@@ -31,19 +31,26 @@ fn from_plans(old: &Deployment, version: &Version, plans: &[ModelPlan], capacity
             .filter_map(|it| Some((new.placement(&it.region)?, it.wanted)))
             .filter(|it| it.1 > 0)
     };
+    // Such a version serves nothing in a region before it has a prefill replica there.
+    let prefill = if new.depends_on_prefill() { new.for_prefill() } else { None };
     let price =
         regions().filter_map(|(placement, _)| placement.price_per_hour).max().filter(|price| price.0 > 0);
     if let Some((budget, price)) = new.scaling.and_then(|scaling| scaling.budget_per_hour).zip(price) {
         let spent: u64 = plans.iter().filter_map(|plan| plan.cost_per_hour).map(|cost| cost.0).sum();
-        let fit = budget.0.saturating_sub(spent) / price.0;
+        let for_prefill: u64 = regions()
+            .filter_map(|(it, _)| Some(prefill.as_ref()?.placement(&it.region)?.price_per_hour?.0))
+            .sum();
+        let fit = budget.0.saturating_sub(spent + for_prefill) / price.0;
         obstacles.extend(lack(&format!("the budget of {budget} an hour has"), fit, plan.wanted));
     }
-    let gpus = u64::from(new.needs.gpus) * u64::from(new.needs.nodes.max(1));
+    let gpus_of = |it: &Deployment| u64::from(it.needs.gpus) * u64::from(it.needs.nodes.max(1));
+    let gpus = gpus_of(&new);
     for (placement, wanted) in regions().filter(|(placement, _)| gpus > 0 && placement.scaler.is_none()) {
         let rows = capacity.rows.iter().filter(|row| row.region == placement.region);
         let suits = |name: &String| new.needs.accepts_gpu(name, u32::MAX);
         let free: u64 =
             rows.filter(|row| row.gpu_type.as_ref().is_some_and(suits)).map(|row| u64::from(row.free)).sum();
+        let free = free.saturating_sub(prefill.as_ref().map_or(0, gpus_of));
         obstacles.extend(lack(&format!("the free GPUs in {} have", placement.region), free / gpus, wanted));
     }
     if plan.requests_per_second == 0.0 {
