@@ -165,20 +165,18 @@ async fn read(place: Place) -> anyhow::Result<(Listing, Vec<u8>, BTreeMap<String
     let (listing, copy) = (place.list(&Settings::from_environment()).await?, tempfile::tempdir()?);
     adapter::check_names(&listing.names).map_err(operator::Error::from)?;
     let mut files = describe(&listing, &[Lora::CONFIG.to_owned()], Some(copy.path())).await?;
-    let start_of = |name: &str, most: u64| {
-        let (path, mut start) = (listing.directory().unwrap_or(copy.path()).join(name), Vec::new());
-        let read = File::open(path).and_then(|file| file.take(most).read_to_end(&mut start));
-        read.map(|_| start).with_context(|| format!("cannot read its {name}"))
-    };
-    let (config, weights) = (start_of(Lora::CONFIG, SMALL_BYTES)?, [Lora::WEIGHTS.to_owned()]);
+    let directory = listing.directory().unwrap_or(copy.path());
+    let mut config = Vec::new();
+    File::open(directory.join(Lora::CONFIG))
+        .and_then(|file| file.take(CONFIG_BYTES_MAX).read_to_end(&mut config))
+        .with_context(|| format!("cannot read its {}", Lora::CONFIG))?;
+    let weights = [Lora::WEIGHTS.to_owned()];
     files.extend(describe(&listing, &weights, None).await?);
-    // Large remote weights are not downloaded for this. The usual mistakes are small.
-    let bytes = files[Lora::WEIGHTS].bytes;
-    if bytes < SMALL_BYTES || listing.directory().is_some() {
+    if files[Lora::WEIGHTS].bytes <= DOWNLOADED_BYTES_MAX || listing.directory().is_some() {
         if listing.directory().is_none() {
             describe(&listing, &weights, Some(copy.path())).await?;
         }
-        adapter::check_weights(&start_of(Lora::WEIGHTS, 16)?, bytes).map_err(operator::Error::from)?;
+        weights::lora::check(directory).await?;
     }
     Ok((listing, config, files))
 }
@@ -225,4 +223,6 @@ fn render(rows: &[Row]) -> String {
 }
 
 /// No configuration is longer.
-const SMALL_BYTES: u64 = 1 << 20;
+const CONFIG_BYTES_MAX: u64 = 1 << 20;
+/// Larger remote weights are checked only by agents. The directory for temporary files is often in memory.
+const DOWNLOADED_BYTES_MAX: u64 = 256 << 20;

@@ -65,14 +65,6 @@ pub fn check_names(names: &[String]) -> Result<(), UnusableAdapter> {
     }
 }
 
-/// `start` is the beginning of the weights. Safetensors have the length of their header there, and then that.
-pub fn check_weights(start: &[u8], bytes: u64) -> Result<(), UnusableAdapter> {
-    let (length, header) = start.split_first_chunk().ok_or(UnusableAdapter::Weights)?;
-    (u64::from_le_bytes(*length) < bytes && header.starts_with(b"{"))
-        .then_some(())
-        .ok_or(UnusableAdapter::Weights)
-}
-
 impl NewAdapter {
     /// The version that exists already, or a new one that lacks the place of its files.
     pub fn version(
@@ -140,6 +132,16 @@ impl Config {
             return Err(format!("it has {name}, which engines do not support"));
         }
         let rank = self.r.filter(|rank| *rank > 0).ok_or("it has no rank `r`")?;
+        if self
+            .others
+            .get("lora_alpha")
+            .and_then(Value::as_f64)
+            .is_some_and(|it| it.abs() > SCALE_MAX * f64::from(rank))
+        {
+            return Err(format!(
+                "its lora_alpha is over {SCALE_MAX} times its rank, which overflows in engines"
+            ));
+        }
         Ok(self.rank_pattern.iter().flat_map(BTreeMap::values).copied().fold(rank, u32::max))
     }
 }
@@ -257,6 +259,8 @@ pub async fn get(cluster: &Cluster, name: &ModelName) -> Result<Row> {
 
 const UNSUPPORTED: [&str; 6] =
     ["use_dora", "bias", "lora_bias", "modules_to_save", "layer_replication", "alora_invocation_tokens"];
+/// The usual scales are 1 and 2.
+const SCALE_MAX: f64 = 1024.0;
 const NAME_DIGITS: usize = 8;
 
 #[cfg(test)]

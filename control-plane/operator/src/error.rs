@@ -144,8 +144,6 @@ pub enum UnusableAdapter {
         Adapter::WEIGHTS
     )]
     Pickle,
-    #[error("its {} is empty, a pointer of Git LFS, or in another format", Adapter::WEIGHTS)]
-    Weights,
     #[error("it has no {0}; name the directory in which PEFT has saved the adapter")]
     Lacks(&'static str),
     #[error("its {file} is not that of a LoRA adapter: {0}", file = Adapter::CONFIG)]

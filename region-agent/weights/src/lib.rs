@@ -5,7 +5,8 @@
 //!
 //! When a replica needs it: the [`store`] of its node has a [`job`](jobs) for each missing file. The job finds out who
 //! in the [`region`] goes to the origin, and [`transfer`]s the file in parts into the [`cache`]. [`progress`] and
-//! [`metrics`] are for operators, and [`arguments`] tell a stock engine where the files are.
+//! [`metrics`] are for operators, and [`arguments`] tell a stock engine where the files are. [`lora`] checks the
+//! numbers of an adapter.
 //!
 //! **Invariant:** a file gets its name in the cache only after its digest was checked, and is checked again before each
 //! use. So no source has to be trusted.
@@ -17,6 +18,7 @@ mod digests;
 pub mod hub;
 mod jobs;
 pub mod listing;
+pub mod lora;
 mod metrics;
 pub mod origin;
 pub mod preflight;
