@@ -4,7 +4,7 @@
 //! that are loaded on demand.
 
 pub(crate) mod adapters;
-mod exits;
+pub(crate) mod exits;
 mod relay;
 
 use adapters::Adapters;

@@ -9,6 +9,7 @@ pub(crate) mod bootstrap;
 mod process;
 pub(crate) mod proxy;
 pub(crate) mod stock;
+mod variables;
 mod watchdog;
 
 use crate::desired::Desired;

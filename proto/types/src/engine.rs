@@ -1,5 +1,7 @@
 //! The engines of other makers whose extensions of the OpenAI API Rhumb knows.
 
+pub mod demands;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

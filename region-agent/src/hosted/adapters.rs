@@ -5,27 +5,35 @@
 
 use super::Server;
 use crate::files::Files;
-use outbound::probe::Probe;
+use http::HeaderValue;
+use outbound::probe::{Probe, ProbeError};
 use parking_lot::Mutex;
 use prometheus::IntCounterVec;
 use serde_json::json;
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use stock::condition;
+use stock::hosted::{ADAPTER_IS_UNUSABLE, ENDED_WHILE_LOADING, ENGINE_RESPONDS};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
+use types::engine::demands::AdapterDemands;
 use types::error::chain;
 use types::fleet::Phase;
 use types::intent::Adapter;
-use types::{Engine, ModelVersion};
+use types::{Condition, Engine, ModelVersion};
+use weights::lora::{self, BadWeights};
 
 #[derive(Default)]
 pub(crate) struct Adapters {
     entries: Mutex<BTreeMap<ModelVersion, Entry>>,
     /// Held while adapters are unloaded, so that a load cannot overtake the unload of the same adapter.
     turn: tokio::sync::Mutex<()>,
+    /// The engine that this agent has started, and its key.
+    engine: Mutex<(Option<Engine>, Option<String>)>,
 }
 
 struct Entry {
@@ -47,6 +55,10 @@ pub(crate) enum NotLoaded {
 }
 
 impl Adapters {
+    pub(crate) fn set_engine(&self, engine: Engine, key: Option<String>) {
+        *self.engine.lock() = (Some(engine), key);
+    }
+
     /// After the engine has said that it lacks the adapter.
     pub(crate) fn forget(&self, version: ModelVersion) {
         // An engine that only pretends to load it must not be asked all the time.
@@ -76,6 +88,7 @@ pub(crate) async fn ready(
     loads: &IntCounterVec,
     server: &Arc<Server>,
     version: ModelVersion,
+    request: Option<HeaderValue>,
 ) -> Result<InUse, NotLoaded> {
     // The edge may have heard of it a moment earlier.
     files.version(version).filter(|it| it.adapter.is_some()).ok_or(NotLoaded::Yet)?;
@@ -91,6 +104,7 @@ pub(crate) async fn ready(
                 loads.clone(),
                 Arc::downgrade(server),
                 version,
+                request,
                 sender,
             ));
             Entry { loaded: loaded.into(), start, began: now, used: now, _task: AbortOnDropHandle::new(task) }
@@ -113,21 +127,11 @@ async fn keep_loaded(
     loads: IntCounterVec,
     weak: Weak<Server>,
     version: ModelVersion,
+    request: Option<HeaderValue>,
     loaded: watch::Sender<Option<Result<(), String>>>,
 ) {
     let Some((lease, server)) = files.provide(version).await.zip(weak.upgrade()) else { return };
-    let (turn, most) = (server.adapters.turn.lock().await, server.state().adapters_max as usize);
-    for (other, _files) in server.adapters.take_surplus(most) {
-        unload(&server, other).await;
-    }
-    drop(turn);
-    let body = json!({ "lora_name": Adapter::served_name(version), "lora_path": lease.directory().to_string_lossy() });
-    // The agent before this one may have loaded it.
-    let is_loaded =
-        |why: &str| ["already been loaded", "already loaded"].iter().any(|words| why.contains(words));
-    let result = call(&server, "load_lora_adapter", body)
-        .await
-        .or_else(|why| is_loaded(&why).then_some(()).ok_or(why));
+    let result = load(&server, version, lease.directory(), request).await;
     loads.with_label_values(&[if result.is_ok() { "loaded" } else { "failed" }]).inc();
     match &result {
         Ok(()) => info!(server = %server.name, adapter = %version, "adapter loaded"),
@@ -146,26 +150,71 @@ async fn keep_loaded(
     }
 }
 
-/// If this fails, the engine evicts it itself.
-async fn unload(server: &Server, version: ModelVersion) {
-    let _ = call(server, "unload_lora_adapter", json!({ "lora_name": Adapter::served_name(version) })).await;
+/// `request` is the id of the one that has asked for it, and is blamed if the engine dies of it.
+async fn load(
+    server: &Server,
+    version: ModelVersion,
+    directory: &Path,
+    request: Option<HeaderValue>,
+) -> Result<(), String> {
+    // An adapter from a file, Terraform or the admin API has been read by no command.
+    match lora::check(directory).await {
+        Ok(()) => {}
+        Err(error @ BadWeights::Read(_)) => return Err(chain(&error)),
+        Err(error) => return Err(format!("{ADAPTER_IS_UNUSABLE}: {error}")),
+    }
+    let turn = server.adapters.turn.lock().await;
+    let most = server.state().adapters_max as usize;
+    for (other, _files) in server.adapters.take_surplus(most) {
+        unload(server, other).await;
+    }
+    drop(turn);
+    *server.last_request.lock() = request;
+    let body =
+        json!({ "lora_name": Adapter::served_name(version), "lora_path": directory.to_string_lossy() });
+    match call(server, |demands| demands.load_path, body).await {
+        // The agent before this one may have loaded it.
+        Err(why) if ["already been loaded", "already loaded"].iter().any(|words| why.contains(words)) => {
+            Ok(())
+        }
+        result => result,
+    }
 }
 
-async fn call(server: &Server, name: &str, body: serde_json::Value) -> Result<(), String> {
+/// If this fails, the engine evicts it itself.
+async fn unload(server: &Server, version: ModelVersion) {
+    let _ =
+        call(server, |demands| demands.unload_path, json!({ "lora_name": Adapter::served_name(version) }))
+            .await;
+}
+
+async fn call(
+    server: &Server,
+    path: fn(&AdapterDemands) -> &'static str,
+    body: serde_json::Value,
+) -> Result<(), String> {
     let address = server.state().address.ok_or("its engine has not started")?;
-    let path = if server.relay.engine() == Some(Engine::Sglang) {
-        format!("/{name}")
-    } else {
-        format!("/v1/{name}")
-    };
+    let (engine, key) = server.adapters.engine.lock().clone();
+    let engine = server.relay.engine().or(engine).unwrap_or(Engine::Vllm);
+    let path = path(engine.demands().adapters.as_ref().ok_or("its engine loads no adapters")?);
     let body = body.to_string();
-    let probe = Probe { json: Some(&body), timeout: CALL_MAX, ..Probe::new(&path) };
-    let response = probe.send(address).await.map_err(|error| chain(&error))?;
-    if response.status().is_success() {
-        return Ok(());
-    }
+    let probe = Probe { json: Some(&body), key: key.as_deref(), timeout: CALL_MAX, ..Probe::new(path) };
+    let response = match probe.send(address).await {
+        Ok(response) => response,
+        Err(ProbeError::Http(..)) => return Err(ENDED_WHILE_LOADING.to_owned()),
+        Err(error) => return Err(chain(&error)),
+    };
+    let status = response.status().as_u16();
     let said: String = String::from_utf8_lossy(response.body()).chars().take(SHOWN_MAX).collect();
-    Err(format!("its engine responds to {path} with status {}: {said}", response.status().as_u16()))
+    let why = format!("{ENGINE_RESPONDS} {path} with status {status}: {said}");
+    let lacks_memory = condition::from_error(500, response.body()) == Some(Condition::OutOfMemory);
+    match status {
+        200..300 => Ok(()),
+        500.. if condition::tells_of_death(response.body()) => Err(ENDED_WHILE_LOADING.to_owned()),
+        // vLLM says 500 for a wrong shape.
+        400 | 422 | 500 if !lacks_memory => Err(format!("{ADAPTER_IS_UNUSABLE}: {why}")),
+        _ => Err(why),
+    }
 }
 
 /// How long a request waits for its adapter before the edge is told to retry. The response also shows the edge that the

@@ -5,18 +5,17 @@ use super::Server;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::time::Instant;
-use types::NodeName;
 use types::fleet::{Exit, ExitCause};
+use types::{Engine, NodeName};
 
 #[derive(Default)]
 pub(crate) struct Exits(Mutex<VecDeque<(NodeName, Instant, Exit)>>);
 
 impl Exits {
-    /// `status` is `None` if the agent has ended the engine itself.
-    pub(crate) fn add(&self, server: &Server, status: Option<&str>) {
+    pub(crate) fn add(&self, server: &Server, cause: ExitCause) {
         let last_request =
             server.last_request.lock().take().and_then(|id| Some(id.to_str().ok()?.to_owned()));
-        let exit = Exit { age_ms: 0, cause: status.map_or(ExitCause::Killed, cause), last_request };
+        let exit = Exit { age_ms: 0, cause, last_request };
         let mut exits = self.0.lock();
         if exits.len() == EXITS_MAX {
             exits.pop_front();
@@ -42,10 +41,11 @@ impl Exits {
 }
 
 /// `status` is an `ExitStatus` in words. A shell exits with 128 plus the signal that has ended its child.
-fn cause(status: &str) -> ExitCause {
+pub(crate) fn cause(engine: Engine, status: &str, log: impl Fn() -> String) -> ExitCause {
     let number = |start| status.strip_prefix(start)?.split(' ').next()?.parse::<i32>().ok();
     let code = number("exit status: ");
     match number("signal: ").or(code.map(|code| code - 128).filter(|signal| *signal > 0)) {
+        Some(SIGKILL) if has_killed_itself(engine, log) => ExitCause::Crashed,
         Some(signal) if SIGNALS_OF_OTHERS.contains(&signal) => ExitCause::Killed,
         Some(_) => ExitCause::Crashed,
         None if code.is_some_and(|code| code != 0) => ExitCause::Crashed,
@@ -53,6 +53,17 @@ fn cause(status: &str) -> ExitCause {
     }
 }
 
+/// Only the log tells that from a kill by others. Without one it counts as a crash, since a missed crash costs more.
+fn has_killed_itself(engine: Engine, log: impl Fn() -> String) -> bool {
+    let words = engine.demands().words_before_own_kill;
+    if words.is_empty() {
+        return false;
+    }
+    let log = log();
+    log.trim().is_empty() || words.iter().any(|words| log.contains(words))
+}
+
+const SIGKILL: i32 = 9;
 /// HUP, INT, QUIT, KILL and TERM. No fault of a process raises these.
 const SIGNALS_OF_OTHERS: [i32; 5] = [1, 2, 3, 9, 15];
 const EXITS_MAX: usize = 256;
@@ -68,10 +79,16 @@ mod tests {
         use ExitCause::{Crashed, Killed, Unknown};
         let (code, dumped) = (|code: i32| code << 8, 0x80);
         let statuses = [9, 15, code(137), code(143), 6 | dumped, 11, code(1), code(134), code(255), code(0)];
-        let causes = statuses.map(|raw| cause(&ExitStatus::from_raw(raw).to_string()));
+        let causes =
+            statuses.map(|raw| cause(Engine::Vllm, &ExitStatus::from_raw(raw).to_string(), String::new));
         assert_eq!(
             causes,
             [Killed, Killed, Killed, Killed, Crashed, Crashed, Crashed, Crashed, Crashed, Unknown]
         );
+        let of_sglang =
+            [(9, "SIGQUIT received. signum=None"), (code(137), ""), (9, "GET /metrics"), (15, "")].map(
+                |(raw, log)| cause(Engine::Sglang, &ExitStatus::from_raw(raw).to_string(), || log.to_owned()),
+            );
+        assert_eq!(of_sglang, [Crashed, Crashed, Killed, Killed]);
     }
 }

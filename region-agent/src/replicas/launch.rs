@@ -108,8 +108,13 @@ fn open_log(path: &Path, name: &dyn Display) -> io::Result<(File, File)> {
         std::fs::rename(path, path.with_extension("log.1"))?;
     }
     let mut log = OpenOptions::new().create(true).append(true).open(path)?;
-    writeln!(log, "-- {name} --")?;
+    log.write_all(log_heading(name).as_bytes())?;
     Ok((log.try_clone()?, log))
+}
+
+/// The line before the output of each start.
+pub(crate) fn log_heading(name: &dyn Display) -> String {
+    format!("-- {name} --\n")
 }
 
 /// The variables that an engine gets from its agent: where to find programs, libraries and temporary files, and how to

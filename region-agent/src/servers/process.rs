@@ -1,12 +1,12 @@
 //! Starts a stock engine so that none of its processes outlives it or the agent. A worker that was left behind would
 //! keep its accelerator's memory, and the next start would fail.
 
-use crate::desired::assignment::SIDE_CHANNEL_HOST;
+use super::variables::OwnVariables;
 use crate::gpus::{Devices, VISIBLE};
 use crate::processes::{Process, Processes, Purpose};
 use crate::replicas::launch::{self, LOG_MAX};
 use std::ffi::{OsStr, OsString};
-use std::io;
+use std::io::{self, Read, Seek, SeekFrom};
 use std::net::{IpAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -14,14 +14,15 @@ use std::sync::Arc;
 use tokio::process::Command;
 use types::NodeName;
 use types::access::Digest;
-use types::intent::{Adapter, Launch};
+use types::engine::demands::Flags;
+use types::intent::Launch;
 
 /// `command` is the program and its first arguments.
 pub(super) fn start(
     processes: &Arc<Processes>,
     name: &NodeName,
     command: &[String],
-    launch: &Launch,
+    (launch, own): (&Launch, &OwnVariables),
     Devices { uuids, visible }: Devices,
     ip: IpAddr,
     log: &Path,
@@ -49,10 +50,10 @@ pub(super) fn start(
         .args(first)
         .args(&launch.args)
         .args(["--host", &ip.to_string(), "--port", &address.port().to_string()])
-        .args(metrics_flag(launch))
+        .args(launch.engine.demands().metrics_flag.filter(|flag| !Flags(&launch.args).has(&[flag])))
         .envs(std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_inherited)))
         .envs(std::env::var_os("PATH").map(|path| ("PATH", search_path(program.as_ref(), &path))))
-        .envs(own_variables(launch)?)
+        .envs(own.all.iter().cloned())
         .envs(&launch.env)
         // CUDA then counts as NVML does.
         .envs(
@@ -84,32 +85,6 @@ fn search_path(program: &Path, inherited: &OsStr) -> OsString {
     std::env::join_paths(all.iter().chain(&known)).unwrap_or_else(|_| inherited.to_owned())
 }
 
-/// They are not among the settings by which the next agent recognises the engine.
-fn own_variables(launch: &Launch) -> io::Result<Vec<(&'static str, String)>> {
-    let mut variables = Vec::new();
-    if launch.engine == types::Engine::Vllm && Adapter::are_enabled(&launch.args) {
-        // It listens on loopback, and its agent passes these paths on for nobody.
-        variables.push(("VLLM_ALLOW_RUNTIME_LORA_UPDATING", "1".to_owned()));
-    }
-    if let Some(host) = launch.env.get(SIDE_CHANNEL_HOST).and_then(|host| host.parse::<IpAddr>().ok()) {
-        variables.push((
-            "VLLM_NIXL_SIDE_CHANNEL_PORT",
-            TcpListener::bind((host, 0))?.local_addr()?.port().to_string(),
-        ));
-    }
-    Ok(variables)
-}
-
-/// Without metrics, neither load nor a hang could be seen.
-fn metrics_flag(launch: &Launch) -> Option<&'static str> {
-    let flag = match launch.engine {
-        types::Engine::Vllm => return None,
-        types::Engine::LlamaCpp => "--metrics",
-        types::Engine::Sglang => "--enable-metrics",
-    };
-    launch.args.iter().all(|arg| arg != flag).then_some(flag)
-}
-
 /// Stock engines log each request, probes included. The engine appends, so it goes on at the new end.
 pub(super) async fn bound_log(log: &Path) -> io::Result<()> {
     if tokio::fs::metadata(log).await?.len() > LOG_MAX {
@@ -120,6 +95,19 @@ pub(super) async fn bound_log(log: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// The end of what an engine has logged since its last start. Empty if that cannot be read.
+pub(super) fn last_words(log: &Path, name: &NodeName) -> String {
+    let read = |mut file: std::fs::File| {
+        let mut tail = Vec::new();
+        file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(LAST_WORDS_BYTES)))?;
+        file.take(LAST_WORDS_BYTES).read_to_end(&mut tail).map(|_| tail)
+    };
+    let tail = std::fs::File::open(log).and_then(read).unwrap_or_default();
+    String::from_utf8_lossy(&tail).rsplit(&launch::log_heading(name)).next().unwrap_or_default().to_owned()
+}
+
+/// Enough for the stack traces of eight workers.
+const LAST_WORDS_BYTES: u64 = 256 << 10;
 /// Variables of the agent that begin like this are meant for engines: accelerators, their networks, downloads and caches.
 const INHERITED: &[&str] = &[
     "CUDA_",

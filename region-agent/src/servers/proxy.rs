@@ -22,7 +22,7 @@ use std::time::Duration;
 use stock::hosted::{CANNOT_LOAD_ADAPTER, LOADS_ADAPTER};
 use tokio::net::TcpStream;
 use tokio_util::task::AbortOnDropHandle;
-use types::{Condition, header};
+use types::{Condition, Engine, header};
 
 pub(crate) type Body = UnsyncBoxBody<Bytes, hyper::Error>;
 
@@ -48,6 +48,9 @@ pub(crate) async fn pass_on(node: &Arc<Node>, request: Request<Incoming>) -> Res
 fn is_allowed(method: &Method, path: &str) -> bool {
     match (method, path) {
         (&Method::GET, "/v1/models" | "/metrics" | "/props" | "/api/version" | VOICES) => true,
+        (&Method::GET, path) if Engine::ALL.iter().any(|it| it.demands().weights_paths.contains(&path)) => {
+            true
+        }
         (&Method::POST, "/v1/chat/completions" | "/v1/completions" | "/detokenize" | "/apply-template") => {
             true
         }
@@ -86,7 +89,10 @@ async fn exchange(
     let in_use = match adapter {
         None => None,
         Some(version) => {
-            match Box::pin(adapters::ready(&node.files, &node.metrics.adapter_loads, server, version)).await {
+            let id = head.headers.get("x-request-id").cloned();
+            match Box::pin(adapters::ready(&node.files, &node.metrics.adapter_loads, server, version, id))
+                .await
+            {
                 Ok(in_use) => Some(in_use),
                 Err(NotLoaded::Yet) => return unavailable(Condition::Loading, LOADS_ADAPTER),
                 Err(NotLoaded::Failed(why)) => {

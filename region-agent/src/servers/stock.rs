@@ -2,10 +2,11 @@
 
 use crate::engine_logs::REPLICA_LOG;
 use crate::gpus::Devices;
-use crate::hosted::Server;
+use crate::hosted::{Server, exits};
 use crate::node::Host;
 use crate::processes::Process;
 use crate::servers::process;
+use crate::servers::variables::OwnVariables;
 use crate::servers::watchdog::Watchdog;
 use crate::supervisor::life::{Event, KillReason, Life, Timeouts};
 use crate::supervisor::{self, Change, Kind, LogFields};
@@ -21,6 +22,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 use types::error::chain;
+use types::fleet::ExitCause;
 use types::intent::{Launch, Supervision};
 use types::{Condition, Engine};
 
@@ -81,11 +83,14 @@ impl Kind for StockEngine {
         let devices = member.as_ref().map(|member| member.devices.clone()).unwrap_or_default();
         let program = member.as_ref().and_then(|member| member.program.clone());
         let (entry, ip) = (program.unwrap_or_else(|| launch.engine.to_string()), config.engines_first.ip());
+        let start = |command: &[String]| {
+            let own = OwnVariables::new(command, launch, &config.data)?;
+            server.adapters.set_engine(launch.engine, own.adapter_key.clone());
+            process::start(processes, &server.name, command, (launch, &own), devices, ip, &self.log())
+        };
         let started = match config.commands.get(&entry) {
-            Some(command) => {
-                process::start(processes, &server.name, command, launch, devices, ip, &self.log())
-                    .map_err(|error| format!("its agent cannot run `{}`: {error}", command.join(" ")))
-            }
+            Some(command) => start(command)
+                .map_err(|error| format!("its agent cannot run `{}`: {error}", command.join(" "))),
             None => Err(format!("`commands` in its agent's configuration has no entry for {entry}")),
         };
         let process = started.inspect_err(|reason| server.set(Condition::Stopped, reason))?;
@@ -156,7 +161,13 @@ impl Kind for StockEngine {
             Change::Killed(reason) => self.stopped(&self.describe(reason)),
             Change::Exited { status, has_crashed } => {
                 if matches!(self.server.state().condition, Condition::Serving | Condition::Draining) {
-                    self.host.node.servers.exits.add(&self.server, has_crashed.then_some(status));
+                    let log = || process::last_words(&self.log(), &self.server.name);
+                    let cause = if has_crashed {
+                        exits::cause(self.launch.engine, status, log)
+                    } else {
+                        ExitCause::Killed
+                    };
+                    self.host.node.servers.exits.add(&self.server, cause);
                 }
                 if has_crashed {
                     self.stopped(&format!("exited with {status}"));

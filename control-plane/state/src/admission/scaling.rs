@@ -2,6 +2,7 @@
 
 use super::After;
 use crate::check::{Faults, hosted};
+use types::engine::demands::Flags;
 use types::intent::scaler::{Aws, Azure, Gcp, Kubernetes, Webhook};
 use types::intent::{
     Deployment, EngineKind, Needs, Placement, Prefill, Reason, ReplicaSpec, Scaler, Scaling,
@@ -23,6 +24,7 @@ pub(super) fn check(faults: &mut Faults, subject: &str, deployment: &Deployment,
         version.is_some_and(|it| it.engine.is_some() && (it.origin.is_some() || !it.source.is_empty()));
     let mut check = Check { faults, subject, deployment, has_files };
     check.engine();
+    check.demands(after.deployment_before(&deployment.model));
     check.needs(&deployment.needs);
     deployment.prefill.iter().for_each(|prefill| check.prefill(prefill));
     let Some(scaling) = &deployment.scaling else { return check.without_scaling() };
@@ -78,6 +80,15 @@ impl Check<'_> {
         );
         let picks_gpus = engine.env.contains_key("CUDA_VISIBLE_DEVICES");
         self.reject(picks_gpus, "engine.env", "must not have CUDA_VISIBLE_DEVICES; set `needs.gpus`");
+    }
+
+    /// Arguments that stay are not judged, since an agent's `commands` may complete them. Nor are those of a named release.
+    fn demands(&mut self, before: Option<&Deployment>) {
+        let engine = &self.deployment.engine;
+        let fault = |it: &Deployment| it.engine.kind.stock()?.demands().fault_in(Flags(&it.engine.args));
+        if let Some(text) = fault(self.deployment) {
+            self.reject(engine.release.is_none() && before.and_then(fault).is_none(), "engine.args", &text);
+        }
     }
 
     fn prefill(&mut self, prefill: &Prefill) {

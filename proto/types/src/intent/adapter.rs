@@ -1,8 +1,9 @@
 //! A LoRA adapter of one tenant, which the replicas of its base model load on demand.
 
-use super::deployment::{Deployment, EngineKind, EngineSettings};
+use super::deployment::{Deployment, EngineSettings};
 use super::scaler::Scaler;
 use super::version::{ModelFile, Version, digest};
+use crate::engine::demands::{Flags, Unfit};
 use crate::{ModelName, ModelVersion, TenantName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -18,17 +19,6 @@ pub struct Adapter {
     pub tenant: TenantName,
     /// The highest rank in its `adapter_config.json`.
     pub rank: u32,
-}
-
-/// Why a deployment cannot serve an adapter.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Unfit {
-    #[error("does not run vLLM or SGLang under region agents")]
-    Engine,
-    #[error("runs without --enable-lora")]
-    Disabled,
-    #[error("allows ranks up to {most}, and the adapter has {rank}; raise --max-lora-rank")]
-    Rank { rank: u32, most: u32 },
 }
 
 impl Adapter {
@@ -50,33 +40,17 @@ impl Adapter {
     pub fn fits(&self, deployment: &Deployment) -> Result<(), Unfit> {
         let Deployment { engine, placements, .. } = deployment;
         let has_agents = placements.iter().all(|it| it.scaler.as_ref().is_none_or(Scaler::has_instances));
-        if !has_agents || !matches!(engine.kind, EngineKind::Vllm | EngineKind::Sglang) {
-            return Err(Unfit::Engine);
-        }
-        if !Self::are_enabled(&engine.args) {
-            return Err(Unfit::Disabled);
-        }
-        let most = engine.number(&["--max-lora-rank", "--max_lora_rank"]).unwrap_or(RANK_DEFAULT);
-        if self.rank > most { Err(Unfit::Rank { rank: self.rank, most }) } else { Ok(()) }
-    }
-
-    pub fn are_enabled(args: &[String]) -> bool {
-        args.iter().any(|arg| ["--enable-lora", "--enable_lora"].contains(&arg.as_str()))
+        let (Some(stock), true) = (engine.kind.stock(), has_agents) else { return Err(Unfit::Engine) };
+        let flags = Flags(&engine.args);
+        stock.demands().adapters_with(flags)?.check_rank(flags, self.rank)
     }
 }
 
 impl EngineSettings {
     /// How many adapters a replica keeps in its memory.
     pub fn adapters_max(&self) -> u32 {
-        let (in_memory, in_batch, default) = match self.kind {
-            EngineKind::Sglang => (["--max-loaded-loras"; 2], ["--max-loras-per-batch"; 2], 8),
-            _ => (["--max-cpu-loras", "--max_cpu_loras"], ["--max-loras", "--max_loras"], 1),
-        };
-        self.number(&in_memory).or(self.number(&in_batch)).unwrap_or(default)
-    }
-
-    fn number(&self, flags: &[&str]) -> Option<u32> {
-        self.flag(flags)?.parse().ok()
+        let demands = self.kind.stock().and_then(|engine| engine.demands().adapters.as_ref());
+        demands.map_or(1, |it| it.most_loaded(Flags(&self.args)))
     }
 }
 
@@ -91,6 +65,3 @@ impl Deployment {
         if digests.is_empty() { named.map(str::to_owned).collect() } else { digests }
     }
 }
-
-/// This is vLLM's default. SGLang needs the flag.
-const RANK_DEFAULT: u32 = 16;

@@ -246,10 +246,7 @@ impl EngineSettings {
 
     /// The flags by which a stock engine is told what to call its model. Agents add the first, unless one is there.
     pub fn name_flags(&self) -> &'static [&'static str] {
-        match self.kind {
-            EngineKind::LlamaCpp => &["--alias", "-a"],
-            _ => &["--served-model-name", "--served_model_name"],
-        }
+        self.kind.stock().map_or(&[], |engine| engine.demands().name_flags)
     }
 
     /// The weights of a stock engine, if its arguments name them.
