@@ -85,6 +85,9 @@ class Settings:
     hands_over: object = None
     # `work`, `fail` or `hang`.
     adapter_loads: str = "work"
+    # Prompts of more tokens get 500.
+    fails_over: int | None = None
+    fails_transfers: bool = False
 
 
 def decode(ids: list[int]) -> str:
@@ -347,6 +350,8 @@ class Imitation:
         self.received += tokens
         self.queued, self.running = self.queued + 1, self.running - 1
         try:
+            if self.settings.fails_transfers:
+                raise ConnectionResetError
             (reader, writer), body = await asyncio.open_connection(host, port), json.dumps({"id": number}).encode()
             with contextlib.closing(writer):
                 writer.write(b"POST /kv HTTP/1.0\r\ncontent-length: %d\r\n\r\n%s" % (len(body), body))
@@ -389,6 +394,8 @@ class Imitation:
             self.crash()
         if isinstance(prompt, str):
             prompt = list(f"{zlib.crc32(prompt.encode()):08x}".rjust(0 if settings.prefill is None else len(prompt) // 4).encode())
+        if settings.fails_over and len(prompt) > settings.fails_over:
+            return 500, "Internal server error"
         if request.get("min_tokens", 0) > request.get("max_tokens", CONTEXT):
             return 400, "min_tokens must be less than or equal to max_tokens"
         request = request | {"adapter": (self.adapters or {}).get(self.adapter_name(request), 0)}
@@ -478,10 +485,11 @@ async def main() -> None:
     parser, imitation = argparse.ArgumentParser(), Imitation()
     is_sglang = sys.argv[1:3] == ["-m", "sglang.launch_server"]
     if is_sglang:
-        for name in "-m", "--admin-api-key", "--max-device-loras", "--max-host-loras", "--lora-backend":
+        for name in "-m", "--admin-api-key", "--max-device-loras", "--max-host-loras", "--lora-backend", "--disaggregation-mode":
             parser.add_argument(name)
         parser.add_argument("--model-path", default=Settings.root)
         parser.add_argument("--lora-target-modules", nargs="+")
+        parser.add_argument("--disaggregation-bootstrap-port", type=int)
         parser.add_argument("--enable-metrics", action="store_true")
     else:
         parser.add_argument("command", choices=["serve"])
@@ -501,7 +509,7 @@ async def main() -> None:
         parser.add_argument(name, type=int, default=default)
     options = parser.parse_args()
     if is_sglang:
-        options.settings = {"owned_by": "sglang", "root": options.model_path} | options.settings
+        options.settings = {"owned_by": "sglang", "root": options.model_path, "mode": options.disaggregation_mode} | options.settings
         imitation.admin_key = options.admin_api_key or os.environ.get("SGLANG_ADMIN_API_KEY")
     imitation.settings = Settings(**{"name": options.served_model_name or "m", "transfers": bool(options.kv_transfer_config)} | options.settings)
     imitation.host, imitation.port, imitation.adapters = options.host, options.port, {} if options.enable_lora else None
@@ -512,6 +520,8 @@ async def main() -> None:
         await asyncio.Event().wait()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, imitation.stopping.set)
     server = await asyncio.start_server(imitation.serve, options.host, options.port, backlog=1024)
+    if is_sglang and options.disaggregation_bootstrap_port:
+        _bootstrap = await asyncio.start_server(imitation.serve, options.host, options.disaggregation_bootstrap_port)
     await imitation.stopping.wait()
     await asyncio.sleep(0.3)
     while imitation.is_sglang and imitation.running + imitation.queued:

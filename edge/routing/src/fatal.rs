@@ -1,5 +1,8 @@
 //! Stops a request that crashes engines, for example by running them out of memory. Retries would take it to all.
 
+pub mod adapters;
+
+use adapters::AdapterCrashes;
 use std::collections::VecDeque;
 use std::time::Duration;
 use types::Monotonic;
@@ -16,7 +19,10 @@ pub fn is_fatal(was_bystander: impl Iterator<Item = bool>) -> bool {
 /// The crashes that requests have lately caused, by a hash of each request and its tenant, so that repeats do not start
 /// from nothing.
 #[derive(Debug, Default)]
-pub struct Quarantine(VecDeque<(u64, usize, Monotonic)>);
+pub struct Quarantine {
+    requests: VecDeque<(u64, usize, Monotonic)>,
+    pub adapters: AdapterCrashes,
+}
 
 impl Quarantine {
     pub const TIME: Duration = Duration::from_secs(300);
@@ -32,21 +38,23 @@ impl Quarantine {
     }
 
     pub fn is_empty(&mut self, now: Monotonic) -> bool {
-        while self.0.pop_front_if(|(.., since)| now.since(*since) >= Self::TIME).is_some() {}
-        self.0.is_empty()
+        while self.requests.pop_front_if(|(.., since)| now.since(*since) >= Self::TIME).is_some() {}
+        self.requests.is_empty()
     }
 
     pub fn crashes(&self, request: u64, now: Monotonic) -> usize {
-        let own =
-            self.0.iter().filter(|(known, _, since)| *known == request && now.since(*since) < Self::TIME);
+        let own = self
+            .requests
+            .iter()
+            .filter(|(known, _, since)| *known == request && now.since(*since) < Self::TIME);
         own.map(|(_, crashes, _)| crashes).sum()
     }
 
     fn add(&mut self, request: u64, crashes: usize, now: Monotonic) {
-        if self.0.len() == REQUESTS_MAX {
-            self.0.pop_front();
+        if self.requests.len() == REQUESTS_MAX {
+            self.requests.pop_front();
         }
-        self.0.push_back((request, crashes, now));
+        self.requests.push_back((request, crashes, now));
     }
 }
 

@@ -74,6 +74,7 @@ pub mod waiting;
 pub mod wake;
 mod width;
 mod window;
+pub mod workload;
 
 pub use batch::{BatchId, Yields};
 pub use breaker::{Breaker, Outcome};

@@ -10,7 +10,8 @@ use crate::base::network::upstream::key_of;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use routing::{NodeHealth, RoutingTable};
+use routing::workload::Workload;
+use routing::{Node, NodeHealth, RoutingTable};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
@@ -18,10 +19,12 @@ use std::time::{Duration, Instant};
 use stock::dialect::{Lesson, Lessons, Pinned};
 use stock::transfers::Transfers;
 use stock::{Gauges, Listing, SelfTest};
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use types::briefing::Reading;
-use types::intent::{Adapter, NodeKind, OpenAiServer};
-use types::{Condition, Engine, ModelName, ModelVersion, Monotonic, NodeKey, ServerKey, ServerStatus};
+use types::intent::{Adapter, NodeKind, OpenAiServer, Prefill};
+use types::{
+    BaseUrl, Condition, Engine, ModelName, ModelVersion, Monotonic, NodeKey, ServerKey, ServerStatus,
+};
 
 #[derive(Default)]
 pub(crate) struct Servers {
@@ -39,6 +42,8 @@ pub(crate) struct Server {
     pausing: AtomicU32,
     /// Failed requests wait here for their probes, so that many do not cause many.
     pub(crate) probe_turn: Semaphore,
+    /// Tells that requests wait for its first test.
+    pub(crate) test_wanted: Notify,
     facts: Mutex<Facts>,
 }
 
@@ -61,6 +66,10 @@ pub(crate) struct Facts {
     pub(crate) listing_number: Option<u64>,
     /// `None` until the server was asked.
     pub(crate) is_ollama: Option<bool>,
+    /// Where its weights are from, if its list of models does not say.
+    pub(crate) source: Option<String>,
+    /// What it has completed for clients.
+    pub(crate) workload: Workload,
     /// What the last readable metrics said.
     pub(crate) takes_adapters: Option<bool>,
     pub(crate) transfers: Transfers,
@@ -131,6 +140,17 @@ impl Servers {
         self.by_key.load().values().filter(|server| serves(&server.config)).nth(1).is_some()
     }
 
+    /// What the replicas that this one is to replace have completed.
+    pub(crate) fn inherited_workload(&self, table: &RoutingTable, key: &NodeKey) -> Workload {
+        let all = self.by_key.load();
+        let mut workload = Workload::default();
+        for server in table.predecessors.get(key).into_iter().flatten().filter_map(|key| all.get(key)) {
+            workload.add(&server.facts().workload);
+            workload.needs_transfer |= server.is_dependent();
+        }
+        workload
+    }
+
     /// How many other servers could continue a stream of this one exactly.
     pub(crate) fn count_alike(&self, key: &NodeKey, model: &ModelName) -> usize {
         let weights = |server: &Arc<Server>| {
@@ -157,6 +177,7 @@ impl Servers {
                 uses: AtomicU8::new(0),
                 pausing: AtomicU32::new(0),
                 probe_turn: Semaphore::new(1),
+                test_wanted: Notify::new(),
                 facts: Mutex::default(),
             })
         }))
@@ -195,7 +216,15 @@ impl Server {
         self.config.role.is_some() && self.run().is_some_and(|run| run.listing.engine == Some(Engine::Sglang))
     }
 
-    /// A request of the edge's own for such a server.
+    /// The fields by which a decode server meets this prefill server for one request.
+    pub(crate) fn new_room(&self, node: &Node) -> String {
+        let host = node.via.as_ref().map(|via| via.private_ip.to_string());
+        let host = host.as_deref().or(self.config.base_url().map(BaseUrl::host)).unwrap_or_default();
+        let port = self.config.bootstrap_port.unwrap_or(Prefill::BOOTSTRAP_PORT);
+        stock::prefill::room(host, port, fastrand::u64(..))
+    }
+
+    /// A request of the edge's own for a server that depends on another.
     pub(crate) fn without_partner(body: &[u8]) -> Bytes {
         let no_room = stock::prefill::no_room(fastrand::u64(..));
         stock::prefill::with_fields(&Bytes::copy_from_slice(body), &no_room).concat().into()

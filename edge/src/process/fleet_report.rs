@@ -105,6 +105,7 @@ fn remembered(health: &Health, table: &RoutingTable, now: Monotonic) -> Vec<(Ser
                     problem,
                     verdict,
                     is_remembered,
+                    is_on_probation: false,
                 };
                 kinds.push((view, Vec::new()));
             }
@@ -120,6 +121,11 @@ fn view(
     server: Option<&Arc<Server>>,
 ) -> Option<ServerView> {
     let queued = server.and_then(|server| server.facts().gauges.waiting);
+    // An edge that does not reach its agent must not hold it back.
+    let is_cut_off = server.is_some_and(|it| {
+        it.facts().probe_fault.as_ref().is_some_and(|it| it.condition == Condition::AgentDown)
+    });
+    let has_workload = !is_cut_off && !edge.servers.inherited_workload(table, key).is_empty();
     let (health, now) = (edge.health(), edge.clock.now());
     let node = health.node(key)?;
     let is_serving = node.serves_any(now) || node.is_vouched_for();
@@ -137,6 +143,7 @@ fn view(
         queued,
         verdict,
         is_remembered: node.is_vouched_for(),
+        is_on_probation: has_workload && !node.proof.has_worked() && !node.is_vouched_for(),
     })
 }
 

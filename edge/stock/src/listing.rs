@@ -63,6 +63,20 @@ impl Listing {
         Some(listing)
     }
 
+    /// The source of the weights in one of the engine's `weights_paths`.
+    pub fn source_in(page: &[u8]) -> Option<String> {
+        let source: String = serde_json::from_slice::<Object<'_>>(page).ok()?.get("model_path")?;
+        Some(source.trim_end_matches('/').to_owned())
+    }
+
+    /// Adds that source. SGLang's list has only the served name, which servers with other weights may share.
+    pub fn add_source(&mut self, source: &str) {
+        let hash = u64::from_le_bytes(
+            *blake3::hash(source.as_bytes()).as_bytes().first_chunk().expect("a hash has 32 bytes"),
+        );
+        self.models.iter_mut().for_each(|model| model.weights ^= hash);
+    }
+
     /// Whether the server could be Ollama, although its list does not show that.
     pub fn may_be_ollama(&self) -> bool {
         self.engine.is_none() && !self.is_ollama && !self.models.is_empty()
@@ -139,7 +153,7 @@ fn model_of(entry: &Object<'_>, engine: Option<Engine>) -> Option<ListedModel> {
     let facts = match &status {
         // A router gives sizes only while a model is loaded.
         Some(status) => json!([id, status.argument("--model"), status.argument("--hf-repo")]),
-        // vLLM and SGLang name the source of the weights. llama.cpp names the model after its file, and gives its sizes.
+        // vLLM names the source of the weights. llama.cpp names the model after its file, and gives its sizes.
         None => {
             let source = entry.get("root").unwrap_or_else(|| id.clone());
             json!([entry.json("owned_by"), source, meta["n_params"], meta["n_vocab"], meta["size"]])

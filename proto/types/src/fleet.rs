@@ -286,6 +286,9 @@ pub struct ServerView {
     /// The edge does not watch it now, and found it well at its last visit.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_remembered: bool,
+    /// It has yet to do what its predecessors have done for the clients of this edge, whatever others find.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_on_probation: bool,
 }
 
 /// What the requests of one edge have shown about a server. Where edges differ, the greatest counts.

@@ -58,6 +58,8 @@ struct EdgeViews<'a> {
     queued: u32,
     problem: Option<&'a str>,
     verdict: Option<Verdict>,
+    /// Some edge has it on probation. Only such edges have a say in its verdict.
+    is_on_probation: bool,
 }
 
 /// The agents that report, but respond to no edge that watches them.
@@ -117,11 +119,11 @@ impl<'a> Reports<'a> {
             all.gets_requests |= !view.is_drained;
             all.in_flight = all.in_flight.saturating_add(view.in_flight).min(REQUESTS_MAX);
             all.problem = all.problem.or(view.problem.as_deref());
-            all.verdict = all.verdict.max(view.verdict.min(Some(if is_edge_wrong {
-                Verdict::Denied
-            } else {
-                Verdict::Serving
-            })));
+            let verdict =
+                view.verdict.min(Some(if is_edge_wrong { Verdict::Denied } else { Verdict::Serving }));
+            let is_on_probation = view.is_on_probation && verdict != Some(Verdict::Denied);
+            (all.is_on_probation, all.verdict) =
+                (all.is_on_probation, all.verdict).max((is_on_probation, verdict));
             all.queued = all.queued.max(view.queued.unwrap_or(0));
         }
         let mut per_node: BTreeMap<_, Vec<_>> = BTreeMap::new();

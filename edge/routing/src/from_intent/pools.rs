@@ -30,6 +30,7 @@ pub(super) fn add(
     let mut hosted = Vec::new();
     for pool in pools {
         let replicas = add_replicas(table, pool, &mut hosted);
+        add_predecessors(table, pool);
         let Some(model) = table.scaled.get_mut(&pool.key.model) else {
             // Without its deployment nothing knows of the reservation, so nobody gets it any more.
             for ScaledReplica { name, .. } in replicas.iter().filter(|_| !pool.tenants.is_empty()) {
@@ -119,6 +120,21 @@ fn add_replicas(
     staying
 }
 
+/// Newer settings have a higher id. So a return to those that still run needs no proof.
+fn add_predecessors(table: &mut RoutingTable, pool: &Pool) {
+    for spec in &pool.specs {
+        let older = pool.replicas.iter().filter(|it| it.spec < spec.id && it.state == ReplicaState::Active);
+        let older = Vec::from_iter(older.take(PREDECESSORS_MAX).map(|it| pool.node(&it.name)));
+        if !older.is_empty() {
+            let own = pool.replicas.iter().filter(|it| it.spec == spec.id);
+            table.predecessors.extend(own.map(|it| (pool.node(&it.name), older.clone())));
+        }
+    }
+}
+
 fn unknown_zone() -> ZoneName {
     "unknown".parse().expect("it is a name")
 }
+
+/// Bounds the table, which would grow with the square of a pool.
+const PREDECESSORS_MAX: usize = 32;

@@ -39,13 +39,17 @@ impl Use {
 
     /// The content type and the body.
     pub(crate) fn request(self, model: &str, tokens: u32) -> (&'static str, Vec<u8>) {
+        self.request_for(model, "Hello", tokens)
+    }
+
+    pub(crate) fn request_for(self, model: &str, text: &str, tokens: u32) -> (&'static str, Vec<u8>) {
         let body = match self {
             Self::Chat => {
-                json!({"model": model, "messages": [{"role": "user", "content": "Hello"}], "max_tokens": tokens})
+                json!({"model": model, "messages": [{"role": "user", "content": text}], "max_tokens": tokens})
             }
-            Self::Completions => json!({"model": model, "prompt": "Hello", "max_tokens": tokens}),
-            Self::Embeddings => json!({"model": model, "input": "Hello"}),
-            Self::Rerank => json!({"model": model, "query": "Hello", "documents": ["Hello"]}),
+            Self::Completions => json!({"model": model, "prompt": text, "max_tokens": tokens}),
+            Self::Embeddings => json!({"model": model, "input": text}),
+            Self::Rerank => json!({"model": model, "query": text, "documents": [text]}),
             Self::Transcription => return ("multipart/form-data; boundary=rhumb-test", silence(model)),
         };
         ("application/json", body.to_string().into())

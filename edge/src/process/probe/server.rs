@@ -4,6 +4,7 @@
 
 mod load;
 pub(crate) mod proof;
+mod workload;
 
 use super::{Frames, INTERVAL, MISS_TIMEOUT, RESPONSE_TIMEOUT};
 use crate::Edge;
@@ -42,6 +43,10 @@ impl ServerProbe<'_> {
     /// The same by the word of its agent; `None` if the edge has to ask itself.
     pub(super) fn hearsay(self, hosted: &Hosted) -> Option<Result<Frames, Fault>> {
         let condition = hosted.state.parse().ok()?;
+        // The word may be older than the probe that has found it up. Then it would lose the test that it has passed.
+        if condition != Condition::Serving && self.answering().is_some() {
+            return None;
+        }
         if condition != Condition::Serving {
             return Some(Err(Fault { condition, detail: hosted.detail.clone() }));
         }
@@ -74,7 +79,17 @@ impl ServerProbe<'_> {
         let (status, body) = listed.map_err(|error| self.fault_of(&error))?;
         let pinned = self.server.config.dialect;
         let listing = match status {
-            200..300 => parse::read(&parse::NO_TENANT, &body, move |body| Listing::parse(body, pinned)).await,
+            200..300 => {
+                let mut listing =
+                    parse::read(&parse::NO_TENANT, &body, move |body| Listing::parse(body, pinned)).await;
+                // The version of a replica names its weights, and their path may differ between hosts.
+                if let Some(listing) = &mut listing
+                    && !self.node.is_planned
+                {
+                    self.add_source(listing).await;
+                }
+                listing
+            }
             404 if let Some(url) = self.url_without_v1().await => {
                 return Err(Fault {
                     condition: Condition::WrongUrl,
@@ -94,6 +109,25 @@ impl ServerProbe<'_> {
             }
         };
         Ok(self.server.facts().listed(listing.unwrap_or_else(|| Listing::empty(pinned))))
+    }
+
+    /// Asks for the source of the weights, if the list does not name it. After an error, the last one holds.
+    async fn add_source(self, listing: &mut Listing) {
+        let paths = listing.engine.map_or(&[][..], |engine| engine.demands().weights_paths);
+        if paths.is_empty() {
+            return;
+        }
+        for path in paths {
+            match Box::pin(self.fetch(path, None, RESPONSE_TIMEOUT)).await {
+                Ok((200, page)) => self.server.facts().source = Listing::source_in(&page),
+                Ok((404, _)) => continue,
+                Ok(_) | Err(_) => {}
+            }
+            break;
+        }
+        if let Some(source) = &self.server.facts().source {
+            listing.add_source(source);
+        }
     }
 
     fn fault_of(self, error: &UpstreamError) -> Fault {
@@ -235,6 +269,17 @@ impl ServerProbe<'_> {
     ) -> Result<(u16, Bytes), UpstreamError> {
         let is_half = path.ends_with("/completions") && self.server.is_dependent();
         let body = if is_half { Server::without_partner(&body) } else { body };
+        self.exchange_unchanged(method, path, headers, body, within).await
+    }
+
+    async fn exchange_unchanged(
+        self,
+        method: &'static str,
+        path: &str,
+        headers: &[(&'static str, &str)],
+        body: Bytes,
+        within: Duration,
+    ) -> Result<(u16, Bytes), UpstreamError> {
         let mut response =
             self.edge.upstreams.send(self.node, method, path, headers, &[body], within).await?;
         let (status, body) = (response.status(), response.read_all(PAGE_BYTES_MAX, within).await?);

@@ -5,6 +5,7 @@
 
 use super::Attempts;
 use super::attempt::{Attempt, NodeFailed};
+use super::lease::Lease;
 use super::resume::Resumed;
 use crate::Edge;
 use crate::base::held::Rank;
@@ -94,17 +95,31 @@ impl<'a> Attempts<'a> {
         let _counted = edge.metrics.held_requests.guard();
         let in_lane = self.wait_in_lane(rank, true, tried, purpose, resumed, began.into_std());
         if refused == NoRoute::Full {
-            return timeout_at(until, in_lane).await.unwrap_or(Err(refused.into()));
+            let attempt = timeout_at(until, in_lane).await.unwrap_or(Err(refused.into()))?;
+            let_test_go_first(&attempt.lease).await;
+            return Ok(attempt);
         }
         // If the planner cannot supply a node in the tenant's regions, that is an outage, and worth a retry.
         let refused = if refused == NoRoute::Residency { NoRoute::NotReady } else { refused };
-        tokio::select! {
+        let attempt = tokio::select! {
             biased;
-            chosen = in_lane => chosen,
+            chosen = in_lane => chosen?,
             retry_after = keep_waking(edge, admitted, until) => {
-                Err(retry_after.map_or(refused.into(), |retry_after| Refusal::Starting { retry_after }))
+                return Err(retry_after.map_or(refused.into(), |retry_after| Refusal::Starting { retry_after }));
             }
-        }
+        };
+        let_test_go_first(&attempt.lease).await;
+        Ok(attempt)
+    }
+}
+
+/// The planner adds no replica before this one has passed its test, so that must not queue behind all who have waited.
+async fn let_test_go_first(Lease { edge, node, server, .. }: &Lease<'_>) {
+    let Some(server) = server else { return };
+    let until = Instant::now() + TEST_HEAD_START;
+    while Instant::now() < until && edge.health().node(node).is_some_and(|it| !it.proof.has_worked()) {
+        server.test_wanted.notify_one();
+        sleep(PROOF_READ_EVERY).await;
     }
 }
 
@@ -133,3 +148,6 @@ async fn keep_waking(edge: &Edge, admitted: &Admitted, until: Instant) -> Option
 /// Nodes that requests wait for are probed far more often than that.
 const PROBES_KNOW_IN: Duration = Duration::from_millis(250);
 const ENDS_IN: Duration = Duration::from_secs(2);
+/// Enough for a few requests of one token.
+const TEST_HEAD_START: Duration = Duration::from_millis(500);
+const PROOF_READ_EVERY: Duration = Duration::from_millis(10);

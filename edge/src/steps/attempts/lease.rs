@@ -7,7 +7,9 @@ use crate::base::servers::Server;
 use crate::steps::admitted::Admitted;
 use crate::steps::attempts::observed::Observed;
 use crate::steps::losses::{Loss, Sign};
+use openai::Endpoint;
 use rollout::tally::End;
+use routing::workload::Workload;
 use routing::{Choice, InFlight, Node, Outcome, Place, Yields};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -161,6 +163,10 @@ impl<'a> Lease<'a> {
             && !self.admitted.origin.is_edge()
         {
             server.note_use(path);
+            if let Some(adapter) = &self.admitted.adapter {
+                server.facts().workload.note_adapter(adapter);
+                self.edge.quarantine.lock().adapters.note_served(adapter.version);
+            }
         }
     }
 
@@ -168,6 +174,15 @@ impl<'a> Lease<'a> {
     pub(crate) fn counted(&mut self, prompt_tokens: u64, cached_tokens: u64) {
         if let Some(held) = self.held.as_mut().filter(|_| !self.is_paired) {
             held.counted(prompt_tokens, cached_tokens);
+            // The count of several prompts is their sum.
+            let is_one_prompt = self.admitted.endpoint == Endpoint::Chat && self.admitted.choices <= 1;
+            if let Some(server) = &self.server
+                && self.entry.is_planned
+                && is_one_prompt
+                && prompt_tokens >= Workload::PROMPT_TOKENS_MIN
+            {
+                server.facts().workload.note_prompt(prompt_tokens);
+            }
         }
     }
 

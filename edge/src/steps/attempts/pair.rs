@@ -21,8 +21,7 @@ use std::time::{Duration, Instant};
 use stock::Call;
 use stock::prefill::{self, Handover};
 use types::error::chain;
-use types::intent::Prefill;
-use types::{BaseUrl, Engine, ModelVersion, NodeKey};
+use types::{Engine, ModelVersion, NodeKey};
 
 /// The prefill server of a question.
 pub(crate) struct Pair<'a> {
@@ -124,11 +123,8 @@ impl<'a> Pair<'a> {
         call: Call,
         body: Bytes,
     ) -> Result<Asked, Unanswered> {
-        let (config, path) = (&self.server.config, call.endpoint.path());
-        let host = self.node.via.as_ref().map(|via| via.private_ip.to_string());
-        let host = host.as_deref().or(config.base_url().map(BaseUrl::host)).unwrap_or_default();
-        let room =
-            prefill::room(host, config.bootstrap_port.unwrap_or(Prefill::BOOTSTRAP_PORT), fastrand::u64(..));
+        let path = call.endpoint.path();
+        let room = self.server.new_room(&self.node);
         let (model, decode) =
             (self.server.request_name(question.model, self.adapter), prefill::with_fields(&body, &room));
         let request =

@@ -331,6 +331,7 @@ impl Edge {
                 in_flight: node.in_flight,
                 queued: None,
                 is_remembered: false,
+                is_on_probation: false,
                 problem: None,
                 verdict: Some(if is_serving { node.proof.verdict(now) } else { Verdict::Unproven }),
             }

@@ -206,6 +206,7 @@ impl Traffic {
             problem: None,
             verdict: None,
             is_remembered: false,
+            is_on_probation: false,
             hangs: false,
             in_flight: self.in_flight(region, &server.key),
             queued: Some(self.load(&server.key).queued),

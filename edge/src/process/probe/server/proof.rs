@@ -4,13 +4,14 @@
 use super::{INTERVAL, ServerProbe, TEST_MAX};
 use crate::base::network::upstream::UpstreamError;
 use crate::base::servers::{Rejections, Run, Use};
+use bytes::Bytes;
 use futures_util::future::OptionFuture;
 use openai::reply::{Cause, ServerError};
 use routing::Test;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use types::ModelName;
 
 /// The result of one request.
@@ -51,7 +52,7 @@ impl ServerProbe<'_> {
                 server.facts().failed_test = detail;
                 edge.health().tested(key, test, edge.clock.now());
             }
-            sleep(INTERVAL).await;
+            let _ = timeout(INTERVAL, server.test_wanted.notified()).await;
         }
     }
 
@@ -156,6 +157,14 @@ impl ServerProbe<'_> {
             let (test, why) = match self.try_request(tried.path(), content_type, request).await {
                 Reply::Completed => {
                     self.deployed_model().into_iter().for_each(|model| uses.note_passed_test(model, *tried));
+                    let generates = matches!(tried, Use::Chat | Use::Completions);
+                    if is_planned
+                        && generates
+                        && result.0 != Test::Passed
+                        && let Err(not_passed) = Box::pin(self.try_workload(model, *tried, has_worked)).await
+                    {
+                        return not_passed;
+                    }
                     result = (Test::Passed, None);
                     if used.is_empty() { break } else { continue }
                 }
@@ -179,7 +188,11 @@ impl ServerProbe<'_> {
 
     pub(crate) async fn try_request(self, path: &str, content_type: &str, request: Vec<u8>) -> Reply {
         let headers = [("content-type", content_type)];
-        let (status, mut body) = match self.exchange("POST", path, &headers, request.into(), TEST_MAX).await {
+        self.reply(path, self.exchange("POST", path, &headers, request.into(), TEST_MAX).await)
+    }
+
+    pub(super) fn reply(self, path: &str, exchanged: Result<(u16, Bytes), UpstreamError>) -> Reply {
+        let (status, mut body) = match exchanged {
             Ok((200, body)) if is_result(&body) || is_file(path, &body) => return Reply::Completed,
             Ok((200, _)) => {
                 return Reply::Failed(

@@ -1,0 +1,58 @@
+//! What a replica has done for clients, beyond what a greeting tests. Its successor must do the same before it goes.
+//!
+//! It has only what was completed, and no text. So no tenant can set a test that a sound replica fails.
+
+use crate::Adapter;
+use std::sync::Arc;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Workload {
+    /// The tokens of the longest prompt, by the server's own count.
+    prompt_tokens: u64,
+    /// The latest adapter of each of a few tenants, the newest last.
+    adapters: Vec<Arc<Adapter>>,
+    /// It serves nothing unless a KV cache moves between its two roles.
+    pub needs_transfer: bool,
+}
+
+impl Workload {
+    /// A shorter prompt tests no more than a greeting.
+    pub const PROMPT_TOKENS_MIN: u64 = 128;
+
+    pub fn note_prompt(&mut self, tokens: u64) {
+        self.prompt_tokens = self.prompt_tokens.max(tokens);
+    }
+
+    pub fn note_adapter(&mut self, adapter: &Arc<Adapter>) {
+        self.adapters.retain(|known| known.tenant != adapter.tenant);
+        if self.adapters.len() == ADAPTERS_MAX {
+            self.adapters.remove(0);
+        }
+        self.adapters.push(adapter.clone());
+    }
+
+    pub fn add(&mut self, Self { prompt_tokens, adapters, needs_transfer }: &Self) {
+        self.note_prompt(*prompt_tokens);
+        adapters.iter().for_each(|adapter| self.note_adapter(adapter));
+        self.needs_transfer |= needs_transfer;
+    }
+
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    pub fn adapters(&self) -> &[Arc<Adapter>] {
+        &self.adapters
+    }
+
+    /// A text somewhat shorter than the longest prompt. Its word is one token in all usual vocabularies.
+    pub fn long_prompt(&self) -> Option<String> {
+        let words = (self.prompt_tokens * 3 / 4).min(WORDS_MAX);
+        (words > 0).then(|| " the".repeat(words as usize))
+    }
+}
+
+/// Each has to be fetched and loaded.
+const ADAPTERS_MAX: usize = 3;
+/// Two steps of vLLM, and less than a second on a GPU.
+const WORDS_MAX: u64 = 4096;

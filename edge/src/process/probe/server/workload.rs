@@ -1,0 +1,124 @@
+//! Tests a replica with requests like those of clients: a long prompt, their adapters, and a transfer of the KV cache.
+
+use super::proof::Reply;
+use super::{INTERVAL, ServerProbe, TEST_MAX};
+use crate::base::network::upstream::UpstreamError;
+use crate::base::servers::Use;
+use bytes::Bytes;
+use routing::workload::Workload;
+use routing::{Adapter, Test};
+use stock::hosted::{ENDED_WHILE_LOADING, ENGINE_RESPONDS, LOADS_ADAPTER};
+use stock::prefill::with_fields;
+use tokio::time::{Instant, sleep};
+use types::{ModelName, header};
+
+/// Why a replica has not passed. Without a reason, it is tested again.
+pub(super) type NotPassed = (Test, Option<String>);
+
+impl ServerProbe<'_> {
+    /// A new replica must do what its predecessors have done. One that `has_worked` must still take its own longest prompt.
+    pub(super) async fn try_workload(
+        self,
+        model: &ModelName,
+        used: Use,
+        has_worked: bool,
+    ) -> Result<(), NotPassed> {
+        if has_worked {
+            let own = self.server.facts().workload.clone();
+            return self.try_long_prompt(model, used, &own).await;
+        }
+        let table = self.edge.routing_table.load_full().unwrap_or_default();
+        let workload = self.edge.servers.inherited_workload(&table, self.key);
+        self.try_long_prompt(model, used, &workload).await?;
+        for adapter in workload.adapters().iter().filter(|it| table.adapters.contains_key(&it.name)) {
+            self.try_adapter(model, used, adapter).await?;
+        }
+        if workload.needs_transfer && self.server.is_dependent() {
+            self.try_transfer(model, used).await?;
+        }
+        Ok(())
+    }
+
+    async fn try_long_prompt(
+        self,
+        model: &ModelName,
+        used: Use,
+        workload: &Workload,
+    ) -> Result<(), NotPassed> {
+        let Some(prompt) = workload.long_prompt() else { return Ok(()) };
+        let (content_type, body) = used.request_for(&self.server.request_name(model, None), &prompt, 1);
+        match self.try_request(used.path(), content_type, body).await {
+            // An operator may shorten the context, and a CPU may need minutes.
+            Reply::Rejected(..) | Reply::Unsupported(_) | Reply::Busy => Ok(()),
+            reply => judge(reply, "a prompt as long as those of clients"),
+        }
+    }
+
+    /// Files that cannot be fetched say nothing about the replica, and must not let one tenant hold a change up.
+    async fn try_adapter(self, model: &ModelName, used: Use, adapter: &Adapter) -> Result<(), NotPassed> {
+        let residency = self.edge.tenants.residency(&adapter.tenant);
+        if residency.regions().is_some_and(|allowed| !allowed.contains(&self.key.region)) {
+            return Ok(());
+        }
+        let body = Bytes::from(used.request(&self.server.request_name(model, Some(adapter.version)), 1).1);
+        let headers = [(header::ADAPTER, &*adapter.version.to_string())];
+        let subject = format!("the adapter {}", adapter.name);
+        let given_up = Instant::now() + TEST_MAX;
+        while Instant::now() < given_up {
+            let exchanged = self.exchange("POST", used.path(), &headers, body.clone(), TEST_MAX).await;
+            if let Err(UpstreamError::Unavailable { detail, .. }) = &exchanged {
+                if detail == LOADS_ADAPTER {
+                    sleep(INTERVAL).await;
+                    continue;
+                }
+                if ![ENDED_WHILE_LOADING, ENGINE_RESPONDS].iter().any(|it| detail.contains(it)) {
+                    break;
+                }
+            }
+            return judge(self.reply(used.path(), exchanged), &subject);
+        }
+        Ok(())
+    }
+
+    /// Sends one request to this replica and to one of the other role. It waits until there is one.
+    async fn try_transfer(self, model: &ModelName, used: Use) -> Result<(), NotPassed> {
+        let table = self.edge.routing_table.load_full().unwrap_or_default();
+        let servers = self.edge.servers.all();
+        let own = &self.server.config;
+        let all = servers.iter().filter_map(|(key, server)| {
+            Some(ServerProbe { edge: self.edge, key, node: table.nodes.get(key)?, server })
+        });
+        let partners = all.filter(|it| {
+            let other = &it.server.config;
+            (&other.models, other.version) == (&own.models, own.version)
+                && other.is_prefill() != own.is_prefill()
+                && it.server.is_dependent()
+                && it.answering().is_some()
+                && table.are_neighbours(it.key, self.key)
+                && !table.is_drained(it.key)
+        });
+        // New settings may fit only each other.
+        let partner = partners.max_by_key(|it| (table.predecessors.contains_key(it.key), fastrand::u32(..)));
+        let partner = partner.ok_or((Test::Busy, None))?;
+        let prefill = if own.is_prefill() { self } else { partner };
+        let room = prefill.server.new_room(prefill.node);
+        tokio::try_join!(self.try_half(model, used, &room), partner.try_half(model, used, &room)).map(drop)
+    }
+
+    async fn try_half(self, model: &ModelName, used: Use, room: &str) -> Result<(), NotPassed> {
+        let (_, body) = used.request(&self.server.request_name(model, None), 1);
+        let body = with_fields(&body.into(), room).concat().into();
+        let exchanged = self.exchange_unchanged("POST", used.path(), &[], body, TEST_MAX).await;
+        judge(self.reply(used.path(), exchanged), "a transfer of the KV cache")
+    }
+}
+
+fn judge(reply: Reply, subject: &str) -> Result<(), NotPassed> {
+    let (test, why) = match reply {
+        Reply::Completed => return Ok(()),
+        Reply::Busy => return Err((Test::Busy, None)),
+        Reply::Failed(test, why) => (test, why),
+        Reply::Rejected(why, _) | Reply::Unsupported(why) => (Test::Failed, why),
+    };
+    Err((test, Some(format!("with {subject}, {why}"))))
+}
