@@ -133,9 +133,12 @@ def test_an_adapter_that_cannot_work_is_refused_and_its_base_keeps_its_weights(c
     (marked := save(cluster, "marked") / "adapter_config.json").write_text('{"r": 8}', "utf-8-sig")
     assert "Git LFS" in refusal(cluster, acme, torn.parent) and "byte order mark" in refusal(cluster, acme, marked.parent)
     torn.write_bytes(b"\2\0\0\0\0\0\0\0{ and then it breaks off")
+    assert "cut off" in refusal(cluster, acme, torn.parent)
+    # Only the engine rejects this one.
+    torn.write_bytes(b"\3\0\0\0\0\0\0\0{ }")
     names = [add(cluster, acme, it, "--trust-base", "--in-place", name=it.name)["name"] for it in (torn.parent, foreign, save(cluster, "changed"))]
     (cluster.directory / "adapters/changed/adapter_model.safetensors").write_bytes((foreign / "adapter_model.safetensors").read_bytes())
-    assert [cluster.ask(name, BODY, acme.key).error for name in [names[0], names[2]] * 4] == ["upstream_failed"] * 8
+    assert [cluster.ask(name, BODY, acme.key).error for name in [names[0], names[2]] * 4] == ["adapter_unusable", "upstream_failed"] * 4
     assert (text(cluster, names[1], acme.key), text(cluster, "m", acme.key)) == (expected(foreign), expected())
 
     for args in [str(cluster.directory), *LORA], [str(base)]:

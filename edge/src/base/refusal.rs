@@ -121,6 +121,12 @@ pub(crate) enum Refusal {
         Quarantine::TIME.as_secs() / 60
     )]
     CrashesEngines,
+    #[error(
+        "engines cannot load this adapter: its weights are invalid or do not fit its base model; your operator can see why"
+    )]
+    UnusableAdapter,
+    #[error("this adapter is suspended: {0}")]
+    SuspendedAdapter(routing::fatal::adapters::Suspension),
     #[error("a guard has blocked this request, {0}")]
     Blocked(Box<Block>),
     #[error("a guard must check this text, and has given no verdict; try again")]
@@ -225,6 +231,7 @@ impl Refusal {
             Self::Starting { .. } => (503, SERVER, code::MODEL_STARTING),
             Self::AttemptsFailed { .. } => (503, SERVER, code::UPSTREAM_FAILED),
             Self::CrashesEngines => (400, REQUEST, code::REQUEST_CRASHES_ENGINES),
+            Self::UnusableAdapter | Self::SuspendedAdapter(_) => (400, REQUEST, code::ADAPTER_UNUSABLE),
             Self::Blocked(_) => (400, REQUEST, code::CONTENT_POLICY_VIOLATION),
             Self::GuardUnavailable => (503, SERVER, code::GUARD_UNAVAILABLE),
             Self::FilesNotAllowed | Self::NoStore => (403, REQUEST, code::FILES_NOT_ALLOWED),
@@ -258,7 +265,9 @@ impl Refusal {
             Self::NoRoute(_) => Cause::NoCapacity,
             Self::Starting { .. } => Cause::ModelStarting,
             Self::AttemptsFailed { .. } => Cause::UpstreamFailed,
-            Self::CrashesEngines => Cause::RejectedByServer,
+            Self::CrashesEngines | Self::UnusableAdapter | Self::SuspendedAdapter(_) => {
+                Cause::RejectedByServer
+            }
             Self::Blocked(_) => Cause::Blocked,
             Self::GuardUnavailable => Cause::GuardUnavailable,
             Self::StoreUnavailable(_) => Cause::StoreUnavailable,

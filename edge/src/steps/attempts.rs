@@ -216,11 +216,22 @@ impl<'a> Attempts<'a> {
     /// What the client gets after the last attempt.
     async fn give_up(&mut self, stop: Stop) -> Stop {
         self.admitted.is_at_engine.store(false, Relaxed);
-        if matches!(stop, Stop::Refused(Refusal::CrashesEngines)) || self.check_crashes().await.is_err() {
-            self.decision.add(Event::Refused { why: "the request crashes engines".to_owned() });
-            return Refusal::CrashesEngines.into();
+        let crashes = match &stop {
+            Stop::Refused(fatal @ (Refusal::CrashesEngines | Refusal::SuspendedAdapter(_))) => {
+                Err(fatal.clone())
+            }
+            _ => self.check_crashes().await,
+        };
+        if let Err(fatal) = crashes {
+            let why = if fatal == Refusal::CrashesEngines {
+                "the request crashes engines".to_owned()
+            } else {
+                fatal.to_string()
+            };
+            self.decision.add(Event::Refused { why });
+            return fatal.into();
         }
-        if self.last.as_ref().is_some_and(|last| last.is_rejected)
+        if self.last.as_ref().is_some_and(|last| last.is_rejected || last.is_about_adapter())
             && !matches!(stop, Stop::Refused(Refusal::Starting { .. }))
         {
             self.admitted.counted.iter().for_each(Counted::invalid);
@@ -315,6 +326,8 @@ impl<'a> Attempts<'a> {
             } else {
                 Refusal::NotServed { path: self.path, model }
             }
+        } else if all(&[Rejection::Adapter]) {
+            Refusal::UnusableAdapter
         } else if all(&[Rejection::RateLimit]) {
             Refusal::ServersLimited {
                 retry_after: self.rejected.iter().filter_map(|one| one.retry_after).min(),

@@ -23,10 +23,17 @@ impl Stop {
 
     /// Whether engines have rejected the request, so that more of them would not have helped.
     pub(crate) fn is_engines_error(&self) -> bool {
-        use Refusal::{CrashesEngines, NotServed, UnknownModel};
+        use Refusal::{CrashesEngines, NotServed, SuspendedAdapter, UnknownModel, UnusableAdapter};
         matches!(
             self,
-            Self::Engine { .. } | Self::Refused(CrashesEngines | NotServed { .. } | UnknownModel { .. })
+            Self::Engine { .. }
+                | Self::Refused(
+                    CrashesEngines
+                        | UnusableAdapter
+                        | SuspendedAdapter(_)
+                        | NotServed { .. }
+                        | UnknownModel { .. }
+                )
         )
     }
 }

@@ -139,6 +139,8 @@ pub(crate) enum Rejection {
     Unsupported,
     /// The key or the account of this edge, which is none of the client's business.
     Account,
+    /// It has read the files of the adapter, and cannot use them.
+    Adapter,
 }
 
 /// Why an attempt ended without a response.
@@ -531,7 +533,9 @@ impl NodeFailed {
     /// What it shows about the version. A short timeout counts by the time that it took.
     fn end(&self) -> Option<End> {
         match self.rejection {
-            Some(Rejection::NoPath | Rejection::NoModel | Rejection::Unsupported) => Some(End::Rejected),
+            Some(Rejection::NoPath | Rejection::NoModel | Rejection::Unsupported | Rejection::Adapter) => {
+                Some(End::Rejected)
+            }
             _ if self.is_spill_over() => Some(End::NoRoom).filter(|_| !self.is_late),
             _ => Some(if self.is_reported { End::Failed } else { End::Lost }),
         }

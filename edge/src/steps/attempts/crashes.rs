@@ -10,8 +10,10 @@ use crate::base::refusal::Refusal;
 use crate::process::probe::server::ServerProbe;
 use crate::steps::losses::{Crash, Loss, Sign};
 use futures_util::future::join_all;
+use routing::Adapter;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
+use telemetry::dependency::{Service, Tries};
 use tokio::time::{sleep, timeout_at};
 use types::fleet::ExitCause;
 
@@ -19,6 +21,9 @@ impl Attempts<'_> {
     /// Rejects a request that has crashed engines, now or in the last minutes.
     pub(super) async fn check_crashes(&self) -> Result<(), Refusal> {
         let (edge, now) = (self.edge, self.edge.clock.now());
+        if let Some(adapter) = &self.admitted.adapter {
+            Box::pin(self.check_adapter(adapter)).await?;
+        }
         let losses = &self.admitted.losses;
         let line = self.admitted.origin.line().filter(|line| line.draft.is_none());
         let of_line = line.map_or(0, |line| line.earlier_crashes);
@@ -40,6 +45,36 @@ impl Attempts<'_> {
         // Boxed, because the future is large and rarely needed.
         let is_fatal = losses.may_be_fatal() && Box::pin(self.has_crashed_engines()).await;
         if is_fatal { Err(Refusal::CrashesEngines) } else { Ok(()) }
+    }
+
+    /// Counts the crashes of this request against its adapter, and rejects it if that is suspended.
+    async fn check_adapter(&self, adapter: &Adapter) -> Result<(), Refusal> {
+        let Self { edge, admitted, .. } = self;
+        // A stream that has begun shows that its adapter works, and its resume must not wait.
+        if admitted.losses.all().iter().any(|loss| loss.had_begun) {
+            return Ok(());
+        }
+        self.confirm_losses().await;
+        let mut quarantine = edge.quarantine.lock();
+        for loss in admitted.losses.all().iter() {
+            if let Some(crash) = loss.crash {
+                quarantine.adapters.note_crash(adapter, &loss.key, crash.was_last, edge.clock.at(loss.at));
+            }
+        }
+        let Some(suspension) = quarantine.adapters.suspension(adapter, edge.clock.now()) else {
+            return Ok(());
+        };
+        drop(quarantine);
+        let refusal = Refusal::SuspendedAdapter(suspension);
+        let tenant = std::slice::from_ref(&admitted.tenant);
+        edge.telemetry.lock().dependencies.add(
+            Service::AdapterLoads,
+            adapter.name.as_str(),
+            Tries::BAD,
+            tenant,
+            &refusal.to_string(),
+        );
+        Err(refusal)
     }
 
     /// Remembers a single crash of a request that fails, since its client will send it again. Of identical ones that

@@ -28,6 +28,8 @@ pub const CONTEXT_LENGTH_EXCEEDED: &str = "context_length_exceeded";
 pub const REJECTED_BY_SERVER: &str = "rejected_by_server";
 /// 400: Two engines crashed while they had this request. Shorten or change it.
 pub const REQUEST_CRASHES_ENGINES: &str = "request_crashes_engines";
+/// 400: Engines cannot load the adapter, or it is suspended because it has crashed them.
+pub const ADAPTER_UNUSABLE: &str = "adapter_unusable";
 /// 400: A guard has blocked the request. It is not billed, but counts against limits.
 pub const CONTENT_POLICY_VIOLATION: &str = "content_policy_violation";
 /// 400: The response is no longer stored. Send the whole conversation.

@@ -22,6 +22,7 @@ use routing::round::Stage;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use stock::adapt::Adapter;
+use stock::hosted::{ADAPTER_IS_UNUSABLE, ENDED_WHILE_LOADING};
 use stock::{Obstacle, Terms};
 use types::Condition;
 use types::intent::Resume;
@@ -209,7 +210,9 @@ impl Attempt<'_> {
             }
             loading if loading.is_loading_adapter() => set_back(loading.to_string(), Setback::Adapter),
             Unanswered::Upstream(UpstreamError::Unavailable { condition: Condition::WrongModel, detail }) => {
-                unsuitable(detail)
+                let rejection = detail.contains(ADAPTER_IS_UNUSABLE).then_some(Rejection::Adapter);
+                let sign = detail.ends_with(ENDED_WHILE_LOADING).then_some(Sign::Said);
+                Failed::node(NodeFailed { rejection, sign, ..idle(detail) })
             }
             Unanswered::Upstream(error) if self.is_silent_to_the_end() => Failed::after_sending(error),
             Unanswered::Upstream(error) => error.into(),

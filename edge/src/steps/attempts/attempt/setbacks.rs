@@ -202,7 +202,7 @@ impl<'a> Attempt<'a> {
 
 impl NodeFailed {
     /// Whether the node works, and lacks only the request's adapter.
-    pub(super) fn is_about_adapter(&self) -> bool {
+    pub(crate) fn is_about_adapter(&self) -> bool {
         matches!(self.setback, Some(Setback::Adapter)) || self.reason.starts_with(CANNOT_LOAD_ADAPTER)
     }
 }
