@@ -55,10 +55,7 @@ async fn join_queue(
     };
     let bytes = if admitted.is_passed_through { bytes } else { bytes + GENERATION_BYTES };
     let until_heard = queue.announce(bytes);
-    if model.may_pass
-        && !until_heard.is_zero()
-        && edge.guard_queues.direct_calls_elsewhere(edge.clock.now()).is_some()
-    {
+    if model.may_pass && !until_heard.is_zero() && !edge.guard_queues.is_alone() {
         let _paused = admitted.counted.as_ref().map(Counted::pause);
         tokio::time::sleep(until_heard).await;
     }

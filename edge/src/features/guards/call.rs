@@ -218,7 +218,7 @@ impl Task {
         let Ok(table) = edge.routing_table() else { return false };
         let residency = edge.tenants.residency(tenant);
         let allowed = self.admitted.regions(&table, &residency);
-        let elsewhere = edge.guard_queues.direct_calls_elsewhere(edge.clock.now()).unwrap_or_default();
+        let elsewhere = edge.guard_queues.direct_calls_elsewhere(edge.clock.now());
         edge.guard_queues.direct_calls(&table).into_iter().chain(elsewhere).any(|(model, region)| {
             model == self.admitted.model
                 && allowed.as_deref().is_none_or(|allowed| allowed.contains(&region))

@@ -6,6 +6,7 @@ use parking_lot::Mutex;
 use routing::RoutingTable;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use types::briefing::{Briefing, DirectCalls};
@@ -14,8 +15,10 @@ use types::{ModelName, ModelVersion, Monotonic, RegionName};
 #[derive(Default)]
 pub(crate) struct GuardQueues {
     all: Mutex<BTreeMap<Servers, Arc<ModelQueue>>>,
-    /// The direct calls of other edges, and when a voter has told of them. `None` if there is no other edge.
-    elsewhere: Mutex<Option<(DirectCalls, Monotonic)>>,
+    /// The direct calls of other edges, and when a voter has told of them.
+    elsewhere: Mutex<(DirectCalls, Monotonic)>,
+    /// A voter has said that there is no other edge.
+    is_alone: AtomicBool,
 }
 
 /// A model, and those of its regions that a call may not use. So servers that hang hold up no tenant that never uses them.
@@ -77,13 +80,18 @@ impl GuardQueues {
     pub(crate) fn briefed(&self, briefing: &Briefing, now: Monotonic) {
         let is_alone =
             briefing.roster.as_ref().is_some_and(|it| it.regions.len() <= 1 && it.peers.len() <= 1);
-        *self.elsewhere.lock() = (!is_alone).then(|| (briefing.direct_calls.clone(), now));
+        self.is_alone.store(is_alone, Relaxed);
+        *self.elsewhere.lock() = (briefing.direct_calls.clone(), now);
     }
 
-    /// `None` if there is no other edge, or no voter tells of them.
-    pub(crate) fn direct_calls_elsewhere(&self, now: Monotonic) -> Option<DirectCalls> {
-        let (calls, told) = self.elsewhere.lock().clone()?;
-        (now.since(told) < BRIEFING_HOLDS_FOR).then_some(calls)
+    pub(crate) fn is_alone(&self) -> bool {
+        self.is_alone.load(Relaxed)
+    }
+
+    /// Empty while no voter tells of them.
+    pub(crate) fn direct_calls_elsewhere(&self, now: Monotonic) -> DirectCalls {
+        let (calls, told) = self.elsewhere.lock().clone();
+        if now.since(told) < BRIEFING_HOLDS_FOR { calls } else { DirectCalls::new() }
     }
 
     /// Forgets the idle queues of other models.
