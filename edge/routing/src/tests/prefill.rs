@@ -53,7 +53,8 @@ fn a_burst_is_shared_between_a_prefill_server_and_those_that_can_do_without() {
             let chosen = choose(&world.table, &mut world.health, decode, request, at(0), random);
             paired.extend(chosen.map(|(key, cost)| world.health.begin(&key, cost, at(0))));
         }
-        let expected = if is_dependent { 16..=16 } else { 3..=longest_queue };
+        // Those that depend on it fill all its slots.
+        let expected = if is_dependent { 8..=8 } else { 3..=longest_queue };
         assert!(expected.contains(&paired.len()), "{}", paired.len());
     }
 }
