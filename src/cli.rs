@@ -8,7 +8,7 @@ use crate::commands::context::ContextOptions;
 use crate::destination::DestinationOptions;
 use crate::runtime::block_on;
 use crate::version::VERSION;
-use crate::{check, config, doctor, explain, host, model, role};
+use crate::{check, config, doctor, explain, host, model, requirements, role};
 use clap::builder::RangedU64ValueParser;
 use clap::{Args, CommandFactory, Parser, Subcommand, ValueEnum};
 use engine::{PREFILL_CHUNK_MAX, QUEUE_MAX, SLOTS_MAX, THREADS_MAX};
@@ -62,6 +62,11 @@ enum Command {
     ///
     /// Covers the last hour, unless options say otherwise.
     History(commands::history::History),
+    /// List the ports, rights, packages and sizes that features need
+    ///
+    /// With default ports and settings. The role `operator` is the host on which you run commands. A port from `engines`
+    /// must be open between the agents of a region, and to nobody else.
+    Requirements(requirements::Requirements),
     /// Create a cluster, with this host as its first
     ///
     /// Prints the commands for the next hosts.
@@ -422,6 +427,7 @@ impl Cli {
             Command::Console(console) => block_on(console.run())?,
             Command::Top(top) => top.run()?,
             Command::History(history) => block_on(history.run())?,
+            Command::Requirements(requirements) => requirements.run()?,
             Command::Init(init) => init.run()?,
             Command::Invite(invite) => block_on(invite.run())?,
             Command::Join(join) => join.run()?,

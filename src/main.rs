@@ -3,7 +3,7 @@
 //! In reading order:
 //! - [`cli`]: what can be typed
 //! - [`role`]: runs one process of the system; [`check`]: checks its configuration without running it
-//! - [`config`]: prints a configuration
+//! - [`config`]: prints a configuration; [`requirements`]: what features need of networks, buckets and hosts
 //! - [`host`]: sets up a real host, with a [`token`]; [`doctor`]: finds what is wrong with it
 //! - [`commands`]: commands that read and change a cluster; [`explain`]: why requests go where they go
 //! - [`destination`]: where `rhumb load` sends requests
@@ -20,6 +20,7 @@ mod doctor;
 mod explain;
 mod host;
 mod model;
+mod requirements;
 mod role;
 mod runtime;
 mod token;

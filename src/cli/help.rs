@@ -35,7 +35,7 @@ const HEADINGS: &[(&str, &[&str])] = &[
         "Diagnostics",
         &["status", "console", "top", "doctor", "history", "logs", "route", "request", "load", "drill"],
     ),
-    ("Hosts", &["init", "invite", "join", "leave", "host", "upgrade"]),
+    ("Hosts", &["init", "invite", "join", "leave", "host", "upgrade", "requirements"]),
     ("Control plane", &["member", "cluster", "backup", "restore"]),
     ("Access", &["login", "operator", "token", "api-token", "approval", "audit", "certificate"]),
     ("Roles", &["edge", "control-plane", "region-agent", "dns", "engine", "config", "check"]),
