@@ -60,6 +60,13 @@ locals {
         },
         { Action = ["s3:PutObject", "s3:DeleteObject", "s3:AbortMultipartUpload"], Resource = ["${local.buckets.backups}/*"] },
         { Action = ["kms:GenerateDataKey"], Resource = [aws_kms_key.this.arn], Condition = local.through_services },
+        # For `rhumb adapter add` and `remove`.
+        {
+          Action    = ["s3:GetObject", "s3:PutObject", "s3:DeleteObject", "s3:AbortMultipartUpload"]
+          Resource  = [for it in local.stores : "${it}/rhumb-adapters/*"]
+          Condition = { StringEquals = { "s3:ResourceAccount" = local.account } }
+        },
+        merge(local.keys_of_stores, { Action = ["kms:GenerateDataKey"] }),
         # AWS has no narrower form of these.
         { Action = ["autoscaling:DescribeAutoScalingGroups", "autoscaling:DescribeScalingActivities"], Resource = ["*"] },
         # Any voter may be the leader, which scales all regions.

@@ -13,10 +13,12 @@ locals {
   ]...)
 
   # Any voter may be the leader, which scales all regions.
-  scalers = merge(
+  all_voters = merge(
     var.other_voters,
     { for it in var.voters.count > 0 ? [var.region] : [] : it => azurerm_user_assigned_identity.this["voter"].principal_id },
   )
+
+  adapter_actions = [for it in ["read", "write", "delete"] : "Microsoft.Storage/storageAccounts/blobServices/containers/blobs/${it}"]
 }
 
 resource "azurerm_user_assigned_identity" "this" {
@@ -85,6 +87,16 @@ resource "azurerm_role_assignment" "voter" {
   principal_type       = "ServicePrincipal"
 }
 
+# The leader writes to the container of its own region, so the newest backup may be in any.
+resource "azurerm_role_assignment" "backups" {
+  for_each = var.other_voters
+
+  scope                = azurerm_storage_container.this["backups"].id
+  role_definition_name = "Storage Blob Data Reader"
+  principal_id         = each.value
+  principal_type       = "ServicePrincipal"
+}
+
 # Each of Azure's own roles that may write a blob may also read and delete all others.
 resource "azurerm_role_definition" "usage" {
   # The resource group of the container, which may be another region's.
@@ -129,6 +141,35 @@ resource "azurerm_role_assignment" "adapters" {
   ])
 }
 
+# For `rhumb adapter add` and `remove` on a voter. The Contributor could also delete the whole container.
+resource "azurerm_role_definition" "adapter_writer" {
+  count = var.store ? 1 : 0
+
+  scope = azurerm_resource_group.this.id
+  name  = "Rhumb adapter writer ${local.unique_name}"
+
+  permissions {
+    # Blobs are deleted in batches, which needs this action.
+    actions      = ["Microsoft.Storage/storageAccounts/blobServices/containers/write"]
+    data_actions = local.adapter_actions
+  }
+}
+
+resource "azurerm_role_assignment" "adapter_writers" {
+  for_each = var.store ? local.all_voters : {}
+
+  scope              = azurerm_storage_container.store[0].id
+  role_definition_id = azurerm_role_definition.adapter_writer[0].role_definition_resource_id
+  principal_id       = each.value
+  principal_type     = "ServicePrincipal"
+
+  condition_version = "2.0"
+  condition = join(" OR ", [
+    "(${join(" AND ", [for it in local.adapter_actions : "!(ActionMatches{'${it}'})"])})",
+    "(@Resource[Microsoft.Storage/storageAccounts/blobServices/containers/blobs:path] StringStartsWith 'rhumb-adapters/')",
+  ])
+}
+
 resource "azurerm_role_definition" "scaler" {
   count = length(local.scaled_groups) > 0 ? 1 : 0
 
@@ -151,11 +192,11 @@ resource "azurerm_role_definition" "scaler" {
 }
 
 resource "azurerm_role_assignment" "scaler" {
-  for_each = { for pair in setproduct(local.scaled_groups, keys(local.scalers)) : join(" ", pair) => pair }
+  for_each = { for pair in setproduct(local.scaled_groups, keys(local.all_voters)) : join(" ", pair) => pair }
 
   scope              = azurerm_linux_virtual_machine_scale_set.this[each.value[0]].id
   role_definition_id = azurerm_role_definition.scaler[0].role_definition_resource_id
-  principal_id       = local.scalers[each.value[1]]
+  principal_id       = local.all_voters[each.value[1]]
   principal_type     = "ServicePrincipal"
 }
 

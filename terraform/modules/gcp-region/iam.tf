@@ -13,11 +13,12 @@ locals {
     for role, secrets in var.secrets : { for name, id in secrets : "${role} ${name}" => { kind = local.kind_of_role[role], id = id } }
   ]...)
 
-  # Any voter may be the leader, which scales all regions.
-  scalers = length(local.scaled_groups) == 0 ? {} : merge(
+  all_voters = merge(
     var.other_voters,
     { for it in var.voters.count > 0 ? [var.region] : [] : it => google_service_account.this["voter"].email },
   )
+  # Any voter may be the leader, which scales all regions.
+  scalers = length(local.scaled_groups) == 0 ? {} : local.all_voters
 
   permissions = merge(
     {
@@ -85,6 +86,15 @@ resource "google_storage_bucket_iam_member" "voter" {
   member = google_service_account.this["voter"].member
 }
 
+# The leader writes to the bucket of its own region, so the newest backup may be in any.
+resource "google_storage_bucket_iam_member" "backups" {
+  for_each = var.other_voters
+
+  bucket = google_storage_bucket.this["backups"].name
+  role   = "roles/storage.objectViewer"
+  member = "serviceAccount:${each.value}"
+}
+
 # Each of Google's own roles with these permissions allows much more.
 resource "google_project_iam_custom_role" "this" {
   for_each = local.permissions
@@ -114,6 +124,20 @@ resource "google_storage_bucket_iam_member" "adapters" {
 
   bucket = google_storage_bucket.this["store"].name
   role   = "roles/storage.objectViewer"
+  member = "serviceAccount:${each.value}"
+
+  condition {
+    title      = "Only adapters"
+    expression = "resource.name.startsWith(\"projects/_/buckets/${google_storage_bucket.this["store"].name}/objects/rhumb-adapters/\")"
+  }
+}
+
+# For `rhumb adapter add` and `remove` on a voter.
+resource "google_storage_bucket_iam_member" "adapter_writers" {
+  for_each = var.store ? local.all_voters : {}
+
+  bucket = google_storage_bucket.this["store"].name
+  role   = google_project_iam_custom_role.this["store"].name
   member = "serviceAccount:${each.value}"
 
   condition {
