@@ -66,7 +66,7 @@ cloud.google.com/app-protocols: '{"https": "HTTPS"}'
 {{- $draining := include "rhumb.drainingSeconds" . -}}
 nginx.ingress.kubernetes.io/backend-protocol: {{ $protocol }}
 nginx.ingress.kubernetes.io/proxy-read-timeout: "600"
-nginx.ingress.kubernetes.io/proxy-body-size: 32m
+nginx.ingress.kubernetes.io/proxy-body-size: 201m
 alb.ingress.kubernetes.io/backend-protocol: {{ $protocol }}
 alb.ingress.kubernetes.io/healthcheck-path: /readyz
 alb.ingress.kubernetes.io/target-group-attributes: deregistration_delay.timeout_seconds={{ $draining }}

@@ -40,8 +40,8 @@ spec:
   policyTypes: [Ingress]
   ingress:
     # The engines of a replica on several nodes meet at a port from 29500, and then listen on ephemeral ones.
-    # SGLang's prefill replicas have a bootstrap port from 21000.
-    - ports: [{port: 21000, endPort: 24999}, {port: 29500, endPort: 65535}]
+    # SGLang's prefill replicas have a bootstrap port from 21000, and Mooncake, which transfers their caches, from 15000.
+    - ports: [{port: 15000, endPort: 17000}, {port: 21000, endPort: 24999}, {port: 29500, endPort: 65535}]
       from: [{{ dict "podSelector" $agents | toJson }}]
 {{- end }}
 {{- end }}
