@@ -1,11 +1,12 @@
 #!/usr/bin/env python3
-"""Holds the engine that each module pins against that cloud's default GPU image.
+"""Holds the engine that each module pins against that cloud's default GPU image, and each lock against `rhumb requirements`.
 
   tests/terraform/engines.py              compares the locks with what the images are known to have
   tests/terraform/engines.py --install    also installs each lock as a host does, and compiles vLLM's sampler without a
                                           CUDA toolkit. It needs PyPI, 12 GB and ten minutes, but no GPU
 """
 
+import argparse
 import json
 import os
 import re
@@ -18,6 +19,7 @@ from typing import NamedTuple
 
 sys.dont_write_bytecode = True
 
+import requirements
 import tools
 
 MODULES = tools.REPOSITORY / "terraform/modules"
@@ -43,8 +45,8 @@ IMAGES = {
 # The driver that came with each CUDA. An older one cannot load what is compiled on the host.
 DRIVERS = {"12.8": 570, "12.9": 575, "13.0": 580, "13.1": 590}
 TOOLKIT = ["nvidia-cuda-nvcc", "nvidia-nvvm", "nvidia-cuda-crt", "nvidia-cuda-cccl", "nvidia-cuda-nvrtc", "nvidia-cuda-runtime"]
-# What vLLM imports for sound, and what runs the compiler.
-NEEDED = {"av", "soundfile", "soxr", "scipy", "ninja"}
+# What runs the compiler.
+NEEDED = {"ninja"}
 COMPILE = """
 import av, cv2, soundfile, soxr, vllm.entrypoints.cli.serve
 from flashinfer.jit.sampling import gen_sampling_module
@@ -106,10 +108,14 @@ def it_installs_and_compiles(pin: str, folder: Path) -> None:
 
 
 if __name__ == "__main__":
-    if sys.argv[1:] not in ([], ["--install"]):
-        sys.exit(__doc__)
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--binary", type=Path, default=tools.REPOSITORY / "target/debug/rhumb")
+    parser.add_argument("--install", action="store_true")
+    options = parser.parse_args()
+    for path in LOCKS.glob("*.txt"):
+        requirements.check_lock(requirements.read(options.binary.resolve()), path)
     assert IMAGES.keys() == {it.name for it in MODULES.glob("*-region")}
     for pinned in {the_pin_fits(*it) for it in IMAGES.items()}:
-        if sys.argv[1:]:
+        if options.install:
             with tempfile.TemporaryDirectory(prefix="rhumb-engine-") as directory:
                 it_installs_and_compiles(pinned, Path(directory))

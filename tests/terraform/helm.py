@@ -32,6 +32,7 @@ sys.path += [str(ROOT / name) for name in ["tests", "tests/hosts", "scripts"]]
 
 import helm_clouds
 import machines
+import requirements
 from harness import kubernetes
 from machines import cache, call
 
@@ -128,10 +129,15 @@ def bad_values_are_named() -> None:
         helm("template", "rhumb", CHART, "--set", values, values=REQUIRED, fails_with=words)
 
 
-def the_chart_fits_the_clouds() -> None:
-    def render(values: dict, *options: str) -> str:
-        return helm("template", "rhumb", CHART, *options, values=merged(REQUIRED, values))
+def render(values: dict, *options: str) -> str:
+    return helm("template", "rhumb", CHART, *options, values=merged(REQUIRED, values))
 
+
+def the_chart_has_what_features_need(binary: Path) -> None:
+    requirements.check_chart(requirements.read(binary), render)
+
+
+def the_chart_fits_the_clouds() -> None:
     helm_clouds.no_balancer_cuts_a_response(render)
     helm_clouds.the_policy_allows_what_the_manual_asks(render)
     helm_clouds.engines_get_shared_memory_once(render)
@@ -497,9 +503,9 @@ STEPS = ["kubernetes_accepts_all_optional_parts", "a_release_founds_its_cluster"
          "a_second_release_joins_and_renews_its_tokens", "uninstall_and_install_keep_the_cluster", "three_releases_found_one_cluster"]
 
 
-def run(step: Callable[[], None]) -> None:
+def run(step: Callable[..., None], *arguments: object) -> None:
     began = time.monotonic()
-    step()
+    step(*arguments)
     print(f"ok {step.__name__.replace('_', ' ')} ({time.monotonic() - began:.0f} s)", flush=True)
 
 
@@ -515,6 +521,7 @@ def main() -> None:
         run(the_chart_renders)
         run(bad_values_are_named)
         run(the_chart_fits_the_clouds)
+        run(the_chart_has_what_features_need, options.binary.resolve())
         if options.short:
             return
         call(ROOT / "scripts/prepare", "nft=nftables")

@@ -1,5 +1,9 @@
-"""Checks all modules and examples without a cloud: fmt, tflint, validate, and `terraform test` with mock providers."""
+"""Checks all modules and examples without a cloud: fmt, tflint, validate, and `terraform test` with mock providers.
 
+The resources of each region module are also held against `rhumb requirements`.
+"""
+
+import json
 import re
 import shutil
 import subprocess
@@ -7,7 +11,29 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import planned
+import requirements
 import tools
+
+
+def check_region(directory: Path, env: dict[str, str], rows: list[requirements.Row]) -> str:
+    """Runs the tests of a region module, and judges their resources too, since another plan would take 10 s. Returns the output."""
+    command = [tools.terraform(), "test", "-json", "-verbose"]
+    done = subprocess.run(command, cwd=directory, env=env, capture_output=True, text=True, check=False)
+    region, printed = None, done.stderr
+    for line in done.stdout.splitlines():
+        # Each plan or state has up to 20 MB of schemas, so only one is parsed.
+        if not line.endswith(('"type":"test_plan"}', '"type":"test_state"}')):
+            message = json.loads(line)
+            printed += f"{message['@message']}\n"
+            if diagnostic := message.get("diagnostic"):
+                printed += f"{json.dumps(diagnostic, indent=2)}\n"
+        elif f'"@testrun":"{planned.RUN}"' in line:
+            region = planned.CLOUDS[directory.name](json.loads(line))
+    assert done.returncode == 0, f"{directory.name}$ test\n{printed}"
+    assert region, f"{directory.name} has no run {planned.RUN}"
+    requirements.check_module(rows, directory.name, region)
+    return printed
 
 
 def run(binary: Path, folder: Path, is_short: bool) -> None:
@@ -15,6 +41,7 @@ def run(binary: Path, folder: Path, is_short: bool) -> None:
     tree = folder / "terraform"
     shutil.copytree(tools.REPOSITORY / "terraform", tree, ignore=shutil.ignore_patterns("provider", ".terraform*"))
     env = tools.environment(folder, binary.with_name("terraform-provider-rhumb"), *tools.PROVIDERS)
+    rows = requirements.read(binary)
 
     def call(directory: Path, *command: object) -> str:
         done = subprocess.run(command, cwd=directory, env=env, capture_output=True, text=True, check=False)
@@ -28,7 +55,10 @@ def run(binary: Path, folder: Path, is_short: bool) -> None:
         if directory.name == "aws-global" or is_short and verb == "validate" and directory.name != "aws-three-regions":
             return
         call(directory, tools.terraform(), "init", "-no-color")
-        printed = call(directory, tools.terraform(), verb, "-no-color")
+        if directory.match("modules/*-region"):
+            printed = check_region(directory, env, rows)
+        else:
+            printed = call(directory, tools.terraform(), verb, "-no-color")
         assert "Warning" not in printed and not re.search(r"\b0 passed|skipped", printed), printed
         print(f"{directory.relative_to(tree)}: {printed.strip().splitlines()[-1]} ({time.monotonic() - began:.0f} s)", flush=True)
 

@@ -12,6 +12,10 @@ mock_provider "aws" {
     defaults = { supported_architectures = ["x86_64"] }
   }
 
+  mock_data "aws_caller_identity" {
+    defaults = { account_id = "123456789012" }
+  }
+
   mock_data "aws_partition" {
     defaults = { partition = "aws" }
   }
@@ -97,18 +101,90 @@ run "a_network_of_yours_with_route_53_and_few_clients" {
   }
 }
 
+# tests/terraform/planned.py reads the resources of this run, to hold them against `rhumb requirements`.
 run "a_store" {
   command = plan
 
   variables {
-    zone_count = 2
-    store      = true
+    zone_count           = 2
+    store                = true
+    operator_cidr_blocks = ["203.0.113.0/24"]
+    metrics_cidr_blocks  = ["10.8.0.0/24"]
+    agent_groups         = { gpus = {} }
+    cluster              = merge(var.cluster, { route53 = [] })
   }
 
   override_resource {
     target          = aws_s3_bucket.this["store"]
     override_during = plan
-    values          = { id = "rhumb-store-1" }
+    values          = { id = "rhumb-store-1", arn = "arn:aws:s3:::rhumb-store-1" }
+  }
+
+  # With these, the plan has all policies and the ends of all rules.
+  override_resource {
+    target          = aws_s3_bucket.this["packages"]
+    override_during = plan
+    values          = { id = "rhumb-packages-1", bucket = "rhumb-packages-1", arn = "arn:aws:s3:::rhumb-packages-1" }
+  }
+
+  override_resource {
+    target          = aws_s3_bucket.this["weights"]
+    override_during = plan
+    values          = { id = "rhumb-weights-1", bucket = "rhumb-weights-1", arn = "arn:aws:s3:::rhumb-weights-1" }
+  }
+
+  override_resource {
+    target          = aws_s3_bucket.this["usage"]
+    override_during = plan
+    values          = { id = "rhumb-usage-1", bucket = "rhumb-usage-1", arn = "arn:aws:s3:::rhumb-usage-1" }
+  }
+
+  override_resource {
+    target          = aws_s3_bucket.this["backups"]
+    override_during = plan
+    values          = { id = "rhumb-backups-1", bucket = "rhumb-backups-1", arn = "arn:aws:s3:::rhumb-backups-1" }
+  }
+
+  override_resource {
+    target          = aws_kms_key.this
+    override_during = plan
+    values          = { arn = "arn:aws:kms:eu-west-1:123456789012:key/1" }
+  }
+
+  override_resource {
+    target          = aws_secretsmanager_secret.voter
+    override_during = plan
+    values          = { arn = "arn:aws:secretsmanager:eu-west-1:123456789012:secret:voter" }
+  }
+
+  override_resource {
+    target          = aws_secretsmanager_secret.group
+    override_during = plan
+    values          = { arn = "arn:aws:secretsmanager:eu-west-1:123456789012:secret:group" }
+  }
+
+  override_resource {
+    target          = aws_security_group.this["voter"]
+    override_during = plan
+    values          = { id = "voter" }
+  }
+
+  override_resource {
+    target          = aws_security_group.this["edge"]
+    override_during = plan
+    values          = { id = "edge" }
+  }
+
+  override_resource {
+    target          = aws_security_group.this["agent"]
+    override_during = plan
+    values          = { id = "agent" }
+  }
+
+  override_resource {
+    target          = aws_security_group.this["balancer"]
+    override_during = plan
+    values          = { id = "balancer" }
   }
 
   assert {

@@ -124,6 +124,16 @@ override_resource {
 }
 
 override_resource {
+  target = azurerm_storage_container.this["weights"]
+  values = { id = "/subscriptions/0/resourceGroups/g/providers/Microsoft.Storage/storageAccounts/a/blobServices/default/containers/weights" }
+}
+
+override_resource {
+  target = azurerm_storage_container.this["backups"]
+  values = { id = "/subscriptions/0/resourceGroups/g/providers/Microsoft.Storage/storageAccounts/a/blobServices/default/containers/backups" }
+}
+
+override_resource {
   target = azurerm_key_vault_secret.group["scaled"]
   values = { resource_versionless_id = "/subscriptions/0/resourceGroups/g/providers/Microsoft.KeyVault/vaults/v/secrets/scaled" }
 }
@@ -419,11 +429,14 @@ run "changes_leave_voters_alone" {
   }
 }
 
+# tests/terraform/planned.py reads the resources of this run, to hold them against `rhumb requirements`.
 run "a_store" {
   variables {
-    store        = true
-    other_edges  = { westeurope = "22222222-2222-2222-2222-222222222222" }
-    other_agents = { westeurope = "33333333-3333-3333-3333-333333333333" }
+    store                = true
+    operator_cidr_blocks = ["203.0.113.0/24"]
+    metrics_cidr_blocks  = ["10.8.0.0/24"]
+    other_edges          = { westeurope = "22222222-2222-2222-2222-222222222222" }
+    other_agents         = { westeurope = "33333333-3333-3333-3333-333333333333" }
   }
 
   override_resource {

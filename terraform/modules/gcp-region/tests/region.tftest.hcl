@@ -321,11 +321,14 @@ run "changes_leave_voters_alone" {
   }
 }
 
+# tests/terraform/planned.py reads the resources of this run, to hold them against `rhumb requirements`.
 run "a_store" {
   variables {
-    store        = true
-    other_edges  = { europe-west3 = "far-edge@example.iam.gserviceaccount.com" }
-    other_agents = { europe-west3 = "far-agent@example.iam.gserviceaccount.com" }
+    store                = true
+    operator_cidr_blocks = ["203.0.113.0/24"]
+    metrics_cidr_blocks  = ["10.8.0.0/24"]
+    other_edges          = { europe-west3 = "far-edge@example.iam.gserviceaccount.com" }
+    other_agents         = { europe-west3 = "far-agent@example.iam.gserviceaccount.com" }
   }
 
   assert {
