@@ -3,7 +3,6 @@
 //! [`features`] has the rows, and [`requirement`] their types. `tests/terraform/requirements.py` holds the Terraform
 //! modules, the locks of engines and the Helm chart against the JSON, so a new row fails until they provide it.
 
-mod constants;
 mod features;
 mod requirement;
 #[cfg(test)]

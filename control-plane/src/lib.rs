@@ -74,8 +74,8 @@ pub use access_control::AccessControl;
 pub use api_host::{Api, ApiHost};
 pub use config::{ApiFile, BackupFile, BadConfig, Config, File, VoterEntry};
 pub use raft::{
-    AuthorityPem, Backup, BackupHead, BadBackup, NewVoter, RestoreError, Survivor, SurvivorError,
-    VoterConfig, create, create_joining, is_joining, known_addresses, owner, restore,
+    AuthorityPem, Backup, BackupHead, BadBackup, LOGS_BYTES_MAX, NewVoter, RestoreError, Survivor,
+    SurvivorError, VoterConfig, create, create_joining, is_joining, known_addresses, owner, restore,
 };
 
 use admin::Pages;

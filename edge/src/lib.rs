@@ -19,9 +19,11 @@ mod steps;
 
 pub use base::config::{self, BadConfig, Config, File, IDLE_SECONDS, NotBuilt};
 pub use base::network::balancers::Balancers;
+pub use features::batches::calls::files::UPLOAD_BYTES_MAX;
 pub use process::handle::Handle;
 pub use process::prepare::{Prepared, StartError, prepare};
 pub use steps::recipient::Collected;
+pub use steps::request::body_bytes::BODY_BYTES_MAX;
 
 pub(crate) use crate::edge::Edge;
 

@@ -49,3 +49,4 @@ mod upload;
 
 pub use agent::{StartError, load_identity, run};
 pub use config::{Config, ConfigError, File, Problem};
+pub use desired::assignment::FIRST_PORT as FIRST_GROUP_PORT;

@@ -2,10 +2,6 @@
 
 #![deny(clippy::wildcard_enum_match_arm)]
 
-use super::constants::{
-    ADAPTERS_PREFIX, BODY_BYTES_MAX, BOOTSTRAP_PORTS, CACHE_MIB, FIRST_GROUP_PORT, LOGS_BYTES_MAX,
-    RESERVE_BYTES_MAX, UPLOAD_BYTES_MAX,
-};
 use super::requirement::BucketRight::{self, Delete, List, Multipart, Read, Write};
 use super::requirement::Protocol::{self, Tcp};
 use super::requirement::Requirement::{self, Bucket, Disk, Inbound, Memory, Outbound, Package, RequestBody};
@@ -14,11 +10,18 @@ use crate::host::layout;
 use clap::ValueEnum;
 use configuration::control_plane::ApiFile;
 use configuration::edge::UsageFile;
+use control_plane::LOGS_BYTES_MAX;
+use edge::config::CACHE_MIB;
+use edge::{BODY_BYTES_MAX, UPLOAD_BYTES_MAX};
+use operator::adapter::ADAPTERS_PREFIX;
+use region_agent::FIRST_GROUP_PORT;
 use serde::Serialize;
 use std::ops::RangeInclusive;
 use types::Engine;
 use types::access::Role::{self, ControlPlane, Dns, Edge, Operator, RegionAgent};
 use types::access::join::port;
+use types::intent::Prefill;
+use weights::cache::RESERVE_BYTES_MAX;
 
 /// A part of Rhumb that needs something of its surroundings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ValueEnum)]
@@ -119,8 +122,9 @@ impl Feature {
             // The engines meet at a known port, and then listen on ephemeral ones.
             Self::MultiNode => vec![between_engines(FIRST_GROUP_PORT..=*EPHEMERAL_PORTS.end())],
             Self::Prefill => {
-                let mut all =
-                    Vec::from([MOONCAKE_PORTS, BOOTSTRAP_PORTS, EPHEMERAL_PORTS].map(between_engines));
+                let mut all = Vec::from(
+                    [MOONCAKE_PORTS, Prefill::BOOTSTRAP_PORTS, EPHEMERAL_PORTS].map(between_engines),
+                );
                 all.extend(packages(|engine| match engine {
                     Engine::Vllm => &["nixl"],
                     Engine::Sglang => &["mooncake-transfer-engine"],
@@ -175,7 +179,7 @@ fn in_every_cluster(role: Role) -> Vec<(Role, Requirement)> {
             // The console and `rhumb load` call each edge.
             listener(role, &[ControlPlane, Operator]),
             (role, Disk { bytes: UsageFile::default().spool_bytes, purpose: "for usage records" }),
-            (role, RequestBody { bytes: BODY_BYTES_MAX }),
+            (role, RequestBody { bytes: BODY_BYTES_MAX as u64 }),
         ],
         // A voter checks the address of a host that joins or moves.
         RegionAgent => vec![listener(role, &[ControlPlane, Edge])],

@@ -199,7 +199,7 @@ pub async fn place_in_store(
 }
 
 fn path_in_store(adapter: &Adapter, digest: ModelVersion) -> String {
-    format!("rhumb-adapters/{}/{}", adapter.tenant, Digest(*digest.digest()))
+    format!("{ADAPTERS_PREFIX}{}/{}", adapter.tenant, Digest(*digest.digest()))
 }
 
 pub fn plan_add(known: &Resources, version: Version) -> Plan {
@@ -262,6 +262,8 @@ const UNSUPPORTED: [&str; 6] =
 /// The usual scales are 1 and 2.
 const SCALE_MAX: f64 = 1024.0;
 const NAME_DIGITS: usize = 8;
+/// Where a store has adapters.
+pub const ADAPTERS_PREFIX: &str = "rhumb-adapters/";
 
 #[cfg(test)]
 mod tests {

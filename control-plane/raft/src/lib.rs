@@ -358,3 +358,6 @@ impl Raft<State> {
         Box::pin(forward::confirm_restore(self))
     }
 }
+
+/// The size of both logs together at which they are purged.
+pub const LOGS_BYTES_MAX: u64 = <State as Replicated>::LOG_BYTES_MAX + <Ledger as Replicated>::LOG_BYTES_MAX;

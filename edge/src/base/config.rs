@@ -302,7 +302,7 @@ fn usage_options(bytes_max: u64) -> usage::Options {
 /// No model lets a request wait longer for its first event, so this value turns comments off.
 const KEEP_ALIVE_SECONDS_MAX: u64 = 600;
 const SLOW_FIRST_TOKEN: Duration = Duration::from_millis(2_500);
-const CACHE_MIB: u64 = 256;
+pub const CACHE_MIB: u64 = 256;
 const METRICS_TENANTS_MAX: usize = 100;
 const PUBLIC_MAX: usize = 8;
 /// DNS answers are not cached for longer.

@@ -114,4 +114,4 @@ fn rendezvous_port(replica: &NodeName) -> u16 {
 /// Where other replicas of vLLM reach this one for a transfer. By default that is loopback.
 pub(crate) const SIDE_CHANNEL_HOST: &str = "VLLM_NIXL_SIDE_CHANNEL_HOST";
 /// PyTorch's default.
-const FIRST_PORT: u16 = 29_500;
+pub const FIRST_PORT: u16 = 29_500;

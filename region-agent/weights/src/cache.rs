@@ -14,7 +14,7 @@ mod part;
 mod room;
 
 pub(crate) use part::Part;
-pub use room::Entry;
+pub use room::{Entry, RESERVE_BYTES_MAX};
 
 use crate::blocking;
 use crate::digests::Digests;

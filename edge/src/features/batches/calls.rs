@@ -1,7 +1,7 @@
 //! Answers the calls about files, batches and background responses. Any edge can, because all that they need is in the stores.
 
 mod batches;
-mod files;
+pub(crate) mod files;
 mod lists;
 mod messages;
 pub(crate) mod responses;

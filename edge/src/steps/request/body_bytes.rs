@@ -56,7 +56,7 @@ impl Drop for BodyBytes {
 }
 
 /// The largest body: a conversation with a few images fits.
-pub(crate) const BODY_BYTES_MAX: usize = 32 << 20;
+pub const BODY_BYTES_MAX: usize = 32 << 20;
 /// As many as one address may have connections: enough for a large service, too few for one tenant to take all.
 const TENANT_REQUESTS_MAX: usize = 12_000;
 

@@ -7,6 +7,7 @@ use crate::access::Digest;
 use crate::{Engine, Money, NodeName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::ops::RangeInclusive;
 
 /// The part of a request that a server computes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -47,6 +48,8 @@ impl Prefill {
     pub const FROM_TOKENS: u32 = 2048;
     /// SGLang's default.
     pub const BOOTSTRAP_PORT: u16 = 8998;
+    /// The bootstrap ports of replicas under agents.
+    pub const BOOTSTRAP_PORTS: RangeInclusive<u16> = FIRST_PORT..=FIRST_PORT + PORTS - 1;
 
     /// Agent and edges must agree on it without talking. If it is taken, the replica fails, and the next one has another
     /// name.

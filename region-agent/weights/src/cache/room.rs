@@ -90,4 +90,4 @@ impl Cache {
 
 const DISK_PERCENT: u64 = 80;
 /// A tenth of a small disk stays free, and this much of a large one: for logs, snapshots and the Raft log of a voter.
-const RESERVE_BYTES_MAX: u64 = 5_000_000_000;
+pub const RESERVE_BYTES_MAX: u64 = 5_000_000_000;

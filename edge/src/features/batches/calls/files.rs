@@ -28,7 +28,7 @@ impl Shelf<'_> {
     ) -> Result<Value, Stop> {
         let reader = Reader::new(&receive::content_type(client)?.unwrap_or_default())?;
         let announced = receive::announced_length(client)?;
-        if announced as u64 > BYTES_MAX + FORM_BYTES_MAX {
+        if announced as u64 > UPLOAD_BYTES_MAX {
             return Err(TOO_LARGE.into());
         }
         // Up to three parts are in memory at once. A body without a length may be of any size.
@@ -149,7 +149,7 @@ async fn receive_form(
                 Piece::End => has_ended = true,
             }
         }
-        if form.bytes > BYTES_MAX || received > BYTES_MAX + FORM_BYTES_MAX {
+        if form.bytes > BYTES_MAX || received > UPLOAD_BYTES_MAX {
             return Err(TOO_LARGE.into());
         }
     }
@@ -159,3 +159,5 @@ async fn receive_form(
 const TOO_LARGE: Refusal = Refusal::BodyTooLarge { max: BYTES_MAX as usize };
 /// What a form may have besides its file.
 const FORM_BYTES_MAX: u64 = 64 << 10;
+/// The largest body of an upload.
+pub const UPLOAD_BYTES_MAX: u64 = BYTES_MAX + FORM_BYTES_MAX;
