@@ -4,6 +4,7 @@
 //! event is released whole and in order, when all its channels are cleared up to its end. The first check of a model
 //! comes after a few words, so that text begins early. Later ones come in larger steps.
 
+use crate::call_numbers::CallNumbers;
 use crate::fold::{self, Fold, Reading};
 use crate::parts::is_setting;
 use crate::patterns::{Found, Patterns, Rule};
@@ -20,6 +21,7 @@ pub struct Hold<M> {
     /// A completion has more than were asked for if it has several prompts.
     choices: u64,
     channels: BTreeMap<Name, Channel>,
+    calls: CallNumbers,
     held: VecDeque<PendingEvent<M>>,
     text_bytes: usize,
     held_bytes: usize,
@@ -79,6 +81,7 @@ impl<M> Hold<M> {
             choices,
             channels,
             held,
+            calls: CallNumbers::default(),
             text_bytes: 0,
             held_bytes: 0,
             step,
@@ -252,6 +255,7 @@ impl<M> Hold<M> {
     fn read(&mut self, json: &[u8], event: Vec<u8>) -> Result<PendingEvent<M>, Unreadable> {
         let mut chunk: Map<String, Value> = fold::parse(json).map_err(|_| Unreadable::NotJson)?;
         let mut held = PendingEvent { event, ends: Vec::new(), choices: Vec::new(), mark: None };
+        self.calls.renumber(&mut chunk, self.is_chat && self.choices <= 1);
         let choices = match chunk.shift_remove("choices") {
             Some(Value::Array(choices)) => choices,
             None | Some(Value::Null) => Vec::new(),

@@ -10,6 +10,7 @@
 //! | models | They get a [`prompt`] in [`pieces`], through a [`queue`]. [`dialect`] writes the call and reads its [`verdict`]. A [`canary`] tests them. |
 //! | clients | [`moderation`] writes verdicts for them. |
 
+mod call_numbers;
 pub mod canary;
 pub mod dialect;
 mod fold;

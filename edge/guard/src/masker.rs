@@ -7,6 +7,7 @@
 mod channel;
 mod strings;
 
+use crate::call_numbers::CallNumbers;
 use crate::fold::{self, Reading};
 use crate::hold::{self, Unreadable};
 use crate::patterns::{Patterns, Rule, Unmaskable};
@@ -22,8 +23,7 @@ pub(crate) struct Masker<M> {
     /// Some servers give their only choice another index in each chunk.
     has_one_choice: bool,
     channels: BTreeMap<Name, Channel>,
-    /// For each choice, the index of its latest call.
-    last_calls: BTreeMap<u64, u64>,
+    calls: CallNumbers,
     held: VecDeque<PendingEvent<M>>,
     pub(crate) held_bytes: usize,
     placeholders: Placeholders,
@@ -76,8 +76,8 @@ impl From<Unreadable> for Halt {
 
 impl<M> Masker<M> {
     pub(crate) fn new(has_one_choice: bool, placeholders: Placeholders) -> Self {
-        let (channels, last_calls, held, unsigned, rules) = Default::default();
-        Self { has_one_choice, channels, last_calls, held, held_bytes: 0, placeholders, unsigned, rules }
+        let (channels, calls, held, unsigned, rules) = Default::default();
+        Self { has_one_choice, channels, calls, held, held_bytes: 0, placeholders, unsigned, rules }
     }
 
     /// Takes events that a hold has read.
@@ -137,7 +137,7 @@ impl<M> Masker<M> {
         may_grow: bool,
     ) -> Result<(), Halt> {
         let mut chunk = if data.is_empty() { Map::new() } else { parse(&event[data.clone()])? };
-        strings::number_calls(&mut chunk, self.has_one_choice, &mut self.last_calls);
+        self.calls.renumber(&mut chunk, self.has_one_choice);
         let mut pieces = Vec::new();
         // For each channel that grows, the number of its last piece.
         let mut grown = BTreeMap::new();

@@ -4,7 +4,7 @@ use crate::hold::{FRAME, NO_CHOICE, NO_TEXT};
 use crate::parts::is_setting;
 use serde_json::{Map, Value};
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// A string, or arguments that a server has sent as an object.
 pub(super) struct Slot<'a> {
@@ -66,25 +66,6 @@ pub(super) fn each(chunk: &mut Map<String, Value>, has_one_choice: bool, found: 
             }
         } else if !FRAME.contains(&key.as_str()) && !NO_TEXT.contains(&key.as_str()) {
             visit(root(NO_CHOICE, key, value), found);
-        }
-    }
-}
-
-/// Gives a call that has lost its `index` that of the one before it. `last` has that index for each choice.
-pub(super) fn number_calls(
-    chunk: &mut Map<String, Value>,
-    has_one_choice: bool,
-    last: &mut BTreeMap<u64, u64>,
-) {
-    for choice in chunk.get_mut("choices").and_then(Value::as_array_mut).into_iter().flatten() {
-        let last = last.entry(index_of(choice, has_one_choice)).or_default();
-        let calls = choice.pointer_mut("/delta/tool_calls").and_then(Value::as_array_mut);
-        for call in calls.into_iter().flatten().filter_map(Value::as_object_mut) {
-            let index = call.entry("index").or_insert(Value::Null);
-            if index.is_null() || index.is_number() {
-                *last = index.as_u64().unwrap_or(*last);
-                *index = (*last).into();
-            }
         }
     }
 }

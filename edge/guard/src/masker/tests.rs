@@ -87,6 +87,32 @@ fn a_call_that_loses_its_index_is_still_one_text() {
 }
 
 #[test]
+fn calls_are_read_as_clients_put_them_together() {
+    let piece = |index: Option<u64>, id: Option<&str>, arguments: &str| json!({"index": index, "id": id, "function": {"name": id.map(|_| "f"), "arguments": arguments}});
+    let [head, tail, other] = [r#"{"a":"AKIAIOSFOD"#, r#"NN7EXAMPLE"}"#, r#"{"b":"#];
+    let [a, b] = ["a", "b"].map(Some);
+    let blocking = crate::rules::from_json(json!([{"name": "secrets", "action": "block"}]));
+    for chunks in [
+        json!([
+            [piece(None, a, head), piece(None, b, other)],
+            [piece(None, None, tail), piece(None, None, "1}")]
+        ]),
+        json!([[piece(None, a, head)], [piece(None, b, other)], [piece(None, a, tail)]]),
+        json!([[piece(Some(0), a, head)], [piece(Some(0), b, other)], [piece(Some(0), a, tail)]]),
+        json!([[piece(Some(0), a, head)], [piece(Some(1), a, other)], [piece(Some(0), a, tail)]]),
+        json!([[piece(Some(0), b, "{}")], [piece(None, a, head)], [piece(Some(1), None, tail)]]),
+        json!([[piece(None, a, head)], [piece(None, b, tail)]]),
+    ] {
+        let events = Vec::from_iter(
+            chunks.as_array().unwrap().iter().map(|it| event(json!({"delta": {"tool_calls": it}}))),
+        );
+        let sent = Value::from(relayed(&READY, &events).0).to_string();
+        assert!(sent.contains("[AWS_KEY_1]") && !sent.contains("AKIA") && !sent.contains("NN7"), "{sent}");
+        assert!(relayed(&blocking, &events).1.is_some(), "{chunks}");
+    }
+}
+
+#[test]
 fn thoughts_with_a_mask_lose_their_signature() {
     for (text, shown, signature) in
         [("it is 4111111111111111", "it is [CARD_1]", ""), ("[CARD_1]", "[CARD_1]", "AA")]
