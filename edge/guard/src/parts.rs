@@ -103,9 +103,16 @@ impl Parts {
     }
 
     fn add(&mut self, text: &str, raw: Range<usize>, key: &str, object: usize) -> Option<&mut Part> {
-        if text.is_empty() {
-            return None;
-        }
+        if text.is_empty() { None } else { self.add_even_if_empty(text, raw, key, object) }
+    }
+
+    fn add_even_if_empty(
+        &mut self,
+        text: &str,
+        raw: Range<usize>,
+        key: &str,
+        object: usize,
+    ) -> Option<&mut Part> {
         let range = self.text.len()..self.text.len() + text.len();
         self.text.reserve(text.len() + 1);
         self.text.extend([text, "\n"]);
@@ -217,6 +224,9 @@ impl Walk<'_> {
 
     /// Takes the text of a message, in which a translation may have joined several parts.
     fn content(&mut self, raw: Range<usize>, object: usize) {
+        if raw.is_empty() {
+            return;
+        }
         for within in parts_of(&self.json[raw.clone()]) {
             if self.parts.list.len() > PARTS_MAX {
                 return;
@@ -224,7 +234,8 @@ impl Walk<'_> {
             let own = raw.start + within.start..raw.start + within.end;
             let mut text = String::with_capacity(own.len());
             let decoding = fold::append(&self.json[own.clone()], Reading::Escaped, &mut text);
-            if let Some(part) = self.parts.add(&text, own, "content", object) {
+            // An empty part still has its line breaks.
+            if let Some(part) = self.parts.add_even_if_empty(&text, own, "content", object) {
                 part.decoding = decoding;
                 if within.start > 0 {
                     part.separator = "\n\n";

@@ -99,16 +99,41 @@ impl Searcher<'_> {
         let differing = self.search_joined(all, None, |part| part.separator)?;
         // Templates join the parts of a message with or without a line break.
         if all.iter().skip(1).any(|part| part.is_content) {
+            let within_parts = self.to_mask.len();
             self.search_joined(all, None, |part| if part.is_content { "" } else { "\n" })?;
-        }
-        for at in differing {
-            self.search_joined(&all[at..=at], Some(Reading::Apart), |_| "")?;
+            self.drop_bridges(within_parts);
+            if !differing.is_empty() {
+                self.search_joined(all, Some(Reading::Apart), |part| part.separator)?;
+            }
+        } else {
+            for at in differing {
+                self.search_joined(&all[at..=at], Some(Reading::Apart), |_| "")?;
+            }
         }
         self.is_for_models = false;
         for part in others.chunks(1) {
             self.search_joined(part, None, |_| "")?;
         }
         Ok(())
+    }
+
+    /// Drops each match from number `from` on that earlier ones cover. It would only make one value of two.
+    fn drop_bridges(&mut self, from: usize) {
+        let mut later = self.to_mask.split_off(from);
+        self.to_mask.sort_by_key(|it| it.value.start);
+        later.retain(|Match { value, .. }| {
+            let first = self.to_mask.partition_point(|it| it.value.start <= value.start).saturating_sub(1);
+            let mut covered = value.start;
+            for earlier in &self.to_mask[first..] {
+                let gap = self.parts.text.get(covered..earlier.value.start).unwrap_or_default();
+                if covered >= value.end || gap.bytes().any(|byte| byte != b'\n') {
+                    break;
+                }
+                covered = covered.max(earlier.value.end);
+            }
+            covered < value.end
+        });
+        self.to_mask.append(&mut later);
     }
 
     /// Searches these parts as one text, with what is put `before` each. Without a `reading`, each has its own.
@@ -149,7 +174,8 @@ impl Searcher<'_> {
             let mut touched = (first + 1..parts.len()).take_while(|at| spans[*at].start < value.end);
             if let Some(other) = touched.find(|at| {
                 let (head, tail) = text[value.clone()].split_at(spans[*at].start - value.start);
-                parts[*at].is_content && (!parts[first].is_content || is_new_word(head, tail))
+                parts[*at].is_content
+                    && (!parts[first].is_content || before(&parts[*at]).is_empty() && is_new_word(head, tail))
             }) {
                 value.end = spans[other].start;
             }

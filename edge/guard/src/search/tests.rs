@@ -110,6 +110,21 @@ fn a_value_is_masked_across_the_parts_that_a_translation_has_joined() {
     assert_eq!(sent(&READY, &["Regards\n\na@b.org", "what now"]), "Regards\n\n[EMAIL_1]\n\nwhat now");
     let lines = from_json(json!([{"name": "x", "pattern": "a\n\nb|c\n|\nd", "action": "mask"}]));
     assert_eq!(sent(&lines, &["a", "b c", "d"]), "[X_1]\n\n [X_2]\n\n[X_3]");
+    assert_eq!(sent(&READY, &["a@b.de", "c@d.de", "e@f.de"]), "[EMAIL_1]\n\n[EMAIL_2]\n\n[EMAIL_3]");
+    for (pattern, text) in [
+        (r"\n\nQ", "|Q"),
+        (r"a\n{6}Q", "a|||Q"),
+        (r"Q\n", "Q|"),
+        (r"Ann\s+\w+", "Ann|Quinn"),
+        (r"a b\s+Q", "a\u{200b}b|Q"),
+    ] {
+        let rules = from_json(json!([{"name": "x", "pattern": pattern, "action": "mask"}]));
+        let spelled = format!(r#"{{"messages": [{{"content": "{}"}}]}}"#, text.replace('|', r"\n\u000A"));
+        assert!(
+            !try_search(&rules, &Source::json(spelled)).unwrap().masked.expect(text).contains(&b'Q'),
+            "{text}"
+        );
+    }
     let alike = r#"{"messages": [{"content": "\\n\u000Aa"}]}"#;
     assert_eq!(crate::prompt::Prompt::read(&Source::json(alike)).unwrap().texts(), ["\\n\na"]);
 }
