@@ -48,11 +48,15 @@ impl Parts<'_> {
         }
         let main_sizes = tracks.get(&(main + PoolKey::PREFILL)).map(sizes).unwrap_or_default();
         for (number, model) in &mut tracks {
+            let needed = model.deployment().filter(|it| it.depends_on_prefill());
+            let price = needed.and_then(|own| own.placements.iter().filter_map(|it| it.price_per_hour).max());
+            let price = price.unwrap_or_default().0;
             if *number != main + PoolKey::PREFILL {
                 model.keep_pace(rollout, &main_sizes);
-            } else if let Some(own) = model.deployment().filter(|it| it.depends_on_prefill()) {
-                let price =
-                    own.placements.iter().filter_map(|it| it.price_per_hour).max().unwrap_or_default().0;
+                decode
+                    .entry(number - PoolKey::PREFILL)
+                    .and_modify(|it| it.reserve = price.saturating_sub(model.cost));
+            } else {
                 (model.reserve, model.cost) = (price, model.cost.max(price));
                 decode.entry(main).and_modify(|it| it.reserve = price);
             }

@@ -111,6 +111,8 @@ impl<'r, 'a> Reconciler<'r, 'a> {
             (_, true) => reserve.min(self.committed().cost),
             _ => 0,
         };
+        // Another version starts only if there is room for a whole pair. The deployed one's reserve is part of `spent`.
+        let spent = if is_deployed || is_prefill { spent } else { spent.saturating_add(reserve) };
         let own = |all: Money| Money(all.0.saturating_sub(spent).max(kept(all.0)));
         self.scaling.budget_per_hour = self.scaling.budget_per_hour.map(own);
         if self.is_held() {

@@ -111,3 +111,20 @@ fn a_rollout_moves_both_roles_and_a_removed_role_drains() {
     world.edit(|it| it.prefill = None);
     world.until(200, |world| world.prefill_nodes().is_empty() && world.round.plans.len() == 1);
 }
+
+#[test]
+fn a_new_version_of_sglang_starts_as_a_pair_or_not_at_all() {
+    for (budget, expected) in [(6, (4, 1)), (7, (5, 2))] {
+        let mut world = world("sglang", &format!(", min = 4, budget_per_hour = '{budget}'"), "");
+        world.edit(|it| it.placements.truncate(1));
+        world.put("drain", "scope = 'us/n1'");
+        world.run(400);
+        let from = ModelVersion::for_servers(&"chat".parse().unwrap());
+        let fields = format!("from = '{from}'\nto = '{NEW}'\nstate = 'running'\nsettings.steps = [50]");
+        world.put("rollout", &format!("model = 'chat'\nregions = ['us']\nstarted_unix_ms = 1\n{fields}"));
+        world.run(200);
+        let decoders = world.round.plans.iter().filter(|it| !it.is_prefill()).flat_map(|it| &it.regions);
+        let counts = (decoders.map(|it| it.replicas.len()).sum::<usize>(), world.prefill_nodes().len());
+        assert_eq!(counts, expected, "{}", world.explain());
+    }
+}
