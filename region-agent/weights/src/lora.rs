@@ -44,7 +44,8 @@ pub async fn check(directory: &Path) -> Result<(), BadWeights> {
     crate::blocking(|| check_file(File::open(path)?)).await
 }
 
-fn check_file(mut file: impl Read + Seek) -> Result<(), BadWeights> {
+/// The same for its file of weights.
+pub fn check_file(mut file: impl Read + Seek) -> Result<(), BadWeights> {
     let size = file.seek(SeekFrom::End(0))?;
     let tensors = read_header(&mut file, size)?;
     let data = file.stream_position()?;
