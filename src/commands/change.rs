@@ -41,12 +41,19 @@ pub struct Reviewed<T> {
 
 /// Names the models and tenants that would lose their last place, and the data that would be hidden or erased.
 pub async fn review(cluster: &Cluster, plan: &Plan) -> Stranded {
+    warn_of_engines(plan);
     let stranded = operator::review::stranded_by(cluster, plan).await;
     let stranded = stranded
         .inspect_err(|why| say!("note: cannot tell which clients this affects: {why}"))
         .unwrap_or_default();
     stranded.warnings().iter().for_each(|warning| say!("warning: {warning}"));
     stranded
+}
+
+pub fn warn_of_engines(plan: &Plan) {
+    for warning in operator::deployment::engine_warnings(plan) {
+        say!("warning: {warning}");
+    }
 }
 
 /// For commands that otherwise ask nothing: a person must confirm the harm, and a script goes on with the warning.

@@ -9,8 +9,9 @@ use crate::resources::{Resources, all, find, require};
 use crate::version::deployed;
 use crate::{Cluster, Plan, version};
 use serde::Serialize;
+use types::engine::demands::Flags;
 use types::intent::{
-    Deployment, Fixed, Kind, Model, Resource, ResourceId, Revision, Scaling, Stored, Version,
+    Deployment, Fixed, Kind, Model, Operation, Resource, ResourceId, Revision, Scaling, Stored, Version,
 };
 use types::{ModelName, RegionName, VersionName};
 
@@ -40,6 +41,26 @@ pub enum Control {
     Automatic,
     Paused,
     Fixed(Fixed),
+}
+
+/// What the table of engines has against the deployments and versions of a plan, without rejecting them.
+pub fn engine_warnings(plan: &Plan) -> Vec<String> {
+    let mut all = Vec::new();
+    for difference in &plan.differences {
+        let (engine, release, args) = match &difference.change.operation {
+            Operation::Put(Resource::Deployment(it)) if let Some(kind) = it.engine.kind.stock() => {
+                (kind, &it.engine.release, &it.engine.args)
+            }
+            Operation::Put(Resource::Version(it)) if let Some(own) = &it.engine => {
+                (own.kind, &own.release, &own.args)
+            }
+            Operation::Put(_) | Operation::Delete(_) => continue,
+        };
+        let warnings =
+            engine.demands().warnings(release.as_ref().map(ToString::to_string).as_deref(), Flags(args));
+        all.extend(warnings.iter().map(|warning| format!("{}: {warning}", difference.id)));
+    }
+    all
 }
 
 pub async fn list(cluster: &Cluster) -> Result<Vec<Row>> {

@@ -72,9 +72,9 @@ pub(crate) fn work(
         launch.env.entry(SIDE_CHANNEL_HOST.to_owned()).or_insert(ip.to_string());
     }
     let port = spec.bootstrap_port(&replica.name);
-    launch.args.extend(
-        port.iter().flat_map(|port| ["--disaggregation-bootstrap-port".to_owned(), port.to_string()]),
-    );
+    if let Some((flag, port)) = launch.engine.demands().bootstrap_flag.zip(port) {
+        launch.args.extend([flag.to_owned(), port.to_string()]);
+    }
     let served_name = spec.engine.flag(spec.engine.name_flags()).unwrap_or(model.as_str()).to_owned();
     Some(Work::Stock(Arc::new(Stock {
         model: model.clone(),
@@ -94,14 +94,8 @@ pub(crate) fn work(
 }
 
 fn group_flags(engine: Engine, size: usize, rank: usize, leader: SocketAddr) -> Vec<String> {
-    let place = match engine {
-        Engine::Sglang => format!("--dist-init-addr {leader}"),
-        Engine::Vllm | Engine::LlamaCpp => {
-            let headless = if rank > 0 { " --headless" } else { "" };
-            format!("--master-addr {} --master-port {}{headless}", leader.ip(), leader.port())
-        }
-    };
-    format!("--nnodes {size} --node-rank {rank} {place}").split(' ').map(str::to_owned).collect()
+    let place = (engine.demands().group_flags)(leader, rank);
+    format!("--nnodes {size} {place}").split(' ').map(str::to_owned).collect()
 }
 
 /// All processes of a group must agree on it without talking. If it is taken, the group fails, and the next one has

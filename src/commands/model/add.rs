@@ -85,6 +85,7 @@ impl Add {
         let version = new.version;
         let called = new.name.as_ref().map_or_else(|| version.to_string(), ToString::to_string);
         // Needs no confirmation: a version never changes, and new timeouts harm nobody.
+        change::warn_of_engines(&plan);
         match change::approved(|| cluster.commit(&plan)).await? {
             None => say!("nothing to do: version/{version} of {model} is already registered"),
             Some(revision) => say!(

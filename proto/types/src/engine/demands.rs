@@ -3,9 +3,20 @@
 //! `tests/engines/test_demands.py` looks for each text of the table in the source of the pinned release.
 
 use super::Engine;
+use std::net::SocketAddr;
 
 #[derive(Debug)]
 pub struct Demands {
+    /// The release that this row was tested with, without its last number. `None` if it has no such numbers.
+    release: Option<&'static str>,
+    /// The flag that gives it a role, with its values for prefill and for decode.
+    pub roles: Option<(&'static str, [&'static str; 2])>,
+    /// The flag for the port at which decode servers meet a prefill server.
+    pub bootstrap_flag: Option<&'static str>,
+    /// The flag that lets it sleep, and the variable that opens the paths for that.
+    pub sleep: Option<(&'static str, &'static str)>,
+    /// The flags by which the process of this rank finds the leader of its group.
+    pub group_flags: fn(SocketAddr, usize) -> String,
     /// Without metrics, neither load nor a hang could be seen. `None` if it always has them.
     pub metrics_flag: Option<&'static str>,
     /// The flags that name its model.
@@ -78,6 +89,20 @@ impl Engine {
 }
 
 const VLLM: Demands = Demands {
+    release: Some("0.32"),
+    roles: Some((
+        "--kv-transfer-config",
+        [
+            r#"{"kv_connector":"NixlConnector","kv_role":"kv_producer"}"#,
+            r#"{"kv_connector":"NixlConnector","kv_role":"kv_consumer"}"#,
+        ],
+    )),
+    bootstrap_flag: None,
+    sleep: Some(("--enable-sleep-mode", "VLLM_SERVER_DEV_MODE")),
+    group_flags: |leader, rank| {
+        let headless = if rank > 0 { " --headless" } else { "" };
+        format!("--node-rank {rank} --master-addr {} --master-port {}{headless}", leader.ip(), leader.port())
+    },
     metrics_flag: None,
     name_flags: &["--served-model-name", "--served_model_name"],
     variables: &[],
@@ -119,6 +144,11 @@ const VLLM: Demands = Demands {
 };
 
 const SGLANG: Demands = Demands {
+    release: Some("1.0"),
+    roles: Some(("--disaggregation-mode", ["prefill", "decode"])),
+    bootstrap_flag: Some("--disaggregation-bootstrap-port"),
+    sleep: None,
+    group_flags: |leader, rank| format!("--node-rank {rank} --dist-init-addr {leader}"),
     metrics_flag: Some("--enable-metrics"),
     name_flags: &["--served-model-name", "--served_model_name"],
     // For these dumps it would freeze for up to a minute after a crash, while the fatal request goes on to others.
@@ -146,6 +176,11 @@ const SGLANG: Demands = Demands {
 };
 
 const LLAMA_CPP: Demands = Demands {
+    release: None,
+    roles: None,
+    bootstrap_flag: None,
+    sleep: None,
+    group_flags: VLLM.group_flags,
     metrics_flag: Some("--metrics"),
     name_flags: &["--alias", "-a"],
     variables: &[],
@@ -163,6 +198,22 @@ impl Demands {
         is_wrong.then(|| {
             format!("with {enable_flag}, this engine does not start without {}", missing.join(" and "))
         })
+    }
+
+    /// What an operator should know of settings that are accepted. `release` is the operator's name for it.
+    pub fn warnings(&self, release: Option<&str>, flags: Flags<'_>) -> Vec<String> {
+        let mut warnings = Vec::from_iter(self.fault_in(flags));
+        if let Some((release, tested)) = release.zip(self.release)
+            && !release.trim_start_matches('v').split(['.', '-', '_']).take(2).eq(tested.split('.'))
+        {
+            warnings.push(format!(
+                "Rhumb does not know the release {release} of its engine, and treats it like {tested}"
+            ));
+        }
+        if let Err(unfit @ (Unfit::Parallel(_) | Unfit::Excluded(_))) = self.adapters_with(flags) {
+            warnings.push(format!("it {unfit}"));
+        }
+        warnings
     }
 
     /// How it loads adapters, if it does so with these flags.
@@ -246,6 +297,13 @@ mod tests {
             let flags = Flags(&args(line));
             assert_eq!(demands.adapters_with(flags).ok().map(|it| it.most_loaded(flags)), most, "{line}");
         }
+    }
+
+    #[test]
+    fn an_unknown_release_and_adapters_that_cannot_load_are_warnings() {
+        let count = |release, line| VLLM.warnings(release, Flags(&args(line))).len();
+        assert_eq!(["0.32.1", "v0-32", "0.320", "nightly"].map(|it| count(Some(it), "")), [0, 0, 1, 1]);
+        assert_eq!([count(None, ""), count(None, "-dp 2")], [0, 1]);
     }
 
     #[test]

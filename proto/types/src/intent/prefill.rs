@@ -62,17 +62,11 @@ impl Prefill {
 impl Role {
     /// The flag that gives an engine this role, and its value. The engine's own arguments may have it instead.
     pub(super) fn flag(self, engine: Engine) -> Option<[&'static str; 2]> {
-        const VLLM: &str = "--kv-transfer-config";
-        match (engine, self) {
-            (Engine::Vllm, Self::Prefill) => {
-                Some([VLLM, r#"{"kv_connector":"NixlConnector","kv_role":"kv_producer"}"#])
-            }
-            (Engine::Vllm, Self::Decode) => {
-                Some([VLLM, r#"{"kv_connector":"NixlConnector","kv_role":"kv_consumer"}"#])
-            }
-            (Engine::Sglang, role) => Some(["--disaggregation-mode", role.as_str()]),
-            (Engine::LlamaCpp, _) => None,
-        }
+        let (flag, [prefill, decode]) = engine.demands().roles?;
+        Some(match self {
+            Self::Prefill => [flag, prefill],
+            Self::Decode => [flag, decode],
+        })
     }
 }
 
