@@ -33,7 +33,7 @@ pub struct DrainOptions {
 pub async fn begin(scope: DrainScope, how: DrainOptions, at: &ClusterOptions) -> anyhow::Result<()> {
     let cluster = at.connect().await?;
     let until_unix_ms = (!how.until_lifted).then(|| moment::from_now(how.lasts.unwrap_or(DEFAULT_DURATION)));
-    let pod = drain::is_pod(&cluster, &scope).await?;
+    let pod = drain::is_replica(&cluster, &scope).await?;
     let drain = Drain { scope: scope.clone(), reason: how.reason, until_unix_ms, pod };
     let plan = drain::plan_begin(drain.clone());
     let stranded = change::review(&cluster, &plan).await;

@@ -51,7 +51,7 @@ pub enum Node {
     },
     /// Send new requests to other nodes; running ones finish
     Drain {
-        /// REGION/NODE, or a pod of a scaler as `rhumb plan explain` names it
+        /// REGION/NODE, or a replica or pod as `rhumb plan explain` names it
         name: NodeKey,
         #[command(flatten)]
         how: DrainOptions,

@@ -89,7 +89,7 @@ pub(super) async fn begin(
     }
     let until_unix_ms = until_unix_ms.unwrap_or_else(|| Some(moment::from_now(drain::DEFAULT_DURATION)));
     in_future("until_unix_ms", until_unix_ms)?;
-    let pod = drain::is_pod(&caller.cluster(), &scope).await?;
+    let pod = drain::is_replica(&caller.cluster(), &scope).await?;
     let drain = Drain { scope, reason, until_unix_ms, pod };
     let before = caller.read(|state| row(state.get(&ResourceId::Drain(drain.scope.clone()))?));
     let applied =

@@ -11,7 +11,7 @@ use axum::response::Response;
 use http::StatusCode;
 use minijinja::value::Serde;
 use minijinja::{Value, context};
-use operator::drain::{DEFAULT_DURATION, is_pod};
+use operator::drain::{DEFAULT_DURATION, is_replica};
 use operator::resources::find;
 use operator::{Applied, Cluster, Error, Plan, Resources, audit, moment, rollout};
 use serde::Deserialize;
@@ -157,7 +157,9 @@ impl Change {
         let read = timeout(READ_MAX, cluster.read_ids(&ids)).await;
         let known = read.map_err(|_| Error::Unavailable { cause, uncertain: None })??;
         match (place.filter(|place| !known.contains_key(place)), self) {
-            (Some(place), Self::Drain(scope) | Self::Undrain(scope)) if !is_pod(cluster, scope).await? => {
+            (Some(place), Self::Drain(scope) | Self::Undrain(scope))
+                if !is_replica(cluster, scope).await? =>
+            {
                 Err(Error::NotFound(place))
             }
             _ => Ok(known),

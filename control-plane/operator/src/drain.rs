@@ -12,11 +12,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
-use types::UnixMs;
 use types::intent::{
     Deployment, Drain, DrainScope, Expect, Kind, Node, NodeKey, Operation, Pool, Resource, ResourceId,
     Revision,
 };
+use types::{ModelName, UnixMs};
 
 /// A drain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
@@ -52,16 +52,20 @@ pub async fn list(cluster: &Cluster) -> Result<Vec<Row>> {
     Ok(all::<Drain>(&known).map(|(drain, stored)| Row::new(drain.clone(), stored.revision)).collect())
 }
 
-/// Whether the scope names no node, but a pod of a scaler.
-pub async fn is_pod(cluster: &Cluster, scope: &DrainScope) -> Result<bool> {
+/// Whether the scope names no node, but a replica of the planner.
+pub async fn is_replica(cluster: &Cluster, scope: &DrainScope) -> Result<bool> {
     let DrainScope::Node(key) = scope else { return Ok(false) };
     let node = ResourceId::Node(key.clone());
     if cluster.read_ids(&[&node]).await?.contains_key(&node) {
         return Ok(false);
     }
+    Ok(model_of_replica(cluster, key).await?.is_some())
+}
+
+pub(crate) async fn model_of_replica(cluster: &Cluster, key: &NodeKey) -> Result<Option<ModelName>> {
     // With a kind that all voters know, since those of older releases reject a read of newer kinds alone.
     let known = cluster.read(&[Kind::Region, Kind::Pool]).await?;
-    Ok(all::<Pool>(&known).any(|(pool, _)| pool.has_pod(key)))
+    Ok(all::<Pool>(&known).find_map(|(pool, _)| pool.replica_named(key).map(|_| pool.key.model.clone())))
 }
 
 /// Draining again only changes the time and the reason.
@@ -79,7 +83,7 @@ pub async fn plan_lift(cluster: &Cluster, scope: &DrainScope) -> Result<Plan> {
     let known = cluster.read_ids(&[&place, &id]).await?;
     match known.get(&id) {
         Some(_) => Ok(Plan::single(Expect::Anything, Operation::Delete(id))),
-        None if known.contains_key(&place) || is_pod(cluster, scope).await? => Ok(Plan::default()),
+        None if known.contains_key(&place) || is_replica(cluster, scope).await? => Ok(Plan::default()),
         None => Err(Error::NotFound(place)),
     }
 }

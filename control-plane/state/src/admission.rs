@@ -34,7 +34,7 @@ pub fn check(state: &State, write: &Write, client: ClusterVersion) -> Vec<Fault>
             .or_else(|| drops_field(state, resource, client))
             .or_else(|| bad_quirks(resource))
             .or_else(|| field_without_role(resource))
-            .or_else(|| unknown_pod(state, resource))
+            .or_else(|| unknown_replica(state, resource))
             .or_else(|| host_is_no_agent(state, &written_nodes, as_node(resource)?))?;
         Some(malformed(&resource.id(), field, text))
     };
@@ -142,10 +142,12 @@ fn field_without_role(resource: &Resource) -> Option<(&'static str, String)> {
     Some((field, "is only for the role prefill".to_owned()))
 }
 
-fn unknown_pod(state: &State, resource: &Resource) -> Option<(&'static str, String)> {
+fn unknown_replica(state: &State, resource: &Resource) -> Option<(&'static str, String)> {
     let is_unknown =
-        matches!(resource, Resource::Drain(it) if it.pod && !crate::plan::is_pod(state, &it.scope));
-    is_unknown.then(|| ("scope", "is not a pod of a scaler; `rhumb plan explain` lists those".to_owned()))
+        matches!(resource, Resource::Drain(it) if it.pod && !crate::plan::is_replica(state, &it.scope));
+    is_unknown.then(|| {
+        ("scope", "is not a pod of a scaler or a replica; `rhumb plan explain` lists those".to_owned())
+    })
 }
 
 fn host_is_no_agent(

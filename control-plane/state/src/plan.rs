@@ -5,11 +5,11 @@ use crate::state::State;
 use types::intent::{Change, DrainScope, Expect, Kind, Operation, Resource, ResourceId};
 use types::{NodeKey, UnixMs};
 
-/// Deletes the drains and the freeze that have expired, and the drains of pods that are gone.
+/// Deletes the drains and the freeze that have expired, and the drains of replicas that are gone.
 pub fn lift_drains(state: &State, now: UnixMs) -> Vec<Change> {
     let ended = state.by_kind(Kind::Drain).chain(state.by_kind(Kind::Freeze)).filter_map(|stored| {
         let until = match &stored.resource {
-            Resource::Drain(drain) if drain.pod && !is_pod(state, &drain.scope) => now,
+            Resource::Drain(drain) if drain.pod && !is_replica(state, &drain.scope) => now,
             Resource::Drain(drain) => drain.until_unix_ms?,
             Resource::Freeze(freeze) => freeze.until_unix_ms,
             _ => return None,
@@ -35,9 +35,11 @@ pub fn remove_nodes_of(state: &State, host: &NodeKey) -> Vec<Change> {
     existing.map(|id| Change { expect: Expect::Anything, operation: Operation::Delete(id) }).collect()
 }
 
-pub(crate) fn is_pod(state: &State, scope: &DrainScope) -> bool {
+pub(crate) fn is_replica(state: &State, scope: &DrainScope) -> bool {
     let DrainScope::Node(key) = scope else { return false };
-    state.by_kind(Kind::Pool).any(|it| matches!(&it.resource, Resource::Pool(pool) if pool.has_pod(key)))
+    state
+        .by_kind(Kind::Pool)
+        .any(|it| matches!(&it.resource, Resource::Pool(pool) if pool.replica_named(key).is_some()))
 }
 
 /// The next plan deletes the rest.

@@ -14,7 +14,7 @@ use types::{ModelName, NodeKey, RegionName};
 
 #[derive(Debug, Args)]
 pub struct Test {
-    /// REGION/NODE
+    /// REGION/NODE, or a replica or pod as `rhumb plan explain` names it
     name: NodeKey,
     /// The model to test, if the node has several
     #[arg(long)]

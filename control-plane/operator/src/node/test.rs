@@ -2,7 +2,7 @@
 
 use crate::cluster::{Cluster, call};
 use crate::error::{Error, Failure, Invalid, Result, Unknown};
-use crate::resources::require;
+use crate::resources::find;
 use client::operator::processes::{Process, ProcessAnswer};
 use identity::Role;
 use serde_json::Value;
@@ -26,8 +26,7 @@ impl Test {
         model: Option<&ModelName>,
         from: Option<&RegionName>,
     ) -> Result<Self> {
-        let id = ResourceId::Node(node.clone());
-        let model = choose_model(require(&cluster.read_ids(&[&id]).await?, &id)?.0, model)?;
+        let model = choose_model(node, &models_of(cluster, node).await?, model)?;
         let mut edges = cluster.operator().processes().await;
         edges.retain(|it| it.role == Role::Edge && from.is_none_or(|from| it.host.region == *from));
         edges.sort_by_key(|edge| edge.host.region != node.region);
@@ -75,16 +74,26 @@ impl Test {
     }
 }
 
-fn choose_model(node: &Node, named: Option<&ModelName>) -> Result<ModelName, Invalid> {
-    let server = node.server().ok_or_else(|| Invalid::NotAServer(node.key.clone()))?;
-    match (named, &server.models[..]) {
+/// The models of a server, or that of a replica.
+async fn models_of(cluster: &Cluster, key: &NodeKey) -> Result<Vec<ModelName>> {
+    let id = ResourceId::Node(key.clone());
+    if let Some(node) = find::<Node>(&cluster.read_ids(&[&id]).await?, &id) {
+        return Ok(node.server().ok_or_else(|| Invalid::NotAServer(key.clone()))?.models.clone());
+    }
+    Ok(vec![crate::drain::model_of_replica(cluster, key).await?.ok_or(Error::NotFound(id))?])
+}
+
+fn choose_model(
+    node: &NodeKey,
+    models: &[ModelName],
+    named: Option<&ModelName>,
+) -> Result<ModelName, Invalid> {
+    match (named, models) {
         (Some(model), models) if models.contains(model) => Ok(model.clone()),
         (None, [only]) => Ok(only.clone()),
-        (_, models) => Err(Invalid::ModelToTest {
-            node: node.key.clone(),
-            named: named.cloned(),
-            models: models.to_vec(),
-        }),
+        (_, models) => {
+            Err(Invalid::ModelToTest { node: node.clone(), named: named.cloned(), models: models.to_vec() })
+        }
     }
 }
 

@@ -155,10 +155,11 @@ impl Pool {
         NodeKey { region: self.key.region.clone(), node: name.clone() }
     }
 
-    pub fn has_pod(&self, key: &NodeKey) -> bool {
-        matches!(self.scaler, Some(Scaler::Kubernetes(_)))
-            && self.key.region == key.region
-            && self.replicas.iter().any(|replica| replica.name == key.node)
+    /// Its replica of this name, if edges tell that from others. They reach the built-in engine as its agent.
+    pub fn replica_named(&self, key: &NodeKey) -> Option<&Replica> {
+        let replica = self.replicas.iter().find(|replica| replica.name == key.node)?;
+        let is_pod = matches!(self.scaler, Some(Scaler::Kubernetes(_)));
+        (self.key.region == key.region && (is_pod || self.server(replica).is_some())).then_some(replica)
     }
 
     /// A replica as the server that edges send requests to. `None` for the built-in engine, which is reached as its
@@ -239,10 +240,12 @@ impl ReplicaSpec {
         if let Some(flag) = role.filter(|[name, _]| settings.flag(&[name]).is_none()) {
             launch.args.extend(flag.map(str::to_owned));
         }
-        if settings.sleep && launch.engine == Engine::Vllm {
-            launch.args.push("--enable-sleep-mode".to_owned());
+        if settings.sleep
+            && let Some((flag, variable)) = launch.engine.demands().sleep
+        {
+            launch.args.push(flag.to_owned());
             // It also opens dangerous paths, but the engine listens on loopback and its agent passes none of them on.
-            launch.env.insert("VLLM_SERVER_DEV_MODE".to_owned(), "1".to_owned());
+            launch.env.insert(variable.to_owned(), "1".to_owned());
         }
         Some(launch)
     }

@@ -234,7 +234,7 @@ pub struct Drain {
     /// When the drain ends automatically. Absent: when an operator ends it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until_unix_ms: Option<UnixMs>,
-    /// `scope` names a pod of a scaler. The planner replaces the pod, and the drain ends with it.
+    /// `scope` names a replica, such as a pod of a scaler. The planner replaces it, and the drain ends with it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub pod: bool,
 }
