@@ -390,10 +390,12 @@ fn immutable_fields(faults: &mut Faults, state: &State, resource: &Resource) {
     match resource {
         Resource::Version(version) => {
             let Resource::Version(before) = &before.resource else { return };
+            // The digests of its files say what an adapter is.
+            let may_move = before.adapter.is_some() && state.version() >= ClusterVersion::MOVES_ADAPTERS;
             if before.model != version.model {
                 let to = ResourceId::Model(before.model.clone()).to_string();
                 faults.add(&subject, "version", Reason::Taken { to });
-            } else if before.source != version.source {
+            } else if before.source != version.source && !may_move {
                 faults.add(&subject, "source", Reason::Immutable);
             }
         }

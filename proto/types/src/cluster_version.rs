@@ -109,8 +109,10 @@ impl ClusterVersion {
     pub const ORDERS_ERASURES: Self = Self(24);
     /// Guards have named rules that can mask, a canary, and kinds of unreadable input.
     pub const MASKS: Self = Self(25);
+    /// The `source` of an adapter may change.
+    pub const MOVES_ADAPTERS: Self = Self(26);
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self(25);
+    pub const NEWEST: Self = Self(26);
     /// The first version in which members can be added and removed.
     pub const CHANGES_MEMBERS: Self = Self(2);
 

@@ -79,6 +79,17 @@ impl Listing {
         }
     }
 
+    /// The known files of a version in a bucket. That needs no right to list.
+    pub fn known(origin: Origin, files: &BTreeMap<String, ModelFile>) -> Result<Self, ListError> {
+        let Origin::Bucket(bucket) = &origin else { return Err(ListError::Upload) };
+        let sizes = files.iter().map(|(name, file)| (name.clone(), file.bytes)).collect();
+        Ok(Self {
+            place: Place::Bucket(bucket.open()?, sizes),
+            origin,
+            names: files.keys().cloned().collect(),
+        })
+    }
+
     /// The directory, if the files are local.
     pub fn directory(&self) -> Option<&Path> {
         match &self.place {
