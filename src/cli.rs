@@ -144,6 +144,9 @@ enum Command {
     /// Add, list and remove the LoRA adapters of tenants
     #[command(subcommand)]
     Adapter(commands::adapter::Adapter),
+    /// List and lift what is suspended for crashing engines
+    #[command(subcommand)]
+    Suspension(commands::suspension::Suspension),
     /// Deploy models to regions, and set how they scale
     #[command(subcommand)]
     Deployment(commands::deployment::Deployment),
@@ -472,6 +475,7 @@ impl Cli {
             Command::Key(key) => block_on(key.run())?,
             Command::Model(model) => block_on(model.run())?,
             Command::Adapter(adapter) => block_on(adapter.run())?,
+            Command::Suspension(suspension) => block_on(suspension.run())?,
             Command::Deployment(deployment) => block_on(deployment.run())?,
             Command::Rollout(rollout) => return block_on(rollout.run()),
             Command::Split(split) => block_on(split.run())?,

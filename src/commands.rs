@@ -48,6 +48,7 @@ pub mod rollout;
 pub mod split;
 pub mod status;
 pub mod store;
+pub mod suspension;
 pub mod tenant;
 pub mod tls;
 pub mod upgrade;

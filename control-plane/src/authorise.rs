@@ -49,6 +49,7 @@ fn purpose(call: &str) -> &'static str {
         "Access/Rotate" => "rotating the CA",
         "Processes/Log" => "reading logs",
         "Processes/TestServer" => "testing a server",
+        "Processes/Lift" => "lifting a suspension",
         "Processes/Upgrade" => "upgrading hosts",
         "Processes/HoldDrill" | "Processes/Fault" => "running a drill",
         "Uploads/Append" => "uploading files",
@@ -115,6 +116,7 @@ const TABLE: &[Rule] = &[
     rule("Processes/Log", NONE, Some(Operator)),
     // It spends tokens.
     rule("Processes/TestServer", NONE, Some(Operator)),
+    rule("Processes/Lift", NONE, Some(Operator)),
     rule("Processes/Upgrade", NONE, Some(Admin)),
     rule("Processes/HoldDrill", NONE, Some(Admin)),
     rule("Processes/Fault", NONE, Some(Admin)),

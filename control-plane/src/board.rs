@@ -16,6 +16,8 @@ pub(crate) struct Boards {
     pub(crate) inventories: Board<Inventory>,
     pub(crate) demands: Board<Demand>,
     pub(crate) traffic: Board<Report>,
+    /// From this voter's planner, for its briefings.
+    pub(crate) speeds: Mutex<types::briefing::Speeds>,
 }
 
 #[derive(Default)]

@@ -29,6 +29,7 @@ use tokio::task::JoinError;
 use types::Monotonic;
 use types::admin::fleet::{Headroom, ModelPlan};
 use types::admin::rollouts::{Standing, Supply};
+use types::briefing::Speeds;
 use types::fleet::ScalerReport;
 use types::intent::{Change, Kind, PoolKey, Resource, ResourceId, Stored};
 
@@ -100,6 +101,7 @@ impl Fleet {
         let (began, fleet, active) = (Instant::now(), self.clone(), self.active_rollouts());
         let decide = move |facts: &Facts<'_>| {
             let round = fleet.0.planner.lock().round(facts);
+            *fleet.0.boards.speeds.lock() = old_speeds(&active, &round.plans);
             let Facts { edges, now, wall, .. } = *facts;
             let (active, supply, is_frozen) = (&active, &round.supply, facts.is_frozen());
             let judged = fleet.0.rollouts.lock().round(&rollout::Facts {
@@ -177,6 +179,15 @@ impl Fleet {
     fn latest(&self) -> Arc<Latest> {
         self.0.latest.lock().clone()
     }
+}
+
+/// The speeds of the version that each rollout replaces.
+fn old_speeds(active: &[Subject], plans: &[ModelPlan]) -> Speeds {
+    let is_old = |plan: &&ModelPlan| {
+        !plan.is_prefill()
+            && active.iter().any(|it| it.rollout.model == plan.model && plan.version == Some(it.rollout.from))
+    };
+    plans.iter().filter(is_old).map(|plan| (plan.model.clone(), plan.speeds.clone())).collect()
 }
 
 /// As often as agents and edges report.

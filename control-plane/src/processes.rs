@@ -23,6 +23,7 @@ use tonic::{Request, Response, Status, Streaming};
 use trust::Announcer;
 use types::access::{Digest, Holder, Role, Trust};
 use types::admin::dns::ROUND_TRIPS_PATH;
+use types::crashes::SuspensionFilter;
 use types::{ModelName, NodeKey, UnixMs};
 
 type Answered = Result<Response<v1::ProcessAnswer>, Status>;
@@ -240,6 +241,15 @@ impl v1::processes_server::Processes for Processes {
             self.cluster.access_control.record(&caller, action).await?;
         }
         self.ask(test.run, to_process::Message::TestServer(test)).await
+    }
+
+    async fn lift(&self, request: Request<v1::LiftRequest>) -> Answered {
+        let caller = caller(&request)?;
+        let lift = request.into_inner();
+        let filter: SuspensionFilter = proto::json::parse("json", lift.json.as_bytes())
+            .map_err(|bad| Status::invalid_argument(bad.to_string()))?;
+        self.cluster.access_control.record(&caller, format!("lift {filter}")).await?;
+        self.ask(lift.run, to_process::Message::Lift(lift)).await
     }
 
     async fn upgrade(&self, request: Request<v1::UpgradeRequest>) -> Answered {

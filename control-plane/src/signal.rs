@@ -93,7 +93,8 @@ impl Signal {
                 all.send_replace(Arc::new(v1::Picture { reports: reports.all(now), ..Default::default() }));
             }
             if bulletin.receiver_count() > 0 {
-                let briefings = Briefings::new(boards.demands.with_ages(now));
+                let briefings =
+                    Briefings::new(boards.demands.with_ages(now)).with_speeds(boards.speeds.lock().clone());
                 bulletin.send_replace(Arc::new(Bulletin::new(
                     reports.all(now),
                     briefings,

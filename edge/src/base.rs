@@ -3,6 +3,7 @@
 // The settings, and what decides whether a request is let in.
 pub mod config;
 pub(crate) mod limits_met;
+pub(crate) mod losses;
 pub(crate) mod memory;
 pub(crate) mod quota;
 pub(crate) mod refusal;

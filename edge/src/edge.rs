@@ -7,6 +7,7 @@ use crate::base::decision_log::DecisionLog;
 use crate::base::demand::Flows;
 use crate::base::held::WaitingRequests;
 use crate::base::limits_met::LimitsMet;
+use crate::base::losses::Loss;
 use crate::base::metrics::Metrics;
 use crate::base::network::upstream::Upstreams;
 use crate::base::quota::Quotas;
@@ -38,6 +39,7 @@ use identity::Live;
 use identity::files::Paths;
 use parking_lot::{Mutex, MutexGuard};
 use rollout::tally::Tally;
+use routing::adapter_states::AdapterStates;
 use routing::fatal::Quarantine;
 use routing::waiting::DOWN_GRACE;
 use routing::{Budgets, Health, NodeHealth, RoutingTable};
@@ -72,6 +74,9 @@ pub(crate) struct Edge {
     pub(crate) servers: Servers,
     pub(crate) budgets: Mutex<Budgets>,
     pub(crate) quarantine: Mutex<Quarantine>,
+    /// Those of requests that could not wait to learn whether their engine has crashed, each with its id.
+    pub(crate) unconfirmed_losses: Mutex<Vec<(String, Loss)>>,
+    pub(crate) adapter_states: Mutex<AdapterStates>,
     pub(crate) held: WaitingRequests,
     pub(crate) flows: Flows,
     /// What clients have got since the last report to a voter.
@@ -145,6 +150,8 @@ impl Edge {
             servers: Servers::default(),
             budgets: Mutex::default(),
             quarantine: Mutex::default(),
+            unconfirmed_losses: Mutex::default(),
+            adapter_states: Mutex::default(),
             held: WaitingRequests::default(),
             flows: Flows::new(random::seed()),
             telemetry: Mutex::new(telemetry::tally::Tally::new(random::seed(), types::Monotonic::default())),

@@ -1,5 +1,6 @@
 //! What only some tenants, models or clusters use. Each feature has its state, its steps and its tasks in one folder.
 
+pub(crate) mod adapters;
 pub(crate) mod batches;
 pub(crate) mod cache;
 pub(crate) mod guards;

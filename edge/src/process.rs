@@ -11,3 +11,4 @@ mod problems;
 pub(crate) mod ready;
 pub(crate) mod shutdown;
 pub(crate) mod start;
+mod suspensions;

@@ -160,6 +160,8 @@ fn ways_in(entrance: Entrance) -> Vec<String> {
         Entrance::GuardCall => &["guard call"],
         Entrance::GoldenPrompt => &["golden prompt"],
         Entrance::EvaluationCase => &["evaluation case"],
+        // It has no text of a tenant, and runs whenever the row `adapter` adds one.
+        Entrance::AdapterTrial => &[],
         // Only tests call it.
         Entrance::Handle => &[],
     };
@@ -340,7 +342,7 @@ fields_of_edge! {
         held, wakes, resume_buffer, guard_queues,
         // Counts, hashes and what was measured of servers. They have no tenant's text, and an edge learns them again.
         wrong_keys, estimates, refusals, health, servers, budgets, quarantine, flows, tally, guard_memory, limits_met,
-        metrics, traces, in_demand, unreachable,
+        metrics, traces, in_demand, unreachable, unconfirmed_losses, adapter_states,
     }
 }
 

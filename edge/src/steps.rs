@@ -14,7 +14,6 @@ pub(crate) mod admitted;
 // Trying nodes, and getting their response to the client.
 pub(crate) mod attempts;
 pub(crate) mod deliver;
-pub(crate) mod losses;
 pub(crate) mod recipient;
 pub(crate) mod relay;
 pub(crate) mod response;

@@ -8892,6 +8892,15 @@ pub struct TestServerRequest {
     #[prost(bool, tag = "5")]
     pub forget: bool,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LiftRequest {
+    /// The run of an edge.
+    #[prost(uint64, tag = "1")]
+    pub run: u64,
+    /// A types::crashes::SuspensionFilter.
+    #[prost(string, tag = "2")]
+    pub json: ::prost::alloc::string::String,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FaultRequest {
     #[prost(uint64, tag = "1")]
@@ -8948,7 +8957,7 @@ pub mod from_process {
 pub struct ToProcess {
     #[prost(uint64, tag = "1")]
     pub number: u64,
-    #[prost(oneof = "to_process::Message", tags = "2, 3, 4, 5, 6, 7, 8, 9")]
+    #[prost(oneof = "to_process::Message", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10")]
     pub message: ::core::option::Option<to_process::Message>,
 }
 /// Nested message and enum types in `ToProcess`.
@@ -8975,6 +8984,8 @@ pub mod to_process {
         Recall(super::RecallRequest),
         #[prost(message, tag = "9")]
         Fault(super::FaultRequest),
+        #[prost(message, tag = "10")]
+        Lift(super::LiftRequest),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -9209,6 +9220,25 @@ pub mod processes_client {
                 .insert(GrpcMethod::new("rhumb.v1.Processes", "TestServer"));
             self.inner.unary(req, path, codec).await
         }
+        /// Ends what an edge has suspended after crashes. The response has the suspensions that were lifted.
+        pub async fn lift(
+            &mut self,
+            request: impl tonic::IntoRequest<super::LiftRequest>,
+        ) -> std::result::Result<tonic::Response<super::ProcessAnswer>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/rhumb.v1.Processes/Lift");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("rhumb.v1.Processes", "Lift"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Takes, renews or returns the lease of a drill at this voter. The body is a list of client::drill::Heard as JSON.
         pub async fn hold_drill(
             &mut self,
@@ -9319,6 +9349,11 @@ pub mod processes_server {
         async fn test_server(
             &self,
             request: tonic::Request<super::TestServerRequest>,
+        ) -> std::result::Result<tonic::Response<super::ProcessAnswer>, tonic::Status>;
+        /// Ends what an edge has suspended after crashes. The response has the suspensions that were lifted.
+        async fn lift(
+            &self,
+            request: tonic::Request<super::LiftRequest>,
         ) -> std::result::Result<tonic::Response<super::ProcessAnswer>, tonic::Status>;
         /// Takes, renews or returns the lease of a drill at this voter. The body is a list of client::drill::Heard as JSON.
         async fn hold_drill(
@@ -9662,6 +9697,49 @@ pub mod processes_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TestServerSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/rhumb.v1.Processes/Lift" => {
+                    #[allow(non_camel_case_types)]
+                    struct LiftSvc<T: Processes>(pub Arc<T>);
+                    impl<T: Processes> tonic::server::UnaryService<super::LiftRequest>
+                    for LiftSvc<T> {
+                        type Response = super::ProcessAnswer;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::LiftRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Processes>::lift(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = LiftSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -26,7 +26,7 @@ const HEADINGS: &[(&str, &[&str])] = &[
     ("Tenants and usage", &["tenant", "key", "issuer", "guard", "cache", "batch", "store", "usage"]),
     (
         "Models and capacity",
-        &["model", "adapter", "deployment", "node", "region", "capacity", "headroom", "plan"],
+        &["model", "adapter", "suspension", "deployment", "node", "region", "capacity", "headroom", "plan"],
     ),
     ("Versions", &["rollout", "split", "freeze", "unfreeze"]),
     ("Global name", &["domain", "tls", "dnssec", "geo"]),

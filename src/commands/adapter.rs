@@ -1,5 +1,7 @@
 //! `rhumb adapter`: the LoRA adapters of tenants.
 
+pub mod files;
+
 use crate::commands::ClusterOptions;
 use crate::commands::change::{self, Confirmed};
 use crate::commands::model::files::{Place, describe, url};
@@ -8,17 +10,18 @@ use clap::{Args, Subcommand};
 use models::Settings;
 use operator::adapter::{self, NewAdapter, Row};
 use operator::{Cluster, Resources, model};
-use outbound::{Destination, store};
+use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use terminal::say;
 use terminal::table::{printable, table};
+use types::admin::adapters::AdapterState;
 use types::destination::StoreUrl;
 use types::intent::Adapter as Lora;
 use types::intent::{ModelFile, ResourceId, Version};
-use types::{ModelName, RegionName, TenantName, VersionName};
+use types::{ModelName, TenantName, VersionName};
 use weights::listing::Listing;
 
 #[derive(Debug, Subcommand)]
@@ -27,7 +30,7 @@ pub enum Adapter {
     ///
     /// The replicas of its base load it on demand. They need vLLM or SGLang with --enable-lora, under region agents.
     Add(Box<Add>),
-    /// List adapters
+    /// List adapters, with their state
     List {
         /// Only those of this tenant
         #[arg(long, value_name = "NAME")]
@@ -35,6 +38,14 @@ pub enum Adapter {
         /// Only those of this base model
         #[arg(long, value_name = "MODEL")]
         base: Option<ModelName>,
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
+    /// Move the files of adapters out of the stores of regions that their tenants have lost
+    Move {
+        /// Only those of this tenant
+        #[arg(long, value_name = "NAME")]
+        tenant: Option<TenantName>,
         #[command(flatten)]
         at: ClusterOptions,
     },
@@ -73,6 +84,15 @@ pub struct Add {
     at: ClusterOptions,
 }
 
+#[derive(Serialize)]
+struct Listed {
+    #[serde(flatten)]
+    row: Row,
+    /// Null if no edge tells.
+    state: Option<AdapterState>,
+    detail: String,
+}
+
 impl Adapter {
     pub async fn run(self) -> anyhow::Result<()> {
         match self {
@@ -90,7 +110,23 @@ impl Adapter {
                         say!("note: cannot tell whether their files are in their tenants' regions: {why}");
                     }
                 }
+                let mut states = adapter::states::read(&cluster).await;
+                let rows = Vec::from_iter(rows.into_iter().map(|row| {
+                    let status = states.as_mut().map(|all| all.remove(&row.name).unwrap_or_default());
+                    Listed {
+                        row,
+                        state: status.as_ref().map(|it| it.state),
+                        detail: status.unwrap_or_default().detail,
+                    }
+                }));
                 at.output.print(&rows, || render(&rows))
+            }
+            Self::Move { tenant, at } => {
+                let moved = files::move_stranded(&at, &at.connect().await?, tenant.as_ref()).await?;
+                if moved.is_empty() {
+                    say!("nothing to do: no store has files that must move");
+                }
+                at.output.print(&moved, String::new)
             }
             Self::Remove { name, yes, at } => remove(name, yes, &at).await,
         }
@@ -112,7 +148,7 @@ impl Add {
         if let Some((directory, url)) = copy {
             // Voters know whether the base can serve it.
             cluster.check(&plan).await?;
-            upload(directory, &url).await.with_context(|| format!("cannot copy the adapter to {url}"))?;
+            files::upload(directory, &url).await?;
         }
         let revision = change::approved(|| cluster.commit(&plan)).await?;
         match revision {
@@ -137,26 +173,12 @@ impl Add {
             (_, None) => {}
             (None, _) => version.origin = Some(listing.origin.to_string()),
             (Some(directory), _) if self.in_place => version.source = url(directory)?,
-            (Some(directory), Some(lora)) => {
-                let by_default = |region: &RegionName| self.store_of_sandbox(region);
-                let url =
-                    adapter::place_in_store(cluster, known, (lora, version.version), by_default).await?;
-                match url.destination {
-                    Destination::Directory(_) => version.source = url.to_string(),
-                    Destination::Bucket { .. } => version.origin = Some(url.to_string()),
-                }
+            (Some(directory), Some(_)) => {
+                let url = files::place(&self.at, cluster, known, version).await?;
                 return Ok(Some((directory, url)));
             }
         }
         Ok(None)
-    }
-
-    fn store_of_sandbox(&self, region: &RegionName) -> Option<StoreUrl> {
-        let paths = self.at.context.named().is_none().then(|| self.at.context.sandbox().ok())??;
-        let directory = std::path::absolute(paths.stores().join(region.as_str())).ok()?;
-        sandbox::kept_layout(&paths)
-            .is_ok()
-            .then_some(StoreUrl { destination: Destination::Directory(directory), location: None })
     }
 }
 
@@ -181,18 +203,6 @@ async fn read(place: Place) -> anyhow::Result<(Listing, Vec<u8>, BTreeMap<String
     Ok((listing, config, files))
 }
 
-async fn upload(directory: &Path, url: &StoreUrl) -> anyhow::Result<()> {
-    // The agents of a shared directory may run as other users.
-    if let Destination::Directory(copy) = &url.destination {
-        std::fs::create_dir_all(copy)?;
-    }
-    let connected = store::create_at(url)?;
-    for name in [Lora::WEIGHTS, Lora::CONFIG] {
-        store::upload(&connected, name, &directory.join(name)).await?;
-    }
-    Ok(())
-}
-
 async fn remove(name: ModelName, yes: bool, at: &ClusterOptions) -> anyhow::Result<()> {
     let (cluster, id) = (at.connect().await?, ResourceId::Model(name.clone()));
     let row = match adapter::get(&cluster, &name).await {
@@ -205,21 +215,26 @@ async fn remove(name: ModelName, yes: bool, at: &ClusterOptions) -> anyhow::Resu
     // The operator may have declined.
     let is_gone = matches!(adapter::get(&cluster, &name).await, Err(operator::Error::NotFound(_)));
     let Some(url) = row.in_store().filter(|_| is_gone) else { return Ok(()) };
-    let erased = async {
-        let connected = store::create_at(&url)?;
-        for name in [Lora::WEIGHTS, Lora::CONFIG] {
-            store::delete(&connected, name).await?;
-        }
-        anyhow::Ok(())
-    };
-    erased.await.with_context(|| format!("the adapter is removed, but its files are still in {url}"))
+    files::delete(&url)
+        .await
+        .with_context(|| format!("the adapter is removed, but its files are still in {url}"))
 }
 
-fn render(rows: &[Row]) -> String {
-    let cells = |Row { name, adapter: Lora { base, tenant, rank }, location, .. }: &Row| {
-        [name.to_string(), base.to_string(), tenant.to_string(), rank.to_string(), printable(location)]
+fn render(rows: &[Listed]) -> String {
+    let cells = |Listed { row, state, detail }: &Listed| {
+        let Row { name, adapter: Lora { base, tenant, rank }, location, .. } = row;
+        let state = state.map_or("unknown", AdapterState::as_str).to_owned();
+        [
+            name.to_string(),
+            base.to_string(),
+            tenant.to_string(),
+            rank.to_string(),
+            printable(location),
+            state,
+            printable(detail),
+        ]
     };
-    table(["ADAPTER", "BASE", "TENANT", "RANK", "FILES"], rows.iter().map(cells))
+    table(["ADAPTER", "BASE", "TENANT", "RANK", "FILES", "STATE", "DETAIL"], rows.iter().map(cells))
 }
 
 /// No configuration is longer.

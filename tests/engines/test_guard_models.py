@@ -7,7 +7,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from harness import Cluster, Sandbox, eventually, request
+from harness import Cluster, Sandbox, eventually, request, throughout
 from harness.batches import customer
 from harness.servers import Stage
 
@@ -94,7 +94,7 @@ def test_load_from_elsewhere_opens_no_guard_if_its_server_reports_it(sandbox: Sa
         assert guarded.ask(user("two")).status in (400, 503)
 
 
-@pytest.mark.parametrize("apart", [pytest.param("edge", marks=pytest.mark.short), "residency"])
+@pytest.mark.parametrize("apart", [pytest.param("edge", marks=pytest.mark.short), "residency", "no voter", "lost edge"])
 def test_a_direct_call_in_another_queue_opens_no_guard(cluster: Cluster, apart: str) -> None:
     near, far = (cluster.enter_context(Judge()) for _ in range(2))
     far.awake = near.awake
@@ -107,7 +107,7 @@ def test_a_direct_call_in_another_queue_opens_no_guard(cluster: Cluster, apart: 
     guard = {"name": "g", "model": "judge", "on_failure": "allow", "output": "off", "timeout_ms": 400}
     cluster.apply({"model": [{"name": "m"}, {"name": "judge"}], "node": nodes, "guard": [guard]})
     tenant = cluster.tenant("--guards", "g", "--regions", "us-east")
-    edge = f"{other.address}:8080" if apart == "edge" else cluster.edge
+    edge = f"{other.address}:8080" if apart != "residency" else cluster.edge
 
     def insult():
         return cluster.ask("m", {"messages": user(f"{secrets.token_hex(4)} {INSULT}"), "stream": False}, tenant.key)
@@ -117,12 +117,20 @@ def test_a_direct_call_in_another_queue_opens_no_guard(cluster: Cluster, apart: 
             return response.status
 
     eventually("both work", lambda: insult().status == 400 and classify(["a"]) == 200)
+    if apart == "no voter":
+        # This waits until the edges have heard of each other.
+        assert classify(["a" * 99] * 500) == 200
+        cluster.hosts["c1"].kill("control-plane")
     near.awake.clear()
     with ThreadPoolExecutor() as pool:
         try:
             direct = pool.submit(classify, [HARMLESS] * 500)
             eventually("the direct call runs", lambda: HARMLESS in near.texts + far.texts)
             assert insult().error == "guard_unavailable"
+            if apart == "lost edge":
+                other.kill("edge")
+            if apart in ("no voter", "lost edge"):
+                return throughout("it stays closed", lambda: insult().error == "guard_unavailable", 15)
         finally:
             near.awake.set()
     assert direct.result() == 200

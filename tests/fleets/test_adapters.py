@@ -105,14 +105,16 @@ def test_an_adapter_serves_only_its_tenant_from_its_regions_at_its_price(cluster
     explain = "route", "explain", "--model", name, "--from", "us-east"
     assert cluster.json(*explain)["choice"]["node"].startswith("eu-west/") and "is private" in cluster.attempt(*explain, "--tenant", other.name).stderr
     assert not cluster.attempt("adapter", "list").stderr
-    moves = [cluster.json("tenant", "set", "acme", "--regions", it).get("stranded") for it in ("us-east", "eu-west")]
-    assert moves[0]["adapters"] == [{"name": name, "tenant": "acme", "region": "eu-west"}] and not moves[1]
+    for old, new in ("eu-west", "us-east"), ("us-east", "eu-west"):
+        assert cluster.json("tenant", "set", "acme", "--regions", new)["stranded"]["adapters"] == [{"name": name, "tenant": "acme", "region": old}]
+        assert text(cluster, name, acme.key) == expected(otter) and not [*(cluster.directory / old).rglob("adapter_*")]
     (policy := cluster.directory / "policy.toml").write_text("[[policy]]\nname = 'acme'\nregions = ['us-east']\n")
     for command in ("apply", "-f", policy, "--yes"), ("adapter", "list"):
         assert f"the files of {name} stay in eu-west" in cluster.attempt(*command).stderr
+    assert [cluster.json("adapter", "move") for _ in range(2)] == [[name], []]
     assert "is not an adapter" in cluster.attempt("adapter", "remove", "m", "--yes").stderr
     cluster.run("adapter", "remove", name, "--yes")
-    assert cluster.ask(name, BODY, acme.key).status == 404 and not [*(cluster.directory / "eu-west").rglob("adapter_*")]
+    assert cluster.ask(name, BODY, acme.key).status == 404 and not [*cluster.directory.glob("??-??st/**/adapter_*")]
     eventually("its engine has unloaded it", lambda: not any(loaded(far).values()))
     cluster.run("model", "restrict", "m", "--tenants", "acme")
     explained = [cluster.attempt("route", "explain", "--model", "m", "--from", "us-east", "--tenant", it.name) for it in (acme, other)]
@@ -180,7 +182,9 @@ def test_a_directory_reaches_agents_through_the_bucket_of_a_region(new_cluster: 
     added, wanted = add(cluster, acme, otter), expected(otter)
     shutil.rmtree(otter)
     assert added["location"].startswith("s3://files/a/prefix/rhumb-adapters/acme/") and text(cluster, added["name"], acme.key) == wanted
-    assert store.listing().count("adapter_") == 2
+    for region, count in ("eu-west", 0), ("us-east", 2):
+        cluster.run("tenant", "set", "acme", "--regions", region)
+        assert store.listing().count("adapter_") == count
     cluster.run("adapter", "remove", added["name"], "--yes")
     assert "adapter_" not in store.listing()
 
@@ -281,3 +285,13 @@ def test_the_page_on_training_teaches_a_fact_that_only_its_tenant_hears(cluster:
     [adapter] = cluster.json("adapter", "list") or pytest.fail(done.stderr[-3000:])
     assert done.returncode == 0 and f"smol: 0 of 3\n{adapter['name']}: 3 of 3" in done.stdout, done.stderr[-3000:]
     assert cluster.ask(adapter["name"], {}, other.key).status == 404
+
+
+def test_a_move_between_two_names_of_one_store_keeps_the_files(cluster: Cluster) -> None:
+    serve(cluster)
+    acme = cluster.tenant("--regions", "eu-west")
+    name = add(cluster, acme, otter := save(cluster, "otter"))["name"]
+    (alias := cluster.directory / "alias").symlink_to("eu-west")
+    cluster.run("region", "set", "us-east", "--store", f"file://{alias}")
+    cluster.run("tenant", "set", acme.name, "--regions", "us-east")
+    assert "/alias/" in cluster.run("adapter", "list") and text(cluster, name, acme.key) == expected(otter)

@@ -1,11 +1,10 @@
 """Engines that complete a greeting, and fail what clients really send."""
 
 import json
-import struct
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from harness import Cluster, eventually
+from harness import Clients, Cluster, eventually, throughout, tools
 from harness.cluster import replicas
 from harness.engines import control
 from harness.lora import RANK, write_adapter
@@ -71,33 +70,54 @@ def test_a_replica_that_fails_only_long_prompts_is_replaced_for_one_tenant(clust
     eventually("another serves", lambda: cluster.ask("m", LONG).is_done and first not in replicas(cluster.region()))
 
 
-@pytest.mark.short
-def test_bad_adapters_get_a_typed_error_and_end_few_engines(cluster: Cluster) -> None:
-    host = serve(cluster, 5)
-    engines = {it["pid"] for it in host.servers().values()}
-    tenant = cluster.tenant()
-    weights = write_adapter(cluster.directory / "diverged") / "adapter_model.safetensors"
-    for number, words in (float("nan"), "NaN"), (float("inf"), "infinite"), (-1e6, "overflow"):
-        weights.write_bytes(weights.read_bytes()[:-4] + struct.pack("<f", number))
-        assert words in refusal(cluster, tenant, weights.parent)
-    good, *wrong = (add(cluster, tenant, write_adapter(cluster.directory / f"a{width}", width), name=f"a{width}")["name"] for width in (0, 9, 10, 11))
-    assert cluster.ask(good, LONG, tenant.key).is_done
-
-    def crashes():
-        return sum(log.read_text().count("SIGQUIT received") for log in host.root.rglob("*.log"))
-
-    for name, expected in zip(wrong, [2, 4, 4]):
-        errors = {cluster.ask(name, {"prompt": f"text {number}"}, tenant.key).error for number in range(4)}
-        assert (errors, crashes()) == ({"adapter_unusable"}, expected)
-    assert cluster.ask(good, LONG, tenant.key).is_done and cluster.ask().is_done
-    assert engines & {it["pid"] for it in host.servers().values()}
+@pytest.mark.parametrize("fault, words", [({"says": "!!!!"}, "no word and no number"), ({"fails_over": 256}, "a prompt of 1024 words"),
+                                          ({"says": "I cannot judge that"}, "with a call of the guard g")], ids=["text", "length", "guard"])
+def test_without_clients_a_successor_must_respond_like_its_predecessor(cluster: Cluster, fault: dict, words: str) -> None:
+    old = serve(cluster, kind="vllm", says="safe").servers().keys()
+    if "guard" in words:
+        cluster.run("guard", "set", "g", "--model", "m", "--speaks", "llama-guard")
+    cluster.run("deployment", "apply", "--model", "m", "--yes", "--", *args("vllm", **fault))
+    cluster.until_said(words, "plan", "explain")
+    assert replicas(cluster.region()).keys() == old
 
 
-def test_an_adapter_that_no_engine_loads_is_a_typed_error(cluster: Cluster) -> None:
-    serve(cluster, 2, "vllm", adapter_loads="fail")
-    tenant = cluster.tenant()
-    response = cluster.ask(add(cluster, tenant, write_adapter(cluster.directory / "otter"))["name"], LONG, tenant.key)
-    assert (response.status, response.error) == (400, "adapter_unusable")
+def test_a_flaw_that_its_predecessor_has_too_holds_no_successor_back(cluster: Cluster) -> None:
+    [old] = serve(cluster, kind="vllm", says="!", fails_over=256).servers()
+    cluster.run("deployment", "apply", "--model", "m", "--yes", "--", *args("vllm", says="?", fails_over=256))
+    eventually("it is replaced", lambda: old not in replicas(cluster.until(serving=1)))
+
+
+def test_a_replica_that_is_much_slower_than_its_peers_is_replaced(cluster: Cluster) -> None:
+    (slow, server), *others = serve(cluster, 3, "vllm", step=0.005).servers().items()
+    control(server["addr"], step=0.05)
+    with Clients(cluster, 5, {"max_tokens": 12}):
+        eventually("it is replaced", lambda: slow not in replicas(cluster.region()))
+    assert dict(others).keys() < replicas(cluster.region()).keys()
+    assert "speed:  on cpu, each token takes" in cluster.run("plan", "explain")
+
+
+@pytest.mark.parametrize("has_room", [True, False])
+def test_a_fresh_replica_is_tried_if_all_requests_fail_and_there_is_room(cluster: Cluster, has_room: bool) -> None:
+    [(first, server)] = serve(cluster, kind="vllm").servers().items()
+    cluster.run("deployment", "apply", "--model", "m", "--yes", "--max", 4 if has_room else 1)
+    control(server["addr"], fails_over=256)
+    if has_room:
+        eventually("another serves", lambda: cluster.ask("m", LONG).is_done and first not in replicas(cluster.region()))
+    else:
+        eventually("the plan says so", lambda: not cluster.ask("m", LONG).is_done and "a fresh replica" in cluster.run("plan", "explain"))
+        throughout("it stays", lambda: first in replicas(cluster.region()), 5)
+    assert len(replicas(cluster.region())) == 1
+
+
+def test_a_replica_can_be_tested_and_drained_by_its_name(cluster: Cluster) -> None:
+    drained, stays = serve(cluster, 2, "vllm").servers()
+    report = json.loads(cluster.attempt("node", "test", f"us-east/{drained}", "--json").stdout)
+    assert (report["model"], report["checks"][0]["result"]) == ("m", "works")
+    with Clients(cluster, 2):
+        cluster.run("node", "drain", f"us-east/{drained}", "--wait")
+        eventually("the drain ends with it", lambda: not cluster.status()["drains"])
+    assert {drained, stays} & replicas(cluster.until(serving=2)).keys() == {stays}
+    cluster.fails(drained, "node", "test", f"us-east/{drained}")
 
 
 def test_flags_with_which_an_engine_cannot_start_or_load_adapters_are_named(cluster: Cluster) -> None:
@@ -105,6 +125,8 @@ def test_flags_with_which_an_engine_cannot_start_or_load_adapters_are_named(clus
     cluster.deploy({"max": 1}, {"kind": "sglang", "args": [*LORA, "--dp-size", "2"]})
     assert "set --dp-size 1" in refusal(cluster, cluster.tenant(), write_adapter(cluster.directory / "otter"))
     cluster.fails("without --lora-target-modules", "deployment", "apply", "--model", "m", "--yes", "--", *LORA[:3])
+    warned = cluster.attempt("model", "add", "m", tools.gguf(), "--engine", "sglang@9.9", "--", *LORA, "--dp-size", 2)
+    assert warned.returncode == 0 and "does not know the release 9.9" in warned.stderr and "set --dp-size 1" in warned.stderr, warned.stderr
 
 
 def test_the_first_test_goes_before_the_requests_that_have_woken_its_replica(cluster: Cluster) -> None:

@@ -25,6 +25,7 @@ mod output;
 mod resources;
 mod server;
 mod stores;
+mod suspensions;
 mod tenants;
 mod usage;
 
@@ -218,6 +219,10 @@ fn routes() -> ApiRouter<Arc<Api>> {
             get_with "/v1/drains/{*scope}" drains::get, "getDrain", "Get a drain, and the requests that still run";
             put_with "/v1/drains/{*scope}" drains::begin, "drain", "Stop new requests to a region or node";
             delete_with "/v1/drains/{*scope}" drains::end, "undrain", "End a drain";
+        }
+        "suspensions" {
+            get_with "/v1/suspensions" suspensions::list, "listSuspensions", "List what is suspended because engines have crashed";
+            post_with "/v1/suspensions/lift" suspensions::lift, "liftSuspensions", "End such suspensions";
         }
         "join-tokens" {
             get_with "/v1/join-tokens" join_tokens::list, "listJoinTokens", "List the tokens with which hosts join";

@@ -29,11 +29,13 @@ use tonic::{Code, Status};
 use tower::{Service, ServiceExt};
 use types::HostPort;
 use types::admin::preflight::PREFLIGHT_PATH;
+use types::crashes::{Suspension, SuspensionFilter};
 
 /// What a role shows of itself.
 pub struct Process {
     page: Box<dyn Fn(Request<Empty<Bytes>>) -> Page + Send + Sync>,
     test_server: Option<TestServer>,
+    lift: Option<Lift>,
     preflight: Preflight,
     admin: SocketAddr,
     data: PathBuf,
@@ -45,6 +47,7 @@ pub struct Process {
 }
 
 type Page = BoxFuture<'static, (StatusCode, Bytes)>;
+type Lift = Box<dyn Fn(&SuspensionFilter) -> Vec<Suspension> + Send + Sync>;
 type TestServer = Box<dyn Fn(&v1::TestServerRequest) -> v1::ProcessAnswer + Send + Sync>;
 
 /// The page of an agent with the logs of its engines. It needs the rights for logs.
@@ -74,6 +77,7 @@ impl Process {
         Self {
             page,
             test_server: None,
+            lift: None,
             preflight: Preflight::new(Vec::new),
             admin,
             data,
@@ -101,6 +105,14 @@ impl Process {
         test: impl Fn(&v1::TestServerRequest) -> v1::ProcessAnswer + Send + Sync + 'static,
     ) -> Self {
         Self { test_server: Some(Box::new(test)), ..self }
+    }
+
+    /// `lift` ends suspensions, and returns them.
+    pub fn with_lifts(
+        self,
+        lift: impl Fn(&SuspensionFilter) -> Vec<Suspension> + Send + Sync + 'static,
+    ) -> Self {
+        Self { lift: Some(Box::new(lift)), ..self }
     }
 
     /// `plan` lists what this role relies on, besides the voters.
@@ -213,9 +225,18 @@ impl Process {
             Some(to_process::Message::TestServer(request)) if let Some(test) = &self.test_server => {
                 return Some(test(&request));
             }
-            Some(to_process::Message::Page(_) | to_process::Message::TestServer(_)) | None => {
-                (StatusCode::NOT_FOUND, Bytes::new())
+            Some(to_process::Message::Lift(request)) if let Some(lift) = &self.lift => {
+                match proto::json::parse("json", request.json.as_bytes()) {
+                    Ok(filter) => (StatusCode::OK, proto::json::text(&lift(&filter)).into()),
+                    Err(error) => (StatusCode::BAD_REQUEST, error.to_string().into()),
+                }
             }
+            Some(
+                to_process::Message::Page(_)
+                | to_process::Message::TestServer(_)
+                | to_process::Message::Lift(_),
+            )
+            | None => (StatusCode::NOT_FOUND, Bytes::new()),
         };
         Some(v1::ProcessAnswer {
             status: status.as_u16().into(),

@@ -1,5 +1,7 @@
 //! LoRA adapters. Each is a private model with one version.
 
+pub mod states;
+
 use crate::error::UnusableAdapter;
 use crate::places::{Places, StrandedAdapter};
 use crate::resources::{Resources, all, find, require};

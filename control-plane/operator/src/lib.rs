@@ -64,6 +64,7 @@ pub mod seed;
 pub mod split;
 pub mod status;
 pub mod stores;
+pub mod suspension;
 pub mod tenant;
 pub mod traffic;
 pub mod upgrade;

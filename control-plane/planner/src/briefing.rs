@@ -4,7 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use types::briefing::{Briefing, PoolLoad, Reading, Roster, StoreRoster};
+use types::briefing::{Briefing, PoolLoad, Reading, Roster, Speeds, StoreRoster};
+use types::crashes::{CrashWitness, WITNESSES_MAX};
 use types::fleet::{Demand, ServerView};
 use types::{ModelName, NodeKey, NodeName, RegionName};
 
@@ -25,6 +26,9 @@ pub struct Briefings {
     /// The same for all edges, but for its rank.
     stores: StoreRoster,
     store_ranks: BTreeMap<NodeKey, usize>,
+    /// Each with its age in milliseconds and its edge, the newest first.
+    crashes: Vec<(u32, NodeKey, CrashWitness)>,
+    speeds: Speeds,
 }
 
 impl Briefings {
@@ -66,8 +70,17 @@ impl Briefings {
             for place in &shared.direct_calls {
                 all.direct_calls.entry(place.clone()).or_default().push(edge.clone());
             }
+            for (age_ms, witness) in &shared.crashes {
+                all.crashes.push((
+                    age_ms.saturating_add(age.as_millis() as u32),
+                    edge.clone(),
+                    witness.clone(),
+                ));
+            }
             all.edges.insert(edge, demand);
         }
+        all.crashes.sort_by_key(|(age_ms, ..)| *age_ms);
+        all.crashes.truncate(WITNESSES_MAX);
         all.rank_for_stores();
         all.roster.regions = all.staff.keys().cloned().collect();
         for (from, dark) in unreached {
@@ -76,6 +89,10 @@ impl Briefings {
             }
         }
         all
+    }
+
+    pub fn with_speeds(self, speeds: Speeds) -> Self {
+        Self { speeds, ..self }
     }
 
     /// Ranks follow the names of edges, so all voters tell the same.
@@ -107,7 +124,10 @@ impl Briefings {
         let remembered = demand.servers.iter().filter(|view| view.is_remembered).map(|view| &view.node);
         let asks = demand.shared.iter().flat_map(|shared| &shared.asks);
         let of_others = self.direct_calls.iter().filter(|(_, edges)| edges.iter().any(|it| it != edge));
+        let crashes = self.crashes.iter().filter(|(_, reporter, _)| reporter != edge);
         Briefing {
+            crashes: crashes.map(|(age_ms, _, witness)| (*age_ms, witness.clone())).collect(),
+            speeds: self.speeds.clone(),
             direct_calls: of_others.map(|(place, _)| place.clone()).collect(),
             roster: Some(Roster { peers, ..self.roster.clone() }),
             stores: self.store_ranks.get(edge).map(|rank| StoreRoster { rank: *rank, ..self.stores.clone() }),

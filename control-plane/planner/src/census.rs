@@ -7,6 +7,7 @@ pub(crate) use reports::{Reports, unreachable, without};
 
 use crate::facts::{Facts, Model};
 use crate::memory::{Memory, ReplicaMemory, SiteMemory};
+use crate::peers::{Doubt, Totals};
 use reports::Sighting;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -52,8 +53,10 @@ pub(crate) struct Member {
     /// Why it is not well.
     pub(crate) detail: String,
     pub(crate) load: Occupancy,
-    /// The deployment no longer has its settings, or its placement.
+    /// The deployment no longer has its settings, or its placement. Or it has a `doubt`.
     pub(crate) is_outdated: bool,
+    /// Why it is replaced although it serves.
+    pub(crate) doubt: Option<Doubt>,
     /// Its node or region is drained, or its agent is stopping.
     pub(crate) is_displaced: bool,
     pub(crate) is_woken: bool,
@@ -149,6 +152,7 @@ impl<'a> Site<'a> {
                 memory.sites.entry(region.clone()).or_default(),
                 is_first_round,
             );
+            site.compare_peers(model, reports, memory);
             site.count_others(name, model, reports);
             site
         };
@@ -253,6 +257,36 @@ impl<'a> Site<'a> {
         }
     }
 
+    /// Learns the speed of the replicas, and marks the one that is to be replaced for how its requests go.
+    fn compare_peers(&mut self, model: &Model, reports: &Reports<'_>, memory: &mut Memory) {
+        let Some(pool) = self.pool() else { return };
+        let others = memory.sites.iter().filter(|(region, _)| *region != self.region);
+        let elsewhere = others.fold(Totals::default(), |sum, (_, site)| sum.plus(&site.totals));
+        let memory = memory.sites.entry(self.region.clone()).or_default();
+        let serving =
+            self.members.iter().filter(|it| it.is(ReplicaState::Active, Health::Serving) && !it.is_outdated);
+        let peers = Vec::from_iter(serving.clone().filter_map(|it| reports.peer(pool, &it.replica)));
+        memory.totals = Totals::from_peers(&peers);
+        for peer in &peers {
+            memory.speeds.learn(peer);
+        }
+        // Its scaler would remove the replacement instead.
+        let removes_last = self.report.into_iter().flatten().any(|report| report.removes_last);
+        if removes_last || reports.facts.is_frozen() {
+            return;
+        }
+        let serves = |name: &NodeName| serving.clone().any(|it| it.replica.name == *name);
+        if let Some((name, doubt)) =
+            memory.renewals.follow(&peers, &elsewhere, serves, model.start_timeout(), reports.facts.now)
+            && let Some(member) = self.members.iter_mut().find(|it| it.replica.name == name)
+        {
+            member.is_outdated = true;
+            member.doubt = Some(doubt);
+            member.detail = doubt.to_string();
+            memory.failed_on(&member.replica.nodes);
+        }
+    }
+
     /// The nodes that operators have added, and the replicas of `replicas_per_node`.
     fn count_others(&mut self, name: &ModelName, model: &Model, reports: &Reports<'_>) {
         let (region, pool) = (self.region, self.pool());
@@ -315,6 +349,7 @@ impl Member {
             has_served,
             is_down,
             is_held_up,
+            doubt: None,
             is_fetching: false,
             is_unreachable: false,
             is_relied_on: false,

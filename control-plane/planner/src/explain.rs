@@ -32,6 +32,7 @@ pub(crate) fn plan(round: &Reconciler<'_, '_>) -> ModelPlan {
         request_seconds: memory.rates.request_seconds().map(rounded),
         slots: memory.sizing.slots.round() as u32,
         cost_per_hour: drafts.iter().any(|draft| draft.price > 0).then(|| Money(round.committed().cost)),
+        speeds: crate::speeds::speeds(drafts.iter().map(|draft| &draft.memory.speeds)),
         regions: (0..drafts.len()).filter(is_shown).map(|at| region(round, at)).collect(),
     }
 }
@@ -73,7 +74,7 @@ fn problems(round: &Reconciler<'_, '_>, draft: &Draft<'_>) -> Vec<String> {
     let member_problems = draft.members.iter().filter_map(|member| match member.health {
         Health::Stalled | Health::Failed | Health::Failing | Health::Lost => Some(member.trouble()),
         Health::FaultyGpu => Some(format!("{}; it stays until a replacement serves", member.trouble())),
-        _ => None,
+        _ => member.doubt.map(|doubt| format!("{} is being replaced: {doubt}", member.replica.name)),
     });
     // A region that is not needed again would show its last setback for ever.
     let is_current = draft.memory.retry_in(round.facts.now).is_some() || draft.starting() > 0;

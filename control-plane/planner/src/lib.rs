@@ -37,12 +37,14 @@ mod forecast;
 mod headroom;
 mod memory;
 mod occupancy;
+mod peers;
 mod prefill;
 mod rates;
 mod reconcile;
 mod regions;
 mod rollouts;
 mod room;
+mod speeds;
 mod supply;
 mod tracks;
 

@@ -11,6 +11,7 @@ use crate::facts::Model;
 use crate::forecast::Mean;
 use crate::headroom::allowed;
 use crate::rates::Rates;
+use crate::speeds::SpeedSamples;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use types::intent::{ReplicaSpec, Revision, Scaling};
@@ -175,7 +176,10 @@ impl Memory {
         }
         self.sites.values_mut().for_each(SiteMemory::retry_now);
         if std::mem::replace(&mut self.spec, model.spec.clone()) != model.spec {
-            self.sites.values_mut().for_each(|site| site.setback = None);
+            for site in self.sites.values_mut() {
+                site.setback = None;
+                site.speeds = SpeedSamples::default();
+            }
             self.rates.forget_slots();
         }
     }

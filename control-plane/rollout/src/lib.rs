@@ -15,7 +15,6 @@
 //! current step is measured again.
 
 pub mod cases;
-mod curve;
 mod judge;
 mod pace;
 mod retreat;

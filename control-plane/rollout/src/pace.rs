@@ -1,9 +1,9 @@
 //! Knows how long the old version takes and how much it says, so that both versions are measured against the same line.
 //! The line of a time rises with the load of the replica, or a busy version would look worse than an idle one.
 
-use crate::curve::Curve;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
+use types::results::{Speed, TimeCurve, TimeSamples};
 
 /// The times of the old version in one region, by their kind and the bits of their tokens.
 #[derive(Debug, Default)]
@@ -13,7 +13,8 @@ pub(crate) struct Paces(BTreeMap<(Time, u32), Pace>);
 struct Pace {
     /// Each time with the requests that its replica was running.
     usual: Usual<(Duration, u64)>,
-    curve: Option<Curve>,
+    /// The same, when they were last sorted.
+    samples: TimeSamples,
 }
 
 /// What a time depends on, besides the version.
@@ -50,8 +51,10 @@ impl Paces {
         Work { tokens, running }: Work,
         time: Duration,
         slowdown_percent: u32,
+        speeds: &[Speed],
     ) -> Option<bool> {
-        let high = |(key, pace): (&(Time, u32), &Pace)| Some((key.1, pace.high_at(running)?));
+        let curves = || speeds.iter().filter_map(|speed| kind.curve(speed));
+        let high = |(key, pace): (&(Time, u32), &Pace)| Some((key.1, pace.high_at(running, curves())?));
         let size = kind.size(tokens);
         let usual = match kind {
             // A longer response spreads the time of its prompt over more tokens, and a shorter one takes less in all. So
@@ -82,20 +85,31 @@ impl Pace {
     fn add(&mut self, time: Duration, running: u64) {
         self.usual.add((time, running));
         if self.usual.added.is_multiple_of(SORTED_EVERY) {
-            let samples =
-                self.usual.values.iter().map(|(time, running)| (*running as f64, time.as_secs_f64()));
-            self.curve = Some(Curve::from_samples(&Vec::from_iter(samples)));
+            self.samples = TimeSamples::default();
+            for (time, running) in &self.usual.values {
+                self.samples.add(*running as f64, *time);
+            }
         }
     }
 
-    /// The 95th percentile at this load.
-    fn high_at(&self, running: u64) -> Option<Duration> {
+    /// The 95th percentile at this load. The planner's `curves` know of higher loads than a rollout may have seen.
+    fn high_at(&self, running: u64, curves: impl Iterator<Item = TimeCurve>) -> Option<Duration> {
         let [_, (high, _), _] = self.usual.marks?;
-        Duration::try_from_secs_f64(high.as_secs_f64() * self.curve?.factor_at(running as f64)).ok()
+        let factors =
+            curves.map(|it| it.micros_at(running as f64) / it.micros_at(self.samples.mean_running()));
+        let factor = factors.fold(self.samples.factor_at(running as f64), f64::max);
+        Duration::try_from_secs_f64(high.as_secs_f64() * factor).ok()
     }
 }
 
 impl Time {
+    fn curve(self, speed: &Speed) -> Option<TimeCurve> {
+        match self {
+            Self::FirstToken => speed.first_token,
+            Self::Whole | Self::Gap | Self::EachToken => speed.each_token,
+        }
+    }
+
     fn size(self, tokens: u64) -> u32 {
         match self {
             Self::FirstToken => tokens.max(PROMPT_TOKENS_MIN).ilog2(),
@@ -150,3 +164,25 @@ const UNNOTICED_EACH: Duration = Duration::from_millis(2);
 const PROMPT_TOKENS_MIN: u64 = 64;
 /// A version may well reason at length, or answer briefly.
 const ODD_TIMES: u64 = 10;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_busy_replica_may_be_as_slow_as_the_old_version_was_at_its_peak() {
+        let work = |running| Work { tokens: 100, running };
+        let mut paces = Paces::default();
+        for number in 0..100 {
+            paces.add(Time::EachToken, work(1 + number % 3), Duration::from_millis(20), false);
+        }
+        let each_token = Some(TimeCurve { alone_us: 19_000, per_request_us: 1_000 });
+        let known = [Speed { node_kind: "cpu".to_owned(), first_token: None, each_token }];
+        let is_slow =
+            |ms, speeds| paces.is_slow(Time::EachToken, work(42), Duration::from_millis(ms), 20, speeds);
+        assert_eq!(
+            [is_slow(60, &[]), is_slow(60, &known), is_slow(90, &known)],
+            [true, false, true].map(Some)
+        );
+    }
+}

@@ -4,8 +4,10 @@ use crate::pace::{Paces, Time, Usual, Work};
 use crate::retreat::Retreat;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
+use types::briefing::Speeds;
 use types::evidence::{Arm, Batch, Count, Fault, Measure, Row, Trial};
 use types::intent::Rollout;
+use types::results::Speed;
 use types::{ModelName, Monotonic, NodeKey, RegionName, TenantName, UnixMs};
 
 #[derive(Debug, Default)]
@@ -79,6 +81,8 @@ struct Open {
     /// The old version's times to the first token, whatever the request.
     waits: Usual<Duration>,
     lengths: Usual<u64>,
+    /// What the planner has measured of the old version.
+    speeds: Vec<Speed>,
     vectors: Vectors,
     /// The bad attempts of each conversation that has had any.
     faults: BTreeMap<u64, u8>,
@@ -128,7 +132,7 @@ impl Tally {
         if open.is_hopeless(tenant, draw.arm, attempt.end) {
             return;
         }
-        let Open { sheets, regions, waits, lengths, faults, .. } = open;
+        let Open { sheets, regions, waits, lengths, speeds, faults, .. } = open;
         let known_faults = faults.get(&draw.conversation).copied().unwrap_or(0);
         // A prompt that is repeated stays on one version, and would count against that alone.
         let is_repeat = known_faults >= CONVERSATION_FAULTS_MAX && attempt.end != Some(End::Lost);
@@ -181,12 +185,21 @@ impl Tally {
         let work = Work { tokens: attempt.tokens, running: attempt.running.max(1) };
         for (measure, kind, time) in times {
             let Some(time) = time else { continue };
-            let is_slow = paces.is_slow(kind, work, time, rollout.settings.slowdown_percent);
+            let is_slow = paces.is_slow(kind, work, time, rollout.settings.slowdown_percent, speeds);
             if let Some(is_slow) = is_slow.filter(|is_slow| *is_slow || attempt.has_begun) {
                 sheet.count(row, measure, is_slow, None);
             }
             if draw.arm == Arm::Old && attempt.has_begun {
                 paces.add(kind, work, time, draw.percent > 25 || draw.is_trial);
+            }
+        }
+    }
+
+    /// A voter that has just started knows no speeds, so earlier ones stay.
+    pub fn briefed(&mut self, speeds: &Speeds) {
+        for ((model, _), open) in &mut self.rollouts {
+            if let Some(speeds) = speeds.get(model).filter(|it| !it.is_empty()) {
+                open.speeds.clone_from(speeds);
             }
         }
     }
@@ -316,4 +329,4 @@ const CONVERSATIONS_MAX: usize = 10_000;
 const STREAK_MAX: u8 = 5;
 const TENANTS_MAX: usize = 10_000;
 /// In a shorter stream, one pause decides the mean.
-const TIMED_TOKENS_MIN: u64 = 8;
+pub const TIMED_TOKENS_MIN: u64 = 8;

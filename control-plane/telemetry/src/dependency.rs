@@ -34,6 +34,8 @@ pub enum Service {
     ModelServesItself,
     PrefillHandsOver,
     AdapterLoads,
+    /// Nothing is suspended for crashing the engines of a model.
+    EnginesSurvive,
     /// From a newer edge.
     #[serde(other)]
     Unknown,
@@ -88,6 +90,7 @@ impl Service {
             Self::ModelServesItself => FindingKind::Fallback,
             Self::PrefillHandsOver => FindingKind::Prefill,
             Self::AdapterLoads => FindingKind::Adapter,
+            Self::EnginesSurvive => FindingKind::Suspended,
             Self::Unknown => return None,
         })
     }

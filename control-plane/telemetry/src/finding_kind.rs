@@ -58,6 +58,8 @@ kinds! {
     Prefill: "prefill", Some(Model), [DependencyBypassed];
     /// More than half of an adapter's requests find that it cannot be loaded, or wait 5 s for it.
     Adapter: "adapter", Some(Model), [];
+    /// An adapter, a tenant's use of a model or a version is suspended, because engines crash with it.
+    Suspended: "suspended", Some(Model), [];
     /// Older edges do not report the health of guards, issuers, stores and fallbacks.
     HealthUnknown: "health-unknown", None, [];
     /// 90 % of a budget is spent, or it runs out within three days at the pace of the last day.

@@ -240,7 +240,10 @@ impl Tolerance {
             Service::IssuerFitsTokens => (0.99, 10),
             Service::IssuerHasRules => (0.5, 10),
             // Edges repeat these each second for as long as they last.
-            Service::IssuerHasKeys | Service::IssuerRenewsKeys | Service::GuardReads => (0.0, 7),
+            Service::IssuerHasKeys
+            | Service::IssuerRenewsKeys
+            | Service::GuardReads
+            | Service::EnginesSurvive => (0.0, 7),
             Service::StoreResponds => (0.05, 3),
             Service::ModelServesItself | Service::PrefillHandsOver | Service::AdapterLoads => (0.5, 5),
             Service::Unknown => (1.0, u64::MAX),

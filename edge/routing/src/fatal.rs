@@ -1,11 +1,13 @@
 //! Stops a request that crashes engines, for example by running them out of memory. Retries would take it to all.
+//! Requests with new texts get past that, so [`blame`] looks at what they have in common.
 
-pub mod adapters;
+pub mod blame;
 
-use adapters::AdapterCrashes;
+use blame::CrashLog;
 use std::collections::VecDeque;
 use std::time::Duration;
 use types::Monotonic;
+use types::crashes::{RequestSource, Suspension, SuspensionFilter, SuspensionKind};
 
 /// Whether a request has been at too many crashes. Each item tells whether it was a bystander there: its stream had
 /// begun, and it was not the last to arrive.
@@ -20,41 +22,81 @@ pub fn is_fatal(was_bystander: impl Iterator<Item = bool>) -> bool {
 /// from nothing.
 #[derive(Debug, Default)]
 pub struct Quarantine {
-    requests: VecDeque<(u64, usize, Monotonic)>,
-    pub adapters: AdapterCrashes,
+    requests: VecDeque<Entry>,
+    pub log: CrashLog,
+}
+
+#[derive(Debug)]
+struct Entry {
+    hash: u64,
+    source: RequestSource,
+    crashes: u32,
+    since: Monotonic,
 }
 
 impl Quarantine {
     pub const TIME: Duration = Duration::from_secs(300);
 
     /// Records a request that has been found fatal.
-    pub fn ban(&mut self, request: u64, now: Monotonic) {
-        self.add(request, CRASHES_MAX as usize, now);
+    pub fn ban(&mut self, hash: u64, source: RequestSource, now: Monotonic) {
+        self.acquit(hash);
+        self.add(Entry { hash, source, crashes: CRASHES_MAX, since: now });
     }
 
     /// Records a request that has failed after one crash, since no other engine could take it.
-    pub fn suspect(&mut self, request: u64, now: Monotonic) {
-        self.add(request, 1, now);
+    pub fn suspect(&mut self, hash: u64, source: RequestSource, now: Monotonic) {
+        self.add(Entry { hash, source, crashes: 1, since: now });
     }
 
+    pub fn acquit(&mut self, hash: u64) {
+        self.requests.retain(|entry| entry.hash != hash);
+    }
+
+    /// Whether no request needs to be looked up.
     pub fn is_empty(&mut self, now: Monotonic) -> bool {
-        while self.requests.pop_front_if(|(.., since)| now.since(*since) >= Self::TIME).is_some() {}
-        self.requests.is_empty()
+        while self.requests.pop_front_if(|entry| now.since(entry.since) >= Self::TIME).is_some() {}
+        self.requests.is_empty() && self.log.is_empty()
     }
 
-    pub fn crashes(&self, request: u64, now: Monotonic) -> usize {
-        let own = self
-            .requests
-            .iter()
-            .filter(|(known, _, since)| *known == request && now.since(*since) < Self::TIME);
-        own.map(|(_, crashes, _)| crashes).sum()
+    pub fn crashes(&self, hash: u64, now: Monotonic) -> usize {
+        let own = self.requests.iter().filter(|it| it.hash == hash && now.since(it.since) < Self::TIME);
+        own.map(|entry| entry.crashes as usize).sum()
     }
 
-    fn add(&mut self, request: u64, crashes: usize, now: Monotonic) {
+    pub fn suspensions(&self, now: Monotonic) -> Vec<Suspension> {
+        let banned =
+            self.requests.iter().filter(|it| it.crashes >= CRASHES_MAX && now.since(it.since) < Self::TIME);
+        self.log.suspensions(now).chain(banned.map(|entry| entry.suspension(now))).collect()
+    }
+
+    /// Forgets the crashes behind these suspensions. Returns what has ended.
+    pub fn lift(&mut self, filter: &SuspensionFilter, now: Monotonic) -> Vec<Suspension> {
+        let mut lifted = self.suspensions(now);
+        lifted.retain(|it| filter.matches(it));
+        self.requests.retain(|entry| !filter.matches(&entry.suspension(now)));
+        self.log.lift(filter, now);
+        lifted
+    }
+
+    fn add(&mut self, entry: Entry) {
         if self.requests.len() == REQUESTS_MAX {
             self.requests.pop_front();
         }
-        self.requests.push_back((request, crashes, now));
+        self.requests.push_back(entry);
+    }
+}
+
+impl Entry {
+    fn suspension(&self, now: Monotonic) -> Suspension {
+        let RequestSource { tenant, model, adapter, .. } = self.source.clone();
+        Suspension {
+            kind: SuspensionKind::Request,
+            tenant,
+            model: adapter.unwrap_or(model),
+            version: None,
+            crashes: self.crashes,
+            seconds_left: (self.since + Quarantine::TIME).since(now).as_secs(),
+        }
     }
 }
 
@@ -65,6 +107,7 @@ const REQUESTS_MAX: usize = 1_024;
 
 #[cfg(test)]
 mod tests {
+    use super::blame::tests::source;
     use super::*;
     use crate::clock::at_ms;
 
@@ -78,8 +121,8 @@ mod tests {
     #[test]
     fn repeats_are_kept_out_for_five_minutes() {
         let mut quarantine = Quarantine::default();
-        (0..=REQUESTS_MAX as u64).for_each(|request| quarantine.ban(request, at_ms(0)));
-        quarantine.suspect(2, at_ms(1));
+        (0..=REQUESTS_MAX as u64).for_each(|request| quarantine.ban(request, source("a"), at_ms(0)));
+        quarantine.suspect(2, source("a"), at_ms(1));
         let crashes = |request, ms| quarantine.crashes(request, at_ms(ms));
         assert_eq!(
             [crashes(0, 1), crashes(3, 299_999), crashes(3, 300_000), crashes(2, 300_000)],

@@ -18,10 +18,12 @@ use crate::node::{NodeHealth, Pause, Sight};
 use crate::pool::Pool;
 use crate::proof::{Proof, Test};
 use crate::request::{Cost, RouteRequest};
+use crate::results::RequestResult;
 use crate::signals::{LoadReport, Readiness};
 use crate::table::RoutingTable;
 use std::collections::BTreeMap;
 use std::time::Duration;
+use types::results::ReplicaResults;
 use types::{LoadFrame, ModelVersion, Monotonic, NodeKey, Priority, RegionName, TenantName};
 use watch::WatchedNodes;
 
@@ -264,6 +266,9 @@ impl Health {
     /// Records that a request has failed at a server, which is a reason to test that. `blamed` is its tenant, if the
     /// failure was the server's fault.
     pub fn note_error(&mut self, key: &NodeKey, blamed: Option<&TenantName>, now: Monotonic) {
+        if blamed.is_some() {
+            self.note_result(key, RequestResult::Failed, now);
+        }
         self.change(key, now, |node| {
             match blamed {
                 Some(tenant) => node.proof.failed(crate::hash::bytes(&[tenant.as_str().as_bytes()]), now),
@@ -271,6 +276,19 @@ impl Health {
             }
             Changed::Node
         });
+    }
+
+    /// Records how a client's request has gone, if the node is a replica of the planner.
+    pub fn note_result(&mut self, key: &NodeKey, result: RequestResult, now: Monotonic) {
+        if let Some(node) = self.node_mut(key).filter(|node| node.is_planned) {
+            node.results.get_or_insert_default().add(result, now);
+        }
+    }
+
+    /// What the planner is told of those.
+    pub fn results(&self, now: Monotonic) -> BTreeMap<NodeKey, ReplicaResults> {
+        let report = |node: &NodeHealth| node.results.as_ref()?.report(now).map(|it| (node.key.clone(), it));
+        self.watched().filter_map(report).take(RESULTS_MAX).collect()
     }
 
     /// Keeps clients away from a replica that has just come up until it is tested, if its region has one that works. They
@@ -300,6 +318,7 @@ impl Health {
     /// Records that the process of a server has ended. What it has shown says nothing about the next one.
     pub fn server_ended(&mut self, key: &NodeKey, now: Monotonic) {
         self.change(key, now, |node| {
+            node.results = None;
             if std::mem::replace(&mut node.proof, Proof::new(node.is_planned)).is_failing() {
                 node.breaker.replaced(now);
             }
@@ -596,6 +615,9 @@ enum Changed {
 fn load_changed(node: &NodeHealth, version: ModelVersion) -> Changed {
     if node.serves_only.is_none() { Changed::Version(version) } else { Changed::Node }
 }
+
+/// They enlarge a report by 300 KB.
+const RESULTS_MAX: usize = 1_000;
 
 #[cfg(test)]
 mod tests;

@@ -28,6 +28,7 @@
 //! - [`budgets`]: how much work may be done twice; [`hedge`] when a first token is late, and [`resume_queue`] in which
 //!   order broken streams continue.
 
+pub mod adapter_states;
 mod affinity;
 mod batch;
 pub mod breaker;
@@ -57,6 +58,7 @@ mod proof;
 mod recent;
 mod region;
 pub mod request;
+pub mod results;
 mod resume_queue;
 mod retention;
 pub mod round;

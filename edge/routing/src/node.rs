@@ -7,6 +7,7 @@ use crate::liveness::{Liveness, Observation};
 use crate::predict::Load;
 use crate::proof::{Proof, Test};
 use crate::request::Family;
+use crate::results::RecentResults;
 use crate::retention::Retention;
 use crate::signals::{LOAD_AGE_MAX, LoadReport, Readiness, Signals};
 use crate::table::LearnedSlots;
@@ -79,6 +80,8 @@ pub struct NodeHealth {
     pub(crate) learned: Option<LearnedSlots>,
     /// Only for replicas of the planner.
     pub(crate) queue: EngineQueue,
+    /// Likewise, from its first request on.
+    pub(crate) results: Option<Box<RecentResults>>,
     pub(crate) probes_missed: u32,
     /// Successful probes in a row since it was down; `None` if it is not recovering.
     probes_good: Option<u32>,
@@ -170,6 +173,7 @@ impl NodeHealth {
             is_planned: false,
             learned: None,
             queue: EngineQueue::default(),
+            results: None,
             probes_missed: 0,
             probes_good: None,
             was_up: false,
@@ -270,7 +274,7 @@ impl NodeHealth {
 
     /// Whether it works, and reports requests of other edges or clients.
     pub fn serves_others(&self, version: ModelVersion, now: Monotonic) -> bool {
-        self.may_work() && self.load(version, now).outstanding > self.in_flight.into()
+        self.may_work() && self.running(version, now) > self.in_flight.into()
     }
 
     /// Whether the request at this place is known to wait in the engine's queue.

@@ -136,6 +136,13 @@ pub struct Via {
 }
 
 impl Adapter {
+    /// For this time after it was added, an edge tries it by itself.
+    pub const NEW_FOR: Duration = Duration::from_secs(600);
+
+    pub fn age(&self, now: UnixMs) -> Duration {
+        Duration::from_millis(now.0.saturating_sub(self.created.0))
+    }
+
     /// For [`Prefix::adapter`](crate::Prefix).
     pub fn key(&self) -> u64 {
         crate::hash::bytes(&[self.version.digest()])

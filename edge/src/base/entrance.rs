@@ -24,6 +24,8 @@ pub(crate) enum Entrance {
     /// A golden prompt of a rollout, or its comparison of embeddings.
     GoldenPrompt,
     EvaluationCase,
+    /// The first request of an adapter that was just added.
+    AdapterTrial,
 }
 
 types::text_enum! { Entrance {
@@ -38,6 +40,7 @@ types::text_enum! { Entrance {
     GuardCall: "guard-call",
     GoldenPrompt: "golden-prompt",
     EvaluationCase: "evaluation-case",
+    AdapterTrial: "adapter-trial",
 } }
 
 impl Entrance {
@@ -50,7 +53,11 @@ impl Entrance {
             | Self::BatchLine
             | Self::BackgroundJob
             | Self::Handle => false,
-            Self::ShadowCopy | Self::GuardCall | Self::GoldenPrompt | Self::EvaluationCase => true,
+            Self::ShadowCopy
+            | Self::GuardCall
+            | Self::GoldenPrompt
+            | Self::EvaluationCase
+            | Self::AdapterTrial => true,
             // A query depends on the control plane, so it counts in no objective.
             Self::UsageQuery => true,
         }

@@ -15,6 +15,7 @@ use routing::fatal::Quarantine;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 use std::time::Duration;
+use types::crashes::SuspensionKind;
 use types::intent::Limit;
 use types::{KeyId, RegionName, TenantName};
 
@@ -125,8 +126,8 @@ pub(crate) enum Refusal {
         "engines cannot load this adapter: its weights are invalid or do not fit its base model; your operator can see why"
     )]
     UnusableAdapter,
-    #[error("this adapter is suspended: {0}")]
-    SuspendedAdapter(routing::fatal::adapters::Suspension),
+    #[error("engines have crashed with requests like this one, so {} for up to ten minutes; your operator can end that", .0.effect())]
+    AfterCrashes(SuspensionKind),
     #[error("a guard has blocked this request, {0}")]
     Blocked(Box<Block>),
     #[error("a guard must check this text, and has given no verdict; try again")]
@@ -230,8 +231,10 @@ impl Refusal {
             Self::NoRoute(_) => (503, SERVER, code::NO_CAPACITY),
             Self::Starting { .. } => (503, SERVER, code::MODEL_STARTING),
             Self::AttemptsFailed { .. } => (503, SERVER, code::UPSTREAM_FAILED),
-            Self::CrashesEngines => (400, REQUEST, code::REQUEST_CRASHES_ENGINES),
-            Self::UnusableAdapter | Self::SuspendedAdapter(_) => (400, REQUEST, code::ADAPTER_UNUSABLE),
+            Self::CrashesEngines | Self::AfterCrashes(SuspensionKind::Tenant) => {
+                (400, REQUEST, code::REQUEST_CRASHES_ENGINES)
+            }
+            Self::UnusableAdapter | Self::AfterCrashes(_) => (400, REQUEST, code::ADAPTER_UNUSABLE),
             Self::Blocked(_) => (400, REQUEST, code::CONTENT_POLICY_VIOLATION),
             Self::GuardUnavailable => (503, SERVER, code::GUARD_UNAVAILABLE),
             Self::FilesNotAllowed | Self::NoStore => (403, REQUEST, code::FILES_NOT_ALLOWED),
@@ -265,9 +268,7 @@ impl Refusal {
             Self::NoRoute(_) => Cause::NoCapacity,
             Self::Starting { .. } => Cause::ModelStarting,
             Self::AttemptsFailed { .. } => Cause::UpstreamFailed,
-            Self::CrashesEngines | Self::UnusableAdapter | Self::SuspendedAdapter(_) => {
-                Cause::RejectedByServer
-            }
+            Self::CrashesEngines | Self::UnusableAdapter | Self::AfterCrashes(_) => Cause::RejectedByServer,
             Self::Blocked(_) => Cause::Blocked,
             Self::GuardUnavailable => Cause::GuardUnavailable,
             Self::StoreUnavailable(_) => Cause::StoreUnavailable,

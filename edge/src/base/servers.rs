@@ -55,6 +55,8 @@ pub(crate) struct Pausing(Arc<Server>);
 pub(crate) struct Facts {
     /// `None` until a probe was answered.
     pub(crate) run: Option<Arc<Run>>,
+    /// The run that its proof is about. For a moment after a restart, that is the one before.
+    pub(crate) proof_of: Option<Arc<Run>>,
     pub(crate) gauges: Gauges,
     /// The last ones that said anything. The server may have gone unwatched since.
     pub(crate) last_read: Gauges,
@@ -354,6 +356,10 @@ impl Drop for Pausing {
 }
 
 impl Facts {
+    pub(crate) fn is_proof_current(&self) -> bool {
+        self.run.as_ref().map(Arc::as_ptr) == self.proof_of.as_ref().map(Arc::as_ptr)
+    }
+
     pub(crate) fn note_trial(&mut self, version: ModelVersion, sent: Instant, is_served: bool) {
         if self.last_trial.is_none_or(|last| last.sent <= sent) {
             self.last_trial = Some(Trial { version, sent, is_served });

@@ -24,6 +24,7 @@ use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
+use types::admin::adapters::ADAPTERS_PATH;
 use types::admin::batches::{BATCHES_PATH, Selection};
 use types::admin::dns::ROUND_TRIPS_PATH;
 use types::admin::limits::LIMITS_PATH;
@@ -31,6 +32,7 @@ use types::admin::request::{Filter, Only, REQUESTS_PATH, is_plain_id};
 use types::admin::route::RouteQuery;
 use types::admin::stores::{EdgeJobs, JOBS_PATH};
 use types::admin::traffic::TRAFFIC_PATH;
+use types::crashes::SUSPENSIONS_PATH;
 
 /// What the pages show.
 pub(crate) struct Pages {
@@ -64,6 +66,8 @@ pub(crate) fn routes(pages: Pages) -> Router {
         .route(LIMITS_PATH, get(limits))
         .route(BATCHES_PATH, get(batches))
         .route(JOBS_PATH, get(jobs))
+        .route(ADAPTERS_PATH, get(adapters))
+        .route(SUSPENSIONS_PATH, get(suspensions))
         .route("/route", get(route))
         .route("/running", get(running))
         .route("/unreachable", get(unreachable))
@@ -137,6 +141,18 @@ async fn jobs(State(pages): State<Arc<Pages>>, RawQuery(query): RawQuery) -> Res
 
 async fn limits(State(pages): State<Arc<Pages>>) -> Response {
     json(StatusCode::OK, proto::json::text(&pages.edge.limits_met.list(pages.edge.clock.now())))
+}
+
+async fn adapters(State(pages): State<Arc<Pages>>, RawQuery(after): RawQuery) -> Response {
+    json(
+        StatusCode::OK,
+        proto::json::text(&crate::features::adapters::page(&pages.edge, &after.unwrap_or_default())),
+    )
+}
+
+async fn suspensions(State(pages): State<Arc<Pages>>) -> Response {
+    let all = pages.edge.quarantine.lock().suspensions(pages.edge.clock.now());
+    json(StatusCode::OK, proto::json::text(&all))
 }
 
 /// The agents that do not respond to this edge's probes, and why.

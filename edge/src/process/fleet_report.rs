@@ -55,7 +55,9 @@ fn demand(edge: &Arc<Edge>, golden: &Arc<Schedule>, evaluations: &Evaluations) -
     let flows = edge.flows.report(uptime);
     let asks = golden.ask_due(edge, &table, &flows);
     let direct_calls = edge.guard_queues.direct_calls(&table);
-    let shared = Some(Shared { loads, readings: readings.collect(), dark, asks, direct_calls });
+    let crashes = edge.quarantine.lock().log.report(edge.clock.now());
+    let results = edge.health().results(edge.clock.now());
+    let shared = Some(Shared { loads, readings: readings.collect(), dark, asks, direct_calls, crashes });
     let is_active = |model: &_, started| {
         let rollout = table.traffic.get(model).and_then(|traffic| traffic.rollout.as_ref());
         rollout.is_some_and(|rollout| rollout.started_unix_ms == started)
@@ -78,6 +80,7 @@ fn demand(edge: &Arc<Edge>, golden: &Arc<Schedule>, evaluations: &Evaluations) -
         stores: Some(edge.stores.report(edge.leaving.is_cancelled())),
         share_millionths: edge.quotas.contact().share().millionths,
         debts: edge.quotas.report_debts(),
+        results,
     })
 }
 

@@ -12,6 +12,7 @@ use crate::base::usage_log::Recorder;
 use crate::base::usage_log::export::Destinations;
 use crate::base::usage_log::ship::keep_shipping;
 use crate::base::usage_log::spool::{Spool, SpoolError};
+use crate::features::adapters;
 use crate::features::batches::jobs::Jobs;
 use crate::features::guards::canary;
 use crate::features::rollouts::evaluation::Evaluations;
@@ -24,6 +25,7 @@ use crate::process::preflight;
 use crate::process::prepare::{Prepared, StartError};
 use crate::process::probe;
 use crate::process::shutdown::{Running, Tasks};
+use crate::process::suspensions;
 use client::process_stream::Process;
 use client::{Dialer, VoterList};
 use daemon::handover::{HandoverError, ListeningSockets, READY_MAX, SocketKind};
@@ -145,6 +147,8 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
         });
     let tests = ServerTests::new(edge.clone());
     let process = process.with_server_tests(move |request| tests.answer(request));
+    let lifter = edge.clone();
+    let process = process.with_lifts(move |filter| lifter.quarantine.lock().lift(filter, lifter.clock.now()));
     let process = process.with_preflight(move || preflight::jobs(&tried, &settings));
     background.spawn(process.attend(dialer.clone(), voters.clone(), stop.clone()));
     let probes = tokio::spawn(probe::probe_all(edge.clone())).abort_handle();
@@ -174,6 +178,8 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
     background.spawn(stop.clone().run_until_cancelled_owned(edge.clone().keep_refilling_voters()));
     background.spawn(stop.clone().run_until_cancelled_owned(edge.clone().keep_sweeping_cache()));
     background.spawn(stop.clone().run_until_cancelled_owned(canary::keep_testing(edge.clone())));
+    background.spawn(stop.clone().run_until_cancelled_owned(adapters::keep_trying(edge.clone())));
+    background.spawn(stop.clone().run_until_cancelled_owned(suspensions::keep_current(edge.clone())));
     background.spawn(stop.clone().run_until_cancelled_owned(edge.issuers.clone().keep_fetching(edge.clock)));
     background.spawn(stop.clone().run_until_cancelled_owned(jobs.keep_running()));
     let reporter = edge.clone();
@@ -277,6 +283,10 @@ async fn receive_reports(edge: Arc<Edge>, dialer: Dialer, voters: VoterList, sto
             health.briefed(&briefing, &edge.routing_table().unwrap_or_default(), now);
         }
         edge.guard_queues.briefed(&briefing, now);
+        edge.tally.lock().briefed(&briefing.speeds);
+        if briefing.roster.is_some() {
+            edge.quarantine.lock().log.briefed(briefing.crashes, now);
+        }
         *edge.in_demand.lock() = briefing.in_demand;
         if let Some(roster) = briefing.stores {
             edge.stores.brief(roster);

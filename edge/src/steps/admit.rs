@@ -4,6 +4,7 @@
 pub(crate) mod plan;
 
 use crate::Edge;
+use crate::base::losses::Losses;
 use crate::base::origin::BATCH_LIMITS;
 use crate::base::quota::charge::{ExpectedUse, Used};
 use crate::base::quota::estimate::{Expected, Size, Tokens};
@@ -14,7 +15,6 @@ use crate::base::refusal::Refusal;
 use crate::base::tenant_table::Caller;
 use crate::steps::admitted::{Admitted, Plan, price};
 use crate::steps::authorize::Authorized;
-use crate::steps::losses::Losses;
 use crate::steps::recipient::Recipient;
 use crate::steps::record::Record;
 use crate::steps::request::prefix;

@@ -2,12 +2,12 @@
 
 use crate::Edge;
 use crate::base::demand::Counted;
+use crate::base::losses::Losses;
 use crate::base::origin::Origin;
 use crate::base::quota::estimate::Size;
 use crate::base::random;
 use crate::base::refusal::Refusal;
 use crate::base::tenant_table::{Caller, Residency};
-use crate::steps::losses::Losses;
 use openai::Endpoint;
 use openai::outline::Field;
 use openai::view::Shape;
@@ -18,6 +18,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
+use types::crashes::RequestSource;
 use types::intent::{EnginePriority, NearAction, PromptCache, Resume, Rollout};
 use types::{ModelName, ModelVersion, NodeKey, Price, Priority, RegionName, RequestId, TenantName, UnixMs};
 
@@ -146,7 +147,7 @@ impl Admitted {
             id: RequestId::from_random(random::bytes()).to_string(),
             traceparent: None,
             created: edge.clock.wall(),
-            tenant: "rhumb-golden".parse().expect("it is a name"),
+            tenant: GOLDEN_TENANT.parse().expect("it is a name"),
             max_tokens: None,
             hold: None,
             origin: Origin::Edge,
@@ -182,6 +183,18 @@ impl Admitted {
     /// The model for its client, its limits and its bill.
     pub(crate) fn name(&self) -> &ModelName {
         self.adapter.as_ref().map_or(&self.model, |adapter| &adapter.name)
+    }
+
+    /// What can be blamed if it crashes an engine. Shadow copies and the calls of guards have their tenant's text.
+    pub(crate) fn source(&self) -> RequestSource {
+        let has_own_text =
+            self.origin.is_edge() && [GOLDEN_TENANT, CANARY_TENANT].contains(&self.tenant.as_str());
+        RequestSource {
+            tenant: (!has_own_text).then(|| self.tenant.clone()),
+            model: self.model.clone(),
+            version: self.version,
+            adapter: self.adapter.as_ref().map(|adapter| adapter.name.clone()),
+        }
     }
 
     pub(crate) fn billed_version(&self) -> ModelVersion {
@@ -283,3 +296,7 @@ pub(crate) fn price(
     let own = adapter.and_then(|adapter| table.batch_percents.get(&adapter.name));
     Some(own.or(table.batch_percents.get(model)).map_or(price, |percent| price.share(*percent)))
 }
+
+/// The names under which an edge sends texts that are no tenant's.
+const GOLDEN_TENANT: &str = "rhumb-golden";
+pub(crate) const CANARY_TENANT: &str = "rhumb-canary";

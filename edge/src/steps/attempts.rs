@@ -16,12 +16,13 @@ pub(crate) mod session;
 pub(crate) mod stall_timeout;
 
 mod cold;
-mod crashes;
+pub(crate) mod crashes;
 mod hold;
 pub(crate) mod observed;
 mod preempt;
 mod race;
 pub(crate) mod resume;
+mod untried_adapter;
 
 use crate::Edge;
 use crate::base::decision_log::{Decision, Event, predicted};
@@ -41,12 +42,14 @@ use openai::ErrorObject;
 use openai::reply::{Cause, ServerError};
 use resume::Resumed;
 use routing::prefill::route_in_pairs;
+use routing::results::RequestResult;
 use routing::round::{ATTEMPTS_MAX, GaveUp, RESTARTS_MAX, Round, Stage};
 use routing::{Family, NoRoute, Node, Outcome, Purpose, RouteRequest, is_elsewhere, route};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 use types::intent::NodeKind;
 use types::{NodeKey, RegionName, header};
+use untried_adapter::AdapterTurn;
 
 /// All attempts of one request.
 pub(crate) struct Attempts<'a> {
@@ -64,6 +67,7 @@ pub(crate) struct Attempts<'a> {
     /// Nodes that would answer the same again, so they get no further attempt to begin the response.
     rejected: Vec<Rejected>,
     suspects: Suspects,
+    adapter_turn: Option<AdapterTurn<'a>>,
     missed: Option<Box<cold::Missed>>,
     /// The body has lost its token limit, for which the context had no room.
     is_unlimited: bool,
@@ -94,6 +98,7 @@ impl<'a> Attempts<'a> {
             last: None,
             rejected: Vec::new(),
             suspects: Suspects::default(),
+            adapter_turn: None,
             missed: None,
             is_unlimited: false,
             restarts: 0,
@@ -193,6 +198,9 @@ impl<'a> Attempts<'a> {
 
     /// Records that a node has begun or continued the response.
     pub(crate) fn answered(&mut self) {
+        if let Some(adapter) = &self.admitted.adapter {
+            self.adapter_answered(adapter);
+        }
         self.suspects.answered_elsewhere(self.edge, self.admitted, self.path);
         self.admitted.counted.iter().for_each(Counted::served);
     }
@@ -208,6 +216,12 @@ impl<'a> Attempts<'a> {
     /// Settles the blame after the last attempt. Returns the error of a request that is at fault itself.
     pub(crate) async fn fault_of_request(&mut self) -> Option<Box<ServerError>> {
         let error = self.suspects.unanswered(self.edge, self.admitted, self.path).await?;
+        // A fresh replica may do better, but not with an adapter that is broken.
+        if error.status >= 500 && error.cause != Cause::Unsupported && self.admitted.adapter.is_none() {
+            for node in self.round.tried() {
+                self.edge.health().note_result(node, RequestResult::Error, self.edge.clock.now());
+            }
+        }
         self.decision
             .add(Event::Refused { why: "the request fails at servers that serve others".to_owned() });
         Some(error)
@@ -217,9 +231,7 @@ impl<'a> Attempts<'a> {
     async fn give_up(&mut self, stop: Stop) -> Stop {
         self.admitted.is_at_engine.store(false, Relaxed);
         let crashes = match &stop {
-            Stop::Refused(fatal @ (Refusal::CrashesEngines | Refusal::SuspendedAdapter(_))) => {
-                Err(fatal.clone())
-            }
+            Stop::Refused(fatal @ (Refusal::CrashesEngines | Refusal::AfterCrashes(_))) => Err(fatal.clone()),
             _ => self.check_crashes().await,
         };
         if let Err(fatal) = crashes {
@@ -237,6 +249,10 @@ impl<'a> Attempts<'a> {
             self.admitted.counted.iter().for_each(Counted::invalid);
         }
         if self.admitted.is_tentative() {
+            // The judge of a rollout counts crashes itself.
+            if self.admitted.plan.as_ref().is_some_and(|plan| plan.trial.is_none()) {
+                self.confirm_losses_later();
+            }
             return stop;
         }
         // Another model may well take it.
@@ -357,6 +373,10 @@ impl<'a> Attempts<'a> {
     pub(crate) async fn next_attempt(&mut self) -> Result<Box<Attempt<'a>>, Refusal> {
         self.admitted.is_at_engine.store(false, Relaxed);
         self.check_crashes().await?;
+        if let Some(adapter) = &self.admitted.adapter {
+            Box::pin(self.wait_for_adapter_turn(adapter)).await?;
+        }
+        self.check_version()?;
         // Listed twice, so that a node which only failed is preferred.
         let rejected = self.rejected.iter().map(|rejected| &rejected.node);
         let mut tried: Vec<_> = rejected.chain(self.round.tried()).cloned().collect();

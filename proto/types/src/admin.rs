@@ -3,6 +3,7 @@
 //! The reader may be older or newer than the writer. So unknown fields are skipped, a field that is added later needs a
 //! default, and words such as states and reasons are text instead of enums.
 
+pub mod adapters;
 pub mod batches;
 pub mod dns;
 pub mod fleet;

@@ -1,6 +1,8 @@
 //! How edges share the watch over the fleet. Each probes its own region and a few nodes of the others, tells its voter
 //! what the rest may need, and gets a [`Briefing`] back. All of it travels as JSON, and none of it is stored.
 
+use crate::crashes::CrashReports;
+use crate::results::Speed;
 use crate::{ModelName, ModelVersion, NodeKey, NodeName, RegionName};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,10 +21,14 @@ pub struct Shared {
     pub asks: BTreeSet<ModelName>,
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub direct_calls: DirectCalls,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub crashes: CrashReports,
 }
 
 /// The models of guards for which clients have their own requests, with each region where those may run.
 pub type DirectCalls = BTreeSet<(ModelName, RegionName)>;
+
+pub type Speeds = BTreeMap<ModelName, Vec<Speed>>;
 
 /// What a voter tells one edge each second.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +47,12 @@ pub struct Briefing {
     /// Those of all other edges.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub direct_calls: DirectCalls,
+    /// Likewise.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub crashes: CrashReports,
+    /// Those of the old version of each rollout.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub speeds: Speeds,
     /// `None` like `roster`, and for an edge that is leaving.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stores: Option<StoreRoster>,

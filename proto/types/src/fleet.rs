@@ -6,6 +6,7 @@
 
 use crate::briefing::Shared;
 use crate::evidence::{Batch, Evaluated};
+use crate::results::ReplicaResults;
 use crate::{BaseUrl, Engine, ModelName, ModelVersion, NodeKey, NodeName, Priority, RegionName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -190,6 +191,9 @@ pub struct Demand {
     /// The part of each limit that it allows while no voter answers. 0 from older edges.
     pub share_millionths: u32,
     pub debts: Debts,
+    /// Of the replicas that have had requests of this edge lately.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub results: BTreeMap<NodeKey, ReplicaResults>,
 }
 
 /// What an edge has spent of days and months while no voter answered, and has not paid yet.
@@ -310,6 +314,8 @@ pub enum Verdict {
 /// An engine's end, as its agent tells an edge that has lost a request there.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Exit {
+    /// Tells it from the other exits on its node. `None` from older agents.
+    pub number: Option<u64>,
     pub age_ms: u64,
     pub cause: ExitCause,
     /// The id of the last request that the engine got, from any edge.

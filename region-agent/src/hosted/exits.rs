@@ -15,8 +15,9 @@ impl Exits {
     pub(crate) fn add(&self, server: &Server, cause: ExitCause) {
         let last_request =
             server.last_request.lock().take().and_then(|id| Some(id.to_str().ok()?.to_owned()));
-        let exit = Exit { age_ms: 0, cause, last_request };
         let mut exits = self.0.lock();
+        let number = exits.back().and_then(|(.., last)| last.number).unwrap_or(0) + 1;
+        let exit = Exit { number: Some(number), age_ms: 0, cause, last_request };
         if exits.len() == EXITS_MAX {
             exits.pop_front();
         }

@@ -70,6 +70,16 @@ fn plan(plan: &ModelPlan, with_replicas: bool) -> String {
         plan.request_seconds.map(|time| format!("; a request takes {time} s, and a replica runs {slots}")),
     );
     summary.extend(plan.cost_per_hour.map(|cost| format!("\n  cost:   {cost} an hour")));
+    for speed in &plan.speeds {
+        for (time, curve) in [("the first token", speed.first_token), ("each token", speed.each_token)] {
+            let Some(curve) = curve else { continue };
+            let [alone, more] = [curve.alone_us, curve.per_request_us].map(|us| us as f64 / 1_000.0);
+            let kind = printable(&speed.node_kind);
+            summary += &format!(
+                "\n  speed:  on {kind}, {time} takes {alone:.1} ms, plus {more:.2} ms for each other request"
+            );
+        }
+    }
     let head =
         ["REGION", "WANTED", "SERVING", "STARTING", "DRAINING", "STANDBY", "OTHERS", "START", "REASON"];
     let regions = plan.regions.iter().map(|it| {

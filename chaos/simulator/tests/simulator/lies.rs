@@ -37,10 +37,13 @@ fn run(seed: u64) {
 }
 
 fn disturb(world: &mut World, rng: &mut Rng) {
-    let (at, flaws) = (rng.usize(..REGIONS.len()), [Flaw::Fails, Flaw::Stalls, Flaw::Slow, Flaw::NeverStops]);
+    let (at, flaws) = (
+        rng.usize(..REGIONS.len()),
+        [Flaw::Fails, Flaw::FailsSome, Flaw::Stalls, Flaw::Slow, Flaw::NeverStops],
+    );
     let (region, flaw) = (REGIONS[at], rng.choice(flaws).filter(|_| rng.u8(..3) > 0));
     let node = name(&format!("{region}/n{}", rng.usize(..2)));
-    let what = match rng.u8(..16) {
+    let what = match rng.u8(..18) {
         0..=2 => world.start_rollout(flaw),
         3 => world.deploy_version(flaw.and(Some(Flaw::Fails))),
         4 => world.spoil_new_version(rng.choice([Flaw::Fails, Flaw::Stalls]).unwrap()),
@@ -69,6 +72,11 @@ fn disturb(world: &mut World, rng: &mut Rng) {
             let agents = world.fleet.agents.iter_mut().filter(|(key, _)| key.region.as_str() == region);
             agents.for_each(|(_, agent)| agent.is_down = true);
             format!("{region} is lost")
+        }
+        16 => world.spoil_replica(rng, Flaw::FailsSome),
+        // Most peers must be well, or there is nothing to compare with.
+        17 if !world.flawed_replicas.values().any(|it| *it == Flaw::Slow) => {
+            world.spoil_replica(rng, Flaw::Slow)
         }
         _ => return,
     };

@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tonic::{Code, Response, Status};
 use types::access::{Holder, Role};
+use types::crashes::SuspensionFilter;
 use types::{ModelName, NodeKey, UnixMs};
 
 #[derive(Clone)]
@@ -107,6 +108,12 @@ impl Process {
         let (run, node) = (self.status.run, node.to_string());
         let request = v1::TestServerRequest { run, node, forget: true, ..Default::default() };
         answered(self.client.clone().test_server(request)).await
+    }
+
+    /// Asks an edge to end suspensions.
+    pub async fn lift(&self, filter: &SuspensionFilter) -> Result<ProcessAnswer, OperatorError> {
+        let request = v1::LiftRequest { run: self.status.run, json: proto::json::text(filter) };
+        answered(self.client.clone().lift(request)).await
     }
 
     /// Asks its host to install a version. The outcome appears in its status, with this id.

@@ -87,7 +87,7 @@ fn describe(
         }
         Service::GuardReads => Finding::warning(
             format!(
-                "the model of guard {name} passes a text that it must flag, so it may read nothing of {whom}: {why}"
+                "the model of guard {name} passes a text that it must flag, so texts of {whom} may go unchecked: {why}"
             ),
             format!(
                 "check that server's chat template, and `rhumb guard show {name}`; if the model looks for something else, `rhumb guard set {name} --canary TEXT` gives it its own text"
@@ -167,6 +167,12 @@ fn describe(
         Service::AdapterLoads => Finding::warning(
             format!("adapter {name} of {whom} does not load: {why} ({count} attempts)"),
             "`rhumb adapter list` shows its base; check its files, and the log of that engine",
+        ),
+        Service::EnginesSurvive => Finding::warning(
+            format!("engines have crashed with requests of {whom} for {name}, so {why}"),
+            format!(
+                "`rhumb suspension list` says for how long; once the cause is gone, `rhumb suspension lift --model {name}` ends it"
+            ),
         ),
         Service::Unknown => return None,
     })

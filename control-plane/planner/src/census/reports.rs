@@ -1,11 +1,13 @@
 //! Looks up what agents and edges say about one replica or server.
 
 use crate::facts::{Facts, Model, Server};
+use crate::peers::Peer;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use types::fleet::{Inventory, Occupancy, Phase, ReplicaReport, ServerView, Verdict};
 use types::intent::{Pool, Replica};
+use types::results::ReplicaResults;
 use types::{ModelName, ModelVersion, NodeKey, NodeName, RegionName};
 
 pub(crate) struct Reports<'a> {
@@ -17,6 +19,7 @@ pub(crate) struct Reports<'a> {
     are_all_counted: bool,
     unreachable: &'a BTreeSet<NodeKey>,
     by_edges: BTreeMap<&'a NodeKey, EdgeViews<'a>>,
+    results: BTreeMap<&'a NodeKey, ReplicaResults>,
     per_node: BTreeMap<(&'a ModelName, &'a RegionName), Vec<OfVersion>>,
 }
 
@@ -126,6 +129,10 @@ impl<'a> Reports<'a> {
                 (all.is_on_probation, all.verdict).max((is_on_probation, verdict));
             all.queued = all.queued.max(view.queued.unwrap_or(0));
         }
+        let mut results: BTreeMap<_, ReplicaResults> = BTreeMap::new();
+        for (replica, at_edge) in facts.edges.values().flat_map(|edge| &edge.results) {
+            results.entry(replica).or_default().add(at_edge);
+        }
         let mut per_node: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (node, inventory) in facts.nodes {
             for report in &inventory.replicas {
@@ -148,6 +155,7 @@ impl<'a> Reports<'a> {
             are_all_counted,
             unreachable,
             by_edges,
+            results,
             per_node,
         }
     }
@@ -155,6 +163,19 @@ impl<'a> Reports<'a> {
     pub(super) fn is_unreachable(&self, pool: &Pool, replica: &Replica) -> bool {
         !self.unreachable.is_empty()
             && replica.nodes.iter().any(|node| self.unreachable.contains(&pool.node(node)))
+    }
+
+    /// `None` unless it has had requests lately.
+    pub(super) fn peer(&self, pool: &Pool, replica: &Replica) -> Option<Peer> {
+        let results = *self.results.get(&pool.node(&replica.name))?;
+        let inventories = replica.nodes.iter().filter_map(|node| self.facts.nodes.get(&pool.node(node)));
+        let mut gpus =
+            inventories.flat_map(|it| &it.gpus).filter(|gpu| gpu.user.as_ref() == Some(&replica.name));
+        let node_kind = match gpus.next() {
+            Some(first) => Some(format!("{} x {}", 1 + gpus.count(), first.name)),
+            None => replica.nodes.first().map(|_| "cpu".to_owned()),
+        };
+        Some(Peer { name: replica.name.clone(), node_kind, results })
     }
 
     /// The replicas of `replicas_per_node`.

@@ -1,7 +1,9 @@
 //! What the planner remembers about a model in one region: how its replicas have started and failed.
 
 use crate::facts::Model;
+use crate::peers::{Renewals, Totals};
 use crate::rates::Starts;
+use crate::speeds::SpeedSamples;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use types::fleet::Phase;
@@ -21,6 +23,10 @@ pub(crate) struct SiteMemory {
     pub(crate) finished_at: Option<Monotonic>,
     pub(crate) setback: Option<Setback>,
     pub(crate) crashes: u32,
+    pub(crate) renewals: Renewals,
+    /// Those of the last round, for other regions.
+    pub(crate) totals: Totals,
+    pub(crate) speeds: SpeedSamples,
     /// The size of the pool when its GPUs began to fail, and when one last did.
     evictions: Option<(u32, Monotonic)>,
     /// Nodes on which a replica has failed. Others are preferred.

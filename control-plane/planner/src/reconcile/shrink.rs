@@ -2,6 +2,7 @@
 
 use super::{Draft, Obstacle, Reconciler, Tally};
 use crate::census::{Health, Member};
+use crate::peers::Doubt;
 use crate::regions::RegionSet;
 use std::time::Duration;
 use types::intent::ReplicaState;
@@ -81,7 +82,8 @@ impl Reconciler<'_, '_> {
     fn victim_in_the_way(&mut self, at: usize) -> Option<Victim> {
         let (draft, spec) = (&self.drafts[at], self.model.spec.as_ref()?);
         let has_surplus = draft.up_to_date() > draft.target && !self.is_held();
-        let is_unwanted = |victim: &Victim| draft.is_outdated(*victim) || has_surplus;
+        let is_unwanted =
+            |victim: &Victim| draft.is_outdated(*victim) && draft.is_worth_a_gap(*victim) || has_surplus;
         let mut victims = draft.victims().into_iter().filter(is_unwanted);
         if self.holds_up(at) {
             // Standbys go first.
@@ -158,6 +160,16 @@ impl Draft<'_> {
 
     fn is_outdated(&self, victim: Victim) -> bool {
         matches!(victim, Victim::Member(index) if self.members[index].is_outdated)
+    }
+
+    /// Whether an outdated replica may go before its successor starts.
+    fn is_worth_a_gap(&self, victim: Victim) -> bool {
+        let Victim::Member(index) = victim else { return true };
+        match self.members[index].doubt {
+            None | Some(Doubt::FailsOften) => true,
+            Some(Doubt::Slow) => self.serving() > 1,
+            Some(Doubt::AllFail) => false,
+        }
     }
 
     /// Removes a replica that may go on standby instead.

@@ -23,14 +23,14 @@ impl Stop {
 
     /// Whether engines have rejected the request, so that more of them would not have helped.
     pub(crate) fn is_engines_error(&self) -> bool {
-        use Refusal::{CrashesEngines, NotServed, SuspendedAdapter, UnknownModel, UnusableAdapter};
+        use Refusal::{AfterCrashes, CrashesEngines, NotServed, UnknownModel, UnusableAdapter};
         matches!(
             self,
             Self::Engine { .. }
                 | Self::Refused(
                     CrashesEngines
                         | UnusableAdapter
-                        | SuspendedAdapter(_)
+                        | AfterCrashes(_)
                         | NotServed { .. }
                         | UnknownModel { .. }
                 )

@@ -186,7 +186,8 @@ impl Task {
             self.call.may_pass
                 && (ticket.is_from_load(end)
                     || self.serves_others(&decision)
-                    || self.is_beside_direct_calls())
+                    || self.is_beside_direct_calls()
+                    || end == CallEnd::Late && edge.guard_queues.may_miss_direct_calls(edge.clock.now()))
         };
         let replied = match replied {
             Err(Failure::Late) if is_from_load(CallEnd::Late) => Err(Failure::Overtaken),
@@ -296,6 +297,7 @@ impl Task {
             Err(Stop::Refused(
                 Refusal::ServersLimited { .. }
                 | Refusal::TooManyBytes
+                | Refusal::AfterCrashes(_)
                 | Refusal::NoRoute(
                     NoRoute::Full | NoRoute::Busy | NoRoute::RateLimited { .. } | NoRoute::Shed { .. },
                 ),

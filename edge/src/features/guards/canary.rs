@@ -4,6 +4,7 @@
 use crate::Edge;
 use crate::features::guards::call::{ModelCaller, Reply};
 use crate::features::guards::table::{CompiledGuard, Failure};
+use crate::steps::admitted::CANARY_TENANT;
 use guard::canary::ModelIdentity;
 use guard::dialect::{self, Side};
 use std::collections::BTreeMap;
@@ -117,7 +118,7 @@ async fn test(
         known: known.clone(),
         version: identity.0,
         side: if known.guard.input == GuardMode::Off { Side::Output } else { Side::Input },
-        tenant: "rhumb-canary".parse().expect("it is a name"),
+        tenant: CANARY_TENANT.parse().expect("it is a name"),
         class: Priority::Interactive,
         is_demand: reason == Reason::FirstUse,
         regions: Some(regions),

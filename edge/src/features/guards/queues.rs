@@ -1,7 +1,7 @@
 //! The queue of each model of a guard at this edge. [`Queue`] decides; this wakes the calls.
 
 use crate::base::clock::Clock;
-use guard::queue::{Call, CallEnd, CallId, Queue};
+use guard::queue::{Call, CallEnd, CallId, Queue, WAIT_MAX};
 use parking_lot::Mutex;
 use routing::RoutingTable;
 use std::collections::BTreeMap;
@@ -15,10 +15,19 @@ use types::{ModelName, ModelVersion, Monotonic, RegionName};
 #[derive(Default)]
 pub(crate) struct GuardQueues {
     all: Mutex<BTreeMap<Servers, Arc<ModelQueue>>>,
-    /// The direct calls of other edges, and when a voter has told of them.
-    elsewhere: Mutex<(DirectCalls, Monotonic)>,
+    elsewhere: Mutex<OtherEdges>,
     /// A voter has said that there is no other edge.
     is_alone: AtomicBool,
+}
+
+/// What voters have told of the direct calls of other edges.
+#[derive(Default)]
+struct OtherEdges {
+    calls: DirectCalls,
+    holds_until: Monotonic,
+    count: usize,
+    /// The calls at the time when an edge was lost, and until when the model may still work on them.
+    orphaned: (DirectCalls, Monotonic),
 }
 
 /// A model, and those of its regions that a call may not use. So servers that hang hold up no tenant that never uses them.
@@ -78,20 +87,31 @@ impl GuardQueues {
     }
 
     pub(crate) fn briefed(&self, briefing: &Briefing, now: Monotonic) {
-        let is_alone =
-            briefing.roster.as_ref().is_some_and(|it| it.regions.len() <= 1 && it.peers.len() <= 1);
-        self.is_alone.store(is_alone, Relaxed);
-        *self.elsewhere.lock() = (briefing.direct_calls.clone(), now);
+        // That voter has not heard all edges yet.
+        let Some(roster) = &briefing.roster else { return };
+        self.is_alone.store(roster.regions.len() <= 1 && roster.peers.len() <= 1, Relaxed);
+        let mut others = self.elsewhere.lock();
+        let before = std::mem::replace(&mut others.calls, briefing.direct_calls.clone());
+        let count = briefing.stores.as_ref().map_or(others.count, |it| it.edges);
+        if count < std::mem::replace(&mut others.count, count) && !before.is_empty() {
+            others.orphaned = (before, now + WAIT_MAX);
+        }
+        others.holds_until = now + BRIEFING_HOLDS_FOR;
     }
 
     pub(crate) fn is_alone(&self) -> bool {
         self.is_alone.load(Relaxed)
     }
 
-    /// Empty while no voter tells of them.
+    /// Whether there may be other edges, and no voter tells of them.
+    pub(crate) fn may_miss_direct_calls(&self, now: Monotonic) -> bool {
+        !self.is_alone() && now >= self.elsewhere.lock().holds_until
+    }
+
     pub(crate) fn direct_calls_elsewhere(&self, now: Monotonic) -> DirectCalls {
-        let (calls, told) = self.elsewhere.lock().clone();
-        if now.since(told) < BRIEFING_HOLDS_FOR { calls } else { DirectCalls::new() }
+        let OtherEdges { calls, holds_until, orphaned, .. } = &*self.elsewhere.lock();
+        let both = [(calls, *holds_until), (&orphaned.0, orphaned.1)];
+        both.into_iter().filter(|(_, until)| now < *until).flat_map(|(calls, _)| calls).cloned().collect()
     }
 
     /// Forgets the idle queues of other models.
@@ -213,5 +233,5 @@ impl Drop for DirectCall {
 /// A deadline comes nearer when a direct call ends.
 const DEADLINE_READ_EVERY: Duration = Duration::from_millis(200);
 const ABANDONED_FOR: Duration = Duration::from_secs(2);
-/// Enough to connect to another voter.
-const BRIEFING_HOLDS_FOR: Duration = Duration::from_secs(10);
+/// As long as a large direct call waits to be heard of.
+const BRIEFING_HOLDS_FOR: Duration = Duration::from_secs(3);

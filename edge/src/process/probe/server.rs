@@ -4,6 +4,7 @@
 
 mod load;
 pub(crate) mod proof;
+mod stand_ins;
 mod workload;
 
 use super::{Frames, INTERVAL, MISS_TIMEOUT, RESPONSE_TIMEOUT};

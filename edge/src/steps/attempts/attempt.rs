@@ -6,6 +6,7 @@ mod setbacks;
 
 use crate::base::alarm::{self, Alarm};
 use crate::base::decision_log::{Decision, Event};
+use crate::base::losses::Sign;
 use crate::base::memory::NoRoomForCopy;
 use crate::base::network::upstream::{Upstream, UpstreamError, retry_after};
 use crate::base::outcome::NotResumable;
@@ -15,7 +16,6 @@ use crate::steps::attempts::blame::Suspect;
 use crate::steps::attempts::lease::Lease;
 use crate::steps::attempts::pair::PrefillFailed;
 use crate::steps::attempts::resume::Interrupted;
-use crate::steps::losses::Sign;
 use crate::steps::response::progress::{Exactness, Origin, Progress};
 use crate::steps::response::stream::{Stream, StreamError};
 use bytes::Bytes;

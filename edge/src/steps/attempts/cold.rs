@@ -117,7 +117,9 @@ impl<'a> Attempts<'a> {
 async fn let_test_go_first(Lease { edge, node, server, .. }: &Lease<'_>) {
     let Some(server) = server else { return };
     let until = Instant::now() + TEST_HEAD_START;
-    while Instant::now() < until && edge.health().node(node).is_some_and(|it| !it.proof.has_worked()) {
+    let is_current = || server.facts().is_proof_current();
+    let is_untested = || edge.health().node(node).is_some_and(|it| !it.proof.has_worked());
+    while Instant::now() < until && (!is_current() || is_untested()) {
         server.test_wanted.notify_one();
         sleep(PROOF_READ_EVERY).await;
     }

@@ -6,28 +6,39 @@
 
 use super::Attempts;
 use crate::Edge;
+use crate::base::decision_log::Event;
+use crate::base::losses::{Crash, Loss, Sign};
 use crate::base::refusal::Refusal;
 use crate::process::probe::server::ServerProbe;
-use crate::steps::losses::{Crash, Loss, Sign};
 use futures_util::future::join_all;
-use routing::Adapter;
+use routing::fatal::blame::RELAYED_WITHIN;
+use routing::{NoRoute, Purpose};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
-use telemetry::dependency::{Service, Tries};
 use tokio::time::{sleep, timeout_at};
+use types::ModelName;
+use types::admin::adapters::AdapterState;
+use types::crashes::CrashWitness;
 use types::fleet::ExitCause;
 
 impl Attempts<'_> {
     /// Rejects a request that has crashed engines, now or in the last minutes.
     pub(super) async fn check_crashes(&self) -> Result<(), Refusal> {
         let (edge, now) = (self.edge, self.edge.clock.now());
-        if let Some(adapter) = &self.admitted.adapter {
-            Box::pin(self.check_adapter(adapter)).await?;
-        }
         let losses = &self.admitted.losses;
+        // A stream that has begun shows that it can work, and its resume must not wait.
+        let has_begun =
+            || losses.all().iter().any(|loss| loss.had_begun) || self.round.purpose() == Purpose::Resume;
+        if self.has_untried_adapter() && !has_begun() {
+            Box::pin(self.confirm_losses()).await;
+        }
+        let is_quiet = edge.quarantine.lock().is_empty(now);
+        if !is_quiet && !has_begun() {
+            self.check_suspension()?;
+        }
         let line = self.admitted.origin.line().filter(|line| line.draft.is_none());
         let of_line = line.map_or(0, |line| line.earlier_crashes);
-        if self.count == 0 && (of_line > 0 || !edge.quarantine.lock().is_empty(now)) {
+        if self.count == 0 && (of_line > 0 || !is_quiet) {
             // Outside of the lock, because a body may be large.
             let hash = self.hash();
             losses.earlier.get_or_init(|| edge.quarantine.lock().crashes(hash, now).max(of_line));
@@ -43,38 +54,46 @@ impl Attempts<'_> {
             }
         }
         // Boxed, because the future is large and rarely needed.
-        let is_fatal = losses.may_be_fatal() && Box::pin(self.has_crashed_engines()).await;
-        if is_fatal { Err(Refusal::CrashesEngines) } else { Ok(()) }
+        if losses.may_be_fatal() { Box::pin(self.judge_crashes()).await } else { Ok(()) }
     }
 
-    /// Counts the crashes of this request against its adapter, and rejects it if that is suspended.
-    async fn check_adapter(&self, adapter: &Adapter) -> Result<(), Refusal> {
+    /// Rejects a request whose adapter or tenant is blamed for crashes.
+    pub(super) fn check_suspension(&self) -> Result<(), Refusal> {
+        let is_untried = self.has_untried_adapter();
+        let suspension = self.edge.quarantine.lock().log.suspension(&self.admitted.source(), is_untried);
+        suspension.map_or(Ok(()), |kind| Err(Refusal::AfterCrashes(kind)))
+    }
+
+    /// Leaves a request to the other version of its model, if that serves and only its own is blamed for crashes.
+    pub(super) fn check_version(&self) -> Result<(), Refusal> {
         let Self { edge, admitted, .. } = self;
-        // A stream that has begun shows that its adapter works, and its resume must not wait.
-        if admitted.losses.all().iter().any(|loss| loss.had_begun) {
+        let Some(other) = admitted.plan.as_ref().and_then(|plan| plan.stand_in) else { return Ok(()) };
+        let is_blamed = |version| edge.quarantine.lock().log.blames_version(version);
+        if !is_blamed(admitted.version) || is_blamed(other) {
             return Ok(());
         }
-        self.confirm_losses().await;
-        let mut quarantine = edge.quarantine.lock();
-        for loss in admitted.losses.all().iter() {
-            if let Some(crash) = loss.crash {
-                quarantine.adapters.note_crash(adapter, &loss.key, crash.was_last, edge.clock.at(loss.at));
-            }
-        }
-        let Some(suspension) = quarantine.adapters.suspension(adapter, edge.clock.now()) else {
+        let residency = edge.tenants.residency(&admitted.tenant);
+        let regions = admitted.regions(&*edge.routing_table()?, &residency);
+        if !edge.health().is_served(other, regions.as_deref(), edge.clock.now()) {
             return Ok(());
-        };
-        drop(quarantine);
-        let refusal = Refusal::SuspendedAdapter(suspension);
-        let tenant = std::slice::from_ref(&admitted.tenant);
-        edge.telemetry.lock().dependencies.add(
-            Service::AdapterLoads,
-            adapter.name.as_str(),
-            Tries::BAD,
-            tenant,
-            &refusal.to_string(),
+        }
+        self.decision
+            .add(Event::Refused { why: "its version is suspended, because its engines crash".to_owned() });
+        Err(NoRoute::NotReady.into())
+    }
+
+    fn has_untried_adapter(&self) -> bool {
+        self.admitted.adapter.as_ref().is_some_and(|it| !self.edge.adapter_states.lock().has_served(&it.name))
+    }
+
+    /// For a request that must not wait: its stream ends, or another version takes it over.
+    pub(crate) fn confirm_losses_later(&self) {
+        let mut unconfirmed = self.edge.unconfirmed_losses.lock();
+        let losses = self.admitted.losses.all();
+        unconfirmed.extend(
+            losses.iter().filter(|it| it.crash.is_none()).map(|it| (self.admitted.id.clone(), it.clone())),
         );
-        Err(refusal)
+        unconfirmed.truncate(UNCONFIRMED_MAX);
     }
 
     /// Remembers a single crash of a request that fails, since its client will send it again. Of identical ones that
@@ -82,21 +101,71 @@ impl Attempts<'_> {
     pub(super) async fn remember_crash(&self) {
         if self.confirm_losses().await.iter().any(|crash| crash.was_last) {
             let hash = self.hash();
-            self.edge.quarantine.lock().suspect(hash, self.edge.clock.now());
+            self.edge.quarantine.lock().suspect(hash, self.admitted.source(), self.edge.clock.now());
         }
     }
 
-    async fn has_crashed_engines(&self) -> bool {
+    async fn judge_crashes(&self) -> Result<(), Refusal> {
         let (edge, admitted) = (self.edge, self.admitted);
         let is_repeat = self.confirm_losses().await.is_empty();
-        let is_fatal = admitted.losses.may_be_fatal();
-        if is_fatal && !is_repeat {
-            let (request, tenant) = (&admitted.id, &admitted.tenant);
-            tracing::warn!(request, %tenant, "engines crashed while they had this request; rejecting it and its repeats");
-            let hash = self.hash();
-            edge.quarantine.lock().ban(hash, edge.clock.now());
+        if !admitted.losses.may_be_fatal() {
+            return Ok(());
         }
-        is_fatal
+        if is_repeat {
+            return Err(Refusal::CrashesEngines);
+        }
+        // Before the wait, in which its client may send it again.
+        let hash = self.hash();
+        edge.quarantine.lock().ban(hash, admitted.source(), edge.clock.now());
+        if self.is_explained_by_others().await {
+            edge.quarantine.lock().acquit(hash);
+            return Ok(());
+        }
+        // It gets no third engine now. Its client may send it again, and one more crash then decides.
+        if self.may_be_innocent() {
+            admitted.losses.all().clear();
+            let mut quarantine = edge.quarantine.lock();
+            quarantine.acquit(hash);
+            quarantine.suspect(hash, admitted.source(), edge.clock.now());
+            return Err(Refusal::AttemptsFailed { attempts: self.count, retry_after: None, said: None });
+        }
+        let (request, tenant) = (&admitted.id, &admitted.tenant);
+        tracing::warn!(request, %tenant, "engines crashed while they had this request; rejecting it and its repeats");
+        Err(Refusal::CrashesEngines)
+    }
+
+    /// Whether it is no repeat, was not the last to arrive at its first crash, and another tenant was there too. At the
+    /// second crash, the order is that of a race among retries.
+    fn may_be_innocent(&self) -> bool {
+        let Self { edge, admitted, .. } = self;
+        let log = &edge.quarantine.lock().log;
+        let losses = admitted.losses.all();
+        let mut crashes =
+            losses.iter().filter_map(|loss| Some((loss.witness(loss.crash?), edge.clock.at(loss.at))));
+        admitted.losses.earlier.get().is_none_or(|count| *count == 0)
+            && crashes.clone().next().is_some_and(|(witness, _)| !witness.was_last)
+            && crashes.any(|(witness, at)| log.has_other_suspects(&witness, at))
+    }
+
+    /// Marks the crashes that are blamed on another tenant, whose edge may need a moment to tell of them. Returns whether
+    /// too few are left.
+    async fn is_explained_by_others(&self) -> bool {
+        let Self { edge, admitted, .. } = self;
+        let was_always_last =
+            admitted.losses.all().iter().all(|loss| loss.crash.is_some_and(|it| it.was_last));
+        let given_up = Instant::now() + if was_always_last { ASK_MAX } else { RELAYED_WITHIN };
+        while Instant::now() < given_up {
+            sleep(2 * ASK_EVERY).await;
+            let log = &edge.quarantine.lock().log;
+            for loss in admitted.losses.all().iter_mut() {
+                let is_of_others = |crash| log.blames_others(&loss.witness(crash), edge.clock.at(loss.at));
+                loss.crash = loss.crash.map(|crash| Crash { is_of_others: is_of_others(crash), ..crash });
+            }
+            if !admitted.losses.may_be_fatal() {
+                return true;
+            }
+        }
+        false
     }
 
     /// Drops the losses that were no crashes, and returns the rest.
@@ -106,7 +175,7 @@ impl Attempts<'_> {
         let confirm = async |loss: Loss| {
             let crash = match loss.crash {
                 Some(crash) => crash,
-                None => crash_behind(edge, &loss, &admitted.id).await?,
+                None => confirm_loss(edge, &loss, &admitted.id).await?,
             };
             Some(Loss { crash: Some(crash), ..loss })
         };
@@ -127,6 +196,31 @@ impl Attempts<'_> {
     }
 }
 
+/// Finds out whether the engine has crashed, and if so, records that this request was there.
+pub(crate) async fn confirm_loss(edge: &Edge, loss: &Loss, request: &str) -> Option<Crash> {
+    let crash = crash_behind(edge, loss, request).await?;
+    let has_served = match &loss.source.adapter {
+        Some(name) => is_known_to_work(edge, name, crash.was_last),
+        // A batch sends its suspects first, so nothing else is completed between their crashes.
+        None => loss.is_line_of_batch,
+    };
+    edge.quarantine
+        .lock()
+        .log
+        .add(CrashWitness { has_served, ..loss.witness(crash) }, edge.clock.at(loss.at));
+    Some(crash)
+}
+
+/// Unless it `was_last`, an adapter gets the benefit of the doubt if it has passed its trial, or is older than this edge.
+fn is_known_to_work(edge: &Edge, name: &ModelName, was_last: bool) -> bool {
+    let is_old = edge.routing_table().is_ok_and(|table| {
+        table.adapters.get(name).is_some_and(|it| it.age(edge.clock.wall()) > edge.clock.uptime())
+    });
+    let states = edge.adapter_states.lock();
+    states.has_served(name)
+        || !was_last && (is_old || states.status(name, edge.clock.now()).state == AdapterState::Ready)
+}
+
 async fn crash_behind(edge: &Edge, loss: &Loss, request: &str) -> Option<Crash> {
     let probe = ServerProbe { edge, key: &loss.key, node: &loss.node, server: &loss.server };
     let ends_by = loss.at + if loss.sign == Sign::Said { SHUTDOWN_MAX } else { EXIT_NOTICED_IN };
@@ -139,9 +233,9 @@ async fn crash_behind(edge: &Edge, loss: &Loss, request: &str) -> Option<Crash> 
                     exits
                         .into_iter()
                         .find(|(at, _)| (loss.sent..=ends_by + ASK_MAX).contains(at))
-                        .map(|(_, exit)| (exit.cause, exit.last_request))
+                        .map(|(_, exit)| (exit.cause, exit.last_request, exit.number))
                 }
-                None => probe.is_closed().await.then_some((ExitCause::Unknown, None)),
+                None => probe.is_closed().await.then_some((ExitCause::Unknown, None, None)),
             };
             if cause.is_some() || is_last {
                 return cause;
@@ -149,11 +243,16 @@ async fn crash_behind(edge: &Edge, loss: &Loss, request: &str) -> Option<Crash> 
             sleep(ASK_EVERY).await;
         }
     };
-    let (cause, last_request) =
+    let (cause, last_request, exit) =
         timeout_at((ends_by.max(Instant::now()) + ASK_MAX).into(), cause).await.ok()??;
     let is_crash = cause == ExitCause::Crashed || cause == ExitCause::Unknown && loss.sign == Sign::Said;
     let was_last = last_request.as_deref() == Some(request);
-    is_crash.then_some(Crash { was_bystander: loss.had_begun && !was_last, was_last })
+    is_crash.then_some(Crash {
+        exit,
+        is_of_others: false,
+        was_bystander: loss.had_begun && !was_last,
+        was_last,
+    })
 }
 
 /// vLLM looks at its engine every five seconds, and then stops its workers.
@@ -163,3 +262,5 @@ const EXIT_NOTICED_IN: Duration = Duration::from_millis(500);
 const ASK_EVERY: Duration = Duration::from_millis(50);
 /// The node may be lost, and the client is waiting.
 const ASK_MAX: Duration = Duration::from_millis(500);
+/// Each costs some calls to an agent.
+const UNCONFIRMED_MAX: usize = 256;

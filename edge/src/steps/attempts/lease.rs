@@ -2,13 +2,14 @@
 //! account.
 
 use crate::Edge;
+use crate::base::losses::{Loss, Sign};
 use crate::base::network::upstream::Upstream;
 use crate::base::servers::Server;
 use crate::steps::admitted::Admitted;
 use crate::steps::attempts::observed::Observed;
-use crate::steps::losses::{Loss, Sign};
 use openai::Endpoint;
-use rollout::tally::End;
+use rollout::tally::{End, TIMED_TOKENS_MIN};
+use routing::results::{RequestResult, Times};
 use routing::workload::Workload;
 use routing::{Choice, InFlight, Node, Outcome, Place, Yields};
 use std::sync::Arc;
@@ -40,6 +41,10 @@ pub(crate) struct Lease<'a> {
     /// Whether routing knows if the stream can be preempted.
     is_assessed: bool,
     has_failed: bool,
+    /// Only at a replica of the planner, once its response has begun.
+    times: Times,
+    /// The time that its stream has waited for events after the first.
+    pub(crate) gaps: Duration,
     /// Set if the attempt is evidence in a rollout.
     pub(crate) observed: Option<Box<Observed>>,
 }
@@ -80,6 +85,8 @@ impl<'a> Lease<'a> {
             preemption: None,
             is_assessed: false,
             has_failed: false,
+            times: Times::default(),
+            gaps: Duration::ZERO,
             observed: None,
         }
     }
@@ -140,6 +147,12 @@ impl<'a> Lease<'a> {
             attempt.running = running;
             (attempt.first_token, attempt.has_begun) = (self.sent.elapsed().saturating_sub(*rtt), true);
         }
+        if self.entry.is_planned
+            && let Some(node) = self.edge.health().node(&self.node)
+        {
+            self.times.running = node.running(self.version, self.edge.clock.now()) as f64;
+            self.times.first_token = Some(self.sent.elapsed().saturating_sub(node.rtt()));
+        }
         if let Some(server) = &self.server {
             let mut facts = server.facts();
             (facts.request_fault, facts.dead_since, facts.rejections) = (None, None, None);
@@ -155,17 +168,48 @@ impl<'a> Lease<'a> {
         self.held.iter_mut().for_each(|held| self.edge.health().session_begun(&self.node, held));
     }
 
+    /// Records how many tokens the node has generated for a complete response.
+    pub(crate) fn generated(&mut self, tokens: u64) {
+        if self.entry.is_planned && tokens >= TIMED_TOKENS_MIN && self.admitted.choices <= 1 {
+            let time = if self.admitted.stream {
+                Some(self.gaps)
+            } else {
+                self.times.first_token.map(|first| first + self.gaps)
+            };
+            self.times.each_token = time.map(|time| time.div_f64(tokens as f64 - 1.0));
+        }
+    }
+
     /// Records that the node has completed a response, which shows that it works.
     pub(crate) fn completed(&mut self, path: &str) {
-        self.held.iter_mut().for_each(InFlight::complete);
+        let Self { edge, admitted, .. } = *self;
+        let Some(held) = &mut self.held else { return };
+        held.complete();
+        let Some(server) = &self.server else { return };
+        if let Some(adapter) = &admitted.adapter {
+            server.facts().workload.note_adapter(adapter);
+        }
+        if self.entry.is_planned {
+            let running = self.times.running.midpoint(self.running() as f64);
+            let first_token = if admitted.stream { self.times.first_token } else { None };
+            let result = RequestResult::Completed(Times { running, first_token, ..self.times });
+            edge.health().note_result(&self.node, result, edge.clock.now());
+        }
         // A golden prompt is a chat, whatever the model is for.
-        if let Some(server) = &self.server
-            && !self.admitted.origin.is_edge()
-        {
-            server.note_use(path);
-            if let Some(adapter) = &self.admitted.adapter {
-                server.facts().workload.note_adapter(adapter);
-                self.edge.quarantine.lock().adapters.note_served(adapter.version);
+        if admitted.origin.is_edge() {
+            return;
+        }
+        server.note_use(path);
+        if let Some(adapter) = &admitted.adapter {
+            edge.adapter_states.lock().note_served(&adapter.name);
+        }
+        let log = &mut edge.quarantine.lock().log;
+        if !log.is_empty() {
+            log.note_served(&admitted.source());
+            for loss in admitted.losses.all().iter().filter(|loss| loss.source.version == self.version) {
+                if let Some(crash) = loss.crash {
+                    log.note_survived(&loss.witness(crash), edge.clock.at(loss.at));
+                }
             }
         }
     }
@@ -197,7 +241,18 @@ impl<'a> Lease<'a> {
             sign == Sign::Said && *server.facts().dead_since.get_or_insert_with(Instant::now) < self.sent;
         if !was_dead && !self.edge.health().node(&self.node).is_some_and(|node| node.proof.is_failing()) {
             let (key, node, sent, at) = (self.node.clone(), self.entry.clone(), self.sent, Instant::now());
-            let loss = Loss { key, node, server, sent, at, had_begun, sign, crash: None };
+            let loss = Loss {
+                source: self.admitted.source(),
+                is_line_of_batch: self.admitted.origin.is_batch(),
+                key,
+                node,
+                server,
+                sent,
+                at,
+                had_begun,
+                sign,
+                crash: None,
+            };
             self.admitted.losses.all().push(loss);
         }
     }

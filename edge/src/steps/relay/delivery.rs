@@ -136,6 +136,7 @@ impl<'a, 'b> Delivery<'a, 'b> {
                 let gap = self.waiting_since.elapsed();
                 self.stall_timeout.event_after(gap);
                 self.count_gap(gap);
+                self.answering.lease.gaps += gap;
                 if let Some(observed) = &mut self.answering.lease.observed {
                     observed.attempt.longest_gap = observed.attempt.longest_gap.max(Some(gap));
                     observed.attempt.gaps += gap;
@@ -195,10 +196,11 @@ impl<'a, 'b> Delivery<'a, 'b> {
 
     fn note_completion(&mut self) {
         let lease = &mut self.answering.lease;
-        let Delivered { prompt_tokens, cached_tokens, is_prompt_estimated, joins, .. } =
+        let Delivered { prompt_tokens, cached_tokens, completion_tokens, is_prompt_estimated, joins, .. } =
             self.progress.delivered();
         if !is_prompt_estimated && joins.count == 0 {
             lease.counted(prompt_tokens, cached_tokens);
+            lease.generated(completion_tokens);
         }
         lease.completed(self.attempts.admitted.endpoint.path());
     }
@@ -333,6 +335,9 @@ impl<'a, 'b> Delivery<'a, 'b> {
     }
 
     async fn unsaved(&mut self, broke: StreamError, unsaved: Unsaved) -> Result<(), Lost> {
+        if self.attempts.admitted.stream {
+            self.attempts.confirm_losses_later();
+        }
         if !matches!(unsaved, Unsaved::NotResumable(_)) {
             self.attempts.edge.metrics.resumes.with_label_values(&["failed"]).inc();
         }

@@ -2,10 +2,10 @@
 //! the response. The annotations are checked and removed here. Servers without an agent send a plain stream or a whole
 //! response.
 
+use crate::base::losses::Sign;
 use crate::base::network::upstream::{Upstream, UpstreamError};
 use crate::base::parse;
 use crate::base::servers::{Pausing, Server};
-use crate::steps::losses::Sign;
 use memchr::memmem::Finder;
 use openai::ErrorObject;
 use openai::reply::{Cause, Incomplete, Meter, Reader, ServerError};

@@ -26,7 +26,7 @@ pub const UNSUPPORTED_PARAMETER: &str = "unsupported_parameter";
 pub const CONTEXT_LENGTH_EXCEEDED: &str = "context_length_exceeded";
 /// 400: The request fails at servers that serve others. The message has their reason.
 pub const REJECTED_BY_SERVER: &str = "rejected_by_server";
-/// 400: Two engines crashed while they had this request. Shorten or change it.
+/// 400: Two engines crashed while they had this request, so shorten or change it; or several did with other requests of its tenant.
 pub const REQUEST_CRASHES_ENGINES: &str = "request_crashes_engines";
 /// 400: Engines cannot load the adapter, or it is suspended because it has crashed them.
 pub const ADAPTER_UNUSABLE: &str = "adapter_unusable";

@@ -85,6 +85,9 @@ pub struct ModelPlan {
     pub slots: u32,
     /// The cost of all replicas, including those on standby; null without prices.
     pub cost_per_hour: Option<Money>,
+    /// How its times grow with the load of a replica, on each kind of node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub speeds: Vec<crate::results::Speed>,
     pub regions: Vec<RegionPlan>,
 }
 
@@ -120,7 +123,7 @@ pub struct ReplicaPlan {
     pub queued: u32,
     /// Why it does not serve; may be empty.
     pub detail: String,
-    /// It was started with earlier settings, and is to be replaced.
+    /// It is to be replaced: it was started with earlier settings, or `detail` says why.
     pub is_outdated: bool,
 }
 

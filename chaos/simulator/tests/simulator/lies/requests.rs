@@ -5,11 +5,13 @@ use super::world::{Flaw, MODEL, SLOTS, World};
 use fleet_model::{FlowIndex, SimulatedEdge, SimulatedRequest, name};
 use rollout::tally::{Attempt, Draw, End, Output, Tally};
 use routing::fatal::{self, Quarantine};
+use routing::results::{RequestResult, Times};
 use routing::round::Stage;
 use routing::traffic::{DrawInput, Drawn};
 use routing::{Health, InFlight, Outcome, Prefix, Test};
 use std::collections::BTreeSet;
 use std::time::Duration;
+use types::crashes::RequestSource;
 use types::evidence::Arm;
 use types::fleet::{Demand, Flow, ServerView, Verdict};
 use types::intent::Rollout;
@@ -54,6 +56,19 @@ struct Request {
     flow: Option<ModelVersion>,
     trial: Option<(Rollout, Draw)>,
     crashes: usize,
+    /// It is of a kind that no test resembles.
+    is_special: bool,
+}
+
+impl Request {
+    fn source(&self) -> RequestSource {
+        RequestSource {
+            tenant: Some(self.tenant.clone()),
+            model: name(MODEL),
+            version: self.version,
+            adapter: None,
+        }
+    }
 }
 
 /// How the attempts at one version have ended.
@@ -175,7 +190,9 @@ impl Edge {
         if fatal::is_fatal(std::iter::repeat_n(false, earlier)) {
             return;
         }
-        let mut request = Request { prompt, tenant, version: deployed, flow: None, trial, crashes: earlier };
+        let is_special = tenant.as_str() == "acme";
+        let mut request =
+            Request { prompt, tenant, version: deployed, flow: None, trial, crashes: earlier, is_special };
         for version in versions.iter().copied() {
             let is_deployed = version == model.version || Some(version) == model.former;
             (request.version, request.flow) = (version, (!is_deployed).then_some(version));
@@ -195,7 +212,7 @@ impl Edge {
             }
         }
         if request.crashes > earlier {
-            self.quarantine.suspect(0, now);
+            self.quarantine.suspect(0, request.source(), now);
         }
         if prompt == Prompt::Good && !self.is_cut_off {
             let has_room = |key: &NodeKey| self.up.contains(key) && self.sent_to(key) < SLOTS;
@@ -209,7 +226,7 @@ impl Edge {
         let mut suspects = Vec::new();
         loop {
             if fatal::is_fatal(std::iter::repeat_n(false, request.crashes)) {
-                self.quarantine.ban(0, now);
+                self.quarantine.ban(0, request.source(), now);
                 return Sent::Fatal;
             }
             if is_tentative && round.attempts() > 0 {
@@ -232,6 +249,7 @@ impl Edge {
             let (end, stage) = match (flaw, request.prompt) {
                 (None, _) => (End::NoRoom, Stage::NotReached),
                 (Some(Some(Flaw::Fails)), _) | (_, Prompt::Provoking) => (End::Failed, Stage::NoHead),
+                (Some(Some(Flaw::FailsSome)), _) if request.is_special => (End::Failed, Stage::NoHead),
                 (_, Prompt::TooLong) => (End::Rejected, Stage::NoHead),
                 (_, Prompt::Fatal) => (End::Lost, Stage::NoHead),
                 (Some(flaw), Prompt::Good) => {
@@ -240,7 +258,8 @@ impl Edge {
                         self.model.health.settled(suspect, routing::Outcome::Failed, now);
                         self.model.health.note_error(suspect, Some(&request.tenant), now);
                     }
-                    let ends = world.second + if flaw.is_some() { 6 } else { 2 };
+                    let ends =
+                        world.second + if flaw.is_some_and(|it| it != Flaw::FailsSome) { 6 } else { 2 };
                     self.running.push(Running { request: request.clone(), node, held, flaw, ends });
                     return Sent::Begun;
                 }
@@ -256,6 +275,7 @@ impl Edge {
                 End::Rejected => return Sent::Rejected,
                 End::Failed => {
                     self.model.health.note_error(&node, None, now);
+                    self.model.health.note_result(&node, RequestResult::Error, now);
                     suspects.push(node);
                 }
                 End::Lost => {
@@ -280,18 +300,25 @@ impl Edge {
             let is_broken = ends > second || flaw == Some(Flaw::Stalls);
             let tokens = if flaw == Some(Flaw::NeverStops) { 300 } else { world.rng.u64(80..120) };
             let output = (!is_broken).then_some(Output { tokens, is_at_limit: tokens == 300 });
-            let gaps = Duration::from_millis(tokens * if flaw == Some(Flaw::Slow) { 80 } else { 20 });
+            // Every engine slows down with its load.
+            let running = world.fleet.replica(&node).map_or(1, |it| it.load.running.max(1));
+            let each_token =
+                Duration::from_millis(if flaw == Some(Flaw::Slow) { 8 } else { 2 }) * (9 + running);
+            let gaps = each_token * tokens as u32;
             let end = Some(if is_broken { End::Lost } else { End::Good });
             self.judge(
                 world,
                 &mut request,
                 &node,
-                Attempt { end, has_begun: true, gaps, output, ..Attempt::default() },
+                Attempt { end, has_begun: true, running: running.into(), gaps, output, ..Attempt::default() },
             );
             if is_broken {
                 self.model.health.note_error(&node, Some(&request.tenant), now);
             } else {
                 held.complete();
+                let times =
+                    Times { running: running.into(), first_token: None, each_token: Some(each_token) };
+                self.model.health.note_result(&node, RequestResult::Completed(times), now);
             }
             self.model.health.end(
                 &node,
@@ -346,6 +373,7 @@ impl Edge {
                 .map(|(key, _)| view(key))
                 .collect(),
             unreachable: Some(world.fleet.agents.keys().filter(is_down).cloned().collect()),
+            results: health.results(now),
             evidence: self
                 .tally
                 .report(|_, started| world.rollout().is_some_and(|it| it.started_unix_ms == started), now),

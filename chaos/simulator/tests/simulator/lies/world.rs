@@ -25,6 +25,8 @@ pub const MIN: usize = 3;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Flaw {
     Fails,
+    /// Only the requests of one tenant, and no test.
+    FailsSome,
     /// After the first token.
     Stalls,
     Slow,

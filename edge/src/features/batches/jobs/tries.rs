@@ -11,6 +11,7 @@ use batch::job::Order;
 use routing::NoRoute;
 use std::sync::Arc;
 use std::time::Duration;
+use types::crashes::SuspensionKind;
 use types::intent::Limits;
 use usage::Record;
 
@@ -58,6 +59,9 @@ pub(super) fn pause_after(
             return pause_after_failures(*failures);
         }
         Refusal::Suspended | Refusal::KeySuspended | Refusal::SubjectSuspended => Duration::from_secs(1),
+        // It would crash two more engines each time that its suspension ends.
+        Refusal::AfterCrashes(SuspensionKind::Adapter) => return None,
+        Refusal::AfterCrashes(_) => MODEL_CHECKED_EACH,
         // The job is about to be cancelled.
         Refusal::BadKey | Refusal::RevokedKey(..) | Refusal::NoMatchingRule => Duration::from_secs(1),
         Refusal::NoRoute(NoRoute::Residency)

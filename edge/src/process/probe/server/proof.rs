@@ -35,6 +35,7 @@ impl ServerProbe<'_> {
             if std::mem::replace(&mut known, run.clone()).is_some_and(has_ended) {
                 edge.health().server_ended(key, now);
             }
+            server.facts().proof_of.clone_from(&run);
             self.deployed_model().into_iter().for_each(|model| edge.servers.uses.collect(model, server, now));
             let rejections = run.as_deref().and_then(|run| self.due_rejections(run));
             if rejections.is_some() {
@@ -150,6 +151,7 @@ impl ServerProbe<'_> {
         // A start should cost little. Later, an engine may fail only after its first token.
         let tokens = if has_worked { TOKENS } else { 1 };
         let name = run.listing.request_name(config.served_name(model));
+        let mut passed = Vec::new();
         let mut result = (Test::Untestable, None);
         for tried in if used.is_empty() { &Use::ALL[..] } else { &used } {
             let is_testable = is_planned && uses.is_testable(model, *tried);
@@ -165,6 +167,7 @@ impl ServerProbe<'_> {
                     {
                         return not_passed;
                     }
+                    passed.push(*tried);
                     result = (Test::Passed, None);
                     if used.is_empty() { break } else { continue }
                 }
@@ -182,6 +185,12 @@ impl ServerProbe<'_> {
             } else if result.1.is_none() {
                 result = (test, Some(why));
             }
+        }
+        if !has_worked
+            && result.1.is_none()
+            && let Err(not_passed) = Box::pin(self.try_stand_ins(model, &passed)).await
+        {
+            return not_passed;
         }
         result
     }

@@ -113,7 +113,7 @@ impl ServerProbe<'_> {
     }
 }
 
-fn judge(reply: Reply, subject: &str) -> Result<(), NotPassed> {
+pub(super) fn judge(reply: Reply, subject: &str) -> Result<(), NotPassed> {
     let (test, why) = match reply {
         Reply::Completed => return Ok(()),
         Reply::Busy => return Err((Test::Busy, None)),

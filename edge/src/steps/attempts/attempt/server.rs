@@ -2,6 +2,7 @@
 
 use super::{Attempt, Failed, Head, NodeFailed, Rejection, Setback};
 use crate::base::decision_log::Event;
+use crate::base::losses::Sign;
 use crate::base::network::upstream::UpstreamError;
 use crate::base::outcome::NotResumable;
 use crate::base::refusal;
@@ -11,7 +12,6 @@ use crate::steps::attempts::ask::{Asked, Question, Unanswered};
 use crate::steps::attempts::blame::Suspect;
 use crate::steps::attempts::pair::Pair;
 use crate::steps::attempts::resume::Interrupted;
-use crate::steps::losses::Sign;
 use crate::steps::response::progress::{Exactness, Origin};
 use crate::steps::response::stream::{Stream, outcome_of};
 use openai::error::code;

@@ -10,11 +10,13 @@ use crate::steps::attempts::pair::{Away, Pair};
 use crate::steps::attempts::route_request;
 use crate::steps::response::stream::Stream;
 use routing::prefill::{self, Decode, NoPrefill};
+use routing::results::{RequestResult, Times};
 use routing::{Family, Outcome, Purpose};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use stock::hosted::{CANNOT_LOAD_ADAPTER, LOADS_ADAPTER};
 use telemetry::dependency::{Service, Tries};
+use types::admin::adapters::AdapterState;
 use types::{Engine, NodeKey};
 
 impl<'a> Attempt<'a> {
@@ -55,6 +57,7 @@ impl<'a> Attempt<'a> {
                         &format!("the last from {} failed", pair.key),
                     );
                     if failed.outcome == Outcome::Failed {
+                        edge.health().note_result(&pair.key, RequestResult::Failed, edge.clock.now());
                         edge.health().note_error(&pair.key, None, edge.clock.now());
                     }
                     tried.push(pair.key.clone());
@@ -81,7 +84,7 @@ impl<'a> Attempt<'a> {
                     } else if let Some((pair, took)) = pair.as_ref().and_then(|it| Some((it, it.took.get()?)))
                     {
                         self.note_prefill(&pair.key, *took, None);
-                        self.report_handover(server, sent);
+                        self.report_handover(&pair.key, server, sent);
                         tried.push(pair.key.clone());
                         outcomes.push(Outcome::Served);
                     }
@@ -95,6 +98,7 @@ impl<'a> Attempt<'a> {
             edge.health().settled(key, outcome, edge.clock.now());
         }
         if self.admitted.adapter.is_some() {
+            self.note_adapter_state(asked.as_ref().err());
             match &asked {
                 Ok(_) => self.report(Service::AdapterLoads, Tries::GOOD, ""),
                 Err(Failed::Node(failed)) if failed.is_about_adapter() && !is_overdue => {
@@ -110,6 +114,20 @@ impl<'a> Attempt<'a> {
         asked
     }
 
+    fn note_adapter_state(&self, failure: Option<&Failed>) {
+        let (state, detail) = match failure {
+            None => (AdapterState::Ready, String::new()),
+            Some(Failed::Node(failed)) if failed.is_about_adapter() => {
+                let state =
+                    if failed.setback.is_some() { AdapterState::Loading } else { AdapterState::Failed };
+                (state, format!("{}: {}", self.lease.node, failed.reason))
+            }
+            Some(_) => return,
+        };
+        let edge = self.lease.edge;
+        edge.adapter_states.lock().set(self.admitted.name(), state, &detail, edge.clock.now());
+    }
+
     fn report(&self, service: Service, tries: Tries, why: &str) {
         let admitted = self.admitted;
         if !admitted.origin.is_edge() {
@@ -119,9 +137,12 @@ impl<'a> Attempt<'a> {
         }
     }
 
-    fn report_handover(&self, decode: &Server, sent: Instant) {
+    fn report_handover(&self, prefill: &NodeKey, decode: &Server, sent: Instant) {
         let clock = self.lease.edge.clock;
         let fate = decode.facts().transfers.note_handover(clock.at(sent), clock.now());
+        let result =
+            if fate.is_ok() { RequestResult::Completed(Times::default()) } else { RequestResult::Failed };
+        self.lease.edge.health().note_result(prefill, result, clock.now());
         match fate {
             Ok(()) => self.report(Service::PrefillHandsOver, Tries::GOOD, ""),
             Err(why) => {

@@ -8,6 +8,7 @@ use routing::{Node, fatal};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 use types::NodeKey;
+use types::crashes::{CrashWitness, RequestSource};
 
 /// Attempts bound their number.
 #[derive(Default)]
@@ -19,12 +20,14 @@ pub(crate) struct Losses {
 
 #[derive(Clone)]
 pub(crate) struct Loss {
+    pub(crate) source: RequestSource,
     pub(crate) key: NodeKey,
     pub(crate) node: Node,
     pub(crate) server: Arc<Server>,
     pub(crate) sent: Instant,
     pub(crate) at: Instant,
     pub(crate) had_begun: bool,
+    pub(crate) is_line_of_batch: bool,
     pub(crate) sign: Sign,
     /// Set when the engine is known to have crashed.
     pub(crate) crash: Option<Crash>,
@@ -32,9 +35,13 @@ pub(crate) struct Loss {
 
 #[derive(Clone, Copy)]
 pub(crate) struct Crash {
+    /// Its number at its agent.
+    pub(crate) exit: Option<u64>,
     pub(crate) was_bystander: bool,
     /// No other request has arrived at that engine after it.
     pub(crate) was_last: bool,
+    /// It is blamed on another tenant.
+    pub(crate) is_of_others: bool,
 }
 
 /// What suggests a crash.
@@ -44,6 +51,18 @@ pub(crate) enum Sign {
     Broke,
     /// The engine has said that it is dead.
     Said,
+}
+
+impl Loss {
+    pub(crate) fn witness(&self, Crash { exit, was_last, .. }: Crash) -> CrashWitness {
+        CrashWitness {
+            node: self.key.clone(),
+            exit,
+            source: self.source.clone(),
+            was_last,
+            has_served: false,
+        }
+    }
 }
 
 impl Sign {
@@ -69,6 +88,7 @@ impl Losses {
         fatal::is_fatal(
             self.all()
                 .iter()
+                .filter(|loss| !loss.crash.is_some_and(|crash| crash.is_of_others))
                 .map(|loss| loss.crash.is_some_and(|crash| crash.was_bystander))
                 .chain(self.earlier()),
         )
