@@ -8,6 +8,7 @@ use crate::base::demand::Counted;
 use crate::base::servers::Server;
 use crate::steps::attempts::pair::{Away, Pair};
 use crate::steps::attempts::route_request;
+use crate::steps::attempts::untried_adapter::ADAPTER_OVERDUE_AFTER;
 use crate::steps::response::stream::Stream;
 use routing::prefill::{self, Decode, NoPrefill};
 use routing::results::{RequestResult, Times};
@@ -66,6 +67,13 @@ impl<'a> Attempt<'a> {
                 (Some(Setback::Adapter), _) if began.elapsed() < self.adapter_wait_max() => {
                     loading.get_or_insert_with(|| {
                         self.decision.add(Event::LoadsAdapter { attempt: self.number });
+                        let detail = format!("{}: {LOADS_ADAPTER}", self.lease.node);
+                        edge.adapter_states.lock().set(
+                            self.admitted.name(),
+                            AdapterState::Loading,
+                            &detail,
+                            edge.clock.now(),
+                        );
                         Away::new(edge, &self.lease.node)
                     });
                     if !is_overdue && began.elapsed() > ADAPTER_OVERDUE_AFTER {
@@ -228,7 +236,6 @@ impl NodeFailed {
     }
 }
 
-const ADAPTER_OVERDUE_AFTER: Duration = Duration::from_secs(5);
 const PREFILL_TRIES_MAX: usize = 3;
 const PROBE_SHOWS_IN: Duration = Duration::from_millis(400);
 /// The agent has held the request for a while already.
