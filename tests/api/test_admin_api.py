@@ -419,3 +419,11 @@ def test_it_follows_its_description_in_a_few_examples(sandbox: Sandbox) -> None:
 
 def test_it_follows_its_description_in_all_phases_of_schemathesis(sandbox: Sandbox, options: Namespace) -> None:
     run_schemathesis(sandbox, seed=options.seed, examples=100, phases="coverage,fuzzing,stateful")
+
+
+@pytest.mark.short
+def test_a_viewer_lists_suspensions_and_only_an_operator_lifts_them(sandbox: Sandbox) -> None:
+    viewer, operator = (sandbox.admin_api(f"suspensions-{level}", "--level", level, "--scope", "cluster") for level in ("viewer", "operator"))
+    assert viewer.call("GET", "/suspensions?tenant=acme")[:2] == (200, {"suspensions": [], "silent_edges": []})
+    calls = [(viewer, {}), (operator, {"tenant": "acme"}), (operator, {"tenat": "acme"})]
+    assert [api.call("POST", "/suspensions/lift", body)[0] for api, body in calls] == [403, 200, 422]
