@@ -19,18 +19,25 @@ struct Calls {
     count: u64,
 }
 
+/// What a piece continues that has no id and no index, and is alone in its list. Clients differ.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LonePiece {
+    FirstCall,
+    LatestCall,
+}
+
 impl CallNumbers {
     /// Replaces each `index` with the number of its call. Only for a copy that is read, and not sent.
-    pub(crate) fn renumber(&mut self, chunk: &mut Map<String, Value>, has_one_choice: bool) {
+    pub(crate) fn renumber(&mut self, chunk: &mut Map<String, Value>, has_one_choice: bool, lone: LonePiece) {
         for choice in chunk.get_mut("choices").and_then(Value::as_array_mut).into_iter().flatten() {
             let index = if has_one_choice { 0 } else { choice["index"].as_u64().unwrap_or(0) };
             let Some(Value::Array(pieces)) = choice.pointer_mut("/delta/tool_calls") else { continue };
-            let are_several = pieces.len() > 1;
+            let has_place = pieces.len() > 1 || lone == LonePiece::FirstCall;
             for (place, piece) in (0..).zip(pieces) {
                 // Any other `index` is text, which rules must see.
                 if piece.is_object() && matches!(piece["index"], Value::Null | Value::Number(_)) {
                     piece["index"] =
-                        self.0.entry(index).or_default().number(piece, are_several.then_some(place)).into();
+                        self.0.entry(index).or_default().number(piece, has_place.then_some(place)).into();
                 }
             }
         }

@@ -4,7 +4,7 @@
 //! event is released whole and in order, when all its channels are cleared up to its end. The first check of a model
 //! comes after a few words, so that text begins early. Later ones come in larger steps.
 
-use crate::call_numbers::CallNumbers;
+use crate::call_numbers::{CallNumbers, LonePiece};
 use crate::fold::{self, Fold, Reading};
 use crate::parts::is_setting;
 use crate::patterns::{Found, Patterns, Rule};
@@ -255,7 +255,8 @@ impl<M> Hold<M> {
     fn read(&mut self, json: &[u8], event: Vec<u8>) -> Result<PendingEvent<M>, Unreadable> {
         let mut chunk: Map<String, Value> = fold::parse(json).map_err(|_| Unreadable::NotJson)?;
         let mut held = PendingEvent { event, ends: Vec::new(), choices: Vec::new(), mark: None };
-        self.calls.renumber(&mut chunk, self.is_chat && self.choices <= 1);
+        // The joined text has the other reading.
+        self.calls.renumber(&mut chunk, self.is_chat && self.choices <= 1, LonePiece::FirstCall);
         let choices = match chunk.shift_remove("choices") {
             Some(Value::Array(choices)) => choices,
             None | Some(Value::Null) => Vec::new(),

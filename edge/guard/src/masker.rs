@@ -7,7 +7,7 @@
 mod channel;
 mod strings;
 
-use crate::call_numbers::CallNumbers;
+use crate::call_numbers::{CallNumbers, LonePiece};
 use crate::fold::{self, Reading};
 use crate::hold::{self, Unreadable};
 use crate::patterns::{Patterns, Rule, Unmaskable};
@@ -137,7 +137,7 @@ impl<M> Masker<M> {
         may_grow: bool,
     ) -> Result<(), Halt> {
         let mut chunk = if data.is_empty() { Map::new() } else { parse(&event[data.clone()])? };
-        self.calls.renumber(&mut chunk, self.has_one_choice);
+        self.calls.renumber(&mut chunk, self.has_one_choice, LonePiece::LatestCall);
         let mut pieces = Vec::new();
         // For each channel that grows, the number of its last piece.
         let mut grown = BTreeMap::new();
