@@ -306,6 +306,10 @@ const NAMES_A_TENANT: &[(&str, &[&str])] = &[
     ("Split.pins", &["pin"]),
     ("Permissions.tenants", &["API token"]),
     ("Touched.tenant", &["audit log"]),
+    // Edges count crashes in memory, for ten minutes and without any text.
+    ("RequestSource.tenant", &[]),
+    ("Suspension.tenant", &[]),
+    ("SuspensionFilter.tenant", &[]),
 ];
 
 /// Sorts every field of [`Edge`]: into those that keep something for tenants, with their rows, and the others.
