@@ -105,10 +105,9 @@ impl Searcher<'_> {
             if !differing.is_empty() {
                 self.search_joined(all, Some(Reading::Apart), |part| part.separator)?;
             }
-        } else {
-            for at in differing {
-                self.search_joined(&all[at..=at], Some(Reading::Apart), |_| "")?;
-            }
+        }
+        for at in differing {
+            self.search_joined(&all[at..=at], Some(Reading::Apart), |_| "")?;
         }
         self.is_for_models = false;
         for part in others.chunks(1) {

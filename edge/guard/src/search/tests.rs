@@ -115,6 +115,7 @@ fn a_value_is_masked_across_the_parts_that_a_translation_has_joined() {
         (r"\n\nQ", "|Q"),
         (r"a\n{6}Q", "a|||Q"),
         (r"Q\n", "Q|"),
+        (r"\Aa Q", "b|a\u{200b}Q"),
         (r"Ann\s+\w+", "Ann|Quinn"),
         (r"a b\s+Q", "a\u{200b}b|Q"),
     ] {
