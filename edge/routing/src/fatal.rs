@@ -52,10 +52,10 @@ impl Quarantine {
         self.requests.retain(|entry| entry.hash != hash);
     }
 
-    /// Whether no request needs to be looked up.
+    /// Whether no body needs to be hashed and looked up.
     pub fn is_empty(&mut self, now: Monotonic) -> bool {
         while self.requests.pop_front_if(|entry| now.since(entry.since) >= Self::TIME).is_some() {}
-        self.requests.is_empty() && self.log.is_empty()
+        self.requests.is_empty()
     }
 
     pub fn crashes(&self, hash: u64, now: Monotonic) -> usize {

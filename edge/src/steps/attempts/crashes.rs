@@ -32,13 +32,16 @@ impl Attempts<'_> {
         if self.has_untried_adapter() && !has_begun() {
             Box::pin(self.confirm_losses()).await;
         }
-        let is_quiet = edge.quarantine.lock().is_empty(now);
-        if !is_quiet && !has_begun() {
+        let (knows_bodies, knows_crashes) = {
+            let mut quarantine = edge.quarantine.lock();
+            (!quarantine.is_empty(now), !quarantine.log.is_empty())
+        };
+        if knows_crashes && !has_begun() {
             self.check_suspension()?;
         }
         let line = self.admitted.origin.line().filter(|line| line.draft.is_none());
         let of_line = line.map_or(0, |line| line.earlier_crashes);
-        if self.count == 0 && (of_line > 0 || !is_quiet) {
+        if self.count == 0 && (of_line > 0 || knows_bodies) {
             // Outside of the lock, because a body may be large.
             let hash = self.hash();
             losses.earlier.get_or_init(|| edge.quarantine.lock().crashes(hash, now).max(of_line));
