@@ -151,6 +151,22 @@ def test_a_text_that_alone_gets_no_verdict_opens_no_guard(sandbox: Sandbox) -> N
     assert guarded.ask(user(INSULT)).is_done
 
 
+def test_a_text_that_alone_is_late_opens_no_guard(sandbox: Sandbox) -> None:
+    guarded = Guarded(sandbox, on_failure="allow", output="off", timeout_ms=500)
+    is_over = threading.Event()
+
+    def generate(judge, body):
+        if "poison" in str(body):
+            is_over.wait(30)
+        return judge.judge(body)
+
+    for judge in guarded.judges:
+        judge.generate = lambda body, judge=judge: generate(judge, body)
+    errors = [guarded.ask(user(f"poison {number} {INSULT}")).error for number in range(3)]
+    is_over.set()
+    assert errors == ["guard_unavailable"] * 3
+
+
 def test_the_planner_adds_replicas_for_the_queue_and_the_canary_keeps_none(cluster: Cluster) -> None:
     cluster.agent("n1", gpus=3)
     cluster.deploy({"max": 3}, {"args": ["--settings", json.dumps({"step": 0.012, "slots": 16, "says": "safe"})], "slots": 16}, gpus=1)

@@ -92,8 +92,8 @@ impl GuardClient {
         Ok(judged)
     }
 
-    /// The same for a guard that opens if its model fails. A text can make a server reject it, or make a model answer in
-    /// prose. So the model has failed only if a harmless text gets no verdict either.
+    /// The same for a guard that opens if its model fails. A text can make a server reject it, or make a model answer late
+    /// or in prose. So the model has failed only if a harmless text gets no verdict either.
     pub(super) async fn by_working_model<'t>(
         &self,
         known: &Arc<CompiledGuard>,
@@ -101,7 +101,10 @@ impl GuardClient {
         texts: Vec<&'t str>,
     ) -> Result<Judged<'t>, Failure> {
         let may_be_from_text = |judged: &Result<Judged<'t>, Failure>| {
-            matches!(judged, Err(Failure::Rejected(_) | Failure::Unreadable(_) | Failure::Unreachable(_)))
+            matches!(
+                judged,
+                Err(Failure::Rejected(_) | Failure::Unreadable(_) | Failure::Unreachable(_) | Failure::Late)
+            )
         };
         let judged = self.by_model(known, side, texts.clone(), Wanted::Flag).await;
         if !may_be_from_text(&judged) {
