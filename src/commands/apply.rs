@@ -1,5 +1,6 @@
 //! `rhumb apply`: changes resources to what a file says, after showing the changes.
 
+use crate::commands::adapter::files::move_after_change;
 use crate::commands::{ClusterOptions, change};
 use anyhow::Context;
 use clap::Args;
@@ -80,6 +81,7 @@ impl Apply {
                 say!("the restored tenants get back what they have stored:\n{adoptions}");
                 write(&cluster, &adoptions).await?;
             }
+            move_after_change(&self.at, &cluster, &stranded).await;
         }
         let unconfirmed_edges = change::unconfirmed(&cluster, &plan, revision).await;
         let applied = Applied { changes: plan.differences, revision, unconfirmed_edges, stranded };

@@ -1,6 +1,6 @@
 //! `rhumb tenant`: tenants, their limits and their policies.
 
-use crate::commands::adapter::files::move_stranded;
+use crate::commands::adapter::files::move_after_change;
 use crate::commands::change::{self, Confirmed, Reviewed};
 use crate::commands::limits::{self, RemovedLimits};
 use crate::commands::{ClusterOptions, key, names};
@@ -326,12 +326,7 @@ async fn set(name: &TenantName, wanted: &TenantChange, yes: bool, at: &ClusterOp
     }
     let revision = change::set(&cluster, &plan, format!("tenant/{name}")).await?;
     let unconfirmed_edges = change::unconfirmed(&cluster, &plan, revision).await;
-    // The change itself has succeeded, also for an operator who may not write to stores.
-    if !stranded.adapters.is_empty()
-        && let Err(error) = move_stranded(at, &cluster, Some(name)).await
-    {
-        say!("warning: {error:#}");
-    }
+    move_after_change(at, &cluster, &stranded).await;
     if at.output.json {
         let change = Confirmed { change: get(&cluster, name).await?, unconfirmed_edges };
         stdout::print_json(&Reviewed { change, stranded })?;

@@ -109,8 +109,11 @@ def test_an_adapter_serves_only_its_tenant_from_its_regions_at_its_price(cluster
         assert cluster.json("tenant", "set", "acme", "--regions", new)["stranded"]["adapters"] == [{"name": name, "tenant": "acme", "region": old}]
         assert text(cluster, name, acme.key) == expected(otter) and not [*(cluster.directory / old).rglob("adapter_*")]
     (policy := cluster.directory / "policy.toml").write_text("[[policy]]\nname = 'acme'\nregions = ['us-east']\n")
-    for command in ("apply", "-f", policy, "--yes"), ("adapter", "list"):
-        assert f"the files of {name} stay in eu-west" in cluster.attempt(*command).stderr
+    assert f"moved the files of {name}" in cluster.attempt("apply", "-f", policy, "--yes").stderr
+    unmounted = (cluster.directory / "us-east/rhumb-adapters").rename(cluster.directory / "unmounted")
+    for command in ("tenant", "set", "acme", "--regions", "eu-west"), ("adapter", "list"):
+        assert f"the files of {name} stay in us-east" in cluster.attempt(*command).stderr
+    unmounted.rename(cluster.directory / "us-east/rhumb-adapters")
     assert [cluster.json("adapter", "move") for _ in range(2)] == [[name], []]
     assert "is not an adapter" in cluster.attempt("adapter", "remove", "m", "--yes").stderr
     cluster.run("adapter", "remove", name, "--yes")

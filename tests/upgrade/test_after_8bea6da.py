@@ -10,6 +10,7 @@ from .cluster import Edge, MixedCluster
 from .releases import last_before
 from .removals import REMEMBERED_SINCE, add_and_remove, assert_brought_back, assert_only_restored
 from .roles import REGIONS, assert_same_state
+from .stored import adapter
 
 QUESTION = {"model": "m", "input": "Hello", "max_output_tokens": 2}
 
@@ -141,3 +142,15 @@ def test_new_edges_end_and_erase_the_jobs_that_an_old_one_has_begun(raised: Mixe
     eventually("the ledger equals the outputs", lambda: raised.new.billed("corp") == expected)
     raised.new.run("tenant", "set", "corp", "--keep-files", "0", "--yes")
     eventually("all of it is erased", lambda: {path.name for path in stores.rglob("*") if path.is_file() and "corp" in str(path)} == set())
+
+
+def test_an_adapter_stays_in_its_directory_until_the_version_is_raised(mixed: MixedCluster) -> None:
+    for region in REGIONS:
+        mixed.old.run("region", "set", region, "--store", f"file://{mixed.directory}/stores/{region}")
+    check = adapter(mixed)
+    [weights] = (mixed.directory / "stores").rglob("*.safetensors")
+    others = [region for region in REGIONS if region not in weights.parts]
+    assert "cluster version 26" in mixed.new.attempt("tenant", "set", "tuned", "--regions", ",".join(others), "--yes").stderr
+    assert [*(mixed.directory / "stores").rglob("*.safetensors")] == [weights]
+    mixed.new.run("tenant", "set", "tuned", "--regions", ",".join(REGIONS))
+    check()

@@ -431,7 +431,7 @@ impl StrandedAdapter {
     pub fn warning(&self) -> String {
         let Self { name, tenant, region } = self;
         format!(
-            "the files of {name} stay in {region}, which tenant {tenant} may not use, until `rhumb adapter move` runs; `rhumb tenant set` does that itself"
+            "the files of {name} stay in {region}, which tenant {tenant} may not use, until `rhumb adapter move` runs; `rhumb tenant set` and `rhumb apply` do that themselves"
         )
     }
 }

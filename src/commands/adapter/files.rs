@@ -5,10 +5,11 @@ use crate::commands::{ClusterOptions, change};
 use anyhow::{Context, ensure};
 use models::Settings;
 use operator::adapter::{self, Row};
+use operator::places::Stranded;
 use operator::resources::find;
 use operator::{Cluster, Resources, cluster_version};
 use outbound::{Destination, store};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use terminal::say;
 use types::destination::StoreUrl;
@@ -71,6 +72,15 @@ pub async fn move_stranded(
     }
     ensure!(moved.len() == stranded.len(), "some adapters were not moved; `rhumb adapter move` tries again");
     Ok(moved)
+}
+
+/// The same after a change, which has succeeded also for an operator who may not write to stores.
+pub async fn move_after_change(at: &ClusterOptions, cluster: &Cluster, stranded: &Stranded) {
+    for tenant in BTreeSet::from_iter(stranded.adapters.iter().map(|it| &it.tenant)) {
+        if let Err(error) = move_stranded(at, cluster, Some(tenant)).await {
+            say!("warning: {error:#}");
+        }
+    }
 }
 
 /// The old files go last, so an interruption loses nothing.
