@@ -4,8 +4,10 @@ use crate::error::{Changed, Error, Result};
 use crate::places::Stranded;
 use crate::plan::{Applied, Plan, Unconfirmed};
 use crate::resources::Resources;
+use client::operator::processes::Process;
 use client::operator::status::AskedVoter;
 use client::{Operator, OperatorError};
+use identity::Role;
 use proto::v1::StatusReply;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,6 +26,12 @@ impl Cluster {
 
     pub fn operator(&self) -> &Operator {
         &self.0
+    }
+
+    pub(crate) async fn edges(&self) -> Vec<Process> {
+        let mut processes = self.operator().processes().await;
+        processes.retain(|it| it.role == Role::Edge);
+        processes
     }
 
     /// All resources of these kinds, at one revision.

@@ -4,7 +4,6 @@ use crate::error::{Error, Result};
 use crate::resources::all;
 use crate::{Cluster, Plan};
 use futures_util::future::join_all;
-use identity::Role;
 use proto::signal::NodeReport;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -149,8 +148,7 @@ async fn running_at(cluster: &Cluster, servers: &[NodeKey]) -> Option<u64> {
     if servers.is_empty() {
         return Some(0);
     }
-    let mut edges = cluster.operator().processes().await;
-    edges.retain(|process| process.role == Role::Edge);
+    let edges = cluster.edges().await;
     let mut running = (!edges.is_empty()).then_some(0)?;
     for page in join_all(edges.iter().map(|edge| edge.page("/running"))).await {
         let counts: BTreeMap<NodeKey, u64> = serde_json::from_slice(&page.ok()?.body).ok()?;

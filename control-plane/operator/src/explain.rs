@@ -9,7 +9,6 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::marker::PhantomData;
 use std::time::Duration;
-use types::access::Role;
 use types::admin::request::{Event, ID_BYTES_MAX, RequestTrace, is_plain_id};
 use types::admin::route::{Route, RouteQuery};
 use types::{NodeKey, RegionName};
@@ -49,8 +48,8 @@ pub(crate) async fn ask_some_edges(
     is_wanted: impl Fn(&NodeKey) -> bool,
     within: Duration,
 ) -> Vec<(NodeKey, Response)> {
-    let mut edges = cluster.operator().processes().await;
-    edges.retain(|it| it.role == Role::Edge && is_wanted(&it.host));
+    let mut edges = cluster.edges().await;
+    edges.retain(|it| is_wanted(&it.host));
     let ask = |edge: Process| async move {
         let page = match tokio::time::timeout(within, edge.page(path)).await {
             Ok(page) => page.map_err(|error| Error::from(error).to_string()),

@@ -5,7 +5,6 @@ use crate::error::Unknown;
 use crate::{Cluster, Result};
 use client::operator::processes::{Process, ProcessAnswer};
 use futures_util::future::join_all;
-use identity::Role;
 use schemars::JsonSchema;
 use serde::Serialize;
 use types::NodeKey;
@@ -20,22 +19,16 @@ pub struct Suspensions {
 }
 
 pub async fn list(cluster: &Cluster, filter: &SuspensionFilter) -> Result<Suspensions> {
-    let edges = edges(cluster).await;
+    let edges = cluster.edges().await;
     let responses = join_all(edges.iter().map(|edge| call(edge.page(SUSPENSIONS_PATH)))).await;
     merge(&edges, responses, filter)
 }
 
 /// Returns those that have ended.
 pub async fn lift(cluster: &Cluster, filter: &SuspensionFilter) -> Result<Suspensions> {
-    let edges = edges(cluster).await;
+    let edges = cluster.edges().await;
     let responses = join_all(edges.iter().map(|edge| call(edge.lift(filter)))).await;
     merge(&edges, responses, filter)
-}
-
-pub(crate) async fn edges(cluster: &Cluster) -> Vec<Process> {
-    let mut processes = cluster.operator().processes().await;
-    processes.retain(|it| it.role == Role::Edge);
-    processes
 }
 
 fn merge(

@@ -4,7 +4,6 @@ use crate::cluster::{Cluster, call};
 use crate::error::{Invalid, Result, Unknown};
 use crate::resources::require;
 use futures_util::future::join_all;
-use identity::Role;
 use serde::Serialize;
 use types::intent::{Node, NodeKey, ResourceId};
 
@@ -23,8 +22,7 @@ pub async fn forget(cluster: &Cluster, node: &NodeKey) -> Result<Forgotten> {
     if require::<Node>(&resources, &id).is_ok_and(|(node, _)| node.server().is_none()) {
         return Err(Invalid::NotAServer(node.clone()).into());
     }
-    let mut edges = cluster.operator().processes().await;
-    edges.retain(|it| it.role == Role::Edge);
+    let edges = cluster.edges().await;
     let mut responses = join_all(edges.iter().map(|edge| call(edge.forget_lessons(node)))).await;
     if responses.iter().all(Result::is_err) {
         responses.pop().ok_or(Unknown::Edge)??;

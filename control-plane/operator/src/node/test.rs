@@ -4,7 +4,6 @@ use crate::cluster::{Cluster, call};
 use crate::error::{Error, Failure, Invalid, Result, Unknown};
 use crate::resources::find;
 use client::operator::processes::{Process, ProcessAnswer};
-use identity::Role;
 use serde_json::Value;
 use std::time::{Duration, Instant};
 use types::intent::{Node, NodeKey, ResourceId};
@@ -27,8 +26,8 @@ impl Test {
         from: Option<&RegionName>,
     ) -> Result<Self> {
         let model = choose_model(node, &models_of(cluster, node).await?, model)?;
-        let mut edges = cluster.operator().processes().await;
-        edges.retain(|it| it.role == Role::Edge && from.is_none_or(|from| it.host.region == *from));
+        let mut edges = cluster.edges().await;
+        edges.retain(|it| from.is_none_or(|from| it.host.region == *from));
         edges.sort_by_key(|edge| edge.host.region != node.region);
         if edges.is_empty() {
             return Err(Unknown::Edge.into());
