@@ -1,6 +1,6 @@
 //! What a round is decided from.
 
-use crate::prefill::Decoders;
+use crate::prefill::{Decoders, Partner};
 use crate::rollouts::Progress;
 use crate::tracks::{Parts, Track};
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,6 +51,8 @@ pub(crate) struct Model {
     pub(crate) decoders: BTreeMap<RegionName, Decoders>,
     /// What decode replicas must leave of the budget, for a prefill replica that they depend on.
     pub(crate) reserve: u64,
+    /// Only for decode replicas that serve nothing without a prefill replica in their zone.
+    pub(crate) partners: BTreeMap<RegionName, Partner>,
     pub(crate) version_name: Option<VersionName>,
     /// The model's rollout, while that is active.
     pub(crate) rollout: Option<Progress>,
@@ -178,6 +180,7 @@ impl Model {
             is_alone,
             is_prefill,
             decoders,
+            partners: BTreeMap::new(),
             reserve,
             version_name,
             rollout,

@@ -17,6 +17,14 @@ pub(crate) struct Parts<'a> {
 /// The zones of one region that have decode replicas, with the versions that these run.
 pub(crate) type Decoders = BTreeMap<ZoneName, BTreeSet<ModelVersion>>;
 
+/// The prefill replica for which decode replicas must leave room in each zone of one region.
+#[derive(Debug, Clone)]
+pub(crate) struct Partner {
+    pub(crate) spec: ReplicaSpec,
+    /// The zones that have one already.
+    pub(crate) zones: BTreeSet<ZoneName>,
+}
+
 impl Parts<'_> {
     /// `decode` are the model's other tracks.
     pub(crate) fn add_tracks(
@@ -48,6 +56,7 @@ impl Parts<'_> {
         }
         let main_sizes = tracks.get(&(main + PoolKey::PREFILL)).map(sizes).unwrap_or_default();
         for (number, model) in &mut tracks {
+            decode.entry(number - PoolKey::PREFILL).and_modify(|it| it.partners = model.as_partners(zones));
             let needed = model.deployment().filter(|it| it.depends_on_prefill());
             let price = needed.and_then(|own| own.placements.iter().filter_map(|it| it.price_per_hour).max());
             let price = price.unwrap_or_default().0;
@@ -96,6 +105,22 @@ impl Model {
         }
         let spec = ReplicaSpec::new(0, own, versions.get(&self.version).copied());
         self.spec = Some(ReplicaSpec { role: Some(Role::Prefill), ..spec });
+    }
+
+    /// Added prefill servers and those of scalers need no room on the nodes.
+    fn as_partners(&self, zones: &BTreeMap<NodeKey, ZoneName>) -> BTreeMap<RegionName, Partner> {
+        let needed = self.deployment().filter(|it| it.depends_on_prefill() && self.servers.is_empty());
+        let Some((deployment, spec)) = needed.zip(self.spec.as_ref()) else { return BTreeMap::new() };
+        let zones_of = |(pool, _): &(Pool, Revision)| {
+            let active = pool.replicas.iter().filter(|it| it.state == ReplicaState::Active);
+            active.filter_map(|it| zones.get(&pool.node(it.nodes.first()?)).cloned()).collect()
+        };
+        let mut partners = BTreeMap::new();
+        for placement in deployment.placements.iter().filter(|it| it.scaler.is_none()) {
+            let zones = self.pools.get(&placement.region).map(zones_of).unwrap_or_default();
+            partners.insert(placement.region.clone(), Partner { spec: spec.clone(), zones });
+        }
+        partners
     }
 
     /// Like its decode replicas, those of a new version come before the traffic. The deployed version has `sizes`.

@@ -5,7 +5,9 @@ mod host;
 use crate::census::Member;
 use crate::facts::{Facts, in_region};
 use crate::memory::SiteMemory;
+use crate::prefill::Partner;
 use host::{Guest, Host, Misfit};
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use types::intent::{Needs, Replica, ReplicaSpec, ReplicaState};
 use types::{NodeName, RegionName, ZoneName};
@@ -51,13 +53,18 @@ impl<'a> Rooms<'a> {
         &mut self,
         (region, allows): (&RegionName, impl Fn(&ZoneName) -> bool),
         members: &[Member],
-        spec: &ReplicaSpec,
+        (spec, partner): (&ReplicaSpec, Option<&Partner>),
         memory: &SiteMemory,
         count: u32,
     ) -> Found {
-        let (hosts, count, size) =
-            (&*self.hosts(region), count as usize, usize::from(spec.needs.nodes.max(1)));
-        let (mut zones, mut places) = (survey(hosts, members, &spec.needs, memory), Vec::new());
+        let count = count as usize;
+        let size = usize::from(spec.needs.nodes.max(1));
+        let mut hosts = Cow::Borrowed(&*self.hosts(region));
+        if let Some(partner) = partner {
+            leave_room(&mut hosts, spec, partner);
+        }
+        let mut zones = survey(&hosts, members, &spec.needs, memory);
+        let mut places = Vec::new();
         zones.retain(|zone| zone.candidates.first().is_some_and(|it| allows(hosts[it.host].zone_name)));
         zones
             .iter_mut()
@@ -70,7 +77,7 @@ impl<'a> Rooms<'a> {
             places.push(taken.into_iter().map(|at| hosts[at].name.clone()).collect());
         }
         let is_scattered = zones.iter().any(|zone| !zone.candidates.is_empty());
-        Found { lack: (places.len() < count).then(|| lack(hosts, spec, is_scattered)), places }
+        Found { lack: (places.len() < count).then(|| lack(&hosts, spec, is_scattered)), places }
     }
 
     /// Much quicker than [`Self::find`]. False if only that can tell.
@@ -127,6 +134,26 @@ impl<'a> Rooms<'a> {
             }
             hosts
         })
+    }
+}
+
+/// Sets room for a prefill replica aside in each zone that lacks one, where it displaces the fewest decode replicas.
+fn leave_room(hosts: &mut Cow<'_, [Host<'_>]>, decode: &ReplicaSpec, partner: &Partner) {
+    let size = usize::from(partner.spec.needs.nodes.max(1));
+    let mut bare = BTreeMap::<usize, Vec<usize>>::new();
+    for (at, host) in hosts.iter().enumerate().filter(|(_, it)| !partner.zones.contains(it.zone_name)) {
+        bare.entry(host.zone).or_default().push(at);
+    }
+    for zone in bare.into_values() {
+        let mut roomy =
+            Vec::from_iter(zone.iter().filter(|at| hosts[**at].room(&partner.spec, |_| false).is_ok()));
+        roomy.sort_by_cached_key(|at| hosts[**at].room(decode, |_| false).unwrap_or(0));
+        for at in roomy.iter().take(size) {
+            hosts.to_mut()[**at].set_aside(&partner.spec.needs);
+        }
+        for at in &zone {
+            hosts.to_mut()[*at].lacks_partner = roomy.len() < size;
+        }
     }
 }
 

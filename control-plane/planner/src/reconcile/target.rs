@@ -65,7 +65,7 @@ impl Reconciler<'_, '_> {
             .model
             .spec
             .as_ref()
-            .filter(|_| !self.model.is_prefill)
+            .filter(|_| !self.model.is_prefill && self.model.partners.is_empty())
             .is_some_and(|spec| self.rooms.has_plenty(draft.site.region, spec, missing))
         {
             return None;

@@ -56,7 +56,14 @@ impl Reconciler<'_, '_> {
         let draft = &self.drafts[at];
         match &self.model.spec {
             Some(spec) if draft.pool.scaler.is_none() => {
-                self.rooms.find((draft.site.region, allows), &draft.members, spec, &draft.memory, count)
+                let partner = self.model.partners.get(draft.site.region);
+                self.rooms.find(
+                    (draft.site.region, allows),
+                    &draft.members,
+                    (spec, partner),
+                    &draft.memory,
+                    count,
+                )
             }
             _ => Found { places: vec![Vec::new(); count as usize], lack: None },
         }

@@ -5,12 +5,17 @@ use types::fleet::{GpuReport, Inventory, Phase};
 use types::intent::{Needs, Replica, ReplicaSpec, ReplicaState};
 use types::{NodeKey, NodeName, ZoneName};
 
+#[derive(Clone)]
 pub(super) struct Host<'a> {
     pub(super) name: &'a NodeName,
     /// Its index among those of the region.
     pub(super) zone: usize,
     pub(super) zone_name: &'a ZoneName,
     pub(super) has_faulty_gpu: bool,
+    /// Its zone has no room for the prefill replica that a decode replica would need.
+    pub(super) lacks_partner: bool,
+    /// Some of its room is set aside for such a replica.
+    holds_partner: bool,
     /// Free GPUs of any type, less those that are promised.
     free_gpus: i64,
     inventory: &'a Inventory,
@@ -21,6 +26,7 @@ pub(super) struct Host<'a> {
 }
 
 /// A replica of any model on a node.
+#[derive(Clone)]
 pub(super) struct Guest {
     pub(super) name: NodeName,
     pub(super) state: ReplicaState,
@@ -42,6 +48,7 @@ pub(super) enum Misfit<'a> {
     Full,
     Memory,
     Gpus,
+    Pair,
     Group,
 }
 
@@ -66,6 +73,8 @@ impl<'a> Host<'a> {
             inventory,
             is_drained,
             is_dedicated: false,
+            lacks_partner: false,
+            holds_partner: false,
             guests: Vec::new(),
         })
     }
@@ -88,6 +97,17 @@ impl<'a> Host<'a> {
             state: *state,
             promised_gpus,
             memory_gib: if is_to_run || has_process { needs.memory_gib } else { 0 },
+        });
+    }
+
+    pub(super) fn set_aside(&mut self, needs: &Needs) {
+        self.holds_partner = true;
+        self.free_gpus -= i64::from(needs.gpus);
+        self.guests.push(Guest {
+            name: self.name.clone(),
+            state: ReplicaState::Active,
+            promised_gpus: needs.gpus.into(),
+            memory_gib: needs.memory_gib,
         });
     }
 
@@ -140,7 +160,11 @@ impl<'a> Host<'a> {
         let ports = REPLICAS_MAX.saturating_sub(staying().count() as u32);
         let by_gpus = (gpus.checked_div(needs.gpus.into()).unwrap_or(u32::MAX), Misfit::Gpus);
         let by_memory = (memory.checked_div(needs.memory_gib).unwrap_or(u32::MAX), Misfit::Memory);
-        by_gpus.min(by_memory).min((ports, Misfit::Full))
+        match by_gpus.min(by_memory).min((ports, Misfit::Full)) {
+            (1.., _) if self.lacks_partner => (0, Misfit::Pair),
+            (room, _) if self.holds_partner => (room, Misfit::Pair),
+            scarcest => scarcest,
+        }
     }
 
     fn gpus(&self, needs: &Needs) -> impl Iterator<Item = &GpuReport> {
@@ -172,6 +196,9 @@ impl Misfit<'_> {
             Self::Full => format!("each node runs {REPLICAS_MAX} replicas"),
             Self::Memory => format!("no node has {memory_gib} GiB of memory left"),
             Self::Gpus => format!("no node has {gpus} free"),
+            Self::Pair => {
+                "no zone has room for both a decode replica and the prefill replica that it needs".to_owned()
+            }
             Self::Group => format!("no zone has {nodes} nodes with room"),
         }
     }

@@ -18,6 +18,18 @@ fn world(engine: &str, scaling: &str, prefill: &str) -> World {
     world
 }
 
+fn roll_out_half(world: &mut World) {
+    let from = ModelVersion::for_servers(&"chat".parse().unwrap());
+    let fields = format!("from = '{from}'\nto = '{NEW}'\nstate = 'running'\nsettings.steps = [50]");
+    world.put("rollout", &format!("model = 'chat'\nregions = ['us']\nstarted_unix_ms = 1\n{fields}"));
+    world.run(200);
+}
+
+fn decode_and_prefill(world: &World) -> (usize, usize) {
+    let decoders = world.round.plans.iter().filter(|it| !it.is_prefill()).flat_map(|it| &it.regions);
+    (decoders.map(|it| it.replicas.len()).sum(), world.prefill_nodes().len())
+}
+
 fn has_all_partners(world: &World) -> bool {
     world.serving_as(false).is_subset(&world.serving_as(true))
 }
@@ -119,12 +131,21 @@ fn a_new_version_of_sglang_starts_as_a_pair_or_not_at_all() {
         world.edit(|it| it.placements.truncate(1));
         world.put("drain", "scope = 'us/n1'");
         world.run(400);
-        let from = ModelVersion::for_servers(&"chat".parse().unwrap());
-        let fields = format!("from = '{from}'\nto = '{NEW}'\nstate = 'running'\nsettings.steps = [50]");
-        world.put("rollout", &format!("model = 'chat'\nregions = ['us']\nstarted_unix_ms = 1\n{fields}"));
-        world.run(200);
-        let decoders = world.round.plans.iter().filter(|it| !it.is_prefill()).flat_map(|it| &it.regions);
-        let counts = (decoders.map(|it| it.replicas.len()).sum::<usize>(), world.prefill_nodes().len());
-        assert_eq!(counts, expected, "{}", world.explain());
+        roll_out_half(&mut world);
+        assert_eq!(decode_and_prefill(&world), expected, "{}", world.explain());
+    }
+}
+
+#[test]
+fn sglang_leaves_the_gpus_of_a_prefill_replica_in_its_zone() {
+    for (min, has_rollout, expected) in [(8, false, (7, 1)), (6, true, (6, 1)), (5, true, (6, 2))] {
+        let mut world = world("sglang", &format!(", min = {min}"), "");
+        world.edit(|it| it.placements.truncate(1));
+        world.put("drain", "scope = 'us/n1'");
+        world.run(400);
+        if has_rollout {
+            roll_out_half(&mut world);
+        }
+        assert_eq!(decode_and_prefill(&world), expected, "{}", world.explain());
     }
 }
