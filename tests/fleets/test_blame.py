@@ -2,6 +2,8 @@
 
 import secrets
 import struct
+import threading
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -90,9 +92,37 @@ def test_a_request_that_was_at_both_crashes_of_another_tenant_is_not_rejected(cl
         innocent = [pool.submit(cluster.ask, "m", {"prompt": f"tide {it}", "stream": False, "max_tokens": 60}) for it in range(6)]
         eventually("all run", lambda: sum(it["running"] for it in host.servers().values()) == 6)
         assert cluster.ask("m", {"prompt": "kraken"}, tenant.key).error == "request_crashes_engines"
-    # A request has only three attempts.
-    assert {it.result().error for it in innocent} <= {None, "upstream_failed"}
+    assert {it.result().error for it in innocent} == {None}
     assert {it["tenant"] for it in cluster.json("suspension", "list")["suspensions"]} == {tenant.name}
+
+
+@pytest.mark.parametrize("tokens", [0, 20])
+def test_two_culprits_beside_a_busy_tenant_are_suspended_and_it_is_never_rejected(cluster: Cluster, tokens: int) -> None:
+    host = serve(cluster, 4, dies_of=("kraken", tokens), step=0.05)
+    culprits = [cluster.tenant(), cluster.tenant()]
+    is_over = threading.Event()
+    errors = Counter()
+
+    def error_of(text, key=None):
+        return cluster.ask("m", {"prompt": f"{secrets.token_hex(4)} {text}", "stream": False, "max_tokens": 40}, key).error
+
+    def keep_busy():
+        while not is_over.wait(0.1):
+            errors[error_of("tide")] += 1
+
+    with ThreadPoolExecutor(10) as pool:
+        clients = [pool.submit(keep_busy) for _ in range(10)]
+        try:
+            for tenant in culprits * 3:
+                cluster.until(serving=4)
+                error_of("kraken", tenant.key)
+        finally:
+            is_over.set()
+    for client in clients:
+        client.result()
+    print(f"{crashes(host)} crashes; the busy tenant got {errors}")
+    assert errors[None] and "request_crashes_engines" not in errors
+    assert set(suspended(cluster)) == {("tenant", it.name) for it in culprits}
 
 
 def test_a_version_that_crashes_for_several_tenants_is_avoided_unless_it_is_the_last(cluster: Cluster) -> None:

@@ -2,6 +2,7 @@
 //! Requests with new texts get past that, so [`blame`] looks at what they have in common.
 
 pub mod blame;
+pub mod rivals;
 
 use blame::CrashLog;
 use std::collections::VecDeque;
@@ -9,13 +10,18 @@ use std::time::Duration;
 use types::Monotonic;
 use types::crashes::{RequestSource, Suspension, SuspensionFilter, SuspensionKind};
 
-/// Whether a request has been at too many crashes. Each item tells whether it was a bystander there: its stream had
-/// begun, and it was not the last to arrive.
+/// Whether a request has been at too many crashes.
+pub fn is_fatal(was_bystander: impl Iterator<Item = bool>) -> bool {
+    points(was_bystander) >= FATAL_POINTS
+}
+
+/// Weighs the crashes of a request. Each item tells whether it was a bystander there: its stream had begun, and it was
+/// not the last to arrive.
 ///
 /// That counts half. Such a stream is resumed just when the culprit is retried, often at the same engine, and goes on
 /// after that crash too.
-pub fn is_fatal(was_bystander: impl Iterator<Item = bool>) -> bool {
-    was_bystander.map(|was| if was { 1 } else { 2 }).sum::<u32>() >= 2 * CRASHES_MAX
+pub fn points(was_bystander: impl Iterator<Item = bool>) -> u32 {
+    was_bystander.map(|was| if was { 1 } else { 2 }).sum()
 }
 
 /// The crashes that requests have lately caused, by a hash of each request and its tenant, so that repeats do not start
@@ -102,6 +108,7 @@ impl Entry {
 
 /// One crash may have had any of the engine's requests as its cause.
 const CRASHES_MAX: u32 = 2;
+const FATAL_POINTS: u32 = 2 * CRASHES_MAX;
 /// More than two engines hold.
 const REQUESTS_MAX: usize = 1_024;
 

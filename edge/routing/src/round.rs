@@ -155,6 +155,11 @@ impl Round {
         self.attempts = self.attempts.saturating_sub(1);
     }
 
+    /// Allows more attempts, because those so far have failed for another tenant's request.
+    pub fn excuse(&mut self) {
+        self.worked_on = 0;
+    }
+
     /// Replaces the time of the round, for responses that take longer than others to begin.
     #[must_use]
     pub fn within(self, time: Duration, now: Monotonic) -> Self {

@@ -5,6 +5,8 @@ use crate::base::servers::Server;
 use openai::reply::ServerError;
 use parking_lot::{Mutex, MutexGuard};
 use routing::{Node, fatal};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 use types::NodeKey;
@@ -16,6 +18,8 @@ pub(crate) struct Losses {
     own: Mutex<Vec<Loss>>,
     /// The crashes that the same request has caused when it was sent before.
     pub(crate) earlier: OnceLock<usize>,
+    /// How many crashes it had when it was last allowed to go on.
+    excused: AtomicUsize,
 }
 
 #[derive(Clone)]
@@ -40,8 +44,6 @@ pub(crate) struct Crash {
     pub(crate) was_bystander: bool,
     /// No other request has arrived at that engine after it.
     pub(crate) was_last: bool,
-    /// It is blamed on another tenant.
-    pub(crate) is_of_others: bool,
 }
 
 /// What suggests a crash.
@@ -61,6 +63,7 @@ impl Loss {
             source: self.source.clone(),
             was_last,
             has_served: false,
+            request: None,
         }
     }
 }
@@ -83,15 +86,16 @@ impl Losses {
         self.own.lock()
     }
 
-    /// Whether the request is fatal if all of them that are not settled were its doing.
-    pub(crate) fn may_be_fatal(&self) -> bool {
-        fatal::is_fatal(
-            self.all()
-                .iter()
-                .filter(|loss| !loss.crash.is_some_and(|crash| crash.is_of_others))
-                .map(|loss| loss.crash.is_some_and(|crash| crash.was_bystander))
-                .chain(self.earlier()),
-        )
+    /// Whether there is a new loss, and the request is fatal if all were its doing.
+    pub(crate) fn need_judging(&self) -> bool {
+        let all = self.all();
+        let excused = self.excused.load(Relaxed);
+        (excused == 0 || excused < all.len())
+            && fatal::is_fatal(all.iter().map(|_| false).chain(self.earlier()))
+    }
+
+    pub(crate) fn excuse(&self) {
+        self.excused.store(self.all().len(), Relaxed);
     }
 
     /// Whether a second attempt beside its current one could take it to an engine too many.
@@ -99,7 +103,15 @@ impl Losses {
         fatal::is_fatal(self.all().iter().map(|loss| loss.had_begun).chain(self.earlier()).chain([false]))
     }
 
-    fn earlier(&self) -> impl Iterator<Item = bool> {
+    /// An item for each earlier crash, which says that it was no bystander there.
+    pub(crate) fn earlier(&self) -> impl Iterator<Item = bool> {
         std::iter::repeat_n(false, self.earlier.get().copied().unwrap_or(0))
     }
+}
+
+/// The id under which edges know a request that has been at several crashes.
+pub(crate) fn suspect_id(request_id: &str) -> u64 {
+    u64::from_le_bytes(
+        *blake3::hash(request_id.as_bytes()).as_bytes().first_chunk().expect("a hash has 32 bytes"),
+    )
 }

@@ -27,6 +27,22 @@ pub struct CrashWitness {
     pub was_last: bool,
     /// Its adapter has ever completed a client's request. Without an adapter: its source has, since an engine crashed.
     pub has_served: bool,
+    /// Set if it stands for a single request that has been at several crashes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request: Option<SuspectRequest>,
+}
+
+/// A request that has been at several crashes, and has not been completed since.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SuspectRequest {
+    /// A hash of the request's id.
+    pub id: u64,
+    /// Two for each crash, or one if its stream had begun.
+    pub points: u32,
+    /// At later crashes, the order of arrival is that of a race among retries.
+    pub was_last_at_first_crash: bool,
+    /// No other tenant's request explains its crashes.
+    pub is_rejected: bool,
 }
 
 /// Witnesses with their ages in milliseconds, the newest first.
@@ -114,5 +130,5 @@ impl SuspensionKind {
 
 /// The page of an edge with its [`Suspension`]s.
 pub const SUSPENSIONS_PATH: &str = "/suspensions";
-/// The most witnesses in a report or a briefing, which they enlarge by 60 KB.
+/// The most witnesses in a report or a briefing, which they enlarge by 80 KB.
 pub const WITNESSES_MAX: usize = 256;

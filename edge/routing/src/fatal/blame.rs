@@ -9,6 +9,7 @@
 //!
 //! Edges share their witnesses, so all come to the same result.
 
+use super::rivals::Rival;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use types::crashes::{
@@ -62,7 +63,10 @@ impl CrashLog {
     pub fn add(&mut self, mut witness: CrashWitness, at: Monotonic) {
         let id = CrashId::new(&witness, at + REMEMBERED_FOR);
         witness.has_served |= self.own.iter().any(|(_, it)| it.source == witness.source && it.has_served);
-        match self.own.iter_mut().find(|(expires, it)| id.is(it, *expires) && it.source == witness.source) {
+        let is_same =
+            |it: &CrashWitness| it.source == witness.source && request_id(it) == request_id(&witness);
+        match self.own.iter_mut().find(|(expires, it)| id.is(it, *expires) && is_same(it)) {
+            Some((_, known)) if witness.request.is_some() => known.request = witness.request,
             Some((_, known)) if witness.was_last => known.was_last = true,
             Some(_) => return,
             None => self.own.insert(0, (id.expires, witness)),
@@ -83,11 +87,12 @@ impl CrashLog {
     }
 
     /// Records that a request which was at this crash has been completed after all.
-    pub fn note_survived(&mut self, witness: &CrashWitness, at: Monotonic) {
+    pub fn note_survived(&mut self, request: u64, witness: &CrashWitness, at: Monotonic) {
         let id = CrashId::new(witness, at + REMEMBERED_FOR);
         let before = self.own.len();
-        self.own.retain(|(expires, it)| {
-            !id.is(it, *expires) || it.source != witness.source || it.was_last != witness.was_last
+        self.own.retain(|(expires, it)| match request_id(it) {
+            Some(other) => other != request,
+            None => !id.is(it, *expires) || it.source != witness.source || it.was_last != witness.was_last,
         });
         if self.own.len() < before {
             self.judge();
@@ -138,26 +143,26 @@ impl CrashLog {
         self.suspended.contains_key(&Suspect::Version(version))
     }
 
-    /// Whether another tenant explains this crash better.
-    pub fn blames_others(&self, witness: &CrashWitness, at: Monotonic) -> bool {
-        let crash = self.crashes.iter().find(|it| it.id.is(witness, at + REMEMBERED_FOR));
-        crash.is_some_and(|crash| crash.blamed.iter().all(|it| it.source.tenant != witness.source.tenant))
+    /// How well another tenant explains this crash.
+    pub fn rival(&self, witness: &CrashWitness, at: Monotonic) -> Rival {
+        let Some(crash) = self.crashes.iter().find(|it| it.id.is(witness, at + REMEMBERED_FOR)) else {
+            return Rival::None;
+        };
+        let present =
+            self.own.iter().chain(&self.of_others).filter(|(expires, it)| crash.id.is(it, *expires));
+        let rival = Rival::among(witness, present.map(|(_, it)| it));
+        // A culprit that is not retried is at only one crash.
+        let blames_others = crash.blamed.iter().all(|it| it.source.tenant != witness.source.tenant);
+        if rival == Rival::None && blames_others { Rival::Likelier } else { rival }
     }
 
-    /// Whether another tenant may have caused it.
-    pub fn has_other_suspects(&self, witness: &CrashWitness, at: Monotonic) -> bool {
-        let id = CrashId::new(witness, at + REMEMBERED_FOR);
-        self.own
-            .iter()
-            .chain(&self.of_others)
-            .any(|(expires, it)| id.is(it, *expires) && it.source.tenant != witness.source.tenant)
-    }
-
-    /// How many engines the adapters of this tenant have crashed.
+    /// How many crashes count towards the suspension of this tenant's untried adapters.
     pub fn adapter_crashes(&self, tenant: &TenantName) -> usize {
-        let is_own =
-            |it: &CrashWitness| it.source.adapter.is_some() && it.source.tenant.as_ref() == Some(tenant);
-        self.crashes.iter().filter(|crash| crash.blamed.iter().any(is_own)).count()
+        let suspect = Suspect::UntriedAdapters(tenant.clone());
+        let counts = |crash: &&Crash| {
+            crash.blamed.iter().any(|it| Suspect::all_behind(it, crash.is_clear).contains(&suspect))
+        };
+        self.crashes.iter().filter(counts).count()
     }
 
     pub fn suspensions(&self, now: Monotonic) -> impl Iterator<Item = Suspension> {
@@ -312,16 +317,23 @@ fn group<'a>(witnesses: impl Iterator<Item = &'a (Monotonic, CrashWitness)>) -> 
 
 impl Crash {
     /// A busy tenant is at every crash, and often the last to arrive. One with long requests may complete none. So only
-    /// both signs together make a crash clear, unless no other tenant was there.
+    /// both signs together make a crash clear, unless no other tenant was there, or a request has been rejected for it.
     fn keep_likeliest(&mut self) {
-        let suspicion =
-            |it: &CrashWitness| (has_untried_adapter(it), u8::from(it.was_last) + u8::from(!it.has_served));
+        let is_rejected = |it: &CrashWitness| it.request.is_some_and(|request| request.is_rejected);
+        let suspicion = |it: &CrashWitness| {
+            (has_untried_adapter(it), is_rejected(it), u8::from(it.was_last) + u8::from(!it.has_served))
+        };
         let Some(first) = self.blamed.iter().max_by_key(|it| suspicion(it)) else { return };
         let most = suspicion(first);
         let mut rivals = self.blamed.iter().filter(|it| it.source.tenant != first.source.tenant);
-        self.is_clear = rivals.all(|rival| first.was_last && !first.has_served && rival.has_served);
+        self.is_clear =
+            is_rejected(first) || rivals.all(|rival| first.was_last && !first.has_served && rival.has_served);
         self.blamed.retain(|it| suspicion(it) == most);
     }
+}
+
+fn request_id(witness: &CrashWitness) -> Option<u64> {
+    witness.request.map(|request| request.id)
 }
 
 fn has_untried_adapter(witness: &CrashWitness) -> bool {

@@ -7,23 +7,23 @@
 use super::Attempts;
 use crate::Edge;
 use crate::base::decision_log::Event;
-use crate::base::losses::{Crash, Loss, Sign};
+use crate::base::losses::{Crash, Loss, Sign, suspect_id};
 use crate::base::refusal::Refusal;
 use crate::process::probe::server::ServerProbe;
 use futures_util::future::join_all;
-use routing::fatal::blame::RELAYED_WITHIN;
-use routing::{NoRoute, Purpose};
+use routing::fatal::rivals::{self, Decision, Rival};
+use routing::{NoRoute, Purpose, fatal};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout_at};
 use types::ModelName;
 use types::admin::adapters::AdapterState;
-use types::crashes::CrashWitness;
+use types::crashes::{CrashWitness, SuspectRequest};
 use types::fleet::ExitCause;
 
 impl Attempts<'_> {
     /// Rejects a request that has crashed engines, now or in the last minutes.
-    pub(super) async fn check_crashes(&self) -> Result<(), Refusal> {
+    pub(super) async fn check_crashes(&mut self) -> Result<(), Refusal> {
         let (edge, now) = (self.edge, self.edge.clock.now());
         let losses = &self.admitted.losses;
         // A stream that has begun shows that it can work, and its resume must not wait.
@@ -57,7 +57,7 @@ impl Attempts<'_> {
             }
         }
         // Boxed, because the future is large and rarely needed.
-        if losses.may_be_fatal() { Box::pin(self.judge_crashes()).await } else { Ok(()) }
+        if losses.need_judging() { Box::pin(self.judge_crashes()).await } else { Ok(()) }
     }
 
     /// Rejects a request whose adapter or tenant is blamed for crashes.
@@ -108,67 +108,99 @@ impl Attempts<'_> {
         }
     }
 
-    async fn judge_crashes(&self) -> Result<(), Refusal> {
-        let (edge, admitted) = (self.edge, self.admitted);
-        let is_repeat = self.confirm_losses().await.is_empty();
-        if !admitted.losses.may_be_fatal() {
+    async fn judge_crashes(&mut self) -> Result<(), Refusal> {
+        let Self { edge, admitted, .. } = *self;
+        let crashes = self.confirm_losses().await;
+        if !admitted.losses.need_judging() {
             return Ok(());
         }
-        if is_repeat {
-            return Err(Refusal::CrashesEngines);
+        // Without a crash of its own, it is the repeat of a fatal request.
+        let first = crashes.first().ok_or(Refusal::CrashesEngines)?;
+        let was_bystander = || crashes.iter().map(|it| it.was_bystander).chain(admitted.losses.earlier());
+        let request = SuspectRequest {
+            id: suspect_id(&admitted.id),
+            points: fatal::points(was_bystander()),
+            was_last_at_first_crash: first.was_last,
+            is_rejected: false,
+        };
+        self.note_suspect(request);
+        if !fatal::is_fatal(was_bystander()) {
+            admitted.losses.excuse();
+            return Ok(());
         }
-        // Before the wait, in which its client may send it again.
         let hash = self.hash();
-        edge.quarantine.lock().ban(hash, admitted.source(), edge.clock.now());
-        if self.is_explained_by_others().await {
-            edge.quarantine.lock().acquit(hash);
-            return Ok(());
+        let began = Instant::now();
+        let decision = self.wait_for_rivals(hash).await;
+        edge.quarantine.lock().acquit(hash);
+        match decision {
+            Decision::Retry => {
+                admitted.losses.excuse();
+                self.round.excuse();
+                self.round.postpone(began.elapsed());
+                Ok(())
+            }
+            Decision::Wait | Decision::GiveUp => {
+                admitted.losses.all().clear();
+                edge.quarantine.lock().suspect(hash, admitted.source(), edge.clock.now());
+                Err(Refusal::AttemptsFailed { attempts: self.count, retry_after: None, said: None })
+            }
+            Decision::Reject => {
+                self.note_suspect(SuspectRequest { is_rejected: true, ..request });
+                edge.quarantine.lock().ban(hash, admitted.source(), edge.clock.now());
+                tracing::warn!(
+                    request = admitted.id,
+                    tenant = %admitted.tenant,
+                    "engines crashed while they had this request; rejecting it and its repeats"
+                );
+                Err(Refusal::CrashesEngines)
+            }
         }
-        // It gets no third engine now. Its client may send it again, and one more crash then decides.
-        if self.may_be_innocent() {
-            admitted.losses.all().clear();
-            let mut quarantine = edge.quarantine.lock();
-            quarantine.acquit(hash);
-            quarantine.suspect(hash, admitted.source(), edge.clock.now());
-            return Err(Refusal::AttemptsFailed { attempts: self.count, retry_after: None, said: None });
-        }
-        let (request, tenant) = (&admitted.id, &admitted.tenant);
-        tracing::warn!(request, %tenant, "engines crashed while they had this request; rejecting it and its repeats");
-        Err(Refusal::CrashesEngines)
     }
 
-    /// Whether it is no repeat, was not the last to arrive at its first crash, and another tenant was there too. At the
-    /// second crash, the order is that of a race among retries.
-    fn may_be_innocent(&self) -> bool {
-        let Self { edge, admitted, .. } = self;
-        let log = &edge.quarantine.lock().log;
-        let losses = admitted.losses.all();
-        let mut crashes =
-            losses.iter().filter_map(|loss| Some((loss.witness(loss.crash?), edge.clock.at(loss.at))));
-        admitted.losses.earlier.get().is_none_or(|count| *count == 0)
-            && crashes.clone().next().is_some_and(|(witness, _)| !witness.was_last)
-            && crashes.any(|(witness, at)| log.has_other_suspects(&witness, at))
+    /// Records this request at each of its crashes, where its rivals at all edges see it.
+    fn note_suspect(&self, request: SuspectRequest) {
+        let log = &mut self.edge.quarantine.lock().log;
+        for loss in self.admitted.losses.all().iter() {
+            if let Some(crash) = loss.crash {
+                log.add(
+                    CrashWitness { request: Some(request), ..loss.witness(crash) },
+                    self.edge.clock.at(loss.at),
+                );
+            }
+        }
     }
 
-    /// Marks the crashes that are blamed on another tenant, whose edge may need a moment to tell of them. Returns whether
-    /// too few are left.
-    async fn is_explained_by_others(&self) -> bool {
+    /// Its client may leave meanwhile, and send it again. So its repeats are rejected while it has no rival.
+    async fn wait_for_rivals(&self, hash: u64) -> Decision {
         let Self { edge, admitted, .. } = self;
-        let was_always_last =
-            admitted.losses.all().iter().all(|loss| loss.crash.is_some_and(|it| it.was_last));
-        let given_up = Instant::now() + if was_always_last { ASK_MAX } else { RELAYED_WITHIN };
-        while Instant::now() < given_up {
+        if edge.tenants.counts().tenants <= 1 {
+            return Decision::Reject;
+        }
+        let began = Instant::now();
+        loop {
+            // Its rivals have lost the same engine, and are asking the same agent.
             sleep(2 * ASK_EVERY).await;
-            let log = &edge.quarantine.lock().log;
-            for loss in admitted.losses.all().iter_mut() {
-                let is_of_others = |crash| log.blames_others(&loss.witness(crash), edge.clock.at(loss.at));
-                loss.crash = loss.crash.map(|crash| Crash { is_of_others: is_of_others(crash), ..crash });
-            }
-            if !admitted.losses.may_be_fatal() {
-                return true;
+            let mut quarantine = edge.quarantine.lock();
+            let with_rival = |loss: &Loss| {
+                let crash = loss.crash?;
+                Some((
+                    crash.was_bystander,
+                    quarantine.log.rival(&loss.witness(crash), edge.clock.at(loss.at)),
+                ))
+            };
+            let mut crashes = Vec::from_iter(admitted.losses.all().iter().filter_map(with_rival));
+            crashes.extend(admitted.losses.earlier().map(|was_bystander| (was_bystander, Rival::None)));
+            match rivals::decide(&crashes, began.elapsed()) {
+                Decision::Wait if crashes.iter().all(|(_, rival)| *rival == Rival::None) => {
+                    quarantine.ban(hash, admitted.source(), edge.clock.now());
+                }
+                Decision::Wait => {
+                    quarantine.acquit(hash);
+                    quarantine.suspect(hash, admitted.source(), edge.clock.now());
+                }
+                decision => return decision,
             }
         }
-        false
     }
 
     /// Drops the losses that were no crashes, and returns the rest.
@@ -250,12 +282,7 @@ async fn crash_behind(edge: &Edge, loss: &Loss, request: &str) -> Option<Crash> 
         timeout_at((ends_by.max(Instant::now()) + ASK_MAX).into(), cause).await.ok()??;
     let is_crash = cause == ExitCause::Crashed || cause == ExitCause::Unknown && loss.sign == Sign::Said;
     let was_last = last_request.as_deref() == Some(request);
-    is_crash.then_some(Crash {
-        exit,
-        is_of_others: false,
-        was_bystander: loss.had_begun && !was_last,
-        was_last,
-    })
+    is_crash.then_some(Crash { exit, was_bystander: loss.had_begun && !was_last, was_last })
 }
 
 /// vLLM looks at its engine every five seconds, and then stops its workers.

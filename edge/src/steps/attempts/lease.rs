@@ -2,7 +2,7 @@
 //! account.
 
 use crate::Edge;
-use crate::base::losses::{Loss, Sign};
+use crate::base::losses::{Loss, Sign, suspect_id};
 use crate::base::network::upstream::Upstream;
 use crate::base::servers::Server;
 use crate::steps::admitted::Admitted;
@@ -208,7 +208,7 @@ impl<'a> Lease<'a> {
             log.note_served(&admitted.source());
             for loss in admitted.losses.all().iter().filter(|loss| loss.source.version == self.version) {
                 if let Some(crash) = loss.crash {
-                    log.note_survived(&loss.witness(crash), edge.clock.at(loss.at));
+                    log.note_survived(suspect_id(&admitted.id), &loss.witness(crash), edge.clock.at(loss.at));
                 }
             }
         }

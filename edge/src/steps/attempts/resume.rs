@@ -131,7 +131,11 @@ impl<'a> Attempts<'a> {
         self.round.start_timer(self.edge.clock.now());
         self.last = None;
         loop {
-            self.check_crashes().await.map_err(|_| Unsaved::Fatal)?;
+            match self.check_crashes().await {
+                Ok(()) => {}
+                Err(Refusal::AttemptsFailed { .. }) => return Err(self.unsaved()),
+                Err(_) => return Err(Unsaved::Fatal),
+            }
             let tried = self.round.tried().to_vec();
             let attempt = match self.choose_in_turn(&tried, Purpose::Resume, Some(&resumed)).await {
                 Ok(attempt) => attempt,

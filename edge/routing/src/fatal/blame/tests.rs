@@ -1,5 +1,6 @@
 use super::*;
 use crate::clock::at_ms;
+use types::crashes::SuspectRequest;
 
 /// From `TENANT` or `TENANT/ADAPTER`; Rhumb's own from the empty text.
 pub(in crate::fatal) fn source(name: &str) -> RequestSource {
@@ -23,6 +24,7 @@ fn log(crashes: &[&str]) -> CrashLog {
                 source: source(name.trim_end_matches('+')),
                 was_last: from_last == 0,
                 has_served: name.ends_with('+'),
+                request: None,
             };
             log.add(witness, at_ms(0));
         }
@@ -66,8 +68,11 @@ fn the_narrowest_thing_that_explains_the_crashes_is_suspended() {
 fn a_suspension_spares_others_and_ends() {
     let mut log = log(&["busy+ a"; 4]);
     let witness = |name| CrashWitness { source: source(name), ..log.own[0].1.clone() };
-    let verdict = |name| (log.suspension(&source(name), false), log.blames_others(&witness(name), at_ms(9)));
-    assert_eq!(["a", "busy"].map(verdict), [(Some(SuspensionKind::Tenant), false), (None, true)]);
+    let verdict = |name| (log.suspension(&source(name), false), log.rival(&witness(name), at_ms(9)));
+    assert_eq!(
+        ["a", "busy"].map(verdict),
+        [(Some(SuspensionKind::Tenant), Rival::None), (None, Rival::Likelier)]
+    );
     for (has_one_tenant, ms, expected) in [(true, 0, ""), (false, 599_999, "tenant a"), (false, 600_000, "")]
     {
         log.tend(has_one_tenant, at_ms(ms));
@@ -93,7 +98,37 @@ fn a_lift_blames_no_bystander_and_outlasts_an_edge_that_has_missed_it() {
 fn a_request_that_is_completed_after_all_leaves_the_blame_to_others() {
     let mut log = log(&["a busy+"; 4]);
     for (_, witness) in log.own.clone().iter().filter(|(_, it)| it.has_served) {
-        log.note_survived(witness, at_ms(0));
+        log.note_survived(0, witness, at_ms(0));
     }
     assert_eq!(suspended(&log), "tenant a");
+}
+
+#[test]
+fn the_likelier_culprit_waits_until_its_rival_is_completed_or_crashes_another_engine() {
+    let mut log = log(&["a good"]);
+    let suspect = |number: usize, points| {
+        let witness = log.own[number].1.clone();
+        let request = SuspectRequest {
+            id: number as u64,
+            points,
+            was_last_at_first_crash: witness.was_last,
+            is_rejected: false,
+        };
+        CrashWitness { request: Some(request), ..witness }
+    };
+    let [culprit, culprit_again, good] = [suspect(0, 4), suspect(0, 6), suspect(1, 4)];
+    let rivals = |log: &CrashLog| [&culprit, &good].map(|it| log.rival(it, at_ms(0)));
+    log.add(culprit.clone(), at_ms(0));
+    log.add(good.clone(), at_ms(0));
+    assert_eq!(rivals(&log), [Rival::Likelier, Rival::LessLikely]);
+    log.add(culprit_again, at_ms(0));
+    assert_eq!(rivals(&log), [Rival::LessLikely, Rival::Likelier]);
+    log.note_survived(1, &good, at_ms(0));
+    assert_eq!(rivals(&log)[0], Rival::None);
+}
+
+#[test]
+fn only_crashes_that_can_suspend_new_adapters_hold_them() {
+    let count = |crash| log(&[crash; 4]).adapter_crashes(&"a".parse().unwrap());
+    assert_eq!(["busy+ a/x", "busy+ a/x+"].map(count), [4, 0]);
 }
