@@ -154,6 +154,7 @@ impl Reconciler<'_, '_> {
         // Otherwise a stalled replica may still become the replacement of an outdated one.
         let is_met_by_new = is_met && serving - self.tally(|draft| draft.count(is_old)).count >= wanted;
         let mut staying = self.tally(Draft::staying);
+        let intent = self.facts.intent;
         for at in 0..self.drafts.len() {
             let is_in_the_way = self.holds_up(at) && self.is_pressing();
             let draft = &mut self.drafts[at];
@@ -164,11 +165,17 @@ impl Reconciler<'_, '_> {
             let is_over_max = draft.staying() > draft.max;
             for index in (0..draft.members.len()).rev() {
                 let is_forced = staying.exceeds(&self.scaling).is_some();
+                // Such a replica serves nobody, and its GPUs may be the only ones for its replacement.
+                let is_drained_alone = || {
+                    !intent.is_region_drained(draft.site.region)
+                        && intent.is_drained(&draft.pool.node(&draft.members[index].replica.name))
+                };
                 let is_removed = match draft.members[index].health {
                     Health::Failing if is_met || is_forced => draft.drain(index),
                     Health::Stalled if is_met_by_new || is_in_the_way || is_forced => draft.give_up(index),
                     Health::Displaced if is_met || is_in_the_way || is_forced => draft.drain(index),
                     Health::Displaced if draft.members[index].is_outdated => draft.drain(index),
+                    Health::Displaced if draft.no_room.is_some() && is_drained_alone() => draft.drain(index),
                     Health::FaultyGpu if is_met || is_forced || is_over_max => draft.drain(index),
                     _ => false,
                 };

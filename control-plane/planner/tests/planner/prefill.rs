@@ -149,3 +149,25 @@ fn sglang_leaves_the_gpus_of_a_prefill_replica_in_its_zone() {
         assert_eq!(decode_and_prefill(&world), expected, "{}", world.explain());
     }
 }
+
+#[test]
+fn a_drained_replica_gives_its_gpus_to_its_replacement() {
+    let mut world = world("sglang", ", min = 7", "");
+    world.edit(|it| it.placements.truncate(1));
+    world.put("drain", "scope = 'us/n1'");
+    world.run(400);
+    for is_prefill in [true, false] {
+        let names = |world: &World| {
+            let regions = world
+                .round
+                .plans
+                .iter()
+                .filter(|it| it.is_prefill() == is_prefill)
+                .flat_map(|it| &it.regions);
+            Vec::from_iter(regions.flat_map(|it| &it.replicas).map(|it| it.name.clone()))
+        };
+        let drained = names(&world).remove(0);
+        world.put("drain", &format!("scope = 'us/{drained}'"));
+        world.until(400, |world| !names(world).contains(&drained) && decode_and_prefill(world) == (7, 1));
+    }
+}
