@@ -208,11 +208,13 @@ async fn call(
     let said: String = String::from_utf8_lossy(response.body()).chars().take(SHOWN_MAX).collect();
     let why = format!("{ENGINE_RESPONDS} {path} with status {status}: {said}");
     let lacks_memory = condition::from_error(500, response.body()) == Some(Condition::OutOfMemory);
+    // Python and Rust name an error of the operating system like this, for example too many open files.
+    let is_of_host = lacks_memory || ["[Errno ", "(os error "].iter().any(|words| said.contains(words));
     match status {
         200..300 => Ok(()),
         500.. if condition::tells_of_death(response.body()) => Err(ENDED_WHILE_LOADING.to_owned()),
         // vLLM says 500 for a wrong shape.
-        400 | 422 | 500 if !lacks_memory => Err(format!("{ADAPTER_IS_UNUSABLE}: {why}")),
+        400 | 422 | 500 if !is_of_host => Err(format!("{ADAPTER_IS_UNUSABLE}: {why}")),
         _ => Err(why),
     }
 }
