@@ -98,7 +98,7 @@ def test_a_request_that_was_at_both_crashes_of_another_tenant_is_not_rejected(cl
 
 @pytest.mark.parametrize("tokens", [0, 20])
 def test_two_culprits_beside_a_busy_tenant_are_suspended_and_it_is_never_rejected(cluster: Cluster, tokens: int) -> None:
-    host = serve(cluster, 4, dies_of=("kraken", tokens), step=0.05)
+    host = serve(cluster, 3, dies_of=("kraken", tokens), step=0.05)
     culprits = [cluster.tenant(), cluster.tenant()]
     is_over = threading.Event()
     errors = Counter()
@@ -114,14 +114,16 @@ def test_two_culprits_beside_a_busy_tenant_are_suspended_and_it_is_never_rejecte
         clients = [pool.submit(keep_busy) for _ in range(10)]
         try:
             for tenant in culprits * 3:
-                cluster.until(serving=4)
+                cluster.until(serving=3)
+                before = errors[None]
+                eventually("all engines are busy again", lambda before=before: errors[None] >= before + 10)
                 error_of("kraken", tenant.key)
         finally:
             is_over.set()
     for client in clients:
         client.result()
     print(f"{crashes(host)} crashes; the busy tenant got {errors}")
-    assert errors[None] and "request_crashes_engines" not in errors
+    assert not errors.keys() & {"request_crashes_engines", "rejected_by_server"}
     assert set(suspended(cluster)) == {("tenant", it.name) for it in culprits}
 
 

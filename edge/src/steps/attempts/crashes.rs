@@ -5,6 +5,7 @@
 //! closed its port.
 
 use super::Attempts;
+use super::blame::Suspects;
 use crate::Edge;
 use crate::base::decision_log::Event;
 use crate::base::losses::{Crash, Loss, Sign, suspect_id};
@@ -132,6 +133,8 @@ impl Attempts<'_> {
         let began = Instant::now();
         let decision = self.wait_for_rivals(hash).await;
         edge.quarantine.lock().acquit(hash);
+        // The errors of dying engines must not make it look invalid later.
+        self.suspects = Suspects::default();
         match decision {
             Decision::Retry => {
                 admitted.losses.excuse();
