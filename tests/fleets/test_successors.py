@@ -62,6 +62,19 @@ def test_new_flags_replace_no_replica_until_they_do_what_its_clients_ask(cluster
     until_replaced(change("--", *args(step=0.002)))
 
 
+@pytest.mark.parametrize("field, words", [("stream", "with a stream"), ("tools", "with tools")])
+def test_a_successor_must_take_the_streams_and_tools_that_clients_send(cluster: Cluster, field: str, words: str) -> None:
+    serve(cluster)
+    [old] = replicas(cluster.region())
+    body = LONG | {"stream": True, "tools": [{"type": "function", "function": {"name": "f"}}]}
+    assert cluster.ask("m", body).is_done
+    cluster.run("deployment", "apply", "--model", "m", "--yes", "--", *args(rejects_field=field))
+    cluster.until_said(words, "plan", "explain")
+    assert cluster.ask("m", body).is_done and old in replicas(cluster.region())
+    cluster.run("deployment", "apply", "--model", "m", "--yes", "--", *args(step=0.002))
+    eventually("a sound one replaces it", lambda: old not in replicas(cluster.region()), 90)
+
+
 def test_a_replica_that_fails_only_long_prompts_is_replaced_for_one_tenant(cluster: Cluster) -> None:
     [(first, server)] = serve(cluster, kind="vllm").servers().items()
     assert cluster.ask("m", LONG).is_done

@@ -87,6 +87,8 @@ class Settings:
     adapter_loads: str = "work"
     # Prompts of more tokens get 500.
     fails_over: int | None = None
+    # Requests with this field get 400.
+    rejects_field: str = ""
     fails_transfers: bool = False
 
 
@@ -394,6 +396,8 @@ class Imitation:
             self.crash()
         if isinstance(prompt, str):
             prompt = list(f"{zlib.crc32(prompt.encode()):08x}".rjust(0 if settings.prefill is None else len(prompt) // 4).encode())
+        if request.get(settings.rejects_field):
+            return 400, f"{settings.rejects_field} requires a flag"
         if settings.fails_over and len(prompt) > settings.fails_over:
             return 500, "Internal server error"
         if request.get("min_tokens", 0) > request.get("max_tokens", CONTEXT):

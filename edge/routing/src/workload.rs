@@ -4,6 +4,8 @@
 
 use crate::Adapter;
 use std::sync::Arc;
+use std::time::Duration;
+use types::Monotonic;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Workload {
@@ -13,6 +15,19 @@ pub struct Workload {
     adapters: Vec<Arc<Adapter>>,
     /// It serves nothing unless a KV cache moves between its two roles.
     pub needs_transfer: bool,
+    /// When each [`Feature`] was last used.
+    used: [Option<Monotonic>; Feature::ALL.len()],
+}
+
+/// Something in a request that an engine's flags or release can break by itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Feature {
+    Stream,
+    Tools,
+}
+
+impl Feature {
+    const ALL: [Self; 2] = [Self::Stream, Self::Tools];
 }
 
 impl Workload {
@@ -31,7 +46,19 @@ impl Workload {
         self.adapters.push(adapter.clone());
     }
 
-    pub fn add(&mut self, Self { prompt_tokens, adapters, needs_transfer }: &Self) {
+    pub fn note_feature(&mut self, feature: Feature, now: Monotonic) {
+        self.used[feature as usize] = Some(now);
+    }
+
+    pub fn features(&self, now: Monotonic) -> Vec<Feature> {
+        let is_in_use = |it: &Feature| self.used[*it as usize].is_some_and(|at| now.since(at) < IN_USE_FOR);
+        Feature::ALL.into_iter().filter(is_in_use).collect()
+    }
+
+    pub fn add(&mut self, Self { prompt_tokens, adapters, needs_transfer, used }: &Self) {
+        for (own, other) in self.used.iter_mut().zip(used) {
+            *own = (*own).max(*other);
+        }
         self.note_prompt(*prompt_tokens);
         adapters.iter().for_each(|adapter| self.note_adapter(adapter));
         self.needs_transfer |= needs_transfer;
@@ -56,3 +83,5 @@ impl Workload {
 const ADAPTERS_MAX: usize = 3;
 /// Two steps of vLLM, and less than a second on a GPU.
 const WORDS_MAX: u64 = 4096;
+/// After that, an operator can switch a feature off.
+const IN_USE_FOR: Duration = Duration::from_secs(3600);

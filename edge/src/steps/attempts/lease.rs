@@ -10,7 +10,7 @@ use crate::steps::attempts::observed::Observed;
 use openai::Endpoint;
 use rollout::tally::{End, TIMED_TOKENS_MIN};
 use routing::results::{RequestResult, Times};
-use routing::workload::Workload;
+use routing::workload::{Feature, Workload};
 use routing::{Choice, InFlight, Node, Outcome, Place, Yields};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -200,6 +200,13 @@ impl<'a> Lease<'a> {
             return;
         }
         server.note_use(path);
+        for (feature, is_used) in
+            [(Feature::Stream, admitted.stream), (Feature::Tools, admitted.shape.may_pause)]
+        {
+            if is_used && self.entry.is_planned {
+                server.facts().workload.note_feature(feature, edge.clock.now());
+            }
+        }
         if let Some(adapter) = &admitted.adapter {
             edge.adapter_states.lock().note_served(&adapter.name);
         }

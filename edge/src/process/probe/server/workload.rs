@@ -1,11 +1,11 @@
-//! Tests a replica with requests like those of clients: a long prompt, their adapters, and a transfer of the KV cache.
+//! Tests a replica with requests like those of clients: a long prompt, a stream, tools, adapters, and a transfer.
 
 use super::proof::Reply;
 use super::{INTERVAL, ServerProbe, TEST_MAX};
 use crate::base::network::upstream::UpstreamError;
 use crate::base::servers::Use;
 use bytes::Bytes;
-use routing::workload::Workload;
+use routing::workload::{Feature, Workload};
 use routing::{Adapter, Test};
 use stock::hosted::{ENDED_WHILE_LOADING, ENGINE_RESPONDS, LOADS_ADAPTER};
 use stock::prefill::with_fields;
@@ -30,6 +30,9 @@ impl ServerProbe<'_> {
         let table = self.edge.routing_table.load_full().unwrap_or_default();
         let workload = self.edge.servers.inherited_workload(&table, self.key);
         self.try_long_prompt(model, used, &workload).await?;
+        for feature in workload.features(self.edge.clock.now()) {
+            self.try_feature(model, used, feature).await?;
+        }
         for adapter in workload.adapters().iter().filter(|it| table.adapters.contains_key(&it.name)) {
             self.try_adapter(model, used, adapter).await?;
         }
@@ -52,6 +55,36 @@ impl ServerProbe<'_> {
             Reply::Rejected(..) | Reply::Unsupported(_) | Reply::Busy => Ok(()),
             reply => judge(reply, "a prompt as long as those of clients"),
         }
+    }
+
+    /// Clients may have used the feature in another way. So a failure counts only if a predecessor passes the same test.
+    async fn try_feature(self, model: &ModelName, used: Use, feature: Feature) -> Result<(), NotPassed> {
+        let (fields, subject) = match (feature, used) {
+            (Feature::Stream, Use::Chat | Use::Completions) => (STREAM, "a stream"),
+            (Feature::Tools, Use::Chat) => (TOOLS, "tools"),
+            _ => return Ok(()),
+        };
+        let Err(failure) = judge(self.try_fields(model, used, fields).await, subject) else { return Ok(()) };
+        let table = self.edge.routing_table.load_full().unwrap_or_default();
+        let servers = self.edge.servers.all();
+        let predecessor = table.predecessors.get(self.key).into_iter().flatten().find_map(|key| {
+            let probe =
+                ServerProbe { edge: self.edge, key, node: table.nodes.get(key)?, server: servers.get(key)? };
+            probe.answering().map(|_| probe)
+        });
+        let Some(predecessor) = predecessor else { return Ok(()) };
+        match predecessor.try_fields(model, used, fields).await {
+            Reply::Completed => Err(failure),
+            Reply::Busy => Err((Test::Busy, None)),
+            Reply::Failed(..) | Reply::Rejected(..) | Reply::Unsupported(_) => Ok(()),
+        }
+    }
+
+    async fn try_fields(self, model: &ModelName, used: Use, fields: &str) -> Reply {
+        let (_, body) = used.request(&self.server.request_name(model, None), 1);
+        let body = with_fields(&body.into(), fields).concat().into();
+        let exchanged = self.exchange("POST", used.path(), &[], body, TEST_MAX).await;
+        self.reply(used.path(), exchanged.map(|(status, body)| (status, last_chunk(body))))
     }
 
     /// Files that cannot be fetched say nothing about the replica, and must not let one tenant hold a change up.
@@ -122,3 +155,13 @@ pub(super) fn judge(reply: Reply, subject: &str) -> Result<(), NotPassed> {
     };
     Err((test, Some(format!("with {subject}, {why}"))))
 }
+
+/// The chunk of a stream that would have its error. Any other body stays as it is.
+fn last_chunk(body: Bytes) -> Bytes {
+    let data = body.rsplit(|byte| *byte == b'\n').filter_map(|line| line.strip_prefix(b"data:"));
+    let last = data.map(<[u8]>::trim_ascii).find(|data| *data != b"[DONE]");
+    last.map(|chunk| body.slice_ref(chunk)).unwrap_or(body)
+}
+
+const STREAM: &str = r#""stream":true"#;
+const TOOLS: &str = r#""tools":[{"type":"function","function":{"name":"wait","description":"Waits.","parameters":{"type":"object","properties":{}}}}]"#;
