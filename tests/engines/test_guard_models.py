@@ -157,7 +157,7 @@ def test_a_text_that_alone_is_late_opens_no_guard(sandbox: Sandbox) -> None:
 
     def generate(judge, body):
         if "poison" in str(body):
-            is_over.wait(30)
+            is_over.wait(60)
         return judge.judge(body)
 
     for judge in guarded.judges:
@@ -165,6 +165,20 @@ def test_a_text_that_alone_is_late_opens_no_guard(sandbox: Sandbox) -> None:
     errors = [guarded.ask(user(f"poison {number} {INSULT}")).error for number in range(3)]
     is_over.set()
     assert errors == ["guard_unavailable"] * 3
+
+
+@pytest.mark.parametrize("sender", [pytest.param("allow", marks=pytest.mark.short), "refuse"])
+def test_slow_texts_open_no_guard_whose_servers_judge_one_at_a_time(sandbox: Sandbox, sender: str) -> None:
+    guarded = Guarded(sandbox, on_failure="allow", output="off", timeout_ms=500)
+    sandbox.apply({"guard": [{"name": "other", "model": "judge", "output": "off", "timeout_ms": 500, "on_failure": sender}]})
+    key = sandbox.tenant("--guards", "other").key
+    for judge in guarded.judges:
+        judge.delay = lambda text: 2.5 * ("slow" in text)
+    with ThreadPoolExecutor() as pool:
+        slow = [pool.submit(sandbox.ask, "parrot", {"messages": user(f"slow {number} {INSULT}")}, key) for number in range(3)]
+        eventually("both servers work on them", lambda: all(judge.turn.locked() for judge in guarded.judges))
+        responses = [guarded.ask(user(INSULT)), *(it.result() for it in slow)]
+    assert [it.error for it in responses] == ["content_policy_violation"] * 4
 
 
 def test_the_planner_adds_replicas_for_the_queue_and_the_canary_keeps_none(cluster: Cluster) -> None:

@@ -32,6 +32,9 @@ pub struct Queue {
     late: BTreeSet<TenantName>,
     /// Until when the model may be working on checks that were given up after a single timeout.
     crowded_until: Monotonic,
+    /// Until when the model counts as hung, because it has answered nothing for the whole time of a check. That
+    /// must be one whose text may pass, since for others nobody rules out load.
+    hung_until: Monotonic,
     /// Since when other queues are told of direct calls here, and until when at least.
     announced: Range<Monotonic>,
 }
@@ -46,6 +49,8 @@ pub struct Call {
     pub timeout: Duration,
     /// Its guard lets the text pass if the model fails.
     pub may_pass: bool,
+    /// The longest timeout of all guards with its model, if one of them lets texts pass.
+    pub model_timeout: Option<Duration>,
 }
 
 /// Among the calls of one tenant, an earlier variant goes first.
@@ -144,7 +149,7 @@ impl Queue {
     /// them one after another.
     pub fn end(&mut self, id: CallId, end: CallEnd, now: Monotonic) -> Vec<CallId> {
         self.leave(id, false);
-        let Some(Running { call, sent, .. }) = self.running.remove(&id) else { return Vec::new() };
+        let Some(Running { call, sent, answers, .. }) = self.running.remove(&id) else { return Vec::new() };
         let is_direct = call.purpose == Purpose::Direct;
         let took = matches!(end, CallEnd::Answered | CallEnd::AnsweredElsewhere).then(|| now.since(sent));
         let in_flight = self.checks.running_bytes + 2 * self.direct.running_bytes;
@@ -160,6 +165,11 @@ impl Queue {
         }
         if is_check {
             self.latest = now.since(sent);
+        }
+        if took.is_some() {
+            self.hung_until = Monotonic::default();
+        } else if end == CallEnd::Late && call.may_pass && answers == self.answers {
+            self.hung_until = now + HUNG_FOR;
         }
         match end {
             CallEnd::Answered => {
@@ -195,10 +205,19 @@ impl Queue {
     ///
     /// A model may work on all its calls at once, and answer none for a while. So a check whose text may pass
     /// gets more time, unless it was alone.
+    ///
+    /// A slow text looks like a hang, and a server works on after its caller has left. So if a hang would let texts pass,
+    /// checks are not given up before the slowest text would be done, unless the model is known to hang.
     pub fn deadline(&self, id: CallId) -> Option<Monotonic> {
-        let Running { call, is_crowded, .. } = self.running.get(&id)?;
+        let Running { call, is_crowded, sent, .. } = self.running.get(&id)?;
         let timeouts = if call.may_pass && *is_crowded { CROWDED_TIMEOUTS } else { 1 };
-        Some(self.begins(id)? + call.timeout * timeouts)
+        let mut wait = call.timeout * timeouts;
+        if let Some(timeout) = call.model_timeout
+            && *sent >= self.hung_until
+        {
+            wait = wait.max(SLOW_TEXT_MAX.min(timeout * SLOW_TEXT_TIMEOUTS));
+        }
+        Some(self.begins(id)? + wait)
     }
 
     /// When a check that runs is sent to a second server too. Any earlier, that would double the work of a busy model.
@@ -325,6 +344,12 @@ pub const WAIT_MAX: Duration = Duration::from_secs(120);
 const CALL_BYTES_MIN: usize = 128;
 /// The window keeps calls within half of their timeout, and dense text has up to four times the tokens of prose.
 const CROWDED_TIMEOUTS: u32 = 3;
+/// The time of the slowest text. Prose takes half of a timeout, and four times its tokens take up to 16 times as long.
+const SLOW_TEXT_TIMEOUTS: u32 = 8;
+/// The limit of that time, so that a hang lets a text pass well within [`WAIT_MAX`].
+const SLOW_TEXT_MAX: Duration = Duration::from_secs(30);
+/// How long a hang is remembered without another late check. The canary of a guard that is in use comes sooner.
+const HUNG_FOR: Duration = Duration::from_secs(60);
 /// An edge reports to its voter, that tells the other voters, and they brief their edges, each once a second.
 const HEARD_AFTER: Duration = Duration::from_secs(3);
 /// How late a timer may be.

@@ -67,6 +67,7 @@ async fn join_queue(
         bytes,
         timeout: model.timeout,
         may_pass: false,
+        model_timeout: None,
     });
     let _waiting = (admitted.counted.as_ref().map(Counted::waiting), edge.metrics.guard_queued_calls.guard());
     match tokio::time::timeout(WAIT_MAX, ticket.wait_for_turn()).await {

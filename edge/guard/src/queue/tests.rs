@@ -4,7 +4,15 @@ use std::collections::VecDeque;
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 fn call(tenant: &str, class: Priority, purpose: Purpose, bytes: usize) -> Call {
-    Call { tenant: tenant.parse().unwrap(), class, purpose, bytes, timeout: TIMEOUT, may_pass: false }
+    Call {
+        tenant: tenant.parse().unwrap(),
+        class,
+        purpose,
+        bytes,
+        timeout: TIMEOUT,
+        may_pass: false,
+        model_timeout: None,
+    }
 }
 
 fn check(tenant: &str) -> Call {
@@ -133,5 +141,35 @@ fn other_edges_know_of_a_large_direct_call_from_before_its_start_until_its_model
         assert!(queue.has_direct_calls(at(5_000)));
         queue.end(id, end, at(5_000));
         assert!((5_000..30_000).all(|now| queue.has_direct_calls(at(now)) == (now < known_until)), "{end:?}");
+    }
+}
+
+#[test]
+fn the_slowest_text_is_waited_for_unless_the_model_is_known_to_hang() {
+    let mut queue = Queue::default();
+    for (sent, waits, end) in [
+        (0, 16_000, CallEnd::Failed),
+        (20_000, 16_000, CallEnd::Late),
+        (40_000, 2_000, CallEnd::Answered),
+        (50_000, 16_000, CallEnd::Late),
+        (126_000, 16_000, CallEnd::Late),
+    ] {
+        let id = queue.join(Call { model_timeout: Some(TIMEOUT), ..passing("a") });
+        start_all(&mut queue, at(sent));
+        assert_eq!(queue.deadline(id), Some(at(sent + waits)), "{sent}");
+        queue.end(id, end, at(sent + waits));
+    }
+}
+
+#[test]
+fn a_check_that_load_may_have_delayed_shows_no_hang() {
+    for (first, end) in [(passing("a"), CallEnd::Abandoned), (check("a"), CallEnd::Late)] {
+        let mut queue = Queue::default();
+        let id = queue.join(Call { model_timeout: Some(TIMEOUT), ..first });
+        start_all(&mut queue, at(0));
+        queue.end(id, end, at(16_000));
+        let id = queue.join(Call { model_timeout: Some(TIMEOUT), ..passing("b") });
+        start_all(&mut queue, at(20_000));
+        assert_eq!(queue.deadline(id), Some(at(36_000)), "{end:?}");
     }
 }

@@ -87,6 +87,7 @@ impl ModelCaller {
             admitted.hold = table.scaled.get(model).map(|scaled| scaled.hold);
             admitted.count(edge, &table, regions.as_deref());
         }
+        let shared = edge.tenants.guards().and_then(|guards| guards.model(model));
         let call = Call {
             tenant: tenant.clone(),
             class: self.class,
@@ -94,6 +95,7 @@ impl ModelCaller {
             bytes: texts.iter().map(|text| text.len()).sum(),
             timeout: guard.timeout(),
             may_pass: guard.on_failure == OnFailure::Allow,
+            model_timeout: shared.filter(|it| it.may_pass).map(|it| it.timeout),
         };
         let queue = edge.guard_queues.get(&table, (model, *version), regions.as_deref(), edge.clock);
         let ticket = queue.join(call.clone());
