@@ -82,6 +82,16 @@ def test_a_long_prompt_is_computed_by_a_prefill_server_and_billed_once(sandbox: 
     assert "computed the prompt itself" in transfer(sandbox, nodes[prefill])["detail"]
 
 
+def test_a_slow_prefill_server_gets_no_queue_and_a_fast_one_does(sandbox: Sandbox) -> None:
+    for model, seconds, expected in [("slow", 0.006, range(2)), ("fast", 0.0002, range(5, 9))]:
+        offer(sandbox, imitations(sandbox, 1, prefill=seconds), imitations(sandbox, 2, prefill=0.001), model=model)
+        for counts in [range(1, 3), expected]:
+            before = handed_over(sandbox)
+            with ThreadPoolExecutor(8) as pool:
+                assert all(pool.map(lambda _: sandbox.ask(model, long(1)).is_done, range(8)))
+            assert handed_over(sandbox) - before in counts, model
+
+
 def test_a_prefill_server_that_is_of_no_use_fails_no_request(sandbox: Sandbox) -> None:
     [decode] = imitations(sandbox, 1)
     unfit = {"other weights": {"root": "other/weights"}, "no connector": {"transfers": False}, "rejects": {"request_error": [400, "no"]},

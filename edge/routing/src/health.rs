@@ -16,12 +16,14 @@ use crate::index::Index;
 use crate::liveness::Observation;
 use crate::node::{NodeHealth, Pause, Sight};
 use crate::pool::Pool;
+use crate::prompt_rate::PromptRate;
 use crate::proof::{Proof, Test};
 use crate::request::{Cost, RouteRequest};
 use crate::results::RequestResult;
 use crate::signals::{LoadReport, Readiness};
 use crate::table::RoutingTable;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 use types::results::ReplicaResults;
 use types::{LoadFrame, ModelVersion, Monotonic, NodeKey, Priority, RegionName, TenantName};
@@ -186,6 +188,7 @@ impl Health {
         let batch_id = (cost.class == Priority::Batch).then(|| self.last_batch_id.advance());
         if let Some(node) = self.nodes[slot as usize].as_mut() {
             node.in_flight += 1;
+            node.unanswered += 1;
             node.classes.begin(batch_id);
             node.in_flight_prefill_tokens = node.in_flight_prefill_tokens.saturating_add(cost.prefill_tokens);
             node.in_flight_cached_tokens = node.in_flight_cached_tokens.saturating_add(cost.cached_tokens);
@@ -235,6 +238,13 @@ impl Health {
             held.place.into_iter().for_each(|place| node.queue.left(place));
             held.prefilled(node);
         });
+    }
+
+    /// Records that a server has computed this many tokens of a prompt itself. `time` lasts from the request until then.
+    pub fn prompt_computed(&mut self, key: &NodeKey, tokens: u64, time: Range<Monotonic>) {
+        if let Some(node) = self.node_mut(key) {
+            node.prompt_rate.add(tokens, time.start + node.rtt()..time.end);
+        }
     }
 
     /// Records that a request has become a realtime session, which may be silent for as long as its client is.
@@ -319,6 +329,7 @@ impl Health {
     pub fn server_ended(&mut self, key: &NodeKey, now: Monotonic) {
         self.change(key, now, |node| {
             node.results = None;
+            node.prompt_rate = PromptRate::default();
             if std::mem::replace(&mut node.proof, Proof::new(node.is_planned)).is_failing() {
                 node.breaker.replaced(now);
             }
@@ -595,6 +606,7 @@ impl InFlight {
     fn prefilled(&mut self, node: &mut NodeHealth) {
         if !std::mem::replace(&mut self.begun, true) {
             let Cost { prefill_tokens, cached_tokens, .. } = self.cost;
+            node.unanswered = node.unanswered.saturating_sub(1);
             node.in_flight_prefill_tokens = node.in_flight_prefill_tokens.saturating_sub(prefill_tokens);
             node.in_flight_cached_tokens = node.in_flight_cached_tokens.saturating_sub(cached_tokens);
             if let Some(signals) = node.versions.get_mut(&self.cost.version) {

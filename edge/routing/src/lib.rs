@@ -54,6 +54,7 @@ mod pool;
 mod predict;
 pub mod prefill;
 mod prefix;
+mod prompt_rate;
 mod proof;
 mod recent;
 mod region;

@@ -5,6 +5,7 @@ use crate::breaker::{Breaker, Refused};
 use crate::engine_queue::{EngineQueue, Place};
 use crate::liveness::{Liveness, Observation};
 use crate::predict::Load;
+use crate::prompt_rate::PromptRate;
 use crate::proof::{Proof, Test};
 use crate::request::Family;
 use crate::results::RecentResults;
@@ -24,6 +25,8 @@ pub struct NodeHealth {
     pub proof: Proof,
     /// This edge's own requests that run there. Always exact, unlike load reports.
     pub in_flight: u32,
+    /// Those of them whose responses have not begun.
+    pub(crate) unanswered: u32,
     /// The realtime sessions among them.
     pub(crate) sessions: u32,
     /// Requests that wait for something other than its engine: a prefill server, or the files of an adapter.
@@ -62,6 +65,8 @@ pub struct NodeHealth {
     pub(crate) weights: Vec<(ModelVersion, u64)>,
     pub(crate) liveness: Liveness,
     pub(crate) retention: Retention,
+    /// Only measured for models with prefill servers.
+    pub(crate) prompt_rate: PromptRate,
     pub(crate) classes: Classes,
     engine_load: EngineLoad,
     pub(crate) versions: BTreeMap<ModelVersion, Signals>,
@@ -141,6 +146,7 @@ impl NodeHealth {
             breaker: Breaker::default(),
             proof: Proof::new(false),
             in_flight: 0,
+            unanswered: 0,
             sessions: 0,
             away: 0,
             in_flight_prefill_tokens: 0,
@@ -162,6 +168,7 @@ impl NodeHealth {
             weights: Vec::new(),
             liveness: Liveness::default(),
             retention: Retention::default(),
+            prompt_rate: PromptRate::default(),
             classes: Classes::default(),
             engine_load: EngineLoad::default(),
             versions: BTreeMap::new(),
@@ -275,6 +282,11 @@ impl NodeHealth {
     /// Whether it works, and reports requests of other edges or clients.
     pub fn serves_others(&self, version: ModelVersion, now: Monotonic) -> bool {
         self.may_work() && self.running(version, now) > self.in_flight.into()
+    }
+
+    /// Whether a long prompt would make responses pause there. Those of other edges may have begun.
+    pub(crate) fn has_streams(&self) -> bool {
+        self.in_flight > self.unanswered || self.engine_load.others > 0
     }
 
     /// Whether the request at this place is known to wait in the engine's queue.
@@ -562,6 +574,7 @@ impl NodeHealth {
         self.forget_probes();
         self.paused.clear();
         self.retention = Retention::default();
+        self.prompt_rate = PromptRate::default();
         self.proof = Proof::new(self.is_planned);
         (self.rtt_us, self.was_well, self.weights, self.classes.capacity) = Default::default();
         // Time zero lies in the past, so it may be tried at once.

@@ -445,7 +445,7 @@ impl Sums {
 const MISFITS_MAX: u64 = 16;
 /// A mid-size model on one accelerator, until a rate was measured. It only affects how distance and prefill time are
 /// weighed.
-const PREFILL_TOKENS_PER_S: u64 = 4000;
+pub(crate) const PREFILL_TOKENS_PER_S: u64 = 4000;
 /// Slots of a typical node, until one has reported them.
 const SLOTS: u64 = 16;
 /// A queue of one second counts as much as having all slots taken.

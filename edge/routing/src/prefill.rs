@@ -5,7 +5,7 @@ use crate::Prediction;
 use crate::health::Health;
 use crate::node::{NodeHealth, NodeState};
 use crate::pick::{Criteria, pick};
-use crate::pool::Member;
+use crate::pool::{Member, PREFILL_TOKENS_PER_S};
 use crate::request::{Choice, Cost, Family, NoRoute, RouteRequest};
 use crate::route::route;
 use crate::table::RoutingTable;
@@ -17,7 +17,8 @@ pub struct Decode<'a> {
     pub node: &'a NodeKey,
     /// It cannot compute the prompt itself, so a doubtful prefill server is better than none.
     pub is_dependent: bool,
-    /// Its predicted time for the prompt if it computes that itself, behind those that it has.
+    /// Its predicted time for the prompt if it computes that itself, behind those that it has. Like all predictions for
+    /// stock engines, it assumes the default rate.
     pub alone_us: u64,
 }
 
@@ -61,7 +62,7 @@ pub fn choose(
     let picked = pick(pool, &pool.sums.usual(0), &criteria);
     if on_trial.is_none()
         && !decode.is_dependent
-        && picked.is_some_and(|(_, it, _)| is_slower(it, decode.alone_us))
+        && picked.is_some_and(|(member, predicted, _)| is_slower(health, member, predicted, decode, now))
     {
         return Err(NoPrefill::Slower);
     }
@@ -72,10 +73,32 @@ pub fn choose(
     Ok((health.slot(slot).ok_or(NoPrefill::NoServer)?.key.clone(), recall.cost_at(slot, &request)))
 }
 
-/// A prefill server also spares running streams a pause. So it wins if it is idle, or only a little slower.
-fn is_slower(Prediction { queue_us, slot_us, prefill_us, .. }: Prediction, alone_us: u64) -> bool {
-    let wait_us = queue_us.max(slot_us);
-    wait_us > 0 && wait_us + prefill_us > alone_us.saturating_add(alone_us / 10)
+/// Whether the first token would come later with this prefill server, by the measured rates of both servers.
+///
+/// An idle one is used anyway if that spares streams a pause, or while a rate is unknown. No queue forms at an unknown rate,
+/// so the next prompt goes to the decode server, and measures that.
+fn is_slower(
+    health: &Health,
+    prefill: &Member,
+    predicted: Prediction,
+    decode: Decode<'_>,
+    now: Monotonic,
+) -> bool {
+    let Prediction { queue_us, slot_us, prefill_us, .. } = predicted;
+    let is_idle = queue_us.max(slot_us) == 0;
+    let nodes = [health.slot(prefill.slot), health.node(decode.node)];
+    let [Some(prefill_rate), Some(decode_rate)] = nodes.map(|node| node?.prompt_rate.tokens_per_s(now))
+    else {
+        return !is_idle;
+    };
+    if is_idle && health.node(decode.node).is_some_and(NodeHealth::has_streams) {
+        return false;
+    }
+    let at_rate = |time_us: u64, rate: u64| time_us.saturating_mul(PREFILL_TOKENS_PER_S) / rate;
+    let paired_us =
+        at_rate(queue_us, prefill_rate).max(slot_us).saturating_add(at_rate(prefill_us, prefill_rate));
+    let alone_us = at_rate(decode.alone_us, decode_rate);
+    paired_us.saturating_sub(alone_us) > (alone_us / 10).max(UNNOTICED_US)
 }
 
 /// Like [`route()`], but it passes over the servers that depend on a prefill server and have none.
@@ -131,3 +154,5 @@ fn usable(
 }
 
 const ZONES_TRIED_MAX: usize = 8;
+/// A delay of the first token that does not count. Measured times vary by as much.
+const UNNOTICED_US: u64 = 50_000;

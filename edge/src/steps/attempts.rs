@@ -505,6 +505,7 @@ impl<'a> Attempts<'a> {
             earlier: self.suspects.last_error().cloned().map(Box::new),
             prompt: from_tokens.map(|least| Prompt {
                 tokens: choice.cost.prefill_tokens,
+                uncached_tokens: choice.cost.uncached_tokens(),
                 is_long: choice.cost.uncached_tokens() >= least,
                 queue: Duration::from_micros(choice.predicted.slot_us),
                 alone_us: choice.predicted.queue_us + choice.predicted.prefill_us,

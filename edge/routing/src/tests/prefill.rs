@@ -23,7 +23,8 @@ fn world(names: &[&str]) -> World {
 
 fn list(world: &mut World, name: &str, weights: u64) {
     let version = if name.contains("/p") { VERSION.for_prefill() } else { VERSION };
-    world.health.probe_answered(&key(name), &[(version, frame())], Duration::from_millis(1), at(0));
+    let frame = LoadFrame { prefill_tokens_per_s: 0, ..frame() };
+    world.health.probe_answered(&key(name), &[(version, frame)], Duration::from_millis(1), at(0));
     world.health.server_listed(&key(name), vec![(version, weights)], at(0));
 }
 
@@ -35,11 +36,36 @@ fn partners(world: &mut World, is_dependent: bool, seconds: u64) -> Vec<String> 
     BTreeSet::from_iter(chosen.map(|(key, _)| key.node.to_string())).into_iter().collect()
 }
 
+/// Lets a server compute 8,000 tokens in this time.
+fn measure(world: &mut World, name: &str, seconds: u64) {
+    world.health.prompt_computed(&key(name), 8_000, at(0)..at(seconds));
+}
+
+#[test]
+fn a_slow_prefill_server_gets_a_prompt_only_to_spare_a_stream_its_pause() {
+    let mut world = world(&["us-east/d-a", "us-east/p-a"]);
+    measure(&mut world, "us-east/d-a", 2);
+    measure(&mut world, "us-east/p-a", 8);
+    let request = crate::RouteRequest { prompt_tokens: 8_000, ..request() };
+    let Choice { node, cost, predicted, .. } = world.route(request, 0, 0).unwrap();
+    let decode = Decode { node: &node, is_dependent: false, alone_us: predicted.prefill_us };
+    let mut held = world.health.begin(&node, cost, at(0));
+    assert!(choose(&world.table, &mut world.health, decode, request, at(0), 0).is_err());
+    world.health.response_begun(&node, &mut held, Duration::ZERO, at(0));
+    assert!(choose(&world.table, &mut world.health, decode, request, at(0), 0).is_ok());
+}
+
 #[test]
 fn a_burst_is_shared_between_a_prefill_server_and_those_that_can_do_without() {
-    for is_dependent in [false, true] {
-        let mut world =
-            world(&["us-east/d1-a", "us-east/d2-a", "us-east/d3-a", "us-east/d4-a", "us-east/p-a"]);
+    for (is_dependent, slowness) in
+        [(false, Some(1)), (false, Some(2)), (false, Some(4)), (false, None), (true, Some(4))]
+    {
+        let names = ["us-east/d1-a", "us-east/d2-a", "us-east/d3-a", "us-east/d4-a", "us-east/p-a"];
+        let mut world = world(&names);
+        names[..4].iter().for_each(|name| measure(&mut world, name, 1));
+        if let Some(seconds) = slowness {
+            measure(&mut world, names[4], seconds);
+        }
         let request = crate::RouteRequest { prompt_tokens: 8_000, ..request() };
         let mut paired = Vec::new();
         // Without a prefill server, the burst would end with the busiest of the others.
@@ -53,9 +79,13 @@ fn a_burst_is_shared_between_a_prefill_server_and_those_that_can_do_without() {
             let chosen = choose(&world.table, &mut world.health, decode, request, at(0), random);
             paired.extend(chosen.map(|(key, cost)| world.health.begin(&key, cost, at(0))));
         }
-        // Those that depend on it fill all its slots.
-        let expected = if is_dependent { 8..=8 } else { 3..=longest_queue };
-        assert!(expected.contains(&paired.len()), "{}", paired.len());
+        let expected = match slowness {
+            // Those that depend on it fill all its slots.
+            _ if is_dependent => 8,
+            Some(times) => longest_queue / times as usize,
+            None => 1,
+        };
+        assert_eq!(paired.len(), expected, "{slowness:?}");
     }
 }
 

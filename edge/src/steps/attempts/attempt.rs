@@ -65,6 +65,8 @@ pub(crate) struct Attempt<'a> {
 #[derive(Clone, Copy)]
 pub(crate) struct Prompt {
     pub(crate) tokens: u64,
+    /// The part that the attempt's node would have to compute.
+    pub(crate) uncached_tokens: u64,
     /// Enough of it is uncached at the attempt's node.
     pub(crate) is_long: bool,
     /// How long it is expected to wait there.

@@ -32,6 +32,8 @@ pub(crate) struct Pair<'a> {
     pub(crate) adapter: Option<ModelVersion>,
     /// How long the request is expected to wait at the decode server.
     pub(crate) queue: Duration,
+    /// The part of the prompt that it probably has to compute.
+    pub(crate) uncached_tokens: u64,
     /// Its load and its demand, until it has computed the prompt.
     pub(crate) booking: Mutex<Option<(InFlight, Option<Counted>)>>,
     is_used: AtomicBool,
@@ -55,7 +57,7 @@ impl<'a> Pair<'a> {
     pub(crate) fn new(edge: &'a Edge, key: NodeKey, node: Node) -> Option<Self> {
         let server = edge.servers.get(&key, &node.kind)?;
         let (adapter, queue, booking, is_used, took) = Default::default();
-        Some(Self { edge, key, node, server, adapter, queue, booking, is_used, took })
+        Some(Self { edge, key, node, server, adapter, queue, uncached_tokens: 0, booking, is_used, took })
     }
 
     /// `body` is that of the call.

@@ -87,6 +87,9 @@ impl<'a> Attempt<'a> {
                     tokio::time::sleep(ASK_AGAIN_AFTER).await;
                 }
                 (setback, pair) => {
+                    if asked.is_ok() {
+                        self.note_prompt_time(pair.as_ref(), sent);
+                    }
                     if let Err(Failed::Node(failed)) = &mut asked {
                         failed.setback = setback;
                     } else if let Some((pair, took)) = pair.as_ref().and_then(|it| Some((it, it.took.get()?)))
@@ -120,6 +123,21 @@ impl<'a> Attempt<'a> {
             }
         }
         asked
+    }
+
+    /// Tells routing how long the prompt has taken at the server that has computed it.
+    fn note_prompt_time(&self, pair: Option<&Pair<'_>>, sent: Instant) {
+        let Some(prompt) = self.prompt else { return };
+        let (node, tokens, took) = match pair {
+            Some(pair) => (&pair.key, pair.uncached_tokens, pair.took.get().copied()),
+            // The time would include the whole response, a replay or the wait for a slot.
+            None if !self.admitted.stream || self.interrupted.is_some() || !prompt.queue.is_zero() => return,
+            None => (&self.lease.node, prompt.uncached_tokens, Some(sent.elapsed())),
+        };
+        if let Some(took) = took {
+            let edge = self.lease.edge;
+            edge.health().prompt_computed(node, tokens, edge.clock.at(sent)..edge.clock.at(sent + took));
+        }
     }
 
     fn note_adapter_state(&self, failure: Option<&Failed>) {
@@ -193,6 +211,7 @@ impl<'a> Attempt<'a> {
         };
         let mut pair = Pair::new(edge, key.clone(), table.nodes.get(&key)?.clone())?;
         (pair.adapter, pair.queue) = (admitted.adapter.as_ref().map(|it| it.version), prompt.queue);
+        pair.uncached_tokens = cost.uncached_tokens();
         *pair.booking.get_mut() = Some((health.begin(&key, cost, now), counted));
         Some(pair)
     }
