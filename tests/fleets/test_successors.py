@@ -109,6 +109,15 @@ def test_a_replica_that_is_much_slower_than_its_peers_is_replaced(cluster: Clust
     assert "speed:  on cpu, each token takes" in cluster.run("plan", "explain")
 
 
+def test_the_built_in_engine_has_a_speed_too(cluster: Cluster) -> None:
+    cluster.agent("n1")
+    cluster.run("model", "add", "m", tools.MODEL / "house")
+    cluster.run("deployment", "apply", "--model", "m", "--regions", "us-east", "--min", 2, "--max", 2, "--yes")
+    cluster.until(serving=2)
+    with Clients(cluster, 6, lambda: {"max_tokens": 12}):
+        cluster.until_said("speed:  on cpu, each token takes", "plan", "explain")
+
+
 @pytest.mark.parametrize("has_room", [True, False])
 def test_a_fresh_replica_is_tried_if_all_requests_fail_and_there_is_room(cluster: Cluster, has_room: bool) -> None:
     [(first, server)] = serve(cluster, kind="vllm").servers().items()

@@ -19,7 +19,7 @@ use crate::pool::Pool;
 use crate::prompt_rate::PromptRate;
 use crate::proof::{Proof, Test};
 use crate::request::{Cost, RouteRequest};
-use crate::results::RequestResult;
+use crate::results::{RequestResult, Times};
 use crate::signals::{LoadReport, Readiness};
 use crate::table::RoutingTable;
 use std::collections::BTreeMap;
@@ -299,6 +299,32 @@ impl Health {
     pub fn results(&self, now: Monotonic) -> BTreeMap<NodeKey, ReplicaResults> {
         let report = |node: &NodeHealth| node.results.as_ref()?.report(now).map(|it| (node.key.clone(), it));
         self.watched().filter_map(report).take(RESULTS_MAX).collect()
+    }
+
+    /// Records the times of a request that the built-in engine has completed. They count the requests of the whole agent.
+    pub fn note_built_in_times(
+        &mut self,
+        key: &NodeKey,
+        version: ModelVersion,
+        mut times: Times,
+        now: Monotonic,
+    ) {
+        let Some(node) = self.node_mut(key) else { return };
+        times.running /= node.load(version, now).replicas.max(1) as f64;
+        if !node.built_in_results.contains_key(&version) {
+            node.built_in_results.retain(|_, results| results.report(now).is_some());
+        }
+        node.built_in_results.entry(version).or_default().add(RequestResult::Completed(times), now);
+    }
+
+    /// What the planner is told of those times.
+    pub fn built_in_results(&self, now: Monotonic) -> Vec<(NodeKey, ModelVersion, ReplicaResults)> {
+        let all = self.watched().flat_map(|node| {
+            node.built_in_results
+                .iter()
+                .filter_map(move |(version, it)| Some((node.key.clone(), *version, it.report(now)?)))
+        });
+        all.take(RESULTS_MAX).collect()
     }
 
     /// Keeps clients away from a replica that has just come up until it is tested, if its region has one that works. They

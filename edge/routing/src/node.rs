@@ -87,6 +87,8 @@ pub struct NodeHealth {
     pub(crate) queue: EngineQueue,
     /// Likewise, from its first request on.
     pub(crate) results: Option<Box<RecentResults>>,
+    /// Only for agents: the results of the built-in engine's scaled versions.
+    pub(crate) built_in_results: BTreeMap<ModelVersion, RecentResults>,
     pub(crate) probes_missed: u32,
     /// Successful probes in a row since it was down; `None` if it is not recovering.
     probes_good: Option<u32>,
@@ -181,6 +183,7 @@ impl NodeHealth {
             learned: None,
             queue: EngineQueue::default(),
             results: None,
+            built_in_results: BTreeMap::new(),
             probes_missed: 0,
             probes_good: None,
             was_up: false,

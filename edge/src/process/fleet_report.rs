@@ -57,6 +57,7 @@ fn demand(edge: &Arc<Edge>, golden: &Arc<Schedule>, evaluations: &Evaluations) -
     let direct_calls = edge.guard_queues.direct_calls(&table);
     let crashes = edge.quarantine.lock().log.report(edge.clock.now());
     let results = edge.health().results(edge.clock.now());
+    let built_in_results = edge.health().built_in_results(edge.clock.now());
     let shared = Some(Shared { loads, readings: readings.collect(), dark, asks, direct_calls, crashes });
     let is_active = |model: &_, started| {
         let rollout = table.traffic.get(model).and_then(|traffic| traffic.rollout.as_ref());
@@ -81,6 +82,7 @@ fn demand(edge: &Arc<Edge>, golden: &Arc<Schedule>, evaluations: &Evaluations) -
         share_millionths: edge.quotas.contact().share().millionths,
         debts: edge.quotas.report_debts(),
         results,
+        built_in_results,
     })
 }
 

@@ -194,6 +194,9 @@ pub struct Demand {
     /// Of the replicas that have had requests of this edge lately.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub results: BTreeMap<NodeKey, ReplicaResults>,
+    /// The same for the built-in engine, by agent and version. Such replicas share one queue, and have no fixed names.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub built_in_results: Vec<(NodeKey, ModelVersion, ReplicaResults)>,
 }
 
 /// What an edge has spent of days and months while no voter answered, and has not paid yet.

@@ -20,6 +20,8 @@ pub(crate) struct Reports<'a> {
     unreachable: &'a BTreeSet<NodeKey>,
     by_edges: BTreeMap<&'a NodeKey, EdgeViews<'a>>,
     results: BTreeMap<&'a NodeKey, ReplicaResults>,
+    /// By agent and version.
+    built_in_results: BTreeMap<&'a NodeKey, BTreeMap<ModelVersion, ReplicaResults>>,
     per_node: BTreeMap<(&'a ModelName, &'a RegionName), Vec<OfVersion>>,
 }
 
@@ -133,6 +135,10 @@ impl<'a> Reports<'a> {
         for (replica, at_edge) in facts.edges.values().flat_map(|edge| &edge.results) {
             results.entry(replica).or_default().add(at_edge);
         }
+        let mut built_in_results: BTreeMap<_, BTreeMap<_, ReplicaResults>> = BTreeMap::new();
+        for (agent, version, at_edge) in facts.edges.values().flat_map(|edge| &edge.built_in_results) {
+            built_in_results.entry(agent).or_default().entry(*version).or_default().add(at_edge);
+        }
         let mut per_node: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (node, inventory) in facts.nodes {
             for report in &inventory.replicas {
@@ -156,6 +162,7 @@ impl<'a> Reports<'a> {
             unreachable,
             by_edges,
             results,
+            built_in_results,
             per_node,
         }
     }
@@ -167,7 +174,8 @@ impl<'a> Reports<'a> {
 
     /// `None` unless it has had requests lately.
     pub(super) fn peer(&self, pool: &Pool, replica: &Replica) -> Option<Peer> {
-        let results = *self.results.get(&pool.node(&replica.name))?;
+        let results =
+            *self.results.get(&pool.node(&replica.name)).or_else(|| self.built_in_results(pool, replica))?;
         let inventories = replica.nodes.iter().filter_map(|node| self.facts.nodes.get(&pool.node(node)));
         let mut gpus =
             inventories.flat_map(|it| &it.gpus).filter(|gpu| gpu.user.as_ref() == Some(&replica.name));
@@ -176,6 +184,15 @@ impl<'a> Reports<'a> {
             None => replica.nodes.first().map(|_| "cpu".to_owned()),
         };
         Some(Peer { name: replica.name.clone(), node_kind, results })
+    }
+
+    /// The first of an agent's like replicas stands for all, so that no request counts twice.
+    fn built_in_results(&self, pool: &Pool, replica: &Replica) -> Option<&ReplicaResults> {
+        let spec = pool.spec(replica).filter(|spec| spec.engine.kind.stock().is_none())?;
+        let results = self.built_in_results.get(&pool.node(replica.nodes.first()?))?.get(&spec.version)?;
+        let is_alike =
+            |it: &&Replica| (it.spec, it.state, &it.nodes) == (replica.spec, replica.state, &replica.nodes);
+        (pool.replicas.iter().find(is_alike)?.name == replica.name).then_some(results)
     }
 
     /// The replicas of `replicas_per_node`.

@@ -147,7 +147,7 @@ impl<'a> Lease<'a> {
             attempt.running = running;
             (attempt.first_token, attempt.has_begun) = (self.sent.elapsed().saturating_sub(*rtt), true);
         }
-        if self.entry.is_planned
+        if self.is_timed()
             && let Some(node) = self.edge.health().node(&self.node)
         {
             self.times.running = node.running(self.version, self.edge.clock.now()) as f64;
@@ -170,8 +170,9 @@ impl<'a> Lease<'a> {
 
     /// Records how many tokens the node has generated for a complete response.
     pub(crate) fn generated(&mut self, tokens: u64) {
-        if self.entry.is_planned && tokens >= TIMED_TOKENS_MIN && self.admitted.choices <= 1 {
-            let time = if self.admitted.stream {
+        if self.is_timed() && tokens >= TIMED_TOKENS_MIN && self.admitted.choices <= 1 {
+            // An agent streams to the edge in any case.
+            let time = if self.admitted.stream || self.server.is_none() {
                 Some(self.gaps)
             } else {
                 self.times.first_token.map(|first| first + self.gaps)
@@ -185,15 +186,12 @@ impl<'a> Lease<'a> {
         let Self { edge, admitted, .. } = *self;
         let Some(held) = &mut self.held else { return };
         held.complete();
+        if self.is_timed() {
+            self.report_times();
+        }
         let Some(server) = &self.server else { return };
         if let Some(adapter) = &admitted.adapter {
             server.facts().workload.note_adapter(adapter);
-        }
-        if self.entry.is_planned {
-            let running = self.times.running.midpoint(self.running() as f64);
-            let first_token = if admitted.stream { self.times.first_token } else { None };
-            let result = RequestResult::Completed(Times { running, first_token, ..self.times });
-            edge.health().note_result(&self.node, result, edge.clock.now());
         }
         // A golden prompt is a chat, whatever the model is for.
         if admitted.origin.is_edge() {
@@ -218,6 +216,23 @@ impl<'a> Lease<'a> {
                     log.note_survived(suspect_id(&admitted.id), &loss.witness(crash), edge.clock.at(loss.at));
                 }
             }
+        }
+    }
+
+    /// Whether the planner reads its times. Only the requests for scaled models have a `hold`.
+    fn is_timed(&self) -> bool {
+        self.entry.is_planned || self.admitted.hold.is_some() && self.server.is_none()
+    }
+
+    fn report_times(&self) {
+        let running = self.times.running.midpoint(self.running() as f64);
+        let first_token = if self.admitted.stream { self.times.first_token } else { None };
+        let times = Times { running, first_token, ..self.times };
+        let now = self.edge.clock.now();
+        if self.server.is_some() {
+            self.edge.health().note_result(&self.node, RequestResult::Completed(times), now);
+        } else {
+            self.edge.health().note_built_in_times(&self.node, self.version, times, now);
         }
     }
 
