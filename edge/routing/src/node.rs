@@ -305,6 +305,11 @@ impl NodeHealth {
             && full.engine_load.slots.is_some_and(|slots| self.in_flight.saturating_add(others) < slots)
     }
 
+    /// Whether clients are kept away from it until it has passed its first test.
+    pub(crate) fn is_held_for_test(&self) -> bool {
+        self.awaits_test && !self.proof.has_worked()
+    }
+
     pub(crate) fn await_test(&mut self, now: Monotonic) {
         self.awaits_test = true;
         self.breaker.hold_open(now + FAILING_AVOIDED_FOR);
@@ -489,6 +494,12 @@ impl NodeHealth {
         }
         (self.probes_missed, self.sight) = (0, Sight::Watched);
         self.was_up = true;
+        // A test may take a minute, and a client's simple request would prove the replica meanwhile.
+        if self.is_held_for_test() {
+            self.await_test(now);
+        } else {
+            self.awaits_test = false;
+        }
         if let Some(good) = &mut self.probes_good {
             *good += 1;
             if *good >= PROBES_GOOD_MIN {

@@ -350,7 +350,8 @@ fn readmitted(health: &Health, pool: &Pool, now: Monotonic) -> Vec<u64> {
     });
     let ejected = ejection::ejected(breakers, now);
     // A node that fails often may still serve some requests, but one that hangs or fails the edge's own serves none.
-    let may_work = |member: &Member| health.slot(member.slot).is_some_and(NodeHealth::may_work);
+    let may_work =
+        |member: &Member| health.slot(member.slot).is_some_and(|it| it.may_work() && !it.is_held_for_test());
     let broken = pool.members.iter().filter(|member| member.state == NodeState::Broken && may_work(member));
     broken.map(|member| member.hash).filter(|hash| !ejected.contains(hash)).collect()
 }
@@ -379,6 +380,9 @@ fn last_resort(
                 continue;
             }
             let Some(node) = health.slot(member.slot) else { continue };
+            if reason == Reason::Panic && node.is_held_for_test() {
+                continue;
+            }
             let order = (rank(node, tries, request, now), tries, view.tries, place, mix(member.hash, random));
             if best.as_ref().is_none_or(|(least, ..)| order < *least) {
                 best = Some((order, view, member));

@@ -181,3 +181,28 @@ fn a_resume_passes_over_a_server_that_has_fallen_silent_too() {
     let home = [region("us-east")];
     assert_eq!(world.node(RouteRequest { regions: Some(&home), ..resume }, 1, 0), "us-east/n2");
 }
+
+#[test]
+fn no_client_proves_successors_whose_tests_take_long() {
+    let names = ["us-east/old", "us-east/n1", "us-east/n2", "us-east/n3"];
+    let mut world = World::with_table(table(&names));
+    world.add_model();
+    for node in world.table.nodes.values_mut() {
+        node.kind = server(2);
+        node.is_planned = true;
+    }
+    world.follow();
+    world.receive(names[0], frame(), at(0));
+    world.health.tested(&key(names[0]), crate::Test::Passed, at(0));
+    names[1..].iter().for_each(|name| world.health.await_test(&key(name), VERSION, at(0)));
+    for second in 0..60 {
+        world.receive_all(frame(), at(second));
+        assert_eq!(world.node(request(), second, second), names[0], "{second}");
+    }
+    world.receive(names[0], LoadFrame { running: 8, queued: 8, ..frame() }, at(59));
+    assert_eq!(
+        Vec::from_iter(world.spread(request(), at(59)).into_keys()),
+        [names[0]],
+        "while it is crowded"
+    );
+}
