@@ -28,8 +28,8 @@ def serve(cluster, count=1, kind="sglang", **settings):
 
 
 @pytest.mark.parametrize("fault, words", [pytest.param({"adapter_loads": "fail"}, "with the adapter ft:m:", marks=pytest.mark.short),
-                                          ({"fails_over": 256}, "as long as those of clients"), ({"fails_transfers": True}, "a transfer")],
-                         ids=["adapter", "length", "transfer"])
+                                          ({"fails_over": 256}, "as long as those of clients"), ({"fails_transfers": True}, "a transfer"),
+                                          ({"adapter_loads": "hang"}, "too late")], ids=["adapter", "length", "transfer", "hang"])
 def test_new_flags_replace_no_replica_until_they_do_what_its_clients_ask(cluster: Cluster, fault: dict, words: str) -> None:
     serve(cluster)
     # It has no clients, and so finds every successor good.
@@ -52,12 +52,12 @@ def test_new_flags_replace_no_replica_until_they_do_what_its_clients_ask(cluster
         eventually("it serves", lambda: cluster.ask(model, LONG, tenant.key).is_done)
 
     def is_told():
-        assert cluster.ask(model, LONG, tenant.key).is_done
+        assert cluster.ask(model, LONG, tenant.key).is_done and cluster.ask("m", {"max_tokens": 1}).is_done
         return words in cluster.run("plan", "explain")
 
     until_replaced(change("--prefill-min", 1, "--prefill-max", 2) if "fails_transfers" in fault else set())
     old = change("--", *args(**fault))
-    eventually("the plan says why", is_told)
+    eventually("the plan says why", is_told, 90)
     assert {it["name"] for it in all_replicas() if it["state"] == "serving"} == old
     until_replaced(change("--", *args(step=0.002)))
 

@@ -33,7 +33,7 @@ pub const LOADS_ADAPTER: &str = "it is loading the adapter";
 pub const CANNOT_LOAD_ADAPTER: &str = "it cannot load the adapter";
 /// What follows that if the files are at fault, so that trying again will not help.
 pub const ADAPTER_IS_UNUSABLE: &str = "it is unusable";
-/// It is in that detail if the engine itself has rejected the call.
+/// It is in that detail if the engine itself has rejected the call, or left it unanswered.
 pub const ENGINE_RESPONDS: &str = "its engine responds to";
 /// What follows it if the adapter may have crashed the engine.
 pub const ENDED_WHILE_LOADING: &str = "its engine has ended while loading it";

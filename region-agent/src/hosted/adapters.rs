@@ -24,7 +24,7 @@ use types::engine::demands::AdapterDemands;
 use types::error::chain;
 use types::fleet::Phase;
 use types::intent::Adapter;
-use types::{Condition, Engine, ModelVersion};
+use types::{Engine, ModelVersion};
 use weights::lora::{self, BadWeights};
 
 #[derive(Default)]
@@ -42,6 +42,8 @@ struct Entry {
     start: u32,
     began: Instant,
     used: Instant,
+    /// If the load has failed: the time of the last request before that.
+    failed: Option<Instant>,
     /// It holds the files, which vLLM reads again after it has evicted the adapter itself.
     _task: AbortOnDropHandle<()>,
 }
@@ -52,6 +54,14 @@ pub(crate) type InUse = Arc<watch::Receiver<Option<Result<(), String>>>>;
 pub(crate) enum NotLoaded {
     Yet,
     Failed(String),
+}
+
+impl Entry {
+    /// A failure stays for a moment also after a long load, so that the requests which have waited for it hear of it.
+    fn is_due_for_retry(&mut self, now: Instant) -> bool {
+        let has_failed = matches!(*self.loaded.borrow(), Some(Err(_)));
+        has_failed && now - *self.failed.get_or_insert(self.used) > RETRY_AFTER
+    }
 }
 
 impl Adapters {
@@ -95,8 +105,7 @@ pub(crate) async fn ready(
     let (start, now) = (server.state().starts, Instant::now());
     let in_use = {
         let mut entries = server.adapters.entries.lock();
-        let has_failed = |entry: &Entry| matches!(*entry.loaded.borrow(), Some(Err(_)));
-        entries.retain(|_, it| it.start == start && !(has_failed(it) && it.began.elapsed() > RETRY_AFTER));
+        entries.retain(|_, entry| entry.start == start && !entry.is_due_for_retry(now));
         let entry = entries.entry(version).or_insert_with(|| {
             let (sender, loaded) = watch::channel(None);
             let task = tokio::spawn(keep_loaded(
@@ -107,7 +116,14 @@ pub(crate) async fn ready(
                 request,
                 sender,
             ));
-            Entry { loaded: loaded.into(), start, began: now, used: now, _task: AbortOnDropHandle::new(task) }
+            Entry {
+                loaded: loaded.into(),
+                start,
+                began: now,
+                used: now,
+                failed: None,
+                _task: AbortOnDropHandle::new(task),
+            }
         });
         entry.used = now;
         entry.loaded.clone()
@@ -202,19 +218,21 @@ async fn call(
     let response = match probe.send(address).await {
         Ok(response) => response,
         Err(ProbeError::Http(..)) => return Err(ENDED_WHILE_LOADING.to_owned()),
+        Err(ProbeError::Timeout(..)) => {
+            return Err(format!("{ENGINE_RESPONDS} {path} too late: it has {} s", CALL_MAX.as_secs()));
+        }
         Err(error) => return Err(chain(&error)),
     };
     let status = response.status().as_u16();
     let said: String = String::from_utf8_lossy(response.body()).chars().take(SHOWN_MAX).collect();
     let why = format!("{ENGINE_RESPONDS} {path} with status {status}: {said}");
-    let lacks_memory = condition::from_error(500, response.body()) == Some(Condition::OutOfMemory);
-    // Python and Rust name an error of the operating system like this, for example too many open files.
-    let is_of_host = lacks_memory || ["[Errno ", "(os error "].iter().any(|words| said.contains(words));
     match status {
         200..300 => Ok(()),
         500.. if condition::tells_of_death(response.body()) => Err(ENDED_WHILE_LOADING.to_owned()),
         // vLLM says 500 for a wrong shape.
-        400 | 422 | 500 if !is_of_host => Err(format!("{ADAPTER_IS_UNUSABLE}: {why}")),
+        400 | 422 | 500 if !condition::is_fault_of_host(response.body()) => {
+            Err(format!("{ADAPTER_IS_UNUSABLE}: {why}"))
+        }
         _ => Err(why),
     }
 }
