@@ -94,6 +94,11 @@ impl Losses {
             && fatal::is_fatal(all.iter().map(|_| false).chain(self.earlier()))
     }
 
+    pub(crate) fn clear(&self) {
+        self.all().clear();
+        self.excused.store(0, Relaxed);
+    }
+
     pub(crate) fn excuse(&self) {
         self.excused.store(self.all().len(), Relaxed);
     }

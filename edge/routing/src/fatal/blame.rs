@@ -71,8 +71,25 @@ impl CrashLog {
             Some(_) => return,
             None => self.own.insert(0, (id.expires, witness)),
         }
-        self.own.truncate(WITNESSES_MAX);
+        if self.own.len() > WITNESSES_MAX {
+            self.own.remove(self.least_needed());
+        }
         self.judge();
+    }
+
+    /// The index of the own witness to forget: the least likely request of the tenant with the most at one crash, or else
+    /// the oldest. So the many requests of a bystander do not push the crashes of a culprit out.
+    fn least_needed(&self) -> usize {
+        let mut groups = BTreeMap::<_, Vec<_>>::new();
+        for (index, (expires, it)) in self.own.iter().enumerate() {
+            if let Some(request) = it.request {
+                let crash = self.crashes.iter().position(|crash| crash.id.is(it, *expires));
+                let rank = (request.is_rejected, request.points, request.was_last_at_first_crash);
+                groups.entry((crash, &it.source.tenant)).or_default().push((rank, index));
+            }
+        }
+        let largest = groups.into_values().filter(|group| group.len() > 1).max_by_key(Vec::len);
+        largest.into_iter().flatten().min().map_or(self.own.len() - 1, |(_, index)| index)
     }
 
     /// Records that a client's request was completed. An adapter that does so for the first time was only a bystander.
@@ -136,7 +153,19 @@ impl CrashLog {
             is_untried.then(|| Suspect::UntriedAdapters(tenant.clone())),
             Some(Suspect::Tenant(tenant.clone(), source.version)),
         ];
-        suspects.iter().flatten().find(|it| self.suspended.contains_key(it)).map(Suspect::kind)
+        let applies = |suspect: &&Suspect| {
+            // An adapter that has served may crash only a bad version of its base.
+            self.suspended
+                .get(suspect)
+                .is_some_and(|crashes| is_untried || self.has_hit(crashes, source.version))
+        };
+        suspects.iter().flatten().find(applies).map(Suspect::kind)
+    }
+
+    /// Whether one of these crashes was of an engine with this version.
+    fn has_hit(&self, crashes: &[CrashId], version: ModelVersion) -> bool {
+        let named = self.crashes.iter().filter(|crash| crashes.contains(&crash.id));
+        named.flat_map(|crash| &crash.blamed).any(|witness| witness.source.version == version)
     }
 
     pub fn blames_version(&self, version: ModelVersion) -> bool {

@@ -143,7 +143,7 @@ impl Attempts<'_> {
                 Ok(())
             }
             Decision::Wait | Decision::GiveUp => {
-                admitted.losses.all().clear();
+                admitted.losses.clear();
                 edge.quarantine.lock().suspect(hash, admitted.source(), edge.clock.now());
                 Err(Refusal::AttemptsFailed { attempts: self.count, retry_after: None, said: None })
             }

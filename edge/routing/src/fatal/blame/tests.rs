@@ -132,3 +132,25 @@ fn only_crashes_that_can_suspend_new_adapters_hold_them() {
     let count = |crash| log(&[crash; 4]).adapter_crashes(&"a".parse().unwrap());
     assert_eq!(["busy+ a/x", "busy+ a/x+"].map(count), [4, 0]);
 }
+
+#[test]
+fn many_requests_of_a_bystander_end_no_suspension() {
+    let mut log = log(&["busy+ a"; 4]);
+    let bystander = log.own[0].1.clone();
+    for id in 0..2 * WITNESSES_MAX as u64 {
+        let request = SuspectRequest { id, points: 2, was_last_at_first_crash: false, is_rejected: false };
+        log.add(CrashWitness { request: Some(request), ..bystander.clone() }, at_ms(0));
+    }
+    assert_eq!((suspended(&log).as_str(), log.own.len()), ("tenant a", WITNESSES_MAX));
+}
+
+#[test]
+fn an_adapter_that_has_served_stays_on_a_version_that_it_has_not_crashed() {
+    let log = log(&["a/x+"; 4]);
+    let elsewhere = RequestSource { version: ModelVersion::from_digest([2; 32]), ..source("a/x") };
+    let asked = [(&source("a/x"), false), (&elsewhere, false), (&elsewhere, true)];
+    assert_eq!(
+        asked.map(|(source, is_untried)| log.suspension(source, is_untried).is_some()),
+        [true, false, true]
+    );
+}
