@@ -5,11 +5,12 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from harness import Clients, Cluster, eventually, throughout, tools
+from harness.batches import Batches, line
 from harness.cluster import replicas
 from harness.engines import control
 from harness.lora import RANK, write_adapter
 
-from .test_adapters import add, refusal
+from .test_adapters import add, refusal, save
 
 LORA = ["--enable-lora", "--max-lora-rank", str(RANK), "--lora-target-modules", "o_proj"]
 LONG = {"messages": [{"role": "user", "content": "word " * 480}], "max_tokens": 2}
@@ -140,6 +141,25 @@ def test_a_replica_can_be_tested_and_drained_by_its_name(cluster: Cluster) -> No
         eventually("the drain ends with it", lambda: not cluster.status()["drains"])
     assert {drained, stays} & replicas(cluster.until(serving=2)).keys() == {stays}
     cluster.fails(drained, "node", "test", f"us-east/{drained}")
+
+
+@pytest.mark.parametrize("fault, status", [("fail", 400), ("errno", 503)])
+def test_a_load_that_fails_for_a_moment_loses_no_line_of_a_batch(cluster: Cluster, fault: str, status: int) -> None:
+    [server] = serve(cluster, kind="vllm", adapter_loads=fault).servers().values()
+    tenant = cluster.tenant("--keep-files", "1d")
+    model = add(cluster, tenant, save(cluster, "otter"))["name"]
+    client = Batches(cluster.edge, tenant.key)
+    eventually("the load fails", lambda: cluster.ask(model, LONG, tenant.key).status == status)
+
+    def tries():
+        return len(cluster.run("request", "list", "--model", model, "--last", 100).splitlines())
+
+    before = tries()
+    batch = client.create([line(1, {"model": model})])
+    eventually("the line is tried", lambda: tries() > before)
+    control(server["addr"], adapter_loads="work")
+    done = client.until(batch)
+    assert client.results(done).keys() == {"1"}, str(client.results(done, "error"))
 
 
 def test_flags_with_which_an_engine_cannot_start_or_load_adapters_are_named(cluster: Cluster) -> None:

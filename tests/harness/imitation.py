@@ -83,7 +83,7 @@ class Settings:
     recomputes: bool = False
     # What it returns instead of its `kv_transfer_params`.
     hands_over: object = None
-    # `work`, `fail` or `hang`.
+    # `work`, `fail` or `hang`; for vLLM also `errno`.
     adapter_loads: str = "work"
     # Prompts of more tokens get 500.
     fails_over: int | None = None
@@ -243,6 +243,8 @@ class Imitation:
             case "/v1/load_lora_adapter" | "/v1/unload_lora_adapter" if not self.is_sglang and os.environ.get("VLLM_ALLOW_RUNTIME_LORA_UPDATING"):
                 while settings.adapter_loads == "hang":
                     await asyncio.sleep(0.1)
+                if settings.adapter_loads == "errno":
+                    return 500, "[Errno 24] Too many open files"
                 return (500, "No adapter fits.") if settings.adapter_loads == "fail" else self.change_adapter(request)
             case "/kv":
                 while settings.mode and request["id"] not in self.handed:

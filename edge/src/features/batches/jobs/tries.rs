@@ -58,6 +58,11 @@ pub(super) fn pause_after(
             *failures += u32::from(!is_outage);
             return pause_after_failures(*failures);
         }
+        // Engines reject a load in the same way for bad files and for faults that pass. So it gets half of the tries.
+        Refusal::UnusableAdapter => {
+            *failures += 2;
+            return pause_after_failures(*failures);
+        }
         Refusal::Suspended | Refusal::KeySuspended | Refusal::SubjectSuspended => Duration::from_secs(1),
         // It would crash two more engines each time that its suspension ends.
         Refusal::AfterCrashes(SuspensionKind::Adapter) => return None,
