@@ -143,6 +143,15 @@ def test_a_replica_can_be_tested_and_drained_by_its_name(cluster: Cluster) -> No
     cluster.fails(drained, "node", "test", f"us-east/{drained}")
 
 
+def test_the_only_prefill_replica_of_sglang_passes_its_test_and_its_drain_is_an_outage(cluster: Cluster) -> None:
+    serve(cluster)
+    cluster.run("deployment", "apply", "--model", "m", "--yes", "--prefill-min", 1, "--prefill-max", 1)
+    [name] = eventually("it serves", lambda: [name for plan in cluster.json("plan", "explain") if plan.get("role") == "prefill"
+                                              for name in replicas(plan["regions"][0])])
+    assert [it for it in cluster.json("node", "test", f"us-east/{name}")["checks"] if it["fix"]] == []
+    assert "nothing else serves m," in cluster.attempt("node", "drain", f"us-east/{name}").stderr
+
+
 @pytest.mark.parametrize("fault, status", [("fail", 400), ("errno", 503)])
 def test_a_load_that_fails_for_a_moment_loses_no_line_of_a_batch(cluster: Cluster, fault: str, status: int) -> None:
     [server] = serve(cluster, kind="vllm", adapter_loads=fault).servers().values()

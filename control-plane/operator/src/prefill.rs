@@ -1,9 +1,10 @@
 //! Finds prefill and decode servers that lack a partner. Pure.
 
+use crate::resources::{Resources, all};
 use std::collections::{BTreeMap, BTreeSet};
 use telemetry::Finding;
 use telemetry::FindingKind;
-use types::intent::{Deployment, Node};
+use types::intent::{Deployment, Node, Pool, ReplicaState, Role};
 use types::{Engine, ModelName, NodeKey, ServerStatus};
 
 /// The replicas of a deployment may run in any zone, so they count as partners in all.
@@ -59,6 +60,28 @@ pub(crate) fn lacks_prefill(
     node.server().is_some_and(|server| server.role.is_some())
         && deployment.is_none_or(|it| it.prefill.is_none())
         && !in_role(nodes, model, true).any(|other| share_zone(node, other))
+}
+
+/// The models of SGLang whose prefill replicas are all `drained`, and that no added server has. `known` has nodes and pools.
+pub(crate) fn stopped_by_drains(known: &Resources, drained: &[&NodeKey]) -> Vec<ModelName> {
+    let mut losing = BTreeSet::new();
+    let mut served = BTreeSet::from_iter(
+        all::<Node>(known).filter_map(|(node, _)| node.server()).flat_map(|it| &it.models),
+    );
+    for (pool, _) in all::<Pool>(known) {
+        for replica in pool.replicas.iter().filter(|it| it.state == ReplicaState::Active) {
+            let Some(spec) = pool.spec(replica) else { continue };
+            if spec.role != Some(Role::Prefill) || spec.engine.kind.stock() != Some(Engine::Sglang) {
+                continue;
+            }
+            if drained.contains(&&pool.node(&replica.name)) {
+                losing.insert(&pool.key.model);
+            } else {
+                served.insert(&pool.key.model);
+            }
+        }
+    }
+    losing.difference(&served).copied().cloned().collect()
 }
 
 fn in_role<'a>(nodes: &'a [&Node], model: &'a ModelName, is_prefill: bool) -> impl Iterator<Item = &'a Node> {

@@ -5,14 +5,17 @@ use crate::effects::{self, DataEffect, Reviewed};
 use crate::model::audience;
 use crate::places::{Dependents, LISTED_MAX, Places, Stranded};
 use crate::resources::{Resources, all, find};
-use crate::{Applied, Cluster, Error, Plan, Result, adapter, cluster_version, explain, names, status};
+use crate::{
+    Applied, Cluster, Error, Plan, Result, adapter, cluster_version, explain, names, prefill, status,
+};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use telemetry::{EntityKind, graph};
 use tokio::time::timeout;
 use types::admin::stores::{EdgeJobs, JOBS_PATH};
 use types::intent::{
-    Change, Expect, Issuer, Key, Kind, Operation, Policy, Resource, ResourceId, Tenant, Version,
+    Change, Drain, DrainScope, Expect, Issuer, Key, Kind, Operation, Policy, Resource, ResourceId, Tenant,
+    Version,
 };
 use types::{ClusterVersion, ModelName};
 
@@ -39,11 +42,29 @@ pub async fn stranded_by(cluster: &Cluster, plan: &Plan) -> Result<Stranded> {
         Err(_) if !data.is_empty() => Stranded::default(),
         stranded => stranded?,
     };
+    if let Ok(Ok(models)) =
+        timeout(REVIEW_TIMEOUT, Box::pin(stopped_by_drained_replicas(cluster, plan))).await
+    {
+        stranded.models.retain(|model| !models.contains(model));
+        stranded.models.extend(models);
+    }
     let harm = |model: &ModelName| format!("in the last day, {model} was used by");
     let of_models = timeout(LEDGER_TIMEOUT, recent_users(cluster, &stranded.models, harm)).await;
     stranded.dependents.splice(..0, of_models.unwrap_or_default());
     stranded.dependents.truncate(LISTED_MAX);
     Ok(Stranded { data, ..stranded })
+}
+
+/// The models that serve nothing until the planner has replaced the replicas which the plan drains.
+async fn stopped_by_drained_replicas(cluster: &Cluster, plan: &Plan) -> Result<Vec<ModelName>> {
+    let drained = Vec::from_iter(plan.differences.iter().filter_map(|it| match &it.change.operation {
+        Operation::Put(Resource::Drain(Drain { scope: DrainScope::Node(key), pod: true, .. })) => Some(key),
+        Operation::Put(_) | Operation::Delete(_) => None,
+    }));
+    if drained.is_empty() {
+        return Ok(Vec::new());
+    }
+    Ok(prefill::stopped_by_drains(&cluster.read(&[Kind::Node, Kind::Pool]).await?, &drained))
 }
 
 /// Only the ledger knows which tenants depend on a model.

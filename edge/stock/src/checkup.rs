@@ -241,6 +241,18 @@ impl Checkup {
         }
     }
 
+    /// No client reads the responses of a prefill server, so only those that show whether it runs need a fix.
+    pub fn at_prefill_server(self, finding: Finding) -> Finding {
+        match finding.check {
+            Check::Streams | Check::WholeResponses | Check::Transfer => finding,
+            _ if finding.result == Verdict::Works => Finding { fix: None, ..finding },
+            check => {
+                let detail = "a prefill server only computes prompts; test a decode server";
+                Finding { fix: None, ..self.finding(check, Verdict::Unproven, detail, None) }
+            }
+        }
+    }
+
     pub fn no_partner(self, is_prefill: bool) -> Finding {
         let other = if is_prefill { "decode" } else { "prefill" };
         let detail = format!("no {other} server has its zone and version");

@@ -53,6 +53,9 @@ impl<'a> Examiner<'a> {
     pub(crate) async fn findings(self) -> Vec<Finding> {
         let (mut findings, transfer) = tokio::join!(Box::pin(self.alone()), Box::pin(self.transfer()));
         findings.extend(transfer);
+        if self.to.server.config.is_prefill() {
+            return findings.into_iter().map(|finding| self.checkup.at_prefill_server(finding)).collect();
+        }
         findings
     }
 
