@@ -437,4 +437,4 @@ impl StrandedAdapter {
 }
 
 /// Keeps a response small although a million tenants may share one residency.
-pub(crate) const LISTED_MAX: usize = 100;
+pub const LISTED_MAX: usize = 100;

@@ -5,11 +5,11 @@ use crate::commands::{ClusterOptions, change};
 use anyhow::{Context, ensure};
 use models::Settings;
 use operator::adapter::{self, Row};
-use operator::places::Stranded;
+use operator::places::{LISTED_MAX, Stranded};
 use operator::resources::find;
 use operator::{Cluster, Resources, cluster_version};
 use outbound::{Destination, store};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 use terminal::say;
 use types::destination::StoreUrl;
@@ -76,10 +76,12 @@ pub async fn move_stranded(
 
 /// The same after a change, which has succeeded also for an operator who may not write to stores.
 pub async fn move_after_change(at: &ClusterOptions, cluster: &Cluster, stranded: &Stranded) {
-    for tenant in BTreeSet::from_iter(stranded.adapters.iter().map(|it| &it.tenant)) {
-        if let Err(error) = move_stranded(at, cluster, Some(tenant)).await {
-            say!("warning: {error:#}");
-        }
+    let Some(first) = stranded.adapters.first() else { return };
+    // A full list may lack further tenants.
+    let is_only_tenant =
+        stranded.adapters.len() < LISTED_MAX && stranded.adapters.iter().all(|it| it.tenant == first.tenant);
+    if let Err(error) = move_stranded(at, cluster, is_only_tenant.then_some(&first.tenant)).await {
+        say!("warning: {error:#}");
     }
 }
 
