@@ -86,7 +86,8 @@ impl Check<'_> {
     fn demands(&mut self, before: Option<&Deployment>) {
         let engine = &self.deployment.engine;
         let fault = |it: &Deployment| it.engine.kind.stock()?.demands().fault_in(Flags(&it.engine.args));
-        if let Some(text) = fault(self.deployment) {
+        if let Some(fault_now) = fault(self.deployment) {
+            let text = format!("{fault_now}; name them here also if agents have them in their `commands`");
             self.reject(engine.release.is_none() && before.and_then(fault).is_none(), "engine.args", &text);
         }
     }
