@@ -81,10 +81,14 @@ impl ServerProbe<'_> {
     }
 
     async fn try_fields(self, model: &ModelName, used: Use, fields: &str) -> Reply {
-        let (_, body) = used.request(&self.server.request_name(model, None), 1);
-        let body = with_fields(&body.into(), fields).concat().into();
+        let body = self.request_with(model, used, fields);
         let exchanged = self.exchange("POST", used.path(), &[], body, TEST_MAX).await;
         self.reply(used.path(), exchanged.map(|(status, body)| (status, last_chunk(body))))
+    }
+
+    fn request_with(self, model: &ModelName, used: Use, fields: &str) -> Bytes {
+        let (_, body) = used.request(&self.server.request_name(model, None), 1);
+        with_fields(&body.into(), fields).concat().into()
     }
 
     /// Files that cannot be fetched say nothing about the replica, and must not let one tenant hold a change up.
@@ -139,8 +143,7 @@ impl ServerProbe<'_> {
     }
 
     async fn try_half(self, model: &ModelName, used: Use, room: &str) -> Result<(), NotPassed> {
-        let (_, body) = used.request(&self.server.request_name(model, None), 1);
-        let body = with_fields(&body.into(), room).concat().into();
+        let body = self.request_with(model, used, room);
         let exchanged = self.exchange_unchanged("POST", used.path(), &[], body, TEST_MAX).await;
         judge(self.reply(used.path(), exchanged), "a transfer of the KV cache")
     }
