@@ -181,6 +181,18 @@ def test_slow_texts_open_no_guard_whose_servers_judge_one_at_a_time(sandbox: San
     assert [it.error for it in responses] == ["content_policy_violation"] * 4
 
 
+@pytest.mark.parametrize("servers", [1, 2])
+def test_a_backlog_of_slow_texts_or_of_their_second_calls_opens_no_guard(sandbox: Sandbox, servers: int) -> None:
+    guarded = Guarded(sandbox)
+    sandbox.offer({"serial": [judge.address for judge in guarded.judges[:servers]]})
+    guarded.change(model="serial", on_failure="allow", output="off", timeout_ms=500)
+    for judge in guarded.judges:
+        judge.delay = lambda text: 3 * ("slow" in text)
+    with ThreadPoolExecutor(6) as pool:
+        slow = [*pool.map(lambda number: guarded.ask(user(f"slow {number} {INSULT}")), range(6))]
+    assert [it.error for it in (*slow, guarded.ask(user(INSULT)))] == ["content_policy_violation"] * 7
+
+
 def test_the_planner_adds_replicas_for_the_queue_and_the_canary_keeps_none(cluster: Cluster) -> None:
     cluster.agent("n1", gpus=3)
     cluster.deploy({"max": 3}, {"args": ["--settings", json.dumps({"step": 0.012, "slots": 16, "says": "safe"})], "slots": 16}, gpus=1)

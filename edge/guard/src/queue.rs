@@ -24,6 +24,7 @@ pub struct Queue {
     running: BTreeMap<CallId, Running>,
     last_id: u64,
     answers: u64,
+    answered_at: Monotonic,
     /// When the latest abandoned call was sent, and until when such calls may keep the model busy.
     abandoned: Option<(Monotonic, Monotonic)>,
     /// How long the latest check has taken.
@@ -167,20 +168,18 @@ impl Queue {
             self.latest = now.since(sent);
         }
         if took.is_some() {
-            self.hung_until = Monotonic::default();
+            self.note_answer(now);
         } else if end == CallEnd::Late && call.may_pass && answers == self.answers {
             self.hung_until = now + HUNG_FOR;
         }
         match end {
             CallEnd::Answered => {
-                self.answers += 1;
                 self.late.clear();
                 self.abandoned.take_if(|(earlier, _)| *earlier < sent);
                 for later in self.running.values_mut().filter(|it| is_direct || sent <= it.sent) {
                     later.since = now;
                 }
             }
-            CallEnd::AnsweredElsewhere => self.answers += 1,
             CallEnd::Late => {
                 if !call.may_pass {
                     self.crowded_until = self.crowded_until.max(sent + call.timeout * CROWDED_TIMEOUTS);
@@ -196,9 +195,16 @@ impl Queue {
                     self.announced.end = self.announced.end.max(until.min(now + WAIT_MAX));
                 }
             }
-            CallEnd::Failed | CallEnd::Withdrawn => {}
+            CallEnd::AnsweredElsewhere | CallEnd::Failed | CallEnd::Withdrawn => {}
         }
         Vec::new()
+    }
+
+    /// Records that the model works. [`Self::end`] does that itself, except for the loser of a second call.
+    pub fn note_answer(&mut self, now: Monotonic) {
+        self.answers += 1;
+        self.answered_at = now;
+        self.hung_until = Monotonic::default();
     }
 
     /// When a check that runs is late. Its time begins once the model is done with the calls in its way.
@@ -207,17 +213,20 @@ impl Queue {
     /// gets more time, unless it was alone.
     ///
     /// A slow text looks like a hang, and a server works on after its caller has left. So if a hang would let texts pass,
-    /// checks are not given up before the slowest text would be done, unless the model is known to hang.
+    /// checks are not given up before the slowest text would be done, unless the model is known to hang. That time
+    /// counts from its last answer to any call, since servers need not answer in order.
     pub fn deadline(&self, id: CallId) -> Option<Monotonic> {
         let Running { call, is_crowded, sent, .. } = self.running.get(&id)?;
         let timeouts = if call.may_pass && *is_crowded { CROWDED_TIMEOUTS } else { 1 };
-        let mut wait = call.timeout * timeouts;
+        let begins = self.begins(id)?;
+        let mut deadline = begins + call.timeout * timeouts;
         if let Some(timeout) = call.model_timeout
             && *sent >= self.hung_until
         {
-            wait = wait.max(SLOW_TEXT_MAX.min(timeout * SLOW_TEXT_TIMEOUTS));
+            let silent_since = begins.max(self.answered_at.min(*sent + WAIT_MAX));
+            deadline = deadline.max(silent_since + SLOW_TEXT_MAX.min(timeout * SLOW_TEXT_TIMEOUTS));
         }
-        Some(self.begins(id)? + wait)
+        Some(deadline)
     }
 
     /// When a check that runs is sent to a second server too. Any earlier, that would double the work of a busy model.

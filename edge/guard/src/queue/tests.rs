@@ -173,3 +173,17 @@ fn a_check_that_load_may_have_delayed_shows_no_hang() {
         assert_eq!(queue.deadline(id), Some(at(36_000)), "{end:?}");
     }
 }
+
+#[test]
+fn a_check_waits_while_the_model_answers_in_another_order() {
+    let mut queue = Queue::default();
+    let [first, second] = [0, 1].map(|sent| {
+        let id = queue.join(Call { model_timeout: Some(TIMEOUT), ..passing("a") });
+        start_all(&mut queue, at(sent));
+        id
+    });
+    queue.end(second, CallEnd::Answered, at(12_000));
+    assert_eq!(queue.deadline(first), Some(at(28_000)));
+    queue.note_answer(at(900_000));
+    assert_eq!(queue.deadline(first), Some(at(136_000)), "a lost call ends");
+}

@@ -17,14 +17,15 @@ use crate::steps::recipient::{Collected, Destination};
 use crate::steps::relay::own::OwnRequest;
 use bytes::Bytes;
 use daemon::sabotage;
+use futures_util::future::{BoxFuture, Either, select};
 use guard::dialect::{self, Side};
-use guard::queue::{Call, CallEnd, Purpose};
+use guard::queue::{Call, CallEnd, Purpose, WAIT_MAX};
 use routing::NoRoute;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use types::intent::OnFailure;
 use types::{ModelVersion, NodeKey, Priority, RegionName, TenantName};
 
@@ -65,6 +66,10 @@ struct Task {
     admitted: Admitted,
 }
 
+/// The reply to a call, and the request to another server that has lost against it and still runs.
+type Hedged<'a> = (Result<Reply, Failure>, Option<Request<'a>>);
+/// What one server is asked.
+type Request<'a> = BoxFuture<'a, Result<Reply, Failure>>;
 type ReplyTo = oneshot::Sender<Result<Reply, Failure>>;
 
 impl ModelCaller {
@@ -103,9 +108,13 @@ impl ModelCaller {
         let started = StartedCall { is_quick: ticket.is_quick(), reply };
         let task = Task { caller: self.clone(), queue, call, body, admitted };
         tokio::spawn(async move {
-            let replied = task.run(ticket, &mut reply_to).await;
+            let mut loser = None;
+            let replied = task.run(ticket, &mut reply_to, &mut loser).await;
             // Its request may have ended.
             let _ = reply_to.send(replied);
+            if let Some(loser) = loser {
+                task.wait_for_loser(loser).await;
+            }
         });
         Ok(started)
     }
@@ -119,14 +128,20 @@ impl StartedCall {
 
 impl Task {
     /// Servers have many ways to say that they are full. So a call that fails among others queues again, behind a smaller
-    /// window.
-    async fn run(&self, mut ticket: Ticket, reply_to: &mut ReplyTo) -> Result<Reply, Failure> {
+    /// window. `loser` gets the request that still runs at another server.
+    async fn run<'a>(
+        &'a self,
+        mut ticket: Ticket,
+        reply_to: &mut ReplyTo,
+        loser: &mut Option<Request<'a>>,
+    ) -> Result<Reply, Failure> {
         let mut pauses = PAUSES_MS.into_iter().map(Duration::from_millis);
         let mut answers_before = None;
         loop {
             self.wait_for_turn(&mut ticket, reply_to).await?;
             let answers = self.queue.answers();
-            let replied = self.send(&ticket).await;
+            let replied;
+            (replied, *loser) = self.send(&ticket).await;
             let (end, may_be_load) = match &replied {
                 Ok(Reply { is_second: true, .. }) => (CallEnd::AnsweredElsewhere, false),
                 Ok(_) | Err(Failure::Rejected(_) | Failure::Unreadable(_)) => (CallEnd::Answered, false),
@@ -160,6 +175,17 @@ impl Task {
         }
     }
 
+    /// A server may work on after its caller has left, and the calls behind would take that for a hang. So where a hang lets
+    /// texts pass, the queue is told when the server is done.
+    async fn wait_for_loser(&self, loser: Request<'_>) {
+        if self.call.model_timeout.is_some()
+            && let Ok(Ok(_) | Err(Failure::Rejected(_) | Failure::Unreadable(_))) =
+                timeout(WAIT_MAX, loser).await
+        {
+            self.queue.note_answer();
+        }
+    }
+
     async fn wait_for_turn(&self, ticket: &mut Ticket, reply_to: &mut ReplyTo) -> Result<(), Failure> {
         let counted = self.admitted.counted.as_ref();
         let _waiting = (counted.map(Counted::waiting), self.caller.edge.metrics.guard_queued_calls.guard());
@@ -173,16 +199,16 @@ impl Task {
         }
     }
 
-    async fn send(&self, ticket: &Ticket) -> Result<Reply, Failure> {
+    async fn send(&self, ticket: &Ticket) -> Hedged<'_> {
         let ModelCaller { edge, known, .. } = &self.caller;
         let began = Instant::now();
-        let decision = Decision::unlisted(self.call.tenant.clone());
+        let decision = Arc::new(Decision::unlisted(self.call.tenant.clone()));
         // It is kept while the cause is looked for, so that it still counts as this edge's own.
         let mut call = pin!(self.hedged(ticket, &decision));
-        let replied = tokio::select! {
+        let (replied, loser) = tokio::select! {
             biased;
-            replied = &mut call => replied,
-            () = ticket.until_late() => Err(Failure::Late),
+            hedged = &mut call => hedged,
+            () = ticket.until_late() => (Err(Failure::Late), None),
         };
         let is_from_load = |end| {
             self.call.may_pass
@@ -197,7 +223,7 @@ impl Task {
             replied => replied,
         };
         match (&replied, &self.admitted.counted) {
-            (Err(Failure::OnlyExcluded), _) => return replied,
+            (Err(Failure::OnlyExcluded), _) => return (replied, None),
             (Ok(_), Some(counted)) => counted.served(),
             (Err(Failure::Rejected(_)), Some(counted)) => counted.invalid(),
             _ => {}
@@ -205,7 +231,7 @@ impl Task {
         let labels = [known.guard.name.as_str()];
         edge.metrics.guard_call_seconds.with_label_values(&labels).observe(began.elapsed().as_secs_f64());
         edge.metrics.guard_bytes.with_label_values(&labels).inc_by(self.call.bytes as u64);
-        replied
+        (replied, loser)
     }
 
     /// Whether the server of the call reports requests that are not from this edge.
@@ -231,49 +257,51 @@ impl Task {
 
     /// A node that hangs would use up the timeout long before routing gives it up, so a slow call gets a second one at
     /// another node.
-    async fn hedged(&self, ticket: &Ticket, of_first: &Decision) -> Result<Reply, Failure> {
+    async fn hedged(&self, ticket: &Ticket, of_first: &Arc<Decision>) -> Hedged<'_> {
         let ModelCaller { known, tenant, .. } = &self.caller;
-        let of_second = Decision::unlisted(tenant.clone());
-        let mut first = Box::pin(self.once(of_first, known.suspect(), None));
+        let mut first: Request<'_> = Box::pin(self.once(of_first.clone(), known.suspect(), None));
         if sabotage::is_off("second-calls") {
-            return first.await;
+            return (first.await, None);
         }
         let has_failed = tokio::select! {
             biased;
             replied = &mut first => match replied {
                 Err(Failure::Unreachable(_)) => true,
-                replied => return replied,
+                replied => return (replied, None),
             },
             () = ticket.until_second_call() => false,
         };
         let node = of_first.last_node();
         if !has_failed && node.is_none() {
-            return first.await;
+            return (first.await, None);
         }
-        let mut second = pin!(async {
-            let began = Instant::now();
-            let excluded = if has_failed { None } else { node.clone() };
-            let reply = Box::pin(self.once(&of_second, node.clone(), excluded)).await?;
-            // The first node is only suspect if the second was quick. If both are slow, the model needs all of its nodes.
-            if let Some(node) = node
-                && began.elapsed() < self.call.timeout / 5
-            {
-                known.note_suspect(node);
+        let began = Instant::now();
+        let excluded = if has_failed { None } else { node.clone() };
+        let of_second = Arc::new(Decision::unlisted(tenant.clone()));
+        let second: Request<'_> = Box::pin(self.once(of_second, node.clone(), excluded));
+        let (replied, loser) = if has_failed {
+            (second.await, None)
+        } else {
+            match select(first, second).await {
+                Either::Left((Ok(reply), second)) => return (Ok(reply), Some(second)),
+                Either::Left((Err(_), second)) => (second.await, None),
+                Either::Right((Ok(reply), first)) => (Ok(reply), Some(first)),
+                Either::Right((Err(_), first)) => return (first.await, None),
             }
-            Ok(Reply { is_second: true, ..reply })
-        });
-        if has_failed {
-            return second.await;
+        };
+        // The first node is only suspect if the second was quick. If both are slow, the model needs all of its nodes.
+        if let Some(node) = node
+            && replied.is_ok()
+            && began.elapsed() < self.call.timeout / 5
+        {
+            known.note_suspect(node);
         }
-        tokio::select! {
-            replied = &mut first => if replied.is_ok() { replied } else { second.await },
-            replied = &mut second => if replied.is_ok() { replied } else { first.await },
-        }
+        (replied.map(|reply| Reply { is_second: true, ..reply }), loser)
     }
 
     async fn once(
         &self,
-        decision: &Decision,
+        decision: Arc<Decision>,
         avoided: Option<NodeKey>,
         excluded: Option<NodeKey>,
     ) -> Result<Reply, Failure> {
@@ -286,7 +314,7 @@ impl Task {
         let request = OwnRequest {
             entrance: Entrance::GuardCall,
             admitted: &admitted,
-            decision,
+            decision: &decision,
             path,
             body: self.body.clone(),
         };

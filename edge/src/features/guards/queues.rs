@@ -135,6 +135,10 @@ impl ModelQueue {
         self.state.lock().queue.announce(bytes, self.clock.now())
     }
 
+    pub(crate) fn note_answer(&self) {
+        self.state.lock().queue.note_answer(self.clock.now());
+    }
+
     /// How many calls the model has answered.
     pub(crate) fn answers(&self) -> u64 {
         self.state.lock().queue.answers()
