@@ -4,8 +4,9 @@
 use crate::Prediction;
 use crate::health::Health;
 use crate::node::{NodeHealth, NodeState};
-use crate::pick::{Criteria, pick};
-use crate::pool::{Member, PREFILL_TOKENS_PER_S};
+use crate::pick::{Criteria, is_eligible, pick};
+use crate::pool::{Member, PREFILL_TOKENS_PER_S, Pool};
+use crate::predict::predict;
 use crate::request::{Choice, Cost, Family, NoRoute, RouteRequest};
 use crate::route::route;
 use crate::table::RoutingTable;
@@ -59,10 +60,10 @@ pub fn choose(
     // Nothing else would close its circuit breaker. One that hangs gets the edge's own requests instead.
     let is_due = |node: &NodeHealth| node.may_work() && node.would_admit(now).is_ok();
     let on_trial = own.iter().find(|it| it.state == NodeState::Broken && is(it, &is_due)).copied();
-    let picked = pick(pool, &pool.sums.usual(0), &criteria);
+    let picked = pick_by_speed(health, pool, &criteria);
     if on_trial.is_none()
         && !decode.is_dependent
-        && picked.is_some_and(|(member, predicted, _)| is_slower(health, member, predicted, decode, now))
+        && picked.is_some_and(|(member, predicted)| is_slower(health, member, predicted, decode, now))
     {
         return Err(NoPrefill::Slower);
     }
@@ -71,6 +72,28 @@ pub fn choose(
     let nodes = own.len() as u64;
     health.affinity.remember(&request, &recall, slot, (region, nodes), now);
     Ok((health.slot(slot).ok_or(NoPrefill::NoServer)?.key.clone(), recall.cost_at(slot, &request)))
+}
+
+/// Like [`pick`], which takes all servers for equally fast, unless measured rates show that another is done sooner.
+fn pick_by_speed<'a>(
+    health: &Health,
+    pool: &'a Pool,
+    criteria: &Criteria<'_>,
+) -> Option<(&'a Member, Prediction)> {
+    let usual = pool.sums.usual(0);
+    let (member, predicted, _) = pick(pool, &usual, criteria)?;
+    let time_at =
+        |member: &Member, predicted| measured_us(health.slot(member.slot)?, predicted, criteria.now);
+    let Some(picked_us) = time_at(member, predicted) else { return Some((member, predicted)) };
+    let eligible = pool.members.iter().filter(|other| is_eligible(other, criteria));
+    let measured = eligible.filter_map(|other| {
+        let predicted = predict(&other.load, &usual, None, criteria.prompt_tokens, 0);
+        Some((time_at(other, predicted)?, (other, predicted)))
+    });
+    match measured.min_by_key(|(time_us, _)| *time_us) {
+        Some((time_us, soonest)) if is_later(picked_us, time_us) => Some(soonest),
+        _ => Some((member, predicted)),
+    }
 }
 
 /// Whether the first token would come later with this prefill server, by the measured rates of both servers.
@@ -84,21 +107,32 @@ fn is_slower(
     decode: Decode<'_>,
     now: Monotonic,
 ) -> bool {
-    let Prediction { queue_us, slot_us, prefill_us, .. } = predicted;
-    let is_idle = queue_us.max(slot_us) == 0;
-    let nodes = [health.slot(prefill.slot), health.node(decode.node)];
-    let [Some(prefill_rate), Some(decode_rate)] = nodes.map(|node| node?.prompt_rate.tokens_per_s(now))
-    else {
-        return !is_idle;
-    };
-    if is_idle && health.node(decode.node).is_some_and(NodeHealth::has_streams) {
+    let is_idle = predicted.queue_us.max(predicted.slot_us) == 0;
+    let decode_node = health.node(decode.node);
+    let paired_us = health.slot(prefill.slot).and_then(|node| measured_us(node, predicted, now));
+    let decode_rate = decode_node.and_then(|node| node.prompt_rate.tokens_per_s(now));
+    let (Some(paired_us), Some(decode_rate)) = (paired_us, decode_rate) else { return !is_idle };
+    if is_idle && decode_node.is_some_and(NodeHealth::has_streams) {
         return false;
     }
-    let at_rate = |time_us: u64, rate: u64| time_us.saturating_mul(PREFILL_TOKENS_PER_S) / rate;
-    let paired_us =
-        at_rate(queue_us, prefill_rate).max(slot_us).saturating_add(at_rate(prefill_us, prefill_rate));
-    let alone_us = at_rate(decode.alone_us, decode_rate);
-    paired_us.saturating_sub(alone_us) > (alone_us / 10).max(UNNOTICED_US)
+    is_later(paired_us, at_rate(decode.alone_us, decode_rate))
+}
+
+/// The time until a prefill server is done with the prompt. `None` if its rate is unknown.
+fn measured_us(node: &NodeHealth, predicted: Prediction, now: Monotonic) -> Option<u64> {
+    let rate = node.prompt_rate.tokens_per_s(now)?;
+    let wait_us = at_rate(predicted.queue_us, rate).max(predicted.slot_us);
+    Some(wait_us.saturating_add(at_rate(predicted.prefill_us, rate)))
+}
+
+/// Corrects a time that was predicted with the default rate.
+fn at_rate(time_us: u64, tokens_per_s: u64) -> u64 {
+    time_us.saturating_mul(PREFILL_TOKENS_PER_S) / tokens_per_s
+}
+
+/// Whether a client would notice the difference.
+fn is_later(time_us: u64, than_us: u64) -> bool {
+    time_us.saturating_sub(than_us) > (than_us / 10).max(UNNOTICED_US)
 }
 
 /// Like [`route()`], but it passes over the servers that depend on a prefill server and have none.

@@ -56,6 +56,19 @@ fn a_slow_prefill_server_gets_a_prompt_only_to_spare_a_stream_its_pause() {
 }
 
 #[test]
+fn a_slow_prefill_server_does_not_hide_a_fast_one() {
+    let mut world = world(&["us-east/d-a", "us-east/p1-a", "us-east/p2-a"]);
+    measure(&mut world, "us-east/p1-a", 8);
+    measure(&mut world, "us-east/p2-a", 1);
+    let request = crate::RouteRequest { prompt_tokens: 8_000, ..request() };
+    let decode = Decode { node: &key("us-east/d-a"), is_dependent: true, alone_us: 0 };
+    for random in 0..20 {
+        let chosen = choose(&world.table, &mut world.health, decode, request, at(8), random);
+        assert_eq!(chosen.unwrap().0, key("us-east/p2-a"));
+    }
+}
+
+#[test]
 fn a_burst_is_shared_between_a_prefill_server_and_those_that_can_do_without() {
     for (is_dependent, slowness) in
         [(false, Some(1)), (false, Some(2)), (false, Some(4)), (false, None), (true, Some(4))]
