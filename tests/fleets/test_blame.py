@@ -127,14 +127,43 @@ def test_two_culprits_beside_a_busy_tenant_are_suspended_and_it_is_never_rejecte
     assert set(suspended(cluster)) == {("tenant", it.name) for it in culprits}
 
 
-def test_a_version_that_crashes_for_several_tenants_is_avoided_unless_it_is_the_last(cluster: Cluster) -> None:
+def deploy_v1_and_add_a_fragile_v2(cluster, count):
     host = cluster.agent("n1", engine="sglang-imitation")
     (base := cluster.directory / "base").mkdir()
     (base / "config.json").write_text("{}")
     (base / "model.safetensors").write_text("1")
     for version, settings in ("v1", {}), ("v2", {"dies_of": ("kraken", 0)}):
         cluster.run("model", "add", "m", base, "--name", version, "--engine", "sglang", "--", *args(says=version, **settings))
-    cluster.run("deployment", "apply", "--model", "m", "--version", "v1", "--regions", "us-east", "--min", 1, "--max", 2, "--yes")
+    cluster.run("deployment", "apply", "--model", "m", "--version", "v1", "--regions", "us-east", "--min", count, "--max", 2 * count, "--yes")
+    return host
+
+
+def test_an_adapter_that_crashes_one_version_stays_on_the_other_also_at_a_new_edge(cluster: Cluster) -> None:
+    cluster.run("region", "set", "us-east", "--store", f"file://{cluster.directory}/store")
+    deploy_v1_and_add_a_fragile_v2(cluster, 2)
+    tenant = cluster.tenant()
+    model = add(cluster, tenant, write_adapter(cluster.directory / "otter"))["name"]
+    eventually("it serves", lambda: cluster.ask(model, LONG, tenant.key).is_done)
+    cluster.run("split", "set", "m", "v2=99")
+
+    def is_suspended():
+        cluster.ask(model, {"prompt": f"kraken {secrets.token_hex(4)}", "max_tokens": 2}, tenant.key)
+        return ("adapter", tenant.name) in suspended(cluster)
+
+    eventually("it is suspended", is_suspended, 90)
+    cluster.run("split", "remove", "m")
+    eventually("the first version serves it", lambda: cluster.ask(model, LONG, tenant.key).is_done)
+    new = cluster.join("e2", "us-east", "edge")
+    new.configure("edge", listen=f"{new.address}:8080")
+    new.start("edge")
+    eventually("a new edge serves", lambda: ask(f"{new.address}:8080", LONG, key=cluster.key).is_done)
+    # A first request for the adapter would make it known there, so it must come after the news of the crashes.
+    throughout("it stays suspended", lambda: ("adapter", tenant.name) in suspended(cluster), 4)
+    assert ask(f"{new.address}:8080", LONG | {"model": model}, key=tenant.key).is_done
+
+
+def test_a_version_that_crashes_for_several_tenants_is_avoided_unless_it_is_the_last(cluster: Cluster) -> None:
+    host = deploy_v1_and_add_a_fragile_v2(cluster, 1)
     cluster.run("split", "set", "m", "v2=99")
 
     def served_by(text, key=None):

@@ -145,9 +145,10 @@ impl CrashLog {
         self.drop_lifted();
     }
 
-    /// Why requests of this source must not reach an engine. `is_untried` is for its adapter.
+    /// Why requests of this source must not reach an engine. `is_untried` is for its adapter, at this edge.
     pub fn suspension(&self, source: &RequestSource, is_untried: bool) -> Option<SuspensionKind> {
         let tenant = source.tenant.as_ref()?;
+        let is_untried = is_untried && !source.adapter.as_ref().is_some_and(|it| self.has_served(it));
         let suspects = [
             source.adapter.clone().map(|adapter| Suspect::Adapter(tenant.clone(), adapter)),
             is_untried.then(|| Suspect::UntriedAdapters(tenant.clone())),
@@ -160,6 +161,13 @@ impl CrashLog {
                 .is_some_and(|crashes| is_untried || self.has_hit(crashes, source.version))
         };
         suspects.iter().flatten().find(applies).map(Suspect::kind)
+    }
+
+    /// Whether a crash tells that the adapter has served a client, which a new edge cannot know itself. A witness that was
+    /// not the last may only have the benefit of the doubt.
+    pub fn has_served(&self, adapter: &ModelName) -> bool {
+        let mut blamed = self.crashes.iter().flat_map(|crash| &crash.blamed);
+        blamed.any(|it| it.has_served && it.was_last && it.source.adapter.as_ref() == Some(adapter))
     }
 
     /// Whether one of these crashes was of an engine with this version.

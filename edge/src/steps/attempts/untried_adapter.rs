@@ -25,7 +25,10 @@ impl<'a> Attempts<'a> {
         let mut is_reported = false;
         while !edge.adapter_states.lock().has_begun(&adapter.name) {
             self.check_suspension()?;
-            let crashes = edge.quarantine.lock().log.adapter_crashes(&adapter.tenant);
+            let crashes = {
+                let log = &edge.quarantine.lock().log;
+                if log.has_served(&adapter.name) { 0 } else { log.adapter_crashes(&adapter.tenant) }
+            };
             if crashes == 0 && (!is_new || began.elapsed() > WAIT_MAX) {
                 break;
             }

@@ -148,9 +148,10 @@ fn many_requests_of_a_bystander_end_no_suspension() {
 fn an_adapter_that_has_served_stays_on_a_version_that_it_has_not_crashed() {
     let log = log(&["a/x+"; 4]);
     let elsewhere = RequestSource { version: ModelVersion::from_digest([2; 32]), ..source("a/x") };
-    let asked = [(&source("a/x"), false), (&elsewhere, false), (&elsewhere, true)];
+    let new = RequestSource { version: elsewhere.version, ..source("a/y") };
+    let asked = [(&source("a/x"), true), (&elsewhere, false), (&elsewhere, true), (&new, true)];
     assert_eq!(
         asked.map(|(source, is_untried)| log.suspension(source, is_untried).is_some()),
-        [true, false, true]
+        [true, false, false, true]
     );
 }
