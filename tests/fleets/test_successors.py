@@ -110,6 +110,15 @@ def test_a_replica_that_is_much_slower_than_its_peers_is_replaced(cluster: Clust
     assert "speed:  on cpu, each token takes" in cluster.run("plan", "explain")
 
 
+def test_an_adapter_that_loads_slowly_everywhere_holds_no_change_up(cluster: Cluster) -> None:
+    [old] = serve(cluster, kind="vllm", adapter_load_seconds=33).servers()
+    tenant = cluster.tenant()
+    model = add(cluster, tenant, save(cluster, "otter"))["name"]
+    eventually("it serves", lambda: cluster.ask(model, LONG, tenant.key).is_done, 90)
+    cluster.run("deployment", "apply", "--model", "m", "--yes", "--", *args("vllm", adapter_load_seconds=33, step=0.002))
+    eventually("it is replaced", lambda: old not in replicas(cluster.region()), 90)
+
+
 def test_the_built_in_engine_has_a_speed_too(cluster: Cluster) -> None:
     cluster.agent("n1")
     cluster.run("model", "add", "m", tools.MODEL / "house")

@@ -85,6 +85,8 @@ class Settings:
     hands_over: object = None
     # `work`, `fail` or `hang`; for vLLM also `errno`.
     adapter_loads: str = "work"
+    # For vLLM: the time of each load, which goes on if its caller leaves.
+    adapter_load_seconds: float = 0
     # Prompts of more tokens get 500.
     fails_over: int | None = None
     # Requests with this field get 400.
@@ -243,6 +245,8 @@ class Imitation:
             case "/v1/load_lora_adapter" | "/v1/unload_lora_adapter" if not self.is_sglang and os.environ.get("VLLM_ALLOW_RUNTIME_LORA_UPDATING"):
                 while settings.adapter_loads == "hang":
                     await asyncio.sleep(0.1)
+                if "lora_path" in request and request["lora_name"] not in (self.adapters or {}):
+                    await asyncio.sleep(settings.adapter_load_seconds)
                 if settings.adapter_loads == "errno":
                     return 500, "[Errno 24] Too many open files"
                 return (500, "No adapter fits.") if settings.adapter_loads == "fail" else self.change_adapter(request)

@@ -35,5 +35,7 @@ pub const CANNOT_LOAD_ADAPTER: &str = "it cannot load the adapter";
 pub const ADAPTER_IS_UNUSABLE: &str = "it is unusable";
 /// It is in that detail if the engine itself has rejected the call, or left it unanswered.
 pub const ENGINE_RESPONDS: &str = "its engine responds to";
+/// It is in that detail in the second case. The engine may still finish the load.
+pub const TOO_LATE: &str = "too late: it has";
 /// What follows it if the adapter may have crashed the engine.
 pub const ENDED_WHILE_LOADING: &str = "its engine has ended while loading it";

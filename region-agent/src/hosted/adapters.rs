@@ -15,7 +15,7 @@ use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use stock::condition;
-use stock::hosted::{ADAPTER_IS_UNUSABLE, ENDED_WHILE_LOADING, ENGINE_RESPONDS};
+use stock::hosted::{ADAPTER_IS_UNUSABLE, ENDED_WHILE_LOADING, ENGINE_RESPONDS, TOO_LATE};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
@@ -219,7 +219,7 @@ async fn call(
         Ok(response) => response,
         Err(ProbeError::Http(..)) => return Err(ENDED_WHILE_LOADING.to_owned()),
         Err(ProbeError::Timeout(..)) => {
-            return Err(format!("{ENGINE_RESPONDS} {path} too late: it has {} s", CALL_MAX.as_secs()));
+            return Err(format!("{ENGINE_RESPONDS} {path} {TOO_LATE} {} s", CALL_MAX.as_secs()));
         }
         Err(error) => return Err(chain(&error)),
     };

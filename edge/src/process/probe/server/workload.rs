@@ -7,7 +7,8 @@ use crate::base::servers::Use;
 use bytes::Bytes;
 use routing::workload::{Feature, Workload};
 use routing::{Adapter, Test};
-use stock::hosted::{ENDED_WHILE_LOADING, ENGINE_RESPONDS, LOADS_ADAPTER};
+use std::time::Duration;
+use stock::hosted::{ENDED_WHILE_LOADING, ENGINE_RESPONDS, LOADS_ADAPTER, TOO_LATE};
 use stock::prefill::with_fields;
 use tokio::time::{Instant, sleep};
 use types::{ModelName, header};
@@ -100,21 +101,32 @@ impl ServerProbe<'_> {
         let body = Bytes::from(used.request(&self.server.request_name(model, Some(adapter.version)), 1).1);
         let headers = [(header::ADAPTER, &*adapter.version.to_string())];
         let subject = format!("the adapter {}", adapter.name);
-        let given_up = Instant::now() + TEST_MAX;
+        let mut given_up = Instant::now() + TEST_MAX;
+        let was_late = self.server.facts().failed_test.clone().filter(|why| why.contains(TOO_LATE));
+        let mut late = None;
         while Instant::now() < given_up {
             let exchanged = self.exchange("POST", used.path(), &headers, body.clone(), TEST_MAX).await;
             if let Err(UpstreamError::Unavailable { detail, .. }) = &exchanged {
-                if detail == LOADS_ADAPTER {
+                // A slow load may still end, and the agent's next try then finds it done. Only one test waits for that.
+                let is_late = detail.contains(TOO_LATE);
+                if is_late || detail == LOADS_ADAPTER {
+                    if was_late.is_some() {
+                        return Err((Test::Failed, was_late));
+                    }
+                    if is_late {
+                        given_up = given_up.min(Instant::now() + LATE_LOAD_GRACE);
+                        late = Some(exchanged);
+                    }
                     sleep(INTERVAL).await;
                     continue;
                 }
                 if ![ENDED_WHILE_LOADING, ENGINE_RESPONDS].iter().any(|it| detail.contains(it)) {
-                    break;
+                    return Ok(());
                 }
             }
             return judge(self.reply(used.path(), exchanged), &subject);
         }
-        Ok(())
+        late.map_or(Ok(()), |exchanged| judge(self.reply(used.path(), exchanged), &subject))
     }
 
     /// Sends one request to this replica and to one of the other role. It waits until there is one.
@@ -166,5 +178,7 @@ fn last_chunk(body: Bytes) -> Bytes {
     last.map(|chunk| body.slice_ref(chunk)).unwrap_or(body)
 }
 
+/// How long a load may go on after the agent has given it up. The test must end before the replica counts as stalled.
+const LATE_LOAD_GRACE: Duration = Duration::from_secs(15);
 const STREAM: &str = r#""stream":true"#;
 const TOOLS: &str = r#""tools":[{"type":"function","function":{"name":"wait","description":"Waits.","parameters":{"type":"object","properties":{}}}}]"#;
