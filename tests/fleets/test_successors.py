@@ -180,6 +180,15 @@ def test_a_load_that_fails_for_a_moment_loses_no_line_of_a_batch(cluster: Cluste
     assert client.results(done).keys() == {"1"}, str(client.results(done, "error"))
 
 
+def test_a_batch_waits_only_once_for_an_adapter_that_does_not_load(cluster: Cluster) -> None:
+    serve(cluster, kind="vllm", adapter_loads="fail")
+    tenant = cluster.tenant("--keep-files", "1d")
+    model = add(cluster, tenant, save(cluster, "otter"))["name"]
+    client = Batches(cluster.edge, tenant.key)
+    batch = client.create([line(number, {"model": model}) for number in range(300)])
+    eventually("all lines fail", lambda: client.call("GET", f"batches/{batch}")["request_counts"]["failed"] == 300, 90)
+
+
 def test_flags_with_which_an_engine_cannot_start_or_load_adapters_are_named(cluster: Cluster) -> None:
     cluster.run("region", "set", "us-east", "--store", f"file://{cluster.directory}/store")
     cluster.deploy({"max": 1}, {"kind": "sglang", "args": [*LORA, "--dp-size", "2"]})

@@ -23,7 +23,7 @@ use bytes::Bytes;
 use openai::ErrorObject;
 use openai::error::code;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -55,6 +55,8 @@ pub(super) struct LineSender {
     engines: RwLock<()>,
     /// For each model, the shortest line that has succeeded.
     controls: Mutex<BTreeMap<String, (Bytes, Evidence)>>,
+    /// The adapters that have not loaded in all tries of a line. Later lines get one try, until one of them succeeds.
+    unusable: Mutex<BTreeSet<String>>,
     waits_for: Mutex<Option<String>>,
     pub(super) needs_replicas: AtomicBool,
     pub(super) has_unsent: AtomicBool,
@@ -102,6 +104,7 @@ impl LineSender {
             retry: Default::default(),
             engines: RwLock::new(()),
             controls: Mutex::default(),
+            unusable: Mutex::default(),
             waits_for: Mutex::default(),
             needs_replicas: false.into(),
             has_unsent: true.into(),
@@ -224,7 +227,15 @@ impl LineSender {
                 refusal.to_string()
             }
             Some(Stop::Refused(refusal)) => {
-                let pause = pause_after(refusal, &mut history.failures, is_outage, self.has_known_models)?;
+                let pause = pause_after(refusal, &mut history.failures, is_outage, self.has_known_models);
+                if matches!(refusal, Refusal::UnusableAdapter) {
+                    let mut unusable = self.unusable.lock();
+                    if pause.is_none() || unusable.contains(model) {
+                        unusable.insert(model.to_owned());
+                        return None;
+                    }
+                }
+                let pause = pause?;
                 *self.waits_for.lock() = Some(refusal.to_string());
                 return Some(pause);
             }
@@ -258,6 +269,7 @@ impl LineSender {
         if tried.unused_turn.is_some() {
             return;
         }
+        self.unusable.lock().remove(model);
         let mut controls = self.controls.lock();
         if !controls.contains_key(model) && controls.len() < CONTROLS_MAX && body.len() <= CONTROL_BYTES_MAX {
             controls.insert(model.to_owned(), (body.clone(), Evidence::default()));
