@@ -152,13 +152,20 @@ def test_a_replica_can_be_tested_and_drained_by_its_name(cluster: Cluster) -> No
     cluster.fails(drained, "node", "test", f"us-east/{drained}")
 
 
-def test_the_only_prefill_replica_of_sglang_passes_its_test_and_its_drain_is_an_outage(cluster: Cluster) -> None:
-    serve(cluster)
-    cluster.run("deployment", "apply", "--model", "m", "--yes", "--prefill-min", 1, "--prefill-max", 1)
-    [name] = eventually("it serves", lambda: [name for plan in cluster.json("plan", "explain") if plan.get("role") == "prefill"
-                                              for name in replicas(plan["regions"][0])])
-    assert [it for it in cluster.json("node", "test", f"us-east/{name}")["checks"] if it["fix"]] == []
-    assert "nothing else serves m," in cluster.attempt("node", "drain", f"us-east/{name}").stderr
+def test_prefill_replicas_of_sglang_pass_their_test_and_the_drain_of_the_last_is_an_outage(cluster: Cluster) -> None:
+    cluster.agent("n1", engine="sglang-imitation")
+    cluster.deploy({"min": 1, "max": 2}, {"kind": "sglang", "args": ["--load-seconds", "8", *args()], "slots": 8})
+    cluster.run("deployment", "apply", "--model", "m", "--yes", "--prefill-min", 2, "--prefill-max", 3)
+
+    def prefill():
+        return [name for plan in cluster.json("plan", "explain") if plan.get("role") == "prefill" for name in replicas(plan["regions"][0])]
+
+    eventually("two serve", lambda: len(prefill()) == 2 and not any(it["is_outdated"] for it in cluster.region()["replicas"]), 90)
+    first, second = prefill()
+    assert [it for it in cluster.json("node", "test", f"us-east/{first}")["checks"] if it["fix"]] == []
+    assert "nothing else serves" not in cluster.attempt("node", "drain", f"us-east/{first}").stderr
+    eventually("its successor starts", lambda: prefill() == [second])
+    assert "nothing else serves m," in cluster.attempt("node", "drain", f"us-east/{second}").stderr
 
 
 @pytest.mark.parametrize("fault, status", [("fail", 400), ("errno", 503)])

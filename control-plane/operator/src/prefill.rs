@@ -4,7 +4,8 @@ use crate::resources::{Resources, all};
 use std::collections::{BTreeMap, BTreeSet};
 use telemetry::Finding;
 use telemetry::FindingKind;
-use types::intent::{Deployment, Node, Pool, ReplicaState, Role};
+use types::admin::fleet::ModelPlan;
+use types::intent::{Deployment, Node};
 use types::{Engine, ModelName, NodeKey, ServerStatus};
 
 /// The replicas of a deployment may run in any zone, so they count as partners in all.
@@ -62,22 +63,24 @@ pub(crate) fn lacks_prefill(
         && !in_role(nodes, model, true).any(|other| share_zone(node, other))
 }
 
-/// The models of SGLang whose prefill replicas are all `drained`, and that no added server has. `known` has nodes and pools.
-pub(crate) fn stopped_by_drains(known: &Resources, drained: &[&NodeKey]) -> Vec<ModelName> {
+/// The models of SGLang whose serving prefill replicas are all `drained`, and that no added server has. `known` has nodes.
+pub(crate) fn stopped_by_drains(
+    known: &Resources,
+    plans: &[ModelPlan],
+    drained: &[&NodeKey],
+) -> Vec<ModelName> {
     let mut losing = BTreeSet::new();
     let mut served = BTreeSet::from_iter(
         all::<Node>(known).filter_map(|(node, _)| node.server()).flat_map(|it| &it.models),
     );
-    for (pool, _) in all::<Pool>(known) {
-        for replica in pool.replicas.iter().filter(|it| it.state == ReplicaState::Active) {
-            let Some(spec) = pool.spec(replica) else { continue };
-            if spec.role != Some(Role::Prefill) || spec.engine.kind.stock() != Some(Engine::Sglang) {
-                continue;
-            }
-            if drained.contains(&&pool.node(&replica.name)) {
-                losing.insert(&pool.key.model);
-            } else {
-                served.insert(&pool.key.model);
+    for plan in plans.iter().filter(|it| it.is_prefill() && it.engine.stock() == Some(Engine::Sglang)) {
+        for region in &plan.regions {
+            for replica in region.replicas.iter().filter(|it| it.state == "serving") {
+                if drained.iter().any(|key| key.region == region.region && key.node == replica.name) {
+                    losing.insert(&plan.model);
+                } else {
+                    served.insert(&plan.model);
+                }
             }
         }
     }

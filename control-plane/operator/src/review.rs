@@ -6,7 +6,7 @@ use crate::model::audience;
 use crate::places::{Dependents, LISTED_MAX, Places, Stranded};
 use crate::resources::{Resources, all, find};
 use crate::{
-    Applied, Cluster, Error, Plan, Result, adapter, cluster_version, explain, names, prefill, status,
+    Applied, Cluster, Error, Plan, Result, adapter, cluster_version, explain, fleet, names, prefill, status,
 };
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -64,7 +64,8 @@ async fn stopped_by_drained_replicas(cluster: &Cluster, plan: &Plan) -> Result<V
     if drained.is_empty() {
         return Ok(Vec::new());
     }
-    Ok(prefill::stopped_by_drains(&cluster.read(&[Kind::Node, Kind::Pool]).await?, &drained))
+    let plans = fleet::plans(cluster, None).await?;
+    Ok(prefill::stopped_by_drains(&cluster.read(&[Kind::Node]).await?, &plans, &drained))
 }
 
 /// Only the ledger knows which tenants depend on a model.

@@ -70,9 +70,11 @@ impl<'a> Examiner<'a> {
                 && versions(it).map(ModelVersion::for_prefill) == versions(server)
                 && table.are_neighbours(key, other)
         };
-        let is_well =
-            |(other, _): &(&NodeKey, _)| edge.health().node(other).is_some_and(NodeHealth::may_work);
-        let Some((other, partner)) = servers.iter().filter(is_partner).max_by_key(is_well) else {
+        // A replica from before the model had prefill servers has no role, and takes no cache.
+        let rank = |(other, it): &(&NodeKey, &Arc<Server>)| {
+            (edge.health().node(other).is_some_and(NodeHealth::may_work), it.config.role.is_some())
+        };
+        let Some((other, partner)) = servers.iter().filter(is_partner).max_by_key(rank) else {
             return Some(self.checkup.no_partner(is_prefill));
         };
         let partner = ServerProbe { edge, key: other, node: table.nodes.get(other)?, server: partner };
