@@ -298,6 +298,8 @@ def test_the_edge_compares_the_hits_that_it_expects_with_those_that_it_finds(san
         for body in [long(1) for _ in range(4)]:
             turn = [*body["messages"], {"role": "assistant", "content": "Aye."}, {"role": "user", "content": "Why?"}]
             assert sandbox.ask("m", body).is_done and sandbox.ask("m", body | {"messages": turn}).is_done
+        # The last request is counted a moment after its response.
+        eventually("all four are counted", lambda: sandbox.metric("affinity_expected_tokens_total") - before[0] > 3.5 * 600)
         return (sandbox.metric("affinity_found_tokens_total") - before[1]) / (sandbox.metric("affinity_expected_tokens_total") - before[0])
 
     assert found() > 0.9
