@@ -41,6 +41,7 @@ pub fn choose(
     random: u64,
 ) -> Result<(NodeKey, Cost), NoPrefill> {
     let (region, usable) = usable(table, health, decode.node, request, now).ok_or(NoPrefill::NoServer)?;
+    let decode_rate = decode_rate(health, decode.node, health.index.pools(request.version).get(region), now);
     let request = RouteRequest { version: request.version.for_prefill(), ..request };
     let pool = health.index.pools(request.version).get(region).ok_or(NoPrefill::NoServer)?;
     let recall = health.recall(&request, now);
@@ -63,7 +64,8 @@ pub fn choose(
     let picked = pick_by_speed(health, pool, &criteria);
     if on_trial.is_none()
         && !decode.is_dependent
-        && picked.is_some_and(|(member, predicted)| is_slower(health, member, predicted, decode, now))
+        && picked
+            .is_some_and(|(member, predicted)| is_slower(health, member, predicted, decode, decode_rate, now))
     {
         return Err(NoPrefill::Slower);
     }
@@ -105,17 +107,22 @@ fn is_slower(
     prefill: &Member,
     predicted: Prediction,
     decode: Decode<'_>,
+    decode_rate: Option<u64>,
     now: Monotonic,
 ) -> bool {
     let is_idle = predicted.queue_us.max(predicted.slot_us) == 0;
-    let decode_node = health.node(decode.node);
     let paired_us = health.slot(prefill.slot).and_then(|node| measured_us(node, predicted, now));
-    let decode_rate = decode_node.and_then(|node| node.prompt_rate.tokens_per_s(now));
     let (Some(paired_us), Some(decode_rate)) = (paired_us, decode_rate) else { return !is_idle };
-    if is_idle && decode_node.is_some_and(NodeHealth::has_streams) {
+    if is_idle && health.node(decode.node).is_some_and(NodeHealth::has_streams) {
         return false;
     }
     is_later(paired_us, at_rate(decode.alone_us, decode_rate))
+}
+
+/// The measured rate of a decode server, or else the best in its `pool`. One whose prompts are all handed over has none.
+fn decode_rate(health: &Health, key: &NodeKey, pool: Option<&Pool>, now: Monotonic) -> Option<u64> {
+    let rate = |node: Option<&NodeHealth>| node?.prompt_rate.tokens_per_s(now);
+    rate(health.node(key)).or_else(|| pool?.members.iter().filter_map(|it| rate(health.slot(it.slot))).max())
 }
 
 /// The time until a prefill server is done with the prompt. `None` if its rate is unknown.

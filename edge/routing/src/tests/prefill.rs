@@ -56,6 +56,16 @@ fn a_slow_prefill_server_gets_a_prompt_only_to_spare_a_stream_its_pause() {
 }
 
 #[test]
+fn a_decode_server_without_a_rate_is_taken_to_be_like_its_peers() {
+    let mut world = world(&["us-east/d1-a", "us-east/d2-a", "us-east/p-a"]);
+    measure(&mut world, "us-east/d1-a", 2);
+    measure(&mut world, "us-east/p-a", 8);
+    let request = crate::RouteRequest { prompt_tokens: 8_000, ..request() };
+    let decode = Decode { node: &key("us-east/d2-a"), is_dependent: false, alone_us: 2_000_000 };
+    assert!(choose(&world.table, &mut world.health, decode, request, at(0), 0).is_err());
+}
+
+#[test]
 fn a_slow_prefill_server_does_not_hide_a_fast_one() {
     let mut world = world(&["us-east/d-a", "us-east/p1-a", "us-east/p2-a"]);
     measure(&mut world, "us-east/p1-a", 8);
