@@ -61,6 +61,8 @@ fn a_decode_server_without_a_rate_is_taken_to_be_like_its_peers() {
     measure(&mut world, "us-east/d1-a", 2);
     measure(&mut world, "us-east/p-a", 8);
     let request = crate::RouteRequest { prompt_tokens: 8_000, ..request() };
+    // Routing, which always comes first, builds the pool of the decode servers.
+    world.route(request, 0, 0).unwrap();
     let decode = Decode { node: &key("us-east/d2-a"), is_dependent: false, alone_us: 2_000_000 };
     assert!(choose(&world.table, &mut world.health, decode, request, at(0), 0).is_err());
 }
