@@ -117,6 +117,8 @@ def vllm() -> Command:
             "--enable-auto-tool-choice", "--tool-call-parser", "hermes"]
     env = {"VLLM_CPU_KVCACHE_SPACE": "1", "VLLM_CPU_OMP_THREADS_BIND": "nobind", "OMP_NUM_THREADS": "1",
            "VLLM_HOST_IP": "127.0.0.1", "VLLM_NO_USAGE_STATS": "1"}
+    # The model then runs in the engine's process, as on one GPU. With a worker, both poll with a whole core each.
+    env["VLLM_ENABLE_V1_MULTIPROCESSING"] = "0"
     return Command("vllm", [tools.vllm()], ["serve"], args, env)
 
 
