@@ -103,6 +103,7 @@ kernels: prepare ## Compare the bits of the built-in engine's kernels on Arm and
 	tests/emulated-kernels
 
 fleets: program ## Scale llama.cpp under agents and in Kubernetes, and break fake GPUs (needs root)
+	@scripts/prepare faketime
 	scripts/pytest tests/fleets --binary $(RHUMB)
 	cargo build --workspace --example drive
 	control-plane/scalers/tests/platforms $(TARGET)/debug/examples/drive

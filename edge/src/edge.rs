@@ -237,6 +237,9 @@ impl Edge {
         });
         self.metrics.follow(&table);
         self.servers.follow(&table);
+        if before.is_none() {
+            self.servers.note_missed_past(self.clock.now());
+        }
         self.upstreams.follow(&table);
         {
             let mut health = self.health();

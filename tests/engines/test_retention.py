@@ -6,10 +6,9 @@ import random
 import shutil
 import subprocess
 from argparse import Namespace
-from pathlib import Path
 
 import pytest
-from harness import Cluster, Sandbox, eventually, throughout
+from harness import Cluster, Sandbox, eventually, throughout, tools
 from harness.batches import Batches, customer, line, tokens
 
 
@@ -181,8 +180,7 @@ def test_whatever_operators_do_by_mistake_can_be_undone(cluster: Cluster, option
 
     def set_clock_ahead(_):
         host.kill("edge")
-        [library] = Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")
-        cluster.env = {"LD_PRELOAD": str(library), "FAKETIME": "+5h", "DONT_FAKE_MONOTONIC": "1"}
+        cluster.env = tools.shifted_clock("+5h")
         host.start("edge")
         cluster.env = {}
         # Files are kept for two hours, and an edge sweeps as soon as it has its voter.

@@ -76,6 +76,35 @@ def test_a_successor_must_take_the_streams_and_tools_that_clients_send(cluster: 
     eventually("a sound one replaces it", lambda: old not in replicas(cluster.region()), 90)
 
 
+@pytest.mark.parametrize("fault, words", [({"adapter_loads": "fail"}, "with the adapter ft:m:"), ({"rejects_field": "tools"}, "with tools"),
+                                          ({"rejects_field": "stream"}, "with a stream"), ({"fails_over": 256}, "a prompt of 1024 words")],
+                         ids=["adapter", "tools", "stream", "length"])
+def test_an_edge_that_restarts_during_a_change_still_tests_the_successor(cluster: Cluster, fault: dict, words: str) -> None:
+    host = serve(cluster, kind="vllm")
+    [old] = replicas(cluster.region())
+    tenant = cluster.tenant()
+    model = add(cluster, tenant, save(cluster, "otter"))["name"]
+    eventually("the adapter serves", lambda: cluster.ask(model, LONG, tenant.key).is_done)
+    cluster.hosts["c1"].kill("edge")
+    cluster.run("deployment", "apply", "--model", "m", "--yes", "--", *args("vllm", **fault))
+    eventually("the successor is up", lambda: [it["state"] for it in host.servers().values()] == ["serving"] * 2)
+    # An edge tries an adapter by itself in its first ten minutes.
+    cluster.env = tools.shifted_clock("+11m")
+    cluster.hosts["c1"].start("edge")
+    cluster.env = {}
+
+    def is_told():
+        assert cluster.ask("m", small).is_done
+        return words in cluster.run("plan", "explain")
+
+    small = {"max_tokens": 1, "stream": False}
+    eventually("the edge is back", lambda: cluster.ask("m", small).is_done)
+    eventually("the plan says why", is_told)
+    assert old in replicas(cluster.region())
+    cluster.run("deployment", "apply", "--model", "m", "--yes", "--", *args("vllm", step=0.002))
+    eventually("a sound one replaces it", lambda: old not in replicas(cluster.region()), 90)
+
+
 def test_a_replica_that_fails_only_long_prompts_is_replaced_for_one_tenant(cluster: Cluster) -> None:
     [(first, server)] = serve(cluster, kind="vllm").servers().items()
     assert cluster.ask("m", LONG).is_done

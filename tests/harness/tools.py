@@ -126,6 +126,12 @@ def node_modules() -> Path:
     return cache.cached("console-node", packages, install) / "node_modules"
 
 
+def shifted_clock(offset: str) -> dict[str, str]:
+    """The environment of a process whose wall clock is off, for example by `+5h`."""
+    [library] = Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")
+    return {"LD_PRELOAD": str(library), "FAKETIME": offset, "DONT_FAKE_MONOTONIC": "1"}
+
+
 def gguf() -> Path:
     """The built-in model, for llama.cpp and Ollama."""
     def convert(home: Path) -> None:

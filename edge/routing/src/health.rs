@@ -95,6 +95,9 @@ impl Health {
         let mut lists = self.index.list_regions(table);
         for (key, entry) in &table.nodes {
             let (slot, host) = (self.slot_of(key), entry.host(key).map(|host| self.slot_of(&host)));
+            // An edge that starts during a change has proven no replica yet, so `await_test` would come too late.
+            let mut predecessors = table.predecessors.get(key).into_iter().flatten();
+            let has_predecessor = predecessors.any(|it| self.node(it).is_none_or(NodeHealth::may_stand_in));
             let Some(node) = self.nodes[slot as usize].as_mut() else { continue };
             node.host = host;
             if node.kind.as_ref() != Some(&entry.kind) {
@@ -102,6 +105,7 @@ impl Health {
                 node.kind = Some(entry.kind.clone());
                 (node.is_planned, node.is_pending) = (entry.is_planned, entry.is_planned);
                 node.address_changed();
+                node.awaits_test |= has_predecessor;
             }
             (node.drained, node.learned) = (table.is_drained(key), entry.learned);
             node.serves_only = table.served_by(key);
@@ -383,7 +387,8 @@ impl Health {
             node.sessions = node.sessions.saturating_sub(held.is_session.into());
             node.classes.end(held.batch_id, now);
             held.place.into_iter().for_each(|place| node.queue.left(place));
-            if held.is_complete {
+            // A held replica still gets a request that has nowhere else to go. That is no substitute for its test.
+            if held.is_complete && !node.is_held_for_test() {
                 node.proof.completed(now);
             }
             held.prefilled(node);

@@ -79,7 +79,7 @@ pub struct NodeHealth {
     /// It is a replica of the planner, and has not served yet.
     pub(crate) is_pending: bool,
     /// It gets no client's request until it has completed one of the edge.
-    awaits_test: bool,
+    pub(crate) awaits_test: bool,
     /// Its `slots` are those of its engine, and not a limit for each edge.
     pub(crate) is_planned: bool,
     pub(crate) learned: Option<LearnedSlots>,
@@ -230,6 +230,11 @@ impl NodeHealth {
     /// Whether it was well at this edge's last visit, and nothing newer is known.
     pub fn is_vouched_for(&self) -> bool {
         self.was_well && self.sight != Sight::Watched && !self.is_down()
+    }
+
+    /// Whether it can take the clients of a successor until that is tested, as far as this edge knows.
+    pub(crate) fn may_stand_in(&self) -> bool {
+        !self.is_sampled && self.may_work()
     }
 
     pub(crate) fn is_unverified(&self) -> bool {
@@ -403,7 +408,7 @@ impl NodeHealth {
     }
 
     pub fn readiness(&self, version: ModelVersion, now: Monotonic) -> Readiness {
-        if self.is_pending && !self.is_unseen()
+        if self.is_pending && (self.awaits_test || !self.is_unseen())
             || self.serves_only.as_ref().is_some_and(|only| !only.contains(&version))
         {
             return Readiness::NotReady;

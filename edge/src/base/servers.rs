@@ -142,14 +142,25 @@ impl Servers {
         self.by_key.load().values().filter(|server| serves(&server.config)).nth(1).is_some()
     }
 
+    /// Records that the servers of the edge's first routing table may have done more than the edge will see.
+    pub(crate) fn note_missed_past(&self, now: Monotonic) {
+        for server in self.by_key.load().values() {
+            server.facts().workload.missed_until = Some(now);
+        }
+    }
+
     /// What the replicas that this one is to replace have completed.
     pub(crate) fn inherited_workload(&self, table: &RoutingTable, key: &NodeKey) -> Workload {
         let all = self.by_key.load();
         let mut workload = Workload::default();
+        let mut is_reachable = false;
         for server in table.predecessors.get(key).into_iter().flatten().filter_map(|key| all.get(key)) {
             workload.add(&server.facts().workload);
             workload.needs_transfer |= server.is_dependent();
+            is_reachable |= server.facts().probe_fault.is_none();
         }
+        // What the edge has missed is tested by comparison. If it is cut off from them, it must not hold a change up.
+        workload.missed_until = workload.missed_until.filter(|_| is_reachable);
         workload
     }
 

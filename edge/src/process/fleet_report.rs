@@ -130,8 +130,9 @@ fn view(
     let is_cut_off = server.is_some_and(|it| {
         it.facts().probe_fault.as_ref().is_some_and(|it| it.condition == Condition::AgentDown)
     });
-    let has_workload = !is_cut_off && !edge.servers.inherited_workload(table, key).is_empty();
-    let (health, now) = (edge.health(), edge.clock.now());
+    let now = edge.clock.now();
+    let has_workload = !is_cut_off && !edge.servers.inherited_workload(table, key).is_empty(now);
+    let health = edge.health();
     let node = health.node(key)?;
     let is_serving = node.serves_any(now) || node.is_vouched_for();
     let verdict = server.map(|_| if is_serving { node.proof.verdict(now) } else { Verdict::Unproven });

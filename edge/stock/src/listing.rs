@@ -4,6 +4,7 @@ use crate::json::Object;
 use crate::sleep::Residence;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use types::Engine;
 use types::intent::{Adapter, Dialect};
 
@@ -61,6 +62,14 @@ impl Listing {
             }
         }
         Some(listing)
+    }
+
+    /// The names of the adapters that an agent has loaded into the server, which [`Self::parse`] leaves out.
+    pub fn adapters_in(body: &[u8]) -> BTreeSet<String> {
+        let Ok(page) = serde_json::from_slice::<Object<'_>>(body) else { return BTreeSet::new() };
+        let entries: Vec<Object<'_>> = page.get("data").unwrap_or_default();
+        let names = entries.iter().filter_map(|entry| entry.get::<String>("id"));
+        names.filter(|name| name.starts_with(Adapter::SERVED_PREFIX)).collect()
     }
 
     /// The source of the weights in one of the engine's `weights_paths`.

@@ -206,3 +206,34 @@ fn no_client_proves_successors_whose_tests_take_long() {
         "while it is crowded"
     );
 }
+
+#[test]
+fn no_client_proves_a_successor_at_an_edge_that_starts_during_a_change() {
+    let [old, successor] = ["us-east/old", "us-east/successor"];
+    let planned = |names: &[&str]| {
+        let mut table = table(names);
+        for node in table.nodes.values_mut() {
+            node.kind = server(2);
+            node.is_planned = true;
+        }
+        table.predecessors.insert(key(successor), vec![key(old)]);
+        table
+    };
+    // The table on its disk may be from before the change.
+    for on_disk in [&[old, successor][..], &[old]] {
+        let mut world = World::with_table(planned(on_disk));
+        world.table = planned(&[old, successor]);
+        world.add_model();
+        world.follow();
+        world.receive(successor, frame(), at(0));
+        // One request came before the predecessor had responded to a probe.
+        let mut held = world.health.begin(&key(successor), COST, at(0));
+        held.complete();
+        world.health.end(&key(successor), held, Outcome::Served, at(0));
+        assert!(!world.health.node(&key(successor)).unwrap().proof.has_worked(), "{on_disk:?}");
+        world.receive(old, frame(), at(0));
+        assert_eq!(Vec::from_iter(world.spread(request(), at(0)).into_keys()), [old], "{on_disk:?}");
+        world.health.tested(&key(successor), crate::Test::Passed, at(0));
+        assert_eq!(Vec::from_iter(world.spread(request(), at(0)).into_keys()), [old, successor]);
+    }
+}

@@ -2,6 +2,7 @@
 //! the metrics page shows [`load`] and progress, and a request for one token its configuration. No probe loads, unloads
 //! or wakes a model.
 
+mod adapters;
 mod load;
 pub(crate) mod proof;
 mod stand_ins;
@@ -13,7 +14,8 @@ use crate::base::network::upstream::UpstreamError;
 use crate::base::parse;
 use crate::base::servers::{Fault, Run, Server};
 use bytes::Bytes;
-use routing::{Node, NodeHealth};
+use routing::{Node, NodeHealth, RoutingTable};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use stock::hosted::Hosted;
@@ -293,6 +295,23 @@ impl ServerProbe<'_> {
     fn answering(self) -> Option<Arc<Run>> {
         let facts = self.server.facts();
         facts.run.clone().filter(|_| facts.probe_fault.is_none())
+    }
+
+    /// A replica that this one is to replace, and that responds.
+    fn predecessor<'a>(
+        self,
+        table: &'a RoutingTable,
+        servers: &'a BTreeMap<NodeKey, Arc<Server>>,
+    ) -> Option<ServerProbe<'a>>
+    where
+        Self: 'a,
+    {
+        let probes = table.predecessors.get(self.key)?.iter().filter_map(|key| {
+            Some(ServerProbe { edge: self.edge, key, node: table.nodes.get(key)?, server: servers.get(key)? })
+        });
+        // A new edge may not have heard from any of them yet.
+        let probes = probes.filter(|it| it.server.facts().probe_fault.is_none());
+        probes.min_by_key(|it| it.answering().is_none())
     }
 
     fn hangs(self) -> bool {

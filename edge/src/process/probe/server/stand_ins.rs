@@ -15,7 +15,7 @@ use types::intent::Guard;
 enum StandIn<'a> {
     /// Its response must have words, or a vector. An engine that computes NaN sends blanks, `!!!` or nulls with status 200.
     Content(Use),
-    /// For a model without clients.
+    /// For a model whose clients this edge does not know.
     LongPrompt(Use),
     GuardCall(&'a Guard),
 }
@@ -25,17 +25,15 @@ impl ServerProbe<'_> {
     pub(super) async fn try_stand_ins(self, model: &ModelName, uses: &[Use]) -> Result<(), NotPassed> {
         let table = self.edge.routing_table.load_full().unwrap_or_default();
         let servers = self.edge.servers.all();
-        let predecessor = table.predecessors.get(self.key).into_iter().flatten().find_map(|key| {
-            let probe =
-                ServerProbe { edge: self.edge, key, node: table.nodes.get(key)?, server: servers.get(key)? };
-            probe.answering().and(Some(probe))
-        });
+        let predecessor = self.predecessor(&table, &servers);
         // Without its partner, one of a pair generates nonsense.
         let (Some(predecessor), false) = (predecessor, self.server.is_dependent()) else { return Ok(()) };
         let readable =
             uses.iter().copied().filter(|it| matches!(it, Use::Chat | Use::Completions | Use::Embeddings));
         let mut stand_ins = Vec::from_iter(readable.clone().map(StandIn::Content));
-        if self.edge.servers.uses.recent(model, self.edge.clock.now()).is_empty() {
+        let now = self.edge.clock.now();
+        let is_unknown = self.edge.servers.inherited_workload(&table, self.key).is_incomplete(now);
+        if is_unknown || self.edge.servers.uses.recent(model, now).is_empty() {
             stand_ins.extend(readable.map(StandIn::LongPrompt));
         }
         let guards = self.edge.tenants.guards();

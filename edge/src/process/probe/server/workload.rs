@@ -1,17 +1,13 @@
 //! Tests a replica with requests like those of clients: a long prompt, a stream, tools, adapters, and a transfer.
 
 use super::proof::Reply;
-use super::{INTERVAL, ServerProbe, TEST_MAX};
-use crate::base::network::upstream::UpstreamError;
+use super::{ServerProbe, TEST_MAX};
 use crate::base::servers::Use;
 use bytes::Bytes;
+use routing::Test;
 use routing::workload::{Feature, Workload};
-use routing::{Adapter, Test};
-use std::time::Duration;
-use stock::hosted::{ENDED_WHILE_LOADING, ENGINE_RESPONDS, LOADS_ADAPTER, TOO_LATE};
 use stock::prefill::with_fields;
-use tokio::time::{Instant, sleep};
-use types::{ModelName, header};
+use types::ModelName;
 
 /// Why a replica has not passed. Without a reason, it is tested again.
 pub(super) type NotPassed = (Test, Option<String>);
@@ -34,9 +30,7 @@ impl ServerProbe<'_> {
         for feature in workload.features(self.edge.clock.now()) {
             self.try_feature(model, used, feature).await?;
         }
-        for adapter in workload.adapters().iter().filter(|it| table.adapters.contains_key(&it.name)) {
-            self.try_adapter(model, used, adapter).await?;
-        }
+        self.try_adapters(model, used, &workload).await?;
         if workload.needs_transfer && self.server.is_dependent() {
             self.try_transfer(model, used).await?;
         }
@@ -68,12 +62,7 @@ impl ServerProbe<'_> {
         let Err(failure) = judge(self.try_fields(model, used, fields).await, subject) else { return Ok(()) };
         let table = self.edge.routing_table.load_full().unwrap_or_default();
         let servers = self.edge.servers.all();
-        let predecessor = table.predecessors.get(self.key).into_iter().flatten().find_map(|key| {
-            let probe =
-                ServerProbe { edge: self.edge, key, node: table.nodes.get(key)?, server: servers.get(key)? };
-            probe.answering().map(|_| probe)
-        });
-        let Some(predecessor) = predecessor else { return Ok(()) };
+        let Some(predecessor) = self.predecessor(&table, &servers) else { return Ok(()) };
         match predecessor.try_fields(model, used, fields).await {
             Reply::Completed => Err(failure),
             Reply::Busy => Err((Test::Busy, None)),
@@ -90,43 +79,6 @@ impl ServerProbe<'_> {
     fn request_with(self, model: &ModelName, used: Use, fields: &str) -> Bytes {
         let (_, body) = used.request(&self.server.request_name(model, None), 1);
         with_fields(&body.into(), fields).concat().into()
-    }
-
-    /// Files that cannot be fetched say nothing about the replica, and must not let one tenant hold a change up.
-    async fn try_adapter(self, model: &ModelName, used: Use, adapter: &Adapter) -> Result<(), NotPassed> {
-        let residency = self.edge.tenants.residency(&adapter.tenant);
-        if residency.regions().is_some_and(|allowed| !allowed.contains(&self.key.region)) {
-            return Ok(());
-        }
-        let body = Bytes::from(used.request(&self.server.request_name(model, Some(adapter.version)), 1).1);
-        let headers = [(header::ADAPTER, &*adapter.version.to_string())];
-        let subject = format!("the adapter {}", adapter.name);
-        let mut given_up = Instant::now() + TEST_MAX;
-        let was_late = self.server.facts().failed_test.clone().filter(|why| why.contains(TOO_LATE));
-        let mut late = None;
-        while Instant::now() < given_up {
-            let exchanged = self.exchange("POST", used.path(), &headers, body.clone(), TEST_MAX).await;
-            if let Err(UpstreamError::Unavailable { detail, .. }) = &exchanged {
-                // A slow load may still end, and the agent's next try then finds it done. Only one test waits for that.
-                let is_late = detail.contains(TOO_LATE);
-                if is_late || detail == LOADS_ADAPTER {
-                    if was_late.is_some() {
-                        return Err((Test::Failed, was_late));
-                    }
-                    if is_late {
-                        given_up = given_up.min(Instant::now() + LATE_LOAD_GRACE);
-                        late = Some(exchanged);
-                    }
-                    sleep(INTERVAL).await;
-                    continue;
-                }
-                if ![ENDED_WHILE_LOADING, ENGINE_RESPONDS].iter().any(|it| detail.contains(it)) {
-                    return Ok(());
-                }
-            }
-            return judge(self.reply(used.path(), exchanged), &subject);
-        }
-        late.map_or(Ok(()), |exchanged| judge(self.reply(used.path(), exchanged), &subject))
     }
 
     /// Sends one request to this replica and to one of the other role. It waits until there is one.
@@ -178,7 +130,5 @@ fn last_chunk(body: Bytes) -> Bytes {
     last.map(|chunk| body.slice_ref(chunk)).unwrap_or(body)
 }
 
-/// How long a load may go on after the agent has given it up. The test must end before the replica counts as stalled.
-const LATE_LOAD_GRACE: Duration = Duration::from_secs(15);
 const STREAM: &str = r#""stream":true"#;
 const TOOLS: &str = r#""tools":[{"type":"function","function":{"name":"wait","description":"Waits.","parameters":{"type":"object","properties":{}}}}]"#;
