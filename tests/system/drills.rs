@@ -44,13 +44,14 @@ fn report(output: &Output) -> Value {
     printed.unwrap_or_else(|| panic!("no report: {}", stderr(output)))[0].take()
 }
 
+/// A starved host can explain failed requests, which makes a drill invalid. Nothing explains a forbidden region.
 #[test]
 fn a_drill_fails_without_its_safeguard() {
     let _turn = alone();
     let output =
-        rhumb(&["drill", "run", "half-streams", "--sabotage", "--attempts", "3", "--json"]).output().unwrap();
+        rhumb(&["drill", "run", "residency", "--sabotage", "--attempts", "3", "--json"]).output().unwrap();
     let reason = report(&output)["reason"].to_string();
-    assert!(output.status.success() && reason.contains("one response per request"), "{reason}");
+    assert!(output.status.success() && reason.contains("no forbidden region served"), "{reason}");
 }
 
 #[test]
