@@ -88,7 +88,7 @@ def test_an_edge_that_restarts_during_a_change_still_tests_the_successor(cluster
     cluster.hosts["c1"].kill("edge")
     cluster.run("deployment", "apply", "--model", "m", "--yes", "--", *args("vllm", **fault))
     eventually("the successor is up", lambda: [it["state"] for it in host.servers().values()] == ["serving"] * 2)
-    # An edge tries an adapter by itself in its first ten minutes.
+    # The adapter must look older than ten minutes, or the edge would try it by itself and so learn of it.
     cluster.env = tools.shifted_clock("+11m")
     cluster.hosts["c1"].start("edge")
     cluster.env = {}
