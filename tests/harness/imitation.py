@@ -1,8 +1,8 @@
 """Imitates what vLLM 0.32 sends, without a model: `python3 imitation.py serve --port PORT`.
 
-The next token follows from the tokens before it, so two imitations agree. It has the habits that make resumes hard:
-characters of several tokens, text that is held back for stop strings, a prompt that is repeated if it ends inside a
-character, and seeds, penalties and parsers that start again with each request.
+The next token follows from the tokens before it, so two imitations agree, unless their `rounding` differs. It has the
+habits that make resumes hard: characters of several tokens, text that is held back for stop strings, a prompt that is
+repeated if it ends inside a character, and seeds, penalties and parsers that start again with each request.
 It can hand a prompt to another one, also as SGLang does, and load adapters, each of which changes its tokens.
 On SIGTERM it ends all requests, and new ones too, with `finish_reason: "abort"` and `[DONE]`, and exits a moment later.
 
@@ -20,6 +20,7 @@ import functools
 import json
 import os
 import random
+import re
 import signal
 import sys
 import time
@@ -33,9 +34,18 @@ from typing import Any, NoReturn
 # Other suites copy this file to their hosts, so it imports nothing of the harness.
 Json = dict[str, Any]
 WORDS = [" north", " by", " east", " the", " ship", " holds", " her", " course", ",", ' "aye"', "\n", " tide"]
+# Those of Qwen3 and Hermes. The one that ends a turn has no text.
+MARKERS = ["<think>", "</think>", "<tool_call>", "</tool_call>", ""]
+# A call is these, with the tool's name after the first and a string after the second.
+CALL_PARTS = ['{"name": "', '", "arguments": {"text": "', '"}}']
 # Ids below 256 are bytes.
-VOCABULARY = [bytes([byte]) for byte in range(256)] + [word.encode() for word in WORDS]
+VOCABULARY = [bytes([byte]) for byte in range(256)] + [text.encode() for text in [*WORDS, *MARKERS, *CALL_PARTS]]
+THINK, END_THINK, CALL, END_CALL, END, BEFORE_NAME, BEFORE_STRING, AFTER_STRING = range(256 + len(WORDS), len(VOCABULARY))
 COMPASS = list("🧭".encode())
+PROSE = [COMPASS[0], *range(256, THINK)]
+# An escape is two tokens.
+BACKSLASH, ESCAPED = ord("\\"), list(b'"n')
+IN_STRING = [BACKSLASH, *(token for token in PROSE if not set(VOCABULARY[token]) & set(b'"\n'))]
 CONTEXT = 1024
 # That of the built-in model, so that the same adapters fit the imitation and real engines.
 HIDDEN_SIZE = 192
@@ -51,6 +61,10 @@ class Settings:
     step: float = 0.001
     # Tokens in each chunk.
     group: int = 1
+    # Servers with different values compute different numbers, as GPUs do. Then no seed or temperature makes them agree.
+    rounding: int = 0
+    # It thinks, writes, and calls the request's first tool once or twice. Its parsers find those parts by their markers.
+    has_parsers: bool = False
     hangs: bool = False
     reports_usage: bool = True
     # It refuses fields that old versions do not know.
@@ -98,12 +112,40 @@ def decode(ids: list[int]) -> str:
     return b"".join(VOCABULARY[token] for token in ids).decode(errors="replace")
 
 
-def tokens(prompt: list[int], request: Json) -> Iterator[int]:
+def next_in_turn(ids: list[int], request: Json) -> list[int]:
+    """The tokens that may follow in a turn with thoughts, text and calls. As for a model, the prompt's ids count too."""
+    marks = [at for at, token in enumerate(ids) if token >= THINK]
+    if not marks:
+        return [THINK]
+    mark, after = ids[marks[-1]], ids[marks[-1] + 1:]
+
+    def part(inside: list[int], end: int) -> list[int]:
+        return inside if len(after) < 3 else [*inside, end] if len(after) < 8 else [end]
+
+    if mark == THINK:
+        return part(PROSE, END_THINK)
+    if mark == END_THINK:
+        return part(PROSE, CALL if request.get("tools") else END)
+    if mark == CALL:
+        return [BEFORE_NAME]
+    if mark == BEFORE_NAME:
+        name = request["tools"][0]["function"]["name"].encode()
+        return [[*name, BEFORE_STRING][len(after)]]
+    if mark == BEFORE_STRING:
+        return ESCAPED if ids[-1] == BACKSLASH else part(IN_STRING, AFTER_STRING)
+    if mark == AFTER_STRING:
+        return [END_CALL]
+    return [CALL, END] if ids.count(CALL) == 1 else [END]
+
+
+def tokens(prompt: list[int], request: Json, settings: Settings) -> Iterator[int]:
     dice = random.Random(request.get("seed"))
     answer: list[int] = []
 
     def score(token: int) -> float:
         logit = zlib.crc32(repr((last, token)).encode(), request.get("adapter", 0)) % 1000 / 300 + request.get("logit_bias", {}).get(str(token), 0)
+        if settings.rounding:
+            logit += random.Random(repr((settings.rounding, last, token))).random()
         count = answer.count(token)
         logit -= request.get("frequency_penalty", 0) * count + request.get("presence_penalty", 0) * bool(count)
         return float(logit + request.get("temperature", 1) * 4 * dice.random())
@@ -113,20 +155,20 @@ def tokens(prompt: list[int], request: Json) -> Iterator[int]:
         if last[-1] in COMPASS[:-1]:
             answer.append(COMPASS[COMPASS.index(last[-1]) + 1])
         else:
-            answer.append(max([COMPASS[0], *range(256, len(VOCABULARY))], key=score))
+            answer.append(max(next_in_turn(prompt + answer, request) if settings.has_parsers else PROSE, key=score))
         yield answer[-1]
 
 
-def steps(prompt: list[int], request: Json, limit: int) -> Iterator[tuple[int, str, str | None]]:
+def steps(prompt: list[int], request: Json, settings: Settings, limit: int) -> Iterator[tuple[int, str, str | None]]:
     """Each token with the text that it releases, and the last one with the reason."""
     stops = request.get("stop", [])
     held = max((len(stop) - 1 for stop in stops), default=0)
     decoder = codecs.getincrementaldecoder("utf-8")(errors="replace")
     text, sent = decode(prompt) if prompt[-1] in COMPASS[:-1] else "", 0
-    for count, token in enumerate(tokens(prompt, request), 1):
+    for count, token in enumerate(tokens(prompt, request, settings), 1):
         text += decoder.decode(VOCABULARY[token])
         ends = [text.index(stop) for stop in stops if stop in text]
-        reason = "stop" if ends else "length" if count == limit else None
+        reason = "stop" if ends or token == END else "length" if count == limit else None
         end = min(ends, default=len(text)) if reason else max(sent, len(text) - held)
         yield token, text[sent:end], reason
         sent = end
@@ -144,12 +186,44 @@ def delta(request: Json, pieces: list[tuple[int, str]]) -> Json:
             call = calls.setdefault(index, {"index": index, "function": {"arguments": ""}})
             call["function"]["arguments"] += text
             if position in (4, 14):
-                call |= {"id": f"chatcmpl-tool-{random.getrandbits(64):x}", "type": "function"}
+                call |= {"id": call_id(), "type": "function"}
                 call["function"]["name"] = request["tools"][0]["function"]["name"]
         elif text:
             field = "reasoning" if "reasoning_effort" in request and position < 10 else "content"
             fields[field] = fields.get(field, "") + text
     return fields | ({"tool_calls": list(calls.values())} if calls else {})
+
+
+def parsed(text: str) -> Json:
+    """The message in the text of a turn so far. What may be the start of a marker is held back."""
+    thoughts, _, rest = re.sub(r"<[/\w]*$", "", text).removeprefix("<think>").partition("</think>")
+    content, *calls = rest.split("<tool_call>")
+    found = filter(None, (re.fullmatch(r'{"name": "(.*?)", "arguments": (.*?)((?<=}})</tool_call>)?', call) for call in calls))
+    functions = [{"name": it[1], "arguments": re.sub(r"}}$", "}", it[2])} for it in found]
+    return {"reasoning": thoughts, "content": content, "calls": functions}
+
+
+def parsed_delta(before: str, text: str) -> Json:
+    """What the parsers send when the text has grown. Like those of vLLM, they read all of it again."""
+    old, new = parsed(before), parsed(text)
+    fields = {name: new[name].removeprefix(old[name]) for name in ("reasoning", "content")}
+    calls: list[Json] = []
+    for index, function in enumerate(new["calls"]):
+        if index >= len(old["calls"]):
+            calls.append({"index": index, "id": call_id(), "type": "function", "function": function})
+        elif more := function["arguments"].removeprefix(old["calls"][index]["arguments"]):
+            calls.append({"index": index, "function": {"arguments": more}})
+    return {name: value for name, value in (fields | {"tool_calls": calls}).items() if value}
+
+
+def parsed_message(text: str) -> Json:
+    message = parsed(text)
+    calls = [{"id": call_id(), "type": "function", "function": function} for function in message.pop("calls")]
+    return message | {"tool_calls": calls}
+
+
+def call_id() -> str:
+    return f"chatcmpl-tool-{random.getrandbits(64):x}"
 
 
 def log(line: str) -> None:
@@ -443,8 +517,9 @@ class Imitation:
             send([{"index": 0, "delta": {"role": "assistant", "content": ""}}], prompt_token_ids=shown(prompt))
         ids: list[int] = []
         pieces: list[tuple[int, str]] = []
-        whole, count = "", 0
-        for position, (token, text, reason) in enumerate(steps(prompt, request, limit)):
+        whole, sent, count = "", "", 0
+        is_parsed = is_chat and settings.has_parsers
+        for position, (token, text, reason) in enumerate(steps(prompt, request, settings, limit)):
             await asyncio.sleep(settings.step)
             while self.computing.locked():
                 await asyncio.sleep(settings.step)
@@ -460,17 +535,20 @@ class Imitation:
             ids, pieces, whole = [*ids, token], [*pieces, (position, text)], whole + text
             if len(ids) < settings.group and not reason:
                 continue
-            choice: Json = {"delta": delta(request, pieces)} if is_chat else {
+            if reason == "stop" and is_parsed and parsed(whole)["calls"]:
+                reason = "tool_calls"
+            choice: Json = {"delta": parsed_delta(sent, whole) if is_parsed else delta(request, pieces)} if is_chat else {
                 "text": "".join(text for _, text in pieces),
                 "prompt_token_ids": shown(prompt) if pieces[0][0] == 0 else None}
             logprobs = {"content": [{"token": decode([token])} for token in ids]} if request.get("logprobs") else None
             choice |= {"index": 0, "logprobs": logprobs, "finish_reason": reason, "token_ids": shown(ids)}
             send([choice], **last if reason and not wants_usage else {})
-            ids, pieces = [], []
+            ids, pieces, sent = [], [], whole
             await writer.drain()
         usage = {"prompt_tokens": len(prompt), "completion_tokens": count, "total_tokens": len(prompt) + count} | said
         if not request.get("stream"):
-            choice = {"index": 0, "message": {"content": settings.says or whole}, "finish_reason": reason} | ({} if is_chat else {"text": whole})
+            message = parsed_message(whole) if is_parsed else {"content": settings.says or whole}
+            choice = {"index": 0, "message": message, "finish_reason": reason} | ({} if is_chat else {"text": whole})
             return 200, names | last | {"choices": [choice], "usage": usage}
         if wants_usage:
             send([], usage=usage, **last)
