@@ -30,7 +30,6 @@ pub(crate) struct Conditions {
 
 /// What one request needs of all limits that apply to it.
 pub(crate) struct Claim<'a> {
-    #[cfg_attr(not(feature = "redis"), expect(dead_code, reason = "only keys in Redis need it"))]
     pub(crate) tenant: &'a TenantName,
     pub(crate) quota: &'a TenantQuota,
     pub(crate) charges: Vec<Charge>,
