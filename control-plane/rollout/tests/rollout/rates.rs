@@ -71,37 +71,58 @@ fn each_kind_of_regression_is_rolled_back_in_the_first_region() {
     });
 }
 
-#[test]
-fn healthy_versions_are_promoted_in_an_hour() {
-    type Arrange = fn(&mut World);
-    let kinds: [(&str, Arrange); 5] = [
-        ("0.1 % of both fail", |_| {}),
-        ("3 % of both fail", |it| it.versions.iter_mut().for_each(|version| version.bad.0 = 0.03)),
-        ("a tenant and 1 % of conversations always fail", |it| (it.hopeless, it.poisoned) = (0.2, 0.01)),
-        ("5 % of all connections break", |it| it.resets = 0.05),
-        ("each replica dies and stalls once in three hours", |it| it.mishaps = 1.0 / 10_800.0),
-    ];
-    let (runs, mut rolled_back) = (runs(1, 1_000), 0);
-    for (name, arrange) in kinds {
-        let (mut seconds, mut wrong) = (Vec::new(), Vec::new());
-        for seed in 0..runs {
-            let mut world = World::new(seed);
-            arrange(&mut world);
-            match world.run(24 * 3_600) {
-                RolloutState::Promoted => seconds.push(world.second),
-                RolloutState::RolledBack => wrong.push(format!("seed {seed}: {}", world.last_event())),
-                _ => panic!("{name}, seed {seed}: waits for {}\n{:#?}", world.waits_for(), world.standing),
-            }
-        }
-        seconds.sort_unstable();
-        let minutes = [seconds.get(seconds.len() / 2), seconds.last()].map(|it| it.map_or(0, |it| it / 60));
-        println!(
-            "{name}: {} of {runs} rolled back {wrong:?}; median and most minutes {minutes:?}",
-            wrong.len()
+/// Each run simulates an hour, which takes over a second.
+fn assert_promoted(name: &str, arrange: impl Fn(&mut World)) {
+    let run = |seed| {
+        let mut world = World::new(seed);
+        arrange(&mut world);
+        let state = world.run(24 * 3_600);
+        assert_eq!(
+            state,
+            RolloutState::Promoted,
+            "{name}, seed {seed}: {}\n{:#?}",
+            world.last_event(),
+            world.standing
         );
-        rolled_back = rolled_back.max(wrong.len() as u64);
-    }
-    assert!(rolled_back <= runs / 1_000);
+        world.second / 60
+    };
+    let mut minutes: Vec<u64> = (0..runs(1, 200)).map(run).collect();
+    minutes.sort_unstable();
+    let (runs, median, most) = (minutes.len(), minutes[minutes.len() / 2], minutes[minutes.len() - 1]);
+    println!("{name}: {runs} of {runs} promoted; minutes: median {median}, most {most}");
+    assert!((55..=70).contains(&median), "{name}: it takes {median} minutes, not about an hour");
+}
+
+#[test]
+fn a_healthy_version_is_promoted_in_an_hour() {
+    assert_promoted("0.1 % of both fail", |_| {});
+}
+
+#[test]
+fn a_healthy_version_is_promoted_although_both_often_fail() {
+    assert_promoted("3 % of both fail", |it| {
+        for version in &mut it.versions {
+            version.bad.0 = 0.03;
+        }
+    });
+}
+
+#[test]
+fn a_healthy_version_is_promoted_although_some_requests_always_fail() {
+    assert_promoted("a tenant and 1 % of conversations always fail", |it| {
+        it.hopeless = 0.2;
+        it.poisoned = 0.01;
+    });
+}
+
+#[test]
+fn a_healthy_version_is_promoted_although_connections_break() {
+    assert_promoted("5 % of all connections break", |it| it.resets = 0.05);
+}
+
+#[test]
+fn a_healthy_version_is_promoted_although_replicas_die_and_stall() {
+    assert_promoted("each replica dies and stalls once in three hours", |it| it.mishaps = 1.0 / 10_800.0);
 }
 
 #[test]
