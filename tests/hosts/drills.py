@@ -146,7 +146,8 @@ class GameDay:
         self.expect(f"{RUN} {self.file(('kill', 'edge/us-east/us9', 1))}", WRONG_USAGE, "matches nothing")
         self.expect(f"{RUN.replace(CONTEXT, self.login('otto', 'operator'))} region-loss", ABORTED, "needs level admin")
         assert "us1" not in self.expect(f"RHUMB_CONTEXT={CONTEXT} rhumb drill run region-loss --dry-run", PASSED)
-        assert "drill " not in self.audit()
+        entries = [line for line in self.audit().splitlines() if "drill " in line]
+        assert len(entries) == 1 and "refused: running a drill needs level admin" in entries[0], entries
 
     def too_wide(self) -> None:
         file = self.file(("pause", "edge/us-east", 1), ("kill", "engine/eu-west", 1), together=True)
