@@ -285,7 +285,8 @@ fn kept_under(field: PolicyField) -> &'static [&'static str] {
         | PolicyField::EngineFields
         | PolicyField::SuspendSuspiciousKeys
         | PolicyField::ScaleForBatches
-        | PolicyField::SubjectsShare => &[],
+        | PolicyField::SubjectsShare
+        | PolicyField::LiveToolCalls => &[],
         // Engines keep that cache, and Rhumb only says who shares it.
         PolicyField::PromptCache => &[],
     }

@@ -68,6 +68,7 @@ impl From<&Resource> for v1::Resource {
                 keep_files_seconds: policy.keep_files_seconds,
                 scale_for_batches: policy.scale_for_batches,
                 subjects_share: policy.subjects_share,
+                live_tool_calls: policy.live_tool_calls,
             }),
             Resource::Tenant(tenant) => Wire::Tenant(v1::Tenant {
                 name: tenant.name.to_string(),
@@ -199,6 +200,7 @@ impl TryFrom<v1::Resource> for Resource {
                 keep_files_seconds: policy.keep_files_seconds,
                 scale_for_batches: policy.scale_for_batches,
                 subjects_share: policy.subjects_share,
+                live_tool_calls: policy.live_tool_calls,
             })),
             Wire::Tenant(tenant) => Ok(Self::Tenant(Tenant {
                 name: parse("name", &tenant.name)?,

@@ -226,6 +226,9 @@ pub struct Policy {
     /// Cluster version 23 or later.
     #[prost(bool, tag = "17")]
     pub subjects_share: bool,
+    /// Cluster version 27 or later.
+    #[prost(bool, tag = "18")]
+    pub live_tool_calls: bool,
 }
 /// An absent field means no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

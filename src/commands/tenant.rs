@@ -182,6 +182,9 @@ pub struct PolicyOptions {
     /// Whether the subjects of tokens store files, batches and responses for the whole tenant, as keys with a secret do [default: false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     subjects_share: Option<bool>,
+    /// Whether arguments of tool calls stream at once, also where a stream then cannot be resumed inside of a call [default: false]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    live_tool_calls: Option<bool>,
 }
 
 /// `None` for `off`.
@@ -370,6 +373,7 @@ impl From<PolicyOptions> for TenantChange {
             keep_files_seconds: options.keep_files.map(Some),
             scale_for_batches: options.scale_for_batches,
             subjects_share: options.subjects_share,
+            live_tool_calls: options.live_tool_calls,
             // These belong to the tenant. They are named, so that a new field of a policy cannot lack its flag.
             limits: LimitsChange::default(),
             model_limits: None,
@@ -456,6 +460,7 @@ fn render(row: &Row, limits_met: &[LimitMet]) -> String {
         keep_files_seconds,
         scale_for_batches,
         subjects_share,
+        live_tool_calls,
         limits,
         model_limits,
         models,
@@ -498,6 +503,7 @@ fn render(row: &Row, limits_met: &[LimitMet]) -> String {
         line("keeps files", &or_none(keep_files_seconds.map(|seconds| format!("{seconds} s")))),
         line("late batches", &if *scale_for_batches { "get replicas" } else { "expire" }),
         line("subjects share", &if *subjects_share { "yes" } else { "no" }),
+        line("tool calls", &if *live_tool_calls { "live" } else { "may be held" }),
         line("fallbacks", &if *fallbacks { "yes" } else { "no" }),
         line("engine fields", &if *engine_fields { "yes" } else { "no" }),
         line("suspicious keys", &if *suspend_suspicious_keys { "suspended" } else { "only listed" }),

@@ -117,6 +117,9 @@ pub struct TenantChange {
     /// Whether the subjects of tokens store files, batches and responses for the whole tenant.
     #[serde(deserialize_with = "or_default")]
     pub subjects_share: Option<bool>,
+    /// Whether arguments of tool calls stream at once, also where a stream then cannot be resumed inside of a call.
+    #[serde(deserialize_with = "or_default")]
+    pub live_tool_calls: Option<bool>,
 }
 
 /// A tenant, with its policy and the defaults filled in.
@@ -158,6 +161,8 @@ pub struct Row {
     pub scale_for_batches: bool,
     /// Whether the subjects of tokens store files, batches and responses for the whole tenant.
     pub subjects_share: bool,
+    /// Whether arguments of tool calls stream at once, also where a stream then cannot be resumed inside of a call.
+    pub live_tool_calls: bool,
     /// For all regions, models and keys together.
     pub limits: Limits,
     /// Additional limits for single models.
@@ -320,6 +325,7 @@ impl TenantChange {
                 .filter(|seconds| *seconds > 0),
             scale_for_batches: self.scale_for_batches.unwrap_or(policy.scale_for_batches),
             subjects_share: self.subjects_share.unwrap_or(policy.subjects_share),
+            live_tool_calls: self.live_tool_calls.unwrap_or(policy.live_tool_calls),
         }
     }
 }
@@ -348,6 +354,7 @@ impl Row {
             keep_files_seconds,
             scale_for_batches,
             subjects_share,
+            live_tool_calls,
         } = kept.map_or_else(|| Policy::named(policy_name(&tenant.name)), |(policy, _)| policy.clone());
         let Tenant {
             name,
@@ -382,6 +389,7 @@ impl Row {
             keep_files_seconds,
             scale_for_batches,
             subjects_share,
+            live_tool_calls,
             limits: *limits,
             model_limits: BTreeMap::clone(&model_limits),
             models: (*models).clone(),

@@ -154,6 +154,7 @@ fn resource() -> impl Strategy<Value = Resource> {
                         keep_files_seconds: regions.as_ref().map(|_| 3600),
                         scale_for_batches: regions.is_none(),
                         subjects_share: regions.is_some(),
+                        live_tool_calls: regions.is_some(),
                         keep_responses_seconds: near_limit.map(|near| near.from_percent.into()),
                         name,
                         regions,

@@ -111,8 +111,10 @@ impl ClusterVersion {
     pub const MASKS: Self = Self(25);
     /// The `source` of an adapter may change.
     pub const MOVES_ADAPTERS: Self = Self(26);
+    /// Tenants can choose whether edges may hold their tool calls.
+    pub const HOLDS_TOOL_CALLS: Self = Self(27);
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self(26);
+    pub const NEWEST: Self = Self(27);
     /// The first version in which members can be added and removed.
     pub const CHANGES_MEMBERS: Self = Self(2);
 

@@ -61,6 +61,7 @@ impl TenantChange {
             keep_files_seconds,
             scale_for_batches,
             subjects_share,
+            live_tool_calls,
         } = self;
         let tenant_fields = [
             // A tenant could name the policy of another one.
@@ -96,6 +97,7 @@ impl TenantChange {
             PolicyField::KeepFilesSeconds => keep_files_seconds.is_some(),
             PolicyField::ScaleForBatches => scale_for_batches.is_some(),
             PolicyField::SubjectsShare => subjects_share.is_some(),
+            PolicyField::LiveToolCalls => live_tool_calls.is_some(),
         };
         Given {
             for_operators: closed.map(|(field, ..)| field).collect(),
@@ -113,11 +115,11 @@ mod tests {
         from_value::<TenantChange>(json!({field: value})).unwrap().operators_field()
     }
 
-    /// The list is what released tokens could write. Any other field must be closed, also one that is added later.
+    /// The list is what released tokens could write, and what is no right. Any other field must be closed, also a later one.
     #[test]
     fn a_field_is_closed_to_tenants_unless_it_is_listed_here() {
         let open = "aliases cancel_batch clear_cache engine_fields engine_priority fallbacks keep_responses_seconds \
-                    limits model_limits near_limit on_stale priority prompt_cache regions resume";
+                    limits live_tool_calls model_limits near_limit on_stale priority prompt_cache regions resume";
         let schema = schemars::schema_for!(TenantChange);
         for field in schema.get("properties").unwrap().as_object().unwrap().keys() {
             let value = match field.as_str() {

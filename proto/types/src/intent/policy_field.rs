@@ -30,6 +30,7 @@ pub enum PolicyField {
     KeepFilesSeconds,
     ScaleForBatches,
     SubjectsShare,
+    LiveToolCalls,
 }
 
 /// The row of one field.
@@ -83,6 +84,7 @@ crate::text_enum! { PolicyField {
     KeepFilesSeconds: "keep_files_seconds",
     ScaleForBatches: "scale_for_batches",
     SubjectsShare: "subjects_share",
+    LiveToolCalls: "live_tool_calls",
 } }
 
 impl PolicyField {
@@ -203,6 +205,14 @@ impl PolicyField {
                 // Their subjects always share.
                 older_edges: IGNORE,
             },
+            Self::LiveToolCalls => PolicyFieldRules {
+                since: ClusterVersion::HOLDS_TOOL_CALLS,
+                right: FieldRight::No,
+                read_by: &[Role::Edge],
+                written_by: FieldWriter::Tenants,
+                // They never hold a call.
+                older_edges: IGNORE,
+            },
         }
     }
 }
@@ -235,6 +245,7 @@ impl Policy {
             keep_files_seconds,
             scale_for_batches,
             subjects_share,
+            live_tool_calls,
         } = self;
         match field {
             PolicyField::Regions => regions.is_some(),
@@ -253,6 +264,7 @@ impl Policy {
             PolicyField::KeepFilesSeconds => keep_files_seconds.is_some(),
             PolicyField::ScaleForBatches => *scale_for_batches,
             PolicyField::SubjectsShare => *subjects_share,
+            PolicyField::LiveToolCalls => *live_tool_calls,
         }
     }
 }
@@ -283,6 +295,7 @@ mod tests {
             PolicyField::KeepFilesSeconds => (json!(1), 19),
             PolicyField::ScaleForBatches => (json!(true), 19),
             PolicyField::SubjectsShare => (json!(true), 23),
+            PolicyField::LiveToolCalls => (json!(true), 27),
         }
     }
 

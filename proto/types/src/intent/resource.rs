@@ -114,6 +114,9 @@ pub struct Policy {
     /// The subjects of tokens store files, batches and responses for the whole tenant, as keys with a secret do.
     #[serde(default, skip_serializing_if = "is_default")]
     pub subjects_share: bool,
+    /// Arguments of tool calls stream at once, also where a stream then cannot be resumed inside of a call.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub live_tool_calls: bool,
 }
 
 /// How a stream may continue after its engine failed.
@@ -380,6 +383,7 @@ impl Policy {
             keep_files_seconds: None,
             scale_for_batches: false,
             subjects_share: false,
+            live_tool_calls: false,
         }
     }
 
