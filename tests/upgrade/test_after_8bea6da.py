@@ -80,6 +80,14 @@ def test_a_mask_waits_for_the_old_edge_which_rejects_its_tenants_after_a_rollbac
     raised.assert_no_update_was_rejected()
 
 
+def test_an_old_edge_serves_a_tenant_that_has_chosen_live_tool_calls(raised: MixedCluster) -> None:
+    raised.new.run("tenant", "create", "live", "--live-tool-calls")
+    key = raised.new.new_key("live")
+    eventually("all edges accept its key", lambda: all(edge.accepts(key) for edge in raised.edges))
+    assert "live_tool_calls: is set" in raised.old.rejection("tenant", "set", "live", "--resume", "off")
+    raised.assert_no_update_was_rejected()
+
+
 def test_an_old_edge_shows_nobody_what_a_subject_has_stored_at_a_new_one(mixed: MixedCluster) -> None:
     """Before the version is raised, and with old voters."""
     for region in REGIONS:

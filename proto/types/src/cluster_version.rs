@@ -32,6 +32,9 @@ use std::fmt;
 /// | 22 | 266b735 | removals of guards, issuers, private models and guarded regions are remembered |
 /// | 23 | d508250 | `subjects_share` of policies; `suspended_subjects` of tenants; `audience_claim` and `ca` of issuers |
 /// | 24 | 8c21cec | erasures, adoptions and former stores; `grace_seconds` of regions |
+/// | 25 | 83c134d | named rules, masks and canaries of guards; kinds of unreadable input |
+/// | 26 | c0f24b9 | the `source` of an adapter may change |
+/// | 27 | cda8e2c | `live_tool_calls` of policies; stored responses count their thoughts |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
