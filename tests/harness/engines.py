@@ -9,7 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from . import tools
+from . import scripted_model, tools
 from .processes import Process, cpu_seconds, free_port
 from .waiting import eventually
 from .web import Json, get, metric, request
@@ -122,6 +122,14 @@ def vllm() -> Command:
     return Command("vllm", [tools.vllm()], ["serve"], args, env)
 
 
+def vllm_with_turns() -> Command:
+    """Real sampler, parsers and derender, with a model that thinks, writes and calls a tool as the imitation does."""
+    command = vllm()
+    model = scripted_model.directory()
+    more = ["--load-format", "dummy", "--reasoning-parser", "qwen3", "--enable-scale-out", "--logits-processors", "scripted_logits:Turns"]
+    return command._replace(args=[model, *command.args[1:], *more], env=command.env | {"PYTHONPATH": str(model)})
+
+
 def vllm_with_nixl(role: str) -> Command:
     command = vllm()
     connector = ["--kv-transfer-config", json.dumps({"kv_connector": "NixlConnector", "kv_role": role})]
@@ -154,4 +162,4 @@ def sglang_with_nixl(role: str) -> Command:
 COMMANDS: dict[str, Callable[[], Command]] = {
     "imitation": imitation, "llama.cpp": llama_cpp, "ollama": ollama, "vllm": vllm, "sglang": sglang, "sglang-imitation": sglang_imitation,
     "sglang-prefill": lambda: sglang_with_nixl("prefill"), "sglang-decode": lambda: sglang_with_nixl("decode"),
-    "vllm-prefill": lambda: vllm_with_nixl("kv_producer"), "vllm-decode": lambda: vllm_with_nixl("kv_consumer")}
+    "vllm-turns": vllm_with_turns, "vllm-prefill": lambda: vllm_with_nixl("kv_producer"), "vllm-decode": lambda: vllm_with_nixl("kv_consumer")}

@@ -65,6 +65,12 @@ class Settings:
     rounding: int = 0
     # It thinks, writes, and calls the request's first tool once or twice. Its parsers find those parts by their markers.
     has_parsers: bool = False
+    # It takes the ids of a chat's prompt from `kv_transfer_params`. Older releases ignore them.
+    continues_chats: bool = True
+    # Its parser sees from those ids whether the thoughts go on. Some take all for content that does not follow a marker.
+    parses_prompt: bool = True
+    # As with `--enable-scale-out`.
+    derenders: bool = False
     hangs: bool = False
     reports_usage: bool = True
     # It refuses fields that old versions do not know.
@@ -112,8 +118,11 @@ def decode(ids: list[int]) -> str:
     return b"".join(VOCABULARY[token] for token in ids).decode(errors="replace")
 
 
-def next_in_turn(ids: list[int], request: Json) -> list[int]:
-    """The tokens that may follow in a turn with thoughts, text and calls. As for a model, the prompt's ids count too."""
+def next_in_turn(ids: list[int]) -> list[int]:
+    """The tokens that may follow in a turn with thoughts, text and calls. Its prompt names the tool in parentheses."""
+    if ids[-1] in COMPASS[:-1]:
+        return [COMPASS[COMPASS.index(ids[-1]) + 1]]
+    name = ids[ids.index(ord("(")) + 1:ids.index(ord(")"))] if ord("(") in ids else []
     marks = [at for at, token in enumerate(ids) if token >= THINK]
     if not marks:
         return [THINK]
@@ -125,11 +134,10 @@ def next_in_turn(ids: list[int], request: Json) -> list[int]:
     if mark == THINK:
         return part(PROSE, END_THINK)
     if mark == END_THINK:
-        return part(PROSE, CALL if request.get("tools") else END)
+        return part(PROSE, CALL if name else END)
     if mark == CALL:
         return [BEFORE_NAME]
     if mark == BEFORE_NAME:
-        name = request["tools"][0]["function"]["name"].encode()
         return [[*name, BEFORE_STRING][len(after)]]
     if mark == BEFORE_STRING:
         return ESCAPED if ids[-1] == BACKSLASH else part(IN_STRING, AFTER_STRING)
@@ -155,7 +163,7 @@ def tokens(prompt: list[int], request: Json, settings: Settings) -> Iterator[int
         if last[-1] in COMPASS[:-1]:
             answer.append(COMPASS[COMPASS.index(last[-1]) + 1])
         else:
-            answer.append(max(next_in_turn(prompt + answer, request) if settings.has_parsers else PROSE, key=score))
+            answer.append(max(next_in_turn(prompt + answer) if settings.has_parsers else PROSE, key=score))
         yield answer[-1]
 
 
@@ -195,12 +203,13 @@ def delta(request: Json, pieces: list[tuple[int, str]]) -> Json:
 
 
 def parsed(text: str) -> Json:
-    """The message in the text of a turn so far. What may be the start of a marker is held back."""
+    """The message in the text of a turn so far. What may be the start of a marker is held back, and so is
+    white space after the thoughts."""
     thoughts, _, rest = re.sub(r"<[/\w]*$", "", text).removeprefix("<think>").partition("</think>")
     content, *calls = rest.split("<tool_call>")
     found = filter(None, (re.fullmatch(r'{"name": "(.*?)", "arguments": (.*?)((?<=}})</tool_call>)?', call) for call in calls))
     functions = [{"name": it[1], "arguments": re.sub(r"}}$", "}", it[2])} for it in found]
-    return {"reasoning": thoughts, "content": content, "calls": functions}
+    return {"reasoning": thoughts.rstrip(), "content": content, "calls": functions}
 
 
 def parsed_delta(before: str, text: str) -> Json:
@@ -220,6 +229,23 @@ def parsed_message(text: str) -> Json:
     message = parsed(text)
     calls = [{"id": call_id(), "type": "function", "function": function} for function in message.pop("calls")]
     return message | {"tool_calls": calls}
+
+
+def derender(request: Json) -> Json:
+    """Like vLLM's, it prints the last token as text, calls any end after a call `tool_calls`, and leaves no field out."""
+    def text(ids: list[int]) -> str:
+        return codecs.getincrementaldecoder("utf-8")("replace").decode(b"".join(VOCABULARY[it] or b"<|end|>" for it in ids))
+
+    before = (request.get("stream_state") or {}).get("output_token_ids", [])
+    [choice] = request["generate_chunk"]["choices"]
+    ids = before + choice["token_ids"]
+    delta: Json = {"role": None if before else "assistant", "content": None, "reasoning": None, "tool_calls": []}
+    delta |= parsed_delta(text(before), text(ids))
+    delta["tool_calls"] = [{"id": None, "type": None} | call | {"function": {"name": None} | call["function"]} for call in delta["tool_calls"]]
+    reason = choice.get("finish_reason") and ("tool_calls" if parsed(text(ids))["calls"] else choice["finish_reason"])
+    names = {"id": f"{random.getrandbits(64):x}", "object": "chat.completion.chunk", "created": int(time.time()), "model": request["model"]}
+    chunk = names | {"choices": [{"index": 0, "delta": delta, "finish_reason": reason, "token_ids": None}], "usage": None}
+    return {"chunk": chunk, "stream_state": {"output_token_ids": ids}}
 
 
 def call_id() -> str:
@@ -348,6 +374,8 @@ class Imitation:
                 os._exit(1)
             case "/detokenize" if max(request["tokens"]) < len(VOCABULARY):
                 return 200, {"prompt": decode(request["tokens"])}
+            case "/v1/chat/completions/derender" if not self.is_sglang:
+                return (200, derender(request)) if settings.derenders else (403, "Scale-out endpoints are disabled.")
             case "/v1/chat/completions" | "/v1/completions":
                 if "x-request-id" in headers:
                     self.requests.append(request)
@@ -476,6 +504,10 @@ class Imitation:
             self.crash()
         if isinstance(prompt, str):
             prompt = list(f"{zlib.crc32(prompt.encode()):08x}".rjust(0 if settings.prefill is None else len(prompt) // 4).encode())
+        if settings.has_parsers and request.get("tools"):
+            prompt += list(f"({request['tools'][0]['function']['name']})".encode())
+        if is_chat and settings.continues_chats and not self.is_sglang:
+            prompt = list((request.get("kv_transfer_params") or {}).get("prompt_token_ids") or prompt)
         if request.get(settings.rejects_field):
             return 400, f"{settings.rejects_field} requires a flag"
         if settings.fails_over and len(prompt) > settings.fails_over:
@@ -517,8 +549,10 @@ class Imitation:
             send([{"index": 0, "delta": {"role": "assistant", "content": ""}}], prompt_token_ids=shown(prompt))
         ids: list[int] = []
         pieces: list[tuple[int, str]] = []
-        whole, sent, count = "", "", 0
         is_parsed = is_chat and settings.has_parsers
+        # The parsers take no other state from a prompt than this. After a call's marker, its arguments are content.
+        whole = sent = "</think>" if is_parsed and (END_THINK if settings.parses_prompt else THINK) in prompt else ""
+        count, thoughts = 0, None
         for position, (token, text, reason) in enumerate(steps(prompt, request, settings, limit)):
             await asyncio.sleep(settings.step)
             while self.computing.locked():
@@ -532,6 +566,7 @@ class Imitation:
                 send([nothing | {"index": 0, "finish_reason": reason, "token_ids": shown([])}])
                 break
             self.generated, count = self.generated + 1, count + 1
+            thoughts = position if token == END_THINK else thoughts
             ids, pieces, whole = [*ids, token], [*pieces, (position, text)], whole + text
             if len(ids) < settings.group and not reason:
                 continue
@@ -546,10 +581,12 @@ class Imitation:
             ids, pieces, sent = [], [], whole
             await writer.drain()
         usage = {"prompt_tokens": len(prompt), "completion_tokens": count, "total_tokens": len(prompt) + count} | said
+        if is_parsed:
+            usage["completion_tokens_details"] = {"reasoning_tokens": count if thoughts is None else thoughts}
         if not request.get("stream"):
             message = parsed_message(whole) if is_parsed else {"content": settings.says or whole}
             choice = {"index": 0, "message": message, "finish_reason": reason} | ({} if is_chat else {"text": whole})
-            return 200, names | last | {"choices": [choice], "usage": usage}
+            return 200, names | last | {"choices": [choice], "usage": usage} | ({"prompt_token_ids": shown(prompt)} if shown(prompt) else {})
         if wants_usage:
             send([], usage=usage, **last)
         writer.write(b"data: [DONE]\n\n")
@@ -588,6 +625,7 @@ async def main() -> None:
     parser.add_argument("--load-seconds", type=float, default=0)
     parser.add_argument("--served-model-name")
     parser.add_argument("--enable-sleep-mode", action="store_true")
+    parser.add_argument("--enable-scale-out", action="store_true")
     parser.add_argument("--max-model-len", type=int)
     parser.add_argument("--enable-lora", action="store_true")
     parser.add_argument("--kv-transfer-config", type=json.loads)
@@ -599,7 +637,8 @@ async def main() -> None:
     if is_sglang:
         options.settings = {"owned_by": "sglang", "root": options.model_path, "mode": options.disaggregation_mode} | options.settings
         imitation.admin_key = options.admin_api_key or os.environ.get("SGLANG_ADMIN_API_KEY")
-    imitation.settings = Settings(**{"name": options.served_model_name or "m", "transfers": bool(options.kv_transfer_config)} | options.settings)
+    by_flags = {"name": options.served_model_name or "m", "transfers": bool(options.kv_transfer_config), "derenders": options.enable_scale_out}
+    imitation.settings = Settings(**by_flags | options.settings)
     imitation.host, imitation.port, imitation.adapters = options.host, options.port, {} if options.enable_lora else None
     imitation.can_sleep = options.enable_sleep_mode
     await asyncio.sleep(options.load_seconds)

@@ -112,7 +112,7 @@ class Rhumb(contextlib.ExitStack):
         command = command or ("plan", "explain")
         eventually(f"`rhumb {' '.join(command)}` says {words!r}", lambda: words in self.attempt(*command).stdout)
 
-    def ask(self, model: str = "m", body: Json | None = None, key: str | None = None, **options: Callable[[], object]) -> Response:
+    def ask(self, model: str = "m", body: Json | None = None, key: str | None = None, **options: Callable[..., object]) -> Response:
         return ask(self.edge, {"model": model} | (self.default_body if body is None else body), key or self.key, **options)
 
 

@@ -3,6 +3,7 @@
 import contextlib
 import http.client
 import json
+import select
 import socket
 import threading
 from collections.abc import Callable
@@ -97,8 +98,18 @@ class Plan:
     # Set by the client. Before its first token, a break would only cause a retry.
     has_begun: threading.Event = field(default_factory=threading.Event)
     before_cut: Callable[[], object] = lambda: None
+    # Called before a stream's usage passes.
+    before_end: Callable[[], object] = lambda: None
+    # A second attempt gets no response while the first is uncut. Then the last stream is always the client's.
+    loses_hedges: bool = False
     # Bodies of the requests for streams.
     requests: list[bytes] = field(default_factory=list)
+    # What has passed of the last of those streams.
+    lines: list[bytes] = field(default_factory=list)
+    # The servers that have responded to the last probe of how they continue chats.
+    probed: set[object] = field(default_factory=set)
+    # The first attempt of each request, by its id, or `None` once that has been cut.
+    first: dict[str, object] = field(default_factory=dict)
 
 
 class Cutter(Server):
@@ -110,12 +121,19 @@ class Cutter(Server):
 
     def forward(self, exchange: Exchange) -> None:
         plan, engine = self.plan, http.client.HTTPConnection(self.engine, timeout=60)
+        # The edge's own requests have no id.
+        name = exchange.headers.get("x-request-id")
+        if name and plan.first.setdefault(name, exchange) not in (exchange, None) and plan.loses_hedges:
+            select.select([exchange.connection], [], [], 5)
+            return
         with contextlib.suppress(OSError, http.client.HTTPException), contextlib.closing(engine):
             engine.request(exchange.command, exchange.path, exchange.body, dict(exchange.headers))
             response, left = engine.getresponse(), None
             exchange.begin(response.status)
-            if "event-stream" in response.getheader("content-type", ""):
+            lines: list[bytes] = []
+            if name and "event-stream" in response.getheader("content-type", ""):
                 plan.requests.append(exchange.body)
+                plan.lines = lines
                 left = plan.cuts.pop(0) if plan.cuts else None
             # Half of the cuts close the connection, and half are the last words of a vLLM.
             end = DEATH if left and left % 2 else b""
@@ -123,8 +141,14 @@ class Cutter(Server):
                 if left == 0:
                     plan.has_begun.wait(2)
                     plan.before_cut()
+                    plan.first[str(name)] = None
                     exchange.wfile.write(end)
                     return
+                if line.startswith(b"data: ") and b'"choices":[]' in line:
+                    plan.before_end()
+                lines.append(line)
                 exchange.wfile.write(line)
                 if left and not line.strip():
                     left -= 1
+            if not plan.requests and b"kv_transfer_params" in exchange.body:
+                plan.probed.add(self)

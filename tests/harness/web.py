@@ -76,7 +76,8 @@ def metric(address: str, *names: str) -> float:
     return sum(float(line.split()[-1]) for line in get(address, "/metrics")[1].splitlines() if line.startswith(names))
 
 
-def ask(address: str, body: Json, key: str = "none", on_chunk: Callable[[], object] = lambda: None) -> Response:
+def ask(address: str, body: Json, key: str = "none", on_chunk: Callable[[], object] = lambda: None,
+        on_data: Callable[[Json], object] = lambda _: None) -> Response:
     """By default, for a short greedy stream of the model `m`. A field that is None is left out."""
     path = "/v1/completions" if "prompt" in body else "/v1/chat/completions"
     question = {} if "prompt" in body else {"messages": [{"role": "user", "content": "What is Rhumb?"}]}
@@ -99,4 +100,5 @@ def ask(address: str, body: Json, key: str = "none", on_chunk: Callable[[], obje
                 response.chunks.append(chunk)
                 response.is_done = not body["stream"]
                 on_chunk()
+                on_data(chunk)
         return response
