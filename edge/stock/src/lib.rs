@@ -39,6 +39,7 @@ mod edited;
 mod editor;
 pub mod hosted;
 mod json;
+pub mod json_rest;
 pub mod listing;
 pub mod media;
 pub mod metrics;
