@@ -98,7 +98,7 @@ pub(crate) struct Edge {
     pub(crate) ledger: Ledger,
     pub(crate) limits_met: LimitsMet,
     pub(crate) decisions: DecisionLog,
-    pub(crate) upstreams: Upstreams,
+    pub(crate) upstreams: Arc<Upstreams>,
     pub(crate) workers: Workers,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) slow_first_token: Duration,
@@ -169,12 +169,12 @@ impl Edge {
             ledger: Ledger::new(Operator::new(dialer.clone(), voters.clone())),
             limits_met: LimitsMet::default(),
             decisions: DecisionLog::default(),
-            upstreams: Upstreams::new(
+            upstreams: Arc::new(Upstreams::new(
                 &Paths::in_dir(&config.identity).authority,
                 identity.clone(),
                 config.dial_map.clone(),
                 &workers,
-            ),
+            )),
             workers,
             metrics,
             slow_first_token: config.slow_first_token,

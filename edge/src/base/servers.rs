@@ -18,7 +18,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use stock::dialect::{Lesson, Lessons, Pinned};
 use stock::transfers::Transfers;
-use stock::{Gauges, Listing, SelfTest};
+use stock::{Abilities, Gauges, Listing, SelfTest};
 use tokio::sync::{Notify, Semaphore};
 use types::briefing::Reading;
 use types::intent::{Adapter, NodeKind, OpenAiServer, Prefill};
@@ -115,6 +115,8 @@ pub(crate) struct Trial {
 pub(crate) struct Run {
     pub(crate) listing: Listing,
     pub(crate) self_test: OnceLock<SelfTest>,
+    /// Only for vLLM.
+    pub(crate) abilities: OnceLock<Abilities>,
     pub(crate) lessons: Arc<Lessons>,
 }
 
@@ -392,7 +394,12 @@ impl Facts {
                 let is_same = run.listing.is_router() && listing.is_router();
                 self.request_fault.take_if(|_| !is_same);
                 let self_test = if is_same { run.self_test.clone() } else { OnceLock::new() };
-                Arc::new(Run { listing, self_test, lessons: run.lessons.clone() })
+                Arc::new(Run {
+                    listing,
+                    self_test,
+                    abilities: run.abilities.clone(),
+                    lessons: run.lessons.clone(),
+                })
             }
             None => Run::new(listing),
         };
@@ -408,13 +415,23 @@ impl Facts {
 
 impl Run {
     pub(crate) fn new(listing: Listing) -> Arc<Self> {
-        Arc::new(Self { listing, self_test: OnceLock::new(), lessons: Arc::default() })
+        Arc::new(Self {
+            listing,
+            self_test: OnceLock::new(),
+            abilities: OnceLock::new(),
+            lessons: Arc::default(),
+        })
     }
 
     /// A server that another edge has seen, of which nothing else is known.
     pub(crate) fn with_fingerprint(fingerprint: Option<String>) -> Arc<Self> {
         let self_test = SelfTest { fingerprint, refuses_extensions: false }.into();
-        Arc::new(Self { listing: Listing::empty(Default::default()), self_test, lessons: Arc::default() })
+        Arc::new(Self {
+            listing: Listing::empty(Default::default()),
+            self_test,
+            abilities: OnceLock::new(),
+            lessons: Arc::default(),
+        })
     }
 
     pub(crate) fn fingerprint(&self) -> Option<&str> {

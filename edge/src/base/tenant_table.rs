@@ -475,6 +475,11 @@ impl Caller {
         self.policy().map_or(Resume::default(), |policy| policy.resume)
     }
 
+    /// Whether its tool calls are never held.
+    pub(crate) fn has_live_calls(&self) -> bool {
+        self.policy().is_some_and(|policy| policy.live_tool_calls)
+    }
+
     /// What happens to its limits while no voter grants credit.
     pub(crate) fn on_stale(&self) -> OnStale {
         self.policy().map_or(OnStale::default(), |policy| policy.on_stale)

@@ -114,6 +114,7 @@ fn start(
             tokio::join!(
                 Box::pin(server.keep_observing(host)),
                 Box::pin(server.keep_testing()),
+                Box::pin(server.keep_probing_abilities()),
                 Box::pin(server.keep_proving()),
                 Box::pin(server.keep_identifying()),
             );

@@ -288,6 +288,7 @@ fn prepare(
         waits: model.waits,
         priority: if sabotage::is_off("classes") { Priority::Standard } else { caller.priority() },
         resume: if sabotage::is_off("resumes") { Resume::Off } else { caller.resume() },
+        has_live_calls: caller.has_live_calls(),
         engine_priority: caller.engine_priority(),
         prompt_cache: caller.prompt_cache(),
         has_policy_fields: parameters.has_policy_fields,

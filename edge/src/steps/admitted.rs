@@ -36,6 +36,8 @@ pub(crate) struct Admitted {
     pub(crate) waits: Waits,
     pub(crate) priority: Priority,
     pub(crate) resume: Resume,
+    /// Its tenant wants the arguments of tool calls at once, even if the stream can then not be resumed.
+    pub(crate) has_live_calls: bool,
     pub(crate) engine_priority: EnginePriority,
     pub(crate) prompt_cache: PromptCache,
     /// Whether the body may have `priority` or `cache_salt`.
@@ -129,6 +131,7 @@ impl Admitted {
             waits: Waits::default(),
             priority: Priority::default(),
             resume: Resume::Off,
+            has_live_calls: true,
             engine_priority: EnginePriority::default(),
             prompt_cache: PromptCache::default(),
             has_policy_fields: false,

@@ -1,6 +1,7 @@
 //! Relays the response from the nodes to the recipient.
 
 pub(crate) mod delivery;
+mod held_calls;
 pub(crate) mod keep_alive;
 pub(crate) mod own;
 pub(crate) mod pass_through;

@@ -224,7 +224,7 @@ impl Checkup {
             (Some(Ok(())), Ok(())) => "by token ids and by replay",
             (_, Ok(())) => "by replay",
             (Some(Ok(())), Err(Failure::Differs)) => {
-                let detail = "by token ids; a replay, which tools and reasoning need, gave other tokens";
+                let detail = "by token ids; a replay, which some requests need, gave other tokens";
                 return found(Verdict::Works, detail, Symptom::Varying);
             }
             (_, Err(Failure::Differs)) => {

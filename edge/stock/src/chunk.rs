@@ -117,10 +117,37 @@ pub(crate) fn skip_texts<E>(
             }
             call.set_json("function", function.to_json());
         }
-        delta.set_json("tool_calls", list_to_json(&tool_calls));
+        // Clients take another piece of an earlier call, even an empty one, for a call that is still open.
+        tool_calls.retain(|call| {
+            let function: Object<'_> = call.get("function").unwrap_or_default();
+            call.is_set("id") || function.fields().any(|(_, json)| !is_empty(json))
+        });
+        if tool_calls.is_empty() {
+            delta.remove("tool_calls");
+        } else {
+            delta.set_json("tool_calls", list_to_json(&tool_calls));
+        }
     }
     choice.set_json("delta", delta.to_json());
     Ok(())
+}
+
+pub(crate) fn remove_role(choice: &mut Object<'_>) {
+    if let Some(mut delta) = choice.get::<Object<'_>>("delta").filter(|delta| delta.is_set("role")) {
+        delta.remove("role");
+        choice.set_json("delta", delta.to_json());
+    }
+}
+
+/// Puts `text` before the thoughts or the content of a choice.
+pub(crate) fn prepend(choice: &mut Object<'_>, channel: &Channel, text: &str) {
+    let prepend = |object: &mut Object<'_>, name: &str| {
+        let rest: String = object.get(name).unwrap_or_default();
+        object.set(name, [text, &rest].concat());
+    };
+    let Some(mut delta) = choice.get::<Object<'_>>("delta") else { return prepend(choice, "text") };
+    prepend(&mut delta, if let Channel::Field(name) = channel { name } else { "content" });
+    choice.set_json("delta", delta.to_json());
 }
 
 /// Turns the choice of a completion into that of a chat.

@@ -20,9 +20,9 @@ pub use negotiation::Negotiation;
 pub use pinned::Pinned;
 pub use probe::Probe;
 
-use crate::Listing;
 use crate::json::Object;
 use crate::terms::Terms;
+use crate::{Abilities, Listing};
 use openai::Endpoint;
 use openai::view::Demand;
 use quirks::Quirks;
@@ -34,6 +34,8 @@ pub struct Dialect {
     pub(crate) engine: Option<Engine>,
     pub(crate) kind: Kind,
     pub(crate) context: Option<u64>,
+    /// `None` until the server has been probed.
+    pub(crate) abilities: Option<Abilities>,
     quirks: Quirks,
     /// Its operator has turned learning off.
     is_fixed: bool,
@@ -97,6 +99,10 @@ impl Dialect {
         };
         let context = listing.engine.and_then(|_| listing.model(served_name)?.context);
         Self { engine, kind, context, room: context.filter(|_| kind.checks_room), ..Self::default() }
+    }
+
+    pub fn with_abilities(self, abilities: Option<Abilities>) -> Self {
+        Self { abilities, ..self }
     }
 
     pub(crate) fn accepts_usage(&self) -> bool {

@@ -6,6 +6,7 @@ use crate::pattern::Pattern;
 use crate::prompt_ids::{self, PromptIds};
 use crate::replay::{Differs, Replay};
 use crate::request::Added;
+use crate::seam::Seam;
 use crate::transcript::{Channel, Mark, Transcript};
 use openai::reply::as_text;
 use openai::sse::Memory;
@@ -17,6 +18,8 @@ pub(crate) struct Editor {
     engine: Engine,
     added: Added,
     start: Start,
+    /// The number of the response's ids that the server counts as prompt, if it continues after them.
+    kept: Option<usize>,
     /// The fields that name the response in its first stream. Clients expect them in all chunks.
     names: Vec<(&'static str, String)>,
     /// The name to put into each chunk.
@@ -39,9 +42,8 @@ pub(crate) enum Start {
     First,
     /// It begins the response again.
     Replay(Replay),
-    /// It is a completion whose prompt ends with `kept` ids of the response. `unsent` is the part of their text that
-    /// the client lacks.
-    ByIds { kept: usize, unsent: String, is_chat: bool },
+    /// It has only what follows a cut.
+    ByIds(Seam),
 }
 
 /// What a choice adds to the response.
@@ -59,6 +61,7 @@ impl Editor {
             engine,
             added,
             start: Start::First,
+            kept: None,
             names: Vec::new(),
             model: None,
             part: Transcript::default(),
@@ -71,11 +74,13 @@ impl Editor {
     }
 
     pub(crate) fn resuming(self, transcript: &Transcript, start: Start) -> Self {
-        let from = match start {
-            Start::ByIds { kept, .. } => kept,
-            Start::First | Start::Replay(_) => transcript.position(),
-        };
-        Self { start, names: transcript.names.clone(), part: Transcript::after(from), ..self }
+        let part = transcript.part_after(transcript.position());
+        Self { start, names: transcript.names.clone(), part, ..self }
+    }
+
+    /// For a server whose prompt ends with the first `kept` ids of the response.
+    pub(crate) fn after_ids(self, kept: usize) -> Self {
+        Self { kept: Some(kept), part: self.part.part_after(kept), ..self }
     }
 
     /// Reads a chunk if it differs from the last one that was emitted only in its text and its ids. Returns the chunk for
@@ -117,7 +122,9 @@ impl Editor {
         }
         self.pattern = None;
         // A completion of llama.cpp has its usage in this chunk, but its chats have it in one of its own.
-        if self.engine == Engine::LlamaCpp && matches!(self.start, Start::ByIds { is_chat: true, .. }) {
+        if self.engine == Engine::LlamaCpp
+            && matches!(&self.start, Start::ByIds(seam) if seam.is_completion_for_chat())
+        {
             let (mut finish, mut usage) = (chunk.clone(), chunk);
             ["usage", "timings"].into_iter().for_each(|name| finish.remove(name));
             usage.set_json("choices", list_to_json(&[]));
@@ -131,6 +138,11 @@ impl Editor {
     /// Whether the stream is known to continue what the client has. Until then, no chunk may be delivered.
     pub(crate) fn has_caught_up(&self) -> bool {
         !matches!(&self.start, Start::Replay(replay) if !replay.has_caught_up())
+    }
+
+    /// Whether the server has yet to show that it has taken the prompt of a continued chat.
+    pub(crate) fn is_unconfirmed(&self) -> bool {
+        matches!(&self.start, Start::ByIds(seam) if seam.is_unconfirmed())
     }
 
     pub(crate) fn part(&self) -> &Transcript {
@@ -225,8 +237,21 @@ impl Editor {
             [(channel, _)] if is_as_sent => News::Text(channel.clone()),
             _ => News::Other,
         };
+        let bytes = |is_thought| -> usize {
+            texts
+                .iter()
+                .filter(|(channel, _)| channel.is_thought() == is_thought)
+                .map(|(_, text)| text.len())
+                .sum()
+        };
+        let thought_bytes = bytes(true);
+        let later_bytes = bytes(false);
         for (channel, text) in texts {
             self.add_text(channel, &text, is_as_sent && ids.len() == 1);
+        }
+        // The thoughts may end inside of the chunk.
+        if thought_bytes > 0 {
+            self.part.thought_ids -= ids.len() * later_bytes / (thought_bytes + later_bytes);
         }
         Ok(news)
     }
@@ -240,23 +265,15 @@ impl Editor {
                 replay.skip(choice, ids)?;
                 Ok(had_caught_up)
             }
-            Start::ByIds { unsent, is_chat, .. } => {
-                let is_as_sent = unsent.is_empty();
-                if !is_as_sent {
-                    let text: String = choice.get("text").unwrap_or_default();
-                    choice.set("text", std::mem::take(unsent) + &text);
-                }
-                if *is_chat {
-                    chunk::to_chat(choice);
-                }
-                Ok(is_as_sent)
-            }
+            Start::ByIds(seam) => seam.join(self.engine, choice, ids.len()),
         }
     }
 
     fn add_text(&mut self, channel: Channel, text: &str, ends_character: bool) {
-        if channel == Channel::Content {
-            self.part.mark = Some(Mark { ids: self.part.position(), ends_character });
+        let ids = self.part.position();
+        self.part.mark = Some(Mark { ids, ends_character });
+        if channel.is_thought() {
+            self.part.thought_ids = ids;
         }
         self.part.add_text(channel, text);
     }
@@ -286,32 +303,36 @@ impl Editor {
             }
             _ => object.clear(PROMPT_IDS),
         }
-        match &self.start {
+        match &mut self.start {
             Start::First => (self.prompt_tokens, self.part.prompt) = (prompt.count(), prompt),
             Start::Replay(replay) => replay.check_prompt(&prompt)?,
-            Start::ByIds { .. } => {}
+            Start::ByIds(seam) => seam.check_prompt(&prompt)?,
         }
         Ok(())
     }
 
-    /// The server that continues a response counts the ids so far as part of the prompt.
+    /// The server that continues a response counts the ids so far as part of the prompt, and cannot count its thoughts.
     fn correct_usage(&self, chunk: &mut Object<'_>) {
-        let (Start::ByIds { kept, .. }, Some(mut usage)) = (&self.start, chunk.get::<Object<'_>>("usage"))
-        else {
-            return;
-        };
+        let Some(kept) = self.kept else { return };
+        let Some(mut usage) = chunk.get::<Object<'_>>("usage") else { return };
         let count = |name| usage.get::<usize>(name);
         let (Some(prompt), Some(completion)) = (count("prompt_tokens"), count("completion_tokens")) else {
             return;
         };
-        let prompt = prompt.saturating_sub(*kept);
+        let prompt = prompt.saturating_sub(kept);
         usage.set("prompt_tokens", prompt);
-        usage.set("completion_tokens", completion.saturating_add(*kept));
+        usage.set("completion_tokens", completion.saturating_add(kept));
         if let Some(mut details) = usage.get::<Object<'_>>("prompt_tokens_details")
             && details.get("cached_tokens") > Some(prompt)
         {
             details.set("cached_tokens", prompt);
             usage.set_json("prompt_tokens_details", details.to_json());
+        }
+        let details = usage.get::<Object<'_>>("completion_tokens_details");
+        if details.is_some() || self.part.thought_ids > 0 {
+            let mut details = details.unwrap_or_default();
+            details.set("reasoning_tokens", self.part.thought_ids);
+            usage.set_json("completion_tokens_details", details.to_json());
         }
         chunk.set_json("usage", usage.to_json());
     }

@@ -121,6 +121,15 @@ pub(crate) fn list_to_json(objects: &[Object<'_>]) -> String {
     format!("[{}]", objects.iter().map(Object::to_json).collect::<Vec<_>>().join(","))
 }
 
+/// Whether some object in `json` has a field whose value begins with `start`, apart from white space. It is much faster than
+/// parsing. Inside of a string, the quote after the name would be escaped.
+pub(crate) fn has_field(json: &[u8], name: &str, start: &str) -> bool {
+    memchr::memmem::find_iter(json, name).any(|at| {
+        let rest = json[at + name.len()..].iter().copied().filter(|byte| !byte.is_ascii_whitespace());
+        json[..at].ends_with(b"\"") && rest.take(2 + start.len()).eq("\":".bytes().chain(start.bytes()))
+    })
+}
+
 pub(crate) fn is_empty(json: &str) -> bool {
     matches!(json, "false" | "\"\"" | "[]" | "{}") || json.parse() == Ok(0.0)
 }

@@ -26,14 +26,17 @@
 //! 1. [`request`] asks the engine for token ids.
 //! 2. [`editor`] removes them from each [`chunk`] again, and adds the chunk to a [`transcript`]. [`pattern`] does the
 //!    same faster for most chunks, and [`prompt_ids`] for the first.
-//! 3. After a break, [`resume`] makes a request from the transcript with which another server continues.
-//! 4. Where that would change the response, the other server starts over, and [`replay`] checks and skips what the
-//!    client already has.
+//! 3. After a break, [`resume`] makes a request from the transcript with which another server continues, as far as its
+//!    [`abilities`] go. [`seam`] checks how that stream begins, and inside of a tool call [`derender`] parses it.
+//!    [`json_rest`] keeps it to its schema.
+//! 4. Otherwise the other server starts over, and [`replay`] checks and skips what the client already has.
 
+mod abilities;
 pub mod adapt;
 pub mod checkup;
 mod chunk;
 pub mod condition;
+pub mod derender;
 pub mod dialect;
 mod edited;
 mod editor;
@@ -53,12 +56,14 @@ mod request;
 pub mod response;
 pub mod response_id;
 mod resume;
+mod seam;
 pub mod self_test;
 pub mod sleep;
 pub mod terms;
 pub mod transcript;
 pub mod transfers;
 
+pub use abilities::Abilities;
 pub use edited::Edited;
 pub use listing::{ListedModel, Listing};
 pub use metrics::Gauges;
@@ -66,7 +71,7 @@ pub use redact::redact;
 pub use replay::Differs;
 pub use request::Obstacle;
 pub use response::Response;
-pub use resume::{Continuable, can_pause};
+pub use resume::{Continuable, Way, can_pause};
 pub use self_test::SelfTest;
 pub use terms::{Call, Terms};
 pub use transcript::Transcript;

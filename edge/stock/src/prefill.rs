@@ -5,6 +5,7 @@
 
 use crate::json::Object;
 use crate::request::obstacle;
+use crate::resume::TRANSFER_PARAMS as PARAMS;
 use bytes::Bytes;
 use openai::view::Shape;
 use serde_json::{Value, json};
@@ -91,8 +92,6 @@ pub fn with_fields(body: &Bytes, fields: &str) -> Vec<Bytes> {
         None => vec![body.clone()],
     }
 }
-
-const PARAMS: &str = "kv_transfer_params";
 
 #[cfg(test)]
 mod tests {

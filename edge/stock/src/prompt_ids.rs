@@ -55,6 +55,10 @@ impl PromptIds {
         serde_json::from_slice(self.json()).ok()
     }
 
+    pub(crate) fn has_same_ids(&self, other: &Self) -> bool {
+        self == other || self.ids() == other.ids()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.place.is_empty()
     }

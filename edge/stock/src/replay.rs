@@ -35,13 +35,18 @@ impl Replay {
         Self { prompt, ids: ids.into(), texts, calls }
     }
 
+    /// For a stream that does not repeat thoughts and text.
+    pub(crate) fn expect_only_calls(&mut self) {
+        self.texts.retain(|channel, _| channel.is_call());
+    }
+
     pub(crate) fn has_caught_up(&self) -> bool {
         self.ids.is_empty() && self.texts.values().all(VecDeque::is_empty)
     }
 
     /// Another chat template or tokenizer makes another prompt of the same request.
     pub(crate) fn check_prompt(&self, prompt: &PromptIds) -> Result<(), Differs> {
-        if self.prompt == *prompt || self.prompt.ids() == prompt.ids() { Ok(()) } else { Err(Differs) }
+        if self.prompt.has_same_ids(prompt) { Ok(()) } else { Err(Differs) }
     }
 
     /// Removes what the client already has from a choice and from its `ids`.

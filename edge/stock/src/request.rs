@@ -1,5 +1,6 @@
 //! Asks a known engine for the token ids of a stream, which the edge needs to count and resume it.
 
+use crate::derender::Derender;
 use crate::editor::Editor;
 use crate::json::Object;
 use openai::Endpoint;
@@ -27,6 +28,8 @@ pub(crate) struct EngineCall<'a> {
     pub(crate) endpoint: Endpoint,
     pub(crate) body: Object<'a>,
     pub(crate) editor: Box<Editor>,
+    /// What makes those chunks of the engine's, if they are not those of a chat.
+    pub(crate) derender: Option<Box<Derender>>,
 }
 
 /// Why no other server could continue a response.
@@ -61,7 +64,12 @@ impl<'a> Request<'a> {
 
     /// The call that begins the response.
     pub(crate) fn begin(self) -> EngineCall<'a> {
-        EngineCall { endpoint: self.endpoint, editor: Box::new(self.editor()), body: self.body }
+        EngineCall {
+            endpoint: self.endpoint,
+            editor: Box::new(self.editor()),
+            body: self.body,
+            derender: None,
+        }
     }
 
     pub(crate) fn editor(&self) -> Editor {

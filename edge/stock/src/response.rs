@@ -4,7 +4,7 @@
 mod mend;
 
 use crate::editor::Editor;
-use crate::json::{Object, list_to_json};
+use crate::json::{Object, has_field, list_to_json};
 use crate::replay::Differs;
 use crate::transcript::{Channel, Transcript};
 use openai::reply::{Billed, Incomplete, Meter, Read, Reader, as_text};
@@ -16,6 +16,18 @@ pub struct Response {
     relay: Relay,
     /// For the stream of a known engine, which another can continue.
     editor: Option<Box<Editor>>,
+    calls: Calls,
+}
+
+/// Whether tool calls wait for the end of the response, so that a break leaves the client before the first one.
+#[derive(Debug)]
+enum Calls {
+    Live,
+    /// They will wait.
+    Expected,
+    /// The first event with a call. It is read with the next, so that all text before it can be delivered first.
+    Beginning(Vec<u8>),
+    Held,
 }
 
 /// What the client must see.
@@ -66,11 +78,48 @@ impl Response {
                 is_cut: false,
             },
             editor,
+            calls: Calls::Live,
         })
+    }
+
+    pub(crate) fn hold_calls(&mut self) {
+        self.calls = Calls::Expected;
+    }
+
+    /// Whether the chunks so far must be delivered before the next event is read, because later ones are held.
+    pub fn begins_to_hold(&self) -> bool {
+        matches!(self.calls, Calls::Beginning(_))
+    }
+
+    /// Whether the chunks since the last [`Self::commit`] should wait, because they are tool calls that may yet break.
+    pub fn is_holding(&self) -> bool {
+        matches!(self.calls, Calls::Held) && !self.relay.reader.has_finished() && !self.relay.is_cut
+    }
+
+    /// Gives up holding. The response may then be lost inside of a call.
+    pub fn release_calls(&mut self) {
+        if self.is_holding() {
+            self.calls = Calls::Live;
+        }
     }
 
     /// Reads the data of an event other than `[DONE]`. Returns whether the response has advanced for the client.
     pub fn event(&mut self, data: &[u8], memory: Option<&Memory>, emit: Emit<'_>) -> Result<bool, Broken> {
+        match self.calls {
+            Calls::Expected if has_field(data, "tool_calls", "[{") => {
+                self.calls = if self.is_replaying() { Calls::Held } else { Calls::Beginning(data.to_vec()) };
+                if self.begins_to_hold() {
+                    return Ok(true);
+                }
+            }
+            Calls::Beginning(_) => {
+                self.read_beginning(emit)?;
+                if self.is_cut() {
+                    return Ok(true);
+                }
+            }
+            Calls::Live | Calls::Expected | Calls::Held => {}
+        }
         let mut read = self.read(data, memory, emit);
         if let Err(Broken::Incomplete(Incomplete::Malformed)) = read
             && let Some(data) = mend::with_finite_numbers(data)
@@ -83,6 +132,14 @@ impl Response {
         read
     }
 
+    #[cold]
+    fn read_beginning(&mut self, emit: Emit<'_>) -> Result<(), Broken> {
+        let Calls::Beginning(data) = &mut self.calls else { return Ok(()) };
+        let data = std::mem::take(data);
+        self.calls = Calls::Held;
+        self.event(&data, None, emit).map(drop)
+    }
+
     /// Whether the edge has ended the response, and the server should stop. Call [`Self::end`] then.
     pub fn is_cut(&self) -> bool {
         self.relay.is_cut
@@ -90,9 +147,11 @@ impl Response {
 
     /// Reads a whole response of a server that was asked for a stream, as if it were the only event. Call [`Self::end`] then.
     pub fn whole_as_event(&mut self, body: &[u8], emit: Emit<'_>) -> Result<(), Broken> {
-        if self.is_replaying() {
+        // Such a response has no ids, so nothing shows that it continues another.
+        if self.is_replaying() || self.editor.as_ref().is_some_and(|editor| editor.is_unconfirmed()) {
             return Err(Differs.into());
         }
+        self.calls = Calls::Live;
         self.relay.shown.model =
             self.editor.take().map_or(self.relay.shown.model.take(), |editor| editor.model);
         let body = mend::with_finite_numbers(body).unwrap_or_else(|| body.to_vec());
@@ -101,7 +160,7 @@ impl Response {
     }
 
     fn read(&mut self, data: &[u8], memory: Option<&Memory>, emit: Emit<'_>) -> Result<bool, Broken> {
-        let Self { relay, editor } = self;
+        let Self { relay, editor, .. } = self;
         let Some(editor) = editor else { return relay.chunk(as_text(data).as_bytes(), emit) };
         let (before, mut has_advanced) = (editor.completion_tokens(), false);
         if let Some((chunk, channel, text)) = editor.read_alike(data) {
@@ -122,11 +181,14 @@ impl Response {
 
     /// Reads `[DONE]`, or the proper end of a body without it. Fails unless the response is complete.
     pub fn end(&mut self, has_done: bool, emit: Emit<'_>) -> Result<(), Broken> {
-        let Self { relay, editor } = self;
-        if relay.is_cut {
-            relay.tell_usage(emit);
+        if self.begins_to_hold() {
+            self.read_beginning(emit)?;
+        }
+        if self.relay.is_cut {
+            self.tell_usage(emit);
             return Ok(());
         }
+        let Self { relay, editor, .. } = self;
         if let Some(editor) = editor {
             editor.flush(|chunk| relay.chunk(chunk.as_bytes(), emit).map(drop))?;
             relay.reader.meter.ids(editor.prompt_tokens(), editor.completion_tokens());
@@ -136,8 +198,12 @@ impl Response {
         if self.is_replaying() {
             return Err(Differs.into());
         }
-        self.relay.tell_usage(emit);
+        self.tell_usage(emit);
         Ok(())
+    }
+
+    fn tell_usage(&self, emit: Emit<'_>) {
+        self.relay.tell_usage(self.part().map_or(0, |part| part.thought_ids as u64), emit);
     }
 
     /// Reads a response that is not streamed, and returns it for the client.
@@ -273,15 +339,17 @@ impl Relay {
         }
     }
 
-    /// Adds a chunk with the usage, if the client has asked for one and does not have the right one.
-    fn tell_usage(&self, emit: Emit<'_>) {
+    /// Adds a chunk with the usage, if the client has asked for one and does not have the right one. `thoughts` is the edge's
+    /// own count, in case the server has given none.
+    fn tell_usage(&self, thoughts: u64, emit: Emit<'_>) {
         let billed = self.reader.meter.billed();
         if !self.shown.usage || self.told == Some(billed) {
             return;
         }
         let mut chunk = self.bare_chunk();
         chunk.set_json("choices", list_to_json(&[]));
-        set_usage(&mut chunk, billed);
+        let reasoning = if billed.reasoning > 0 { billed.reasoning } else { thoughts.min(billed.completion) };
+        set_usage(&mut chunk, Billed { reasoning, ..billed });
         emit(chunk.to_json().as_bytes(), false);
     }
 

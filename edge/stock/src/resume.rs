@@ -1,28 +1,37 @@
 //! Makes the request with which another server continues a response.
 //!
-//! The cheap way is a completion whose prompt ends with the ids of the response so far. It is right only if the engine
-//! keeps no other state of a response than its tokens. Grammars, parsers and random number generators are such state;
-//! then the response is replayed from its start.
+//! There are four [`Way`]s. A replay needs servers that compute the same numbers, which GPUs do not. The others give the
+//! server the ids so far, and are right if it keeps no other [`state`] of a response than its tokens, or can restore it.
+
+mod chat;
+mod completion;
+mod state;
 
 use crate::editor::Start;
 use crate::json::{Object, to_json};
 use crate::replay::Replay;
 use crate::request::{EngineCall, Request};
+use crate::seam::Cut;
 use crate::transcript::Transcript;
 use openai::Endpoint;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::collections::BTreeMap;
 use types::Engine;
 
-/// Where a response is continued.
-struct Cut {
-    /// The number of its ids that become part of the prompt.
-    kept: usize,
-    /// Their text that the client does not have yet.
-    unsent: String,
+/// How a server is asked to continue a response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Way {
+    /// A completion after the ids so far, for plain text.
+    Completion,
+    /// A chat after the ids so far, for thoughts and for text before tool calls.
+    Chat,
+    /// A completion whose ids the server parses in further requests, also inside of a tool call.
+    Derender,
+    /// The same request again.
+    Replay,
 }
 
-/// When another server can be expected to continue a chat. A replay fails unless it draws the same tokens again.
+/// When another server can be expected to continue a chat, whatever its abilities are.
 #[derive(Debug, Clone, Copy, Default)]
 pub enum Continuable {
     #[default]
@@ -32,11 +41,14 @@ pub enum Continuable {
     Never,
 }
 
+/// vLLM would not accept the bias that stands for a frequency penalty.
+struct NoBias;
+
 impl Continuable {
     pub fn new(chat: &[u8]) -> Self {
         let Ok(body) = serde_json::from_slice(chat) else { return Self::Never };
         let request = Request::new(Engine::Vllm, Endpoint::Chat, body, false);
-        if request.body.get("temperature") == Some(0.0) || request.body.is_set("seed") {
+        if request.is_repeatable() {
             Self::Always
         } else if request.has_state() {
             Self::Never
@@ -62,138 +74,66 @@ impl<'a> Request<'a> {
         EngineCall { editor: Box::new(editor), ..self.begin() }
     }
 
-    /// Whether the response certainly cannot be continued by ids.
-    fn needs_replay(&self, transcript: &Transcript) -> bool {
-        self.has_state() || !transcript.is_plain_ids()
-    }
-
-    /// Where ids may not suffice, the replay has to give the same tokens.
-    fn can_pause(&self) -> bool {
-        let body = &self.body;
-        let is_by_ids =
-            self.engine == Engine::Vllm && !body.is_set("stop") && !body.is_set("frequency_penalty");
-        !self.has_state() && (is_by_ids || body.get("temperature") == Some(0.0))
-    }
-
-    fn has_state(&self) -> bool {
-        let body = &self.body;
-        let has_tools = body.is_set("tools") && body.get("tool_choice") != Some("none");
-        let has_format = body.get::<Value>("response_format").is_some_and(|format| format["type"] != "text");
-        // A second server would draw the same random numbers again, from the first one.
-        let is_seeded = body.json("seed").is_some() && body.get("temperature") != Some(0.0);
-        // In completions, zero asks for the probability of the chosen token alone.
-        let has_logprobs = body.json("logprobs").is_some_and(|json| json != "false");
-        // vLLM would charge it twice for a token that occurs on both sides of the cut.
-        let has_penalty = self.engine == Engine::Vllm && body.is_set("presence_penalty");
-        let hides_text = body.get("include_reasoning") == Some(false);
-        let has_state = has_tools || has_format || is_seeded || has_logprobs || has_penalty;
-        has_state || STATEFUL.iter().any(|name| body.is_set(name)) || hides_text
-    }
-
-    /// The call that continues the response by its ids, or `None` if it has to be replayed. `context` is the model's
-    /// context length. `post` sends a body to a path of the new server, and returns the response if its status is 200.
-    pub(crate) async fn by_ids<Reply: Future<Output = Option<Vec<u8>>>>(
-        &self,
+    /// The call for one of [`Self::ways`], or `None` if that finds no safe place. `context` is the model's context length.
+    /// `post` sends a body to a path of the new server, and returns the response if its status is 200.
+    pub(crate) async fn continuation<Reply: Future<Output = Option<Vec<u8>>>>(
+        self,
+        way: Way,
         transcript: &Transcript,
         context: Option<u64>,
         post: impl Fn(&'static str, String) -> Reply,
     ) -> Option<EngineCall<'a>> {
-        if self.needs_replay(transcript) {
-            return None;
+        match way {
+            Way::Completion => self.as_completion(transcript, context, &post).await,
+            Way::Chat => self.as_chat(transcript, &post).await,
+            Way::Derender => self.derendered(transcript, context, &post).await,
+            Way::Replay => Some(self.replay(transcript)),
         }
-        let Cut { kept, unsent } = self.cut(transcript, &post).await?;
-        // A client that sees ids would get the dropped ones twice.
-        if !self.added.ids && kept < transcript.ids.len() {
-            return None;
-        }
-        let ids = &transcript.ids[..kept];
-        let mut body = self.body.clone();
-        FOR_THE_PROMPT.iter().chain(LIMITS).for_each(|name| body.remove(name));
-        let mut limit = self.limit();
-        if self.engine == Engine::Vllm {
-            let prompt = transcript.prompt.ids().filter(|prompt| !prompt.is_empty())?;
-            body.set("prompt", [&prompt, ids].concat());
-            let room = context.map(|context| context.saturating_sub(prompt.len() as u64));
-            limit = Some(limit.into_iter().chain(room).min()?);
-            self.carry_frequency_penalty(ids, &mut body)?;
-        } else {
-            // llama.cpp reports no ids of the prompt, but takes text and ids in one list.
-            let prompt = match self.endpoint {
-                Endpoint::Chat => text_of(&post("/apply-template", self.body.to_json()).await?)?,
-                Endpoint::Completions => self.body.get("prompt")?,
-            };
-            let ids = ids.iter().map(|id| json!(id));
-            body.set("prompt", [json!(prompt)].into_iter().chain(ids).collect::<Value>());
-        }
-        if let Some(limit) = limit {
-            body.set("max_tokens", limit.checked_sub(kept as u64).filter(|left| *left > 0)?);
-        }
+    }
+
+    /// `None` if the client sees ids, and would get those after the cut twice.
+    fn kept_ids<'t>(&self, transcript: &'t Transcript, cut: &Cut) -> Option<&'t [u32]> {
+        let (kept, dropped) = transcript.ids.split_at_checked(cut.kept)?;
+        (self.added.ids || dropped.is_empty()).then_some(kept)
+    }
+
+    /// Makes the ids so far count for the options that count tokens, as far as the engine allows.
+    fn carry_over(&self, ids: &[u32], body: &mut Object<'_>) {
         if let Some(least) = body.get::<usize>("min_tokens") {
-            body.set("min_tokens", least.saturating_sub(kept));
+            body.set("min_tokens", least.saturating_sub(ids.len()));
         }
-        let start = Start::ByIds { kept, unsent, is_chat: self.endpoint == Endpoint::Chat };
-        let editor = Box::new(self.editor().resuming(transcript, start));
-        Some(EngineCall { endpoint: Endpoint::Completions, body, editor })
-    }
-
-    /// Finds the last id at which it is safe to cut.
-    ///
-    /// Text runs behind ids while a character is incomplete, and vLLM always holds back as much as could be the start of
-    /// a stop string. A cut inside a character makes vLLM repeat its whole prompt, and one inside a stop string misses
-    /// it. llama.cpp leaves out some ids. So unless the place is certain, the server is asked for the text of the ids.
-    async fn cut<Reply: Future<Output = Option<Vec<u8>>>>(
-        &self,
-        transcript: &Transcript,
-        post: &impl Fn(&'static str, String) -> Reply,
-    ) -> Option<Cut> {
-        let mark = transcript.mark?;
-        let stops: Vec<String> =
-            self.body.get("stop").or_else(|| Some(vec![self.body.get("stop")?])).unwrap_or_default();
-        if self.engine == Engine::Vllm && mark.ends_character && stops.is_empty() {
-            return (mark.ids <= transcript.ids.len()).then(|| Cut { kept: mark.ids, unsent: String::new() });
+        if let Ok(Some(bias)) = self.frequency_bias(ids) {
+            body.set("logit_bias", bias);
         }
-        for kept in (1..=mark.ids).rev().take(CUTS_MAX) {
-            let asked =
-                json!({"model": self.body.get::<String>("model"), "tokens": transcript.ids.get(..kept)?});
-            let text = text_of(&post("/detokenize", to_json(asked)).await?)?;
-            // Some tokenizers drop the space at the start of a text.
-            let delivered = &transcript.content;
-            let unsent =
-                text.strip_prefix(delivered).or_else(|| text.strip_prefix(delivered.strip_prefix(' ')?))?;
-            let may_stop = stops.iter().any(|stop| ends_inside(&text, stop));
-            if !may_stop && !text.ends_with(char::REPLACEMENT_CHARACTER) {
-                return Some(Cut { kept, unsent: unsent.to_owned() });
-            }
-        }
-        None
-    }
-
-    /// The most tokens that the whole response may have.
-    fn limit(&self) -> Option<u64> {
-        let names = LIMITS.iter().filter(|name| match self.engine {
-            Engine::Vllm if self.endpoint == Endpoint::Completions => **name == "max_tokens",
-            Engine::Vllm => **name != "n_predict",
-            Engine::LlamaCpp | Engine::Sglang => true,
-        });
-        let has_default = (self.engine, self.endpoint) == (Engine::Vllm, Endpoint::Completions);
-        names.filter_map(|name| self.body.get(name)).next().or(has_default.then_some(COMPLETION_TOKENS))
     }
 
     /// vLLM penalises only tokens that it has generated itself, so the earlier ones get the same penalty as a bias.
-    /// Returns `None` if vLLM would not accept that bias.
-    fn carry_frequency_penalty(&self, ids: &[u32], body: &mut Object<'_>) -> Option<()> {
-        let Some(penalty) = self.body.get::<f64>("frequency_penalty").filter(|penalty| *penalty != 0.0)
-        else {
-            return Some(());
-        };
+    fn frequency_bias(&self, ids: &[u32]) -> Result<Option<BTreeMap<u32, f64>>, NoBias> {
+        let penalty = self.body.get::<f64>("frequency_penalty").unwrap_or_default();
+        if penalty == 0.0 || self.engine != Engine::Vllm {
+            return Ok(None);
+        }
         // That penalty is a factor, and is applied between the bias and this one.
         if self.body.get::<f64>("repetition_penalty").is_some_and(|factor| factor != 1.0) {
-            return None;
+            return Err(NoBias);
         }
         let mut bias: BTreeMap<u32, f64> = self.body.get("logit_bias").unwrap_or_default();
         ids.iter().for_each(|id| *bias.entry(*id).or_default() -= penalty);
         let fits = bias.len() <= BIASES_MAX && bias.values().all(|bias| bias.abs() <= BIAS_MAX);
-        fits.then(|| body.set("logit_bias", bias))
+        if fits { Ok(Some(bias)) } else { Err(NoBias) }
+    }
+
+    fn stops(&self) -> Vec<String> {
+        self.body.get("stop").or_else(|| Some(vec![self.body.get("stop")?])).unwrap_or_default()
+    }
+
+    async fn detokenize<Reply: Future<Output = Option<Vec<u8>>>>(
+        &self,
+        ids: &[u32],
+        post: &impl Fn(&'static str, String) -> Reply,
+    ) -> Option<String> {
+        let asked = json!({"model": self.body.get::<String>("model"), "tokens": ids});
+        text_of(&post("/detokenize", to_json(asked)).await?)
     }
 }
 
@@ -208,52 +148,16 @@ fn ends_inside(text: &str, stop: &str) -> bool {
     stop.char_indices().skip(1).take(text.len()).any(|(at, _)| text.ends_with(&stop[..at]))
 }
 
-/// Fields with which an engine treats the response so far differently from the prompt.
-const STATEFUL: &[&str] = &[
-    "bad_words",
-    "echo",
-    "functions",
-    "grammar",
-    "guided_choice",
-    "guided_grammar",
-    "guided_json",
-    "guided_regex",
-    "json_schema",
-    "kv_transfer_params",
-    "logits_processors",
-    "mirostat",
-    "prompt_logprobs",
-    "repetition_detection",
-    "structural_tag",
-    "structured_outputs",
-    "thinking_token_budget",
-    "vllm_xargs",
-];
-/// Fields that have done their work when the prompt has become ids, or that completions do not have in this form.
-const FOR_THE_PROMPT: &[&str] = &[
-    "add_generation_prompt",
-    "add_special_tokens",
-    "chat_template",
-    "chat_template_kwargs",
-    "continue_final_message",
-    "documents",
-    "logprobs",
-    "messages",
-    "parallel_tool_calls",
-    "reasoning_effort",
-    "response_format",
-    "tool_choice",
-    "tools",
-    "top_logprobs",
-    "truncate_prompt_tokens",
-];
+/// The field of vLLM that carries the ids of a chat's prompt, among others.
+pub(crate) const TRANSFER_PARAMS: &str = "kv_transfer_params";
 /// Names for the length of a response. The first one that an engine knows counts.
 const LIMITS: &[&str] = &["n_predict", "max_completion_tokens", "max_tokens"];
-/// The length of a completion of vLLM without `max_tokens`.
-const COMPLETION_TOKENS: u64 = 16;
 /// A character has at most four tokens. Each try costs a round trip.
 const CUTS_MAX: usize = 6;
 /// vLLM clamps a bias to this.
 const BIAS_MAX: f64 = 100.0;
 /// The most biased tokens that vLLM's GPU sampler takes.
 const BIASES_MAX: usize = 1024;
+
+#[cfg(test)]
+mod tests;

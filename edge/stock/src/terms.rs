@@ -2,11 +2,13 @@
 //! needs to bill and resume the response. The body is not parsed again for that.
 
 use crate::adapt::{Adapter, Uneditable};
+use crate::derender::Derender;
 use crate::dialect::{Adjusted, Dialect, Kind};
 use crate::edited::Edited;
 use crate::json::Object;
 use crate::request::{EngineCall, Obstacle, Request, obstacle};
 use crate::response::{Response, Shown};
+use crate::resume::Way;
 use crate::transcript::Transcript;
 use openai::outline::Field;
 use openai::reply::{Expected, Meter, Reader};
@@ -37,6 +39,8 @@ pub struct Terms {
     pub prompt_tokens: u64,
     /// What the client has from earlier streams.
     pub completion_tokens: u64,
+    /// Another server could resume the response, and the tenant lets tool calls wait if that depends on it.
+    pub may_hold_calls: bool,
 }
 
 /// What to send to a server, and how to read its response.
@@ -48,6 +52,8 @@ pub struct Call {
     pub adjusted: Adjusted,
     /// Why no other server could continue the response.
     pub obstacle: Option<Obstacle>,
+    /// Set if the server's events have to go through this before `response` reads them.
+    pub derender: Option<Box<Derender>>,
 }
 
 impl Terms {
@@ -76,6 +82,7 @@ impl Terms {
             shown_model: None,
             prompt_tokens: 0,
             completion_tokens: 0,
+            may_hold_calls: false,
         })
     }
 
@@ -113,29 +120,50 @@ impl Terms {
         if let Some(engine) = engine {
             let request = Request::new(engine, self.endpoint, edited, lacks_usage);
             let obstacle = obstacle(&request.body, self.shape);
+            let holds_calls = obstacle.is_none() && self.holds_calls(&request, dialect, replayed);
             let call = match replayed {
                 Some(transcript) => request.replay(transcript),
                 None => request.begin(),
             };
-            return Ok(Call { adjusted, obstacle, ..self.engine_call(call, body, dialect) });
+            return Ok(Call { adjusted, obstacle, ..self.engine_call(call, body, dialect, holds_calls) });
         }
         let shown = Shown { prefill: self.repeated_prefill(&edited, dialect), ..self.shown(dialect) };
         let response = Response::new(self.reader(dialect), None, shown);
         Ok(Call { adjusted, response, ..self.plain(Some(edited.to_edited(body)), dialect) })
     }
 
-    /// The call that continues the response by its token ids, or `None` if it has to be replayed. `post` sends a body to
-    /// a path of the new server, and returns the response if its status is 200.
-    pub async fn by_ids<Reply: Future<Output = Option<Vec<u8>>>>(
+    /// The ways in which the server may continue the response, the best first.
+    pub fn ways(&self, body: &[u8], dialect: &Dialect, transcript: &Transcript) -> Vec<Way> {
+        let request = self.request(body, dialect);
+        request.map_or(vec![Way::Replay], |request| request.ways(transcript, dialect.abilities))
+    }
+
+    /// The call for one of those ways, or `None` if it finds no safe place. `post` sends a body to a path of the new server,
+    /// and returns the response if its status is 200.
+    pub async fn continuation<Reply: Future<Output = Option<Vec<u8>>>>(
         &self,
+        way: Way,
         body: &[u8],
         dialect: &Dialect,
         transcript: &Transcript,
         post: impl Fn(&'static str, String) -> Reply,
     ) -> Option<Call> {
+        let request = self.request(body, dialect)?;
+        let holds_calls = way != Way::Derender && self.holds_calls(&request, dialect, Some(transcript));
+        let call = request.continuation(way, transcript, dialect.context, post).await?;
+        Some(self.engine_call(call, body, dialect, holds_calls))
+    }
+
+    fn request<'a>(&self, body: &'a [u8], dialect: &Dialect) -> Option<Request<'a>> {
         let (edited, _) = self.edit(body, dialect).ok()?;
-        let request = Request::new(dialect.engine_with_ids()?, self.endpoint, edited, !self.include_usage);
-        Some(self.engine_call(request.by_ids(transcript, dialect.context, post).await?, body, dialect))
+        Some(Request::new(dialect.engine_with_ids()?, self.endpoint, edited, !self.include_usage))
+    }
+
+    /// Once the client has a part of a call, holding the rest would not help.
+    fn holds_calls(&self, request: &Request<'_>, dialect: &Dialect, delivered: Option<&Transcript>) -> bool {
+        self.may_hold_calls
+            && !delivered.is_some_and(Transcript::has_calls)
+            && dialect.abilities.is_some_and(|abilities| request.needs_whole_calls(abilities))
     }
 
     pub(crate) fn read<'a>(&self, body: &'a [u8]) -> Result<Object<'a>, Uneditable> {
@@ -168,21 +196,32 @@ impl Terms {
             response,
             adjusted: Adjusted::new(),
             obstacle: Some(Obstacle::NoIds),
+            derender: None,
         }
     }
 
-    fn engine_call(&self, call: EngineCall<'_>, original: &[u8], dialect: &Dialect) -> Call {
-        let EngineCall { endpoint, body, mut editor } = call;
+    fn engine_call(
+        &self,
+        call: EngineCall<'_>,
+        original: &[u8],
+        dialect: &Dialect,
+        holds_calls: bool,
+    ) -> Call {
+        let EngineCall { endpoint, body, mut editor, derender } = call;
         // It writes each chunk again anyway.
         editor.model.clone_from(&self.shown_model);
         let shown = Shown { model: None, ..self.shown(dialect) };
-        let response = Response::new(self.reader(dialect), Some(editor), shown);
+        let mut response = Response::new(self.reader(dialect), Some(editor), shown);
+        if holds_calls {
+            response.hold_calls();
+        }
         Call {
             endpoint,
             body: Some(body.to_edited(original)),
             response,
             adjusted: Adjusted::new(),
             obstacle: None,
+            derender,
         }
     }
 

@@ -20,8 +20,11 @@ pub struct Transcript {
     /// All other text, such as reasoning and tool calls.
     #[serde(serialize_with = "to_pairs", deserialize_with = "from_pairs")]
     pub(crate) other: BTreeMap<Channel, String>,
-    /// The end of the last chunk with content.
+    /// The end of the last chunk with text. Edges from before cluster version 27 mark only content.
     pub(crate) mark: Option<Mark>,
+    /// The number of ids from the start of the response to its last thought.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) thought_ids: usize,
     /// Some chunk had more than this can hold, such as audio.
     pub(crate) is_incomplete: bool,
 }
@@ -45,10 +48,20 @@ pub(crate) struct Mark {
     pub(crate) ends_character: bool,
 }
 
+impl Channel {
+    pub(crate) fn is_thought(&self) -> bool {
+        matches!(self, Self::Field(_))
+    }
+
+    pub(crate) fn is_call(&self) -> bool {
+        matches!(self, Self::ToolName(_) | Self::ToolArguments(_))
+    }
+}
+
 impl Transcript {
-    /// An empty part that begins after this many ids.
-    pub(crate) fn after(from: usize) -> Self {
-        Self { from, ..Self::default() }
+    /// An empty part that follows the first `from` ids of this one.
+    pub(crate) fn part_after(&self, from: usize) -> Self {
+        Self { from, thought_ids: self.thought_ids.min(from), ..Self::default() }
     }
 
     /// The number of ids from the start of the response to the end of this part.
@@ -79,6 +92,7 @@ impl Transcript {
             self.add_text(channel, &text);
         }
         self.mark = part.mark.or(self.mark);
+        self.thought_ids = part.thought_ids;
         self.is_incomplete |= part.is_incomplete;
         part.clear();
     }
@@ -96,7 +110,11 @@ impl Transcript {
         !self.is_incomplete
     }
 
-    /// Without ids, only the text of another server can be compared with it.
+    /// Whether ids stand for all that the client has. Otherwise only the text of another server can be compared with it.
+    pub fn is_in_ids(&self) -> bool {
+        self.has_ids() || !self.prompt.is_empty() && self.content.is_empty() && self.other.is_empty()
+    }
+
     pub fn has_ids(&self) -> bool {
         !self.ids.is_empty()
     }
@@ -106,11 +124,19 @@ impl Transcript {
         self.other.is_empty() && self.has_ids()
     }
 
+    pub(crate) fn has_calls(&self) -> bool {
+        self.other.keys().any(Channel::is_call)
+    }
+
     /// The memory that it holds.
     pub fn bytes(&self) -> usize {
         let other: usize = self.other.values().map(String::capacity).sum();
         self.prompt.bytes() + size_of::<u32>() * self.ids.capacity() + self.content.capacity() + other
     }
+}
+
+fn is_zero(count: &usize) -> bool {
+    *count == 0
 }
 
 /// The keys of JSON can only be text.

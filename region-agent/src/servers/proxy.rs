@@ -54,6 +54,7 @@ fn is_allowed(method: &Method, path: &str) -> bool {
         (&Method::POST, "/v1/chat/completions" | "/v1/completions" | "/detokenize" | "/apply-template") => {
             true
         }
+        (&Method::POST, stock::derender::PATH) => true,
         (&Method::POST, path) => openai::pass_through::path(path).is_some_and(|path| path != VOICES),
         _ => method == header::UPGRADE_METHOD && path == openai::realtime::PATH,
     }

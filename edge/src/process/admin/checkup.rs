@@ -17,11 +17,11 @@ use routing::NodeHealth;
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
-use stock::Transcript;
 use stock::checkup::{
     Check, Checkup, Exchange, Failure, Finding, Outcome, Prompt, Resumed, Software, Verdict, counting_chat,
     transfer_chat,
 };
+use stock::{Transcript, Way};
 use tokio::time::{Instant, timeout_at};
 use types::error::chain;
 use types::{ModelName, ModelVersion, NodeKey};
@@ -208,8 +208,15 @@ impl<'a> Examiner<'a> {
         let long = Question { replayed: Some(transcript.clone()), ..long };
         let (dialect, post) =
             (long.negotiation(Some(self.run)).await.dialect(), |path, body| self.to.post(path, &[], body));
-        let call =
-            timeout_at(self.deadline, long.terms.by_ids(&long.body, &dialect, &transcript, post)).await;
+        let call = async {
+            let way = long
+                .terms
+                .ways(&long.body, &dialect, &transcript)
+                .into_iter()
+                .find(|way| *way != Way::Replay)?;
+            long.terms.continuation(way, &long.body, &dialect, &transcript, post).await
+        };
+        let call = timeout_at(self.deadline, call).await;
         let by_ids = match call.map_err(|_| Failure::Late)? {
             Some(call) => Some(self.receive(long.send(call)).await.map(drop)),
             None => None,

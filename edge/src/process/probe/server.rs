@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use stock::hosted::Hosted;
 use stock::sleep::NO_LOADING;
 use stock::transfers::TransferCounters;
-use stock::{Gauges, Listing, SelfTest};
+use stock::{Abilities, Gauges, Listing, SelfTest};
 use tokio::time::sleep;
 use types::error::chain;
 use types::fleet::Exit;
@@ -162,6 +162,31 @@ impl ServerProbe<'_> {
                     // A test that hangs would hold the drain up.
                     () = self.until_leaving() => {}
                     () = self.test(&run) => {}
+                }
+            }
+            sleep(INTERVAL).await;
+        }
+    }
+
+    /// Asks vLLM how it can continue chats, once after each start. A prefill server never continues one.
+    pub(super) async fn keep_probing_abilities(self) {
+        while !self.server.config.is_prefill() {
+            if let Some(run) = self.answering()
+                && run.abilities.get().is_none()
+                && run.self_test.get().is_some()
+                && run.engine() == Some(Engine::Vllm)
+                && let Some(model) = run.listing.model_to_test(self.server.served_names())
+                && !self.is_asleep(&run).await
+            {
+                let post = |path, body| async move { self.fetch(path, Some(body), TEST_MAX).await.ok() };
+                let probed = tokio::select! {
+                    biased;
+                    () = self.until_leaving() => None,
+                    probed = Abilities::probe(model, post) => probed,
+                };
+                match probed {
+                    Some(abilities) => _ = run.abilities.set(abilities),
+                    None => sleep(ABILITIES_PAUSE).await,
                 }
             }
             sleep(INTERVAL).await;
@@ -323,5 +348,7 @@ impl ServerProbe<'_> {
 const PAGE_BYTES_MAX: usize = 4 << 20;
 /// A provider may count each request, and fail all that it does not know.
 const IDENTIFY_PAUSE: Duration = Duration::from_secs(600);
+/// After a probe that the server was too busy for.
+const ABILITIES_PAUSE: Duration = Duration::from_secs(5);
 /// The test waits in the engine's queue like any request.
 const TEST_MAX: Duration = Duration::from_secs(60);

@@ -144,7 +144,8 @@ impl<'a> Question<'a> {
         let config = &self.to.server.config;
         let name = config.served_name(self.model);
         self.to.server.pinned.apply(match run {
-            Some(run) => Dialect::from_listing(&run.listing, run.engine(), name),
+            Some(run) => Dialect::from_listing(&run.listing, run.engine(), name)
+                .with_abilities(run.abilities.get().copied()),
             None => Dialect::from_listing(&Listing::empty(config.dialect), None, name),
         })
     }
@@ -187,7 +188,7 @@ impl<'a> Question<'a> {
     /// `edited` replaces the body.
     pub(super) async fn exchange(&self, call: Call, edited: Option<Vec<Bytes>>) -> Result<Asked, Unanswered> {
         let ServerProbe { edge, node, .. } = self.to;
-        let Call { endpoint, response, adjusted, obstacle, .. } = call;
+        let Call { endpoint, response, adjusted, obstacle, derender, .. } = call;
         let body = edited.as_deref().unwrap_or(std::slice::from_ref(&self.body));
         self.is_at_engine.inspect(|it| it.store(true, Relaxed));
         let sent =
@@ -199,6 +200,9 @@ impl<'a> Question<'a> {
         }
         let mut stream =
             Stream::from_server(sent, response, self.terms.stream, self.to.server.clone(), self.tenant);
+        if let Some(derender) = derender {
+            stream.derender(derender, edge.upstreams.clone(), node, self.headers);
+        }
         let mut wait = self.left();
         loop {
             let advanced = timeout(wait, stream.advance()).await;

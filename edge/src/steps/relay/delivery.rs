@@ -17,6 +17,7 @@ use crate::steps::attempts::resume::Unsaved;
 use crate::steps::attempts::stall_timeout::StallTimeout;
 use crate::steps::recipient::Recipient;
 use crate::steps::recipient::tap::Tap;
+use crate::steps::relay::held_calls::HeldCalls;
 use crate::steps::response::progress::{Delivered, Exactness, Progress};
 use crate::steps::response::stream::StreamError;
 use openai::BrokenResponse;
@@ -39,6 +40,8 @@ pub(crate) struct Delivery<'a, 'b> {
     alarm: Alarm,
     /// The histogram of its model, from the first gap on.
     gaps: Option<Histogram>,
+    /// Set while tool calls wait for the end of the response.
+    held_calls: Option<Box<HeldCalls>>,
 }
 
 /// Why a response that had begun cannot be completed.
@@ -82,6 +85,7 @@ impl<'a, 'b> Delivery<'a, 'b> {
             waiting_since,
             alarm: Alarm::default(),
             gaps: None,
+            held_calls: None,
         };
         if is_restored {
             delivery.joined();
@@ -381,7 +385,23 @@ impl<'a, 'b> Delivery<'a, 'b> {
         }
     }
 
+    /// Whether tool calls of this size may go on waiting. Otherwise they are released.
+    #[cold]
+    fn keeps_holding(&mut self, bytes: usize) -> bool {
+        let edge = self.attempts.edge;
+        let held = self.held_calls.get_or_insert_with(|| Box::new(HeldCalls::new(&edge.resume_buffer)));
+        let may = self.progress.kept().is_ok() && held.may_grow_to(bytes);
+        if !may {
+            self.answering.stream.release_calls();
+        }
+        may
+    }
+
     fn take_over(&mut self) -> Result<(), Lost> {
+        if self.answering.stream.held_bytes().is_some_and(|bytes| self.keeps_holding(bytes)) {
+            return Ok(());
+        }
+        self.held_calls = None;
         let draft = self.attempts.admitted.origin.draft();
         let part = draft.and_then(|_| self.answering.stream.part().cloned().map(Box::new));
         let batch = self.answering.stream.take(self.progress.transcript_mut());

@@ -2,6 +2,8 @@
 //! the response. The annotations are checked and removed here. Servers without an agent send a plain stream or a whole
 //! response.
 
+mod derender;
+
 use crate::base::losses::Sign;
 use crate::base::network::upstream::{Upstream, UpstreamError};
 use crate::base::parse;
@@ -13,6 +15,7 @@ use openai::sse::{self, DONE, Event};
 use rollout::tally::End;
 use routing::Outcome;
 use std::sync::{Arc, LazyLock};
+use stock::derender::Unparsed;
 use stock::response::Broken;
 use stock::{Differs, Response, Transcript};
 use tokio::task::yield_now;
@@ -35,6 +38,7 @@ pub(crate) struct Stream {
     /// `None` for an agent.
     server: Option<Arc<Server>>,
     _pausing: Option<Pausing>,
+    derendering: Option<Box<derender::Derendering>>,
 }
 
 enum Kind {
@@ -75,6 +79,8 @@ pub(crate) enum StreamError {
     Chain(#[from] StreamBroken),
     #[error(transparent)]
     Differs(#[from] Differs),
+    #[error(transparent)]
+    Unparsed(#[from] Unparsed),
     #[error("an event has no id")]
     NoId,
     #[error("the node reported {0}")]
@@ -96,7 +102,12 @@ impl StreamError {
         match self {
             Self::Upstream(error) => error.is_from_node(),
             Self::EngineError | Self::Server(_) | Self::Reported(_) => true,
-            Self::Chain(_) | Self::Differs(_) | Self::NoId | Self::Incomplete(_) | Self::TooLong => false,
+            Self::Chain(_)
+            | Self::Differs(_)
+            | Self::Unparsed(_)
+            | Self::NoId
+            | Self::Incomplete(_)
+            | Self::TooLong => false,
         }
     }
 
@@ -128,7 +139,7 @@ impl StreamError {
     pub(crate) fn outcome(&self) -> Outcome {
         match self {
             Self::Reported(failure) if !failure.is_fault() => Outcome::Unknown,
-            Self::Differs(_) => Outcome::Unknown,
+            Self::Differs(_) | Self::Unparsed(_) => Outcome::Unknown,
             Self::Server(error) => outcome_of(error),
             _ => Outcome::Failed,
         }
@@ -166,6 +177,7 @@ impl Stream {
             start,
             server: None,
             _pausing: None,
+            derendering: None,
         })
     }
 
@@ -207,6 +219,9 @@ impl Stream {
         if let Kind::Json(..) = self.kind {
             return Box::pin(self.take_up_json()).await.map_err(|error| self.redacted(error));
         }
+        if self.derendering.is_some() {
+            return Box::pin(self.advance_derendered()).await.map_err(|error| self.redacted(error));
+        }
         if let Kind::Mislabelled(..) = self.kind
             // Boxed, because it is rare.
             && Box::pin(self.take_up_mislabelled()).await.map_err(|error| self.redacted(error))?
@@ -236,6 +251,19 @@ impl Stream {
     /// Whether the end of the response has been read.
     pub(crate) fn is_done(&self) -> bool {
         self.is_done
+    }
+
+    /// The size of the events that should not be taken yet, because they are tool calls that may break.
+    pub(crate) fn held_bytes(&self) -> Option<usize> {
+        let is_holding = matches!(&self.kind, Kind::Events(response) if response.is_holding());
+        (is_holding && !self.is_done).then(|| self.batch.events.capacity())
+    }
+
+    /// Makes the rest of its tool calls live.
+    pub(crate) fn release_calls(&mut self) {
+        if let Kind::Events(response) = &mut self.kind {
+            response.release_calls();
+        }
     }
 
     /// The load that the node reported last.
@@ -308,6 +336,9 @@ impl Stream {
                     }
                     if response.is_cut() {
                         return self.end(true).map(|()| true);
+                    }
+                    if response.begins_to_hold() {
+                        return Ok(true);
                     }
                     advanced |= has_advanced;
                 }

@@ -31,6 +31,7 @@ pub(crate) fn terms(body: &str) -> Terms {
         shown_model: None,
         prompt_tokens: 100,
         completion_tokens: 0,
+        may_hold_calls: false,
     }
 }
 

@@ -13,7 +13,7 @@ use crate::steps::attempts::blame::Suspect;
 use crate::steps::attempts::pair::Pair;
 use crate::steps::attempts::resume::Interrupted;
 use crate::steps::response::progress::{Exactness, Origin};
-use crate::steps::response::stream::{Stream, outcome_of};
+use crate::steps::response::stream::{Stream, StreamError, outcome_of};
 use openai::error::code;
 use openai::reply::{Cause, ServerError};
 use openai::{Endpoint, ErrorObject};
@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use stock::adapt::Adapter;
 use stock::hosted::{ADAPTER_IS_UNUSABLE, ENDED_WHILE_LOADING};
-use stock::{Obstacle, Terms};
+use stock::{Obstacle, Terms, Way};
 use types::Condition;
 use types::intent::Resume;
 
@@ -123,7 +123,18 @@ impl Attempt<'_> {
             shown_model: is_renamed.then(|| admitted.name().to_string()),
             prompt_tokens: delivered.map_or(admitted.usual_prompt, |delivered| delivered.prompt_tokens),
             completion_tokens: delivered.map_or(0, |delivered| delivered.completion_tokens),
+            may_hold_calls: self.may_hold_calls(server),
         }
+    }
+
+    fn may_hold_calls(&self, server: &Server) -> bool {
+        let admitted = self.admitted;
+        let is_allowed = admitted.resume != Resume::Off && !admitted.has_live_calls;
+        admitted.shape.may_pause
+            && admitted.stream
+            && is_allowed
+            && server.run().is_some_and(|run| run.abilities.get().is_some())
+            && self.lease.edge.servers.has_several(&admitted.model)
     }
 
     fn origin(
@@ -144,7 +155,7 @@ impl Attempt<'_> {
         }
     }
 
-    /// Continues a response by its token ids if possible, and otherwise replays it.
+    /// Continues a response in the best way that works at the server.
     async fn resume(
         &self,
         question: &Question<'_>,
@@ -153,16 +164,23 @@ impl Attempt<'_> {
         let (run, exactness) = self.check_alike(question.to, interrupted).await?;
         let dialect = question.negotiation(Some(&run)).await.dialect();
         let post = |path, body| question.to.post(path, question.headers, body);
-        let by_ids = match question.terms.by_ids(&self.body, &dialect, &interrupted.transcript, post).await {
-            Some(call) => Some(question.send(call).await),
-            None => None,
-        };
-        // A server may accept the client's own request although it rejects the completion.
-        let is_rejected = |asked: &Result<_, _>| matches!(asked, Err(Unanswered::Error { error, .. }) if matches!(error.status, 400 | 404 | 405 | 422));
-        let asked = match by_ids.filter(|asked| !is_rejected(asked)) {
-            Some(asked) => asked,
-            None => question.ask().await,
-        };
+        let transcript = &interrupted.transcript;
+        // Replaced at the latest by the result of the replay, which is always among the ways.
+        let mut asked = Err(Unanswered::Broken(stock::Differs.into()));
+        for way in question.terms.ways(&self.body, &dialect, transcript) {
+            asked = if way == Way::Replay {
+                question.ask().await
+            } else if let Some(call) =
+                question.terms.continuation(way, &self.body, &dialect, transcript, post).await
+            {
+                question.send(call).await
+            } else {
+                continue;
+            };
+            if !asked.as_ref().is_err_and(|unanswered| leaves_other_ways(way, unanswered)) {
+                break;
+            }
+        }
         let Asked { stream, .. } =
             asked.map_err(|unanswered| self.failure(question.to.server, unanswered))?;
         let head = Head { exactness, ..self.head(&stream) };
@@ -187,7 +205,7 @@ impl Attempt<'_> {
         }
         let difference = match run.differs_from(&interrupted.origin.run) {
             true => "the server has another version or configuration",
-            false if !interrupted.transcript.has_ids() => "the engine reports no token ids",
+            false if !interrupted.transcript.is_in_ids() => "the engine reports no token ids",
             false => return Ok((run, Exactness::Exact)),
         };
         if self.admitted.resume == Resume::Exact {
@@ -279,6 +297,18 @@ impl Attempt<'_> {
             adjusted: String::new(),
             is_paired: false,
         }
+    }
+}
+
+/// Whether only this way has failed, and not the server.
+fn leaves_other_ways(way: Way, unanswered: &Unanswered) -> bool {
+    match unanswered {
+        Unanswered::Broken(StreamError::Differs(_) | StreamError::Unparsed(_)) => true,
+        // A server may accept the client's own request although it rejects a continuation.
+        Unanswered::Error { error, .. } => {
+            way != Way::Replay && matches!(error.status, 400 | 404 | 405 | 422)
+        }
+        _ => false,
     }
 }
 

@@ -1,0 +1,56 @@
+"""Sampled JSON under a schema, cut at every event. Only the real vLLM shows what its grammars allow."""
+
+import json
+from collections import Counter
+
+import pytest
+from harness import Sandbox, tools
+
+from .test_agent_streams import probed_model, way_of
+
+PET = {"type": "object", "properties": {"purrs": {"type": "boolean"}}, "required": ["purrs"], "additionalProperties": False}
+PROPERTIES = {"name": {"type": "string", "minLength": 2, "maxLength": 12}, "size": {"enum": ["small", "smaller", 10]},
+              "tags": {"type": "array", "items": {"type": "string", "maxLength": 3}, "minItems": 2, "maxItems": 3},
+              "age": {"type": "integer"}, "note": {"const": "a\"b"}, "pet": {"anyOf": [{"$ref": "#/$defs/pet"}, {"type": "null"}]}}
+SCHEMA = {"type": "object", "properties": PROPERTIES, "required": ["name", "size", "tags", "pet"], "additionalProperties": False,
+          "$defs": {"pet": PET}}
+BODY = {"temperature": 1.5, "max_tokens": 150, "response_format": {"type": "json_schema", "json_schema": {"name": "pet", "schema": SCHEMA}}}
+
+
+def without_control_characters() -> dict[str, int]:
+    """A bias. xgrammar 0.2 lets them into strings of a limited length, and so gives invalid JSON even without a break."""
+    vocabulary = json.loads((tools.MODEL / "house/tokenizer.json").read_text())["model"]["vocab"]
+    # Byte-level tokenizers write the first 32 bytes as the characters from 256 on.
+    return {str(token): -100 for text, token in vocabulary.items() if any(256 <= ord(one) < 256 + 32 for one in text)}
+
+
+def assert_is_valid(text: str) -> None:
+    pairs = json.loads(text, object_pairs_hook=list)
+    value = json.loads(text)
+    assert len(pairs) == len(value) and {*SCHEMA["required"]} <= value.keys() <= PROPERTIES.keys(), text
+    assert 2 <= len(value["name"]) <= 12 and value["size"] in PROPERTIES["size"]["enum"], text
+    assert 2 <= len(value["tags"]) <= 3 and all(len(tag) <= 3 for tag in value["tags"]), text
+    assert isinstance(value.get("age", 0), int) and value.get("note", 'a"b') == 'a"b', text
+    assert value["pet"] in (None, {"purrs": True}, {"purrs": False}), text
+
+
+@pytest.mark.vllm
+@pytest.mark.alone
+def test_sampled_json_continues_and_stays_valid(sandbox: Sandbox) -> None:
+    engine = sandbox.engine("vllm")
+    model, plan = probed_model(sandbox, engine, engine)
+    body = BODY | {"logit_bias": without_control_characters()}
+    ends = Counter()
+    for cut in range(3, 60):
+        response = sandbox.ask_cut(model, plan, [cut, 2 + 2 * (cut % 5)], body)
+        assert response.is_done, (cut, response.joined())
+        joined = response.joined()
+        if joined["finish_reason"] == "stop":
+            assert_is_valid(joined["content"])
+        if response.resumed:
+            ends[way_of(plan), joined["finish_reason"]] += 1
+        # Uncut responses in between keep the circuit breakers closed.
+        for _ in range(4):
+            assert sandbox.ask_cut(model, plan, [], {"max_tokens": 2}).is_done
+    print(dict(ends))
+    assert ends["chat", "stop"] > 20
