@@ -12,10 +12,10 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
 use tokio::process::Command;
-use types::NodeName;
 use types::access::Digest;
 use types::engine::demands::Flags;
 use types::intent::Launch;
+use types::{Engine, NodeName};
 
 /// `command` is the program and its first arguments.
 pub(super) fn start(
@@ -46,13 +46,19 @@ pub(super) fn start(
     let group = guard.id().and_then(|id| id.try_into().ok()).ok_or(io::ErrorKind::NotFound)?;
     let address = TcpListener::bind((ip, 0))?.local_addr()?;
     let is_inherited = |name: &str| INHERITED.iter().any(|start| name.to_uppercase().starts_with(start));
+    let path = std::env::var_os("PATH");
+    let flags = [first, &launch.args].concat();
+    let resume_flag = installed_release(launch.engine, program.as_ref(), &path.clone().unwrap_or_default())
+        .and_then(|release| launch.engine.demands().resume_flag(&release, Flags(&flags)))
+        .filter(|_| stock::derender::suits_parser(Flags(&flags)));
     let engine = launch::command(program, log, name)
         .args(first)
         .args(&launch.args)
         .args(["--host", &ip.to_string(), "--port", &address.port().to_string()])
         .args(launch.engine.demands().metrics_flag.filter(|flag| !Flags(&launch.args).has(&[flag])))
+        .args(resume_flag)
         .envs(std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_inherited)))
-        .envs(std::env::var_os("PATH").map(|path| ("PATH", search_path(program.as_ref(), &path))))
+        .envs(path.map(|path| ("PATH", search_path(program.as_ref(), &path))))
         .envs(own.all.iter().cloned())
         .envs(&launch.env)
         // CUDA then counts as NVML does.
@@ -72,10 +78,7 @@ pub(super) fn start(
 fn search_path(program: &Path, inherited: &OsStr) -> OsString {
     let known: Vec<_> =
         std::env::split_paths(inherited).filter(|directory| directory != Path::new("")).collect();
-    let file = match program.components().count() {
-        1 => known.iter().map(|directory| directory.join(program)).find(|file| file.is_file()),
-        _ => std::path::absolute(program).ok(),
-    };
+    let file = find(program, inherited);
     let target = file.as_ref().and_then(|file| file.canonicalize().ok());
     let directory = |file: Option<PathBuf>| Some(file?.parent()?.to_owned());
     let mut all: Vec<_> = [file, target].into_iter().filter_map(directory).collect();
@@ -83,6 +86,33 @@ fn search_path(program: &Path, inherited: &OsStr) -> OsString {
     // A known directory keeps its place. Otherwise `/usr/bin/env` would change which programs are found.
     all.retain(|directory| !known.contains(directory));
     std::env::join_paths(all.iter().chain(&known)).unwrap_or_else(|_| inherited.to_owned())
+}
+
+fn find(program: &Path, path: &OsStr) -> Option<PathBuf> {
+    if program.components().count() > 1 {
+        return std::path::absolute(program).ok();
+    }
+    let directories = std::env::split_paths(path).filter(|directory| directory != Path::new(""));
+    directories.map(|directory| directory.join(program)).find(|file| file.is_file())
+}
+
+/// The release of the Python package whose own script `program` is. Asking the program would take as long as a start.
+fn installed_release(engine: Engine, program: &Path, path: &OsStr) -> Option<String> {
+    let script = find(program, path)?.canonicalize().ok()?;
+    if script.file_name()? != engine.as_str() {
+        return None;
+    }
+    let entries = |directory: PathBuf| std::fs::read_dir(directory).into_iter().flatten().flatten();
+    let pythons = entries(script.parent()?.parent()?.join("lib"));
+    let sites =
+        pythons.flat_map(|python| ["site-packages", "dist-packages"].map(|name| python.path().join(name)));
+    let mut releases = sites.flat_map(entries).filter_map(|entry| {
+        let name = entry.file_name().into_string().ok()?;
+        let (package, release) = name.strip_suffix(".dist-info")?.split_once('-')?;
+        (package == engine.as_str()).then(|| release.to_owned())
+    });
+    let release = releases.next()?;
+    releases.all(|other| other == release).then_some(release)
 }
 
 /// Stock engines log each request, probes included. The engine appends, so it goes on at the new end.
@@ -142,6 +172,22 @@ const INHERITED: &[&str] = &[
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_release_is_known_only_for_the_script_of_one_installed_package() {
+        let root = tempfile::tempdir().unwrap();
+        let bin = root.path().join("bin");
+        std::fs::create_dir(&bin).unwrap();
+        ["vllm", "wrapper"].into_iter().try_for_each(|name| std::fs::write(bin.join(name), "")).unwrap();
+        let install = |name| std::fs::create_dir_all(root.path().join("lib").join(name)).unwrap();
+        let release = |program: &str| installed_release(Engine::Vllm, program.as_ref(), bin.as_ref());
+        install("python3.12/site-packages/vllm_plugin-1.0.dist-info");
+        assert_eq!(release("vllm"), None);
+        install("python3.12/site-packages/vllm-0.32.0.dist-info");
+        assert_eq!([release("vllm"), release("wrapper")], [Some("0.32.0".to_owned()), None]);
+        install("python3.10/dist-packages/vllm-0.11.0.dist-info");
+        assert_eq!(release("vllm"), None);
+    }
 
     #[test]
     fn an_engine_finds_the_tools_beside_its_program() {

@@ -19,6 +19,8 @@ pub struct Demands {
     pub group_flags: fn(SocketAddr, usize) -> String,
     /// Without metrics, neither load nor a hang could be seen. `None` if it always has them.
     pub metrics_flag: Option<&'static str>,
+    /// The flag that lets streams continue inside of tool calls. Other releases than the tested one may lack it, and exit.
+    resume_flag: Option<&'static str>,
     /// The flags that name its model.
     pub name_flags: &'static [&'static str],
     /// Agents set these, unless an operator does.
@@ -104,6 +106,7 @@ const VLLM: Demands = Demands {
         format!("--node-rank {rank} --master-addr {} --master-port {}{headless}", leader.ip(), leader.port())
     },
     metrics_flag: None,
+    resume_flag: Some("--enable-scale-out"),
     name_flags: &["--served-model-name", "--served_model_name"],
     variables: &[],
     weights_paths: &[],
@@ -150,6 +153,7 @@ const SGLANG: Demands = Demands {
     sleep: None,
     group_flags: |leader, rank| format!("--node-rank {rank} --dist-init-addr {leader}"),
     metrics_flag: Some("--enable-metrics"),
+    resume_flag: None,
     name_flags: &["--served-model-name", "--served_model_name"],
     // For these dumps it would freeze for up to a minute after a crash, while the fatal request goes on to others.
     variables: &[("SGLANG_PYSPY_DUMP_BEFORE_CRASH", "0"), ("SGLANG_CUDA_COREDUMP_BEFORE_CRASH", "0")],
@@ -182,6 +186,7 @@ const LLAMA_CPP: Demands = Demands {
     sleep: None,
     group_flags: VLLM.group_flags,
     metrics_flag: Some("--metrics"),
+    resume_flag: None,
     name_flags: &["--alias", "-a"],
     variables: &[],
     weights_paths: &[],
@@ -204,7 +209,7 @@ impl Demands {
     pub fn warnings(&self, release: Option<&str>, flags: Flags<'_>) -> Vec<String> {
         let mut warnings = Vec::from_iter(self.fault_in(flags));
         if let Some((release, tested)) = release.zip(self.release)
-            && !release.trim_start_matches('v').split(['.', '-', '_']).take(2).eq(tested.split('.'))
+            && !is_release(release, tested)
         {
             warnings.push(format!(
                 "Rhumb does not know the release {release} of its engine, and treats it like {tested}"
@@ -214,6 +219,14 @@ impl Demands {
             warnings.push(format!("it {unfit}"));
         }
         warnings
+    }
+
+    /// The flag for resumes, if the `installed` release has it and `flags` leave it open.
+    pub fn resume_flag(&self, installed: &str, flags: Flags<'_>) -> Option<&'static str> {
+        let flag = self.resume_flag?;
+        // A file of settings may turn it off too.
+        let is_chosen = flags.has(&[flag, &flag.replacen("--", "--no-", 1), "--config"]);
+        (is_release(installed, self.release?) && !is_chosen).then_some(flag)
     }
 
     /// How it loads adapters, if it does so with these flags.
@@ -268,6 +281,11 @@ impl<'a> Flags<'a> {
     }
 }
 
+/// Whether `release` begins with the two numbers of `tested`.
+fn is_release(release: &str, tested: &str) -> bool {
+    release.trim_start_matches('v').split(['.', '-', '_']).take(2).eq(tested.split('.'))
+}
+
 /// That of vLLM. SGLang needs the flag.
 const RANK_DEFAULT: u32 = 16;
 
@@ -304,6 +322,16 @@ mod tests {
         let count = |release, line| VLLM.warnings(release, Flags(&args(line))).len();
         assert_eq!(["0.32.1", "v0-32", "0.320", "nightly"].map(|it| count(Some(it), "")), [0, 0, 1, 1]);
         assert_eq!([count(None, ""), count(None, "-dp 2")], [0, 1]);
+    }
+
+    #[test]
+    fn only_the_tested_release_gets_the_flag_for_resumes_and_an_operator_can_turn_it_off() {
+        let flag = |release, line| VLLM.resume_flag(release, Flags(&args(line)));
+        assert_eq!(flag("0.32.1+cpu", ""), Some("--enable-scale-out"));
+        assert_eq!(
+            [flag("0.31.0", ""), flag("0.33.0", ""), flag("0.32.0", "--no-enable-scale-out")],
+            [None; 3]
+        );
     }
 
     #[test]
