@@ -284,7 +284,6 @@ def test_sampled_turns_continue_on_the_real_vllm(sandbox: Sandbox, options: Name
 
 @pytest.mark.engines("imitation", "vllm")
 def test_a_call_that_one_server_has_begun_ends_on_another(sandbox: Sandbox, options: Namespace, kind: str) -> None:
-    """For the figure in the manual, add `--kills 5 --at-once 20`."""
     engines = [sandbox.engine("vllm-turns") if kind == "vllm" else sandbox.engine(
         has_parsers=True, derenders=True, rounding=number, step=0.05) for number in (1, 2)]
     model, nodes = sandbox.model(*engines)
