@@ -21,8 +21,9 @@ def test_an_engine_has_each_flag_variable_path_and_message_of_its_row(row: str, 
 
     def is_there(text):
         if text.startswith("-"):
-            # SGLang makes a flag of each field of its settings.
-            return f'"{text.replace("_", "-")}"' in source or f"    {text[2:].replace('-', '_')}: A[" in source
+            # Both make a flag of each field of their settings.
+            field = text[2:].replace("-", "_")
+            return f'"{text.replace("_", "-")}"' in source or f"    {field}: A[" in source or f"    {field}: bool = " in source
         return f'"{text}"' in source if text.startswith("/") else re.search(rf"\b{text}\b", source)
 
     assert len(texts) > 15 and [text for text in texts if not is_there(text)] == []

@@ -38,7 +38,7 @@ def expected(directory=None):
     """What the imitation says with this adapter."""
     adapter = zlib.crc32((directory / "adapter_model.safetensors").read_bytes()) if directory else 0
     prompt = list(f"{zlib.crc32(BODY['prompt'].encode()):08x}".encode())
-    return "".join(text for _, text, _ in imitation.steps(prompt, {"temperature": 0, "adapter": adapter}, BODY["max_tokens"]))
+    return "".join(text for _, text, _ in imitation.steps(prompt, {"temperature": 0, "adapter": adapter}, imitation.Settings(), BODY["max_tokens"]))
 
 
 def text(cluster, model, key, **options):
