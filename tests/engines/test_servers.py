@@ -13,7 +13,7 @@ def question(number: int) -> dict:
 
 
 def test_an_answer_that_cannot_be_continued_ends_with_an_error(sandbox: Sandbox) -> None:
-    model, plan = sandbox.model_with_cuts(sandbox.engine(), sandbox.engine())
+    model, plan = sandbox.model_with_cuts(*(sandbox.engine(continues_chats=False) for _ in range(2)))
     image = {"messages": [{"role": "user", "content": [{"type": "image_url", "image_url": {"url": "data:,"}}]}]}
     for body, key in [({"n": 2}, None), (image, None), ({}, sandbox.tenant("--resume", "off").key),
                       ({"tools": TOOLS, "temperature": 9}, None)]:
