@@ -1,11 +1,11 @@
 //! Nodes that are far away, silent or dead: the edge must soon find a healthy one.
 
 use crate::link::Link;
-use crate::node::Act;
+use crate::node::{Act, Seen};
 use crate::world::{Got, SOON, STREAM, Scene, World, got};
 use edge::File;
 use kit::free_addresses;
-use kit::{eventually_within, intent};
+use kit::{eventually, intent};
 use std::time::{Duration, Instant};
 use types::DialMap;
 use types::intent::Resource;
@@ -56,10 +56,12 @@ async fn a_silent_node_is_soon_avoided_and_used_again_once_it_answers() {
     world.near.go_on();
     let running: Got = got(running, || {}).await;
     assert!(running.body.ends_with("data: [DONE]\n\n"), "what had begun goes on: {}", running.body);
-    eventually_within("the node is used again", 2 * SOON, async || {
-        world.near.will([]);
-        time_of(&world, STREAM).await;
-        world.near.seen().pop().ok_or(world.admin("/route?model=m").await.body)
+    // The requests that the link has held arrive now, and prove nothing.
+    let is_later = |seen: &Seen| String::from_utf8_lossy(&seen.body).contains("later");
+    // A node that was down has to answer ten probes in a row, and its region then gets a tenth of the requests.
+    eventually("the node is used again", async || {
+        time_of(&world, r#", "stream":true, "user":"later""#).await;
+        world.near.seen().into_iter().find(is_later).ok_or(world.admin("/route?model=m").await.body)
     })
     .await;
 }
@@ -78,7 +80,7 @@ async fn a_slow_handshake_does_not_count_as_distance() {
     }
     let released = Instant::now();
     link.release();
-    let measured = kit::eventually("the near node is measured", async || {
+    let measured = eventually("the near node is measured", async || {
         let route: serde_json::Value =
             serde_json::from_str(&world.admin("/route?model=m").await.body).ok()?;
         let near = route["candidates"].as_array()?.iter().find(|it| it["node"] == "us-east/n1")?;
