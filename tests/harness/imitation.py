@@ -71,6 +71,11 @@ class Settings:
     parses_prompt: bool = True
     # As with `--enable-scale-out`.
     derenders: bool = False
+    context: int = CONTEXT
+    # What its template writes before and after the messages of a chat.
+    template: tuple[str, str] = ("", "")
+    # Its `/tokenize` does not know an option of the template, and so ends the prompt differently.
+    misses_options: bool = False
     hangs: bool = False
     reports_usage: bool = True
     # It refuses fields that old versions do not know.
@@ -116,6 +121,17 @@ class Settings:
 
 def decode(ids: list[int]) -> str:
     return b"".join(VOCABULARY[token] for token in ids).decode(errors="replace")
+
+
+def rendered(request: Json, settings: Settings) -> list[int]:
+    """The ids of its prompt."""
+    text = json.dumps(request["messages"]) if "messages" in request else request["prompt"]
+    if not isinstance(text, str):
+        return list(text)
+    text = f"{zlib.crc32(text.encode()):08x}".rjust(0 if settings.prefill is None else len(text) // 4)
+    if settings.has_parsers and request.get("tools"):
+        text += f"({request['tools'][0]['function']['name']})"
+    return list(text.join(settings.template).encode())
 
 
 def next_in_turn(ids: list[int]) -> list[int]:
@@ -329,7 +345,7 @@ class Imitation:
             case "/v1/models":
                 model = {"id": settings.name, "owned_by": settings.owned_by, "root": settings.name if self.is_sglang else settings.root}
                 adapters = [model | {"id": name, "parent": settings.name} for name in self.adapters or {}]
-                return 200, {"object": "list", "data": [model | {"max_model_len": CONTEXT}, *adapters]}
+                return 200, {"object": "list", "data": [model | {"max_model_len": settings.context}, *adapters]}
             case "/model_info" if self.is_sglang:
                 return 200, {"model_path": settings.root, "served_model_name": settings.name, "weight_version": "default",
                              "disaggregation_mode": settings.mode or "null"}
@@ -372,6 +388,9 @@ class Imitation:
             case "/v1/chat/completions" | "/v1/completions" if self.is_asleep:
                 # The real one dies of it.
                 os._exit(1)
+            case "/tokenize" if "messages" in request and not self.is_sglang:
+                ids = rendered(request, settings) + [*b"!" * settings.misses_options]
+                return 200, {"count": len(ids), "max_model_len": settings.context, "tokens": ids}
             case "/detokenize" if max(request["tokens"]) < len(VOCABULARY):
                 return 200, {"prompt": decode(request["tokens"])}
             case "/v1/chat/completions/derender" if not self.is_sglang:
@@ -502,23 +521,20 @@ class Imitation:
         dies_after = settings.dies_of[1] if settings.dies_of and settings.dies_of[0] in prompt else None
         if dies_after == 0 or self.adapter_name(request) in self.unfit_adapters:
             self.crash()
-        if isinstance(prompt, str):
-            prompt = list(f"{zlib.crc32(prompt.encode()):08x}".rjust(0 if settings.prefill is None else len(prompt) // 4).encode())
-        if settings.has_parsers and request.get("tools"):
-            prompt += list(f"({request['tools'][0]['function']['name']})".encode())
+        prompt = rendered(request, settings)
         if is_chat and settings.continues_chats and not self.is_sglang:
             prompt = list((request.get("kv_transfer_params") or {}).get("prompt_token_ids") or prompt)
         if request.get(settings.rejects_field):
             return 400, f"{settings.rejects_field} requires a flag"
         if settings.fails_over and len(prompt) > settings.fails_over:
             return 500, "Internal server error"
-        if request.get("min_tokens", 0) > request.get("max_tokens", CONTEXT):
+        if request.get("min_tokens", 0) > request.get("max_tokens", settings.context):
             return 400, "min_tokens must be less than or equal to max_tokens"
         request = request | {"adapter": (self.adapters or {}).get(self.adapter_name(request), 0)}
         limit = 1 if settings.mode == "prefill" else None
         if max(prompt) >= len(VOCABULARY):
             return 400, "Token id is out of vocabulary"
-        limit = limit or request.get("max_completion_tokens") or request.get("max_tokens", CONTEXT - len(prompt) if is_chat else 16)
+        limit = limit or request.get("max_completion_tokens") or request.get("max_tokens", settings.context - len(prompt) if is_chat else 16)
         names = {"id": f"cmpl-{random.getrandbits(64):x}", "created": int(time.time()), "model": request["model"],
                  "object": "chat.completion.chunk" if is_chat else "text_completion"}
         last: Json = {} if self.is_sglang else {"system_fingerprint": settings.fingerprint}

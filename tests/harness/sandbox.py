@@ -91,7 +91,7 @@ class Sandbox(Rhumb):
         return self.model(*(self.enter_context(Cutter(engine.address, plan)) for engine in engines))[0], plan
 
     def ask_cut(self, model: str, plan: Plan, cuts: list[int], body: Json | None = None, key: str | None = None) -> Response:
-        plan.cuts, plan.requests = list(cuts), []
+        plan.cuts, plan.requests, plan.paths = list(cuts), [], []
         plan.has_begun.clear()
         return self.ask(model, body, key, on_chunk=plan.has_begun.set)
 

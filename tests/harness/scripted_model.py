@@ -10,7 +10,9 @@ from .imitation import END, END_CALL, THINK, VOCABULARY
 from .tools import MODEL
 
 SOURCES = [Path(__file__).with_name(name) for name in ("imitation.py", "scripted_logits.py", "scripted_model.py")]
-TEMPLATE = "{{ messages | length }}{% if tools %}({{ tools[0].function.name }}){% endif %}"
+# Only the ids of a long prompt pass an agent in part, so it is kept long enough for that.
+TEMPLATE = ("{{ strftime_now('%S.%f') }}{{ messages | length }}{% if messages[-1].content | length > 30000 %}{{ 'x' * 3000 }}{% endif %}"
+            "{{ reasoning_effort }}{% if tools %}({{ tools[0].function.name }}){% endif %}")
 END_TEXT = "<|end|>"
 
 
@@ -20,7 +22,7 @@ def directory() -> Path:
 
 def write(model: Path) -> None:
     config = json.loads((MODEL / "house/config.json").read_text())
-    config |= {"vocab_size": len(VOCABULARY), "num_hidden_layers": 1, "eos_token_id": END, "bos_token_id": None}
+    config |= {"vocab_size": len(VOCABULARY), "num_hidden_layers": 1, "eos_token_id": END, "bos_token_id": None, "max_position_embeddings": 4096}
     about = {"tokenizer_class": "PreTrainedTokenizerFast", "eos_token": END_TEXT, "chat_template": TEMPLATE}
     for name, content in {"config": config, "tokenizer": tokenizer(), "tokenizer_config": about}.items():
         (model / f"{name}.json").write_text(json.dumps(content))

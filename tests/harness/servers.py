@@ -104,6 +104,8 @@ class Plan:
     loses_hedges: bool = False
     # Bodies of the requests for streams.
     requests: list[bytes] = field(default_factory=list)
+    # The paths of all requests that were sent for clients.
+    paths: list[str] = field(default_factory=list)
     # What has passed of the last of those streams.
     lines: list[bytes] = field(default_factory=list)
     # The servers that have responded to the last probe of how they continue chats.
@@ -123,6 +125,7 @@ class Cutter(Server):
         plan, engine = self.plan, http.client.HTTPConnection(self.engine, timeout=60)
         # The edge's own requests have no id.
         name = exchange.headers.get("x-request-id")
+        plan.paths += [exchange.path] * bool(name)
         if name and plan.first.setdefault(name, exchange) not in (exchange, None) and plan.loses_hedges:
             select.select([exchange.connection], [], [], 5)
             return

@@ -25,7 +25,7 @@
 //!
 //! 1. [`request`] asks the engine for token ids.
 //! 2. [`editor`] removes them from each [`chunk`] again, and adds the chunk to a [`transcript`]. [`pattern`] does the
-//!    same faster for most chunks, and [`prompt_ids`] for the first.
+//!    same faster for most chunks, and [`prompt_ids`] for the first. An agent sends only [`short_ids`] of a long prompt.
 //! 3. After a break, [`resume`] makes a request from the transcript with which another server continues, as far as its
 //!    [`abilities`] go. [`seam`] checks how that stream begins, and inside of a tool call [`derender`] parses it.
 //!    [`json_rest`] keeps it to its schema.
@@ -58,6 +58,7 @@ pub mod response_id;
 mod resume;
 mod seam;
 pub mod self_test;
+pub mod short_ids;
 pub mod sleep;
 pub mod terms;
 pub mod transcript;
@@ -71,7 +72,7 @@ pub use redact::redact;
 pub use replay::Differs;
 pub use request::Obstacle;
 pub use response::Response;
-pub use resume::{Continuable, Way, can_pause};
+pub use resume::{Continuable, Resumption, Way, can_pause};
 pub use self_test::SelfTest;
 pub use terms::{Call, Terms};
 pub use transcript::Transcript;

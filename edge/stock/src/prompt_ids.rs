@@ -2,6 +2,7 @@
 //! resume needs them, so they stay text until then.
 
 use crate::chunk::PROMPT_IDS;
+use crate::short_ids::ShortIds;
 use memchr::{memchr_iter, memchr3, memmem};
 use openai::sse::Memory;
 use std::ops::Range;
@@ -47,16 +48,34 @@ impl PromptIds {
 
     /// `None` unless it is a list with something in it.
     pub(crate) fn count(&self) -> Option<u64> {
+        if let Some(short) = ShortIds::read(self.json()) {
+            return Some(short.count() as u64);
+        }
         let inside = self.json().strip_prefix(b"[")?.strip_suffix(b"]")?.trim_ascii();
         (!inside.is_empty()).then(|| memchr_iter(b',', inside).count() as u64 + 1)
     }
 
+    /// `None` if it [is short](Self::is_short).
     pub(crate) fn ids(&self) -> Option<Vec<u32>> {
         serde_json::from_slice(self.json()).ok()
     }
 
-    pub(crate) fn has_same_ids(&self, other: &Self) -> bool {
-        self == other || self.ids() == other.ids()
+    /// `whole` must not be short.
+    pub(crate) fn has_same_ids(&self, whole: &Self) -> bool {
+        if self.is_short() {
+            return whole.ids().is_some_and(|ids| self.completed(&ids).and_then(|it| it.ids()) == Some(ids));
+        }
+        self == whole || self.ids() == whole.ids()
+    }
+
+    /// Whether an agent has left most of the ids out.
+    pub(crate) fn is_short(&self) -> bool {
+        ShortIds::read(self.json()).is_some()
+    }
+
+    /// All ids of a short list, if `rendered` ends with those that are left out.
+    pub(crate) fn completed(&self, rendered: &[u32]) -> Option<Self> {
+        ShortIds::read(self.json())?.completed(rendered).map(Self::from)
     }
 
     pub(crate) fn is_empty(&self) -> bool {

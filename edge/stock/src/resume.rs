@@ -5,7 +5,11 @@
 
 mod chat;
 mod completion;
+mod prompt;
+mod resumption;
 mod state;
+
+pub use resumption::Resumption;
 
 use crate::editor::Start;
 use crate::json::{Object, to_json};
@@ -72,23 +76,6 @@ impl<'a> Request<'a> {
     pub(crate) fn replay(self, transcript: &Transcript) -> EngineCall<'a> {
         let editor = self.editor().resuming(transcript, Start::Replay(Replay::from_transcript(transcript)));
         EngineCall { editor: Box::new(editor), ..self.begin() }
-    }
-
-    /// The call for one of [`Self::ways`], or `None` if that finds no safe place. `context` is the model's context length.
-    /// `post` sends a body to a path of the new server, and returns the response if its status is 200.
-    pub(crate) async fn continuation<Reply: Future<Output = Option<Vec<u8>>>>(
-        self,
-        way: Way,
-        transcript: &Transcript,
-        context: Option<u64>,
-        post: impl Fn(&'static str, String) -> Reply,
-    ) -> Option<EngineCall<'a>> {
-        match way {
-            Way::Completion => self.as_completion(transcript, context, &post).await,
-            Way::Chat => self.as_chat(transcript, &post).await,
-            Way::Derender => self.derendered(transcript, context, &post).await,
-            Way::Replay => Some(self.replay(transcript)),
-        }
     }
 
     /// `None` if the client sees ids, and would get those after the cut twice.

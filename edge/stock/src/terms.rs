@@ -8,15 +8,15 @@ use crate::edited::Edited;
 use crate::json::Object;
 use crate::request::{EngineCall, Obstacle, Request, obstacle};
 use crate::response::{Response, Shown};
-use crate::resume::Way;
+use crate::short_ids;
 use crate::transcript::Transcript;
 use openai::outline::Field;
 use openai::reply::{Expected, Meter, Reader};
 use openai::view::{Demand, Shape};
 use openai::{Endpoint, RequestView};
 use std::sync::Arc;
-use types::Priority;
 use types::intent::{EnginePriority, PromptCache};
+use types::{Engine, Priority};
 
 /// What the edge knows of a request without reading its body again.
 #[derive(Debug, Clone)]
@@ -41,6 +41,10 @@ pub struct Terms {
     pub completion_tokens: u64,
     /// Another server could resume the response, and the tenant lets tool calls wait if that depends on it.
     pub may_hold_calls: bool,
+    /// The tenant accepts a continuation whose prompt has other tokens than the response began with.
+    pub may_approximate: bool,
+    /// An agent hosts the server, and no other edge will read the transcript.
+    pub may_shorten_ids: bool,
 }
 
 /// What to send to a server, and how to read its response.
@@ -54,6 +58,8 @@ pub struct Call {
     pub obstacle: Option<Obstacle>,
     /// Set if the server's events have to go through this before `response` reads them.
     pub derender: Option<Box<Derender>>,
+    /// Whether to send [`short_ids::HEADER`].
+    pub shortens_ids: bool,
 }
 
 impl Terms {
@@ -83,6 +89,8 @@ impl Terms {
             prompt_tokens: 0,
             completion_tokens: 0,
             may_hold_calls: false,
+            may_approximate: false,
+            may_shorten_ids: false,
         })
     }
 
@@ -121,46 +129,36 @@ impl Terms {
             let request = Request::new(engine, self.endpoint, edited, lacks_usage);
             let obstacle = obstacle(&request.body, self.shape);
             let holds_calls = obstacle.is_none() && self.holds_calls(&request, dialect, replayed);
+            // The whole prompt of a replay is compared with that of the first stream.
+            let shortens_ids = self.may_shorten_ids
+                && body.len() >= short_ids::REQUEST_BYTES_MIN
+                && (engine, self.endpoint) == (Engine::Vllm, Endpoint::Chat)
+                && request.added.ids
+                && replayed.is_none();
             let call = match replayed {
                 Some(transcript) => request.replay(transcript),
                 None => request.begin(),
             };
-            return Ok(Call { adjusted, obstacle, ..self.engine_call(call, body, dialect, holds_calls) });
+            let call = self.engine_call(call, body, dialect, holds_calls);
+            return Ok(Call { adjusted, obstacle, shortens_ids, ..call });
         }
         let shown = Shown { prefill: self.repeated_prefill(&edited, dialect), ..self.shown(dialect) };
         let response = Response::new(self.reader(dialect), None, shown);
         Ok(Call { adjusted, response, ..self.plain(Some(edited.to_edited(body)), dialect) })
     }
 
-    /// The ways in which the server may continue the response, the best first.
-    pub fn ways(&self, body: &[u8], dialect: &Dialect, transcript: &Transcript) -> Vec<Way> {
-        let request = self.request(body, dialect);
-        request.map_or(vec![Way::Replay], |request| request.ways(transcript, dialect.abilities))
-    }
-
-    /// The call for one of those ways, or `None` if it finds no safe place. `post` sends a body to a path of the new server,
-    /// and returns the response if its status is 200.
-    pub async fn continuation<Reply: Future<Output = Option<Vec<u8>>>>(
-        &self,
-        way: Way,
-        body: &[u8],
-        dialect: &Dialect,
-        transcript: &Transcript,
-        post: impl Fn(&'static str, String) -> Reply,
-    ) -> Option<Call> {
-        let request = self.request(body, dialect)?;
-        let holds_calls = way != Way::Derender && self.holds_calls(&request, dialect, Some(transcript));
-        let call = request.continuation(way, transcript, dialect.context, post).await?;
-        Some(self.engine_call(call, body, dialect, holds_calls))
-    }
-
-    fn request<'a>(&self, body: &'a [u8], dialect: &Dialect) -> Option<Request<'a>> {
+    pub(crate) fn request<'a>(&self, body: &'a [u8], dialect: &Dialect) -> Option<Request<'a>> {
         let (edited, _) = self.edit(body, dialect).ok()?;
         Some(Request::new(dialect.engine_with_ids()?, self.endpoint, edited, !self.include_usage))
     }
 
     /// Once the client has a part of a call, holding the rest would not help.
-    fn holds_calls(&self, request: &Request<'_>, dialect: &Dialect, delivered: Option<&Transcript>) -> bool {
+    pub(crate) fn holds_calls(
+        &self,
+        request: &Request<'_>,
+        dialect: &Dialect,
+        delivered: Option<&Transcript>,
+    ) -> bool {
         self.may_hold_calls
             && !delivered.is_some_and(Transcript::has_calls)
             && dialect.abilities.is_some_and(|abilities| request.needs_whole_calls(abilities))
@@ -197,10 +195,11 @@ impl Terms {
             adjusted: Adjusted::new(),
             obstacle: Some(Obstacle::NoIds),
             derender: None,
+            shortens_ids: false,
         }
     }
 
-    fn engine_call(
+    pub(crate) fn engine_call(
         &self,
         call: EngineCall<'_>,
         original: &[u8],
@@ -222,6 +221,7 @@ impl Terms {
             adjusted: Adjusted::new(),
             obstacle: None,
             derender,
+            shortens_ids: false,
         }
     }
 

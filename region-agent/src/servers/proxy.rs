@@ -1,5 +1,7 @@
-//! Passes a request of an edge to a hosted server, and the response back, both as they are.
+//! Passes a request of an edge to a hosted server, and the response back, both as they are. Only the ids of a long
+//! prompt are left out, if the edge asks for that.
 
+mod shortened;
 mod upgrade;
 
 use crate::forward::refusal::visible;
@@ -8,7 +10,7 @@ use crate::hosted::adapters::{self, NotLoaded};
 use crate::node::Node;
 use crate::upload::Upload;
 use bytes::Bytes;
-use http::header::HOST;
+use http::header::{CONTENT_LENGTH, HOST};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full};
@@ -16,10 +18,12 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use openai::pass_through::VOICES;
+use shortened::Shortened;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use stock::hosted::{CANNOT_LOAD_ADAPTER, LOADS_ADAPTER};
+use stock::short_ids;
 use tokio::net::TcpStream;
 use tokio_util::task::AbortOnDropHandle;
 use types::{Condition, Engine, header};
@@ -124,15 +128,29 @@ async fn exchange(
         server.adapters.forget(version);
         return unavailable(Condition::Loading, LOADS_ADAPTER);
     }
+    let (name, value) = short_ids::HEADER;
+    let shortens_ids = head.headers.get(name).is_some_and(|asked| asked == value);
     let (mut head, body) = response.into_parts();
     head.headers = only(&head.headers, &TO_EDGE);
     // When the edge leaves, the body is dropped and the connection closes, which makes the engine stop.
     let held = (connection, tokens, in_use);
+    if shortens_ids {
+        head.headers.remove(CONTENT_LENGTH);
+        return Response::from_parts(head, holding(Shortened::new(body), held));
+    }
+    Response::from_parts(head, holding(body, held))
+}
+
+/// A body that keeps `held` until it is dropped.
+fn holding(
+    body: impl hyper::body::Body<Data = Bytes, Error = hyper::Error> + Send + 'static,
+    held: impl Send + 'static,
+) -> Body {
     let body = body.map_frame(move |frame| {
         let _ = &held;
         frame
     });
-    Response::from_parts(head, body.boxed_unsync())
+    body.boxed_unsync()
 }
 
 /// A connection for each request: on loopback that takes microseconds, and none can have been closed while idle.

@@ -21,7 +21,7 @@ use stock::checkup::{
     Check, Checkup, Exchange, Failure, Finding, Outcome, Prompt, Resumed, Software, Verdict, counting_chat,
     transfer_chat,
 };
-use stock::{Transcript, Way};
+use stock::{Resumption, Transcript, Way};
 use tokio::time::{Instant, timeout_at};
 use types::error::chain;
 use types::{ModelName, ModelVersion, NodeKey};
@@ -206,15 +206,11 @@ impl<'a> Examiner<'a> {
         };
         let long = self.question(counting_chat(self.served_name(), 2 * CUT_AFTER_TOKENS))?;
         let long = Question { replayed: Some(transcript.clone()), ..long };
-        let (dialect, post) =
-            (long.negotiation(Some(self.run)).await.dialect(), |path, body| self.to.post(path, &[], body));
+        let dialect = long.negotiation(Some(self.run)).await.dialect();
+        let mut resumption = Resumption::new(&long.terms, &long.body, &dialect, &transcript);
         let call = async {
-            let way = long
-                .terms
-                .ways(&long.body, &dialect, &transcript)
-                .into_iter()
-                .find(|way| *way != Way::Replay)?;
-            long.terms.continuation(way, &long.body, &dialect, &transcript, post).await
+            let way = resumption.ways().into_iter().find(|way| *way != Way::Replay)?;
+            resumption.call(way, |path, body| long.prepare(path, body)).await
         };
         let call = timeout_at(self.deadline, call).await;
         let by_ids = match call.map_err(|_| Failure::Late)? {

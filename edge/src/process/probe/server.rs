@@ -245,18 +245,6 @@ impl ServerProbe<'_> {
         run.self_test.get_or_init(|| SelfTest::from_response(status, &response));
     }
 
-    /// Returns the response if its status is 200.
-    pub(crate) async fn post(
-        self,
-        path: &str,
-        headers: &[(&'static str, &str)],
-        body: String,
-    ) -> Option<Vec<u8>> {
-        let (status, response) =
-            self.exchange("POST", path, headers, body.into(), RESPONSE_TIMEOUT).await.ok()?;
-        (status == 200).then(|| response.into())
-    }
-
     /// What it has got from prefill servers, if it counts that.
     pub(crate) async fn transfers(self) -> Option<TransferCounters> {
         let (_, page) = self.fetch("/metrics", None, RESPONSE_TIMEOUT).await.ok()?;

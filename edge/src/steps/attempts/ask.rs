@@ -13,6 +13,7 @@ use crate::steps::attempts::pair::{Pair, PrefillFailed};
 use crate::steps::response::stream::{Stream, StreamError};
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
+use openai::Endpoint;
 use openai::reply::{Cause, ServerError};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -20,7 +21,7 @@ use std::time::{Duration, Instant};
 use stock::adapt::Uneditable;
 use stock::dialect::{Adjusted, Dialect, Lessons, Negotiation, Probe, Prober, Reply, Trial};
 use stock::hosted::LOADS_ADAPTER;
-use stock::{Call, Listing, Obstacle, Terms, Transcript};
+use stock::{Call, Listing, Obstacle, Terms, Transcript, short_ids};
 use types::{ModelName, TenantName};
 
 pub(crate) struct Question<'a> {
@@ -177,6 +178,17 @@ impl<'a> Question<'a> {
         self.exchange(call, edited).await
     }
 
+    /// Sends a request that prepares a continuation. Returns the response if its status is 200.
+    pub(crate) async fn prepare(&self, path: &str, body: String) -> Option<Vec<u8>> {
+        // A chat is answered only when its prompt has been computed.
+        let within = if path == Endpoint::Chat.path() { self.left() } else { PREPARATION_MAX };
+        let (ServerProbe { edge, node, .. }, body) = (self.to, [body.into()]);
+        let mut sent = edge.upstreams.send(node, "POST", path, self.headers, &body, within).await.ok()?;
+        let (status, response) = (sent.status(), sent.read_all(PREPARED_BYTES_MAX, within).await.ok()??);
+        sent.release();
+        (status == 200).then_some(response)
+    }
+
     pub(super) fn counted(&self, copy: Vec<u8>) -> Result<Bytes, NoRoomForCopy> {
         // A stream must not be lost for this. The resume buffer bounds the requests that can be resumed.
         if self.replayed.is_some() {
@@ -188,11 +200,12 @@ impl<'a> Question<'a> {
     /// `edited` replaces the body.
     pub(super) async fn exchange(&self, call: Call, edited: Option<Vec<Bytes>>) -> Result<Asked, Unanswered> {
         let ServerProbe { edge, node, .. } = self.to;
-        let Call { endpoint, response, adjusted, obstacle, derender, .. } = call;
+        let Call { endpoint, response, adjusted, obstacle, derender, shortens_ids, .. } = call;
+        let with_more = shortens_ids.then(|| [self.headers, &[short_ids::HEADER]].concat());
+        let headers = with_more.as_deref().unwrap_or(self.headers);
         let body = edited.as_deref().unwrap_or(std::slice::from_ref(&self.body));
         self.is_at_engine.inspect(|it| it.store(true, Relaxed));
-        let sent =
-            edge.upstreams.send(node, "POST", endpoint.path(), self.headers, body, self.left()).await?;
+        let sent = edge.upstreams.send(node, "POST", endpoint.path(), headers, body, self.left()).await?;
         drop(edited);
         if sent.status() != 200 {
             let (error, retry_after) = Box::pin(error_of(sent, self.to.server)).await;
@@ -302,6 +315,9 @@ pub(crate) async fn error_of(mut sent: Upstream, server: &Server) -> (Box<Server
 /// The client is waiting. A rejection needs no slot, so it comes sooner.
 const PROBE_MAX: Duration = Duration::from_secs(3);
 const NEEDED_PROBE_MAX: Duration = Duration::from_secs(10);
+const PREPARATION_MAX: Duration = Duration::from_secs(5);
+/// The ids of a prompt of two million tokens.
+const PREPARED_BYTES_MAX: usize = 16 << 20;
 const ERROR_BYTES_MAX: usize = 256 << 10;
 const REJECTION_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The body of such an error only serves operators, and the client is waiting for the next attempt.

@@ -32,6 +32,8 @@ pub(crate) fn terms(body: &str) -> Terms {
         prompt_tokens: 100,
         completion_tokens: 0,
         may_hold_calls: false,
+        may_approximate: false,
+        may_shorten_ids: false,
     }
 }
 

@@ -40,7 +40,8 @@ fn as_chat(transcript: &Transcript) -> Option<EngineCall<'static>> {
         let text: String = ids.into_iter().map(|id| TOKENS[id]).collect();
         std::future::ready(Some(json!({ "prompt": text }).to_string().into_bytes()))
     };
-    let call = request(r#"{"max_tokens":20}"#).continuation(Way::Chat, transcript, None, detokenize);
+    let request = request(r#"{"max_tokens":20}"#);
+    let call = request.as_chat(transcript, &detokenize);
     let Poll::Ready(call) = std::pin::pin!(call).poll(&mut Context::from_waker(Waker::noop())) else {
         panic!("nothing waits");
     };

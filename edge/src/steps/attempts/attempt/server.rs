@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use stock::adapt::Adapter;
 use stock::hosted::{ADAPTER_IS_UNUSABLE, ENDED_WHILE_LOADING};
-use stock::{Obstacle, Terms, Way};
+use stock::{Obstacle, Resumption, Terms, Way};
 use types::Condition;
 use types::intent::Resume;
 
@@ -124,6 +124,8 @@ impl Attempt<'_> {
             prompt_tokens: delivered.map_or(admitted.usual_prompt, |delivered| delivered.prompt_tokens),
             completion_tokens: delivered.map_or(0, |delivered| delivered.completion_tokens),
             may_hold_calls: self.may_hold_calls(server),
+            may_approximate: admitted.resume == Resume::Approximate,
+            may_shorten_ids: self.lease.entry.via.is_some() && admitted.origin.line().is_none(),
         }
     }
 
@@ -161,23 +163,24 @@ impl Attempt<'_> {
         question: &Question<'_>,
         interrupted: &Interrupted,
     ) -> Result<(Box<Stream>, Head), Failed> {
-        let (run, exactness) = self.check_alike(question.to, interrupted).await?;
+        let (run, mut exactness) = self.check_alike(question.to, interrupted).await?;
         let dialect = question.negotiation(Some(&run)).await.dialect();
-        let post = |path, body| question.to.post(path, question.headers, body);
-        let transcript = &interrupted.transcript;
+        let post = |path, body| question.prepare(path, body);
+        let mut resumption = Resumption::new(&question.terms, &self.body, &dialect, &interrupted.transcript);
         // Replaced at the latest by the result of the replay, which is always among the ways.
         let mut asked = Err(Unanswered::Broken(stock::Differs.into()));
-        for way in question.terms.ways(&self.body, &dialect, transcript) {
+        for way in resumption.ways() {
             asked = if way == Way::Replay {
                 question.ask().await
-            } else if let Some(call) =
-                question.terms.continuation(way, &self.body, &dialect, transcript, post).await
-            {
+            } else if let Some(call) = resumption.call(way, post).await {
                 question.send(call).await
             } else {
                 continue;
             };
             if !asked.as_ref().is_err_and(|unanswered| leaves_other_ways(way, unanswered)) {
+                if resumption.is_approximate(way) {
+                    exactness = Exactness::Approximate;
+                }
                 break;
             }
         }
