@@ -3,6 +3,8 @@
     python to_gguf.py OUT.gguf             convert
     python to_gguf.py OUT.gguf --compare   convert, then ask llama-cpp-python
 
+With `--model DIR`, it converts another model of the same form.
+
 The file is for comparing engines on the same weights. It is not committed.
 """
 
@@ -18,6 +20,7 @@ HOUSE = HERE / "house"
 
 NAMES = {
     "model.embed_tokens.weight": "token_embd.weight",
+    "lm_head.weight": "output.weight",
     "model.norm.weight": "output_norm.weight",
     "input_layernorm.weight": "attn_norm.weight",
     "self_attn.q_proj.weight": "attn_q.weight",
@@ -45,9 +48,9 @@ def interleave(weight, heads):
     return weight.reshape(heads, 2, half, columns).swapaxes(1, 2).reshape(rows, columns)
 
 
-def tensors():
+def tensors(model):
     """Name and f32 values of each tensor. Read by hand, since numpy knows no bfloat16 and PyTorch is heavy."""
-    file = (HOUSE / "model.safetensors").read_bytes()
+    file = (model / "model.safetensors").read_bytes()
     begin = 8 + int.from_bytes(file[:8], "little")
     for name, tensor in json.loads(file[8:begin]).items():
         if name == "__metadata__":
@@ -58,10 +61,10 @@ def tensors():
         yield name, (halves.astype("<u4") << 16).view("<f4").reshape(tensor["shape"])
 
 
-def convert(out):
-    config = json.loads((HOUSE / "config.json").read_text())
-    vocabulary = json.loads((HOUSE / "tokenizer.json").read_text())
-    tokenizer = json.loads((HOUSE / "tokenizer_config.json").read_text())
+def convert(model, out):
+    config = json.loads((model / "config.json").read_text())
+    vocabulary = json.loads((model / "tokenizer.json").read_text())
+    tokenizer = json.loads((model / "tokenizer_config.json").read_text())
     writer = gguf.GGUFWriter(str(out), "llama")
     writer.add_name("rhumb-house")
     writer.add_context_length(config["max_position_embeddings"])
@@ -76,14 +79,14 @@ def convert(out):
     writer.add_vocab_size(config["vocab_size"])
     writer.add_file_type(gguf.LlamaFileType.ALL_F32)
 
-    ids = vocabulary["model"]["vocab"]
-    special = {token["content"] for token in vocabulary["added_tokens"]}
+    added = vocabulary["added_tokens"]
+    ids = vocabulary["model"]["vocab"] | {token["content"]: token["id"] for token in added}
+    types = {token["content"]: gguf.TokenType.CONTROL if token["special"] else gguf.TokenType.USER_DEFINED for token in added}
     tokens = sorted(ids, key=ids.get)
     writer.add_tokenizer_model("gpt2")
     writer.add_tokenizer_pre("gpt-2")
     writer.add_token_list(tokens)
-    writer.add_token_types([
-        gguf.TokenType.CONTROL if token in special else gguf.TokenType.NORMAL for token in tokens])
+    writer.add_token_types([types.get(token, gguf.TokenType.NORMAL) for token in tokens])
     writer.add_token_merges([
         merge if isinstance(merge, str) else " ".join(merge)
         for merge in vocabulary["model"]["merges"]])
@@ -92,7 +95,7 @@ def convert(out):
     writer.add_add_bos_token(True)
     writer.add_chat_template(tokenizer["chat_template"])
 
-    for name, weight in tensors():
+    for name, weight in tensors(model):
         if "q_proj" in name:
             weight = interleave(weight, config["num_attention_heads"])
         if "k_proj" in name:
@@ -132,8 +135,9 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("out", type=pathlib.Path)
     parser.add_argument("--compare", action="store_true")
+    parser.add_argument("--model", type=pathlib.Path, default=HOUSE)
     arguments = parser.parse_args()
-    convert(arguments.out)
+    convert(arguments.model, arguments.out)
     if arguments.compare:
         compare(arguments.out)
 

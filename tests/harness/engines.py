@@ -9,7 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from . import scripted_model, tools
+from . import chain_model, scripted_model, tools
 from .processes import Process, cpu_seconds, free_port
 from .waiting import eventually
 from .web import Json, get, metric, request
@@ -59,7 +59,7 @@ class Engine:
     def is_up(self) -> bool:
         self.process.assert_running()
         # SGLang lists its models before it has warmed up, and then stalls for seconds.
-        if self.kind in ("sglang", "sglang-prefill", "sglang-decode") and get(self.address, "/health")[0] != 200:
+        if self.kind.startswith("sglang") and self.kind != "sglang-imitation" and get(self.address, "/health")[0] != 200:
             return False
         return get(self.address, "/v1/models")[0] == 200
 
@@ -107,6 +107,12 @@ def llama_cpp(slots: int = 8) -> Command:
     return Command("llama.cpp", [program], [], args, {})
 
 
+def llama_cpp_with_turns(opens_thoughts: bool = False) -> Command:
+    """Real template, parsers and grammar, with a model that thinks, writes and calls a tool."""
+    command = llama_cpp()
+    return command._replace(args=["--model", tools.gguf(chain_model.directory(opens_thoughts)), *command.args[2:]])
+
+
 def ollama() -> Command:
     env = {"OLLAMA_NO_CLOUD": "1", "OLLAMA_NUM_PARALLEL": "8", "OLLAMA_CONTEXT_LENGTH": "1024"}
     return Command("ollama", [tools.ollama()], ["serve"], [], env)
@@ -148,6 +154,12 @@ def sglang() -> Command:
     return Command("sglang", [tools.sglang()], ["-m", "sglang.launch_server"], args, env)
 
 
+def sglang_with_turns(opens_thoughts: bool = False) -> Command:
+    command = sglang()
+    parser = ["--reasoning-parser", "deepseek-r1" if opens_thoughts else "qwen3"]
+    return command._replace(args=["--model-path", chain_model.directory(opens_thoughts), *command.args[2:], *parser])
+
+
 def sglang_with_nixl(role: str) -> Command:
     command = sglang()
     transfers = ["--disaggregation-mode", role, "--disaggregation-transfer-backend", "nixl", "--disaggregation-bootstrap-port", free_port()]
@@ -162,4 +174,6 @@ def sglang_with_nixl(role: str) -> Command:
 COMMANDS: dict[str, Callable[[], Command]] = {
     "imitation": imitation, "llama.cpp": llama_cpp, "ollama": ollama, "vllm": vllm, "sglang": sglang, "sglang-imitation": sglang_imitation,
     "sglang-prefill": lambda: sglang_with_nixl("prefill"), "sglang-decode": lambda: sglang_with_nixl("decode"),
+    "llama.cpp-turns": llama_cpp_with_turns, "llama.cpp-opened-turns": lambda: llama_cpp_with_turns(True),
+    "sglang-turns": sglang_with_turns, "sglang-opened-turns": lambda: sglang_with_turns(True),
     "vllm-turns": vllm_with_turns, "vllm-prefill": lambda: vllm_with_nixl("kv_producer"), "vllm-decode": lambda: vllm_with_nixl("kv_consumer")}

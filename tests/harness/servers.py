@@ -3,6 +3,7 @@
 import contextlib
 import http.client
 import json
+import re
 import select
 import socket
 import threading
@@ -13,6 +14,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from .web import Json
 
 DEATH = b'data: {"error":{"message":"EngineCore encountered an issue.","code":500}}\n\ndata: [DONE]\n\n'
+# Of vLLM, llama.cpp and SGLang.
+LAST_PROBES = rb'kv_transfer_params|^{"(model":"m",")?content":".*I count|</think>I count'
 
 
 class Exchange(BaseHTTPRequestHandler):
@@ -153,5 +156,5 @@ class Cutter(Server):
                 exchange.wfile.write(line)
                 if left and not line.strip():
                     left -= 1
-            if not plan.requests and b"kv_transfer_params" in exchange.body:
+            if not name and re.search(LAST_PROBES, exchange.body):
                 plan.probed.add(self)

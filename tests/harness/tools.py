@@ -132,13 +132,13 @@ def shifted_clock(offset: str) -> dict[str, str]:
     return {"LD_PRELOAD": str(library), "FAKETIME": offset, "DONT_FAKE_MONOTONIC": "1"}
 
 
-def gguf() -> Path:
-    """The built-in model, for llama.cpp and Ollama."""
+def gguf(model: Path = MODEL / "house") -> Path:
+    """A model for llama.cpp and Ollama."""
     def convert(home: Path) -> None:
-        cache.run(cache.pip("gguf", "numpy==2.4.6", "gguf==0.19.0") / "bin/python", script, home / "house.gguf")
+        cache.run(cache.pip("gguf", "numpy==2.4.6", "gguf==0.19.0") / "bin/python", script, home / "house.gguf", "--model", model)
 
     script = MODEL / "to_gguf.py"
-    sources = [hashlib.sha256(file.read_bytes()).hexdigest() for file in [script, *sorted(MODEL.glob("house/*"))]]
+    sources = [hashlib.sha256(file.read_bytes()).hexdigest() for file in [script, *sorted(model.glob("*"))]]
     return cache.cached("house-gguf", sources, convert) / "house.gguf"
 
 

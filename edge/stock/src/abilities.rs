@@ -1,52 +1,114 @@
-//! Finds out how a vLLM can continue a chat. Both ways are experimental, so neither its release nor its flags tell.
+//! Finds out how a server can continue a chat. These ways are experimental or new, so neither release nor flags tell.
 
 use crate::chunk::PROMPT_IDS;
 use crate::derender;
 use crate::json::Object;
 use crate::resume::TRANSFER_PARAMS;
+use crate::resume::text::{self, Said, THOUGHTS};
 use bytes::Bytes;
 use openai::Endpoint;
-use serde_json::json;
+use serde_json::{Value, json};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use types::Engine;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Abilities {
     /// It takes the prompt of a chat as token ids, and so continues thoughts and text.
     pub continues_chats: bool,
     /// It parses any token ids as a response, and so continues tool calls too.
     pub derenders: bool,
+    /// It goes on inside of the last message of a chat.
+    pub continues_text: bool,
+    /// That message may have thoughts.
+    pub continues_thoughts: bool,
 }
 
 impl Abilities {
     /// `post` sends a body to a path of the server, and returns status and body. The result is `None` if the server was
     /// busy or did not respond, and has to be asked again.
     pub async fn probe<Reply: Future<Output = Option<(u16, Bytes)>>>(
+        engine: Engine,
         model: &str,
         post: impl Fn(&'static str, String) -> Reply,
     ) -> Option<Self> {
+        let is_unanswered = AtomicBool::new(false);
         let ask = |path, body| {
             let reply = post(path, body);
             async {
-                reply.await.filter(|(status, _)| !matches!(status, 429 | 502..=504)).map(|(_, body)| body)
+                let reply = reply.await.filter(|(status, _)| !matches!(status, 429 | 502..=504));
+                is_unanswered.fetch_or(reply.is_none(), Relaxed);
+                reply.filter(|(status, _)| *status == 200).map(|(_, body)| body.into())
             }
         };
-        let mut chat = json!({
+        let chat = json!({
             "model": model, "messages": [{"role": "user", "content": "Hello"}], "max_tokens": 1, "temperature": 0,
-            "return_token_ids": true, "cache_salt": "rhumb",
+            "cache_salt": "rhumb",
         });
+        let abilities = match engine {
+            Engine::Vllm => Self::by_ids(chat, ask).await,
+            Engine::LlamaCpp | Engine::Sglang => Self::by_text(engine, chat, ask).await,
+        };
+        (!is_unanswered.into_inner()).then_some(abilities)
+    }
+
+    /// What is tried at a server that has not been probed yet: each way whose result shows whether it has worked.
+    pub(crate) fn presumed(engine: Engine) -> Self {
+        let continues_thoughts = engine == Engine::LlamaCpp;
+        Self { continues_chats: true, derenders: true, continues_text: true, continues_thoughts }
+    }
+
+    async fn by_ids<Reply: Future<Output = Option<Vec<u8>>>>(
+        mut chat: Value,
+        ask: impl Fn(&'static str, String) -> Reply,
+    ) -> Self {
+        chat["return_token_ids"] = true.into();
         let to_parse = json!({
-            "stream": true, "model": model, "chat_request": chat, PROMPT_IDS: IDS,
+            "stream": true, "model": chat["model"], "chat_request": chat, PROMPT_IDS: IDS,
             "generate_chunk": {"choices": [{"index": 0, "token_ids": IDS}]},
         });
-        let parsed = ask(derender::PATH, to_parse.to_string()).await?;
+        let parsed = read(ask(derender::PATH, to_parse.to_string()).await);
         chat[TRANSFER_PARAMS] = json!({ PROMPT_IDS: IDS });
-        let continued = ask(Endpoint::Chat.path(), chat.to_string()).await?;
-        let read = |reply| serde_json::from_slice::<Object<'_>>(reply).unwrap_or_default();
-        Some(Self {
-            continues_chats: read(&continued).get(PROMPT_IDS) == Some(IDS),
-            derenders: read(&parsed).is_set("stream_state"),
-        })
+        let continued = read(ask(Endpoint::Chat.path(), chat.to_string()).await);
+        Self {
+            continues_chats: continued[PROMPT_IDS] == json!(IDS),
+            derenders: parsed["stream_state"].is_object(),
+            ..Self::default()
+        }
     }
+
+    async fn by_text<Reply: Future<Output = Option<Vec<u8>>>>(
+        engine: Engine,
+        mut chat: Value,
+        ask: impl Fn(&'static str, String) -> Reply,
+    ) -> Self {
+        chat["max_tokens"] = 4.into();
+        let chat = chat.to_string();
+        let chat = Object::parse(&chat).unwrap_or_default();
+        // Older releases of llama.cpp continue content too, but hide it from their parsers. They close thoughts.
+        let said = if engine == Engine::LlamaCpp { THINKING } else { WRITING };
+        let continues_text = text::continued(engine, &chat, said, &ask).await.is_some();
+        if engine == Engine::LlamaCpp || !continues_text {
+            return Self { continues_text, continues_thoughts: continues_text, ..Self::default() };
+        }
+        // The edge has to write the markers around thoughts for SGLang, and its parser may expect others.
+        let mut continues_thoughts = true;
+        for (said, field) in [(THINKING, THOUGHTS), (Said { thoughts: COUNT, ..WRITING }, "content")] {
+            let continued = said.appended_to(engine, &chat, false).unwrap_or_default();
+            let reply = read(ask(Endpoint::Chat.path(), continued.to_json()).await);
+            let text = reply["choices"][0]["message"][field].as_str();
+            continues_thoughts &= text.is_some_and(|text| !text.is_empty());
+        }
+        Self { continues_text, continues_thoughts, ..Self::default() }
+    }
+}
+
+fn read(reply: Option<Vec<u8>>) -> Value {
+    serde_json::from_slice(&reply.unwrap_or_default()).unwrap_or_default()
 }
 
 /// Every vocabulary has these, and no template makes them of the probe's message.
 const IDS: [u32; 3] = [72, 73, 74];
+/// A text that no model ends at once.
+const COUNT: &str = "I count to ten: 1, 2, 3,";
+const THINKING: Said<'_> = Said { thoughts: COUNT, content: "" };
+const WRITING: Said<'_> = Said { thoughts: "", content: COUNT };

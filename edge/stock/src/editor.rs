@@ -43,7 +43,7 @@ pub(crate) enum Start {
     /// It begins the response again.
     Replay(Replay),
     /// It has only what follows a cut.
-    ByIds(Seam),
+    AfterCut(Seam),
 }
 
 /// What a choice adds to the response.
@@ -81,6 +81,11 @@ impl Editor {
     /// For a server whose prompt ends with the first `kept` ids of the response.
     pub(crate) fn after_ids(self, kept: usize) -> Self {
         Self { kept: Some(kept), part: self.part.part_after(kept), ..self }
+    }
+
+    /// For a server whose prompt ends with the text so far, which has `kept` tokens there.
+    pub(crate) fn after_text(self, kept: usize) -> Self {
+        Self { kept: Some(kept), ..self }
     }
 
     /// Reads a chunk if it differs from the last one that was emitted only in its text and its ids. Returns the chunk for
@@ -123,7 +128,7 @@ impl Editor {
         self.pattern = None;
         // A completion of llama.cpp has its usage in this chunk, but its chats have it in one of its own.
         if self.engine == Engine::LlamaCpp
-            && matches!(&self.start, Start::ByIds(seam) if seam.is_completion_for_chat())
+            && matches!(&self.start, Start::AfterCut(seam) if seam.is_completion_for_chat())
         {
             let (mut finish, mut usage) = (chunk.clone(), chunk);
             ["usage", "timings"].into_iter().for_each(|name| finish.remove(name));
@@ -142,7 +147,7 @@ impl Editor {
 
     /// Whether the server has yet to show that it has taken the prompt of a continued chat.
     pub(crate) fn is_unconfirmed(&self) -> bool {
-        matches!(&self.start, Start::ByIds(seam) if seam.is_unconfirmed())
+        matches!(&self.start, Start::AfterCut(seam) if seam.is_unconfirmed())
     }
 
     pub(crate) fn part(&self) -> &Transcript {
@@ -265,7 +270,7 @@ impl Editor {
                 replay.skip(choice, ids)?;
                 Ok(had_caught_up)
             }
-            Start::ByIds(seam) => seam.join(self.engine, choice, ids.len()),
+            Start::AfterCut(seam) => seam.join(self.engine, choice, ids.len()),
         }
     }
 
@@ -306,7 +311,7 @@ impl Editor {
         match &mut self.start {
             Start::First => (self.prompt_tokens, self.part.prompt) = (prompt.count(), prompt),
             Start::Replay(replay) => replay.check_prompt(&prompt)?,
-            Start::ByIds(seam) => seam.check_prompt(&prompt)?,
+            Start::AfterCut(seam) => seam.check_prompt(&prompt)?,
         }
         Ok(())
     }
@@ -329,7 +334,8 @@ impl Editor {
             usage.set_json("prompt_tokens_details", details.to_json());
         }
         let details = usage.get::<Object<'_>>("completion_tokens_details");
-        if details.is_some() || self.part.thought_ids > 0 {
+        // Only vLLM reports each id.
+        if self.engine == Engine::Vllm && (details.is_some() || self.part.thought_ids > 0) {
             let mut details = details.unwrap_or_default();
             details.set("reasoning_tokens", self.part.thought_ids);
             usage.set_json("completion_tokens_details", details.to_json());

@@ -1,13 +1,14 @@
 //! Makes the request with which another server continues a response.
 //!
-//! There are four [`Way`]s. A replay needs servers that compute the same numbers, which GPUs do not. The others give the
-//! server the ids so far, and are right if it keeps no other [`state`] of a response than its tokens, or can restore it.
+//! There are five [`Way`]s. A replay needs servers that compute the same numbers, which GPUs do not. The others give the
+//! server the response so far, and are right if it keeps no other [`state`] of a response than its tokens, or can restore it.
 
 mod chat;
 mod completion;
 mod prompt;
 mod resumption;
 mod state;
+pub(crate) mod text;
 
 pub use resumption::Resumption;
 
@@ -31,6 +32,8 @@ pub enum Way {
     Chat,
     /// A completion whose ids the server parses in further requests, also inside of a tool call.
     Derender,
+    /// A chat that ends with the text so far, for engines that continue no chat by ids.
+    Text,
     /// The same request again.
     Replay,
 }
@@ -127,7 +130,7 @@ impl<'a> Request<'a> {
 /// The text in a response of `/detokenize` or `/apply-template`.
 fn text_of(reply: &[u8]) -> Option<String> {
     let reply: Object<'_> = serde_json::from_slice(reply).ok()?;
-    reply.get("prompt").or_else(|| reply.get("content"))
+    ["prompt", "content", "text"].into_iter().find_map(|name| reply.get(name))
 }
 
 /// Whether `text` ends with a start of `stop`.

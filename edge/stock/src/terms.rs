@@ -1,6 +1,7 @@
 //! Writes a client's request for one server: with the tenant's policy, in the server's dialect, and with what the edge
 //! needs to bill and resume the response. The body is not parsed again for that.
 
+use crate::abilities::Abilities;
 use crate::adapt::{Adapter, Uneditable};
 use crate::derender::Derender;
 use crate::dialect::{Adjusted, Dialect, Kind};
@@ -161,7 +162,14 @@ impl Terms {
     ) -> bool {
         self.may_hold_calls
             && !delivered.is_some_and(Transcript::has_calls)
-            && dialect.abilities.is_some_and(|abilities| request.needs_whole_calls(abilities))
+            && dialect.abilities.is_some()
+            && request.needs_whole_calls(self.abilities(request, dialect))
+    }
+
+    /// Those of the server that the tenant accepts.
+    pub(crate) fn abilities(&self, request: &Request<'_>, dialect: &Dialect) -> Abilities {
+        let abilities = dialect.abilities.unwrap_or(Abilities::presumed(request.engine));
+        Abilities { continues_text: abilities.continues_text && self.may_approximate, ..abilities }
     }
 
     pub(crate) fn read<'a>(&self, body: &'a [u8]) -> Result<Object<'a>, Uneditable> {

@@ -168,13 +168,13 @@ impl ServerProbe<'_> {
         }
     }
 
-    /// Asks vLLM how it can continue chats, once after each start. A prefill server never continues one.
+    /// Asks a known engine how it can continue chats, once after each start. A prefill server never continues one.
     pub(super) async fn keep_probing_abilities(self) {
         while !self.server.config.is_prefill() {
             if let Some(run) = self.answering()
                 && run.abilities.get().is_none()
                 && run.self_test.get().is_some()
-                && run.engine() == Some(Engine::Vllm)
+                && let Some(engine) = run.engine()
                 && let Some(model) = run.listing.model_to_test(self.server.served_names())
                 && !self.is_asleep(&run).await
             {
@@ -182,7 +182,7 @@ impl ServerProbe<'_> {
                 let probed = tokio::select! {
                     biased;
                     () = self.until_leaving() => None,
-                    probed = Abilities::probe(model, post) => probed,
+                    probed = Abilities::probe(engine, model, post) => probed,
                 };
                 match probed {
                     Some(abilities) => _ = run.abilities.set(abilities),

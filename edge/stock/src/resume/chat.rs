@@ -40,7 +40,7 @@ impl<'a> Request<'a> {
         }
         self.carry_over(ids, &mut body);
         let kept = cut.kept;
-        let start = Start::ByIds(Seam::new(cut, Form::Chat(Some(PromptIds::from(prompt)))));
+        let start = Start::AfterCut(Seam::new(cut, Form::Chat(Some(PromptIds::from(prompt)))));
         let editor = Box::new(self.editor().resuming(transcript, start).after_ids(kept));
         Some(EngineCall { endpoint: Endpoint::Chat, body, editor, derender: None })
     }

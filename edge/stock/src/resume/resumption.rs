@@ -35,7 +35,7 @@ impl<'a> Resumption<'a> {
     /// The best comes first. A replay is always among them.
     pub fn ways(&self) -> Vec<Way> {
         let Some(request) = &self.request else { return vec![Way::Replay] };
-        request.ways(&self.transcript, self.dialect.abilities)
+        request.ways(&self.transcript, self.terms.abilities(request, self.dialect))
     }
 
     /// The call for one of those ways, or `None` if it finds no safe place. That of a replay comes from [`Terms::call`].
@@ -57,6 +57,7 @@ impl<'a> Resumption<'a> {
             Way::Completion => request.as_completion(transcript, dialect.context, &post).await,
             Way::Chat => request.as_chat(transcript, &post).await,
             Way::Derender => request.derendered(transcript, dialect.context, &post).await,
+            Way::Text => request.as_text(transcript, &post).await,
             Way::Replay => None,
         };
         let holds_calls = way != Way::Derender && terms.holds_calls(request, dialect, Some(transcript));
@@ -65,6 +66,6 @@ impl<'a> Resumption<'a> {
 
     /// Whether the server's prompt may have other tokens in this way than the response began with.
     pub fn is_approximate(&self, way: Way) -> bool {
-        self.is_approximate && way != Way::Replay
+        way == Way::Text || self.is_approximate && way != Way::Replay
     }
 }

@@ -1,6 +1,7 @@
 //! What a request makes an engine remember of a response besides its tokens, and so which ways can continue it.
 
 use super::Way;
+use super::text::CONTINUE;
 use crate::abilities::Abilities;
 use crate::json::has_field;
 use crate::request::Request;
@@ -10,21 +11,24 @@ use serde_json::Value;
 use types::Engine;
 
 impl Request<'_> {
-    /// The ways that may continue the response, the best first. `abilities` is `None` until the server has been probed.
-    pub(crate) fn ways(&self, transcript: &Transcript, abilities: Option<Abilities>) -> Vec<Way> {
-        let Abilities { continues_chats, derenders } =
-            abilities.unwrap_or(Abilities { continues_chats: true, derenders: true });
+    /// The ways that may continue the response, the best first.
+    pub(crate) fn ways(&self, transcript: &Transcript, abilities: Abilities) -> Vec<Way> {
+        let Abilities { continues_chats, derenders, continues_text, continues_thoughts } = abilities;
         let is_possible = |way: &Way| match way {
             Way::Replay => true,
             Way::Completion => transcript.is_plain_ids() && !self.is_parsed() && !self.has_fixed_state(),
             Way::Chat => continues_chats && self.is_open_chat() && !transcript.has_calls(),
             Way::Derender => derenders && self.can_derender() && transcript.has_ids(),
+            Way::Text => {
+                let knows_parts = continues_thoughts || transcript.other.is_empty();
+                continues_text && knows_parts && self.can_continue_text() && !transcript.has_calls()
+            }
         };
         // Where servers agree, only a replay gives such a client the response that it would have got.
         let order = match (self.is_repeatable(), self.loses_state(transcript)) {
-            (true, true) => [Way::Replay, Way::Completion, Way::Chat, Way::Derender],
-            (true, false) => [Way::Completion, Way::Replay, Way::Chat, Way::Derender],
-            (false, _) => [Way::Completion, Way::Chat, Way::Derender, Way::Replay],
+            (true, true) => [Way::Replay, Way::Completion, Way::Chat, Way::Derender, Way::Text],
+            (true, false) => [Way::Completion, Way::Replay, Way::Chat, Way::Derender, Way::Text],
+            (false, _) => [Way::Completion, Way::Chat, Way::Derender, Way::Text, Way::Replay],
         };
         order.into_iter().filter(is_possible).collect()
     }
@@ -33,7 +37,7 @@ impl Request<'_> {
     pub(crate) fn needs_whole_calls(&self, abilities: Abilities) -> bool {
         // A client that sees ids would get those of the call's marker twice.
         let can_go_back = abilities.continues_chats && self.added.ids && self.is_open_chat();
-        can_go_back
+        (can_go_back || abilities.continues_text && self.can_continue_text())
             && self.has_tools()
             && !self.is_repeatable()
             && !(abilities.derenders && self.can_derender())
@@ -81,11 +85,28 @@ impl Request<'_> {
 
     /// A completion has no grammar, and derender does not take stop strings out.
     fn can_derender(&self) -> bool {
+        self.is_open_chat() && !self.has_grammar() && !self.body.is_set("stop")
+    }
+
+    /// llama.cpp feeds the text so far to a grammar. SGLang would begin the grammar again.
+    fn can_continue_text(&self) -> bool {
+        let keeps_grammar = match self.engine {
+            Engine::Vllm => return false,
+            Engine::LlamaCpp => true,
+            Engine::Sglang => !self.has_grammar() && !SGLANG_GRAMMARS.iter().any(|it| self.body.is_set(it)),
+        };
+        self.endpoint == Endpoint::Chat
+            && keeps_grammar
+            && !self.has_fixed_state()
+            && !self.body.is_set(CONTINUE)
+    }
+
+    fn has_grammar(&self) -> bool {
         let is_strict =
             self.body.json("tools").is_some_and(|tools| has_field(tools.as_bytes(), "strict", "true"));
         let is_chosen =
             self.body.json("tool_choice").is_some_and(|json| !matches!(json, r#""auto""# | r#""none""#));
-        self.is_open_chat() && !self.has_format() && !self.body.is_set("stop") && !is_strict && !is_chosen
+        self.has_format() || is_strict || is_chosen
     }
 
     fn is_parsed(&self) -> bool {
@@ -105,6 +126,7 @@ impl Request<'_> {
     }
 }
 
+const SGLANG_GRAMMARS: &[&str] = &["ebnf", "regex"];
 /// Fields with which an engine treats the response so far differently from the prompt.
 const STATEFUL: &[&str] = &[
     "bad_words",

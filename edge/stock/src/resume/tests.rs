@@ -8,7 +8,8 @@ use std::task::{Context, Poll, Waker};
 
 const TOKENS: [&str; 10] =
     ["<think>", "</think>", "<tool_call>", "ha", " ha", ".\n\n", " <", "tool", "\u{fffd}", "<|message|>"];
-const BOTH: Abilities = Abilities { continues_chats: true, derenders: true };
+const BOTH: Abilities =
+    Abilities { continues_chats: true, derenders: true, continues_text: false, continues_thoughts: false };
 const TOOLS: &str = r#""tools":[{"function":{"name":"f"}}]"#;
 
 fn request(body: &str) -> Request<'_> {
@@ -88,7 +89,31 @@ fn a_repeatable_response_is_replayed_first_and_no_way_loses_a_grammar() {
         (format, &thinking, &[Chat, Replay]),
         (format, &writing, &[Chat, Replay]),
     ] {
-        assert_eq!(request(&format!("{{{fields}}}")).ways(transcript, Some(BOTH)), ways, "{fields}");
+        assert_eq!(request(&format!("{{{fields}}}")).ways(transcript, BOTH), ways, "{fields}");
+    }
+}
+
+#[test]
+fn text_is_continued_only_where_the_engine_keeps_parser_and_grammar() {
+    use Engine::{LlamaCpp, Sglang};
+    let thinking = transcript(&[(&[3], json!({"reasoning_content": "ha"}))]);
+    let writing = transcript(&[(&[3], json!({"content": "ha"}))]);
+    let calling = transcript(&[(&[2, 3], json!({"tool_calls": [{"index": 0, "function": {"name": "ha"}}]}))]);
+    let format = r#","response_format":{"type":"json_object"}"#;
+    for (engine, more, transcript, is_continued) in [
+        (LlamaCpp, format, &thinking, true),
+        (LlamaCpp, "", &calling, false),
+        (LlamaCpp, r#","continue_final_message":true"#, &writing, false),
+        (Sglang, "", &writing, true),
+        (Sglang, "", &thinking, false),
+        (Sglang, format, &writing, false),
+        (Sglang, r#","regex":"a+""#, &writing, false),
+        (Sglang, r#","tool_choice":"required""#, &writing, false),
+    ] {
+        let body = format!("{{{TOOLS}{more}}}");
+        let request = Request::new(engine, Endpoint::Chat, Object::parse(&body).unwrap(), true);
+        let ways = request.ways(transcript, Abilities::presumed(engine));
+        assert_eq!(ways[0] == Way::Text, is_continued, "{engine:?} {more}");
     }
 }
 
@@ -99,7 +124,7 @@ fn calls_are_held_only_where_that_makes_a_resume_possible() {
         ("", only_chats, true),
         (r#","stop":"x""#, BOTH, true),
         ("", BOTH, false),
-        ("", Abilities { continues_chats: false, derenders: false }, false),
+        ("", Abilities::default(), false),
         (r#","seed":1"#, only_chats, false),
         (r#","temperature":0.0"#, only_chats, false),
         (r#","logprobs":true"#, only_chats, false),

@@ -1,0 +1,169 @@
+//! Continues a chat of llama.cpp or SGLang, which take no ids for that. The response so far becomes the last message of
+//! the chat, and the server goes on inside of it. It splits that text into tokens again, perhaps differently.
+//!
+//! Neither continues inside of a tool call.
+
+use super::{LIMITS, ends_inside, text_of};
+use crate::editor::Start;
+use crate::json::{Object, to_json};
+use crate::request::{EngineCall, Request};
+use crate::seam::{Cut, Form, Seam};
+use crate::transcript::{Channel, Transcript};
+use openai::Endpoint;
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
+use types::Engine;
+
+/// What the client has.
+#[derive(Clone, Copy)]
+pub(crate) struct Said<'a> {
+    pub(crate) thoughts: &'a str,
+    pub(crate) content: &'a str,
+}
+
+/// What a server makes of a chat.
+pub(crate) struct Prompt {
+    tokens: usize,
+    /// From SGLang, only the end.
+    text: String,
+}
+
+impl<'a> Request<'a> {
+    pub(super) async fn as_text<Reply: Future<Output = Option<Vec<u8>>>>(
+        &self,
+        transcript: &Transcript,
+        post: &impl Fn(&'static str, String) -> Reply,
+    ) -> Option<EngineCall<'a>> {
+        let said = Said::from_transcript(transcript)?;
+        if self.stops().iter().any(|stop| ends_inside(said.last(), stop)) {
+            return None;
+        }
+        let (mut body, kept) = continued(self.engine, &self.body, said, post).await?;
+        for name in LIMITS {
+            if let Some(limit) = self.body.get::<usize>(name) {
+                body.set(name, limit.checked_sub(kept).filter(|left| *left > 0)?);
+            }
+        }
+        if let Some(least) = body.get::<usize>("min_tokens") {
+            body.set("min_tokens", least.saturating_sub(kept));
+        }
+        let channel = (!said.content.is_empty()).then_some(Channel::Content);
+        let start = Start::AfterCut(Seam::new(Cut { kept, channel, unsent: String::new() }, Form::Text));
+        let editor = Box::new(self.editor().resuming(transcript, start).after_text(kept));
+        Some(EngineCall { endpoint: Endpoint::Chat, body, editor, derender: None })
+    }
+}
+
+/// The chat that goes on after `said`, and how many more tokens its prompt has. `None` unless the server shows that this
+/// prompt ends with that text: older releases close the message, and begin another.
+pub(crate) async fn continued<'a, Reply: Future<Output = Option<Vec<u8>>>>(
+    engine: Engine,
+    chat: &Object<'a>,
+    said: Said<'_>,
+    post: &impl Fn(&'static str, String) -> Reply,
+) -> Option<(Object<'a>, usize)> {
+    let before = Prompt::render(engine, chat, post).await?;
+    let continued = said.appended_to(engine, chat, before.text.trim_end().ends_with(THINK))?;
+    let after = Prompt::render(engine, &continued, post).await?;
+    let end = said.last().trim_end();
+    // Only the last tokens of SGLang's prompt are known, and their text may begin inside of a character.
+    let known = after.text.trim_end().trim_start_matches(char::REPLACEMENT_CHARACTER).trim_start();
+    let is_open = known.ends_with(end) || engine == Engine::Sglang && end.ends_with(known);
+    let kept = after.tokens.checked_sub(before.tokens)?;
+    is_open.then_some((continued, kept))
+}
+
+impl<'t> Said<'t> {
+    /// `None` if it has no text yet, or other kinds of it.
+    fn from_transcript(transcript: &'t Transcript) -> Option<Self> {
+        let thoughts = match Vec::from_iter(&transcript.other)[..] {
+            [] => "",
+            [(Channel::Field(name), thoughts)] if name == THOUGHTS => thoughts,
+            _ => return None,
+        };
+        let said = Self { thoughts, content: &transcript.content };
+        (!said.last().is_empty()).then_some(said)
+    }
+
+    fn last(self) -> &'t str {
+        if self.content.is_empty() { self.thoughts } else { self.content }
+    }
+
+    /// `is_opened` says that the chat's prompt ends with the marker that begins thoughts.
+    pub(crate) fn appended_to<'a>(
+        self,
+        engine: Engine,
+        chat: &Object<'a>,
+        is_opened: bool,
+    ) -> Option<Object<'a>> {
+        let mut messages: Vec<&RawValue> = chat.get("messages")?;
+        // The client has begun the response itself.
+        if Object::parse(messages.last()?.get())?.get("role") == Some("assistant") {
+            return None;
+        }
+        let mut continued = chat.clone();
+        let mut message = if engine == Engine::Sglang {
+            continued.set(CONTINUE, true);
+            json!({"content": self.with_markers(is_opened)})
+        } else {
+            continued.set(CONTINUE, if self.content.is_empty() { THOUGHTS } else { "content" });
+            continued.set("add_generation_prompt", false);
+            json!({THOUGHTS: self.trimmed_thoughts(), "content": self.content})
+        };
+        message["role"] = Value::from("assistant");
+        let message = serde_json::value::to_raw_value(&message).ok()?;
+        messages.push(&message);
+        continued.set("messages", messages);
+        Some(continued)
+    }
+
+    /// The text as the model has written it. SGLang's parsers take nothing but the markers out.
+    fn with_markers(self, is_opened: bool) -> String {
+        let opening = if is_opened { "" } else { THINK };
+        match self {
+            Self { thoughts: "", content } => content.to_owned(),
+            Self { content: "", .. } => [opening, self.trimmed_thoughts()].concat(),
+            Self { thoughts, content } => [opening, thoughts, END_THINK, content].concat(),
+        }
+    }
+
+    /// White space at their end may belong to the marker after them, so the model writes it again.
+    fn trimmed_thoughts(self) -> &'t str {
+        Some(self.thoughts.trim_end()).filter(|trimmed| !trimmed.is_empty()).unwrap_or(self.thoughts)
+    }
+}
+
+impl Prompt {
+    async fn render<Reply: Future<Output = Option<Vec<u8>>>>(
+        engine: Engine,
+        chat: &Object<'_>,
+        post: &impl Fn(&'static str, String) -> Reply,
+    ) -> Option<Self> {
+        let model = chat.get::<String>("model");
+        let tokenize = async |body| {
+            serde_json::from_slice::<Object<'_>>(&post("/tokenize", body).await?)
+                .ok()?
+                .get::<Vec<u32>>("tokens")
+        };
+        if engine == Engine::Sglang {
+            let mut chat = chat.clone();
+            ["stream", "stream_options"].into_iter().for_each(|name| chat.remove(name));
+            let ids = tokenize(chat.to_json()).await?;
+            let last = &ids[ids.len().saturating_sub(END_IDS)..];
+            let asked = json!({"model": model, "tokens": last, "skip_special_tokens": false});
+            let text = text_of(&post("/detokenize", to_json(asked)).await?)?;
+            return Some(Self { tokens: ids.len(), text });
+        }
+        let text = text_of(&post("/apply-template", chat.to_json()).await?)?;
+        let ids = tokenize(to_json(json!({"model": model, "content": text}))).await?;
+        Some(Self { tokens: ids.len(), text })
+    }
+}
+
+pub(crate) const THOUGHTS: &str = "reasoning_content";
+pub(super) const CONTINUE: &str = "continue_final_message";
+/// The markers of most models. The probe shows whether a server's parser knows them.
+const THINK: &str = "<think>";
+const END_THINK: &str = "</think>";
+/// Enough for a marker that is spelled letter by letter, and the white space after it.
+const END_IDS: usize = 16;
