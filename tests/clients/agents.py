@@ -5,23 +5,25 @@ What an agent sends depends on the name of the model, so each runs with its defa
 
 import itertools
 import json
-import multiprocessing
 import os
-import signal
+import socket
 import subprocess
+import sys
 import tempfile
-from collections.abc import Iterator
-from contextlib import contextmanager
-from http.server import ThreadingHTTPServer
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager, suppress
+from http.client import HTTPConnection
 from pathlib import Path
 
 import puppet
 from cases import case, equal, run_cases
-from script import DONE, MODEL, Script, Turns, turns_of
+from script import DONE, MODEL, Script, Turns
 from world import World, eventually
 
 WORLD = World(os.environ["RHUMB_CLIENTS_WORLD"])
 MODULES = Path(os.environ["RHUMB_CLIENTS_MODULES"])
+IMITATION = Path(__file__).parents[1] / "harness/imitation.py"
 # The first two are the defaults of the locked versions.
 ALIASES = ["gpt-6.3-astra", "claude-opus-5-6", "gpt-5.5", "claude-haiku-4-5"]
 PATCH = "*** Begin Patch\n*** Update File: note.txt\n@@\n-south\n+north\n*** End Patch"
@@ -43,17 +45,17 @@ def task() -> Iterator[Path]:
         equal(after["messages"][:len(before["messages"])], before["messages"])
 
 
-def run(home: Path, turns: Turns, command: list, environment: dict[str, str]) -> None:
-    """Runs an agent that has none of this user's settings or keys."""
-    Script.turns += [*turns, []]
+def run(home: Path, turns: Turns | None, command: list, environment: dict[str, str]) -> None:
+    """Runs an agent that has none of this user's settings or keys. Without `turns`, other servers than the script respond."""
+    Script.turns += [] if turns is None else [*turns, []]
     inherited = {name: value for name, value in os.environ.items() if name == "PATH" or name.lower().endswith("_proxy")}
     done = subprocess.run(command, cwd=home, env=inherited | {"HOME": str(home)} | environment, text=True, check=False,
                           stdin=subprocess.DEVNULL, capture_output=True, timeout=90)
     equal(Script.rejections, [])
-    assert done.returncode == 0 and done.stdout.strip() == DONE, done.stdout + done.stderr
+    assert done.returncode == 0 and (turns is None or done.stdout.strip() == DONE), done.stdout + done.stderr
 
 
-def codex(home: Path, options: list[str], turns: Turns) -> None:
+def codex(home: Path, options: list[str], turns: Turns | None) -> None:
     (home / ".codex").mkdir()
     (home / ".codex/config.toml").write_text(f"""
         model_provider = "rhumb-edge"
@@ -71,7 +73,7 @@ def codex(home: Path, options: list[str], turns: Turns) -> None:
     run(home, turns, command, {"RHUMB_KEY": WORLD.key})
 
 
-def claude_code(home: Path, options: list[str], turns: Turns, **environment: str) -> None:
+def claude_code(home: Path, options: list[str], turns: Turns | None, **environment: str) -> None:
     command = [min(MODULES.glob("@anthropic-ai/claude-code-*/claude")), "--print", "Turn the note around.",
                "--permission-mode", "acceptEdits", *options]
     run(home, turns, command, environment | {
@@ -109,48 +111,52 @@ def codex_finishes_a_task_with_a_model_that_it_does_not_know() -> None:
         codex(note.parent, ["--model", MODEL], [[shell("cat note.txt"), shell("ls")], [shell("sed -i s/south/north/ note.txt")]])
 
 
-class Doomed(Script):
-    """A vLLM in a process of its own. The first one to get a turn is killed in the middle of its call."""
+@contextmanager
+def dying_engines(model: str, derenders: bool, calls: Callable[[Path], list[tuple[str, dict]]]) -> Iterator[Path]:
+    """A task of two calls, on imitations of vLLM that differ as GPUs do. The one that begins the first turn dies in its
+    thoughts, and that of the second inside of its call."""
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as directory, ExitStack() as started:
+        (note := Path(directory, "note.txt")).write_text("south\n")
+        Script.rejections = []
+        script = [(*call, tokens) for call, tokens in zip(calls(note), [3, 70], strict=True)]
+        settings = {"name": model, "has_parsers": True, "derenders": derenders, "context": 1 << 18, "script": script, "step": 0.005}
+        servers, resumes = {}, WORLD.metric("rhumb_edge_resumes_total", "exact")
+        for rounding in 1, 2, 3:
+            with socket.create_server(("127.0.0.1", 0)) as free:
+                port = free.getsockname()[1]
+            command = [sys.executable, IMITATION, "serve", "--port", str(port), "--settings", json.dumps(settings | {"rounding": rounding})]
+            servers[port] = started.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL))
+            started.callback(servers[port].kill)
+            eventually("the server listens", lambda: is_probed(port) is not None, 30)
+            WORLD.rhumb("node", "add", f"http://127.0.0.1:{port}/v1")
+        eventually("the edge knows how the servers continue", lambda: all(map(is_probed, servers)), 30)
+        yield note
+        equal(note.read_text(), "north\n")
+        equal(sum(server.poll() is not None for server in servers.values()), 2)
+        equal(WORLD.metric("rhumb_edge_resumes_total", "exact") - resumes, 2)
 
-    model, kills, websockets = "doomed", multiprocessing.Value("i"), multiprocessing.Value("i")
 
-    def do_GET(self) -> None:
-        self.send(200, {"data": [{"id": self.model, "owned_by": "vllm", "root": "example/weights"}]})
-
-    def turn(self, number: int) -> dict:
-        """Without the fields that vLLM lacks."""
-        calls = [{field: call[field] for field in ("id", "type", "function")} for call in super().turn(number).get("tool_calls", [])]
-        return {"tool_calls": calls} if calls else {"content": DONE}
-
-    def deltas(self, chat: dict) -> Iterator[dict]:
-        turn = self.turn(number := len(turns_of(chat)))
-        if "content" in turn:
-            yield turn
-            return
-        [call] = turn["tool_calls"]
-        name, arguments = call["function"]["name"], call["function"]["arguments"]
-        yield {"tool_calls": [call | {"index": 0, "function": {"name": name, "arguments": arguments[:10]}}]}
-        if self.kills.value == number:
-            self.websockets.value += int(WORLD.metric("rhumb_edge_websockets"))
-            self.kills.value += 1
-            os.kill(os.getpid(), signal.SIGKILL)
-        yield {"tool_calls": [{"index": 0, "function": {"arguments": arguments[10:]}}]}
+def is_probed(port: int) -> bool | None:
+    with suppress(OSError), closing(HTTPConnection("127.0.0.1", port, timeout=5)) as connection:
+        connection.request("GET", "/probed")
+        return json.load(connection.getresponse())
+    return None
 
 
 @case
-def codex_finishes_a_task_over_a_websocket_while_its_engines_are_killed() -> None:
-    turns = [[shell("cat note.txt")], [shell("sed -i s/south/north/ note.txt")]]
-    Script.turns, Script.rejections = [*turns, []], []
-    for _ in Script.turns:
-        with ThreadingHTTPServer(("127.0.0.1", 0), Doomed) as server:
-            multiprocessing.get_context("fork").Process(target=server.serve_forever, daemon=True).start()
-        WORLD.rhumb("node", "add", f"http://127.0.0.1:{server.server_port}/v1")
-    eventually("all servers serve", lambda: {server["state"] for server in WORLD.status()["servers"]} == {"serving"}, 30)
-    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as directory:
-        (note := Path(directory, "note.txt")).write_text("south\n")
-        codex(note.parent, ["--model", Doomed.model, "--config", "model_providers.rhumb-edge.supports_websockets=true"], turns)
-        equal(note.read_text(), "north\n")
-    equal((Doomed.kills.value, Doomed.websockets.value, WORLD.metric("rhumb_edge_resumes_total", "exact")), (2, 2, 2))
+def codex_finishes_a_task_over_a_websocket_while_its_engines_die() -> None:
+    with dying_engines("doomed", True, lambda _: [shell("cat note.txt"), shell("sed -i s/south/north/ note.txt")]) as note:
+        options = ["--model", "doomed", "--config", "model_providers.rhumb-edge.supports_websockets=true"]
+        with ThreadPoolExecutor() as pool:
+            done = pool.submit(codex, note.parent, options, None)
+            eventually("it has opened a WebSocket", lambda: WORLD.metric("rhumb_edge_websockets"), 30)
+            done.result()
+
+
+@case
+def claude_code_finishes_a_task_with_held_calls_while_its_engines_die() -> None:
+    with dying_engines("doomed-too", False, lambda note: [turn[0] for turn in read_and_edit(note)]) as note:
+        claude_code(note.parent, ["--model", "doomed-too"], None)
 
 
 @case

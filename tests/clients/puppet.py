@@ -103,11 +103,9 @@ class Handler(BaseHTTPRequestHandler):
 
         if chat.get("stream"):
             self.send(200, b"", "text/event-stream")
-        # The edge asks for ids if the server is listed as vLLM.
-        has_ids = chat.get("return_token_ids")
-        event({"delta": {"role": "assistant"}}, **{"prompt_token_ids": list(range(10))} if has_ids else {})
-        for at, delta in enumerate(self.deltas(chat)):
-            event({"delta": delta} | ({"token_ids": [at]} if has_ids else {}))
+        event({"delta": {"role": "assistant"}})
+        for delta in self.deltas(chat):
+            event({"delta": delta})
             for field in delta.keys() & {"content", "reasoning"}:
                 whole[field] = (whole.get(field) or "") + delta[field]
             for call in delta.get("tool_calls", []):

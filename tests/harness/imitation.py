@@ -47,6 +47,8 @@ PROSE = [COMPASS[0], *range(256, THINK)]
 BACKSLASH, ESCAPED = ord("\\"), list(b'"n')
 IN_STRING = [BACKSLASH, *(token for token in PROSE if not set(VOCABULARY[token]) & set(b'"\n'))]
 CONTEXT = 1024
+# It encloses the call of a script in a prompt.
+DICTATION = "\x02"
 # That of the built-in model, so that the same adapters fit the imitation and real engines.
 HIDDEN_SIZE = 192
 
@@ -65,6 +67,9 @@ class Settings:
     rounding: int = 0
     # It thinks, writes, and calls the request's first tool once or twice. Its parsers find those parts by their markers.
     has_parsers: bool = False
+    # With those, what it calls in each turn of a conversation: the tool, its arguments, and the number of tokens after which
+    # the server crashes that begins the turn. Later turns have only thoughts and text.
+    script: list[tuple[str, Json, int]] | None = None
     # It takes the ids of a chat's prompt from `kv_transfer_params`. Older releases ignore them.
     continues_chats: bool = True
     # Its parser sees from those ids whether the thoughts go on. Some take all for content that does not follow a marker.
@@ -123,13 +128,20 @@ def decode(ids: list[int]) -> str:
     return b"".join(VOCABULARY[token] for token in ids).decode(errors="replace")
 
 
+def scripted_turn(request: Json, settings: Settings) -> tuple[str, Json, int] | None:
+    number = sum(message["role"] == "assistant" for message in request.get("messages", []))
+    return next(iter((settings.script or [])[number:]), None) if request.get("tools") else None
+
+
 def rendered(request: Json, settings: Settings) -> list[int]:
     """The ids of its prompt."""
     text = json.dumps(request["messages"]) if "messages" in request else request["prompt"]
     if not isinstance(text, str):
         return list(text)
     text = f"{zlib.crc32(text.encode()):08x}".rjust(0 if settings.prefill is None else len(text) // 4)
-    if settings.has_parsers and request.get("tools"):
+    if turn := scripted_turn(request, settings):
+        text += f"{DICTATION}{json.dumps({'name': turn[0], 'arguments': turn[1]})}{DICTATION}"
+    elif settings.has_parsers and request.get("tools") and settings.script is None:
         text += f"({request['tools'][0]['function']['name']})"
     return list(text.join(settings.template).encode())
 
@@ -139,6 +151,8 @@ def next_in_turn(ids: list[int]) -> list[int]:
     if ids[-1] in COMPASS[:-1]:
         return [COMPASS[COMPASS.index(ids[-1]) + 1]]
     name = ids[ids.index(ord("(")) + 1:ids.index(ord(")"))] if ord("(") in ids else []
+    first, *last = [at for at, token in enumerate(ids) if token == ord(DICTATION)] or [0]
+    dictated = ids[first + 1:last[0]] if last else []
     marks = [at for at, token in enumerate(ids) if token >= THINK]
     if not marks:
         return [THINK]
@@ -150,7 +164,9 @@ def next_in_turn(ids: list[int]) -> list[int]:
     if mark == THINK:
         return part(PROSE, END_THINK)
     if mark == END_THINK:
-        return part(PROSE, CALL if name else END)
+        return part(PROSE, CALL if name or dictated else END)
+    if dictated:
+        return [[*dictated, END_CALL][len(after)]] if mark == CALL else [END]
     if mark == CALL:
         return [BEFORE_NAME]
     if mark == BEFORE_NAME:
@@ -282,6 +298,8 @@ class Imitation:
     def __init__(self) -> None:
         self.settings, self.running, self.generated = Settings(), 0, 0
         self.requests: list[Json] = []
+        # An edge has asked how it continues chats.
+        self.is_probed = False
         self.queued, self.slots = 0, functools.cache(lambda count: asyncio.Semaphore(count or 10**6))
         self.stopping, self.can_sleep, self.is_asleep = asyncio.Event(), False, False
         self.host, self.port, self.received, self.computing = "", 0, 0, asyncio.Lock()
@@ -366,6 +384,8 @@ class Imitation:
                 if settings.adapter_loads == "errno":
                     return 500, "[Errno 24] Too many open files"
                 return (500, "No adapter fits.") if settings.adapter_loads == "fail" else self.change_adapter(request)
+            case "/probed":
+                return 200, self.is_probed
             case "/kv":
                 while settings.mode and request["id"] not in self.handed:
                     await asyncio.sleep(0.005)
@@ -398,6 +418,7 @@ class Imitation:
             case "/v1/chat/completions" | "/v1/completions":
                 if "x-request-id" in headers:
                     self.requests.append(request)
+                self.is_probed |= "kv_transfer_params" in request
                 if self.is_sglang and (rejection := self.sglang_rejection(request)):
                     return 400, rejection
                 if not self.is_sglang and request.get("model") not in (settings.name, *(self.adapters or {})):
@@ -524,6 +545,8 @@ class Imitation:
         prompt = rendered(request, settings)
         if is_chat and settings.continues_chats and not self.is_sglang:
             prompt = list((request.get("kv_transfer_params") or {}).get("prompt_token_ids") or prompt)
+        if THINK not in prompt and (turn := scripted_turn(request, settings)):
+            dies_after = turn[2]
         if request.get(settings.rejects_field):
             return 400, f"{settings.rejects_field} requires a flag"
         if settings.fails_over and len(prompt) > settings.fails_over:
