@@ -6,7 +6,8 @@ from collections import Counter
 
 import pytest
 from harness import Response, Sandbox, ask, eventually
-from harness.chain_model import pattern
+from harness.chain_model import CODE, TEMPLATE, pattern
+from harness.engines import Engine
 
 from .test_agent_streams import SAMPLED, probed_model
 
@@ -17,7 +18,7 @@ KINDS = [f"{engine}-{model}" for engine in ("llama.cpp", "sglang") for model in 
 def assert_is_whole_turn(response: Response, usage: list[int]) -> None:
     joined = response.joined()
     assert response.is_done and re.fullmatch(pattern("thought"), joined.pop("reasoning_content").strip()), response
-    assert re.fullmatch(pattern("text"), joined.pop("content").strip()), response
+    assert re.fullmatch(pattern("text") + "".join(CODE), joined.pop("content").strip()), response
     assert re.fullmatch(pattern("note"), json.loads(joined.pop("call 0 arguments"))["text"]), response
     # The template may spell a marker with other tokens than the model.
     prompt, completion = joined.pop("usage")
@@ -77,3 +78,24 @@ def test_json_keeps_its_schema_on_llama_cpp(sandbox: Sandbox, kind: str) -> None
             assert re.fullmatch("[a-z]{20}", ship.pop("name")) and ship in ({"kind": "north"}, {"kind": "east"}), response
             resumed += bool(response.resumed)
     assert resumed >= 15
+
+
+@pytest.mark.engines("llama.cpp-turns")
+def test_a_template_without_thoughts_continues_its_text(sandbox: Sandbox, kind: str) -> None:
+    """No parser takes the markers out of the content then."""
+    (template := sandbox.directory / "plain.jinja").write_text(re.sub(r"{%- if message.reasoning_content.*\n", "", TEMPLATE))
+    engine = Engine(kind, sandbox.spawn, sandbox.directory, "--chat-template-file", str(template))
+    model, plan = probed_model(sandbox, engine, engine)
+    response = sandbox.ask_cut(model, plan, [12], SAMPLED, sandbox.tenant("--resume", "approximate").key)
+    turn = rf"<think>\s*{pattern('thought')}\s*</think>\s*{pattern('text')}{''.join(CODE)}"
+    assert response.resumed and re.fullmatch(turn, response.joined()["content"]), response
+    assert response.joined()["finish_reason"] == "tool_calls"
+
+
+@pytest.mark.engines("llama.cpp-opened-turns")
+def test_thoughts_that_no_parser_has_read_are_not_closed(sandbox: Sandbox, kind: str) -> None:
+    """llama.cpp would put an end marker before them."""
+    engine = sandbox.engine(kind)
+    model, plan = probed_model(sandbox, engine, engine)
+    sandbox.ask_cut(model, plan, [5], SAMPLED | {"reasoning_format": "none"}, sandbox.tenant("--resume", "approximate").key)
+    assert len(plan.requests) > 1 and not any(b"continue_final_message" in body for body in plan.requests)

@@ -14,6 +14,8 @@ from .tools import MODEL
 
 OPENING = "<think>\n"
 WORDS = 6
+# It ends the text. Parsers hold each `<` back until they see that it begins no marker.
+CODE = [" cout", "<", "<t", "ext;"]
 CALL = '<tool_call>\n{"name": "note", "arguments": {"text": "'
 # `opening` is empty, or begins the thoughts as the templates of DeepSeek do.
 TEMPLATE = r"""{{ bos_token }}{% if tools %}<|system|>{{ tools | tojson }}<|end|>{% endif %}
@@ -40,8 +42,8 @@ def directory(opens_thoughts: bool) -> Path:
 
 def write(model: Path, opens_thoughts: bool) -> None:
     config, tokenizer, about = (json.loads((MODEL / f"house/{name}.json").read_text()) for name in ("config", "tokenizer", "tokenizer_config"))
-    steps = [["<|assistant|>"], [OPENING], *words("thought"), ["\n</think>\n\n"], *words("text"), [CALL], *words("note"),
-             ['"}}\n</tool_call>'], ["<|end|>"]]
+    steps = [["<|assistant|>"], [OPENING], *words("thought"), ["\n</think>\n\n"], *words("text"), *([text] for text in CODE),
+             [CALL], *words("note"), ['"}}\n</tool_call>'], ["<|end|>"]]
     ids = tokenizer["model"]["vocab"].copy()
     for text in (text for step in steps for text in step if text not in ids):
         ids[text] = len(ids)

@@ -15,7 +15,7 @@ from .web import Json
 
 DEATH = b'data: {"error":{"message":"EngineCore encountered an issue.","code":500}}\n\ndata: [DONE]\n\n'
 # Of vLLM, llama.cpp and SGLang.
-LAST_PROBES = rb'kv_transfer_params|^{"(model":"m",")?content":".*I count|</think>I count'
+LAST_PROBES = rb'kv_transfer_params|"continue_final_message":"content".*"echo":true|^(?=.*"stream":true).*</think>I count'
 
 
 class Exchange(BaseHTTPRequestHandler):

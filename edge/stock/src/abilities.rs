@@ -3,8 +3,8 @@
 use crate::chunk::PROMPT_IDS;
 use crate::derender;
 use crate::json::Object;
-use crate::resume::TRANSFER_PARAMS;
 use crate::resume::text::{self, Said, THOUGHTS};
+use crate::resume::TRANSFER_PARAMS;
 use bytes::Bytes;
 use openai::Endpoint;
 use serde_json::{Value, json};
@@ -82,24 +82,29 @@ impl Abilities {
         ask: impl Fn(&'static str, String) -> Reply,
     ) -> Self {
         chat["max_tokens"] = 4.into();
+        chat["stream"] = true.into();
         let chat = chat.to_string();
         let chat = Object::parse(&chat).unwrap_or_default();
-        // Older releases of llama.cpp continue content too, but hide it from their parsers. They close thoughts.
-        let said = if engine == Engine::LlamaCpp { THINKING } else { WRITING };
-        let continues_text = text::continued(engine, &chat, said, &ask).await.is_some();
-        if engine == Engine::LlamaCpp || !continues_text {
-            return Self { continues_text, continues_thoughts: continues_text, ..Self::default() };
-        }
-        // The edge has to write the markers around thoughts for SGLang, and its parser may expect others.
-        let mut continues_thoughts = true;
-        for (said, field) in [(THINKING, THOUGHTS), (Said { thoughts: COUNT, ..WRITING }, "content")] {
-            let continued = said.appended_to(engine, &chat, false).unwrap_or_default();
-            let reply = read(ask(Endpoint::Chat.path(), continued.to_json()).await);
-            let text = reply["choices"][0]["message"][field].as_str();
-            continues_thoughts &= text.is_some_and(|text| !text.is_empty());
-        }
+        let goes_on_in = async |said, field| {
+            let Some((continued, _)) = text::continued(engine, &chat, said, &ask).await else { return false };
+            let stream = ask(Endpoint::Chat.path(), continued.to_json()).await.unwrap_or_default();
+            let text = streamed(&stream, field);
+            // Older releases of llama.cpp continue a message too, but hide it from their parsers, and cannot repeat it.
+            if engine == Engine::LlamaCpp { text.starts_with(COUNT) } else { !text.is_empty() }
+        };
+        // Many templates have no thoughts, and SGLang's parser may expect other markers than the edge writes.
+        let continues_thoughts = goes_on_in(Said { thoughts: COUNT, content: "" }, THOUGHTS).await;
+        let thoughts = if continues_thoughts { COUNT } else { "" };
+        let continues_text = goes_on_in(Said { thoughts, content: COUNT }, "content").await;
         Self { continues_text, continues_thoughts, ..Self::default() }
     }
+}
+
+/// The text in one field of the deltas of a stream.
+fn streamed(stream: &[u8], field: &str) -> String {
+    let events = stream.split(|byte| *byte == b'\n').filter_map(|line| line.strip_prefix(b"data:"));
+    let chunks = events.filter_map(|data| serde_json::from_slice::<Value>(data).ok());
+    chunks.filter_map(|chunk| Some(chunk["choices"][0]["delta"][field].as_str()?.to_owned())).collect()
 }
 
 fn read(reply: Option<Vec<u8>>) -> Value {
@@ -110,5 +115,3 @@ fn read(reply: Option<Vec<u8>>) -> Value {
 const IDS: [u32; 3] = [72, 73, 74];
 /// A text that no model ends at once.
 const COUNT: &str = "I count to ten: 1, 2, 3,";
-const THINKING: Said<'_> = Said { thoughts: COUNT, content: "" };
-const WRITING: Said<'_> = Said { thoughts: "", content: COUNT };

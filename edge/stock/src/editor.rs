@@ -1,6 +1,7 @@
 //! Takes the token ids out of a known engine's chunks, joins its stream to what the client has, and keeps a transcript.
 
 use crate::chunk::{self, PROMPT_IDS};
+use crate::echo::Echo;
 use crate::json::{Object, list_to_json};
 use crate::pattern::Pattern;
 use crate::prompt_ids::{self, PromptIds};
@@ -43,7 +44,9 @@ pub(crate) enum Start {
     /// It begins the response again.
     Replay(Replay),
     /// It has only what follows a cut.
-    AfterCut(Seam),
+    ByIds(Seam),
+    /// It goes on inside of a message with the text so far.
+    ByText(Echo),
 }
 
 /// What a choice adds to the response.
@@ -128,7 +131,7 @@ impl Editor {
         self.pattern = None;
         // A completion of llama.cpp has its usage in this chunk, but its chats have it in one of its own.
         if self.engine == Engine::LlamaCpp
-            && matches!(&self.start, Start::AfterCut(seam) if seam.is_completion_for_chat())
+            && matches!(&self.start, Start::ByIds(seam) if seam.is_completion_for_chat())
         {
             let (mut finish, mut usage) = (chunk.clone(), chunk);
             ["usage", "timings"].into_iter().for_each(|name| finish.remove(name));
@@ -142,12 +145,16 @@ impl Editor {
 
     /// Whether the stream is known to continue what the client has. Until then, no chunk may be delivered.
     pub(crate) fn has_caught_up(&self) -> bool {
-        !matches!(&self.start, Start::Replay(replay) if !replay.has_caught_up())
+        match &self.start {
+            Start::First | Start::ByIds(_) => true,
+            Start::Replay(replay) => replay.has_caught_up(),
+            Start::ByText(echo) => echo.is_complete(),
+        }
     }
 
     /// Whether the server has yet to show that it has taken the prompt of a continued chat.
     pub(crate) fn is_unconfirmed(&self) -> bool {
-        matches!(&self.start, Start::AfterCut(seam) if seam.is_unconfirmed())
+        matches!(&self.start, Start::ByIds(seam) if seam.is_unconfirmed())
     }
 
     pub(crate) fn part(&self) -> &Transcript {
@@ -270,7 +277,11 @@ impl Editor {
                 replay.skip(choice, ids)?;
                 Ok(had_caught_up)
             }
-            Start::AfterCut(seam) => seam.join(self.engine, choice, ids.len()),
+            Start::ByIds(seam) => seam.join(self.engine, choice, ids.len()),
+            Start::ByText(echo) => {
+                chunk::remove_role(choice);
+                echo.skip(choice)
+            }
         }
     }
 
@@ -311,7 +322,8 @@ impl Editor {
         match &mut self.start {
             Start::First => (self.prompt_tokens, self.part.prompt) = (prompt.count(), prompt),
             Start::Replay(replay) => replay.check_prompt(&prompt)?,
-            Start::AfterCut(seam) => seam.check_prompt(&prompt)?,
+            Start::ByIds(seam) => seam.check_prompt(&prompt)?,
+            Start::ByText(_) => {}
         }
         Ok(())
     }

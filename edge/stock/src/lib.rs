@@ -28,7 +28,7 @@
 //!    same faster for most chunks, and [`prompt_ids`] for the first. An agent sends only [`short_ids`] of a long prompt.
 //! 3. After a break, [`resume`] makes a request from the transcript with which another server continues, as far as its
 //!    [`abilities`] go. [`seam`] checks how that stream begins, and inside of a tool call [`derender`] parses it.
-//!    [`json_rest`] keeps it to its schema.
+//!    [`json_rest`] keeps it to its schema. A server that gets text instead of ids may repeat some, which [`echo`] removes.
 //! 4. Otherwise the other server starts over, and [`replay`] checks and skips what the client already has.
 
 mod abilities;
@@ -38,6 +38,7 @@ mod chunk;
 pub mod condition;
 pub mod derender;
 pub mod dialect;
+mod echo;
 mod edited;
 mod editor;
 pub mod hosted;

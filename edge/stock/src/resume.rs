@@ -140,6 +140,8 @@ fn ends_inside(text: &str, stop: &str) -> bool {
 
 /// The field of vLLM that carries the ids of a chat's prompt, among others.
 pub(crate) const TRANSFER_PARAMS: &str = "kv_transfer_params";
+/// A marker of gpt-oss, whose parser ignores the prompt and would swallow the rest of a message.
+pub(crate) const HARMONY: &str = "<|message|>";
 /// Names for the length of a response. The first one that an engine knows counts.
 const LIMITS: &[&str] = &["n_predict", "max_completion_tokens", "max_tokens"];
 /// A character has at most four tokens. Each try costs a round trip.

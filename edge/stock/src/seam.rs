@@ -10,7 +10,7 @@ use types::Engine;
 /// Where a response is continued.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Cut {
-    /// The number of its tokens that become part of the prompt.
+    /// The number of its ids that become part of the prompt.
     pub(crate) kept: usize,
     /// The text in which they end. `None` if they are none.
     pub(crate) channel: Option<Channel>,
@@ -34,8 +34,6 @@ pub(crate) enum Form {
     CompletionForChat,
     /// A chat, with the prompt that the server has yet to confirm. Some ignore it, and would begin a new response.
     Chat(Option<PromptIds>),
-    /// A chat whose last message is the response so far.
-    Text,
 }
 
 impl Seam {
@@ -55,7 +53,7 @@ impl Seam {
         match &mut self.form {
             Form::Chat(Some(sent)) if !sent.has_same_ids(reported) => return Err(Differs),
             Form::Chat(unconfirmed) => *unconfirmed = None,
-            Form::Completion | Form::CompletionForChat | Form::Text => {}
+            Form::Completion | Form::CompletionForChat => {}
         }
         Ok(())
     }
@@ -70,10 +68,6 @@ impl Seam {
         match self.form {
             Form::Chat(Some(_)) => return Err(Differs),
             Form::Chat(None) => chunk::remove_role(choice),
-            Form::Text => {
-                chunk::remove_role(choice);
-                self.check_content_goes_on(choice)?;
-            }
             Form::CompletionForChat => chunk::to_chat(choice),
             Form::Completion => {}
         }
@@ -88,17 +82,6 @@ impl Seam {
                 Ok(false)
             }
             _ => Ok(true),
-        }
-    }
-
-    /// Some parsers take all text for thoughts until they have seen the marker after them.
-    fn check_content_goes_on(&mut self, choice: &Object<'_>) -> Result<(), Differs> {
-        let texts = chunk::texts(choice).unwrap_or_default();
-        let Some((first, _)) = texts.first() else { return Ok(()) };
-        if self.cut.channel.take() == Some(Channel::Content) && first.is_thought() {
-            Err(Differs)
-        } else {
-            Ok(())
         }
     }
 

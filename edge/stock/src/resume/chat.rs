@@ -1,7 +1,7 @@
 //! Continues a chat of vLLM in its thoughts or its text. The chat is sent again, with a prompt of ids that ends with the
 //! response so far. Its parsers find their state in those ids, unless that is inside of a tool call.
 
-use super::{CUTS_MAX, LIMITS, TRANSFER_PARAMS, ends_inside};
+use super::{CUTS_MAX, HARMONY, LIMITS, TRANSFER_PARAMS, ends_inside};
 use crate::chunk::PROMPT_IDS;
 use crate::editor::Start;
 use crate::json::to_json;
@@ -40,7 +40,7 @@ impl<'a> Request<'a> {
         }
         self.carry_over(ids, &mut body);
         let kept = cut.kept;
-        let start = Start::AfterCut(Seam::new(cut, Form::Chat(Some(PromptIds::from(prompt)))));
+        let start = Start::ByIds(Seam::new(cut, Form::Chat(Some(PromptIds::from(prompt)))));
         let editor = Box::new(self.editor().resuming(transcript, start).after_ids(kept));
         Some(EngineCall { endpoint: Endpoint::Chat, body, editor, derender: None })
     }
@@ -106,5 +106,3 @@ const MARKER_STARTS: [char; 4] = ['<', '[', '{', '◁'];
 const MARKER_ENDS: [char; 3] = ['>', ']', '▷'];
 /// A server that lags behind its engine sends several ids in a chunk. Each costs a round trip.
 const CHUNK_IDS_MAX: usize = 26;
-/// A marker of gpt-oss, whose parser ignores the prompt and would swallow the rest of a message.
-const HARMONY: &str = "<|message|>";

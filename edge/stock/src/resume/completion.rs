@@ -35,7 +35,7 @@ impl<'a> Request<'a> {
             self.completion(prompt.collect::<Value>(), ids, self.limit())?
         };
         let form = if self.endpoint == Endpoint::Chat { Form::CompletionForChat } else { Form::Completion };
-        let start = Start::AfterCut(Seam::new(cut, form));
+        let start = Start::ByIds(Seam::new(cut, form));
         let editor = Box::new(self.editor().resuming(transcript, start).after_ids(ids.len()));
         Some(EngineCall { endpoint: Endpoint::Completions, body, editor, derender: None })
     }

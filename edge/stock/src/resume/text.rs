@@ -3,11 +3,11 @@
 //!
 //! Neither continues inside of a tool call.
 
-use super::{LIMITS, ends_inside, text_of};
+use super::{HARMONY, LIMITS, ends_inside, text_of};
+use crate::echo::Echo;
 use crate::editor::Start;
 use crate::json::{Object, to_json};
 use crate::request::{EngineCall, Request};
-use crate::seam::{Cut, Form, Seam};
 use crate::transcript::{Channel, Transcript};
 use openai::Endpoint;
 use serde_json::value::RawValue;
@@ -22,7 +22,7 @@ pub(crate) struct Said<'a> {
 }
 
 /// What a server makes of a chat.
-pub(crate) struct Prompt {
+struct Prompt {
     tokens: usize,
     /// From SGLang, only the end.
     text: String,
@@ -47,8 +47,7 @@ impl<'a> Request<'a> {
         if let Some(least) = body.get::<usize>("min_tokens") {
             body.set("min_tokens", least.saturating_sub(kept));
         }
-        let channel = (!said.content.is_empty()).then_some(Channel::Content);
-        let start = Start::AfterCut(Seam::new(Cut { kept, channel, unsent: String::new() }, Form::Text));
+        let start = Start::ByText(said.echo(self.engine));
         let editor = Box::new(self.editor().resuming(transcript, start).after_text(kept));
         Some(EngineCall { endpoint: Endpoint::Chat, body, editor, derender: None })
     }
@@ -63,14 +62,19 @@ pub(crate) async fn continued<'a, Reply: Future<Output = Option<Vec<u8>>>>(
     post: &impl Fn(&'static str, String) -> Reply,
 ) -> Option<(Object<'a>, usize)> {
     let before = Prompt::render(engine, chat, post).await?;
-    let continued = said.appended_to(engine, chat, before.text.trim_end().ends_with(THINK))?;
+    let mut continued = said.appended_to(engine, chat, before.opens_thoughts())?;
     let after = Prompt::render(engine, &continued, post).await?;
-    let end = said.last().trim_end();
-    // Only the last tokens of SGLang's prompt are known, and their text may begin inside of a character.
-    let known = after.text.trim_end().trim_start_matches(char::REPLACEMENT_CHARACTER).trim_start();
-    let is_open = known.ends_with(end) || engine == Engine::Sglang && end.ends_with(known);
+    let is_right = if engine == Engine::Sglang {
+        // Its text may begin inside of a character.
+        let known = after.text.trim_start_matches(char::REPLACEMENT_CHARACTER).trim();
+        let end = said.last().trim_end();
+        known.ends_with(end) || end.ends_with(known)
+    } else {
+        continued.set("echo", true);
+        said.is_rendered_well(&before, &after, chat.is_set("tools"))
+    };
     let kept = after.tokens.checked_sub(before.tokens)?;
-    is_open.then_some((continued, kept))
+    is_right.then_some((continued, kept))
 }
 
 impl<'t> Said<'t> {
@@ -89,13 +93,29 @@ impl<'t> Said<'t> {
         if self.content.is_empty() { self.thoughts } else { self.content }
     }
 
+    fn echo(self, engine: Engine) -> Echo {
+        let (channel, trimmed) = match self.content {
+            "" => (Channel::Field(THOUGHTS.to_owned()), &self.thoughts[self.trimmed_thoughts().len()..]),
+            _ => (Channel::Content, ""),
+        };
+        Echo::new(channel, if engine == Engine::Sglang { trimmed } else { self.last() })
+    }
+
+    /// llama.cpp writes the markers itself, and has to guess which ones the model had chosen.
+    fn is_rendered_well(self, before: &Prompt, after: &Prompt, has_tools: bool) -> bool {
+        // It takes text of gpt-oss for the final one, after which no call can follow.
+        let prevents_calls = has_tools && !self.content.is_empty() && before.text.contains(HARMONY);
+        // It puts empty thoughts before the content, also if no parser has taken the real ones out of that.
+        let may_have_thoughts =
+            self.thoughts.is_empty() && (before.opens_thoughts() || self.content.contains(THINK));
+        let is_as_written = || after.text.strip_prefix(&before.text) == Some(self.content);
+        after.text.trim_end().ends_with(self.last().trim_end())
+            && !prevents_calls
+            && (!may_have_thoughts || is_as_written())
+    }
+
     /// `is_opened` says that the chat's prompt ends with the marker that begins thoughts.
-    pub(crate) fn appended_to<'a>(
-        self,
-        engine: Engine,
-        chat: &Object<'a>,
-        is_opened: bool,
-    ) -> Option<Object<'a>> {
+    fn appended_to<'a>(self, engine: Engine, chat: &Object<'a>, is_opened: bool) -> Option<Object<'a>> {
         let mut messages: Vec<&RawValue> = chat.get("messages")?;
         // The client has begun the response itself.
         if Object::parse(messages.last()?.get())?.get("role") == Some("assistant") {
@@ -134,6 +154,10 @@ impl<'t> Said<'t> {
 }
 
 impl Prompt {
+    fn opens_thoughts(&self) -> bool {
+        self.text.trim_end().ends_with(THINK)
+    }
+
     async fn render<Reply: Future<Output = Option<Vec<u8>>>>(
         engine: Engine,
         chat: &Object<'_>,
