@@ -264,7 +264,8 @@ def test_calls_are_held_only_where_that_makes_a_resume_possible(sandbox: Sandbox
     assert has_live_call(TURN, sandbox.tenant("--live-tool-calls").key)
     assert has_live_call(TURN, sandbox.tenant("--resume", "off").key)
     assert has_live_call(TURN, model=alone, plan=plan_alone)
-    for settings in ({"derenders": True}, {"continues_chats": False}):
+    # The last is gpt-oss, whose parser ignores the prompt.
+    for settings in ({"derenders": True}, {"continues_chats": False}, {"template": ["<|message|>", ""]}):
         other = sandbox.engine(**AT_FIRST, **settings)
         other_model, other_plan = probed_model(sandbox, other, other)
         assert has_live_call(TURN, model=other_model, plan=other_plan), settings

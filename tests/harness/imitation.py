@@ -410,7 +410,8 @@ class Imitation:
                 os._exit(1)
             case "/tokenize" if "messages" in request and not self.is_sglang:
                 ids = rendered(request, settings) + [*b"!" * settings.misses_options]
-                return 200, {"count": len(ids), "max_model_len": settings.context, "tokens": ids}
+                return 200, {"count": len(ids), "max_model_len": settings.context, "tokens": ids,
+                             "token_strs": re.findall(r"<\|\w+\|>|.", decode(ids)) if request.get("return_token_strs") else None}
             case "/detokenize" if max(request["tokens"]) < len(VOCABULARY):
                 return 200, {"prompt": decode(request["tokens"])}
             case "/v1/chat/completions/derender" if not self.is_sglang:

@@ -4,7 +4,7 @@ use crate::chunk::PROMPT_IDS;
 use crate::derender;
 use crate::json::Object;
 use crate::resume::text::{self, Said, THOUGHTS};
-use crate::resume::TRANSFER_PARAMS;
+use crate::resume::{HARMONY, TRANSFER_PARAMS};
 use bytes::Bytes;
 use openai::Endpoint;
 use serde_json::{Value, json};
@@ -61,6 +61,11 @@ impl Abilities {
         mut chat: Value,
         ask: impl Fn(&'static str, String) -> Reply,
     ) -> Self {
+        let to_split =
+            json!({"model": chat["model"], "messages": chat["messages"], "return_token_strs": true});
+        let split = read(ask("/tokenize", to_split.to_string()).await);
+        let is_harmony =
+            split["token_strs"].as_array().is_some_and(|tokens| tokens.contains(&HARMONY.into()));
         chat["return_token_ids"] = true.into();
         let to_parse = json!({
             "stream": true, "model": chat["model"], "chat_request": chat, PROMPT_IDS: IDS,
@@ -70,7 +75,7 @@ impl Abilities {
         chat[TRANSFER_PARAMS] = json!({ PROMPT_IDS: IDS });
         let continued = read(ask(Endpoint::Chat.path(), chat.to_string()).await);
         Self {
-            continues_chats: continued[PROMPT_IDS] == json!(IDS),
+            continues_chats: continued[PROMPT_IDS] == json!(IDS) && !is_harmony,
             derenders: parsed["stream_state"].is_object(),
             ..Self::default()
         }
