@@ -12,17 +12,17 @@ AT_FIRST = {"template": ["9 May", ""], "misses_options": False}
 CHAT = "/v1/chat/completions"
 
 
-def attached(sandbox: Sandbox, engine: Engine) -> Plan:
+def attached(sandbox: Sandbox, engine: Engine, **fields: object) -> Plan:
     """The model `m`, on two servers behind the sandbox's agent."""
     agent, plan = Agent(sandbox), Plan(loses_hedges=True)
     for name in "one", "two":
-        agent.start(name, kind="attach", address=sandbox.enter_context(Cutter(engine.address, plan)).address)
+        agent.start(name, kind="attach", address=sandbox.enter_context(Cutter(engine.address, plan)).address, **fields)
     eventually("the edge knows how the servers continue", lambda: len(plan.probed) == 2)
     return plan
 
 
-def imitation(sandbox: Sandbox) -> Engine:
-    return sandbox.engine(has_parsers=True, derenders=True, prefill=0, context=1 << 16, **AT_FIRST)
+def imitation(sandbox: Sandbox, **settings: object) -> Engine:
+    return sandbox.engine(has_parsers=True, derenders=True, prefill=0, context=1 << 16, **AT_FIRST, **settings)
 
 
 def cut_once(sandbox: Sandbox, plan: Plan, engine: Engine, after_cut: dict, key: str, body: dict = LONG) -> tuple[Response, list[int]]:
@@ -61,6 +61,23 @@ def test_a_replay_needs_no_rendering(sandbox: Sandbox) -> None:
     plan, greedy = attached(sandbox, engine := imitation(sandbox)), LONG | {"temperature": 0}
     response, _ = cut_once(sandbox, plan, engine, {}, sandbox.key, greedy)
     assert (response.resumed, response.joined(), plan.paths) == ("exact", ask(engine.address, greedy).joined(), [CHAT] * 2)
+
+
+def test_a_long_prompt_continues_beside_a_prefill_server_and_a_guard(sandbox: Sandbox) -> None:
+    plan = attached(sandbox, decode := imitation(sandbox, transfers=True), role="decode")
+    prefill, (tenant, key) = imitation(sandbox, transfers=True), sandbox.tenant()
+    sandbox.until_server(sandbox.add(prefill.address, "--model", "m=m", "--role", "prefill", "--from-tokens", 100), state="serving")
+    # For its pattern, which no response has, the guard holds text back.
+    guard = {"name": "g", "rules": [{"name": "order", "pattern": r"ACME-\d+", "action": "mask"}], "patterns": ["ship.{12}SECRET"]}
+    sandbox.apply({"guard": [guard], "tenant": [{"name": tenant, "guards": ["g"]}]})
+    eventually("the guard masks", lambda: sandbox.ask("m", {"messages": [{"role": "user", "content": "ACME-1"}]}, key).is_done
+               and "ACME" not in str(decode.control()))
+    for cut in range(4, 30, 4):
+        for cuts in [cut], [], []:
+            body = LONG | {"messages": [{"role": "user", "content": f"ACME-7 {cut} {LONG['messages'][0]['content']}"}]}
+            assert_is_what_was_generated(sandbox.ask_cut("m", plan, cuts, body, key), plan)
+    assert sandbox.metric("resumes_total") and sandbox.metric('prefills_total{outcome="handed-over"}')
+    assert "ACME" not in str(decode.control() + prefill.control())
 
 
 def test_a_client_that_asks_for_ids_gets_all(sandbox: Sandbox) -> None:
