@@ -105,22 +105,21 @@ impl Response {
 
     /// Reads the data of an event other than `[DONE]`. Returns whether the response has advanced for the client.
     pub fn event(&mut self, data: &[u8], memory: Option<&Memory>, emit: Emit<'_>) -> Result<bool, Broken> {
-        match self.calls {
-            Calls::Expected if has_field(data, "tool_calls", "[{") => {
-                self.calls = if self.is_replaying() { Calls::Held } else { Calls::Beginning(data.to_vec()) };
-                if self.begins_to_hold() {
-                    return Ok(true);
-                }
+        if self.begins_to_hold() {
+            self.read_beginning(emit)?;
+            if self.is_cut() {
+                return Ok(true);
             }
-            Calls::Beginning(_) => {
-                self.read_beginning(emit)?;
-                if self.is_cut() {
-                    return Ok(true);
-                }
-            }
-            Calls::Live | Calls::Expected | Calls::Held => {}
         }
-        let mut read = self.read(data, memory, emit);
+        // An event that looks like the one before it begins no call, so most are not searched.
+        let alike = self.read_alike(data, emit);
+        if alike.is_none() && matches!(self.calls, Calls::Expected) && has_field(data, "tool_calls", "[{") {
+            self.calls = if self.is_replaying() { Calls::Held } else { Calls::Beginning(data.to_vec()) };
+            if self.begins_to_hold() {
+                return Ok(true);
+            }
+        }
+        let mut read = alike.map_or_else(|| self.read(data, memory, emit), Ok);
         if let Err(Broken::Incomplete(Incomplete::Malformed)) = read
             && let Some(data) = mend::with_finite_numbers(data)
         {
@@ -159,22 +158,26 @@ impl Response {
         self.event(&chunk, None, emit).map(drop)
     }
 
+    /// `None` unless the event differs from the last one only in its text and its ids.
+    fn read_alike(&mut self, data: &[u8], emit: Emit<'_>) -> Option<bool> {
+        let (reader, editor) = (&mut self.relay.reader, self.editor.as_mut()?);
+        let (chunk, channel, text) = editor.read_alike(data)?;
+        reader.more_text(text.len());
+        if let Channel::ToolArguments(call) = channel {
+            reader.more_arguments(*call, &text);
+        }
+        emit(chunk, false);
+        reader.meter.ids(editor.prompt_tokens(), editor.completion_tokens());
+        Some(editor.has_caught_up())
+    }
+
     fn read(&mut self, data: &[u8], memory: Option<&Memory>, emit: Emit<'_>) -> Result<bool, Broken> {
         let Self { relay, editor, .. } = self;
         let Some(editor) = editor else { return relay.chunk(as_text(data).as_bytes(), emit) };
         let (before, mut has_advanced) = (editor.completion_tokens(), false);
-        if let Some((chunk, channel, text)) = editor.read_alike(data) {
-            relay.reader.more_text(text.len());
-            if let Channel::ToolArguments(call) = channel {
-                relay.reader.more_arguments(*call, &text);
-            }
-            emit(chunk, false);
-            has_advanced = true;
-        } else {
-            editor.read(data, memory, |chunk| {
-                relay.chunk(chunk.as_bytes(), emit).map(|more| has_advanced |= more)
-            })?;
-        }
+        editor.read(data, memory, |chunk| {
+            relay.chunk(chunk.as_bytes(), emit).map(|more| has_advanced |= more)
+        })?;
         relay.reader.meter.ids(editor.prompt_tokens(), editor.completion_tokens());
         Ok(editor.has_caught_up() && (has_advanced || editor.completion_tokens() > before))
     }
