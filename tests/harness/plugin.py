@@ -97,9 +97,8 @@ def turn(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     if marker := metafunc.definition.get_closest_marker("engines"):
-        sglang = dict.fromkeys(["sglang", "sglang-turns", "sglang-opened-turns"], [pytest.mark.sglang, pytest.mark.alone])
-        marks = {"vllm": [pytest.mark.vllm, pytest.mark.alone], **sglang,
-                 marker.kwargs.get("short"): [pytest.mark.short]}
+        marks = {"vllm": [pytest.mark.vllm, pytest.mark.alone], marker.kwargs.get("short", ""): [pytest.mark.short]}
+        marks |= dict.fromkeys(["sglang", "sglang-turns", "sglang-opened-turns"], [pytest.mark.sglang, pytest.mark.alone])
         metafunc.parametrize("kind", [pytest.param(kind, marks=marks.get(kind, [])) for kind in marker.args])
 
 
