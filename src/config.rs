@@ -14,17 +14,27 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use terminal::failure::WrongUsage;
-use terminal::stdout;
+use terminal::options::Output;
 use types::{DialMap, NodeName, RegionName, ZoneName};
 
-/// The role to configure.
+#[derive(Debug, Args)]
+pub struct Config {
+    #[command(subcommand)]
+    role: ConfiguredRole,
+    /// Print JSON, with the file in the field `toml`
+    #[arg(long, global = true)]
+    json: bool,
+}
+
 #[derive(Debug, Subcommand)]
-pub enum Config {
+enum ConfiguredRole {
     /// Print the configuration of an edge
     Edge(Edge),
     /// Print the configuration of a region agent
+    #[command(name = "agent", alias = "region-agent")]
     RegionAgent(RegionAgent),
     /// Print the configuration of a voter of the control plane
+    #[command(name = "voter", alias = "control-plane")]
     ControlPlane(ControlPlane),
     /// Print the configuration of a name server
     Dns(Dns),
@@ -37,7 +47,7 @@ struct Cluster {
     region: RegionName,
     /// A voter of the control plane; repeat for each voter. Only control-plane files need the IDs. Never give an ID to
     /// another voter
-    #[arg(long = "member", value_name = "[ID:]REGION/NAME=HOST:PORT", required = true)]
+    #[arg(long = "member", alias = "voter", value_name = "[ID:]REGION/NAME=HOST:PORT", required = true)]
     voters: Vec<VoterOption>,
     /// Connect to a different IP address than the configured one, for example behind NAT; can be repeated
     #[arg(long = "dial", value_name = "IP=IP", value_parser = dial)]
@@ -167,10 +177,12 @@ pub struct Dns {
 
 impl Config {
     pub fn run(self) -> anyhow::Result<()> {
-        stdout::print(&self.text()?)?;
-        Ok(())
+        let text = self.role.text()?;
+        Output { json: self.json }.print(&serde_json::json!({ "toml": text }), || text)
     }
+}
 
+impl ConfiguredRole {
     fn text(self) -> anyhow::Result<String> {
         match self {
             Self::Edge(edge) => edge.text(),

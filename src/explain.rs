@@ -1,6 +1,6 @@
-//! `rhumb route` and `rhumb request`: why an edge chooses a node, and what happened to requests.
+//! `rhumb request`: why an edge chooses a node, and what happened to requests.
 //!
-//! Both ask edges: through the voters of a cluster, or at the admin addresses of the sandbox or of `--edge`.
+//! Its commands ask edges: through the voters of a cluster, or at the admin addresses of the sandbox or of `--edge`.
 
 mod list;
 
@@ -20,30 +20,27 @@ use types::admin::request::{RequestTrace, Step};
 use types::admin::route::{self, Learned, Pinned, Predicted, RouteQuery};
 use types::{ModelName, Priority, RegionName, TenantName};
 
-#[derive(Debug, Subcommand)]
-pub enum Route {
-    /// Show which node would get a request now, and why each other node was not chosen
-    Explain {
-        /// Model to request
-        #[arg(long)]
-        model: ModelName,
-        /// Region of the edge to ask
-        #[arg(long, value_name = "REGION", required_unless_present = "edge")]
-        from: Option<RegionName>,
-        /// Tenant whose policy sets the allowed regions and the priority [default: no policy]
-        #[arg(long)]
-        tenant: Option<TenantName>,
-        /// Priority, if not the one in the tenant's policy
-        #[arg(long)]
-        priority: Option<Priority>,
-        /// Length of the prompt in tokens [default: 256]
-        #[arg(long, value_name = "N")]
-        prompt_tokens: Option<u64>,
-        #[command(flatten)]
-        edges: Edges,
-        #[command(flatten)]
-        output: Output,
-    },
+#[derive(Debug, Args)]
+pub struct Route {
+    /// Model to request
+    #[arg(long)]
+    model: ModelName,
+    /// Region of the edge to ask
+    #[arg(long, value_name = "REGION", required_unless_present = "edge")]
+    from: Option<RegionName>,
+    /// Tenant whose policy sets the allowed regions and the priority [default: no policy]
+    #[arg(long)]
+    tenant: Option<TenantName>,
+    /// Priority, if not the one in the tenant's policy
+    #[arg(long)]
+    priority: Option<Priority>,
+    /// Length of the prompt in tokens [default: 256]
+    #[arg(long, value_name = "N")]
+    prompt_tokens: Option<u64>,
+    #[command(flatten)]
+    edges: Edges,
+    #[command(flatten)]
+    output: Output,
 }
 
 #[derive(Debug, Subcommand)]
@@ -63,6 +60,8 @@ pub enum Request {
         #[command(flatten)]
         output: Output,
     },
+    /// Show which node would get a request now, and why each other node was not chosen
+    Route(Route),
 }
 
 /// The edges to ask.
@@ -125,7 +124,7 @@ async fn ask_directly(addresses: Vec<SocketAddr>, path: &str) -> Vec<(SocketAddr
 
 impl Route {
     pub async fn run(self) -> anyhow::Result<()> {
-        let Self::Explain { model, from, tenant, priority, prompt_tokens, edges, output } = self;
+        let Self { model, from, tenant, priority, prompt_tokens, edges, output } = self;
         let question = explain::route(&RouteQuery { model, tenant, priority, prompt_tokens });
         let route = edges.ask(question, from).await?;
         output.print(&route, || render_route(&route))
@@ -136,6 +135,7 @@ impl Request {
     pub async fn run(self) -> anyhow::Result<()> {
         match self {
             Self::List(list) => list.run().await,
+            Self::Route(route) => route.run().await,
             Self::Explain { id, edges, output } => {
                 let request = edges.ask(explain::request(&id)?, None).await?;
                 output.print(&request, || render_request(&request))

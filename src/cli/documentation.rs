@@ -1,8 +1,8 @@
-//! Checks that every `rhumb` command in the documentation, in messages and in comments is valid.
+//! Checks that every `rhumb` command in the documentation, in messages and in comments is valid, and has its listed spelling.
 
 use super::Cli;
-use clap::Parser;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
+use std::cell::RefCell;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -72,7 +72,7 @@ fn commands(page: &str) -> Vec<(Vec<String>, bool)> {
     let (mut is_code, mut is_shell, mut begun) = (false, false, String::new());
     for line in page.lines() {
         if let Some(language) = line.strip_prefix("```") {
-            (is_code, is_shell) = (!is_code, !["hcl", "yaml"].contains(&language));
+            (is_code, is_shell) = (!is_code, !["hcl", "yaml", "text"].contains(&language));
         } else if !is_code {
             let inline = line.split('`').skip(1).step_by(2).filter(|code| code.starts_with("rhumb "));
             commands.extend(inline.flat_map(rhumb_commands).map(|words| (words, false)));
@@ -136,7 +136,9 @@ fn check_with(argument: &str, words: &[String], is_example: bool) -> Result<(), 
         None if word.starts_with('{') && word.ends_with('}') => argument,
         None => word,
     });
-    let Err(error) = Cli::try_parse_from(filled) else { return Ok(()) };
+    let Err(error) = LISTED.with_borrow_mut(|listed| listed.try_get_matches_from_mut(filled)) else {
+        return Ok(());
+    };
     let lacks_value = error.get(ContextKind::InvalidValue) == Some(&ContextValue::String(String::new()));
     match error.kind() {
         ErrorKind::DisplayHelp => Ok(()),
@@ -150,6 +152,10 @@ fn check_with(argument: &str, words: &[String], is_example: bool) -> Result<(), 
         ErrorKind::InvalidValue if !is_example && lacks_value => Ok(()),
         _ => Err(error.to_string()),
     }
+}
+
+thread_local! {
+    static LISTED: RefCell<clap::Command> = RefCell::new(Cli::listed());
 }
 
 /// Words that stand for a value, and a valid value.

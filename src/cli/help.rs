@@ -1,11 +1,10 @@
 //! Lists the commands under headings, which clap only has for options.
 
-use clap::Subcommand;
 use clap::builder::Styles;
 
 /// The layout of `rhumb --help`.
 pub fn template() -> String {
-    let all = super::Command::augment_subcommands(clap::Command::new("rhumb"));
+    let all = super::Cli::listed();
     let width = all.get_subcommands().map(|command| command.get_name().len()).max().unwrap_or(0);
     let styles = Styles::default();
     let (header, literal) = (styles.get_header(), styles.get_literal());
@@ -20,26 +19,14 @@ pub fn template() -> String {
     format!("{text}\n{header}Options:{header:#}\n{{options}}")
 }
 
-/// In the order in which a newcomer needs them.
+/// By what the reader is doing, in the order in which a newcomer does it.
 const HEADINGS: &[(&str, &[&str])] = &[
-    ("Sandbox", &["up", "down", "sandbox"]),
-    ("Tenants and usage", &["tenant", "key", "issuer", "guard", "cache", "batch", "store", "usage"]),
-    (
-        "Models and capacity",
-        &["model", "adapter", "suspension", "deployment", "node", "region", "capacity", "headroom", "plan"],
-    ),
-    ("Versions", &["rollout", "split", "freeze", "unfreeze"]),
-    ("Global name", &["domain", "tls", "dnssec", "geo"]),
-    ("Resources as files", &["get", "apply"]),
-    (
-        "Diagnostics",
-        &["status", "console", "top", "doctor", "history", "logs", "route", "request", "load", "drill"],
-    ),
-    ("Hosts", &["init", "invite", "join", "leave", "host", "upgrade", "requirements"]),
-    ("Control plane", &["member", "cluster", "backup", "restore"]),
-    ("Access", &["login", "operator", "token", "api-token", "approval", "audit", "certificate"]),
-    ("Roles", &["edge", "control-plane", "region-agent", "dns", "engine", "config", "check"]),
-    ("Shell", &["completion"]),
+    ("Try it on this machine", &["up", "down", "sandbox"]),
+    ("Serve models", &["node", "model", "deployment", "rollout", "region"]),
+    ("Serve customers", &["tenant", "key", "usage", "guard", "issuer", "batch", "store"]),
+    ("Find out what is wrong", &["status", "doctor", "history", "request", "logs", "console", "drill"]),
+    ("Work with files", &["get", "apply", "completion"]),
+    ("Run a cluster", &["init", "join", "login", "host", "cluster", "domain", "access", "run"]),
 ];
 
 #[cfg(test)]
@@ -58,7 +45,7 @@ mod tests {
         all.sort_unstable();
         assert_eq!(listed, all, "add the command to HEADINGS");
         let help = cli.render_help().to_string();
-        assert!(help.contains("\nSandbox:\n  up  "), "{help}");
+        assert!(help.contains("\nTry it on this machine:\n  up  "), "{help}");
         assert_eq!(help.lines().find(|line| line.len() > 80), None, "move details to a second paragraph");
     }
 }

@@ -5,6 +5,7 @@ pub mod files;
 use crate::commands::ClusterOptions;
 use crate::commands::change::{self, Confirmed};
 use crate::commands::model::files::{Place, describe, url};
+use crate::commands::show::Columns;
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use models::Settings;
@@ -16,7 +17,7 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use terminal::say;
-use terminal::table::{printable, table};
+use terminal::table::printable;
 use types::admin::adapters::AdapterState;
 use types::destination::StoreUrl;
 use types::intent::Adapter as Lora;
@@ -41,6 +42,13 @@ pub enum Adapter {
         #[command(flatten)]
         at: ClusterOptions,
     },
+    /// Show an adapter, with its state
+    Show {
+        /// Name of its model, such as ft:qwen:acme:otter:7c1e40b2
+        name: ModelName,
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
     /// Move the files of adapters out of the stores of regions that their tenants have lost
     Move {
         /// Only those of this tenant
@@ -50,7 +58,6 @@ pub enum Adapter {
         at: ClusterOptions,
     },
     /// Remove an adapter, and its files if they were copied to a store
-    #[command(alias = "delete")]
     Remove {
         /// Name of its model, such as ft:qwen:acme:otter:7c1e40b2
         name: ModelName,
@@ -98,28 +105,14 @@ impl Adapter {
         match self {
             Self::Add(add) => add.run().await,
             Self::List { tenant, base, at } => {
-                let cluster = at.connect().await?;
-                let mut rows = adapter::list(&cluster).await?;
-                rows.retain(|row| tenant.as_ref().is_none_or(|it| *it == row.adapter.tenant));
-                rows.retain(|row| base.as_ref().is_none_or(|it| *it == row.adapter.base));
-                match adapter::stranded_now(&cluster, &rows).await {
-                    Ok(stranded) => stranded.iter().for_each(|it| say!("warning: {}", it.warning())),
-                    // A tenant's own token may not read regions.
-                    Err(operator::Error::PermissionDenied(_)) => {}
-                    Err(why) => {
-                        say!("note: cannot tell whether their files are in their tenants' regions: {why}");
-                    }
-                }
-                let mut states = adapter::states::read(&cluster).await;
-                let rows = Vec::from_iter(rows.into_iter().map(|row| {
-                    let status = states.as_mut().map(|all| all.remove(&row.name).unwrap_or_default());
-                    Listed {
-                        row,
-                        state: status.as_ref().map(|it| it.state),
-                        detail: status.unwrap_or_default().detail,
-                    }
-                }));
-                at.output.print(&rows, || render(&rows))
+                let is_chosen = |Row { adapter, .. }: &Row| {
+                    tenant.as_ref().is_none_or(|it| *it == adapter.tenant)
+                        && base.as_ref().is_none_or(|it| *it == adapter.base)
+                };
+                COLUMNS.list(&list(&at, is_chosen).await?, &at)
+            }
+            Self::Show { name, at } => {
+                COLUMNS.show(&name, list(&at, |row| row.name == name).await?.first(), &at)
             }
             Self::Move { tenant, at } => {
                 let moved = files::move_stranded(&at, &at.connect().await?, tenant.as_ref()).await?;
@@ -220,21 +213,43 @@ async fn remove(name: ModelName, yes: bool, at: &ClusterOptions) -> anyhow::Resu
         .with_context(|| format!("the adapter is removed, but its files are still in {url}"))
 }
 
-fn render(rows: &[Listed]) -> String {
-    let cells = |Listed { row, state, detail }: &Listed| {
-        let Row { name, adapter: Lora { base, tenant, rank }, location, .. } = row;
-        let state = state.map_or("unknown", AdapterState::as_str).to_owned();
-        [
-            name.to_string(),
-            base.to_string(),
-            tenant.to_string(),
-            rank.to_string(),
-            printable(location),
-            state,
-            printable(detail),
-        ]
-    };
-    table(["ADAPTER", "BASE", "TENANT", "RANK", "FILES", "STATE", "DETAIL"], rows.iter().map(cells))
+async fn list(at: &ClusterOptions, is_chosen: impl Fn(&Row) -> bool) -> anyhow::Result<Vec<Listed>> {
+    let cluster = at.connect().await?;
+    let mut rows = adapter::list(&cluster).await?;
+    rows.retain(is_chosen);
+    match adapter::stranded_now(&cluster, &rows).await {
+        Ok(stranded) => stranded.iter().for_each(|it| say!("warning: {}", it.warning())),
+        // A tenant's own token may not read regions.
+        Err(operator::Error::PermissionDenied(_)) => {}
+        Err(why) => {
+            say!("note: cannot tell whether their files are in their tenants' regions: {why}");
+        }
+    }
+    let mut states = adapter::states::read(&cluster).await;
+    Ok(Vec::from_iter(rows.into_iter().map(|row| {
+        let status = states.as_mut().map(|all| all.remove(&row.name).unwrap_or_default());
+        Listed { row, state: status.as_ref().map(|it| it.state), detail: status.unwrap_or_default().detail }
+    })))
+}
+
+const COLUMNS: Columns<Listed, 7> = Columns {
+    noun: "model adapter",
+    head: ["ADAPTER", "BASE", "TENANT", "RANK", "FILES", "STATE", "DETAIL"],
+    cells,
+};
+
+fn cells(Listed { row, state, detail }: &Listed) -> [String; 7] {
+    let Row { name, adapter: Lora { base, tenant, rank }, location, .. } = row;
+    let state = state.map_or("unknown", AdapterState::as_str).to_owned();
+    [
+        name.to_string(),
+        base.to_string(),
+        tenant.to_string(),
+        rank.to_string(),
+        printable(location),
+        state,
+        printable(detail),
+    ]
 }
 
 /// No configuration is longer.

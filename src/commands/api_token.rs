@@ -1,6 +1,7 @@
 //! `rhumb api-token`: tokens with which programs call the admin API.
 
 use crate::commands::prepared::Prepared;
+use crate::commands::show::Columns;
 use crate::commands::{ClusterOptions, change, context};
 use clap::Subcommand;
 use control_plane::ApiFile;
@@ -11,7 +12,6 @@ use serde::Serialize;
 use std::path::PathBuf;
 use std::time::Duration;
 use terminal::failure::WrongUsage;
-use terminal::table::table;
 use terminal::{duration, say, stdout};
 use types::TenantName;
 use types::access::api_token::BadTokenName;
@@ -47,8 +47,15 @@ pub enum ApiToken {
         #[command(flatten)]
         at: ClusterOptions,
     },
+    /// Show a token, without its secret
+    Show {
+        /// Name of the token, or the token itself
+        #[arg(value_parser = parse_name)]
+        name: TokenName,
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
     /// Revoke a token immediately; the keys that it has created stay
-    #[command(aliases = ["remove", "delete"])]
     Revoke {
         /// Name of the token, or the token itself
         #[arg(value_parser = parse_name)]
@@ -105,10 +112,10 @@ impl ApiToken {
                 stdout::print(&format!("{}\n", new.bearer.reveal()))?;
                 Ok(())
             }
-            Self::List { at } => {
+            Self::List { at } => COLUMNS.list(&api_token::list(&at.connect().await?).await?, &at),
+            Self::Show { name, at } => {
                 let rows = api_token::list(&at.connect().await?).await?;
-                let head = ["TOKEN", "LEVEL", "SCOPE", "TENANTS", "EXPIRES", "CREATED BY"];
-                at.output.print(&rows, || table(head, rows.iter().map(cells)))
+                COLUMNS.show(&name, rows.iter().find(|row| row.name == name), &at)
             }
             Self::Revoke { name, at } => {
                 let done = format!("revoked API token {name}");
@@ -122,6 +129,12 @@ impl ApiToken {
 fn parse_name(text: &str) -> Result<TokenName, BadTokenName> {
     text.parse().map(|whole: Bearer| whole.name).or_else(|_| text.parse())
 }
+
+const COLUMNS: Columns<Row, 6> = Columns {
+    noun: "access api-token",
+    head: ["TOKEN", "LEVEL", "SCOPE", "TENANTS", "EXPIRES", "CREATED BY"],
+    cells,
+};
 
 fn cells(Row { name, permissions, expires_unix_ms, created_by }: &Row) -> [String; 6] {
     let tenants =

@@ -1,15 +1,15 @@
 //! `rhumb audit`: who changed what.
 
 use crate::commands::ClusterOptions;
-use crate::commands::context::{self, ContextOptions};
 use anyhow::Context;
 use clap::Subcommand;
 use disk::files;
 use operator::audit;
 use operator::moment;
 use std::path::{Path, PathBuf};
-use terminal::stdout;
+use std::time::Duration;
 use terminal::table::table;
+use terminal::{duration, stdout};
 use types::access::AuditEntry;
 
 #[derive(Debug, Subcommand)]
@@ -19,6 +19,9 @@ pub enum Audit {
         /// Number of entries
         #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u64).range(1..))]
         last: u64,
+        /// Show all entries within this time instead, such as 24h
+        #[arg(long, conflicts_with = "last", value_name = "TIME", value_parser = duration::parse_some)]
+        since: Option<Duration>,
         #[command(flatten)]
         at: ClusterOptions,
     },
@@ -28,22 +31,25 @@ pub enum Audit {
         #[arg(long, value_name = "NUMBER", default_value_t = 0)]
         after: u64,
         #[command(flatten)]
-        at: ContextOptions,
+        at: ClusterOptions,
     },
     /// Check that no entry was changed or removed; only with an export does this also hold against the voters' hosts
     Verify {
         /// An earlier export, which the cluster's log must continue
         file: Option<PathBuf>,
         #[command(flatten)]
-        at: ContextOptions,
+        at: ClusterOptions,
     },
 }
 
 impl Audit {
     pub async fn run(self) -> anyhow::Result<()> {
         match self {
-            Self::List { last, at } => {
-                let entries = read(&at.context, 0, last).await?;
+            Self::List { last, since, at } => {
+                let mut entries = read(&at, 0, if since.is_some() { 0 } else { last }).await?;
+                if let Some(start) = since.map(moment::ago) {
+                    entries.retain(|entry| entry.unix_ms >= start);
+                }
                 let row = |it: &AuditEntry| {
                     [it.number.to_string(), moment::shown(it.unix_ms), it.by.to_string(), audit::in_words(it)]
                 };
@@ -66,14 +72,19 @@ impl Audit {
                     ),
                     None => "the audit log is empty\n".to_owned(),
                 };
-                Ok(stdout::print(&text).map(drop)?)
+                let verified = serde_json::json!({
+                    "first": all.first().map(|it| it.number),
+                    "last": all.last().map(|it| it.number),
+                    "last_hash": all.last().map(|it| it.hash.to_string()),
+                });
+                at.output.print(&verified, || text)
             }
         }
     }
 }
 
-async fn read(at: &ContextOptions, after: u64, last: u64) -> anyhow::Result<Vec<AuditEntry>> {
-    Ok(audit::read(&context::connect(&at.file()?).await?, after, last).await?)
+async fn read(at: &ClusterOptions, after: u64, last: u64) -> anyhow::Result<Vec<AuditEntry>> {
+    Ok(audit::read(&at.connect().await?, after, last).await?)
 }
 
 fn read_export(path: &Path) -> anyhow::Result<Vec<AuditEntry>> {

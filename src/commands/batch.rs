@@ -4,8 +4,9 @@ use crate::commands::{ClusterOptions, change};
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
 use operator::{Cluster, batch, moment};
-use terminal::say;
+use std::time::Duration;
 use terminal::table::table;
+use terminal::{duration, say};
 use types::admin::batches::{self, Selection};
 use types::id::BadId;
 use types::{StoredId, TenantName};
@@ -17,6 +18,9 @@ pub enum Batch {
         /// List the latest 100 batches of this tenant instead, ended or not
         #[arg(long, value_name = "NAME")]
         tenant: Option<TenantName>,
+        /// Only those that were created within this time, such as 24h
+        #[arg(long, value_name = "TIME", value_parser = duration::parse_some)]
+        since: Option<Duration>,
         #[command(flatten)]
         at: ClusterOptions,
     },
@@ -41,8 +45,11 @@ pub struct One {
 impl Batch {
     pub async fn run(self) -> anyhow::Result<()> {
         match self {
-            Self::List { tenant, at } => {
-                let batches = read(&at.connect().await?, Selection { tenant, id: None }).await;
+            Self::List { tenant, since, at } => {
+                let mut batches = read(&at.connect().await?, Selection { tenant, id: None }).await;
+                if let Some(start) = since.map(moment::ago) {
+                    batches.retain(|batch| batch.id.created() >= start);
+                }
                 at.output.print(&batches, || render_list(&batches))
             }
             Self::Show(one) => {

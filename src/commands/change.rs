@@ -82,6 +82,19 @@ pub async fn write(cluster: &Cluster, plan: &Plan) -> Result<Revision> {
     approved(|| cluster.write(plan.changes(), plan.expects_shrink)).await
 }
 
+/// What tells `create` from `set`: it fails if the resource exists.
+pub async fn ensure_new(at: &ClusterOptions, id: ResourceId) -> anyhow::Result<()> {
+    let known = at.connect().await?.read_ids_and_kinds(&[&id], &[]).await?;
+    if known.contains_key(&id) {
+        let set = format!("rhumb {} set", id.kind());
+        return Err(terminal::failure::Problems::one(
+            format!("{id} already exists"),
+            format!("`{set}` changes it"),
+        ));
+    }
+    Ok(())
+}
+
 /// Shows and writes a plan, or says that `subject` is up to date.
 pub async fn set(cluster: &Cluster, plan: &Plan, subject: impl Display) -> Result<Option<Revision>> {
     if plan.is_empty() {

@@ -4,6 +4,7 @@ mod options;
 
 use crate::commands::ClusterOptions;
 use crate::commands::change::{self, Removed, Reviewed};
+use crate::commands::show::Columns;
 use crate::commands::status::render::cell;
 use clap::{Args, Subcommand};
 use operator::deployment::{self, Control, DeploymentChange, Planned, Row};
@@ -12,32 +13,24 @@ use operator::{Cluster, moment};
 use options::Options;
 use std::time::Duration;
 use terminal::confirm::confirm;
-use terminal::table::table;
 use terminal::{duration, say};
 use types::intent::{Deployment as Intent, Fixed, Placement, ResourceId, Scaling};
 use types::{ModelName, RegionName};
 
 #[derive(Debug, Subcommand)]
 pub enum Deployment {
-    /// Create or change a deployment; options that are not given keep their value
+    /// Deploy a model to regions
     ///
     /// `rhumb get deployment` and `rhumb apply` have more settings, such as scalers for Kubernetes and clouds.
     #[command(after_long_help = EXAMPLES)]
-    Apply {
-        /// Model to deploy
-        #[arg(long, value_name = "NAME")]
-        model: ModelName,
-        /// Do not ask for confirmation if a region loses its last replica
-        #[arg(long)]
-        yes: bool,
-        /// Move to `--version` as `rhumb rollout start` does, and not everywhere together
-        #[arg(long, requires = "version")]
-        rollout: bool,
-        #[command(flatten)]
-        at: ClusterOptions,
-        #[command(flatten)]
-        options: Box<Options>,
-    },
+    Create(Box<Set>),
+    /// Change a deployment, or create it; options that are not given keep their value
+    #[command(alias = "apply")]
+    Set(Box<Set>),
+    /// Show the settings of a deployment
+    Show(Target),
+    /// Show the replicas of each scaled model, with one reason for each number
+    Explain(super::fleet::Explain),
     /// List the deployments
     List {
         #[command(flatten)]
@@ -59,7 +52,6 @@ pub enum Deployment {
     /// Resume autoscaling, after `pause` or `scale`
     Resume(Target),
     /// Drain and remove all replicas of a model
-    #[command(alias = "delete")]
     Remove {
         #[command(flatten)]
         target: Target,
@@ -67,6 +59,26 @@ pub enum Deployment {
         #[arg(long)]
         yes: bool,
     },
+}
+
+#[derive(Debug, Args)]
+pub struct Set {
+    /// Model to deploy
+    #[arg(required_unless_present = "model_option")]
+    model: Option<ModelName>,
+    /// The released spelling of MODEL
+    #[arg(long = "model", hide = true, conflicts_with = "model", value_name = "NAME")]
+    model_option: Option<ModelName>,
+    /// Do not ask for confirmation if a region loses its last replica
+    #[arg(long)]
+    yes: bool,
+    /// Move to `--version` as `rhumb rollout start` does, and not everywhere together
+    #[arg(long, requires = "version")]
+    rollout: bool,
+    #[command(flatten)]
+    at: ClusterOptions,
+    #[command(flatten)]
+    options: Options,
 }
 
 #[derive(Debug, Args)]
@@ -80,32 +92,19 @@ pub struct Target {
 impl Deployment {
     pub async fn run(self) -> anyhow::Result<()> {
         match self {
-            Self::Apply { model, yes, rollout, at, mut options } => {
-                let (cluster, named) = (at.connect().await?, options.version.take());
-                let version =
-                    operator::version::resolve(&cluster, &model, named.as_deref().filter(|_| !rollout))
-                        .await?;
-                let change = DeploymentChange { version, ..options.change() };
-                let planned = deployment::plan(&cluster, &model, &change).await?;
-                let Some(version) = named.filter(|_| rollout) else {
-                    return write(&cluster, planned, yes, &at).await;
-                };
-                anyhow::ensure!(
-                    planned.plan.is_empty(),
-                    "a rollout changes only the version; apply the other options first"
-                );
-                let new = NewRollout {
-                    model,
-                    version,
-                    regions: Vec::new(),
-                    settings: Default::default(),
-                    evaluation: None,
-                };
-                super::rollout::start(&new, None, false, &at).await.map(drop)
+            Self::Create(set) => {
+                change::ensure_new(&set.at, ResourceId::Deployment(set.model())).await?;
+                set.run().await
             }
+            Self::Set(set) => set.run().await,
+            Self::Show(Target { model, at }) => {
+                let rows = deployment::list(&at.connect().await?).await?;
+                COLUMNS.show(&model, rows.iter().find(|row| row.deployment.model == model), &at)
+            }
+            Self::Explain(explain) => explain.run().await,
             Self::List { at } => {
                 let rows = deployment::list(&at.connect().await?).await?;
-                at.output.print(&rows, || render(&rows))
+                COLUMNS.list(&rows, &at)
             }
             Self::Scale { target, replicas, lasts } => {
                 target
@@ -116,6 +115,37 @@ impl Deployment {
             Self::Resume(target) => target.control(Control::Automatic).await,
             Self::Remove { target, yes } => target.remove(yes).await,
         }
+    }
+}
+
+impl Set {
+    fn model(&self) -> ModelName {
+        self.model.clone().or_else(|| self.model_option.clone()).expect("clap requires one of them")
+    }
+
+    async fn run(self) -> anyhow::Result<()> {
+        let model = self.model();
+        let Self { yes, rollout, at, mut options, .. } = self;
+        let (cluster, named) = (at.connect().await?, options.version.take());
+        let version =
+            operator::version::resolve(&cluster, &model, named.as_deref().filter(|_| !rollout)).await?;
+        let change = DeploymentChange { version, ..options.change() };
+        let planned = deployment::plan(&cluster, &model, &change).await?;
+        let Some(version) = named.filter(|_| rollout) else {
+            return write(&cluster, planned, yes, &at).await;
+        };
+        anyhow::ensure!(
+            planned.plan.is_empty(),
+            "a rollout changes only the version; apply the other options first"
+        );
+        let new = NewRollout {
+            model,
+            version,
+            regions: Vec::new(),
+            settings: Default::default(),
+            evaluation: None,
+        };
+        super::rollout::start(&new, None, false, &at).await.map(drop)
     }
 }
 
@@ -163,22 +193,24 @@ async fn write(cluster: &Cluster, planned: Planned, yes: bool, at: &ClusterOptio
     at.output.print(&row, String::new)
 }
 
-fn render(rows: &[Row]) -> String {
-    let head = ["MODEL", "REPLICAS PER NODE", "SCALING", "ENGINE", "SLOTS", "STEP", "VERSION"];
-    let cells = |row: &Row| {
-        let Intent { model, version, placements, engine, scaling, .. } = &row.deployment;
-        let place = |it: &Placement| format!("{}={}", it.region, it.replicas_per_node);
-        [
-            model.to_string(),
-            placements.iter().map(place).collect::<Vec<_>>().join(","),
-            scaling.map_or("-".to_owned(), render_scaling),
-            engine.kind.to_string(),
-            engine.slots.to_string(),
-            format!("{}ms", engine.step_time_ms),
-            row.version_name.as_ref().map_or_else(|| cell(*version, ""), ToString::to_string),
-        ]
-    };
-    table(head, rows.iter().map(cells))
+const COLUMNS: Columns<Row, 7> = Columns {
+    noun: "deployment",
+    head: ["MODEL", "REPLICAS PER NODE", "SCALING", "ENGINE", "SLOTS", "STEP", "VERSION"],
+    cells,
+};
+
+fn cells(row: &Row) -> [String; 7] {
+    let Intent { model, version, placements, engine, scaling, .. } = &row.deployment;
+    let place = |it: &Placement| format!("{}={}", it.region, it.replicas_per_node);
+    [
+        model.to_string(),
+        placements.iter().map(place).collect::<Vec<_>>().join(","),
+        scaling.map_or("-".to_owned(), render_scaling),
+        engine.kind.to_string(),
+        engine.slots.to_string(),
+        format!("{}ms", engine.step_time_ms),
+        row.version_name.as_ref().map_or_else(|| cell(*version, ""), ToString::to_string),
+    ]
 }
 
 fn render_scaling(scaling: Scaling) -> String {
@@ -191,6 +223,6 @@ fn render_scaling(scaling: Scaling) -> String {
 
 const EXAMPLES: &str = "\
 Examples:
-  rhumb deployment apply --model chat --regions us-east=2,eu-west=1
-  rhumb deployment apply --model qwen --engine vllm --gpus 2 --max 40 --regions us-east,eu-west \\
+  rhumb deployment create chat --regions us-east=2,eu-west=1
+  rhumb deployment create qwen --engine vllm --gpus 2 --max 40 --regions us-east,eu-west \\
     --price 5.20 --budget 150 -- /models/qwen3-32b --tensor-parallel-size 2";

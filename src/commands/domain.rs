@@ -22,25 +22,13 @@ use types::intent::{self, DrainScope, ResourceId};
 
 #[derive(Debug, Subcommand)]
 pub enum Domain {
-    /// Set a name up or change it, print the records for its parent zone, and check them
+    /// Set a name up, print the records for its parent zone, and check them
+    Create(Setup),
+    /// Change a name, or set it up; options that are not given keep their value
     ///
-    /// Settings that are not given stay as they are. `rhumb get domain` and `rhumb apply` also change its other records.
-    Setup {
-        /// Such as api.example.com
-        name: DomainName,
-        #[command(flatten)]
-        settings: Box<Settings>,
-        /// Sign the zone
-        #[arg(long)]
-        dnssec: bool,
-        /// Do not check the delegation
-        #[arg(long)]
-        no_check: bool,
-        #[command(flatten)]
-        ask: Ask,
-        #[command(flatten)]
-        at: ClusterOptions,
-    },
+    /// `rhumb get domain` and `rhumb apply` also change its other records.
+    #[command(alias = "setup")]
+    Set(Setup),
     /// Check the delegation from this machine
     ///
     /// Exits with 1 if clients cannot rely on the name.
@@ -68,7 +56,6 @@ pub enum Domain {
         at: ClusterOptions,
     },
     /// Stop answering for a name, and delete its keys
-    #[command(alias = "delete")]
     Remove {
         /// Such as api.example.com
         name: DomainName,
@@ -78,6 +65,24 @@ pub enum Domain {
         #[command(flatten)]
         at: ClusterOptions,
     },
+}
+
+#[derive(Debug, Args)]
+pub struct Setup {
+    /// Such as api.example.com
+    name: DomainName,
+    #[command(flatten)]
+    settings: Box<Settings>,
+    /// Sign the zone
+    #[arg(long)]
+    dnssec: bool,
+    /// Do not check the delegation
+    #[arg(long)]
+    no_check: bool,
+    #[command(flatten)]
+    ask: Ask,
+    #[command(flatten)]
+    at: ClusterOptions,
 }
 
 #[derive(Debug, Args)]
@@ -102,14 +107,11 @@ pub struct Ask {
 impl Domain {
     pub async fn run(self) -> anyhow::Result<ExitCode> {
         match self {
-            Self::Setup { name, settings, dnssec, no_check, ask, at } => {
-                let described = set_up(&at.connect().await?, name, *settings, dnssec).await?;
-                let is_checked = !no_check && !described.name_servers.is_empty() && !described.is_published();
-                let findings =
-                    if is_checked { described.check(&ask.options()).await.findings } else { Vec::new() };
-                let text = || render::setup(&described, &findings);
-                at.output.print(&json!({"domain": described, "findings": findings}), text)?;
+            Self::Create(setup) => {
+                change::ensure_new(&setup.at, ResourceId::Domain(setup.name.clone())).await?;
+                setup.run().await?;
             }
+            Self::Set(setup) => setup.run().await?,
             Self::Check { target: Target { name, at }, ask } => {
                 let known = domain::read(&at.connect().await?).await?;
                 let described = Described::new(&known, domain::select(&known, name.as_ref())?);
@@ -151,6 +153,17 @@ impl Domain {
 impl Ask {
     pub fn options(&self) -> CheckOptions {
         CheckOptions { resolver: self.resolver, parent: self.parent }
+    }
+}
+
+impl Setup {
+    async fn run(self) -> anyhow::Result<()> {
+        let Self { name, settings, dnssec, no_check, ask, at } = self;
+        let described = set_up(&at.connect().await?, name, *settings, dnssec).await?;
+        let is_checked = !no_check && !described.name_servers.is_empty() && !described.is_published();
+        let findings = if is_checked { described.check(&ask.options()).await.findings } else { Vec::new() };
+        let text = || render::setup(&described, &findings);
+        at.output.print(&json!({"domain": described, "findings": findings}), text)
     }
 }
 

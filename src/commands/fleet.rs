@@ -3,7 +3,7 @@
 mod render;
 
 use crate::commands::ClusterOptions;
-use clap::{Args, Subcommand};
+use clap::Args;
 use operator::fleet;
 use std::process::ExitCode;
 use types::{ModelName, RegionName};
@@ -20,15 +20,12 @@ pub struct Headroom {
     at: ClusterOptions,
 }
 
-#[derive(Debug, Subcommand)]
-pub enum Plan {
-    /// Show the replicas of each scaled model, with one reason for each number
-    Explain {
-        /// Only this model, with each of its replicas
-        model: Option<ModelName>,
-        #[command(flatten)]
-        at: ClusterOptions,
-    },
+#[derive(Debug, Args)]
+pub struct Explain {
+    /// Only this model, with each of its replicas
+    model: Option<ModelName>,
+    #[command(flatten)]
+    at: ClusterOptions,
 }
 
 pub async fn capacity(at: &ClusterOptions) -> anyhow::Result<()> {
@@ -49,9 +46,9 @@ impl Headroom {
     }
 }
 
-impl Plan {
+impl Explain {
     pub async fn run(self) -> anyhow::Result<()> {
-        let Self::Explain { model, at } = self;
+        let Self { model, at } = self;
         let plans = fleet::plans(&at.connect().await?, model.as_ref()).await?;
         at.output.print(&plans, || render::plans(&plans, model.is_some()))
     }

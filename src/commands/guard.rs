@@ -6,8 +6,8 @@ use crate::commands::{ClusterOptions, names};
 use clap::{Args, Subcommand};
 use operator::guard::{self, GuardChange, Row, RuleChange};
 use std::fmt::Display;
-use terminal::stdout;
 use terminal::table::table;
+use terminal::{duration, stdout};
 use types::intent::{
     self, GuardMode, GuardRule, OnFailure, ResourceId, RuleAction, Speaks, Threshold, UnreadableKind,
 };
@@ -15,9 +15,11 @@ use types::{GuardName, GuardRuleName, ModelName};
 
 #[derive(Debug, Subcommand)]
 pub enum Guard {
-    /// Create or change a guard; options that are not given keep their value
+    /// Create a guard
     ///
     /// It checks nothing until `rhumb tenant set --guards` or `rhumb region set --guards` names it.
+    Create(Box<Set>),
+    /// Change a guard, or create it; options that are not given keep their value
     Set(Box<Set>),
     /// List guards
     List {
@@ -32,7 +34,6 @@ pub enum Guard {
         at: ClusterOptions,
     },
     /// Remove a guard that no tenant or region names
-    #[command(alias = "delete")]
     Remove {
         /// Name of the guard
         name: GuardName,
@@ -103,8 +104,11 @@ struct GuardOptions {
     /// What happens if the model gives no verdict: refuse or allow [default: refuse]
     #[arg(long, value_name = "WHAT")]
     on_failure: Option<OnFailure>,
-    /// How long one call of the model may take, or default: 2000
-    #[arg(long, value_name = "MS", value_parser = number)]
+    /// How long one call of the model may take, or default: 2s
+    #[arg(long, value_name = "TIME", value_parser = millis)]
+    timeout: Option<OrDefault<u32>>,
+    /// The released spelling of `--timeout`
+    #[arg(long, hide = true, conflicts_with = "timeout", value_name = "MS", value_parser = number)]
     timeout_ms: Option<OrDefault<u32>>,
     /// The most text in one call, or default: 1024 for a classifier and 8192 for others. Longer text is split
     #[arg(long, value_name = "BYTES", value_parser = number)]
@@ -135,6 +139,10 @@ struct OrDefault<T>(Option<T>);
 impl Guard {
     pub async fn run(self) -> anyhow::Result<()> {
         match self {
+            Self::Create(set) => {
+                change::ensure_new(&set.at, ResourceId::Guard(set.name.clone())).await?;
+                set.run().await
+            }
             Self::Set(set) => set.run().await,
             Self::List { at } => {
                 let rows = guard::list(&at.connect().await?).await?;
@@ -182,7 +190,7 @@ impl From<GuardOptions> for GuardChange {
             labels: options.labels.map(|it| names::unless("none", it).unwrap_or_default()),
             threshold: options.threshold.map(|it| it.0),
             on_failure: options.on_failure,
-            timeout_ms: options.timeout_ms.map(|it| it.0),
+            timeout_ms: options.timeout.or(options.timeout_ms).map(|it| it.0),
             piece_bytes: options.piece_bytes.map(|it| it.0),
             wait: options.wait,
             allow_unreadable: options.allow_unreadable.as_ref().map(|it| it.is_all),
@@ -213,6 +221,13 @@ fn threshold(text: &str) -> anyhow::Result<OrDefault<Threshold>> {
     // What is not a number gets the same message as one that is out of range.
     let parse = || Threshold::try_from(text.parse().unwrap_or(f64::NAN));
     Ok(OrDefault((text != "default").then(parse).transpose()?))
+}
+
+fn millis(text: &str) -> Result<OrDefault<u32>, &'static str> {
+    if text == "default" {
+        return Ok(OrDefault(None));
+    }
+    Ok(OrDefault(Some(duration::parse(text)?.as_millis().try_into().unwrap_or(u32::MAX))))
 }
 
 fn number(text: &str) -> Result<OrDefault<u32>, &'static str> {
@@ -275,7 +290,7 @@ fn render_model(guard: &intent::Guard, model: &ModelName) -> String {
         line("labels", names::render("none", Some(&guard.labels))),
         line("threshold", guard.threshold.map_or("default".to_owned(), |it| f64::from(it).to_string())),
         line("on failure", guard.on_failure),
-        line("timeout", format!("{} ms", guard.timeout().as_millis())),
+        line("timeout", duration::shown(guard.timeout())),
         line("text per call", format!("{} bytes", guard.piece_bytes())),
         line("engines wait", if guard.wait { "yes" } else { "no" }),
         line("canary", printable(guard.canary.as_deref().unwrap_or("default"))),

@@ -28,7 +28,7 @@ pub fn explain(error: anyhow::Error) -> anyhow::Error {
         Some(Error::Conflict(Conflict::Outdated { changed, removed })) => [&changed[..], removed].concat(),
         Some(Error::Invalid(Invalid::Selection(_))) => return WrongUsage(error.to_string()).into(),
         Some(Error::Invalid(Invalid::EmptyPeriod { from, to })) => {
-            return WrongUsage(format!("--from {from} must be before --to {to}")).into();
+            return WrongUsage(format!("--since {from} must be before --until {to}")).into();
         }
         _ => vec![format!("{error:#}")],
     };

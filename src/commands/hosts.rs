@@ -2,6 +2,7 @@
 
 use crate::commands::ClusterOptions;
 use crate::commands::change::{self, approved};
+use crate::commands::show::Columns;
 use clap::Subcommand;
 use operator::hosts::{Hosts, Row};
 use operator::resources::find;
@@ -20,8 +21,15 @@ pub enum Host {
         #[command(flatten)]
         at: ClusterOptions,
     },
+    /// Show a host
+    Show {
+        /// Region and name of the host
+        #[arg(value_name = "REGION/NAME")]
+        name: NodeKey,
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
     /// Take hosts out permanently: remove their voters and nodes, and revoke their certificates
-    #[command(alias = "delete")]
     Remove {
         /// Region and name of each host
         #[arg(value_name = "REGION/NAME", required = true)]
@@ -45,10 +53,9 @@ pub enum Host {
 impl Host {
     pub async fn run(self) -> anyhow::Result<()> {
         match self {
-            Self::List { at } => {
-                let cluster = at.connect().await?;
-                let hosts = Hosts::new(&cluster.access().await?, &cluster.operator().attendance().await);
-                at.output.print(&hosts, || table(&hosts))
+            Self::List { at } => COLUMNS.list(&list(&at).await?, &at),
+            Self::Show { name, at } => {
+                COLUMNS.show(&name, list(&at).await?.iter().find(|row| row.name == name), &at)
             }
             Self::Remove { names, yes, at } => remove(&names, yes, &at).await,
             Self::Readmit { name, at } => {
@@ -57,6 +64,11 @@ impl Host {
             }
         }
     }
+}
+
+async fn list(at: &ClusterOptions) -> anyhow::Result<Vec<Row>> {
+    let cluster = at.connect().await?;
+    Ok(Hosts::new(&cluster.access().await?, &cluster.operator().attendance().await).0)
 }
 
 async fn remove(names: &[NodeKey], yes: bool, at: &ClusterOptions) -> anyhow::Result<()> {
@@ -99,26 +111,28 @@ async fn remove(names: &[NodeKey], yes: bool, at: &ClusterOptions) -> anyhow::Re
     }
 }
 
-pub fn table(hosts: &Hosts) -> String {
+pub const COLUMNS: Columns<Row, 6> = Columns {
+    noun: "host",
+    head: ["HOST", "ADDRESS", "ROLES", "RELEASE", "CERTIFICATES EXPIRE", "FOR CLIENTS"],
+    cells,
+};
+
+fn cells(host: &Row) -> [String; 6] {
     let first = |ends: Option<UnixMs>| ends.map_or("-".to_owned(), moment::shown);
-    let row = |host: &Row| {
-        let running = host
-            .processes
-            .iter()
-            .map(|it| format!("{}{}", it.role, if it.waits_for.is_some() { " (not ready)" } else { "" }));
-        let roles: Vec<String> =
-            running.chain(host.missing.iter().map(|role| format!("{role} (missing)"))).collect();
-        let releases: BTreeSet<&str> = host.processes.iter().map(|it| it.release.as_str()).collect();
-        [
-            host.name.to_string(),
-            host.public_address
-                .map_or_else(|| host.address.clone(), |public| format!("{}, {public}", host.address)),
-            roles.join(", "),
-            if releases.is_empty() { "-".to_owned() } else { Vec::from_iter(releases).join(", ") },
-            first(host.processes.iter().map(|it| it.certificate_end_unix_ms).min()),
-            first(host.processes.iter().filter_map(|it| it.public_certificate_end_unix_ms).min()),
-        ]
-    };
-    let head = ["HOST", "ADDRESS", "ROLES", "RELEASE", "CERTIFICATES EXPIRE", "FOR CLIENTS"];
-    terminal::table::table(head, hosts.0.iter().map(row))
+    let running = host
+        .processes
+        .iter()
+        .map(|it| format!("{}{}", it.role, if it.waits_for.is_some() { " (not ready)" } else { "" }));
+    let roles: Vec<String> =
+        running.chain(host.missing.iter().map(|role| format!("{role} (missing)"))).collect();
+    let releases: BTreeSet<&str> = host.processes.iter().map(|it| it.release.as_str()).collect();
+    [
+        host.name.to_string(),
+        host.public_address
+            .map_or_else(|| host.address.clone(), |public| format!("{}, {public}", host.address)),
+        roles.join(", "),
+        if releases.is_empty() { "-".to_owned() } else { Vec::from_iter(releases).join(", ") },
+        first(host.processes.iter().map(|it| it.certificate_end_unix_ms).min()),
+        first(host.processes.iter().filter_map(|it| it.public_certificate_end_unix_ms).min()),
+    ]
 }

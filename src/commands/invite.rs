@@ -1,6 +1,7 @@
 //! `rhumb invite` and `rhumb token`: tokens with which hosts join.
 
 use crate::commands::prepared::Prepared;
+use crate::commands::show::Columns;
 use crate::commands::{ClusterOptions, change, pending};
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
@@ -13,7 +14,6 @@ use serde::Serialize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use terminal::failure::WrongUsage;
-use terminal::table::table;
 use terminal::{duration, say};
 use types::access::{Grant, Invitation, Order, Standing};
 use types::intent::Region;
@@ -61,8 +61,14 @@ pub enum Tokens {
         #[command(flatten)]
         at: ClusterOptions,
     },
+    /// Show a token, without its secret
+    Show {
+        /// From `rhumb token list`
+        id: String,
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
     /// Invalidate a token; hosts that have used it stay
-    #[command(aliases = ["remove", "delete"])]
     Withdraw {
         /// From `rhumb token list`
         id: String,
@@ -147,24 +153,21 @@ impl Invite {
     }
 }
 
+const COLUMNS: Columns<Invitation, 4> =
+    Columns { noun: "access token", head: ["ID", "FOR", "USED", "VALID UNTIL"], cells };
+
+fn cells(it: &Invitation) -> [String; 4] {
+    let used = if it.is_reusable() { "reusable".to_owned() } else { format!("{} of {}", it.used, it.uses) };
+    [it.digest.short(), it.grant.to_string(), used, moment::shown(it.expires_unix_ms)]
+}
+
 impl Tokens {
     pub async fn run(self) -> anyhow::Result<()> {
         match self {
-            Self::List { at } => {
+            Self::List { at } => COLUMNS.list(&invitation::list(&at.connect().await?).await?, &at),
+            Self::Show { id, at } => {
                 let all = invitation::list(&at.connect().await?).await?;
-                let row = |it: &Invitation| {
-                    [
-                        it.digest.short(),
-                        it.grant.to_string(),
-                        if it.is_reusable() {
-                            "reusable".to_owned()
-                        } else {
-                            format!("{} of {}", it.used, it.uses)
-                        },
-                        moment::shown(it.expires_unix_ms),
-                    ]
-                };
-                at.output.print(&all, || table(["ID", "FOR", "USED", "VALID UNTIL"], all.iter().map(row)))
+                COLUMNS.show(&id, all.iter().find(|it| it.digest.short() == id), &at)
             }
             Self::Withdraw { id, at } => {
                 change::order(&at, &Order::Withdraw(id.clone()), &format!("token {id} is withdrawn")).await

@@ -17,9 +17,11 @@ use types::{IssuerName, KeyId};
 
 #[derive(Debug, Subcommand)]
 pub enum Issuer {
-    /// Create or change an issuer; options that are not given keep their value
+    /// Create an issuer
     ///
     /// Its tokens are rejected until `rhumb issuer allow` adds a rule for them.
+    Create(Set),
+    /// Change an issuer, or create it; options that are not given keep their value
     Set(Set),
     /// Add or change a rule: tokens with a claim stand for a key. The first rule that matches applies
     ///
@@ -43,7 +45,6 @@ pub enum Issuer {
     /// Show an issuer and its rules
     Show(One),
     /// Remove an issuer; edges reject its tokens immediately
-    #[command(alias = "delete")]
     Remove {
         #[command(flatten)]
         of: One,
@@ -113,33 +114,11 @@ pub struct Allow {
 impl Issuer {
     pub async fn run(self) -> anyhow::Result<()> {
         match self {
-            Self::Set(Set {
-                of,
-                url,
-                audience,
-                audience_claim,
-                discover,
-                jwks_url,
-                jwks_file,
-                ca_file,
-                no_ca,
-            }) => {
-                let read = |path: PathBuf| {
-                    disk::files::read_text(&path, FILE_BYTES_MAX)
-                        .with_context(|| format!("cannot read {}", path.display()))
-                };
-                let jwks = jwks_file.map(read).transpose()?;
-                let has_other_keys = discover || jwks_url.is_some() || jwks.is_some();
-                let (jwks_url, jwks) = has_other_keys.then_some((jwks_url, jwks)).unzip();
-                let ca = if no_ca { Some(None) } else { ca_file.map(read).transpose()?.map(Some) };
-                if let Some(Some(pem)) = &ca {
-                    outbound::oidc::client(Some(pem)).context("--ca-file must have certificates in PEM")?;
-                }
-                let audience_claim =
-                    audience_claim.map(|claim| (claim != jwt::AUDIENCE_CLAIM).then_some(claim));
-                let change = IssuerChange { url, audience, audience_claim, jwks_url, jwks, ca };
-                of.change(|known, name| change.plan(known, name)).await
+            Self::Create(set) => {
+                change::ensure_new(&set.of.at, ResourceId::Issuer(set.of.name.clone())).await?;
+                set.run().await
             }
+            Self::Set(set) => set.run().await,
             Self::Allow(allow) => {
                 let Allow { of, condition: (claim, has), key, first, limits, lifted } = *allow;
                 let grant = Some(Grant { key, subject_limits: limits.change(&lifted), is_first: first });
@@ -170,6 +149,26 @@ impl Issuer {
                 change::remove_unless_gone(&at, &cluster, plan, ResourceId::Issuer(name), yes).await
             }
         }
+    }
+}
+
+impl Set {
+    async fn run(self) -> anyhow::Result<()> {
+        let Self { of, url, audience, audience_claim, discover, jwks_url, jwks_file, ca_file, no_ca } = self;
+        let read = |path: PathBuf| {
+            disk::files::read_text(&path, FILE_BYTES_MAX)
+                .with_context(|| format!("cannot read {}", path.display()))
+        };
+        let jwks = jwks_file.map(read).transpose()?;
+        let has_other_keys = discover || jwks_url.is_some() || jwks.is_some();
+        let (jwks_url, jwks) = has_other_keys.then_some((jwks_url, jwks)).unzip();
+        let ca = if no_ca { Some(None) } else { ca_file.map(read).transpose()?.map(Some) };
+        if let Some(Some(pem)) = &ca {
+            outbound::oidc::client(Some(pem)).context("--ca-file must have certificates in PEM")?;
+        }
+        let audience_claim = audience_claim.map(|claim| (claim != jwt::AUDIENCE_CLAIM).then_some(claim));
+        let change = IssuerChange { url, audience, audience_claim, jwks_url, jwks, ca };
+        of.change(|known, name| change.plan(known, name)).await
     }
 }
 

@@ -2,6 +2,7 @@
 
 use crate::commands::change::{self, Confirmed, Removed};
 use crate::commands::limits::{self, RemovedLimits};
+use crate::commands::show::Columns;
 use crate::commands::{ClusterOptions, names, pending};
 use clap::{Args, Subcommand};
 use operator::key::{self, KeyChange, NewKey, Row};
@@ -39,8 +40,9 @@ pub enum Key {
         #[command(flatten)]
         at: ClusterOptions,
     },
+    /// Show a key, without its secret
+    Show(One),
     /// Revoke a key; connected edges reject it within two seconds, and others are named
-    #[command(aliases = ["remove", "delete"])]
     Revoke(One),
 }
 
@@ -68,8 +70,8 @@ pub struct Create {
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     models: Option<Vec<ModelName>>,
     /// Addresses and networks from which the key works, separated by commas, such as 203.0.113.0/24 [default: all]
-    #[arg(long, value_name = "CIDR", value_delimiter = ',', value_parser = network)]
-    from: Option<Vec<Source>>,
+    #[arg(long, alias = "from", value_name = "CIDR", value_delimiter = ',', value_parser = network)]
+    networks: Option<Vec<Source>>,
     /// Give it no secret, and print its ID; only tokens can stand for it, after `rhumb issuer allow`
     #[arg(long)]
     no_secret: bool,
@@ -94,8 +96,8 @@ pub struct Set {
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     models: Option<Vec<ModelName>>,
     /// Addresses and networks from which the key works, separated by commas, or all
-    #[arg(long, value_name = "CIDR", value_delimiter = ',', value_parser = network)]
-    from: Option<Vec<Source>>,
+    #[arg(long, alias = "from", value_name = "CIDR", value_delimiter = ',', value_parser = network)]
+    networks: Option<Vec<Source>>,
     #[command(flatten)]
     limits: limits::LimitOptions,
     #[command(flatten)]
@@ -129,7 +131,14 @@ impl Key {
             Self::Unsuspend(One { id, at }) => set(id, &suspension(false), &at).await,
             Self::List { tenant, suspicious: false, at } => {
                 let rows = key::list(&at.connect().await?, tenant.as_ref()).await?;
-                at.output.print(&rows, || render(&rows))
+                COLUMNS.list(&rows, &at)
+            }
+            Self::Show(One { id, at }) => {
+                let cluster = at.connect().await?;
+                // Only a list has the last use.
+                let tenant = key::get(&cluster, id).await?.tenant;
+                let rows = key::list(&cluster, Some(&tenant)).await?;
+                COLUMNS.show(id, rows.iter().find(|row| row.id == id), &at)
             }
             Self::List { tenant, suspicious: true, at } => {
                 let rows = key::list_suspicious(&at.connect().await?, tenant.as_ref()).await?;
@@ -162,7 +171,7 @@ impl Create {
         let cluster = self.at.connect().await?;
         note_unknown_models(&cluster, self.models.iter().flatten()).await?;
         let limits = self.limits.change(&RemovedLimits::default()).apply_to(Limits::NONE);
-        let networks = self.from.as_deref().map(networks).transpose()?.flatten();
+        let networks = self.networks.as_deref().map(networks).transpose()?.flatten();
         let create = async |seed: &Seed| {
             let (tenant, models, key) = (self.tenant.clone(), self.models.clone(), key::from_seed(seed));
             let new = NewKey {
@@ -207,7 +216,7 @@ impl Set {
             expires_unix_ms: self.expires_in.map(|Lifetime(lasts)| lasts.map(moment::from_now)),
             models: self.models.map(|models| names::unless("all", models)),
             limits: self.limits.change(&self.lifted),
-            networks: self.from.as_deref().map(networks).transpose()?,
+            networks: self.networks.as_deref().map(networks).transpose()?,
             suspended: None,
         };
         set(self.id, &wanted, &self.at).await
@@ -255,7 +264,10 @@ fn network(text: &str) -> Result<Source, types::BadNetwork> {
 /// `None` for all addresses.
 fn networks(given: &[Source]) -> anyhow::Result<Option<Vec<Network>>> {
     let networks: Option<Vec<_>> = given.iter().map(|source| source.0).collect();
-    anyhow::ensure!(networks.is_some() || given.len() == 1, "--from: `all` cannot be combined with networks");
+    anyhow::ensure!(
+        networks.is_some() || given.len() == 1,
+        "--networks: `all` cannot be combined with networks"
+    );
     Ok(networks)
 }
 
@@ -265,48 +277,47 @@ pub fn parse_id(text: &str) -> Result<KeyId, BadId> {
     id.split_once('_').map_or(id, |(id, _secret)| id).parse()
 }
 
-pub fn render(rows: &[Row]) -> String {
-    let head = [
+pub const COLUMNS: Columns<Row, 11> = Columns {
+    noun: "key",
+    head: [
         "KEY",
         "TENANT",
         "NAME",
         "STATE",
-        "FROM",
+        "NETWORKS",
         "MODELS",
         "EXPIRES",
         "CREATED",
         "BY",
         "LAST USED",
         "LIMITS",
-    ];
+    ],
+    cells,
+};
+
+fn cells(row: &Row) -> [String; 11] {
     let now = moment::now();
-    let cells = |row: &Row| {
-        let expires = match row.expires_unix_ms {
-            None => "never".to_owned(),
-            Some(at) if at <= now => "expired".to_owned(),
-            Some(at) => moment::shown(at),
-        };
-        [
-            row.id.to_string(),
-            row.tenant.to_string(),
-            row.name.as_ref().map_or("-".to_owned(), ToString::to_string),
-            state(row).to_owned(),
-            names::render(
-                "all",
-                row.networks
-                    .as_ref()
-                    .map(|all| Vec::from_iter(all.iter().map(Network::to_string)))
-                    .as_deref(),
-            ),
-            names::render("all", row.models.as_deref()),
-            expires,
-            moment::shown(row.created_unix_ms),
-            row.created_by.as_ref().map_or("-".to_owned(), ToString::to_string),
-            row.last_used_unix_ms.map_or("-".to_owned(), moment::shown),
-            limits::render(&row.limits),
-        ]
+    let expires = match row.expires_unix_ms {
+        None => "never".to_owned(),
+        Some(at) if at <= now => "expired".to_owned(),
+        Some(at) => moment::shown(at),
     };
-    table(head, rows.iter().map(cells))
+    [
+        row.id.to_string(),
+        row.tenant.to_string(),
+        row.name.as_ref().map_or("-".to_owned(), ToString::to_string),
+        state(row).to_owned(),
+        names::render(
+            "all",
+            row.networks.as_ref().map(|all| Vec::from_iter(all.iter().map(Network::to_string))).as_deref(),
+        ),
+        names::render("all", row.models.as_deref()),
+        expires,
+        moment::shown(row.created_unix_ms),
+        row.created_by.as_ref().map_or("-".to_owned(), ToString::to_string),
+        row.last_used_unix_ms.map_or("-".to_owned(), moment::shown),
+        limits::render(&row.limits),
+    ]
 }
 
 fn render_suspicious(rows: &[Row]) -> String {

@@ -4,21 +4,11 @@ use crate::commands::{ClusterOptions, context};
 use crate::runtime::block_on;
 use clap::Args;
 use sandbox::view::watch;
-use std::path::Path;
 use std::time::Duration;
 use terminal::say;
 
 #[derive(Debug, Args)]
 pub struct Console {
-    #[command(flatten)]
-    at: ClusterOptions,
-}
-
-#[derive(Debug, Args)]
-pub struct Top {
-    /// Time between updates
-    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = watch::interval)]
-    interval: Duration,
     #[command(flatten)]
     at: ClusterOptions,
 }
@@ -42,15 +32,11 @@ impl Console {
     }
 }
 
-impl Top {
-    pub fn run(self) -> anyhow::Result<()> {
-        match self.at.context.named() {
-            Some(file) => block_on(self.watch_cluster(&file)),
-            None => watch::run(&self.at.context.sandbox()?, self.interval, self.at.output.json),
-        }
-    }
-
-    async fn watch_cluster(&self, file: &Path) -> anyhow::Result<()> {
-        watch::cluster(context::connect(file).await?, file, self.interval, self.at.output.json).await
+pub fn watch(at: &ClusterOptions, interval: Duration) -> anyhow::Result<()> {
+    match at.context.named() {
+        Some(file) => block_on(async {
+            watch::cluster(context::connect(&file).await?, &file, interval, at.output.json).await
+        }),
+        None => watch::run(&at.context.sandbox()?, interval, at.output.json),
     }
 }

@@ -4,6 +4,7 @@ mod directory;
 
 use crate::commands::ClusterOptions;
 use crate::commands::change::approved;
+use crate::commands::show::Columns;
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use configuration::voter::Voter;
@@ -13,7 +14,6 @@ use operator::member::{self, AddMember, Change, Member as Row, Members};
 use serde::Serialize;
 use std::path::PathBuf;
 use terminal::confirm::confirm;
-use terminal::table::table;
 use types::HostPort;
 use types::intent::NodeKey;
 
@@ -26,6 +26,8 @@ pub enum Member {
         #[command(flatten)]
         at: ClusterOptions,
     },
+    /// Show a voter or a learner
+    Show(Named),
     /// Add a voter on a new host
     ///
     /// Writes a directory with all that the host needs, and prints the command that starts it there. The new member first
@@ -38,7 +40,6 @@ pub enum Member {
     /// Remove a voter or a learner
     ///
     /// While a voter is being replaced under the same name, this removes the new member.
-    #[command(alias = "delete")]
     Remove {
         #[command(flatten)]
         of: Named,
@@ -128,7 +129,11 @@ impl Member {
         match self {
             Self::List { at } => {
                 let rows = member::list(&at.connect().await?).await?.all;
-                at.output.print(&rows, || render(&rows))
+                COLUMNS.list(&rows, &at)
+            }
+            Self::Show(Named { name, at }) => {
+                let members = member::list(&at.connect().await?).await?;
+                COLUMNS.show(&name, members.find(&name, true).ok(), &at)
             }
             Self::Add(Add { of, address, out, learner }) => {
                 let cluster = of.at.connect().await?;
@@ -262,30 +267,29 @@ fn known(member: &Row) -> Option<(u64, Voter)> {
     Some((member.id, Voter { region, name, address: member.address.as_ref()?.parse().ok()? }))
 }
 
-fn render(rows: &[Row]) -> String {
-    let head = ["MEMBER", "ID", "ADDRESS", "ROLE", "LEADS", "LAG"];
-    let cells = |row: &Row| {
-        let role = match (row.votes, row.replaces) {
-            (true, _) => "voter".to_owned(),
-            (false, None) => "learner".to_owned(),
-            (false, Some(replaced)) => format!("learner, replaces {replaced}"),
-        };
-        let leads = match (row.leads_intent, row.leads_usage) {
-            (true, true) => "intent, usage",
-            (true, false) => "intent",
-            (false, true) => "usage",
-            (false, false) => "",
-        };
-        [
-            format!("{}/{}", row.region, row.name),
-            row.id.to_string(),
-            row.address.clone().unwrap_or_else(|| "unknown".to_owned()),
-            role,
-            leads.to_owned(),
-            row.lag.map_or_else(|| "no response".to_owned(), |lag| lag.to_string()),
-        ]
+const COLUMNS: Columns<Row, 6> =
+    Columns { noun: "cluster voter", head: ["MEMBER", "ID", "ADDRESS", "ROLE", "LEADS", "LAG"], cells };
+
+fn cells(row: &Row) -> [String; 6] {
+    let role = match (row.votes, row.replaces) {
+        (true, _) => "voter".to_owned(),
+        (false, None) => "learner".to_owned(),
+        (false, Some(replaced)) => format!("learner, replaces {replaced}"),
     };
-    table(head, rows.iter().map(cells))
+    let leads = match (row.leads_intent, row.leads_usage) {
+        (true, true) => "intent, usage",
+        (true, false) => "intent",
+        (false, true) => "usage",
+        (false, false) => "",
+    };
+    [
+        format!("{}/{}", row.region, row.name),
+        row.id.to_string(),
+        row.address.clone().unwrap_or_else(|| "unknown".to_owned()),
+        role,
+        leads.to_owned(),
+        row.lag.map_or_else(|| "no response".to_owned(), |lag| lag.to_string()),
+    ]
 }
 
 #[cfg(test)]
@@ -318,7 +322,7 @@ mod tests {
     #[test]
     fn list_shows_who_is_missing_and_who_comes() {
         assert_eq!(
-            render(&members().all),
+            COLUMNS.table(&members().all),
             "MEMBER       ID  ADDRESS         ROLE                 LEADS   LAG\n\
              us-east/c1   1   10.0.0.1:7001   voter                intent  0\n\
              eu-west/c1   2   10.0.0.2:7001   voter                usage   2\n\

@@ -4,17 +4,17 @@ mod add;
 pub(super) mod files;
 mod prefetch;
 
-use crate::commands::context::{self, ContextOptions};
 use crate::commands::price::{self, Price};
 use crate::commands::{ClusterOptions, change, names};
 use clap::{Args, Subcommand};
 use operator::model::{self, Row, Timeouts, VersionRow, audience};
 use operator::{Applied, moment};
-use terminal::say;
+use std::collections::{BTreeMap, BTreeSet};
 use terminal::table::printable;
 use terminal::table::table;
+use terminal::{duration, say, stdout};
 use types::intent::{ResourceId, VersionEngine};
-use types::{ModelName, TenantName};
+use types::{ModelName, RegionName, TenantName};
 
 #[derive(Debug, Subcommand)]
 pub enum Model {
@@ -44,7 +44,7 @@ pub enum Model {
         #[command(flatten)]
         timeouts: TimeoutOptions,
         #[command(flatten)]
-        at: ContextOptions,
+        at: ClusterOptions,
     },
     /// Make a model exist only for some tenants; to others it looks like an unknown one
     Restrict {
@@ -68,7 +68,6 @@ pub enum Model {
     /// Applies to requests that start after this.
     Price(Price),
     /// Remove a model with its versions and its split; remove its deployment and its servers first
-    #[command(alias = "delete")]
     Remove {
         /// Name of the model in the API
         name: ModelName,
@@ -95,11 +94,17 @@ pub enum Model {
 /// Timeouts of a model; options that are not given keep their value.
 #[derive(Debug, Args)]
 pub struct TimeoutOptions {
-    /// How long a request may wait for its first token: 1 to 600 [default: 60]
-    #[arg(long, value_name = "SECONDS", allow_negative_numbers = true)]
+    /// How long a request may wait for its first token: 1s to 10m [default: 1m]
+    #[arg(long, value_name = "TIME", value_parser = duration::parse_seconds)]
+    first_token_timeout: Option<u32>,
+    /// How long a response may stall before another node takes over: 1s to 10m [default: 30s]
+    #[arg(long, value_name = "TIME", value_parser = duration::parse_seconds)]
+    stall_timeout: Option<u32>,
+    /// The released spelling of `--first-token-timeout`
+    #[arg(long, hide = true, conflicts_with = "first_token_timeout", allow_negative_numbers = true)]
     first_token_seconds: Option<u32>,
-    /// How long a response may stall before another node takes over: 1 to 600 [default: 30]
-    #[arg(long, value_name = "SECONDS", allow_negative_numbers = true)]
+    /// The released spelling of `--stall-timeout`
+    #[arg(long, hide = true, conflicts_with = "stall_timeout", allow_negative_numbers = true)]
     stall_seconds: Option<u32>,
 }
 
@@ -109,7 +114,7 @@ impl Model {
             Self::Add(add) => add.run().await,
             Self::Prefetch(prefetch) => prefetch.run().await,
             Self::Set { name, fallbacks, long_context, batch_price, timeouts, at } => {
-                let cluster = context::connect(&at.file()?).await?;
+                let cluster = at.connect().await?;
                 let is_some = |name: &ModelName| name.as_str() != "none";
                 let others = model::Alternatives {
                     fallbacks: fallbacks.map(|names| names.into_iter().filter(is_some).collect()),
@@ -119,6 +124,9 @@ impl Model {
                 let plan = model::plan_change(&cluster, &name, timeouts.into(), others).await?;
                 change::review(&cluster, &plan).await;
                 change::set(&cluster, &plan, format!("model/{name}")).await?;
+                if at.output.json {
+                    stdout::print_json(&model::get(&cluster, &name).await?)?;
+                }
                 Ok(())
             }
             Self::Restrict { name, tenants, at } => {
@@ -141,8 +149,10 @@ impl Model {
                 }
             }
             Self::List { at } => {
-                let rows = model::list(&at.connect().await?).await?;
-                at.output.print(&rows, || render_list(&rows))
+                let cluster = at.connect().await?;
+                let rows = model::list(&cluster).await?;
+                let regions = model::regions(&cluster).await?;
+                at.output.print(&rows, || render_list(&rows, &regions))
             }
             Self::Show { name, at } => {
                 let cluster = at.connect().await?;
@@ -159,8 +169,11 @@ impl Model {
 }
 
 impl From<TimeoutOptions> for Timeouts {
-    fn from(TimeoutOptions { first_token_seconds, stall_seconds }: TimeoutOptions) -> Self {
-        Self { first_token_seconds, stall_seconds }
+    fn from(options: TimeoutOptions) -> Self {
+        Self {
+            first_token_seconds: options.first_token_timeout.or(options.first_token_seconds),
+            stall_seconds: options.stall_timeout.or(options.stall_seconds),
+        }
     }
 }
 
@@ -206,15 +219,26 @@ pub fn command_line(VersionEngine { kind, args, env, .. }: &VersionEngine) -> St
     )
 }
 
-fn render_list(rows: &[Row]) -> String {
-    let head = ["MODEL", "VERSIONS", "FIRST TOKEN", "STALL", "DEPLOYED"];
+fn render_list(rows: &[Row], regions: &BTreeMap<ModelName, BTreeSet<RegionName>>) -> String {
+    let head = ["MODEL", "VERSIONS", "DEPLOYED", "REGIONS", "FIRST TOKEN", "STALL"];
     let cells = |row: &Row| {
-        let deployed = row.deployed.map_or("nowhere".to_owned(), |version| version.to_string());
-        let waits = [row.first_token_seconds, row.stall_seconds].map(|seconds| format!("{seconds} s"));
-        let [first_token, stall] = waits;
-        [row.name.to_string(), row.versions.len().to_string(), first_token, stall, deployed]
+        let deployed = row.versions.iter().find(|it| row.deployed == Some(it.version));
+        let regions = Vec::from_iter(regions.get(&row.name).into_iter().flatten().map(RegionName::as_str));
+        [
+            row.name.to_string(),
+            row.versions.len().to_string(),
+            deployed.map_or("-".to_owned(), label),
+            names::render("none", Some(&regions)),
+            duration::shown_seconds(row.first_token_seconds),
+            duration::shown_seconds(row.stall_seconds),
+        ]
     };
     table(head, rows.iter().map(cells))
+}
+
+/// The name of a version, or else the start of its digest.
+fn label(row: &VersionRow) -> String {
+    row.name.as_ref().map_or_else(|| row.version.short(), ToString::to_string)
 }
 
 fn render(model: &Row) -> String {
@@ -247,9 +271,10 @@ fn render(model: &Row) -> String {
         ]
     };
     let mut text = table(head, model.versions.iter().map(cells));
-    for VersionRow { name, version, engine, .. } in &model.versions {
-        let label = name.as_ref().map_or_else(|| version.short(), ToString::to_string);
-        text.extend(engine.iter().map(|engine| format!("{label} runs: {}\n", command_line(engine))));
+    for row in &model.versions {
+        text.extend(
+            row.engine.iter().map(|engine| format!("{} runs: {}\n", label(row), command_line(engine))),
+        );
     }
     if !model.fallbacks.is_empty() {
         text += &format!(

@@ -2,17 +2,19 @@
 
 mod add;
 pub mod inspect;
+mod name;
 mod offers;
 mod test;
 
 use crate::commands::ClusterOptions;
 use crate::commands::change::{self, Removed, Reviewed};
 use crate::commands::drain::{self, DrainOptions};
+use crate::commands::show::Columns;
 use clap::Subcommand;
+use name::NodeArgument;
 use operator::node::list::{Row, list};
 use terminal::confirm::confirm;
 use terminal::say;
-use terminal::table::table;
 use types::intent::{DrainScope, NodeKey, ResourceId};
 
 #[derive(Debug, Subcommand)]
@@ -22,6 +24,15 @@ pub enum Node {
         #[command(flatten)]
         at: ClusterOptions,
     },
+    /// Show a node, with its state and its models
+    Show {
+        /// REGION/NODE, or NODE if no other region has that name
+        name: NodeArgument,
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
+    /// Show used and free GPUs by region and type
+    Capacity(ClusterOptions),
     /// Put a running OpenAI-compatible server, such as vLLM, behind Rhumb; run it again to change its key or add models
     Add(Box<add::Add>),
     /// Try what works through a server: streams, tools, a second turn, images, reasoning, usage and resumes
@@ -33,16 +44,15 @@ pub enum Node {
     ///
     /// They learn it again if the server still rejects it. The quirk `no-learning` of `rhumb node add` prevents that.
     Forget {
-        /// REGION/NODE
-        name: NodeKey,
+        /// REGION/NODE, or NODE if no other region has that name
+        name: NodeArgument,
         #[command(flatten)]
         at: ClusterOptions,
     },
     /// Remove a node; running requests finish
-    #[command(alias = "delete")]
     Remove {
-        /// REGION/NODE
-        name: NodeKey,
+        /// REGION/NODE, or NODE if no other region has that name
+        name: NodeArgument,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
@@ -51,8 +61,8 @@ pub enum Node {
     },
     /// Send new requests to other nodes; running ones finish
     Drain {
-        /// REGION/NODE, or a replica or pod as `rhumb plan explain` names it
-        name: NodeKey,
+        /// NODE or REGION/NODE, or a replica or pod as `rhumb plan explain` names it
+        name: NodeArgument,
         #[command(flatten)]
         how: DrainOptions,
         #[command(flatten)]
@@ -60,8 +70,8 @@ pub enum Node {
     },
     /// Send requests to a drained node again
     Undrain {
-        /// REGION/NODE
-        name: NodeKey,
+        /// REGION/NODE, or NODE if no other region has that name
+        name: NodeArgument,
         #[command(flatten)]
         at: ClusterOptions,
     },
@@ -72,25 +82,33 @@ impl Node {
         match self {
             Self::List { at } => {
                 let rows = list(&at.connect().await?).await?;
-                at.output.print(&rows, || render(&rows))
+                COLUMNS.list(&rows, &at)
             }
+            Self::Show { name, at } => {
+                let key = name.resolve(&at).await?;
+                let rows = list(&at.connect().await?).await?;
+                COLUMNS.show(&key, rows.iter().find(|row| row.name == key), &at)
+            }
+            Self::Capacity(at) => super::fleet::capacity(&at).await,
             Self::Add(add) => add.run().await,
             Self::Test(test) => test.run().await,
-            Self::Forget { name, at } => forget(&name, &at).await,
-            Self::Remove { name, yes, at } => remove(name, yes, &at).await,
-            Self::Drain { name, how, at } => drain::begin(DrainScope::Node(name), how, &at).await,
-            Self::Undrain { name, at } => drain::lift(DrainScope::Node(name), &at).await,
+            Self::Forget { name, at } => forget(&name.resolve(&at).await?, &at).await,
+            Self::Remove { name, yes, at } => remove(name.resolve(&at).await?, yes, &at).await,
+            Self::Drain { name, how, at } => {
+                drain::begin(DrainScope::Node(name.resolve(&at).await?), how, &at).await
+            }
+            Self::Undrain { name, at } => drain::lift(DrainScope::Node(name.resolve(&at).await?), &at).await,
         }
     }
 }
 
-fn render(rows: &[Row]) -> String {
-    let cells = |Row { name, kind, zone, state, address, models, role, .. }: &Row| {
-        let models = Vec::from_iter(models.iter().map(ToString::to_string)).join(", ");
-        let kind = role.map_or((*kind).to_owned(), |role| format!("{role} {kind}"));
-        [name.to_string(), kind, zone.to_string(), state.to_string(), address.clone(), models]
-    };
-    table(["NODE", "KIND", "ZONE", "STATE", "ADDRESS", "MODELS"], rows.iter().map(cells))
+const COLUMNS: Columns<Row, 6> =
+    Columns { noun: "node", head: ["NODE", "KIND", "ZONE", "STATE", "ADDRESS", "MODELS"], cells };
+
+fn cells(Row { name, kind, zone, state, address, models, role, .. }: &Row) -> [String; 6] {
+    let models = Vec::from_iter(models.iter().map(ToString::to_string)).join(", ");
+    let kind = role.map_or((*kind).to_owned(), |role| format!("{role} {kind}"));
+    [name.to_string(), kind, zone.to_string(), state.to_string(), address.clone(), models]
 }
 
 async fn forget(name: &NodeKey, at: &ClusterOptions) -> anyhow::Result<()> {

@@ -1,5 +1,6 @@
 //! `rhumb operator`: who may use commands, and at which level.
 
+use crate::commands::show::Columns;
 use crate::commands::{ClusterOptions, change, invite};
 use clap::Subcommand;
 use operator::invitation::Terms;
@@ -8,7 +9,6 @@ use operator::seed::Seed;
 use operator::{access, invitation};
 use std::time::Duration;
 use terminal::duration;
-use terminal::table::table;
 use types::NodeName;
 use types::access::{Grant, Holder, Level, Operator, Order};
 
@@ -41,6 +41,13 @@ pub enum Operators {
         #[command(flatten)]
         at: ClusterOptions,
     },
+    /// Show an operator
+    Show {
+        /// Name of the operator
+        name: NodeName,
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
     /// Change the level of an operator, immediately
     Set {
         /// Name of the operator
@@ -52,7 +59,6 @@ pub enum Operators {
         at: ClusterOptions,
     },
     /// Revoke all credentials of an operator, immediately
-    #[command(alias = "delete")]
     Remove {
         /// Name of the operator
         name: NodeName,
@@ -82,13 +88,10 @@ impl Operators {
                 };
                 invite::print(&cluster, terms, async || Ok(()), &at).await
             }
-            Self::List { at } => {
+            Self::List { at } => COLUMNS.list(&access::operators(&at.connect().await?).await?, &at),
+            Self::Show { name, at } => {
                 let all = access::operators(&at.connect().await?).await?;
-                let row = |it: &Operator| {
-                    let until = it.until_unix_ms.map_or("-".to_owned(), moment::shown);
-                    [it.name.to_string(), it.level.to_string(), moment::shown(it.enrolled_unix_ms), until]
-                };
-                at.output.print(&all, || table(["OPERATOR", "LEVEL", "SINCE", "UNTIL"], all.iter().map(row)))
+                COLUMNS.show(&name, all.iter().find(|it| it.name == name), &at)
             }
             Self::Set { name, level, at } => {
                 let done = format!("{name} has level {level} now");
@@ -97,6 +100,14 @@ impl Operators {
             Self::Remove { name, at } => super::certificate::revoke(&at, Holder::Operator(name)).await,
         }
     }
+}
+
+const COLUMNS: Columns<Operator, 4> =
+    Columns { noun: "access operator", head: ["OPERATOR", "LEVEL", "SINCE", "UNTIL"], cells };
+
+fn cells(it: &Operator) -> [String; 4] {
+    let until = it.until_unix_ms.map_or("-".to_owned(), moment::shown);
+    [it.name.to_string(), it.level.to_string(), moment::shown(it.enrolled_unix_ms), until]
 }
 
 const LASTS: Duration = Duration::from_secs(3_600);

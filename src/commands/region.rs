@@ -2,11 +2,11 @@
 
 use crate::commands::change::{self, Confirmed, Reviewed};
 use crate::commands::drain::{self, DrainOptions};
+use crate::commands::show::Columns;
 use crate::commands::{ClusterOptions, names};
 use clap::Subcommand;
 use operator::region::{self, Row};
 use terminal::stdout;
-use terminal::table::table;
 use types::intent::DrainScope;
 use types::{GuardName, RegionName};
 
@@ -14,6 +14,13 @@ use types::{GuardName, RegionName};
 pub enum Region {
     /// List regions
     List {
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
+    /// Show a region
+    Show {
+        /// Name of the region
+        name: RegionName,
         #[command(flatten)]
         at: ClusterOptions,
     },
@@ -57,7 +64,11 @@ impl Region {
         match self {
             Self::List { at } => {
                 let rows = region::list(&at.connect().await?).await?;
-                at.output.print(&rows, || render(&rows))
+                COLUMNS.list(&rows, &at)
+            }
+            Self::Show { name, at } => {
+                let rows = region::list(&at.connect().await?).await?;
+                COLUMNS.show(&name, rows.iter().find(|row| row.name == name), &at)
             }
             Self::Set { name, guards, store, grace, at } => {
                 let guards = guards.map(|it| names::unless("none", it).unwrap_or_default());
@@ -93,20 +104,22 @@ fn parse_grace(text: &str) -> Result<u32, &'static str> {
     seconds.try_into().map_err(|_| "is too long")
 }
 
-fn render(rows: &[Row]) -> String {
-    let head = ["REGION", "NODES", "LATITUDE", "LONGITUDE", "GUARDS", "DRAINED", "REASON"];
-    let cells = |row: &Row| {
-        let drained = row.drain.as_ref().map_or("no".to_owned(), |it| drain::render_until(it.until_unix_ms));
-        let degrees = |e6: i32| format!("{:.2}", f64::from(e6) / 1e6);
-        [
-            row.name.to_string(),
-            row.nodes.to_string(),
-            degrees(row.latitude_e6),
-            degrees(row.longitude_e6),
-            names::render("none", Some(&row.guards)),
-            drained,
-            row.drain.as_ref().map(|drain| drain.reason.clone()).unwrap_or_default(),
-        ]
-    };
-    table(head, rows.iter().map(cells))
+const COLUMNS: Columns<Row, 7> = Columns {
+    noun: "region",
+    head: ["REGION", "NODES", "LATITUDE", "LONGITUDE", "GUARDS", "DRAINED", "REASON"],
+    cells,
+};
+
+fn cells(row: &Row) -> [String; 7] {
+    let drained = row.drain.as_ref().map_or("no".to_owned(), |it| drain::render_until(it.until_unix_ms));
+    let degrees = |e6: i32| format!("{:.2}", f64::from(e6) / 1e6);
+    [
+        row.name.to_string(),
+        row.nodes.to_string(),
+        degrees(row.latitude_e6),
+        degrees(row.longitude_e6),
+        names::render("none", Some(&row.guards)),
+        drained,
+        row.drain.as_ref().map(|drain| drain.reason.clone()).unwrap_or_default(),
+    ]
 }

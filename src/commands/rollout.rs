@@ -36,7 +36,8 @@ pub enum Rollout {
         wait: bool,
     },
     /// Show the timeline and the evidence of a model's latest rollout
-    Status {
+    #[command(alias = "status")]
+    Show {
         #[command(flatten)]
         target: Target,
         /// Follow it to its end, and exit with 1 unless it is promoted
@@ -126,7 +127,7 @@ impl Rollout {
                 let new = NewRollout { model, version, settings, regions: options.regions, evaluation };
                 start(&new, cases.as_ref(), wait, &at).await
             }
-            Self::Status { target: Target { model, at }, wait } => {
+            Self::Show { target: Target { model, at }, wait } => {
                 show(&at.connect().await?, &model, wait, &at).await
             }
             Self::List(at) => {

@@ -1,6 +1,6 @@
 //! `rhumb split`: traffic that stays on other versions than the deployed one.
 
-use crate::commands::{ClusterOptions, change};
+use crate::commands::{ClusterOptions, change, show};
 use clap::{Args, Subcommand};
 use operator::split::{self, Row, SplitChange};
 use terminal::table::table;
@@ -47,8 +47,9 @@ pub enum Split {
         tenant: TenantName,
     },
     /// Remove the shares, the shadow and the pins of a model
-    #[command(alias = "delete")]
     Remove(Target),
+    /// Show the shares, the shadow and the pins of a model
+    Show(Target),
     /// List all shares, shadows and pins
     List(ClusterOptions),
 }
@@ -71,6 +72,12 @@ impl Split {
             Self::Pin { target, tenant, version } => (target, SplitChange::Pin(tenant, Some(version))),
             Self::Unpin { target, tenant } => (target, SplitChange::Pin(tenant, None)),
             Self::Remove(target) => (target, SplitChange::Remove),
+            Self::Show(Target { model, at }) => {
+                let rows = split::list(&at.connect().await?).await?;
+                let row = rows.iter().find(|row| row.split.model == model);
+                let row = row.ok_or_else(|| show::not_found("rollout split", &model))?;
+                return at.output.print(row, || render(std::slice::from_ref(row)));
+            }
             Self::List(at) => {
                 let rows = split::list(&at.connect().await?).await?;
                 return at.output.print(&rows, || render(&rows));

@@ -2,17 +2,29 @@
 
 pub mod render;
 
-use crate::commands::{ClusterOptions, context};
+use crate::commands::{ClusterOptions, context, live_view};
+use crate::runtime::block_on;
 use clap::Args;
+use sandbox::view::watch;
 use serde::Serialize;
 use std::process::ExitCode;
+use std::time::Duration;
 use terminal::say;
 use types::UnixMs;
 
 #[derive(Debug, Args)]
 pub struct Status {
+    /// Show the live state of each region instead, until Ctrl-C
+    ///
+    /// A terminal shows a table that updates in place; a pipe gets lines of text. FAILED counts requests that were
+    /// rejected or cut off since the command started.
+    #[arg(long, short)]
+    pub watch: bool,
+    /// Time between updates
+    #[arg(long, requires = "watch", value_name = "TIME", default_value = "1s", value_parser = watch::interval)]
+    pub interval: Duration,
     #[command(flatten)]
-    at: ClusterOptions,
+    pub at: ClusterOptions,
 }
 
 /// What `--json` prints for a cluster.
@@ -24,7 +36,15 @@ struct WithCertificate<'a> {
 }
 
 impl Status {
-    pub async fn run(self) -> anyhow::Result<ExitCode> {
+    pub fn run(self) -> anyhow::Result<ExitCode> {
+        if self.watch {
+            live_view::watch(&self.at, self.interval)?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        block_on(self.print_once())
+    }
+
+    async fn print_once(self) -> anyhow::Result<ExitCode> {
         let ClusterOptions { context, output } = self.at;
         let status = if let Some(file) = context.named() {
             let cluster = context::connect(&file).await?;

@@ -58,9 +58,17 @@ pub enum Tenant {
         #[command(flatten)]
         at: ClusterOptions,
     },
+    /// Make all edges forget the cached responses of a tenant
+    ///
+    /// Run it after a server has got other weights under the same version. `rhumb tenant set --cache` turns the cache on.
+    ClearCache {
+        /// Name of the tenant
+        name: TenantName,
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
     /// Remove a tenant, and end its API tokens; revoke its keys first
-    #[command(alias = "remove")]
-    Delete {
+    Remove {
         /// Name of the tenant
         name: TenantName,
         /// Do not ask for confirmation
@@ -244,9 +252,11 @@ impl Tenant {
                     tokio::join!(get(&cluster, &name), limits_met::read(&cluster, &name));
                 let shown = Shown { tenant: tenant?, limits_met };
                 let Shown { tenant: WithKeys { tenant, keys }, limits_met } = &shown;
-                at.output.print(&shown, || format!("{}\n{}", render(tenant, limits_met), key::render(keys)))
+                at.output
+                    .print(&shown, || format!("{}\n{}", render(tenant, limits_met), key::COLUMNS.table(keys)))
             }
-            Self::Delete { name, yes, at } => {
+            Self::ClearCache { name, at } => super::cache::clear(&name, &at).await,
+            Self::Remove { name, yes, at } => {
                 let cluster = at.connect().await?;
                 let plan = match tenant::plan_remove(&cluster, &name, None).await {
                     Err(gone @ operator::Error::NotFound(_)) => {
@@ -498,9 +508,9 @@ fn render(row: &Row, limits_met: &[LimitMet]) -> String {
         line("limits on stale", on_stale),
         line("engine priority", engine_priority),
         line("prompt cache", prompt_cache),
-        line("keeps responses", &or_none(keep_responses_seconds.map(|seconds| format!("{seconds} s")))),
-        line("response cache", &or_none(cache_seconds.map(|seconds| format!("{seconds} s")))),
-        line("keeps files", &or_none(keep_files_seconds.map(|seconds| format!("{seconds} s")))),
+        line("keeps responses", &or_none(keep_responses_seconds.map(terminal::duration::shown_seconds))),
+        line("response cache", &or_none(cache_seconds.map(terminal::duration::shown_seconds))),
+        line("keeps files", &or_none(keep_files_seconds.map(terminal::duration::shown_seconds))),
         line("late batches", &if *scale_for_batches { "get replicas" } else { "expire" }),
         line("subjects share", &if *subjects_share { "yes" } else { "no" }),
         line("tool calls", &if *live_tool_calls { "live" } else { "may be held" }),

@@ -2,6 +2,7 @@
 
 use crate::commands::ClusterOptions;
 use crate::commands::change::{self, Confirmed, Removed};
+use crate::commands::show::Columns;
 use anyhow::Context;
 use clap::Subcommand;
 use operator::domain::tls::Row;
@@ -9,7 +10,6 @@ use operator::domain::{self, tls};
 use operator::{Error, Plan, moment};
 use std::path::{Path, PathBuf};
 use terminal::say;
-use terminal::table::table;
 use types::DomainName;
 use types::intent::ResourceId;
 
@@ -32,8 +32,14 @@ pub enum Tls {
     },
     /// List the certificates, and orders that have failed
     List(ClusterOptions),
+    /// Show a certificate
+    Show {
+        /// As `rhumb tls list` shows it
+        name: DomainName,
+        #[command(flatten)]
+        at: ClusterOptions,
+    },
     /// Remove a certificate; one from ACME is ordered again
-    #[command(alias = "delete")]
     Remove {
         /// As `rhumb tls list` shows it
         name: DomainName,
@@ -63,11 +69,10 @@ impl Tls {
                 let row = tls::list(&domain::read(&cluster).await?).into_iter().find(|row| row.name == name);
                 at.output.print(&Confirmed { change: row, unconfirmed_edges }, String::new)
             }
-            Self::List(at) => {
+            Self::List(at) => COLUMNS.list(&tls::list(&domain::read(&at.connect().await?).await?), &at),
+            Self::Show { name, at } => {
                 let rows = tls::list(&domain::read(&at.connect().await?).await?);
-                at.output.print(&rows, || {
-                    table(["NAME", "VALID FOR", "EXPIRES", "RENEWAL"], rows.iter().map(render))
-                })
+                COLUMNS.show(&name, rows.iter().find(|row| row.name == name), &at)
             }
             Self::Remove { name, at } => {
                 let (cluster, id) = (at.connect().await?, ResourceId::Certificate(name));
@@ -103,7 +108,10 @@ fn read(path: &Path) -> anyhow::Result<String> {
         .with_context(|| format!("cannot read {}, which must be in PEM and not in DER", path.display()))
 }
 
-fn render(Row { name, names, ends_unix_ms, renewed_by, problem, next_order_unix_ms }: &Row) -> [String; 4] {
+const COLUMNS: Columns<Row, 4> =
+    Columns { noun: "domain tls", head: ["NAME", "VALID FOR", "EXPIRES", "RENEWAL"], cells };
+
+fn cells(Row { name, names, ends_unix_ms, renewed_by, problem, next_order_unix_ms }: &Row) -> [String; 4] {
     let renewal = match (problem.as_ref().zip(*next_order_unix_ms), renewed_by) {
         (Some((problem, next)), _) => format!("failed, next on {}: {problem}", moment::shown(next)),
         (None, Some(directory)) => directory.clone(),

@@ -91,11 +91,12 @@ struct Reconcile {
 /// A range of hours in UTC; the current month by default.
 #[derive(Debug, Clone, Default, Args)]
 struct During {
-    /// First day or hour (UTC), such as 2026-11-20 or 2026-11-20T15 [default: start of the month]
-    #[arg(long, value_name = "DAY|HOUR", value_parser = hour)]
+    /// Start: a time ago, such as 7d, from the start of that hour; or a day or hour (UTC), such as 2026-11-20 or
+    /// 2026-11-20T15 [default: start of the month]
+    #[arg(long = "since", alias = "from", value_name = "TIME|DAY", value_parser = hour)]
     from: Option<Hour>,
-    /// End (UTC); this day or hour is not included [default: end of the month]
-    #[arg(long, value_name = "DAY|HOUR", value_parser = hour)]
+    /// End, in the same forms; this day or hour is not included [default: end of the month]
+    #[arg(long = "until", alias = "to", value_name = "TIME|DAY", value_parser = hour)]
     to: Option<Hour>,
 }
 
@@ -207,7 +208,12 @@ async fn confirm_and_erase(tenant: TenantName, yes: bool, at: &ClusterOptions) -
 }
 
 fn hour(text: &str) -> Result<Hour, String> {
-    moment::parse_hour(text).map(Hour)
+    match terminal::duration::parse(text) {
+        Ok(time) => Ok(Hour::containing(moment::ago(time))),
+        Err(_) => moment::parse_hour(text)
+            .map(Hour)
+            .map_err(|why| format!("{why}; a time ago, such as 7d, works too")),
+    }
 }
 
 fn dimension() -> impl TypedValueParser<Value = Dimension> {

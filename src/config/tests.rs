@@ -5,7 +5,7 @@ use sandbox::layout::{Layout, Role};
 #[derive(Debug, Parser)]
 struct Line {
     #[command(subcommand)]
-    config: Config,
+    config: ConfiguredRole,
 }
 
 const VOTERS: &str = "--member 1:us-east/c1=10.0.0.4:7001 --member 2:eu-west/c1=10.1.0.4:7001 \
@@ -14,7 +14,7 @@ const EDGE: &str = "edge --region eu-west --name e1";
 const AGENT: &str = "region-agent --region ap-south --zone a --node n1";
 const VOTER: &str = "control-plane --region us-east --name c1";
 
-fn typed(line: &str) -> Result<Config, clap::Error> {
+fn typed(line: &str) -> Result<ConfiguredRole, clap::Error> {
     Line::try_parse_from(["config"].into_iter().chain(line.split_whitespace())).map(|line| line.config)
 }
 

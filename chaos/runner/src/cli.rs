@@ -29,7 +29,7 @@ pub enum Command {
     /// Run drills in the simulator, with many seeds
     Simulate(simulate::Options),
     /// Print the JSON Schema of drill files, for editors
-    Schema,
+    Schema(Output),
     /// Make one fault, and revert it; `run` starts this
     #[command(hide = true)]
     Inject,
@@ -51,7 +51,7 @@ impl Command {
             }
             Self::Run(options) => return run::all(files::find(&options.drills)?, &options),
             Self::Simulate(options) => return options.run(),
-            Self::Schema => drop(stdout::print_json(&scenario::schema())?),
+            Self::Schema(_) => drop(stdout::print_json(&scenario::schema())?),
             Self::Inject => injector::serve()?,
             Self::Host { fault } => host::serve(fault)?,
             Self::Follow => host::follower::serve()?,

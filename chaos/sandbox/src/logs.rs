@@ -1,4 +1,4 @@
-//! `rhumb logs`: prints the logs of a region's processes.
+//! `rhumb logs`: prints the logs of the sandbox's processes.
 
 use crate::layout::{Instance, Layout, Role};
 use crate::paths::Paths;
@@ -20,11 +20,38 @@ pub enum Writer {
     Engines,
 }
 
-pub fn show(paths: &Paths, writer: Writer, region: &RegionName, follow: bool) -> anyhow::Result<()> {
+/// How the lines of a log are printed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Form {
+    Text,
+    /// An object for each line, with the fields `source` and `line`.
+    Json,
+}
+
+impl Form {
+    /// A line with its end. Text begins with `prefix`, which tells several logs apart.
+    pub fn line(self, source: &str, prefix: &str, line: &str) -> String {
+        match self {
+            Self::Text => format!("{prefix}{line}\n"),
+            Self::Json => format!("{}\n", serde_json::json!({ "source": source, "line": line })),
+        }
+    }
+}
+
+pub fn show(
+    paths: &Paths,
+    writer: Writer,
+    regions: &[RegionName],
+    follow: bool,
+    form: Form,
+) -> anyhow::Result<()> {
     let mut tails = BTreeMap::new();
     loop {
-        for path in files(paths, writer, region)? {
-            tails.entry(path.clone()).or_insert_with(|| Tail::new(path, writer));
+        for region in regions {
+            for path in files(paths, writer, region)? {
+                let tail = || Tail::new(path.clone(), writer, region, regions.len() > 1, form);
+                tails.entry(path.clone()).or_insert_with(tail);
+            }
         }
         if tails.is_empty() && !follow {
             say!("the log is empty");
@@ -126,19 +153,26 @@ fn files(paths: &Paths, writer: Writer, region: &RegionName) -> anyhow::Result<V
 /// A log that is printed as it grows.
 struct Tail {
     path: PathBuf,
+    /// `REGION/PROCESS`.
+    source: String,
     prefix: String,
+    form: Form,
     position: u64,
     /// The start of a line that is not complete yet.
     unfinished: Vec<u8>,
 }
 
 impl Tail {
-    fn new(path: PathBuf, writer: Writer) -> Self {
+    fn new(path: PathBuf, writer: Writer, region: &RegionName, is_among_regions: bool, form: Form) -> Self {
+        let file = name(&path);
+        let process = file.trim_end_matches(".log");
+        let source = format!("{region}/{process}");
         let prefix = match writer {
+            _ if is_among_regions => format!("{source} | "),
             Writer::Role(_) => String::new(),
-            Writer::Engines => format!("{} | ", name(&path).trim_end_matches(".log")),
+            Writer::Engines => format!("{process} | "),
         };
-        Self { path, prefix, position: 0, unfinished: Vec::new() }
+        Self { path, source, prefix, form, position: 0, unfinished: Vec::new() }
     }
 
     /// Prints all new lines. Without `follow` it also prints an incomplete last line.
@@ -174,7 +208,8 @@ impl Tail {
 
     fn lines(&self, bytes: &[u8]) -> io::Result<Reader> {
         let text = String::from_utf8_lossy(bytes);
-        stdout::print(&text.lines().map(|line| format!("{}{line}\n", self.prefix)).collect::<String>())
+        let lines = text.lines().map(|line| self.form.line(&self.source, &self.prefix, line));
+        stdout::print(&lines.collect::<String>())
     }
 }
 

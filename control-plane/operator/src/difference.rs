@@ -189,16 +189,28 @@ impl fmt::Display for Difference {
             Action::Remove => write!(f, "- {id}"),
             Action::Change => {
                 for (at, Field { field, before, after }) in fields.iter().enumerate() {
-                    let shown = |value: &Value| match value {
-                        Value::Null => "(none)".to_owned(),
-                        value => value.to_string(),
-                    };
-                    let line = format!("~ {id}  {field}: {} -> {}", shown(before), shown(after));
+                    let line =
+                        format!("~ {id}  {field}: {} -> {}", shown(field, before), shown(field, after));
                     write!(f, "{}{line}", if at > 0 { "\n" } else { "" })?;
                 }
                 Ok(())
             }
         }
+    }
+}
+
+/// The value of a field. A date, and a number of seconds that is hard to read, are explained behind it.
+fn shown(field: &str, value: &Value) -> String {
+    match value.as_u64() {
+        _ if value.is_null() => "(none)".to_owned(),
+        Some(at) if field.ends_with("_unix_ms") => format!("{at} ({})", moment::shown(UnixMs(at))),
+        Some(seconds @ 1..) if field.ends_with("_seconds") && seconds.is_multiple_of(86_400) => {
+            format!("{seconds} ({}d)", seconds / 86_400)
+        }
+        Some(seconds @ 1..) if field.ends_with("_seconds") && seconds.is_multiple_of(3_600) => {
+            format!("{seconds} ({}h)", seconds / 3_600)
+        }
+        _ => value.to_string(),
     }
 }
 

@@ -9,11 +9,11 @@ use crate::resources::{Resources, all, find, require};
 use crate::version::{deployed, versions};
 use crate::{Cluster, Plan, Result};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use types::intent::{
-    Kind, Model, ModelFile, Node, Resource, ResourceId, Revision, Stored, Version, VersionEngine,
+    Deployment, Kind, Model, ModelFile, Node, Resource, ResourceId, Revision, Stored, Version, VersionEngine,
 };
-use types::{ModelName, ModelVersion, Price, UnixMs, VersionName};
+use types::{ModelName, ModelVersion, Price, RegionName, UnixMs, VersionName};
 
 /// An absent field keeps its value.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
@@ -78,7 +78,7 @@ pub struct VersionRow {
     pub engine: Option<types::intent::VersionEngine>,
     /// The replicas and servers that serve it, by region. Only for a single model, and absent if no voter can tell.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub serving: Option<std::collections::BTreeMap<types::RegionName, u32>>,
+    pub serving: Option<BTreeMap<RegionName, u32>>,
     /// Null if it is free.
     pub price: Option<Price>,
     pub created_unix_ms: UnixMs,
@@ -174,6 +174,27 @@ pub async fn plan_remove(cluster: &Cluster, name: &ModelName) -> Result<Plan> {
 pub async fn list(cluster: &Cluster) -> Result<Vec<Row>> {
     let known = cluster.read(KINDS).await?;
     Ok(all(&known).map(|model| Row::new(&known, model)).collect())
+}
+
+/// The regions that have a deployment or a server of each model. An adapter has those of its base.
+pub async fn regions(cluster: &Cluster) -> Result<BTreeMap<ModelName, BTreeSet<RegionName>>> {
+    let known = cluster.read(&[Kind::Deployment, Kind::Node, Kind::Version]).await?;
+    let mut regions: BTreeMap<ModelName, BTreeSet<RegionName>> = BTreeMap::new();
+    for (deployment, _) in all::<Deployment>(&known) {
+        let placed = deployment.placements.iter().map(|it| it.region.clone());
+        regions.entry(deployment.model.clone()).or_default().extend(placed);
+    }
+    for (node, _) in all::<Node>(&known) {
+        for model in node.server().iter().flat_map(|server| &server.models) {
+            regions.entry(model.clone()).or_default().insert(node.key.region.clone());
+        }
+    }
+    for (version, _) in all::<Version>(&known) {
+        if let Some(of_base) = version.adapter.as_ref().and_then(|it| regions.get(&it.base)) {
+            regions.insert(version.model.clone(), of_base.clone());
+        }
+    }
+    Ok(regions)
 }
 
 pub async fn get(cluster: &Cluster, name: &ModelName) -> Result<Row> {

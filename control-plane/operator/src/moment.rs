@@ -13,7 +13,11 @@ pub struct Hour(pub u32);
 
 impl Hour {
     pub fn now() -> Self {
-        Self(u32::try_from(now().0 / 3_600_000).unwrap_or(u32::MAX))
+        Self::containing(now())
+    }
+
+    pub fn containing(at: UnixMs) -> Self {
+        Self(u32::try_from(at.0 / 3_600_000).unwrap_or(u32::MAX))
     }
 }
 

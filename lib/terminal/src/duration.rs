@@ -22,6 +22,29 @@ pub fn parse(text: &str) -> Result<Duration, &'static str> {
     whole.filter(|whole| *whole <= MILLIS_MAX).map(Duration::from_millis).ok_or(TOO_LONG)
 }
 
+/// A duration in whole seconds, or the most that fit.
+pub fn parse_seconds(text: &str) -> Result<u32, &'static str> {
+    let time = parse(text)?;
+    if time.subsec_nanos() != 0 {
+        return Err("must be whole seconds");
+    }
+    Ok(u32::try_from(time.as_secs()).unwrap_or(u32::MAX))
+}
+
+/// As it would be typed, in the largest unit that is exact: `30d`, `90s`.
+pub fn shown(time: Duration) -> String {
+    let millis = time.as_millis();
+    match UNITS.iter().rfind(|(_, unit)| millis.is_multiple_of(u128::from(*unit))) {
+        Some((name, unit)) if millis > 0 => format!("{}{name}", millis / u128::from(*unit)),
+        _ => "0".to_owned(),
+    }
+}
+
+/// The same for a number of seconds.
+pub fn shown_seconds(seconds: u32) -> String {
+    shown(Duration::from_secs(seconds.into()))
+}
+
 const UNITS: [(&str, u64); 5] = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
 const SHAPE: &str = "must be a whole number with ms, s, m, h or d, such as 20ms";
 const NOTHING: &str = "must be longer than 0";
@@ -42,6 +65,13 @@ mod tests {
         assert_eq!(parse("0"), Ok(Duration::ZERO));
         for bad in ["", "20", "ms", "s", "1.5s", "-1s", "1y", "20 ms"] {
             assert_eq!(parse(bad), Err(SHAPE), "{bad}");
+        }
+    }
+
+    #[test]
+    fn a_duration_is_shown_as_it_is_typed() {
+        for text in ["0", "1500ms", "90s", "2m", "36h", "30d"] {
+            assert_eq!(shown(parse(text).unwrap()), text);
         }
     }
 

@@ -9,7 +9,13 @@ pub fn table<const COLUMNS: usize>(
     aligned(&rows, COLUMNS)
 }
 
-/// The same for rows of any equal length; columns from `numbers_from` on are aligned right.
+/// One row of a [`table`], with a line for each column that is not empty.
+pub fn record<const COLUMNS: usize>(head: [&str; COLUMNS], cells: [String; COLUMNS]) -> String {
+    let filled = head.into_iter().zip(cells).filter(|(_, cell)| !cell.is_empty());
+    aligned(&Vec::from_iter(filled.map(|(name, cell)| vec![name.to_lowercase(), cell])), 2)
+}
+
+/// A table for rows of any equal length; columns from `numbers_from` on are aligned right.
 pub fn aligned(rows: &[Vec<String>], numbers_from: usize) -> String {
     let columns = rows.first().map_or(0, Vec::len);
     let width = |column: usize| {

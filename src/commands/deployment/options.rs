@@ -77,13 +77,13 @@ pub struct Options {
     #[arg(long, conflicts_with = "budget", help_heading = SCALING)]
     no_budget: bool,
     /// How long demand must stay lower before replicas are removed [default: 5m]
-    #[arg(long, value_name = "TIME", value_parser = seconds, help_heading = SCALING)]
+    #[arg(long, value_name = "TIME", value_parser = duration::parse_seconds, help_heading = SCALING)]
     scale_down: Option<u32>,
     /// Time without requests before the last replica is removed [default: 15m, or ten start times]
-    #[arg(long, value_name = "TIME", value_parser = seconds, help_heading = SCALING)]
+    #[arg(long, value_name = "TIME", value_parser = duration::parse_seconds, help_heading = SCALING)]
     idle: Option<u32>,
     /// How long a request may wait for a replica to start [default: 55s]
-    #[arg(long, value_name = "TIME", value_parser = seconds, help_heading = SCALING)]
+    #[arg(long, value_name = "TIME", value_parser = duration::parse_seconds, help_heading = SCALING)]
     hold: Option<u32>,
     /// Replicas to keep on standby with their weights at hand
     #[arg(long, value_name = "N", allow_negative_numbers = true, help_heading = SCALING)]
@@ -178,13 +178,6 @@ fn price(text: &str) -> anyhow::Result<(Option<RegionName>, Money)> {
 
 fn pair(text: &str) -> Result<(String, String), &'static str> {
     text.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned())).ok_or("must be NAME=VALUE")
-}
-
-fn seconds(text: &str) -> Result<u32, &'static str> {
-    let time = Some(duration::parse(text)?)
-        .filter(|time| time.subsec_nanos() == 0)
-        .ok_or("must be whole seconds")?;
-    Ok(u32::try_from(time.as_secs()).unwrap_or(u32::MAX))
 }
 
 const ENGINE: &str = "Engine";

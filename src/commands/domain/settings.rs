@@ -16,10 +16,10 @@ use types::{Network, RegionName, ResidencyName, SecretName};
 #[derive(Debug, Args)]
 pub struct Settings {
     /// How long resolvers keep the addresses of edges [default: 15s]
-    #[arg(long, value_name = "TIME", value_parser = seconds)]
+    #[arg(long, value_name = "TIME", value_parser = duration::parse_seconds)]
     ttl: Option<u32>,
     /// How long an edge that returns takes to get all of its clients [default: 60s]
-    #[arg(long, value_name = "TIME", value_parser = seconds)]
+    #[arg(long, value_name = "TIME", value_parser = duration::parse_seconds)]
     shift: Option<u32>,
     /// A name that only leads to these regions, such as eu=eu-west,eu-central; `eu=` removes it; can be repeated
     #[arg(long, value_name = "LABEL=REGIONS", value_parser = assignment::<ResidencyName>)]
@@ -106,13 +106,6 @@ impl Settings {
         }
         Ok(domain)
     }
-}
-
-fn seconds(text: &str) -> Result<u32, &'static str> {
-    let time = Some(duration::parse(text)?)
-        .filter(|time| time.subsec_nanos() == 0)
-        .ok_or("must be whole seconds")?;
-    Ok(u32::try_from(time.as_secs()).unwrap_or(u32::MAX))
 }
 
 fn assignment<T: FromStr<Err: Display>>(text: &str) -> Result<(T, Vec<RegionName>), String> {

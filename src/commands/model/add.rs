@@ -50,7 +50,8 @@ pub struct Add {
     #[arg(long, requires = "source")]
     in_place: bool,
     /// Take the files of this version, for another engine or other arguments
-    #[arg(long, requires = "engine", conflicts_with_all = ["source", "include", "in_place"], value_name = "VERSION")]
+    #[arg(long = "files-of", alias = "from", requires = "engine", value_name = "VERSION")]
+    #[arg(conflicts_with_all = ["source", "include", "in_place"])]
     from: Option<String>,
     #[command(flatten)]
     timeouts: TimeoutOptions,

@@ -1,5 +1,6 @@
 //! `rhumb node test`: lets an edge try what works through a server.
 
+use super::name::NodeArgument;
 use crate::commands::ClusterOptions;
 use crate::explain::render_dialects;
 use anyhow::bail;
@@ -10,12 +11,12 @@ use serde_json::Value;
 use stock::checkup::Check;
 use terminal::say;
 use terminal::table::{printable, table};
-use types::{ModelName, NodeKey, RegionName};
+use types::{ModelName, RegionName};
 
 #[derive(Debug, Args)]
 pub struct Test {
-    /// REGION/NODE, or a replica or pod as `rhumb plan explain` names it
-    name: NodeKey,
+    /// NODE or REGION/NODE, or a replica or pod as `rhumb plan explain` names it
+    name: NodeArgument,
     /// The model to test, if the node has several
     #[arg(long)]
     model: Option<ModelName>,
@@ -31,7 +32,8 @@ pub struct Test {
 
 impl Test {
     pub async fn run(self) -> anyhow::Result<()> {
-        let (cluster, node) = (self.at.connect().await?, &self.name);
+        let cluster = self.at.connect().await?;
+        let node = &self.name.resolve(&self.at).await?;
         let test = test::Test::start(&cluster, node, self.model.as_ref(), self.from.as_ref()).await?;
         if test.is_running() {
             let (model, edge) = (&test.model, &test.edge.host);
@@ -45,7 +47,7 @@ impl Test {
         };
         let bad: Vec<_> = checks(&report).filter(is_bad).map(|check| text(&check["check"])).collect();
         if !bad.is_empty() {
-            bail!("node/{} did not pass: {}", self.name, bad.join(", "));
+            bail!("node/{node} did not pass: {}", bad.join(", "));
         }
         Ok(())
     }

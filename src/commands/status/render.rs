@@ -14,7 +14,7 @@ pub fn cluster(status: &Status, own_certificate_end: UnixMs) -> String {
         let (authority, own) = (moment::shown(authority), moment::shown(own_certificate_end));
         format!(
             "{}The CA expires on {authority}, and your certificate on {own}.\n",
-            hosts::table(&status.hosts)
+            hosts::COLUMNS.table(&status.hosts.0)
         )
     });
     let regions = status.regions.iter().flatten().map(|region| {
