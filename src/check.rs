@@ -1,4 +1,4 @@
-//! `rhumb check`: finds everything that would keep a role from working, without starting it: in its file, in its
+//! `rhumb host check`: finds everything that would keep a role from working, without starting it: in its file, in its
 //! [`certificates`], and on its [`host`].
 
 mod certificates;

@@ -1,4 +1,4 @@
-//! `rhumb config`: prints a role's configuration file for a production host.
+//! `rhumb host config`: prints a role's configuration file for a production host.
 //!
 //! Options cover what differs between hosts. Everything else gets its default, to be changed in the file.
 
@@ -323,8 +323,8 @@ fn wrong<T>(words: String) -> anyhow::Result<T> {
 
 fn print(full_name: &str, role: &str, file: &impl Serialize, settings: &[Setting]) -> anyhow::Result<String> {
     let header = format!(
-        "Written by `rhumb config` for {role} {full_name}. To use an optional setting, remove the # before its name.\n\
-         Check it on its host: rhumb check --config {role}.toml --role {role}"
+        "Written by `rhumb host config` for {role} {full_name}. To use an optional setting, remove the # before its name.\n\
+         Check it on its host: rhumb host check --config {role}.toml --role {role}"
     );
     // All arguments can be written as TOML, except paths that are not UTF-8.
     annotated::toml(&header, file, settings)

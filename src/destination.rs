@@ -1,4 +1,4 @@
-//! Where `rhumb load` sends requests, and with which key: a sandbox, a cluster, or any server by its URL.
+//! Where `rhumb drill load` sends requests, and with which key: a sandbox, a cluster, or any server by its URL.
 
 use crate::commands::context::{self, ContextOptions};
 use crate::version::IS_FOR_MEASURING;

@@ -6,7 +6,7 @@
 //! - [`config`]: prints a configuration; [`requirements`]: what features need of networks, buckets and hosts
 //! - [`host`]: sets up a real host, with a [`token`]; [`doctor`]: finds what is wrong with it
 //! - [`commands`]: commands that read and change a cluster; [`explain`]: why requests go where they go
-//! - [`destination`]: where `rhumb load` sends requests
+//! - [`destination`]: where `rhumb drill load` sends requests
 //! - [`model`]: finds and downloads models
 //! - [`built_in_drills`]: what consoles list
 

@@ -1,4 +1,4 @@
-//! `rhumb requirements`: what each feature needs of the network, buckets, engines and hosts around a role.
+//! `rhumb host requirements`: what each feature needs of the network, buckets, engines and hosts around a role.
 //!
 //! [`features`] has the rows, and [`requirement`] their types. `tests/terraform/requirements.py` holds the Terraform
 //! modules, the locks of engines and the Helm chart against the JSON, so a new row fails until they provide it.

@@ -214,7 +214,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
             "region-agent",
             "gpu",
             "dns",
-            // `rhumb geo lookup` works without a cluster.
+            // `rhumb domain geo lookup` works without a cluster.
             "geo",
             "engine",
             "models",

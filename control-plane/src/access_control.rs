@@ -90,7 +90,7 @@ impl AccessControl {
             operator.filter(|operator| operator.until_unix_ms.is_none_or(|until| raft::now() < until));
         let ended = || {
             Status::permission_denied(format!(
-                "the access of operator {} has ended; an admin can renew it with `rhumb operator invite`",
+                "the access of operator {} has ended; an admin can renew it with `rhumb access operator invite`",
                 caller.name
             ))
         };
@@ -237,8 +237,9 @@ impl AccessControl {
             }
         }
         let id = digest.short();
-        let mut status =
-            Status::failed_precondition(format!("a second operator must run `rhumb approval give {id}`"));
+        let mut status = Status::failed_precondition(format!(
+            "a second operator must run `rhumb access approval give {id}`"
+        ));
         status.metadata_mut().insert(proto::APPROVAL, id.parse().expect("digits are valid metadata"));
         Err(status)
     }

@@ -148,13 +148,13 @@ pub enum RunError {
     #[error("this voter failed: {0}")]
     Failed(String),
     #[error(
-        "this voter was removed from the control plane; stop it and delete its data directory; `rhumb member add` gives \
+        "this voter was removed from the control plane; stop it and delete its data directory; `rhumb cluster voter add` gives \
          the host a new one"
     )]
     Removed,
     #[error(
-        "the certificate of this voter was revoked; if another host has taken its place, run `rhumb leave --local`; otherwise \
-         join again with a token from `rhumb invite --host`"
+        "the certificate of this voter was revoked; if another host has taken its place, run `rhumb host leave --local`; otherwise \
+         join again with a token from `rhumb host invite --host`"
     )]
     Revoked,
 }

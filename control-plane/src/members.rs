@@ -192,7 +192,7 @@ impl Cluster {
             return Err(Status::failed_precondition(text));
         }
         if !self.has_caught_up(to) {
-            let text = "the voter does not respond, or has not caught up; `rhumb member list` shows how much it lacks";
+            let text = "the voter does not respond, or has not caught up; `rhumb cluster voter list` shows how much it lacks";
             return Err(Status::failed_precondition(text));
         }
         let leaders =

@@ -166,7 +166,7 @@ pub(crate) async fn watch_expiry(own: Arc<Live>) {
     loop {
         let expires = own.current().trusted().ends();
         if expires - OffsetDateTime::now_utc() < OPERATOR_LIFE {
-            warn!(%expires, "the CA expires soon; replace it with `rhumb certificate rotate-authority`");
+            warn!(%expires, "the CA expires soon; replace it with `rhumb cluster ca rotate-authority`");
         }
         sleep(Duration::from_secs(86_400)).await;
     }

@@ -90,7 +90,7 @@ ALL = [
         Panel("First token, p95", "By the region of the edge.", "s", quantile(0.95, FIRST_TOKEN, "", "region"), "{{region}}"),
         Panel("Not served", "By whose fault, and why.", "reqps", rate("rhumb_edge_failures_total", by="fault, code") + " > 0", "{{fault}}: {{code}}", "All served"),
         Panel("Traffic between regions", "Attempts from edges to nodes.", "reqps", rate("rhumb_edge_routed_total", by="region, to_region") + " > 0", "{{region}} → {{to_region}}"),
-        Panel("Changes", "Writes of operators and programs. `rhumb audit list` has each.", "ops", rate("rhumb_control_plane_writes_total", by="outcome"), "{{outcome}}"),
+        Panel("Changes", "Writes of operators and programs. `rhumb access audit list` has each.", "ops", rate("rhumb_control_plane_writes_total", by="outcome"), "{{outcome}}"),
         Panel("Guard checks", "Those that did not pass. `failed` means that the guard's model gave no verdict.", "ops",
               rate("rhumb_edge_guard_checks_total", 'outcome!="passed"', by="guard, outcome"), "{{guard}}: {{outcome}}", "All passed"),
         Panel("Flagged by guards", "Inputs and outputs by category, whether they were blocked or only scored.", "ops",
@@ -114,7 +114,7 @@ ALL = [
         Panel("Prompt cache hits", "Cached prompt tokens, as engines report them.", "percentunit",
               f"{rate(f'{USAGE}_cache_read_input_tokens_total', OF_MODEL, by=NAME)} / ({rate(f'{USAGE}_input_tokens_total', OF_MODEL, by=NAME)} > 0)", "{{%s}}" % NAME),
         Panel("Billed per hour", "In the cluster's currency.", "short", rate("rhumb_edge_cost_total", MODEL, by="model") + " * 3600", "{{model}}"),
-        Panel("Replicas", "`rhumb plan explain` has the reasons.", "short", f"sum by (state) (rhumb_planner_replicas{{{MODEL}}})", "{{state}}", NOT_SCALED),
+        Panel("Replicas", "`rhumb deployment explain` has the reasons.", "short", f"sum by (state) (rhumb_planner_replicas{{{MODEL}}})", "{{state}}", NOT_SCALED),
         Panel("Waiting requests", "At edges and engines.", "short", f"sum by (model) (rhumb_planner_waiting_requests{{{MODEL}}})", "{{model}}", NOT_SCALED),
     ]),
     dashboard("Dependencies", ["region"], [
@@ -132,7 +132,7 @@ ALL = [
     ]),
     dashboard("GPU", ["region"], [
         Panel("GPUs", "Those that agents have seen.", "short", f"count(rhumb_agent_gpu_faulty{{{REGION}}})", empty="None"),
-        Panel("Faulty", "`rhumb capacity` says why.", "short", f"sum(rhumb_agent_gpu_faulty{{{REGION}}})", empty="No GPUs"),
+        Panel("Faulty", "`rhumb node capacity` says why.", "short", f"sum(rhumb_agent_gpu_faulty{{{REGION}}})", empty="No GPUs"),
         Panel("Unreadable nodes", "NVML fails or hangs there.", "short", f"sum(rhumb_agent_gpus_unknown{{{REGION}}})", empty="No agents"),
     ], [
         gpu("Utilization", "100 % only means that a kernel ran all the time.", "percentunit", "utilization_ratio"),

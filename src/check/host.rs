@@ -63,7 +63,7 @@ impl Findings {
                 config.id
             ),
             Ok(None) => format!(
-                "{data} is not the directory of a voter; if its disk was lost, join again with a token from `rhumb invite --host {}`",
+                "{data} is not the directory of a voter; if its disk was lost, join again with a token from `rhumb host invite --host {}`",
                 identity.name().host()
             ),
             Err(error) => sentence(error),

@@ -74,7 +74,7 @@ pub enum Host {
     Upgrade(commands::upgrade::Upgrade),
     /// Print a commented configuration file for a production host
     ///
-    /// rhumb config edge --region eu-west --name e1 \
+    /// rhumb host config edge --region eu-west --name e1 \
     ///   --member 1:us-east/c1=10.0.0.4:7001 --member 2:eu-west/c1=10.1.0.4:7001 \
     ///   --member 3:ap-south/c1=10.2.0.4:7001 > edge.toml
     #[command(verbatim_doc_comment)]

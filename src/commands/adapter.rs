@@ -1,4 +1,4 @@
-//! `rhumb adapter`: the LoRA adapters of tenants.
+//! `rhumb model adapter`: the LoRA adapters of tenants.
 
 pub mod files;
 

@@ -1,4 +1,4 @@
-//! `rhumb api-token`: tokens with which programs call the admin API.
+//! `rhumb access api-token`: tokens with which programs call the admin API.
 
 use crate::commands::prepared::Prepared;
 use crate::commands::show::Columns;

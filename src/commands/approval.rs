@@ -1,4 +1,4 @@
-//! `rhumb approval`: changes that take two operators.
+//! `rhumb access approval`: changes that take two operators.
 
 use crate::commands::{ClusterOptions, change};
 use clap::Subcommand;
@@ -31,7 +31,7 @@ pub enum Approval {
     },
     /// Show a request, ask, and approve it
     Give {
-        /// From the operator who waits, or from `rhumb approval list`
+        /// From the operator who waits, or from `rhumb access approval list`
         id: String,
         /// Do not ask for confirmation
         #[arg(long)]

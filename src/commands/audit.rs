@@ -1,4 +1,4 @@
-//! `rhumb audit`: who changed what.
+//! `rhumb access audit`: who changed what.
 
 use crate::commands::ClusterOptions;
 use anyhow::Context;

@@ -1,4 +1,4 @@
-//! `rhumb backup`: an encrypted backup of the control plane.
+//! `rhumb cluster backup`: an encrypted backup of the control plane.
 
 use crate::commands::ClusterOptions;
 use clap::Args;

@@ -1,4 +1,4 @@
-//! `rhumb certificate`: revokes certificates, and changes the authority that signs them.
+//! `rhumb cluster ca`: revokes certificates, and changes the authority that signs them.
 
 use crate::commands::change::approved;
 use crate::commands::{ClusterOptions, context};
@@ -74,7 +74,7 @@ pub async fn revoke(at: &ClusterOptions, holder: Holder) -> anyhow::Result<()> {
     }
     if matches!(holder, Holder::Process(Role::ControlPlane, _)) {
         say!(
-            "note: a voter's disk has the CA's key; if that is lost too, run `rhumb certificate rotate-authority`"
+            "note: a voter's disk has the CA's key; if that is lost too, run `rhumb cluster ca rotate-authority`"
         );
     }
     let records = cluster.access().await.unwrap_or_default();
@@ -86,12 +86,12 @@ pub async fn revoke(at: &ClusterOptions, holder: Holder) -> anyhow::Result<()> {
         |token: &_| records.iter().any(|it| matches!(it, Record::Invitation(it) if it.digest == *token));
     if let Some(id) = token.filter(is_valid).map(|token| token.short()) {
         say!(
-            "note: the host can join again with the token that it has used; if that is lost too, run `rhumb token withdraw {id}`"
+            "note: the host can join again with the token that it has used; if that is lost too, run `rhumb access token withdraw {id}`"
         );
     }
     let again = match &holder {
-        Holder::Operator(name) => format!("`rhumb operator invite {name}`"),
-        Holder::Process(_, host) => format!("`rhumb invite --host {host}`"),
+        Holder::Operator(name) => format!("`rhumb access operator invite {name}`"),
+        Holder::Process(_, host) => format!("`rhumb host invite --host {host}`"),
     };
     at.output.print(&order, || format!("the certificates of {holder} are revoked; {again} gives new ones\n"))
 }
@@ -195,7 +195,7 @@ async fn rotate(
         .await?;
     withdraw_tokens().await?;
     if !api_token::list(&cluster).await?.is_empty() {
-        say!("note: API tokens stay valid; after a theft, check `rhumb api-token list`");
+        say!("note: API tokens stay valid; after a theft, check `rhumb access api-token list`");
     }
     say!("next: take a backup, because earlier ones have the previous CA");
     at.output.print(&serde_json::json!({ "pin": pin }), || format!("the CA is replaced; its pin is {pin}\n"))

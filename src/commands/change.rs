@@ -68,7 +68,9 @@ pub async fn approved<T>(call: impl AsyncFn() -> Result<T>) -> Result<T> {
         match call().await {
             Err(Error::AwaitsApproval { id }) if began.elapsed() < timeout => {
                 if !std::mem::replace(&mut is_told, true) {
-                    say!("waiting for a second operator to run `rhumb approval give {id}`; Ctrl-C gives up");
+                    say!(
+                        "waiting for a second operator to run `rhumb access approval give {id}`; Ctrl-C gives up"
+                    );
                 }
             }
             result => return result,

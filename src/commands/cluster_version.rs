@@ -50,7 +50,7 @@ impl Cluster {
                 let restored = approved(|| confirm_restore(&cluster)).await?;
                 for it in operator::access::operators(&cluster).await.unwrap_or_default() {
                     say!(
-                        "operator/{} is {}, as in the backup; `rhumb operator remove` ends that",
+                        "operator/{} is {}, as in the backup; `rhumb access operator remove` ends that",
                         it.name,
                         it.level
                     );

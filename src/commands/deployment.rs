@@ -186,8 +186,10 @@ async fn write(cluster: &Cluster, planned: Planned, yes: bool, at: &ClusterOptio
             return Ok(());
         }
         row.revision = change::write(cluster, &plan).await?;
-        let next =
-            row.deployment.scaling.map(|_| format!("; `rhumb plan explain {model}` shows its replicas"));
+        let next = row
+            .deployment
+            .scaling
+            .map(|_| format!("; `rhumb deployment explain {model}` shows its replicas"));
         say!("applied at revision {}{}", row.revision, next.unwrap_or_default());
     }
     at.output.print(&row, String::new)

@@ -1,4 +1,4 @@
-//! `rhumb dnssec`: signs a domain's zone, and replaces its key.
+//! `rhumb domain dnssec`: signs a domain's zone, and replaces its key.
 
 use crate::commands::change;
 use crate::commands::domain::{Ask, Target};
@@ -45,7 +45,7 @@ impl Dnssec {
         let plan = match &removal {
             None if keys == 2 && dnssec::keys(&known, &domain.name).is_empty() => {
                 anyhow::bail!(
-                    "{} is not signed, so it has no key to replace; run `rhumb dnssec enable`",
+                    "{} is not signed, so it has no key to replace; run `rhumb domain dnssec enable`",
                     domain.name
                 )
             }
@@ -67,7 +67,7 @@ impl Dnssec {
                     "add this record to the parent zone; if the name is in use already, not before {from}:"
                 ),
                 _ => say!(
-                    "not before {from}, replace the parent zone's DS record by this one; wait for the TTL of the old one, then run `rhumb dnssec finish`:"
+                    "not before {from}, replace the parent zone's DS record by this one; wait for the TTL of the old one, then run `rhumb domain dnssec finish`:"
                 ),
             }
         }

@@ -1,4 +1,4 @@
-//! `rhumb capacity`, `rhumb headroom` and `rhumb plan explain`.
+//! `rhumb node capacity`, `rhumb region headroom` and `rhumb deployment explain`.
 
 mod render;
 

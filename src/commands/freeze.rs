@@ -1,4 +1,4 @@
-//! `rhumb freeze` and `rhumb unfreeze`.
+//! `rhumb rollout freeze` and `rhumb rollout unfreeze`.
 
 use crate::commands::ClusterOptions;
 use crate::commands::change::{self, Removed};

@@ -1,4 +1,4 @@
-//! `rhumb geo`: where name servers send a client, and why.
+//! `rhumb domain geo`: where name servers send a client, and why.
 
 use crate::commands::ClusterOptions;
 use clap::Subcommand;

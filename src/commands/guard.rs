@@ -351,6 +351,7 @@ mod tests {
             "--threshold 80",
             "--threshold nan",
             "--timeout-ms 2s",
+            "--timeout 2000",
             "--input on",
         ] {
             assert!(change(bad).is_err(), "{bad}");

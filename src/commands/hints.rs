@@ -43,8 +43,8 @@ fn next_steps(error: &Error) -> Vec<String> {
         Error::Unavailable { uncertain, .. } => {
             let check = uncertain.map(|changed| match changed {
                 Changed::Resources => "rhumb get",
-                Changed::Members => "rhumb member list",
-                Changed::Access => "rhumb audit list",
+                Changed::Members => "rhumb cluster voter list",
+                Changed::Access => "rhumb access audit list",
             });
             let check = check
                 .map(|it| format!("the change may have been made; check with `{it}` before you try again"));
@@ -52,7 +52,9 @@ fn next_steps(error: &Error) -> Vec<String> {
         }
         Error::NotFound(ResourceId::Rollout(_)) => "`rhumb rollout list` shows the models that have had one",
         Error::NotFound(id) => &format!("`rhumb get {}` lists what exists", id.kind()),
-        Error::AwaitsApproval { id } => &format!("a second operator must run `rhumb approval give {id}`"),
+        Error::AwaitsApproval { id } => {
+            &format!("a second operator must run `rhumb access approval give {id}`")
+        }
         Error::Conflict(Conflict::Outdated { changed, removed }) => {
             let steps = [
                 (true, "nothing was changed; run `rhumb get` again and edit the new file"),
@@ -74,13 +76,13 @@ fn next_steps(error: &Error) -> Vec<String> {
             &format!("first run {}", Vec::from_iter(deployment.into_iter().chain(servers)).join(", "))
         }
         Error::Conflict(Conflict::NotScaled(model)) => {
-            &format!("`rhumb deployment apply --model {model} --max 10` turns autoscaling on")
+            &format!("`rhumb deployment set {model} --max 10` turns autoscaling on")
         }
         Error::Conflict(Conflict::InRollout { model, .. }) => &format!(
-            "wait for it with `rhumb rollout status {model} --wait`, or end it with `rhumb rollout abort {model}`"
+            "wait for it with `rhumb rollout show {model} --wait`, or end it with `rhumb rollout abort {model}`"
         ),
         Error::Conflict(Conflict::RolloutEnded { model, .. }) => {
-            &format!("`rhumb rollout status {model}` shows how; start a new one to change the version")
+            &format!("`rhumb rollout show {model}` shows how; start a new one to change the version")
         }
         Error::Conflict(Conflict::NotRunning { model, .. }) => {
             &format!("`rhumb model show {model}` shows where it runs; its first version needs no rollout")
@@ -95,7 +97,7 @@ fn next_steps(error: &Error) -> Vec<String> {
             "`rhumb domain check` shows what the parent zone needs; `--force` risks that the name does not resolve"
         }
         Error::Conflict(Conflict::LosesName { certificate, .. }) => &format!(
-            "keep both by giving another of its names as --name, or run `rhumb tls remove {certificate}` first"
+            "keep both by giving another of its names as --name, or run `rhumb domain tls remove {certificate}` first"
         ),
         Error::Conflict(Conflict::Published(_)) => "turn DNSSEC on at that provider",
         Error::Invalid(Invalid::WhichDomain(_)) => "give it after the command, or with --domain for a weight",
@@ -103,9 +105,9 @@ fn next_steps(error: &Error) -> Vec<String> {
             "the argument is the chain, the server's own certificate first, and --key has its key; both in PEM"
         }
         Error::Conflict(Conflict::Ordered(name)) => {
-            &format!("stop that with `rhumb domain setup {name} --acme none`, or give another --name")
+            &format!("stop that with `rhumb domain set {name} --acme none`, or give another --name")
         }
-        Error::Conflict(Conflict::Frozen(_)) => "`rhumb unfreeze` ends the freeze",
+        Error::Conflict(Conflict::Frozen(_)) => "`rhumb rollout unfreeze` ends the freeze",
         Error::Conflict(Conflict::NodeName(_)) => "choose another `--name`",
         Error::Conflict(Conflict::NotPackaged(_)) => {
             "upgrade it manually, or name the other hosts with --host"
@@ -119,7 +121,7 @@ fn next_steps(error: &Error) -> Vec<String> {
         Error::Unknown(unknown) => return Vec::from_iter(for_unknown(unknown)),
         Error::Invalid(invalid) => return Vec::from_iter(for_invalid(invalid)),
         Error::NeedsUpgrade(problem) if !problem.contains("raise-version") => {
-            "update them with `rhumb upgrade`; `rhumb host list` shows their releases"
+            "update them with `rhumb host upgrade`; `rhumb host list` shows their releases"
         }
         _ => return Vec::new(),
     };
@@ -130,18 +132,18 @@ fn for_unknown(unknown: &Unknown) -> Option<String> {
     Some(String::from(match unknown {
         Unknown::Resources(_) => "`rhumb get` lists everything that exists",
         Unknown::Usage { .. } => {
-            "`rhumb tenant list` lists tenants; `rhumb usage --by tenant --from DAY` lists those with usage"
+            "`rhumb tenant list` lists tenants; `rhumb usage --by tenant --since DAY` lists those with usage"
         }
         Unknown::Version { model, .. } | Unknown::VersionName { model, .. } => {
             return Some(format!("`rhumb model show {model}` shows its versions"));
         }
-        Unknown::Member(_) => "`rhumb member list` shows all members",
+        Unknown::Member(_) => "`rhumb cluster voter list` shows all members",
         Unknown::Host(_) => "`rhumb host list` shows all hosts",
-        Unknown::Domain => "`rhumb domain setup api.example.com` sets one up",
+        Unknown::Domain => "`rhumb domain set api.example.com` sets one up",
         Unknown::Edge => "`rhumb host list` shows all hosts; `explain --edge` asks an edge directly",
         Unknown::Joined(_) => "`rhumb host list` shows all hosts, and --roles sets the roles of a new one",
-        Unknown::Request(_) => "`rhumb approval list` shows all requests",
-        Unknown::JoinToken(_) => "`rhumb token list` shows all tokens",
+        Unknown::Request(_) => "`rhumb access approval list` shows all requests",
+        Unknown::JoinToken(_) => "`rhumb access token list` shows all tokens",
         Unknown::AtEdges(_) => return None,
     }))
 }
@@ -168,7 +170,7 @@ fn for_invalid(invalid: &Invalid) -> Option<String> {
             "name it with `--region`; `rhumb get zone` lists regions and zones"
         }
         Invalid::NotAServer(_) => {
-            "name a server, as `rhumb status` lists them; `rhumb load` sends requests to built-in engines"
+            "name a server, as `rhumb status` lists them; `rhumb drill load` sends requests to built-in engines"
         }
         Invalid::ModelToTest { models, .. } => {
             let names: Vec<_> = models.iter().map(ModelName::as_str).collect();
@@ -210,7 +212,7 @@ fn for_context(error: &context::Error) -> Option<String> {
             "check the clock of this host".to_owned()
         }
         context::Error::Certificate { operator, .. } => format!(
-            "ask an admin to run `rhumb operator invite {operator}`; on the host of a voter, `rhumb login` with sudo needs no token"
+            "ask an admin to run `rhumb access operator invite {operator}`; on the host of a voter, `rhumb login` with sudo needs no token"
         ),
         _ => return None,
     })

@@ -58,7 +58,7 @@ impl History {
         }
         if !events.has_all_marks {
             say!(
-                "note: changes and drills may be missing; `rhumb audit list` has all, while there is a leader"
+                "note: changes and drills may be missing; `rhumb access audit list` has all, while there is a leader"
             );
         }
         let past = Past { series, events };

@@ -99,11 +99,11 @@ async fn remove(names: &[NodeKey], yes: bool, at: &ClusterOptions) -> anyhow::Re
         }
         if is_voter {
             say!(
-                "note: {name} had the CA's key; unless you wipe its disk, run `rhumb certificate rotate-authority`"
+                "note: {name} had the CA's key; unless you wipe its disk, run `rhumb cluster ca rotate-authority`"
             );
         }
     }
-    let line = |name| format!("{name} is removed; `rhumb leave --local` deletes its files there\n");
+    let line = |name| format!("{name} is removed; `rhumb host leave --local` deletes its files there\n");
     let text = || names.iter().map(line).collect();
     match &orders[..] {
         [only] => at.output.print(only, text),

@@ -1,4 +1,4 @@
-//! `rhumb invite` and `rhumb token`: tokens with which hosts join.
+//! `rhumb host invite` and `rhumb access token`: tokens with which hosts join.
 
 use crate::commands::prepared::Prepared;
 use crate::commands::show::Columns;
@@ -63,14 +63,14 @@ pub enum Tokens {
     },
     /// Show a token, without its secret
     Show {
-        /// From `rhumb token list`
+        /// From `rhumb access token list`
         id: String,
         #[command(flatten)]
         at: ClusterOptions,
     },
     /// Invalidate a token; hosts that have used it stay
     Withdraw {
-        /// From `rhumb token list`
+        /// From `rhumb access token list`
         id: String,
         #[command(flatten)]
         at: ClusterOptions,
@@ -88,9 +88,10 @@ struct WithCommand<'a> {
 impl Invite {
     pub async fn run(self) -> anyhow::Result<()> {
         if self.roles.iter().flatten().any(|role| *role == Role::Operator) {
-            return Err(
-                WrongUsage("--roles: operators get a token from `rhumb operator invite`".to_owned()).into()
-            );
+            return Err(WrongUsage(
+                "--roles: operators get a token from `rhumb access operator invite`".to_owned(),
+            )
+            .into());
         }
         let host = self.host.as_ref();
         let region = host.map(|host| &host.region).or(self.region.as_ref()).context("give --region")?;

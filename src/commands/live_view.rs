@@ -1,4 +1,4 @@
-//! `rhumb console` and `rhumb top`: a live view of a cluster, in a browser or in the terminal.
+//! `rhumb console` and `rhumb status --watch`: a live view of a cluster, in a browser or in the terminal.
 
 use crate::commands::{ClusterOptions, context};
 use crate::runtime::block_on;

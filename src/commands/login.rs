@@ -128,7 +128,7 @@ fn root_credentials(layout: &Layout) -> anyhow::Result<Credentials> {
     if !layout.roles().contains(&Role::ControlPlane) {
         return Err(Problems::one(
             "this host has no voter, so it takes a token to log in",
-            "an admin gets the command for you from `rhumb operator invite`",
+            "an admin gets the command for you from `rhumb access operator invite`",
         ));
     }
     layout.require_rights()?;

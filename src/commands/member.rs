@@ -1,4 +1,4 @@
-//! `rhumb member`: who belongs to the control plane. [`directory`] writes what a new host needs.
+//! `rhumb cluster voter`: who belongs to the control plane. [`directory`] writes what a new host needs.
 
 mod directory;
 
@@ -35,7 +35,7 @@ pub enum Member {
     Add(Add),
     /// Give the place of a voter to a new host, for example after the loss of its disk
     ///
-    /// Works like `rhumb member add`. The old voter leaves in the moment in which the new one gets its vote.
+    /// Works like `rhumb cluster voter add`. The old voter leaves in the moment in which the new one gets its vote.
     Replace(Replace),
     /// Remove a voter or a learner
     ///
@@ -78,7 +78,7 @@ pub struct Add {
     /// Directory to write [default: REGION-NAME]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
-    /// Give it no vote until `rhumb member promote`
+    /// Give it no vote until `rhumb cluster voter promote`
     #[arg(long)]
     learner: bool,
 }
@@ -193,10 +193,12 @@ async fn join(
     });
     approved(|| member::change(cluster, add.clone())).await?;
     directory.keep().with_context(|| {
-        format!("{host} was added, but has no directory; run `rhumb member remove {host}` and try again")
+        format!(
+            "{host} was added, but has no directory; run `rhumb cluster voter remove {host}` and try again"
+        )
     })?;
     let directory_name = path.file_name().unwrap_or(path.as_os_str()).to_string_lossy();
-    let command = format!("cd {directory_name} && rhumb control-plane --config {CONFIGURATION}");
+    let command = format!("cd {directory_name} && rhumb run voter --config {CONFIGURATION}");
     let added = Added { id, region: region.to_string(), name: node.to_string(), directory: path, command };
     at.output.print(&added, || welcome(&added, joins))
 }
@@ -204,7 +206,9 @@ async fn join(
 fn welcome(Added { id, region, name, directory, command }: &Added, joins: Joins) -> String {
     let then = match joins {
         Joins::AsVoter => "It first receives all data, and then gets a vote.".to_owned(),
-        Joins::AsLearner => "It receives all data, and gets a vote with `rhumb member promote`.".to_owned(),
+        Joins::AsLearner => {
+            "It receives all data, and gets a vote with `rhumb cluster voter promote`.".to_owned()
+        }
         Joins::InPlaceOf(replaced) => {
             format!("It first receives all data, and then gets the vote of member {replaced}, which leaves.")
         }

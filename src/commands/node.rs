@@ -61,7 +61,7 @@ pub enum Node {
     },
     /// Send new requests to other nodes; running ones finish
     Drain {
-        /// NODE or REGION/NODE, or a replica or pod as `rhumb plan explain` names it
+        /// NODE or REGION/NODE, or a replica or pod as `rhumb deployment explain` names it
         name: NodeArgument,
         #[command(flatten)]
         how: DrainOptions,

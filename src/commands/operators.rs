@@ -1,4 +1,4 @@
-//! `rhumb operator`: who may use commands, and at which level.
+//! `rhumb access operator`: who may use commands, and at which level.
 
 use crate::commands::show::Columns;
 use crate::commands::{ClusterOptions, change, invite};

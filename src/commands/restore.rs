@@ -1,4 +1,4 @@
-//! `rhumb restore`: makes the files of a new control plane from a backup, or from the data of a voter that survived.
+//! `rhumb cluster restore`: makes the files of a new control plane from a backup, or from the data of a voter that survived.
 
 mod former;
 mod here;
@@ -208,7 +208,7 @@ impl Restore {
         }
         say!(
             "next: make sure that no voter of the old control plane runs or comes back. Copy the files of each voter to \
-             its host, under the same path, and start it there: rhumb control-plane --config \
+             its host, under the same path, and start it there: rhumb run voter --config \
              DIRECTORY/control-plane.toml"
         );
         say!(
@@ -292,7 +292,7 @@ fn write_configuration(
 ) -> anyhow::Result<()> {
     let mut file = generated::file_in(dir, id, voter, voters.to_vec());
     file.authority = file.authority.filter(|_| has_authority);
-    let header = format!("Written by `rhumb restore` for voter {}/{}.", voter.region, voter.name);
+    let header = format!("Written by `rhumb cluster restore` for voter {}/{}.", voter.region, voter.name);
     let text = annotated::toml(&header, &file, &generated::settings())?;
     write(&dir.join("control-plane.toml"), &text)
 }

@@ -167,7 +167,7 @@ pub async fn start(
         let revision = change::write(&cluster, &plan).await?;
         let others = plan.differences.iter().filter(|it| it.id.kind() != types::intent::Kind::Rollout);
         others.for_each(|difference| say!("{difference}"));
-        say!("started at revision {revision}; `rhumb rollout status {model}` shows how it goes");
+        say!("started at revision {revision}; `rhumb rollout show {model}` shows how it goes");
     }
     if wait {
         show(&cluster, model, wait, at).await

@@ -32,7 +32,7 @@ pub enum Sandbox {
     },
     /// Show the live state of the sandbox, until Ctrl-C
     ///
-    /// The same as `rhumb top` for a sandbox.
+    /// The same as `rhumb status --watch` for a sandbox.
     Watch {
         /// Time between updates
         #[arg(long, value_name = "TIME", default_value = "1s", value_parser = sandbox::view::watch::interval)]

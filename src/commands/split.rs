@@ -1,4 +1,4 @@
-//! `rhumb split`: traffic that stays on other versions than the deployed one.
+//! `rhumb rollout split`: traffic that stays on other versions than the deployed one.
 
 use crate::commands::{ClusterOptions, change, show};
 use clap::{Args, Subcommand};

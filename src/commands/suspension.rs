@@ -1,4 +1,4 @@
-//! `rhumb suspension`: what edges keep from engines, because engines have crashed with it.
+//! `rhumb model suspension`: what edges keep from engines, because engines have crashed with it.
 
 use crate::commands::ClusterOptions;
 use clap::{Args, Subcommand};

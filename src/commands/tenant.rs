@@ -357,7 +357,7 @@ async fn announce_tokens(cluster: &Cluster, name: &TenantName) -> operator::Resu
         match version.require(ClusterVersion::GOVERNS_TENANTS) {
             Ok(()) => say!("- API token {token} ends for this tenant"),
             Err(_) => say!(
-                "note: API token {token} stays valid for this name; run `rhumb api-token revoke {token}`"
+                "note: API token {token} stays valid for this name; run `rhumb access api-token revoke {token}`"
             ),
         }
     }

@@ -1,4 +1,4 @@
-//! `rhumb tls`: the certificates that edges show to clients.
+//! `rhumb domain tls`: the certificates that edges show to clients.
 
 use crate::commands::ClusterOptions;
 use crate::commands::change::{self, Confirmed, Removed};
@@ -17,7 +17,7 @@ use types::intent::ResourceId;
 pub enum Tls {
     /// Give all edges a certificate, for the clients that ask for one of its names
     ///
-    /// It replaces the one of the same name, unless that is valid for more names. For ACME, see `rhumb domain setup --acme`.
+    /// It replaces the one of the same name, unless that is valid for more names. For ACME, see `rhumb domain set --acme`.
     Add {
         /// PEM file with the chain, the server's own certificate first
         certificate: PathBuf,
@@ -34,14 +34,14 @@ pub enum Tls {
     List(ClusterOptions),
     /// Show a certificate
     Show {
-        /// As `rhumb tls list` shows it
+        /// As `rhumb domain tls list` shows it
         name: DomainName,
         #[command(flatten)]
         at: ClusterOptions,
     },
     /// Remove a certificate; one from ACME is ordered again
     Remove {
-        /// As `rhumb tls list` shows it
+        /// As `rhumb domain tls list` shows it
         name: DomainName,
         #[command(flatten)]
         at: ClusterOptions,
@@ -94,7 +94,7 @@ impl Tls {
                 let plan = Plan::remove(known.get(&id).filter(|_| has_failed));
                 let revision = change::approved(|| cluster.commit(&plan)).await?;
                 match revision {
-                    Some(_) => say!("the leader orders again; `rhumb tls list` shows the result"),
+                    Some(_) => say!("the leader orders again; `rhumb domain tls list` shows the result"),
                     None => say!("nothing to do: no order for {name} has failed"),
                 }
                 at.output.print(&Removed { id, revision }, String::new)

@@ -1,4 +1,4 @@
-//! `rhumb upgrade`: has one host after another install a version of the package.
+//! `rhumb host upgrade`: has one host after another install a version of the package.
 
 use crate::commands::{ClusterOptions, change};
 use clap::Args;

@@ -77,7 +77,9 @@ fn check_role(layout: &Layout, role: Role) -> Vec<Finding> {
 }
 
 fn join_again(host: &NodeKey) -> String {
-    format!("get a token from `rhumb invite --host {host}` as an admin, and run the printed command here")
+    format!(
+        "get a token from `rhumb host invite --host {host}` as an admin, and run the printed command here"
+    )
 }
 
 /// What stands between a role and the voters, and what the role waits for.

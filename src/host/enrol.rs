@@ -142,7 +142,7 @@ impl Joiner<'_> {
         let mut detour = None;
         for (Member { id, name, .. }, error) in join_all(tried).await.into_iter().flatten() {
             let next = format!(
-                "open its port 7001; if it is behind NAT, let it join again with --public-address and a token from `rhumb invite --host {name}`"
+                "open its port 7001; if it is behind NAT, let it join again with --public-address and a token from `rhumb host invite --host {name}`"
             );
             if *name == offer.voter.1 {
                 detour = Some(*id);

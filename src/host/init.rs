@@ -50,7 +50,7 @@ pub struct Init {
     /// Your name as its first admin [default: your user name]
     #[arg(long, value_name = "NAME")]
     operator: Option<NodeName>,
-    /// Directory with ca.pem and ca-key.pem of your own CA, or that of `rhumb invite --offline` [default: a new one]
+    /// Directory with ca.pem and ca-key.pem of your own CA, or that of `rhumb host invite --offline` [default: a new one]
     #[arg(long, value_name = "DIR")]
     authority: Option<PathBuf>,
     /// Leave out the tenant `demo`, its key and the built-in model
@@ -113,7 +113,7 @@ impl Init {
             receipt.compare(&asked)?;
             let _ = std::fs::remove_dir_all(layout.staging());
             say!(
-                "nothing to do: this host has founded cluster {}; `rhumb invite` issues tokens",
+                "nothing to do: this host has founded cluster {}; `rhumb host invite` issues tokens",
                 receipt.member.cluster
             );
             units::start(layout, &receipt.member.roles).await?;
@@ -179,7 +179,7 @@ impl Init {
         let mut files =
             Role::OF_HOSTS.into_iter().flat_map(|role| [self.layout.config(role), self.layout.data(role)]);
         if let Some(found) = files.find(|it| it.exists()) {
-            let next = "`rhumb invite` prints the command for more hosts; to start over, run `rhumb leave --local` first";
+            let next = "`rhumb host invite` prints the command for more hosts; to start over, run `rhumb host leave --local` first";
             return Err(Problems::one(
                 format!("this host is set up already: {} exists", found.display()),
                 next,
@@ -267,7 +267,7 @@ impl Init {
             text += &format!("  in {:width$}  sudo rhumb join {voter} {token}\n", region.as_str());
         }
         let until = moment::shown(moment::from_now(TOKENS_LAST));
-        text += &format!("Each works once, until {until}. `rhumb invite` issues more.\n");
+        text += &format!("Each works once, until {until}. `rhumb host invite` issues more.\n");
         if let Some((key, edge)) = api_key.as_ref().zip(HostPort::from_parts(address, port(Role::Edge))) {
             let header = match key {
                 Shown::Secret(key) => format!("'authorization: Bearer {key}'"),

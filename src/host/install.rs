@@ -210,7 +210,7 @@ impl Setup {
         let handover = Some(layout.home(role).join("handover.sock"))
             .filter(|path| daemon::handover::problems_of(path).next().is_none());
         let header = format!(
-            "The {role} of {host}. To use an optional setting, remove the # before its name.\nCheck it: rhumb check --config {} --role {role}",
+            "The {role} of {host}. To use an optional setting, remove the # before its name.\nCheck it: rhumb host check --config {} --role {role}",
             path.display()
         );
         Ok(match role {

@@ -44,7 +44,7 @@ pub struct Join {
     /// Keep trying for this long, for example until a voter has booted; then exit with 75
     #[arg(long, value_name = "TIME", value_parser = duration::parse_some)]
     pub(super) wait: Option<Duration>,
-    /// Directory of `rhumb invite --offline`. The host of its first voter founds the cluster, if all others wait to join
+    /// Directory of `rhumb host invite --offline`. The host of its first voter founds the cluster, if all others wait to join
     #[arg(long, value_name = "DIR", requires = "wait")]
     pub(super) authority: Option<PathBuf>,
     /// Leave the cluster when this host powers off, but not when it reboots
@@ -222,7 +222,7 @@ impl Join {
         };
         if self.roles.as_ref().is_some_and(|wanted| wanted.iter().copied().collect::<BTreeSet<_>>() != *roles)
         {
-            let next = "ask an admin for a token with other roles: `rhumb invite --help` shows how";
+            let next = "ask an admin for a token with other roles: `rhumb host invite --help` shows how";
             return Err(Problems::one(format!("the token is for {}", offer.grant), next));
         }
         if self.leave_at_shutdown && roles.contains(&Role::ControlPlane) {
@@ -240,8 +240,8 @@ impl Join {
                 return Err(Problems {
                     problems: vec![format!("this host is set up as {}{of} already", configured.host)],
                     next: vec![
-                        format!("to give it new certificates or another address, use a token from `rhumb invite --host {}`", configured.host),
-                        "if it is a copy of that host, or has left its cluster, run `rhumb leave --local` first".to_owned(),
+                        format!("to give it new certificates or another address, use a token from `rhumb host invite --host {}`", configured.host),
+                        "if it is a copy of that host, or has left its cluster, run `rhumb host leave --local` first".to_owned(),
                     ],
                 }
                 .into());
@@ -270,7 +270,7 @@ async fn votes(setup: &Setup) -> String {
             _ => tokio::time::sleep(VOTE_PAUSE).await,
         }
     }
-    "`rhumb member list` shows when this host votes".to_owned()
+    "`rhumb cluster voter list` shows when this host votes".to_owned()
 }
 
 const VOTE_CHECKS: u32 = 100;

@@ -82,7 +82,7 @@ impl Layout {
         self.state().join("receipt.json")
     }
 
-    /// The cluster that this host has last founded or tried to found, or has had a voter of. It outlasts `rhumb leave`.
+    /// The cluster that this host has last founded or tried to found, or has had a voter of. It outlasts `rhumb host leave`.
     pub fn last_cluster(&self) -> Option<String> {
         let name = std::fs::read_to_string(self.state().join(LAST_CLUSTER)).ok()?;
         name.parse::<NodeName>().is_ok().then_some(name)

@@ -1,4 +1,4 @@
-//! `rhumb leave`: takes this host out of its cluster, and deletes its files.
+//! `rhumb host leave`: takes this host out of its cluster, and deletes its files.
 
 use super::layout::{Configured, Layout};
 use super::units;
@@ -49,7 +49,7 @@ impl Leave {
         if !self.local && (voter.is_some() || roles.contains(&Role::ControlPlane)) {
             let host = member.map_or("REGION/NAME".to_owned(), |member| member.host.to_string());
             anyhow::bail!(
-                "this host has a voter; run `rhumb host remove {host}` as an admin, then `rhumb leave --local` here"
+                "this host has a voter; run `rhumb host remove {host}` as an admin, then `rhumb host leave --local` here"
             );
         }
         let operator = match &member {
@@ -102,7 +102,7 @@ pub(super) async fn membership(
     Configured { host, identity, voters, data, dial_map, .. }: &Configured,
 ) -> Membership {
     let by_admin =
-        format!("an admin can run `rhumb host remove {host}`; then run `rhumb leave --local` here");
+        format!("an admin can run `rhumb host remove {host}`; then run `rhumb host leave --local` here");
     let identity = match Identity::load(identity) {
         Ok(identity) if identity.is_revoked() => return Membership::Revoked,
         Ok(identity) => identity,

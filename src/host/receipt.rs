@@ -65,7 +65,7 @@ impl Receipt {
             );
             return Err(Problems::one(
                 problem,
-                "build images before the join; on a copy, run `rhumb leave --local` first",
+                "build images before the join; on a copy, run `rhumb host leave --local` first",
             ));
         }
         // The cluster follows a host that has lost its address.
@@ -85,7 +85,7 @@ impl Receipt {
         Err(Problems::one(
             format!("this host is set up as {host} already, with another {}", options.join(" and ")),
             format!(
-                "to change that, join with a token from `rhumb invite --host {host}`; to start over, run `rhumb leave --local`"
+                "to change that, join with a token from `rhumb host invite --host {host}`; to start over, run `rhumb host leave --local`"
             ),
         ))
     }

@@ -41,12 +41,14 @@ pub fn resume(layout: &Layout, role: Role) {
     }
 }
 
-/// Enables or disables the unit that runs `rhumb leave` when the host powers off.
+/// Enables or disables the unit that runs `rhumb host leave` when the host powers off.
 pub fn leave_at_shutdown(layout: &Layout, is_wanted: bool) -> anyhow::Result<()> {
     match (is_wanted, are_installed(layout)) {
         (true, true) => systemctl(&["enable", "--now", LEAVE], &[]),
         (true, false) => {
-            say!("note: without the units of Rhumb's package, run `rhumb leave --yes` at shutdown yourself");
+            say!(
+                "note: without the units of Rhumb's package, run `rhumb host leave --yes` at shutdown yourself"
+            );
             Ok(())
         }
         // It may be what runs this command, so it is not stopped.
@@ -61,7 +63,7 @@ pub fn leave_at_shutdown(layout: &Layout, is_wanted: bool) -> anyhow::Result<()>
 pub async fn start(layout: &Layout, roles: &[Role]) -> anyhow::Result<bool> {
     if !are_installed(layout) {
         say!("The units of Rhumb's package are not in use here. Start these, and keep them running:");
-        roles.iter().for_each(|role| say!("  rhumb {role} --config {}", layout.config(*role).display()));
+        roles.iter().for_each(|role| say!("  rhumb run {role} --config {}", layout.config(*role).display()));
         return Ok(false);
     }
     let failed = |problem: String| {

@@ -176,7 +176,7 @@ fn in_every_cluster(role: Role) -> Vec<(Role, Requirement)> {
         ],
         Edge => vec![
             (role, inbound(Tcp, port(role), &[PortUser::Clients])),
-            // The console and `rhumb load` call each edge.
+            // The console and `rhumb drill load` call each edge.
             listener(role, &[ControlPlane, Operator]),
             (role, Disk { bytes: UsageFile::default().spool_bytes, purpose: "for usage records" }),
             (role, RequestBody { bytes: BODY_BYTES_MAX as u64 }),

@@ -141,7 +141,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
             lines = log.read_text(errors="replace").splitlines()[-LOG_LINES:]
             report.sections.append((str(log.relative_to(path)), "\n".join(line[:260] for line in lines)))
         if report.when == "call" and (cluster := getattr(item, "funcargs", {}).get("new_cluster")):
-            report.sections.append(("rhumb plan explain", cluster.attempt("plan", "explain").stdout))
+            report.sections.append(("rhumb deployment explain", cluster.attempt("deployment", "explain").stdout))
     return report
 
 

@@ -56,7 +56,7 @@ class Sandbox(Rhumb):
         send(how, pids)
 
     def admin_api(self, name: str, *options: str) -> AdminApi:
-        """A client with a new token, which has these options of `rhumb api-token create`."""
+        """A client with a new token, which has these options of `rhumb access api-token create`."""
         return AdminApi(self.run("api-token", "create", name, *options).strip(), self.facts, self.authority)
 
     def stage(self, *arguments: Any, **options: Any) -> Stage:

@@ -1,4 +1,4 @@
-//! `rhumb load` against a sandbox: its numbers are correct, even when things break.
+//! `rhumb drill load` against a sandbox: its numbers are correct, even when things break.
 
 use crate::world::{LONG, World, eventually, interrupt, rhumb, stderr};
 use serde_json::Value;

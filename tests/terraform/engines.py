@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Holds the engine that each module pins against that cloud's default GPU image, and each lock against `rhumb requirements`.
+"""Holds the engine that each module pins against that cloud's default GPU image, and each lock against `rhumb host requirements`.
 
   tests/terraform/engines.py              compares the locks with what the images are known to have
   tests/terraform/engines.py --install    also installs each lock as a host does, and compiles vLLM's sampler without a

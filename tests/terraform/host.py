@@ -201,7 +201,7 @@ class World:
         self.worker.run("sudo apt-get dist-upgrade --yes")
         versions = dict(it.split() for it in self.worker.run(f"dpkg-query --show rhumb {' '.join(INSTALLED)}").splitlines())
         assert versions == dict.fromkeys(INSTALLED, "1") | {"hello": "2", "rhumb": tools.VERSION}, versions
-        # As `rhumb upgrade` does it.
+        # As `rhumb host upgrade` does it.
         assert "Inst rhumb" in self.worker.run("apt-get install --simulate --allow-downgrades /srv/packages/rhumb_99_all.deb")
 
     def a_host_starts_again_without_any_store(self) -> None:

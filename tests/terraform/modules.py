@@ -1,6 +1,6 @@
 """Checks all modules and examples without a cloud: fmt, tflint, validate, and `terraform test` with mock providers.
 
-The resources of each region module are also held against `rhumb requirements`.
+The resources of each region module are also held against `rhumb host requirements`.
 """
 
 import json

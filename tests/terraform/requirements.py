@@ -1,4 +1,4 @@
-"""Holds the region modules, the locks of engines and the chart against `rhumb requirements --json`.
+"""Holds the region modules, the locks of engines and the chart against `rhumb host requirements --json`.
 
 Each check names every row that is not provided. A kind of row, a role or a right that it does not know fails too.
 """
@@ -36,7 +36,7 @@ def of_kind(rows: list[Row], kind: str) -> list[Row]:
 
 def report(subject: str, problems: Iterable[str]) -> None:
     found = list(dict.fromkeys(problems))
-    assert not found, "\n  ".join([f"{subject} does not match `rhumb requirements`:", *found])
+    assert not found, "\n  ".join([f"{subject} does not match `rhumb host requirements`:", *found])
 
 
 def ports_of(row: Row) -> range:

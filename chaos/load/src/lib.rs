@@ -1,4 +1,4 @@
-//! `rhumb load`: sends load as clients would, and measures what they get.
+//! `rhumb drill load`: sends load as clients would, and measures what they get.
 //!
 //! In reading order:
 //! - [`trace`], [`arrivals`] and [`prompt`]: what to send, and when
@@ -344,12 +344,12 @@ const ARRIVALS: &str = "Arrivals";
 const REQUESTS: &str = "Requests";
 const EXAMPLES: &str = "\
 Examples:
-  rhumb load --rate 20 --duration 1m --region us-east,eu-west
-  rhumb load --rate 1..50 --duration 2m
-  rhumb load --trace azure_llm_2023_conv.csv --speed 2 --duration 5m
-  rhumb load --trace mooncake_conversation.jsonl --block-tokens 16 --record requests.jsonl
-  rhumb load --rate 500 --no-stream --output-tokens 1 --json
-  RHUMB_KEY=… rhumb load --url https://api.example.com/v1 --model llama --prompt-tokens 512..2048";
+  rhumb drill load --rate 20 --duration 1m --region us-east,eu-west
+  rhumb drill load --rate 1..50 --duration 2m
+  rhumb drill load --trace azure_llm_2023_conv.csv --speed 2 --duration 5m
+  rhumb drill load --trace mooncake_conversation.jsonl --block-tokens 16 --record requests.jsonl
+  rhumb drill load --rate 500 --no-stream --output-tokens 1 --json
+  RHUMB_KEY=… rhumb drill load --url https://api.example.com/v1 --model llama --prompt-tokens 512..2048";
 
 const DURATION_DEFAULT: Duration = Duration::from_secs(30);
 const SPEED_MAX: f64 = 10_000.0;

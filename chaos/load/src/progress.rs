@@ -7,7 +7,7 @@ use std::time::Duration;
 use terminal::say;
 
 pub enum Indicator {
-    /// Only drawn while this process has the terminal; `rhumb load … &` leaves it to the shell.
+    /// Only drawn while this process has the terminal; `rhumb drill load … &` leaves it to the shell.
     Bar(ProgressBar),
     Lines {
         next: Duration,

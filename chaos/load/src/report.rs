@@ -9,7 +9,7 @@ use serde::Serialize;
 use std::time::Duration;
 use terminal::table::table;
 
-/// What `rhumb load --json` prints. Times count from when a request was planned; null if nothing was measured.
+/// What `rhumb drill load --json` prints. Times count from when a request was planned; null if nothing was measured.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Report {
     pub seed: u64,

@@ -54,7 +54,9 @@ impl Holder {
                 return Err(error);
             };
             if !std::mem::replace(&mut is_told, true) {
-                say!("waiting for a second operator to run `rhumb approval give {id}`; Ctrl-C gives up");
+                say!(
+                    "waiting for a second operator to run `rhumb access approval give {id}`; Ctrl-C gives up"
+                );
             }
             sleep(IDLE_RENEWAL).await;
         }

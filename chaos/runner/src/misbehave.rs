@@ -1,4 +1,4 @@
-//! Makes the built-in engine misbehave: `rhumb engine --faults DIR` puts this proxy in front of it, in the same process.
+//! Makes the built-in engine misbehave: `rhumb run engine --faults DIR` puts this proxy in front of it, in the same process.
 //!
 //! While the file [`PLAN`] is in that directory, the proxy spoils a share of the responses, and counts them in another
 //! file.

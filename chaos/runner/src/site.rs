@@ -165,7 +165,7 @@ impl Site {
         let listen = async move {
             let mut err = String::new();
             while let Ok(Some(line)) = lines.next_line().await {
-                if line.contains("`rhumb approval give ") {
+                if line.contains("`rhumb access approval give ") {
                     say!("  `{command}`: {line}");
                 }
                 err += &(line + "\n");

@@ -1,4 +1,4 @@
-//! The live view: below the output of `rhumb up`, in `rhumb sandbox watch`, and in `rhumb top`.
+//! The live view: below the output of `rhumb up`, in `rhumb sandbox watch`, and in `rhumb status --watch`.
 //!
 //! [`measure`] collects the state of all roles of a sandbox, with [`metrics`], and [`cluster`] that of any cluster;
 //! [`frame`] compares it with the last one. [`draw`], [`columns`] and [`links`] lay it out for a terminal, where

@@ -103,7 +103,7 @@ pub fn empty_voter(paths: &Paths, instance: &Instance) -> anyhow::Result<()> {
     create_voter(&paths.role_data(instance), &cluster_name(paths)?, voter_id(paths, instance)?)
 }
 
-/// Turns a dead voter into a new member without data, as `rhumb member replace` would on a new host. The next
+/// Turns a dead voter into a new member without data, as `rhumb cluster voter replace` would on a new host. The next
 /// `rhumb up` does not know of it.
 pub fn new_member(paths: &Paths, instance: &Instance, id: u64) -> anyhow::Result<()> {
     let mut file = control_plane::File { id, ..voter_file(paths, instance)? };

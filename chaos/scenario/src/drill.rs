@@ -105,7 +105,7 @@ pub struct Load {
     /// Send them as turns of the Responses API, over WebSockets that later turns use again.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub websocket: bool,
-    /// Each tenant gets this LoRA adapter of the model, and sends all requests to it. A source as for `rhumb adapter add`.
+    /// Each tenant gets this LoRA adapter of the model, and sends all requests to it. A source as for `rhumb model adapter add`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub adapter: Option<String>,
     /// Other clients write, read and subscribe at the voters, and all that they see must be linearizable. Needs a new

@@ -153,13 +153,20 @@ fn check_settings(step: &Step, drill: &Drill) -> Vec<String> {
 fn check_command(command: &Command, drill: &Drill) -> Vec<String> {
     let is_allowed = command.words().next().is_some_and(|first| COMMANDS.split(' ').any(|it| it == first));
     let mut problems = unless(is_allowed, &format!("a drill can only run these commands: {COMMANDS}"));
+    let start = Vec::from_iter(command.words().take(2)).join(" ");
+    problems.extend(unless(!EXCLUDED.contains(&start.as_str()), &format!("a drill cannot run `{start}`")));
     let leaves = |word: &str| {
         let flag = word.split('=').next().unwrap_or_default();
         // With a region named `data`, `--{data}` becomes `--data`.
         ["--data", "--context"].contains(&flag) || flag.starts_with('-') && flag.contains('{')
     };
     problems.extend(unless(!command.words().any(leaves), "a drill cannot choose the cluster"));
-    let follows = command.0.starts_with("logs") && command.words().any(|it| ["-f", "--follow"].contains(&it));
+    let has = |flags: [&str; 2]| command.words().any(|it| flags.contains(&it));
+    let follows = match command.words().next() {
+        Some("logs") => has(["-f", "--follow"]),
+        Some("status") => has(["-w", "--watch"]),
+        _ => false,
+    };
     problems.extend(unless(!follows, "it would never end"));
     let tenants = drill.tenants.iter().map(|it| it.name.as_str());
     let known = Vec::from_iter(placeholders(drill).chain(tenants));
@@ -224,7 +231,9 @@ pub const FAULT_MAX: Time = Time::seconds(3_600);
 pub const LASTS_MAX: Time = Time::seconds(4 * 3_600);
 /// The load before the first fault shows what is usual.
 const QUIET_MIN: Time = Time::seconds(1);
-const COMMANDS: &str = "apply batch capacity deployment domain freeze get guard headroom key logs model node plan region rollout route split status tenant unfreeze usage";
+const COMMANDS: &str = "apply batch capacity deployment domain freeze get guard headroom key logs model node plan region request rollout route split status tenant unfreeze usage";
+/// Commands below those that handle private keys or tenants' files.
+const EXCLUDED: [&str; 3] = ["domain tls", "domain dnssec", "model adapter"];
 /// The runner keeps each request in memory.
 const RATE_MAX: u32 = 1_000;
 const FLOOD_MAX: u32 = 20_000;

@@ -155,7 +155,7 @@ impl<P: Permission> FromRequestParts<Arc<Api>> for Caller<P> {
         let header = parts.headers.get(AUTHORIZATION).ok_or_else(missing)?;
         let bearer = bearer(header).map_err(|_| {
             Code::InvalidToken
-                .because("expected `Bearer rha1_…`, with a whole token from `rhumb api-token create`")
+                .because("expected `Bearer rha1_…`, with a whole token from `rhumb access api-token create`")
         })?;
         let caught_up = api.raft.catch_up().await;
         let token = api.raft.state().access().authenticate(&bearer, raft::now()).cloned();

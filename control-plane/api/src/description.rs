@@ -17,7 +17,7 @@ pub(super) fn add(routes: ApiRouter<Arc<Api>>) -> Router<Arc<Api>> {
     let scheme = SecurityScheme::Http {
         scheme: "bearer".to_owned(),
         bearer_format: None,
-        description: Some("An API token from `rhumb api-token create`.".to_owned()),
+        description: Some("An API token from `rhumb access api-token create`.".to_owned()),
         extensions: Default::default(),
     };
     let mut description = OpenApi::default();

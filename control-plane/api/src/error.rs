@@ -22,7 +22,7 @@ pub(super) struct Error {
     /// Each problem of a rejected write.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     faults: Vec<Fault>,
-    /// The id for `rhumb approval give`.
+    /// The id for `rhumb access approval give`.
     #[serde(skip_serializing_if = "Option::is_none")]
     approval: Option<String>,
     /// True if the write may have been made nevertheless. After any other error, nothing has changed.
@@ -144,7 +144,7 @@ impl From<operator::Error> for Error {
             Cause::NotFound(_) | Cause::Unknown(_) => Code::NotFound.because(message),
             Cause::AwaitsApproval { id } => {
                 let message = format!(
-                    "a second operator must run `rhumb approval give {id}`; then repeat this request"
+                    "a second operator must run `rhumb access approval give {id}`; then repeat this request"
                 );
                 Self { approval: Some(id), ..Code::ApprovalRequired.because(message) }
             }

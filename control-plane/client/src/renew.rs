@@ -80,7 +80,7 @@ async fn keep(signer: &Signer, live: &Live, dir: &Path) {
             is_saved = save(&current, dir).await;
         }
         if current.is_revoked() && is_saved {
-            tracing::error!(host = %current.name().host(), "the certificate was revoked; `rhumb invite --host` gives new ones");
+            tracing::error!(host = %current.name().host(), "the certificate was revoked; `rhumb host invite --host` gives new ones");
             return std::future::pending().await;
         }
         let stage = stage(&current, OffsetDateTime::now_utc(), jitter);

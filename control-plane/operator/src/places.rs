@@ -414,8 +414,9 @@ impl Stranded {
         let more = self.tenants.len().saturating_sub(NAMED_MAX) + self.more_tenants;
         let more = (more > 0).then(|| format!("the same holds for {more} more tenants"));
         let adapters = self.adapters.iter().take(NAMED_MAX).map(StrandedAdapter::warning);
-        let more_adapters = (self.adapters.len() > NAMED_MAX)
-            .then(|| "the same holds for more adapters, which `rhumb adapter list` will name".to_owned());
+        let more_adapters = (self.adapters.len() > NAMED_MAX).then(|| {
+            "the same holds for more adapters, which `rhumb model adapter list` will name".to_owned()
+        });
         let data = self.data.iter().take(NAMED_MAX).map(|effect| effect.text.clone());
         let more_data =
             (self.data.len() > NAMED_MAX).then(|| "the same holds for more stored data".to_owned());
@@ -431,7 +432,7 @@ impl StrandedAdapter {
     pub fn warning(&self) -> String {
         let Self { name, tenant, region } = self;
         format!(
-            "the files of {name} stay in {region}, which tenant {tenant} may not use, until `rhumb adapter move` runs; `rhumb tenant set` and `rhumb apply` do that themselves"
+            "the files of {name} stay in {region}, which tenant {tenant} may not use, until `rhumb model adapter move` runs; `rhumb tenant set` and `rhumb apply` do that themselves"
         )
     }
 }

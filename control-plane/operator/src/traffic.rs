@@ -1,4 +1,4 @@
-//! Follows the counters of edges that come, go and restart, for the console and for `rhumb top`. Pure.
+//! Follows the counters of edges that come, go and restart, for the console and for `rhumb status --watch`. Pure.
 
 use crate::explain::{self, Response};
 use std::collections::BTreeMap;

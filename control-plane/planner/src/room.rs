@@ -191,7 +191,7 @@ fn lack(hosts: &[Host<'_>], spec: &ReplicaSpec, is_scattered: bool) -> String {
         why = why.max(host.limit(spec));
     }
     let has_faults = why == Misfit::Gpus && hosts.iter().any(|host| host.has_faulty_gpu);
-    why.describe(spec) + if has_faults { "; `rhumb capacity` shows those with a fault" } else { "" }
+    why.describe(spec) + if has_faults { "; `rhumb node capacity` shows those with a fault" } else { "" }
 }
 
 fn admit(hosts: &mut [Host<'_>], replica: &Replica, needs: &Needs) {

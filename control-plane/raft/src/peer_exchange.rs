@@ -213,7 +213,7 @@ fn outdated(local: &LocalVoter, informant: u64, missing: v1::Start, is_new: bool
     format!(
         "the data directory of voter {id} {state}: voter {informant} knows of a run since {} that it lacks. With this \
          directory the voter could undo acknowledged writes, so it does not take part. If the right directory still \
-         exists, or a copy taken after that run, use it. Otherwise replace the voter with `rhumb member replace`",
+         exists, or a copy taken after that run, use it. Otherwise replace the voter with `rhumb cluster voter replace`",
         time_of(missing.boot)
     )
 }
@@ -252,7 +252,7 @@ fn differs(met: &[(u64, Met)], is_leader: bool) -> Option<String> {
         format!(
             "the state of this voter differs from that of voter {voters}. It stops, so that nobody reads from it. Keep \
              its data directory, which may hold writes that the others lack, and replace the voter with \
-             `rhumb member replace`"
+             `rhumb cluster voter replace`"
         )
     })
 }

@@ -35,8 +35,8 @@ use tracing::{info, warn};
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error(
-        "{} is not the data directory of a voter; `rhumb member add` creates one for a new voter; if voter {id} has run \
-         before, restore the directory from a copy taken after it last ran, or replace it with `rhumb member replace`",
+        "{} is not the data directory of a voter; `rhumb cluster voter add` creates one for a new voter; if voter {id} has run \
+         before, restore the directory from a copy taken after it last ran, or replace it with `rhumb cluster voter replace`",
         data.display()
     )]
     NotCreated { data: PathBuf, id: u64 },
@@ -349,7 +349,7 @@ const ELECTION_MS: (u64, u64) = (850, 1_150);
 const ELECTION_RANGE_MS: u64 = 50;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const RESTORE: &str = "restore the data directory from a copy taken after this voter last ran, or replace the voter \
-                       with `rhumb member replace`; the others continue meanwhile";
+                       with `rhumb cluster voter replace`; the others continue meanwhile";
 
 #[cfg(test)]
 mod tests {

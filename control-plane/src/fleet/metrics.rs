@@ -61,8 +61,11 @@ impl Fleet {
             "Replicas by state, and the number that is wanted.",
             &["model", "region", "state"],
         )?;
-        let problems =
-            gauges("planner_problems", "Problems that `rhumb plan explain` lists.", &["model", "region"])?;
+        let problems = gauges(
+            "planner_problems",
+            "Problems that `rhumb deployment explain` lists.",
+            &["model", "region"],
+        )?;
         let limited = gauges("planner_limited", "1 while a limit keeps a model below its need.", &["model"])?;
         let waiting =
             gauges("planner_waiting_requests", "Requests that wait at edges and engines.", &["model"])?;

@@ -33,17 +33,21 @@ pub(crate) enum Refused {
          voters run this release"
     )]
     Version(ClusterVersion),
-    #[error("the members are being changed by another operator; look at `rhumb member list`, and try again")]
+    #[error(
+        "the members are being changed by another operator; look at `rhumb cluster voter list`, and try again"
+    )]
     Busy,
-    #[error("the last change of the voters is not complete; look at `rhumb member list`, and try again")]
+    #[error(
+        "the last change of the voters is not complete; look at `rhumb cluster voter list`, and try again"
+    )]
     Incomplete,
-    #[error("{0} is a member already; `rhumb member replace {0}` gives its place to a new host")]
+    #[error("{0} is a member already; `rhumb cluster voter replace {0}` gives its place to a new host")]
     Exists(Shown),
     #[error("{0} is being replaced already; to replace it with another host, remove the new member first")]
     IsReplaced(Shown),
     #[error("{0} has no vote that another member could take over; remove it, and add the other one")]
     NotVoter(Shown),
-    #[error("there is no member with id {0}; `rhumb member list` shows all")]
+    #[error("there is no member with id {0}; `rhumb cluster voter list` shows all")]
     Unknown(u64),
     #[error("a control plane has at most {MEMBERS_MAX} members; remove one first")]
     TooMany,
@@ -54,7 +58,7 @@ pub(crate) enum Refused {
          replace it"
     )]
     NoMajority { removed: Shown, running: usize, voters: usize, missing: String },
-    #[error("{0} has not caught up yet; `rhumb member list` shows how much it lacks")]
+    #[error("{0} has not caught up yet; `rhumb cluster voter list` shows how much it lacks")]
     Behind(Shown),
 }
 

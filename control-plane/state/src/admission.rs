@@ -146,7 +146,7 @@ fn unknown_replica(state: &State, resource: &Resource) -> Option<(&'static str, 
     let is_unknown =
         matches!(resource, Resource::Drain(it) if it.pod && !crate::plan::is_replica(state, &it.scope));
     is_unknown.then(|| {
-        ("scope", "is not a pod of a scaler or a replica; `rhumb plan explain` lists those".to_owned())
+        ("scope", "is not a pod of a scaler or a replica; `rhumb deployment explain` lists those".to_owned())
     })
 }
 

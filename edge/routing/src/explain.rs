@@ -1,4 +1,4 @@
-//! Shows everything that a routing decision is based on, for `rhumb route explain`. It runs the same code as
+//! Shows everything that a routing decision is based on, for `rhumb request route`. It runs the same code as
 //! [`route`](crate::route()).
 
 use crate::health::Health;

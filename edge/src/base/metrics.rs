@@ -465,7 +465,7 @@ impl Metrics {
             .expect(UNIQUE),
             named_certificate_expiry_seconds: register_int_gauge_vec_with_registry!(
                 "rhumb_edge_named_certificate_expiry_seconds",
-                "Unix time at which each certificate of `rhumb tls list` expires.",
+                "Unix time at which each certificate of `rhumb domain tls list` expires.",
                 &["name"],
                 registry
             )

@@ -13,7 +13,7 @@ use types::access::Role;
 use types::access::join::port;
 use types::{DialMap, HostPort, NodeName, RegionName, field_order};
 
-/// `control-plane.toml`. Operators read the comments of these fields in the file that `rhumb config` prints.
+/// `control-plane.toml`. Operators read the comments of these fields in the file that `rhumb host config` prints.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(extend("order" = field_order::<Self>()))]
@@ -51,7 +51,7 @@ pub struct File {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keda_listen: Option<SocketAddr>,
     /// Voters that this one asks for the others when it starts for the first time, and itself. To create a control
-    /// plane, list all its voters, and the same on each. Later changes are made with `rhumb member`; of them, this file
+    /// plane, list all its voters, and the same on each. Later changes are made with `rhumb cluster voter`; of them, this file
     /// only needs a new address of this voter itself.
     #[serde(rename = "members")]
     pub voters: Vec<VoterEntry>,
@@ -63,7 +63,7 @@ pub struct File {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupFile>,
     /// Serve the admin API, with which programs manage tenants, keys and other resources: JSON over HTTPS, with tokens
-    /// from `rhumb api-token create`. The console is at the same address. Releases before cluster version 6 reject this
+    /// from `rhumb access api-token create`. The console is at the same address. Releases before cluster version 6 reject this
     /// setting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub api: Option<ApiFile>,
@@ -213,5 +213,5 @@ fn backups_kept() -> usize {
     30
 }
 
-/// As `rhumb config` writes it.
+/// As `rhumb host config` writes it.
 const ADMIN_PORT: u16 = 9103;

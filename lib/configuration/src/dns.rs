@@ -9,7 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use types::{DialMap, NodeName, RegionName, VoterAddress, field_order};
 
-/// `dns.toml`. Operators read the comments of these fields in the file that `rhumb config` prints.
+/// `dns.toml`. Operators read the comments of these fields in the file that `rhumb host config` prints.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(extend("order" = field_order::<Self>()))]
@@ -34,7 +34,7 @@ pub struct File {
     /// Directory for the last known zones and their DNSSEC keys, which it serves if no voter can be reached.
     pub data: PathBuf,
     /// An mmdb file, such as GeoLite2 City, instead of the built-in table of countries. Set it if one country has several
-    /// regions, or `rhumb geo lookup` puts clients in the wrong place. A new file is in use within seconds.
+    /// regions, or `rhumb domain geo lookup` puts clients in the wrong place. A new file is in use within seconds.
     pub geo_database: Option<PathBuf>,
     /// Responses over UDP for each /24 or /56 network, so that forged queries cannot flood a victim. Raise it if
     /// `rhumb_dns_rate_limited_total` rises without an attack. 0 turns the limit off.

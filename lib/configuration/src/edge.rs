@@ -11,7 +11,7 @@ use std::num::{NonZeroU16, NonZeroU32};
 use std::path::{Path, PathBuf};
 use types::{DialMap, Network, NodeName, RegionName, TenantName, VoterAddress, field_order};
 
-/// `edge.toml`. Operators read the comments of these fields in the file that `rhumb config` prints.
+/// `edge.toml`. Operators read the comments of these fields in the file that `rhumb host config` prints.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(extend("order" = field_order::<Self>()))]

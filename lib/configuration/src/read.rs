@@ -1,4 +1,4 @@
-//! Reads a role's configuration file. Start-up and `rhumb check` share this code.
+//! Reads a role's configuration file. Start-up and `rhumb host check` share this code.
 
 use anyhow::Context;
 use disk::files;

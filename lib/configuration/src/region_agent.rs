@@ -10,7 +10,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use types::{DialMap, NodeName, RegionName, VoterAddress, ZoneName, field_order};
 
-/// `region-agent.toml`. Operators read the comments of these fields in the file that `rhumb config` prints.
+/// `region-agent.toml`. Operators read the comments of these fields in the file that `rhumb host config` prints.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(extend("order" = field_order::<Self>()))]

@@ -1,4 +1,4 @@
-//! The order of a struct's fields. A JSON Schema sorts them by name, but `rhumb config` prints them as they are declared.
+//! The order of a struct's fields. A JSON Schema sorts them by name, but `rhumb host config` prints them as they are declared.
 
 use serde::de::value::Error;
 use serde::de::{DeserializeOwned, Deserializer, Error as _, Visitor};

@@ -70,7 +70,10 @@ pub async fn move_stranded(
             Err(error) => say!("warning: cannot move the files of {}: {error:#}", row.name),
         }
     }
-    ensure!(moved.len() == stranded.len(), "some adapters were not moved; `rhumb adapter move` tries again");
+    ensure!(
+        moved.len() == stranded.len(),
+        "some adapters were not moved; `rhumb model adapter move` tries again"
+    );
     Ok(moved)
 }
 

@@ -1,4 +1,4 @@
-//! The options of `rhumb deployment apply`.
+//! The options of `rhumb deployment set`.
 
 use anyhow::Context;
 use clap::Args;

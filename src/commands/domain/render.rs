@@ -8,7 +8,7 @@ use types::NodeKey;
 use types::admin::dns::EdgeSeen;
 
 pub const ADD_SERVERS: &str =
-    "add two in different regions, each with `rhumb invite --region eu-west --roles dns`";
+    "add two in different regions, each with `rhumb host invite --region eu-west --roles dns`";
 
 pub fn setup(described: &Described, found: &[Finding]) -> String {
     let mut text = summary(described);
@@ -82,7 +82,7 @@ fn summary(described: &Described) -> String {
         domain
             .acme
             .iter()
-            .map(|it| format!("Its certificate comes from {}; see `rhumb tls list`\n", it.directory)),
+            .map(|it| format!("Its certificate comes from {}; see `rhumb domain tls list`\n", it.directory)),
     );
     text.extend(
         domain.route53_zone.iter().map(|zone| format!("It is published to the hosted zone {zone}\n")),

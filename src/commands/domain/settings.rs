@@ -1,4 +1,4 @@
-//! The options of `rhumb domain setup`.
+//! The options of `rhumb domain set`.
 
 use anyhow::Context;
 use clap::Args;

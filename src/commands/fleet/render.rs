@@ -53,7 +53,7 @@ pub fn headroom(rows: &[Headroom]) -> String {
 
 pub fn plans(plans: &[ModelPlan], with_replicas: bool) -> String {
     if plans.is_empty() {
-        return "No model is scaled yet; `--max` of `rhumb deployment apply` turns autoscaling on.\n"
+        return "No model is scaled yet; `--max` of `rhumb deployment set` turns autoscaling on.\n"
             .to_owned();
     }
     Vec::from_iter(plans.iter().map(|it| plan(it, with_replicas))).join("\n")

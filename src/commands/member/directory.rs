@@ -69,7 +69,7 @@ impl Drop for Directory {
 
 fn configuration(id: u64, voter: Voter, others: Vec<(u64, Voter)>) -> anyhow::Result<String> {
     let header = format!(
-        "Written by `rhumb member` for control-plane {}/{}. Paths are relative to the directory in which `rhumb` is started.",
+        "Written by `rhumb cluster voter` for control-plane {}/{}. Paths are relative to the directory in which `rhumb` is started.",
         voter.region, voter.name
     );
     let voters = others.into_iter().chain([(id, voter.clone())]).collect();

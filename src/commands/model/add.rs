@@ -90,7 +90,7 @@ impl Add {
         match change::approved(|| cluster.commit(&plan)).await? {
             None => say!("nothing to do: version/{version} of {model} is already registered"),
             Some(revision) => say!(
-                "{plan}\nadded at revision {revision}; deploy it with `rhumb deployment apply --model {model} --version {called}`"
+                "{plan}\nadded at revision {revision}; deploy it with `rhumb deployment set {model} --version {called}`"
             ),
         }
         at.output.print(&new, || format!("{version}\n"))
@@ -139,7 +139,7 @@ impl Add {
                 if let Some(theirs) = theirs.filter(is_lost) {
                     let [theirs, own] = [&theirs, &engine].map(super::command_line);
                     say!(
-                        "note: `--from` takes only the files. {from} runs `{theirs}`, and the new version `{own}`"
+                        "note: `--files-of` takes only the files. {from} runs `{theirs}`, and the new version `{own}`"
                     );
                 }
                 ensure!(
@@ -156,7 +156,7 @@ impl Add {
                 }
             }
             (None, None) if engine.args.iter().any(|arg| arg.contains(weights::arguments::FILES)) => {
-                return Err(WrongUsage("{files} needs a source or `--from`".to_owned()).into());
+                return Err(WrongUsage("{files} needs a source or `--files-of`".to_owned()).into());
             }
             (None, None) => Files::default(),
         };

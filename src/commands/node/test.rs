@@ -15,7 +15,7 @@ use types::{ModelName, RegionName};
 
 #[derive(Debug, Args)]
 pub struct Test {
-    /// NODE or REGION/NODE, or a replica or pod as `rhumb plan explain` names it
+    /// NODE or REGION/NODE, or a replica or pod as `rhumb deployment explain` names it
     name: NodeArgument,
     /// The model to test, if the node has several
     #[arg(long)]

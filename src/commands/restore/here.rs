@@ -1,4 +1,4 @@
-//! `rhumb restore --here`: restores a control plane into one voter on this host, in the place where its units expect it.
+//! `rhumb cluster restore --here`: restores a control plane into one voter on this host, in the place where its units expect it.
 //! Other hosts then join as voters.
 
 use super::former::{self, Alive};
@@ -131,7 +131,7 @@ impl Restore {
                 "the control plane still works, at {names}, and a restore would make a second one; nothing was changed"
             );
             let next = format!(
-                "to replace only this voter, join with a token from `rhumb invite --host {own}`; to go back to this state, stop all voters first"
+                "to replace only this voter, join with a token from `rhumb host invite --host {own}`; to go back to this state, stop all voters first"
             );
             return Err(Problems::one(problem, next));
         }

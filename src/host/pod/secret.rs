@@ -1,4 +1,4 @@
-//! The Secret of a release: the files of `rhumb invite --offline`, and a file `NAME.token` for each voter and group.
+//! The Secret of a release: the files of `rhumb host invite --offline`, and a file `NAME.token` for each voter and group.
 //!
 //! Pods write it themselves, because what Helm writes is also in its record of the release.
 

@@ -101,7 +101,7 @@ variable "residency" {
 }
 
 variable "acme" {
-  description = "The CA of the certificate for clients. Ordering one accepts its terms. With `null`, use `rhumb tls add`."
+  description = "The CA of the certificate for clients. Ordering one accepts its terms. With `null`, use `rhumb domain tls add`."
   type        = object({ directory = optional(string, "letsencrypt"), contact = optional(string), directory_ca = optional(string) })
   default     = {}
 

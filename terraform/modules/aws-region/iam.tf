@@ -60,7 +60,7 @@ locals {
         },
         { Action = ["s3:PutObject", "s3:DeleteObject", "s3:AbortMultipartUpload"], Resource = ["${local.buckets.backups}/*"] },
         { Action = ["kms:GenerateDataKey"], Resource = [aws_kms_key.this.arn], Condition = local.through_services },
-        # For `rhumb adapter add` and `remove`.
+        # For `rhumb model adapter add` and `remove`.
         {
           Action    = ["s3:GetObject", "s3:PutObject", "s3:DeleteObject", "s3:AbortMultipartUpload"]
           Resource  = [for it in local.stores : "${it}/rhumb-adapters/*"]

@@ -21,7 +21,7 @@ locals {
     { name = "to-cluster", of = local.kinds, ports = [7001, 7443], to = local.regions },
     # Azure, ACME, models, providers, and packages of the distribution.
     { name = "to-internet", of = local.kinds, ports = [80, 443], to = local.anywhere },
-    # `rhumb load` and the console call each edge at its private address.
+    # `rhumb drill load` and the console call each edge at its private address.
     { name = "own-clients", of = ["edge"], ports = [8443], from = local.regions },
     { name = "to-edges", of = ["voter"], ports = [8443], to = local.regions },
     # For `rhumb domain check`.

@@ -141,7 +141,7 @@ resource "azurerm_role_assignment" "adapters" {
   ])
 }
 
-# For `rhumb adapter add` and `remove` on a voter. The Contributor could also delete the whole container.
+# For `rhumb model adapter add` and `remove` on a voter. The Contributor could also delete the whole container.
 resource "azurerm_role_definition" "adapter_writer" {
   count = var.store ? 1 : 0
 

@@ -132,7 +132,7 @@ resource "google_storage_bucket_iam_member" "adapters" {
   }
 }
 
-# For `rhumb adapter add` and `remove` on a voter.
+# For `rhumb model adapter add` and `remove` on a voter.
 resource "google_storage_bucket_iam_member" "adapter_writers" {
   for_each = var.store ? local.all_voters : {}
 

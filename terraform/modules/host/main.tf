@@ -58,7 +58,7 @@ locals {
       "/etc/apt/sources.list.d/rhumb.list" = (
         "deb [signed-by=/etc/apt/keyrings/rhumb.asc] ${coalesce(var.packages_url, "file:/var/cache/rhumb-packages")} ./\n"
       )
-      # Only `rhumb upgrade` changes the version.
+      # Only `rhumb host upgrade` changes the version.
       "/etc/apt/preferences.d/rhumb" = "Package: rhumb\n${local.keep_installed}"
     },
     var.engine == null ? {} : {

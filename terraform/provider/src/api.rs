@@ -110,7 +110,7 @@ impl Api {
                 return Err(Error::NotApproved(id));
             }
             if told.replace(id.clone()).as_ref() != Some(&id) {
-                tell(&format!("waiting for a second operator to run `rhumb approval give {id}`"));
+                tell(&format!("waiting for a second operator to run `rhumb access approval give {id}`"));
             }
             self.pause(APPROVAL_INTERVAL).await.map_err(|_| Error::NotApproved(id))?;
         }

@@ -81,7 +81,7 @@ def a_change_waits_for_its_approval(w: Workspace) -> None:
         assert off.returncode == 0
 
     def approve() -> None:
-        w.cluster.as_second_admin("approval", "give", w.until_output(r"`rhumb approval give (\w+)`")[1], "--yes")
+        w.cluster.as_second_admin("approval", "give", w.until_output(r"`rhumb access approval give (\w+)`")[1], "--yes")
 
     w.rhumb("approval", "require", "tenant")
     w.callback(w.destroy)
@@ -156,7 +156,7 @@ def an_older_cluster_is_named_as_the_cause(w: Workspace) -> None:
         (422, "invalid_value", "changes[0].restore.tenant: unknown field `limits`"),
     ]:
         proxy = w.enter_context(Proxy(w, lambda _: (status, {"error": {"code": code, "message": message}})))
-        assert "rhumb upgrade" in w.fails("the cluster is too old for this", **proxy.variables)
+        assert "rhumb host upgrade" in w.fails("the cluster is too old for this", **proxy.variables)
     assert not w.state()
 
 

@@ -10,7 +10,7 @@ use serde::Serialize;
 use std::time::Duration;
 use types::{Monotonic, RegionName, UnixMs};
 
-/// What `rhumb top --json` and `rhumb sandbox watch --json` print, one line per measurement.
+/// What `rhumb status --watch --json` and `rhumb sandbox watch --json` print, one line per measurement.
 #[derive(Debug, Clone, Serialize)]
 pub struct Frame {
     pub at_ms: UnixMs,

@@ -1,4 +1,4 @@
-//! `rhumb top` and `rhumb sandbox watch`: the live view of a cluster, or of a sandbox that another process runs.
+//! `rhumb status --watch` and `rhumb sandbox watch`: the live view of a cluster, or of a sandbox that another process runs.
 
 use crate::kept_layout;
 use crate::paths::Paths;

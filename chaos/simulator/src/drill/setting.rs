@@ -117,17 +117,17 @@ fn regions(drill: &Drill, size: Size, deployed: &Deployed) -> Result<Vec<RegionP
 }
 
 impl Deployed {
-    /// `None` for any other command than `deployment apply`, and for flags without a model here.
+    /// `None` for any other command than `deployment set`, once `deployment apply`, and for flags without a model here.
     fn apply(&mut self, command: &Command) -> Option<()> {
         let mut words = command.words();
-        (words.next()? == "deployment" && words.next()? == "apply").then_some(())?;
+        (words.next()? == "deployment" && matches!(words.next()?, "set" | "apply")).then_some(())?;
         let number = |text: &str| text.parse::<u32>().ok().filter(|it| *it <= Scaling::REPLICAS_MAX);
         let time = |text: &str| Some(Time::try_from(text.to_owned()).ok()?.0);
         let seconds = |text: &str| u32::try_from(time(text)?.as_secs()).ok();
         let mut scaling = self.scaling.unwrap_or(Scaling::up_to(0));
         while let Some(flag) = words.next() {
             match flag {
-                "--yes" | "--wait" => {}
+                "--yes" | "--wait" | "{model}" => {}
                 "--headroom" => scaling.headroom = true,
                 "--model" => (words.next()? == "{model}").then_some(())?,
                 "--max" => scaling.max = number(words.next()?)?,

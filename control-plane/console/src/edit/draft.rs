@@ -260,7 +260,7 @@ fn key_inputs(form: &mut Form, now: Option<&key::Row>, opened: UnixMs) -> KeyCha
             lifetime,
         ),
         models: form.list("models", "Models", "all", now.and_then(|it| it.models.as_deref())),
-        networks: form.list("from", "Networks", "all", now.and_then(|it| it.networks.as_deref())),
+        networks: form.list("networks", "Networks", "all", now.and_then(|it| it.networks.as_deref())),
         limits: form.limits(now.map_or(Limits::NONE, |it| it.limits)),
         suspended: None,
     }

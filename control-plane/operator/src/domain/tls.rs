@@ -77,7 +77,7 @@ pub(crate) fn findings(known: &Resources, now: UnixMs) -> Vec<Finding> {
         let is_expired = ends_unix_ms.is_some_and(|end| end <= now);
         if let Some((problem, next)) = problem.zip(next_order_unix_ms) {
             let next = format!(
-                "fix the cause; the next order is on {}, or after `rhumb tls retry {name}`",
+                "fix the cause; the next order is on {}, or after `rhumb domain tls retry {name}`",
                 moment::shown(next)
             );
             let problem = format!("the order of a certificate for {name} has failed: {problem}");
@@ -97,8 +97,8 @@ pub(crate) fn findings(known: &Resources, now: UnixMs) -> Vec<Finding> {
                 moment::shown(end)
             );
             let next = match renewed_by {
-                Some(_) => "`rhumb tls list` shows why it was not renewed",
-                None => "replace it with `rhumb tls add`, or remove it with `rhumb tls remove`",
+                Some(_) => "`rhumb domain tls list` shows why it was not renewed",
+                None => "replace it with `rhumb domain tls add`, or remove it with `rhumb domain tls remove`",
             };
             found.push(Finding {
                 is_fault: is_expired,

@@ -96,7 +96,7 @@ fn describe(trouble: &Trouble, status: &Status, is_local: bool) -> Option<Findin
                 FindingKind::SlowModel,
                 problem,
                 format!(
-                    "`rhumb plan explain {subject}` says why a scaled model has no more replicas; `rhumb status` shows the queues"
+                    "`rhumb deployment explain {subject}` says why a scaled model has no more replicas; `rhumb status` shows the queues"
                 ),
             )
         }

@@ -28,7 +28,7 @@ pub(super) fn findings(healths: &Healths, known: &Resources) -> Vec<Finding> {
             a_few(&healths.older_edges, false)
         );
         found.push(
-            Finding::warning(problem, "`rhumb upgrade --help` shows how to upgrade them")
+            Finding::warning(problem, "`rhumb host upgrade --help` shows how to upgrade them")
                 .about(FindingKind::HealthUnknown, ""),
         );
     }
@@ -148,7 +148,7 @@ fn describe(
                     "model {name} leaves most requests of {whom} to its fallbacks, at the prices of {others}: {count} so far ({why})"
                 ),
                 format!(
-                    "`rhumb route explain --model {name} --from {}` says why for each node",
+                    "`rhumb request route --model {name} --from {}` says why for each node",
                     regions.first().map_or("REGION", types::RegionName::as_str)
                 ),
             )
@@ -166,12 +166,12 @@ fn describe(
         }
         Service::AdapterLoads => Finding::warning(
             format!("adapter {name} of {whom} does not load: {why} ({count} attempts)"),
-            "`rhumb adapter list` shows its base; check its files, and the log of that engine",
+            "`rhumb model adapter list` shows its base; check its files, and the log of that engine",
         ),
         Service::EnginesSurvive => Finding::warning(
             format!("engines have crashed with requests of {whom} for {name}, so {why}"),
             format!(
-                "`rhumb suspension list` says for how long; once the cause is gone, `rhumb suspension lift --model {name}` ends it"
+                "`rhumb model suspension list` says for how long; once the cause is gone, `rhumb model suspension lift --model {name}` ends it"
             ),
         ),
         Service::Unknown => return None,

@@ -25,7 +25,7 @@ pub(super) fn findings(known: &Resources, hosts: &Hosts) -> Vec<Finding> {
             [] => found.push(
                 Finding::fault(
                     format!("{name} has no address, because its regions have no edge"),
-                    "add an edge there, or change the name with `rhumb domain setup --residency`",
+                    "add an edge there, or change the name with `rhumb domain set --residency`",
                 )
                 .about(FindingKind::Domain, &name),
             ),
@@ -46,7 +46,7 @@ pub(super) fn findings(known: &Resources, hosts: &Hosts) -> Vec<Finding> {
     if let [only] = servers[..]
         && !only.dns.iter().all(|address| address.ip().is_loopback())
     {
-        let next = "add another in a different region, with `rhumb invite --roles dns`";
+        let next = "add another in a different region, with `rhumb host invite --roles dns`";
         found.push(
             Finding::warning(format!("the only name server is that on {}", only.host), next)
                 .about(FindingKind::FewNameServers, ""),

@@ -56,7 +56,7 @@ fn explain_exact(cause: ExactCause, words: Words, status: &Status) -> Explanatio
         ),
         ExactCause::NoServer => (
             "nothing serves it (model_not_found)".into(),
-            "`rhumb node add --help` shows how to add a server, and `rhumb deployment apply --help` how to deploy it".into(),
+            "`rhumb node add --help` shows how to add a server, and `rhumb deployment set --help` how to deploy it".into(),
         ),
         ExactCause::NoPlace => (
             format!("no region that {tenant} may use serves {model} (model_not_found)"),
@@ -127,11 +127,11 @@ fn explain_cause(cause: Cause, words: Words) -> Explanation {
         Cause::Budget => ("its budget is used up".into(), settings),
         Cause::NoCapacity | Cause::NoSpareCapacity => (
             "no replica is ready or has room".into(),
-            "`rhumb status` shows its nodes, and `rhumb plan explain` what limits the replicas".into(),
+            "`rhumb status` shows its nodes, and `rhumb deployment explain` what limits the replicas".into(),
         ),
         Cause::ModelStarting => (
             "its replicas are still starting".into(),
-            format!("`rhumb plan explain {model}` shows how far they are"),
+            format!("`rhumb deployment explain {model}` shows how far they are"),
         ),
         Cause::ServersLimited => (
             "servers are over their own limits".into(),

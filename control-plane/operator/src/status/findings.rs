@@ -103,7 +103,7 @@ fn check_region(Region { name, state, .. }: &Region, status: &Status) -> Option<
         }
         _ => return None,
     };
-    let next = format!("`rhumb headroom --without {name}` shows whether the others carry its load");
+    let next = format!("`rhumb region headroom --without {name}` shows whether the others carry its load");
     let only_node = if let [only] = own[..] { Some(EntityKind::Node.named(&only.name)) } else { None };
     let finding = Finding::fault(problem, next).about(FindingKind::Region, name).involving(only_node);
     Some(finding.in_region(name).helped_by(DrainScope::Region(name.clone())))
@@ -132,7 +132,7 @@ pub(super) fn gpu_finding(GpuFault { node, gpu, problem }: &GpuFault) -> Finding
 }
 
 pub(super) fn approval_finding(ApprovalRequest { by, digest, .. }: &ApprovalRequest) -> Finding {
-    let next = format!("`rhumb approval give {}` shows it, and asks", digest.short());
+    let next = format!("`rhumb access approval give {}` shows it, and asks", digest.short());
     Finding::warning(format!("a change by {by} waits for a second operator"), next)
         .about(FindingKind::Approval, digest.short())
 }
@@ -143,7 +143,7 @@ fn check_voters(Status { voters, cluster, version, .. }: &Status, now: UnixMs) -
         let next = if voters.iter().filter(|voter| voter.answers).count() > voters.len() / 2 {
             format!("a majority runs; unless an election ends this within seconds, {}", check_links())
         } else {
-            "start the missing voters; if they are permanently lost, run `rhumb restore --here` with --from-data on the last one".to_owned()
+            "start the missing voters; if they are permanently lost, run `rhumb cluster restore --here` with --from-data on the last one".to_owned()
         };
         found.push(
             Finding::fault("the control plane has no leader, so nothing can be changed", next)
@@ -167,7 +167,7 @@ fn check_voters(Status { voters, cluster, version, .. }: &Status, now: UnixMs) -
         }
     }
     if cluster.is_some() && voters.len() < 3 {
-        let next = "add hosts with `rhumb invite` until there are three voters";
+        let next = "add hosts with `rhumb host invite` until there are three voters";
         found.push(
             Finding::warning("the control plane survives the loss of no voter", next)
                 .about(FindingKind::FewVoters, ""),
@@ -186,18 +186,18 @@ fn check_voter(voter: &Voter, now: UnixMs) -> Option<Finding> {
     let Voter { name, problem, lost, answers, replacement, silent_seconds, .. } = voter;
     if *answers && !lost {
         return replacement.map(|id| {
-            let next = format!("start it, or keep the voter with `rhumb member remove {name}`");
+            let next = format!("start it, or keep the voter with `rhumb cluster voter remove {name}`");
             Finding::warning(format!("member {id} has yet to replace voter {name}"), next)
                 .about(FindingKind::Replacement, name)
         });
     }
     let next = match replacement {
         Some(id) => format!(
-            "member {id} replaces it once it has caught up; start that member if `rhumb member list` shows no response"
+            "member {id} replaces it once it has caught up; start that member if `rhumb cluster voter list` shows no response"
         ),
         None if *answers => format!("it runs, so {}", check_links()),
         None => format!(
-            "run `rhumb doctor` on that host; if the host or its disk is lost, `rhumb invite --host {name}`"
+            "run `rhumb doctor` on that host; if the host or its disk is lost, `rhumb host invite --host {name}`"
         ),
     };
     let why = problem.as_deref().unwrap_or("the other voters do not hear it");
@@ -263,7 +263,7 @@ fn check_hosts(hosts: &Hosts, now: UnixMs) -> Vec<Finding> {
         found.push(
             Finding::fault(
                 problem,
-                "unless it is running now, run `rhumb certificate rotate-authority` again",
+                "unless it is running now, run `rhumb cluster ca rotate-authority` again",
             )
             .about(FindingKind::CaRotation, ""),
         );
@@ -272,7 +272,7 @@ fn check_hosts(hosts: &Hosts, now: UnixMs) -> Vec<Finding> {
         found.push(
             Finding::warning(
                 format!("the CA {}", expiry(end, now)),
-                "run `rhumb certificate rotate-authority`",
+                "run `rhumb cluster ca rotate-authority`",
             )
             .about(FindingKind::Ca, ""),
         );
@@ -281,7 +281,7 @@ fn check_hosts(hosts: &Hosts, now: UnixMs) -> Vec<Finding> {
     if releases.len() > 1 {
         let problem = format!("hosts run different releases: {}", Vec::from_iter(releases).join(", "));
         found.push(
-            Finding::warning(problem, "finish the upgrade with `rhumb upgrade`")
+            Finding::warning(problem, "finish the upgrade with `rhumb host upgrade`")
                 .about(FindingKind::Releases, ""),
         );
     }
@@ -293,7 +293,7 @@ fn check_host(Row { name, missing, processes, .. }: &Row, now: UnixMs) -> Vec<Fi
     if !missing.is_empty() {
         // Removing it would leave one voter less.
         let if_gone = if missing.contains(&Role::ControlPlane) {
-            format!("`rhumb invite --host {name}`")
+            format!("`rhumb host invite --host {name}`")
         } else {
             format!("`rhumb host remove {name}`")
         };
@@ -319,7 +319,7 @@ fn check_host(Row { name, missing, processes, .. }: &Row, now: UnixMs) -> Vec<Fi
         found.push(
             Finding::fault(
                 problem,
-                "run `rhumb leave --local` on the copy, and let it join with a token of its own",
+                "run `rhumb host leave --local` on the copy, and let it join with a token of its own",
             )
             .about(FindingKind::HostCopy, name),
         );

@@ -40,7 +40,7 @@ pub(super) fn add_stock_engines(
 pub(super) fn findings(plan: &ModelPlan) -> Vec<Finding> {
     let (model, is_served) =
         (&plan.model, plan.regions.iter().any(|it| it.serving + it.starting + it.unmanaged > 0));
-    let next = format!("`rhumb plan explain {model}` says more");
+    let next = format!("`rhumb deployment explain {model}` says more");
     // vLLM's decode replicas compute prompts themselves.
     let (is_needed, role) =
         if plan.is_prefill() { (plan.engine == EngineKind::Sglang, ", prefill") } else { (true, "") };
@@ -83,7 +83,7 @@ pub(super) fn lack_of_headroom(rows: &[Headroom]) -> impl Iterator<Item = Findin
     let short = rows.iter().rev().filter(|it| it.is_enough == Some(false) && it.regions.len() > 1);
     BTreeMap::from_iter(short.map(|it| (&it.model, &it.without))).into_iter().map(|(model, region)| {
         let problem = format!("without {region}, the other regions would have too few replicas of {model}");
-        Finding::warning(problem, "`rhumb headroom` shows how many are missing")
+        Finding::warning(problem, "`rhumb region headroom` shows how many are missing")
             .about(FindingKind::Headroom, model)
     })
 }

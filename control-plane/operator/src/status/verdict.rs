@@ -570,7 +570,7 @@ mod tests {
             voter_reply(3, Err("refused")),
         ];
         let found = Status::new(Facts { voters, ..Facts::default() }, UnixMs(0)).findings;
-        assert!(found.last().unwrap().next.contains("rhumb restore"), "{found:?}");
+        assert!(found.last().unwrap().next.contains("rhumb cluster restore"), "{found:?}");
     }
 
     #[test]

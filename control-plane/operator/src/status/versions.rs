@@ -19,7 +19,7 @@ pub(super) fn findings(known: &Resources, now: UnixMs) -> Vec<Finding> {
             FindingKind::Freeze,
             String::new(),
             format!("rollouts and scale-down are frozen until {until}{colon}{reason}"),
-            "`rhumb unfreeze` ends that".to_owned(),
+            "`rhumb rollout unfreeze` ends that".to_owned(),
         );
     }
     for (rollout @ Rollout { model, state, .. }, _) in all(known) {
@@ -35,7 +35,7 @@ pub(super) fn findings(known: &Resources, now: UnixMs) -> Vec<Finding> {
             FindingKind::Rollout,
             model.to_string(),
             problem,
-            format!("`rhumb rollout status {model}` says more"),
+            format!("`rhumb rollout show {model}` says more"),
         );
     }
     for (node, _) in all::<Node>(known) {

@@ -192,7 +192,7 @@ impl Misfit<'_> {
                 format!("no node has {gpus}{kind}{size}")
             }
             Self::File(file) => format!("no suitable node has {file}"),
-            Self::GpusUnknown => "the GPUs cannot be read; see `rhumb capacity`".to_owned(),
+            Self::GpusUnknown => "the GPUs cannot be read; see `rhumb node capacity`".to_owned(),
             Self::Full => format!("each node runs {REPLICAS_MAX} replicas"),
             Self::Memory => format!("no node has {memory_gib} GiB of memory left"),
             Self::Gpus => format!("no node has {gpus} free"),

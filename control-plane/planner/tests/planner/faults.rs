@@ -68,7 +68,11 @@ fn a_node_whose_gpus_cannot_be_read_keeps_its_replicas_and_gets_no_more() {
     world.run(3);
     world.edit(|deployment| deployment.scaling.as_mut().unwrap().min = 3);
     world.rests(600);
-    assert!(world.limit().ends_with("the GPUs cannot be read; see `rhumb capacity`"), "{}", world.explain());
+    assert!(
+        world.limit().ends_with("the GPUs cannot be read; see `rhumb node capacity`"),
+        "{}",
+        world.explain()
+    );
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! `rhumb headroom` and `rhumb capacity`.
+//! `rhumb region headroom` and `rhumb node capacity`.
 
 use crate::world::{CHAT, World, name};
 use types::Priority;

@@ -13,7 +13,7 @@ use types::{NodeName, UnixMs};
 pub enum NotAuthenticated {
     #[error("the API token is wrong or was revoked")]
     Unknown,
-    #[error("the API token has expired; an admin can replace it with `rhumb api-token create`")]
+    #[error("the API token has expired; an admin can replace it with `rhumb access api-token create`")]
     Expired,
 }
 

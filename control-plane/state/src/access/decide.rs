@@ -49,7 +49,7 @@ pub enum Denied {
     OtherGrant(Grant),
     #[error(
         "the cluster has a host {0} already; choose another name with --name, or let this host take its place with a \
-         token from `rhumb invite --host {0}`"
+         token from `rhumb host invite --host {0}`"
     )]
     NameTaken(NodeKey),
     #[error("host {0} has the roles {1}; to take one away, run `rhumb host remove {0}` first")]
@@ -62,15 +62,15 @@ pub enum Denied {
     NotForGroups,
     #[error("only the hosts of a token for several can expire")]
     OnlyGroupsExpire,
-    #[error("no token has the id {0}; `rhumb token list` shows all")]
+    #[error("no token has the id {0}; `rhumb access token list` shows all")]
     UnknownId(String),
-    #[error("no operator {0} was invited; `rhumb operator list` shows all")]
+    #[error("no operator {0} was invited; `rhumb access operator list` shows all")]
     UnknownOperator(NodeName),
     #[error("another admin must do this to you, so that one admin always remains")]
     Yourself,
     #[error("nobody could approve what you do; invite a second admin first")]
     OneAdmin,
-    #[error("no request {0} waits for approval; `rhumb approval list` shows all")]
+    #[error("no request {0} waits for approval; `rhumb access approval list` shows all")]
     UnknownRequest(String),
     #[error("you cannot approve your own request")]
     OwnRequest,
@@ -84,7 +84,7 @@ pub enum Denied {
     ApiTokenTenants,
     #[error("API token {0} already exists; choose another name, or revoke it first")]
     ApiTokenExists(TokenName),
-    #[error("API token {0} does not exist; `rhumb api-token list` shows all")]
+    #[error("API token {0} does not exist; `rhumb access api-token list` shows all")]
     UnknownApiToken(TokenName),
     #[error("an operator and an API token would both act as operator/{0}; choose another name")]
     SharedName(NodeName),

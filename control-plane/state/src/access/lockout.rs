@@ -10,7 +10,7 @@ use types::access::{Grant, Holder, Level, Order, Record};
 pub enum Lockout {
     #[error(
         "approvals need two admins whose access does not expire, and {0} is one of the last; \
-         invite another admin first, or run `rhumb approval off`"
+         invite another admin first, or run `rhumb access approval off`"
     )]
     LastApprover(NodeName),
     #[error("approvals need two admins whose access does not expire; invite a second admin first")]

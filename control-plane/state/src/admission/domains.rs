@@ -16,7 +16,7 @@ pub(super) fn check(faults: &mut Faults, after: &After<'_>, id: &ResourceId) {
     let mut check = Check { faults, subject: id.to_string() };
     match after.get(id) {
         Some(Resource::Domain(domain)) => check.domain(domain, after),
-        Some(Resource::DnsKey(key)) => check.private_key(&key.private_key, "rhumb dnssec"),
+        Some(Resource::DnsKey(key)) => check.private_key(&key.private_key, "rhumb domain dnssec"),
         Some(Resource::Certificate(certificate)) => check.certificate(certificate),
         // An operator may remove them: a frontend of a host that is gone, or an account to make a new one.
         Some(Resource::Frontend(_) | Resource::Acme(_)) => {
@@ -154,7 +154,7 @@ impl Check<'_> {
     }
 
     fn certificate(&mut self, certificate: &Certificate) {
-        self.private_key(&certificate.private_key, "rhumb tls add");
+        self.private_key(&certificate.private_key, "rhumb domain tls add");
         self.count("names", certificate.names.len(), 256);
         self.range("chain", certificate.chain.len(), 1, CHAIN_BYTES_MAX as u64);
     }

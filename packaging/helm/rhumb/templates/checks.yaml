@@ -9,7 +9,7 @@
 {{- fail (printf "controlPlane.replicaCount: must be 3 or 5, or 1 with join.voters, not %d; an even number of voters survives no more losses than one less" $count) }}
 {{- end }}
 {{- if .Values.join.voters }}
-{{- $_ := required "secret.existingSecret: with join.voters, name the Secret with the tokens from `rhumb invite`" .Values.secret.existingSecret }}
+{{- $_ := required "secret.existingSecret: with join.voters, name the Secret with the tokens from `rhumb host invite`" .Values.secret.existingSecret }}
 {{- else if or (not $voters.enabled) (eq $count 1) }}
 {{- fail "controlPlane: a release that founds its cluster needs 3 or 5 voters; to join another one, set join.voters" }}
 {{- end }}

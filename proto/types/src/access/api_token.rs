@@ -85,7 +85,7 @@ pub struct BadScope;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this is not an API token; API tokens begin with {} and come from `rhumb api-token create`",
+    "this is not an API token; API tokens begin with {} and come from `rhumb access api-token create`",
     Bearer::PREFIX
 )]
 pub struct BadBearer;

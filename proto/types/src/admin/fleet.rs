@@ -1,4 +1,4 @@
-//! What the planner tells operators: `rhumb capacity`, `rhumb headroom` and `rhumb plan explain`.
+//! What the planner tells operators: `rhumb node capacity`, `rhumb region headroom` and `rhumb deployment explain`.
 
 use crate::intent::EngineKind;
 use crate::{ModelName, ModelVersion, Money, NodeKey, NodeName, RegionName, VersionName};

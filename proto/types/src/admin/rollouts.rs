@@ -1,4 +1,4 @@
-//! What voters know about versions beyond the intent: `rhumb rollout status` and `rhumb model show`.
+//! What voters know about versions beyond the intent: `rhumb rollout show` and `rhumb model show`.
 
 use crate::intent::Finding;
 use crate::{ModelName, ModelVersion, RegionName};

@@ -161,7 +161,7 @@ pub struct Tenant {
     /// They check its requests and responses, at every edge.
     #[serde(default, skip_serializing_if = "Rare::is_nothing")]
     pub guards: Rare<Vec<GuardName>>,
-    /// `rhumb cache clear` raises it. Any change of a tenant empties its response cache, and this one does nothing else.
+    /// `rhumb tenant clear-cache` raises it. Any change of a tenant empties its response cache, and this one does nothing else.
     #[serde(default, skip_serializing_if = "is_default")]
     pub cache_generation: u32,
     /// The batches that an operator has cancelled most recently.

@@ -61,7 +61,7 @@ def drain(region: str, group: str) -> None:
         time.sleep(POLL_SECONDS)
     subprocess.run(["systemctl", "stop", "rhumb-boot"], check=False)
     if shutil.which("rhumb"):
-        # `rhumb leave` would stop nothing if no voter responds. The leader then removes the host later.
+        # `rhumb host leave` would stop nothing if no voter responds. The leader then removes the host later.
         subprocess.run(["systemctl", "stop", "rhumb-edge", "rhumb-region-agent"], check=False)
         subprocess.run(["rhumb", "leave", "--yes"], check=False)
     if is_hooked():

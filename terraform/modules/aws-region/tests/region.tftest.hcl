@@ -101,7 +101,7 @@ run "a_network_of_yours_with_route_53_and_few_clients" {
   }
 }
 
-# tests/terraform/planned.py reads the resources of this run, to hold them against `rhumb requirements`.
+# tests/terraform/planned.py reads the resources of this run, to hold them against `rhumb host requirements`.
 run "a_store" {
   command = plan
 

@@ -321,7 +321,7 @@ run "changes_leave_voters_alone" {
   }
 }
 
-# tests/terraform/planned.py reads the resources of this run, to hold them against `rhumb requirements`.
+# tests/terraform/planned.py reads the resources of this run, to hold them against `rhumb host requirements`.
 run "a_store" {
   variables {
     store                = true

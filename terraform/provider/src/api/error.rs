@@ -47,8 +47,8 @@ impl From<Error> for Diagnostic {
             Error::Untrusted(causes) => (
                 "cannot verify the cluster's certificate",
                 causes,
-                "Set `ca_certificate` or RHUMB_API_CA_FILE to this cluster's ca.pem, and use an address from `rhumb \
-                 member list` or from `[api] names`.",
+                "Set `ca_certificate` or RHUMB_API_CA_FILE to this cluster's ca.pem, and use an address from \
+                 `rhumb cluster voter list` or from `[api] names`.",
             ),
             Error::Rejected(Rejection { code, message, .. }) => match code.as_str() {
                 "missing_token" | "invalid_token" | "expired_token" => {
@@ -83,7 +83,7 @@ impl From<Error> for Diagnostic {
             ),
             Error::NotApproved(id) => (
                 "the change needs approval",
-                format!("A second operator has to run `rhumb approval give {id}`."),
+                format!("A second operator has to run `rhumb access approval give {id}`."),
                 "Apply again after that, or raise `approval_timeout` to wait for it.",
             ),
             Error::Interrupted => ("interrupted", "Apply again to continue.".to_owned(), ""),
@@ -92,6 +92,6 @@ impl From<Error> for Diagnostic {
     }
 }
 
-const NEW_TOKEN: &str = "`rhumb api-token create terraform --level operator --scope cluster` prints a token for \
+const NEW_TOKEN: &str = "`rhumb access api-token create terraform --level operator --scope cluster` prints a token for \
                          RHUMB_API_TOKEN. `rhumb_cluster` and `rhumb_join_token` need `--level admin`.";
-const UPGRADE: &str = "Upgrade it with `rhumb upgrade`, or leave this out of the configuration.";
+const UPGRADE: &str = "Upgrade it with `rhumb host upgrade`, or leave this out of the configuration.";

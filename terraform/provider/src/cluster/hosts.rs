@@ -205,7 +205,7 @@ async fn token_expires(provider: &Provider) -> Option<Diagnostic> {
     // Without a secret, the token is the user's own, and may be short-lived on purpose.
     provider.settings.secret.as_ref()?;
     let Token { expires_unix_ms } = provider.api().ok()?.get("/token").await.ok()?;
-    let advice = "Create another with `rhumb api-token create NAME --level admin --scope cluster --expires-in 1825d`, \
+    let advice = "Create another with `rhumb access api-token create NAME --level admin --scope cluster --expires-in 1825d`, \
                   and set it as the provider's `token`.";
     let summary = format!("the provider's API token expires at {}", moment::shown(expires_unix_ms));
     (expires_unix_ms < moment::from_now(TOKEN_NOTICE)).then(|| Diagnostic::new(summary, advice))

@@ -31,7 +31,7 @@ impl Resource for JoinToken {
                 "Removes hosts after this much silence, or `never`. Default with `uses`: `1h`.",
             ),
             text("valid_for", "An apply renews it when less than half of this is left. Default: `365d`."),
-            Attribute::computed("id", Type::String, "As in `rhumb token list`."),
+            Attribute::computed("id", Type::String, "As in `rhumb access token list`."),
             Attribute::computed("expires_unix_ms", Type::Number, "When it expires."),
             Attribute::computed("withdrawn", Type::Bool, "True if the cluster no longer has it."),
         ];
@@ -129,7 +129,7 @@ impl Resource for JoinToken {
             Err(Error::Unreachable(cause)) => {
                 let id = prior["id"].as_str().unwrap_or_default();
                 let advice =
-                    format!("{cause}\n\nIf the cluster comes back, run `rhumb token withdraw {id}`.");
+                    format!("{cause}\n\nIf the cluster comes back, run `rhumb access token withdraw {id}`.");
                 warnings
                     .push(Diagnostic::new("the token is not withdrawn, because no voter responds", advice));
             }

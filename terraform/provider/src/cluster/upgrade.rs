@@ -1,4 +1,4 @@
-//! Brings all hosts to one version, in the order of `rhumb upgrade`.
+//! Brings all hosts to one version, in the order of `rhumb host upgrade`.
 
 use super::wait::Wait;
 use crate::protocol::{Diagnostic, Result};

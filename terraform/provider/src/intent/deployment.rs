@@ -138,7 +138,7 @@ impl Kind for Deployment {
             let last = latest(&model, known).and_then(|it| it.timeline.last()).map_or("", |it| &it.text);
             let (from, to) = (version::label(known, rollout.from), version::label(known, rollout.to));
             let detail =
-                format!("{last}\n\n{from} stays deployed. `rhumb rollout status {model}` has the evidence.");
+                format!("{last}\n\n{from} stays deployed. `rhumb rollout show {model}` has the evidence.");
             return Err(Diagnostic::new(format!("{to} of {model} was not promoted"), detail).at("version"));
         }
         // The promotion keeps what only the previous version has set, such as its number of GPUs.

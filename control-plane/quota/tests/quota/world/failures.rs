@@ -20,7 +20,7 @@ impl World {
         }
     }
 
-    /// `rhumb member lead`: the leader tells its successor, which asks for votes and then tells everyone.
+    /// `rhumb cluster voter lead`: the leader tells its successor, which asks for votes and then tells everyone.
     pub fn lead(&mut self, to: usize) {
         let is_changing = self.voters.iter().any(|voter| voter.is_behind);
         let Some(from) = self.leader.filter(|leader| *leader != to && !is_changing) else { return };
