@@ -416,6 +416,9 @@ pub struct Model {
     /// Cluster version 19 or later.
     #[prost(uint32, optional, tag = "7")]
     pub batch_price_percent: ::core::option::Option<u32>,
+    /// Cluster version 28 or later, like the fields below.
+    #[prost(string, repeated, tag = "8")]
+    pub aliases: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Version {

@@ -28,10 +28,13 @@ pub enum Model {
     Add(Box<add::Add>),
     /// Make all agents of some regions fetch and keep the files of a version
     Prefetch(prefetch::Prefetch),
-    /// Change the timeouts and the fallbacks of a model
+    /// Change the aliases, fallbacks and timeouts of a model
     Set {
         /// Name of the model in the API
         name: ModelName,
+        /// Further names by which all tenants may request it; `none` removes them. An alias of another model moves here
+        #[arg(long, alias = "alias", value_name = "NAME,…", value_delimiter = ',')]
+        aliases: Option<Vec<ModelName>>,
         /// Models to try in this order when it has no capacity, for tenants with `--fallbacks`; `none` removes them
         #[arg(long, value_name = "MODEL,…", value_delimiter = ',')]
         fallbacks: Option<Vec<ModelName>>,
@@ -113,13 +116,14 @@ impl Model {
         match self {
             Self::Add(add) => add.run().await,
             Self::Prefetch(prefetch) => prefetch.run().await,
-            Self::Set { name, fallbacks, long_context, batch_price, timeouts, at } => {
+            Self::Set { name, aliases, fallbacks, long_context, batch_price, timeouts, at } => {
                 let cluster = at.connect().await?;
                 let is_some = |name: &ModelName| name.as_str() != "none";
-                let others = model::Alternatives {
+                let others = model::ModelChange {
                     fallbacks: fallbacks.map(|names| names.into_iter().filter(is_some).collect()),
                     long_context: long_context.map(|name| Some(name).filter(is_some)),
                     batch_price_percent: batch_price,
+                    aliases: aliases.map(|names| names.into_iter().filter(is_some).collect()),
                 };
                 let plan = model::plan_change(&cluster, &name, timeouts.into(), others).await?;
                 change::review(&cluster, &plan).await;
@@ -275,6 +279,9 @@ fn render(model: &Row) -> String {
         text.extend(
             row.engine.iter().map(|engine| format!("{} runs: {}\n", label(row), command_line(engine))),
         );
+    }
+    if !model.aliases.is_empty() {
+        text += &format!("aliases: {}\n", names::render("none", Some(&model.aliases)));
     }
     if !model.fallbacks.is_empty() {
         text += &format!(

@@ -43,12 +43,14 @@ pub struct NewVersion {
     pub files: BTreeMap<String, ModelFile>,
 }
 
-/// The models that may respond in place of one, and its price for batches. An absent field keeps its value.
+/// An absent field keeps its value.
 #[derive(Debug, Clone, Default)]
-pub struct Alternatives {
+pub struct ModelChange {
     pub fallbacks: Option<Vec<ModelName>>,
     pub long_context: Option<Option<ModelName>>,
     pub batch_price_percent: Option<u32>,
+    /// Other models lose these names.
+    pub aliases: Option<Vec<ModelName>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -62,6 +64,7 @@ pub struct Row {
     pub fallbacks: Vec<ModelName>,
     pub long_context: Option<ModelName>,
     pub batch_price_percent: u32,
+    pub aliases: Vec<ModelName>,
     /// It exists only for the tenants that have it in `private_models`.
     pub private: bool,
     pub created_unix_ms: UnixMs,
@@ -138,6 +141,7 @@ impl Row {
             fallbacks: model.fallbacks.to_vec(),
             long_context: model.long_context.clone(),
             batch_price_percent: model.batch_price_percent.unwrap_or(100),
+            aliases: model.aliases.to_vec(),
             private: model.private,
             created_unix_ms: stored.created_unix_ms,
             revision: stored.revision,
@@ -231,20 +235,29 @@ pub async fn plan_change(
     cluster: &Cluster,
     name: &ModelName,
     timeouts: Timeouts,
-    others: Alternatives,
+    change: ModelChange,
 ) -> Result<Plan> {
     let known = cluster.read(&[Kind::Model]).await?;
     require::<Model>(&known, &ResourceId::Model(name.clone()))?;
     let kept = timeouts.apply_to(&known, name);
-    let fallbacks = others.fallbacks.map_or(kept.fallbacks, Into::into);
-    let batch_price_percent = others.batch_price_percent.or(kept.batch_price_percent).filter(|it| *it != 100);
+    let fallbacks = change.fallbacks.map_or(kept.fallbacks, Into::into);
+    let batch_price_percent = change.batch_price_percent.or(kept.batch_price_percent).filter(|it| *it != 100);
     let model = Model {
         fallbacks,
         batch_price_percent,
-        long_context: others.long_context.unwrap_or(kept.long_context),
+        long_context: change.long_context.unwrap_or(kept.long_context),
+        aliases: change.aliases.map_or(kept.aliases, Into::into),
         ..kept
     };
-    Ok(Plan::put(&known, [Resource::Model(model)]))
+    // In the same write, so that an alias which moves never names nothing.
+    let without_them = |other: &Model| {
+        let left = other.aliases.iter().filter(|alias| !model.aliases.contains(alias));
+        Model { aliases: Vec::from_iter(left.cloned()).into(), ..other.clone() }
+    };
+    let others = all::<Model>(&known).filter(|(other, _)| other.name != *name && !other.aliases.is_empty());
+    let mut changed = Vec::from_iter(others.map(|(other, _)| Resource::Model(without_them(other))));
+    changed.push(Resource::Model(model));
+    Ok(Plan::put(&known, changed))
 }
 
 const KINDS: &[Kind] = &[Kind::Model, Kind::Version, Kind::Deployment];

@@ -6,6 +6,7 @@ mod after;
 mod domains;
 mod guards;
 mod issuers;
+mod models;
 mod scaling;
 mod tenants;
 mod versions;
@@ -63,12 +64,12 @@ fn check_by_kind(faults: &mut Faults, after: &After<'_>, subject: &str, resource
         Resource::Tenant(tenant) => tenants::check(faults, subject, tenant),
         Resource::Key(key) => tenants::check_key(faults, subject, key),
         Resource::Issuer(issuer) => issuers::check(faults, after, issuer),
+        Resource::Model(model) => models::check(faults, subject, model, after),
         // Their rules also judge removals, or hold for several kinds.
         Resource::Region(_)
         | Resource::Zone(_)
         | Resource::Node(_)
         | Resource::Policy(_)
-        | Resource::Model(_)
         | Resource::Version(_)
         | Resource::Drain(_)
         | Resource::Pool(_)

@@ -65,6 +65,9 @@ impl<'a> Builder<'a> {
                     (traffic.fallbacks, traffic.long_context) =
                         (model.fallbacks.to_vec(), model.long_context.clone());
                 }
+                self.table
+                    .aliases
+                    .extend(model.aliases.iter().map(|alias| (alias.clone(), model.name.clone())));
                 self.models.insert(stored.resource.id(), (model, stored.created_unix_ms));
             }
             Resource::Version(version) => {

@@ -24,6 +24,8 @@ pub struct RoutingTable {
     pub unplaced: BTreeSet<ModelName>,
     /// The models that exist only for some tenants.
     pub private: BTreeSet<ModelName>,
+    /// The model that each alias stands for.
+    pub aliases: BTreeMap<ModelName, ModelName>,
     /// The regions where operators want each version to run.
     pub placed: BTreeSet<(ModelVersion, RegionName)>,
     /// Prices of the versions that have one.

@@ -14,6 +14,7 @@ use ::quota::{LimitId, LimitSpec, Subject};
 use buckets::TenantQuota;
 use client::{Changed, Event, Snapshot};
 use parking_lot::RwLock;
+use routing::RoutingTable;
 use row::{KeyRow, PolicyRow, TenantRow};
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::mem;
@@ -568,9 +569,11 @@ impl Caller {
         self.policy().into_iter().flat_map(|policy| policy.aliases.keys())
     }
 
-    /// The model that a name stands for. Scopes, limits and usage all go by that model.
-    pub(crate) fn resolve<'a>(&'a self, name: &'a str) -> &'a str {
-        self.policy().and_then(|policy| policy.aliases.get(name)).map_or(name, ModelName::as_str)
+    /// The model that a name stands for. Scopes, limits and usage all go by that model. The tenant's own aliases come
+    /// before those of models.
+    pub(crate) fn resolve<'a>(&'a self, name: &'a str, table: &'a RoutingTable) -> &'a str {
+        let own = self.policy().and_then(|policy| policy.aliases.get(name));
+        own.or_else(|| table.aliases.get(name)).map_or(name, ModelName::as_str)
     }
 
     /// The key that the request was sent with.

@@ -23,6 +23,7 @@ pub(crate) async fn list(
         .models
         .keys()
         .chain(table.adapters.keys())
+        .chain(table.aliases.keys())
         .chain(caller.aliases())
         .map(ModelName::as_str)
         .collect();

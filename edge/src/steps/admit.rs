@@ -108,8 +108,9 @@ pub(crate) fn choose(
     let first_turn = take(&mut parameters.first_turn);
     let name = &take(&mut parameters.model);
     let prepared = prepare(edge, &table, caller, name, parameters, record);
-    let mut admitted = prepared
-        .inspect_err(|refusal| record.found_no_model(refusal, &table, caller, caller.resolve(name)))?;
+    let mut admitted = prepared.inspect_err(|refusal| {
+        record.found_no_model(refusal, &table, caller, caller.resolve(name, &table))
+    })?;
     admitted.set_price(&table);
     if let Some(head) = caller.origin.continues() {
         let unknown = || Refusal::UnknownModel { model: head.model.to_string() };
@@ -336,7 +337,7 @@ pub(crate) fn model(
     caller: &Caller,
     name: &str,
 ) -> Result<(ModelName, Model), Refusal> {
-    let resolved = caller.resolve(name);
+    let resolved = caller.resolve(name, table);
     if !caller.may_use(resolved) {
         return Err(Refusal::ModelNotAllowed { model: shown(name) });
     }

@@ -28,7 +28,7 @@ pub(crate) struct Admitted {
     /// The model whose replicas serve it. Its client knows it by [`Self::name`].
     pub(crate) model: ModelName,
     pub(crate) adapter: Option<Arc<Adapter>>,
-    /// Whether the body names the model by an alias of the tenant.
+    /// Whether the body names the model by an alias.
     pub(crate) is_aliased: bool,
     pub(crate) version: ModelVersion,
     /// The price of the version at admission. Later changes do not apply to this request.

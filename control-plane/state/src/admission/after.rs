@@ -4,8 +4,8 @@ use crate::state::State;
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use types::intent::{
-    Adapter, Deployment, Kind, OpenAiServer, Operation, Pool, Resource, ResourceId, Rollout, Split, Version,
-    Write,
+    Adapter, Deployment, Kind, Model, OpenAiServer, Operation, Pool, Resource, ResourceId, Rollout, Split,
+    Version, Write,
 };
 use types::{ModelName, ModelVersion};
 
@@ -14,6 +14,7 @@ pub(super) struct After<'a> {
     /// `None` for those that it deletes.
     pub(super) written: BTreeMap<ResourceId, Option<&'a Resource>>,
     adapters: OnceCell<Vec<(&'a Version, &'a Adapter)>>,
+    models_with_aliases: OnceCell<Vec<&'a Model>>,
 }
 
 macro_rules! same_kind {
@@ -32,7 +33,7 @@ impl<'a> After<'a> {
             Operation::Delete(id) => (id.clone(), None),
         };
         let written = write.changes.iter().map(|change| entry(&change.operation)).collect();
-        Self { state, written, adapters: OnceCell::new() }
+        Self { state, written, adapters: OnceCell::new(), models_with_aliases: OnceCell::new() }
     }
 
     pub(super) fn get(&self, id: &ResourceId) -> Option<&'a Resource> {
@@ -75,6 +76,15 @@ impl<'a> After<'a> {
         let versions = self.all(Kind::Version).filter_map(|resource| same_kind!(Version, Some(resource)));
         let find = || versions.filter_map(|version| Some((version, version.adapter.as_ref()?))).collect();
         self.adapters.get_or_init(find).iter().copied()
+    }
+
+    pub(super) fn models_with_aliases(&self) -> impl Iterator<Item = &'a Model> {
+        let with_aliases = |resource: &'a Resource| match resource {
+            Resource::Model(model) if !model.aliases.is_empty() => Some(model),
+            _ => None,
+        };
+        let find = || self.all(Kind::Model).filter_map(with_aliases).collect();
+        self.models_with_aliases.get_or_init(find).iter().copied()
     }
 
     pub(super) fn deployments(&self) -> impl Iterator<Item = &'a Deployment> {

@@ -224,6 +224,9 @@ pub struct Model {
     /// The lines of batches cost this percentage of its price; 100 if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub batch_price_percent: Option<u32>,
+    /// Further names by which all tenants may request it. Limits, lists of models and usage go by its own name.
+    #[serde(default, skip_serializing_if = "Rare::is_nothing")]
+    pub aliases: Rare<Vec<ModelName>>,
 }
 
 /// Stops new requests to a region or node; running ones finish.
@@ -465,6 +468,7 @@ impl Model {
             long_context: None,
             private: false,
             batch_price_percent: None,
+            aliases: Rare::default(),
         }
     }
 }

@@ -237,11 +237,13 @@ impl NewerParts {
             long_context,
             private,
             batch_price_percent,
+            aliases,
         } = model;
         self.or(!fallbacks.is_empty(), "fallbacks", ClusterVersion::ROLLS_OUT, &[Warn])
             .or(long_context.is_some(), "long_context", ClusterVersion::ROLLS_OUT, &[Warn])
             .or(*private, "private", ClusterVersion::GOVERNS_TENANTS, &[Warn])
             .or(batch_price_percent.is_some(), "batch_price_percent", ClusterVersion::RUNS_BATCHES, &[Warn])
+            .or(!aliases.is_empty(), "aliases", ClusterVersion::NAMES_MODELS, &[Warn])
     }
 
     fn version(self, version: &Version) -> Self {
