@@ -419,6 +419,10 @@ pub struct Model {
     /// Cluster version 28 or later, like the fields below.
     #[prost(string, repeated, tag = "8")]
     pub aliases: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint32, optional, tag = "9")]
+    pub default_max_tokens: ::core::option::Option<u32>,
+    #[prost(uint32, optional, tag = "10")]
+    pub largest_max_tokens: ::core::option::Option<u32>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Version {

@@ -28,7 +28,7 @@ pub enum Model {
     Add(Box<add::Add>),
     /// Make all agents of some regions fetch and keep the files of a version
     Prefetch(prefetch::Prefetch),
-    /// Change the aliases, fallbacks and timeouts of a model
+    /// Change the aliases, fallbacks, `max_tokens` and timeouts of a model
     Set {
         /// Name of the model in the API
         name: ModelName,
@@ -41,6 +41,12 @@ pub enum Model {
         /// Model for their prompts that exceed its context; `none` removes it
         #[arg(long, value_name = "MODEL")]
         long_context: Option<ModelName>,
+        /// The `max_tokens` of requests that have none, or none [default: the largest]
+        #[arg(long, value_name = "N", value_parser = tokens)]
+        default_max_tokens: Option<Tokens>,
+        /// A higher `max_tokens` is lowered to this; or none [default: none]
+        #[arg(long, alias = "max-tokens", value_name = "N", value_parser = tokens)]
+        largest_max_tokens: Option<Tokens>,
         /// What the lines of batches pay, as a percentage of its price [default: 100]
         #[arg(long, value_name = "PERCENT")]
         batch_price: Option<u32>,
@@ -111,18 +117,34 @@ pub struct TimeoutOptions {
     stall_seconds: Option<u32>,
 }
 
+/// `None` for `none`.
+#[derive(Debug, Clone, Copy)]
+pub struct Tokens(Option<u32>);
+
 impl Model {
     pub async fn run(self) -> anyhow::Result<()> {
         match self {
             Self::Add(add) => add.run().await,
             Self::Prefetch(prefetch) => prefetch.run().await,
-            Self::Set { name, aliases, fallbacks, long_context, batch_price, timeouts, at } => {
+            Self::Set {
+                name,
+                aliases,
+                fallbacks,
+                long_context,
+                default_max_tokens,
+                largest_max_tokens,
+                batch_price,
+                timeouts,
+                at,
+            } => {
                 let cluster = at.connect().await?;
                 let is_some = |name: &ModelName| name.as_str() != "none";
                 let others = model::ModelChange {
                     fallbacks: fallbacks.map(|names| names.into_iter().filter(is_some).collect()),
                     long_context: long_context.map(|name| Some(name).filter(is_some)),
                     batch_price_percent: batch_price,
+                    default_max_tokens: default_max_tokens.map(|it| it.0),
+                    largest_max_tokens: largest_max_tokens.map(|it| it.0),
                     aliases: aliases.map(|names| names.into_iter().filter(is_some).collect()),
                 };
                 let plan = model::plan_change(&cluster, &name, timeouts.into(), others).await?;
@@ -179,6 +201,13 @@ impl From<TimeoutOptions> for Timeouts {
             stall_seconds: options.stall_timeout.or(options.stall_seconds),
         }
     }
+}
+
+fn tokens(text: &str) -> Result<Tokens, &'static str> {
+    if text == "none" {
+        return Ok(Tokens(None));
+    }
+    text.parse().map(|tokens| Tokens(Some(tokens))).map_err(|_| "must be a whole number, or none")
 }
 
 async fn set_audience(
@@ -290,6 +319,8 @@ fn render(model: &Row) -> String {
         );
     }
     text.extend(model.long_context.iter().map(|other| format!("long context: {other}\n")));
+    text.extend(model.default_max_tokens.map(|tokens| format!("default max_tokens: {tokens}\n")));
+    text.extend(model.largest_max_tokens.map(|tokens| format!("largest max_tokens: {tokens}\n")));
     if model.batch_price_percent != 100 {
         text += &format!("batches pay: {} %\n", model.batch_price_percent);
     }

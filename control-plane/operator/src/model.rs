@@ -51,6 +51,8 @@ pub struct ModelChange {
     pub batch_price_percent: Option<u32>,
     /// Other models lose these names.
     pub aliases: Option<Vec<ModelName>>,
+    pub default_max_tokens: Option<Option<u32>>,
+    pub largest_max_tokens: Option<Option<u32>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -65,6 +67,8 @@ pub struct Row {
     pub long_context: Option<ModelName>,
     pub batch_price_percent: u32,
     pub aliases: Vec<ModelName>,
+    pub default_max_tokens: Option<u32>,
+    pub largest_max_tokens: Option<u32>,
     /// It exists only for the tenants that have it in `private_models`.
     pub private: bool,
     pub created_unix_ms: UnixMs,
@@ -142,6 +146,8 @@ impl Row {
             long_context: model.long_context.clone(),
             batch_price_percent: model.batch_price_percent.unwrap_or(100),
             aliases: model.aliases.to_vec(),
+            default_max_tokens: model.default_max_tokens,
+            largest_max_tokens: model.largest_max_tokens,
             private: model.private,
             created_unix_ms: stored.created_unix_ms,
             revision: stored.revision,
@@ -247,6 +253,8 @@ pub async fn plan_change(
         batch_price_percent,
         long_context: change.long_context.unwrap_or(kept.long_context),
         aliases: change.aliases.map_or(kept.aliases, Into::into),
+        default_max_tokens: change.default_max_tokens.unwrap_or(kept.default_max_tokens),
+        largest_max_tokens: change.largest_max_tokens.unwrap_or(kept.largest_max_tokens),
         ..kept
     };
     // In the same write, so that an alias which moves never names nothing.

@@ -68,6 +68,10 @@ impl<'a> Builder<'a> {
                 self.table
                     .aliases
                     .extend(model.aliases.iter().map(|alias| (alias.clone(), model.name.clone())));
+                let bounds = (model.default_max_tokens, model.largest_max_tokens);
+                if bounds != (None, None) {
+                    self.table.max_tokens.insert(model.name.clone(), bounds);
+                }
                 self.models.insert(stored.resource.id(), (model, stored.created_unix_ms));
             }
             Resource::Version(version) => {

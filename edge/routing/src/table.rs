@@ -26,6 +26,8 @@ pub struct RoutingTable {
     pub private: BTreeSet<ModelName>,
     /// The model that each alias stands for.
     pub aliases: BTreeMap<ModelName, ModelName>,
+    /// The default and the largest `max_tokens`, for the models that have either.
+    pub max_tokens: BTreeMap<ModelName, (Option<u32>, Option<u32>)>,
     /// The regions where operators want each version to run.
     pub placed: BTreeSet<(ModelVersion, RegionName)>,
     /// Prices of the versions that have one.

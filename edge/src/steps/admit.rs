@@ -39,6 +39,8 @@ pub(crate) struct Parameters {
     pub(crate) choices: u64,
     /// The most tokens that a response may have, if the client set a limit.
     pub(crate) max_tokens: Option<u64>,
+    /// False if the body has no limit, or that of its model.
+    pub(crate) has_own_limit: bool,
     pub(crate) size: Size,
     pub(crate) shape: Shape,
     pub(crate) fields: Option<Arc<Vec<Field>>>,
@@ -83,6 +85,7 @@ impl Parameters {
             include_usage: false,
             choices: 1,
             max_tokens: Some(output),
+            has_own_limit: true,
             size,
             shape: Shape::default(),
             fields: None,
@@ -296,6 +299,7 @@ fn prepare(
         shape: parameters.shape,
         fields: parameters.fields,
         is_translated: parameters.is_translated,
+        has_own_limit: parameters.has_own_limit,
         prompt_tokens: parameters.size.tokens(),
         usual_prompt: parameters.size.tokens(),
         prefix: Prefix { adapter: adapter.as_ref().map(|adapter| adapter.key()), ..parameters.prefix },

@@ -47,6 +47,8 @@ pub(crate) struct Admitted {
     pub(crate) fields: Option<Arc<Vec<Field>>>,
     /// Whether the edge has written the body for a client of another API.
     pub(crate) is_translated: bool,
+    /// False if the body has no limit of tokens, or that of its model.
+    pub(crate) has_own_limit: bool,
     /// Estimated from the length of the body.
     pub(crate) prompt_tokens: u64,
     /// What a server usually counts for such a prompt. It is billed if the server does not report it.
@@ -138,6 +140,7 @@ impl Admitted {
             shape: Shape::default(),
             fields: None,
             is_translated: true,
+            has_own_limit: true,
             prompt_tokens,
             usual_prompt: prompt_tokens,
             prefix: Prefix::default(),

@@ -171,10 +171,11 @@ impl<'a> Attempts<'a> {
     }
 
     /// Leaves the token limit out of a translation, if the built-in engine says that its context has no room for it.
-    /// Agents ask for more than small models have, and for them the limit is only a bound.
+    /// Agents ask for more than small models have, and for them the limit is only a bound. So is a model's default.
     fn drop_limit(&mut self, rejection: &[u8]) -> bool {
-        let is_too_long =
-            self.admitted.is_translated && ErrorObject::from_engine(rejection).is_context_exceeded();
+        let is_default = !self.admitted.has_own_limit && self.admitted.endpoint == openai::Endpoint::Chat;
+        let is_bound = self.admitted.is_translated || is_default;
+        let is_too_long = is_bound && ErrorObject::from_engine(rejection).is_context_exceeded();
         let Some(body) = is_too_long.then(|| stock::dialect::without_limit(&self.body)).flatten() else {
             return false;
         };

@@ -32,6 +32,7 @@ use openai::{BadRequest, Endpoint, Outline, RequestView, multipart};
 use std::mem::take;
 use std::sync::Arc;
 use stock::media::Work;
+use stock::output_bounds::OutputBounds;
 
 /// A request for a model. The rules of its guards have masked it.
 pub(crate) type ReadRequest<'a> = (Parameters, Inference<'a>, Option<Box<GuardedRequest>>);
@@ -47,7 +48,7 @@ pub(crate) async fn inference<'a>(
     let body = take(&mut request.body);
     let for_guards = caller.is_guarded(&edge.region).then(|| body.clone());
     let held = &mut request.held;
-    let chat = match request.kind {
+    let mut chat = match request.kind {
         Kind::Generate(_) | Kind::Background => {
             // Its texts are checked for valid UTF-8 later, by whatever has to read them anyway.
             let view = |body: &[u8]| RequestView::with_outline(body, Outline::from_body(body));
@@ -82,15 +83,50 @@ pub(crate) async fn inference<'a>(
                 .map(Some);
         }
     };
+    let has_own_limit = chat.view.max_tokens.is_some();
+    if let Some(bounds) = output_bounds(edge, caller, &chat.view.model) {
+        chat = Box::pin(bounded_chat(caller, chat, request.kind.endpoint(), bounds, held)).await?;
+    }
     if let Some(original) = for_guards {
         let untranslated = recipient.field_names().map(|names| (names.clone(), original));
         let (chat, guarded) = Box::pin(guarded_chat(edge, caller, chat, untranslated, held)).await?;
-        return Ok(Some(of_chat(caller, request, chat, Some(guarded))));
+        return Ok(Some(of_chat(caller, request, chat, has_own_limit, Some(guarded))));
     }
     if chat.view.has_moderation {
         return Err(BadRequest::NotOffered { param: "moderation".to_owned(), reason: NO_GUARD }.into());
     }
-    Ok(Some(of_chat(caller, request, chat, None)))
+    Ok(Some(of_chat(caller, request, chat, has_own_limit, None)))
+}
+
+/// Those of the model that a name stands for. An adapter without its own has those of its base.
+fn output_bounds(edge: &Edge, caller: &Authorized, name: &str) -> Option<OutputBounds> {
+    let table = edge.routing_table.load();
+    let table = table.as_ref().filter(|table| !table.max_tokens.is_empty())?;
+    let model = caller.resolve(name, table);
+    let of_base = || table.max_tokens.get(&table.adapters.get(model)?.base);
+    let (default, largest) = table.max_tokens.get(model).or_else(of_base)?;
+    Some(OutputBounds { default: default.map(u64::from), largest: largest.map(u64::from) })
+}
+
+/// The body itself gets the limit, so that every server, every resume and the cache go by the same one.
+async fn bounded_chat(
+    caller: &Authorized,
+    mut chat: Chat,
+    endpoint: Endpoint,
+    bounds: OutputBounds,
+    held: &mut BodyBytes,
+) -> Result<Chat, Refusal> {
+    let edit = move |body: &[u8]| {
+        let edited =
+            bounds.apply(body, endpoint).map_err(|why| BadRequest::NotJson { reason: why.to_string() })?;
+        edited.map(|body| RequestView::parse(&body).map(|view| (body, view))).transpose()
+    };
+    if let Some((body, view)) = parse::read(&caller.tenant, &chat.body, edit).await? {
+        held.grow(body.len())?;
+        chat.body = body.into();
+        chat.view = view;
+    }
+    Ok(chat)
 }
 
 async fn guarded_chat(
@@ -127,15 +163,18 @@ fn of_chat(
     caller: &Authorized,
     request: &mut Request,
     Chat { body, view, session, job }: Chat,
+    has_own_limit: bool,
     guarded: Option<Box<GuardedRequest>>,
 ) -> ReadRequest<'static> {
     let for_cache = caller.has_cache().then(|| Box::new(view.clone()));
     let parameters = Parameters {
-        endpoint: if let Kind::Generate(endpoint) = request.kind { endpoint } else { Endpoint::Chat },
+        endpoint: request.kind.endpoint(),
         stream: view.stream,
         include_usage: view.include_usage,
         choices: view.n,
-        max_tokens: view.max_tokens,
+        // A reservation for a model's default could exceed a whole limit of the tenant.
+        max_tokens: view.max_tokens.filter(|_| has_own_limit),
+        has_own_limit,
         size: Size::measure(&body, view.file_bytes()),
         shape: view.shape,
         is_translated: matches!(request.kind, Kind::Respond | Kind::Background | Kind::Message),

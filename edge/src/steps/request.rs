@@ -44,6 +44,13 @@ pub(crate) enum Kind {
     Realtime,
 }
 
+impl Kind {
+    /// The endpoint that servers get it at, if the edge understands it. Other APIs become chats.
+    pub(crate) fn endpoint(self) -> Endpoint {
+        if let Self::Generate(endpoint) = self { endpoint } else { Endpoint::Chat }
+    }
+}
+
 impl Request {
     /// Without anything that headers would say.
     pub(crate) fn new(kind: Kind, body: Bytes, held: BodyBytes) -> Self {

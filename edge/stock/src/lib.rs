@@ -17,6 +17,7 @@
 //!
 //! - [`terms`] writes the request, with the fields that clients must not choose ([`adapt`]), in the server's [`dialect`].
 //!   The result is [`Edited`], not copied.
+//! - [`output_bounds`] holds it to the `max_tokens` of its model.
 //! - [`response`] turns the server's response into the client's.
 //! - [`prefill`] divides a request between two servers, and [`transfers`] notices when that is in vain.
 //! - [`media`] measures the work that is not counted in tokens.
@@ -47,6 +48,7 @@ pub mod json_rest;
 pub mod listing;
 pub mod media;
 pub mod metrics;
+pub mod output_bounds;
 mod pattern;
 pub mod prefill;
 mod prompt_ids;

@@ -341,7 +341,7 @@ fn versions_and_their_traffic() -> Vec<Resource> {
         }}),
         json!({"freeze": {"reason": "r", "until_unix_ms": 21}}),
         json!({"model": {"name": "m", "fallbacks": ["b", "a"], "long_context": "c", "batch_price_percent": 50}}),
-        json!({"model": {"name": "m", "aliases": ["b", "a"]}}),
+        json!({"model": {"name": "m", "aliases": ["b", "a"], "default_max_tokens": 1, "largest_max_tokens": 2}}),
         json!({"issuer": {"name": "i", "url": "u", "audience": "a", "jwks": "k", "rules": [rule]}}),
         json!({"node": {"node": "r/n", "zone": "z", "kind": "openai", "base_url": "http://a/v1", "models": ["m"], "version": one,
                         "role": "prefill", "from_tokens": 23, "bootstrap_port": 24}}),

@@ -1,11 +1,22 @@
-//! Rules for the names of models.
+//! Rules for the names of models, and for the bounds of their output.
 
 use super::after::After;
 use crate::check::{Faults, duplicates};
 use types::intent::{Model, Reason, ResourceId};
 
-/// Each name that clients can request stands for one model.
 pub(super) fn check(faults: &mut Faults, subject: &str, model: &Model, after: &After<'_>) {
+    check_names(faults, subject, model, after);
+    let most = model.largest_max_tokens.unwrap_or(MAX_TOKENS_MAX).clamp(1, MAX_TOKENS_MAX);
+    if let Some(tokens) = model.default_max_tokens {
+        faults.range(subject, "default_max_tokens", tokens.into(), 1, most.into());
+    }
+    if let Some(tokens) = model.largest_max_tokens {
+        faults.range(subject, "largest_max_tokens", tokens.into(), 1, MAX_TOKENS_MAX.into());
+    }
+}
+
+/// Each name that clients can request stands for one model.
+fn check_names(faults: &mut Faults, subject: &str, model: &Model, after: &After<'_>) {
     if model.aliases.len() > ALIASES_MAX {
         faults.add(subject, "aliases", Reason::TooMany { most: ALIASES_MAX as u64 });
         return;
@@ -29,3 +40,5 @@ pub(super) fn check(faults: &mut Faults, subject: &str, model: &Model, after: &A
 
 /// `/v1/models` lists each.
 const ALIASES_MAX: usize = 32;
+/// Beyond the context of any model.
+const MAX_TOKENS_MAX: u32 = 100_000_000;

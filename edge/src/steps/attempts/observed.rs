@@ -35,7 +35,13 @@ impl Observed {
             draw,
             tenant: admitted.tenant.clone(),
             rtt: Duration::from_micros(choice.predicted.rtt_us),
-            max_tokens: admitted.max_tokens.map(u64::from).into_iter().chain(plan.max_tokens).min(),
+            max_tokens: admitted
+                .max_tokens
+                .map(u64::from)
+                .into_iter()
+                .chain(plan.max_tokens)
+                .chain(admitted.shape.limit)
+                .min(),
             has_content: false,
             attempt: Attempt { tokens, is_whole, ..Attempt::default() },
         }))

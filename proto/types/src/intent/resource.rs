@@ -227,6 +227,12 @@ pub struct Model {
     /// Further names by which all tenants may request it. Limits, lists of models and usage go by its own name.
     #[serde(default, skip_serializing_if = "Rare::is_nothing")]
     pub aliases: Rare<Vec<ModelName>>,
+    /// The `max_tokens` of requests that have none. Absent: `largest_max_tokens`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_max_tokens: Option<u32>,
+    /// Edges lower a higher `max_tokens` to this. Absent: the server decides.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub largest_max_tokens: Option<u32>,
 }
 
 /// Stops new requests to a region or node; running ones finish.
@@ -469,6 +475,8 @@ impl Model {
             private: false,
             batch_price_percent: None,
             aliases: Rare::default(),
+            default_max_tokens: None,
+            largest_max_tokens: None,
         }
     }
 }

@@ -238,12 +238,16 @@ impl NewerParts {
             private,
             batch_price_percent,
             aliases,
+            default_max_tokens,
+            largest_max_tokens,
         } = model;
         self.or(!fallbacks.is_empty(), "fallbacks", ClusterVersion::ROLLS_OUT, &[Warn])
             .or(long_context.is_some(), "long_context", ClusterVersion::ROLLS_OUT, &[Warn])
             .or(*private, "private", ClusterVersion::GOVERNS_TENANTS, &[Warn])
             .or(batch_price_percent.is_some(), "batch_price_percent", ClusterVersion::RUNS_BATCHES, &[Warn])
             .or(!aliases.is_empty(), "aliases", ClusterVersion::NAMES_MODELS, &[Warn])
+            .or(default_max_tokens.is_some(), "default_max_tokens", ClusterVersion::BOUNDS_OUTPUT, &[Warn])
+            .or(largest_max_tokens.is_some(), "largest_max_tokens", ClusterVersion::BOUNDS_OUTPUT, &[Warn])
     }
 
     fn version(self, version: &Version) -> Self {
