@@ -321,6 +321,8 @@ fn limits_wire(limits: &Limits) -> Option<v1::Limits> {
         concurrent_requests: limits.concurrent_requests,
         budget_nanos_per_month: limits.budget_per_month.map(|money| money.0),
         burst_seconds: limits.burst_seconds,
+        extra_budget_nanos: limits.extra_budget.map(|extra| extra.amount.0),
+        extra_budget_month: limits.extra_budget.map_or(0, |extra| extra.month.0),
     })
 }
 
@@ -332,6 +334,10 @@ fn limits(wire: Option<v1::Limits>) -> Limits {
         tokens_per_day: wire.tokens_per_day,
         concurrent_requests: wire.concurrent_requests,
         budget_per_month: wire.budget_nanos_per_month.map(Money),
+        extra_budget: wire.extra_budget_nanos.map(|nanos| types::intent::ExtraBudget {
+            month: types::Month(wire.extra_budget_month),
+            amount: Money(nanos),
+        }),
         burst_seconds: wire.burst_seconds,
     }
 }

@@ -246,6 +246,12 @@ pub struct Limits {
     /// Absent: 60.
     #[prost(uint32, optional, tag = "6")]
     pub burst_seconds: ::core::option::Option<u32>,
+    /// Cluster version 28 or later, like the month.
+    #[prost(uint64, optional, tag = "7")]
+    pub extra_budget_nanos: ::core::option::Option<u64>,
+    /// Since the year 0.
+    #[prost(uint32, tag = "8")]
+    pub extra_budget_month: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ModelLimits {

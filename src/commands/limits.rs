@@ -2,11 +2,12 @@
 
 use clap::Args;
 use operator::limits::LimitsChange;
+use operator::moment;
 use operator::patch::Patch;
 use std::str::FromStr;
 use terminal::duration;
-use types::Money;
-use types::intent::{BadLimit, Limit, Limits};
+use types::intent::{BadLimit, ExtraBudget, Limit, Limits};
+use types::{Money, Month};
 
 /// Limits on the command line.
 #[derive(Debug, Default, Args)]
@@ -26,6 +27,9 @@ pub struct LimitOptions {
     /// Maximum cost per calendar month (UTC), such as 250.00; prices come from `rhumb model price`
     #[arg(long, value_name = "AMOUNT", allow_negative_numbers = true)]
     budget_per_month: Option<Money>,
+    /// More budget for the current month (UTC) only; it replaces an earlier extra budget
+    #[arg(long, value_name = "AMOUNT", allow_negative_numbers = true)]
+    extra_budget: Option<Money>,
     /// How many seconds' worth of a per-minute limit one burst can use: 1s to 600s [default: 60s]
     #[arg(long, value_name = "TIME", value_parser = burst, allow_negative_numbers = true)]
     burst: Option<u32>,
@@ -43,11 +47,13 @@ pub struct RemovedLimits {
 enum Removal {
     All,
     Burst,
+    ExtraBudget,
     One(Limit),
 }
 
 impl LimitOptions {
     pub fn change(&self, removed: &RemovedLimits) -> LimitsChange {
+        let extra = self.extra_budget.map(|amount| ExtraBudget { month: Month::at(moment::now()), amount });
         LimitsChange {
             requests_per_minute: removed.or(Removal::One(Limit::RequestsPerMinute), self.requests_per_minute),
             tokens_per_minute: removed.or(Removal::One(Limit::TokensPerMinute), self.tokens_per_minute),
@@ -55,6 +61,7 @@ impl LimitOptions {
             concurrent_requests: removed
                 .or(Removal::One(Limit::ConcurrentRequests), self.concurrent_requests),
             budget_per_month: removed.or(Removal::One(Limit::BudgetPerMonth), self.budget_per_month),
+            extra_budget: removed.or(Removal::ExtraBudget, extra),
             burst_seconds: removed.or(Removal::Burst, self.burst),
         }
     }
@@ -73,8 +80,12 @@ impl FromStr for Removal {
     fn from_str(text: &str) -> Result<Self, String> {
         match text {
             "all" => Ok(Self::All),
+            "extra-budget" => Ok(Self::ExtraBudget),
             "burst" => Ok(Self::Burst),
-            name => name.parse().map(Self::One).map_err(|bad: BadLimit| format!("{bad}, burst or all")),
+            name => name
+                .parse()
+                .map(Self::One)
+                .map_err(|bad: BadLimit| format!("{bad}, extra-budget, burst or all")),
         }
     }
 }
@@ -92,7 +103,9 @@ pub fn render(limits: &Limits) -> String {
         })
     });
     let burst = limits.burst_seconds.map(|seconds| format!("burst {seconds}s"));
-    let all: Vec<String> = amounts.chain(burst).collect();
+    let extra = limits.extra_budget.filter(|extra| extra.month >= Month::at(moment::now()));
+    let extra = extra.map(|ExtraBudget { month, amount }| format!("{amount} more in {month}"));
+    let all: Vec<String> = amounts.chain(extra).chain(burst).collect();
     if all.is_empty() { "none".to_owned() } else { all.join(", ") }
 }
 

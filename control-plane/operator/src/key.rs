@@ -147,7 +147,11 @@ impl KeyChange {
         let [ends, will_end] = [before, &after].map(|key| key.expires_unix_ms.at().map(|at| at.0));
         let limits =
             Limit::ALL.map(|it| (it.field(), is_raised(before.limits.get(it), after.limits.get(it))));
+        let has_more_budget = after.limits.extra_budget.is_some_and(|new| {
+            before.limits.extra_budget.is_none_or(|old| new.month != old.month || new.amount > old.amount)
+        });
         let others = [
+            ("extra_budget", has_more_budget),
             ("burst_seconds", has_burst && burst(&after) > burst(before)),
             ("models", has_more_models),
             ("networks", has_more_networks),
@@ -312,6 +316,7 @@ mod tests {
             (json!({"expires_unix_ms": null}), Some("expires_unix_ms")),
             (json!({"limits": null}), Some("requests_per_minute")),
             (json!({"limits": {"requests_per_minute": 11}}), Some("requests_per_minute")),
+            (json!({"limits": {"extra_budget": {"month": "2026-11", "amount": "1"}}}), Some("extra_budget")),
             (json!({"limits": {"burst_seconds": 600}}), Some("burst_seconds")),
         ] {
             assert_eq!(from_value::<KeyChange>(change.clone()).unwrap().loosens(&key), field, "{change}");

@@ -4,7 +4,7 @@ use crate::patch::{Patch, given};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use types::Money;
-use types::intent::Limits;
+use types::intent::{ExtraBudget, Limits};
 
 /// An absent limit keeps its value, and null removes it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, JsonSchema)]
@@ -25,6 +25,9 @@ pub struct LimitsChange {
     /// Maximum cost per calendar month (UTC).
     #[serde(deserialize_with = "given")]
     pub budget_per_month: Patch<Money>,
+    /// Is added to the budget in one month. It is removed together with the budget.
+    #[serde(deserialize_with = "given")]
+    pub extra_budget: Patch<ExtraBudget>,
     /// How many seconds' worth of a per-minute limit one burst can use: 1 to 600, and 60 by default.
     #[serde(deserialize_with = "given")]
     pub burst_seconds: Patch<u32>,
@@ -39,17 +42,20 @@ impl LimitsChange {
             tokens_per_day: Some(None),
             concurrent_requests: Some(None),
             budget_per_month: Some(None),
+            extra_budget: Some(None),
             burst_seconds: Some(None),
         }))
     }
 
     pub fn apply_to(&self, limits: Limits) -> Limits {
+        let kept_extra = if self.budget_per_month == Some(None) { None } else { limits.extra_budget };
         Limits {
             requests_per_minute: self.requests_per_minute.unwrap_or(limits.requests_per_minute),
             tokens_per_minute: self.tokens_per_minute.unwrap_or(limits.tokens_per_minute),
             tokens_per_day: self.tokens_per_day.unwrap_or(limits.tokens_per_day),
             concurrent_requests: self.concurrent_requests.unwrap_or(limits.concurrent_requests),
             budget_per_month: self.budget_per_month.unwrap_or(limits.budget_per_month),
+            extra_budget: self.extra_budget.unwrap_or(kept_extra),
             burst_seconds: self.burst_seconds.unwrap_or(limits.burst_seconds),
         }
     }

@@ -42,7 +42,7 @@ impl LimitSpec {
             Limit::ConcurrentRequests => Self::concurrency(amount),
             Limit::TokensPerDay => Self::period(units(amount), Window::day(now), DAY_SPLIT_MIN),
             Limit::BudgetPerMonth => {
-                let nanos = Credit::try_from(amount).unwrap_or(CREDIT_MAX).min(CREDIT_MAX);
+                let nanos = Credit::try_from(limits.budget_at(now)?.0).unwrap_or(CREDIT_MAX).min(CREDIT_MAX);
                 Self::period(nanos, Window::month(now), MONTH_SPLIT_MIN)
             }
         })

@@ -55,7 +55,7 @@ impl Pass {
         let hour = u32::try_from(now.0 / 3_600_000).unwrap_or(u32::MAX);
         let limit = |subject| LimitId { tenant: tenant.clone(), subject, limit: Limit::BudgetPerMonth };
         let with_budget = |(subject, spending): (Subject, _)| {
-            Some((subject.clone(), (budget(&intent.state(), &limit(subject))?, spending)))
+            Some((subject.clone(), (budget(&intent.state(), &limit(subject), now)?, spending)))
         };
         let mut budgets: BTreeMap<_, (_, Spending)> =
             last_day(rows, hour).into_iter().filter_map(with_budget).collect();
@@ -97,8 +97,8 @@ fn subjects(series: &Series) -> [Subject; 3] {
     [Subject::Tenant, Subject::Key(series.key), Subject::Model(series.model.clone())]
 }
 
-fn budget(state: &State, limit: &LimitId) -> Option<Money> {
-    crate::quota::configured_limits(state, limit)?.0.budget_per_month
+fn budget(state: &State, limit: &LimitId, now: types::UnixMs) -> Option<Money> {
+    crate::quota::configured_limits(state, limit)?.0.budget_at(now)
 }
 
 /// False once an operator has priced or removed it. An adapter without a price has that of its base.

@@ -34,6 +34,10 @@ fn limits() -> impl Strategy<Value = Limits> {
             tokens_per_day,
             concurrent_requests,
             budget_per_month: budget.map(Money),
+            extra_budget: tokens_per_day.map(|nanos| types::intent::ExtraBudget {
+                month: types::Month(burst_seconds.unwrap_or(0) % 120_000),
+                amount: Money(nanos),
+            }),
             burst_seconds,
         },
     )

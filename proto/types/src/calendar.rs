@@ -1,10 +1,25 @@
 //! Months in UTC, computed with whole numbers. Years begin in March here, so that the leap day is the last one.
 
-/// Months since the year 0.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+use crate::time::UnixMs;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::str::FromStr;
+
+/// Months since the year 0, written like `2026-11`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
 pub struct Month(pub u32);
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("a month must be written like 2026-11")]
+pub struct BadMonth;
+
 impl Month {
+    /// The month in UTC.
+    pub fn at(time: UnixMs) -> Self {
+        Self::containing(time.0 / 86_400_000)
+    }
+
     /// The month of a day, which is counted since 1970.
     pub fn containing(day: u64) -> Self {
         let day = day.min(DAYS_MAX) + DAYS_TO_1970;
@@ -35,6 +50,29 @@ impl Month {
     }
 }
 
+impl fmt::Display for Month {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:04}-{:02}", self.0 / 12, self.0 % 12 + 1)
+    }
+}
+
+impl FromStr for Month {
+    type Err = BadMonth;
+
+    fn from_str(text: &str) -> Result<Self, BadMonth> {
+        let (year, month) = text.split_once('-').ok_or(BadMonth)?;
+        let is_digits = year.bytes().chain(month.bytes()).all(|byte| byte.is_ascii_digit());
+        match (year.parse::<u32>(), month.parse::<u32>()) {
+            (Ok(number), Ok(month @ 1..=12)) if is_digits && year.len() == 4 => {
+                Ok(Self(number * 12 + month - 1))
+            }
+            _ => Err(BadMonth),
+        }
+    }
+}
+
+crate::text::text_form!(Month);
+
 const DAYS_OF_400_YEARS: u64 = 146_097;
 /// From 1 March of the year 0.
 const DAYS_TO_1970: u64 = 719_468;
@@ -44,6 +82,17 @@ const DAYS_MAX: u64 = 36_000_000;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_month_is_read_as_it_is_written() {
+        for (text, month) in [("1970-01", 12 * 1970), ("2026-12", 12 * 2026 + 11)] {
+            assert_eq!(text.parse(), Ok(Month(month)));
+            assert_eq!(Month(month).to_string(), text);
+        }
+        for bad in ["", "2026", "26-11", "2026-00", "2026-13", "2026-11-01", "+026-11"] {
+            assert_eq!(bad.parse::<Month>(), Err(BadMonth), "{bad}");
+        }
+    }
 
     #[test]
     fn each_day_is_in_its_month() {

@@ -69,7 +69,7 @@ pub use guard_rule::{GuardRule, ReadyRule, RuleAction, TextRole};
 pub use hosted::{Hosted, Launch, Supervision};
 pub use issuer::{Issuer, Rule, RuleName};
 pub use kind_rules::{Comeback, IntentFollower, KindRules, KindSecret, KindWriter};
-pub use limits::{BadLimit, Limit, Limits};
+pub use limits::{BadLimit, ExtraBudget, Limit, Limits};
 pub use node::{Agent, Location, Node, NodeKind, OpenAiServer};
 pub use older_edges::{EdgePrecaution, EdgeRequirement};
 pub use policy_field::{FieldRight, FieldWriter, PolicyField, PolicyFieldRules};

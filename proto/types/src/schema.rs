@@ -4,8 +4,8 @@ use crate::access::Holder;
 use crate::intent::{DrainScope, NodeKey, PoolKey, ResourceId};
 use crate::roll_up::EdgeId;
 use crate::{
-    BaseUrl, DomainName, HostPort, KeyHash, KeyId, ModelVersion, Money, Network, PerMillion, RequestId,
-    ServerKey,
+    BaseUrl, DomainName, HostPort, KeyHash, KeyId, ModelVersion, Money, Month, Network, PerMillion,
+    RequestId, ServerKey,
 };
 
 macro_rules! text_schemas {
@@ -32,6 +32,7 @@ text_schemas! {
     RequestId, "[0-9a-f]{32}", "Identifies a request.";
     ModelVersion, "sha256:[0-9a-f]{64}", "The digest of a model's manifest.";
     Money, r"[0-9]{1,10}(\.[0-9]{1,9})?", "An amount of money, such as `250.00`.";
+    Month, "[0-9]{4}-(0[1-9]|1[0-2])", "A calendar month in UTC, such as `2026-11`.";
     PerMillion, r"[0-9]{1,13}(\.[0-9]{1,6})?", "The price of a million tokens, such as `0.15`.";
     NodeKey, "[a-z][a-z0-9-]{0,31}/[a-z][a-z0-9-]{0,31}", "`REGION/NODE`";
     PoolKey, "[a-z][a-z0-9-]{0,31}/[A-Za-z0-9][A-Za-z0-9._:/-]{0,127}(~[0-9]{1,3})?", "`REGION/MODEL`, and `~N` for a further version";

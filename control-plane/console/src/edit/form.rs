@@ -138,6 +138,7 @@ impl Form {
             tokens_per_day: count(Limit::TokensPerDay),
             concurrent_requests: count(Limit::ConcurrentRequests),
             budget_per_month: self.limit(Limit::BudgetPerMonth, current, "Such as 250.00. Empty: no limit."),
+            extra_budget: None,
             burst_seconds: None,
         };
         // The form has no input for the burst, which is invalid without a limit per minute.

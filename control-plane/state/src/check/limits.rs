@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use types::intent::{
     Issuer, Key, Kind, Limit, Limits, NearAction, NearLimit, Policy, Reason, Resource, ResourceId, Tenant,
 };
-use types::{PerMillion, Price, Priority};
+use types::{Money, PerMillion, Price, Priority};
 
 /// Checks one set of limits by itself.
 pub(super) fn fields(faults: &mut Faults, subject: &str, path: &str, limits: &Limits) {
@@ -34,6 +34,23 @@ pub(super) fn fields(faults: &mut Faults, subject: &str, path: &str, limits: &Li
             let other = format!("{path}.requests_per_minute and {path}.tokens_per_minute");
             let why = "a burst needs a limit per minute, and none is set; set one, or remove the burst";
             faults.add(subject, &field, Reason::Contradicts { other, why: why.to_owned() });
+        }
+    }
+    // No log from before this rule has the field.
+    if let Some(extra) = limits.extra_budget {
+        let field = format!("{path}.extra_budget");
+        let total = limits.budget_per_month.map(|budget| budget.saturating_add(extra.amount));
+        if extra.amount.0 == 0 {
+            faults.add(subject, &field, Reason::Zero);
+        } else if let Some(total) = total.filter(|total| *total > Money::BUDGET_MAX) {
+            faults.add(subject, &field, above(total.to_string(), Money::BUDGET_MAX.to_string()));
+        } else if total.is_none() {
+            let why = "an extra budget is added to a budget per month, and none is set".to_owned();
+            faults.add(
+                subject,
+                &field,
+                Reason::Contradicts { other: format!("{path}.budget_per_month"), why },
+            );
         }
     }
     if let (Some(minute), Some(day)) = (tokens_per_minute, tokens_per_day) {

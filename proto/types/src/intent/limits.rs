@@ -1,7 +1,9 @@
 //! Limits of a tenant, of one of its models, or of one of its keys.
 
 use super::rare::Nothing;
+use crate::calendar::Month;
 use crate::money::Money;
+use crate::time::UnixMs;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -25,10 +27,21 @@ pub struct Limits {
     /// Maximum cost in one calendar month in UTC. Versions without a price cost nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub budget_per_month: Option<Money>,
+    /// Is added to `budget_per_month` in one month.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub extra_budget: Option<ExtraBudget>,
     /// How many seconds' worth of a per-minute limit may be used in a burst; 60 if absent. Lower it
     /// if clients send floods of requests, raise it if they send batches.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub burst_seconds: Option<u32>,
+}
+
+/// More budget for one month. In all others it has no effect, so nobody has to remove it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ExtraBudget {
+    pub month: Month,
+    pub amount: Money,
 }
 
 /// The kind of a limit.
@@ -55,6 +68,7 @@ impl Limits {
         tokens_per_day: None,
         concurrent_requests: None,
         budget_per_month: None,
+        extra_budget: None,
         burst_seconds: None,
     };
 
@@ -71,6 +85,12 @@ impl Limits {
             Limit::ConcurrentRequests => self.concurrent_requests,
             Limit::BudgetPerMonth => self.budget_per_month.map(|money| money.0),
         }
+    }
+
+    /// The budget of the month that contains `now`.
+    pub fn budget_at(&self, now: UnixMs) -> Option<Money> {
+        let extra = self.extra_budget.filter(|extra| extra.month == Month::at(now));
+        Some(self.budget_per_month?.saturating_add(extra.map_or(Money(0), |extra| extra.amount)))
     }
 
     /// The bucket size for a per-minute limit. At least 1, because a smaller bucket would refuse every request.

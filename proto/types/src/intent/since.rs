@@ -11,13 +11,13 @@ use super::older_edges::IGNORE;
 use super::scaler::{Aws, Azure, Gcp, Keda, Kubernetes, Webhook};
 use super::{
     Acme, AcmeState, Adapter, Adoption, Agent, Certificate, Challenge, Deployment, Dialect, DnsKey,
-    DnsRecord, Domain, Drain, DrainScope, EngineKind, EngineSettings, Erasure, Evaluation, External, Fault,
-    Finding, Fixed, FormerStore, Freeze, Frontend, Golden, Guard, GuardMode, GuardRule, Hosted, Issuer, Key,
-    Launch, Learned, Limits, Location, Milestone, Model, ModelFile, Needs, Node, NodeKey, NodeKind,
-    OnFailure, OpenAiServer, Operation, Placement, Policy, PolicyField, Pool, PoolKey, Prefill, Proof,
-    Reason, RecordKind, Region, Replica, ReplicaSpec, ReplicaState, Resource, ResourceId, Role, Rollout,
-    RolloutSettings, RolloutState, Rule, RuleAction, Scaler, Scaling, Share, Speaks, Split, Supervision,
-    Tenant, Version, VersionEngine, Weights, Zone,
+    DnsRecord, Domain, Drain, DrainScope, EngineKind, EngineSettings, Erasure, Evaluation, External,
+    ExtraBudget, Fault, Finding, Fixed, FormerStore, Freeze, Frontend, Golden, Guard, GuardMode, GuardRule,
+    Hosted, Issuer, Key, Launch, Learned, Limits, Location, Milestone, Model, ModelFile, Needs, Node,
+    NodeKey, NodeKind, OnFailure, OpenAiServer, Operation, Placement, Policy, PolicyField, Pool, PoolKey,
+    Prefill, Proof, Reason, RecordKind, Region, Replica, ReplicaSpec, ReplicaState, Resource, ResourceId,
+    Role, Rollout, RolloutSettings, RolloutState, Rule, RuleAction, Scaler, Scaling, Share, Speaks, Split,
+    Supervision, Tenant, Version, VersionEngine, Weights, Zone,
 };
 use crate::name::is_label;
 use crate::{ClusterVersion, Engine, Price};
@@ -64,9 +64,11 @@ impl NewerParts {
             tokens_per_day: _,
             concurrent_requests: _,
             budget_per_month: _,
+            extra_budget,
             burst_seconds: _,
         } = limits;
-        self
+        let has_extra = extra_budget.iter().any(|ExtraBudget { month: _, amount: _ }| true);
+        self.or(has_extra, "limits.extra_budget", ClusterVersion::EXTENDS_BUDGETS, &[Warn])
     }
 
     fn node(self, Node { key: NodeKey { region: _, node: _ }, zone: _, kind }: &Node) -> Self {
