@@ -99,7 +99,13 @@ impl From<&Resource> for v1::Resource {
                 name: text(&key.name),
                 models: key.models.as_deref().map(names),
                 limits: limits_wire(&key.limits),
-                networks: key.networks.as_deref().map(names),
+                networks: key.extras.networks.as_deref().map(names),
+                former_hash: key
+                    .extras
+                    .rotation
+                    .map(|it| it.former_hash.as_bytes().to_vec().into())
+                    .unwrap_or_default(),
+                overlap_until_unix_ms: key.extras.rotation.and_then(|it| Some(it.overlap_until_unix_ms?.0)),
                 suspended: key.suspended,
             }),
             Resource::Model(model) => Wire::Model(v1::Model {
@@ -227,7 +233,11 @@ impl TryFrom<v1::Resource> for Resource {
                 expires_unix_ms: key.expires_unix_ms.map(UnixMs).into(),
                 models: key.models.map(|models| parse_all("models", &models.names)).transpose()?.into(),
                 limits: limits(key.limits).into(),
-                networks: key.networks.map(|it| parse_all("networks", &it.names)).transpose()?.into(),
+                extras: types::intent::KeyExtras {
+                    networks: key.networks.map(|it| parse_all("networks", &it.names)).transpose()?,
+                    rotation: rotation(&key.former_hash, key.overlap_until_unix_ms)?,
+                }
+                .into(),
                 suspended: key.suspended,
             })),
             Wire::Model(model) => Ok(Self::Model(Model {
@@ -378,6 +388,16 @@ fn near_limit(wire: v1::NearLimit) -> Result<NearLimit, BadMessage> {
             Action::CapOutputTokens(max_tokens) => NearAction::CapOutput { max_tokens },
         },
     })
+}
+
+fn rotation(former_hash: &[u8], until: Option<u64>) -> Result<Option<types::intent::Rotation>, BadMessage> {
+    if former_hash.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(types::intent::Rotation {
+        former_hash: hash(former_hash)?,
+        overlap_until_unix_ms: until.map(UnixMs),
+    }))
 }
 
 fn hash(bytes: &[u8]) -> Result<KeyHash, BadMessage> {

@@ -401,6 +401,11 @@ pub struct Key {
     pub networks: ::core::option::Option<Names>,
     #[prost(bool, tag = "9")]
     pub suspended: bool,
+    /// Cluster version 28 or later, like the field below. Empty unless the secret was rotated.
+    #[prost(bytes = "bytes", tag = "10")]
+    pub former_hash: ::prost::bytes::Bytes,
+    #[prost(uint64, optional, tag = "11")]
+    pub overlap_until_unix_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Model {

@@ -5,7 +5,7 @@ use crate::commands::limits::{self, RemovedLimits};
 use crate::commands::show::Columns;
 use crate::commands::{ClusterOptions, names, pending};
 use clap::{Args, Subcommand};
-use operator::key::{self, KeyChange, NewKey, Row};
+use operator::key::{self, KeyChange, NewKey, NewSecret, Row};
 use operator::seed::Seed;
 use operator::{Cluster, Error, moment};
 use serde::Serialize;
@@ -24,6 +24,16 @@ pub enum Key {
     Create(Box<Create>),
     /// Change a key's name, lifetime, models, limits and networks; options that are not given keep their value
     Set(Box<Set>),
+    /// Give a key a new secret and print it; its ID, limits, spending, files and jobs stay
+    ///
+    /// A key has at most two secrets, so this ends an earlier overlap.
+    Rotate {
+        #[command(flatten)]
+        key: One,
+        /// How long the current secret goes on working; 0 if it has leaked
+        #[arg(long, value_name = "TIME", default_value = "24h", value_parser = duration::parse_seconds)]
+        overlap: u32,
+    },
     /// Reject the requests of a key until it is unsuspended; running ones finish
     Suspend(One),
     /// End a suspension
@@ -98,6 +108,9 @@ pub struct Set {
     /// Addresses and networks from which the key works, separated by commas, or all
     #[arg(long, alias = "from", value_name = "CIDR", value_delimiter = ',', value_parser = network)]
     networks: Option<Vec<Source>>,
+    /// Make the secret from before `rhumb key rotate` stop working now
+    #[arg(long)]
+    end_overlap: bool,
     #[command(flatten)]
     limits: limits::LimitOptions,
     #[command(flatten)]
@@ -127,6 +140,7 @@ impl Key {
         match self {
             Self::Create(create) => create.run().await,
             Self::Set(set) => set.run().await,
+            Self::Rotate { key: One { id, at }, overlap } => rotate(id, overlap, &at).await,
             Self::Suspend(One { id, at }) => set(id, &suspension(true), &at).await,
             Self::Unsuspend(One { id, at }) => set(id, &suspension(false), &at).await,
             Self::List { tenant, suspicious: false, at } => {
@@ -218,9 +232,34 @@ impl Set {
             limits: self.limits.change(&self.lifted),
             networks: self.networks.as_deref().map(networks).transpose()?,
             suspended: None,
+            end_overlap: Some(self.end_overlap),
         };
         set(self.id, &wanted, &self.at).await
     }
+}
+
+async fn rotate(id: KeyId, overlap_seconds: u32, at: &ClusterOptions) -> anyhow::Result<()> {
+    let cluster = at.connect().await?;
+    let rotate = async |seed: &Seed| {
+        let key = key::from_seed(seed).with_id(id);
+        let known = cluster.read_ids(&[&ResourceId::Key(id)]).await?;
+        let plan = NewSecret { overlap_seconds }.plan(&known, &key, seed.now)?;
+        let revision = cluster.commit(&plan).await?;
+        Ok((key, plan, revision))
+    };
+    let (key, plan, revision) = pending::approved_with(at, rotate).await?;
+    let unconfirmed_edges = change::unconfirmed(&cluster, &plan, revision).await;
+    let change = Created { key: Some(key.reveal()), id };
+    at.output.print(&Confirmed { change, unconfirmed_edges }, || {
+        match overlap_seconds {
+            0 => say!("the former secret of key/{id} has stopped working"),
+            seconds => {
+                say!("the former secret of key/{id} works for {} more", duration::shown_seconds(seconds));
+            }
+        }
+        say!("save the new one, it cannot be shown again:");
+        format!("{}\n", key.reveal())
+    })
 }
 
 fn suspension(is_suspended: bool) -> KeyChange {
@@ -341,6 +380,7 @@ fn state(row: &Row) -> &'static str {
         Row { suspended: true, .. } => "suspended",
         Row { expires_unix_ms: Some(at), .. } if *at <= moment::now() => "expired",
         Row { suspicion: Some(_), .. } => "suspicious",
+        Row { overlap_until_unix_ms: Some(until), .. } if *until > moment::now() => "rotating",
         _ => "active",
     }
 }

@@ -6,7 +6,7 @@ use super::input::{Body, IfMatch, Path, Query, in_future};
 use super::once::Create;
 use super::output::{Changed, Created, Page, PageSize, Versioned};
 use axum::Json;
-use operator::key::{self, KeyChange, NewKey, Row, Suspicion};
+use operator::key::{self, KeyChange, NewKey, NewSecret, Row, Suspicion};
 use operator::resources::{Fields, require};
 use operator::{Applied, Resources};
 use schemars::JsonSchema;
@@ -38,7 +38,7 @@ pub(super) struct Selection {
     limit: PageSize,
 }
 
-/// A new key.
+/// A key with its new secret.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct KeyWithSecret {
     /// The whole key, for the tenant. Only a repetition of this request returns it again. Empty with `no_secret`.
@@ -127,7 +127,8 @@ pub(super) async fn change(
 ) -> Result<Versioned<Changed<Row>>> {
     in_future("expires_unix_ms", change.expires_unix_ms.flatten())?;
     let plan = |known: &Resources| {
-        check_change(&caller, require(known, &ResourceId::Key(id))?.0, &change)?;
+        let (key, _) = require::<Key>(known, &ResourceId::Key(id))?;
+        check_terms(&caller, key, change.loosens(key))?;
         Ok(change.plan(known, id, expected)?)
     };
     let (after, applied) = caller.change(|state| known(&caller, state, id), plan).await?;
@@ -135,6 +136,29 @@ pub(super) async fn change(
     // The change is made, so this must not fail the request.
     let _ = key::add_histories(&caller.cluster(), from_mut(&mut result)).await;
     Ok(Versioned(result.revision, Changed::new(result, applied)))
+}
+
+pub(super) async fn rotate(
+    caller: Caller<ChangeKeys>,
+    Path(Id { id }): Path<Id>,
+    Create(secret, once): Create<NewSecret>,
+) -> Result<Created<Changed<KeyWithSecret>>> {
+    let known = caller.read(|state| known(&caller, state, id));
+    let (kept, stored) = require::<Key>(&known, &ResourceId::Key(id))?;
+    // Otherwise the token of a tenant could take over a key whose terms it cannot set.
+    check_terms(&caller, kept, Some("hash"))?;
+    if caller.read(|state| state.access().needs_approval(Kind::Key)) {
+        let why = "keys need approval, which is for one exact change; use `rhumb key rotate`";
+        return Err(Code::InvalidRequest.because(why));
+    }
+    let key = once.api_key(&caller).with_id(id);
+    let plan = secret.plan(&known, &key, raft::now())?;
+    // A repetition finds the secret in place, and its receipt.
+    let unchanged = || operator::Plan::put(&Resources::new(), [stored.resource.clone()]);
+    let plan = if plan.is_empty() { unchanged() } else { plan };
+    let written = once.write(&caller, &plan).await?;
+    let row = Row { created_unix_ms: stored.created_unix_ms, ..row(&written.resources(&plan), id)? };
+    Ok(written.confirmed(&caller, &plan, KeyWithSecret { key: key.reveal(), row }).await)
 }
 
 pub(super) async fn revoke(
@@ -147,14 +171,14 @@ pub(super) async fn revoke(
 }
 
 /// What an operator has set on a key, the token of a tenant can only tighten.
-fn check_change<P>(caller: &Caller<P>, key: &Key, change: &KeyChange) -> Result<()> {
+fn check_terms<P>(caller: &Caller<P>, key: &Key, loosened: Option<&str>) -> Result<()> {
     caller.check_change(&key.tenant)?;
     // Older clusters do not know whose key it is.
     let is_operators = |state: &State| {
         state.version() >= ClusterVersion::GOVERNS_TENANTS
             && !state.access().key_origin(key.id).is_some_and(|it| it.is_self_managed)
     };
-    match change.loosens(key).filter(|_| caller.is_tenants() && caller.read(is_operators)) {
+    match loosened.filter(|_| caller.is_tenants() && caller.read(is_operators)) {
         Some(field) => Err(caller.deny(&format!(
             "{field}: an operator has set the terms of key/{}; a token that is limited to some tenants can only tighten them",
             key.id

@@ -192,6 +192,7 @@ fn routes() -> ApiRouter<Arc<Api>> {
             post_with "/v1/keys" keys::create, "createKey", "Create a key";
             get_with "/v1/keys/{id}" keys::get, "getKey", "Get a key, without its secret";
             patch_with "/v1/keys/{id}" keys::change, "changeKey", "Change a key's name, expiry, models, limits and networks, or suspend it";
+            post_with "/v1/keys/{id}/secrets" keys::rotate, "rotateKey", "Give a key a new secret; its id, limits, spending, files and jobs stay";
             delete_with "/v1/keys/{id}" keys::revoke, "revokeKey", "Revoke a key";
         }
         "usage" {

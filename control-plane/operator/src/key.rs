@@ -1,6 +1,6 @@
 //! API keys. The control plane only gets the hash of a secret.
 
-use crate::error::Result;
+use crate::error::{Conflict, Result};
 use crate::limits::LimitsChange;
 use crate::patch::{Patch, given, or_default};
 use crate::resources::{Resources, all, check_revision, require};
@@ -15,7 +15,7 @@ pub use telemetry::abuse::Suspicion;
 use telemetry::journal::Current;
 use types::access::Holder;
 use types::intent::{
-    Expect, Key, Kind, Limit, Limits, Operation, Resource, ResourceId, Revision, Stored, Tenant,
+    Expect, Key, KeyExtras, Kind, Limit, Limits, Operation, Resource, ResourceId, Revision, Stored, Tenant,
 };
 use types::{ApiKey, KeyHash, KeyId, KeyName, ModelName, Network, TenantName, UnixMs};
 
@@ -62,6 +62,17 @@ pub struct KeyChange {
     /// Whether edges reject its requests.
     #[serde(deserialize_with = "or_default")]
     pub suspended: Option<bool>,
+    /// Whether the secret from before the latest rotation stops working now.
+    #[serde(deserialize_with = "or_default")]
+    pub end_overlap: Option<bool>,
+}
+
+/// Another secret for a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewSecret {
+    /// How long the current secret goes on working; 0 if it has leaked.
+    pub overlap_seconds: u32,
 }
 
 /// A key, without its secret.
@@ -84,6 +95,8 @@ pub struct Row {
     pub networks: Option<Vec<Network>>,
     /// Whether edges reject its requests.
     pub suspended: bool,
+    /// When the secret from before its latest rotation stops working; null without an overlap.
+    pub overlap_until_unix_ms: Option<UnixMs>,
     /// Whether only the tokens of an issuer can stand for it.
     pub no_secret: bool,
     /// Null unless its use has been far above its own peak within the last day.
@@ -102,20 +115,32 @@ impl NewKey {
     pub fn plan(&self, key: &ApiKey) -> Plan {
         let Self { tenant, name, expires_unix_ms, models, limits, networks, no_secret } = self.clone();
         let hash = if no_secret { KeyHash::NO_SECRET } else { key.hash() };
-        let (name, expires_unix_ms, models, limits, networks) =
-            (name.into(), expires_unix_ms.into(), models.into(), limits.into(), networks.into());
-        Plan::put(
-            &Resources::new(),
-            [Resource::Key(Key {
-                name,
-                hash,
-                expires_unix_ms,
-                models,
-                limits,
-                networks,
-                ..Key::new(key, tenant)
-            })],
-        )
+        let key = Key {
+            name: name.into(),
+            hash,
+            expires_unix_ms: expires_unix_ms.into(),
+            models: models.into(),
+            limits: limits.into(),
+            extras: KeyExtras { networks, rotation: None }.into(),
+            ..Key::new(key, tenant)
+        };
+        Plan::put(&Resources::new(), [Resource::Key(key)])
+    }
+}
+
+impl NewSecret {
+    /// Gives the key of `new` that secret. Nothing changes if it has it already.
+    pub fn plan(&self, known: &Resources, new: &ApiKey, now: UnixMs) -> Result<Plan> {
+        let (kept, _) = require::<Key>(known, &ResourceId::Key(new.id()))?;
+        if kept.hash == KeyHash::NO_SECRET {
+            return Err(
+                Conflict::State(format!("key/{}: has no secret; only tokens stand for it", kept.id)).into()
+            );
+        }
+        let overlap = Duration::from_secs(self.overlap_seconds.into());
+        let until = (!overlap.is_zero()).then(|| now + overlap);
+        let rotated = (kept.hash != new.hash()).then(|| Resource::Key(kept.rotated(new.hash(), until)));
+        Ok(Plan::put(known, rotated))
     }
 }
 
@@ -130,7 +155,15 @@ impl KeyChange {
     /// The first field in which the key would allow more than it does now.
     pub fn loosens(&self, before: &Key) -> Option<&'static str> {
         // The pattern has no `..`, so a new field does not compile until it is compared below.
-        let Self { name: _, expires_unix_ms: _, models: _, limits: _, networks: _, suspended: _ } = self;
+        let Self {
+            name: _,
+            expires_unix_ms: _,
+            models: _,
+            limits: _,
+            networks: _,
+            suspended: _,
+            end_overlap: _,
+        } = self;
         let after = self.apply_to(before);
         let is_raised = |before: Option<u64>, after: Option<u64>| {
             before.is_some_and(|it| after.is_none_or(|new| new > it))
@@ -140,9 +173,9 @@ impl KeyChange {
         let has_more_models = before.models.as_ref().is_some_and(|allowed| {
             after.models.as_ref().is_none_or(|models| models.iter().any(|model| !allowed.contains(model)))
         });
-        let has_more_networks = before.networks.as_ref().is_some_and(|allowed| {
+        let has_more_networks = before.extras.networks.as_ref().is_some_and(|allowed| {
             let is_new = |network: &Network| !allowed.iter().any(|it| it.covers(*network));
-            after.networks.as_ref().is_none_or(|networks| networks.iter().any(is_new))
+            after.extras.networks.as_ref().is_none_or(|networks| networks.iter().any(is_new))
         });
         let [ends, will_end] = [before, &after].map(|key| key.expires_unix_ms.at().map(|at| at.0));
         let limits =
@@ -162,12 +195,19 @@ impl KeyChange {
     }
 
     fn apply_to(&self, kept: &Key) -> Key {
+        let mut extras = KeyExtras::clone(&kept.extras);
+        extras.networks = self.networks.clone().unwrap_or(extras.networks);
+        if let Some(rotation) = &mut extras.rotation
+            && self.end_overlap == Some(true)
+        {
+            rotation.overlap_until_unix_ms = None;
+        }
         Key {
             name: self.name.clone().map_or_else(|| kept.name.clone(), Into::into),
             expires_unix_ms: self.expires_unix_ms.map_or(kept.expires_unix_ms, Into::into),
             models: self.models.clone().map_or_else(|| kept.models.clone(), Into::into),
             limits: self.limits.apply_to(*kept.limits).into(),
-            networks: self.networks.clone().map_or_else(|| kept.networks.clone(), Into::into),
+            extras: extras.into(),
             suspended: self.suspended.unwrap_or(kept.suspended),
             ..kept.clone()
         }
@@ -184,7 +224,8 @@ impl Row {
             expires_unix_ms: key.expires_unix_ms.at(),
             models: (*key.models).clone(),
             limits: *key.limits,
-            networks: (*key.networks).clone(),
+            networks: key.extras.networks.clone(),
+            overlap_until_unix_ms: key.extras.rotation.and_then(|it| it.overlap_until_unix_ms),
             suspended: key.suspended,
             no_secret: key.hash == KeyHash::NO_SECRET,
             suspicion: None,

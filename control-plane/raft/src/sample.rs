@@ -62,7 +62,7 @@ pub(crate) fn resources() -> Vec<Resource> {
             tenant: "acme".parse().unwrap(),
             hash: types::KeyHash::from_bytes([7; 32]),
             name: Rare::default(),
-            networks: Rare::default(),
+            extras: Rare::default(),
             suspended: false,
             expires_unix_ms: Some(UnixMs(1_900_000_000_000)).into(),
             models: Some(vec!["llama".parse().unwrap()]).into(),

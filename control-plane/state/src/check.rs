@@ -303,6 +303,22 @@ fn key_fields(faults: &mut Faults, subject: &str, key: &Key) {
     limits::fields(faults, subject, "limits", &key.limits);
 }
 
+/// The field by which a write would make a secret work that should not. A new secret must name the current one as its
+/// former, so that no older file brings one back. Otherwise an overlap can only get shorter.
+fn revived_secret(before: &Key, after: &Key) -> Option<&'static str> {
+    let rotation = after.extras.rotation;
+    if before.hash != after.hash {
+        let is_rotation = rotation.is_some_and(|it| it.former_hash == before.hash);
+        let has_secrets = ![before.hash, after.hash].contains(&types::KeyHash::NO_SECRET);
+        return (!is_rotation || !has_secrets).then_some("hash");
+    }
+    let new = rotation?;
+    let is_kept = before.extras.rotation.is_some_and(|old| {
+        old.former_hash == new.former_hash && new.overlap_until_unix_ms <= old.overlap_until_unix_ms
+    });
+    (!is_kept).then_some("rotation")
+}
+
 fn version_fields(faults: &mut Faults, subject: &str, version: &Version) {
     if let Some(price) = &version.price {
         limits::price_fields(faults, subject, price);
@@ -404,8 +420,8 @@ fn immutable_fields(faults: &mut Faults, state: &State, resource: &Resource) {
             if before.tenant != key.tenant {
                 let to = ResourceId::Tenant(before.tenant.clone()).to_string();
                 faults.add(&subject, "id", Reason::Taken { to });
-            } else if before.hash != key.hash {
-                faults.add(&subject, "hash", Reason::Immutable);
+            } else if let Some(field) = revived_secret(before, key) {
+                faults.add(&subject, field, Reason::Immutable);
             }
         }
         Resource::Region(_)

@@ -86,7 +86,10 @@ async fn an_older_edge_accepts_no_key_that_is_suspended_or_bound_to_networks() {
         change(&mut key);
         Resource::Key(key)
     };
-    let bind: fn(&mut Key) = |key| key.networks = Some(vec!["10.0.0.0/8".parse().unwrap()]).into();
+    let bind: fn(&mut Key) = |key| {
+        let networks = Some(vec!["10.0.0.0/8".parse().unwrap()]);
+        key.extras = types::intent::KeyExtras { networks, rotation: None }.into();
+    };
     let first = world.put([tenant("acme", 1), key(1, "acme"), changed(2, bind)]).await.0;
     let mut old = old_edge(&world, 0, None).await;
     old.until(first).await;

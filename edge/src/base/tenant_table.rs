@@ -81,6 +81,8 @@ pub(crate) struct Caller {
     /// Set if a token stands for the key.
     pub(crate) subject: Option<Arc<subject::Subject>>,
     pub(crate) origin: Origin,
+    /// Of the secret that it has shown, if any.
+    pub(crate) shown_hash: Option<KeyHash>,
     row: TenantRow,
     policy: Option<PolicyRow>,
     key: KeyRow,
@@ -124,7 +126,7 @@ impl TenantTable {
     /// Finds the tenant of a key. The secret is hashed and compared even if the id is unknown, so that the time of the
     /// response does not reveal which ids exist.
     pub(crate) fn owner(&self, shown: &ApiKey, origin: Origin, now: UnixMs) -> Result<Caller, KeyRefused> {
-        self.find(shown.id(), Some(&shown.hash()), origin, now)
+        self.find(shown.id(), Some(shown.hash()), origin, now)
     }
 
     /// The same for a key that needs no secret, because a token stands for it.
@@ -132,10 +134,11 @@ impl TenantTable {
         self.find(id, None, origin, now)
     }
 
-    fn find(
+    /// Without `hash`, no secret is checked.
+    pub(crate) fn find(
         &self,
         id: KeyId,
-        hash: Option<&KeyHash>,
+        hash: Option<KeyHash>,
         origin: Origin,
         now: UnixMs,
     ) -> Result<Caller, KeyRefused> {
@@ -154,9 +157,12 @@ impl TenantTable {
             )
         };
         let kept = key.as_ref().map_or(&[0; 32], |key| key.hash.as_bytes());
-        let proven = hash.is_none_or(|hash| hash.as_bytes().ct_eq(kept).into());
-        let key = key.filter(|_| proven).ok_or(KeyRefused::Unknown)?;
-        if is_revoked {
+        let is_current = hash.is_none_or(|hash| hash.as_bytes().ct_eq(kept).into());
+        let rotation = key.as_ref().and_then(|key| key.extras.rotation);
+        let as_former = rotation
+            .filter(|it| hash.is_some_and(|hash| hash.as_bytes().ct_eq(it.former_hash.as_bytes()).into()));
+        let key = key.filter(|_| is_current || as_former.is_some()).ok_or(KeyRefused::Unknown)?;
+        if is_revoked || !is_current && as_former.is_some_and(|it| !it.overlaps(now)) {
             return Err(KeyRefused::Revoked(key.tenant.clone()));
         }
         if origin.is_new_use() && key.expires_unix_ms.has_passed(now) {
@@ -165,7 +171,18 @@ impl TenantTable {
         let (row, policy, entry) = tenant.ok_or(KeyRefused::Unknown)?;
         let tenant = row.name.clone();
         let entry = entry.unwrap_or_else(|| self.add_entry(&tenant));
-        Ok(Caller { tenant, entry, subject: None, origin, row, policy, key, private_models, guards })
+        Ok(Caller {
+            tenant,
+            entry,
+            subject: None,
+            origin,
+            shown_hash: hash,
+            row,
+            policy,
+            key,
+            private_models,
+            guards,
+        })
     }
 
     /// For work that has no [`Caller`].

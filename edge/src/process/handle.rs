@@ -20,7 +20,7 @@ impl Handle {
         let Ok(Target::Post(kind)) = receive::target("POST", path) else { return None };
         let origin = Origin::Client(None);
         let key = self.0.tenants.owner(key, origin.clone(), self.0.clock.wall()).ok()?.key_id();
-        let credential = Credential::Proven(Proof { key, subject: None });
+        let credential = Credential::Proven(Proof { key, subject: None, hash: None });
         let sender = Sender { credential, origin, kind, session: None };
         Some(Box::pin(async move {
             let mut response = Collected::default();

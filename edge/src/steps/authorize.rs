@@ -32,6 +32,8 @@ pub(crate) enum Credential<'a> {
 pub(crate) struct Proof {
     pub(crate) key: KeyId,
     pub(crate) subject: Option<Arc<Subject>>,
+    /// A session ends with the secret that has opened it. A job belongs to its key, and has none.
+    pub(crate) hash: Option<types::KeyHash>,
 }
 
 impl Deref for Authorized {
@@ -44,7 +46,7 @@ impl Deref for Authorized {
 
 impl Authorized {
     pub(crate) fn proof(&self) -> Proof {
-        Proof { key: self.key_id(), subject: self.subject.clone() }
+        Proof { key: self.key_id(), subject: self.subject.clone(), hash: self.shown_hash }
     }
 }
 
@@ -116,21 +118,22 @@ impl Edge {
                 record.token_rejected(rejected, refusal);
             }
         })?;
-        self.caller_with(subject.key, Some(subject), origin)
+        self.caller_with(subject.key, None, Some(subject), origin)
     }
 
-    fn caller_of(&self, Proof { key, subject }: &Proof, origin: Origin) -> Result<Caller, Refusal> {
+    fn caller_of(&self, Proof { key, subject, hash }: &Proof, origin: Origin) -> Result<Caller, Refusal> {
         let subject = subject.as_ref().map(|subject| self.issuers.current(subject)).transpose()?;
-        self.caller_with(*key, subject, origin)
+        self.caller_with(*key, *hash, subject, origin)
     }
 
     fn caller_with(
         &self,
         key: KeyId,
+        hash: Option<types::KeyHash>,
         subject: Option<Arc<Subject>>,
         origin: Origin,
     ) -> Result<Caller, Refusal> {
-        let owner = self.tenants.owner_by_id(key, origin, self.clock.wall());
+        let owner = self.tenants.find(key, hash, origin, self.clock.wall());
         let mut caller = owner.map_err(|refused| refusal(refused, key))?;
         caller.subject = subject;
         Ok(caller)

@@ -222,9 +222,14 @@ fn resource() -> impl Strategy<Value = Resource> {
                     tenant,
                     hash: KeyHash::from_bytes(hash),
                     expires_unix_ms: expires.map(UnixMs).into(),
-                    networks: expires
-                        .map(|at| vec![std::net::IpAddr::V6(u128::from(at).into()).into()])
-                        .into(),
+                    extras: types::intent::KeyExtras {
+                        networks: expires.map(|at| vec![std::net::IpAddr::V6(u128::from(at).into()).into()]),
+                        rotation: limits.burst_seconds.map(|_| types::intent::Rotation {
+                            former_hash: KeyHash::from_bytes([7; 32]),
+                            overlap_until_unix_ms: expires.map(UnixMs),
+                        }),
+                    }
+                    .into(),
                     suspended: models.is_none(),
                     name: name.into(),
                     models: models.into(),

@@ -32,6 +32,12 @@ impl ApiKey {
         Self { id: KeyId::from_random(id), secret: base62(secret) }
     }
 
+    /// The same secret for another key.
+    #[must_use]
+    pub fn with_id(self, id: KeyId) -> Self {
+        Self { id, ..self }
+    }
+
     pub fn parse(text: &str) -> Result<Self, BadApiKey> {
         let (id, secret) = text.strip_prefix("rk_").and_then(|rest| rest.split_once('_')).ok_or(BadApiKey)?;
         let secret: [u8; SECRET_CHARS] = secret.as_bytes().try_into().map_err(|_| BadApiKey)?;

@@ -47,7 +47,7 @@ fn key(number: u8) -> impl Strategy<Value = Resource> {
                 tenant: tenant.parse().unwrap(),
                 hash: api_key(number, secret).hash(),
                 name: None.into(),
-                networks: None.into(),
+                extras: Default::default(),
                 suspended: false,
                 expires_unix_ms: expires_unix_ms.into(),
                 models: models.into(),

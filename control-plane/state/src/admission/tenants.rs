@@ -28,7 +28,7 @@ pub(super) fn check(faults: &mut Faults, subject: &str, tenant: &Tenant) {
 }
 
 pub(super) fn check_key(faults: &mut Faults, subject: &str, key: &Key) {
-    let Some(networks) = key.networks.as_deref() else { return };
+    let Some(networks) = key.extras.networks.as_deref() else { return };
     if networks.is_empty() {
         let text = "is empty; leave it out for all addresses, or suspend the key".to_owned();
         faults.add(subject, "networks", Reason::Malformed { text });

@@ -127,7 +127,7 @@ pub fn key(number: u8, tenant: &str) -> Resource {
         hash: KeyHash::from_bytes([number; 32]),
         name: Rare::default(),
         expires_unix_ms: None.into(),
-        networks: Rare::default(),
+        extras: Rare::default(),
         suspended: false,
         models: Rare::default(),
         limits: Rare::default(),

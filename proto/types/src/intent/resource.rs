@@ -3,10 +3,10 @@
 use super::deployment::Deployment;
 use super::domain::{Domain, Frontend};
 use super::domain_keys::{AcmeState, Certificate, DnsKey};
-use super::expiry::Expiry;
 use super::guard::Guard;
 use super::is_default;
 use super::issuer::Issuer;
+use super::key::Key;
 use super::kind_rules::KindSecret;
 use super::limits::Limits;
 use super::node::Node;
@@ -20,17 +20,14 @@ use super::storage::{Adoption, Erasure, FormerStore};
 use super::treatment::{EnginePriority, NearLimit, OnStale, PromptCache};
 use super::version::Version;
 use crate::access::Role;
-use crate::api_key::{ApiKey, KeyHash};
-use crate::id::{KeyId, StoredId, SubjectId};
-use crate::name::{GuardName, KeyName, ModelName, PolicyName, RegionName, TenantName, ZoneName};
-use crate::network::Network;
+use crate::id::{StoredId, SubjectId};
+use crate::name::{GuardName, ModelName, PolicyName, RegionName, TenantName, ZoneName};
 use crate::server_key::ServerKey;
 use crate::time::UnixMs;
 use crate::units::{Place, Priority};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -170,33 +167,6 @@ pub struct Tenant {
     /// Edges reject the tokens of these subjects.
     #[serde(default, skip_serializing_if = "Rare::is_nothing")]
     pub suspended_subjects: Rare<Vec<SubjectId>>,
-}
-
-/// An API key of a tenant. Only a hash of its secret is stored.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct Key {
-    pub id: KeyId,
-    pub tenant: TenantName,
-    /// What people call the key.
-    #[serde(default, skip_serializing_if = "Rare::is_nothing")]
-    pub name: Rare<Option<KeyName>>,
-    pub hash: KeyHash,
-    /// When the key stops working. Absent: never.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub expires_unix_ms: Expiry,
-    /// The models that the key may use. Absent: all that its tenant may use.
-    #[serde(default, skip_serializing_if = "Rare::is_nothing")]
-    pub models: Rare<Option<Vec<ModelName>>>,
-    /// In addition to the tenant's limits.
-    #[serde(default, skip_serializing_if = "Rare::is_nothing")]
-    pub limits: Rare<Limits>,
-    /// The addresses and networks from which the key works. Absent: all.
-    #[serde(default, skip_serializing_if = "Rare::is_nothing")]
-    pub networks: Rare<Option<Vec<Network>>>,
-    /// Edges reject its requests. Unlike a revocation, that can be undone.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub suspended: bool,
 }
 
 /// A model name that clients request.
@@ -433,29 +403,6 @@ impl Tenant {
             cancelled_batches: Rare::default(),
             suspended_subjects: Rare::default(),
         }
-    }
-}
-
-impl Key {
-    /// Without a name, and restricted only by its tenant.
-    pub fn new(key: &ApiKey, tenant: TenantName) -> Self {
-        Self {
-            id: key.id(),
-            tenant,
-            name: Rare::default(),
-            hash: key.hash(),
-            expires_unix_ms: Expiry::NEVER,
-            models: Rare::default(),
-            limits: Rare::default(),
-            networks: Rare::default(),
-            suspended: false,
-        }
-    }
-
-    /// An unknown address is in no network.
-    pub fn works_from(&self, address: Option<IpAddr>) -> bool {
-        let has = |network: &Network| address.is_some_and(|it| network.contains(it.to_canonical()));
-        self.networks.as_ref().is_none_or(|networks| networks.iter().any(has))
     }
 }
 

@@ -13,11 +13,11 @@ use super::{
     Acme, AcmeState, Adapter, Adoption, Agent, Certificate, Challenge, Deployment, Dialect, DnsKey,
     DnsRecord, Domain, Drain, DrainScope, EngineKind, EngineSettings, Erasure, Evaluation, External,
     ExtraBudget, Fault, Finding, Fixed, FormerStore, Freeze, Frontend, Golden, Guard, GuardMode, GuardRule,
-    Hosted, Issuer, Key, Launch, Learned, Limits, Location, Milestone, Model, ModelFile, Needs, Node,
-    NodeKey, NodeKind, OnFailure, OpenAiServer, Operation, Placement, Policy, PolicyField, Pool, PoolKey,
-    Prefill, Proof, Reason, RecordKind, Region, Replica, ReplicaSpec, ReplicaState, Resource, ResourceId,
-    Role, Rollout, RolloutSettings, RolloutState, Rule, RuleAction, Scaler, Scaling, Share, Speaks, Split,
-    Supervision, Tenant, Version, VersionEngine, Weights, Zone,
+    Hosted, Issuer, Key, KeyExtras, Launch, Learned, Limits, Location, Milestone, Model, ModelFile, Needs,
+    Node, NodeKey, NodeKind, OnFailure, OpenAiServer, Operation, Placement, Policy, PolicyField, Pool,
+    PoolKey, Prefill, Proof, Reason, RecordKind, Region, Replica, ReplicaSpec, ReplicaState, Resource,
+    ResourceId, Role, Rollout, RolloutSettings, RolloutState, Rotation, Rule, RuleAction, Scaler, Scaling,
+    Share, Speaks, Split, Supervision, Tenant, Version, VersionEngine, Weights, Zone,
 };
 use crate::name::is_label;
 use crate::{ClusterVersion, Engine, Price};
@@ -139,8 +139,10 @@ impl NewerParts {
     }
 
     fn key(self, key: &Key) -> Self {
-        let Key { id: _, tenant, name, hash: _, expires_unix_ms: _, models: _, limits, networks, suspended } =
+        let Key { id: _, tenant, name, hash: _, expires_unix_ms: _, models: _, limits, extras, suspended } =
             key;
+        let KeyExtras { networks, rotation } = &**extras;
+        let is_rotated = rotation.iter().any(|Rotation { former_hash: _, overlap_until_unix_ms: _ }| true);
         self.name("tenant", tenant.as_str())
             .limits(limits)
             .or(name.is_some(), "name", ClusterVersion::GOVERNS_TENANTS, IGNORE)
@@ -151,6 +153,8 @@ impl NewerParts {
                 &[RejectWrite("networks of keys"), BarKeys],
             )
             .or(*suspended, "suspended", ClusterVersion::RESTRICTS_KEYS, &[BarKeys])
+            // An older edge takes the new secret, and rejects the former one at once.
+            .or(is_rotated, "rotation", ClusterVersion::ROTATES_KEYS, &[Warn])
     }
 
     fn tenant(self, tenant: &Tenant) -> Self {

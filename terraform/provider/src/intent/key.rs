@@ -31,7 +31,7 @@ impl Kind for Key {
         fields::schema_for::<Self>()
             .replaced_by(&["tenant"])
             .adopting(&[SUSPENDED])
-            .without(&["id", "hash"])
+            .without(&["id", "hash", ROTATION])
             .with([
                 Attribute::computed("id", Type::String, "The public part of the key."),
                 Attribute::optional(SECRET, Type::String, secret).write_only(),
@@ -59,7 +59,8 @@ impl Kind for Key {
         if !matches!(value[SUSPENDED], Value::Bool(_)) {
             json[SUSPENDED] = json!(stored.is_some_and(|stored| stored.suspended));
         }
-        Ok(Plan::put(known, [Resource::Key(fields::parse(json)?)]))
+        let key = fields::parse::<Self>(json)?.with_rotation(stored.and_then(|it| it.extras.rotation));
+        Ok(Plan::put(known, [Resource::Key(key)]))
     }
 
     fn id(value: &Value, _: &Resources) -> Result<ResourceId> {
@@ -71,7 +72,7 @@ impl Kind for Key {
 
     fn attributes(resource: &Resource, _: &Resources) -> Value {
         let mut value =
-            Value::from(fields::without(&operator::difference::inner(resource).into(), &["hash"]));
+            Value::from(fields::without(&operator::difference::inner(resource).into(), &["hash", ROTATION]));
         value.set(SUSPENDED, Value::Bool(matches!(resource, Resource::Key(key) if key.suspended)));
         value.set(
             NO_SECRET,
@@ -153,6 +154,8 @@ fn key_of(value: &Value, attribute: &str) -> Result<ApiKey> {
 }
 
 const SECRET: &str = "secret_wo";
+/// Only `rhumb key rotate` and the admin API write it.
+const ROTATION: &str = "rotation";
 const NO_SECRET: &str = "no_secret";
 const VERSION: &str = "secret_wo_version";
 /// The id is public and the hash is fast, so a short secret could be guessed.

@@ -24,7 +24,7 @@ pub(super) fn sender(edge: &Edge, line: &Arc<Line>, kind: Kind) -> Result<Sender
         let rule = arrival.as_ref().and_then(|arrival| arrival.rule.clone());
         edge.issuers.limited(id, *key, all.unwrap_or(Limits { tokens_per_day, ..Limits::NONE }), rule)
     });
-    let proof = Proof { key: *key, subject };
+    let proof = Proof { key: *key, subject, hash: None };
     let origin = Origin::Job(line.clone());
     edge.check_again(&proof, origin.clone())?;
     Ok(Sender { credential: Credential::Proven(proof), origin, kind, session: None })
