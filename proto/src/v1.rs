@@ -641,6 +641,9 @@ pub struct EngineSettings {
     /// Cluster version 8 or later.
     #[prost(string, optional, tag = "11")]
     pub release: ::core::option::Option<::prost::alloc::string::String>,
+    /// Cluster version 28 or later.
+    #[prost(uint32, tag = "12")]
+    pub restarts: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Needs {

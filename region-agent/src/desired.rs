@@ -26,6 +26,9 @@ pub struct ReplicaSpec {
     pub threads: u32,
     pub kv_tokens: Option<u64>,
     pub step_time: Duration,
+    /// Only tells a replica from those before `rhumb deployment restart`. Agents of earlier releases hand none over.
+    #[serde(default)]
+    pub restarts: u32,
 }
 
 /// What the intent wants on one node.
@@ -193,6 +196,7 @@ impl ReplicaSpec {
             threads: engine.threads,
             kv_tokens: engine.kv_tokens,
             step_time: Duration::from_millis(engine.step_time_ms),
+            restarts: engine.restarts,
         })
     }
 }

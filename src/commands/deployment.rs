@@ -47,6 +47,10 @@ pub enum Deployment {
         #[arg(long = "for", value_name = "TIME", default_value = "1h", value_parser = duration::parse_some)]
         lasts: Duration,
     },
+    /// Replace all replicas by new ones; each serves until its successor does
+    ///
+    /// A paused deployment waits for `resume`. Pods and instances of scalers stay; `rhumb node drain` replaces those.
+    Restart(Target),
     /// Pause autoscaling: add and remove no replica
     Pause(Target),
     /// Resume autoscaling, after `pause` or `scale`
@@ -110,6 +114,10 @@ impl Deployment {
                 target
                     .control(Control::Fixed(Fixed { replicas, until_unix_ms: moment::from_now(lasts) }))
                     .await
+            }
+            Self::Restart(Target { model, at }) => {
+                let cluster = at.connect().await?;
+                write(&cluster, deployment::plan_restart(&cluster, &model).await?, true, &at).await
             }
             Self::Pause(target) => target.control(Control::Paused).await,
             Self::Resume(target) => target.control(Control::Automatic).await,

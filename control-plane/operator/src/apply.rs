@@ -3,11 +3,13 @@
 use crate::difference::{self, Action, inner};
 use crate::document::Document;
 use crate::error::{Conflict, Error, Invalid, Result, Unknown};
+use crate::resources::all;
 use crate::{Cluster, Plan, Resources};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use std::borrow::Cow;
 use types::UnixMs;
-use types::intent::{Fault, Kind, Reason, ResourceId, Revision, Stored, is_large_loss};
+use types::intent::{Deployment, Fault, Kind, Reason, Resource, ResourceId, Revision, Stored, is_large_loss};
 
 /// Kinds and single resources; if it is empty, all kinds that operators write.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -83,7 +85,7 @@ pub async fn plan(cluster: &Cluster, wanted: &Document, options: Options) -> Res
     let (revision, known) = cluster.read_at(&[], &kinds).await?;
     // A revision that the cluster has not reached is a typo or from another cluster, and says nothing about the age.
     let since = wanted.revision.filter(|since| *since <= revision);
-    let mut differences = difference::between(&known, wanted, options.prune);
+    let mut differences = difference::between(&known, &with_restarts(wanted, &known), options.prune);
     let removals = cluster.removals(&difference::added(&differences)).await?;
     let mut removed = difference::restored(&mut differences, &removals, since, options.restore);
     if let Some(since) = since
@@ -97,6 +99,19 @@ pub async fn plan(cluster: &Cluster, wanted: &Document, options: Options) -> Res
         return Err(Conflict::Outdated { changed, removed }.into());
     }
     Ok(Plan { differences, expects_shrink: options.expect_shrink })
+}
+
+/// The document with the restarts that its deployments have had. A file that lacks them would otherwise restart all
+/// replicas once more.
+fn with_restarts<'a>(wanted: &'a Document, known: &Resources) -> Cow<'a, Document> {
+    let mut document = Cow::Borrowed(wanted);
+    for (stored, _) in all::<Deployment>(known).filter(|(it, _)| it.engine.restarts > 0) {
+        let id = ResourceId::Deployment(stored.model.clone());
+        if let Some(Resource::Deployment(listed)) = document.to_mut().resources.get_mut(&id) {
+            listed.engine.restarts = listed.engine.restarts.max(stored.engine.restarts);
+        }
+    }
+    document
 }
 
 /// Fails if a plan prunes so much of a kind that its document was probably cut short. Voters check that too, but only

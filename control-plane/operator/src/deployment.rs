@@ -95,6 +95,20 @@ pub async fn plan_control(cluster: &Cluster, model: &ModelName, control: Control
     ))
 }
 
+/// Replaces the replicas that agents run, as a change of the engine's settings does.
+pub async fn plan_restart(cluster: &Cluster, model: &ModelName) -> Result<Planned> {
+    let known = cluster.read(&[Kind::Deployment, Kind::Version, Kind::Model]).await?;
+    let mut deployment = require::<Deployment>(&known, &ResourceId::Deployment(model.clone()))?.0.clone();
+    if deployment.placements.iter().all(|it| it.scaler.is_some()) {
+        let text = format!(
+            "deployment/{model}: scalers run all its replicas; `rhumb node drain` replaces one of those"
+        );
+        return Err(Conflict::State(text).into());
+    }
+    deployment.engine.restarts = deployment.engine.restarts.saturating_add(1);
+    Ok(Planned::new(&known, deployment))
+}
+
 /// The model and its versions stay.
 pub async fn plan_remove(cluster: &Cluster, model: &ModelName) -> Result<Plan> {
     let known = cluster.read(&[Kind::Deployment]).await?;

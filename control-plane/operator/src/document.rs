@@ -10,7 +10,7 @@ use toml_parser::lexer::TokenKind;
 use types::intent::{Kind, Resource, ResourceId, Revision};
 
 /// The content of a file.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Document {
     /// The revision at which the file was written.
     pub revision: Option<Revision>,

@@ -158,6 +158,7 @@ fn engine_wire(engine: &EngineSettings) -> v1::EngineSettings {
         sleep: engine.sleep,
         start_seconds: engine.start_seconds,
         hang_seconds: engine.hang_seconds,
+        restarts: engine.restarts,
     }
 }
 
@@ -175,6 +176,7 @@ fn engine(wire: Option<v1::EngineSettings>) -> Result<EngineSettings, BadMessage
         threads: wire.threads,
         kv_tokens: wire.kv_tokens,
         step_time_ms: wire.step_time_ms,
+        restarts: wire.restarts,
     })
 }
 

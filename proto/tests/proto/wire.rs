@@ -66,6 +66,7 @@ fn resource() -> impl Strategy<Value = Resource> {
         .prop_map(|(region, replicas_per_node)| Placement::per_node(region, replicas_per_node));
     let engine = (any::<u32>(), any::<u32>(), any::<Option<u64>>(), any::<u64>()).prop_map(
         |(slots, threads, kv_tokens, step_time_ms)| EngineSettings {
+            restarts: threads % 3,
             slots,
             threads,
             kv_tokens,

@@ -151,6 +151,7 @@ mod tests {
             threads: 1,
             kv_tokens: Some(4096),
             step_time: Duration::from_millis(20),
+            restarts: 0,
         }
     }
 

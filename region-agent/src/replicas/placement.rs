@@ -89,6 +89,7 @@ mod tests {
             threads: 1,
             kv_tokens: None,
             step_time: Duration::ZERO,
+            restarts: 0,
         }
     }
 

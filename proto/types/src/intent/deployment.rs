@@ -85,6 +85,8 @@ pub struct EngineSettings {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kv_tokens: Option<u64>,
     pub step_time_ms: u64,
+    #[serde(skip_serializing_if = "is_default")]
+    pub restarts: u32,
 }
 
 /// An engine with its flags. A replica keeps the value that it was started with; a change replaces the replicas.
@@ -112,6 +114,8 @@ struct EngineFields {
     kv_tokens: Option<u64>,
     /// Minimum duration of a decode step; 0 for full speed. The sandbox uses it to simulate slow models.
     step_time_ms: u64,
+    /// `rhumb deployment restart` raises it, which replaces the replicas. A file never lowers it.
+    restarts: u32,
 }
 
 /// Rhumb's own engine, or a stock one.
@@ -279,6 +283,7 @@ impl From<EngineFields> for EngineSettings {
             hang_seconds,
             kv_tokens,
             step_time_ms,
+            restarts,
             ..
         } = fields;
         let slots = fields.slots.unwrap_or(if kind == EngineKind::BuiltIn { 8 } else { OpenAiServer::SLOTS });
@@ -295,6 +300,7 @@ impl From<EngineFields> for EngineSettings {
             threads,
             kv_tokens,
             step_time_ms,
+            restarts,
         }
     }
 }

@@ -378,6 +378,7 @@ impl NewerParts {
             threads: _,
             kv_tokens: _,
             step_time_ms: _,
+            restarts,
         } = engine;
         self.or(*kind != EngineKind::BuiltIn, "engine.kind", ClusterVersion::SCALES, IGNORE)
             .or(!args.is_empty(), "engine.args", ClusterVersion::SCALES, IGNORE)
@@ -386,6 +387,7 @@ impl NewerParts {
             .or(start_seconds.is_some(), "engine.start_seconds", ClusterVersion::SCALES, IGNORE)
             .or(hang_seconds.is_some(), "engine.hang_seconds", ClusterVersion::SCALES, IGNORE)
             .or(release.is_some(), "engine.release", ClusterVersion::ROLLS_OUT, IGNORE)
+            .or(*restarts > 0, "engine.restarts", ClusterVersion::RESTARTS_REPLICAS, IGNORE)
     }
 
     fn needs(self, needs: &Needs) -> Self {

@@ -30,6 +30,9 @@ impl Kind for Deployment {
         if let Type::Object(scaling) = &mut schema.attribute("scaling").kind {
             scaling.retain(|attribute| !OVERRIDES.contains(&attribute.name.as_str()));
         }
+        if let Type::Object(engine) = &mut schema.attribute("engine").kind {
+            engine.retain(|attribute| attribute.name != RESTARTS);
+        }
         let policy = fields::schema_for::<RolloutSettings>().with([
             Attribute::optional(
                 "regions",
@@ -88,6 +91,7 @@ impl Kind for Deployment {
         let mut value =
             Value::from(json!(target.map_or(*current.clone(), |target| current.with_version(target))));
         value.set("scaling", current.scaling.map(|_| fields::without(&value["scaling"], &OVERRIDES)));
+        value.set("engine", fields::without(&value["engine"], &[RESTARTS]));
         value.set(DEPLOYED, current.version.map(|version| version.to_string()));
         value.set(STATE, latest(&current.model, known).map(|rollout| rollout.state.as_str()));
         value
@@ -166,6 +170,7 @@ fn parse(value: &Value, version: Option<&Version>, known: &Resources) -> Result<
     if let Some((scaling, current)) = parsed.scaling.as_mut().zip(current.and_then(|it| it.scaling)) {
         (scaling.paused, scaling.fixed) = (current.paused, current.fixed);
     }
+    parsed.engine.restarts = current.map_or(0, |current| current.engine.restarts);
     Ok(version.map_or(parsed.clone(), |version| parsed.with_version(version)))
 }
 
@@ -295,6 +300,8 @@ fn joined(mut plan: Plan, more: Plan) -> Plan {
     plan
 }
 
+/// Only `rhumb deployment restart` writes it.
+const RESTARTS: &str = "restarts";
 const ROLLOUT: &str = "rollout";
 const DEPLOYED: &str = "deployed_version";
 const STATE: &str = "rollout_state";
