@@ -107,6 +107,7 @@ class Year:
     def every_day(self) -> None:
         printed = self.manual.follow("Daily operations")
         assert "edge started" in printed and "us-east/us1" in printed
+        self.manual.follow("Take a GPU host out for repair")
         self.laptop.run("rhumb deployment apply --model rhumb-house --step-time 50ms")
         eventually("the slower engines serve", lambda: len(self.engines()) == 3)
         self.until_well()

@@ -82,6 +82,7 @@ def follow_the_manual(story):
         "rhumb-house": "qwen", "rk_…": f"{story.key} --fail-on-error", "eu-west/eu1": f"{gpu.region}/{gpu.id}", "eu-west": REGIONS["eu"],
     }
     daily = re.search(r"## Daily operations\n(.*?)\n## ", page("diagnose.md"), re.DOTALL)[1]
+    daily += re.search(r"## Take a GPU host out for repair\n(.*?)\n## ", page("maintenance.md"), re.DOTALL)[1]
     lines = [f"sudo {it}" for it in re.findall(r"(?m)^laptop\$ (.*)", daily)], re.findall(r"(?m)^voter\$ (.*)", page("terraform.md"))
     assert all(lines)
     story.rhumb("host list", "eu")
