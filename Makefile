@@ -21,7 +21,7 @@ DIST = $(TARGET)$(if $(IS_PGO),/$(HOST))/dist
 PROFILE = $(abspath $(TARGET))/instrumented/rhumb.profdata
 
 .DEFAULT_GOAL := help
-.PHONY: help up test docs reference check-all lint features ruff mypy deny test-long full-disk promises clients engines kernels fleets stores dns drills sabotage hosts edge-speed monitoring console api upgrade test-terraform fuzz traces measurements packages program prepare
+.PHONY: help up test docs reference check-all lint features ruff mypy deny test-long full-disk promises clients engines kernels fleets stores dns drills sabotage hosts edge-speed monitoring console api examples upgrade test-terraform fuzz traces measurements packages program prepare
 # The suites measure time, so they do not run concurrently.
 .NOTPARALLEL:
 
@@ -51,7 +51,7 @@ reference: program ## Rewrite the generated pages of the manual, and the dashboa
 	RHUMB=$(RHUMB) scripts/reference/generate
 	packaging/monitoring/generate
 
-check-all: lint features deny test-long full-disk promises clients engines kernels fleets stores dns drills sabotage edge-speed monitoring console api upgrade hosts test-terraform ## Run the following twenty-one, which takes about four hours
+check-all: lint features deny test-long full-disk promises clients engines kernels fleets stores dns drills sabotage edge-speed monitoring console api examples upgrade hosts test-terraform ## Run the following twenty-two, which takes about four hours
 
 lint: prepare ruff mypy ## Run rustfmt, clippy, ruff and mypy
 	cargo fmt --all --check
@@ -144,6 +144,10 @@ console: program ## Test the console in Chromium, with axe-core and an OIDC prov
 api: program ## Test the admin API with schemathesis and curl
 	@scripts/prepare curl jq
 	scripts/pytest -m api -n0 --binary $(RHUMB)
+
+examples: program ## Check the output that task pages and the runbook show (REWRITE=1 replaces it with the real output)
+	@scripts/prepare curl jq faketime openssl
+	scripts/pytest tests/manual -n0 --binary $(RHUMB) $(if $(REWRITE),--rewrite)
 
 upgrade: program ## Run earlier releases alongside this one, upgrade, and roll back
 	scripts/pytest tests/upgrade -m upgrade -n0 --binary $(RHUMB)

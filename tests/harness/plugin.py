@@ -32,6 +32,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     add("--streams", type=int, default=40, help="streams in all, while engines are killed or stopped")
     add("--at-once", type=int, default=8, help="how many of them run concurrently")
     add("--kills", type=int, default=1, help="how often an engine is killed or stopped")
+    add("--rewrite", action="store_true", help="replaces the samples of output in the manual with what is really printed")
     add("--pictures", type=Path, metavar="DIR", help="saves each page of the console that is checked")
 
 

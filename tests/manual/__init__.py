@@ -1,0 +1,1 @@
+"""The examples of the task pages and the faults of the runbook print what the manual shows."""

@@ -1,0 +1,120 @@
+"""Each task page begins with an example. These cases paste the examples into a sandbox, and compare what they print."""
+
+import contextlib
+import json
+import shlex
+from argparse import Namespace
+
+import pytest
+
+from harness import Sandbox, eventually
+from harness.engines import imitation
+from harness.issuer import Issuer
+from promises.dependencies import generate
+
+from .samples import DOCS, example
+from .shell import Shell
+
+pytestmark = pytest.mark.xdist_group("manual")
+
+# Take a page off this list when it gets its example. Never add one.
+WITHOUT_EXAMPLE = {"fine-tune", "install", "kubernetes", "networks", "scalers", "terraform", "terraform-provider", "unattended", "upgrade"}
+# These change or show the voters, so each gets a sandbox with three.
+ALONE = {"sandbox", "voters"}
+# CI leaves these out. They start processes, wait for the leader's jobs, or need packages.
+LONG = {"adapters", "autoscale", "backups", "crashes", "global-name", "host-an-engine", "jwt", "maintenance", "prefill", "roll-out", "splits"}
+# These show a state that takes a moment to settle, and can be pasted again until it has.
+REPEATABLE = {"global-name", "monitoring", "voters"}
+WITH_COUNTS = {"sandbox", "voters"}
+PAGES = {page.stem: example(page, page.stem in WITH_COUNTS) for page in (DOCS / "tasks").glob("*.md")}
+SHARING = sorted(PAGES.keys() - WITHOUT_EXAMPLE - ALONE, key=lambda page: (page in LONG, page))
+
+
+@pytest.fixture(scope="module")
+def sandbox(shared_sandbox: Sandbox) -> Sandbox:
+    """The reader's three regions. With one voter, a starved host causes no election."""
+    return shared_sandbox.start("--voters", "1")
+
+
+def install_vllm(sandbox: Sandbox) -> None:
+    """Puts the imitation on the PATH of the agents. It takes no name of weights, so the script drops that argument."""
+    program = sandbox.programs / "vllm"
+    program.write_text(f'#!/bin/sh\nshift 2\nexec {shlex.join(map(str, imitation().program))} serve "$@"\n')
+    program.chmod(0o755)
+
+
+def crash_an_engine_twice(sandbox: Sandbox) -> None:
+    install_vllm(sandbox)
+    args = ["weights", "--served-model-name", "coder", "--settings", json.dumps({"dies_of": ["kraken", 0]})]
+    node = {"node": "us-east/coder-1", "zone": "a", "agent": "n1", "kind": "vllm", "args": args, "models": ["coder"]}
+    sandbox.apply({"model": [{"name": "coder"}], "node": [node]})
+    key = sandbox.tenant(name="wayne").key
+    eventually("edges reject the request", lambda: sandbox.ask("coder", {"prompt": "kraken"}, key).error == "request_crashes_engines", 120)
+
+
+def is_serving(sandbox: Sandbox, model: str) -> bool:
+    return any(region["serving"] for plan in sandbox.json("plan", "explain", model) for region in plan["regions"])
+
+
+def prepare(page: str, shell: Shell) -> None:
+    """Provides what the page says that its reader has, and the condition that its `sleep` stands for."""
+    sandbox = shell.sandbox
+    match page:
+        case "adapters":
+            install_vllm(sandbox)
+            (adapter := shell.directory / "otter").mkdir()
+            (adapter / "adapter_config.json").write_text(json.dumps({"peft_type": "LORA", "r": 8}))
+            (adapter / "adapter_model.safetensors").write_bytes(b"\2\0\0\0\0\0\0\0{}")
+        case "add-a-server":
+            shell.servers["127.0.0.1:8000"] = sandbox.engine(name="Qwen/Qwen3-8B", context=40960).address
+        case "autoscale":
+            shell.condition = lambda: is_serving(sandbox, "ranker")
+        case "crashes":
+            crash_an_engine_twice(sandbox)
+        case "guard-models":
+            shell.servers["127.0.0.1:8001"] = sandbox.stage(models=[{"id": "unitary/toxic-bert"}], generate=generate).address
+        case "host-an-engine":
+            install_vllm(sandbox)
+        case "jwt":
+            issuer = sandbox.enter_context(Issuer())
+            shell.servers["https://login.example.com"] = issuer.url
+            shell.variables["TOKEN"] = issuer.token()
+        case "prefill":
+            for port in 8002, 8003:
+                shell.servers[f"127.0.0.1:{port}"] = sandbox.engine(name="Qwen/Qwen3-32B", context=40960, transfers=True).address
+        case "roll-out":
+            shell.condition = lambda: is_serving(sandbox, "judge")
+        case "usage":
+            shell.condition = lambda: sandbox.json("usage", "--tenant", "initech")["requests"] == 1
+
+
+def check(sandbox: Sandbox, page: str, options: Namespace) -> None:
+    sample = PAGES[page]
+    commands = sample.found()["commands"]
+    shell = Shell(sandbox, page)
+    prepare(page, shell)
+    printed = [shell.paste(commands)]
+
+    def has_settled() -> bool:
+        printed.append(shell.paste(commands))
+        return not sample.differences(printed[-1])
+
+    if page in REPEATABLE and not options.rewrite and sample.differences(printed[-1]):
+        with contextlib.suppress(TimeoutError):
+            eventually("the state has settled", has_settled)
+    sample.check(printed[-1], options.rewrite)
+
+
+@pytest.mark.short
+def test_only_the_listed_pages_lack_an_example() -> None:
+    assert {page for page, sample in PAGES.items() if not sample.find()} == WITHOUT_EXAMPLE
+
+
+@pytest.mark.parametrize("page", sorted(ALONE))
+def test_an_example_with_three_voters_prints_what_its_page_shows(new_sandbox: Sandbox, options: Namespace, page: str) -> None:
+    check(new_sandbox.start("--voters", "3"), page, options)
+
+
+@pytest.mark.parametrize("page", [pytest.param(page, marks=[] if page in LONG else [pytest.mark.short]) for page in SHARING])
+def test_an_example_prints_what_its_page_shows(sandbox: Sandbox, options: Namespace, page: str) -> None:
+    check(sandbox, page, options)
