@@ -114,6 +114,9 @@ enum Command {
     Get(commands::get::Get),
     /// Apply a file of resources: show the changes, then ask
     Apply(commands::apply::Apply),
+    /// Turn the configuration of LiteLLM into a file to apply
+    #[command(subcommand)]
+    Import(commands::import::Import),
     /// Create a cluster, with this host as its first
     ///
     /// Prints the commands for the next hosts.
@@ -238,6 +241,7 @@ impl Command {
             Self::Drill(drill) => return drill.run(),
             Self::Get(get) => block_on(get.run())?,
             Self::Apply(apply) => block_on(apply.run())?,
+            Self::Import(import) => import.run()?,
             Self::Init(init) => init.run()?,
             Self::Join(join) => join.run()?,
             Self::Login(login) => block_on(login.run())?,

@@ -27,6 +27,7 @@ pub mod guard;
 pub mod hints;
 pub mod history;
 pub mod hosts;
+pub mod import;
 pub mod invite;
 pub mod issuer;
 pub mod key;

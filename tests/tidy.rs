@@ -24,6 +24,8 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     ("batch", "edge/batch", true, &["types", "openai"]),
     ("cache", "edge/cache", true, &["openai"]),
     ("jwt", "lib/jwt", true, &["types"]),
+    // Its tests give the result to the rules of voters.
+    ("litellm", "lib/litellm", true, &["types"]),
     ("websocket", "lib/websocket", false, &[]),
     ("quota", "control-plane/quota", true, &["types"]),
     ("rollout", "control-plane/rollout", true, &["types"]),
@@ -224,6 +226,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
             "chaos",
             "terminal",
             "configuration",
+            "litellm",
             "load",
             "runner",
             "sandbox",

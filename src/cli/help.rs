@@ -25,7 +25,7 @@ const HEADINGS: &[(&str, &[&str])] = &[
     ("Serve models", &["node", "model", "deployment", "rollout", "region"]),
     ("Serve customers", &["tenant", "key", "usage", "guard", "issuer", "batch", "store"]),
     ("Find out what is wrong", &["status", "doctor", "history", "request", "logs", "console", "drill"]),
-    ("Work with files", &["get", "apply", "completion"]),
+    ("Work with files", &["get", "apply", "import", "completion"]),
     ("Run a cluster", &["init", "join", "login", "host", "cluster", "domain", "access", "run"]),
 ];
 

@@ -26,7 +26,9 @@ LONG = {"adapters", "autoscale", "backups", "crashes", "global-name", "host-an-e
 # These show a state that takes a moment to settle, and can be pasted again until it has.
 REPEATABLE = {"global-name", "monitoring", "voters"}
 WITH_COUNTS = {"sandbox", "voters"}
-PAGES = {page.stem: example(page, page.stem in WITH_COUNTS) for page in (DOCS / "tasks").glob("*.md")}
+# This one needs no cluster, and the tests of lib/litellm check it.
+ELSEWHERE = "from-litellm"
+PAGES = {page.stem: example(page, page.stem in WITH_COUNTS) for page in (DOCS / "tasks").glob("*.md") if page.stem != ELSEWHERE}
 SHARING = sorted(PAGES.keys() - WITHOUT_EXAMPLE - ALONE, key=lambda page: (page in LONG, page))
 
 
