@@ -64,7 +64,7 @@ enum Command {
     /// Where tenants' files are kept; erase a tenant's data
     #[command(subcommand)]
     Store(commands::store::Store),
-    /// Show tokens and costs, by tenant, key, model or day
+    /// Show tokens and costs, by tenant, key, user, model or day
     ///
     /// Shows the current month (UTC) by model unless options say otherwise. The latest seconds are missing, or more if
     /// edges cannot reach the control plane.

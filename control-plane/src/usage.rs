@@ -232,6 +232,7 @@ fn group((group, sums): (Group, Sums)) -> v1::UsageGroup {
         version: group.version.map(Into::into),
         region: group.region.map(Into::into),
         mode: group.mode.map(|mode| mode.to_string()),
+        user: group.user.map(Into::into),
         day: group.day,
         hour: group.hour,
         sums: Some((&sums).into()),

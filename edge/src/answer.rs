@@ -34,6 +34,8 @@ pub(crate) struct Sender<'a> {
     pub(crate) kind: Kind,
     /// A hash of the session that its client has named.
     pub(crate) session: Option<u64>,
+    /// Its end user, unless the body names that.
+    pub(crate) user: Option<types::UserId>,
 }
 
 impl Edge {
@@ -73,7 +75,7 @@ impl Edge {
     pub(crate) async fn answer_without_client(
         self: &Arc<Self>,
         entrance: Entrance,
-        Sender { credential, origin, kind, session }: Sender<'_>,
+        Sender { credential, origin, kind, session, user }: Sender<'_>,
         body: Bytes,
         destination: Destination<'_>,
     ) -> Result<Ended, Stop> {
@@ -86,7 +88,7 @@ impl Edge {
         let outcome = Box::pin(async {
             let caller = self.authorize(credential, origin, None, &mut record).await?;
             let held = BodyBytes::whole(caller.entry.clone(), body.len())?;
-            let mut request = Request { session, ..Request::new(kind, body, held) };
+            let mut request = Request { session, user, ..Request::new(kind, body, held) };
             self.steps(&caller, &mut request, &mut recipient, &mut record).await
         })
         .await;

@@ -2,8 +2,8 @@
 
 use crate::bad::{BadMessage, parse, required};
 use crate::v1;
-use types::ModelVersion;
 use types::roll_up::{Dimension, EdgeId, LogId, Mode, RollUp, RollUpRefusal, RolledUp, Sums, UsageLine};
+use types::{ModelVersion, UserId};
 
 impl From<&RollUp> for v1::RollUpRequest {
     fn from(roll_up: &RollUp) -> Self {
@@ -44,6 +44,7 @@ impl From<&UsageLine> for v1::UsageLine {
             region: line.region.to_string(),
             hour: line.hour,
             mode: mode_to_wire(line.mode),
+            user: user_to_wire(line.user),
             sums: Some((&line.sums).into()),
         }
     }
@@ -63,6 +64,7 @@ impl TryFrom<v1::UsageLine> for UsageLine {
             region: parse("region", &wire.region)?,
             hour: wire.hour,
             mode: Mode::ALL.into_iter().find(|mode| mode.as_str() == wire.mode).unwrap_or_default(),
+            user: user(&wire.user)?,
             sums: required("sums", wire.sums)?.into(),
         })
     }
@@ -167,6 +169,7 @@ impl From<Dimension> for v1::UsageDimension {
             Dimension::Day => Self::Day,
             Dimension::Hour => Self::Hour,
             Dimension::Mode => Self::Mode,
+            Dimension::User => Self::User,
         }
     }
 }
@@ -185,6 +188,7 @@ impl TryFrom<v1::UsageDimension> for Dimension {
             v1::UsageDimension::Day => Self::Day,
             v1::UsageDimension::Hour => Self::Hour,
             v1::UsageDimension::Mode => Self::Mode,
+            v1::UsageDimension::User => Self::User,
         })
     }
 }
@@ -192,6 +196,15 @@ impl TryFrom<v1::UsageDimension> for Dimension {
 /// The default takes no bytes, so voters of earlier releases write the same rows.
 pub fn mode_to_wire(mode: Mode) -> String {
     if mode == Mode::default() { String::new() } else { mode.to_string() }
+}
+
+pub fn user_to_wire(user: Option<UserId>) -> prost::bytes::Bytes {
+    user.map(|user| user.0.to_vec().into()).unwrap_or_default()
+}
+
+fn user(bytes: &[u8]) -> Result<Option<UserId>, BadMessage> {
+    let user = (!bytes.is_empty()).then(|| bytes.try_into().map(UserId));
+    user.transpose().map_err(|_| BadMessage::malformed("user", "is not 8 bytes long"))
 }
 
 /// Converts the id of a usage log.

@@ -4467,6 +4467,9 @@ pub struct UsageLine {
     /// "batch" or "cached". Anything else counts as online.
     #[prost(string, tag = "8")]
     pub mode: ::prost::alloc::string::String,
+    /// Empty, or the 8 bytes of a hash. Counted from cluster version 28 on.
+    #[prost(bytes = "bytes", tag = "9")]
+    pub user: ::prost::bytes::Bytes,
 }
 /// The sums of the records from `first` to `last` of a usage log. Records are numbered from 1, without gaps.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4704,6 +4707,8 @@ pub struct UsageGroup {
     pub sums: ::core::option::Option<UsageSums>,
     #[prost(string, optional, tag = "9")]
     pub mode: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "10")]
+    pub user: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeysRequest {
@@ -4738,6 +4743,7 @@ pub enum UsageDimension {
     Day = 6,
     Hour = 7,
     Mode = 8,
+    User = 9,
 }
 impl UsageDimension {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -4755,6 +4761,7 @@ impl UsageDimension {
             Self::Day => "USAGE_DIMENSION_DAY",
             Self::Hour => "USAGE_DIMENSION_HOUR",
             Self::Mode => "USAGE_DIMENSION_MODE",
+            Self::User => "USAGE_DIMENSION_USER",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -4769,6 +4776,7 @@ impl UsageDimension {
             "USAGE_DIMENSION_DAY" => Some(Self::Day),
             "USAGE_DIMENSION_HOUR" => Some(Self::Hour),
             "USAGE_DIMENSION_MODE" => Some(Self::Mode),
+            "USAGE_DIMENSION_USER" => Some(Self::User),
             _ => None,
         }
     }

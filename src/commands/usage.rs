@@ -61,6 +61,9 @@ struct Show {
     /// Only this region
     #[arg(long, value_name = "NAME")]
     region: Option<RegionName>,
+    /// Only this end user: the `user` of its requests, with --tenant, or its hash from `--by user`
+    #[arg(long, value_name = "USER")]
+    user: Option<String>,
     #[command(flatten)]
     during: During,
     /// Group by these, separated by commas
@@ -127,10 +130,10 @@ impl Reconcile {
 
 impl Show {
     async fn run(self) -> anyhow::Result<()> {
-        let Self { tenant, key, model, region, during: During { from, to }, by, csv, at } = self;
+        let Self { tenant, key, model, region, user, during: During { from, to }, by, csv, at } = self;
         // Wrong usage is reported also without a cluster.
         operator::usage::period(from, to, Hour::now())?;
-        let mut query = Query { tenant, key, model, region, from, to, by };
+        let mut query = Query { tenant, key, model, region, user, from, to, by };
         // Many models have a v1. Each version has one model, so this splits no row.
         let needs_model = query.model.is_none() && !query.by.contains(&Dimension::Model) && !at.output.json;
         if let Some(at) = query.by.iter().position(|by| *by == Dimension::Version).filter(|_| needs_model) {

@@ -8,6 +8,7 @@ use crate::rows::{RowId, Rows};
 use crate::series::{Interner, Series};
 use crate::stocks::{StockId, Stocks};
 use crate::usage::Snapshot;
+use crate::users::Users;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -26,6 +27,7 @@ pub struct Ledger {
     rows: usize,
     rows_max: usize,
     series: Interner,
+    users: Users,
 }
 
 /// Everything that is not in the tables.
@@ -65,6 +67,7 @@ impl PartialEq for Ledger {
             && self.logs == other.logs
             && self.stocks == other.stocks
             && self.tenants == other.tenants
+            && self.users == other.users
     }
 }
 
@@ -87,6 +90,7 @@ impl Ledger {
             rows: 0,
             rows_max,
             series: Interner::default(),
+            users: Users::default(),
         }
     }
 
@@ -121,6 +125,11 @@ impl Ledger {
         let is_new_day = now / HOURS_A_DAY > self.head.now / HOURS_A_DAY;
         self.head = head;
         changes.put.extend(roll_up.lines.iter().map(|line| self.add(line)));
+        // Voters of earlier releases do not read the users of lines.
+        if self.head.version >= ClusterVersion::COUNTS_USERS {
+            self.users.forget_old(now, changes);
+            changes.put.extend(roll_up.lines.iter().filter_map(|line| self.users.count(line, now)));
+        }
         let RollUp { log, edge, last, .. } = roll_up;
         let log = Log { id: *log, edge: edge.clone(), last: *last, hour: now };
         self.logs.remember(log.clone());
@@ -170,8 +179,11 @@ impl Ledger {
     }
 
     fn add(&mut self, line: &UsageLine) -> Record {
-        let (place, mut series, mut sums) =
-            (self.head.detail.row_for(line.hour), Series::from_line(line), line.sums);
+        let (place, mut series, mut sums) = (
+            self.head.detail.row_for(line.hour),
+            Series { user: None, ..Series::from_line(line) },
+            line.sums,
+        );
         if self.head.version < ClusterVersion::COUNTS_MODES {
             // Voters of earlier releases do not read these fields.
             (series.mode, sums.saved_tokens) = (Mode::default(), 0);
@@ -290,6 +302,11 @@ impl Ledger {
     }
 
     fn erase(&mut self, tenant: &TenantName, changes: &mut Changes) -> u64 {
+        // Users first, so that they never have more usage than their tenant.
+        changes.deleted_rows = self.users.erase(tenant, ERASED_MAX);
+        if !changes.deleted_rows.is_empty() {
+            return changes.deleted_rows.len() as u64;
+        }
         // What was drawn from the tenant's limits stays until their day or month is over, because it is spent.
         let Some(rows) = self.tenants.get_mut(tenant) else { return 0 };
         let gone = Arc::make_mut(rows).remove(ERASED_MAX);
@@ -312,6 +329,9 @@ impl Ledger {
         match record {
             Record::Log(log) => self.logs.remember(log),
             Record::Stock(id, drawn) => self.stocks.take(id, drawn),
+            Record::Row(id, sums) if id.of.user.is_some() => {
+                self.users.add_row(&id, &sums);
+            }
             Record::Row(id, sums) => {
                 let of = self.series.get(Series::clone(&id.of));
                 self.add_row(&RowId { of, ..id }, &sums);
@@ -334,7 +354,12 @@ impl Ledger {
             Some(tenant) => self.tenants.get_key_value(tenant).into_iter().map(share).collect(),
             None => self.tenants.iter().map(share).collect(),
         };
-        Snapshot { revision: self.head.revision, detail: self.head.detail, tenants }
+        Snapshot {
+            revision: self.head.revision,
+            detail: self.head.detail,
+            tenants,
+            users: self.users.share(tenant),
+        }
     }
 
     /// The usage of the first tenant, or of the one after this. Queries on it do not block the ledger.
@@ -347,9 +372,9 @@ impl Ledger {
         self.head.clone()
     }
 
-    /// The number of rows.
+    /// The number of rows, including those of users.
     pub fn rows(&self) -> usize {
-        self.rows
+        self.rows + self.users.rows()
     }
 
     pub fn logs(&self) -> &Logs {

@@ -7,6 +7,7 @@
 //! - [`ledger`] has the whole state and `apply`
 //! - [`logs`] remembers which records were counted already
 //! - [`rows`] hold the usage of one tenant, by [`series`] and in more or less [`detail`]
+//! - [`users`] repeat a part of it by the `user` of requests
 //! - [`usage`] answers queries
 //! - [`stocks`] hold the credit of limits per day and per month
 
@@ -18,6 +19,7 @@ pub mod rows;
 pub mod series;
 pub mod stocks;
 pub mod usage;
+pub mod users;
 
 pub use command::{Changes, Command, Reply, Stamped};
 pub use detail::{Detail, Grain};

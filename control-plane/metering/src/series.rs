@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 use types::roll_up::{Mode, UNKNOWN, UsageLine};
-use types::{KeyId, ModelName, ModelVersion, RegionName};
+use types::{KeyId, ModelName, ModelVersion, RegionName, UserId};
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Series {
@@ -14,6 +14,8 @@ pub struct Series {
     pub version: ModelVersion,
     pub region: RegionName,
     pub mode: Mode,
+    /// Only in the rows of [`crate::users`].
+    pub user: Option<UserId>,
 }
 
 /// One copy of each series. It may hold some that no row uses any more.
@@ -26,8 +28,15 @@ pub struct Interner {
 
 impl Series {
     pub fn from_line(line: &UsageLine) -> Self {
-        let UsageLine { key, model, version, region, mode, .. } = line;
-        Self { key: *key, model: model.clone(), version: *version, region: region.clone(), mode: *mode }
+        let UsageLine { key, model, version, region, mode, user, .. } = line;
+        Self {
+            key: *key,
+            model: model.clone(),
+            version: *version,
+            region: region.clone(),
+            mode: *mode,
+            user: *user,
+        }
     }
 
     /// Stands for all series if the ledger is full.
@@ -40,6 +49,7 @@ impl Series {
             version,
             region: UNKNOWN.parse().expect("a fixed name"),
             mode: Mode::default(),
+            user: None,
         }
     }
 }

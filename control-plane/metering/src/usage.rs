@@ -15,6 +15,8 @@ pub struct Snapshot {
     pub(crate) revision: u64,
     pub(crate) detail: Detail,
     pub(crate) tenants: Vec<(TenantName, Arc<Rows>)>,
+    /// Sorted by tenant too, but with an entry for each month.
+    pub(crate) users: Vec<(TenantName, Arc<Rows>)>,
 }
 
 /// The result would be too long.
@@ -49,6 +51,9 @@ impl Snapshot {
                     return Err(TooManyGroups);
                 }
             }
+            if question.by.contains(&Dimension::User) {
+                self.split_by_user(question, tenant, &mut groups);
+            }
             if groups.len() > GROUPS_MAX {
                 last = Some(tenant.clone());
                 break;
@@ -66,13 +71,31 @@ impl Snapshot {
         Ok((usage, last))
     }
 
+    /// Moves the usage of a tenant's users out of its groups, into groups of their own. So the totals stay those of the bill.
+    fn split_by_user(&self, question: &Question, tenant: &TenantName, groups: &mut BTreeMap<Group, Sums>) {
+        let first = self.users.partition_point(|(name, _)| name < tenant);
+        let months = self.users[first..].iter().take_while(|(name, _)| name == tenant);
+        let rows = months.flat_map(|(_, rows)| rows.during(question.hours.clone()));
+        for (grain, at, of, sums) in rows.filter(|row| question.key.is_none_or(|key| row.2.key == key)) {
+            let of_user = group(&question.by, tenant, grain, at, of);
+            let of_others = Group { user: None, ..of_user.clone() };
+            // A full ledger may have dropped the month, or counted it without its key and model.
+            let Some(others) = groups.get_mut(&of_others) else { continue };
+            let moved = others.take(sums);
+            if *others == Sums::default() {
+                groups.remove(&of_others);
+            }
+            groups.entry(of_user).or_default().add(&moved);
+        }
+    }
+
     /// The last hour with usage of those of these keys that have any.
     pub fn last_hours(&self, keys: &BTreeSet<KeyId>) -> BTreeMap<KeyId, u32> {
         self.tenants.iter().flat_map(|(_, rows)| rows.last_hours(keys.clone())).collect()
     }
 
     pub(crate) fn into_rows(self) -> impl Iterator<Item = (RowId, Sums)> + Send {
-        self.tenants.into_iter().flat_map(|(tenant, rows)| rows.all(&tenant))
+        self.tenants.into_iter().chain(self.users).flat_map(|(tenant, rows)| rows.all(&tenant))
     }
 }
 
@@ -90,6 +113,7 @@ fn group(by: &BTreeSet<Dimension>, tenant: &TenantName, grain: Grain, at: u32, o
             Dimension::Version => group.version = Some(of.version),
             Dimension::Region => group.region = Some(of.region.clone()),
             Dimension::Mode => group.mode = Some(of.mode),
+            Dimension::User => group.user = of.user,
             Dimension::Day => group.day = Some(day),
             Dimension::Hour => group.hour = Some(hour),
         }

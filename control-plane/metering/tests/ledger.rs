@@ -100,6 +100,7 @@ fn line(hour: u32, tenant: u8, key: u8, tokens: u64) -> UsageLine {
     let sums = Sums { requests: 1, completion_tokens: tokens, cost_nanos: 2 * tokens, ..Sums::default() };
     UsageLine {
         mode: Mode::Online,
+        user: None,
         tenant: format!("t{tenant}").parse().unwrap(),
         key: KeyId::from_random([key; 10]),
         model: if key.is_multiple_of(2) { "even" } else { "odd" }.parse().unwrap(),
@@ -567,6 +568,7 @@ fn stock_is_deleted_only_after_its_day() {
     let edge = "us-east/e1".parse().unwrap();
     let line = UsageLine {
         mode: Mode::Online,
+        user: None,
         tenant: "acme".parse().unwrap(),
         key: KeyId::from_random([1; 10]),
         model: "m".parse().unwrap(),

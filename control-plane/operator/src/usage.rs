@@ -12,9 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::str::FromStr;
 use types::intent::{Key, Kind, ResourceId, Version};
-use types::roll_up::{Dimension, Sums};
+use types::roll_up::{Dimension, Sums, UNKNOWN};
 use types::usage::{Group, Question, Usage};
-use types::{KeyId, ModelName, Money, RegionName, TenantName};
+use types::{KeyId, ModelName, Money, RegionName, TenantName, UserId};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
@@ -27,11 +27,14 @@ pub struct Query {
     pub model: Option<ModelName>,
     /// Only this region.
     pub region: Option<RegionName>,
+    /// Only this end user: the `user` of its requests, which needs `tenant`, or its hash from a report.
+    pub user: Option<String>,
     /// First day or hour (UTC), such as `2026-11-20` or `2026-11-20T15`; the start of the month by default.
     pub from: Option<Hour>,
     /// The day or hour (UTC) that is no longer included; the end of the month by default.
     pub to: Option<Hour>,
-    /// What to group and sort the rows by, separated by commas: tenant, key, model, version, region, day, hour, mode.
+    /// What to group and sort the rows by, separated by commas: tenant, key, model, version, region, day, hour, mode,
+    /// user.
     #[serde(deserialize_with = "from_list")]
     #[schemars(with = "Option<String>")]
     pub by: Vec<Dimension>,
@@ -90,6 +93,7 @@ pub struct Amounts {
 
 pub async fn report(cluster: &Cluster, query: &Query) -> Result<Report> {
     let hours = period(query.from, query.to, Hour::now())?;
+    query.check_users(&hours)?;
     let usage = cluster.operator().usage(&query.question(hours.clone())).await?;
     let mut report = query.report(&usage, hours);
     if query.by.contains(&Dimension::Version) {
@@ -165,23 +169,53 @@ impl Query {
             self.key.map(|_| Dimension::Key),
             self.model.as_ref().map(|_| Dimension::Model),
             self.region.as_ref().map(|_| Dimension::Region),
+            self.user.as_ref().map(|_| Dimension::User),
         ];
         let by = self.by.iter().copied().chain(chosen.into_iter().flatten()).collect();
         Question { tenant: self.tenant.clone(), key: self.key, hours, by }
     }
 
-    fn is_selected(&self, group: &Group) -> bool {
+    /// The ledger knows the usage of a user only by month, key and model.
+    fn check_users(&self, hours: &Range<u32>) -> Result<()> {
+        let by = self.question(hours.clone()).by;
+        if !by.contains(&Dimension::User) {
+            return Ok(());
+        }
+        let is_known = |it: &&Dimension| {
+            matches!(it, Dimension::Tenant | Dimension::Key | Dimension::Model | Dimension::User)
+        };
+        let begins_month = |hour: u32| moment::month_of(hour).start == hour;
+        let why = if let Some(other) = by.iter().find(|it| !is_known(it)) {
+            format!("usage by user is kept by tenant, key and model, but not by {other}")
+        } else if !begins_month(hours.start) || !begins_month(hours.end) {
+            "usage by user is kept by month; the period must begin and end on the first of a month".to_owned()
+        } else if self.user.is_some() && self.user_id().is_none() {
+            "the name of a user needs its tenant".to_owned()
+        } else {
+            return Ok(());
+        };
+        Err(Invalid::Request(why).into())
+    }
+
+    fn user_id(&self) -> Option<UserId> {
+        let user = self.user.as_ref()?;
+        user.parse().ok().or_else(|| Some(UserId::from_name(self.tenant.as_ref()?, user.as_bytes())))
+    }
+
+    fn is_selected(&self, group: &Group, user: Option<UserId>) -> bool {
         fn fits<T: PartialEq>(wanted: Option<&T>, found: Option<&T>) -> bool {
             wanted.is_none() || wanted == found
         }
         fits(self.key.as_ref(), group.key.as_ref())
             && fits(self.model.as_ref(), group.model.as_ref())
             && fits(self.region.as_ref(), group.region.as_ref())
+            && fits(user.as_ref(), group.user.as_ref())
     }
 
     fn report(&self, usage: &Usage, hours: Range<u32>) -> Report {
         let (mut rows, mut totals) = (BTreeMap::<Vec<_>, Sums>::new(), Sums::default());
-        for (group, sums) in usage.groups.iter().filter(|(group, _)| self.is_selected(group)) {
+        let user = self.user_id();
+        for (group, sums) in usage.groups.iter().filter(|(group, _)| self.is_selected(group, user)) {
             totals.add(sums);
             rows.entry(self.by.iter().map(|by| (*by, value(*by, group))).collect()).or_default().add(sums);
         }
@@ -227,6 +261,7 @@ fn value(by: Dimension, group: &Group) -> String {
         Dimension::Version => group.version.as_ref().map(ToString::to_string),
         Dimension::Region => group.region.as_ref().map(ToString::to_string),
         Dimension::Mode => group.mode.as_ref().map(ToString::to_string),
+        Dimension::User => Some(group.user.map_or_else(|| UNKNOWN.to_owned(), String::from)),
         Dimension::Day => group.day.map(moment::day),
         Dimension::Hour => group.hour.map(moment::hour),
     };

@@ -9,7 +9,7 @@ use metering::{
 };
 use prost::Message;
 use proto::limit_id::draws;
-use proto::roll_up::{log_id, mode_to_wire};
+use proto::roll_up::{log_id, mode_to_wire, user_to_wire};
 use proto::v1::propose_reply::Metering;
 use proto::v1::propose_request::Ask;
 use proto::v1::snapshot_record::Record as RecordBytes;
@@ -239,7 +239,7 @@ fn reply_to_wire(metering: Metering) -> v1::ProposeReply {
 }
 
 fn line_to_wire(id: &RowId, sums: &Sums) -> v1::UsageLine {
-    let Series { key, model, version, region, mode } = &*id.of;
+    let Series { key, model, version, region, mode, user } = &*id.of;
     v1::UsageLine {
         tenant: id.tenant.to_string(),
         key: key.to_string(),
@@ -248,6 +248,7 @@ fn line_to_wire(id: &RowId, sums: &Sums) -> v1::UsageLine {
         region: region.to_string(),
         hour: id.at,
         mode: mode_to_wire(*mode),
+        user: user_to_wire(*user),
         sums: Some(sums.into()),
     }
 }
@@ -257,7 +258,7 @@ fn line_to_wire(id: &RowId, sums: &Sums) -> v1::UsageLine {
 /// Time comes first because nearly all writes are for the current hour. The rest follows the order of the ledger, so
 /// that loading the image only appends.
 fn row_key(id: &RowId) -> Key {
-    let Series { key, model, version, region, mode } = &*id.of;
+    let Series { key, model, version, region, mode, user } = &*id.of;
     let grain = match id.grain {
         Grain::Day => 0,
         Grain::Hour => 1,
@@ -274,6 +275,10 @@ fn row_key(id: &RowId) -> Key {
     if *mode != Mode::default() {
         bytes.push(0);
         bytes.extend(mode.as_str().as_bytes());
+    }
+    if let Some(user) = user {
+        bytes.push(0);
+        bytes.extend(user.to_string().as_bytes());
     }
     Key { table: ROWS, key: bytes }
 }
@@ -326,6 +331,7 @@ mod tests {
             region: "us-east".parse().unwrap(),
             hour,
             mode: Mode::Online,
+            user: None,
             sums: Sums { completion_tokens: 5, cost_nanos: 1_000, unpriced_requests: 1, ..sums },
         };
         let edge = "us-east/e1".parse().unwrap();

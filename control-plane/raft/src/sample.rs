@@ -48,6 +48,7 @@ pub(crate) fn resources() -> Vec<Resource> {
             policy: Some("gold".parse().unwrap()),
             limits: Limits {
                 requests_per_minute: Some(600),
+                extra_budget: None,
                 tokens_per_minute: Some(90_000),
                 tokens_per_day: Some(5_000_000),
                 concurrent_requests: Some(32),

@@ -36,6 +36,7 @@ impl Edge {
                 of.fold((0, 0), |(count, sum), record| (count + 1, sum + record));
             UsageLine {
                 mode: Mode::Online,
+                user: None,
                 tenant: format!("t{tenant}").parse().unwrap(),
                 key: KeyId::from_random([tenant as u8; 10]),
                 model: "m".parse().unwrap(),

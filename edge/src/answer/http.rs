@@ -76,7 +76,15 @@ impl Edge {
                     if let Kind::PassThrough(_) = kind { receive::content_type(client)? } else { None };
                 let (body, held) = receive::body(client, BodyBytes::none(caller.entry.clone())?).await?;
                 record.retried_by_client(receive::retries(client));
-                Request { kind, body, held, content_type, session: prefix::session(client), traceparent }
+                Request {
+                    kind,
+                    body,
+                    held,
+                    content_type,
+                    session: prefix::session(client),
+                    traceparent,
+                    user: None,
+                }
             }
             Target::ListVoices => {
                 let body = serde_json::json!({ "model": receive::model_in_query(client)? }).to_string();

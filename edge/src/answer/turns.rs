@@ -145,6 +145,7 @@ impl Connection<'_> {
                 origin: Origin::Turn(opener.address),
                 kind: if generates { Kind::Respond } else { Kind::WarmUp },
                 session: opener.session,
+                user: None,
             };
             self.pending.push(Box::pin(async move {
                 let _in_flight = edge.metrics.requests_in_flight.guard();

@@ -27,7 +27,7 @@ use routing::{Model, Prefix, RoutingTable};
 use std::mem::take;
 use std::sync::Arc;
 use types::intent::{Limit, NearAction, Resume};
-use types::{ModelName, Priority};
+use types::{ModelName, Priority, UserId};
 
 /// The parameters of a request that the edge needs to know.
 pub(crate) struct Parameters {
@@ -56,6 +56,7 @@ pub(crate) struct Parameters {
     pub(crate) is_for_vectors: bool,
     /// The client's own header, for servers that trace requests.
     pub(crate) traceparent: Option<String>,
+    pub(crate) user: Option<UserId>,
 }
 
 /// A request whose version is chosen, and that is yet to be admitted.
@@ -65,6 +66,7 @@ pub(crate) struct Chosen {
     pub(crate) size: Size,
     pub(crate) saved_tokens: Option<u64>,
     max_tokens: Option<u64>,
+    user: Option<UserId>,
     /// The table that it was chosen by, until it is admitted. A long response must not keep that alive.
     table: Option<Arc<RoutingTable>>,
 }
@@ -96,6 +98,7 @@ impl Parameters {
             is_passed_through: true,
             is_for_vectors: false,
             traceparent,
+            user: None,
         }
     }
 }
@@ -106,13 +109,13 @@ pub(crate) fn choose(
     mut parameters: Parameters,
     record: &mut Record<'_>,
 ) -> Result<Chosen, Refusal> {
-    let Parameters { max_tokens, size, is_for_vectors, .. } = parameters;
+    let Parameters { max_tokens, size, is_for_vectors, user, .. } = parameters;
     let table = edge.routing_table()?;
     let first_turn = take(&mut parameters.first_turn);
     let name = &take(&mut parameters.model);
     let prepared = prepare(edge, &table, caller, name, parameters, record);
     let mut admitted = prepared.inspect_err(|refusal| {
-        record.found_no_model(refusal, &table, caller, caller.resolve(name, &table))
+        record.found_no_model(refusal, &table, caller, caller.resolve(name, &table));
     })?;
     admitted.set_price(&table);
     if let Some(head) = caller.origin.continues() {
@@ -140,7 +143,7 @@ pub(crate) fn choose(
         admitted.plan = Some(Box::default());
     }
     record.version_chosen(&admitted, table.names.get(&admitted.version));
-    Ok(Chosen { admitted, size, saved_tokens: None, max_tokens, table: Some(table) })
+    Ok(Chosen { admitted, size, saved_tokens: None, max_tokens, user, table: Some(table) })
 }
 
 impl Chosen {
@@ -207,6 +210,7 @@ impl Chosen {
             started_unix_ms: record.started,
             price: self.admitted.price,
             subject: caller.subject.as_ref().map(|subject| subject.id),
+            user: self.user,
             saved_tokens: self.saved_tokens,
         }
     }

@@ -33,6 +33,7 @@ use std::mem::take;
 use std::sync::Arc;
 use stock::media::Work;
 use stock::output_bounds::OutputBounds;
+use types::UserId;
 
 /// A request for a model. The rules of its guards have masked it.
 pub(crate) type ReadRequest<'a> = (Parameters, Inference<'a>, Option<Box<GuardedRequest>>);
@@ -54,7 +55,8 @@ pub(crate) async fn inference<'a>(
             let view = |body: &[u8]| RequestView::with_outline(body, Outline::from_body(body));
             let view = parse::read(&caller.tenant, &body, view).await?;
             caller.check_field(view.outline.engine_field.clone())?;
-            Chat { body, view, session: None, job: None }
+            let user = view.outline.user(&body).map(|user| UserId::from_name(&caller.tenant, &user));
+            Chat { body, view, session: None, user, job: None }
         }
         Kind::Respond => {
             Box::pin(translate::response(edge, recipient, caller, record.id, body, held)).await?
@@ -162,7 +164,7 @@ async fn guarded_chat(
 fn of_chat(
     caller: &Authorized,
     request: &mut Request,
-    Chat { body, view, session, job }: Chat,
+    Chat { body, view, session, user, job }: Chat,
     has_own_limit: bool,
     guarded: Option<Box<GuardedRequest>>,
 ) -> ReadRequest<'static> {
@@ -184,6 +186,7 @@ fn of_chat(
         is_passed_through: false,
         is_for_vectors: false,
         traceparent: request.traceparent.take(),
+        user: request.user.or(user),
         model: view.model,
         fields: Some(view.outline.fields.into()),
     };
@@ -206,16 +209,16 @@ async fn passed_through(
     };
     let content_type = request.content_type.take().filter(|content_type| !is_misread(content_type));
     let content_type = content_type.unwrap_or_else(|| JSON.to_owned());
-    let mut guarded = None;
+    let (mut guarded, mut unmasked) = (None, None);
     if caller.is_guarded(&edge.region) {
         let content_type = content_type.clone();
         let unchecked = Unchecked { path, content_type, body: body.clone(), untranslated: None, asked: None };
         let (searched, masked) = GuardedRequest::search(edge, caller, unchecked).await?;
         request.held.grow(body.len() + masked.as_ref().map_or(0, Bytes::len))?;
         guarded = Some(searched);
-        body = masked.unwrap_or(body);
+        unmasked = masked.map(|masked| std::mem::replace(&mut body, masked));
     }
-    let (Summary { model, file_bytes, engine_field }, work) = {
+    let (Summary { model, file_bytes, engine_field, mut user }, work) = {
         let content_type = content_type.clone();
         let read = move |body: &[u8]| {
             let summary = pass_through::read(&content_type, body)?;
@@ -224,12 +227,19 @@ async fn passed_through(
         parse::read(&caller.tenant, &body, read).await?
     };
     caller.check_field(engine_field)?;
+    // A mask would make one user of all e-mail addresses.
+    if let Some(unmasked) = unmasked.filter(|_| user.is_some()) {
+        let content_type = content_type.clone();
+        let read = move |body: &[u8]| pass_through::read(&content_type, body);
+        user = parse::read(&caller.tenant, &unmasked, read).await?.user;
+    }
     let (size, output) = match work.map(|work| work.tokens(&Measures::default())) {
         Some((input, output)) => (Size::from_tokens(input), output),
         None => (Size::measure(&body, file_bytes), 0),
     };
     let parameters = Parameters {
         is_for_vectors: path == rollout::vectors::PATH,
+        user: user.map(|user| UserId::from_name(&caller.tenant, &user)),
         ..Parameters::passed_through(model.clone(), size, output, request.traceparent.take())
     };
     let protocol = Protocol::PassThrough(Box::new(PassThroughRequest {

@@ -12,6 +12,7 @@ use crate::base::metrics::gen_ai::Operation;
 use body_bytes::BodyBytes;
 use bytes::Bytes;
 use openai::Endpoint;
+use types::UserId;
 
 /// A tenant's request that has arrived as a whole.
 pub(crate) struct Request {
@@ -23,6 +24,8 @@ pub(crate) struct Request {
     /// A hash of the session that its client has named.
     pub(crate) session: Option<u64>,
     pub(crate) traceparent: Option<String>,
+    /// Set if the body is a translation of one that has named its end user.
+    pub(crate) user: Option<UserId>,
 }
 
 /// What the body of a request asks for.
@@ -54,7 +57,7 @@ impl Kind {
 impl Request {
     /// Without anything that headers would say.
     pub(crate) fn new(kind: Kind, body: Bytes, held: BodyBytes) -> Self {
-        Self { kind, body, held, content_type: None, session: None, traceparent: None }
+        Self { kind, body, held, content_type: None, session: None, traceparent: None, user: None }
     }
 }
 

@@ -22,7 +22,7 @@ use openai::messages::{self, Purpose};
 use openai::responses::{Earlier, References, ResponsesRequest, WarmUp};
 use openai::translate::Translated;
 use std::sync::Arc;
-use types::RequestId;
+use types::{RequestId, UserId};
 
 /// A request in the form that engines know.
 pub(crate) struct Chat {
@@ -30,6 +30,7 @@ pub(crate) struct Chat {
     pub(crate) view: RequestView,
     /// A hash of the session that the original names.
     pub(crate) session: Option<u64>,
+    pub(crate) user: Option<UserId>,
     /// Set if it is to become a background response.
     pub(crate) job: Option<Box<NewResponse>>,
 }
@@ -163,7 +164,7 @@ async fn into_chat(
     translated: Translated,
     held: &mut BodyBytes,
 ) -> Result<Chat, Refusal> {
-    let Translated { chat, outline, translation, session } = translated;
+    let Translated { chat, outline, translation, session, user } = translated;
     if chat.len() > BODY_BYTES_MAX {
         return Err(Refusal::BodyTooLarge { max: BODY_BYTES_MAX });
     }
@@ -174,7 +175,8 @@ async fn into_chat(
         RequestView::with_outline(chat, outline)
     })
     .await?;
-    Ok(Chat { body: chat, view, session: prefix::session_in(original, session), job: None })
+    let user = user.map(|user| UserId::from_name(&caller.tenant, &user));
+    Ok(Chat { body: chat, view, session: prefix::session_in(original, session), user, job: None })
 }
 
 /// `POST /v1/messages/count_tokens`. Edges have no tokenizers, so this is what engines have counted for prompts of this

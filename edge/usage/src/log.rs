@@ -354,8 +354,19 @@ impl UsageLog {
     }
 
     fn record(&self, opened: Opened) -> Record {
-        let Opened { id, tenant, key, model, version, class, started_unix_ms, price, subject, saved_tokens } =
-            opened;
+        let Opened {
+            id,
+            tenant,
+            key,
+            model,
+            version,
+            class,
+            started_unix_ms,
+            price,
+            subject,
+            user,
+            saved_tokens,
+        } = opened;
         Record {
             id,
             tenant,
@@ -378,6 +389,7 @@ impl UsageLog {
             subject,
             saved_tokens,
             batch: None,
+            user,
         }
     }
 

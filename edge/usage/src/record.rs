@@ -6,6 +6,7 @@ mod write;
 use types::roll_up::{EdgeId, Mode, Sums};
 use types::{
     KeyId, ModelName, ModelVersion, Price, Priority, RegionName, RequestId, SubjectId, TenantName, UnixMs,
+    UserId,
 };
 
 pub use wire::BadRecord;
@@ -53,6 +54,9 @@ pub struct Record {
     /// The digits in the id of the batch that it is a line of, or of a background response with a completion window.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub batch: Option<RequestId>,
+    /// The end user that the request names.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<UserId>,
 }
 
 /// A request that was admitted.
@@ -67,6 +71,7 @@ pub struct Opened {
     pub started_unix_ms: UnixMs,
     pub price: Option<Price>,
     pub subject: Option<SubjectId>,
+    pub user: Option<UserId>,
     pub saved_tokens: Option<u64>,
 }
 

@@ -20,6 +20,8 @@ pub struct Outline {
     pub latest_ends: [usize; 4],
     /// The text of `prompt_cache_key`, or else of `session_id`, `metadata.session_id` or `metadata.user_id`.
     pub session: Option<Range<usize>>,
+    /// The value of `user`, or else of `safety_identifier` or `metadata.user_id`, with its quotes.
+    user: Option<Range<usize>>,
     /// The top-level fields of the request. The list stops at one more than [`FIELDS_MAX`].
     pub fields: Vec<Field>,
     /// The size of long strings of Base64, which are audio and images.
@@ -56,6 +58,7 @@ struct Reader<'a> {
     /// The latest names at the depths 2, 3 and 5, with their quotes.
     names: [&'a [u8]; 3],
     session_rank: u8,
+    user_rank: u8,
     message_end: Option<usize>,
     /// Set inside of a part: whether its type has said that it is text.
     part_is_text: Option<bool>,
@@ -69,6 +72,7 @@ enum Within {
     Metadata,
     /// The highest rank counts.
     Session(u8),
+    User(u8),
     Reserved,
     /// An object with more fields for the engine.
     Extras,
@@ -87,6 +91,11 @@ impl Outline {
         reader.outline.fields.reserve(FIELDS_USUAL);
         let flaw = scan::walk(body, strings, |depth, token| reader.read(depth, token)).err();
         Self { flaw, ..reader.outline }
+    }
+
+    /// The end user that the body names.
+    pub fn user<'a>(&self, body: &'a [u8]) -> Option<Cow<'a, [u8]>> {
+        self.user.clone().map(|quoted| scan::string(&body[quoted]))
     }
 
     /// Records a message that was written into the empty list of a chat, and ends here.
@@ -150,7 +159,10 @@ impl Reader<'_> {
             (2, Token::Name(name)) => self.names[0] = &self.body[name],
             (2, Token::Text(text)) if self.within == Within::Metadata => match self.names[0] {
                 b"\"session_id\"" => self.name_session(2, text),
-                b"\"user_id\"" => self.name_session(1, text),
+                b"\"user_id\"" => {
+                    self.name_user(1, text.clone());
+                    self.name_session(1, text);
+                }
                 _ => {}
             },
             _ => {}
@@ -164,6 +176,8 @@ impl Reader<'_> {
             b"metadata" => Within::Metadata,
             b"prompt_cache_key" => Within::Session(4),
             b"session_id" => Within::Session(3),
+            b"user" => Within::User(3),
+            b"safety_identifier" => Within::User(2),
             other if other.eq_ignore_ascii_case(b"model") && other != b"model" => {
                 self.outline.other_model = Some(String::from_utf8_lossy(other).into_owned());
                 Within::Other
@@ -188,6 +202,7 @@ impl Reader<'_> {
             (Within::Prompt, b'[' | b'{') if !*is_chat => *prompt = value.start..value.end - 1,
             (Within::Prompt, b'"') if !*is_chat => *prompt = value,
             (Within::Session(rank), b'"') => self.name_session(rank, value),
+            (Within::User(rank), b'"') => self.name_user(rank, value),
             (Within::Reserved, first) if first != b'n' => self.check_name(self.name.clone()),
             _ => {}
         }
@@ -203,6 +218,13 @@ impl Reader<'_> {
     fn name_session(&mut self, rank: u8, text: Range<usize>) {
         if rank > self.session_rank && text.len() > 2 {
             (self.session_rank, self.outline.session) = (rank, Some(text.start + 1..text.end - 1));
+        }
+    }
+
+    fn name_user(&mut self, rank: u8, text: Range<usize>) {
+        if rank > self.user_rank && text.len() > 2 {
+            self.user_rank = rank;
+            self.outline.user = Some(text);
         }
     }
 

@@ -44,6 +44,8 @@ pub struct Summary {
     pub file_bytes: usize,
     /// A field that is [meant for routers](engine_fields).
     pub engine_field: Option<String>,
+    /// The end user that it names.
+    pub user: Option<Vec<u8>>,
 }
 
 /// Reads a body, which is JSON or a form.
@@ -54,7 +56,7 @@ pub fn read(content_type: &str, body: &[u8]) -> Result<Summary, BadRequest> {
         #[serde(borrow)]
         model: Option<Cow<'a, str>>,
     }
-    let (model, file_bytes, engine_field) = if multipart::is_form(content_type) {
+    let (model, file_bytes, engine_field, user) = if multipart::is_form(content_type) {
         let form = Form::parse(content_type, body)?;
         // Some parsers trim a name, and read `a[b]` and `a.b` as fields of `a`.
         let mut names = form
@@ -65,13 +67,15 @@ pub fn read(content_type: &str, body: &[u8]) -> Result<Summary, BadRequest> {
         let is_reserved = |name: &String| {
             engine_fields::is_reserved(name.as_bytes()) || engine_fields::holds_fields(name.as_bytes())
         };
-        (form.text("model")?.map(Cow::Borrowed), body.len(), names.find(is_reserved))
+        let user = form.text("user").ok().flatten().filter(|user| !user.is_empty()).map(Vec::from);
+        (form.text("model")?.map(Cow::Borrowed), body.len(), names.find(is_reserved), user)
     } else {
         let (view, outline) = parse_outlined::<View<'_>>(body)?;
         outline.check_spelling()?;
-        (view.model, outline.file_bytes, outline.engine_field)
+        let user = outline.user(body).map(Cow::into_owned);
+        (view.model, outline.file_bytes, outline.engine_field, user)
     };
-    Ok(Summary { model: model.ok_or(BadRequest::NoModel)?.into_owned(), file_bytes, engine_field })
+    Ok(Summary { model: model.ok_or(BadRequest::NoModel)?.into_owned(), file_bytes, engine_field, user })
 }
 
 /// Whether a response has no entry in the list of its results.

@@ -37,6 +37,8 @@ pub struct Translated {
     pub translation: Translation,
     /// Where the request names its session, which the chat does not.
     pub session: Option<Range<usize>>,
+    /// The end user that the request names.
+    pub user: Option<Vec<u8>>,
 }
 
 /// Translates the response to a chat, as events or as one object.

@@ -35,6 +35,7 @@ fn line() -> impl Strategy<Value = UsageLine> {
             region,
             hour,
             mode: Mode::ALL[hour as usize % 3],
+            user: (hour % 2 == 0).then(|| types::UserId(u64::from(hour).to_be_bytes())),
             sums,
         },
     )
@@ -87,6 +88,7 @@ fn malformed_fields_are_named() {
         last: 1,
         lines: vec![v1::UsageLine {
             mode: String::new(),
+            user: Vec::new().into(),
             tenant: "acme".to_owned(),
             key: "a".repeat(16),
             model: "m".to_owned(),

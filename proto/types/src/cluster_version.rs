@@ -35,7 +35,7 @@ use std::fmt;
 /// | 25 | 83c134d | named rules, masks and canaries of guards; kinds of unreadable input |
 /// | 26 | c0f24b9 | the `source` of an adapter may change |
 /// | 27 | cda8e2c | `live_tool_calls` of policies; stored responses count their thoughts |
-/// | 28 | COMMIT | `aliases` of models; their `default_max_tokens` and `largest_max_tokens`; `extra_budget` of limits; `rotation` of keys, whose `hash` may then change; `restarts` of engines |
+/// | 28 | COMMIT | `aliases` of models; their `default_max_tokens` and `largest_max_tokens`; `extra_budget` of limits; `rotation` of keys, whose `hash` may then change; `restarts` of engines; usage by user |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
@@ -127,6 +127,8 @@ impl ClusterVersion {
     pub const ROTATES_KEYS: Self = Self(28);
     /// The replicas of a deployment can be replaced on request.
     pub const RESTARTS_REPLICAS: Self = Self(28);
+    /// The ledger also counts usage by the `user` of requests.
+    pub const COUNTS_USERS: Self = Self(28);
     /// The newest version that this release supports.
     pub const NEWEST: Self = Self(28);
     /// The first version in which members can be added and removed.

@@ -90,6 +90,38 @@ impl FromStr for SubjectId {
 
 crate::schema::text_schemas! { SubjectId, "[0-9a-f]{32}", " The subject of a token, as `rhumb issuer test` shows it."; }
 
+/// Stands for the `user` of requests, which is often an e-mail address. Its text is `user-` and the first 16 digits of the
+/// BLAKE3 of `<tenant> <user>`, so that the users of two tenants cannot be matched.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct UserId(pub [u8; 8]);
+
+impl UserId {
+    pub fn from_name(tenant: &TenantName, user: &[u8]) -> Self {
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(tenant.as_str().as_bytes()).update(b" ").update(user);
+        let mut bytes = [0; 8];
+        hasher.finalize_xof().fill(&mut bytes);
+        Self(bytes)
+    }
+}
+
+impl fmt::Display for UserId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("user-")?;
+        write_hex(f, &self.0)
+    }
+}
+
+impl FromStr for UserId {
+    type Err = BadId;
+
+    fn from_str(text: &str) -> Result<Self, BadId> {
+        let bytes = text.strip_prefix("user-").and_then(from_hex);
+        bytes.map(Self).ok_or(BadId { kind: "user", shape: "`user-` and 16 lower-case hexadecimal digits" })
+    }
+}
+
 /// Who sends a request: its key, and its subject if a token stands for that key. Its text is `KEY` or `KEY-SUBJECT`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 #[serde(try_from = "String", into = "String")]
@@ -253,8 +285,8 @@ impl FromStr for ReplicaId {
     }
 }
 
-text_form! { Owner StoredId RequestId SubjectId KeyId Principal }
-debug_as_text! { StoredId RequestId SubjectId KeyId Principal ReplicaId }
+text_form! { Owner StoredId RequestId SubjectId UserId KeyId Principal }
+debug_as_text! { StoredId RequestId SubjectId UserId KeyId Principal ReplicaId }
 
 /// A text that is not a valid id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

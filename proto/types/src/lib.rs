@@ -74,7 +74,7 @@ pub use event::{EventId, PrefixHash, StreamBroken, StreamPosition};
 pub use failure::Failure;
 pub use field_order::field_order;
 pub use host_port::{BadHostPort, HostPort};
-pub use id::{KeyId, Owner, Principal, ReplicaId, RequestId, StoredId, SubjectId};
+pub use id::{KeyId, Owner, Principal, ReplicaId, RequestId, StoredId, SubjectId, UserId};
 pub use intent::NodeKey;
 pub use limit_id::{CREDIT_PER_TOKEN, Draw, LimitId, Subject};
 pub use load::{LoadFrame, LoadState};

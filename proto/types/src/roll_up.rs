@@ -1,6 +1,6 @@
 //! Usage in sums, as edges report it and the usage ledger counts it.
 
-use crate::id::{BadId, KeyId, from_hex, write_hex};
+use crate::id::{BadId, KeyId, UserId, from_hex, write_hex};
 use crate::money::Price;
 use crate::name::{ModelName, NodeName, RegionName, TenantName};
 use crate::text::{debug_as_text, text_form};
@@ -44,6 +44,7 @@ pub struct UsageLine {
     /// Hours since 1970.
     pub hour: u32,
     pub mode: Mode,
+    pub user: Option<UserId>,
     pub sums: Sums,
 }
 
@@ -129,6 +130,7 @@ pub enum Dimension {
     Day,
     Hour,
     Mode,
+    User,
 }
 
 crate::text_enum! { Dimension {
@@ -140,10 +142,11 @@ crate::text_enum! { Dimension {
     Day: "day",
     Hour: "hour",
     Mode: "mode",
+    User: "user",
 } or BadDimension }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("must be tenant, key, model, version, region, day, hour or mode")]
+#[error("must be tenant, key, model, version, region, day, hour, mode or user")]
 pub struct BadDimension;
 
 /// In place of the tenant, model and other names, for usage that was counted without details because the log was full.
@@ -172,6 +175,17 @@ impl Sums {
         let pairs = self.all_mut().into_iter().zip(more.all());
         // Reports are bounded far below an overflow; should one occur, it must not cause a panic.
         pairs.for_each(|(sum, more)| *sum = sum.saturating_add(more));
+    }
+
+    /// Takes a part out of these sums, and returns it. No sum gives more than it has.
+    #[must_use]
+    pub fn take(&mut self, part: &Self) -> Self {
+        let mut taken = *part;
+        for (sum, taken) in self.all_mut().into_iter().zip(taken.all_mut()) {
+            *taken = (*taken).min(*sum);
+            *sum -= *taken;
+        }
+        taken
     }
 
     /// Prompt and output tokens.

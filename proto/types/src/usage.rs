@@ -1,7 +1,7 @@
 //! Queries of operators to the usage ledger, and their results.
 
 use crate::access::Holder;
-use crate::id::KeyId;
+use crate::id::{KeyId, UserId};
 use crate::name::{ModelName, RegionName, TenantName};
 use crate::roll_up::{Dimension, Mode, Sums};
 use crate::version::ModelVersion;
@@ -56,6 +56,8 @@ pub struct Group {
     pub version: Option<ModelVersion>,
     pub region: Option<RegionName>,
     pub mode: Option<Mode>,
+    /// Also `None` for the usage that is not known by user.
+    pub user: Option<UserId>,
 }
 
 /// What voters know of an API key besides its fields.

@@ -42,6 +42,7 @@ pub struct TestNode {
 
 pub fn set(version_number: u32, slots: u32, count: u16) -> ReplicaSet {
     let spec = ReplicaSpec {
+        restarts: 0,
         version: digest(version_number),
         model_dir: "/models/tiny".into(),
         served_name: "tiny".parse().unwrap(),

@@ -126,6 +126,7 @@ fn group(wire: v1::UsageGroup) -> Result<(Group, Sums), BadMessage> {
         model: parsed("model", wire.model)?,
         version: parsed("version", wire.version)?,
         region: parsed("region", wire.region)?,
+        user: parsed("user", wire.user)?,
         mode: wire
             .mode
             .and_then(|name| types::roll_up::Mode::ALL.into_iter().find(|mode| mode.as_str() == name)),

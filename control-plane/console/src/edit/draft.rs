@@ -263,6 +263,7 @@ fn key_inputs(form: &mut Form, now: Option<&key::Row>, opened: UnixMs) -> KeyCha
         networks: form.list("networks", "Networks", "all", now.and_then(|it| it.networks.as_deref())),
         limits: form.limits(now.map_or(Limits::NONE, |it| it.limits)),
         suspended: None,
+        end_overlap: None,
     }
 }
 

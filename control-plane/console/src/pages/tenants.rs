@@ -153,6 +153,7 @@ pub(crate) async fn show(
         problems => situation.problems(&scope),
         happened,
         has_usage_by_key => by_key.is_some(),
+        budget => Serde(row.limits.budget_at(operator::moment::now())),
         tenant => Serde(row),
         met => met_by(met.rows(), &name),
         keys => Serde(keys),

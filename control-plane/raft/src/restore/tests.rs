@@ -221,6 +221,7 @@ fn large_cluster_is_restored() {
     for tenant in 0..TENANTS {
         let of = Arc::new(Series {
             mode: types::roll_up::Mode::Online,
+            user: None,
             key: KeyId::from_random(random(tenant)),
             model: "llama".parse().unwrap(),
             version: ModelVersion::from_digest([7; 32]),

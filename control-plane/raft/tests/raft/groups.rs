@@ -9,6 +9,7 @@ use types::{KeyId, ModelVersion};
 fn roll_up(sequence: u64) -> Command {
     let line = UsageLine {
         mode: Mode::Online,
+        user: None,
         tenant: "acme".parse().unwrap(),
         key: KeyId::from_random([1; 10]),
         model: "m".parse().unwrap(),

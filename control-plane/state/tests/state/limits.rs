@@ -6,6 +6,7 @@ use types::intent::{Expect, Key, Limits, NearAction, NearLimit, Policy, Reason, 
 use types::{Money, PerMillion, Price, Priority};
 
 const NONE: Limits = Limits {
+    extra_budget: None,
     requests_per_minute: None,
     tokens_per_minute: None,
     tokens_per_day: None,
@@ -51,6 +52,7 @@ fn faults_of(world: &mut World, resource: Resource) -> Vec<String> {
 fn zero_and_huge_limits_are_refused() {
     let zero = "is 0; to refuse all requests, suspend the tenant or revoke the key; for no limit, leave the field out";
     let all = |amount: u64, burst_seconds| Limits {
+        extra_budget: None,
         requests_per_minute: Some(amount),
         tokens_per_minute: Some(amount),
         tokens_per_day: Some(amount),
@@ -79,6 +81,7 @@ fn zero_and_huge_limits_are_refused() {
     ];
     assert_eq!(huge, begins);
     let most = Limits {
+        extra_budget: None,
         requests_per_minute: Some(1_000_000_000),
         tokens_per_minute: Some(1_000_000_000_000_000),
         tokens_per_day: Some(1_000_000_000_000_000),
@@ -96,6 +99,7 @@ fn zero_and_huge_limits_are_refused() {
 fn limit_that_could_never_apply_is_refused() {
     let mut world = World::new();
     let daily = |minute, day, burst_seconds| Limits {
+        extra_budget: None,
         tokens_per_minute: Some(minute),
         tokens_per_day: Some(day),
         burst_seconds,

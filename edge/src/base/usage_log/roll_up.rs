@@ -1,8 +1,9 @@
-//! Sums closed usage records into roll-ups for the ledger: one line per tenant, key, model, version, region, hour and mode.
+//! Sums closed usage records into roll-ups for the ledger: one line per tenant, key, model, version, region, hour, mode
+//! and user.
 
 use std::collections::BTreeMap;
 use types::roll_up::{Mode, RollUp, Sums, UNKNOWN, UsageLine};
-use types::{KeyId, ModelName, ModelVersion, RegionName, TenantName};
+use types::{KeyId, ModelName, ModelVersion, RegionName, TenantName, UserId};
 use usage::{Batch, EdgeId, Item, Record, Tally};
 
 /// How a batch is to be summed.
@@ -28,7 +29,7 @@ pub(crate) struct Summed {
     pub(crate) oldest_ms: Option<u64>,
 }
 
-type LineKey = (TenantName, KeyId, ModelName, ModelVersion, RegionName, u32, Mode);
+type LineKey = (TenantName, KeyId, ModelName, ModelVersion, RegionName, u32, Mode, Option<UserId>);
 
 /// Sums as much of the batch as fits into one roll-up, at least its first entry.
 pub(crate) fn sum(batch: &Batch, options: &SumOptions<'_>) -> Summed {
@@ -65,8 +66,9 @@ pub(crate) fn sum(batch: &Batch, options: &SumOptions<'_>) -> Summed {
     if is_whole {
         last = last.max(batch.last);
     }
-    let line = |((tenant, key, model, version, region, hour, mode), sums)| UsageLine {
+    let line = |((tenant, key, model, version, region, hour, mode, user), sums)| UsageLine {
         mode,
+        user,
         tenant,
         key,
         model,
@@ -90,19 +92,30 @@ fn record_key(record: &Record, options: &SumOptions<'_>) -> LineKey {
     let hour = record.ended_hour().min(options.newest_hour);
     // A request that no region served counts for the edge's own.
     let region = record.region.clone().unwrap_or_else(|| options.edge.region.clone());
-    (record.tenant.clone(), record.key, record.model.clone(), record.version, region, hour, record.mode())
+    (
+        record.tenant.clone(),
+        record.key,
+        record.model.clone(),
+        record.version,
+        region,
+        hour,
+        record.mode(),
+        record.user,
+    )
 }
 
 fn tally_key(tally: &Tally, options: &SumOptions<'_>) -> LineKey {
     let hour = u32::try_from(tally.hour).unwrap_or(u32::MAX).min(options.newest_hour);
     let region = options.edge.region.clone();
     match &tally.of {
-        Some(of) => (of.tenant.clone(), of.key, of.model.clone(), of.version, region, hour, Mode::default()),
+        Some(of) => {
+            (of.tenant.clone(), of.key, of.model.clone(), of.version, region, hour, Mode::default(), None)
+        }
         None => {
             let model: ModelName = UNKNOWN.parse().expect("a fixed name");
             let tenant = UNKNOWN.parse().expect("a fixed name");
             let version = ModelVersion::for_servers(&model);
-            (tenant, KeyId::from_random([0; 10]), model, version, region, hour, Mode::default())
+            (tenant, KeyId::from_random([0; 10]), model, version, region, hour, Mode::default(), None)
         }
     }
 }
@@ -121,6 +134,7 @@ mod tests {
         let item = Item::Record(std::sync::Arc::new(Record {
             subject: None,
             saved_tokens: None,
+            user: None,
             batch: None,
             id: RequestId::from_random([1; 16]),
             tenant: "acme".parse().unwrap(),

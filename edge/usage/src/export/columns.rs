@@ -119,6 +119,7 @@ const COLUMNS: &[(&str, Column)] = {
         ("subject", Text(|row| Some(record(row)?.subject.as_ref()?))),
         ("saved_tokens", Number(|row| record(row)?.saved_tokens)),
         ("batch", Text(|row| Some(record(row)?.batch.as_ref()?))),
+        ("user", Text(|row| Some(record(row)?.user.as_ref()?))),
     ]
 };
 
@@ -271,6 +272,7 @@ impl Cells<'_> {
             subject: self.optional("subject")?,
             saved_tokens: self.optional_number("saved_tokens")?,
             batch: self.optional("batch")?,
+            user: self.optional("user")?,
         })
     }
 

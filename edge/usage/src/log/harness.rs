@@ -62,6 +62,7 @@ pub(crate) fn opened(id: u64) -> Opened {
     Opened {
         subject: None,
         saved_tokens: None,
+        user: None,
         id: request(id),
         tenant: "acme".parse().unwrap(),
         key: KeyId::from_random([1; 10]),

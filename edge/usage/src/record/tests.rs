@@ -30,6 +30,7 @@ pub(crate) fn longest() -> Record {
         witness: Some(u64::MAX),
         subject: Some(types::SubjectId([255; 16])),
         saved_tokens: Some(u64::MAX),
+        user: Some(types::UserId([255; 8])),
         batch: Some(RequestId::from_random([255; 16])),
     }
 }
@@ -59,6 +60,7 @@ pub(crate) fn usual(id: u64) -> Record {
         witness: Some(256),
         subject: None,
         saved_tokens: None,
+        user: None,
         batch: None,
     }
 }
@@ -89,6 +91,7 @@ pub(crate) fn any_record() -> impl Strategy<Value = Record> {
             witness: options.1,
             subject: options.1.map(|it| types::SubjectId([it as u8; 16])),
             saved_tokens: options.1,
+            user: options.0.map(|it| types::UserId(it.to_be_bytes())),
             batch: options.1.map(|it| RequestId::from_random([it as u8; 16])),
             price: price.map(|(input, cached, output)| Price {
                 input: PerMillion(input),

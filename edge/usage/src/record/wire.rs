@@ -4,7 +4,7 @@
 use crate::record::{Closed, Outcome, Record, Served};
 use crate::tally::{Tally, TallyOf};
 use types::roll_up::{EdgeId, Sums};
-use types::{KeyId, ModelVersion, PerMillion, Price, Priority, RequestId, SubjectId, UnixMs};
+use types::{KeyId, ModelVersion, PerMillion, Price, Priority, RequestId, SubjectId, UnixMs, UserId};
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct RecordBody {
@@ -52,6 +52,8 @@ pub(crate) struct RecordBody {
     saved_tokens: Option<u64>,
     #[prost(bytes = "vec", optional, tag = "21")]
     batch: Option<Vec<u8>>,
+    #[prost(bytes = "vec", optional, tag = "22")]
+    user: Option<Vec<u8>>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -185,6 +187,7 @@ impl TryFrom<RecordBody> for Record {
                 .transpose()
                 .map_err(|_| field("batch"))?
                 .map(RequestId::from_random),
+            user: body.user.map(TryInto::try_into).transpose().map_err(|_| field("user"))?.map(UserId),
         })
     }
 }

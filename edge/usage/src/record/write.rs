@@ -44,6 +44,7 @@ impl Fields<'_> {
         record.subject.iter().for_each(|subject| self.bytes(19, &subject.0));
         self.optional(20, record.saved_tokens);
         record.batch.iter().for_each(|batch| self.bytes(21, batch.as_bytes()));
+        record.user.iter().for_each(|user| self.bytes(22, &user.0));
     }
 
     pub(crate) fn served(&mut self, served: &Served) {

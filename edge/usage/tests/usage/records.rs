@@ -28,6 +28,7 @@ pub fn opened(number: u128) -> Opened {
         price: None,
         subject: None,
         saved_tokens: None,
+        user: None,
     }
 }
 

@@ -79,8 +79,9 @@ pub fn translate(body: &[u8], id: &str, purpose: Purpose) -> Result<Translated, 
     let writer = MessageWriter::new(id, &wire.model, thoughts);
     let translation =
         Translation::new(Reader::new(id, names, ids), writer, FieldNames { fields: FIELDS, origins });
+    let user = outline.user(body).map(Cow::into_owned);
     let (session, (chat, outline)) = (outline.session, chat.into_body(body));
-    Ok(Translated { chat, outline, translation, session })
+    Ok(Translated { chat, outline, translation, session, user })
 }
 
 /// The fields of a request. Unknown fields are ignored, and so are those that concern only caching or billing.

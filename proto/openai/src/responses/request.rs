@@ -166,6 +166,7 @@ impl ResponsesRequest {
         } else {
             Mode::Plain
         };
+        let user = outline.user(body).map(Cow::into_owned);
         let (session, (chat, outline)) =
             (outline.session, Chat { messages, tools, ..settings }.into_body(body));
 
@@ -175,7 +176,11 @@ impl ResponsesRequest {
         // The ids of calls must be short, so they leave out the region of a background response.
         let reader = Reader::new(id.split_once('-').map_or(id, |(digits, _)| digits), names, ids);
         let translation = Translation::new(reader, writer, FieldNames { fields: FIELDS, origins });
-        Ok(Self { translated: Translated { chat, outline, translation, session }, input_to_keep, is_stored })
+        Ok(Self {
+            translated: Translated { chat, outline, translation, session, user },
+            input_to_keep,
+            is_stored,
+        })
     }
 }
 

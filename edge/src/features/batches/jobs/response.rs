@@ -7,6 +7,7 @@ use super::journal::{Journal, retry_until_available};
 use super::tries::{self, TOO_LARGE};
 use super::{Job, Left};
 use crate::Edge;
+use crate::answer::Sender;
 use crate::base::entrance::Entrance;
 use crate::base::memory::CountedBytes;
 use crate::base::origin::line::Line;
@@ -35,13 +36,14 @@ use std::time::Duration;
 use stock::Continuable;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
-use types::UnixMs;
+use types::{UnixMs, UserId};
 
 struct Response<'a, 'j> {
     edge: &'a Arc<Edge>,
     journal: &'a mut Journal<'j>,
     terms: &'a Terms,
     chat: Bytes,
+    user: Option<UserId>,
     continuable: Continuable,
     /// It has read all that is `stored`.
     translation: Arc<Mutex<Translation>>,
@@ -142,6 +144,7 @@ impl<'a, 'j> Response<'a, 'j> {
             terms,
             continuable,
             chat: translated.chat.into(),
+            user: translated.user.map(|user| UserId::from_name(&item.owner.tenant, &user)),
             translation: Arc::new(Mutex::new(translated.translation)),
             stored,
             counted: CountedBytes::none(edge.tenants.entry(&item.owner.tenant)),
@@ -156,9 +159,10 @@ impl<'a, 'j> Response<'a, 'j> {
             let edge = edge.clone();
             let chat = self.chat.clone();
             let line = line.clone();
+            let user = self.user;
             async move {
                 sleep(pause).await;
-                let sender = tries::sender(&edge, &line, Kind::Background)?;
+                let sender = Sender { user, ..tries::sender(&edge, &line, Kind::Background)? };
                 let draft = Destination::Draft(line.draft.as_ref().ok_or(Stop::ClientGone)?);
                 edge.answer_without_client(Entrance::BackgroundJob, sender, chat, draft).await
             }

@@ -27,7 +27,7 @@ pub(super) fn sender(edge: &Edge, line: &Arc<Line>, kind: Kind) -> Result<Sender
     let proof = Proof { key: *key, subject, hash: None };
     let origin = Origin::Job(line.clone());
     edge.check_again(&proof, origin.clone())?;
-    Ok(Sender { credential: Credential::Proven(proof), origin, kind, session: None })
+    Ok(Sender { credential: Credential::Proven(proof), origin, kind, session: None, user: None })
 }
 
 /// The usage of a try so far.
