@@ -54,7 +54,11 @@ def pages(rhumb: Run) -> dict[str, str]:
 
 
 def index(rhumb: Run) -> str:
-    page = "# Commands\n\nThese pages have what `--help` prints. Wherever `remove` works, `delete` does too.\n"
+    page = (
+        "# Commands\n\nThese pages have what `--help` prints. Every noun takes the same verbs: `create` or `add`, `list`, `show`, "
+        "`set`, and `remove` or `delete`. If a noun lacks a verb, the error says what to do instead. The spellings of earlier "
+        "releases work too.\n"
+    )
     for heading, group in groups(rhumb).items():
         page += table([heading, "Purpose"], ([f"[`rhumb {name}`](commands/{name}.md)", text(about)] for name, about in group))
     common = [[f"`{name}`", text(about)] for name, about in items(sections(rhumb("tenant", "list", "--help"))[2]["Options"]) if name in COMMON]
