@@ -245,3 +245,14 @@ def test_the_first_test_goes_before_the_requests_that_have_woken_its_replica(clu
         assert [it.result() for it in asked if it.done()] == []
         for server in host.servers().values():
             control(server["addr"], step=0)
+
+
+@pytest.mark.short
+def test_a_restart_replaces_all_replicas_once_and_fails_no_request(cluster: Cluster) -> None:
+    serve(cluster, count=2, kind="vllm")
+    old, file = set(replicas(cluster.region())), cluster.run("get", "deployment/m")
+    with Clients(cluster, 2):
+        cluster.run("deployment", "restart", "m")
+        eventually("all are new", lambda: not old & set(replicas(cluster.region())), 90)
+        cluster.until(serving=2)
+    assert "restarts" not in cluster.run("apply", "-f", cluster.file(file), "--yes")

@@ -6,12 +6,13 @@ use metering::detail::{HOURLY_DAYS, KEPT_DAYS};
 use metering::ledger::LINES_MAX;
 use metering::logs::{LOGS_MAX, REMEMBERED_HOURS};
 use metering::usage::GROUPS_MAX;
+use metering::users::ROWS_OF_TENANT_MAX;
 use metering::{Command, Ledger, Question, Record, Reply, RowId, Stamped, StockId, TooManyGroups};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 use types::intent::Limit;
 use types::roll_up::{Dimension, LogId, Mode, RollUp, RollUpRefusal, RolledUp, Sums, UsageLine};
-use types::{CREDIT_PER_TOKEN, Draw, KeyId, LimitId, ModelVersion, Month, Subject, UnixMs};
+use types::{CREDIT_PER_TOKEN, Draw, KeyId, LimitId, ModelVersion, Month, Subject, UnixMs, UserId};
 
 /// A morning in 2026.
 const NOW: u32 = 490_000;
@@ -598,5 +599,69 @@ fn modes_are_counted_only_once_all_voters_know_them() {
         groups.iter().map(|(group, sums)| (group.mode.unwrap(), sums.requests, sums.saved_tokens)),
     );
     assert_eq!(counted, [(Mode::Online, 1, 0), (Mode::Cached, 1, 7)]);
+    world.assert_consistent();
+}
+
+fn of_user(hour: u32, tenant: u8, user: u64) -> UsageLine {
+    UsageLine { user: Some(UserId(user.to_be_bytes())), ..line(hour, tenant, 1, 1) }
+}
+
+/// The requests of each user, with `None` for those without one.
+fn requests_by_user(world: &World) -> BTreeMap<Option<u64>, u64> {
+    let groups = world.usage(0..u32::MAX, &[Dimension::User]).groups;
+    groups
+        .iter()
+        .map(|(group, sums)| (group.user.map(|it| u64::from_be_bytes(it.0)), sums.requests))
+        .collect()
+}
+
+fn counting_users() -> World {
+    let mut world = World::default();
+    let _ = world.apply(NOW, Command::RaiseVersion(types::ClusterVersion::COUNTS_USERS));
+    world
+}
+
+#[test]
+fn users_are_counted_only_once_all_voters_know_them() {
+    let mut world = World::default();
+    let _ = world.roll_up(NOW, one(1, 1, of_user(NOW, 1, 7)));
+    assert_eq!(world.ledger.rows(), 1);
+    let _ = world.apply(NOW, Command::RaiseVersion(types::ClusterVersion::COUNTS_USERS));
+    let _ = world.roll_up(NOW, roll_up(1, 2, 3, vec![of_user(NOW, 1, 7), of_user(NOW - 1, 1, 7)]));
+    assert_eq!(requests_by_user(&world), [(None, 1), (Some(7), 2)].into());
+    world.assert_consistent();
+}
+
+#[test]
+fn a_million_users_are_billed_and_take_no_room_from_other_tenants() {
+    let mut world = counting_users();
+    for first in (0..1_000_000).step_by(LINES_MAX) {
+        let last = first + LINES_MAX as u64;
+        let lines = (first..last).map(|user| of_user(NOW, 1, user)).collect();
+        assert_eq!(world.roll_up(NOW, roll_up(1, first + 1, last, lines)), RolledUp::Applied { last });
+        world.commands.clear();
+    }
+    let _ = world.roll_up(NOW, roll_up(2, 1, 2, vec![of_user(NOW, 1, 0), of_user(NOW, 2, u64::MAX)]));
+    let requests = requests_by_user(&world);
+    assert_eq!(requests.values().sum::<u64>(), 1_000_002);
+    assert_eq!(requests[&None], 1_000_000 - ROWS_OF_TENANT_MAX as u64);
+    assert_eq!([requests[&Some(0)], requests[&Some(u64::MAX)]], [2, 1]);
+    assert_eq!(world.ledger.rows(), ROWS_OF_TENANT_MAX + 3);
+}
+
+#[test]
+fn users_end_with_their_tenant_and_after_three_months() {
+    let mut world = counting_users();
+    let _ = world.roll_up(NOW, roll_up(1, 1, 2, vec![of_user(NOW, 1, 1), of_user(NOW, 2, 2)]));
+    let erase = || Command::Erase { tenant: "t1".parse().unwrap() };
+    while world.apply(NOW, erase()) != (Reply::Erased { rows: 0 }) {}
+    assert_eq!(world.ledger.rows(), 2);
+    for day in 1..=93 {
+        let hour = NOW + day * DAY;
+        let _ = world.roll_up(hour, one(1, u64::from(day) + 2, line(hour, 3, 1, 1)));
+        let is_kept = month(hour, 2) <= month(NOW, 0);
+        assert_eq!(requests_by_user(&world).contains_key(&Some(2)), is_kept, "day {day}");
+    }
+    assert_eq!(world.total().requests, 94);
     world.assert_consistent();
 }

@@ -2,7 +2,9 @@
 
 use crate::world::{World, key, model, policy, put, tenant, version};
 use std::collections::BTreeMap;
-use types::intent::{Expect, Key, Limits, NearAction, NearLimit, Policy, Reason, Resource, Tenant, Version};
+use types::intent::{
+    Expect, ExtraBudget, Key, Limits, NearAction, NearLimit, Policy, Reason, Resource, Tenant, Version,
+};
 use types::{Money, PerMillion, Price, Priority};
 
 const NONE: Limits = Limits {
@@ -231,4 +233,26 @@ fn model_with_limits_cannot_be_deleted() {
     world.put(vec![model("other"), limited_for("other", NONE, requests(1))]).unwrap();
     let faults = world.delete("model/other").unwrap_err();
     assert_eq!(faults[0].to_string(), "model/other: is used by tenant/acme");
+}
+
+#[test]
+fn an_extra_budget_needs_a_budget_and_holds_for_its_month() {
+    let with = |budget_per_month, amount| Limits {
+        budget_per_month,
+        extra_budget: Some(ExtraBudget { month: "1970-02".parse().unwrap(), amount }),
+        ..NONE
+    };
+    let mut world = World::new();
+    for (limits, words) in [
+        (with(None, Money(1)), "none is set"),
+        (with(Some(Money(5)), Money(0)), "is 0"),
+        (with(Some(Money::BUDGET_MAX), Money(1)), "limits.extra_budget"),
+    ] {
+        let faults = faults_of(&mut world, limited("acme", limits));
+        assert!(faults.concat().contains(words), "{faults:?}");
+    }
+    let [february, march] = [31, 59].map(|day| day * 86_400_000);
+    let budgets = [february - 1, february, march - 1, march]
+        .map(|now| with(Some(Money(5)), Money(2)).budget_at(types::UnixMs(now)).unwrap().0);
+    assert_eq!(budgets, [5, 7, 7, 5]);
 }

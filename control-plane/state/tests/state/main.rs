@@ -9,6 +9,8 @@ mod guards;
 mod invariants;
 mod kinds;
 mod limits;
+mod models;
+mod rotations;
 mod tenants;
 mod versions;
 mod world;
