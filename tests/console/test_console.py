@@ -264,6 +264,16 @@ def test_a_tenant_and_its_key_are_created_used_and_suspended(sandbox: Sandbox, b
         shows(own, text)
     browser.fits_a_phone(own, "own-usage")
 
+    press(page, f"Rotate {key.split('_')[1]}", "link")
+    page.get_by_label("Overlap").fill("0")
+    press(page, "Review")
+    shows(page, "--overlap=0")
+    press(page, f"Rotate key {key.split('_')[1]}")
+    former, key = key, page.locator("#secret").text_content()
+    assert chat_status(sandbox, former) == 401
+    own.get_by_label("API key").fill(key)
+    page.goto(url + "tenants/globex")
+
     press(page, "Suspend globex", "link")
     press(page, "Suspend tenant globex")
     shows(page, "Done")

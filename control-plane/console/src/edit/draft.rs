@@ -2,7 +2,7 @@
 
 use super::form::Form;
 use operator::error::Invalid;
-use operator::key::{self, KeyChange, NewKey};
+use operator::key::{self, KeyChange, NewKey, NewSecret};
 use operator::resources::require;
 use operator::tenant::history::History;
 use operator::tenant::{self, NewTenant, TenantChange};
@@ -24,6 +24,7 @@ pub(super) enum Edit {
     Delete(TenantName),
     NewKey(TenantName),
     Key(KeyId),
+    RotateKey(KeyId),
     SuspendKey(KeyId),
     UnsuspendKey(KeyId),
 }
@@ -46,6 +47,8 @@ enum Write {
     Removal,
     NewKey(NewKey, ApiKey),
     Key(KeyId, KeyChange),
+    /// With the time from which the overlap counts.
+    Rotation(NewSecret, ApiKey, UnixMs),
 }
 
 impl Edit {
@@ -58,6 +61,7 @@ impl Edit {
             Self::Delete(name) => format!("Delete tenant {name}"),
             Self::NewKey(name) => format!("Create a key for {name}"),
             Self::Key(id) => format!("Change key {id}"),
+            Self::RotateKey(id) => format!("Rotate key {id}"),
             Self::SuspendKey(id) => format!("Suspend key {id}"),
             Self::UnsuspendKey(id) => format!("Unsuspend key {id}"),
         }
@@ -80,6 +84,7 @@ impl Edit {
             Self::Key(id) => {
                 return changed_key(cluster, *id, "set", "", |row| key_inputs(form, Some(row), opened)).await;
             }
+            Self::RotateKey(id) => return rotated_key(cluster, form, opened, key.with_id(*id)).await,
             Self::SuspendKey(id) => {
                 return changed_key(cluster, *id, "suspend", KEY_SUSPENDED, |_| key_suspension(true)).await;
             }
@@ -93,7 +98,7 @@ impl Edit {
                 (name, "unsuspend", "Its keys work again.".to_owned(), Some(suspension(false)))
             }
             Self::Delete(name) => {
-                (name, "delete", removal_effect(cluster, name).await?, Some(Write::Removal))
+                (name, "remove", removal_effect(cluster, name).await?, Some(Write::Removal))
             }
         };
         let row = tenant::get(cluster, name).await?;
@@ -116,11 +121,14 @@ impl Draft {
             Write::Removal => tenant::plan_remove(cluster, name, expected).await,
             Write::NewKey(new, key) => Ok(new.plan(key)),
             Write::Key(id, change) => key::plan_change(cluster, *id, change, expected).await,
+            Write::Rotation(secret, key, opened) => {
+                secret.plan(&cluster.read_ids(&[&ResourceId::Key(key.id())]).await?, key, *opened)
+            }
         }
     }
 
     pub(super) fn new_key(&self) -> Option<&ApiKey> {
-        if let Write::NewKey(_, key) = &self.write { Some(key) } else { None }
+        if let Write::NewKey(_, key) | Write::Rotation(_, key, _) = &self.write { Some(key) } else { None }
     }
 }
 
@@ -183,6 +191,15 @@ async fn changed_key(
         effect: effect.to_owned(),
         write,
     })
+}
+
+async fn rotated_key(cluster: &Cluster, form: &mut Form, opened: UnixMs, key: ApiKey) -> Result<Draft> {
+    let hint = "How long the current secret goes on working. 0 if it has leaked.";
+    let current = duration::shown_seconds(OVERLAP_SECONDS);
+    let typed = form.text("overlap", "Overlap", hint, &current, "--overlap=0", duration::parse_seconds);
+    let overlap_seconds = typed.map_or(OVERLAP_SECONDS, Option::unwrap_or_default);
+    let draft = changed_key(cluster, key.id(), "rotate", KEY_ROTATED, |_| KeyChange::default()).await?;
+    Ok(Draft { write: Write::Rotation(NewSecret { overlap_seconds }, key, opened), ..draft })
 }
 
 async fn removal_effect(cluster: &Cluster, name: &TenantName) -> Result<String> {
@@ -270,5 +287,9 @@ fn key_inputs(form: &mut Form, now: Option<&key::Row>, opened: UnixMs) -> KeyCha
 const SUSPENDED: &str = "All of its requests get 403 `tenant_suspended`, with any key; running ones finish. Its API tokens \
     can only read, and revoke keys.";
 const KEY_SUSPENDED: &str = "Its requests get 403 `key_suspended`; running ones finish.";
+const KEY_ROTATED: &str =
+    "The new secret is shown once, on the next page. The key's ID, limits, spending, files and jobs stay.";
+/// As in `rhumb key rotate`.
+const OVERLAP_SECONDS: u32 = 24 * 3_600;
 const INHERITS: &str =
     "A tenant of this name existed before. Its usage counts for the new one, also towards limits.";
