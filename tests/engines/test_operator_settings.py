@@ -1,6 +1,7 @@
 """Rotated keys, extra budgets, usage by user, bounds of `max_tokens` and aliases, on all three APIs."""
 
 import json
+import re
 
 import pytest
 from harness import Sandbox, eventually
@@ -38,7 +39,7 @@ def test_a_rotated_key_keeps_its_spending_and_files_and_no_file_brings_its_secre
     tenant = sandbox.tenant("--keep-files", "1d")
     first = tenant.key
     key = first.split("_")[1]
-    before = sandbox.run("get", f"key/{key}")
+    before = re.sub(r"(?m)^revision = .*", "", sandbox.run("get", f"key/{key}"))
     file = Batches(sandbox.edge, first).upload(line(1).encode())["id"]
 
     def statuses(*secrets):
@@ -48,7 +49,7 @@ def test_a_rotated_key_keeps_its_spending_and_files_and_no_file_brings_its_secre
     second = sandbox.run("key", "rotate", key).strip()
     assert second.split("_")[1] == key and statuses(first, second) == [404, 404]
     assert sandbox.ask(model, key=second).is_done
-    assert Batches(sandbox.edge, second).call("GET", f"/v1/files/{file}")["id"] == file
+    assert Batches(sandbox.edge, second).call("GET", f"files/{file}")["id"] == file
     eventually("one key has both requests", lambda: sandbox.json("usage", "--key", key)["requests"] == 2)
 
     sandbox.run("key", "set", key, "--end-overlap")
@@ -58,7 +59,7 @@ def test_a_rotated_key_keeps_its_spending_and_files_and_no_file_brings_its_secre
     eventually("the overlap ends", lambda: statuses(first, second, third) == [401, 401, 404])
 
     api = sandbox.admin_api("rotates", "--level", "operator")
-    once, again = (api.ok("POST", f"/v1/keys/{key}/secrets", {"overlap_seconds": 0}, idempotency_key="r")["result"]["key"] for _ in range(2))
+    once, again = (api.ok("POST", f"/keys/{key}/secrets", {"overlap_seconds": 0}, idempotency_key="r")["key"] for _ in range(2))
     assert once == again and statuses(third, once) == [401, 404]
 
 
@@ -115,7 +116,8 @@ def test_no_api_and_no_alias_gets_past_the_max_tokens_of_a_model(sandbox: Sandbo
 
 def test_an_alias_moves_between_models_and_gives_no_access(sandbox: Sandbox) -> None:
     (old, _), (new, _) = serve(sandbox), serve(sandbox)
-    tenant = sandbox.tenant("--models", old)
+    tenant = sandbox.tenant()
+    sandbox.run("tenant", "set", tenant.name, "--models", old)
 
     def listed():
         with request(sandbox.edge, "/v1/models", key=tenant.key) as response:
