@@ -4,6 +4,7 @@
 //! spellings of earlier releases, and [`help`] the first page.
 
 mod groups;
+mod guesses;
 mod help;
 mod released;
 mod verbs;
@@ -12,6 +13,7 @@ use crate::commands::{self, logs, run};
 use crate::runtime::block_on;
 use crate::version::VERSION;
 use crate::{doctor, host};
+use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -205,12 +207,27 @@ impl Cli {
             if let Some(advice) = verbs::advice(words) {
                 return Err(clap::Error::raw(error.kind(), advice));
             }
-            if error.kind() != clap::error::ErrorKind::UnknownArgument {
+            if !matches!(error.kind(), ErrorKind::UnknownArgument | ErrorKind::InvalidSubcommand) {
                 return Err(error);
             }
-            commands().try_get_matches_from(with_attached_booleans(words)).map_err(|_| error)
+            Self::guessed(commands(), &with_attached_booleans(words)).unwrap_or(Err(error))
         })?;
         Self::from_arg_matches(&matches)
+    }
+
+    /// The first valid reading of a line. Otherwise the error of a reading that only lacks something, or has a bad value.
+    fn guessed(mut root: clap::Command, words: &[OsString]) -> Option<Result<clap::ArgMatches, clap::Error>> {
+        root.build();
+        let words: Vec<&str> = words.iter().map(|word| word.to_str()).collect::<Option<_>>()?;
+        let readings = guesses::readings(&root, &words);
+        let results = readings.iter().map(|line| root.try_get_matches_from_mut(line));
+        let is_helpful = |error: &clap::Error| {
+            matches!(
+                error.kind(),
+                ErrorKind::MissingRequiredArgument | ErrorKind::ValueValidation | ErrorKind::DisplayHelp
+            )
+        };
+        results.filter(|result| result.as_ref().err().is_none_or(is_helpful)).min_by_key(Result::is_err)
     }
 }
 

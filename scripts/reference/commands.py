@@ -46,7 +46,7 @@ def command(rhumb: Run, words: list[str]) -> str:
 
 
 def groups(rhumb: Run) -> dict[str, list[tuple[str, str]]]:
-    return {heading: items(section) for heading, section in sections(rhumb("--help"))[2].items() if heading != "Options"}
+    return {heading: items(section) for heading, section in sections(rhumb("--help"))[2].items() if heading not in ("Examples", "Options")}
 
 
 def pages(rhumb: Run) -> dict[str, str]:
@@ -57,7 +57,7 @@ def index(rhumb: Run) -> str:
     page = (
         "# Commands\n\nThese pages have what `--help` prints. Every noun takes the same verbs: `create` or `add`, `list`, `show`, "
         "`set`, and `remove` or `delete`. If a noun lacks a verb, the error says what to do instead. The spellings of earlier "
-        "releases work too.\n"
+        "releases work too, and so do usual guesses such as `--rpm`; in scripts, use the spellings of these pages.\n"
     )
     for heading, group in groups(rhumb).items():
         page += table([heading, "Purpose"], ([f"[`rhumb {name}`](commands/{name}.md)", text(about)] for name, about in group))

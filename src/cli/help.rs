@@ -16,6 +16,8 @@ pub fn template() -> String {
             text += &format!("  {literal}{name:width$}{literal:#}  {summary}\n");
         }
     }
+    text += &format!("\n{header}Examples:{header:#}\n");
+    text.extend(EXAMPLES.iter().map(|line| format!("  {line}\n")));
     format!("{text}\n{header}Options:{header:#}\n{{options}}")
 }
 
@@ -29,11 +31,28 @@ const HEADINGS: &[(&str, &[&str])] = &[
     ("Run a cluster", &["init", "join", "login", "host", "cluster", "domain", "access", "run"]),
 ];
 
+/// They show what all commands have in common: the name comes first, flags are whole words, and times have units.
+const EXAMPLES: [&str; 6] = [
+    "rhumb node add http://10.0.0.7:8000 --region us-east",
+    "rhumb deployment set qwen --regions us-east,eu-west --min 1 --max 8",
+    "rhumb guard create private --mask secrets --pattern 'project-[0-9]+'",
+    "rhumb tenant set acme --requests-per-minute 600 --guards private",
+    "rhumb key create --tenant acme --expires-in 90d",
+    "rhumb request list --tenant acme --since 1h --json",
+];
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::cli::Cli;
     use clap::CommandFactory;
+
+    #[test]
+    fn the_examples_are_valid() {
+        for line in EXAMPLES {
+            Cli::listed().try_get_matches_from(line.split(' ')).unwrap();
+        }
+    }
 
     #[test]
     fn every_command_is_under_one_heading_and_fits_on_a_line() {

@@ -1,6 +1,5 @@
 use super::verbs::{Cell, NOUNS, VERBS};
 use super::*;
-use clap::error::ErrorKind;
 
 fn read(line: &str) -> Result<Cli, clap::Error> {
     Cli::from_words(Cli::accepted, &Vec::from_iter(line.split(' ').map(OsString::from)))
@@ -82,6 +81,49 @@ fn a_released_spelling_means_the_same_as_the_listed_one() {
         ("model add m --engine vllm --from v1", "model add m --engine vllm --files-of v1"),
     ] {
         assert_eq!(meaning(&format!("rhumb {released}")), meaning(&format!("rhumb {listed}")));
+    }
+}
+
+#[test]
+fn a_usual_guess_means_the_same_as_the_listed_spelling() {
+    for (guess, listed) in [
+        ("tenants", "tenant list"),
+        ("batches --tenant acme -o json", "batch list --tenant acme --json"),
+        ("cluster voters", "cluster voter list"),
+        ("access audit --since 1h --limit 5", "access audit list --since 1h --last 5"),
+        (
+            "tenant set acme --rpm 6 --budget=5 -y",
+            "tenant set acme --requests-per-minute 6 --budget-per-month 5 --yes",
+        ),
+        ("tenant show --tenant acme --yes", "tenant show acme"),
+        ("key create acme --model chat", "key create --tenant acme --models chat"),
+        ("key regenerate --id aaaaaaaaaaaaaaaa --grace 1h", "key rotate aaaaaaaaaaaaaaaa --overlap 1h"),
+        ("model set chat --input-price 1 --output-price 2", "model price chat --input 1 --output 2"),
+        ("deployment scale chat --replicas 2", "deployment scale chat 2"),
+        (
+            "deploy chat --region us --replicas 2 -- --rpm",
+            "deployment set chat --regions us --min 2 --max 2 -- --rpm",
+        ),
+        ("rollout start --version v2 chat", "rollout start chat v2"),
+        ("node add gpu9 --url http://a/v1", "node add http://a/v1 --name gpu9"),
+    ] {
+        assert_eq!(meaning(&format!("rhumb {guess}")), meaning(&format!("rhumb {listed}")));
+    }
+}
+
+#[test]
+fn no_guess_drops_a_word_or_hides_a_mistake() {
+    for (line, words) in [
+        ("key create --tenant acme --models a b", "unexpected argument 'b'"),
+        ("tenant remove acme --name globex", "unexpected argument '--name'"),
+        ("tenant remove acme --dry-run", "unexpected argument '--dry-run'"),
+        ("tenant remove acme --format yes", "unexpected argument '--format'"),
+        ("tenant frobnicate acme", "unrecognized subcommand 'frobnicate'"),
+        ("model set chat --input-price 1 --fallbacks other", "unexpected argument '--input-price'"),
+        ("tenant set acme --rpm many", "invalid value 'many' for '--requests-per-minute"),
+    ] {
+        let error = read(&format!("rhumb {line}")).unwrap_err().to_string();
+        assert!(error.contains(words), "{line}: {error}");
     }
 }
 
