@@ -160,11 +160,13 @@ thread_local! {
 
 /// Words that stand for a value, and a valid value.
 const PLACEHOLDERS: &[(&str, &str)] = &[
+    ("$KEY_ID", "aaaaaaaaaaaaaaaa"),
     ("$region", "us-east"),
     ("$role", "edge"),
     ("${ACME_KEY:3:16}", "aaaaaaaaaaaaaaaa"),
     ("ADMIN-ADDRESS", "127.0.0.1:9101"),
     ("KEY-ID", "aaaaaaaaaaaaaaaa"),
+    ("{subject}", "00000000000000000000000000000000"),
     ("{key_id}", "aaaaaaaaaaaaaaaa"),
     ("AMOUNT", "500"),
     ("BATCH-ID", "batch_00000000000000000000000000000000-us-east"),

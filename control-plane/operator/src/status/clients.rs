@@ -40,18 +40,19 @@ pub(super) fn suspicious_keys(suspicions: &[Suspicion]) -> Vec<Finding> {
     }
     let finding = |it @ Suspicion { key, subject, tenant, .. }: &Suspicion| {
         let (state, remedy) = match subject {
-            None if it.was_suspended => ("was suspended", format!("key revoke {key}")),
-            None => ("may have leaked", format!("key revoke {key}")),
-            Some(id) if it.was_suspended => {
-                ("has a suspended subject", format!("tenant suspend {tenant} --subject {id}"))
+            None if it.was_suspended => ("was suspended", format!("`rhumb key revoke {key}`")),
+            None => ("may have leaked", format!("`rhumb key revoke {key}`")),
+            Some(subject) if it.was_suspended => {
+                ("has a suspended subject", format!("`rhumb tenant suspend {tenant} --subject {subject}`"))
             }
-            Some(id) => {
-                ("has a token that may have leaked", format!("tenant suspend {tenant} --subject {id}"))
-            }
+            Some(subject) => (
+                "has a token that may have leaked",
+                format!("`rhumb tenant suspend {tenant} --subject {subject}`"),
+            ),
         };
         let problem = format!("key {key} of {tenant} {state}: {}", it.in_words());
         let next = format!(
-            "`rhumb key list --suspicious --tenant {tenant}` shows all such keys, and `rhumb request list --key {key}` who uses it; if it has leaked, run `rhumb {remedy}`"
+            "`rhumb key list --suspicious --tenant {tenant}` shows all such keys, and `rhumb request list --key {key}` who uses it; if it has leaked, run {remedy}"
         );
         Finding::warning(problem, next)
             .about(FindingKind::SuspiciousKey, tenant)
