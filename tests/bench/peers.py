@@ -2,13 +2,14 @@
 
 They come from Debian and PyPI, each in its own folder, in pinned versions. docs/reference/performance.md has the figures."""
 
-import json, os, pathlib, signal, subprocess, sys, venv
+import contextlib, json, os, pathlib, signal, subprocess, sys, time, venv
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 sys.path += [str(ROOT / "scripts"), str(ROOT / "tests")]
 
 import cache
 from harness import Process, cpu_seconds, eventually, free_port, get, request  # noqa: F401 (the benches use them)
+from harness.processes import send, stat
 
 TARGET = ROOT / "target"
 RHUMB = pathlib.Path(os.environ.get("RHUMB", TARGET / "release/rhumb")).resolve()
@@ -22,6 +23,10 @@ DYNAMO = ["ai-dynamo==1.6.1", "ai-dynamo-runtime==1.6.1"]
 DYNAMO_NEEDS = ["aiohttp", "kubernetes==32.0.1", "msgspec", "prometheus-client", "pyzmq", "redis<9", "tqdm",
                 "transformers", "typing-extensions", "zstandard", "fastapi", "uvicorn", "uvloop", "pydantic<=2.13.5"]
 LITELLM = "litellm==1.114.1"
+# What LiteLLM downloads, unless it is told to use the copy in its package.
+LITELLM_DOWNLOADS = ["MODEL_COST_MAP", "ANTHROPIC_BETA_HEADERS", "AUTOROUTER_PRESETS", "BLOG_POSTS", "POLICY_TEMPLATES"]
+# The silence after which LiteLLM gives up on a worker. It is the longest that Rhumb waits.
+SILENCE_S_MAX = 4
 PYPI = {
     "sglang-router": ["sglang-router==0.3.2"],
     "vllm-router": ["vllm-router==0.1.17"],
@@ -103,6 +108,15 @@ def resident_mb(pids):
     return pages * os.sysconf("SC_PAGE_SIZE") / 1e6
 
 
+def until_idle(pids):
+    """Waits until the processes use less than a hundredth of a core. LiteLLM works on after its responses."""
+    def is_idle():
+        before = cpu_seconds(pids)
+        time.sleep(0.2)
+        return cpu_seconds(pids) - before < 0.002
+    eventually("it is idle", is_idle)
+
+
 class Direct:
     """No proxy: the limit set by the worker and the client."""
 
@@ -130,7 +144,19 @@ class Peer:
         self.folder.mkdir(parents=True, exist_ok=True)
         command, environment = getattr(self, "command_" + name.replace("-", "_"))()
         self.process = Process(command, self.folder / "log", environment, cwd=self.folder)
-        self.pids, self.end = self.process.pids, self.process.end
+
+    def pids(self):
+        """Its session, and the children of its first process: LiteLLM's supervisor gives each a session of its own."""
+        pids = set(self.process.pids())
+        for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):
+            with contextlib.suppress(OSError):
+                if int(stat(pid)[1]) == self.process.pid:
+                    pids.add(pid)
+        return sorted(pids)
+
+    def end(self):
+        send(signal.SIGKILL, self.pids())
+        self.process.end()
 
     def write(self, name, text):
         (self.folder / name).write_text(text)
@@ -219,21 +245,31 @@ backend b
         return self.router([pypi("smg") / "smg", "launch"], "--log-level", "warn")
 
     def command_litellm(self):
-        """With retries, and the last worker as a fallback, which LiteLLM also uses in mid-stream."""
-        group = lambda name, worker: {"model_name": name, "litellm_params": {
-            "model": f"openai/{self.model}", "api_base": f"http://{worker}/v1", "api_key": "none", "use_chat_completions_api": True}}
-        config = self.write("config.yaml", json.dumps({
-            "model_list": [group(self.model, worker) for worker in self.workers]
-                          + [group("fallback", self.workers[-1])],
-            "litellm_settings": {"use_chat_completions_url_for_anthropic_messages": True},
-            "router_settings": {"num_retries": 2, "fallbacks": [{self.model: ["fallback"]}]}}))
-        # Without the first variable it would download prices at start.
-        environment = {"LITELLM_LOCAL_MODEL_COST_MAP": "True", "LITELLM_LOG": "ERROR"}
-        # It does not start without a key.
-        environment["LITELLM_MASTER_KEY"] = key = f"sk-{os.urandom(32).hex()}"
+        """With several workers it continues broken streams, on the last worker."""
+        def group(name, worker, can_continue=False, **more):
+            return {"model_name": name, "model_info": {"supports_assistant_prefill": can_continue}, "litellm_params": {
+                "model": f"hosted_vllm/{self.model}", "api_base": f"http://{worker}/v1", "api_key": "none",
+                "use_chat_completions_api": True, **more}}
+        models = [group(self.model, worker) for worker in self.workers]
+        if len(self.workers) == 1:
+            return self.litellm({"model_list": models})
+        # LiteLLM sends the text so far as a last message, but not the fields with which vLLM continues that message.
+        # A request without text must not get them, so it has a fallback of its own, which continuations skip.
+        prefill = {"continue_final_message": True, "add_generation_prompt": False}
+        models += [group("again", self.workers[-1]), group("continued", self.workers[-1], True, extra_body=prefill)]
+        return self.litellm({"model_list": models, "router_settings": {
+            "num_retries": 2, "fallbacks": [{self.model: ["again", "continued"]}], "stream_timeout": SILENCE_S_MAX,
+            "enable_mid_stream_fallback_continuation": True}})
+
+    def litellm(self, config, **environment):
+        # Its Rust gateway only accepts the key if the file names it.
+        config = self.write("config.yaml", json.dumps(config | {"general_settings": {"master_key": "os.environ/LITELLM_MASTER_KEY"}}))
+        key = f"sk-{os.urandom(32).hex()}"
         self.headers = {"authorization": f"Bearer {key}"}
+        environment |= {f"LITELLM_LOCAL_{name}": "True" for name in LITELLM_DOWNLOADS}
+        environment |= {"LITELLM_LOG": "ERROR", "LITELLM_MODE": "PRODUCTION", "LITELLM_MASTER_KEY": key}
         return [pypi("litellm") / "litellm", "--config", config, "--host", "127.0.0.1", "--port", self.port,
-                "--num_workers", "1", "--telemetry", "False"], environment
+                "--num_workers", "1"], environment
 
 
 def nginx(folder, http):
