@@ -301,6 +301,7 @@ const NAMES_A_TENANT: &[(&str, &[&str])] = &[
     ("Question.tenant", &["ledger"]),
     ("Group.tenant", &["ledger"]),
     ("Key.tenant", &["key"]),
+    ("KeyFields.tenant", &["key"]),
     ("Adapter.tenant", &["adapter"]),
     ("Placement.tenants", &["reservation"]),
     ("Pool.tenants", &["reservation"]),

@@ -166,7 +166,7 @@ const PLACEHOLDERS: &[(&str, &str)] = &[
     ("${ACME_KEY:3:16}", "aaaaaaaaaaaaaaaa"),
     ("ADMIN-ADDRESS", "127.0.0.1:9101"),
     ("KEY-ID", "aaaaaaaaaaaaaaaa"),
-    ("{subject}", "00000000000000000000000000000000"),
+    ("{subject_id}", "00000000000000000000000000000000"),
     ("{key_id}", "aaaaaaaaaaaaaaaa"),
     ("AMOUNT", "500"),
     ("BATCH-ID", "batch_00000000000000000000000000000000-us-east"),

@@ -30,7 +30,7 @@ fn find_command<'a, 'b>(
     let mut path = Vec::new();
     let mut command = root;
     while let Some((word, rest)) = words.split_first()
-        && let Some(below) = forms(word).iter().find_map(|form| command.find_subcommand(form))
+        && let Some(below) = singulars(word).find_map(|form| command.find_subcommand(form))
     {
         path.push(below.get_name());
         command = below;
@@ -43,10 +43,9 @@ fn find_command<'a, 'b>(
     (path, command, words)
 }
 
-/// The word, its singulars and its plural.
-fn forms(word: &str) -> Vec<String> {
-    let singulars = ["s", "es"].into_iter().filter_map(|ending| word.strip_suffix(ending));
-    [word].into_iter().chain(singulars).map(str::to_owned).chain([format!("{word}s")]).collect()
+/// The word itself, and what it may be the plural of.
+fn singulars(word: &str) -> impl Iterator<Item = &str> {
+    ["", "s", "es"].into_iter().filter_map(|ending| word.strip_suffix(ending))
 }
 
 /// What follows the names of a command.
@@ -147,7 +146,8 @@ impl<'a> Arguments<'a> {
         };
         let synonyms =
             FLAGS.iter().filter(|(guesses, _)| guesses.contains(&name)).map(|(_, meant)| (*meant).to_owned());
-        forms(name).into_iter().chain(synonyms).find_map(|meant| meant.split(' ').map(find).collect())
+        let forms = singulars(name).map(str::to_owned).chain([format!("{name}s")]);
+        forms.chain(synonyms).find_map(|meant| meant.split(' ').map(find).collect())
     }
 
     /// The position of the argument that has this name. The first one may also be called by its noun.

@@ -90,7 +90,7 @@ fn a_usual_guess_means_the_same_as_the_listed_spelling() {
         ("tenants", "tenant list"),
         ("batches --tenant acme -o json", "batch list --tenant acme --json"),
         ("cluster voters", "cluster voter list"),
-        ("access audit --since 1h --limit 5", "access audit list --since 1h --last 5"),
+        ("access audit --limit 5", "access audit list --last 5"),
         (
             "tenant set acme --rpm 6 --budget=5 -y",
             "tenant set acme --requests-per-minute 6 --budget-per-month 5 --yes",

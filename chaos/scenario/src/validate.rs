@@ -154,7 +154,9 @@ fn check_command(command: &Command, drill: &Drill) -> Vec<String> {
     let is_allowed = command.words().next().is_some_and(|first| COMMANDS.split(' ').any(|it| it == first));
     let mut problems = unless(is_allowed, &format!("a drill can only run these commands: {COMMANDS}"));
     let start = Vec::from_iter(command.words().take(2)).join(" ");
-    problems.extend(unless(!EXCLUDED.contains(&start.as_str()), &format!("a drill cannot run `{start}`")));
+    // The command line also takes plurals.
+    let is_excluded = EXCLUDED.iter().any(|excluded| start.starts_with(excluded));
+    problems.extend(unless(!is_excluded, &format!("a drill cannot run `{start}`")));
     let leaves = |word: &str| {
         let flag = word.split('=').next().unwrap_or_default();
         // With a region named `data`, `--{data}` becomes `--data`.

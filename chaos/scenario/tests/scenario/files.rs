@@ -66,16 +66,17 @@ fn a_bad_setting_says_what_is_wrong() {
         ("setup=['restore']", "can only run these commands"),
         ("setup=['domain  tls add key.pem']", "cannot run `domain tls`"),
         ("setup=['model adapter list']", "cannot run `model adapter`"),
+        ("setup=['model adapters']", "cannot run `model adapters`"),
         ("setup=['status --watch']", "never end"),
         ("setup=['']", "can only run these commands"),
         ("setup=['status --context production']", "cannot choose the cluster"),
         ("setup=['status --data=other']", "cannot choose the cluster"),
         ("regions=['us-east', 'data']\nsetup=['status --{data}=other']", "cannot choose the cluster"),
-        ("expect=[{run='backup', shows='', from='1s', until='8s'}]", "`rhumb cluster backup`"),
+        ("expect=[{run='cluster backup', shows='', from='1s', until='8s'}]", "`rhumb cluster backup`"),
     ] {
         assert_rejected(&file(&[KILL], rest), words);
     }
-    let undo = "kind='command', run='status', undo='restore', at='1s', for='1s'";
+    let undo = "kind='command', run='status', undo='cluster restore', at='1s', for='1s'";
     assert_rejected(&file(&[undo], ""), "`rhumb cluster restore`");
     assert_rejected(&file(&[], ""), "fault: their number must be 1 to 100");
 }

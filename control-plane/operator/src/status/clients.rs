@@ -42,12 +42,12 @@ pub(super) fn suspicious_keys(suspicions: &[Suspicion]) -> Vec<Finding> {
         let (state, remedy) = match subject {
             None if it.was_suspended => ("was suspended", format!("`rhumb key revoke {key}`")),
             None => ("may have leaked", format!("`rhumb key revoke {key}`")),
-            Some(subject) if it.was_suspended => {
-                ("has a suspended subject", format!("`rhumb tenant suspend {tenant} --subject {subject}`"))
+            Some(subject_id) if it.was_suspended => {
+                ("has a suspended subject", format!("`rhumb tenant suspend {tenant} --subject {subject_id}`"))
             }
-            Some(subject) => (
+            Some(subject_id) => (
                 "has a token that may have leaked",
-                format!("`rhumb tenant suspend {tenant} --subject {subject}`"),
+                format!("`rhumb tenant suspend {tenant} --subject {subject_id}`"),
             ),
         };
         let problem = format!("key {key} of {tenant} {state}: {}", it.in_words());
