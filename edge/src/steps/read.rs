@@ -100,14 +100,17 @@ pub(crate) async fn inference<'a>(
     Ok(Some(of_chat(caller, request, chat, has_own_limit, None)))
 }
 
-/// Those of the model that a name stands for. An adapter without its own has those of its base.
+/// Those of the model that a name stands for. An adapter has each bound that it lacks from its base.
 fn output_bounds(edge: &Edge, caller: &Authorized, name: &str) -> Option<OutputBounds> {
     let table = edge.routing_table.load();
     let table = table.as_ref().filter(|table| !table.max_tokens.is_empty())?;
     let model = caller.resolve(name, table);
-    let of_base = || table.max_tokens.get(&table.adapters.get(model)?.base);
-    let (default, largest) = table.max_tokens.get(model).or_else(of_base)?;
-    Some(OutputBounds { default: default.map(u64::from), largest: largest.map(u64::from) })
+    let bounds = |model: &str| {
+        let (default, largest) = table.max_tokens.get(model)?;
+        Some(OutputBounds { default: default.map(u64::from), largest: largest.map(u64::from) })
+    };
+    let of_base = table.adapters.get(model).and_then(|adapter| bounds(adapter.base.as_str()));
+    bounds(model).into_iter().chain(of_base).reduce(OutputBounds::or)
 }
 
 /// The body itself gets the limit, so that every server, every resume and the cache go by the same one.

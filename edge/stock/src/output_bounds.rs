@@ -15,6 +15,12 @@ pub struct OutputBounds {
 pub struct Unbounded;
 
 impl OutputBounds {
+    /// These bounds, with the other's in place of those that are absent.
+    #[must_use]
+    pub fn or(self, other: Self) -> Self {
+        Self { default: self.default.or(other.default), largest: self.largest.or(other.largest) }
+    }
+
     /// The body with limits that keep to these bounds; `None` if it needs no change.
     pub fn apply(self, body: &[u8], endpoint: Endpoint) -> Result<Option<Vec<u8>>, Unbounded> {
         let mut body: Object<'_> = serde_json::from_slice(body).map_err(|_| Unbounded)?;
@@ -31,7 +37,14 @@ impl OutputBounds {
         // Only llama.cpp reads `n_predict`, so it does not count as a limit here.
         let has_limit =
             body.is_set("max_tokens") || endpoint == Endpoint::Chat && body.is_set("max_completion_tokens");
-        if !has_limit && let Some(default) = self.default_for(&body, endpoint) {
+        // That scores a prompt. Any other 0 is replaced, because some servers take it for no limit.
+        let only_echoes = endpoint == Endpoint::Completions
+            && body.is_set("echo")
+            && body.get::<u64>("max_tokens") == Some(0);
+        if !has_limit
+            && !only_echoes
+            && let Some(default) = self.default_for(&body, endpoint)
+        {
             body.set("max_tokens", default);
             is_changed = true;
         }
@@ -44,13 +57,13 @@ impl OutputBounds {
             Endpoint::Completions => largest.min(COMPLETION_TOKENS),
         });
         // Engines reject a `min_tokens` above the limit.
-        let least = body.get::<u64>("min_tokens").unwrap_or(0).min(self.largest.unwrap_or(u64::MAX));
-        Some(self.default.or(largest)?.max(least))
+        let least = body.get::<u64>("min_tokens").unwrap_or(0);
+        Some(self.default.or(largest)?.max(least).min(self.largest.unwrap_or(u64::MAX)))
     }
 }
 
-/// All fields that some server reads as the limit.
-const LIMITS: [&str; 3] = ["max_completion_tokens", "max_tokens", "n_predict"];
+/// All fields that some server reads as the limit, and the one that must not exceed it.
+const LIMITS: [&str; 4] = ["max_completion_tokens", "max_tokens", "n_predict", "min_tokens"];
 /// The length of a completion without a limit, in OpenAI's API.
 const COMPLETION_TOKENS: u64 = 16;
 
@@ -83,7 +96,7 @@ mod tests {
             ),
             (json!({"n_predict": -1}), Some(json!({"n_predict": 100, "max_tokens": 50}))),
             (json!({"min_tokens": 70}), Some(json!({"min_tokens": 70, "max_tokens": 70}))),
-            (json!({"min_tokens": 900}), Some(json!({"min_tokens": 900, "max_tokens": 100}))),
+            (json!({"min_tokens": 900}), Some(json!({"min_tokens": 100, "max_tokens": 100}))),
         ] {
             assert_eq!(applied(Some(50), Some(100), Endpoint::Chat, &body), expected, "{body}");
         }
@@ -93,6 +106,19 @@ mod tests {
     fn the_largest_limit_lengthens_no_completion() {
         let limit = |endpoint| applied(None, Some(100), endpoint, &json!({})).unwrap()["max_tokens"].clone();
         assert_eq!([limit(Endpoint::Chat), limit(Endpoint::Completions)], [100, 16]);
+    }
+
+    #[test]
+    fn scoring_a_prompt_generates_nothing() {
+        let scored = json!({"max_tokens": 0, "echo": true});
+        assert_eq!(applied(Some(50), Some(100), Endpoint::Completions, &scored), None);
+    }
+
+    #[test]
+    fn an_adapter_keeps_to_the_largest_limit_of_its_base() {
+        let base = OutputBounds { default: Some(5), largest: Some(10) };
+        let OutputBounds { default, largest } = OutputBounds { default: Some(60), largest: None }.or(base);
+        assert_eq!(applied(default, largest, Endpoint::Chat, &json!({})), Some(json!({"max_tokens": 10})));
     }
 
     #[test]

@@ -48,13 +48,13 @@ const ADVICE: &[(&str, Effect, &str)] = &[
     ("api_version", NotNeeded, "the OpenAI-compatible API takes no version"),
     ("azure_ad_token tenant_id client_id client_secret", LeftOut, "edges fetch no tokens; they send a fixed key"),
     ("ssl_verify", LeftOut, "edges always verify certificates"),
-    ("temperature top_p top_k seed stop *_penalty litellm_params.max_tokens max_completion_tokens reasoning_effort \
-      thinking extra_body response_format num_ctx keep_alive",
+    ("litellm_params.max_tokens max_completion_tokens", LeftOut, "set it with `rhumb model set --default-max-tokens`"),
+    ("temperature top_p top_k seed stop *_penalty reasoning_effort thinking extra_body response_format num_ctx keep_alive",
         LeftOut, "edges add no parameters to requests; clients must send them"),
     ("model_info.id model_info.mode model_info.description supports_* model_info.max_tokens max_input_tokens \
       max_output_tokens",
         NotNeeded, "Rhumb keeps no descriptions of models"),
-    ("allowed_ips", LeftOut, "keys work from all addresses until you bind each with `rhumb key set --from`"),
+    ("allowed_ips", LeftOut, "keys work from all addresses until you bind each with `rhumb key set --networks`"),
     ("input_cost_* output_cost_* cache_creation_*", LeftOut, "only the prices of input, cached and output tokens are imported"),
     ("base_model", LeftOut, "Rhumb has no table of prices"),
     ("mcp_servers pass_through_endpoints", LeftOut, "edges forward only requests to models"),
