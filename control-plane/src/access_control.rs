@@ -16,7 +16,7 @@ use tonic::{Code, Status};
 use tracing::warn;
 use types::access::{Act, Action, Bearer, Digest, Holder, Level};
 use types::intent::{
-    Change, ClientId, Expect, Key, Kind, Operation, Reason, Resource, RolloutState, Tenant, Write,
+    Change, ClientId, Expect, Key, Kind, Operation, Reason, Resource, RolloutState, Rotation, Tenant, Write,
 };
 use types::{ClusterVersion, UnixMs};
 
@@ -265,7 +265,8 @@ fn guarded_as(state: &State, change: &Change) -> Vec<Kind> {
     kinds
 }
 
-/// A suspension is as urgent as a revocation. The expected revision proves that nothing else changes with it.
+/// A suspension is as urgent as a revocation, and so is the end of a former secret.
+/// The expected revision proves that nothing else changes with it.
 fn only_suspends(state: &State, Change { expect, operation }: &Change) -> bool {
     let (Operation::Put(new), Some(stored)) = (operation, state.get(&operation.id())) else { return false };
     let is_suspended = match (&stored.resource, new) {
@@ -276,7 +277,11 @@ fn only_suspends(state: &State, Change { expect, operation }: &Change) -> bool {
             *new == Tenant { suspended: true, ..old.clone() }
                 || adds_subjects && *new == Tenant { suspended_subjects, ..old.clone() }
         }
-        (Resource::Key(old), Resource::Key(new)) => *new == Key { suspended: true, ..old.clone() },
+        (Resource::Key(old), Resource::Key(new)) => {
+            let ended = old.extras.rotation.map(|it| Rotation { overlap_until_unix_ms: None, ..it });
+            *new == Key { suspended: true, ..old.clone() }
+                || ended.is_some() && *new == old.with_rotation(ended)
+        }
         _ => false,
     };
     is_suspended && *expect == Expect::Revision(stored.revision)

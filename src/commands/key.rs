@@ -5,7 +5,9 @@ use crate::commands::limits::{self, RemovedLimits};
 use crate::commands::show::Columns;
 use crate::commands::{ClusterOptions, names, pending};
 use clap::{Args, Subcommand};
+use operator::error::Conflict;
 use operator::key::{self, KeyChange, NewKey, NewSecret, Row};
+use operator::resources::all;
 use operator::seed::Seed;
 use operator::{Cluster, Error, moment};
 use serde::Serialize;
@@ -13,7 +15,7 @@ use std::time::Duration;
 use terminal::table::table;
 use terminal::{duration, say, stdout};
 use types::id::BadId;
-use types::intent::{Kind, Limits, ResourceId};
+use types::intent::{Kind, Limits, Model, ResourceId};
 use types::{KeyId, KeyName, ModelName, Network, TenantName};
 
 #[derive(Debug, Subcommand)]
@@ -243,19 +245,24 @@ async fn rotate(id: KeyId, overlap_seconds: u32, at: &ClusterOptions) -> anyhow:
     let rotate = async |seed: &Seed| {
         let key = key::from_seed(seed).with_id(id);
         let known = cluster.read_ids(&[&ResourceId::Key(id)]).await?;
-        let plan = NewSecret { overlap_seconds }.plan(&known, &key, seed.now)?;
+        let secret = NewSecret { overlap_seconds };
+        // An approval is for one exact write, so the overlap counts from the first try.
+        let until = secret.overlap_until(seed.now);
+        if until.is_some_and(|until| until <= moment::now()) {
+            let why = "the overlap has passed while the rotation waited; repeat it with a longer --overlap";
+            return Err(Conflict::State(format!("key/{id}: {why}")).into());
+        }
+        let plan = secret.plan(&known, &key, seed.now)?;
         let revision = cluster.commit(&plan).await?;
-        Ok((key, plan, revision))
+        Ok((key, plan, revision, until))
     };
-    let (key, plan, revision) = pending::approved_with(at, rotate).await?;
+    let (key, plan, revision, until) = pending::approved_with(at, rotate).await?;
     let unconfirmed_edges = change::unconfirmed(&cluster, &plan, revision).await;
     let change = Created { key: Some(key.reveal()), id };
     at.output.print(&Confirmed { change, unconfirmed_edges }, || {
-        match overlap_seconds {
-            0 => say!("the former secret of key/{id} has stopped working"),
-            seconds => {
-                say!("the former secret of key/{id} works for {} more", duration::shown_seconds(seconds));
-            }
+        match until {
+            None => say!("the former secret of key/{id} has stopped working"),
+            Some(until) => say!("the former secret of key/{id} works until {}", moment::shown(until)),
         }
         say!("save the new one, it cannot be shown again:");
         format!("{}\n", key.reveal())
@@ -270,6 +277,7 @@ async fn set(id: KeyId, wanted: &KeyChange, at: &ClusterOptions) -> anyhow::Resu
     let cluster = at.connect().await?;
     let plan = key::plan_change(&cluster, id, wanted, None).await?;
     let revision = change::set(&cluster, &plan, ResourceId::Key(id)).await?;
+    note_unknown_models(&cluster, wanted.models.iter().flatten().flatten()).await?;
     let unconfirmed_edges = change::unconfirmed(&cluster, &plan, revision).await;
     if at.output.json {
         stdout::print_json(&Confirmed { change: key::get(&cluster, id).await?, unconfirmed_edges })?;
@@ -286,7 +294,14 @@ pub async fn note_unknown_models(
     if !ids.is_empty() {
         let known = cluster.read(&[Kind::Model]).await?;
         for id in ids.iter().filter(|id| !known.contains_key(id)) {
-            say!("note: {id} does not exist; the key can use it once it is created");
+            let is_alias =
+                |model: &&Model| model.aliases.iter().any(|it| ResourceId::Model(it.clone()) == *id);
+            match all::<Model>(&known).map(|(model, _)| model).find(is_alias) {
+                Some(Model { name, .. }) => {
+                    say!("note: {id} is an alias, which allows nothing; list {name} instead")
+                }
+                None => say!("note: {id} does not exist; the key can use it once it is created"),
+            }
         }
     }
     Ok(())

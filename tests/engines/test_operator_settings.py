@@ -63,6 +63,26 @@ def test_a_rotated_key_keeps_its_spending_and_files_and_no_file_brings_its_secre
     assert once == again and statuses(third, once) == [401, 404]
 
 
+def test_no_rotation_cuts_a_customer_off_or_waits_to_end_a_secret(new_sandbox: Sandbox) -> None:
+    sandbox = new_sandbox.start()
+    tenant = sandbox.tenant()
+    key = tenant.key.split("_")[1]
+    expired = sandbox.json("key", "create", "--tenant", tenant.name, "--expires-in", "1s")
+    eventually("it has expired", lambda: "expired" in sandbox.run("key", "show", expired["id"]))
+    sandbox.fails("has expired", "key", "rotate", expired["id"])
+
+    sandbox.run("key", "rotate", key)
+    token = sandbox.json("access", "operator", "invite", "second", "--level", "admin")["token"]
+    sandbox.run("login", sandbox.edge.split(":")[0], token, "--context", sandbox.directory / "second/context.toml")
+    sandbox.run("access", "approval", "require", "key")
+    sandbox.export({"RHUMB_APPROVAL_TIMEOUT": "0"})
+    sandbox.fails("approval", "key", "rotate", key, "--overlap", "2s")
+    eventually("it is too late", lambda: "the overlap has passed" in sandbox.attempt("key", "rotate", key, "--overlap", "2s").stderr)
+    assert sandbox.ask("missing", {}, tenant.key).status == 404
+    sandbox.run("key", "set", key, "--end-overlap")
+    assert sandbox.ask("missing", {}, tenant.key).status == 401
+
+
 def test_an_extra_budget_serves_a_tenant_whose_budget_is_spent(sandbox: Sandbox) -> None:
     model, _ = serve(sandbox)
     tenant = sandbox.tenant("--budget-per-month", 100)

@@ -129,6 +129,11 @@ impl NewKey {
 }
 
 impl NewSecret {
+    /// `None` without an overlap.
+    pub fn overlap_until(&self, now: UnixMs) -> Option<UnixMs> {
+        (self.overlap_seconds > 0).then(|| now + Duration::from_secs(self.overlap_seconds.into()))
+    }
+
     /// Gives the key of `new` that secret. Nothing changes if it has it already.
     pub fn plan(&self, known: &Resources, new: &ApiKey, now: UnixMs) -> Result<Plan> {
         let (kept, _) = require::<Key>(known, &ResourceId::Key(new.id()))?;
@@ -137,8 +142,11 @@ impl NewSecret {
                 Conflict::State(format!("key/{}: has no secret; only tokens stand for it", kept.id)).into()
             );
         }
-        let overlap = Duration::from_secs(self.overlap_seconds.into());
-        let until = (!overlap.is_zero()).then(|| now + overlap);
+        if kept.expires_unix_ms.has_passed(now) {
+            let why = "has expired, so a new secret would not work; first run `rhumb key set --expires-in`";
+            return Err(Conflict::State(format!("key/{}: {why}", kept.id)).into());
+        }
+        let until = self.overlap_until(now);
         let rotated = (kept.hash != new.hash()).then(|| Resource::Key(kept.rotated(new.hash(), until)));
         Ok(Plan::put(known, rotated))
     }

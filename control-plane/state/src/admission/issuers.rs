@@ -84,7 +84,7 @@ fn fault_of(rule: &Rule, earlier: &[Rule]) -> Problem {
     if earlier.iter().any(|it| it.claim == rule.claim && it.has == rule.has) {
         return Some(("has", "is the same as in an earlier rule, so this one would never apply".to_owned()));
     }
-    if rule.subject_limits.budget_per_month.is_some() {
+    if rule.subject_limits.budget_per_month.is_some() || rule.subject_limits.extra_budget.is_some() {
         let text = "cannot be counted for each subject; give the key a budget";
         return Some(("subject_limits.budget_per_month", text.to_owned()));
     }

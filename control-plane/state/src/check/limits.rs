@@ -41,7 +41,8 @@ pub(super) fn fields(faults: &mut Faults, subject: &str, path: &str, limits: &Li
         let field = format!("{path}.extra_budget");
         let total = limits.budget_per_month.map(|budget| budget.saturating_add(extra.amount));
         if extra.amount.0 == 0 {
-            faults.add(subject, &field, Reason::Zero);
+            let text = "is 0; to remove it, leave the field out, or use --no-limit extra-budget".to_owned();
+            faults.add(subject, &field, Reason::Malformed { text });
         } else if let Some(total) = total.filter(|total| *total > Money::BUDGET_MAX) {
             faults.add(subject, &field, above(total.to_string(), Money::BUDGET_MAX.to_string()));
         } else if total.is_none() {
