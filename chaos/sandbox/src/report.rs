@@ -106,7 +106,7 @@ impl Report {
             ("", format!("logs edge {first} --follow")),
         ];
         if self.models.first().is_some_and(|model| model.task == Task::Chat) {
-            steps.push(("Add load:", format!("load --rate {rate}")));
+            steps.push(("Add load:", format!("drill load --rate {rate}")));
         }
         // One region has no links.
         if let [_, .., last] = &self.regions[..] {
