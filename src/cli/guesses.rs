@@ -85,6 +85,8 @@ impl<'a> Arguments<'a> {
                 if read.named.insert(position, value()?).is_some() {
                     return None;
                 }
+            } else if ["failed", "errors"].contains(&flag) {
+                read.flags.push("--only=failed".to_owned());
             } else if FORMAT.contains(&name) {
                 read.flags.push(format!("--{}", value().filter(|it| ["json", "csv"].contains(it))?));
             } else if name != "yes" || attached.is_some() {
@@ -153,7 +155,8 @@ impl<'a> Arguments<'a> {
     /// The position of the argument that has this name. The first one may also be called by its noun.
     fn position_for(&self, path: &[&str], name: &str) -> Option<usize> {
         let is_named = |argument: &Arg| {
-            argument.get_value_names().unwrap_or_default().iter().any(|it| it.eq_ignore_ascii_case(name))
+            let names = argument.get_value_names().unwrap_or_default().iter();
+            names.flat_map(|it| it.split('|')).any(|it| it.eq_ignore_ascii_case(name))
         };
         let is_noun = path.iter().rev().nth(1) == Some(&name) || ["name", "id"].contains(&name);
         self.command.get_positionals().position(is_named).or(is_noun.then_some(0))
@@ -167,6 +170,7 @@ const COMMANDS: &[(&[&str], &str)] = &[
     (&["model deploy", "deploy"], "deployment set"),
     (&["model scale", "scale"], "deployment scale"),
     (&["model restart", "rollout restart", "restart"], "deployment restart"),
+    (&["deployment scale"], "deployment set"),
     (&["deployment status"], "deployment explain"),
     (&["rollout rollback", "deployment rollback", "model rollback", "rollback"], "rollout undo"),
     (&["rollout cancel"], "rollout abort"),
@@ -181,6 +185,7 @@ const COMMANDS: &[(&[&str], &str)] = &[
     (&["key enable", "key unblock", "key resume"], "key unsuspend"),
     (&["access audit-log", "access log"], "access audit"),
     (&["cluster backup create"], "cluster backup"),
+    (&["sandbox list", "sandbox status"], "sandbox ps"),
     (&["cluster members"], "cluster voter"),
     (&["cluster status"], "status"),
 ];

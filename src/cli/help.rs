@@ -32,13 +32,14 @@ const HEADINGS: &[(&str, &[&str])] = &[
 ];
 
 /// They show what all commands have in common: the name comes first, flags are whole words, and times have units.
-const EXAMPLES: [&str; 6] = [
+const EXAMPLES: [&str; 7] = [
     "rhumb node add http://10.0.0.7:8000 --region us-east",
     "rhumb deployment set qwen --regions us-east,eu-west --min 1 --max 8",
     "rhumb guard create private --mask secrets --pattern 'project-[0-9]+'",
     "rhumb tenant set acme --requests-per-minute 600 --guards private",
     "rhumb key create --tenant acme --expires-in 90d",
     "rhumb request list --tenant acme --since 1h --json",
+    "rhumb cluster backup --to rhumb.age --passphrase-file passphrase.txt",
 ];
 
 #[cfg(test)]

@@ -89,6 +89,9 @@ fn a_usual_guess_means_the_same_as_the_listed_spelling() {
     for (guess, listed) in [
         ("tenants", "tenant list"),
         ("batches --tenant acme -o json", "batch list --tenant acme --json"),
+        ("requests --failed", "request list --only failed"),
+        ("store erase --tenant acme", "store erase acme"),
+        ("deployment scale chat --min 1 --max 2", "deployment set chat --min 1 --max 2"),
         ("cluster voters", "cluster voter list"),
         ("access audit --limit 5", "access audit list --last 5"),
         (

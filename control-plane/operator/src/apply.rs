@@ -42,11 +42,15 @@ pub struct Options {
 }
 
 impl Selection {
-    /// Each entry is `KIND` or `KIND/NAME`.
+    /// Each entry is `KIND`, its plural, or `KIND/NAME`.
     pub fn new(what: Vec<String>) -> Result<Self> {
         let mut selection = Self::default();
         for text in what {
-            match Kind::ALL.into_iter().find(|kind| kind.as_str() == text) {
+            let singular = text
+                .strip_suffix("ies")
+                .map_or(text.trim_end_matches('s').to_owned(), |stem| format!("{stem}y"));
+            match Kind::ALL.into_iter().find(|kind| [&text, &singular].iter().any(|it| *it == kind.as_str()))
+            {
                 Some(kind) => selection.kinds.push(kind),
                 None => selection.ids.push(text.parse().map_err(|_| Invalid::Selection(text.clone()))?),
             }

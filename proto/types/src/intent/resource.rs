@@ -231,8 +231,9 @@ pub struct Freeze {
     pub until_unix_ms: UnixMs,
 }
 
-/// Any resource. Large variants are boxed where there are few of them: there may be a million tenants and keys, which
-/// would otherwise all take the size of the largest variant.
+/// Any resource.
+// Large variants are boxed where there are few of them: there may be a million tenants and keys, which would otherwise
+// all take the size of the largest variant.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Resource {
