@@ -18,7 +18,7 @@ from .shell import Shell
 pytestmark = pytest.mark.xdist_group("manual")
 
 # Take a page off this list when it gets its example. Never add one.
-WITHOUT_EXAMPLE = {"fine-tune", "install", "kubernetes", "scalers", "terraform", "terraform-provider", "unattended", "upgrade"}
+WITHOUT_EXAMPLE = {"fine-tune", "install", "kubernetes", "terraform", "terraform-provider", "upgrade"}
 # These change or show the voters, so each gets a sandbox with three.
 ALONE = {"sandbox", "voters"}
 # CI leaves these out. They start processes, wait for the leader's jobs, or need packages.
