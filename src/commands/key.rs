@@ -298,7 +298,7 @@ pub async fn note_unknown_models(
                 |model: &&Model| model.aliases.iter().any(|it| ResourceId::Model(it.clone()) == *id);
             match all::<Model>(&known).map(|(model, _)| model).find(is_alias) {
                 Some(Model { name, .. }) => {
-                    say!("note: {id} is an alias, which allows nothing; list {name} instead")
+                    say!("note: {id} is an alias, which allows nothing; list {name} instead");
                 }
                 None => say!("note: {id} does not exist; the key can use it once it is created"),
             }
