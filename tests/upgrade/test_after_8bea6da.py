@@ -6,7 +6,7 @@ from harness.batches import Batches, line, tokens
 from harness.issuer import Issuer
 from harness.web import Json
 
-from .cluster import Edge, MixedCluster
+from .cluster import HOUSE, Edge, MixedCluster
 from .releases import last_before
 from .removals import REMEMBERED_SINCE, add_and_remove, assert_brought_back, assert_only_restored
 from .roles import REGIONS, assert_same_state
@@ -162,3 +162,16 @@ def test_an_adapter_stays_in_its_directory_until_the_version_is_raised(mixed: Mi
     assert [*(mixed.directory / "stores").rglob("*.safetensors")] == [weights]
     mixed.new.run("tenant", "set", "tuned", "--regions", ",".join(REGIONS))
     check()
+
+
+def test_an_old_edge_takes_a_new_secret_and_an_old_command_line_undoes_no_rotation(raised: MixedCluster) -> None:
+    former = raised.key_of_new_tenant(raised.new)
+    key = former.split("_")[1]
+    raised.until_accepted(former)
+    current = raised.new.json("key", "rotate", key)["key"]
+    raised.until_accepted(current)
+    assert [edge.accepts(former) for edge in raised.edges[:2]] == [False, True]
+    assert "rotation" in raised.old.rejection("key", "set", key, "--name", "renamed")
+    raised.new.run("deployment", "restart", HOUSE)
+    raised.until_accepted(raised.key_of_new_tenant(raised.new))
+    raised.assert_no_update_was_rejected()

@@ -52,6 +52,8 @@ def new_writes(cluster: MixedCluster, region: str) -> list[NewWrite]:
         NewWrite(27, {"policy": [{"name": "live", "live_tool_calls": True}]}, ["cluster version 27", OLDER]),
         NewWrite(28, {"tenant": [{"name": "generous", "limits": {"budget_per_month": "5", "extra_budget": {"month": "2026-11", "amount": "1"}}}]}, ["cluster version 28", OLDER]),
         NewWrite(28, {"model": [{"name": "brief", "default_max_tokens": 5, "largest_max_tokens": 9}]}, ["cluster version 28", OLDER]),
+        NewWrite(28, ["key", "rotate", cluster.key.split("_")[1]], ["cluster version 28", OLDER]),
+        NewWrite(28, ["deployment", "restart", HOUSE], ["cluster version 28", OLDER]),
         NewWrite(28, {"model": [{"name": "named", "aliases": ["other"]}]}, ["cluster version 28", OLDER]),
     ]
 
