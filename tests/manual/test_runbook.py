@@ -147,7 +147,14 @@ def test_backups_and_usage_that_cannot_be_written(new_cluster: Cluster, options:
     customer.serve("us-east/gpu-1")
     customer.create()
     eventually("the usage log is full", lambda: [customer.chat() for _ in range(200)] and metric(f"{host.address}:9101", "rhumb_edge_usage_full"), 300)
-    check(fault("Usage is lost"), "usage log.*since:", in_cluster(cluster), options)
+
+    def under_load() -> str:
+        """The log finds room for a few records again when requests end."""
+        for _ in range(200):
+            customer.chat()
+        return in_cluster(cluster)()
+
+    check(fault("Usage is lost"), "usage log.*since:", under_load, options)
 
 
 def test_faults_of_one_host(cluster: Cluster, options: Namespace) -> None:
