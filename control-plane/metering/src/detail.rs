@@ -98,7 +98,7 @@ fn month_after(day: u32) -> u32 {
     narrow(Month::containing(day.into()).next().first_day())
 }
 
-fn narrow(day: u64) -> u32 {
+pub(crate) fn narrow(day: u64) -> u32 {
     u32::try_from(day).unwrap_or(u32::MAX)
 }
 

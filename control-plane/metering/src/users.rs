@@ -5,7 +5,7 @@
 
 use crate::Record;
 use crate::command::Changes;
-use crate::detail::{Detail, HOURS_A_DAY};
+use crate::detail::{Detail, HOURS_A_DAY, narrow};
 use crate::rows::{RowId, Rows};
 use crate::series::Series;
 use std::collections::BTreeMap;
@@ -103,7 +103,7 @@ impl Users {
 fn kept_from(now: u32) -> u32 {
     let Month(current) = Month::containing((now / HOURS_A_DAY).into());
     let oldest = Month(current.saturating_sub(EARLIER_MONTHS));
-    u32::try_from(oldest.first_day()).unwrap_or(u32::MAX)
+    narrow(oldest.first_day())
 }
 
 /// In one month. All months of a tenant together fit into one report.

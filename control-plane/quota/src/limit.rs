@@ -131,7 +131,7 @@ impl Window {
     }
 
     pub fn month(now: UnixMs) -> Self {
-        let month = Month::containing(now.0 / DAY_MS);
+        let month = Month::at(now);
         let (begins, ends) = (month.first_day(), month.next().first_day());
         Self {
             number: month.0,
