@@ -169,7 +169,7 @@ impl Cli {
     /// Reads the command line, or exits with the reason.
     pub fn read() -> Self {
         let words = Vec::from_iter(std::env::args_os());
-        Self::from_words(Self::accepted, &words).unwrap_or_else(|error| {
+        Self::from_words(&words).unwrap_or_else(|error| {
             let text = error.render().to_string();
             let shown = without_long_words(&without_secrets(&text));
             if error.use_stderr() && wants_json() {
@@ -202,21 +202,22 @@ impl Cli {
         Command::augment_subcommands(clap::Command::new("rhumb").version(VERSION).subcommand_required(true))
     }
 
-    fn from_words(commands: fn() -> clap::Command, words: &[OsString]) -> Result<Self, clap::Error> {
-        let matches = commands().try_get_matches_from(words).or_else(|error| {
+    fn from_words(words: &[OsString]) -> Result<Self, clap::Error> {
+        let matches = Self::accepted().try_get_matches_from(words).or_else(|error| {
             if let Some(advice) = verbs::advice(words) {
                 return Err(clap::Error::raw(error.kind(), advice));
             }
             if !matches!(error.kind(), ErrorKind::UnknownArgument | ErrorKind::InvalidSubcommand) {
                 return Err(error);
             }
-            Self::guessed(commands(), &with_attached_booleans(words)).unwrap_or(Err(error))
+            Self::guessed(&with_attached_booleans(words)).unwrap_or(Err(error))
         })?;
         Self::from_arg_matches(&matches)
     }
 
     /// The first valid reading of a line. Otherwise the error of a reading that only lacks something, or has a bad value.
-    fn guessed(mut root: clap::Command, words: &[OsString]) -> Option<Result<clap::ArgMatches, clap::Error>> {
+    fn guessed(words: &[OsString]) -> Option<Result<clap::ArgMatches, clap::Error>> {
+        let mut root = Self::accepted();
         root.build();
         let words: Vec<&str> = words.iter().map(|word| word.to_str()).collect::<Option<_>>()?;
         let readings = guesses::readings(&root, &words);

@@ -2,7 +2,7 @@ use super::verbs::{Cell, NOUNS, VERBS};
 use super::*;
 
 fn read(line: &str) -> Result<Cli, clap::Error> {
-    Cli::from_words(Cli::accepted, &Vec::from_iter(line.split(' ').map(OsString::from)))
+    Cli::from_words(&Vec::from_iter(line.split(' ').map(OsString::from)))
 }
 
 /// What a line means, in a form that can be compared.
