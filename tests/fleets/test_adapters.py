@@ -16,7 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from harness import Cluster, ask, eventually, get, imitation, request, tools
-from harness.engines import COMMANDS, vllm
+from harness.engines import COMMANDS, control, vllm
 from harness.lora import SGLANG_FLAGS, write_adapter
 from harness.processes import send
 from harness.seaweedfs import CREDENTIALS, SeaweedFS
@@ -227,6 +227,38 @@ def test_many_adapters_never_get_mixed_up_while_engines_are_killed(cluster: Clus
     assert metric(edge, "rhumb_edge_resumes_total")
     print(f"{len(texts)} adapters, {count} streams, {metric(edge, 'rhumb_edge_resumes_total'):.0f} resumes; first token of a first request: "
           f"median {statistics.median(waits) * 1000:.0f} ms, most {max(waits) * 1000:.0f} ms")
+
+
+@pytest.mark.parametrize("part, words", [("reasoning", 1), ("tool_calls", 1), ("reasoning", 8000)])
+def test_a_sampled_turn_of_an_adapter_continues_with_that_adapter(cluster: Cluster, part: str, words: int) -> None:
+    settings = {"step": 0.03, "has_parsers": True, "derenders": True, "prefill": 0, "context": 1 << 16}
+    [host] = serve(cluster, 2, [*LORA[:3], "--settings", json.dumps(settings)])
+    acme = cluster.tenant()
+    name = add(cluster, acme, save(cluster, "otter"))["name"]
+    # This samples, so it is not replayed, and yet each set of weights has one response.
+    turn = {"messages": [{"role": "user", "content": "north " * words}], "temperature": 1e-9, "max_tokens": 200,
+            "tools": [{"type": "function", "function": {"name": "note"}}], "stream_options": {"include_usage": True}}
+    for server in host.servers().values():
+        eventually("the edge knows how it continues", lambda: json.loads(get(server["addr"], "/probed")[1]))
+    undisturbed = cluster.ask(name, turn, acme.key).joined()
+    assert undisturbed != cluster.ask("m", turn, acme.key).joined()
+    for server in host.servers().values():
+        control(server["addr"])
+    survivors = []
+
+    def kill_once(chunk):
+        if not survivors and any(choice["delta"].get(part) for choice in chunk["choices"]):
+            for server in host.servers().values():
+                if control(server["addr"]):
+                    send(signal.SIGKILL, [server["pid"]])
+                else:
+                    survivors.append(server["addr"])
+
+    response = cluster.ask(name, turn, acme.key, on_data=kill_once)
+    assert (response.resumed, response.joined()) == ("exact", undisturbed)
+    assert {chunk["model"] for chunk in response.chunks} == {name}
+    [continuation] = control(*survivors)
+    assert ("kv_transfer_params" if part == "reasoning" else "prompt") in continuation
 
 
 def test_an_adapter_stays_on_few_replicas_until_they_are_busy(cluster: Cluster) -> None:
