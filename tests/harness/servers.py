@@ -113,6 +113,8 @@ class Plan:
     lines: list[bytes] = field(default_factory=list)
     # The servers that have responded to the last probe of how they continue chats.
     probed: set[object] = field(default_factory=set)
+    # The cutter that has made the last cut.
+    cut_at: object = None
     # The first attempt of each request, by its id, or `None` once that has been cut.
     first: dict[str, object] = field(default_factory=dict)
 
@@ -147,6 +149,7 @@ class Cutter(Server):
                 if left == 0:
                     plan.has_begun.wait(2)
                     plan.before_cut()
+                    plan.cut_at = self
                     plan.first[str(name)] = None
                     exchange.wfile.write(end)
                     return

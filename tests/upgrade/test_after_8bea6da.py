@@ -1,9 +1,10 @@
 """The features from cluster version 22 on, beside processes and a command line that know none of them."""
 
 import pytest
-from harness import eventually
+from harness import ask, eventually
 from harness.batches import Batches, line, tokens
 from harness.issuer import Issuer
+from harness.servers import Cutter, Plan
 from harness.web import Json
 
 from .cluster import HOUSE, Edge, MixedCluster
@@ -86,6 +87,42 @@ def test_an_old_edge_serves_a_tenant_that_has_chosen_live_tool_calls(raised: Mix
     eventually("all edges accept its key", lambda: all(edge.accepts(key) for edge in raised.edges))
     assert "live_tool_calls: is set" in raised.old.rejection("tenant", "set", "live", "--resume", "off")
     raised.assert_no_update_was_rejected()
+
+
+def test_a_long_sampled_chat_continues_between_agents_of_both_releases(raised: MixedCluster) -> None:
+    """Only new agents shorten the ids of a prompt, and only for new edges. Old agents do not pass `/tokenize` on."""
+    engine = raised.engine(derenders=True, has_parsers=True, prefill=0, context=1 << 16)
+    plan = Plan(loses_hedges=True)
+    cutters = [raised.enter_context(Cutter(engine.address, plan)) for _ in raised.agents[:2]]
+    raised.new.apply({"model": [{"name": "long"}], "node": [
+        {"node": f"{agent.region}/long", "zone": "a", "agent": "n1", "kind": "attach", "address": cutter.address,
+         "models": [{"name": "long", "served_as": "m"}]} for agent, cutter in zip(raised.agents, cutters)]})
+    eventually("new edges know how the servers continue", lambda: len(plan.probed) == 2)
+    # This samples, and yet has only one response.
+    chat = {"model": "long", "messages": [{"role": "user", "content": "north " * 8000}], "temperature": 1e-9}
+    with_tools = chat | {"tools": [{"type": "function", "function": {"name": "note"}}]}
+
+    def cut_at_each_edge() -> None:
+        for edge, nearest in zip(raised.edges, cutters):
+            eventually(f"{edge} can use both servers", lambda: edge.has_routes("long"))
+            first_servers = set()
+            for body in chat, with_tools:
+                undisturbed = ask(engine.address, body | {"model": "m"})
+                for cut in range(4, len(undisturbed.chunks) - 1, 4):
+                    # Uncut responses in between keep the circuit breakers closed.
+                    for cuts in [cut], [], []:
+                        plan.cuts = cuts
+                        response = ask(edge.address, body, raised.key)
+                        assert response.is_done and response.joined() == undisturbed.joined(), (str(edge), cut, response)
+                        if response.resumed:
+                            first_servers.add(plan.cut_at)
+            assert nearest in first_servers
+
+    plan.has_begun.set()
+    cut_at_each_edge()
+    raised.replace(raised.agents[:1], raised.new)
+    raised.replace(raised.agents[1:2], raised.old)
+    cut_at_each_edge()
 
 
 def test_an_old_edge_shows_nobody_what_a_subject_has_stored_at_a_new_one(mixed: MixedCluster) -> None:
