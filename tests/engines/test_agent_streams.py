@@ -13,7 +13,7 @@ import pytest
 from harness import Response, Sandbox, ask, eventually, request
 from harness.engines import Engine
 from harness.imitation import END_THINK, THINK, decode, parsed
-from harness.servers import Plan
+from harness.servers import Cutter, Exchange, Plan
 
 from .apis import APIS, TOOLS
 from .sockets import open_socket
@@ -269,6 +269,39 @@ def test_calls_are_held_only_where_that_makes_a_resume_possible(sandbox: Sandbox
         other = sandbox.engine(**AT_FIRST, **settings)
         other_model, other_plan = probed_model(sandbox, other, other)
         assert has_live_call(TURN, model=other_model, plan=other_plan), settings
+        if "derenders" in settings:
+            assert not has_live_call(TURN | {"parallel_tool_calls": False}, model=other_model, plan=other_plan)
+
+
+def test_a_streamed_background_response_waits_for_its_only_engine(sandbox: Sandbox) -> None:
+    settings = {"has_parsers": True, "derenders": True, "step": 0.03}
+    engine = sandbox.engine(**settings)
+    model, _ = probed_model(sandbox, engine)
+    question = {"model": model, "input": "Hi", "tools": [{"type": "function", **TOOLS[0]["function"]}], "background": True, "stream": True}
+    events = customer(sandbox)[1].events("responses", question)
+    next(event for event in events if event["type"] == "response.function_call_arguments.delta")
+    engine.kill()
+    engine.start()
+    engine.control(**settings, rounding=2)
+    assert [*events][-1]["response"]["status"] == "completed"
+
+
+def test_a_server_is_probed_again_after_an_error_and_after_a_restart_behind_a_proxy(sandbox: Sandbox) -> None:
+    class FailsOnce(Cutter):
+        has_failed = False
+
+        def forward(self, exchange: Exchange) -> None:
+            if self.has_failed or b"kv_transfer_params" not in exchange.body:
+                return super().forward(exchange)
+            self.has_failed = True
+            exchange.send(500, "{}")
+
+    engine, plan = sandbox.engine(**AT_FIRST), Plan()
+    sandbox.model(sandbox.enter_context(FailsOnce(engine.address, plan)))
+    eventually("it is asked again", lambda: plan.probed)
+    plan.probed.clear()
+    engine.control(context=2048)
+    eventually("its other process is asked", lambda: plan.probed)
 
 
 @pytest.mark.vllm

@@ -4,7 +4,8 @@ import json
 from collections import Counter
 
 import pytest
-from harness import Sandbox, tools
+from harness import Sandbox, eventually, tools
+from harness.servers import Cutter, Exchange, Plan
 
 from .test_agent_streams import probed_model, way_of
 
@@ -54,3 +55,27 @@ def test_sampled_json_continues_and_stays_valid(sandbox: Sandbox) -> None:
             assert sandbox.ask_cut(model, plan, [], {"max_tokens": 2}).is_done
     print(dict(ends))
     assert ends["chat", "stop"] > 20
+
+
+@pytest.mark.short
+@pytest.mark.parametrize("rest, error", [('cd"}', None), ('{"name": "cd"}', "stream_interrupted")])
+def test_json_that_a_server_begins_again_does_not_end_cleanly(sandbox: Sandbox, rest: str, error: str | None) -> None:
+    class Scripted(Cutter):
+        def forward(self, exchange: Exchange) -> None:
+            if b"response_format" not in exchange.body:
+                return super().forward(exchange)
+            continued = json.loads(exchange.body).get("kv_transfer_params")
+            chunks = [{"choices": [{"index": 0, "delta": {"role": "assistant"}}], **(continued or {"prompt_token_ids": [65]})}]
+            for letter in rest if continued else '{"name": "ab':
+                chunks.append({"choices": [{"index": 0, "delta": {"content": letter}, "token_ids": [ord(letter)]}]})
+            exchange.begin(200, {"content-type": "text/event-stream"})
+            exchange.wfile.write("".join(f"data: {json.dumps(chunk)}\n\n" for chunk in chunks).encode())
+            if continued:
+                exchange.wfile.write(b'data: {"choices":[{"index":0,"delta":{},"token_ids":[],"finish_reason":"stop"}]}\n\ndata: [DONE]\n\n')
+            plan.has_begun.wait(2)
+
+    engine, plan = sandbox.engine(), Plan()
+    model, _ = sandbox.model(*(sandbox.enter_context(Scripted(engine.address, plan)) for _ in range(2)))
+    eventually("the edge knows how the servers continue", lambda: len(plan.probed) == 2)
+    response = sandbox.ask_cut(model, plan, [], BODY)
+    assert response.error == error and response.joined()["content"].startswith('{"name": "ab' + rest)

@@ -394,12 +394,9 @@ impl Facts {
                 let is_same = run.listing.is_router() && listing.is_router();
                 self.request_fault.take_if(|_| !is_same);
                 let self_test = if is_same { run.self_test.clone() } else { OnceLock::new() };
-                Arc::new(Run {
-                    listing,
-                    self_test,
-                    abilities: run.abilities.clone(),
-                    lessons: run.lessons.clone(),
-                })
+                // Behind a proxy, a restart with other flags fails no probe.
+                let abilities = if is_same { run.abilities.clone() } else { OnceLock::new() };
+                Arc::new(Run { listing, self_test, abilities, lessons: run.lessons.clone() })
             }
             None => Run::new(listing),
         };

@@ -25,17 +25,21 @@ pub struct Abilities {
 
 impl Abilities {
     /// `post` sends a body to a path of the server, and returns status and body. The result is `None` if the server was
-    /// busy or did not respond, and has to be asked again.
+    /// busy or did not respond, and has to be asked again. So it is after an internal error, unless this
+    /// `is_last_try`: some servers always respond with one to a field that they do not know.
     pub async fn probe<Reply: Future<Output = Option<(u16, Bytes)>>>(
         engine: Engine,
         model: &str,
+        is_last_try: bool,
         post: impl Fn(&'static str, String) -> Reply,
     ) -> Option<Self> {
         let is_unanswered = AtomicBool::new(false);
         let ask = |path, body| {
             let reply = post(path, body);
             async {
-                let reply = reply.await.filter(|(status, _)| !matches!(status, 429 | 502..=504));
+                let may_pass =
+                    |status: u16| matches!(status, 429 | 502..=504) || status >= 500 && !is_last_try;
+                let reply = reply.await.filter(|(status, _)| !may_pass(*status));
                 is_unanswered.fetch_or(reply.is_none(), Relaxed);
                 reply.filter(|(status, _)| *status == 200).map(|(_, body)| body.into())
             }
@@ -66,6 +70,9 @@ impl Abilities {
         let split = read(ask("/tokenize", to_split.to_string()).await);
         let is_harmony =
             split["token_strs"].as_array().is_some_and(|tokens| tokens.contains(&HARMONY.into()));
+        // Only this finds the id at which the client's text ends.
+        let to_join = json!({"model": chat["model"], "tokens": IDS});
+        let detokenizes = ask("/detokenize", to_join.to_string()).await.is_some();
         chat["return_token_ids"] = true.into();
         let to_parse = json!({
             "stream": true, "model": chat["model"], "chat_request": chat, PROMPT_IDS: IDS,
@@ -75,7 +82,7 @@ impl Abilities {
         chat[TRANSFER_PARAMS] = json!({ PROMPT_IDS: IDS });
         let continued = read(ask(Endpoint::Chat.path(), chat.to_string()).await);
         Self {
-            continues_chats: continued[PROMPT_IDS] == json!(IDS) && !is_harmony,
+            continues_chats: continued[PROMPT_IDS] == json!(IDS) && detokenizes && !is_harmony,
             derenders: parsed["stream_state"].is_object(),
             ..Self::default()
         }

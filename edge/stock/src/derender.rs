@@ -26,6 +26,8 @@ pub struct Derender {
     common: String,
     /// What the last reply has given for the next request, as JSON.
     state: String,
+    /// The prompt of the completion. `None` once the server has reported another one.
+    prompt: Option<Vec<u32>>,
     /// The ids that are not parsed yet.
     ids: Vec<u32>,
     finish: Option<Finish>,
@@ -68,6 +70,7 @@ impl Derender {
         let mut derender = Self {
             common,
             state: "null".to_owned(),
+            prompt: Some([prompt, &transcript.ids].concat()),
             ids: transcript.ids.clone(),
             finish: None,
             usage: None,
@@ -108,6 +111,9 @@ impl Derender {
             return true;
         };
         let Some(ids) = choice.get::<Vec<u32>>("token_ids") else { return false };
+        if let Some(reported) = choice.get::<Vec<u32>>(PROMPT_IDS) {
+            self.prompt.take_if(|sent| *sent != reported);
+        }
         self.finish = match choice.get::<String>("finish_reason").as_deref() {
             None => None,
             Some("stop") => Some(Finish::Stop),
@@ -135,6 +141,7 @@ impl Derender {
 
     /// Reads the reply to that request, and returns the next chunks of the chat.
     pub fn chunks(&mut self, reply: &[u8]) -> Result<Vec<Vec<u8>>, Unparsed> {
+        self.prompt.as_ref().ok_or(Unparsed)?;
         let chunk = self.chunk_in(reply).ok_or(Unparsed)?;
         let is_whole = |text: &String| text.is_empty() || serde_json::from_str::<IgnoredAny>(text).is_ok();
         if self.finish == Some(Finish::Stop) && !self.arguments.values().all(is_whole) {
@@ -158,10 +165,10 @@ impl Derender {
             self.drop_deferred(content);
         }
         // It says `tool_calls` even if the limit has cut one off.
-        let reason = if self.finish == Some(Finish::Length) {
-            json!("length")
-        } else {
-            json!(choice.get("finish_reason"))
+        let reason = match self.finish {
+            Some(Finish::Length) => json!("length"),
+            Some(Finish::Stop) if !self.arguments.is_empty() => json!("tool_calls"),
+            _ => json!(choice.get("finish_reason")),
         };
         self.state = reply.json("stream_state")?.to_owned();
         let ids = std::mem::take(&mut self.ids);
@@ -228,5 +235,15 @@ mod tests {
         };
         assert_eq!(end("\nNext. More.", "1}"), Ok(json!(" More.")));
         assert_eq!(end("", "1"), Err(Unparsed));
+    }
+
+    #[test]
+    fn nothing_is_delivered_of_a_completion_that_has_another_prompt() {
+        for (prompt, is_delivered) in [(1, true), (2, false)] {
+            let mut derender = begin("So.", r#"{"a":"#).unwrap();
+            let chunk = json!({"choices": [{"token_ids": [2], "prompt_token_ids": [prompt]}]});
+            assert!(derender.read(chunk.to_string().as_bytes()));
+            assert_eq!(derender.chunks(&reply("", "1")).is_ok(), is_delivered);
+        }
     }
 }

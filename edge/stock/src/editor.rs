@@ -11,6 +11,7 @@ use crate::seam::Seam;
 use crate::transcript::{Channel, Mark, Transcript};
 use openai::reply::as_text;
 use openai::sse::Memory;
+use serde::de::IgnoredAny;
 use std::borrow::Cow;
 use types::Engine;
 
@@ -32,6 +33,8 @@ pub(crate) struct Editor {
     cut_prompt: PromptIds,
     /// The chunk with the `finish_reason`. It waits for the usage, so that a stream never breaks between the two.
     finish: Option<String>,
+    /// All content of a response whose JSON this stream has to complete.
+    json: Option<String>,
     pattern: Option<Pattern>,
     edited: Vec<u8>,
 }
@@ -71,6 +74,7 @@ impl Editor {
             prompt_tokens: None,
             cut_prompt: PromptIds::default(),
             finish: None,
+            json: None,
             pattern: None,
             edited: Vec::new(),
         }
@@ -89,6 +93,11 @@ impl Editor {
     /// For a server whose prompt ends with the text so far, which has `kept` tokens there.
     pub(crate) fn after_text(self, kept: usize) -> Self {
         Self { kept: Some(kept), ..self }
+    }
+
+    /// For a server that is trusted to go on with this JSON. One that ignores its grammar would begin the value again.
+    pub(crate) fn completing_json(self, json: Option<String>) -> Self {
+        Self { json, ..self }
     }
 
     /// Reads a chunk if it differs from the last one that was emitted only in its text and its ids. Returns the chunk for
@@ -261,6 +270,12 @@ impl Editor {
         for (channel, text) in texts {
             self.add_text(channel, &text, is_as_sent && ids.len() == 1);
         }
+        if let Some(json) = &self.json
+            && choice.get("finish_reason") == Some("stop")
+            && serde_json::from_str::<IgnoredAny>(json).is_err()
+        {
+            return Err(Differs);
+        }
         // The thoughts may end inside of the chunk.
         if thought_bytes > 0 {
             self.part.thought_ids -= ids.len() * later_bytes / (thought_bytes + later_bytes);
@@ -290,6 +305,9 @@ impl Editor {
         self.part.mark = Some(Mark { ids, ends_character });
         if channel.is_thought() {
             self.part.thought_ids = ids;
+        }
+        if let (Some(json), Channel::Content) = (&mut self.json, &channel) {
+            json.push_str(text);
         }
         self.part.add_text(channel, text);
     }

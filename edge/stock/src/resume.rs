@@ -38,13 +38,15 @@ pub enum Way {
     Replay,
 }
 
-/// When another server can be expected to continue a chat, whatever its abilities are.
+/// When another server can be expected to continue a chat.
 #[derive(Debug, Clone, Copy, Default)]
 pub enum Continuable {
     #[default]
     Always,
     /// Until it has reasoning or tool calls.
     WhilePlain,
+    /// If the other server has the abilities. That is only worth a try for a response that cannot start over.
+    WithIds,
     Never,
 }
 
@@ -52,11 +54,13 @@ pub enum Continuable {
 struct NoBias;
 
 impl Continuable {
-    pub fn new(chat: &[u8]) -> Self {
+    pub fn new(chat: &[u8], can_start_over: bool) -> Self {
         let Ok(body) = serde_json::from_slice(chat) else { return Self::Never };
         let request = Request::new(Engine::Vllm, Endpoint::Chat, body, false);
         if request.is_repeatable() {
             Self::Always
+        } else if !can_start_over && request.is_open_chat() {
+            Self::WithIds
         } else if request.has_state() {
             Self::Never
         } else {
@@ -65,7 +69,12 @@ impl Continuable {
     }
 
     pub fn after(self, transcript: &Transcript) -> bool {
-        matches!(self, Self::Always) || matches!(self, Self::WhilePlain) && transcript.is_plain_ids()
+        match self {
+            Self::Always => true,
+            Self::WhilePlain => transcript.is_plain_ids(),
+            Self::WithIds => transcript.has_ids(),
+            Self::Never => false,
+        }
     }
 }
 

@@ -170,6 +170,7 @@ impl ServerProbe<'_> {
 
     /// Asks a known engine how it can continue chats, once after each start. A prefill server never continues one.
     pub(super) async fn keep_probing_abilities(self) {
+        let mut failed = 0;
         while !self.server.config.is_prefill() {
             if let Some(run) = self.answering()
                 && run.abilities.get().is_none()
@@ -182,8 +183,9 @@ impl ServerProbe<'_> {
                 let probed = tokio::select! {
                     biased;
                     () = self.until_leaving() => None,
-                    probed = Abilities::probe(engine, model, post) => probed,
+                    probed = Abilities::probe(engine, model, failed >= ABILITIES_RETRIES, post) => probed,
                 };
+                failed = if probed.is_some() { 0 } else { failed + 1 };
                 match probed {
                     Some(abilities) => _ = run.abilities.set(abilities),
                     None => sleep(ABILITIES_PAUSE).await,
@@ -338,5 +340,7 @@ const PAGE_BYTES_MAX: usize = 4 << 20;
 const IDENTIFY_PAUSE: Duration = Duration::from_secs(600);
 /// After a probe that the server was too busy for.
 const ABILITIES_PAUSE: Duration = Duration::from_secs(5);
+/// After these, an internal error counts as the lack of an ability.
+const ABILITIES_RETRIES: u64 = 3;
 /// The test waits in the engine's queue like any request.
 const TEST_MAX: Duration = Duration::from_secs(60);

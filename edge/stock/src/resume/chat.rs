@@ -41,7 +41,8 @@ impl<'a> Request<'a> {
         self.carry_over(ids, &mut body);
         let kept = cut.kept;
         let start = Start::ByIds(Seam::new(cut, Form::Chat(Some(PromptIds::from(prompt)))));
-        let editor = Box::new(self.editor().resuming(transcript, start).after_ids(kept));
+        let editor = self.editor().resuming(transcript, start).after_ids(kept);
+        let editor = Box::new(editor.completing_json(self.json_so_far(transcript)));
         Some(EngineCall { endpoint: Endpoint::Chat, body, editor, derender: None })
     }
 

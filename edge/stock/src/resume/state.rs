@@ -79,13 +79,15 @@ impl Request<'_> {
     }
 
     /// Whether it is a chat that vLLM's experimental ways may continue.
-    fn is_open_chat(&self) -> bool {
+    pub(super) fn is_open_chat(&self) -> bool {
         (self.engine, self.endpoint) == (Engine::Vllm, Endpoint::Chat) && !self.has_fixed_state()
     }
 
     /// A completion has no grammar, and derender does not take stop strings out.
     fn can_derender(&self) -> bool {
-        self.is_open_chat() && !self.has_grammar() && !self.body.is_set("stop")
+        // vLLM allows only one call by means of a grammar.
+        let is_single_call = self.has_tools() && self.body.get("parallel_tool_calls") == Some(false);
+        self.is_open_chat() && !self.has_grammar() && !is_single_call && !self.body.is_set("stop")
     }
 
     /// llama.cpp feeds the text so far to a grammar. SGLang would begin the grammar again.
@@ -119,6 +121,14 @@ impl Request<'_> {
 
     pub(super) fn has_format(&self) -> bool {
         self.body.get::<Value>("response_format").is_some_and(|format| format["type"] != "text")
+    }
+
+    /// The content so far, if all of it has to be JSON when the server stops.
+    pub(super) fn json_so_far(&self, transcript: &Transcript) -> Option<String> {
+        let format: Value = self.body.get("response_format")?;
+        let is_json = matches!(format["type"].as_str(), Some("json_schema" | "json_object"));
+        let has_begun = transcript.content.trim_start().starts_with(['{', '[', '"']);
+        (is_json && has_begun && !self.body.is_set("stop")).then(|| transcript.content.clone())
     }
 
     fn is_greedy(&self) -> bool {

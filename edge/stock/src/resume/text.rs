@@ -48,7 +48,8 @@ impl<'a> Request<'a> {
             body.set("min_tokens", least.saturating_sub(kept));
         }
         let start = Start::ByText(said.echo(self.engine));
-        let editor = Box::new(self.editor().resuming(transcript, start).after_text(kept));
+        let editor = self.editor().resuming(transcript, start).after_text(kept);
+        let editor = Box::new(editor.completing_json(self.json_so_far(transcript)));
         Some(EngineCall { endpoint: Endpoint::Chat, body, editor, derender: None })
     }
 }

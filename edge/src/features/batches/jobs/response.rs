@@ -113,6 +113,7 @@ impl<'a, 'j> Response<'a, 'j> {
         let ((input, parts), id) = (journal.beside(retry_until_available(read)).await?, item.id.clone());
         let is_lost = input.is_none();
         let bytes = input.as_ref().map_or(0, Input::bytes);
+        let can_start_over = !terms.is_streamed;
         let parse = move || {
             let mut stored = Checkpoint::default();
             let is_whole = parts
@@ -121,7 +122,7 @@ impl<'a, 'j> Response<'a, 'j> {
             let translated = input.filter(|_| is_whole).and_then(|input| {
                 let mut translated = input.parse(&id).ok()?.request.translated;
                 translated.translation.events(&stored.chat());
-                Some((Continuable::new(translated.chat.as_ref()), translated))
+                Some((Continuable::new(translated.chat.as_ref(), can_start_over), translated))
             });
             (translated, stored)
         };
