@@ -77,7 +77,7 @@ def test_only_clients_make_vllm_load_an_adapter(sandbox: Sandbox) -> None:
     metrics = "# TYPE vllm:lora_requests_info gauge\nvllm:num_requests_running 0\n"
     vllm = sandbox.stage("vllm", [{"id": "base"}, {"id": "listed", "parent": "base"}], {"/metrics": metrics})
     sandbox.until_server(sandbox.add_unasked("lora", vllm.address, "lazy", "listed"), state="serving")
-    assert after_probes(vllm, 4) == ["base"]
+    assert set(after_probes(vllm, 4)) == {"base"}
     assert sandbox.ask("lazy").is_done
 
 
@@ -89,7 +89,9 @@ def test_sglang_is_asked_for_an_adapter_with_its_base_model(sandbox: Sandbox) ->
     sandbox.run("node", "remove", "us-east/sglang-1", "--yes")
     sandbox.until_server(sandbox.add_unasked("by-file", sglang.address, "sql"), state="serving")
     assert sandbox.ask("sql").is_done
-    assert [body["model"] for body in sglang.bodies if "messages" in body] == ["base"] + ["base:sql"] * 4
+    # The edge's own chats ask how the server continues a response.
+    chats = [body for body in sglang.bodies if "messages" in body and body.get("cache_salt") != "rhumb"]
+    assert [body["model"] for body in chats] == ["base"] + ["base:sql"] * 4
 
 
 def test_a_server_is_asked_once_whether_it_is_ollama(sandbox: Sandbox) -> None:

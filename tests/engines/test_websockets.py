@@ -191,7 +191,7 @@ def test_a_client_that_leaves_or_reads_nothing_frees_its_engine(sandbox: Sandbox
     client = open_socket(sandbox, sandbox.key)
     client.say("response.create", model="slow", input="Hi")
     client.until("response.output_text.delta")
-    assert engine.running() == 1
+    eventually("the edge's own probes have ended", lambda: engine.running() == 1)
     client.socket.shutdown(socket.SHUT_RDWR)
     eventually("the engine has stopped", lambda: engine.running() == 0)
 
