@@ -166,6 +166,7 @@ ROUNDS = [
     [
         Rule("access: revoked key", on_key("revoke"), UNKNOWN, rejects_new_jobs=True),
         Rule("access: expired key", expire, UNKNOWN, rejects_new_jobs=True),
+        Rule("access: ended secret", on_key("rotate", "--overlap", "0"), UNKNOWN, rejects_new_jobs=True),
         Rule("access: suspended key", on_key("suspend"), ("key_suspended", "permission_error"), rejects_new_jobs=True),
         Rule("access: suspended tenant", on_tenant("suspend"), ("tenant_suspended", "permission_error"), rejects_new_jobs=True),
         Rule("access: networks", on_key("set", "--from", "203.0.113.0/24"), ("ip_not_authorized", "permission_error"), rejects_new_jobs=True),

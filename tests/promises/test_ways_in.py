@@ -16,7 +16,7 @@ from .places import unknown_places
 from .rules import GUARDS, ROUNDS, Rule
 from .server import REPLY, ModelServer
 from .table import Cell, Exempt, Table, concurrently, fault_or_exception, product_rows
-from .ways import (BREAKING, DOWN, FAILING, FAR, JUDGE, NEAR, NO_TENANT, OUTPUT_CHECK, PAIRED, QUEUED, SHADOWED, VARIANTS, WAYS,
+from .ways import (ALIAS, BREAKING, DOWN, FAILING, FAR, JUDGE, NEAR, NO_TENANT, OUTPUT_CHECK, PAIRED, QUEUED, SHADOWED, VARIANTS, WAYS,
                    Adapter, RolloutRequest, Trial, Way)
 from .world import BASE, World, files_with, new_text
 
@@ -56,7 +56,7 @@ def set_up(world: World) -> World:
     drained = [f"us-east/{model}" for model in (FAR, QUEUED, JUDGE)]
     drained += [f"us-east/{DOWN}", f"eu-west/{DOWN}"]
     nodes = [world.node(node) for node in serving + drained]
-    models = [{"name": model, "private": model in PRIVATE} for model in [*PRIVATE, JUDGE]]
+    models = [{"name": model, "private": model in PRIVATE, "aliases": [ALIAS] if model == FAR else []} for model in [*PRIVATE, JUDGE]]
     cluster.apply({"model": [*models, {"name": DOWN, "fallbacks": [FAR]}], "node": nodes, "guard": [*GUARDS, cost.GUARD], "drain": [{"scope": node} for node in drained]})
     with_versions = []
     for model in SHADOWED, "golden", "evaluation":
@@ -113,7 +113,7 @@ class Run:
         world = self.world
         groups: dict[object, list[Way]] = {}
         for way in ways:
-            groups.setdefault((guards(way), str(regions(way))), []).append(way)
+            groups.setdefault((guards(way), str(regions(way)), way.needs_own_key and way.name), []).append(way)
         tenants = {f"t{next(world.cluster.numbers)}": group for group in groups.values()}
         if tenants:
             world.create([world.tenant(name, regions(group[0]), guards=guards(group[0]), private_models=PRIVATE) for name, group in tenants.items()])

@@ -24,6 +24,8 @@ from .world import World, new_text
 # The models. `FAR` and `QUEUED` run in eu-west, and `QUEUED` is drained while ways are prepared.
 FAR = "far"
 QUEUED = "queued"
+# Another name of `FAR`.
+ALIAS = "nickname"
 # These run in us-east. `SHADOWED` has a shadow in eu-west. `DOWN` is in both regions, is drained, and falls back to `FAR`.
 NEAR = "near"
 SHADOWED = "shadowed"
@@ -83,6 +85,8 @@ class Way:
     # The guards of its tenant.
     guards: tuple[str, ...] = ()
     needs_adapter = False
+    # True if it changes its key, which other ways then cannot share.
+    needs_own_key = False
     # The most text that it can have, if that is less than a body.
     text_bytes_max: int | None = None
     # False if a guard that blocks anything rejects it.
@@ -167,6 +171,18 @@ class Get(Way):
 
     def is_served(self, trial: Trial) -> bool:
         return trial.outcome.error is None and trial.prepared in trial.outcome.body
+
+
+class FormerSecret(Post):
+    """A chat with the secret from before a rotation, during the overlap."""
+
+    exempt = because("a token has no secret", "access: rule of a token", "another subject")
+    path = CHAT
+    needs_own_key = True
+
+    def prepare(self, trial: Trial) -> None:
+        rotated = trial.world.rotated(trial.caller)
+        eventually("the edge knows the new secret", lambda: rotated.send("GET", "/v1/models").error is None)
 
 
 class ContinuedResponse(Way):
@@ -335,6 +351,7 @@ class QueuedJob(NewJob):
 
     exempt = STORED_BEFORE | {
         "access: expired key": "a job is no new use of its key, so it need not end with it",
+        "access: ended secret": "a job belongs to its key, and outlasts a rotation",
         "access: networks": "the address is checked when the job is created",
         "guards: of the region": "the guards of a region apply where a job is created",
     }
@@ -375,6 +392,7 @@ class NewSession(Way):
     """A realtime session, with one response."""
 
     can_be_guarded = False
+    model = FAR
 
     def use(self, trial: Trial) -> Outcome:
         try:
@@ -383,7 +401,7 @@ class NewSession(Way):
             return Outcome(error_in(json.loads(refused.response.body)))
 
     def open(self, trial: Trial) -> Socket:
-        return open_socket(trial.world.cluster, trial.caller.credential, f"/v1/realtime?model={FAR}")
+        return open_socket(trial.world.cluster, trial.caller.credential, f"/v1/realtime?model={self.model}")
 
     def converse(self, trial: Trial, socket: Socket) -> Outcome:
         events: list[Json] = []
@@ -468,6 +486,7 @@ SHARED = because("it stores nothing, and returns nothing that anybody has stored
 NOT_LISTED = because("the client gets no id for it", "explanation")
 BATCH_RATE = because("batches count only against daily tokens and budgets", "limits: rate")
 SAME_VERDICTS = because("an edge remembers verdicts for the whole tenant, and keeps no text with them", "another subject")
+SAME_COST = because("only a name or a secret differs from another row", "cost: worker", "cost: memory")
 NO_TENANT = "no tenant sends it, and it has only the operator's text"
 # A guard's model gets a call for each few kilobytes, and the mock would take minutes for the 4 MiB that are allowed.
 JUDGED_BYTES = 200_000
@@ -534,6 +553,10 @@ WAYS = [
 # The same ways, with other fields or in another state. The product has no type that lists these.
 VARIANTS = [
     Post("streamed chat", path=CHAT, fields={"stream": True}),
+    FormerSecret("former secret", exempt=SAME_COST),
+    Post("alias in a chat", path=CHAT, model=ALIAS, exempt=SAME_COST),
+    NewSession("alias in a realtime session", model=ALIAS, exempt=SAME_COST),
+    Get("alias in the list of models", path="/v1/models", shows=f'"{ALIAS}"', exempt=NO_WORK | SHARED | SAME_COST),
     ContinuedResponse("continued response"),
     NewBackgroundResponse("background request"),
     OpenSession("open realtime session", bill=(1, 600, 3), exempt=because("a session counts as one request, when it opens", "limits: rate")),

@@ -95,6 +95,10 @@ class World:
         key = self.cluster.json("key", "create", "--tenant", tenant)
         return Caller(tenant, key["key"], key["id"], self.cluster.edge)
 
+    def rotated(self, caller: Caller, *options: object) -> Caller:
+        """The caller with a new secret for its key. Edges may not know it yet."""
+        return replace(caller, credential=self.cluster.json("key", "rotate", caller.key_id, *options)["key"])
+
     def allow_tokens(self, caller: Caller, *limits: object, group: str | None = None) -> None:
         """Lets the tokens of a group stand for the caller's key. By default, the group has the name of the tenant."""
         with self.issuer_lock:
