@@ -41,6 +41,7 @@ class Scene:
             for version in "v1", "v2":
                 server = cluster.enter_context(ModelServer([]))
                 cluster.add(server.address, "--region", "us-east", "--model", f"{model}=m", "--version", version)
+        cluster.run("model", "set", "split", "--aliases", "divided", "--default-max-tokens", 20, "--largest-max-tokens", 50)
         cluster.run("split", "set", "split", "v2=10")
         cluster.run("rollout", "start", "rolled", "v2")
         cluster.run("rollout", "abort", "rolled")

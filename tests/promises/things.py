@@ -9,8 +9,9 @@ from pathlib import Path
 from typing import Any
 
 from harness import eventually
+from harness.batches import CHAT
 
-from .client import Caller
+from .client import Caller, body_for
 from .server import REPLY, SLOW, ModelServer
 from .table import because
 from .world import World, new_text
@@ -171,6 +172,29 @@ class Key(Thing):
         return replace(item.caller, credential=item.handle).send("GET", "/v1/models").error is None
 
 
+class RotatedKey(Thing):
+    """Three secrets of one key: the first has ended, and the second is in its overlap."""
+
+    exempt = Key.exempt
+
+    def allow(self, item: Item) -> None:
+        first = item.world.caller(item.caller.tenant)
+        item.handle = [first, item.world.rotated(first), item.world.rotated(first)]
+
+    def put(self, item: Item) -> Any:
+        eventually("the key is rotated", lambda: self.is_there(item))
+        return item.handle
+
+    def is_there(self, item: Item) -> bool:
+        return self.errors(item) == ["invalid_api_key", None, None]
+
+    def is_found(self, item: Item) -> bool:
+        return None in self.errors(item)
+
+    def errors(self, item: Item) -> list[str | None]:
+        return [replace(caller, edge=item.caller.edge).send("GET", "/v1/models").error for caller in item.handle]
+
+
 class OfVoters(Thing):
     """What only voters show about a tenant. It exists once `allow` has returned."""
 
@@ -283,8 +307,9 @@ class Budget(Thing):
 
     exempt = IN_NO_STORE | HAS_NO_TEXT | because("spent limits stay spent", "erasure: of the tenant")
 
-    def __init__(self, name: str, is_spent: bool) -> None:
+    def __init__(self, name: str, is_spent: bool, extra: int = 0) -> None:
         super().__init__(name)
+        self.extra = extra
         self.is_spent = is_spent
         # One request that passes shows that a spent budget was forgotten. One that gets 429 may only have found its voter busy.
         self.is_read_once = is_spent
@@ -294,7 +319,9 @@ class Budget(Thing):
         item.caller = world.caller(item.caller.tenant)
         eventually("the key works", lambda: item.caller.chat(COSTLY, item.text).error is None)
         eventually("it is billed", lambda: requests_in_ledger(world, item.caller.key_id) == 1)
-        world.cluster.run("key", "set", item.caller.key_id, "--budget-per-month", 5 if self.is_spent else 10_000)
+        budget = 5 if self.is_spent or self.extra else 10_000
+        extra = ["--extra-budget", self.extra] if self.extra else []
+        world.cluster.run("key", "set", item.caller.key_id, "--budget-per-month", budget, *extra)
 
     def put(self, item: Item) -> None:
         eventually("the budget applies", lambda: self.is_there(item))
@@ -326,6 +353,17 @@ class Ledger(Thing):
 
     def erase(self, item: Item) -> None:
         item.world.cluster.run("usage", "erase", "--tenant", item.caller.tenant, "--yes")
+
+
+class UserUsage(Ledger):
+    """The row of a request's `user`, which the ledger keeps apart from the bill."""
+
+    def put(self, item: Item) -> None:
+        item.caller.send("POST", CHAT, {"model": CHEAP, "user": item.text} | body_for(CHAT, new_text("question"))).json()
+        eventually("it is counted", lambda: self.is_there(item))
+
+    def is_there(self, item: Item) -> bool:
+        return bool(item.world.cluster.json("usage", "--tenant", item.caller.tenant, "--user", item.text)["requests"] == 1)
 
 
 class UsageLog(Ledger):
@@ -432,4 +470,7 @@ VARIANTS = [
     Job("running batch", is_batch=True, is_running=True),
     Job("running background response", is_batch=False, is_running=True),
     Budget("spent budget", is_spent=True),
+    Budget("extra budget", is_spent=False, extra=10_000),
+    RotatedKey("rotated key"),
+    UserUsage("usage by user"),
 ]
