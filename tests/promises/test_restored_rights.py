@@ -1,17 +1,32 @@
 """A restored cluster knows of no removal after its backup, so a file from that time must not let clients in again."""
 
+from pathlib import Path
+
 import pytest
 from harness import Cluster, eventually
 
 
-@pytest.mark.short
-def test_a_file_from_before_a_restore_writes_no_key_or_issuer_unasked(cluster: Cluster) -> None:
-    home = cluster.hosts["c1"]
+def back_up(cluster: Cluster) -> Path:
     backup = cluster.directory / "backup.age"
     passphrase = cluster.directory / "passphrase"
     passphrase.write_text("a passphrase that is long enough")
-    older = cluster.json("key", "create", "--tenant", "all")["id"]
     cluster.run("backup", "--to", backup, "--passphrase-file", passphrase)
+    return backup
+
+
+def restore(cluster: Cluster, backup: Path) -> None:
+    home = cluster.hosts["c1"]
+    passphrase = cluster.directory / "passphrase"
+    home.kill("control-plane")
+    cluster.run("restore", backup, "--passphrase-file", passphrase, "--here", "--yes", "--root", home.root)
+    home.start("control-plane")
+    eventually("the restore is confirmed", lambda: cluster.attempt("cluster", "confirm-restore").returncode == 0)
+
+
+@pytest.mark.short
+def test_a_file_from_before_a_restore_writes_no_key_or_issuer_unasked(cluster: Cluster) -> None:
+    older = cluster.json("key", "create", "--tenant", "all")["id"]
+    backup = back_up(cluster)
 
     newer = cluster.json("key", "create", "--tenant", "all")["id"]
     cluster.run("key", "set", older, "--name", "renamed")
@@ -22,10 +37,7 @@ def test_a_file_from_before_a_restore_writes_no_key_or_issuer_unasked(cluster: C
     for key in older, newer:
         cluster.run("key", "revoke", key)
 
-    home.kill("control-plane")
-    cluster.run("restore", backup, "--passphrase-file", passphrase, "--here", "--yes", "--root", home.root)
-    home.start("control-plane")
-    eventually("the restore is confirmed", lambda: cluster.attempt("cluster", "confirm-restore").returncode == 0)
+    restore(cluster, backup)
 
     rejected = cluster.attempt("apply", "-f", file, "--yes")
     named = {line.split(": ")[-2].strip() for line in rejected.stderr.splitlines() if "may have been removed" in line}
@@ -34,3 +46,23 @@ def test_a_file_from_before_a_restore_writes_no_key_or_issuer_unasked(cluster: C
 
     file.write_text(cluster.run("get", "key").replace("renamed", "again"))
     cluster.run("apply", "-f", file, "--yes")
+
+
+@pytest.mark.short
+def test_a_secret_that_ended_after_the_backup_stays_ended_and_a_file_repeats_its_rotation(cluster: Cluster) -> None:
+    key = cluster.json("key", "create", "--tenant", "all")
+    backup = back_up(cluster)
+    new = cluster.json("key", "rotate", key["id"], "--overlap", "0")["key"]
+    file = cluster.file(cluster.run("get", f"key/{key['id']}"))
+
+    def statuses() -> list[int]:
+        # An edge gets changes in order, so it has all earlier ones once it knows a new key.
+        cluster.tenant()
+        return [cluster.ask("missing", {}, secret).status for secret in (key["key"], new)]
+
+    restore(cluster, backup)
+    assert statuses() == [401, 404]
+    cluster.run("apply", "-f", file, "--yes", "--restore")
+    # Any change makes edges take the key as the voters have it.
+    cluster.run("key", "set", key["id"], "--name", "renamed")
+    assert statuses() == [401, 404]
