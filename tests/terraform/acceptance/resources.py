@@ -320,6 +320,64 @@ resource "rhumb_key" "shop" {
 
 
 @case()
+def an_apply_undoes_no_rotation_or_restart(w: Workspace) -> None:
+    w.environment["TF_VAR_secret"] = secrets.token_hex(16)
+    w.write("""
+variable "secret" { ephemeral = true }
+resource "rhumb_tenant" "it" {
+  name   = "rotating"
+  limits = { budget_per_month = "100", extra_budget = { month = "2026-11", amount = "50.00" } }
+}
+ephemeral "rhumb_key" "it" { secret = var.secret }
+resource "rhumb_key" "it" {
+  tenant            = rhumb_tenant.it.name
+  limits            = { concurrent_requests = 4 }
+  secret_wo         = ephemeral.rhumb_key.it.key
+  secret_wo_version = 1
+  provisioner "local-exec" {
+    command     = "echo $KEY > key"
+    environment = { KEY = ephemeral.rhumb_key.it.key }
+  }
+}
+resource "rhumb_model" "it" {
+  name               = "restarted"
+  aliases            = ["newest", "default"]
+  default_max_tokens = 20
+  largest_max_tokens = 50
+}
+resource "rhumb_deployment" "it" {
+  model      = rhumb_model.it.name
+  engine     = { kind = "vllm", args = ["org/model"] }
+  placements = [{ region = "us-east" }]
+  scaling    = { max = 2 }
+}""")
+    w.apply()
+    id = w.state()["rhumb_key.it"]["id"]
+    first = (w.folder / "key").read_text().strip()
+    second = w.rhumb("key", "rotate", id).strip()
+    w.rhumb("deployment", "restart", "restarted")
+    w.has_no_drift()
+
+    def statuses() -> list[int]:
+        return [key_status(w.cluster.sandbox.edge, secret) for secret in (first, second)]
+
+    w.edit("concurrent_requests = 4", "concurrent_requests = 8")
+    w.edit("max = 2", "max = 3")
+    w.apply()
+    assert statuses() == [200, 200] and w.stored("deployment/restarted")["engine"]["restarts"] == 1
+
+    # A plan from during the overlap does not begin it again.
+    w.edit("concurrent_requests = 8", "concurrent_requests = 9")
+    assert w.plan() == {"rhumb_key.it": ["limits"]}
+    w.rhumb("key", "set", id, "--end-overlap")
+    w.run("apply", "plan")
+    assert statuses() == [401, 200]
+    stored = w.stored(f"key/{id}")
+    assert not w.has_stored(stored["hash"]) and not w.has_stored(stored["rotation"]["former_hash"])
+    w.destroy()
+
+
+@case()
 def an_imported_key_is_kept_and_a_random_one_works(w: Workspace) -> None:
     tenant, edge = w.cluster.sandbox.facts["tenant"], w.cluster.sandbox.edge
     old = w.api.ok("POST", "/keys", {"tenant": tenant})
