@@ -76,7 +76,7 @@ fn commands(page: &str) -> Vec<(Vec<String>, bool)> {
         } else if !is_code {
             let inline = line.split('`').skip(1).step_by(2).filter(|code| code.starts_with("rhumb "));
             commands.extend(inline.flat_map(rhumb_commands).map(|words| (words, false)));
-        } else if !is_shell || line.starts_with("rhumb() {") {
+        } else if !is_shell || is_definition(line) {
             continue;
         } else if let Some(start) = line.strip_suffix('\\') {
             begun += start;
@@ -86,6 +86,11 @@ fn commands(page: &str) -> Vec<(Vec<String>, bool)> {
         }
     }
     commands
+}
+
+/// Whether the line defines the name `rhumb`, as a shell function or as a provider of Terraform.
+fn is_definition(line: &str) -> bool {
+    line.starts_with("rhumb() {") || line.trim_start().starts_with("rhumb = {")
 }
 
 /// Splits a shell line into commands, and returns those of `rhumb`.
