@@ -276,14 +276,15 @@ def test_calls_are_held_only_where_that_makes_a_resume_possible(sandbox: Sandbox
 def test_a_streamed_background_response_waits_for_its_only_engine(sandbox: Sandbox) -> None:
     settings = {"has_parsers": True, "derenders": True, "step": 0.03}
     engine = sandbox.engine(**settings)
-    model, _ = probed_model(sandbox, engine)
+    model, plan = probed_model(sandbox, engine)
+    plan.loses_hedges = False
     question = {"model": model, "input": "Hi", "tools": [{"type": "function", **TOOLS[0]["function"]}], "background": True, "stream": True}
     events = customer(sandbox)[1].events("responses", question)
     next(event for event in events if event["type"] == "response.function_call_arguments.delta")
     engine.kill()
+    engine.flags = "--settings", json.dumps(settings | {"rounding": 2})
     engine.start()
-    engine.control(**settings, rounding=2)
-    assert [*events][-1]["response"]["status"] == "completed"
+    assert (last := [*events][-1])["type"] == "response.completed", last
 
 
 def test_a_server_is_probed_again_after_an_error_and_after_a_restart_behind_a_proxy(sandbox: Sandbox) -> None:

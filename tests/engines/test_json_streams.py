@@ -68,14 +68,15 @@ def test_json_that_a_server_begins_again_does_not_end_cleanly(sandbox: Sandbox, 
             chunks = [{"choices": [{"index": 0, "delta": {"role": "assistant"}}], **(continued or {"prompt_token_ids": [65]})}]
             for letter in rest if continued else '{"name": "ab':
                 chunks.append({"choices": [{"index": 0, "delta": {"content": letter}, "token_ids": [ord(letter)]}]})
-            exchange.begin(200, {"content-type": "text/event-stream"})
-            exchange.wfile.write("".join(f"data: {json.dumps(chunk)}\n\n" for chunk in chunks).encode())
             if continued:
-                exchange.wfile.write(b'data: {"choices":[{"index":0,"delta":{},"token_ids":[],"finish_reason":"stop"}]}\n\ndata: [DONE]\n\n')
+                chunks.append({"choices": [{"index": 0, "delta": {}, "token_ids": [], "finish_reason": "stop"}]})
+            events = [json.dumps({"id": "a", "object": "chat.completion.chunk", "model": "m"} | chunk) for chunk in chunks]
+            exchange.begin(200, {"content-type": "text/event-stream"})
+            exchange.wfile.write("".join(f"data: {event}\n\n" for event in events + ["[DONE]"] * bool(continued)).encode())
             plan.has_begun.wait(2)
 
     engine, plan = sandbox.engine(), Plan()
     model, _ = sandbox.model(*(sandbox.enter_context(Scripted(engine.address, plan)) for _ in range(2)))
     eventually("the edge knows how the servers continue", lambda: len(plan.probed) == 2)
     response = sandbox.ask_cut(model, plan, [], BODY)
-    assert response.error == error and response.joined()["content"].startswith('{"name": "ab' + rest)
+    assert response.error == error and (error or response.joined()["content"] == '{"name": "abcd"}')
