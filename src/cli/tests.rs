@@ -87,6 +87,10 @@ fn a_released_spelling_means_the_same_as_the_listed_one() {
 #[test]
 fn a_usual_guess_means_the_same_as_the_listed_spelling() {
     for (guess, listed) in [
+        (
+            "host invite --host us-east/h --roles voter,agent",
+            "host invite --host us-east/h --roles control-plane,region-agent",
+        ),
         ("tenants", "tenant list"),
         ("batches --tenant acme -o json", "batch list --tenant acme --json"),
         ("requests --failed", "request list --only failed"),

@@ -28,9 +28,9 @@ pub struct Invite {
     /// token is used
     #[arg(long, value_name = "REGION/NAME", conflicts_with_all = ["region", "uses"])]
     host: Option<NodeKey>,
-    /// Roles of the host, of control-plane, edge, region-agent and dns [default: those it had, or edge,region-agent, and control-plane while there are not three
+    /// Roles of the host, of control-plane (or voter), edge, region-agent (or agent) and dns [default: those it had, or edge,region-agent, and control-plane while there are not three
     /// voters]
-    #[arg(long, value_name = "ROLES", value_delimiter = ',')]
+    #[arg(long, value_name = "ROLES", value_delimiter = ',', value_parser = crate::host::options::role)]
     roles: Option<Vec<Role>>,
     /// Availability zone of the host [default: the one it had, or a]
     #[arg(long, value_name = "NAME")]

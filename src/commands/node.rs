@@ -15,12 +15,16 @@ use name::NodeArgument;
 use operator::node::list::{Row, list};
 use terminal::confirm::confirm;
 use terminal::say;
+use types::RegionName;
 use types::intent::{DrainScope, NodeKey, ResourceId};
 
 #[derive(Debug, Subcommand)]
 pub enum Node {
     /// List agents and servers, with their state
     List {
+        /// Only those of this region
+        #[arg(long, value_name = "NAME")]
+        region: Option<RegionName>,
         #[command(flatten)]
         at: ClusterOptions,
     },
@@ -80,8 +84,9 @@ pub enum Node {
 impl Node {
     pub async fn run(self) -> anyhow::Result<()> {
         match self {
-            Self::List { at } => {
-                let rows = list(&at.connect().await?).await?;
+            Self::List { region, at } => {
+                let mut rows = list(&at.connect().await?).await?;
+                rows.retain(|row| region.as_ref().is_none_or(|region| row.name.region == *region));
                 COLUMNS.list(&rows, &at)
             }
             Self::Show { name, at } => {

@@ -38,6 +38,7 @@ pub struct Init {
         long,
         value_name = "ROLES",
         value_delimiter = ',',
+        value_parser = super::options::role,
         default_value = "control-plane,edge,region-agent"
     )]
     roles: Vec<Role>,

@@ -39,7 +39,7 @@ pub struct Join {
     #[arg(long, conflicts_with = "public_address")]
     dial_out: bool,
     /// Fail unless the token is for exactly these roles
-    #[arg(long, value_name = "ROLES", value_delimiter = ',')]
+    #[arg(long, value_name = "ROLES", value_delimiter = ',', value_parser = super::options::role)]
     pub(super) roles: Option<Vec<Role>>,
     /// Keep trying for this long, for example until a voter has booted; then exit with 75
     #[arg(long, value_name = "TIME", value_parser = duration::parse_some)]

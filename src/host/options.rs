@@ -137,6 +137,15 @@ const FROM_CLUSTER: [&str; 10] =
     ["region", "zone", "name", "node", "id", "voters", "control_plane", "identity", "data", "authority"];
 const NAME_CHARS_MAX: usize = 32;
 
+/// Also takes the words of `rhumb run` and `rhumb logs`.
+pub fn role(text: &str) -> anyhow::Result<Role> {
+    match text {
+        "voter" => Ok(Role::ControlPlane),
+        "agent" => Ok(Role::RegionAgent),
+        other => Ok(other.parse()?),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

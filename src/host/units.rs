@@ -63,7 +63,14 @@ pub fn leave_at_shutdown(layout: &Layout, is_wanted: bool) -> anyhow::Result<()>
 pub async fn start(layout: &Layout, roles: &[Role]) -> anyhow::Result<bool> {
     if !are_installed(layout) {
         say!("The units of Rhumb's package are not in use here. Start these, and keep them running:");
-        roles.iter().for_each(|role| say!("  rhumb run {role} --config {}", layout.config(*role).display()));
+        for role in roles {
+            let word = match role {
+                Role::ControlPlane => "voter",
+                Role::RegionAgent => "agent",
+                other => other.as_str(),
+            };
+            say!("  rhumb run {word} --config {}", layout.config(*role).display());
+        }
         return Ok(false);
     }
     let failed = |problem: String| {
