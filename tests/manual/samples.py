@@ -17,7 +17,7 @@ VARYING = [
     (r"\b(rk|rhj1|rha)_\w*…", "SECRET"),
     (r"(?<![0-9a-z])[0-9a-f]{8,}\b(-[0-9a-f]{4,}\b)*", "ID"),
     (r"\b[a-z2-7]{16}\b", "KEY-ID"),
-    (r"\b127(\.\d+){3}(:\d+)?", "ADDRESS"),
+    (r"\b127(\.(\d+|\*)){3}(:\d+)?", "ADDRESS"),
     (r"\brevision( =)? \d+|(?<=/files/)\d+", "REVISION"),
     # The node that has served a request.
     (r"\b[a-z]+-[a-z]+/n1 ", "NODE "),

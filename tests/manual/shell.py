@@ -1,8 +1,10 @@
 """The terminal of a reader who pastes commands, in a clone of the repository in which a sandbox runs."""
 
+import os
 import re
 import shlex
 from collections.abc import Callable
+from pathlib import Path
 
 from harness import Sandbox, eventually, get
 from harness.servers import Exchange, Server
@@ -33,8 +35,9 @@ class Shell:
         self.sandbox = sandbox
         self.name = name
         self.edges = [region["admin"].split("/")[2] for region in sandbox.facts["regions"]]
+        self.prelude = PRELUDE
         self.variables = {"BINARY": str(sandbox.binary), "RHUMB_KEY": sandbox.key}
-        # The address of each server in the commands, and that of the mock which stands for it.
+        # The address of each server in the commands, and that of the mock which stands for it. Also values that a reader fills in.
         self.servers: dict[str, str] = {}
         # What each `sleep` waits for. A `sleep` in a loop needs no condition.
         self.condition: Callable[[], object] = lambda: True
@@ -42,14 +45,18 @@ class Shell:
         self.directory = sandbox.directory / name
         self.directory.mkdir()
         (self.directory / ".rhumb").symlink_to(sandbox.data)
-        (self.directory / "engine").symlink_to(ROOT / "engine")
+        for folder in "engine", "packaging":
+            (self.directory / folder).symlink_to(ROOT / folder)
+
+    def add_to_path(self, program: Path) -> None:
+        self.variables["PATH"] = f"{program.parent}:{os.environ['PATH']}"
 
     def paste(self, commands: str) -> str:
         """Returns stdout and stderr, as a terminal mixes them. Only addresses differ, so that other sandboxes may run."""
         subnet = f"127.{self.sandbox.edge.split('.')[1]}."
         addresses = "|".join([*map(re.escape, self.servers), r"127\.0\.(?=\d+\.\d)"])
         commands = re.sub(addresses, lambda found: self.servers.get(found[0], subnet), commands)
-        script = f"cd {shlex.quote(str(self.directory))}\n{PRELUDE}{commands}"
+        script = f"cd {shlex.quote(str(self.directory))}\n{self.prelude}{commands}"
         self.log.write_text("")
         with Server(self.wait) as test:
             bash = self.sandbox.spawn(self.name, ["bash", "-c", script], self.variables | {"TEST": f"http://{test.address}"})

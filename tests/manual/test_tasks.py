@@ -4,6 +4,7 @@ import contextlib
 import json
 import shlex
 from argparse import Namespace
+from pathlib import Path
 
 import pytest
 
@@ -11,25 +12,30 @@ from harness import Sandbox, eventually
 from harness.engines import imitation
 from harness.issuer import Issuer
 from promises.dependencies import generate
+from terraform.tools import helm
+from upgrade import build
+from upgrade.releases import LATEST
 
+from .infrastructure import install_terraform, start_aws
 from .samples import DOCS, example
 from .shell import Shell
 
 pytestmark = pytest.mark.xdist_group("manual")
 
-# Take a page off this list when it gets its example. Never add one.
-WITHOUT_EXAMPLE = {"fine-tune", "install", "kubernetes", "terraform", "terraform-provider", "upgrade"}
 # These change or show the voters, so each gets a sandbox with three.
 ALONE = {"sandbox", "voters"}
+# These have cases of their own, which CI leaves out.
+SPECIAL = {"fine-tune", "upgrade"}
 # CI leaves these out. They start processes, wait for the leader's jobs, or need packages.
-LONG = {"adapters", "autoscale", "backups", "crashes", "global-name", "host-an-engine", "jwt", "maintenance", "prefill", "roll-out", "splits"}
+LONG = {"adapters", "autoscale", "backups", "crashes", "global-name", "host-an-engine", "jwt", "kubernetes", "maintenance", "prefill",
+        "roll-out", "splits", "terraform", "terraform-provider"}
 # These show a state that takes a moment to settle, and can be pasted again until it has.
 REPEATABLE = {"global-name", "monitoring", "voters"}
 WITH_COUNTS = {"sandbox", "voters"}
 # This one needs no cluster, and the tests of lib/litellm check it.
 ELSEWHERE = "from-litellm"
 PAGES = {page.stem: example(page, page.stem in WITH_COUNTS) for page in (DOCS / "tasks").glob("*.md") if page.stem != ELSEWHERE}
-SHARING = sorted(PAGES.keys() - WITHOUT_EXAMPLE - ALONE, key=lambda page: (page in LONG, page))
+SHARING = sorted(PAGES.keys() - ALONE - SPECIAL, key=lambda page: (page in LONG, page))
 
 
 @pytest.fixture(scope="module")
@@ -81,11 +87,22 @@ def prepare(page: str, shell: Shell) -> None:
             issuer = sandbox.enter_context(Issuer())
             shell.servers["https://login.example.com"] = issuer.url
             shell.variables["TOKEN"] = issuer.token()
+        case "kubernetes":
+            shell.add_to_path(helm())
         case "prefill":
             for port in 8002, 8003:
                 shell.servers[f"127.0.0.1:{port}"] = sandbox.engine(name="Qwen/Qwen3-32B", context=40960, transfers=True).address
         case "roll-out":
             shell.condition = lambda: is_serving(sandbox, "judge")
+        case "terraform":
+            install_terraform(shell)
+            start_aws(shell)
+        case "terraform-provider":
+            install_terraform(shell)
+        case "upgrade":
+            # No edge runs between `down` and `up`, and another sandbox may have the default addresses.
+            shell.prelude += 'rhumb() { if [[ $1 == up ]]; then set -- "$@" --subnet auto; fi; "$BINARY" "$@"; }\n'
+            sandbox.callback(sandbox.attempt, "down")
         case "usage":
             shell.condition = lambda: sandbox.json("usage", "--tenant", "initech")["requests"] == 1
 
@@ -108,8 +125,22 @@ def check(sandbox: Sandbox, page: str, options: Namespace) -> None:
 
 
 @pytest.mark.short
-def test_only_the_listed_pages_lack_an_example() -> None:
-    assert {page for page, sample in PAGES.items() if not sample.find()} == WITHOUT_EXAMPLE
+def test_every_page_begins_with_an_example() -> None:
+    assert not [page for page, sample in PAGES.items() if not sample.find() or not sample.found()["text"]]
+
+
+def test_the_example_of_fine_tuning_prints_what_its_page_shows(new_sandbox: Sandbox, options: Namespace) -> None:
+    """Needs Hugging Face. The deployment finds no GPU, which the other examples would show as a fault."""
+    check(new_sandbox.start(), "fine-tune", options)
+
+
+def test_the_example_of_an_upgrade_prints_what_its_page_shows(directory: Path, options: Namespace) -> None:
+    with Sandbox(build.binary(LATEST), directory) as sandbox:
+        # Older releases put the lock of their subnet into TMPDIR.
+        sandbox.export({"TMPDIR": "/tmp"})
+        sandbox.start("--rtt", "0")
+        sandbox.binary = options.binary.resolve()
+        check(sandbox, "upgrade", options)
 
 
 @pytest.mark.parametrize("page", sorted(ALONE))

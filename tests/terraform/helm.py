@@ -33,8 +33,9 @@ sys.path += [str(ROOT / name) for name in ["tests", "tests/hosts", "scripts"]]
 import helm_clouds
 import machines
 import requirements
+import tools
 from harness import kubernetes
-from machines import cache, call
+from machines import call
 
 CHART = ROOT / "packaging/helm/rhumb"
 IMAGE = "registry.example.com/rhumb"
@@ -92,9 +93,8 @@ def merged(values: dict, changes: dict) -> dict:
 
 
 def helm(*arguments: object, values: dict | None = None, fails_with: str = "") -> str:
-    program = cache.conda("helm", "kubernetes-helm=4.2.0") / "bin/helm"
     command = [*map(str, arguments), *["--values", "-"] * (values is not None)]
-    done = subprocess.run([program, *command], input=json.dumps(values), capture_output=True, text=True, check=False)
+    done = subprocess.run([tools.helm(), *command], input=json.dumps(values), capture_output=True, text=True, check=False)
     if arguments[0] != "template" or fails_with:
         output = done.stdout if arguments[0] == "install" else done.stdout.partition("NOTES:")[0]
         show(f"helm {shlex.join(command)}".replace(f"{ROOT}/", ""), output + done.stderr)

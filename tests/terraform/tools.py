@@ -1,4 +1,4 @@
-"""Terraform, OpenTofu and the providers of three clouds, installed once and used without a network."""
+"""Terraform, OpenTofu, Helm and the providers of three clouds, installed once and used without a network."""
 
 import os
 import platform
@@ -21,6 +21,10 @@ def terraform() -> Path:
 
 def opentofu() -> Path:
     return cache.conda("opentofu", "opentofu=1.11.5") / "bin/tofu"
+
+
+def helm() -> Path:
+    return cache.conda("helm", "kubernetes-helm=4.2.0") / "bin/helm"
 
 
 def tflint() -> Path:

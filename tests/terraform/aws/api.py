@@ -13,14 +13,11 @@ from pathlib import Path
 from urllib.parse import parse_qsl
 
 from .iam import Call, Iam
+from .images import RECORDS
 
 ADDRESS = "198.51.100.2"
 # Hosts may only connect to port 443 of the internet.
 URL = f"http://{ADDRESS}:443"
-IMAGES = {
-    "ubuntu/images/hvm-ssd-gp3/ubuntu-noble-24.04-amd64-server-20261201": ("ami-0000000000000b0b0", "099720109477"),
-    "Deep Learning Base OSS Nvidia Driver GPU AMI (Ubuntu 24.04) 20261201": ("ami-0000000000000c0da", "898082745236"),
-}
 CREDENTIALS = {"AWS_ACCESS_KEY_ID": "operator", "AWS_SECRET_ACCESS_KEY": "test", "AWS_ENDPOINT_URL": URL}
 
 
@@ -35,9 +32,7 @@ class Api:
     """An instance signs with its id as the access key, and may do what the policy of its role allows."""
 
     def __init__(self, folder: Path, is_healthy):
-        listed = [{"name": name, "ami_id": id, "owner_id": owner, "public": True, "architecture": "x86_64",
-                   "creation_date": "2026-12-01T00:00:00.000Z"} for name, (id, owner) in IMAGES.items()]
-        (folder / "images.json").write_text(json.dumps(listed))
+        (folder / "images.json").write_text(json.dumps(RECORDS))
         os.environ["MOTO_AMIS_PATH"] = str(folder / "images.json")
         from moto.moto_server.werkzeug_app import DomainDispatcherApplication, create_backend_app
         from werkzeug.serving import make_server

@@ -19,7 +19,8 @@ import tools
 from machines import REPOSITORY, call, eventually
 
 from . import account, doctor, manual, resolver, traffic
-from .api import IMAGES, client
+from .api import client
+from .images import IMAGES
 from .instances import Cloud, image
 from .network import ACME, OPERATOR, SERVER
 from .rig import DOMAIN, PROVIDER, REGIONS, Story, page
