@@ -2,15 +2,17 @@
 //!
 //! Which tokens are allowed depends only on the grammar and the tokens so far, so a resume only has to replay them.
 
+mod keywords;
 mod tighten;
 
 use crate::json::JsonReader;
 use crate::tokenizer::Tokenizer;
 use crate::turn::{CALL, CALL_END, Markup, THINK, THINK_END, Thoughts};
+use keywords::Suspect;
 use llguidance::api::TopLevelGrammar;
 use llguidance::toktrie::{ApproximateTokEnv, TokEnv, TokRxInfo, TokTrie};
 use llguidance::{Matcher, ParserFactory};
-use openai::{BadRequest, Function, JsonText};
+use openai::{BadRequest, Function, ResponseSchema};
 use serde_json::Value;
 use std::sync::{Arc, OnceLock};
 
@@ -20,6 +22,22 @@ pub struct Grammar {
     lark: String,
     /// The field that errors name.
     param: &'static str,
+    culprits: Vec<Culprit>,
+}
+
+/// A keyword that may not compile, in the schema of a tool or of the response.
+#[derive(Debug)]
+struct Culprit {
+    tool: Option<String>,
+    is_strict: bool,
+    suspect: Suspect,
+}
+
+/// Reads the schemas of one request.
+#[derive(Default)]
+struct Schemas {
+    json: JsonReader,
+    culprits: Vec<Culprit>,
 }
 
 /// Compiles grammars for one model.
@@ -48,7 +66,7 @@ pub struct Stuck;
 impl Grammar {
     /// `None` if the response is free. Calls that the model chooses are only restricted if a tool is strict.
     pub fn new(
-        schema: Option<&JsonText>,
+        schema: Option<&ResponseSchema>,
         functions: &[Function],
         markup: Markup,
     ) -> Result<Option<Self>, BadRequest> {
@@ -57,13 +75,13 @@ impl Grammar {
         if schema.is_none() && !markup.must_call && !is_strict {
             return Ok(None);
         }
-        let mut json = JsonReader::default();
+        let mut schemas = Schemas::default();
         let mut rules = vec![r"TEXT: /(.|\n)*/".to_owned()];
         let more_calls = if markup.calls_max > 1 { format!(r#"("\n{CALL}" call)*"#) } else { String::new() };
         let calls = format!(r#""{CALL}" call {more_calls}"#);
         let rest = match schema {
             Some(schema) => {
-                let schema = enforced(&schema.0, "response_format", true, &mut json)?;
+                let schema = schemas.enforced(&schema.json.0, None, schema.is_strict)?;
                 rules.push(format!("json: %json {schema}"));
                 if functions.is_empty() { "json".to_owned() } else { format!("json | {calls}") }
             }
@@ -74,7 +92,7 @@ impl Grammar {
             }
         };
         if !functions.is_empty() {
-            let call = |function| call(function, &mut json);
+            let call = |function| schemas.call(function);
             let each: Vec<_> = functions.iter().map(call).collect::<Result<_, _>>()?;
             rules.push(format!(r#"call: ({}) "}}\n{CALL_END}""#, each.join(" | ")));
         }
@@ -88,43 +106,67 @@ impl Grammar {
             Thoughts::Possible | Thoughts::Never => String::new(),
         };
         let lark = format!("start: {thoughts} ({rest})\n{}\n", rules.join("\n"));
-        Ok(Some(Self { lark, param: if schema.is_some() { "response_format" } else { "tools" } }))
+        let param = if schema.is_some() { "response_format" } else { "tools" };
+        let mut culprits = schemas.culprits;
+        // A schema that is not strict ignores most of its suspects.
+        culprits.sort_by_key(|culprit| !culprit.is_strict);
+        Ok(Some(Self { lark, param, culprits }))
     }
 }
 
-/// From the tag of a call to the end of its arguments.
-fn call(function: &Function, json: &mut JsonReader) -> Result<String, BadRequest> {
-    let parameters = function.parameters.as_ref().map_or(NO_PARAMETERS, |schema| &*schema.0);
-    let schema = enforced(parameters, "tools", function.strict == Some(true), json)?;
-    Ok(format!(r#""\n{{\"name\": \"{}\", \"arguments\": " %json {schema}"#, function.name))
+impl Schemas {
+    /// From the tag of a call to the end of its arguments.
+    fn call(&mut self, function: &Function) -> Result<String, BadRequest> {
+        let parameters = function.parameters.as_ref().map_or(NO_PARAMETERS, |schema| &*schema.0);
+        let schema = self.enforced(parameters, Some(&function.name), function.strict == Some(true))?;
+        Ok(format!(r#""\n{{\"name\": \"{}\", \"arguments\": " %json {schema}"#, function.name))
+    }
+
+    /// The schema with the options of its compiler. Unless it `is_strict`, keywords that cannot be enforced are ignored.
+    fn enforced(&mut self, schema: &str, tool: Option<&str>, is_strict: bool) -> Result<String, BadRequest> {
+        let param = field_of(tool);
+        let wrong = |expected| Err(BadRequest::OutOfRange { param, expected });
+        if schema.len() > SCHEMA_BYTES_MAX {
+            return wrong("smaller: a schema may have 64 KiB");
+        }
+        let Value::Object(mut schema) = self.json.read(schema, param)? else {
+            return wrong("written with an object as its schema");
+        };
+        if param == "tools" && *schema.entry("type").or_insert("object".into()) != "object" {
+            return wrong("functions whose parameters have the type object");
+        }
+        let mut suspects = Vec::new();
+        if tighten::tighten(&mut schema, "#", is_strict, &mut suspects).is_err() {
+            return wrong("without integers beyond 2^53 in const and enum; write them as strings");
+        }
+        let culprit = |suspect| Culprit { tool: tool.map(str::to_owned), is_strict, suspect };
+        self.culprits.extend(suspects.into_iter().map(culprit));
+        // With free white space, a model can write it for ever.
+        let options = serde_json::json!({
+            "whitespace_flexible": false, "item_separator": ", ", "key_separator": ": ", "lenient": !is_strict,
+        });
+        schema.insert("x-guidance".to_owned(), options);
+        Ok(serde_json::to_string(&schema).expect("JSON always serialises"))
+    }
 }
 
-/// The schema with the options of its compiler. Unless it `is_strict`, keywords that cannot be enforced are ignored.
-fn enforced(
-    schema: &str,
-    param: &'static str,
-    is_strict: bool,
-    json: &mut JsonReader,
-) -> Result<String, BadRequest> {
-    let wrong = |expected| Err(BadRequest::OutOfRange { param, expected });
-    if schema.len() > SCHEMA_BYTES_MAX {
-        return wrong("smaller: a schema may have 64 KiB");
+impl Culprit {
+    fn explain(&self, error: &str) -> Unenforceable {
+        let Suspect { keyword, place, .. } = &self.suspect;
+        let of_tool = self.tool.as_ref().map(|name| format!(" of the tool {name}")).unwrap_or_default();
+        let remedy = match keyword.as_str() {
+            "pattern" | "patternProperties" => format!("{}. Change or remove it", reason(error)),
+            "oneOf" => "its cases may overlap. Write anyOf".to_owned(),
+            _ => "it is not supported. Remove it".to_owned(),
+        };
+        let or_lenient = if self.is_strict { ", or set strict to false to have it ignored" } else { "" };
+        let reason = format!("{keyword} at {place}{of_tool}: {remedy}{or_lenient}");
+        Unenforceable { param: field_of(self.tool.as_deref()), reason }
     }
-    let Value::Object(mut schema) = json.read(schema, param)? else {
-        return wrong("written with an object as its schema");
-    };
-    if param == "tools" && *schema.entry("type").or_insert("object".into()) != "object" {
-        return wrong("functions whose parameters have the type object");
-    }
-    if tighten::tighten(&mut schema, is_strict).is_err() {
-        return wrong("without integers beyond 2^53 in const and enum; write them as strings");
-    }
-    // With free white space, a model can write it for ever.
-    let options = serde_json::json!({
-        "whitespace_flexible": false, "item_separator": ", ", "key_separator": ": ", "lenient": !is_strict,
-    });
-    schema.insert("x-guidance".to_owned(), options);
-    Ok(serde_json::to_string(&schema).expect("JSON always serialises"))
+}
+
+fn field_of(tool: Option<&str>) -> &'static str {
+    if tool.is_some() { "tools" } else { "response_format" }
 }
 
 impl Compiler {
@@ -134,7 +176,7 @@ impl Compiler {
     }
 
     /// Can take a second, so the step loop must not call it.
-    pub fn compile(&self, Grammar { lark, param }: Grammar) -> Result<Constraint, Unenforceable> {
+    pub fn compile(&self, Grammar { lark, param, culprits }: Grammar) -> Result<Constraint, Unenforceable> {
         let compile = || {
             let factory = self.factory.get_or_init(|| self.factory()).as_ref().map_err(String::clone)?;
             let mut matcher = Matcher::new(factory.create_parser(TopLevelGrammar::from_lark(lark)));
@@ -147,7 +189,14 @@ impl Compiler {
             let thread = thread.map_err(|error| error.to_string())?;
             thread.join().unwrap_or_else(|_| Err("its compiler failed".to_owned()))
         });
-        compiled.map_err(|error| Unenforceable { param, reason: reason(&error) })
+        compiled.map_err(|error| {
+            // The rest of the error quotes the grammar, which has every keyword.
+            let own = own_part(&error);
+            match culprits.iter().find(|culprit| own.contains(&culprit.suspect.sign)) {
+                Some(culprit) => culprit.explain(&error),
+                None => Unenforceable { param, reason: reason(&error) },
+            }
+        })
     }
 
     fn factory(&self) -> Result<ParserFactory, String> {
@@ -169,12 +218,16 @@ impl Compiler {
 }
 
 /// The part of an error of llguidance that is about the client's schema. The rest is about the grammar around it.
+fn own_part(error: &str) -> &str {
+    let own = error.split_once("failed to compile JSON schema: ").map_or(error, |(_, own)| own);
+    own.split_once(" | ").map_or(own, |(own, _)| own)
+}
+
 fn reason(error: &str) -> String {
     if error.contains("NoExtensionBias") {
         return "no value can satisfy it".to_owned();
     }
-    let own = error.split_once("failed to compile JSON schema: ").map_or(error, |(_, own)| own);
-    let mut lines = own.lines();
+    let mut lines = own_part(error).lines();
     let first = lines.next().unwrap_or_default();
     let of_pattern = lines.find_map(|line| line.strip_prefix("error:")).unwrap_or_default();
     first.chars().chain(of_pattern.chars()).take(REASON_MAX).collect()

@@ -1,32 +1,45 @@
 //! Narrows a schema where llguidance would allow values that validators reject.
 
+use super::keywords::{self, Suspect};
 use serde_json::{Map, Value};
 
 /// The schema requires an integer that cannot be written exactly.
 #[derive(Debug)]
 pub struct Inexact;
 
-/// Changes the schema and all schemas within it. Unless it `is_strict`, drops patterns that cannot be enforced.
-pub fn tighten(schema: &mut Map<String, Value>, is_strict: bool) -> Result<(), Inexact> {
-    schema.retain(|keyword, value| {
-        is_strict || keyword != "pattern" || !value.as_str().is_some_and(looks_around)
-    });
+/// Changes the schema at `place` and all schemas within it, and adds their keywords that may not compile to `suspects`.
+pub fn tighten(
+    schema: &mut Map<String, Value>,
+    place: &str,
+    is_strict: bool,
+    suspects: &mut Vec<Suspect>,
+) -> Result<(), Inexact> {
+    // `$ref` can lead into any object, such as OpenAPI's `components`, whose keys are names and no keywords.
+    let has_names = schema.values().all(Value::is_object)
+        && !KEYWORDS_WITH_OBJECTS.iter().any(|it| schema.contains_key(*it));
+    if !has_names {
+        keywords::simplify(schema, is_strict);
+    }
+    suspects.extend(keywords::suspects(schema, place));
     calendar(schema);
     bounds(schema);
     for (keyword, value) in schema {
-        let within: Vec<&mut Value> = match (keyword.as_str(), value) {
+        let within: Vec<(String, &mut Value)> = match (keyword.as_str(), value) {
             ("const" | "enum", value) if is_inexact(value) => return Err(Inexact),
             ("const" | "enum" | "default" | "examples", _) => continue,
             ("properties" | "patternProperties" | "$defs" | "definitions", Value::Object(named)) => {
-                named.values_mut().collect()
+                named.iter_mut().map(|(name, inner)| (format!("/{name}"), inner)).collect()
             }
-            (_, Value::Array(several)) => several.iter_mut().collect(),
-            (_, one) => vec![one],
+            (_, Value::Array(several)) => (0..).map(|index| format!("/{index}")).zip(several).collect(),
+            (_, one) => vec![(String::new(), one)],
         };
-        within
-            .into_iter()
-            .filter_map(Value::as_object_mut)
-            .try_for_each(|inner| tighten(inner, is_strict))?;
+        for (step, inner) in within {
+            if let Value::Object(inner) = inner {
+                let place: String =
+                    place.chars().chain(format!("/{keyword}{step}").chars()).take(PLACE_MAX).collect();
+                tighten(inner, &place, is_strict, suspects)?;
+            }
+        }
     }
     Ok(())
 }
@@ -74,11 +87,10 @@ fn is_inexact(value: &Value) -> bool {
     }
 }
 
-/// Whether a pattern looks around, which no automaton can.
-fn looks_around(pattern: &str) -> bool {
-    ["(?=", "(?!", "(?<=", "(?<!", r"\b", r"\B"].iter().any(|part| pattern.contains(part))
-}
-
+const KEYWORDS_WITH_OBJECTS: [&str; 5] =
+    ["properties", "patternProperties", "additionalProperties", "propertyNames", "items"];
+/// Enough to find a field, and bounds the memory for a schema with long names.
+const PLACE_MAX: usize = 200;
 const EXACT_MAX: f64 = ((1u64 << 53) - 1) as f64;
 /// The format checks the rest.
 const DATE: &str = "([0-9]{3}[1-9]|[0-9]{2}[1-9]0|[0-9][1-9]00|[1-9]000)-((0[13-9]|1.)-..|02-([01].|2[0-8]))|\

@@ -13,7 +13,7 @@ async fn engine() -> (Engine, tempfile::TempDir) {
 }
 
 fn under(schema: Value) -> Value {
-    json!({"response_format": {"type": "json_schema", "json_schema": {"name": "s", "schema": schema}}})
+    json!({"response_format": {"type": "json_schema", "json_schema": {"name": "s", "schema": schema, "strict": true}}})
 }
 
 /// Random, and without thoughts.
@@ -141,15 +141,61 @@ async fn a_schema_applies_after_the_thoughts() {
 }
 
 #[tokio::test]
+async fn only_a_strict_schema_is_rejected_and_only_for_a_keyword_that_restricts() {
+    let (engine, _directory) = engine().await;
+    let text = |more| merged(json!({"type": "string"}), more);
+    let list = |more| merged(json!({"type": "array"}), more);
+    for (field, says) in [
+        (json!({"type": "object", "propertyNames": {"type": "string"}, "unevaluatedProperties": true}), None),
+        (text(json!({"format": "path", "deprecated": true, "uniqueItems": true})), None),
+        (text(json!({"format": "uri-reference", "pattern": r"^[^\\b]*$"})), None),
+        (list(json!({"uniqueItems": false, "minContains": 1, "if": {"maxItems": 1}})), None),
+        (json!({"anyOf": [{"not": {}}, {"type": "boolean"}]}), None),
+        (
+            json!({"type": "object", "propertyNames": {"enum": ["x"]}, "additionalProperties": {"type": "null"}}),
+            None,
+        ),
+        (
+            json!({"$ref": "#/properties/b/components/deprecated", "components": {"deprecated": {"type": "null"}}}),
+            None,
+        ),
+        (text(json!({"pattern": "^[^]$"})), Some("pattern at #/properties/b")),
+        (
+            json!({"type": "object", "patternProperties": {"^(?!a)": true}}),
+            Some("patternProperties at #/properties/b"),
+        ),
+        (list(json!({"uniqueItems": true})), Some("uniqueItems at #/properties/b: it is not supported")),
+        (list(json!({"items": text(json!({"pattern": "^(?!a)"}))})), Some("pattern at #/properties/b/items")),
+        (text(json!({"pattern": r"^(a)\1$"})), Some("pattern at #/properties/b")),
+        (text(json!({"format": "regex"})), Some("format at #/properties/b")),
+        (
+            json!({"oneOf": [{"minLength": 1}, {"maxLength": 5}]}),
+            Some("oneOf at #/properties/b: its cases may overlap"),
+        ),
+    ] {
+        let schema =
+            json!({"type": "object", "properties": {"a": text(json!({"pattern": "^a$"})), "b": field}});
+        let mut body = random(0, merged(under(schema), json!({"max_tokens": 1})));
+        let response = engine.post(CHAT, body.clone()).await;
+        let (status, text) = (response.status, response.text().await);
+        let is_explained =
+            |says| status == 400 && text.contains(says) && text.contains("set strict to false");
+        assert!(says.map_or(status == 200, is_explained), "{says:?}: {text}");
+        body["response_format"]["json_schema"]["strict"].take();
+        assert_eq!(engine.post(CHAT, body).await.status, 200, "{says:?}");
+    }
+    engine.stop().await;
+}
+
+#[tokio::test]
 async fn schemas_that_are_impossible_or_huge_are_rejected() {
     let (engine, _directory) = engine().await;
     let link = |at: usize| (at.to_string(), json!({"$ref": format!("#/d/{}", at + 1)}));
     let chain: serde_json::Map<_, _> = (0..2400).map(link).collect();
     for (more, says) in [
         (under(json!({"type": "integer", "minimum": 2, "maximum": 1})), "Unsatisfiable"),
-        (under(json!({"type": "array", "uniqueItems": true})), "uniqueItems"),
         (under(json!({"$ref": "#"})), "no value can satisfy it"),
-        (under(json!({"type": "string", "pattern": "(a"})), "enforced: regex parse error: unclosed group"),
+        (under(json!({"type": "string", "pattern": "(a"})), "at #: regex parse error: unclosed group"),
         (under(json!({"$ref": "#/d/0", "d": chain})), "2400"),
         (under(json!({"$ref": "file:///schema.json"})), "response_format"),
         (under(json!({"const": "a".repeat(64 << 10)})), "64 KiB"),

@@ -39,7 +39,9 @@ pub use chunk::{ChatChunk, CompletionChunk, FinishReason, Usage};
 pub use error::{BadRequest, ErrorObject};
 pub use logprobs::{ChatLogprobs, CompletionLogprobs};
 pub use outline::Outline;
-pub use request::{ChatRequest, CompletionRequest, Function, JsonText, Message, Prompt, Sampling, Tools};
+pub use request::{
+    ChatRequest, CompletionRequest, Function, JsonText, Message, Prompt, ResponseSchema, Sampling, Tools,
+};
 pub use view::RequestView;
 
 /// The endpoints that generate text.

@@ -6,7 +6,7 @@
 mod foreign;
 mod output;
 
-pub use output::{Function, JsonText, Tools};
+pub use output::{Function, JsonText, ResponseSchema, Tools};
 
 use crate::error::{BadRequest, parse};
 use foreign::Foreign;
@@ -23,7 +23,7 @@ pub struct ChatRequest {
     pub messages: Vec<Message>,
     pub tools: Option<Tools>,
     /// The JSON schema of `response_format`.
-    pub schema: Option<JsonText>,
+    pub schema: Option<ResponseSchema>,
     pub reasoning_effort: Option<JsonText>,
     /// Extension of vLLM: more variables for the chat template.
     pub chat_template_kwargs: Option<JsonText>,

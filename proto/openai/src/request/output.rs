@@ -144,16 +144,28 @@ pub(super) struct ResponseFormat {
 #[serde(expecting = "an object")]
 struct Schema {
     schema: Option<JsonText>,
+    strict: Option<bool>,
+}
+
+/// The JSON schema that a response has to follow.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ResponseSchema {
+    pub json: JsonText,
+    /// A keyword that cannot be enforced is an error. Otherwise it is ignored.
+    pub is_strict: bool,
 }
 
 impl ResponseFormat {
     /// `None` for text.
-    pub(super) fn into_schema(self) -> Result<Option<JsonText>, BadRequest> {
+    pub(super) fn into_schema(self) -> Result<Option<ResponseSchema>, BadRequest> {
         let any_object = || JsonText(r#"{"type":"object"}"#.into());
         match (self.kind.as_str(), self.json_schema) {
             ("text", _) => Ok(None),
-            ("json_object", _) => Ok(Some(any_object())),
-            ("json_schema", Some(Schema { schema })) => Ok(Some(schema.unwrap_or_else(any_object))),
+            ("json_object", _) => Ok(Some(ResponseSchema { json: any_object(), is_strict: false })),
+            ("json_schema", Some(Schema { schema, strict })) => Ok(Some(ResponseSchema {
+                json: schema.unwrap_or_else(any_object),
+                is_strict: strict == Some(true),
+            })),
             ("json_schema", None) => Err(BadRequest::missing("response_format.json_schema")),
             _ => Err(BadRequest::Unsupported {
                 param: "response_format",
