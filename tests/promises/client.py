@@ -110,6 +110,8 @@ def body_for(path: str, text: str) -> Json:
             return {"input": text, "max_output_tokens": 16, "temperature": 0}
         case "/v1/images/generations" | "/v1/videos/sync" | "/tokenize":
             return {"prompt": text}
+        case "/v2/embed":
+            return {"texts": [text]}
         case "/v1/rerank" | "/v2/rerank":
             return {"query": text, "documents": ["a document"]}
         case _:

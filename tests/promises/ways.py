@@ -500,7 +500,7 @@ WAYS = [
     Post("POST /v1/messages"),
     Post("POST /v1/messages/count_tokens", asks_server=False, bill=(0, 0, 0), exempt=NO_WORK | SHARED),
     *(Post(f"POST {path}", bill=INPUT_ONLY, exempt=NO_TEXT_OUT) for path in [
-        "/v1/embeddings", "/v1/moderations", "/v1/rerank", "/v2/rerank", "/v1/score", "/v1/decisions", "/v1/classify", "/classify", "/pooling"]),
+        "/v1/embeddings", "/v2/embed", "/v1/moderations", "/v1/rerank", "/v2/rerank", "/v1/score", "/v1/decisions", "/v1/classify", "/classify", "/pooling"]),
     Post("POST /tokenize", bill=(1, 0, 0), exempt=NO_TEXT_OUT | because("it uses no tokens", *TOKEN_CHECKS)),
     Post("POST /v1/images/generations", bill=IMAGE),
     Form("POST /v1/images/edits", bill=EDITED_IMAGE, file_field="image"),

@@ -172,7 +172,7 @@ impl MaskedItem {
             "messages" | "prompt" | "input" => 2,
             _ => 3,
         };
-        let stands_alone = item.index.is_some() && matches!(item.field, "prompt" | "input");
+        let stands_alone = item.index.is_some() && matches!(item.field, "prompt" | "input" | "texts");
         Self { start: item.start, format: item.format, rank, stands_alone, matches }
     }
 }

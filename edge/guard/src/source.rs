@@ -153,9 +153,10 @@ pub(crate) fn malformed() -> BadRequest {
 }
 
 pub(crate) const FIELD_BYTES_MAX: usize = 64;
-const NAMED_FIELDS: [&str; 21] = [
+const NAMED_FIELDS: [&str; 22] = [
     "messages",
     "input",
+    "texts",
     "prompt",
     "suffix",
     "negative_prompt",

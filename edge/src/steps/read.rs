@@ -241,7 +241,7 @@ async fn passed_through(
         None => (Size::measure(&body, file_bytes), 0),
     };
     let parameters = Parameters {
-        is_for_vectors: path == rollout::vectors::PATH,
+        is_for_vectors: [rollout::vectors::PATH, openai::pass_through::COHERE_EMBED].contains(&path),
         user: user.map(|user| UserId::from_name(&caller.tenant, &user)),
         ..Parameters::passed_through(model.clone(), size, output, request.traceparent.take())
     };

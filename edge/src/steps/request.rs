@@ -69,7 +69,7 @@ impl Kind {
                 Some(Operation::Chat)
             }
             Self::Generate(Endpoint::Completions) => Some(Operation::TextCompletion),
-            Self::PassThrough("/v1/embeddings") => Some(Operation::Embeddings),
+            Self::PassThrough("/v1/embeddings" | "/v2/embed") => Some(Operation::Embeddings),
             Self::PassThrough(_) | Self::Realtime => Some(Operation::Other),
             Self::CountTokens | Self::WarmUp => None,
         }

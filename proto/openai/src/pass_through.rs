@@ -8,8 +8,9 @@ use serde_json::{Value, json};
 use std::borrow::Cow;
 
 /// Their paths. An engine refuses those that its model does not support.
-pub const PATHS: [&str; 18] = [
+pub const PATHS: [&str; 19] = [
     "/v1/embeddings",
+    COHERE_EMBED,
     "/v1/images/generations",
     "/v1/images/edits",
     "/v1/images/variations",
@@ -28,6 +29,8 @@ pub const PATHS: [&str; 18] = [
     "/v1/videos/sync",
     VOICES,
 ];
+/// Embeddings in the form of Cohere.
+pub const COHERE_EMBED: &str = "/v2/embed";
 /// The only one whose method is GET.
 pub const VOICES: &str = "/v1/audio/voices";
 
