@@ -11,10 +11,13 @@ pub fn request(model: &ModelName) -> String {
     json!({"model": model, "input": TEXTS}).to_string()
 }
 
-/// Versions may also differ in where they cut a text off. Not every model takes one of some 3,000 tokens.
-pub fn long_request(model: &ModelName) -> String {
+/// Versions may also differ in where they cut a text off, and in their prompts for queries and passages. Not every
+/// model takes a text of some 3,000 tokens, or an `input_type`.
+pub fn optional_requests(model: &ModelName) -> [String; 3] {
     let entries = (1..=250).map(|day| format!("On day {day} the wind was {} knots. ", day * 7 % 40));
-    json!({"model": model, "input": String::from_iter(entries)}).to_string()
+    let long = json!({"model": model, "input": String::from_iter(entries)});
+    let typed = |input_type| json!({"model": model, "input": TEXTS[0], "input_type": input_type});
+    [long, typed("query"), typed("passage")].map(|body| body.to_string())
 }
 
 /// Whether two responses to one of these have the same vectors, but for the noise of rounding.

@@ -136,8 +136,11 @@ async fn is_missed(
 
 /// `None` if that cannot be told now.
 async fn vectors_agree(model: &ModelName, old: &Target<'_>, new: &Target<'_>) -> Option<bool> {
-    let short = agree_on(vectors::request(model), old, new).await?;
-    Some(short && agree_on(vectors::long_request(model), old, new).await.unwrap_or(true))
+    let mut agree = agree_on(vectors::request(model), old, new).await?;
+    for request in vectors::optional_requests(model) {
+        agree = agree && agree_on(request, old, new).await.unwrap_or(true);
+    }
+    Some(agree)
 }
 
 async fn agree_on(request: String, old: &Target<'_>, new: &Target<'_>) -> Option<bool> {
