@@ -49,6 +49,10 @@ pub fn path(speaks: Speaks) -> Option<&'static str> {
 }
 
 pub fn request(guard: &Guard, side: Side, texts: &[&str]) -> String {
+    if guard.speaks == Speaks::Classify {
+        // A model's version may truncate by default, and the end of a text would then pass unchecked.
+        return json!({"model": guard.model, "input": texts, "truncate": false}).to_string();
+    }
     if path(guard.speaks).is_some() {
         return json!({"model": guard.model, "input": texts}).to_string();
     }
