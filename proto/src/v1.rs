@@ -460,6 +460,18 @@ pub struct Version {
     /// Cluster version 21 or later.
     #[prost(message, optional, tag = "10")]
     pub adapter: ::core::option::Option<Adapter>,
+    /// Cluster version 29 or later.
+    #[prost(message, optional, tag = "11")]
+    pub settings: ::core::option::Option<VersionSettings>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VersionSettings {
+    #[prost(uint32, optional, tag = "1")]
+    pub context_length: ::core::option::Option<u32>,
+    #[prost(bool, tag = "2")]
+    pub truncate: bool,
+    #[prost(message, repeated, tag = "3")]
+    pub defaults: ::prost::alloc::vec::Vec<Alias>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Adapter {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use types::intent::{
     self, Deployment, EngineSettings, NodeKey, NodeKind, OpenAiServer, ReplicaState, Resource, Supervision,
-    Traffic, Version,
+    Traffic, Version, VersionSettings,
 };
 use types::{ModelName, ModelVersion, NodeName, RegionName};
 use weights::Catalog;
@@ -29,6 +29,9 @@ pub struct ReplicaSpec {
     /// Only tells a replica from those before `rhumb deployment restart`. Agents of earlier releases hand none over.
     #[serde(default)]
     pub restarts: u32,
+    /// Those of its version.
+    #[serde(default)]
+    pub settings: VersionSettings,
 }
 
 /// What the intent wants on one node.
@@ -179,7 +182,7 @@ fn others(
 impl ReplicaSpec {
     pub(crate) fn new(
         model: &ModelName,
-        Version { version, source, origin, .. }: &Version,
+        Version { version, source, origin, settings, .. }: &Version,
         engine: &EngineSettings,
     ) -> Result<Self, BadIntent> {
         let path = source.strip_prefix(FILE).filter(|path| path.starts_with('/'));
@@ -197,6 +200,7 @@ impl ReplicaSpec {
             kv_tokens: engine.kv_tokens,
             step_time: Duration::from_millis(engine.step_time_ms),
             restarts: engine.restarts,
+            settings: settings.clone(),
         })
     }
 }

@@ -308,6 +308,10 @@ fn render(model: &Row) -> String {
         text.extend(
             row.engine.iter().map(|engine| format!("{} runs: {}\n", label(row), command_line(engine))),
         );
+        let options = row.settings.options();
+        if !options.is_empty() {
+            text += &format!("{} runs with: {}\n", label(row), printable(&options.join(" ")));
+        }
     }
     if !model.aliases.is_empty() {
         text += &format!("aliases: {}\n", names::render("none", Some(&model.aliases)));

@@ -55,6 +55,8 @@ def new_writes(cluster: MixedCluster, region: str) -> list[NewWrite]:
         NewWrite(28, ["key", "rotate", cluster.key.split("_")[1]], ["cluster version 28", OLDER]),
         NewWrite(28, ["deployment", "restart", HOUSE], ["cluster version 28", OLDER]),
         NewWrite(28, {"model": [{"name": "named", "aliases": ["other"]}]}, ["cluster version 28", OLDER]),
+        NewWrite(29, {"version": [{"version": f"sha256:{'29' * 32}", "model": HOUSE, "source": "file:///short", "settings": {"context_length": 64}}]},
+                 ["cluster version 29", OLDER]),
     ]
 
 

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use types::intent::{
     Deployment, Kind, Model, ModelFile, Node, Resource, ResourceId, Revision, Stored, Version, VersionEngine,
+    VersionSettings,
 };
 use types::{ModelName, ModelVersion, Price, RegionName, UnixMs, VersionName};
 
@@ -39,6 +40,8 @@ pub struct NewVersion {
     pub origin: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub engine: Option<VersionEngine>,
+    #[serde(default, skip_serializing_if = "has_none")]
+    pub settings: VersionSettings,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub files: BTreeMap<String, ModelFile>,
 }
@@ -83,6 +86,9 @@ pub struct VersionRow {
     pub origin: Option<String>,
     /// Null for the built-in engine, and for servers that operators start.
     pub engine: Option<types::intent::VersionEngine>,
+    /// Those of the built-in engine. Absent if it has none.
+    #[serde(skip_serializing_if = "has_none")]
+    pub settings: VersionSettings,
     /// The replicas and servers that serve it, by region. Only for a single model, and absent if no voter can tell.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub serving: Option<BTreeMap<RegionName, u32>>,
@@ -107,7 +113,7 @@ impl Timeouts {
 impl NewVersion {
     /// A version that exists keeps what is not given again. With an origin, its files may have moved.
     fn over(self, before: Option<&Version>) -> Version {
-        let Self { model, version, source, name, origin, engine, files } = self;
+        let Self { model, version, source, name, origin, engine, settings, files } = self;
         let kept = before.cloned().unwrap_or_else(|| Version::new(version, model.clone(), source.clone()));
         Version {
             model,
@@ -115,6 +121,7 @@ impl NewVersion {
             name: name.or(kept.name),
             origin: origin.or(kept.origin),
             engine,
+            settings,
             files: if files.is_empty() { kept.files } else { files },
             ..kept
         }
@@ -129,6 +136,7 @@ impl Row {
             source: version.source.clone(),
             origin: version.origin.clone(),
             engine: version.engine.clone(),
+            settings: version.settings.clone(),
             serving: None,
             price: version.price,
             created_unix_ms: stored.created_unix_ms,
@@ -153,6 +161,10 @@ impl Row {
             revision: stored.revision,
         }
     }
+}
+
+fn has_none(settings: &VersionSettings) -> bool {
+    *settings == VersionSettings::default()
 }
 
 /// Removes a model with what only describes it. Voters reject that while anything else names it, such as an alias or a guard.

@@ -7,14 +7,26 @@ use std::fmt::Display;
 use std::str::FromStr;
 use types::intent::{
     Adapter, Evaluation, Finding, Golden, Milestone, ModelFile, Rollout, RolloutSettings, Share, Split,
-    Version, VersionEngine,
+    Version, VersionEngine, VersionSettings,
 };
 use types::{PerMillion, Price, UnixMs};
 
 impl From<&Version> for v1::Version {
-    fn from(
-        Version { version, model, name, source, origin, prefetch, price, engine, files, adapter }: &Version,
-    ) -> Self {
+    fn from(whole: &Version) -> Self {
+        let Version {
+            version,
+            model,
+            name,
+            source,
+            origin,
+            prefetch,
+            price,
+            engine,
+            settings,
+            files,
+            adapter,
+        } = whole;
+        let VersionSettings { context_length, truncate, defaults } = settings;
         let file = |(path, ModelFile { bytes, digest }): (&String, &_)| v1::ModelFile {
             path: path.clone(),
             bytes: *bytes,
@@ -45,6 +57,11 @@ impl From<&Version> for v1::Version {
                     target: target.clone(),
                 }
             }),
+            settings: (*settings != VersionSettings::default()).then(|| v1::VersionSettings {
+                context_length: *context_length,
+                truncate: *truncate,
+                defaults: aliases_wire(defaults),
+            }),
             files: files.iter().map(file).collect(),
             adapter: adapter.as_ref().map(|Adapter { base, tenant, rank }| v1::Adapter {
                 base: base.to_string(),
@@ -69,6 +86,7 @@ impl TryFrom<v1::Version> for Version {
                 rank,
             })
         };
+        let v1::VersionSettings { context_length, truncate, defaults } = wire.settings.unwrap_or_default();
         Ok(Self {
             version: parse("version", &wire.version)?,
             model: parse("model", &wire.model)?,
@@ -85,6 +103,11 @@ impl TryFrom<v1::Version> for Version {
                 output: PerMillion::from_parts(price.output_nanos_per_token, price.output_picos),
             }),
             engine: wire.engine.map(engine).transpose().map_err(|bad| bad.within("engine"))?,
+            settings: VersionSettings {
+                context_length,
+                truncate,
+                defaults: aliases("settings.defaults", &defaults)?,
+            },
             files: each("files", wire.files, file)?.into_iter().collect(),
             adapter: wire.adapter.map(adapter).transpose()?,
         })

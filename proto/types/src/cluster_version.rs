@@ -36,6 +36,7 @@ use std::fmt;
 /// | 26 | c0f24b9 | the `source` of an adapter may change |
 /// | 27 | cda8e2c | `live_tool_calls` of policies; stored responses count their thoughts |
 /// | 28 | a1b4356 | `aliases` of models; their `default_max_tokens` and `largest_max_tokens`; `extra_budget` of limits; `rotation` of keys, whose `hash` may then change; `restarts` of engines; usage by user |
+/// | 29 | COMMIT29 | `settings` of versions |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
@@ -129,8 +130,10 @@ impl ClusterVersion {
     pub const RESTARTS_REPLICAS: Self = Self(28);
     /// The ledger also counts usage by the `user` of requests.
     pub const COUNTS_USERS: Self = Self(28);
+    /// A version of the built-in engine can have settings, and follows all that its files declare.
+    pub const ADAPTS_MODELS: Self = Self(29);
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self(28);
+    pub const NEWEST: Self = Self(29);
     /// The first version in which members can be added and removed.
     pub const CHANGES_MEMBERS: Self = Self(2);
 

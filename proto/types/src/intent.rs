@@ -89,7 +89,7 @@ pub use scaling::{Fixed, Scaling, Weights};
 pub use split::{Share, Split, Traffic};
 pub use storage::{Adoption, Erasure, ErasureKey, ErasureScope, FormerStore, StorageOrders};
 pub use treatment::{BadNearLimit, BadOnStale, EnginePriority, NearAction, NearLimit, OnStale, PromptCache};
-pub use version::{ModelFile, Version, VersionEngine};
+pub use version::{ModelFile, Version, VersionEngine, VersionSettings};
 pub use write::{
     CHANGES_MAX, Change, ClientId, Event, Expect, Fault, Operation, Reason, Write, is_large_loss,
 };

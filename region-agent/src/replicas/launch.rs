@@ -99,6 +99,7 @@ fn arguments(spec: &ReplicaSpec, files: &Path, address: SocketAddr, replica: &Re
         push("--kv-tokens", tokens.to_string());
     }
     push("--step-time", format!("{}ms", spec.step_time.as_millis()));
+    arguments.extend(spec.settings.options());
     arguments
 }
 
@@ -150,6 +151,7 @@ mod tests {
             slots: 8,
             threads: 1,
             kv_tokens: Some(4096),
+            settings: Default::default(),
             step_time: Duration::from_millis(20),
             restarts: 0,
         }

@@ -88,6 +88,7 @@ mod tests {
             slots: 8,
             threads: 1,
             kv_tokens: None,
+            settings: Default::default(),
             step_time: Duration::ZERO,
             restarts: 0,
         }

@@ -49,6 +49,7 @@ pub fn set(version_number: u32, slots: u32, count: u16) -> ReplicaSet {
         slots,
         threads: 1,
         kv_tokens: None,
+        settings: Default::default(),
         step_time: Duration::ZERO,
     };
     ReplicaSet { spec, count }

@@ -14,7 +14,7 @@ use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 use terminal::failure::WrongUsage;
 use terminal::say;
-use types::intent::{Version, VersionEngine};
+use types::intent::{Version, VersionEngine, VersionSettings};
 use types::{ClusterVersion, Engine, EngineRelease, ModelName, VersionName};
 
 #[derive(Debug, Args)]
@@ -195,6 +195,7 @@ impl Add {
             name: self.name.clone(),
             origin,
             engine: None,
+            settings: VersionSettings::default(),
             files,
         }
     }

@@ -127,6 +127,9 @@ impl<'a> Layout<'a> {
             adapter => Serde(self.adapters.get(name)),
             regions => Serde(regions),
             version => deployment.map(|it| version::label(self.known, it.served_version())),
+            settings => deployment
+                .and_then(|it| find::<Version>(self.known, &ResourceId::Version(it.served_version())))
+                .map(|version| version.settings.options().join(" ")),
             engine => deployment.map(|it| Value::from(Serde(it.engine.kind))),
             wanted => plans().next().map(|_| plans().map(|plan| plan.wanted).sum::<u32>()),
             serving => plans().flat_map(|plan| &plan.regions).map(|it| it.serving).sum::<u32>(),

@@ -5,7 +5,7 @@ use crate::check::{Faults, hosted};
 use std::collections::BTreeSet;
 use types::intent::{
     Deployment, EngineKind, Evaluation, Launch, Model, Node, Reason, Resource, ResourceId, Rollout,
-    RolloutState, Scaler, Split, Traffic, Version, VersionEngine,
+    RolloutState, Scaler, Split, Traffic, Version, VersionEngine, VersionSettings,
 };
 use types::{ModelName, ModelVersion};
 
@@ -52,6 +52,9 @@ impl Check<'_, '_> {
             if !before.files.is_empty() && before.files != *files || before.engine != *engine {
                 return self.faults.add(&self.subject, "files, engine", Reason::Immutable);
             }
+            if before.settings != version.settings {
+                return self.faults.add(&self.subject, "settings", Reason::Immutable);
+            }
         }
         let is_twin = |other: &&Version| other.name == *name && other.version != version.version;
         if let Some(twin) = name.as_ref().and_then(|_| self.after.versions_of(model).find(is_twin)) {
@@ -76,6 +79,24 @@ impl Check<'_, '_> {
         self.reject(is_nowhere, "files", "need an `origin` or a `source`");
         if let Some(engine) = engine {
             self.engine(version, engine);
+        }
+        self.settings(version);
+    }
+
+    /// Only an engine that has the files can tell whether they suit the model.
+    fn settings(&mut self, Version { settings, engine, adapter, .. }: &Version) {
+        let is_misplaced = *settings != VersionSettings::default() && (engine.is_some() || adapter.is_some());
+        self.reject(
+            is_misplaced,
+            "settings",
+            "are for the built-in engine; other engines take `engine.args`",
+        );
+        if let Some(tokens) = settings.context_length {
+            self.range("settings.context_length", tokens as usize, 2, u32::MAX.into());
+        }
+        self.range("settings.defaults", settings.defaults.len(), 0, VersionSettings::DEFAULTS_MAX as u64);
+        for text in settings.defaults.iter().flat_map(|(name, value)| [name, value]) {
+            self.faults.text(&self.subject, "settings.defaults", text, 64);
         }
     }
 

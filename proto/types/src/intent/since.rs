@@ -17,7 +17,7 @@ use super::{
     Node, NodeKey, NodeKind, OnFailure, OpenAiServer, Operation, Placement, Policy, PolicyField, Pool,
     PoolKey, Prefill, Proof, Reason, RecordKind, Region, Replica, ReplicaSpec, ReplicaState, Resource,
     ResourceId, Role, Rollout, RolloutSettings, RolloutState, Rotation, Rule, RuleAction, Scaler, Scaling,
-    Share, Speaks, Split, Supervision, Tenant, Version, VersionEngine, Weights, Zone,
+    Share, Speaks, Split, Supervision, Tenant, Version, VersionEngine, VersionSettings, Weights, Zone,
 };
 use crate::name::is_label;
 use crate::{ClusterVersion, Engine, Price};
@@ -266,6 +266,7 @@ impl NewerParts {
             prefetch,
             price,
             engine,
+            settings: VersionSettings { context_length, truncate, defaults },
             files,
             adapter,
         } = version;
@@ -288,6 +289,9 @@ impl NewerParts {
             .or(engine.is_some(), "engine", ClusterVersion::ROLLS_OUT, IGNORE)
             .or(has_files, "files", ClusterVersion::ROLLS_OUT, IGNORE)
             .or(is_adapter, "adapter", ClusterVersion::SERVES_ADAPTERS, IGNORE)
+            .or(context_length.is_some(), "settings.context_length", ClusterVersion::ADAPTS_MODELS, IGNORE)
+            .or(*truncate, "settings.truncate", ClusterVersion::ADAPTS_MODELS, CUTS_GUARDED_TEXTS)
+            .or(!defaults.is_empty(), "settings.defaults", ClusterVersion::ADAPTS_MODELS, IGNORE)
     }
 
     fn split(self, Split { model: _, shares, by_tenant: _, shadow, pins: _ }: &Split) -> Self {
@@ -653,3 +657,5 @@ const NO_GUARDS: &[EdgePrecaution] = &[Warn, RejectWrite("guards"), BarKeys];
 const NO_RULES: &[EdgePrecaution] = &[Warn, RejectWrite("rules of guards"), BarKeys];
 /// An older edge would send whole requests to a prefill server.
 const NO_PREFILL: &[EdgePrecaution] = &[RejectWrite("prefill servers")];
+/// Their guards do not forbid truncation, so the end of a text would pass unchecked.
+const CUTS_GUARDED_TEXTS: &[EdgePrecaution] = &[RejectWrite("versions that truncate")];

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 
-/// A version of a model. Its model, source, files, engine and adapter never change.
+/// A version of a model. Its model, source, files, engine, settings and adapter never change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Version {
@@ -34,6 +34,9 @@ pub struct Version {
     /// Absent: the built-in engine, or servers that you start yourself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub engine: Option<VersionEngine>,
+    /// Only for the built-in engine. They are part of the digest, which `rhumb model add` computes.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub settings: VersionSettings,
     /// By their relative paths.
     #[serde(default, skip_serializing_if = "is_default")]
     pub files: BTreeMap<String, ModelFile>,
@@ -72,6 +75,37 @@ pub struct VersionEngine {
     pub target: Option<String>,
 }
 
+/// How the built-in engine runs a version, where that differs from what its files say.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct VersionSettings {
+    /// The most tokens of a prompt and its response, or of one input. Absent: the model's own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub context_length: Option<u32>,
+    /// Drop the end of an input that exceeds the context, unless its request says otherwise. Guards' texts are never cut.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub truncate: bool,
+    /// Values for the fields that a request leaves out, such as `temperature = "0.6"`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub defaults: BTreeMap<String, String>,
+}
+
+impl VersionSettings {
+    pub const DEFAULTS_MAX: usize = 16;
+
+    /// The same as options of `rhumb run engine` and `rhumb model add`.
+    pub fn options(&self) -> Vec<String> {
+        let Self { context_length, truncate, defaults } = self;
+        let mut options = Vec::new();
+        options.extend(context_length.map(|tokens| format!("--context-length={tokens}")));
+        if *truncate {
+            options.push("--truncate".to_owned());
+        }
+        options.extend(defaults.iter().map(|(name, value)| format!("--default={name}={value}")));
+        options
+    }
+}
+
 impl Version {
     /// With 255 bytes a path, a version still fits into one write.
     pub const FILES_MAX: usize = 2_000;
@@ -79,8 +113,8 @@ impl Version {
     pub const UPLOAD: &'static str = "upload";
 
     pub fn new(version: ModelVersion, model: ModelName, source: String) -> Self {
-        let (name, origin, prefetch, price, engine, files, adapter) = Default::default();
-        Self { version, model, name, source, origin, prefetch, price, engine, files, adapter }
+        let (name, origin, prefetch, price, engine, settings, files, adapter) = Default::default();
+        Self { version, model, name, source, origin, prefetch, price, engine, settings, files, adapter }
     }
 
     /// The digest of a version with a stock engine. That of the built-in engine is the digest of its manifest.
