@@ -1,18 +1,17 @@
-//! The step loop of BERT. An input is computed whole in one step, with as many of the next ones as fit.
+//! The step loop of encoders. An input is computed whole in one step, with as many of the next ones as fit.
 
 use crate::load::{Load, SchedulerState};
 use crate::metrics::Metrics;
-use crate::model::bert::Bert;
+use crate::model::encoder::Encoder;
 use crate::queue::{Command, Input, Output};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc::Receiver;
-use tracing::error;
 
 #[derive(Debug)]
-pub struct Encoder {
-    pub model: Bert,
+pub struct EncoderLoop {
+    pub model: Encoder,
     pub slots: usize,
     /// The most tokens in a step with several inputs.
     pub prefill_chunk: usize,
@@ -22,7 +21,7 @@ pub struct Encoder {
     pub metrics: Arc<Metrics>,
 }
 
-impl Encoder {
+impl EncoderLoop {
     /// Runs until all senders of commands are dropped, or until [`Command::Halt`].
     pub fn run(self, mut commands: Receiver<Command>) {
         let mut waiting = VecDeque::new();
@@ -47,14 +46,10 @@ impl Encoder {
         self.load.progressed();
         let texts: Vec<_> = inputs.iter().map(|input| input.tokens.as_slice()).collect();
         let tokens: usize = texts.iter().map(|text| text.len()).sum();
-        match self.model.encode(&texts, &|| self.load.progressed()) {
-            Ok(results) => {
-                for (input, numbers) in inputs.into_iter().zip(results) {
-                    // Its client may have left.
-                    let _ = input.reply.send(Output { numbers, cached_tokens: 0 });
-                }
-            }
-            Err(error) => error!(%error, "cannot allocate memory for a step; its requests fail"),
+        let results = self.model.encode(&texts, &|| self.load.progressed());
+        for (input, numbers) in inputs.into_iter().zip(results) {
+            // Its client may have left.
+            let _ = input.reply.send(Output { numbers, cached_tokens: 0 });
         }
         let computing = began.elapsed();
         std::thread::sleep(self.step_time.saturating_sub(computing));

@@ -5,13 +5,15 @@
 //! arithmetic of [`backend`], and [`grammar`], [`penalty`] and [`sample`] choose the next token. [`sequence`] turns
 //! tokens into text, with [`stop`] strings and [`logprobs`], and [`turn`] finds thoughts and tool calls in it.
 //!
-//! For embeddings and scores, the model's [head](model::head) takes the place of the sampler. BERT has its own step
-//! loop, [`encode`].
+//! For embeddings and scores, the model's [head](model::head) takes the place of the sampler. Encoders have their own
+//! step loop, [`encode`].
 //!
-//! Around it: [`start`] loads a model and checks it against its [`manifest`] and its [`memory`]; [`tokenizer`] and
+//! Around it: [`start`] loads a model and checks it against its [`manifest`], its [`settings`] and its [`memory`];
+//! [`defaults`] fill in requests; [`tokenizer`] and
 //! [`template`] make prompts; [`kv`] shares out the KV cache; [`load`] and [`metrics`] report.
 
 mod backend;
+mod defaults;
 mod encode;
 mod generate;
 mod grammar;
@@ -30,6 +32,7 @@ mod queue;
 mod sample;
 mod schedule;
 mod sequence;
+mod settings;
 mod start;
 mod stop;
 mod template;
@@ -38,11 +41,12 @@ mod tests;
 mod tokenizer;
 mod turn;
 
+pub use settings::SettingsError;
 pub use start::{PREFILL_CHUNK_MAX, QUEUE_MAX, SLOTS_MAX, StartError, THREADS_MAX};
 pub use tokenizer::{TOKENIZER, WORD_PIECES};
 
 use backend::ARITHMETIC;
-use encode::Encoder;
+use encode::EncoderLoop;
 use futures_util::future::BoxFuture;
 use generate::Generator;
 use http::{Pooler, Served};
@@ -50,6 +54,7 @@ use load::Load;
 use manifest::Manifest;
 use metrics::Metrics;
 use model::config::Shape;
+use model::declared::Declared;
 use queue::Queue;
 use schedule::Limits;
 use start::{Loaded, Network};
@@ -142,6 +147,8 @@ async fn load_and_serve(
         chats,
         head,
         text_rules,
+        declared: Declared { defaults, prompts },
+        truncates,
         tokenizer,
         template,
     } = loaded;
@@ -159,19 +166,32 @@ async fn load_and_serve(
             spawn_step_loop(move || generator.run(commands))?
         }
         Network::Encoder(model) => {
-            let encoder = Encoder { model: *model, slots, prefill_chunk, step_time, load, metrics: counted };
+            let encoder =
+                EncoderLoop { model: *model, slots, prefill_chunk, step_time, load, metrics: counted };
             spawn_step_loop(move || encoder.run(commands))?
         }
     };
     let (vocabulary, segments, width, end_tokens) = match shape {
         Shape::Decoder(shape) => (shape.vocabulary, usize::MAX, shape.hidden, shape.end_tokens),
-        Shape::Encoder(shape) => (shape.vocab_size, shape.type_vocab_size, shape.hidden_size, Vec::new()),
+        Shape::Encoder(shape) => {
+            let segments = if shape.tells_segments() { shape.segments } else { usize::MAX };
+            (shape.vocabulary, segments, shape.hidden, Vec::new())
+        }
     };
     let is_uncased = text_rules.do_lower_case;
     let served = Arc::new(Served {
         grammars: grammar::Compiler::new(Arc::clone(&tokenizer), vocabulary, &end_tokens),
         chats,
-        pooler: head.map(|head| Pooler { head, width, segments, is_uncased, prefill_chunk }),
+        pooler: head.map(|head| Pooler {
+            head,
+            width,
+            segments,
+            is_uncased,
+            prompts,
+            truncates,
+            prefill_chunk,
+        }),
+        defaults,
         name: config.served_name,
         replica: config.replica,
         context_length,

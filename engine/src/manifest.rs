@@ -1,7 +1,8 @@
 //! The manifest of a model version: the names and digests of its files.
 //!
 //! The version is the SHA-256 of the canonical manifest (sorted keys, no white space). So every change of the weights,
-//! the tokenizer, the template, the context length or the quantization makes a new version.
+//! the tokenizer, the template, the quantization or a setting makes a new version. Fields that came later are left out
+//! while they have their default, so that earlier versions keep their digests.
 
 use crate::model::config::Architecture;
 use crate::model::head;
@@ -14,18 +15,27 @@ use std::path::{Path, PathBuf};
 use types::ModelVersion;
 
 /// `manifest.json` in a model's directory. The fields are in alphabetical order, which is the canonical one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Manifest {
     pub architecture: String,
     pub context_length: usize,
+    /// Values for the fields that a request leaves out.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub defaults: BTreeMap<String, String>,
     pub dtype: String,
     /// File name to `sha256:<hex>`.
     pub files: BTreeMap<String, String>,
+    /// Set if its files declare something that earlier releases ignored; see [`crate::model::declared`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub follows_files: bool,
     pub name: String,
     /// Absent: the engine computes with the weights as they are.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quantize: Option<Quantization>,
+    /// An input that exceeds the context is cut, unless its request says otherwise.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub truncate: bool,
 }
 
 /// How an engine rounds the weights when it loads them.
@@ -93,10 +103,22 @@ impl Manifest {
         Self { quantize: quantize.or(self.quantize), ..self }
     }
 
+    /// The same files with the quantization that makes them this version, if one does.
+    pub fn as_version(&self, version: ModelVersion) -> Option<Self> {
+        let both = [None, Some(Quantization::Int8)].map(|quantize| self.clone().quantized(quantize));
+        both.into_iter().find(|manifest| manifest.version() == version)
+    }
+
+    /// Whether the engine reads this file.
+    pub fn has(&self, name: &str) -> bool {
+        let had_no_modules =
+            || Architecture::named(&self.architecture).is_ok_and(Architecture::had_no_modules);
+        self.files.contains_key(name) && (self.follows_files || name != head::MODULES || !had_no_modules())
+    }
+
     /// False for embedders, rerankers and classifiers.
     pub fn chats(&self) -> bool {
-        Architecture::named(&self.architecture)
-            .is_ok_and(|it| it.chats(self.files.contains_key(head::MODULES)))
+        Architecture::named(&self.architecture).is_ok_and(|it| it.chats(self.has(head::MODULES)))
     }
 
     /// The bytes that are hashed for the version.

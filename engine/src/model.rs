@@ -2,9 +2,11 @@
 //!
 //! The rows of a batch share only the reading of weights; see the rule in `crate::backend`.
 
-pub mod bert;
 pub mod config;
+pub mod declared;
+pub mod encoder;
 pub mod head;
+pub mod prompts;
 mod rope;
 mod shared;
 pub mod weights;
@@ -16,6 +18,7 @@ use crate::kv::blocks_for;
 use crate::manifest::Manifest;
 use config::Architecture;
 use rope::Frequencies;
+use std::ops::Range;
 use std::path::Path;
 use weights::{EMBEDDINGS, Packed, Place, Weights, WeightsError};
 
@@ -86,7 +89,7 @@ impl Model {
             Some(weights.matrix("lm_head.weight", config.vocabulary, config.hidden)?)
         };
         let frequencies = Frequencies::new(config.rope_theta, config.head_dim, config.rope_scaling);
-        let packed = weights.pack(manifest.version(), available)?;
+        let packed = weights.pack(manifest.version(), available, &cpu)?;
         Ok(Self { config, cpu, packed, embeddings, layers, norm, head, frequencies })
     }
 
@@ -112,7 +115,8 @@ impl Model {
         parts: &[Part<'_>],
         on_layer: &dyn Fn(),
     ) -> Vec<f32> {
-        self.matmul(&self.last_states(cache, parts, on_layer), self.head.as_ref().unwrap_or(&self.embeddings))
+        let states = self.last_states(cache, parts, on_layer);
+        self.matmul(&self.cpu, &states, self.head.as_ref().unwrap_or(&self.embeddings))
     }
 
     /// The same, but returns what the logits would be computed from, which is an embedder's vector.
@@ -131,9 +135,14 @@ impl Model {
         for (number, layer) in self.layers.iter().enumerate() {
             self.cpu.enter(|| {
                 let attended = self.attention(layer, number, &x, cache, &locations, (&cos, &sin));
-                self.cpu.add(&mut x, &attended);
-                let fed = self.feed_forward(layer, &x);
-                self.cpu.add(&mut x, &fed);
+                [x] = self.cpu.by_rows(locations.len(), &|cpu, rows| {
+                    let [x, attended] = [&x, &attended].map(|all| of_rows(all, locations.len(), &rows));
+                    let mut state = self.matmul(cpu, attended, &layer.output);
+                    cpu.add(&mut state, x);
+                    let fed = self.feed_forward(cpu, layer, &state);
+                    cpu.add(&mut state, &fed);
+                    [state]
+                });
             });
             on_layer();
         }
@@ -150,37 +159,40 @@ impl Model {
         (cos, sin): (&[f32], &[f32]),
     ) -> Vec<f32> {
         let Config { heads, kv_heads, head_dim, rms_epsilon, .. } = self.config;
-        let normed = self.cpu.rms_norm(x, &layer.attention_norm, rms_epsilon);
-        let [mut queries, mut keys, values] =
-            [&layer.query, &layer.key, &layer.value].map(|projection| self.project(&normed, projection));
-        self.cpu.rotate(&mut queries, heads, head_dim, cos, sin);
-        self.cpu.rotate(&mut keys, kv_heads, head_dim, cos, sin);
+        let [queries, keys, values] = self.cpu.by_rows(locations.len(), &|cpu, rows| {
+            let [x, cos, sin] = [x, cos, sin].map(|all| of_rows(all, locations.len(), &rows));
+            let normed = cpu.rms_norm(x, &layer.attention_norm, rms_epsilon);
+            let [mut queries, mut keys, values] = [&layer.query, &layer.key, &layer.value]
+                .map(|projection| self.project(cpu, &normed, projection));
+            cpu.rotate(&mut queries, heads, head_dim, cos, sin);
+            cpu.rotate(&mut keys, kv_heads, head_dim, cos, sin);
+            [queries, keys, values]
+        });
         cache.write(number, locations, &keys, &values);
-        let attended = self.cpu.attend(&queries, cache, number, locations);
-        self.matmul(&attended, &layer.output)
+        self.cpu.attend(&queries, cache, number, locations)
     }
 
-    fn project(&self, x: &[f32], Projection { matrix, bias, head_norm }: &Projection) -> Vec<f32> {
-        let mut heads = self.matmul(x, matrix);
+    fn project(&self, cpu: &Cpu, x: &[f32], Projection { matrix, bias, head_norm }: &Projection) -> Vec<f32> {
+        let mut heads = self.matmul(cpu, x, matrix);
         if let Some(bias) = bias {
-            self.cpu.add(&mut heads, bias);
+            cpu.add(&mut heads, bias);
         }
         match head_norm {
-            Some(weight) => self.cpu.rms_norm(&heads, weight, self.config.rms_epsilon),
+            Some(weight) => cpu.rms_norm(&heads, weight, self.config.rms_epsilon),
             None => heads,
         }
     }
 
-    fn feed_forward(&self, layer: &Layer, x: &[f32]) -> Vec<f32> {
-        let normed = self.cpu.rms_norm(x, &layer.mlp_norm, self.config.rms_epsilon);
-        let mut gate = self.matmul(&normed, &layer.gate);
-        let up = self.matmul(&normed, &layer.up);
-        self.cpu.silu_mul(&mut gate, &up);
-        self.matmul(&gate, &layer.down)
+    fn feed_forward(&self, cpu: &Cpu, layer: &Layer, x: &[f32]) -> Vec<f32> {
+        let normed = cpu.rms_norm(x, &layer.mlp_norm, self.config.rms_epsilon);
+        let mut gate = self.matmul(cpu, &normed, &layer.gate);
+        let up = self.matmul(cpu, &normed, &layer.up);
+        cpu.silu_mul(&mut gate, &up);
+        self.matmul(cpu, &gate, &layer.down)
     }
 
-    fn matmul(&self, x: &[f32], matrix: &Place) -> Vec<f32> {
-        self.cpu.matmul(x, self.packed.matrix(matrix))
+    fn matmul(&self, cpu: &Cpu, x: &[f32], matrix: &Place) -> Vec<f32> {
+        cpu.matmul(x, self.packed.matrix(matrix))
     }
 
     fn embed(&self, parts: &[Part<'_>]) -> Vec<f32> {
@@ -232,6 +244,12 @@ impl Layer {
             down: weights.matrix(&name("mlp.down_proj"), hidden, intermediate)?,
         })
     }
+}
+
+/// Some of the `count` rows that `all` has.
+fn of_rows<'a>(all: &'a [f32], count: usize, rows: &Range<usize>) -> &'a [f32] {
+    let width = all.len() / count;
+    &all[rows.start * width..rows.end * width]
 }
 
 fn locations<'a>(parts: &[Part<'a>]) -> Vec<Location<'a>> {

@@ -2,7 +2,7 @@
 
 use crate::kv::Salt;
 use crate::load::Load;
-use crate::model::bert::Token;
+use crate::model::encoder::Token;
 use crate::sequence::Sequence;
 use crate::stop::Piece;
 use openai::FinishReason;

@@ -3,12 +3,14 @@
 use crate::Config;
 use crate::backend::cpu::{Cpu, Isa, KvCache, KvShape};
 use crate::kv::{BLOCK_TOKENS, blocks_for};
-use crate::manifest::{self, Manifest, Quantization};
+use crate::manifest::{self, Manifest};
 use crate::memory::Memory;
-use crate::model::bert::Bert;
 use crate::model::config::{Architecture, ConfigError, GENERATION, Shape};
+use crate::model::declared::Declared;
+use crate::model::encoder::Encoder;
 use crate::model::head::{Activation, Files, Head, MODULES, TextRules};
 use crate::model::{self, Model};
+use crate::settings::SettingsError;
 use crate::template::{ChatTemplate, TemplateError};
 use crate::tokenizer::{TOKENIZER, Tokenizer, TokenizerError, WORD_PIECES};
 use std::io;
@@ -31,6 +33,9 @@ pub struct Loaded {
     pub chats: bool,
     pub head: Option<Head>,
     pub text_rules: TextRules,
+    pub declared: Declared,
+    /// Whether long inputs are cut by default.
+    pub truncates: bool,
     pub tokenizer: Tokenizer,
     pub template: ChatTemplate,
 }
@@ -38,7 +43,7 @@ pub struct Loaded {
 #[derive(Debug)]
 pub enum Network {
     Decoder(Box<Model>),
-    Encoder(Box<Bert>),
+    Encoder(Box<Encoder>),
 }
 
 /// Why the engine cannot start. The innermost cause says what to do.
@@ -63,6 +68,8 @@ pub enum StartError {
     #[error(transparent)]
     ModelConfig(#[from] ConfigError),
     #[error(transparent)]
+    Settings(#[from] SettingsError),
+    #[error(transparent)]
     Weights(#[from] model::weights::WeightsError),
     #[error(transparent)]
     Tokenizer(#[from] TokenizerError),
@@ -72,7 +79,9 @@ pub enum StartError {
         "the manifest has a context of {manifest} tokens, but the model supports only {model}; copy the model again"
     )]
     Context { manifest: usize, model: usize },
-    #[error("a KV cache of {kv_tokens} tokens cannot hold one context; raise kv_tokens to {needed} or more")]
+    #[error(
+        "a KV cache of {kv_tokens} tokens cannot hold one context; raise kv_tokens to {needed} or more, or shorten the context with --context-length"
+    )]
     CacheTooSmall { kv_tokens: usize, needed: usize },
     #[error(
         "a KV cache of {kv_tokens} tokens needs {} MiB, but this process may use only {} MiB for it; {remedy}",
@@ -115,12 +124,13 @@ pub fn load_within(config: &Config, memory: impl FnOnce() -> Memory) -> Result<L
     if !is_verified {
         manifest.verify(directory)?;
     }
-    let files = Files { directory, has: &|name| manifest.files.contains_key(name) };
+    let files = Files { directory, has: &|name| manifest.has(name) };
     let shape = shape(files)?;
     let (context_length, supported) = (manifest.context_length, shape.context_length(files)?);
     if context_length > supported {
         return Err(StartError::Context { manifest: context_length, model: supported });
     }
+    let declared = manifest.declared(directory)?;
     let tokenizer = Tokenizer::read(directory, &manifest)?;
     let template = ChatTemplate::read(directory, &manifest)?;
     let chats = shape.architecture().chats((files.has)(MODULES));
@@ -136,7 +146,7 @@ pub fn load_within(config: &Config, memory: impl FnOnce() -> Memory) -> Result<L
     let (network, kv_tokens) = match (shape.clone(), &head) {
         (Shape::Encoder(shape), head) => {
             let head = head.as_ref().expect("every encoder has a head");
-            let model = Bert::load(directory, &manifest, (shape, head), cpu, usable(memory.available))?;
+            let model = Encoder::load(directory, &manifest, (shape, head), cpu, usable(memory.available))?;
             (Network::Encoder(Box::new(model)), 0)
         }
         (Shape::Decoder(mut shape), head) => {
@@ -162,6 +172,8 @@ pub fn load_within(config: &Config, memory: impl FnOnce() -> Memory) -> Result<L
         chats,
         head,
         text_rules,
+        declared,
+        truncates: manifest.truncate,
         tokenizer,
         template,
     })
@@ -239,7 +251,7 @@ fn cache_size(config: &Config, context: usize, shape: KvShape, memory: Memory) -
     }
     if kv_tokens > tokens_in(room) {
         let remedy = if needed > tokens_in(room) {
-            "raise its memory limit, or choose a model with a shorter context"
+            "raise its memory limit, or shorten the context with --context-length"
         } else {
             "lower kv_tokens"
         };
@@ -264,10 +276,10 @@ fn usable(bytes: u64) -> u64 {
 
 /// The same files have a version for each quantization, so the expected one says which to use.
 fn with_version(manifest: Manifest, expected: Option<ModelVersion>) -> Result<Manifest, StartError> {
-    let found = manifest.version();
-    let Some(expected) = expected.filter(|expected| *expected != found) else { return Ok(manifest) };
-    let quantized = Some(manifest.quantized(Some(Quantization::Int8)));
-    quantized.filter(|it| it.version() == expected).ok_or(StartError::OtherVersion { expected, found })
+    let Some(expected) = expected else { return Ok(manifest) };
+    manifest
+        .as_version(expected)
+        .ok_or_else(|| StartError::OtherVersion { expected, found: manifest.version() })
 }
 
 /// Called before gigabytes are read.
@@ -279,8 +291,7 @@ fn check_kind(manifest: &Manifest) -> Result<(), StartError> {
     }
     // All files that are read must be part of the version.
     let has = |name: &str| manifest.files.contains_key(name);
-    let tokenizer =
-        if architecture == Architecture::Bert && has(WORD_PIECES) { WORD_PIECES } else { TOKENIZER };
+    let tokenizer = if architecture.has_word_pieces() && has(WORD_PIECES) { WORD_PIECES } else { TOKENIZER };
     if let Some(name) =
         ["config.json", tokenizer, "tokenizer_config.json"].into_iter().find(|name| !has(name))
     {

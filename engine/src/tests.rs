@@ -3,6 +3,7 @@
 
 mod built_in;
 mod client;
+mod encoders;
 mod golden;
 mod heads;
 mod invariance;
@@ -10,6 +11,7 @@ mod prefix_cache;
 mod resume;
 mod schemas;
 mod server;
+mod settings;
 mod start;
 mod tiny;
 mod tools;

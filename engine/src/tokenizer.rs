@@ -3,7 +3,7 @@
 mod word_pieces;
 
 use crate::manifest::Manifest;
-use crate::model::bert::Token;
+use crate::model::encoder::Token;
 use crate::stop::Piece;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -56,6 +56,9 @@ impl Tokenizer {
         let failed = |error: tokenizers::Error| TokenizerError { file, reason: error.to_string() };
         let mut inner = read.map_err(failed)?;
         word_pieces::follow_settings(&mut inner, directory).map_err(failed)?;
+        if manifest.architecture == "roberta" {
+            word_pieces::follow_prefix_space(&mut inner, directory).map_err(failed)?;
+        }
         // Requests that are too long must be refused, not truncated.
         inner.with_truncation(None).map_err(failed)?;
         inner.with_padding(None);
@@ -79,12 +82,20 @@ impl Tokenizer {
     }
 
     /// A text without the tokens around it, for [`Tokenizer::frame`].
-    pub fn split(&self, text: &str, cut_to: Option<usize>) -> Result<Encoding, TokenizeError> {
-        let mut tokens = self.inner.encode_fast(text, false)?;
-        // A query is copied for each document, so it is cut before that.
-        tokens.truncate(cut_to.unwrap_or(usize::MAX), 0, TruncationDirection::Right);
-        tokens.take_overflowing();
-        Ok(tokens)
+    pub fn split(&self, text: &str) -> Result<Encoding, TokenizeError> {
+        Ok(self.inner.encode_fast(text, false)?)
+    }
+
+    /// The text before the token with this index.
+    pub fn before_token<'a>(&self, text: &'a str, index: usize) -> Result<&'a str, TokenizeError> {
+        let end =
+            self.inner.encode(text, false)?.get_offsets().get(index).map_or(text.len(), |(begin, _)| *begin);
+        Ok(&text[..text.floor_char_boundary(end)])
+    }
+
+    /// How many tokens [`Tokenizer::frame`] adds.
+    pub fn frame_length(&self, special: bool, is_pair: bool) -> usize {
+        self.inner.get_post_processor().filter(|_| special).map_or(0, |frame| frame.added_tokens(is_pair))
     }
 
     /// One text or a pair, with the tokens around them if `special`. With `cut_to`, the end of the longer text is
@@ -96,9 +107,7 @@ impl Tokenizer {
         cut_to: Option<usize>,
     ) -> Result<Vec<Token>, TokenizeError> {
         if let Some(most) = cut_to {
-            let frame = self.inner.get_post_processor().filter(|_| special);
-            let max_length =
-                most.saturating_sub(frame.map_or(0, |frame| frame.added_tokens(second.is_some())));
+            let max_length = most.saturating_sub(self.frame_length(special, second.is_some()));
             let cut = TruncationParams { max_length, ..TruncationParams::default() };
             (first, second) = truncate_encodings(first, second, &cut)?;
         }
@@ -151,6 +160,12 @@ impl Tokenizer {
     pub fn is_text(&self, id: u32) -> bool {
         !self.added.contains(&id)
     }
+}
+
+/// Drops all but the first `most` tokens.
+pub fn cut(tokens: &mut Encoding, most: usize) {
+    tokens.truncate(most, 0, TruncationDirection::Right);
+    tokens.take_overflowing();
 }
 
 /// Converts ids to text one by one, and holds back incomplete characters.

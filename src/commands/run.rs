@@ -7,7 +7,7 @@ use clap::builder::RangedU64ValueParser;
 use clap::{Args, Subcommand, ValueEnum};
 use engine::{PREFILL_CHUNK_MAX, QUEUE_MAX, SLOTS_MAX, THREADS_MAX};
 use identity::Role;
-use models::Found;
+use models::{Found, Source, Wanted};
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
@@ -55,6 +55,8 @@ pub struct Engine {
     /// `--version` says]
     #[arg(long, value_name = "TYPE")]
     quantize: Option<model::Quantize>,
+    #[command(flatten)]
+    settings: model::SettingOptions,
     /// Replica ID, set by the region agent
     #[arg(long, value_name = "ID")]
     replica: Option<ReplicaId>,
@@ -146,7 +148,10 @@ impl Check {
 
 impl Engine {
     async fn config(self) -> anyhow::Result<engine::Config> {
-        let Found { directory, manifest, name, .. } = model::find(&self.model).await?;
+        let Found { directory, manifest, name, .. } =
+            model::find(&Source::parse(&self.model)?, self.version.map_or(Wanted::Current, Wanted::Version))
+                .await?;
+        let manifest = manifest.with_settings(&directory, &self.settings.into())?;
         let cores = || {
             let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
             cores.min(THREADS_MAX)

@@ -60,7 +60,7 @@ def start(sandbox: Sandbox, limit: Path, mib: int, *options: object) -> tuple[Pr
 
 
 @pytest.mark.parametrize("mib, options, says", [
-    (40, [], "the weights need"), (108, [], "choose a model with a shorter context"), (200, ["--kv-tokens", 8192], "lower kv_tokens")])
+    (40, [], "the weights need"), (108, [], "shorten the context with --context-length"), (200, ["--kv-tokens", 8192], "lower kv_tokens")])
 def test_what_exceeds_the_limit_is_rejected(new_sandbox: Sandbox, cgroup: Path, mib: int, options: list[object], says: str) -> None:
     engine, _ = start(new_sandbox, cgroup, mib, *options)
     assert engine.child.wait(60) == 1 and says in engine.log.read_text()

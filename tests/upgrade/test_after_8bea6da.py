@@ -1,7 +1,9 @@
 """The features from cluster version 22 on, beside processes and a command line that know none of them."""
 
+import shutil
+
 import pytest
-from harness import ask, eventually
+from harness import ask, eventually, tools
 from harness.batches import Batches, line, tokens
 from harness.issuer import Issuer
 from harness.servers import Cutter, Plan
@@ -123,6 +125,36 @@ def test_a_long_sampled_chat_continues_between_agents_of_both_releases(raised: M
     raised.replace(raised.agents[:1], raised.new)
     raised.replace(raised.agents[1:2], raised.old)
     cut_at_each_edge()
+
+
+def test_a_deployed_version_still_ignores_the_sampling_defaults_of_its_files(mixed: MixedCluster) -> None:
+    files = shutil.copytree(tools.MODEL / "house", mixed.directory / "sampled", ignore=shutil.ignore_patterns("manifest.json"))
+    (files / "generation_config.json").write_text('{"top_k": 1}')
+    version = mixed.old.run("model", "add", "sampled", files).strip()
+    mixed.old.run("deployment", "apply", "--model", "sampled", "--version", version, "--regions", ",".join(f"{it}=1" for it in REGIONS), "--yes")
+
+    def texts() -> list[str]:
+        eventually("it serves", lambda: mixed.edges[0].has_routes("sampled"))
+        body = {"model": "sampled", "prompt": "zq", "temperature": 2, "max_tokens": 12, "min_tokens": 12}
+        return [ask(mixed.edges[0].address, body | {"seed": seed}, mixed.key).joined()["text"] for seed in range(4)]
+
+    before = texts()
+    assert len(set(before)) == 4
+    mixed.replace(mixed.roles, mixed.new)
+    assert texts() == before
+    # Until the version is raised, an agent may be rolled back.
+    assert mixed.new.run("model", "add", "sampled", files).strip() == version
+    mixed.try_to_raise_version()
+    following = mixed.new.run("model", "add", "sampled", files).strip()
+    mixed.new.run("deployment", "set", "sampled", "--version", following, "--yes")
+    eventually("the new version follows its files", lambda: len(set(texts())) == 1)
+
+
+def test_no_version_truncates_while_an_old_edge_could_send_it_the_text_of_a_guard(raised: MixedCluster) -> None:
+    command = "model", "add", "triage", tools.MODEL / "variants/bert", "--truncate"
+    assert f"edge {raised.edges[0].region}/" in raised.new.rejection(*command)
+    raised.replace(raised.edges[:1], raised.new)
+    eventually("it is accepted", lambda: raised.new.attempt(*command).returncode == 0)
 
 
 def test_an_old_edge_shows_nobody_what_a_subject_has_stored_at_a_new_one(mixed: MixedCluster) -> None:

@@ -230,7 +230,7 @@ mod tests {
         let digests = [digest, !digest].map(|byte| ModelVersion::from_digest([byte; 32]));
         let model = ServedModel {
             version: Version::new(digests[0], name.parse().unwrap(), format!("file://{dir}")),
-            quantizations: digests.into(),
+            variants: digests.into(),
             task: Task::Chat,
             engines_per_region: 2,
             kv_tokens: None,

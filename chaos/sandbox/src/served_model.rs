@@ -10,12 +10,12 @@ use anyhow::Context;
 use clap::{Args, ValueEnum};
 use engine::manifest::{self, Manifest, Quantization};
 use engine::model::head::Head;
-use models::{Found, Progress, Settings, Source, built_in};
+use models::{Found, Progress, Settings, Source, Wanted, built_in};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use terminal::failure::WrongUsage;
-use types::intent::Version;
+use types::intent::{Version, VersionSettings};
 use types::{ModelName, ModelVersion};
 
 /// The options of `rhumb up` that choose models.
@@ -25,6 +25,9 @@ pub struct Choice {
     /// rhumb-house is built in [default: the model of the last start, or rhumb-house]
     #[arg(long, value_name = "MODEL")]
     model: Option<PathBuf>,
+    /// Shorten the context of `--model` to this many tokens, which needs less memory [default: the model's own]
+    #[arg(long, value_name = "N", requires = "model")]
+    context_length: Option<u32>,
     /// Another model to serve, such as an embedder, a reranker or a classifier, with one engine in each region; can be
     /// repeated, and `none` removes them [default: those of the last start]
     #[arg(long, value_name = "MODEL")]
@@ -59,8 +62,8 @@ pub struct Served {
 #[derive(Debug, Clone)]
 pub struct ServedModel {
     pub version: Version,
-    /// The same files with each quantization, of which an operator may have deployed another.
-    pub quantizations: Vec<ModelVersion>,
+    /// The same files with each quantization, also as earlier releases read them. Any of these may be deployed.
+    pub variants: Vec<ModelVersion>,
     pub task: Task,
     pub engines_per_region: u16,
     /// None = the engine's default.
@@ -84,6 +87,9 @@ struct ModelsFile {
     also_replaces: Vec<ModelName>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     quantize: Option<Quantization>,
+    /// Of the first model.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    context_length: Option<u32>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -114,9 +120,13 @@ pub async fn find(
     if let Some(quantize) = choice.quantize {
         kept.quantize = (quantize == Quantize::Int8).then_some(Quantization::Int8);
     }
+    if choice.model.is_some() {
+        kept.context_length = choice.context_length;
+    }
     let text = choice.model.as_deref().unwrap_or(Path::new(&before.model.source));
     let hint = format!("use the built-in one with `--model {}`", built_in::NAME);
-    let (first, named) = find_one(paths, (text, &hint), kept.quantize, on_progress).await?;
+    let (first, named) =
+        find_one(paths, (text, &hint), kept.quantize, kept.context_length, on_progress).await?;
     if choice.model.is_some() || choice.quantize.is_some() {
         kept.replaces.push(before.model.name.clone());
         kept.replaces.dedup();
@@ -133,9 +143,8 @@ pub async fn find(
     }
     for text in texts {
         let hint = "name the other models with `--also`, or remove them with `--also none`";
-        let (model, named) = find_one(paths, (text, hint), kept.quantize, on_progress).await?;
-        let is_same =
-            |it: &&ServedModel| it.name() == model.name() || it.quantizations == model.quantizations;
+        let (model, named) = find_one(paths, (text, hint), kept.quantize, None, on_progress).await?;
+        let is_same = |it: &&ServedModel| it.name() == model.name() || it.variants == model.variants;
         if let Some(same) = models.iter().find(is_same) {
             let (text, same) = (text.display(), same.name());
             return Err(WrongUsage(format!("`--also {text}` has the name or the files of {same}")).into());
@@ -194,29 +203,42 @@ async fn find_one(
     paths: &Paths,
     (text, hint): (&Path, &str),
     quantize: Option<Quantization>,
+    context_length: Option<u32>,
     on_progress: &mut dyn FnMut(Progress),
 ) -> anyhow::Result<(ServedModel, Named)> {
-    let (dir, manifest, named, kv_tokens) = if text == Path::new(built_in::NAME) && !text.is_dir() {
+    let (dir, manifest, named, bounds_cache) = if text == Path::new(built_in::NAME) && !text.is_dir() {
         let dir = built_in::keep(&paths.models())?.dir;
         let manifest = manifest::read(&dir)?;
-        (dir, manifest, house(), None)
+        (dir, manifest, house(), false)
     } else {
         let source = Source::parse(text)?;
-        let found = models::find(&source, &Settings::from_environment(), on_progress).await;
+        let before = kept(paths)?;
+        let is_kept = before.also.iter().chain([&before.model]).any(|it| it.source == source.to_string());
+        let wanted = if is_kept { Wanted::Kept } else { Wanted::Current };
+        let found = models::find(&source, wanted, &Settings::from_environment(), on_progress).await;
         let Found { directory, manifest, name, pinned } =
             found.with_context(|| format!("cannot serve the model {source}; {hint}"))?;
-        let kv_tokens = manifest.chats().then(|| kv_tokens(&manifest));
-        (directory, manifest, Named { name, source: pinned.to_string() }, kv_tokens)
+        let chats = manifest.chats();
+        (directory, manifest, Named { name, source: pinned.to_string() }, chats)
     };
-    let version_with = |quantize| manifest.clone().quantized(quantize).version();
-    let (version, source) = (version_with(quantize), format!("file://{}", dir.display()));
+    let context_length = context_length.filter(|tokens| *tokens as usize != manifest.context_length);
+    let settings = VersionSettings { context_length, ..VersionSettings::default() };
+    let manifest = manifest.with_settings(&dir, &settings)?;
+    let version = manifest.clone().quantized(quantize).version();
+    let source = format!("file://{}", dir.display());
+    let mut variants = Vec::new();
+    for reading in [manifest.clone()].into_iter().chain(models::directory::earlier(&dir, &manifest)) {
+        variants.extend(
+            [None, Some(Quantization::Int8)].map(|quantize| reading.clone().quantized(quantize).version()),
+        );
+    }
     let name = quantize.map(|Quantization::Int8| operator::model::int8_name(version));
     let model = ServedModel {
-        version: Version { name, ..Version::new(version, named.name.clone(), source) },
-        quantizations: [None, Some(Quantization::Int8)].map(version_with).into(),
+        version: Version { name, settings, ..Version::new(version, named.name.clone(), source) },
+        variants,
         task: Task::from_head(Head::from_version(&dir, &manifest)?.as_ref()),
         engines_per_region: 1,
-        kv_tokens,
+        kv_tokens: bounds_cache.then(|| kv_tokens(&manifest)),
         is_requested: false,
     };
     Ok((model, named))
@@ -224,8 +246,8 @@ async fn find_one(
 
 fn kept(paths: &Paths) -> anyhow::Result<ModelsFile> {
     let kept = crate::read_json(&paths.model(), "remove it and choose a model with `--model`")?;
-    let (replaces, also, also_replaces, quantize) = Default::default();
-    Ok(kept.unwrap_or(ModelsFile { model: house(), replaces, also, also_replaces, quantize }))
+    let (replaces, also, also_replaces, quantize, context_length) = Default::default();
+    Ok(kept.unwrap_or(ModelsFile { model: house(), replaces, also, also_replaces, quantize, context_length }))
 }
 
 fn keep(paths: &Paths, kept: &ModelsFile) -> anyhow::Result<()> {
@@ -294,6 +316,20 @@ mod tests {
         assert!(found(&paths, "--model /nowhere").await.is_err());
         assert_eq!(name(&paths).unwrap().as_str(), "a", "what cannot be served changes nothing");
         assert_eq!(found(&paths, "--model rhumb-house").await.unwrap(), "rhumb-house! -a");
+    }
+
+    #[tokio::test]
+    async fn a_shorter_context_stays_until_the_model_is_given_again() {
+        let (_data, paths) = data();
+        for (options, expected) in [
+            ("--model rhumb-house --context-length 64", Some(64)),
+            ("", Some(64)),
+            ("--model rhumb-house", None),
+        ] {
+            found(&paths, options).await.unwrap();
+            assert_eq!(kept(&paths).unwrap().context_length, expected, "{options}");
+        }
+        assert!(found(&paths, "--model rhumb-house --context-length 9999").await.is_err());
     }
 
     #[tokio::test]

@@ -18,8 +18,8 @@ use crate::directory::{self, CONFIG, INDEX, TOKENIZER_CONFIG, WEIGHTS};
 use cache::Cache;
 use download::is_sha256;
 use engine::manifest::Manifest;
-use engine::model::config::{self, Architecture};
-use engine::model::head::{Files, Head};
+use engine::model::config;
+use engine::model::head::{Files, MODULES};
 use engine::{TOKENIZER, WORD_PIECES};
 use std::path::{Path, PathBuf};
 use weights::Digests;
@@ -57,6 +57,11 @@ pub async fn fetch(
             Some(commit) if directory::files(&cache.snapshot(commit)).is_ok() => Ok(found(commit)),
             _ => Err(error.into()),
         },
+        // An earlier release has downloaded it. Its manifest says whether it may still run.
+        Err(error @ DownloadError::Unsupported { .. }) => match kept.filter(|_| !is_branch) {
+            Some(commit) if directory::files(&cache.snapshot(&commit)).is_ok() => Ok(found(&commit)),
+            _ => Err(error),
+        },
         Err(error) => Err(error),
     }
 }
@@ -77,8 +82,10 @@ pub fn agree(directory: &Path, manifest: &Manifest) -> Result<(), DownloadError>
 fn is_whole(cache: &Cache, commit: &str) -> bool {
     let is_settled = |name: &&str| cache.has(commit, name) || cache.is_absent(commit, name);
     let snapshot = cache.snapshot(commit);
+    let optional = directory::architecture(&snapshot).map(|it| it.optional_files(cache.has(commit, MODULES)));
     directory::files(&snapshot).is_ok()
-        && directory::architecture(&snapshot).is_some_and(|it| it.optional_files().iter().all(is_settled))
+        && is_settled(&MODULES)
+        && optional.is_some_and(|all| all.iter().all(is_settled))
 }
 
 /// Small files first, so that an unsupported model is rejected before gigabytes are downloaded.
@@ -104,18 +111,18 @@ async fn download(
     let unsupported = |source| DownloadError::Unsupported { model: model.clone(), source };
     let architecture = config::parse(&fetch.read(CONFIG)?).map_err(unsupported)?.architecture();
     let has_tokenizer = fetch.small(TOKENIZER, on_progress).await?
-        || architecture == Architecture::Bert && fetch.small(WORD_PIECES, on_progress).await?;
+        || architecture.has_word_pieces() && fetch.small(WORD_PIECES, on_progress).await?;
     if !has_tokenizer {
-        return Err(fetch.missing(TOKENIZER));
+        return Err(DownloadError::NoTokenizer { model: model.clone() });
     }
     if !fetch.small(TOKENIZER_CONFIG, on_progress).await? {
         return Err(fetch.missing(TOKENIZER_CONFIG));
     }
-    for name in architecture.optional_files() {
+    for name in architecture.optional_files(fetch.small(MODULES, on_progress).await?) {
         fetch.small(name, on_progress).await?;
     }
     let (directory, has) = (&cache.snapshot(&fetch.commit), &|name: &str| cache.has(&fetch.commit, name));
-    Head::read(Files { directory, has }, architecture).map_err(unsupported)?;
+    directory::check(Files { directory, has }, architecture).map_err(unsupported)?;
     let weights = fetch.weights(on_progress).await?;
     cache.expect_room(&weights)?;
     fetch.all(&weights, on_progress).await?;

@@ -12,6 +12,7 @@ pub mod source;
 #[cfg(test)]
 mod tiny;
 
+pub use directory::Wanted;
 pub use source::{BadSource, Source};
 pub use weights::hub::Settings;
 
@@ -56,6 +57,7 @@ pub enum FindError {
 /// Reads, writes and hashes files in place, so it should have its own thread.
 pub async fn find(
     source: &Source,
+    wanted: Wanted,
     settings: &Settings,
     on_progress: &mut dyn FnMut(Progress),
 ) -> Result<Found, FindError> {
@@ -66,7 +68,7 @@ pub async fn find(
             (directory, Source::Hub(pinned))
         }
     };
-    let manifest = directory::manifest(&directory, &settings.digests())?;
+    let manifest = directory::manifest_for(&directory, &settings.digests(), wanted)?;
     hub::agree(&directory, &manifest)?;
     let name = match source {
         Source::Directory(directory) => name(directory, &manifest),
@@ -100,11 +102,8 @@ mod tests {
     fn the_name_is_from_the_manifest_or_the_directory() {
         let manifest = |name: &str| Manifest {
             architecture: "llama".to_owned(),
-            context_length: 8,
-            dtype: "float32".to_owned(),
-            files: std::collections::BTreeMap::new(),
             name: name.to_owned(),
-            quantize: None,
+            ..Manifest::default()
         };
         let named = |directory: &str, name_in_manifest: &str| {
             name(Path::new(directory), &manifest(name_in_manifest)).to_string()

@@ -6,6 +6,8 @@
 mod attention;
 #[cfg(target_arch = "x86_64")]
 mod avx2;
+#[cfg(target_arch = "x86_64")]
+mod avx512;
 mod exp;
 mod isa;
 mod kv;
@@ -15,16 +17,20 @@ mod norm;
 mod product;
 #[cfg(test)]
 mod tests;
+mod whole_text;
 
 pub use isa::Isa;
 pub use kv::{KvCache, KvShape};
 pub use product::Floats;
+pub use whole_text::{Buckets, Distance, WholeTexts};
 
-use crate::backend::panel::{Matrix, PAIR, lines, with_line};
+use crate::backend::panel::{Format, Matrix, PAIR, lines, with_line};
 use attention::Queries;
-use product::{Factor, TILE_ROWS};
+use isa::with_simd;
+use product::{Factor, GROUP_ROWS, TILE_ROWS};
 use rayon::prelude::*;
 use std::num::NonZeroUsize;
+use std::ops::Range;
 
 /// A thread pool, and the instructions that its processor supports.
 #[derive(Debug)]
@@ -40,6 +46,9 @@ pub struct Location<'a> {
     /// The blocks of its sequence, in order.
     pub blocks: &'a [u32],
 }
+
+/// Computes `N` results for some rows, with the threads that it is given.
+type RowWork<'a, const N: usize> = dyn Fn(&Cpu, Range<usize>) -> [Vec<f32>; N] + Sync + 'a;
 
 impl Cpu {
     pub fn new(threads: NonZeroUsize) -> Result<Self, rayon::ThreadPoolBuildError> {
@@ -64,6 +73,28 @@ impl Cpu {
             Some(pool) => pool.install(work),
             None => work(),
         }
+    }
+
+    /// [`Format::pack`] with the processor's best instructions.
+    pub fn pack(&self, format: Format, weights: &[f32], inputs: usize, out: &mut Vec<u8>) {
+        with_simd!(self.isa, _ => format.pack(weights, inputs, out));
+    }
+
+    /// Computes groups of rows that do not depend on each other, and joins each of their `N` results.
+    ///
+    /// A group stays with one thread and in its cache through all steps of `work`. Threads that would have too few
+    /// rows share each product instead.
+    pub fn by_rows<const N: usize>(&self, rows: usize, work: &RowWork<'_, N>) -> [Vec<f32>; N] {
+        let threads = self.threads();
+        let groups = rows.div_ceil(GROUP_ROWS).next_multiple_of(threads);
+        if groups <= 1 || rows < threads * THREAD_ROWS_MIN {
+            return work(self, 0..rows);
+        }
+        let size = if threads == 1 { GROUP_ROWS } else { rows.div_ceil(groups) };
+        let alone = Self { pool: None, isa: self.isa };
+        let parts =
+            self.map(rows.div_ceil(size), true, &|at| work(&alone, at * size..rows.min((at + 1) * size)));
+        std::array::from_fn(|result| Vec::from_iter(parts.iter().map(|part| &part[result][..])).concat())
     }
 
     /// `x` times the transposed matrix: one output row of `features` for each input row of `inputs`.
@@ -160,6 +191,25 @@ impl Cpu {
         out
     }
 
+    /// Attention of each token over its own text. Calls `on_progress` after each head.
+    pub fn attend_whole(&self, all: WholeTexts<'_>, on_progress: &(dyn Fn() + Sync)) -> Vec<f32> {
+        let WholeTexts { texts, heads, head_dim, .. } = all;
+        let pairs: usize = texts.iter().map(|text| text.len() * text.len()).sum();
+        let results = self.map(texts.len() * heads, heads * head_dim * pairs >= SHARE_COST_MIN, &|at| {
+            on_progress();
+            all.attend(self.isa, texts[at / heads].clone(), at % heads)
+        });
+        let mut out = Vec::with_capacity(all.queries.len());
+        for (text, heads) in texts.iter().zip(results.chunks(heads)) {
+            for row in 0..text.len() {
+                for head in heads {
+                    out.extend_from_slice(&head[row * head_dim.next_multiple_of(PAIR)..][..head_dim]);
+                }
+            }
+        }
+        out
+    }
+
     /// `gate` becomes silu(gate) · up.
     pub fn silu_mul(&self, gate: &mut [f32], up: &[f32]) {
         exp::silu_mul(self.isa, gate, up);
@@ -187,7 +237,12 @@ impl Cpu {
         self.map(stripes.len(), shares > 1, &|at| product::multiply(self.isa, stripes[at], length, &x))
     }
 
-    fn map(&self, count: usize, is_shared: bool, work: &(dyn Fn(usize) -> Vec<f32> + Sync)) -> Vec<Vec<f32>> {
+    fn threads(&self) -> usize {
+        self.pool.as_ref().map_or(1, rayon::ThreadPool::current_num_threads)
+    }
+
+    /// The results of `work` for each number below `count`, computed by all threads if it `is_shared`.
+    pub fn map<T: Send>(&self, count: usize, is_shared: bool, work: &(dyn Fn(usize) -> T + Sync)) -> Vec<T> {
         match &self.pool {
             Some(pool) if is_shared => pool.install(|| (0..count).into_par_iter().map(work).collect()),
             _ => (0..count).map(work).collect(),
@@ -197,5 +252,7 @@ impl Cpu {
 
 /// Passing work to another thread takes some microseconds, so fewer multiplications are not shared.
 const SHARE_COST_MIN: usize = 1 << 16;
+/// With fewer rows, a thread would wait for memory, since each reads all weights.
+const THREAD_ROWS_MIN: usize = 2 * TILE_ROWS;
 /// More shares than threads, so that an interrupted thread does not delay the rest.
 const SHARES_PER_THREAD: usize = 4;

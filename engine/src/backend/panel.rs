@@ -40,7 +40,7 @@ pub unsafe trait Line: Copy + Default + Send + Sync {
 }
 
 #[derive(Debug, Clone, Copy, Default)]
-#[repr(C, align(32))]
+#[repr(C, align(64))]
 pub struct F32Line(pub [f32; LANES]);
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -93,6 +93,7 @@ impl Format {
 
     /// Packs a row-major matrix, in which each row has the weights of one feature. A matrix can be packed in pieces
     /// of [`PAIR`] rows.
+    #[inline(always)]
     pub fn pack(self, weights: &[f32], inputs: usize, out: &mut Vec<u8>) {
         with_line!(self, L => pack::<L>(weights, inputs, out));
     }
@@ -156,6 +157,7 @@ unsafe impl Line for Bf16Line {
 unsafe impl Line for Int8Line {
     const INPUTS: usize = BLOCK;
 
+    #[inline(always)]
     fn set(&mut self, lane: usize, weights: &[f32]) {
         let weights = padded(weights);
         // The scale is rounded up, so that the largest weight still fits.
@@ -195,6 +197,7 @@ pub(super) fn lines_mut<L: Line>(bytes: &mut [u8]) -> &mut [L] {
     lines
 }
 
+#[inline(always)]
 fn pack<L: Line>(weights: &[f32], inputs: usize, out: &mut Vec<u8>) {
     let length = inputs.div_ceil(L::INPUTS);
     let mut lines = vec![L::default(); (weights.len() / inputs).next_multiple_of(PAIR) / LANES * length];
@@ -244,7 +247,8 @@ pub const LANES: usize = 16;
 pub const PAIR: usize = 2 * LANES;
 /// The inputs that share a scale in int8.
 pub const BLOCK: usize = 32;
-pub const ALIGNMENT: usize = 32;
+/// A line of the processor's cache, and a register of AVX-512.
+pub const ALIGNMENT: usize = 64;
 pub(super) const UPPER_HALF: u32 = 0xffff_0000;
 /// Adding 1.5 · 2²³ rounds to a whole number, which is then in the lowest bits.
 pub(super) const ROUNDER: f32 = 12_582_912.0;

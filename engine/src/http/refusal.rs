@@ -3,6 +3,7 @@
 
 use crate::grammar::Unenforceable;
 use crate::metrics::Outcome;
+use crate::model::prompts::NoSuchPrompt;
 use crate::queue::Refused;
 use crate::sequence::NotResumable;
 use crate::template::RenderError;
@@ -25,15 +26,16 @@ pub enum Refusal {
     #[error("this model generates no text; send its requests to {path}")]
     NoText { path: &'static str },
     #[error(
-        "This model's maximum context length is {context_length} tokens, but {param}[{index}] has {found}. {advice}"
+        "This model's maximum context length is {context_length} tokens, but {param}[{index}] has {found}. \
+         Split it, or set truncate to true to drop its end"
     )]
-    LongInput {
-        param: &'static str,
-        index: usize,
-        found: String,
-        context_length: usize,
-        advice: &'static str,
-    },
+    LongInput { param: &'static str, index: usize, found: String, context_length: usize },
+    #[error(
+        "{what} fill the context of {context_length} tokens alone, so no cut leaves anything of the text"
+    )]
+    NoRoom { what: &'static str, context_length: usize },
+    #[error(transparent)]
+    PromptName(#[from] NoSuchPrompt),
     #[error("{param}[{index}] {problem}")]
     Input { param: &'static str, index: usize, problem: &'static str },
     #[error("the body is larger than 32 MiB")]
@@ -103,6 +105,8 @@ impl Refusal {
             Self::Prompt(_) => (400, error(CLIENT, "invalid_value").about("prompt")),
             Self::NoText { .. } => (400, error(CLIENT, "unsupported_parameter").about("model")),
             Self::LongInput { param, .. } => (400, error(CLIENT, "context_length_exceeded").about(*param)),
+            Self::NoRoom { .. } => (400, error(CLIENT, "context_length_exceeded")),
+            Self::PromptName(_) => (400, error(CLIENT, "invalid_value").about("prompt_name")),
             Self::Input { param, .. } => (400, error(CLIENT, "invalid_value").about(*param)),
             Self::LargeBody => (413, error(CLIENT, "request_too_large")),
             Self::SlowBody => (408, error(CLIENT, "request_timeout")),

@@ -186,24 +186,28 @@ fn checked(
     let style =
         Style { endpoint, model, stream: sampling.stream, include_usage, echo, markup, cached_tokens: None };
     let Sampling { frequency_penalty, presence_penalty, logit_bias, .. } = sampling;
+    let defaults = &served.defaults;
     let penalties = Penalties::new(frequency_penalty, presence_penalty, logit_bias)
-        .with_repetition(sampling.repetition_penalty, &prompt);
+        .with_repetition(sampling.repetition_penalty.unwrap_or(defaults.repetition_penalty), &prompt);
+    let min_tokens = usize::try_from(sampling.min_tokens).unwrap_or(usize::MAX);
+    let usual_tokens =
+        defaults.max_tokens(prompt.len()).map_or(room, |tokens| tokens.max(min_tokens).min(room));
     let task = Task {
-        max_tokens: sampling.max_tokens.map_or(room, |max_tokens| max_tokens as usize),
+        max_tokens: sampling.max_tokens.map_or(usual_tokens, |max_tokens| max_tokens as usize),
         prompt,
         salt: Salt::new(tenant, sampling.cache_salt.as_ref().map(|salt| &*salt.0)),
         sampler: Sampler {
-            temperature: sampling.temperature,
-            top_p: sampling.top_p,
-            top_k: sampling.top_k as usize,
-            min_p: sampling.min_p,
+            temperature: sampling.temperature.unwrap_or(defaults.temperature),
+            top_p: sampling.top_p.unwrap_or(defaults.top_p),
+            top_k: sampling.top_k.unwrap_or(defaults.top_k) as usize,
+            min_p: sampling.min_p.unwrap_or(defaults.min_p),
             // The client's own seed has priority, so that the same body gives the same response through any edge.
             seed: sampling.seed.map_or(seed, i64::cast_unsigned),
         },
         penalties,
         constraint: grammar.map(|grammar| served.grammars.compile(grammar)).transpose()?,
         stops: sampling.stop,
-        min_tokens: usize::try_from(sampling.min_tokens).unwrap_or(usize::MAX),
+        min_tokens,
         ignore_eos: sampling.ignore_eos,
         logprobs: sampling.logprobs.map(|top| top as usize),
     };

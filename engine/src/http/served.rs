@@ -1,8 +1,10 @@
 //! What all requests share: the model, and the queue to it.
 
+use crate::defaults::Defaults;
 use crate::grammar::Compiler;
 use crate::metrics::Metrics;
 use crate::model::head::Head;
+use crate::model::prompts::Prompts;
 use crate::queue::Queue;
 use crate::template::ChatTemplate;
 use crate::tokenizer::Tokenizer;
@@ -17,6 +19,7 @@ pub struct Served {
     /// False for embedders, rerankers and classifiers.
     pub chats: bool,
     pub pooler: Option<Pooler>,
+    pub defaults: Defaults,
     pub vocabulary: usize,
     pub end_tokens: Vec<u32>,
     pub queue: Queue,
@@ -36,5 +39,8 @@ pub struct Pooler {
     pub segments: usize,
     /// Texts are converted to lower case first.
     pub is_uncased: bool,
+    pub prompts: Prompts,
+    /// Long inputs are cut, unless their request says otherwise.
+    pub truncates: bool,
     pub prefill_chunk: usize,
 }

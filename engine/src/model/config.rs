@@ -4,8 +4,9 @@
 //! it should.
 
 use super::rope::Llama3Scaling;
-use super::{bert, head};
+use super::{encoder, head};
 use crate::backend::cpu::KvShape;
+use crate::defaults::BadDefault;
 use serde::Deserialize;
 use std::path::Path;
 
@@ -17,14 +18,27 @@ pub enum Architecture {
     Qwen2,
     /// A Llama with a norm on each head of queries and keys.
     Qwen3,
+    Encoder(Family),
+}
+
+/// BERT and its relatives.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Family {
     Bert,
+    Roberta,
+    XlmRoberta,
+    Mpnet,
+    DistilBert,
+    /// The third generation.
+    Deberta,
+    ModernBert,
 }
 
 /// The configuration of any model.
 #[derive(Debug, Clone)]
 pub enum Shape {
     Decoder(Config),
-    Encoder(bert::Config),
+    Encoder(encoder::Config),
 }
 
 /// The supported configuration of a decoder, with all relations checked.
@@ -59,6 +73,19 @@ pub enum ConfigError {
     Unsupported { field: &'static str, found: String, supported: &'static str },
     #[error("config.json is invalid, because this must hold: {relation}; copy the model again")]
     Broken { relation: &'static str },
+    #[error("config.json has no valid {name}; copy the model again")]
+    Field { name: &'static str },
+    #[error(
+        "{file} names Python code of the model's own, which this engine never runs; serve the model with \
+         `--engine vllm`, or choose another one"
+    )]
+    RemoteCode { file: &'static str },
+    #[error(
+        "{file} has {name}, which this engine cannot follow; remove it from a copy of the model, or choose another one"
+    )]
+    Setting { file: &'static str, name: &'static str },
+    #[error("generation_config.json cannot be followed; change it in a copy of the model")]
+    Sampling(#[source] BadDefault),
     #[error("{name} cannot be used; copy the model again")]
     File { name: &'static str, source: std::io::Error },
 }
@@ -72,7 +99,7 @@ pub fn read(directory: &Path) -> Result<Shape, ConfigError> {
 pub fn parse(text: &[u8]) -> Result<Shape, ConfigError> {
     // Checked first, because other architectures have other fields.
     match Architecture::from_config(text)? {
-        Architecture::Bert => bert::Config::parse(text).map(Shape::Encoder),
+        Architecture::Encoder(family) => encoder::Config::parse(family, text).map(Shape::Encoder),
         decoder => {
             let file = serde_json::from_slice(text).map_err(ConfigError::NotAConfig)?;
             Config::new(decoder, file).map(Shape::Decoder)
@@ -84,7 +111,7 @@ impl Shape {
     pub fn architecture(&self) -> Architecture {
         match self {
             Self::Decoder(config) => config.architecture,
-            Self::Encoder(_) => Architecture::Bert,
+            Self::Encoder(config) => Architecture::Encoder(config.family),
         }
     }
 
@@ -92,7 +119,7 @@ impl Shape {
     pub fn context_length(&self, files: head::Files<'_>) -> Result<usize, ConfigError> {
         let positions = match self {
             Self::Decoder(config) => config.positions_max,
-            Self::Encoder(config) => config.max_position_embeddings,
+            Self::Encoder(config) => config.context_length(),
         };
         if self.architecture().chats((files.has)(head::MODULES)) {
             return Ok(positions);
@@ -102,7 +129,20 @@ impl Shape {
 }
 
 impl Architecture {
-    pub const NAMES: &str = "llama, qwen2, qwen3 and bert";
+    pub const NAMES: &str =
+        "llama, qwen2, qwen3, bert, roberta, xlm-roberta, mpnet, distilbert, deberta-v2 and modernbert";
+    const ALL: [Self; 10] = [
+        Self::Llama,
+        Self::Qwen2,
+        Self::Qwen3,
+        Self::Encoder(Family::Bert),
+        Self::Encoder(Family::Roberta),
+        Self::Encoder(Family::XlmRoberta),
+        Self::Encoder(Family::Mpnet),
+        Self::Encoder(Family::DistilBert),
+        Self::Encoder(Family::Deberta),
+        Self::Encoder(Family::ModernBert),
+    ];
 
     pub fn from_config(text: &[u8]) -> Result<Self, ConfigError> {
         let Kind { model_type } = serde_json::from_slice(text).map_err(ConfigError::NotAConfig)?;
@@ -110,23 +150,35 @@ impl Architecture {
     }
 
     pub fn named(name: &str) -> Result<Self, ConfigError> {
-        let found =
-            [Self::Llama, Self::Qwen2, Self::Qwen3, Self::Bert].into_iter().find(|it| it.name() == name);
+        let found = Self::ALL.into_iter().find(|it| it.name() == name);
         found.ok_or_else(|| unsupported("model_type", name, Self::NAMES))
     }
 
     /// Whether a model of it generates text.
     pub fn chats(self, has_modules: bool) -> bool {
-        matches!((self, has_modules), (Self::Llama | Self::Qwen2, _) | (Self::Qwen3, false))
+        !has_modules && !matches!(self, Self::Encoder(_))
+    }
+
+    /// Whether earlier releases took every model of it for a chat model, whatever its `modules.json` said.
+    pub fn had_no_modules(self) -> bool {
+        matches!(self, Self::Llama | Self::Qwen2)
+    }
+
+    /// Whether `vocab.txt` can stand for `tokenizer.json`.
+    pub fn has_word_pieces(self) -> bool {
+        matches!(self, Self::Encoder(Family::Bert | Family::DistilBert))
     }
 
     /// Files that change responses, if the model has them.
-    pub fn optional_files(self) -> Vec<&'static str> {
+    pub fn optional_files(self, has_modules: bool) -> Vec<&'static str> {
         match self {
-            // More files would give released models other versions.
-            Self::Llama | Self::Qwen2 => vec![GENERATION, TEMPLATE],
-            Self::Qwen3 => [&[GENERATION, TEMPLATE][..], &head::FILES].concat(),
-            Self::Bert => head::FILES.to_vec(),
+            Self::Encoder(Family::Roberta | Family::XlmRoberta | Family::DistilBert) => {
+                [&head::FILES[..], &head::OLD_TEXT_RULES].concat()
+            }
+            Self::Encoder(_) => head::FILES.to_vec(),
+            // More files would give released chat models other versions.
+            _ if self.had_no_modules() && !has_modules => vec![GENERATION, TEMPLATE],
+            _ => [&[GENERATION, TEMPLATE][..], &head::FILES].concat(),
         }
     }
 
@@ -135,7 +187,13 @@ impl Architecture {
             Self::Llama => "llama",
             Self::Qwen2 => "qwen2",
             Self::Qwen3 => "qwen3",
-            Self::Bert => "bert",
+            Self::Encoder(Family::Bert) => "bert",
+            Self::Encoder(Family::Roberta) => "roberta",
+            Self::Encoder(Family::XlmRoberta) => "xlm-roberta",
+            Self::Encoder(Family::Mpnet) => "mpnet",
+            Self::Encoder(Family::DistilBert) => "distilbert",
+            Self::Encoder(Family::Deberta) => "deberta-v2",
+            Self::Encoder(Family::ModernBert) => "modernbert",
         }
     }
 }
@@ -225,7 +283,7 @@ impl Config {
             if let Some(class) =
                 file.architectures.iter().flatten().find(|name| name.ends_with("Classification"))
             {
-                return Err(unsupported("architectures", class, "classifiers of BERT"));
+                return Err(unsupported("architectures", class, "classifiers of BERT and its relatives"));
             }
             supported("use_sliding_window", &file.use_sliding_window.unwrap_or(false).to_string(), "false")?;
         }

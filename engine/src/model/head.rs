@@ -76,9 +76,9 @@ struct Settings {
 }
 
 #[derive(Deserialize)]
-struct Module {
-    path: String,
-    r#type: String,
+pub(super) struct Module {
+    pub path: String,
+    pub r#type: String,
 }
 
 #[derive(Deserialize)]
@@ -90,29 +90,28 @@ struct Score {
 impl Head {
     /// `None` for a model that only generates text.
     pub fn read(files: Files<'_>, architecture: Architecture) -> Result<Option<Self>, ConfigError> {
-        let is_bert = architecture == Architecture::Bert;
+        let is_encoder = matches!(architecture, Architecture::Encoder(_));
         if architecture.chats((files.has)(MODULES)) {
             return Ok(None);
         }
         let config: Config = files.read("config.json")?;
-        if is_bert && config.is_classifier()? {
+        if is_encoder && config.is_classifier()? {
             return config.labels(files).map(Some);
         }
         if let Some(length) = files.optional::<Settings>(SETTINGS)?.truncate_dim {
             return Err(unsupported("truncate_dim", &length.to_string(), "`dimensions` in requests"));
         }
         let modules: Vec<Module> = files.optional(MODULES)?;
-        let steps: Vec<_> =
-            modules.iter().skip(1).map(|module| (class(&module.r#type), &*module.path)).collect();
+        let steps: Vec<_> = modules.iter().skip(1).map(|module| (module.class(), &*module.path)).collect();
         let is_matryoshka = config.is_matryoshka || architecture == Architecture::Qwen3;
         let embedding = |pooling, is_normalized| Self::Embedding { pooling, is_normalized, is_matryoshka };
         Ok(Some(match steps[..] {
             // The default of sentence-transformers.
-            [] if is_bert => embedding(Pooling::Mean, false),
+            [] if is_encoder => embedding(Pooling::Mean, false),
             [("Pooling", "1_Pooling")] | [("Pooling", "1_Pooling"), ("Normalize", _)] => {
-                embedding(Pooling::read(files, is_bert)?, steps.len() == 2)
+                embedding(Pooling::read(files, is_encoder)?, steps.len() == 2)
             }
-            [("LogitScore", "1_LogitScore")] if !is_bert => {
+            [("LogitScore", "1_LogitScore")] if !is_encoder => {
                 let Score { true_token_id: yes, false_token_id: no } = files.read(SCORE)?;
                 Self::Verdict {
                     yes,
@@ -131,27 +130,39 @@ impl Head {
     /// The endpoints that it serves.
     pub fn paths(&self) -> &'static [&'static str] {
         match self {
-            Self::Embedding { .. } => &["/v1/embeddings"],
-            Self::Labels { names, .. } if names.len() > 1 => &["/classify", "/v1/classify"],
-            Self::Labels { .. } => &["/v1/rerank", "/v2/rerank", "/rerank", "/classify", "/v1/classify"],
+            Self::Embedding { .. } => &["/v1/embeddings", "/v2/embed", "/embed"],
+            Self::Labels { names, .. } if names.len() > 1 => &["/classify", "/v1/classify", "/predict"],
+            Self::Labels { .. } => {
+                &["/v1/rerank", "/v2/rerank", "/rerank", "/classify", "/v1/classify", "/predict"]
+            }
             Self::Verdict { .. } => &["/v1/rerank", "/v2/rerank", "/rerank"],
         }
     }
 
     /// The same for a version, without its weights.
     pub fn from_version(directory: &Path, manifest: &Manifest) -> Result<Option<Self>, ConfigError> {
-        let files = Files { directory, has: &|name| manifest.files.contains_key(name) };
+        let files = Files { directory, has: &|name| manifest.has(name) };
         Self::read(files, Architecture::named(&manifest.architecture)?)
+    }
+}
+
+impl Module {
+    pub(super) fn class(&self) -> &str {
+        class(&self.r#type)
     }
 }
 
 impl Config {
     fn is_classifier(&self) -> Result<bool, ConfigError> {
-        match self.architectures.iter().flatten().next().map_or("BertModel", String::as_str) {
-            "BertForSequenceClassification" => Ok(true),
-            "BertModel" | "BertForMaskedLM" | "BertForPreTraining" => Ok(false),
-            other => Err(unsupported("architectures", other, "embedders and classifiers of whole texts")),
+        let class = self.architectures.iter().flatten().next().map_or("Model", String::as_str);
+        if class.ends_with("ForSequenceClassification") {
+            return Ok(true);
         }
+        let is_embedder = ["Model", "ForMaskedLM", "ForPreTraining"].iter().any(|kind| class.ends_with(kind));
+        if is_embedder && !class.ends_with("LMHeadModel") {
+            return Ok(false);
+        }
+        Err(unsupported("architectures", class, "embedders and classifiers of whole texts"))
     }
 
     fn labels(&self, files: Files<'_>) -> Result<Head, ConfigError> {
@@ -190,7 +201,7 @@ impl Config {
 }
 
 impl Pooling {
-    fn read(files: Files<'_>, is_bert: bool) -> Result<Self, ConfigError> {
+    fn read(files: Files<'_>, is_encoder: bool) -> Result<Self, ConfigError> {
         let file: BTreeMap<String, Value> = files.read(POOLING)?;
         // Older files have a flag for each mode.
         let flags = file.iter().filter(|(_, is_set)| **is_set == true);
@@ -200,7 +211,7 @@ impl Pooling {
             Some(several) => several.to_string(),
             None => flags.join(" and "),
         };
-        match (mode.as_str(), is_bert) {
+        match (mode.as_str(), is_encoder) {
             ("lasttoken", _) => Ok(Self::Last),
             ("cls" | "cls_token", true) => Ok(Self::First),
             ("mean" | "mean_tokens" | "", true) => Ok(Self::Mean),
@@ -245,7 +256,7 @@ impl Activation {
 
 impl TextRules {
     pub fn read(files: Files<'_>) -> Result<Self, ConfigError> {
-        let own: Self = files.optional(TEXT_RULES)?;
+        let own: Self = files.optional(files.text_rules())?;
         // Newer files leave the limit to the tokenizer, for which 1e30 means none.
         let tokenizer: Value = files.read("tokenizer_config.json")?;
         let limit = tokenizer["model_max_length"].as_u64().and_then(|limit| limit.try_into().ok());
@@ -265,7 +276,15 @@ impl Files<'_> {
         read().map_err(|source| ConfigError::File { name, source })
     }
 
-    fn optional<T: DeserializeOwned + Default>(self, name: &'static str) -> Result<T, ConfigError> {
+    /// The name of the file with the [`TextRules`].
+    pub(super) fn text_rules(self) -> &'static str {
+        [TEXT_RULES].into_iter().chain(OLD_TEXT_RULES).find(|name| (self.has)(name)).unwrap_or(TEXT_RULES)
+    }
+
+    pub(super) fn optional<T: DeserializeOwned + Default>(
+        self,
+        name: &'static str,
+    ) -> Result<T, ConfigError> {
         if (self.has)(name) { self.read(name) } else { Ok(T::default()) }
     }
 }
@@ -276,9 +295,12 @@ fn class(name: &str) -> &str {
 }
 
 pub const MODULES: &str = "modules.json";
-const POOLING: &str = "1_Pooling/config.json";
+pub(super) const POOLING: &str = "1_Pooling/config.json";
 const SCORE: &str = "1_LogitScore/config.json";
-const SETTINGS: &str = "config_sentence_transformers.json";
+pub(super) const SETTINGS: &str = "config_sentence_transformers.json";
 const TEXT_RULES: &str = "sentence_bert_config.json";
+/// Early versions of sentence-transformers named that file after the family.
+pub(super) const OLD_TEXT_RULES: [&str; 3] =
+    ["sentence_roberta_config.json", "sentence_distilbert_config.json", "sentence_xlm-roberta_config.json"];
 /// All files that describe a head.
 pub const FILES: [&str; 5] = [MODULES, POOLING, SCORE, SETTINGS, TEXT_RULES];

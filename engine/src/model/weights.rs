@@ -4,6 +4,7 @@
 //! those that another one has packed. Vectors are small, and are converted to f32.
 
 use super::shared::{self, Shared};
+use crate::backend::cpu::Cpu;
 use crate::backend::float16;
 use crate::backend::panel::{ALIGNMENT, Format, Matrix, PAIR};
 use crate::manifest::Quantization;
@@ -11,7 +12,7 @@ use memmap2::Mmap;
 use safetensors::{Dtype, SafeTensors};
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, Write};
+use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -23,7 +24,8 @@ use types::ModelVersion;
 pub struct Weights {
     tensors: BTreeMap<String, Tensor>,
     quantization: Option<Quantization>,
-    planned: Vec<(Tensor, Format)>,
+    /// Each with the place at which it begins.
+    planned: Vec<(Tensor, Format, usize)>,
     /// The size of the planned matrices.
     bytes: usize,
 }
@@ -71,7 +73,7 @@ pub enum WeightsError {
     Memory(#[source] io::Error),
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Tensor {
     name: String,
     path: PathBuf,
@@ -113,8 +115,8 @@ impl Weights {
 
     /// The type of the embeddings, as `config.json` names it. Other matrices have the same.
     pub fn dtype(&self) -> Result<String, WeightsError> {
-        let embeddings = self.tensors.get(&usual_name(EMBEDDINGS));
-        let embeddings = embeddings.or_else(|| self.tensors.get("embeddings.word_embeddings.weight"));
+        let names = [EMBEDDINGS, "embeddings.word_embeddings.weight", "embeddings.tok_embeddings.weight"];
+        let embeddings = names.into_iter().find_map(|name| self.tensors.get(&usual_name(name)));
         let found = embeddings.ok_or_else(|| WeightsError::Missing { name: EMBEDDINGS.to_owned() })?.dtype;
         Ok(match found {
             Dtype::BF16 => "bfloat16".to_owned(),
@@ -134,7 +136,7 @@ impl Weights {
         let begin = self.bytes;
         self.bytes += format.bytes(features, inputs);
         debug_assert!(self.bytes.is_multiple_of(ALIGNMENT));
-        self.planned.push((tensor, format));
+        self.planned.push((tensor, format, begin));
         Ok(Place { features, inputs, format, bytes: begin..self.bytes })
     }
 
@@ -143,11 +145,39 @@ impl Weights {
         self.take(name, &[length])?.read(0..length)
     }
 
+    /// Takes a small matrix that is not multiplied, converted to f32.
+    pub fn table(&mut self, name: &str, [rows, width]: [usize; 2]) -> Result<Vec<f32>, WeightsError> {
+        self.take(name, &[rows, width])?.read(0..rows * width)
+    }
+
+    /// Splits a layer that has `N` layers of this shape on top of each other, with its bias if it has one. Returns
+    /// their names.
+    pub fn unstack<const N: usize>(
+        &mut self,
+        stem: &str,
+        [features, inputs]: [usize; 2],
+    ) -> Result<[String; N], WeightsError> {
+        let mut stacks = vec![("weight", self.take(&format!("{stem}.weight"), &[N * features, inputs])?)];
+        let bias = format!("{stem}.bias");
+        if self.tensors.contains_key(&bias) {
+            stacks.push(("bias", self.take(&bias, &[N * features])?));
+        }
+        let names = std::array::from_fn(|part| format!("{stem}.{part}"));
+        for (kind, mut tensor) in stacks {
+            tensor.shape[0] = features;
+            for name in &names {
+                self.tensors.insert(format!("{name}.{kind}"), tensor.clone());
+                tensor.begin += tensor.shape.iter().product::<usize>() * tensor.dtype.bitsize() / 8;
+            }
+        }
+        Ok(names)
+    }
+
     /// Packs the planned matrices into at most `available` bytes, unless another engine has done so for this version.
-    pub fn pack(self, version: ModelVersion, available: u64) -> Result<Packed, WeightsError> {
+    pub fn pack(self, version: ModelVersion, available: u64, cpu: &Cpu) -> Result<Packed, WeightsError> {
         let name = format!("rhumb-weights-{version}");
         let first = self.planned.first().filter(|_| self.bytes >= SHARED_BYTES_MIN);
-        let _turn = first.and_then(|(tensor, _)| shared::take_turn(&tensor.path));
+        let _turn = first.and_then(|(tensor, ..)| shared::take_turn(&tensor.path));
         let found = first.and_then(|_| Shared::find(&name));
         if let Some(found) = found.filter(|found| found.bytes.len() == self.bytes) {
             return Ok(Packed(found));
@@ -155,18 +185,16 @@ impl Weights {
         if self.bytes as u64 > available {
             return Err(WeightsError::TooLarge { needed: self.bytes as u64, available });
         }
-        let (mut file, mut piece) = (Shared::create(&name).map_err(WeightsError::Memory)?, Vec::new());
-        for (tensor, format) in &self.planned {
+        let file = Shared::create(&name).map_err(WeightsError::Memory)?;
+        for (tensor, format, begin) in &self.planned {
             let (features, inputs) = (tensor.shape[0], tensor.shape[1]);
-            for row in (0..features).step_by(PAIR) {
-                piece.clear();
-                format.pack(
-                    &tensor.read(row * inputs..features.min(row + PAIR) * inputs)?,
-                    inputs,
-                    &mut piece,
-                );
-                file.write_all(&piece).map_err(WeightsError::Memory)?;
-            }
+            let pack_pair = |pair: usize| {
+                let numbers = tensor.read(pair * PAIR * inputs..features.min((pair + 1) * PAIR) * inputs)?;
+                let mut piece = Vec::new();
+                cpu.pack(*format, &numbers, inputs, &mut piece);
+                file.write_all_at(&piece, (begin + pair * piece.len()) as u64).map_err(WeightsError::Memory)
+            };
+            cpu.map(features.div_ceil(PAIR), true, &pack_pair).into_iter().collect::<Result<(), _>>()?;
         }
         Shared::seal(file).map(Packed).map_err(WeightsError::Memory)
     }
@@ -228,7 +256,8 @@ impl Tensor {
 
 /// Only models that were saved with a head have a prefix, and the first BERTs had other words for their norms.
 fn usual_name(name: &str) -> String {
-    let name = name.strip_prefix("model.").or_else(|| name.strip_prefix("bert.")).unwrap_or(name);
+    let prefixes = ["model.", "bert.", "roberta.", "mpnet.", "distilbert.", "deberta."];
+    let name = prefixes.into_iter().find_map(|prefix| name.strip_prefix(prefix)).unwrap_or(name);
     name.replace("LayerNorm.gamma", "LayerNorm.weight").replace("LayerNorm.beta", "LayerNorm.bias")
 }
 

@@ -11,19 +11,20 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-const EMBEDDINGS: &str = "/v1/embeddings";
-const RERANK: &str = "/v1/rerank";
+pub const EMBEDDINGS: &str = "/v1/embeddings";
+pub const RERANK: &str = "/v1/rerank";
 
-fn directory(variant: &str) -> PathBuf {
+pub fn directory(variant: &str) -> PathBuf {
     built_in::model_directory().join("variants").join(variant)
 }
 
 /// For a version with all files of the directory but those named.
-fn config(directory: &Path, without: &[&str]) -> Config {
+pub fn config(directory: &Path, without: &[&str]) -> Config {
     let has = &|name: &str| directory.join(name).exists() && !without.contains(&name);
     let shape: Shape = config::read(directory).unwrap();
     let needed = ["config.json", "tokenizer.json", "vocab.txt", "tokenizer_config.json", "model.safetensors"];
-    let names = needed.into_iter().chain(shape.architecture().optional_files()).filter(|name| has(name));
+    let names =
+        needed.into_iter().chain(shape.architecture().optional_files(has(MODULES))).filter(|name| has(name));
     let manifest = Manifest {
         architecture: shape.architecture().name().to_owned(),
         context_length: shape.context_length(Files { directory, has }).unwrap(),
@@ -37,7 +38,7 @@ async fn start(variant: &str) -> Engine {
     Engine::start(config(&directory(variant), &[])).await
 }
 
-async fn served(engine: &Engine, path: &str, body: Value) -> Value {
+pub async fn served(engine: &Engine, path: &str, body: Value) -> Value {
     let response = engine.post(path, body).await;
     let (status, json) = (response.status, response.json().await);
     assert_eq!(status, 200, "{json}");
@@ -45,7 +46,7 @@ async fn served(engine: &Engine, path: &str, body: Value) -> Value {
 }
 
 /// The numbers of each text, in the order of the texts.
-async fn results(engine: &Engine, path: &str, query: &Value, texts: &[Value]) -> Vec<Vec<f32>> {
+pub async fn results(engine: &Engine, path: &str, query: &Value, texts: &[Value]) -> Vec<Vec<f32>> {
     let response = served(engine, path, json!({"input": texts, "query": query, "documents": texts})).await;
     let mut list = response.get("data").unwrap_or(&response["results"]).as_array().unwrap().clone();
     assert!(list.is_sorted_by_key(|entry| entry["relevance_score"].as_f64().map(|score| -score)));
@@ -144,7 +145,7 @@ async fn bad_input_is_rejected_by_its_cause_and_never_cut() {
             "context_length_exceeded",
             "128 tokens, but input[1] has 129",
         ),
-        (json!({"input": " ".repeat(9000) + "a"}), "context_length_exceeded", "has 9001 bytes"),
+        (json!({"input": "a ".repeat(9000)}), "context_length_exceeded", "has 18000 bytes"),
         (json!({"input": vec!["a"; 2049]}), "invalid_value", "1 to 2,048"),
         (json!({"input": []}), "invalid_value", "1 to 2,048"),
         (json!({"input": ["a", null]}), "invalid_value", "input[1] must be a text"),
@@ -220,7 +221,7 @@ fn a_head_that_is_not_implemented_is_refused() {
             "tokenizer.json",
         ),
     ] {
-        let (_copy, config) = changed(variant, name, &content);
+        let (_copy, config) = changed(variant, &[(name, content)]);
         let error = crate::start::load(&config).unwrap_err();
         assert!(error.to_string().contains(cause), "{error}");
     }
@@ -233,22 +234,24 @@ fn the_settings_of_a_tokenizer_override_its_vocabulary() {
     for (variant, settings, wanted) in
         [("bert", added, [2, 83, 84, 3]), ("embedder", json!({"do_lower_case": false}), [2, 1, 1, 3])]
     {
-        let (copy, config) = changed(variant, "tokenizer_config.json", &settings);
+        let (copy, config) = changed(variant, &[("tokenizer_config.json", settings)]);
         let tokenizer = crate::tokenizer::Tokenizer::read(copy.path(), &config.manifest.unwrap()).unwrap();
         assert_eq!(tokenizer.encode("The Covid19", true).unwrap(), wanted);
     }
 }
 
-/// A copy of a variant in which one file has this content.
-fn changed(variant: &str, name: &str, content: &Value) -> (tempfile::TempDir, Config) {
+/// A copy of a variant in which these files have other content.
+pub fn changed(variant: &str, others: &[(&str, Value)]) -> (tempfile::TempDir, Config) {
     let (copy, mut config) = (tempfile::tempdir().unwrap(), config(&directory(variant), &[]));
     let files = &mut config.manifest.as_mut().unwrap().files;
     for own in files.keys() {
         std::fs::create_dir_all(copy.path().join(own).parent().unwrap()).unwrap();
         std::fs::copy(directory(variant).join(own), copy.path().join(own)).unwrap();
     }
-    files.insert(name.to_owned(), String::new());
-    std::fs::write(copy.path().join(name), content.to_string()).unwrap();
+    for (name, content) in others {
+        files.insert((*name).to_owned(), String::new());
+        std::fs::write(copy.path().join(name), content.to_string()).unwrap();
+    }
     let model_dir = copy.path().to_owned();
     (copy, Config { model_dir, ..config })
 }

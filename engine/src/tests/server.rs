@@ -472,6 +472,7 @@ async fn without_step_loop() -> (std::net::SocketAddr, tokio::sync::mpsc::Receiv
         end_tokens: shape.end_tokens,
         chats: true,
         pooler: None,
+        defaults: loaded.declared.defaults,
         queue,
         tokenizer: Arc::new(loaded.tokenizer),
         template: loaded.template,

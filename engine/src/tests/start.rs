@@ -85,7 +85,7 @@ fn the_cache_fits_into_the_memory_that_the_process_may_use() {
     assert_eq!(size(Some(1000), 1 << 30, 1 << 30), Ok(1008));
     assert_eq!(size(Some(1000), 1 << 30, bytes(640)), Ok(560));
     assert!(size(Some(1000), bytes(640), bytes(640)).unwrap_err().ends_with("lower kv_tokens"));
-    assert!(size(None, bytes(64), bytes(64)).unwrap_err().ends_with("a shorter context"));
+    assert!(size(None, bytes(64), bytes(64)).unwrap_err().ends_with("with --context-length"));
     assert!(size(None, bytes(0), bytes(0)).unwrap_err().starts_with("the weights need 1 MiB"));
 }
 

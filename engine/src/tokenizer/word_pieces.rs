@@ -1,4 +1,5 @@
-//! Builds the tokenizer of a BERT that is older than `tokenizer.json`, as transformers does.
+//! Builds the tokenizer of a BERT that is older than `tokenizer.json`, and applies `tokenizer_config.json`, as
+//! transformers does.
 
 use super::WORD_PIECES;
 use serde::Deserialize;
@@ -8,7 +9,7 @@ use tokenizers::models::wordpiece::WordPiece;
 use tokenizers::normalizers::BertNormalizer;
 use tokenizers::pre_tokenizers::bert::BertPreTokenizer;
 use tokenizers::processors::bert::BertProcessing;
-use tokenizers::{AddedToken, NormalizerWrapper, Tokenizer};
+use tokenizers::{AddedToken, NormalizerWrapper, PreTokenizerWrapper, Tokenizer};
 
 /// `tokenizer_config.json`.
 #[derive(Deserialize)]
@@ -17,6 +18,7 @@ struct Settings {
     do_lower_case: Option<bool>,
     strip_accents: Option<bool>,
     tokenize_chinese_chars: Option<bool>,
+    add_prefix_space: Option<bool>,
     #[serde(default)]
     added_tokens_decoder: BTreeMap<u32, Added>,
 }
@@ -30,7 +32,8 @@ struct Added {
 
 pub fn read(directory: &Path) -> tokenizers::Result<Tokenizer> {
     let settings = Settings::read(directory)?;
-    if let Some(class) = settings.tokenizer_class.filter(|class| !class.starts_with("BertTokenizer")) {
+    let is_known = |class: &String| class.trim_start_matches("Distil").starts_with("BertTokenizer");
+    if let Some(class) = settings.tokenizer_class.filter(|class| !is_known(class)) {
         return Err(format!("{class:.64} needs a tokenizer.json").into());
     }
     let words = WordPiece::read_bytes(&std::fs::read(directory.join(WORD_PIECES))?)?;
@@ -68,6 +71,16 @@ pub fn follow_settings(tokenizer: &mut Tokenizer, directory: &Path) -> tokenizer
         settings.do_lower_case.unwrap_or(own.lowercase),
     );
     tokenizer.with_normalizer(Some(normalizer)).map(drop)
+}
+
+/// The same holds for whether RoBERTa's texts begin with a space.
+pub fn follow_prefix_space(tokenizer: &mut Tokenizer, directory: &Path) -> tokenizers::Result<()> {
+    if let Some(PreTokenizerWrapper::ByteLevel(own)) = tokenizer.get_pre_tokenizer().cloned()
+        && let Some(is_added) = Settings::read(directory)?.add_prefix_space
+    {
+        tokenizer.with_pre_tokenizer(Some(own.add_prefix_space(is_added)));
+    }
+    Ok(())
 }
 
 impl Settings {

@@ -70,13 +70,13 @@ pub enum Prompt {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Sampling {
     /// From 0 to 2. 0 always chooses the most likely token.
-    pub temperature: f64,
+    pub temperature: Option<f64>,
     /// Above 0, up to 1.
-    pub top_p: f64,
+    pub top_p: Option<f64>,
     /// 0 for all tokens.
-    pub top_k: u32,
+    pub top_k: Option<u32>,
     /// Extension of vLLM: the least probability of a token, as a share of the highest. From 0 to 1.
-    pub min_p: f64,
+    pub min_p: Option<f64>,
     pub seed: Option<i64>,
     pub stop: Vec<String>,
     pub max_tokens: Option<u64>,
@@ -89,7 +89,7 @@ pub struct Sampling {
     /// Subtracted from a token's logit once it was generated. From -2 to 2.
     pub presence_penalty: f64,
     /// Extension of vLLM: lowers the logits of all tokens in prompt and response by this factor. From 0.1 to 10.
-    pub repetition_penalty: f64,
+    pub repetition_penalty: Option<f64>,
     /// Added to a token's logit. From -100 to 100.
     pub logit_bias: BTreeMap<u32, f64>,
     /// Return the logprob of each token, and this number of the most likely alternatives.
@@ -277,27 +277,24 @@ impl Wire {
     /// Checks the common fields. Logprobs are read separately, because the endpoints write them differently.
     fn check(self) -> Result<(String, Sampling), BadRequest> {
         let out_of_range = |param, expected| Err(BadRequest::OutOfRange { param, expected });
-        let temperature = self.temperature.unwrap_or(1.0);
-        if !(0.0..=2.0).contains(&temperature) {
+        let Self { temperature, top_p, min_p, repetition_penalty, .. } = self;
+        if temperature.is_some_and(|it| !(0.0..=2.0).contains(&it)) {
             return out_of_range("temperature", "from 0 to 2");
         }
-        let top_p = self.top_p.unwrap_or(1.0);
-        if !(top_p > 0.0 && top_p <= 1.0) {
+        if top_p.is_some_and(|it| it <= 0.0 || it > 1.0) {
             return out_of_range("top_p", "above 0 and at most 1");
         }
         // vLLM uses -1 for all tokens, others 0.
-        let Ok(top_k) = u32::try_from(self.top_k.unwrap_or(0).max(0)) else {
+        let Ok(top_k) = self.top_k.map(|it| u32::try_from(it.max(0))).transpose() else {
             return out_of_range("top_k", "a 32-bit number");
         };
         if self.n.is_some_and(|n| n != 1) {
             return Err(BadRequest::Unsupported { param: "n", reason: "there is one choice per request" });
         }
-        let min_p = self.min_p.unwrap_or(0.0);
-        if !(0.0..=1.0).contains(&min_p) {
+        if min_p.is_some_and(|it| !(0.0..=1.0).contains(&it)) {
             return out_of_range("min_p", "from 0 to 1");
         }
-        let repetition_penalty = self.repetition_penalty.unwrap_or(1.0);
-        if !(0.1..=10.0).contains(&repetition_penalty) {
+        if repetition_penalty.is_some_and(|it| !(0.1..=10.0).contains(&it)) {
             return out_of_range("repetition_penalty", "from 0.1 to 10");
         }
         let frequency_penalty = self.frequency_penalty.unwrap_or(0.0);
@@ -533,7 +530,7 @@ mod tests {
     #[test]
     fn defaults_are_openais() {
         let sampling = chat("").unwrap().sampling;
-        assert_eq!((sampling.temperature, sampling.top_p, sampling.top_k), (1.0, 1.0, 0));
+        assert_eq!((sampling.temperature, sampling.top_p, sampling.top_k), (None, None, None));
         assert_eq!((sampling.max_tokens, sampling.min_tokens, sampling.ignore_eos), (None, 0, false));
         let body = br#"{"model":"m","prompt":"once"}"#;
         assert_eq!(CompletionRequest::parse(body).unwrap().sampling.max_tokens, Some(16));

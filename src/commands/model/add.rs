@@ -1,9 +1,9 @@
 //! `rhumb model add`: describes a version, uploads its files if they are on this machine, and registers it.
 
 use super::TimeoutOptions;
-use super::files::{self, Files, Place};
+use super::files::{self, BuiltIn, Files, Place};
 use crate::commands::{ClusterOptions, change};
-use crate::model::Quantize;
+use crate::model::{Quantize, SettingOptions, name_and_value};
 use anyhow::{Context, ensure};
 use clap::Args;
 use models::download::Download;
@@ -18,6 +18,7 @@ use types::intent::{Version, VersionEngine, VersionSettings};
 use types::{ClusterVersion, Engine, EngineRelease, ModelName, VersionName};
 
 #[derive(Debug, Args)]
+#[command(mut_group("settings", |group| group.requires("source").conflicts_with("engine")))]
 pub struct Add {
     /// Name of the model in the API
     model: ModelName,
@@ -34,11 +35,13 @@ pub struct Add {
     /// the name of the version begins with int8
     #[arg(long, requires = "source", conflicts_with = "engine", value_name = "TYPE")]
     quantize: Option<Quantize>,
+    #[command(flatten)]
+    settings: SettingOptions,
     /// GPUs of a replica on each of its nodes [default: as the deployment says]
     #[arg(long, requires = "engine", value_name = "N")]
     gpus: Option<u16>,
     /// Variable for the engine; can be repeated
-    #[arg(long, requires = "engine", value_name = "NAME=VALUE", value_parser = variable)]
+    #[arg(long, requires = "engine", value_name = "NAME=VALUE", value_parser = name_and_value)]
     env: Vec<(String, String)>,
     /// The Kubernetes workload or Auto Scaling group that runs this version
     #[arg(long, requires = "engine", value_name = "NAME")]
@@ -100,17 +103,30 @@ impl Add {
     async fn built_in(&self, place: Place) -> anyhow::Result<(Cluster, NewVersion, Option<PathBuf>)> {
         self.allow_in_place(!place.is_bucket())?;
         // An engine would also reject bad files, but only after they are deployed.
-        let (manifest, mut files) = files::built_in_version(place).await?;
-        let version = manifest.quantized(self.quantize.map(Into::into)).version();
+        let BuiltIn { mut manifest, settings, mut files, earlier } =
+            files::built_in_version(place, self.settings.clone().into()).await?;
         let cluster = self.at.connect().await?;
-        if self.in_place
-            || !files.source.is_empty()
-                && operator::cluster_version::current(&cluster).await? < ClusterVersion::ROLLS_OUT
-        {
+        let current = operator::cluster_version::current(&cluster).await?;
+        if let Err(needs) = current.require(ClusterVersion::ADAPTS_MODELS) {
+            if settings != VersionSettings::default() {
+                return Err(
+                    operator::Error::NeedsUpgrade(format!("`{}` {needs}", settings.options()[0])).into()
+                );
+            }
+            // Agents of an earlier release could not start the other one.
+            if let Some(earlier) = earlier {
+                say!(
+                    "warning: this version ignores the modules, prompts or sampling defaults of its files; following them {needs}"
+                );
+                (manifest, files.files) = earlier;
+            }
+        }
+        let version = manifest.quantized(self.quantize.map(Into::into)).version();
+        if self.in_place || !files.source.is_empty() && current < ClusterVersion::ROLLS_OUT {
             files = Files { source: files.source, ..Files::default() };
         }
         let local = files.local.take();
-        let mut new = self.version(version, files);
+        let mut new = NewVersion { settings, ..self.version(version, files) };
         if self.quantize.is_some() && new.name.is_none() {
             let known = model::version(&cluster, &self.model, &version.to_string()).await;
             new.name = known.ok().and_then(|it| it.name).or_else(|| Some(model::int8_name(version)));
@@ -218,9 +234,4 @@ async fn upload(cluster: &Cluster, new: &NewVersion, directory: &Path) -> anyhow
 fn program(text: &str) -> anyhow::Result<(Engine, Option<EngineRelease>)> {
     let (kind, release) = text.split_once('@').map_or((text, None), |(kind, release)| (kind, Some(release)));
     Ok((kind.parse()?, release.map(str::parse).transpose()?))
-}
-
-fn variable(text: &str) -> anyhow::Result<(String, String)> {
-    let (name, value) = text.split_once('=').context("expected NAME=VALUE")?;
-    Ok((name.to_owned(), value.to_owned()))
 }

@@ -3,13 +3,13 @@
 use anyhow::{Context, bail};
 use engine::manifest::Manifest;
 use models::download::Download;
-use models::{Found, Settings, Source, directory};
+use models::{Found, Settings, Source, Wanted, directory};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use types::ModelVersion;
-use types::intent::{ModelFile, VersionEngine};
+use types::intent::{ModelFile, VersionEngine, VersionSettings};
 use weights::listing::{ListError, Listing};
 use weights::origin::Origin;
 use weights::{Digests, arguments, select};
@@ -104,8 +104,39 @@ pub async fn stock_version(
     found.await.context(context)
 }
 
+/// A version of the built-in engine.
+pub struct BuiltIn {
+    pub manifest: Manifest,
+    /// Without what changes nothing, so that one digest never has two sets of settings.
+    pub settings: VersionSettings,
+    pub files: Files,
+    /// The version that earlier releases make of the same files, with the list of its files, if it differs.
+    pub earlier: Option<(Manifest, BTreeMap<String, ModelFile>)>,
+}
+
+impl BuiltIn {
+    fn new(
+        directory: &Path,
+        own: Manifest,
+        mut settings: VersionSettings,
+        mut files: Files,
+    ) -> anyhow::Result<Self> {
+        let list = |manifest: &Manifest| {
+            directory::listed(directory, manifest).context("cannot list the model's files")
+        };
+        files.files = list(&own)?;
+        let earlier = match directory::earlier(directory, &own) {
+            Some(earlier) => Some((earlier.clone(), list(&earlier)?)),
+            None => None,
+        };
+        settings.context_length =
+            settings.context_length.filter(|tokens| *tokens as usize != own.context_length);
+        Ok(Self { manifest: own.with_settings(directory, &settings)?, settings, files, earlier })
+    }
+}
+
 /// The manifest follows from the content of the files, so they are downloaded.
-pub async fn built_in_version(place: Place) -> anyhow::Result<(Manifest, Files)> {
+pub async fn built_in_version(place: Place, settings: VersionSettings) -> anyhow::Result<BuiltIn> {
     let source = match &place {
         Place::Local(path) if path.is_file() => {
             bail!("the built-in engine cannot run GGUF; add `--engine llama.cpp`")
@@ -113,19 +144,22 @@ pub async fn built_in_version(place: Place) -> anyhow::Result<(Manifest, Files)>
         Place::Local(local_dir) => Source::Directory(local_dir.clone()),
         Place::Remote(Origin::Hub(model)) => Source::Hub(model.clone()),
         Place::Remote(origin) => {
-            return in_bucket(origin.clone()).await.with_context(|| format!("cannot use the model {place}"));
+            return in_bucket(origin.clone(), settings)
+                .await
+                .with_context(|| format!("cannot use the model {place}"));
         }
     };
-    let Found { directory, manifest, pinned, .. } = crate::model::find_source(&source).await?;
-    let files = directory::listed(&directory, &manifest).context("cannot list the model's files")?;
+    let Found { directory, manifest, pinned, .. } = crate::model::find(&source, Wanted::Current).await?;
     let (origin, local) = match pinned {
         Source::Hub(model) => (Origin::Hub(model), None),
         Source::Directory(local_dir) => (Origin::Upload, Some(local_dir)),
     };
-    Ok((manifest, Files { source: url(&directory)?, origin: Some(origin.to_string()), files, local }))
+    let files =
+        Files { source: url(&directory)?, origin: Some(origin.to_string()), local, ..Files::default() };
+    BuiltIn::new(&directory, manifest, settings, files)
 }
 
-async fn in_bucket(origin: Origin) -> anyhow::Result<(Manifest, Files)> {
+async fn in_bucket(origin: Origin, of_version: VersionSettings) -> anyhow::Result<BuiltIn> {
     let settings = Settings::from_environment();
     let listing = Listing::remote(origin, &settings).await?;
     let names: Vec<String> =
@@ -136,8 +170,8 @@ async fn in_bucket(origin: Origin) -> anyhow::Result<(Manifest, Files)> {
     let copy = copy.with_context(|| format!("cannot create a directory in {}", within.display()))?;
     describe(&listing, &names, Some(copy.path())).await?;
     let manifest = directory::manifest(copy.path(), &Digests::below(None))?;
-    let files = directory::listed(copy.path(), &manifest)?;
-    Ok((manifest, Files { origin: Some(listing.origin.to_string()), files, ..Files::default() }))
+    let files = Files { origin: Some(listing.origin.to_string()), ..Files::default() };
+    BuiltIn::new(copy.path(), manifest, of_version, files)
 }
 
 pub async fn describe(

@@ -8,6 +8,7 @@ use operator::Resources;
 use operator::resources::find;
 use types::intent::{
     Deployment, EngineSettings, Expect, Model, Placement, Resource, ResourceId, Stored, Version,
+    VersionSettings,
 };
 use types::{ModelName, RegionName};
 
@@ -107,11 +108,20 @@ impl Seed {
         // The files of the old version are gone.
         let is_own =
             find::<Version>(current, &ResourceId::Version(kept.served_version())).is_some_and(|version| {
-                version.source == served.version.source
-                    || built_in::is_source(&version.source, version.version)
+                let is_here = version.source == served.version.source
+                    || built_in::is_source(&version.source, version.version);
+                // A version with settings was asked for.
+                is_here && version.settings == VersionSettings::default()
             });
-        if is_own && !served.quantizations.contains(&kept.served_version()) || served.is_requested {
+        if is_own && !served.variants.contains(&kept.served_version()) || served.is_requested {
             wanted.version = Some(served.version.version);
+        }
+        // The cache must hold one context, and a shorter one is asked for to save memory.
+        let context_of =
+            |version| find::<Version>(current, &ResourceId::Version(version))?.settings.context_length;
+        if served.is_requested && served.version.settings.context_length != context_of(kept.served_version())
+        {
+            wanted.engine.kv_tokens = served.kv_tokens;
         }
         wanted
     }

@@ -11,6 +11,12 @@ pub enum DownloadError {
     Hub(#[from] HubError),
     #[error("this engine cannot run {}", model.name())]
     Unsupported { model: HubModel, source: ConfigError },
+    #[error(
+        "{} has no tokenizer.json; download it, make one with `AutoTokenizer.from_pretrained(DIR).save_pretrained(DIR)` \
+         of transformers, and give that directory",
+        model.name()
+    )]
+    NoTokenizer { model: HubModel },
     #[error("cannot use the list of weights of {}: {problem}; choose another model", model.name())]
     Index { model: HubModel, problem: String },
     #[error(

@@ -166,17 +166,18 @@ async fn damage_in_the_cache_is_found() {
     let (server, here) = (Server::start(tiny::files()), tempfile::tempdir().unwrap());
     let source = crate::Source::Hub("owner/tiny".parse().unwrap());
     let settings = server.settings(here.path());
-    let found = crate::find(&source, &settings, &mut |_| ()).await.unwrap();
+    let found = crate::find(&source, crate::Wanted::Current, &settings, &mut |_| ()).await.unwrap();
     assert_eq!((found.name.as_str(), found.manifest.files.len()), ("owner/tiny", 4));
     let big = found.directory.join(BIG).canonicalize().unwrap();
     let mut content = std::fs::read(&big).unwrap();
     *content.last_mut().unwrap() ^= 1;
     std::fs::write(&big, content).unwrap();
-    let error = crate::find(&source, &settings, &mut |_| ()).await.unwrap_err().to_string();
+    let error =
+        crate::find(&source, crate::Wanted::Current, &settings, &mut |_| ()).await.unwrap_err().to_string();
     assert!(error.contains("is damaged"), "{error}");
     // The error tells the user to remove it.
     std::fs::remove_file(&big).unwrap();
-    crate::find(&source, &settings, &mut |_| ()).await.unwrap();
+    crate::find(&source, crate::Wanted::Current, &settings, &mut |_| ()).await.unwrap();
 }
 
 #[tokio::test]

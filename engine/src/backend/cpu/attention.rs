@@ -10,6 +10,7 @@ use super::norm::sum;
 use super::product::{Floats, Product};
 use crate::backend::panel::{LANES, PAIR};
 use crate::kv::BLOCK_TOKENS;
+use std::ops::Range;
 
 /// Queries of one sequence for one head of keys and values.
 pub(super) struct Queries<'a, L> {
@@ -33,7 +34,7 @@ impl<L: Floats> Queries<'_, L> {
         with_simd!(isa, simd => self.score(simd, &queries, &mut scores));
         let mut totals = Vec::with_capacity(self.rows.len());
         with_simd!(isa, _ => for (scores, (_, seen)) in scores.chunks_exact_mut(stride).zip(&self.rows) {
-            totals.push(weigh(scores, *seen));
+            totals.push(weigh(scores, 0..*seen));
         });
         with_simd!(isa, simd => self.mix(simd, &scores, &mut out));
         for (out, total) in out.chunks_exact_mut(width).zip(totals) {
@@ -81,10 +82,11 @@ impl<L: Floats> Queries<'_, L> {
     }
 }
 
-/// Turns the first `seen` scores into the numerators of their softmax and the others into zeros. Returns the sum.
+/// Turns the scores that are `seen` into the numerators of their softmax and the others into zeros. Returns the sum.
 #[inline(always)]
-fn weigh(scores: &mut [f32], seen: usize) -> f32 {
-    scores[seen..].fill(f32::NEG_INFINITY);
+pub(super) fn weigh(scores: &mut [f32], seen: Range<usize>) -> f32 {
+    scores[..seen.start].fill(f32::NEG_INFINITY);
+    scores[seen.end..].fill(f32::NEG_INFINITY);
     let mut highest = [f32::NEG_INFINITY; LANES];
     for scores in scores.as_chunks::<LANES>().0 {
         for (highest, score) in highest.iter_mut().zip(scores) {
@@ -95,6 +97,7 @@ fn weigh(scores: &mut [f32], seen: usize) -> f32 {
     for score in scores.iter_mut() {
         *score = exp(*score - highest);
     }
-    scores[seen..].fill(0.0);
+    scores[..seen.start].fill(0.0);
+    scores[seen.end..].fill(0.0);
     sum(scores, |weight| weight)
 }

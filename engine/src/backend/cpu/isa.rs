@@ -10,9 +10,11 @@ use crate::backend::panel::{Bf16Line, F16Line, Int8Inputs, Int8Line, LANES, Line
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Isa {
     Scalar,
-    /// With FMA and F16C. Processors with AVX-512 use it too.
+    /// With FMA and F16C.
     #[cfg(target_arch = "x86_64")]
     Avx2(super::avx2::Avx2),
+    #[cfg(target_arch = "x86_64")]
+    Avx512(super::avx512::Avx512),
     /// With the dot products of Armv8.2.
     #[cfg(target_arch = "aarch64")]
     Neon(super::neon::Neon),
@@ -21,8 +23,7 @@ pub enum Isa {
 /// Operations on sixteen lanes. A value of the type proves that the processor has their instructions.
 pub trait Simd: Copy {
     type Lanes: Copy;
-    /// Whether sums for several rows fit into registers.
-    const HAS_TILES: bool = true;
+    const TILES: Tiles = Tiles::Narrow;
 
     fn load(self, values: &[f32; LANES]) -> Self::Lanes;
     fn store(self, lanes: Self::Lanes) -> [f32; LANES];
@@ -38,6 +39,17 @@ pub trait Simd: Copy {
     fn prefetch(self, _: *const u8) {}
 }
 
+/// How many sums of sixteen lanes fit into the registers.
+pub enum Tiles {
+    /// Those of one row.
+    None,
+    /// Six.
+    Narrow,
+    /// Sixteen.
+    #[cfg_attr(not(target_arch = "x86_64"), expect(dead_code, reason = "only AVX-512 has that many"))]
+    Wide,
+}
+
 /// The definition of the arithmetic.
 #[derive(Debug, Clone, Copy)]
 pub struct Scalar;
@@ -48,6 +60,8 @@ impl Isa {
         let mut all = vec![Self::Scalar];
         #[cfg(target_arch = "x86_64")]
         all.extend(super::avx2::Avx2::detect().map(Self::Avx2));
+        #[cfg(target_arch = "x86_64")]
+        all.extend(super::avx512::Avx512::detect().map(Self::Avx512));
         #[cfg(target_arch = "aarch64")]
         all.extend(super::neon::Neon::detect().map(Self::Neon));
         all
@@ -62,6 +76,8 @@ impl Isa {
             Self::Scalar => "scalar",
             #[cfg(target_arch = "x86_64")]
             Self::Avx2(_) => "avx2",
+            #[cfg(target_arch = "x86_64")]
+            Self::Avx512(_) => "avx512",
             #[cfg(target_arch = "aarch64")]
             Self::Neon(_) => "neon",
         }
@@ -82,6 +98,11 @@ macro_rules! with_simd {
                 #[inline(always)]
                 |$simd| $body,
             ),
+            #[cfg(target_arch = "x86_64")]
+            Isa::Avx512(simd) => simd.enable(
+                #[inline(always)]
+                |$simd| $body,
+            ),
             #[cfg(target_arch = "aarch64")]
             Isa::Neon(simd) => simd.enable(
                 #[inline(always)]
@@ -94,7 +115,7 @@ pub(super) use with_simd;
 
 impl Simd for Scalar {
     type Lanes = [f32; LANES];
-    const HAS_TILES: bool = false;
+    const TILES: Tiles = Tiles::None;
 
     fn load(self, values: &[f32; LANES]) -> Self::Lanes {
         *values

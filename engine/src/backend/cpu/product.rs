@@ -2,7 +2,7 @@
 //!
 //! Each sum continues its chain line by line. Tiles of rows only decide how often a line is read.
 
-use super::isa::{Isa, Simd, with_simd};
+use super::isa::{Isa, Simd, Tiles, with_simd};
 use crate::backend::panel::{BLOCK, Bf16Line, F16Line, F32Line, Int8Inputs, Int8Line, LANES, Line, PAIR};
 use std::borrow::Cow;
 
@@ -60,13 +60,25 @@ impl<L: Factor> Product<'_, L> {
     pub(super) fn add<S: Simd>(mut self, simd: S) {
         let mut row = 0;
         while row < self.rows {
-            // Eight chains keep a processor busy, and twelve fill the registers of AVX2.
-            row += match if S::HAS_TILES { self.rows - row } else { 1 } {
-                1 => self.tiles::<S, 1, 2>(simd, row),
-                2 => self.tiles::<S, 2, 2>(simd, row),
-                3 | 5 => self.tiles::<S, 3, 2>(simd, row),
-                4 | 7 | 8 => self.tiles::<S, 4, 1>(simd, row),
-                _ => self.tiles::<S, TILE_ROWS, 1>(simd, row),
+            let left = self.rows - row;
+            // Eight chains keep a processor busy, so no tile is left with a single row.
+            row += match const { S::TILES } {
+                Tiles::None => self.tiles::<S, 1, 2>(simd, row),
+                Tiles::Narrow => match left {
+                    1 => self.tiles::<S, 1, 2>(simd, row),
+                    2 => self.tiles::<S, 2, 2>(simd, row),
+                    3 | 5 => self.tiles::<S, 3, 2>(simd, row),
+                    4 | 7 | 8 => self.tiles::<S, 4, 1>(simd, row),
+                    _ => self.tiles::<S, TILE_ROWS, 1>(simd, row),
+                },
+                Tiles::Wide => match left {
+                    1 => self.tiles::<S, 1, 2>(simd, row),
+                    2 => self.tiles::<S, 2, 2>(simd, row),
+                    3 | 5 => self.tiles::<S, 3, 2>(simd, row),
+                    4 | 7 => self.tiles::<S, 4, 2>(simd, row),
+                    6 | 9 | 10 => self.tiles::<S, 6, 2>(simd, row),
+                    _ => self.tiles::<S, 8, 2>(simd, row),
+                },
             };
         }
     }
@@ -183,8 +195,8 @@ impl Floats for Bf16Line {
     }
 }
 
-/// The most rows that share the reading of a line.
+/// The most rows that share the reading of a line in narrow tiles.
 pub(super) const TILE_ROWS: usize = 6;
 /// 48 rows of 2,048 inputs fit into a core's own cache.
-const GROUP_ROWS: usize = 8 * TILE_ROWS;
+pub(super) const GROUP_ROWS: usize = 8 * TILE_ROWS;
 const CACHE_LINE: usize = 64;

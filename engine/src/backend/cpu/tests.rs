@@ -27,6 +27,11 @@ fn cpus() -> Vec<Cpu> {
 fn packed(format: Format, weights: &[f32], inputs: usize) -> MmapMut {
     let mut bytes = Vec::new();
     format.pack(weights, inputs, &mut bytes);
+    for isa in Isa::supported() {
+        let mut same = Vec::new();
+        Cpu::with_isa(NonZeroUsize::MIN, isa).unwrap().pack(format, weights, inputs, &mut same);
+        assert!(same == bytes, "{isa:?} packs {format:?} differently");
+    }
     let mut aligned = MmapMut::map_anon(format.bytes(weights.len() / inputs, inputs)).unwrap();
     aligned.copy_from_slice(&bytes);
     aligned
@@ -115,10 +120,50 @@ fn a_layer_has_the_same_hash_on_every_processor() {
             let mut out = cpu.attend(&x, &cache, 0, &locations);
             cpu.silu_mul(&mut out, &x);
             assert!(out.iter().all(|number| number.is_finite()));
-            let step = |hash: u64, bits: u32| (hash ^ u64::from(bits)).wrapping_mul(0x0100_0000_01b3);
-            let hash = bits(&out).into_iter().fold(0, step);
+            let hash = hash(&out);
             eprintln!("{format:?} with {}: {hash:#018x}", cpu.isa().name());
             assert_eq!(hash, wanted, "other bits need a new `ARITHMETIC`");
         }
     }
+}
+
+/// With the hash, `tests/emulated-kernels` checks these on other processors too.
+#[test]
+fn the_attention_of_encoders_has_the_same_hash_on_every_processor() {
+    let (heads, head_dim, texts) = (2, 34, [0..70, 70..71, 71..90]);
+    let small = |rows: usize, seed| {
+        Vec::from_iter(rough(rows * heads * head_dim, seed).into_iter().map(|x| x / 100.0))
+    };
+    let [queries, keys, values] = [1, 2, 3].map(|seed| small(90, seed));
+    let buckets = &Buckets::new(70, |distance| (distance.clamp(-20, 19) + 20) as usize);
+    let (first, second) = (&small(40, 4), &small(40, 5));
+    let distances = [
+        Distance::Ignored,
+        Distance::Window(9),
+        Distance::Biases { buckets, biases: first },
+        Distance::Disentangled { buckets, queries: first, keys: second },
+    ];
+    for cpu in cpus() {
+        let attend = |distance| {
+            let all = WholeTexts {
+                queries: &queries,
+                keys: &keys,
+                values: &values,
+                texts: &texts,
+                heads,
+                head_dim,
+                distance,
+            };
+            cpu.attend_whole(all, &|| ())
+        };
+        let mut out = distances.map(attend).concat();
+        cpu.layer_norm(&mut out, &rough(head_dim, 6), 1e-5);
+        cpu.gelu(&mut out);
+        assert!(out.iter().all(|number| number.is_finite()));
+        assert_eq!(hash(&out), 0x0f73_dc6b_4479_4098, "{:?}", cpu.isa());
+    }
+}
+
+fn hash(values: &[f32]) -> u64 {
+    bits(values).into_iter().fold(0, |hash, bits| (hash ^ u64::from(bits)).wrapping_mul(0x0100_0000_01b3))
 }

@@ -1,16 +1,15 @@
-//! Reads and checks a request for embeddings, classes or ranks, and makes the tokens of its inputs.
+//! Reads and checks a request for embeddings, classes or ranks, in the words of OpenAI, vLLM, Cohere, Jina or TEI.
 
+use super::inputs::{Cut, Inputs, entries};
 use crate::http::refusal::Refusal;
 use crate::http::served::{Pooler, Served};
 use crate::kv::Salt;
-use crate::model::bert::Token;
+use crate::model::encoder::Token;
 use crate::model::head::Head;
 use openai::BadRequest;
+use openai::pass_through::COHERE_EMBED;
 use serde::Deserialize;
-use serde::de::{DeserializeOwned, IgnoredAny};
-use serde_json::json;
 use serde_json::value::RawValue;
-use tokenizers::Encoding;
 
 /// What a request asks for, besides its inputs.
 #[derive(Debug)]
@@ -22,21 +21,19 @@ pub struct Asked {
     pub salt: Salt,
 }
 
+/// The form of the response. Lists of `documents` are empty if the client does not want them back.
 #[derive(Debug)]
 pub enum Form {
-    Embeddings {
-        dimensions: usize,
-        is_base64: bool,
-    },
+    Embeddings { dimensions: usize, is_base64: bool },
+    CohereEmbeddings { dimensions: usize, has_floats: bool, has_base64: bool },
+    TeiEmbeddings { dimensions: usize },
     Classes,
-    /// `documents` is empty if the client does not want them back.
-    Ranks {
-        top_n: usize,
-        documents: Vec<String>,
-    },
+    TeiClasses { is_batch: bool },
+    Ranks { top_n: usize, documents: Vec<String> },
+    TeiRanks { documents: Vec<String> },
 }
 
-/// The fields of all three endpoints. Lists are counted before they are parsed.
+/// The fields of all endpoints. Lists are counted before they are parsed.
 #[derive(Deserialize)]
 #[serde(expecting = "an object")]
 struct Body<'a> {
@@ -48,27 +45,58 @@ struct Body<'a> {
     query: Option<String>,
     #[serde(borrow)]
     documents: Option<&'a RawValue>,
-    instruction: Option<String>,
     top_n: Option<usize>,
     return_documents: Option<bool>,
+
+    // vLLM.
+    instruction: Option<String>,
     truncate_prompt_tokens: Option<i64>,
     truncation_side: Option<String>,
-    max_tokens_per_doc: Option<u64>,
     add_special_tokens: Option<bool>,
     #[serde(alias = "normalize", alias = "activation")]
     use_activation: Option<bool>,
     cache_salt: Option<String>,
+
+    // Cohere. TEI has `texts` too, and all three have `truncate`.
+    #[serde(borrow)]
+    texts: Option<&'a RawValue>,
+    truncate: Option<Truncate>,
+    input_type: Option<String>,
+    embedding_types: Option<Names>,
+    output_dimension: Option<usize>,
+    max_tokens: Option<usize>,
+    max_tokens_per_doc: Option<usize>,
+    rank_fields: Option<Names>,
+
+    // Jina.
+    task: Option<String>,
+    embedding_type: Option<Names>,
+    normalized: Option<bool>,
+    truncation: Option<bool>,
+    max_doc_length: Option<usize>,
+    late_chunking: Option<bool>,
+
+    // TEI.
+    #[serde(borrow)]
+    inputs: Option<&'a RawValue>,
+    prompt_name: Option<String>,
+    truncation_direction: Option<String>,
+    raw_scores: Option<bool>,
+    return_text: Option<bool>,
 }
 
-/// Makes the inputs of one request, within its limits.
-struct Inputs<'a> {
-    served: &'a Served,
-    pooler: &'a Pooler,
-    param: &'static str,
-    special: bool,
-    cut_to: Option<usize>,
-    all: Vec<Vec<Token>>,
-    tokens: usize,
+#[derive(Deserialize)]
+#[serde(untagged, expecting = "expected a boolean, NONE or END")]
+enum Truncate {
+    Switch(bool),
+    Side(String),
+}
+
+#[derive(Deserialize)]
+#[serde(untagged, expecting = "expected a name or a list of names")]
+enum Names {
+    One(String),
+    Several(Vec<String>),
 }
 
 pub fn read(
@@ -79,220 +107,170 @@ pub fn read(
     body: &[u8],
 ) -> Result<(Asked, Vec<Vec<Token>>), Refusal> {
     let body: Body<'_> = openai::error::parse(body)?;
-    let is_rerank = path.ends_with("rerank");
-    let (param, list) = if is_rerank { ("documents", body.documents) } else { ("input", body.input) };
-    let list = entries(list.ok_or_else(|| missing(param))?, param)?;
-    let (special, cut_to) = (body.add_special_tokens.unwrap_or(true), body.cut_to(served, pooler)?);
-    let mut inputs = Inputs { served, pooler, param, special, cut_to, all: Vec::new(), tokens: 0 };
-    let form = match pooler.head {
-        _ if is_rerank => {
-            let query = body.query.as_deref().ok_or_else(|| missing("query"))?;
-            let mut documents = inputs.add_documents(query, body.instruction.as_deref(), &list)?;
-            documents.retain(|_| body.return_documents != Some(false));
-            Form::Ranks { top_n: body.top_n.filter(|top_n| *top_n > 0).unwrap_or(usize::MAX), documents }
+    body.reject_unsupported()?;
+    let (param, list) = body.list(path);
+    let list = list.ok_or_else(|| missing(param))?;
+    let special = body.add_special_tokens.unwrap_or(true);
+    let mut inputs = Inputs::new(
+        served,
+        pooler,
+        param,
+        special,
+        body.cut(path, served, pooler)?,
+        body.prompt(served, pooler)?,
+    );
+    let mut use_activation =
+        body.use_activation.or(body.normalized).or(body.raw_scores.map(|is_raw| !is_raw));
+    let form = match path {
+        "/v1/embeddings" => {
+            inputs.add_all(&entries(list, param)?)?;
+            Form::Embeddings { dimensions: body.dimensions(pooler)?, is_base64: body.is_base64()? }
         }
-        Head::Embedding { is_matryoshka, .. } => body.embeddings(pooler.width, is_matryoshka)?,
-        _ => Form::Classes,
+        COHERE_EMBED => {
+            inputs.add_texts(&entries(list, param)?)?;
+            let (has_floats, has_base64) = encodings(body.embedding_types.as_ref(), "embedding_types")?;
+            Form::CohereEmbeddings { dimensions: body.dimensions(pooler)?, has_floats, has_base64 }
+        }
+        "/embed" => {
+            inputs.add_all(&entries(list, param)?)?;
+            // TEI normalises whatever the model says.
+            use_activation.get_or_insert(true);
+            Form::TeiEmbeddings { dimensions: body.dimensions(pooler)? }
+        }
+        "/predict" => Form::TeiClasses { is_batch: inputs.add_sequences(list)? },
+        "/classify" | "/v1/classify" => {
+            inputs.add_all(&entries(list, param)?)?;
+            Form::Classes
+        }
+        _ => body.ranks(path, &entries(list, param)?, &mut inputs)?,
     };
-    if !is_rerank {
-        list.iter().try_for_each(|entry| inputs.add_entry(entry))?;
-    }
-    let model = body.model.unwrap_or_else(|| served.name.to_string());
     let salt = Salt::new(tenant, body.cache_salt.as_deref());
-    Ok((Asked { model, form, use_activation: body.use_activation, salt }, inputs.all))
+    let model = body.model.clone().unwrap_or_else(|| served.name.to_string());
+    Ok((Asked { model, form, use_activation, salt }, inputs.finish()))
 }
 
-impl Body<'_> {
-    fn embeddings(&self, width: usize, is_matryoshka: bool) -> Result<Form, BadRequest> {
-        let is_base64 = match self.encoding_format.as_deref() {
-            None | Some("float") => false,
-            Some("base64") => true,
-            Some(_) => {
-                return Err(BadRequest::OutOfRange { param: "encoding_format", expected: "float or base64" });
-            }
-        };
-        let (param, dimensions) = ("dimensions", self.dimensions.unwrap_or(width));
-        if !(1..=width).contains(&dimensions) {
+impl<'a> Body<'a> {
+    /// The field with the inputs.
+    fn list(&self, path: &str) -> (&'static str, Option<&'a RawValue>) {
+        match path {
+            "/embed" | "/predict" => ("inputs", self.inputs),
+            COHERE_EMBED => ("texts", self.texts),
+            _ if !path.ends_with("rerank") => ("input", self.input),
+            _ if self.documents.is_none() && self.texts.is_some() => ("texts", self.texts),
+            _ => ("documents", self.documents),
+        }
+    }
+
+    fn reject_unsupported(&self) -> Result<(), BadRequest> {
+        let unsupported = |param, reason| Err(BadRequest::Unsupported { param, reason });
+        if self.truncation_side.as_deref().is_some_and(|side| side != "right") {
+            return unsupported("truncation_side", "it can only drop the end of an input");
+        }
+        if self.late_chunking == Some(true) {
+            return unsupported("late_chunking", "it embeds each input by itself");
+        }
+        if self.rank_fields.as_ref().is_some_and(|fields| fields.all().iter().any(|field| field != "text")) {
+            return unsupported("rank_fields", "it reads only `text`; join the fields into one text");
+        }
+        Ok(())
+    }
+
+    fn ranks(&self, path: &str, list: &[&RawValue], inputs: &mut Inputs<'_>) -> Result<Form, Refusal> {
+        let query = self.query.as_deref().ok_or_else(|| missing("query"))?;
+        let mut documents = inputs.add_documents(query, self.instruction.as_deref(), list)?;
+        let is_tei = path == "/rerank" && self.documents.is_none();
+        if !self.return_documents.or(self.return_text).unwrap_or(!is_tei) {
+            documents.clear();
+        }
+        if is_tei {
+            return Ok(Form::TeiRanks { documents });
+        }
+        Ok(Form::Ranks { top_n: self.top_n.filter(|top_n| *top_n > 0).unwrap_or(usize::MAX), documents })
+    }
+
+    fn is_base64(&self) -> Result<bool, BadRequest> {
+        match self.encoding_format.as_deref() {
+            None => Ok(encodings(self.embedding_type.as_ref(), "embedding_type")? == (false, true)),
+            Some("float") => Ok(false),
+            Some("base64") => Ok(true),
+            Some(_) => Err(BadRequest::OutOfRange { param: "encoding_format", expected: "float or base64" }),
+        }
+    }
+
+    fn dimensions(&self, Pooler { head, width, .. }: &Pooler) -> Result<usize, BadRequest> {
+        let param = if self.dimensions.is_some() { "dimensions" } else { "output_dimension" };
+        let dimensions = self.dimensions.or(self.output_dimension).unwrap_or(*width);
+        if !(1..=*width).contains(&dimensions) {
             return Err(BadRequest::OutOfRange {
                 param,
                 expected: "from 1 to the length of this model's vectors",
             });
         }
-        if dimensions < width && !is_matryoshka {
+        if dimensions < *width && !matches!(head, Head::Embedding { is_matryoshka: true, .. }) {
             return Err(BadRequest::Unsupported { param, reason: "it was not trained for shorter vectors" });
         }
-        Ok(Form::Embeddings { dimensions, is_base64 })
+        Ok(dimensions)
     }
 
-    fn cut_to(&self, served: &Served, pooler: &Pooler) -> Result<Option<usize>, BadRequest> {
-        let reason = "it can only drop the end of an input, with truncate_prompt_tokens";
-        if self.truncation_side.as_deref().is_some_and(|side| side != "right") {
-            return Err(BadRequest::Unsupported { param: "truncation_side", reason });
-        }
-        if self.max_tokens_per_doc.is_some_and(|most| most > 0) {
-            return Err(BadRequest::Unsupported { param: "max_tokens_per_doc", reason });
-        }
-        let param = "truncate_prompt_tokens";
-        match self.truncate_prompt_tokens {
-            None => Ok(None),
-            Some(_) if matches!(pooler.head, Head::Verdict { .. }) => {
-                Err(BadRequest::Unsupported { param, reason: "it needs the end of its prompt" })
+    /// A request that wants the beginning dropped gets no cut, and so an error only if an input is too long.
+    fn cut(&self, path: &str, served: &Served, pooler: &Pooler) -> Result<Cut, BadRequest> {
+        let document = self.max_tokens_per_doc.or(self.max_doc_length).filter(|most| *most > 0);
+        let most = self.max_tokens.filter(|most| *most > 0 && path == COHERE_EMBED);
+        let is_at_end =
+            self.truncation_direction.as_deref().is_none_or(|side| side.eq_ignore_ascii_case("right"));
+        let is_wanted = match &self.truncate {
+            Some(Truncate::Switch(is_wanted)) => *is_wanted,
+            Some(Truncate::Side(side)) => side.eq_ignore_ascii_case("end"),
+            None => self.truncation.unwrap_or(pooler.truncates || document.or(most).is_some()),
+        };
+        let input = match self.truncate_prompt_tokens {
+            None => (is_wanted && is_at_end).then_some(served.context_length.min(most.unwrap_or(usize::MAX))),
+            Some(-1) => Some(served.context_length),
+            Some(most @ 1..) if most as usize <= served.context_length => Some(most as usize),
+            Some(_) => {
+                let expected = "-1, or from 1 to the context length";
+                return Err(BadRequest::OutOfRange { param: "truncate_prompt_tokens", expected });
             }
-            Some(-1) => Ok(Some(served.context_length)),
-            Some(most @ 1..) if most as usize <= served.context_length => Ok(Some(most as usize)),
-            Some(_) => Err(BadRequest::OutOfRange { param, expected: "-1, or from 1 to the context length" }),
-        }
-    }
-}
-
-impl Inputs<'_> {
-    /// A text, or its tokens.
-    fn add_entry(&mut self, entry: &RawValue) -> Result<(), Refusal> {
-        const EXPECTED: &str = "must be a text or a list of tokens";
-        let tokenizer = &self.served.tokenizer;
-        if !entry.get().starts_with('[') {
-            let text = self.split(&self.parse::<String>(entry, EXPECTED)?)?;
-            return self.add(tokenizer.frame((text, None), self.special, self.cut_to)?);
-        }
-        let mut ids: Vec<u32> = self.parse(entry, EXPECTED)?;
-        // LangChain sends the tokens of OpenAI's models unless it is told not to. Their vectors would mean nothing.
-        let end = tokenizer.encode("", self.special)?.pop();
-        if end.is_some() && ids.last() != end.as_ref() {
-            return Err(self.invalid(
-                "does not end with this model's closing token, so it is from another tokenizer; send texts \
-                 (in LangChain, set check_embedding_ctx_length=False)",
-            ));
-        }
-        if let Some(most) = self.cut_to.filter(|most| ids.len() > *most) {
-            ids.truncate(most - usize::from(end.is_some()));
-            ids.extend(end);
-        }
-        self.add(ids.into_iter().map(|id| Token { id, segment: 0 }).collect())
-    }
-
-    /// Pairs each document with the query, and returns their texts.
-    fn add_documents(
-        &mut self,
-        query: &str,
-        instruction: Option<&str>,
-        list: &[&RawValue],
-    ) -> Result<Vec<String>, Refusal> {
-        #[derive(Deserialize)]
-        struct Document {
-            text: String,
-        }
-        const EXPECTED: &str = "must be a text, or an object with one in `text`";
-        let tokenizer = &self.served.tokenizer;
-        let query_tokens = self.split(query)?;
-        let add = |entry: &&RawValue| {
-            let text = if entry.get().starts_with('{') {
-                self.parse::<Document>(entry, EXPECTED)?.text
-            } else {
-                self.parse(entry, EXPECTED)?
-            };
-            let tokens = if matches!(self.pooler.head, Head::Verdict { .. }) {
-                let question = question(self.served, instruction, query, &text)?;
-                tokenizer.frame((self.split(&question)?, None), false, None)?
-            } else {
-                let pair = (query_tokens.clone(), Some(self.split(&text)?));
-                tokenizer.frame(pair, self.special, self.cut_to)?
-            };
-            self.add(tokens).map(|()| text)
         };
-        list.iter().map(add).collect()
+        Ok(Cut { input, document: document.map(|most| most.min(served.context_length)) })
     }
 
-    /// Refuses a text that is far too long without spending seconds on tokenising it.
-    fn split(&self, text: &str) -> Result<Encoding, Refusal> {
-        let most = self.cut_to.unwrap_or(self.served.context_length);
-        let kept = &text[..text.floor_char_boundary(most * TOKEN_BYTES_MAX)];
-        if kept.len() < text.len() && self.cut_to.is_none() {
-            return Err(self.too_long(format!("{} bytes", text.len())));
+    /// A model without prompts ignores what a request says about them.
+    fn prompt<'p>(&self, served: &Served, Pooler { prompts, .. }: &'p Pooler) -> Result<&'p str, Refusal> {
+        if prompts.is_empty() {
+            return Ok("");
         }
-        let lower = self.pooler.is_uncased.then(|| kept.to_lowercase());
-        Ok(self.served.tokenizer.split(lower.as_deref().unwrap_or(kept), self.cut_to)?)
-    }
-
-    fn add(&mut self, tokens: Vec<Token>) -> Result<(), Refusal> {
-        let is_known = |token: &Token| {
-            (token.id as usize) < self.served.vocabulary && (token.segment as usize) < self.pooler.segments
-        };
-        self.tokens += tokens.len();
-        if tokens.len() > self.served.context_length {
-            Err(self.too_long(format!("{} tokens", tokens.len())))
-        } else if tokens.is_empty() {
-            Err(self.invalid("is empty"))
-        } else if !tokens.iter().all(is_known) {
-            Err(self.invalid("has a token that this model does not know"))
-        } else if self.tokens > TOKENS_MAX {
-            Err(self.invalid("takes the request beyond 300,000 tokens; split the request"))
-        } else {
-            self.all.push(tokens);
-            Ok(())
+        let purpose = self.input_type.as_deref().or(self.task.as_deref());
+        match (
+            &self.prompt_name,
+            purpose.and_then(|purpose| prompts.for_purpose(purpose)),
+            &served.defaults.prompt_name,
+        ) {
+            (Some(name), ..) | (None, None, Some(name)) => Ok(prompts.named(name)?),
+            (None, prompt, _) => Ok(prompt.unwrap_or_default()),
         }
-    }
-
-    fn parse<T: DeserializeOwned>(&self, entry: &RawValue, problem: &'static str) -> Result<T, Refusal> {
-        serde_json::from_str(entry.get()).map_err(|_| self.invalid(problem))
-    }
-
-    fn invalid(&self, problem: &'static str) -> Refusal {
-        Refusal::Input { param: self.param, index: self.all.len(), problem }
-    }
-
-    fn too_long(&self, found: String) -> Refusal {
-        let (param, index, context_length) = (self.param, self.all.len(), self.served.context_length);
-        let found = if param == "documents" { found + " with the query" } else { found };
-        let may_cut = !matches!(self.pooler.head, Head::Verdict { .. });
-        let advice = if may_cut { "Split it, or set truncate_prompt_tokens to -1" } else { "Split it" };
-        Refusal::LongInput { param, index, found, context_length, advice }
     }
 }
 
-/// One text or one list of tokens is a single entry.
-fn entries<'a>(value: &'a RawValue, param: &'static str) -> Result<Vec<&'a RawValue>, BadRequest> {
-    let first = value.get().strip_prefix('[').map(str::trim_start);
-    if first.is_none_or(|first| first.starts_with(|digit: char| digit.is_ascii_digit())) {
-        return Ok(vec![value]);
+impl Names {
+    fn all(&self) -> &[String] {
+        match self {
+            Self::One(name) => std::slice::from_ref(name),
+            Self::Several(names) => names,
+        }
     }
-    let count = serde_json::from_str::<Vec<IgnoredAny>>(value.get()).map_or(0, |all| all.len());
-    let all = (1..=INPUTS_MAX).contains(&count).then(|| serde_json::from_str(value.get()).ok());
-    all.flatten().ok_or(BadRequest::OutOfRange { param, expected: "a list of 1 to 2,048 entries" })
 }
 
-/// The prompt that asks a language model whether a document answers a query.
-fn question(
-    served: &Served,
-    instruction: Option<&str>,
-    query: &str,
-    document: &str,
-) -> Result<String, Refusal> {
-    if served.chats {
-        // The template is one for chats. This is the prompt on the model card of Qwen3-Reranker.
-        let instruction = instruction
-            .unwrap_or("Given a web search query, retrieve relevant passages that answer the query");
-        return Ok(format!(
-            "<|im_start|>system\nJudge whether the Document meets the requirements based on the Query and the Instruct \
-             provided. Note that the answer can only be \"yes\" or \"no\".<|im_end|>\n<|im_start|>user\n<Instruct>: \
-             {instruction}\n<Query>: {query}\n<Document>: {document}<|im_end|>\n<|im_start|>assistant\n<think>\n\n\
-             </think>\n\n"
-        ));
+/// Whether floats are wanted, and whether Base64 is.
+fn encodings(names: Option<&Names>, param: &'static str) -> Result<(bool, bool), BadRequest> {
+    let names = names.map_or(&[][..], Names::all);
+    if names.iter().any(|name| name != "float" && name != "base64") {
+        return Err(BadRequest::OutOfRange { param, expected: "float or base64" });
     }
-    // These are the roles of sentence-transformers.
-    let turns = instruction
-        .map(|text| ("system", text))
-        .into_iter()
-        .chain([("query", query), ("document", document)]);
-    let messages = turns.map(|(role, content)| json!({"role": role, "content": content})).collect();
-    Ok(served.template.render(&[("messages".to_owned(), messages)].into_iter().collect(), 0)?)
+    let has = |wanted: &str| names.iter().any(|name| name == wanted);
+    Ok((names.is_empty() || has("float"), has("base64")))
 }
 
 fn missing(param: &str) -> BadRequest {
     BadRequest::Missing { param: param.to_owned() }
 }
-
-/// The limits of OpenAI's embeddings.
-const INPUTS_MAX: usize = 2048;
-const TOKENS_MAX: usize = 300_000;
-/// Prose has four. BERT drops white space, so its vocabulary sets no limit.
-const TOKEN_BYTES_MAX: usize = 64;
