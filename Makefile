@@ -98,8 +98,9 @@ engines: program ## Kill and stop llama.cpp, Ollama and a mock of vLLM under loa
 	@scripts/prepare faketime
 	scripts/pytest tests/harness tests/engines --binary $(RHUMB)
 
-kernels: prepare ## Compare the bits of the built-in engine's kernels on Arm and on x86 without FMA, under QEMU
+kernels: prepare ## Compare the bits of the built-in engine's kernels on Arm, on x86 without FMA and with AVX-512, under QEMU and Bochs
 	@scripts/prepare qemu-aarch64=qemu-user aarch64-linux-gnu-g++=crossbuild-essential-arm64
+	@scripts/prepare bochs bochs=bochs-term bochs=bochsbios bochs=vgabios cpio genisoimage
 	tests/emulated-kernels
 
 fleets: program ## Scale llama.cpp under agents and in Kubernetes, and break fake GPUs (needs root)
