@@ -25,7 +25,7 @@ pytestmark = pytest.mark.xdist_group("manual")
 # These change or show the voters, so each gets a sandbox with three.
 ALONE = {"sandbox", "voters"}
 # These have cases of their own, which CI leaves out.
-SPECIAL = {"fine-tune", "upgrade"}
+SPECIAL = {"fine-tune", "prompt-injection", "upgrade"}
 # CI leaves these out. They start processes, wait for the leader's jobs, or need packages.
 LONG = {"adapters", "autoscale", "backups", "crashes", "global-name", "host-an-engine", "jwt", "kubernetes", "maintenance", "prefill",
         "roll-out", "splits", "terraform", "terraform-provider"}
@@ -92,6 +92,8 @@ def prepare(page: str, shell: Shell) -> None:
         case "prefill":
             for port in 8002, 8003:
                 shell.servers[f"127.0.0.1:{port}"] = sandbox.engine(name="Qwen/Qwen3-32B", context=40960, transfers=True).address
+        case "prompt-injection":
+            shell.servers["protectai/deberta-v3-base-prompt-injection-v2"] = "engine/model/variants/deberta-v2"
         case "roll-out":
             shell.condition = lambda: is_serving(sandbox, "judge")
         case "terraform":
@@ -129,9 +131,10 @@ def test_every_page_begins_with_an_example() -> None:
     assert not [page for page, sample in PAGES.items() if not sample.find() or not sample.found()["text"]]
 
 
-def test_the_example_of_fine_tuning_prints_what_its_page_shows(new_sandbox: Sandbox, options: Namespace) -> None:
-    """Needs Hugging Face. The deployment finds no GPU, which the other examples would show as a fault."""
-    check(new_sandbox.start(), "fine-tune", options)
+@pytest.mark.parametrize("page", ["fine-tune", "prompt-injection"])
+def test_an_example_that_leaves_a_fault_prints_what_its_page_shows(new_sandbox: Sandbox, options: Namespace, page: str) -> None:
+    """The first needs Hugging Face, and its deployment finds no GPU. The second's tiny model flags no canary."""
+    check(new_sandbox.start(), page, options)
 
 
 def test_the_example_of_an_upgrade_prints_what_its_page_shows(directory: Path, options: Namespace) -> None:
