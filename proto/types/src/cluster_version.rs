@@ -36,7 +36,7 @@ use std::fmt;
 /// | 26 | c0f24b9 | the `source` of an adapter may change |
 /// | 27 | cda8e2c | `live_tool_calls` of policies; stored responses count their thoughts |
 /// | 28 | a1b4356 | `aliases` of models; their `default_max_tokens` and `largest_max_tokens`; `extra_budget` of limits; `rotation` of keys, whose `hash` may then change; `restarts` of engines; usage by user |
-/// | 29 | COMMIT29 | `settings` of versions |
+/// | 29 | 0adbbec | `settings` of versions |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
