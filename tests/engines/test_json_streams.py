@@ -79,4 +79,6 @@ def test_json_that_a_server_begins_again_does_not_end_cleanly(sandbox: Sandbox, 
     model, _ = sandbox.model(*(sandbox.enter_context(Scripted(engine.address, plan)) for _ in range(2)))
     eventually("the edge knows how the servers continue", lambda: len(plan.probed) == 2)
     response = sandbox.ask_cut(model, plan, [], BODY)
-    assert response.error == error and (error or response.joined()["content"] == '{"name": "abcd"}')
+    content, whole = response.joined()["content"], '{"name": "ab' + rest
+    assert response.error == error
+    assert content.startswith('{"name": "ab') and whole.startswith(content) if error else content == whole

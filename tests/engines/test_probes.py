@@ -78,6 +78,8 @@ def test_only_clients_make_vllm_load_an_adapter(sandbox: Sandbox) -> None:
     vllm = sandbox.stage("vllm", [{"id": "base"}, {"id": "listed", "parent": "base"}], {"/metrics": metrics})
     sandbox.until_server(sandbox.add_unasked("lora", vllm.address, "lazy", "listed"), state="serving")
     assert set(after_probes(vllm, 4)) == {"base"}
+    # The others ask how the server continues a chat.
+    assert [body["model"] for body in vllm.bodies if not body.keys() & {"messages", "tokens", "chat_request"}] == ["base"]
     assert sandbox.ask("lazy").is_done
 
 
