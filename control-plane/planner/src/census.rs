@@ -14,7 +14,7 @@ use crate::tracks::Track;
 use reports::Sighting;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use types::fleet::{Occupancy, Phase, ScalerReport};
+use types::fleet::{Occupancy, Phase, ScalerReport, Unit};
 use types::intent::{Placement, Pool, Replica, ReplicaSpec, ReplicaState, Revision, Scaler, Scaling};
 use types::{ModelName, NodeName};
 
@@ -74,6 +74,8 @@ pub(crate) struct Member {
     pub(crate) is_down: bool,
     /// Its scaler says why it does not start.
     pub(crate) is_held_up: bool,
+    /// It is a pod without a node, and another kind of hardware can stand in for it.
+    pub(crate) lacks_node: bool,
     pub(crate) is_fetching: bool,
     /// Its agent has no GPUs for it, and no replica has given way to it.
     pub(crate) waits_for_gpus: bool,
@@ -136,8 +138,10 @@ struct Census<'a> {
     pool: &'a Pool,
     has_placement: bool,
     is_scaler_unreachable: bool,
-    /// What the scaler says about its units, by their ids.
-    problems: BTreeMap<&'a str, &'a str>,
+    /// Its region has other kinds of hardware.
+    has_fallback: bool,
+    /// What the scaler has, by id.
+    units: BTreeMap<&'a str, &'a Unit>,
     stall_timeout: Duration,
 }
 
@@ -255,7 +259,8 @@ impl<'a> Site<'a> {
             pool,
             has_placement: self.placement.is_some(),
             is_scaler_unreachable: matches!(self.report, Some(Err(_))),
-            problems: units.filter_map(|unit| Some((unit.id.as_str(), unit.problem.as_deref()?))).collect(),
+            has_fallback: self.region.len() > 1,
+            units: units.map(|unit| (unit.id.as_str(), unit)).collect(),
             stall_timeout: memory.stall_timeout(self.start_timeout()),
         };
         let (now, mut before) = (reports.facts.now, std::mem::take(&mut memory.replicas));
@@ -284,7 +289,7 @@ impl<'a> Site<'a> {
                     seen.is_failing && past.has_served && !std::mem::replace(&mut past.has_failed, true);
                 memory.crashes += u32::from(has_crashed || has_broken);
             }
-            if census.awaited_model(replica).is_some() {
+            if census.awaited_model(replica).is_some() || census.lacks_node(replica) {
                 past.awaited_at = Some(now);
             }
             if census.absent_host(replica).is_some() {
@@ -389,6 +394,7 @@ impl Member {
             is_down,
             is_held_up,
             doubt: None,
+            lacks_node: false,
             is_fetching: false,
             waits_for_gpus: false,
             awaits_drain: false,
@@ -460,6 +466,7 @@ impl Census<'_> {
         member.is_outdated = !has_settings || !self.has_placement;
         member.age = past.unchanged_for(self.facts.now);
         (member.has_served, member.is_held_up) = (past.has_served, self.problem(replica).is_some());
+        member.lacks_node = self.lacks_node(replica);
         let is_new = past.absent_at.is_some_and(|at| self.facts.now.since(at) <= FIRST_REPORT_MAX);
         member.health = match (self.absent_host(replica), seen) {
             (Some(_), _) if replica.external.is_none() || replica.state.is_leaving() => Health::Gone,
@@ -529,6 +536,11 @@ impl Census<'_> {
                 member.detail = format!("it waits until a replica of {model} has finished its requests");
                 if member.age > DRAIN_AWAITED_MAX { Health::Stalled } else { Health::Starting }
             }
+            // The other kind starts immediately, since a node takes longer to come than a replica.
+            _ if member.lacks_node => {
+                member.detail = self.problem(&member.replica).unwrap_or_default().to_owned();
+                Health::Stalled
+            }
             _ => {
                 member.age =
                     past.awaited_at.map_or(member.age, |at| member.age.min(self.facts.now.since(at)));
@@ -563,7 +575,15 @@ impl Census<'_> {
     }
 
     fn problem(&self, replica: &Replica) -> Option<&str> {
-        self.problems.get(replica.external.as_ref()?.id.as_str()).copied()
+        self.unit(replica)?.problem.as_deref()
+    }
+
+    fn lacks_node(&self, replica: &Replica) -> bool {
+        self.has_fallback && self.unit(replica).is_some_and(|unit| unit.is_unschedulable)
+    }
+
+    fn unit(&self, replica: &Replica) -> Option<&Unit> {
+        self.units.get(replica.external.as_ref()?.id.as_str()).copied()
     }
 }
 

@@ -168,14 +168,17 @@ impl<'r, 'a> Reconciler<'r, 'a> {
             let size: u32 = region().map(|it| it.size_with(it.capacity() + it.site.unmanaged)).sum();
             size < draft.region_min.max(draft.min) && region().all(Draft::is_stuck)
         };
+        // A cloud without capacity is asked again from time to time. No rollout waits for that.
+        let is_unavailable = |at: &usize| {
+            let draft = &self.drafts[*at];
+            let is_overdue = |member: &Member| member.lacks_node && member.age >= self.node_wait(*at);
+            draft.lacks_room() || draft.memory.lacks_capacity() || draft.members.iter().any(is_overdue)
+        };
         Cramped {
             regions: self.drafts.iter().filter(lacks_room).map(|it| it.site.key.region.clone()).collect(),
-            // A cloud without capacity is asked again from time to time. No rollout waits for that.
-            sites: self
-                .drafts
-                .iter()
-                .filter(|it| it.lacks_room() || it.memory.lacks_capacity())
-                .map(|it| it.site.key.clone())
+            sites: (0..self.drafts.len())
+                .filter(is_unavailable)
+                .map(|at| self.sites[at].key.clone())
                 .collect(),
         }
     }

@@ -23,6 +23,8 @@ pub(crate) struct Progress {
     is_ending: bool,
     is_paused: bool,
     is_undo: bool,
+    /// It is rolled back if its version does not serve after this time.
+    pub(crate) start_timeout: Duration,
 }
 
 /// For one version in one round. The bounds replace those of its placements.
@@ -60,6 +62,7 @@ impl Progress {
             is_ending: rollout.step().is_none(),
             is_paused: rollout.state == RolloutState::Paused,
             is_undo: rollout.is_undo(),
+            start_timeout: Duration::from_secs(rollout.settings.start_seconds.into()),
         })
     }
 }

@@ -361,6 +361,8 @@ pub struct Unit {
     pub url: Option<BaseUrl>,
     /// Why it does not start, such as `Insufficient nvidia.com/gpu` or `CrashLoopBackOff`.
     pub problem: Option<String>,
+    /// No node has room for the pod. An autoscaler of nodes may still add one.
+    pub is_unschedulable: bool,
 }
 
 impl Verdict {

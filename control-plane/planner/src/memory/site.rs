@@ -75,7 +75,7 @@ pub(crate) struct ReplicaMemory {
     pub(crate) asked_at: Option<Monotonic>,
     /// The last round in which its host had not joined yet.
     pub(crate) absent_at: Option<Monotonic>,
-    /// The last round in which the replica that has given way to it was still there.
+    /// The last round in which it waited for a node, or for the replica that has given way to it.
     pub(crate) awaited_at: Option<Monotonic>,
 }
 

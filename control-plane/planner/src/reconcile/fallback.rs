@@ -7,6 +7,7 @@ use super::{Draft, Reconciler};
 use crate::allocate::Offer;
 use crate::sites::{SiteSet, lacking};
 use crate::speeds::token_seconds;
+use std::time::Duration;
 
 impl Reconciler<'_, '_> {
     /// Lowers the offers of the sites that are to grow, and have had no start since their setback. Returns those sites.
@@ -50,6 +51,20 @@ impl Reconciler<'_, '_> {
         let wanted = self.weigh(region, |draft| draft.target - u32::from(draft.has_trial));
         lacking((wanted - others) / self.drafts[at].weight, 0.0)
     }
+
+    /// How long a pod without a node stays at a site, although other kinds serve in its place.
+    ///
+    /// An autoscaler of nodes adds one only for a pod that waits. Without that time, the site would never get another.
+    pub(super) fn node_wait(&self, at: usize) -> Duration {
+        let order = self.by_preference(self.sites[at].region, None);
+        let mut dearer = order.into_iter().skip_while(|it| *it != at).skip(1);
+        if self.drafts[at].min == 0 && dearer.all(|it| self.drafts[it].target == 0) {
+            return Duration::ZERO;
+        }
+        // A rollout must learn that the kind has no room before it gives up the start.
+        let of_rollout = self.model.rollout.as_ref().map(|rollout| rollout.start_timeout / 2);
+        of_rollout.map_or(NODE_WAIT, |timeout| timeout.min(NODE_WAIT))
+    }
 }
 
 /// Finds the kinds that are far slower than the fastest. A slot of theirs is worth that much less.
@@ -70,5 +85,7 @@ pub(super) fn compare_speeds(drafts: &mut [Draft<'_>]) {
     }
 }
 
+/// Karpenter and the Cluster Autoscaler need one to four minutes for a node with GPUs.
+const NODE_WAIT: Duration = Duration::from_secs(300);
 /// Kinds run under different loads, and a full batch alone can double the time of a token.
 const SLOWNESS_MIN: f64 = 3.0;

@@ -135,8 +135,12 @@ impl Draft<'_> {
         let member = self.members[index].clone();
         let is_drained = self.drain(index);
         if is_drained && !member.is_outdated {
-            let lacks_capacity =
-                member.health == Health::Stalled && self.pool.scaler.is_some() && !self.is_odd_one(&member);
+            // A rollout leaves out a kind that lacks capacity, so a pod that crashes there must not count as that.
+            let is_broken = self.memory.has_fallback && member.is_held_up && !member.lacks_node;
+            let lacks_capacity = member.health == Health::Stalled
+                && self.pool.scaler.is_some()
+                && !self.is_odd_one(&member)
+                && !is_broken;
             self.memory.set_back(
                 member.trouble(),
                 if lacks_capacity { Lack::Capacity } else { Lack::Start },
@@ -162,6 +166,8 @@ impl Reconciler<'_, '_> {
         let intent = self.facts.intent;
         for at in 0..self.drafts.len() {
             let is_in_the_way = self.holds_up(at) && self.is_pressing();
+            let node_wait = self.node_wait(at);
+            let awaits_node = |member: &Member| member.lacks_node && member.age < node_wait;
             let draft = &mut self.drafts[at];
             draft.write_off_lost(is_met && self.memory.is_complete);
             if is_in_the_way || draft.no_room.is_some() && self.allocation.shortfall.is_some() {
@@ -177,7 +183,10 @@ impl Reconciler<'_, '_> {
                 };
                 let is_removed = match draft.members[index].health {
                     Health::Failing if is_met || is_forced => draft.drain(index),
-                    Health::Stalled if is_met_by_new || is_in_the_way || is_forced => draft.give_up(index),
+                    Health::Stalled if is_in_the_way || is_forced => draft.give_up(index),
+                    Health::Stalled if is_met_by_new && !awaits_node(&draft.members[index]) => {
+                        draft.give_up(index)
+                    }
                     Health::Displaced if is_met || is_in_the_way || is_forced => draft.drain(index),
                     Health::Displaced if draft.members[index].is_outdated => draft.drain(index),
                     Health::Displaced if draft.no_room.is_some() && is_drained_alone() => draft.drain(index),

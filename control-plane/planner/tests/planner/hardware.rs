@@ -3,6 +3,7 @@
 use crate::scalers::{AWS, PODS};
 use crate::world::{CHAT, Cloud, START_SECONDS, World, name};
 use types::admin::fleet::RegionPlan;
+use types::admin::rollouts::HardwareSupply;
 use types::intent::{Hardware, ReplicaState};
 
 /// Spot costs a third of the deployment's own hardware. Each kind has a workload or a group.
@@ -57,8 +58,9 @@ fn a_kind_without_a_price_is_not_free() {
 
 #[test]
 fn the_other_kind_serves_within_one_start_and_the_return_fails_no_request() {
-    for scaler in [AWS, PODS] {
+    for (scaler, node_seconds) in [(AWS, 0), (PODS, 0), (PODS, 200)] {
         let mut world = with_spot(scaler, "max = 20");
+        spot(&mut world).node_seconds = node_seconds;
         world.load("us", 4);
         world.run(1_500);
         let size = world.serving() as u32;
@@ -67,10 +69,10 @@ fn the_other_kind_serves_within_one_start_and_the_return_fails_no_request() {
         spot(&mut world).reclaim();
         world.run(1);
         let took = world.until(200, |world| world.serving() > 0);
-        // An instance boots, and then starts its engine. A pod without a node is given 30 s.
-        let (start, noticed) = if scaler == AWS { (2 * START_SECONDS, 12) } else { (START_SECONDS, 40) };
+        // An instance boots, and then starts its engine.
+        let start = if scaler == AWS { 2 * START_SECONDS } else { START_SECONDS };
         eprintln!("{scaler}: the other kind serves after {took} s, of which the start takes {start} s");
-        assert!(took <= start + noticed, "{took} s");
+        assert!(took <= start + 8, "reports and writes take a few seconds, and this took {took} s");
         world.run(900);
         assert_eq!(on(&world, "").reason, "spot is preferred, but cannot grow");
 
@@ -79,7 +81,7 @@ fn the_other_kind_serves_within_one_start_and_the_return_fails_no_request() {
             (world.traffic.rejected, world.traffic.broken, world.cloud("us").created);
         world.always(2_000, |world| world.serving() as u32 >= size);
         spot(&mut world).capacity = None;
-        world.always(1_000, |world| world.serving() as u32 >= size);
+        world.always(1_000 + 2 * node_seconds, |world| world.serving() as u32 >= size);
         assert_eq!(serving(&world, ["spot", ""]), [size, 0], "{}", world.explain());
         assert_eq!(
             (world.traffic.rejected, world.traffic.broken, world.cloud("us").created),
@@ -239,9 +241,9 @@ fn headroom_is_for_the_loss_of_a_region_with_all_its_kinds() {
     assert_eq!(world.round.headroom.len(), 2);
 }
 
-#[test]
-fn a_rollout_never_waits_for_a_cloud_without_capacity() {
-    let mut world = with_spot(AWS, "min = 1, max = 8");
+/// A rollout has just begun. Its version has workloads or groups of its own, and `on_spot` prepares the cheap one.
+fn rolling_out(scaler: &str, settings: &str, on_spot: fn(&mut Cloud)) -> World {
+    let mut world = with_spot(scaler, "min = 1, max = 8");
     spot(&mut world).reclaim();
     world.run(400);
     let (from, to) =
@@ -253,15 +255,40 @@ fn a_rollout_never_waits_for_a_cloud_without_capacity() {
         ),
     );
     world.clouds.entry(name("us/chat~1")).or_default().suffix = "n";
-    world.clouds.entry(name("us/chat~17")).or_default().reclaim();
-    let versions = format!("from = '{from}'\nto = '{to}'\nstate = 'running'\nsettings.steps = [25]");
+    let cheap = world.clouds.entry(name("us/chat~17")).or_default();
+    cheap.suffix = "t";
+    on_spot(cheap);
+    let versions = format!("from = '{from}'\nto = '{to}'\nstate = 'running'\nsettings = {{ {settings} }}");
     world.put("rollout", &format!("model = 'chat'\nregions = ['us']\nstarted_unix_ms = 1\n{versions}"));
     world.load("us", 1);
-    world.run(100);
-    world.always(2_000, |world| {
-        let new = world.round.supply.iter().find(|it| it.version == to).unwrap();
-        matches!(&new.hardware[..], [own, spot] if own.serving > 0 && spot.is_unavailable)
-    });
+    world
+}
+
+/// What a rollout sees of its version on the cheap kind, once the other one serves it.
+fn new_on_spot(world: &World) -> Option<&HardwareSupply> {
+    let new = world.round.supply.iter().find(|it| it.version == types::ModelVersion::from_digest([2; 32]))?;
+    new.hardware.last().filter(|_| new.hardware[0].serving > 0)
+}
+
+#[test]
+fn a_rollout_never_waits_for_a_cloud_without_capacity() {
+    for scaler in [AWS, PODS] {
+        let mut world = rolling_out(scaler, "steps = [25], start_seconds = 120", Cloud::reclaim);
+        world.run(100);
+        world.always(2_000, |world| new_on_spot(world).is_some_and(|spot| spot.is_unavailable));
+    }
+}
+
+#[test]
+fn a_rollout_leaves_out_no_kind_whose_nodes_come_late_or_whose_pods_crash() {
+    let is_tried = |world: &World| new_on_spot(world).is_none_or(|spot| !spot.is_unavailable);
+    let mut world = rolling_out(PODS, "steps = [25]", |cloud| cloud.node_seconds = 200);
+    world.always(300, is_tried);
+    assert_eq!(new_on_spot(&world).unwrap().serving, 1, "{}", world.explain());
+
+    let mut world = rolling_out(PODS, "steps = [25]", |cloud| cloud.crashes = true);
+    world.always(2_500, is_tried);
+    assert!(new_on_spot(&world).unwrap().problem.as_ref().unwrap().contains("CrashLoopBackOff"));
 }
 
 #[test]

@@ -52,7 +52,12 @@ pub(super) fn read(listed: &[core::Pod], port: u16, is_ordered: bool) -> Result<
         let url = address.and_then(|address| format!("http://{address}/v1").parse().ok());
         pods.push(Pod {
             name,
-            unit: Unit { id, url, problem: problem(status) },
+            unit: Unit {
+                id,
+                url,
+                problem: problem(status),
+                is_unschedulable: unschedulable(status).is_some(),
+            },
             progress: progress(pod, status),
             cost: pod.annotations().get(DELETION_COST).and_then(|cost| cost.parse().ok()),
             group,
@@ -74,16 +79,17 @@ fn progress(pod: &core::Pod, status: &PodStatus) -> Progress {
     }
 }
 
+fn unschedulable(status: &PodStatus) -> Option<&core::PodCondition> {
+    let mut conditions = status.conditions.iter().flatten();
+    conditions.find(|it| it.type_ == "PodScheduled" && it.reason.as_deref() == Some("Unschedulable"))
+}
+
 fn problem(status: &PodStatus) -> Option<String> {
     let told = |reason: &str, message: &Option<String>| match message {
         Some(message) => excerpt(&format!("{reason}: {message}")),
         None => excerpt(reason),
     };
-    let unschedulable = status.conditions.iter().flatten().find_map(|condition| {
-        let is_stuck =
-            condition.type_ == "PodScheduled" && condition.reason.as_deref() == Some("Unschedulable");
-        is_stuck.then(|| told("Unschedulable", &condition.message))
-    });
+    let unschedulable = unschedulable(status).map(|condition| told("Unschedulable", &condition.message));
     let mut containers = status.init_container_statuses.iter().chain(&status.container_statuses).flatten();
     unschedulable.or_else(|| {
         containers.find_map(|container| {
@@ -126,6 +132,14 @@ mod tests {
         let units = units(&[json!({"podIP": "fd00::7"}), json!({"podIP": "10.0.0.7", "phase": "Failed"})]);
         let urls: Vec<_> = units.iter().map(|unit| unit.url.as_ref().unwrap().as_str()).collect();
         assert_eq!(urls, ["http://[fd00::7]:8000/v1"]);
+    }
+
+    #[test]
+    fn only_a_pod_that_the_scheduler_has_rejected_is_unschedulable() {
+        let waits =
+            |reason| json!({"conditions": [{"type": "PodScheduled", "status": "False", "reason": reason}]});
+        let units = units(&[waits("Unschedulable"), waits("SchedulingGated"), json!({"phase": "Pending"})]);
+        assert_eq!(Vec::from_iter(units.iter().map(|unit| unit.is_unschedulable)), [true, false, false]);
     }
 
     #[test]

@@ -14,6 +14,10 @@ pub struct Cloud {
     pub max: Option<u32>,
     /// More machines than this get no GPU.
     pub capacity: Option<usize>,
+    /// A pod waits this long for a node, which an autoscaler adds for it.
+    pub node_seconds: u64,
+    /// Its pods get nodes, and crash there.
+    pub crashes: bool,
     /// Machines beyond its number, as in a rolling update.
     pub surge: usize,
     /// It accepts each number, and does nothing.
@@ -35,6 +39,8 @@ pub struct Machine {
     pub id: String,
     /// `None` while it cannot be scheduled.
     began: Option<u64>,
+    /// Since when a node is on its way for it.
+    ordered: Option<u64>,
 }
 
 impl Cloud {
@@ -76,7 +82,11 @@ impl Cloud {
                 .began
                 .filter(|_| self.has_pods())
                 .map(|_| name(&format!("http://{}/v1", machine.id))),
-            problem: machine.began.is_none().then(|| "Insufficient nvidia.com/gpu".to_owned()),
+            problem: match machine.began {
+                None => Some("Insufficient nvidia.com/gpu".to_owned()),
+                Some(_) => self.crashes.then(|| "CrashLoopBackOff".to_owned()),
+            },
+            is_unschedulable: machine.began.is_none(),
         };
         let replicas = Some(self.replicas);
         Some(Ok(match self.scaler.as_ref()? {
@@ -127,12 +137,20 @@ impl Cloud {
                 self.machines.last_mut().unwrap().began = Some(second);
             }
         }
-        self.machines.iter_mut().take(capacity).for_each(|it| it.began = it.began.or(Some(second)));
+        for machine in self.machines.iter_mut().take(capacity).filter(|it| it.began.is_none()) {
+            if second >= *machine.ordered.get_or_insert(second) + self.node_seconds {
+                machine.began = Some(second);
+            }
+        }
         false
     }
 
     fn create(&mut self, began: Option<u64>) {
-        self.machines.push(Machine { id: format!("m{}-{}", self.suffix, self.created), began });
+        self.machines.push(Machine {
+            id: format!("m{}-{}", self.suffix, self.created),
+            began,
+            ordered: None,
+        });
         self.created += 1;
     }
 
@@ -155,7 +173,7 @@ impl Cloud {
 
     fn running(&self, second: u64) -> impl Iterator<Item = &Machine> {
         let has_started = move |began: u64| began == 0 || second >= began + START_SECONDS;
-        self.machines.iter().filter(move |machine| machine.began.is_some_and(has_started))
+        self.machines.iter().filter(move |machine| !self.crashes && machine.began.is_some_and(has_started))
     }
 }
 
