@@ -11,7 +11,7 @@ from harness import eventually, free_port
 from .server import ModelServer
 from .table import Cell, Table, concurrently, fault_or_exception
 from .things import CHEAP, COSTLY, HELD, Item, Thing
-from .world import World, files_with, new_text
+from .world import SHARING, World, files_with, new_text
 
 Items = dict[Thing, Item]
 # How long a cell may take to hold. One that is listed as failing gets only the time that the manual promises.
@@ -43,6 +43,8 @@ class Scene:
                 cluster.add(server.address, "--region", "us-east", "--model", f"{model}=m", "--version", version)
         cluster.run("model", "set", "split", "--aliases", "divided", "--default-max-tokens", 20, "--largest-max-tokens", 50)
         cluster.run("split", "set", "split", "v2=10")
+        cluster.apply({"model": [{"name": SHARING}]})
+        self.world.deploy_sharing("us-east")
         cluster.run("rollout", "start", "rolled", "v2")
         cluster.run("rollout", "abort", "rolled")
         # The leader notes that it cannot reach this CA.
@@ -95,16 +97,17 @@ class Scene:
         for rule in self.world.resources("issuer")["issuer/corp"].get("rules", []):
             if rule["has"].endswith(name):
                 cluster.run("issuer", "disallow", "corp", f"groups={rule['has']}")
-        blockers: dict[str, Callable[[], None]] = {"key": partial(self.revoke_keys, name)}
+        blockers: dict[str, list[Callable[[], None]]] = {"key": [partial(self.revoke_keys, name)]}
         for thing, item in items.items():
             if thing.blocks_removal_as:
-                blockers[thing.blocks_removal_as] = partial(thing.erase, item)
+                blockers.setdefault(thing.blocks_removal_as, []).append(partial(thing.erase, item))
             else:
                 thing.erase(item)
         while (removal := cluster.attempt("tenant", "delete", name, "--yes")).returncode:
             named = [kind for kind in blockers if f" {kind}/" in removal.stderr]
             assert named, removal.stderr
-            blockers.pop(named[0])()
+            for erase in blockers.pop(named[0]):
+                erase()
 
     def revoke_keys(self, tenant: str) -> None:
         for key in self.world.resources("key").values():

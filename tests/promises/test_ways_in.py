@@ -18,11 +18,11 @@ from .server import REPLY, ModelServer
 from .table import Cell, Exempt, Table, concurrently, fault_or_exception, product_rows
 from .ways import (ALIAS, BREAKING, DOWN, FAILING, FAR, JUDGE, NEAR, NO_TENANT, OUTPUT_CHECK, PAIRED, QUEUED, SHADOWED, VARIANTS, WAYS,
                    Adapter, RolloutRequest, Trial, Way)
-from .world import BASE, World, files_with, new_text
+from .world import BASE, SHARING, World, files_with, new_text
 
 RULE_CHECKS = [name for rules in ROUNDS for rule in rules for name in (rule.name, rule.nothing_stored) if name]
 CHECKS = [*RULE_CHECKS, "one record", "explanation", "another subject", "another tenant", cost.WORKER_CHECK, cost.MEMORY_CHECK]
-PRIVATE = [FAR, QUEUED, NEAR, SHADOWED, FAILING, BREAKING, PAIRED]
+PRIVATE = [FAR, QUEUED, NEAR, SHADOWED, FAILING, BREAKING, PAIRED, SHARING]
 QUEUE = "eu-west/queued"
 # How long what should not happen is waited for, once the same has happened for a tenant without the rule.
 SETTLE_SECONDS = 2
@@ -58,6 +58,7 @@ def set_up(world: World) -> World:
     nodes = [world.node(node) for node in serving + drained]
     models = [{"name": model, "private": model in PRIVATE, "aliases": [ALIAS] if model == FAR else []} for model in [*PRIVATE, JUDGE]]
     cluster.apply({"model": [*models, {"name": DOWN, "fallbacks": [FAR]}], "node": nodes, "guard": [*GUARDS, cost.GUARD], "drain": [{"scope": node} for node in drained]})
+    world.deploy_sharing("eu-west")
     with_versions = []
     for model in SHADOWED, "golden", "evaluation":
         for version, region in ("v1", "us-east" if model == SHADOWED else "eu-west"), ("v2", "eu-west"):
@@ -70,6 +71,7 @@ def set_up(world: World) -> World:
     concurrently(lambda model: cluster.run("model", "price", model, "--input", 10**6, "--output", 10**6), [*PRIVATE, BASE])
     world.until_serving(*with_versions, *serving)
     eventually("the base of adapters serves", lambda: cluster.ask(BASE, {"max_tokens": 1}).is_done)
+    eventually("the model on a shared GPU serves", lambda: cluster.ask(SHARING, {"max_tokens": 1}).is_done)
     return world
 
 

@@ -209,20 +209,30 @@ class Reservation(OfVoters):
 
     blocks_removal_as = "deployment"
 
+    def model(self, item: Item) -> str:
+        return f"{self.name.replace(' ', '-')}-{item.caller.tenant}"
+
+    def fields(self, item: Item) -> dict[str, Any]:
+        return {"placements": [{"region": "eu-west", "tenants": [item.caller.tenant]}]}
+
     def allow(self, item: Item) -> None:
-        model = f"reserved-{item.caller.tenant}"
-        placement = {"region": "eu-west", "tenants": [item.caller.tenant]}
-        deployment = {"model": model, "engine": {"kind": "vllm", "args": ["weights"]}, "scaling": {"min": 0, "max": 1}, "placements": [placement]}
+        model = self.model(item)
+        deployment = {"model": model, "engine": {"kind": "vllm", "args": ["weights"]}, "scaling": {"min": 0, "max": 1}} | self.fields(item)
         item.world.apply({"model": [{"name": model}], "deployment": [deployment]})
 
     def is_there(self, item: Item) -> bool:
-        deployments = item.world.resources("deployment").values()
-        places = [place for deployment in deployments for place in deployment["placements"]]
-        places += item.world.resources("pool").values()
-        return any(item.caller.tenant in place.get("tenants", []) for place in places)
+        own = [it for kind in ("deployment", "pool") for name, it in item.world.resources(kind).items() if f"/{self.model(item)}" in name]
+        return any(f'"{item.caller.tenant}"' in json.dumps(resource) for resource in own)
 
     def erase(self, item: Item) -> None:
-        item.world.cluster.run("deployment", "remove", f"reserved-{item.caller.tenant}", "--yes")
+        item.world.cluster.run("deployment", "remove", self.model(item), "--yes")
+
+
+class ReservedKind(Reservation):
+    """The same on a named kind of hardware."""
+
+    def fields(self, item: Item) -> dict[str, Any]:
+        return {"hardware": [{"name": "spot"}], "placements": [{"region": "eu-west", "hardware": "spot", "tenants": [item.caller.tenant]}]}
 
 
 class Pin(OfVoters):
@@ -473,4 +483,5 @@ VARIANTS = [
     Budget("extra budget", is_spent=False, extra=10_000),
     RotatedKey("rotated key"),
     UserUsage("usage by user"),
+    ReservedKind("reserved kind of hardware"),
 ]

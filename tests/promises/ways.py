@@ -19,7 +19,7 @@ from websockets.exceptions import ConnectionClosed, InvalidStatus
 from .client import Caller, Outcome, body_for, error_in, form
 from .pairs import HEALTHY
 from .table import because
-from .world import World, new_text
+from .world import SHARING, World, new_text
 
 # The models. `FAR` and `QUEUED` run in eu-west, and `QUEUED` is drained while ways are prepared.
 FAR = "far"
@@ -255,6 +255,16 @@ class Adapter(Way):
 
     def use(self, trial: Trial) -> Outcome:
         outcome = trial.caller.chat(trial.prepared, trial.text)
+        trial.world.received["eu-west"] += trial.world.requests_of_replica()
+        return outcome
+
+
+class OnSharedGpu(Way):
+    text_bytes_max = Adapter.text_bytes_max
+    bill = Adapter.bill
+
+    def use(self, trial: Trial) -> Outcome:
+        outcome = trial.caller.chat(SHARING, trial.text)
         trial.world.received["eu-west"] += trial.world.requests_of_replica()
         return outcome
 
@@ -557,6 +567,7 @@ VARIANTS = [
     Post("alias in a chat", path=CHAT, model=ALIAS, exempt=SAME_COST),
     NewSession("alias in a realtime session", model=ALIAS, exempt=SAME_COST),
     Get("alias in the list of models", path="/v1/models", shows=f'"{ALIAS}"', exempt=NO_WORK | SHARED | SAME_COST),
+    OnSharedGpu("chat on a kind of hardware", exempt=SAME_COST),
     ContinuedResponse("continued response"),
     NewBackgroundResponse("background request"),
     OpenSession("open realtime session", bill=(1, 600, 3), exempt=because("a session counts as one request, when it opens", "limits: rate")),

@@ -19,6 +19,8 @@ from .server import REPLY, ModelServer
 
 # The model of `Cluster.deploy`, which adapters have as their base.
 BASE = "m"
+# It runs beside the base, on a named kind of hardware that is a share of a GPU.
+SHARING = "sharing"
 KEPT_SECONDS = 86400
 
 
@@ -60,9 +62,16 @@ class World:
 
     def deploy_base(self, region: str) -> None:
         """Starts the model that serves adapters, under an agent."""
-        self.agent = self.cluster.agent("n1", region)
+        self.agent = self.cluster.agent("n1", region, gpus=1)
         args = ["--enable-lora", "--max-loras", "64", "--settings", json.dumps({"step": 0, "says": REPLY})]
         self.cluster.deploy({"min": 1, "max": 1}, {"args": args, "slots": 16}, {region: {}})
+
+    def deploy_sharing(self, region: str) -> None:
+        engine = {"kind": "vllm", "args": ["--settings", json.dumps({"step": 0, "says": REPLY})], "slots": 16}
+        self.apply({"deployment": [{
+            "model": SHARING, "engine": engine, "needs": {"gpus": 1, "gpu_share_mib": 9000, "gpu_group": "all"},
+            "hardware": [{"name": "small", "needs": {"gpu_share_mib": 4000}}], "scaling": {"min": 1, "max": 1, "priority": 3},
+            "placements": [{"region": region, "hardware": "small", "price_per_hour": "1"}, {"region": region, "price_per_hour": "2"}]}]})
 
     def until_serving(self, *nodes: str) -> None:
         def are_serving() -> bool:
@@ -71,7 +80,7 @@ class World:
         eventually(f"{nodes} serve", are_serving)
 
     def requests_of_replica(self) -> list[bytes]:
-        """What the replica of the base has been sent since the last call."""
+        """What the replicas under the agent have been sent since the last call."""
         assert self.agent
         with self.replica_lock:
             replicas = [one for one in self.agent.servers().values() if one["state"] == "serving"]
