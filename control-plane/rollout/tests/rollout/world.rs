@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Duration;
-use types::admin::rollouts::{Standing, Supply};
+use types::admin::rollouts::{HardwareSupply, Standing, Supply};
 use types::evidence::{Arm, Evaluated};
 use types::fleet::{Demand, Flow};
 use types::intent::{Deployment, Operation, Resource, Revision, Rollout, RolloutState, Version};
@@ -50,6 +50,8 @@ pub struct World {
     pub has_flows_in: Option<&'static str>,
     /// What every edge reports about the evaluation.
     pub evaluated: Option<Evaluated>,
+    /// The new version's kinds of hardware, in each region.
+    pub hardware: Vec<HardwareSupply>,
     /// The attempts of the new version.
     pub attempts: u64,
     voters: [Rollouts; 2],
@@ -73,6 +75,8 @@ pub struct Behaviour {
     pub misses_golden: bool,
     /// Failed starts; `None` if it starts.
     pub failures: Option<u32>,
+    /// The kind of hardware that gets its requests.
+    pub hardware: Option<u32>,
 }
 
 impl World {
@@ -90,6 +94,7 @@ impl World {
             crashes: 0,
             misses_golden: false,
             failures: None,
+            hardware: None,
         };
         let hosts = |kind: &'static str, count| {
             REGIONS
@@ -117,6 +122,7 @@ impl World {
             dark: None,
             is_frozen: false,
             standing: None,
+            hardware: Vec::new(),
             attempts: 0,
             voters: Default::default(),
             edges: hosts("e", EDGES).map(|key| (key, Tally::default())).collect(),
@@ -232,7 +238,7 @@ impl World {
             is_resting: false,
             goal: 0,
             problem: failures.map(|_| "out of memory".to_owned()),
-            hardware: Vec::new(),
+            hardware: if arm == Arm::New { self.hardware.clone() } else { Vec::new() },
         }
     }
 
@@ -315,12 +321,12 @@ impl World {
             |mean_ms: f64| Duration::from_secs_f64(-mean_ms * slowdown * (1.0 - self.rng.f64()).ln() / 1e3);
         let (first_token, gap) = (time(self.versions[draw.arm as usize].first_token_ms), time(100.0));
         let has_begun = !matches!(end, End::Failed | End::Lost | End::Rejected | End::NoRoom);
-        let Behaviour { tokens, token_ms, .. } = self.versions[draw.arm as usize];
+        let Behaviour { tokens, token_ms, hardware, .. } = self.versions[draw.arm as usize];
         let tokens = ((tokens * (0.5 + self.rng.f64())) as u64).min(self.max_tokens);
         // A full batch takes half as long again for each step as an empty one.
         let gaps = Duration::from_secs_f64(tokens as f64 * token_ms * (0.5 + slowdown / 2.0) / 1e3);
         let output = has_begun.then_some(Output { tokens, is_at_limit: tokens == self.max_tokens });
-        let attempt = Attempt { end: Some(end), has_begun, output, running, ..Attempt::default() };
+        let attempt = Attempt { end: Some(end), has_begun, output, running, hardware, ..Attempt::default() };
         let attempt = if self.is_streamed {
             Attempt { first_token, longest_gap: has_begun.then_some(gap), gaps, ..attempt }
         } else {
