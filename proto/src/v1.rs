@@ -773,6 +773,24 @@ pub struct Deployment {
     /// Cluster version 30 or later.
     #[prost(message, repeated, tag = "8")]
     pub hardware: ::prost::alloc::vec::Vec<Hardware>,
+    /// Cluster version 31 or later.
+    #[prost(message, repeated, tag = "9")]
+    pub schedule: ::prost::alloc::vec::Vec<ScheduledMin>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScheduledMin {
+    #[prost(uint32, tag = "1")]
+    pub min: u32,
+    /// "mon" to "sun".
+    #[prost(string, repeated, tag = "2")]
+    pub days: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Such as "08:30".
+    #[prost(string, tag = "3")]
+    pub from: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub to: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub time_zone: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Prefill {

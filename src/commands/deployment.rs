@@ -2,6 +2,7 @@
 
 mod hardware;
 mod options;
+mod schedule;
 
 use crate::commands::ClusterOptions;
 use crate::commands::change::{self, Removed, Reviewed};

@@ -17,6 +17,9 @@ OLDER = "older release"
 ON_GPUS: dict[str, object] = {"model": "mixed", "engine": {"kind": "vllm", "args": ["/m"]}, "scaling": {"max": 0}}
 HARDWARE_FIELDS: list[dict[str, object]] = [{"hardware": [{"name": "spot"}]}, {"needs": {"gpus": 1, "gpu_share_mib": 4000}},
                                             {"scaling": {"max": 0, "priority": 1}}]
+PROMISED_FIELDS: list[dict[str, object]] = [
+    {"scaling": {"max": 1}, "schedule": [{"min": 1, "from": "08:00", "to": "08:01", "time_zone": "UTC"}]},
+]
 
 
 class NewWrite(NamedTuple):
@@ -60,6 +63,8 @@ def new_writes(cluster: MixedCluster, region: str) -> list[NewWrite]:
         NewWrite(28, {"model": [{"name": "named", "aliases": ["other"]}]}, ["cluster version 28", OLDER]),
         *(NewWrite(30, {"model": [{"name": "mixed"}], "deployment": [ON_GPUS | {"placements": [{"region": region}]} | new]}, ["cluster version 30", OLDER])
           for new in HARDWARE_FIELDS),
+        *(NewWrite(31, {"model": [{"name": "mixed"}], "deployment": [ON_GPUS | {"placements": [{"region": region}]} | new]}, ["cluster version 31", OLDER])
+          for new in PROMISED_FIELDS),
         NewWrite(29, {"version": [{"version": f"sha256:{'29' * 32}", "model": HOUSE, "source": "file:///short", "settings": {"context_length": 64}}]},
                  ["cluster version 29", OLDER]),
     ]

@@ -264,6 +264,9 @@ fn general(round: &Reconciler<'_, '_>, cause: Cause) -> String {
         (Cause::Spare(lost), _) => format!("headroom for the loss of {}", round.sites[lost].key.region),
         (_, Floor::Min) if scaling.fixed.is_some() => "its part of the fixed number".to_owned(),
         (_, Floor::Min) if round.model.is_prefill => format!("`prefill.min` is {}", scaling.min),
+        (_, Floor::Min) if let Some(entry) = round.model.scheduled(round.facts.wall) => {
+            format!("the schedule has {} for {entry}", entry.min)
+        }
         (_, Floor::Min) => format!("the deployment's `min` is {}", scaling.min),
         (_, Floor::NotIdle) => format!("the model has not been idle for {idle} s yet"),
         (_, Floor::Unknown) => "reports of edges or agents are missing, so nothing is removed".to_owned(),

@@ -7,11 +7,12 @@ use crate::tracks::{Parts, Track};
 use crate::{hardware, transfers};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 use types::admin::fleet::GpuTransfer;
 use types::fleet::{Demand, Inventory, ScalerReport};
 use types::intent::{
     Deployment, DrainScope, Kind, NodeKind, Placement, Pool, PoolKey, ReplicaSpec, Resource, Revision,
-    Scaling, Stored,
+    Scaling, ScheduledMin, Stored,
 };
 use types::{
     ClusterVersion, HardwareName, ModelName, ModelVersion, Monotonic, NodeKey, Place, RegionName, UnixMs,
@@ -27,7 +28,7 @@ pub struct Facts<'a> {
     /// Or why a scaler cannot be reached.
     pub scalers: &'a BTreeMap<PoolKey, Result<ScalerReport, String>>,
     pub now: Monotonic,
-    /// Only for the end of a fixed number or a freeze. Everything else is measured with `now`, so clocks may step.
+    /// Only for schedules, and the end of a fixed number or a freeze. Everything else is measured with `now`, so clocks may step.
     pub wall: UnixMs,
 }
 
@@ -257,6 +258,23 @@ impl Model {
         self.deployment()?.scaling
     }
 
+    /// The same, with the `min` that applies now.
+    pub(crate) fn scaling_at(&self, now: UnixMs) -> Option<Scaling> {
+        let scaling = self.scaling()?;
+        Some(Scaling { min: self.scheduled(now).map_or(scaling.min, |entry| entry.min), ..scaling })
+    }
+
+    /// The entry of its schedule that raises `min` now. It applies early enough for the slowest start.
+    pub(crate) fn scheduled(&self, now: UnixMs) -> Option<&ScheduledMin> {
+        let deployment = self.deployment().filter(|it| !it.schedule.is_empty())?;
+        let usual = deployment.scaling?.min;
+        let start_ms = self.pools.values().filter_map(|(pool, _)| pool.learned.start_ms).max();
+        // Starts vary, and the stored time may be a quarter off.
+        let lead = start_ms.map_or(UNKNOWN_START, |ms| Duration::from_millis(ms.into()) * 3 / 2 + PLAN_TAKES);
+        let due = deployment.schedule.iter().filter(|entry| entry.min > usual && entry.applies(now, lead));
+        due.max_by_key(|entry| entry.min)
+    }
+
     pub(crate) fn has_kinds(&self) -> bool {
         !self.sizes.is_empty()
     }
@@ -304,3 +322,8 @@ pub(crate) fn in_region<T>(
     let first = NodeKey { region: region.clone(), node: "a".parse().expect("no name sorts before it") };
     all.range(first..).take_while(move |(key, _)| key.region == region)
 }
+
+/// How long before its hours a schedule applies, until a start was measured.
+const UNKNOWN_START: Duration = Duration::from_secs(300);
+/// Until a write has reached agents, and edges have tested the new replica.
+const PLAN_TAKES: Duration = Duration::from_secs(10);

@@ -173,6 +173,7 @@ impl Planner {
                     track,
                     model,
                     sites,
+                    scaling: model.scaling_at(facts.wall),
                     targets,
                     wants,
                     homeless,

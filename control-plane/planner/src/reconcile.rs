@@ -86,7 +86,7 @@ impl<'r, 'a> Reconciler<'r, 'a> {
         memory: &'r mut Memory,
         rooms: &'r mut Rooms<'a>,
     ) -> Self {
-        let mut scaling = model.scaling().unwrap_or(Scaling::up_to(0));
+        let mut scaling = model.scaling_at(facts.wall).unwrap_or(Scaling::up_to(0));
         scaling.fixed = scaling.fixed.filter(|fixed| facts.wall < fixed.until_unix_ms);
         if let Some(fixed) = scaling.fixed {
             (scaling.min, scaling.max) = (fixed.replicas, fixed.replicas);

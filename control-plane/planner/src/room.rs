@@ -205,7 +205,8 @@ impl<'a> Rooms<'a> {
                     model.pools.values().map(|(it, _)| it.replicas.len()).sum::<usize>()
                         > scaling.min as usize
                 };
-                let yields_from = model.scaling().filter(has_more).map(|scaling| scaling.priority);
+                let yields_from =
+                    model.scaling_at(facts.wall).filter(has_more).map(|scaling| scaling.priority);
                 for (replica, spec) in pool.replicas.iter().filter_map(|it| Some((it, pool.spec(it)?))) {
                     admit(&mut hosts, replica, &spec.needs, (&pool.key.model, yields_from));
                 }

@@ -173,6 +173,7 @@ fn beside(
             .then(|| Placement { min: min.min(placement.max.unwrap_or(min)), ..placement })
     };
     own.placements = own.placements.into_iter().filter_map(place).collect();
+    own.schedule.clear();
     own.scaling = own.scaling.filter(|_| !own.placements.is_empty()).map(|scaling| Scaling {
         min: scaling.min.min(is_split.into()),
         max: scaling.fixed.map_or(scaling.max, |fixed| fixed.replicas.max(scaling.max)),

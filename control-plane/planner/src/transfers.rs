@@ -19,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use types::admin::fleet::GpuTransfer;
 use types::intent::{
     Change, Expect, GpuSource, Operation, Pool, PoolKey, Replica, ReplicaSpec, ReplicaState, Resource,
+    Scaling,
 };
 use types::{ModelName, Monotonic, NodeName, ZoneName};
 
@@ -27,6 +28,8 @@ pub(crate) struct Planned<'a> {
     pub(crate) track: &'a Track,
     pub(crate) model: &'a Model,
     pub(crate) sites: Vec<Site<'a>>,
+    /// With the `min` that applies now.
+    pub(crate) scaling: Option<Scaling>,
     pub(crate) targets: Vec<u32>,
     pub(crate) wants: Vec<Want>,
     /// Its replicas that wait on full nodes.
@@ -153,7 +156,7 @@ pub(crate) fn has_given_all(name: &ModelName, model: &Model, facts: &Facts<'_>) 
 
 impl Planned<'_> {
     fn has_minimum(&self) -> bool {
-        self.model.scaling().is_some_and(|scaling| scaling.min > 0 || scaling.fixed.is_some())
+        self.scaling.is_some_and(|scaling| scaling.min > 0 || scaling.fixed.is_some())
             || self.sites.iter().filter_map(|site| site.placement).any(|placement| placement.min > 0)
     }
 

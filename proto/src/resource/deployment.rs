@@ -6,7 +6,7 @@ use crate::v1;
 use types::intent::scaler::{Aws, Azure, Gcp, Keda, Kubernetes, Webhook};
 use types::intent::{
     Deployment, EngineSettings, External, Fixed, GpuSource, Hardware, HardwareNeeds, Learned, Needs,
-    Placement, Pool, Prefill, Replica, ReplicaSpec, Scaler, Scaling, Weights,
+    Placement, Pool, Prefill, Replica, ReplicaSpec, Scaler, Scaling, ScheduledMin, Weights,
 };
 use types::{ModelVersion, Money, UnixMs};
 
@@ -20,6 +20,7 @@ impl From<&Deployment> for v1::Deployment {
             needs: needs_wire(&deployment.needs),
             hardware: deployment.hardware.iter().map(hardware_wire).collect(),
             scaling: deployment.scaling.map(scaling_wire),
+            schedule: deployment.schedule.iter().map(scheduled_wire).collect(),
             prefill: deployment.prefill.clone().map(prefill_wire),
         }
     }
@@ -40,6 +41,7 @@ impl TryFrom<v1::Deployment> for Deployment {
             needs: needs(wire.needs)?,
             hardware: each("hardware", wire.hardware, hardware)?,
             scaling: wire.scaling.map(scaling),
+            schedule: each("schedule", wire.schedule, scheduled)?,
             prefill: wire.prefill.map(prefill).transpose()?,
         })
     }
@@ -271,6 +273,26 @@ fn hardware(wire: v1::Hardware) -> Result<Hardware, BadMessage> {
         env: aliases("env", &wire.env)?,
         slots: wire.slots,
         start_seconds: wire.start_seconds,
+    })
+}
+
+fn scheduled_wire(ScheduledMin { min, days, from, to, time_zone }: &ScheduledMin) -> v1::ScheduledMin {
+    v1::ScheduledMin {
+        min: *min,
+        days: texts(days),
+        from: from.to_string(),
+        to: to.to_string(),
+        time_zone: time_zone.clone(),
+    }
+}
+
+fn scheduled(wire: v1::ScheduledMin) -> Result<ScheduledMin, BadMessage> {
+    Ok(ScheduledMin {
+        min: wire.min,
+        days: parse_all("days", &wire.days)?,
+        from: parse("from", &wire.from)?,
+        to: parse("to", &wire.to)?,
+        time_zone: wire.time_zone,
     })
 }
 

@@ -304,6 +304,8 @@ fn scaled_deployments_and_pools() -> Vec<Resource> {
         "files": ["/g"],
     });
     let hardware = json!({"name": "spot", "needs": differing, "release": "rocm", "args": ["-h"], "env": {"C": "d"}, "slots": 37, "start_seconds": 38});
+    let scheduled =
+        json!({"min": 45, "days": ["mon", "sun"], "from": "08:30", "to": "24:00", "time_zone": "UTC"});
     let mut samples = Vec::new();
     for scaler in [
         json!({"kind": "kubernetes", "context": "c", "namespace": "n", "deployment": "d", "leader_worker_set": "l", "port": 22,
@@ -319,7 +321,7 @@ fn scaled_deployments_and_pools() -> Vec<Resource> {
             "hardware": "spot",
         });
         let deployment = json!({"model": "o/m", "placements": [placement], "engine": engine, "needs": needs, "scaling": scaling, "prefill": prefill,
-                                "hardware": [hardware]});
+                                "hardware": [hardware], "schedule": [scheduled]});
         let replica = |state| {
             json!({"name": "r", "state": state, "spec": 27, "nodes": ["n"], "external": {"id": "i", "url": "http://p/v1"},
                                      "gpus_from": [{"model": "x", "replica": "y"}]})

@@ -137,8 +137,10 @@ impl ClusterVersion {
     pub const MIXES_HARDWARE: Self = Self(30);
     /// Replicas can share a GPU, and take the GPUs of other models.
     pub const SHARES_GPUS: Self = Self(30);
+    /// A deployment can have a `min` by the clock.
+    pub const SCHEDULES: Self = Self(31);
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self(30);
+    pub const NEWEST: Self = Self(31);
     /// The first version in which members can be added and removed.
     pub const CHANGES_MEMBERS: Self = Self(2);
 

@@ -8,6 +8,7 @@
 //! | [`prefill`] | servers that compute prompts for others |
 //! | [`adapter`] | a tenant's LoRA adapter |
 //! | [`hardware`] | the kinds of hardware of a deployment |
+//! | [`schedule`] | a deployment's `min` by the clock |
 //! | [`pool`] | the replicas that the planner has decided on |
 //! | [`domain`], [`dns_record`], [`domain_keys`] | the global name, its zone, and its keys and certificates |
 //! | [`guard`], [`guard_rule`] | what checks prompts and responses |
@@ -52,6 +53,7 @@ pub mod revision;
 pub mod rollout;
 pub mod scaler;
 pub mod scaling;
+pub mod schedule;
 pub mod since;
 pub mod split;
 pub mod storage;
@@ -89,6 +91,7 @@ pub use revision::{Incarnation, Position, Revision};
 pub use rollout::{Evaluation, Finding, Golden, Milestone, Rollout, RolloutSettings, RolloutState};
 pub use scaler::Scaler;
 pub use scaling::{Fixed, Scaling, Weights};
+pub use schedule::{ScheduledMin, TimeOfDay, Weekday};
 pub use split::{Share, Split, Traffic};
 pub use storage::{Adoption, Erasure, ErasureKey, ErasureScope, FormerStore, StorageOrders};
 pub use treatment::{BadNearLimit, BadOnStale, EnginePriority, NearAction, NearLimit, OnStale, PromptCache};

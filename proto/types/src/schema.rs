@@ -1,7 +1,7 @@
 //! JSON Schemas of the types that are written as one text, for the OpenAPI description. Other types derive theirs.
 
 use crate::access::Holder;
-use crate::intent::{DrainScope, NodeKey, PoolKey, ResourceId};
+use crate::intent::{DrainScope, NodeKey, PoolKey, ResourceId, TimeOfDay};
 use crate::roll_up::EdgeId;
 use crate::{
     BaseUrl, DomainName, HostPort, KeyHash, KeyId, ModelVersion, Money, Month, Network, PerMillion,
@@ -33,6 +33,7 @@ text_schemas! {
     ModelVersion, "sha256:[0-9a-f]{64}", "The digest of a model's manifest.";
     Money, r"[0-9]{1,10}(\.[0-9]{1,9})?", "An amount of money, such as `250.00`.";
     Month, "[0-9]{4}-(0[1-9]|1[0-2])", "A calendar month in UTC, such as `2026-11`.";
+    TimeOfDay, "(([01][0-9]|2[0-3]):[0-5][0-9]|24:00)", "A time of day, such as `08:30`.";
     PerMillion, r"[0-9]{1,13}(\.[0-9]{1,6})?", "The price of a million tokens, such as `0.15`.";
     NodeKey, "[a-z][a-z0-9-]{0,31}/[a-z][a-z0-9-]{0,31}", "`REGION/NODE`";
     PoolKey, "[a-z][a-z0-9-]{0,31}/[A-Za-z0-9][A-Za-z0-9._:/-]{0,127}(~[0-9]{1,3})?", "`REGION/MODEL`, and `~N` for a further version or kind of hardware";

@@ -7,7 +7,7 @@ use operator::deployment::{
 };
 use std::time::Duration;
 use terminal::duration;
-use types::intent::EngineKind;
+use types::intent::{EngineKind, ScheduledMin};
 use types::{Money, RegionName};
 
 #[derive(Debug, Args)]
@@ -73,6 +73,12 @@ pub struct Options {
     /// The fewest; with 0, an idle model has none [default: 0]
     #[arg(long, value_name = "N", allow_negative_numbers = true, help_heading = SCALING)]
     min: Option<u32>,
+    /// A higher --min by the clock, such as "mon-fri 08:00-18:00 Europe/Berlin=8"; can be repeated, and replaces the schedule
+    #[arg(long, value_name = "[DAYS] HOURS ZONE=N", value_parser = super::schedule::parse, help_heading = SCALING)]
+    schedule: Option<Vec<ScheduledMin>>,
+    /// Remove the schedule
+    #[arg(long, conflicts_with = "schedule", help_heading = SCALING)]
+    no_schedule: bool,
     /// Price of a replica for an hour, such as 5.20 or us-east=5.20,eu-west=6
     #[arg(long, value_name = "[REGION=]AMOUNT", value_delimiter = ',', value_parser = price, help_heading = SCALING)]
     price: Vec<(Option<RegionName>, Money)>,
@@ -136,6 +142,7 @@ impl Options {
         DeploymentChange {
             prefill: (self.no_prefill || prefill.is_some()).then_some(prefill),
             version: None,
+            schedule: if self.no_schedule { Some(Vec::new()) } else { self.schedule },
             regions: self.regions,
             price: prices.clone().rfind(|(region, _)| region.is_none()).map(|(_, price)| price),
             prices: prices.filter_map(|(region, price)| Some((region?, price))).collect(),

@@ -26,6 +26,7 @@ pub(crate) fn deployment(model: &ModelName, slots: u32, scaling: Scaling) -> Dep
         needs: Needs { gpus: 1, ..Needs::default() },
         hardware: Vec::new(),
         scaling: Some(scaling),
+        schedule: Vec::new(),
         prefill: None,
     }
 }

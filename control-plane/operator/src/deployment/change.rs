@@ -7,7 +7,8 @@ use crate::version::{deployed, versions};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use types::intent::{
-    Deployment, EngineKind, EngineSettings, Needs, Placement, Prefill, ResourceId, Scaling, Version,
+    Deployment, EngineKind, EngineSettings, Needs, Placement, Prefill, ResourceId, Scaling, ScheduledMin,
+    Version,
 };
 use types::{ModelName, ModelVersion, Money, RegionName};
 
@@ -24,6 +25,8 @@ pub struct DeploymentChange {
     pub engine: EngineChange,
     pub needs: NeedsChange,
     pub scaling: ScalingChange,
+    /// All of its entries.
+    pub schedule: Option<Vec<ScheduledMin>>,
     /// Null removes the prefill replicas.
     #[serde(deserialize_with = "given")]
     pub prefill: Patch<PrefillChange>,
@@ -117,6 +120,7 @@ impl DeploymentChange {
             needs: kept.map(|kept| kept.needs.clone()).unwrap_or_default(),
             hardware: kept.map(|kept| kept.hardware.clone()).unwrap_or_default(),
             scaling: scaling.map(|scaling| self.scaling.applied(scaling)),
+            schedule: self.schedule.clone().or_else(|| Some(kept?.schedule.clone())).unwrap_or_default(),
             prefill: match (self.prefill.clone(), kept.and_then(|kept| kept.prefill.clone())) {
                 (None, kept) => kept,
                 (Some(change), kept) => change.map(|change| change.applied(kept)).transpose()?,

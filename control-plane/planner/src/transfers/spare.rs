@@ -68,8 +68,8 @@ impl<'a> Giver<'a> {
         (taker, takers): (&Planned<'_>, &Memory),
     ) -> Option<Self> {
         let model = planned.model;
-        let scaling = model
-            .scaling()
+        let scaling = planned
+            .scaling
             .filter(|it| !it.paused && it.fixed.is_none() && it.priority <= taker.priority())?;
         if planned.track.model == taker.track.model
             || model.rollout.is_some()

@@ -10,6 +10,7 @@ mod random;
 mod replacing;
 mod reports;
 mod scalers;
+mod schedule;
 mod sharing;
 mod sizing;
 mod transfers;

@@ -1,6 +1,7 @@
 //! Checks the fields of a deployment that the planner reads.
 
 mod hardware;
+mod promises;
 
 use super::After;
 use crate::check::{Faults, hosted};
@@ -32,6 +33,7 @@ pub(super) fn check(faults: &mut Faults, subject: &str, deployment: &Deployment,
     let Some(scaling) = &deployment.scaling else { return check.without_scaling() };
     check.hardware(after.deployment_before(&deployment.model));
     check.scaling(scaling);
+    check.schedule(scaling);
     let all: Vec<&Deployment> = after.deployments().collect();
     for (at, placement) in deployment.placements.iter().enumerate().take(Scaling::REGIONS_MAX) {
         check.placement(&format!("placements[{at}]"), placement, scaling, &all);
@@ -50,12 +52,13 @@ impl Check<'_> {
     }
 
     fn without_scaling(&mut self) {
-        let Deployment { engine, needs, hardware, placements, .. } = self.deployment;
+        let Deployment { engine, needs, hardware, placements, schedule, .. } = self.deployment;
         let is_plain = |it: &Placement| *it == Placement::per_node(it.region.clone(), it.replicas_per_node);
         let users = [
             ("a stock engine", engine.kind != EngineKind::BuiltIn),
             ("`needs`", *needs != Needs::default()),
             ("`hardware`", !hardware.is_empty()),
+            ("`schedule`", !schedule.is_empty()),
             ("a placement with more than `replicas_per_node`", !placements.iter().all(is_plain)),
         ];
         if let Some((user, _)) = users.into_iter().find(|(_, is_used)| *is_used) {

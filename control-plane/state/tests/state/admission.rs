@@ -185,6 +185,28 @@ fn kinds_of_hardware_and_shares_that_could_not_work_are_rejected() {
 }
 
 #[test]
+fn a_schedule_that_could_not_be_followed_is_rejected() {
+    let world = world_at(31);
+    let with = |field: &str, value: Value| {
+        let mut entry = json!({"min": 2, "from": "08:00", "to": "18:00", "time_zone": "Asia/Kolkata"});
+        entry[field] = value;
+        scaled(json!({"scaling": {"max": 4}, "schedule": [entry]}))
+    };
+    for (field, value, words) in [
+        ("days", json!(["sat"]), ""),
+        ("min", json!(5), "schedule[0].min"),
+        ("to", json!("08:00"), "00:00 to 24:00"),
+        ("time_zone", json!("CEST"), "IANA"),
+        ("time_zone", json!("../../etc/passwd"), "IANA"),
+    ] {
+        let found = faults(&world, with(field, value), ClusterVersion::NEWEST);
+        assert!(found.contains(words) && found.is_empty() == words.is_empty(), "{field}: {found}");
+    }
+    let early = faults(&world_at(30), with("min", json!(1)), ClusterVersion::NEWEST);
+    assert!(early.contains("cluster version 31"), "{early}");
+}
+
+#[test]
 fn the_names_of_a_scaler_cannot_lead_to_another_resource() {
     for (scaler, says) in [
         (GCP.replace("acme.com:llm", ".."), "project: must be the id"),

@@ -7,6 +7,7 @@ use super::node::OpenAiServer;
 use super::prefill::Prefill;
 use super::scaler::Scaler;
 use super::scaling::Scaling;
+use super::schedule::ScheduledMin;
 use super::version::Version;
 use crate::{Engine, EngineRelease, HardwareName, ModelName, ModelVersion, Money, RegionName, TenantName};
 use schemars::JsonSchema;
@@ -33,6 +34,9 @@ pub struct Deployment {
     /// Absent: only `replicas_per_node` run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scaling: Option<Scaling>,
+    /// Raises `scaling.min` during some hours of the week.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub schedule: Vec<ScheduledMin>,
     /// Replicas that compute long prompts for the others. Only with vLLM or SGLang under region agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefill: Option<Prefill>,
@@ -192,6 +196,7 @@ impl Deployment {
             needs: Needs::default(),
             hardware: Vec::new(),
             scaling: None,
+            schedule: Vec::new(),
             prefill: None,
         }
     }

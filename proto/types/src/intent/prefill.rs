@@ -79,6 +79,7 @@ impl Deployment {
         own.needs.gpus = prefill.gpus.unwrap_or(self.needs.gpus);
         let (min, max) = (prefill.min, prefill.max);
         own.scaling = Some(Scaling { min, max, warm: 0, headroom: false, fixed: None, ..scaling });
+        own.schedule.clear();
         for kind in &mut own.hardware {
             kind.needs.gpus = prefill.gpus.or(kind.needs.gpus);
         }

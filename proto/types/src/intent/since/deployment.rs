@@ -6,17 +6,30 @@ use crate::intent::older_edges::IGNORE;
 use crate::intent::scaler::{Aws, Azure, Gcp, Keda, Kubernetes, Webhook};
 use crate::intent::{
     Deployment, EngineKind, EngineSettings, External, Fixed, GpuSource, Hardware, HardwareNeeds, Learned,
-    Needs, Placement, Pool, Prefill, Replica, ReplicaSpec, ReplicaState, Scaler, Scaling, Weights,
+    Needs, Placement, Pool, Prefill, Replica, ReplicaSpec, ReplicaState, Scaler, Scaling, ScheduledMin,
+    Weights,
 };
 
 impl NewerParts {
     pub(super) fn deployment(self, deployment: &Deployment) -> Self {
-        let Deployment { model: _, version: _, placements, engine, needs, hardware, scaling, prefill } =
-            deployment;
+        let Deployment {
+            model: _,
+            version: _,
+            placements,
+            engine,
+            needs,
+            hardware,
+            scaling,
+            schedule,
+            prefill,
+        } = deployment;
         let has_prefill =
             prefill.iter().any(|Prefill { max: _, min: _, gpus: _, args: _, from_tokens: _ }| true);
         let since = scaling.iter().fold(self, Self::scaling).engine(engine).needs(needs);
         let since = since.or(has_prefill, "prefill", ClusterVersion::DISAGGREGATES, NO_PREFILL);
+        let has_schedule =
+            schedule.iter().any(|ScheduledMin { min: _, days: _, from: _, to: _, time_zone: _ }| true);
+        let since = since.or(has_schedule, "schedule", ClusterVersion::SCHEDULES, IGNORE);
         placements.iter().fold(hardware.iter().fold(since, Self::hardware), Self::placement)
     }
 
