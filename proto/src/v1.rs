@@ -750,6 +750,31 @@ pub struct Scaling {
     /// Cluster version 30 or later.
     #[prost(uint32, tag = "17")]
     pub priority: u32,
+    /// Cluster version 31 or later.
+    #[prost(message, optional, tag = "18")]
+    pub targets: ::core::option::Option<Targets>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Targets {
+    #[prost(uint32, optional, tag = "1")]
+    pub first_token_ms: ::core::option::Option<u32>,
+    #[prost(uint32, optional, tag = "2")]
+    pub each_token_ms: ::core::option::Option<u32>,
+    #[prost(uint32, tag = "3")]
+    pub percentile: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TargetFit {
+    #[prost(uint32, optional, tag = "1")]
+    pub slots: ::core::option::Option<u32>,
+    #[prost(uint32, optional, tag = "2")]
+    pub prompt_tokens_max: ::core::option::Option<u32>,
+    #[prost(uint32, optional, tag = "3")]
+    pub each_token_us: ::core::option::Option<u32>,
+    #[prost(bool, tag = "4")]
+    pub missed: bool,
+    #[prost(bool, tag = "5")]
+    pub measured: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Deployment {
@@ -840,6 +865,9 @@ pub struct Pool {
     pub hardware: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(uint32, optional, tag = "14")]
     pub version_track: ::core::option::Option<u32>,
+    /// Cluster version 31 or later.
+    #[prost(message, optional, tag = "15")]
+    pub targets: ::core::option::Option<TargetFit>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReplicaSpec {

@@ -14,6 +14,7 @@ use crate::tracks::Track;
 use reports::Sighting;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use types::attainment::Attainment;
 use types::fleet::{Occupancy, Phase, ScalerReport, Unit};
 use types::intent::{Placement, Pool, Replica, ReplicaSpec, ReplicaState, Revision, Scaler, Scaling};
 use types::{ModelName, NodeName};
@@ -40,6 +41,8 @@ pub(crate) struct Site<'a> {
     /// The load of each replica that serves, and the sum over all.
     pub(crate) engines: Vec<Occupancy>,
     pub(crate) load: Occupancy,
+    /// How the requests of the last minute have done against the targets, at each replica with the current settings.
+    pub(crate) attainments: Vec<Attainment>,
     /// The requests that an engine is believed to have although no edge reports them.
     unconfirmed_max: u32,
 }
@@ -239,6 +242,7 @@ impl<'a> Site<'a> {
             assumed: 0,
             engines: Vec::new(),
             load: Occupancy::default(),
+            attainments: Vec::new(),
             unconfirmed_max: 0,
         }
     }
@@ -308,7 +312,9 @@ impl<'a> Site<'a> {
         let memory = memory.sites.entry(self.key.clone()).or_default();
         let serving =
             self.members.iter().filter(|it| it.is(ReplicaState::Active, Health::Serving) && !it.is_outdated);
-        let peers = Vec::from_iter(serving.clone().filter_map(|it| reports.peer(pool, &it.replica)));
+        let mut peers = Vec::from_iter(serving.clone().filter_map(|it| reports.peer(pool, &it.replica)));
+        self.attainments =
+            peers.iter_mut().filter_map(|peer| Some(*peer.results.attainment.take()?)).collect();
         memory.totals = Totals::from_peers(&peers);
         for peer in &peers {
             memory.speeds.learn(peer);

@@ -35,6 +35,8 @@ pub(crate) struct Sizing {
     pub(crate) request_seconds: f64,
     pub(crate) slots: f64,
     pub(crate) utilization: f64,
+    /// How many times as long a request would hold its slot at the planned load. It is 1 without latency targets.
+    pub(crate) stretch: f64,
     pub(crate) start: Duration,
     pub(crate) scale_down: Duration,
 }
@@ -124,6 +126,15 @@ impl Class {
         self.need = self.need.min(self.peak.get() * kept).max(self.peak.get());
     }
 
+    /// Starts again from the requests that are open now.
+    pub(crate) fn forget_peaks(&mut self) {
+        for source in self.sources.values_mut() {
+            *source = Source { usual_queue: Mean::settled_at_zero(), ..Source::default() };
+        }
+        self.peak = Peak::default();
+        self.need = 0.0;
+    }
+
     /// In replicas: at least the most that it has needed within `scale_down_seconds`.
     pub(crate) fn need(&self, sizing: Sizing) -> f64 {
         self.need / sizing.slots / sizing.utilization
@@ -134,6 +145,13 @@ impl Class {
         let slots =
             |source: &Source| source.steady.get().max(source.quick.get()).max(0.0) + source.waiting.get();
         self.sources.values().map(slots).sum::<f64>() / sizing.slots
+    }
+
+    /// In replicas: the same with its margin.
+    pub(crate) fn present_need(&self, sizing: Sizing) -> f64 {
+        self.sources.values().map(|source| source.need(1.0, sizing)).sum::<f64>()
+            / sizing.slots
+            / sizing.utilization
     }
 
     pub(crate) fn requests_per_second(&self) -> f64 {
@@ -165,6 +183,7 @@ impl Source {
         let rejected =
             (rejected_per_second * sizing.request_seconds).min(REJECTED_TIMES * self.open.get().max(1.0));
         let demand = running + rejected + (waiting - before.waiting) / seconds * sizing.request_seconds;
+        let demand = demand * sizing.stretch;
         self.steady.add(demand, elapsed, sizing.scale_down * 2 / 5);
         self.quick.add(demand, elapsed, sizing.scale_down / 30);
         self.waiting.add(waiting, elapsed, sizing.scale_down / 30);
@@ -272,7 +291,14 @@ mod tests {
         /// Returns the need after these seconds.
         fn run(&mut self, seconds: u64, running: u32, rejected_per_second: u64) -> f64 {
             let (start, scale_down) = (Duration::ZERO, Duration::from_secs(300));
-            let sizing = Sizing { request_seconds: 10.0, slots: 1.0, utilization: 1.0, start, scale_down };
+            let sizing = Sizing {
+                request_seconds: 10.0,
+                slots: 1.0,
+                utilization: 1.0,
+                stretch: 1.0,
+                start,
+                scale_down,
+            };
             let (origin, served) = (&"us".parse().unwrap(), u64::from(running / 10));
             for _ in 0..seconds {
                 let Self { class, flow, second } = self;

@@ -34,6 +34,7 @@ pub(crate) fn plan(round: &Reconciler<'_, '_>) -> ModelPlan {
         slots: memory.sizing.slots.round() as u32,
         cost_per_hour: drafts.iter().any(|draft| draft.price > 0).then(|| Money(round.committed().cost)),
         speeds: crate::speeds::speeds(drafts.iter().map(|draft| &draft.memory.speeds)),
+        targets: memory.targets.iter().map(|(kind, estimate)| estimate.plan(kind.clone())).collect(),
         regions: (0..drafts.len()).filter(is_shown).map(|at| region(round, at)).collect(),
         transfers: transfers(round),
     }
@@ -135,7 +136,7 @@ fn explain_scaler(draft: &Draft<'_>) -> Option<String> {
 
 fn explain_speed(draft: &Draft<'_>) -> Option<String> {
     let slowness = draft.slowness;
-    (slowness > 1.0 && draft.serving() > 0).then(|| {
+    (slowness > 1.0 && draft.serving() > 0 && !draft.is_being_measured).then(|| {
         format!("a token takes {slowness} times as long as on the fastest hardware, so its price counts {slowness} times")
     })
 }
@@ -198,6 +199,12 @@ fn among_kinds(round: &Reconciler<'_, '_>, at: usize) -> Option<String> {
     let draft = &round.drafts[at];
     if draft.has_trial {
         return Some("one replica is tried, and more follow when it serves".to_owned());
+    }
+    if draft.is_being_measured && draft.target == 1 {
+        return Some("one replica runs here until its cost within the targets is measured".to_owned());
+    }
+    if draft.misses_targets && draft.target == 0 {
+        return Some("even an idle replica here misses a target".to_owned());
     }
     let order = round.by_preference(draft.site.region, None);
     let first = order.into_iter().next()?;

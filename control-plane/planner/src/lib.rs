@@ -13,6 +13,7 @@
 //! | [`arrivals`] | requests per second at the edges, by residency class |
 //! | [`memory`] | what is kept between rounds, such as the regions that had no capacity |
 //! | [`rates`] | learns how long a request and a start take, and how many requests a replica runs |
+//! | [`targets`] | learns how many it runs within the latency targets |
 //! | [`demand`], [`forecast`] | the replicas that each class needs by the time a new one would serve |
 //! | [`allocate`], [`sites`] | a number for each site, within the limits |
 //! | [`rollouts`] | the bounds that a rollout sets for each of its versions |
@@ -49,6 +50,7 @@ mod room;
 mod sites;
 mod speeds;
 mod supply;
+mod targets;
 mod tracks;
 mod transfers;
 

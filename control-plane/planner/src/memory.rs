@@ -13,9 +13,11 @@ use crate::headroom::allowed;
 use crate::rates::{Rates, SlotEstimate};
 use crate::sites::{SiteKey, SiteSet, requirements};
 use crate::speeds::SpeedSamples;
+use crate::targets::{Observed, TargetEstimate};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use types::intent::{ReplicaSpec, Revision, Scaling};
+use types::attainment::Attainment;
+use types::intent::{Pool, ReplicaSpec, Revision, Scaling, TargetFit};
 use types::{HardwareName, Monotonic, RegionName};
 
 #[derive(Debug)]
@@ -25,6 +27,8 @@ pub(crate) struct Memory {
     pub(crate) classes: BTreeMap<Option<Vec<RegionName>>, Class>,
     pub(crate) rates: Rates,
     estimates: BTreeMap<Option<HardwareName>, SlotEstimate>,
+    /// Empty unless the deployment has targets.
+    pub(crate) targets: TargetEstimates,
     /// Its `slots` are those of the kind of hardware that has the fewest.
     pub(crate) sizing: Sizing,
     /// Requests at engines and in their queues, without those that only fill idle slots.
@@ -59,6 +63,8 @@ pub(crate) struct Memory {
     revision: Option<Revision>,
 }
 
+type TargetEstimates = BTreeMap<Option<HardwareName>, TargetEstimate>;
+
 impl Memory {
     pub(crate) fn new(model: &Model, now: Monotonic) -> Self {
         let stored = model.pools.iter().map(|(site, (pool, _))| (site, pool.learned));
@@ -67,9 +73,17 @@ impl Memory {
             stored.clone().rev().map(|(site, it)| (site.hardware.clone(), SlotEstimate::new(it))).collect();
         let rates = Rates::new(stored.next().map(|(_, learned)| learned).unwrap_or_default());
         let sites = BTreeMap::new();
+        let inherit = |(site, (pool, _)): (&SiteKey, &(Pool, Revision))| {
+            Some((
+                site.hardware.clone(),
+                TargetEstimate::new(model.scaling()?.targets?, pool.learned.targets),
+            ))
+        };
+        let targets = model.pools.iter().filter_map(inherit).collect();
         Self {
-            sizing: sizing(model, &rates, &estimates, &sites),
+            sizing: sizing(model, &rates, (&estimates, &targets), &sites),
             estimates,
+            targets,
             sites,
             classes: BTreeMap::new(),
             rates,
@@ -108,19 +122,27 @@ impl Memory {
         let elapsed = now.since(std::mem::replace(&mut self.observed_at, now)).clamp(ROUND_MIN, ROUND_MAX);
         let mut members = sites.iter().flat_map(|site| &site.members);
         self.is_complete = arrivals.is_complete && members.all(|member| member.health != Health::Unknown);
+        self.learn_targets(model, sites, elapsed, now);
+        let running: u32 = sites.iter().map(|site| site.load.running).sum();
         if self.is_complete {
             let served = arrivals.samples.iter().map(|sample| sample.served_per_second).sum();
             let has_fillers = arrivals.samples.iter().any(|it| is_filler(it) && at_engines(it) > 0.0);
-            self.rates.learn(sites, served, has_fillers, elapsed);
+            self.rates.learn(running, served, has_fillers, elapsed);
             for kind in BTreeSet::from_iter(sites.iter().map(|site| &site.key.hardware)) {
                 let engines =
                     sites.iter().filter(|site| site.key.hardware == *kind).flat_map(|site| &site.engines);
                 self.estimates.entry(kind.clone()).or_default().learn(engines, elapsed);
             }
         }
-        self.sizing = sizing(model, &self.rates, &self.estimates, &self.sites);
+        let stretch = self.stretch(sites);
+        let sizing = sizing(model, &self.rates, (&self.estimates, &self.targets), &self.sites);
+        // The peaks until now were measured on far fuller replicas.
+        if sizing.slots < self.sizing.slots * 0.75 && self.targets.values().any(|it| it.fit.slots.is_some()) {
+            self.classes.values_mut().for_each(Class::forget_peaks);
+        }
+        self.sizing = Sizing { stretch, ..sizing };
         let queued: u32 = sites.iter().map(|site| site.load.queued).sum();
-        let occupied = queued + sites.iter().map(|site| site.load.running).sum::<u32>();
+        let occupied = queued + running;
         let (fillers, demand): (Vec<_>, Vec<_>) =
             arrivals.samples.iter().partition(|sample| is_filler(sample));
         let filled: f64 = fillers.iter().copied().map(at_engines).sum();
@@ -138,6 +160,61 @@ impl Memory {
         let own = if occupied > 0 { Duration::ZERO } else { self.idle + elapsed };
         self.idle =
             self.classes.values().map(|class| class.idle).fold(own.min(self.filler_idle), Duration::min);
+    }
+
+    fn learn_targets(&mut self, model: &Model, sites: &[Site<'_>], elapsed: Duration, now: Monotonic) {
+        let Some(targets) = model.scaling().and_then(|scaling| scaling.targets) else {
+            return self.targets.clear();
+        };
+        let kinds = BTreeSet::from_iter(sites.iter().map(|site| &site.key.hardware));
+        self.targets.retain(|kind, estimate| kinds.contains(kind) && estimate.targets() == targets);
+        let measured = self.targets.iter().filter(|(_, it)| it.fit.is_measured);
+        let shares = measured
+            .filter_map(|(kind, it)| Some(f64::from(it.fit.slots?) / f64::from(model.slots(kind.as_ref()))));
+        let share = shares.reduce(f64::min);
+        for kind in kinds {
+            let slots = f64::from(model.slots(kind.as_ref()));
+            let own = || sites.iter().filter(|site| site.key.hardware == *kind);
+            let mut recent = Attainment::new(targets);
+            own().flat_map(|site| &site.attainments).for_each(|replica| recent.merge(replica, 1.0));
+            let observed = Observed {
+                recent,
+                has_backlog: self.waiting > 2 + sites.iter().map(|site| site.load.running).sum::<u32>() / 2,
+                slots,
+                guess: share.map(|share| (share * slots).max(1.0) as u32),
+            };
+            let new = || TargetEstimate::new(targets, TargetFit::default());
+            self.targets.entry(kind.clone()).or_insert_with(new).learn(observed, elapsed, now);
+        }
+    }
+
+    /// What the busy slots are multiplied by, so that they are those at the load that the planner aims at.
+    ///
+    /// Fuller replicas keep each request for longer. Without this, the demand would grow with an overload, and shrink with
+    /// each replica that is added, so the fleet would swing.
+    fn stretch(&self, sites: &[Site<'_>]) -> f64 {
+        if self.targets.is_empty() {
+            return 1.0;
+        }
+        let need: f64 = self.classes.values().map(|class| class.present_need(self.sizing)).sum();
+        let load: f64 = self.classes.values().map(|class| class.present_load(self.sizing)).sum();
+        let fill = if need > 0.0 { (load / need).min(1.0) } else { 1.0 };
+        let mut busy = 0.0;
+        let mut stretched = 0.0;
+        for site in sites {
+            let Some(estimate) = self.targets.get(&site.key.hardware) else { continue };
+            let Some(slots) = estimate.fit.slots else { continue };
+            for running in site.engines.iter().map(|engine| f64::from(engine.running)) {
+                busy += running;
+                stretched += running * estimate.stretch(running, fill * f64::from(slots)).unwrap_or(1.0);
+            }
+        }
+        if busy > 0.0 { stretched / busy } else { 1.0 }
+    }
+
+    /// What is known of a kind of hardware and the targets.
+    pub(crate) fn target_fit(&self, site: &SiteKey) -> TargetFit {
+        self.targets.get(&site.hardware).map(|estimate| estimate.fit).unwrap_or_default()
     }
 
     fn observe_classes(
@@ -177,7 +254,11 @@ impl Memory {
 
     /// The requests that a replica on this hardware runs.
     pub(crate) fn slots(&self, model: &Model, hardware: Option<&HardwareName>) -> f64 {
-        if model.has_kinds() { slots(model, &self.estimates, hardware) } else { self.sizing.slots }
+        if model.has_kinds() {
+            slots(model, (&self.estimates, &self.targets), hardware)
+        } else {
+            self.sizing.slots
+        }
     }
 
     /// `None` until a replica of the site's kind was seen to be full.
@@ -234,6 +315,7 @@ impl Memory {
         for (_, estimate) in self.estimates.iter_mut().filter(|(kind, _)| has_changed(kind)) {
             estimate.slots = None;
         }
+        self.targets.retain(|kind, _| !has_changed(kind));
     }
 }
 
@@ -248,17 +330,18 @@ fn at_engines(sample: &Sample<'_>) -> f64 {
 
 fn slots(
     model: &Model,
-    estimates: &BTreeMap<Option<HardwareName>, SlotEstimate>,
+    (estimates, targets): (&BTreeMap<Option<HardwareName>, SlotEstimate>, &TargetEstimates),
     hardware: Option<&HardwareName>,
 ) -> f64 {
-    let most = f64::from(model.slots(hardware));
+    let within_targets = targets.get(&hardware.cloned()).and_then(|it| it.fit.slots);
+    let most = f64::from(model.slots(hardware).min(within_targets.unwrap_or(u32::MAX)));
     estimates.get(&hardware.cloned()).and_then(|it| it.slots).unwrap_or(most).min(most).max(1.0)
 }
 
 fn sizing(
     model: &Model,
     rates: &Rates,
-    estimates: &BTreeMap<Option<HardwareName>, SlotEstimate>,
+    estimates: (&BTreeMap<Option<HardwareName>, SlotEstimate>, &TargetEstimates),
     sites: &BTreeMap<SiteKey, SiteMemory>,
 ) -> Sizing {
     let scaling = model.scaling().unwrap_or(Scaling::up_to(0));
@@ -267,6 +350,7 @@ fn sizing(
         request_seconds: rates.request_seconds().unwrap_or(0.0),
         slots: fewest.unwrap_or_else(|| slots(model, estimates, None)),
         utilization: f64::from(scaling.utilization_percent.max(1)) / 100.0,
+        stretch: 1.0,
         start: sites.values().filter_map(|site| site.starts.usual()).max().unwrap_or_default(),
         scale_down: Duration::from_secs(scaling.scale_down_seconds.max(1).into()),
     }

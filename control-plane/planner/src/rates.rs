@@ -3,7 +3,6 @@
 //! By Little's law, the busy slots divided by the requests that start per second are the time that a request holds one.
 //! That includes prompt and output, whatever their lengths are, but not the wait in a queue: overload does not inflate it.
 
-use crate::census::Site;
 use crate::forecast::Mean;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -41,18 +40,12 @@ impl Rates {
         Self { request_seconds, has_inherited: request_seconds.is_some(), ..Self::default() }
     }
 
-    pub(crate) fn learn(
-        &mut self,
-        sites: &[Site<'_>],
-        served_per_second: f64,
-        has_batch: bool,
-        elapsed: Duration,
-    ) {
+    pub(crate) fn learn(&mut self, running: u32, served_per_second: f64, has_batch: bool, elapsed: Duration) {
         // Engines do not tell the lines of a batch from the requests that replicas are sized for.
         if has_batch && self.request_seconds.is_some() {
             self.running_before = None;
         } else {
-            self.learn_seconds(sites.iter().map(|site| site.load.running).sum(), served_per_second, elapsed);
+            self.learn_seconds(running, served_per_second, elapsed);
         }
     }
 

@@ -12,6 +12,7 @@ mod shrink;
 mod standby;
 mod target;
 mod want;
+mod worth;
 mod zones;
 
 pub(crate) use draft::{Draft, replica_name};
@@ -96,7 +97,7 @@ impl<'r, 'a> Reconciler<'r, 'a> {
             Draft::new(track, model, facts, (site, memory.weight(model, &site.key)), own)
         };
         let mut drafts: Vec<Draft<'r>> = sites.iter().map(draft).collect();
-        fallback::compare_speeds(&mut drafts);
+        worth::compare(&mut drafts, memory);
         let (need, floor, allocation) = Default::default();
         Self {
             track,

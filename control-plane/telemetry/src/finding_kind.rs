@@ -102,6 +102,8 @@ kinds! {
     Drain: "drain", None, [];
     /// The planner cannot get the replicas that it wants.
     Plan: "plan", Some(Model), [EnginesCrash];
+    /// Even an idle replica misses a latency target, or prompts are too long for it. No replica is added for that.
+    Target: "target", Some(Model), [];
     /// A model would not survive the loss of a region.
     Headroom: "headroom", Some(Model), [NoHeadroom];
     /// An agent cannot fetch the files of a version.

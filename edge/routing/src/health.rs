@@ -21,10 +21,11 @@ use crate::proof::{Proof, Test};
 use crate::request::{Cost, RouteRequest};
 use crate::results::{RequestResult, Times};
 use crate::signals::{LoadReport, Readiness};
-use crate::table::RoutingTable;
+use crate::table::{ReplicaPromise, RoutingTable};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
+use types::attainment::TimedRequest;
 use types::results::ReplicaResults;
 use types::{LoadFrame, ModelVersion, Monotonic, NodeKey, Priority, RegionName, TenantName};
 use watch::WatchedNodes;
@@ -109,6 +110,7 @@ impl Health {
             }
             (node.drained, node.learned) = (table.is_drained(key), entry.learned);
             node.hardware = entry.hardware;
+            node.promises.clone_from(&entry.promises);
             node.serves_only = table.served_by(key);
             (node.region, node.position) = lists.add(&key.region, slot);
         }
@@ -335,6 +337,25 @@ impl Health {
             node.built_in_results.retain(|_, results| results.report(now).is_some());
         }
         node.built_in_results.entry(version).or_default().add(RequestResult::Completed(times), now);
+    }
+
+    /// Records how a completed request has done against the targets of its deployment, if that has any.
+    pub fn note_attainment(
+        &mut self,
+        key: &NodeKey,
+        version: ModelVersion,
+        mut request: TimedRequest<'_>,
+        now: Monotonic,
+    ) {
+        let Some(node) = self.node_mut(key) else { return };
+        let Some(&ReplicaPromise { targets: Some(targets), fit, .. }) = node.promise(version) else { return };
+        let results = if node.is_server() {
+            node.results.get_or_insert_default()
+        } else {
+            request.running /= node.load(version, now).replicas.max(1) as f64;
+            node.built_in_results.entry(version).or_default()
+        };
+        results.attainment(targets, now).add(request, fit.prompt_tokens_max);
     }
 
     /// What the planner is told of those times.
@@ -632,6 +653,11 @@ impl Health {
 }
 
 impl InFlight {
+    /// The tokens of its prompt that the node had to compute: as it has said, or else as estimated.
+    pub fn uncached_tokens(&self) -> u64 {
+        self.counted.map_or(self.cost.uncached_tokens(), |(prompt, cached)| prompt.saturating_sub(cached))
+    }
+
     pub fn batch_id(&self) -> Option<BatchId> {
         self.batch_id
     }

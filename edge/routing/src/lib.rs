@@ -98,7 +98,7 @@ pub use retention::Recalled;
 pub use route::{is_elsewhere, route};
 pub use signals::Readiness;
 pub use table::{
-    Adapter, BadTable, LearnedSlots, Model, Node, Region, RoutingTable, ScaledModel, ScaledPool,
-    ScaledReplica, Via, Waits,
+    Adapter, BadTable, LearnedSlots, Model, Node, Region, ReplicaPromise, RoutingTable, ScaledModel,
+    ScaledPool, ScaledReplica, Via, Waits,
 };
 pub use version::version;

@@ -11,8 +11,9 @@ use crate::request::{Family, HardwareId};
 use crate::results::RecentResults;
 use crate::retention::Retention;
 use crate::signals::{LOAD_AGE_MAX, LoadReport, Readiness, Signals};
-use crate::table::LearnedSlots;
+use crate::table::{LearnedSlots, ReplicaPromise};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 use types::intent::NodeKind;
 use types::{LoadFrame, ModelVersion, Monotonic, NodeKey};
@@ -84,6 +85,7 @@ pub struct NodeHealth {
     pub(crate) is_planned: bool,
     pub(crate) learned: Option<LearnedSlots>,
     pub(crate) hardware: Option<HardwareId>,
+    pub(crate) promises: Option<Arc<BTreeMap<ModelVersion, ReplicaPromise>>>,
     /// Only for replicas of the planner.
     pub(crate) queue: EngineQueue,
     /// Likewise, from its first request on.
@@ -183,6 +185,7 @@ impl NodeHealth {
             is_planned: false,
             learned: None,
             hardware: None,
+            promises: None,
             queue: EngineQueue::default(),
             results: None,
             built_in_results: BTreeMap::new(),
@@ -368,7 +371,21 @@ impl NodeHealth {
         self.weights.iter().find(|(known, _)| *known == version).map(|(_, weights)| Family::Servers(*weights))
     }
 
+    pub(crate) fn promise(&self, version: ModelVersion) -> Option<&ReplicaPromise> {
+        self.promises.as_ref()?.get(&version)
+    }
+
+    /// Its slots are those within the targets, so requests go elsewhere before they would miss those.
     pub(crate) fn load(&self, version: ModelVersion, now: Monotonic) -> Load {
+        let mut load = self.measured_load(version, now);
+        if let Some(slots) = self.promise(version).and_then(|promise| promise.fit.slots) {
+            load.slots = load.slots.min(u64::from(slots) * load.replicas.max(1));
+        }
+        load
+    }
+
+    #[inline]
+    fn measured_load(&self, version: ModelVersion, now: Monotonic) -> Load {
         let received = self.versions.get(&version).map(|signals| signals.load(now)).unwrap_or_default();
         if self.serves_only.is_none() {
             return received;
@@ -446,12 +463,21 @@ impl NodeHealth {
     }
 
     pub(crate) fn has_room_for_batch(&self, now: Monotonic) -> bool {
-        self.limit().is_none_or(|limit| self.classes.has_room(limit, now))
+        self.batch_limit().is_none_or(|limit| self.classes.has_room(limit, now))
     }
 
     pub(crate) fn preempt(&mut self, now: Monotonic) -> Vec<BatchId> {
-        let limit = self.limit().filter(|_| self.classes.has_batch());
+        let limit = self.batch_limit().filter(|_| self.classes.has_batch());
         limit.map(|limit| self.classes.preempt(limit, now)).unwrap_or_default()
+    }
+
+    /// The requests of this edge up to which batch requests may fill a server. They slow the others down, so together
+    /// with those of other edges they must stay within the targets.
+    fn batch_limit(&self) -> Option<u32> {
+        let limit = self.limit()?;
+        let Some(promises) = &self.promises else { return Some(limit) };
+        let within = promises.values().filter_map(|promise| promise.fit.slots).min();
+        Some(within.map_or(limit, |slots| limit.min(slots.saturating_sub(self.classes.capacity.others()))))
     }
 
     /// Agents have their own queue and no limit.

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 use types::Monotonic;
+use types::attainment::Attainment;
+use types::intent::Targets;
 use types::results::{ReplicaResults, WINDOW};
 
 #[derive(Debug, Clone, Copy)]
@@ -32,9 +34,7 @@ pub(crate) struct RecentResults {
 
 impl RecentResults {
     pub(crate) fn add(&mut self, result: RequestResult, now: Monotonic) {
-        if now.since(self.windows[0].0) >= WINDOW {
-            self.windows = [(now, ReplicaResults::default()), self.windows[0]];
-        }
+        self.advance(now);
         let current = &mut self.windows[0].1;
         self.errors_in_a_row = self.errors_in_a_row.saturating_add(1);
         match result {
@@ -55,12 +55,30 @@ impl RecentResults {
         }
     }
 
+    /// That of the current window. Results against other targets are dropped.
+    pub(crate) fn attainment(&mut self, targets: Targets, now: Monotonic) -> &mut Attainment {
+        self.advance(now);
+        let attainment = &mut self.windows[0].1.attainment;
+        attainment.take_if(|it| it.targets != targets);
+        attainment.get_or_insert_with(|| Attainment::new(targets).into())
+    }
+
+    fn advance(&mut self, now: Monotonic) {
+        if now.since(self.windows[0].0) >= WINDOW {
+            self.windows.swap(0, 1);
+            self.windows[0] = (now, ReplicaResults::default());
+        }
+    }
+
     /// `None` if it has had no request lately.
     pub(crate) fn report(&self, now: Monotonic) -> Option<ReplicaResults> {
         let mut recent = self.windows.iter().filter(|(start, _)| now.since(*start) < 2 * WINDOW);
         let is_completing = self.completed_at.is_some_and(|at| now.since(at) < COMPLETING_FOR);
-        let mut sum =
-            ReplicaResults { errors_in_a_row: self.errors_in_a_row, is_completing, ..recent.next()?.1 };
+        let mut sum = ReplicaResults {
+            errors_in_a_row: self.errors_in_a_row,
+            is_completing,
+            ..recent.next()?.1.clone()
+        };
         if let Some((_, earlier)) = recent.next() {
             sum.add(earlier);
         }

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use types::base_url::is_host_name;
-use types::intent::{self, Agent, NodeKind, OpenAiServer, ReplicaState, Rollout, Split};
+use types::intent::{self, Agent, NodeKind, OpenAiServer, ReplicaState, Rollout, Split, TargetFit, Targets};
 use types::{
     ModelName, ModelVersion, NodeKey, NodeName, Place, Price, RegionName, TenantName, UnixMs, VersionName,
     ZoneName,
@@ -120,6 +120,15 @@ pub struct Node {
     pub learned: Option<LearnedSlots>,
     /// Only for the replicas of a deployment with kinds of hardware.
     pub hardware: Option<crate::HardwareId>,
+    /// For the versions whose deployments promise something. An agent with the built-in engine may have several.
+    pub promises: Option<Arc<BTreeMap<ModelVersion, ReplicaPromise>>>,
+}
+
+/// What the replicas of one version on one node have to keep.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ReplicaPromise {
+    pub targets: Option<Targets>,
+    pub fit: TargetFit,
 }
 
 /// How many requests a replica runs at once, if the planner has seen that they are fewer than its `slots`.
@@ -163,7 +172,20 @@ impl ScaledModel {
 
 impl Node {
     pub fn new(zone: ZoneName, kind: NodeKind) -> Self {
-        Self { zone, kind, via: None, drained: false, is_planned: false, learned: None, hardware: None }
+        Self {
+            zone,
+            kind,
+            via: None,
+            drained: false,
+            is_planned: false,
+            learned: None,
+            hardware: None,
+            promises: None,
+        }
+    }
+
+    pub fn promise(&self, version: ModelVersion) -> Option<&ReplicaPromise> {
+        self.promises.as_ref()?.get(&version)
     }
 
     /// The agent that hosts the node with this key.

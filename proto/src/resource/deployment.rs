@@ -6,7 +6,8 @@ use crate::v1;
 use types::intent::scaler::{Aws, Azure, Gcp, Keda, Kubernetes, Webhook};
 use types::intent::{
     Deployment, EngineSettings, External, Fixed, GpuSource, Hardware, HardwareNeeds, Learned, Needs,
-    Placement, Pool, Prefill, Replica, ReplicaSpec, Scaler, Scaling, ScheduledMin, Weights,
+    Placement, Pool, Prefill, Replica, ReplicaSpec, Scaler, Scaling, ScheduledMin, TargetFit, Targets,
+    Weights,
 };
 use types::{ModelVersion, Money, UnixMs};
 
@@ -93,6 +94,7 @@ impl From<&Pool> for v1::Pool {
             start_ms: learned.start_ms,
             request_ms: learned.request_ms,
             slots: learned.slots,
+            targets: fit_wire(learned.targets),
             specs: specs.iter().map(spec).collect(),
             replicas: replicas.iter().map(replica).collect(),
         }
@@ -133,7 +135,12 @@ impl TryFrom<v1::Pool> for Pool {
             wanted: wire.wanted,
             tenants: parse_all("tenants", &wire.tenants)?,
             is_blocked: wire.blocked,
-            learned: Learned { start_ms: wire.start_ms, request_ms: wire.request_ms, slots: wire.slots },
+            learned: Learned {
+                start_ms: wire.start_ms,
+                request_ms: wire.request_ms,
+                slots: wire.slots,
+                targets: wire.targets.map(fit).unwrap_or_default(),
+            },
             specs: each("specs", wire.specs, spec)?,
             replicas: each("replicas", wire.replicas, replica)?,
         })
@@ -296,6 +303,32 @@ fn scheduled(wire: v1::ScheduledMin) -> Result<ScheduledMin, BadMessage> {
     })
 }
 
+fn targets_wire(Targets { first_token_ms, each_token_ms, percentile }: Targets) -> v1::Targets {
+    v1::Targets { first_token_ms, each_token_ms, percentile }
+}
+
+fn targets(v1::Targets { first_token_ms, each_token_ms, percentile }: v1::Targets) -> Targets {
+    Targets { first_token_ms, each_token_ms, percentile }
+}
+
+/// The default takes no bytes.
+fn fit_wire(fit: TargetFit) -> Option<v1::TargetFit> {
+    let TargetFit { slots, prompt_tokens_max, each_token_us, is_measured, is_missed } = fit;
+    (fit != TargetFit::default()).then_some(v1::TargetFit {
+        slots,
+        prompt_tokens_max,
+        each_token_us,
+        measured: is_measured,
+        missed: is_missed,
+    })
+}
+
+fn fit(
+    v1::TargetFit { slots, prompt_tokens_max, each_token_us, measured, missed }: v1::TargetFit,
+) -> TargetFit {
+    TargetFit { slots, prompt_tokens_max, each_token_us, is_measured: measured, is_missed: missed }
+}
+
 fn source_wire(GpuSource { model, replica }: &GpuSource) -> v1::GpuSource {
     v1::GpuSource { model: model.to_string(), replica: replica.to_string() }
 }
@@ -319,6 +352,7 @@ fn scaling_wire(scaling: Scaling) -> v1::Scaling {
         max: scaling.max,
         budget_nanos_per_hour: scaling.budget_per_hour.map(|budget| budget.0),
         utilization_percent: scaling.utilization_percent,
+        targets: scaling.targets.map(targets_wire),
         scale_down_seconds: scaling.scale_down_seconds,
         idle_seconds: scaling.idle_seconds,
         hold_seconds: scaling.hold_seconds,
@@ -342,6 +376,7 @@ fn scaling(wire: v1::Scaling) -> Scaling {
         max: wire.max,
         budget_per_hour: wire.budget_nanos_per_hour.map(Money),
         utilization_percent: wire.utilization_percent,
+        targets: wire.targets.map(targets),
         scale_down_seconds: wire.scale_down_seconds,
         idle_seconds: wire.idle_seconds,
         hold_seconds: wire.hold_seconds,

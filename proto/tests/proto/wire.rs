@@ -297,6 +297,7 @@ fn scaled_deployments_and_pools() -> Vec<Resource> {
         "min": 8, "max": 9, "budget_per_hour": "10.5", "utilization_percent": 11, "scale_down_seconds": 12, "idle_seconds": 13,
         "hold_seconds": 14, "drain_seconds": 15, "warm": 16, "priority": 36, "headroom": true, "paused": true,
         "weights": {"price": 17, "distance": 18, "energy": 19}, "fixed": {"replicas": 20, "until_unix_ms": 21},
+        "targets": {"first_token_ms": 46, "each_token_ms": 47, "percentile": 48},
     });
     let prefill = json!({"max": 31, "min": 32, "gpus": 33, "args": ["-p"], "from_tokens": 34});
     let differing = json!({
@@ -329,7 +330,8 @@ fn scaled_deployments_and_pools() -> Vec<Resource> {
         let pool = json!({
             "pool": "a/o/m~2", "version": ModelVersion::from_digest([2; 32]), "scaler": scaler, "wanted": 0, "tenants": ["t"], "is_blocked": true,
             "hardware": "spot", "version_track": 39,
-            "learned": {"start_ms": 28, "request_ms": 29, "slots": 30},
+            "learned": {"start_ms": 28, "request_ms": 29, "slots": 30,
+                        "targets": {"slots": 49, "prompt_tokens_max": 50, "each_token_us": 51, "is_measured": true, "is_missed": true}},
             "specs": [{"id": 27, "version": ModelVersion::from_digest([1; 32]), "source": "s", "engine": engine, "needs": needs, "role": "decode"}],
             "replicas": (["active", "warming", "standby", "draining", "stopping"].map(replica)),
         });

@@ -139,6 +139,8 @@ impl ClusterVersion {
     pub const SHARES_GPUS: Self = Self(30);
     /// A deployment can have a `min` by the clock.
     pub const SCHEDULES: Self = Self(31);
+    /// A deployment can have latency targets.
+    pub const HAS_TARGETS: Self = Self(31);
     /// The newest version that this release supports.
     pub const NEWEST: Self = Self(31);
     /// The first version in which members can be added and removed.

@@ -9,6 +9,7 @@
 //! | [`adapter`] | a tenant's LoRA adapter |
 //! | [`hardware`] | the kinds of hardware of a deployment |
 //! | [`schedule`] | a deployment's `min` by the clock |
+//! | [`targets`] | the latency that a deployment promises |
 //! | [`pool`] | the replicas that the planner has decided on |
 //! | [`domain`], [`dns_record`], [`domain_keys`] | the global name, its zone, and its keys and certificates |
 //! | [`guard`], [`guard_rule`] | what checks prompts and responses |
@@ -57,6 +58,7 @@ pub mod schedule;
 pub mod since;
 pub mod split;
 pub mod storage;
+pub mod targets;
 pub mod ties;
 pub mod treatment;
 pub mod version;
@@ -94,6 +96,7 @@ pub use scaling::{Fixed, Scaling, Weights};
 pub use schedule::{ScheduledMin, TimeOfDay, Weekday};
 pub use split::{Share, Split, Traffic};
 pub use storage::{Adoption, Erasure, ErasureKey, ErasureScope, FormerStore, StorageOrders};
+pub use targets::{TargetFit, Targets};
 pub use treatment::{BadNearLimit, BadOnStale, EnginePriority, NearAction, NearLimit, OnStale, PromptCache};
 pub use version::{ModelFile, Version, VersionEngine, VersionSettings};
 pub use write::{

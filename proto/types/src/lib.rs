@@ -22,6 +22,7 @@
 pub mod access;
 pub mod admin;
 pub mod api_key;
+pub mod attainment;
 pub mod backoff;
 pub mod base_url;
 pub mod briefing;

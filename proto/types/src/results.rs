@@ -2,12 +2,13 @@
 //!
 //! Each running request adds a like amount to a step of an engine, so a straight line fits those times.
 
+use crate::attainment::Attainment;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// The requests of the last one to two [`WINDOW`]s at one replica.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ReplicaResults {
     pub completed: u32,
@@ -19,6 +20,9 @@ pub struct ReplicaResults {
     pub is_completing: bool,
     pub first_token: TimeSamples,
     pub each_token: TimeSamples,
+    /// Only if its deployment has targets.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub attainment: Option<Box<Attainment>>,
 }
 
 /// Times in seconds, each with the number of running requests, as the sums that a line is fitted from.
@@ -50,7 +54,7 @@ pub struct Speed {
 impl ReplicaResults {
     pub fn add(
         &mut self,
-        Self { completed, failed, errors_in_a_row, is_completing, first_token, each_token }: &Self,
+        Self { completed, failed, errors_in_a_row, is_completing, first_token, each_token, attainment }: &Self,
     ) {
         self.completed = self.completed.saturating_add(*completed);
         self.failed = self.failed.saturating_add(*failed);
@@ -58,6 +62,9 @@ impl ReplicaResults {
         self.is_completing |= is_completing;
         self.first_token.merge(first_token, 1.0);
         self.each_token.merge(each_token, 1.0);
+        if let Some(more) = attainment {
+            self.attainment.get_or_insert_with(|| Attainment::new(more.targets).into()).merge(more, 1.0);
+        }
     }
 }
 
@@ -87,15 +94,29 @@ impl TimeSamples {
     }
 
     /// How many times their mean a time may be at this load. Less load demands no more speed.
-    ///
-    /// It takes the steepest line that the samples leave plausible, since it is used beyond them. The steepest of all is
-    /// that of an engine which gains nothing from a batch.
     pub fn factor_at(&self, running: f64) -> f64 {
+        1.0 + self.steepest_growth() * (running - self.mean_running()).max(0.0)
+    }
+
+    /// The most seconds that one more request plausibly adds.
+    pub fn steepest_slope(&self) -> f64 {
+        self.steepest_growth() * self.mean_seconds()
+    }
+
+    /// The fewest seconds that one more plausibly adds; `None` unless it is clear that it adds any.
+    pub fn least_slope(&self) -> Option<f64> {
+        let (slope, error) = self.slope()?;
+        (slope > 2.0 * STANDARD_ERRORS * error).then_some(slope - STANDARD_ERRORS * error)
+    }
+
+    /// As a share of the mean time. It takes the steepest line that the samples leave plausible, since it is used beyond
+    /// them. The steepest of all is that of an engine which gains nothing from a batch.
+    fn steepest_growth(&self) -> f64 {
         let steepest = 1.0 / self.mean_running();
         let growth = self
             .slope()
             .map_or(steepest, |(slope, error)| (slope + STANDARD_ERRORS * error) / self.mean_seconds());
-        1.0 + growth.min(steepest).max(0.0) * (running - self.mean_running()).max(0.0)
+        growth.min(steepest).max(0.0)
     }
 
     /// The likeliest line; `None` if the samples are too few, or all of one load.

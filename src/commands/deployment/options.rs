@@ -107,6 +107,16 @@ pub struct Options {
     #[arg(long, value_name = "N", allow_negative_numbers = true, help_heading = SCALING)]
     priority: Option<u32>,
 
+    /// Target for the time to the first token (TTFT), such as 500ms; 0 removes it
+    #[arg(long, value_name = "TIME", value_parser = milliseconds, help_heading = TARGETS)]
+    first_token: Option<u32>,
+    /// Target for the time of each further token (TPOT), such as 40ms; 0 removes it
+    #[arg(long, value_name = "TIME", value_parser = milliseconds, help_heading = TARGETS)]
+    each_token: Option<u32>,
+    /// The share of requests that must meet each target, from 50 to 99 [default: 95]
+    #[arg(long, value_name = "N", allow_negative_numbers = true, help_heading = TARGETS)]
+    percentile: Option<u32>,
+
     /// The most replicas that only compute long prompts, besides --max; turns them on
     #[arg(long, value_name = "N", allow_negative_numbers = true, help_heading = PREFILL)]
     prefill_max: Option<u32>,
@@ -175,6 +185,9 @@ impl Options {
                 warm: self.warm,
                 headroom: self.headroom,
                 priority: self.priority,
+                first_token_ms: self.first_token,
+                each_token_ms: self.each_token,
+                percentile: self.percentile,
             },
         }
     }
@@ -195,6 +208,10 @@ pub(super) fn price(text: &str) -> anyhow::Result<(Option<RegionName>, Money)> {
     })
 }
 
+fn milliseconds(text: &str) -> Result<u32, &'static str> {
+    duration::parse(text).map(|time| u32::try_from(time.as_millis()).unwrap_or(u32::MAX))
+}
+
 pub(super) fn pair(text: &str) -> Result<(String, String), &'static str> {
     text.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned())).ok_or("must be NAME=VALUE")
 }
@@ -203,6 +220,7 @@ const ENGINE: &str = "Engine";
 const BUILT_IN: &str = "Built-in engine";
 const NEEDS: &str = "What a replica needs";
 const SCALING: &str = "Autoscaling";
+const TARGETS: &str = "Latency targets";
 const PREFILL: &str = "Prefill replicas";
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use crate::commands::status::render::{cell, paragraphs, section};
 use std::collections::BTreeSet;
 use terminal::table::printable;
 use types::RegionName;
-use types::admin::fleet::{Capacity, Headroom, ModelPlan};
+use types::admin::fleet::{Capacity, Headroom, ModelPlan, TargetPlan};
 
 pub fn capacity(Capacity { rows, faults, silent_nodes }: &Capacity) -> String {
     let head = ["REGION", "GPU", "NODES", "REPLICAS", "GPUS", "USED", "FREE", "FAULTY", "UNAVAILABLE"];
@@ -84,6 +84,10 @@ fn plan(plan: &ModelPlan, with_replicas: bool) -> String {
         summary += &format!("\n  GPUs:   {transfer}");
     }
     summary.extend(plan.cost_per_hour.map(|cost| format!("\n  cost:   {cost} an hour")));
+    summary.extend(plan.targets.first().map(|first| format!("\n  target: {}", first.targets)));
+    for kind in &plan.targets {
+        summary += &format!("\n          {kind}");
+    }
     for speed in &plan.speeds {
         for (time, curve) in [("the first token", speed.first_token), ("each token", speed.each_token)] {
             let Some(curve) = curve else { continue };
@@ -113,12 +117,36 @@ fn plan(plan: &ModelPlan, with_replicas: bool) -> String {
     });
     let problems =
         plan.regions.iter().flat_map(|it| it.problems.iter().map(move |problem| (it.place(), problem)));
-    let problems: String =
+    let mut problems: String =
         problems.map(|(region, problem)| format!("{region}: {}\n", printable(problem))).collect();
+    for kind in &plan.targets {
+        let name = kind.hardware.as_ref().map(|name| format!("on {name}: ")).unwrap_or_default();
+        problems.extend(kind.problems.iter().map(|problem| format!("{name}{problem}\n")));
+    }
     paragraphs([
         Some(summary + "\n"),
         section(head, regions),
         section(["REPLICA", "STATE", "ON", "QUEUED", "RUNNING", "DETAIL"], replicas),
+        section(
+            ["HARDWARE", "REQUESTS AT A REPLICA", "FIRST TOKEN MET", "EACH TOKEN MET"],
+            plan.targets.iter().flat_map(curve),
+        ),
         Some(problems).filter(|problems| !problems.is_empty()),
     ])
+}
+
+/// How often the targets are met at each load, from the last at which all requests meet them to the first at which none does.
+fn curve(kind: &TargetPlan) -> Vec<[String; 4]> {
+    let curves = [&kind.first_token_by_load, &kind.each_token_by_load];
+    let loads = BTreeSet::from_iter(curves.into_iter().flatten().map(|point| point.requests));
+    let at = |load: u32| curves.map(|curve| Some(curve.iter().find(|it| it.requests == load)?.met_percent));
+    let rows = Vec::from_iter(loads.into_iter().map(|load| (load, at(load))));
+    let first =
+        rows.iter().take_while(|(_, met)| met.iter().flatten().all(|percent| *percent == 100)).count();
+    let last = rows.iter().position(|(_, met)| met.contains(&Some(0))).unwrap_or(rows.len());
+    let shown = rows.into_iter().take(last + 1).skip(first.saturating_sub(1));
+    let name = kind.hardware.as_ref().map_or("-", |name| name.as_str());
+    shown
+        .map(|(load, [first, each])| [name.to_owned(), load.to_string(), cell(first, " %"), cell(each, " %")])
+        .collect()
 }

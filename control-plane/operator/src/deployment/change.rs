@@ -8,7 +8,7 @@ use serde::Deserialize;
 use std::collections::BTreeMap;
 use types::intent::{
     Deployment, EngineKind, EngineSettings, Needs, Placement, Prefill, ResourceId, Scaling, ScheduledMin,
-    Version,
+    Targets, Version,
 };
 use types::{ModelName, ModelVersion, Money, RegionName};
 
@@ -94,6 +94,10 @@ pub struct ScalingChange {
     pub warm: Option<u32>,
     pub headroom: Option<bool>,
     pub priority: Option<u32>,
+    /// With 0, that target is removed.
+    pub first_token_ms: Option<u32>,
+    pub each_token_ms: Option<u32>,
+    pub percentile: Option<u32>,
 }
 
 impl DeploymentChange {
@@ -233,8 +237,19 @@ impl ScalingChange {
             warm: self.warm.unwrap_or(kept.warm),
             headroom: self.headroom.unwrap_or(kept.headroom),
             priority: self.priority.unwrap_or(kept.priority),
+            targets: self.targets(kept.targets.unwrap_or_default()),
             ..kept
         }
+    }
+
+    fn targets(&self, kept: Targets) -> Option<Targets> {
+        let targets = Targets {
+            first_token_ms: self.first_token_ms.or(kept.first_token_ms).filter(|ms| *ms > 0),
+            each_token_ms: self.each_token_ms.or(kept.each_token_ms).filter(|ms| *ms > 0),
+            percentile: self.percentile.unwrap_or(kept.percentile),
+        };
+        // Voters say what a percentile without a time lacks.
+        targets.first_token_ms.or(targets.each_token_ms).or(self.percentile).map(|_| targets)
     }
 }
 

@@ -68,6 +68,13 @@ pub(super) fn findings(plan: &ModelPlan) -> Vec<Finding> {
             found.push(Finding { is_fault: !is_covered, ..finding });
         }
     }
+    for kind in &plan.targets {
+        let subject = kind.hardware.as_ref().map_or(model.to_string(), |name| format!("{model} on {name}"));
+        let next =
+            "more replicas would not help, so none is added; raise the target with `rhumb deployment set`";
+        let warning = |problem| Finding::warning(format!("{subject}: {problem}"), next);
+        found.extend(kind.problems.iter().map(|it| warning(it).about(FindingKind::Target, &subject)));
+    }
     found
 }
 

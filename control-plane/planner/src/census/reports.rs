@@ -179,8 +179,11 @@ impl<'a> Reports<'a> {
 
     /// `None` unless it has had requests lately.
     pub(super) fn peer(&self, pool: &Pool, replica: &Replica) -> Option<Peer> {
-        let results =
-            *self.results.get(&pool.node(&replica.name)).or_else(|| self.built_in_results(pool, replica))?;
+        let results = self
+            .results
+            .get(&pool.node(&replica.name))
+            .or_else(|| self.built_in_results(pool, replica))?
+            .clone();
         let inventories = replica.nodes.iter().filter_map(|node| self.facts.nodes.get(&pool.node(node)));
         let mut gpus = inventories.flat_map(|it| &it.gpus).filter(|gpu| gpu.is_used_by(&replica.name));
         let node_kind = match gpus.next() {

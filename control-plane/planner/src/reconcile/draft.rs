@@ -29,6 +29,12 @@ pub(crate) struct Draft<'a> {
     pub(crate) weight: f64,
     /// How many times as long a token takes as on the model's fastest kind, if that is clearly longer. Otherwise 1.
     pub(crate) slowness: f64,
+    /// How many times its price counts when kinds are compared.
+    pub(super) price_factor: f64,
+    /// Even an idle replica of its kind misses a target.
+    pub(crate) misses_targets: bool,
+    /// It keeps one replica until the cost of its kind within the targets is known.
+    pub(crate) is_being_measured: bool,
     /// The fewest replicas that operators or a rollout want here.
     pub(super) min: u32,
     /// With kinds of hardware: the size that a rollout wants in its region.
@@ -109,6 +115,9 @@ impl<'a> Draft<'a> {
             min: site.placement.filter(|_| max > 0).map_or(0, |placement| placement.min),
             weight,
             slowness: 1.0,
+            price_factor: 1.0,
+            misses_targets: false,
+            is_being_measured: false,
             region_min: model
                 .region_mins
                 .get(region)
@@ -274,12 +283,13 @@ impl<'a> Draft<'a> {
 
     fn learned(&self, memory: &Memory) -> Learned {
         let measured_slots = memory.learned_slots(&self.site.key);
-        let Learned { start_ms, request_ms, slots } = self.pool.learned;
+        let Learned { start_ms, request_ms, slots, targets: _ } = self.pool.learned;
         Learned {
             start_ms: updated(start_ms, self.memory.starts.usual().map(|start| start.as_millis() as f64)),
             request_ms: updated(request_ms, memory.rates.request_seconds().map(|seconds| seconds * 1000.0)),
             // What was measured with other settings is forgotten.
             slots: measured_slots.and(updated(slots, measured_slots)),
+            targets: memory.target_fit(&self.site.key),
         }
     }
 }

@@ -6,7 +6,6 @@
 use super::{Draft, Reconciler};
 use crate::allocate::Offer;
 use crate::sites::{SiteSet, lacking};
-use crate::speeds::token_seconds;
 use std::time::Duration;
 
 impl Reconciler<'_, '_> {
@@ -67,25 +66,5 @@ impl Reconciler<'_, '_> {
     }
 }
 
-/// Finds the kinds that are far slower than the fastest. A slot of theirs is worth that much less.
-pub(super) fn compare_speeds(drafts: &mut [Draft<'_>]) {
-    if drafts.iter().all(|draft| draft.site.key.hardware.is_none()) {
-        return;
-    }
-    let of_kind = |own: &Draft<'_>| {
-        let alike = drafts.iter().filter(|draft| draft.site.key.hardware == own.site.key.hardware);
-        token_seconds(alike.map(|draft| &draft.memory.speeds))
-    };
-    let times = Vec::from_iter(drafts.iter().map(of_kind));
-    let fastest = times.iter().flatten().copied().fold(f64::MAX, f64::min);
-    for (draft, time) in drafts.iter_mut().zip(times) {
-        // Rounded, so that noise does not move replicas.
-        let slowness = time.map(|time| (time / fastest).round());
-        draft.slowness = slowness.filter(|slowness| *slowness >= SLOWNESS_MIN).unwrap_or(1.0);
-    }
-}
-
 /// Karpenter and the Cluster Autoscaler need one to four minutes for a node with GPUs.
 const NODE_WAIT: Duration = Duration::from_secs(300);
-/// Kinds run under different loads, and a full batch alone can double the time of a token.
-const SLOWNESS_MIN: f64 = 3.0;

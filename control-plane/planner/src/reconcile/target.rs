@@ -32,6 +32,10 @@ impl Reconciler<'_, '_> {
 
     pub(super) fn allocate(&mut self) {
         let mut offers: Vec<Offer> = (0..self.drafts.len()).map(|at| self.drafts[at].offer(at)).collect();
+        if let Some(at) = self.site_to_measure().filter(|at| offers[*at].min == 0) {
+            offers[at].min = offers[at].max.min(1);
+            self.drafts[at].is_being_measured = true;
+        }
         let claims = self.claims();
         let limits = self.limits();
         self.divide(&mut offers, &claims, limits);
@@ -163,7 +167,7 @@ impl Reconciler<'_, '_> {
     /// Without an origin, distance does not count.
     pub(crate) fn by_preference(&self, regions: SiteSet, origin: Option<&RegionName>) -> Vec<usize> {
         let (Weights { price, distance, energy }, places) = (self.scaling.weights, &self.facts.intent.places);
-        let price_of = |draft: &Draft<'_>| draft.price as f64 / draft.weight * draft.slowness;
+        let price_of = |draft: &Draft<'_>| draft.price as f64 / draft.weight * draft.price_factor;
         let energy_of = |draft: &Draft<'_>| draft.site.placement.map_or(0.0, |it| f64::from(it.energy));
         let dearest = self.drafts.iter().map(price_of).fold(1.0, f64::max);
         let dirtiest = self.drafts.iter().map(energy_of).fold(1.0, f64::max);
@@ -183,6 +187,7 @@ impl Reconciler<'_, '_> {
             (&key.region, price_of(draft) as u64, draft.slowness > 1.0, named)
         };
         order.sort_by(|one, other| one.0.total_cmp(&other.0).then_with(|| rank(one.1).cmp(&rank(other.1))));
+        order.sort_by_key(|(_, at)| self.drafts[*at].misses_targets);
         order.into_iter().map(|(_, at)| at).collect()
     }
 }

@@ -34,6 +34,7 @@ pub(super) fn check(faults: &mut Faults, subject: &str, deployment: &Deployment,
     check.hardware(after.deployment_before(&deployment.model));
     check.scaling(scaling);
     check.schedule(scaling);
+    check.targets(scaling);
     let all: Vec<&Deployment> = after.deployments().collect();
     for (at, placement) in deployment.placements.iter().enumerate().take(Scaling::REGIONS_MAX) {
         check.placement(&format!("placements[{at}]"), placement, scaling, &all);

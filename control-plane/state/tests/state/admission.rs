@@ -207,6 +207,21 @@ fn a_schedule_that_could_not_be_followed_is_rejected() {
 }
 
 #[test]
+fn targets_need_a_time_and_a_percentile() {
+    for (version, targets, words) in [
+        (31, json!({"each_token_ms": 1}), ""),
+        (30, json!({"each_token_ms": 1}), "cluster version 31"),
+        (31, json!({"percentile": 99}), "needs `first_token_ms` or"),
+        (31, json!({"first_token_ms": 0}), "first_token_ms"),
+        (31, json!({"first_token_ms": 500, "percentile": 100}), "percentile"),
+    ] {
+        let deployment = scaled(json!({"scaling": {"max": 4, "targets": targets}}));
+        let found = faults(&world_at(version), deployment, ClusterVersion::NEWEST);
+        assert!(found.contains(words) && found.is_empty() == words.is_empty(), "{targets}: {found}");
+    }
+}
+
+#[test]
 fn the_names_of_a_scaler_cannot_lead_to_another_resource() {
     for (scaler, says) in [
         (GCP.replace("acme.com:llm", ".."), "project: must be the id"),

@@ -1,7 +1,10 @@
 //! Adds the planner's replicas to a routing table. Each stock engine becomes a node, as if an operator had added it.
 
-use crate::{HardwareId, LearnedSlots, Node, RoutingTable, ScaledModel, ScaledPool, ScaledReplica};
+use crate::{
+    HardwareId, LearnedSlots, Node, ReplicaPromise, RoutingTable, ScaledModel, ScaledPool, ScaledReplica,
+};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 use types::intent::{Deployment, NodeKind, Pool, ReplicaState};
 use types::{ModelVersion, NodeKey, ZoneName};
@@ -37,6 +40,7 @@ pub(super) fn add(
         let hardware = has_kinds.then(|| HardwareId::new(pool.hardware.as_ref()));
         let replicas = add_replicas(table, pool, hardware, &mut hosted);
         add_predecessors(table, pool);
+        add_promises(table, pool, deployment.copied());
         let Some(model) = table.scaled.get_mut(&pool.key.model) else {
             // Without its deployment nothing knows of the reservation, so nobody gets it any more.
             for ScaledReplica { name, .. } in replicas.iter().filter(|_| !pool.tenants.is_empty()) {
@@ -112,7 +116,10 @@ fn add_replicas(
     hosted: &mut Vec<(NodeKey, NodeKey)>,
 ) -> Vec<ScaledReplica> {
     let mut staying = Vec::new();
-    let pilot = pool.replicas.iter().find(|it| it.state == ReplicaState::Active).map(|it| &it.name);
+    // The requests that a pilot gets beyond its share would miss the targets.
+    let may_test = pool.learned.targets.slots.is_none_or(|within| Some(within) > pool.learned.slots);
+    let pilot =
+        pool.replicas.iter().find(|it| may_test && it.state == ReplicaState::Active).map(|it| &it.name);
     for replica in pool.replicas.iter().filter(|_| table.regions.contains_key(&pool.key.region)) {
         let agents: Vec<NodeKey> = replica.nodes.iter().map(|node| pool.node(node)).collect();
         if !agents.iter().all(|agent| table.nodes.contains_key(agent)) {
@@ -142,6 +149,21 @@ fn add_replicas(
         }));
     }
     staying
+}
+
+fn add_promises(table: &mut RoutingTable, pool: &Pool, deployment: Option<&Deployment>) {
+    let targets = deployment.and_then(|it| it.scaling?.targets).filter(|_| !pool.key.is_prefill());
+    if targets.is_none() {
+        return;
+    }
+    for (replica, spec) in pool.replicas.iter().filter_map(|it| Some((it, pool.spec(it)?))) {
+        // The built-in engine is reached as its agent.
+        let name =
+            if spec.engine.kind.stock().is_some() { Some(&replica.name) } else { replica.nodes.first() };
+        let Some(node) = name.and_then(|name| table.nodes.get_mut(&pool.node(name))) else { continue };
+        let promises = Arc::make_mut(node.promises.get_or_insert_default());
+        promises.insert(spec.version, ReplicaPromise { targets, fit: pool.learned.targets });
+    }
 }
 
 /// Newer settings have a higher id. So a return to those that still run needs no proof.

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
+use types::attainment::TimedRequest;
 use types::{LoadFrame, ModelVersion, NodeKey, Priority};
 
 /// Dropping it returns the lease, so that no way in which a request ends can leak one.
@@ -233,6 +234,19 @@ impl<'a> Lease<'a> {
             self.edge.health().note_result(&self.node, RequestResult::Completed(times), now);
         } else {
             self.edge.health().note_built_in_times(&self.node, self.version, times, now);
+        }
+        // Without a stream, a server shows neither time. Batch requests wait for others on purpose.
+        if self.entry.promises.is_some()
+            && (self.admitted.stream || self.server.is_none())
+            && self.admitted.priority != Priority::Batch
+            && let Some(first_token) = self.times.first_token
+            && let Some(held) = &self.held
+        {
+            let prompt_tokens = u32::try_from(held.uncached_tokens()).unwrap_or(u32::MAX);
+            let tenant = &self.admitted.tenant;
+            let request =
+                TimedRequest { tenant, prompt_tokens, running, first_token, each_token: times.each_token };
+            self.edge.health().note_attainment(&self.node, self.version, request, now);
         }
     }
 

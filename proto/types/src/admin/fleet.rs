@@ -1,6 +1,6 @@
 //! What the planner tells operators: `rhumb node capacity`, `rhumb region headroom` and `rhumb deployment explain`.
 
-use crate::intent::EngineKind;
+use crate::intent::{EngineKind, Targets};
 use crate::{HardwareName, ModelName, ModelVersion, Money, NodeKey, NodeName, RegionName, VersionName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -95,11 +95,41 @@ pub struct ModelPlan {
     /// How its times grow with the load of a replica, on each kind of node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub speeds: Vec<crate::results::Speed>,
+    /// One for each kind of hardware, if its deployment has targets.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub targets: Vec<TargetPlan>,
     /// One for each region and kind of hardware.
     pub regions: Vec<RegionPlan>,
     /// The running replicas that have got GPUs from this model, and those of this model that have got some from others.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub transfers: Vec<GpuTransfer>,
+}
+
+/// How the replicas on one kind of hardware do against their latency targets.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct TargetPlan {
+    /// Absent for the deployment's own settings.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hardware: Option<HardwareName>,
+    pub targets: Targets,
+    /// The requests that a replica runs within the targets; null until some load was seen to miss them.
+    pub slots: Option<u32>,
+    /// In the last minute; null without that target, or with too few requests.
+    pub first_token_met_percent: Option<u8>,
+    pub each_token_met_percent: Option<u8>,
+    /// What the slots were learned from. Prompts that are too long for the target are left out.
+    pub first_token_by_load: Vec<LoadPoint>,
+    pub each_token_by_load: Vec<LoadPoint>,
+    /// The misses that more replicas would not prevent.
+    pub problems: Vec<String>,
+}
+
+/// How often a target is met at one load.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct LoadPoint {
+    /// Those that a replica runs at the same time.
+    pub requests: u32,
+    pub met_percent: u8,
 }
 
 /// One model has given way to another.
@@ -164,6 +194,27 @@ impl ModelPlan {
     /// What to call its version, unless that has no name and is the only one.
     pub fn label(&self) -> Option<String> {
         self.version_name.as_ref().map(ToString::to_string).or(self.version.map(|version| version.short()))
+    }
+}
+
+/// Such as `on spot, a replica runs 24 within them; met by 97 % of first tokens`.
+impl fmt::Display for TargetPlan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(hardware) = &self.hardware {
+            write!(f, "on {hardware}, ")?;
+        }
+        match self.slots {
+            Some(slots) => write!(f, "a replica runs {slots} within them")?,
+            None => write!(f, "they do not limit a replica so far")?,
+        }
+        for (time, percent) in
+            [("first token", self.first_token_met_percent), ("each token", self.each_token_met_percent)]
+        {
+            if let Some(percent) = percent {
+                write!(f, "; {time} met by {percent} %")?;
+            }
+        }
+        Ok(())
     }
 }
 

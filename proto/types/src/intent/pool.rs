@@ -7,7 +7,7 @@ use super::node::{Location, OpenAiServer};
 use super::prefill::{Prefill, Role};
 use super::resource_id::{NodeKey, PoolKey};
 use super::scaler::Scaler;
-use super::{Dialect, Rare, Version};
+use super::{Dialect, Rare, TargetFit, Version, is_default};
 use crate::{BaseUrl, Engine, HardwareName, ModelName, ModelVersion, NodeName, TenantName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -64,6 +64,9 @@ pub struct Learned {
     /// How many requests a replica runs before others have to wait.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub slots: Option<u32>,
+    /// Only if its deployment has targets.
+    #[serde(skip_serializing_if = "is_default")]
+    pub targets: TargetFit,
 }
 
 /// Everything that a replica is started with. It never changes.

@@ -78,7 +78,8 @@ impl Deployment {
         own.engine.sleep = false;
         own.needs.gpus = prefill.gpus.unwrap_or(self.needs.gpus);
         let (min, max) = (prefill.min, prefill.max);
-        own.scaling = Some(Scaling { min, max, warm: 0, headroom: false, fixed: None, ..scaling });
+        own.scaling =
+            Some(Scaling { min, max, warm: 0, headroom: false, fixed: None, targets: None, ..scaling });
         own.schedule.clear();
         for kind in &mut own.hardware {
             kind.needs.gpus = prefill.gpus.or(kind.needs.gpus);

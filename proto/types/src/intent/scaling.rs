@@ -1,6 +1,7 @@
 //! The bounds within which the planner sizes a deployment.
 
 use super::is_default;
+use super::targets::Targets;
 use crate::{Money, UnixMs};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -21,6 +22,9 @@ pub struct Scaling {
     /// How busy replicas may be at the expected peak.
     #[serde(default = "utilization_percent")]
     pub utilization_percent: u32,
+    /// Absent: replicas get as many requests as they have slots.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub targets: Option<Targets>,
     /// How long demand must stay lower before replicas are removed.
     #[serde(default = "scale_down_seconds")]
     pub scale_down_seconds: u32,
@@ -84,6 +88,7 @@ impl Scaling {
             max,
             budget_per_hour: None,
             utilization_percent: utilization_percent(),
+            targets: None,
             scale_down_seconds: scale_down_seconds(),
             idle_seconds: None,
             hold_seconds: hold_seconds(),

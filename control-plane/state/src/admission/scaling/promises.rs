@@ -1,7 +1,7 @@
-//! Checks what a deployment promises beyond its demand: its schedule.
+//! Checks what a deployment promises beyond its demand: its schedule and its latency targets.
 
 use super::Check;
-use types::intent::{Reason, Scaling, ScheduledMin, Weekday};
+use types::intent::{Reason, Scaling, ScheduledMin, Targets, Weekday};
 
 impl Check<'_> {
     pub(super) fn schedule(&mut self, scaling: &Scaling) {
@@ -19,9 +19,21 @@ impl Check<'_> {
         }
     }
 
+    pub(super) fn targets(&mut self, scaling: &Scaling) {
+        let Some(Targets { first_token_ms, each_token_ms, percentile }) = scaling.targets else { return };
+        let text = "needs `first_token_ms` or `each_token_ms`";
+        self.reject(first_token_ms.or(each_token_ms).is_none(), "scaling.targets", text);
+        self.range("scaling.targets.first_token_ms", first_token_ms.unwrap_or(1), 1, TARGET_MS_MAX);
+        self.range("scaling.targets.each_token_ms", each_token_ms.unwrap_or(1), 1, TARGET_MS_MAX);
+        self.range("scaling.targets.percentile", percentile, 50, 99);
+    }
+
     fn at_most(&mut self, field: &str, count: usize, most: usize) {
         if count > most {
             self.faults.add(self.subject, field, Reason::TooMany { most: most as u64 });
         }
     }
 }
+
+/// Clients do not wait longer.
+const TARGET_MS_MAX: u32 = 600_000;

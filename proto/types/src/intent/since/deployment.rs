@@ -2,12 +2,13 @@
 
 use super::{NO_PREFILL, NewerParts, ONE_KIND};
 use crate::ClusterVersion;
+use crate::intent::older_edges::EdgePrecaution::Warn;
 use crate::intent::older_edges::IGNORE;
 use crate::intent::scaler::{Aws, Azure, Gcp, Keda, Kubernetes, Webhook};
 use crate::intent::{
     Deployment, EngineKind, EngineSettings, External, Fixed, GpuSource, Hardware, HardwareNeeds, Learned,
     Needs, Placement, Pool, Prefill, Replica, ReplicaSpec, ReplicaState, Scaler, Scaling, ScheduledMin,
-    Weights,
+    TargetFit, Targets, Weights,
 };
 
 impl NewerParts {
@@ -54,6 +55,7 @@ impl NewerParts {
             max: _,
             budget_per_hour: _,
             utilization_percent: _,
+            targets: targets @ (None | Some(Targets { first_token_ms: _, each_token_ms: _, percentile: _ })),
             scale_down_seconds: _,
             idle_seconds: _,
             hold_seconds: _,
@@ -65,12 +67,9 @@ impl NewerParts {
             paused: _,
             fixed: None | Some(Fixed { replicas: _, until_unix_ms: _ }),
         } = scaling;
-        self.or(true, "scaling", ClusterVersion::SCALES, IGNORE).or(
-            *priority > 0,
-            "scaling.priority",
-            ClusterVersion::SHARES_GPUS,
-            IGNORE,
-        )
+        self.or(true, "scaling", ClusterVersion::SCALES, IGNORE)
+            .or(*priority > 0, "scaling.priority", ClusterVersion::SHARES_GPUS, IGNORE)
+            .or(targets.is_some(), "scaling.targets", ClusterVersion::HAS_TARGETS, &[Warn])
     }
 
     fn engine(self, engine: &EngineSettings) -> Self {
@@ -169,7 +168,7 @@ impl NewerParts {
             wanted: _,
             tenants: _,
             is_blocked: _,
-            learned: Learned { start_ms: _, request_ms: _, slots: _ },
+            learned: Learned { start_ms: _, request_ms: _, slots: _, targets },
             specs,
             replicas,
         } = pool;
@@ -197,6 +196,14 @@ impl NewerParts {
             hardware.is_some() || version_track.is_some(),
             "hardware",
             ClusterVersion::MIXES_HARDWARE,
+            IGNORE,
+        );
+        let TargetFit { slots: _, prompt_tokens_max: _, each_token_us: _, is_measured: _, is_missed: _ } =
+            targets;
+        let since = since.or(
+            *targets != TargetFit::default(),
+            "learned.targets",
+            ClusterVersion::HAS_TARGETS,
             IGNORE,
         );
         replicas.iter().fold(specs.iter().fold(scaler.iter().fold(since, Self::scaler), spec), replica)
