@@ -6,9 +6,10 @@
 //!
 //! In reading order: [`plan`] describes a simulation, [`arrivals`] the requests, [`node`] what serves them, and
 //! [`fleet_model`] edges and the intent. [`world`] runs the events, and [`tally`] has the results. [`drill`] does all this for a drill
-//! file.
+//! file. [`autoscaled`] is a simpler world, for hours and days of one scaled model.
 
 pub mod arrivals;
+pub mod autoscaled;
 pub mod drill;
 mod node;
 pub mod plan;

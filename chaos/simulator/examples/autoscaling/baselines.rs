@@ -1,9 +1,10 @@
 //! The autoscalers that the planner is compared with. They write pools too, so replicas and routing treat all alike.
 
-use crate::load::Arrival;
+use crate::load::work_ms;
 use crate::regions::REGIONS;
 use crate::store::GPUS;
 use fleet_model::{Fleet, SimulatedEdge, Store, name};
+use simulator::autoscaled::Arrival;
 use std::collections::VecDeque;
 use types::fleet::Phase;
 use types::intent::{Deployment, Pool, PoolKey, Replica, ReplicaSpec, ReplicaState, Resource};
@@ -53,11 +54,11 @@ impl Rule {
 impl Foresight {
     pub(crate) fn new(load: &[Arrival], slots: u32, busy_percent: u32, ahead_ms: u32) -> Self {
         let second = |ms: u32| ms.div_ceil(1000) as usize;
-        let last = load.iter().map(|it| second(it.at_ms + it.work_ms)).max().unwrap_or(0);
+        let last = load.iter().map(|it| second(it.at_ms + work_ms(it))).max().unwrap_or(0);
         let mut running = vec![[0; REGIONS.len()]; last + 1];
         for request in load {
-            running[second(request.at_ms)][usize::from(request.region)] += 1;
-            running[second(request.at_ms + request.work_ms)][usize::from(request.region)] -= 1;
+            running[second(request.at_ms)][usize::from(request.edge)] += 1;
+            running[second(request.at_ms + work_ms(request))][usize::from(request.edge)] -= 1;
         }
         for at in 1..running.len() {
             running[at] = std::array::from_fn(|region| running[at - 1][region] + running[at][region]);

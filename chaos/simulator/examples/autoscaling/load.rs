@@ -3,17 +3,9 @@
 
 use crate::regions::REGIONS;
 use fastrand::Rng;
+use simulator::autoscaled::{Arrival, EngineSpeed};
 use std::f64::consts::TAU;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Arrival {
-    pub at_ms: u32,
-    /// The index of its edge's region.
-    pub region: u8,
-    pub prompt_tokens: u32,
-    /// How long it holds a slot.
-    pub work_ms: u32,
-}
+use types::results::TimeCurve;
 
 /// Requests in the order of their arrival, the first at time zero.
 #[derive(Debug)]
@@ -65,7 +57,7 @@ impl Trace {
     pub fn spread(&self, peak_slots: f64, end_ms: u32, seed: u64) -> Vec<Arrival> {
         let period = self.0.last().map_or(0, |last| last.at_ms) + 1;
         let scale =
-            peak_slots * f64::from(period) / self.0.iter().map(|it| f64::from(it.work_ms)).sum::<f64>();
+            peak_slots * f64::from(period) / self.0.iter().map(|it| f64::from(work_ms(it))).sum::<f64>();
         let (mut seeds, mut all) = (Rng::with_seed(seed), Vec::new());
         for (region, (_, _, longitude)) in (0..).zip(REGIONS) {
             let (mut rng, mut day_rng) = (seeds.fork(), seeds.fork());
@@ -78,7 +70,7 @@ impl Trace {
             for (at, request) in replayed.take_while(|(at, _)| *at < end_ms) {
                 let local = at + ahead_ms;
                 let copies = scale * days[(local / DAY_MS) as usize].factor(local % DAY_MS) + rng.f64();
-                let copy = |_| Arrival { at_ms: at + rng.u32(..JITTER_MS), region, ..*request };
+                let copy = |_| Arrival { at_ms: at + rng.u32(..JITTER_MS), edge: region, ..*request };
                 all.extend((0..copies as u32).map(copy));
             }
         }
@@ -108,12 +100,12 @@ impl Day {
 
 fn request(at_ms: u32, prompt_tokens: u32, output_tokens: u32) -> Arrival {
     let [prompt_tokens, output_tokens] = [prompt_tokens, output_tokens].map(|it| it.clamp(1, TOKENS_MAX));
-    Arrival { at_ms, region: 0, prompt_tokens, work_ms: prefill_ms(prompt_tokens) + output_tokens * TOKEN_MS }
+    Arrival { at_ms, edge: 0, prompt_tokens, output_tokens }
 }
 
-/// At 10,000 tokens a second.
-pub(crate) fn prefill_ms(prompt_tokens: u32) -> u32 {
-    prompt_tokens / 10
+/// How long a request holds a slot at [`STEADY`] speed.
+pub(crate) fn work_ms(request: &Arrival) -> u32 {
+    STEADY.alone_ms(request.prompt_tokens, request.output_tokens)
 }
 
 fn json_line(line: &str) -> Option<(f64, u32, u32)> {
@@ -146,7 +138,18 @@ const SURGE: f64 = 2.5;
 const SURGE_MS: u32 = 600_000;
 /// The copies of a request come from different clients, so not in the same millisecond.
 const JITTER_MS: u32 = 10_000;
-const TOKEN_MS: u32 = 40;
+/// An engine that is as fast for a full batch as for one request.
+pub const STEADY: EngineSpeed = EngineSpeed {
+    prompt_tokens_per_second: 10_000.0,
+    has_prompt_queue: false,
+    each_token: TimeCurve { alone_us: 40_000, per_request_us: 0 },
+};
+/// One that slows down under load, like a model of 70B on four H100.
+pub const SLOWING: EngineSpeed = EngineSpeed {
+    prompt_tokens_per_second: 25_000.0,
+    has_prompt_queue: true,
+    each_token: TimeCurve { alone_us: 20_000, per_request_us: 800 },
+};
 const TOKENS_MAX: u32 = 1_000_000;
 
 #[cfg(test)]
@@ -160,7 +163,7 @@ mod tests {
                       {"timestamp": 7, "input_length": 300, "output_length": 4}"#;
         for text in [csv, json] {
             let times: Vec<_> =
-                Trace::read(text).unwrap().0.iter().map(|it| (it.at_ms, it.work_ms)).collect();
+                Trace::read(text).unwrap().0.iter().map(|it| (it.at_ms, work_ms(it))).collect();
             assert_eq!(times, [(0, 190), (60_500, 42)]);
         }
         assert_eq!(Trace::read(&format!("{csv}yesterday,1,1")).unwrap_err(), BadTrace::Line(4));

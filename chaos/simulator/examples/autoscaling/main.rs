@@ -4,14 +4,12 @@
 //! |---|---|
 //! | [`regions`] | the five regions |
 //! | [`load`] | the requests: a trace, shifted over five regions and over days that differ |
-//! | [`world`] | one run: the clock, and the way of each request |
+//! | [`world`] | one run of [`simulator::autoscaled`] |
 //! | [`store`] | the intent and the agents that a run begins with; [`fleet_model`] runs their replicas, and has the edge |
 //! | [`baselines`] | the autoscalers to compare with |
-//! | [`tally`] | the figures of a run |
 //! | [`rounds`] | times the planner with a large fleet |
 //!
-//! The same load and settings always give the same figures. A request holds its slot for a time that depends only on its
-//! tokens: neither caches, nor the size of a batch, nor the network are simulated.
+//! The same load and settings always give the same figures. Only runs with targets have engines that slow down under load.
 //!
 //! The argument and the output of a run are JSON. `tests/bench/autoscaling` makes tables and plots of them.
 
@@ -22,17 +20,16 @@ mod load;
 mod regions;
 mod rounds;
 mod store;
-mod tally;
 #[cfg(test)]
 mod tests;
 mod world;
 
-use load::{HOUR_MS, Trace};
+use load::{HOUR_MS, SLOWING, STEADY, Trace};
 use serde_json::{Value, json};
 use std::num::NonZeroU8;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use types::intent::Scaling;
+use types::intent::{Scaling, Targets};
 use world::{Autoscaler, Settings, simulate};
 
 /// As in `rhumb`, because rounds are timed.
@@ -61,6 +58,8 @@ struct Run {
     round_seconds: NonZeroU8,
     autoscaler: Autoscaler,
     scaling: Scaling,
+    /// What requests are judged by. The planner is told only those of `scaling`.
+    targets: Option<Targets>,
 }
 
 fn main() -> ExitCode {
@@ -108,6 +107,8 @@ impl Run {
             autoscaler: self.autoscaler,
             scaling: self.scaling,
             slots,
+            speed: if self.targets.is_some() { SLOWING } else { STEADY },
+            targets: self.targets,
             start_ms: u32::from(self.start_seconds) * 1000,
             round_seconds: self.round_seconds.get().into(),
             // Requests count when they end.

@@ -1,9 +1,10 @@
 //! Times rounds of the planner with a large fleet.
 
-use crate::regions::{REGIONS, clock, edge_key};
+use crate::regions::{REGIONS, edge_key};
 use crate::store::{self, deployment};
 use fleet_model::name;
 use planner::{Facts, Intent, Planner};
+use simulator::autoscaled::clock;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;

@@ -1,13 +1,24 @@
 //! Short runs with an invented load. `tests/bench/autoscaling` has the long ones.
 
-use crate::load::{Arrival, HOUR_MS, Trace};
+use crate::load::{HOUR_MS, STEADY, Trace};
 use crate::rounds;
 use crate::world::{Autoscaler, Settings, simulate};
+use simulator::autoscaled::Arrival;
 use types::intent::Scaling;
 
 fn settings(autoscaler: Autoscaler, minutes: u32) -> Settings {
     let (scaling, seconds) = (Scaling::up_to(64), 60 * minutes);
-    Settings { autoscaler, scaling, slots: 8, start_ms: 60_000, round_seconds: 5, seconds, loss_second: None }
+    Settings {
+        autoscaler,
+        scaling,
+        slots: 8,
+        speed: STEADY,
+        targets: None,
+        start_ms: 60_000,
+        round_seconds: 5,
+        seconds,
+        loss_second: None,
+    }
 }
 
 fn load(hours: u32) -> Vec<Arrival> {
@@ -48,7 +59,7 @@ fn small_settings_react_within_seconds() {
         // For the second and third minute, requests of a second keep two and a half replicas busy.
         let times = (60_000..180_000).step_by(400 / slots as usize);
         let load: Vec<_> =
-            times.map(|at_ms| Arrival { at_ms, region: 0, prompt_tokens: 10, work_ms: 1_000 }).collect();
+            times.map(|at_ms| Arrival { at_ms, edge: 0, prompt_tokens: 1, output_tokens: 25 }).collect();
         let scaling = Scaling { scale_down_seconds: 10, idle_seconds: Some(20), ..Scaling::up_to(3) };
         let usual = settings(Autoscaler::Planner, 5);
         let tally = simulate(&load, Settings { scaling, slots, start_ms: 300, round_seconds: 1, ..usual });

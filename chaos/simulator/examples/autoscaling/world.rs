@@ -1,22 +1,14 @@
-//! One run. Each second, replicas advance and edges probe them; each round, the autoscaler writes pools. [`requests`]
-//! happen in between.
-
-mod probes;
-mod requests;
+//! One run of [`simulator::autoscaled`], with the planner or another autoscaler.
 
 use crate::baselines::{Foresight, Rule, resize};
-use crate::load::Arrival;
-use crate::regions::{REGIONS, clock, edge_key, region_of};
+use crate::regions::REGIONS;
 use crate::store::{self, GPUS};
-use crate::tally::Tally;
-use fleet_model::{Fleet, Process, SimulatedEdge, Store, Turn, name};
-use planner::{Facts, Intent, Planner};
-use requests::Requests;
-use routing::{Health, RoutingTable};
+use fleet_model::name;
+use planner::Planner;
+use simulator::autoscaled::{Arrival, EngineSpeed, Scene, Tally, World};
 use std::collections::BTreeMap;
 use types::UnixMs;
-use types::fleet::Phase;
-use types::intent::{Deployment, Scaling};
+use types::intent::{Scaling, Targets};
 
 #[derive(Debug, Clone, Copy)]
 pub struct Settings {
@@ -25,6 +17,9 @@ pub struct Settings {
     pub scaling: Scaling,
     /// The slots of one replica.
     pub slots: u32,
+    pub speed: EngineSpeed,
+    /// What requests are judged by. The planner is told only those of `scaling`.
+    pub targets: Option<Targets>,
     pub start_ms: u32,
     pub round_seconds: u32,
     pub seconds: u32,
@@ -47,23 +42,9 @@ enum Decider {
     Foresight(Foresight),
 }
 
-struct World {
-    settings: Settings,
-    deployment: Deployment,
-    store: Store,
-    /// Both follow the store.
-    intent: Intent,
-    table: RoutingTable,
-    fleet: Fleet,
-    edges: Vec<SimulatedEdge>,
-    requests: Requests,
-    tally: Tally,
-    now_ms: u32,
-}
-
 /// `load` is in the order of arrival.
-pub fn simulate(load: &[Arrival], settings: Settings) -> Tally {
-    let Settings { slots, start_ms, round_seconds, scaling, .. } = settings;
+pub fn simulate(mut load: &[Arrival], settings: Settings) -> Tally {
+    let Settings { slots, speed, targets, start_ms, round_seconds, scaling, .. } = settings;
     let mut decider = match settings.autoscaler {
         Autoscaler::Planner => Decider::Planner(Planner::default()),
         Autoscaler::Rule(busy) => Decider::Rule(Box::new(Rule::new(slots, busy))),
@@ -71,93 +52,40 @@ pub fn simulate(load: &[Arrival], settings: Settings) -> Tally {
             Decider::Foresight(Foresight::new(load, slots, busy, start_ms + round_seconds * 1000))
         }
     };
-    let (mut store, fleet) = store::with_nodes(scaling.max.div_ceil(2 * GPUS), start_ms);
-    let deployment = store::deployment(&name("model"), slots, scaling);
-    store.deploy(deployment.clone());
-    let edges =
-        (0..REGIONS.len()).map(|region| SimulatedEdge::new(edge_key(region), Health::default(), 0)).collect();
-    let (intent, table, tally) = Default::default();
-    let requests = Requests::new(&deployment);
-    let mut world =
-        World { settings, deployment, store, intent, table, fleet, edges, requests, tally, now_ms: 0 };
-    world.follow();
-    let mut load = load.iter().peekable();
+    let (store, fleet) = store::with_nodes(scaling.max.div_ceil(2 * GPUS), start_ms);
+    let mut world = World::new(Scene {
+        store,
+        fleet,
+        deployment: store::deployment(&name("model"), slots, scaling),
+        edges: REGIONS.map(|(region, ..)| name(region)).into(),
+        speed,
+        speeds: BTreeMap::new(),
+        targets,
+        wall: UnixMs(0),
+    });
     for second in 1..=settings.seconds {
-        while let Some(arrival) = load.next_if(|arrival| arrival.at_ms < second * 1000) {
-            world.run_until(arrival.at_ms);
-            world.arrive(*arrival);
+        world.second(&mut load);
+        if settings.loss_second == Some(second)
+            && let Some(busiest) = world.edges.iter().max_by_key(|edge| edge.demand.open())
+        {
+            world.lose(&busiest.key.region.clone());
         }
-        world.run_until(second * 1000);
-        if settings.loss_second == Some(second) {
-            world.lose((0..REGIONS.len()).max_by_key(|at| world.edges[*at].demand.open()).unwrap_or(0));
-        }
-        world.second();
         if second.is_multiple_of(round_seconds) {
-            world.round(&mut decider);
+            decider.round(&mut world);
         }
     }
     world.tally
 }
 
-impl World {
-    fn second(&mut self) {
-        let paid = self.fleet.processes().filter(|replica| replica.phase != Phase::Stopped).count();
-        self.tally.minute(self.now_ms - 1).replica_seconds += paid as u64;
-        self.fleet.step(&self.store, self.now_ms.into());
-        // A lost region has no processes, but edges probe all that the intent has there.
-        let lost = self.fleet.agents.iter().find(|(_, agent)| agent.is_down).map(|(key, _)| &key.region);
-        for key in self.table.nodes.keys().filter(|key| Some(&key.region) == lost) {
-            self.edges.iter_mut().for_each(|edge| edge.health.probe_missed(key, clock(self.now_ms)));
-        }
-        for at in 0..self.edges.len() {
-            self.probe(at);
-            self.release(at);
-        }
-    }
-
-    fn round(&mut self, decider: &mut Decider) {
-        let targets = match decider {
-            Decider::Planner(planner) => {
-                let edges = (0..self.edges.len()).map(|at| self.report(at)).collect();
-                let round = planner.round(&Facts {
-                    intent: &self.intent,
-                    nodes: &self.fleet.reports(),
-                    edges: &edges,
-                    scalers: &BTreeMap::new(),
-                    now: clock(self.now_ms),
-                    wall: UnixMs(self.now_ms.into()),
-                });
-                round.changes.iter().for_each(|changes| self.store.apply(changes));
-                None
-            }
-            Decider::Rule(rule) => Some(rule.targets(&self.edges, self.now_ms)),
-            Decider::Foresight(foresight) => Some(foresight.targets(self.now_ms)),
+impl Decider {
+    fn round(&mut self, world: &mut World) {
+        let targets = match self {
+            Self::Planner(planner) => return drop(world.plan(planner)),
+            Self::Rule(rule) => rule.targets(&world.edges, world.now_ms),
+            Self::Foresight(foresight) => foresight.targets(world.now_ms),
         };
-        if let Some(targets) = targets {
-            resize(&mut self.store, &self.fleet, &self.deployment, targets);
-        }
-        if self.store.revision != self.intent.revision() {
-            self.follow();
-        }
-    }
-
-    /// Agents and edges learn of a write in the same second.
-    fn follow(&mut self) {
-        let (resources, now_ms) = (self.store.resources.values(), self.now_ms);
-        self.intent = Intent::new(self.store.revision, resources.clone());
-        let table = routing::from_intent::build(resources, &self.edges[0].key.region);
-        self.table = table.expect("edges accept every pool that the planner writes");
-        self.edges.iter_mut().for_each(|edge| edge.health.follow(&self.table));
-        for Turn { replica, from, to } in self.fleet.step(&self.store, now_ms.into()) {
-            match (from, to) {
-                (_, None) => assert_eq!(from, Phase::Stopped, "{replica} was removed before it had drained"),
-                (Phase::Stopped, _) => self.tally.turned(region_of(&replica), true, now_ms),
-                (Phase::Starting, Some(Phase::Stopped)) | (_, Some(Phase::Draining)) => {
-                    self.tally.turned(region_of(&replica), false, now_ms);
-                }
-                _ => {}
-            }
-        }
-        assert!(!self.fleet.processes().any(Process::waits), "a replica was placed where no GPU is free");
+        let Scene { store, fleet, deployment, .. } = &mut world.scene;
+        resize(store, fleet, deployment, targets);
+        world.follow();
     }
 }

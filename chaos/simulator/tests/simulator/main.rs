@@ -5,3 +5,4 @@
 mod drills;
 mod lies;
 mod routing;
+mod targets;
