@@ -39,11 +39,15 @@ impl Reconciler<'_, '_> {
         let claims = self.claims();
         let limits = self.limits();
         self.divide(&mut offers, &claims, limits);
-        let doubted = self.doubt(&mut offers);
-        if !doubted.is_empty() {
+        // What one doubted kind loses may go to the next, which may have failed too.
+        let mut doubted = SiteSet::default();
+        while let more = self.doubt(&mut offers).without(doubted)
+            && !more.is_empty()
+        {
+            doubted = doubted.iter().chain(more.iter()).collect();
             self.divide(&mut offers, &claims, limits);
-            self.add_trials(doubted);
         }
+        self.add_trials(doubted);
         self.need = claims.iter().map(|claim| claim.replicas).sum();
         if self.is_sure() {
             self.memory.last_wanted = self.allocation.targets.iter().sum();

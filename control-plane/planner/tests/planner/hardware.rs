@@ -190,6 +190,23 @@ fn a_kind_that_cannot_start_or_loses_its_nodes_is_stood_in_for() {
 }
 
 #[test]
+fn kinds_that_fail_do_not_take_turns_ahead_of_one_that_works() {
+    for (flaw, max) in [("--hang", 1), ("--hang", 3), ("--crash", 1)] {
+        let mut world = World::with_nodes(&["us"], 1, 8);
+        let kinds = ["a", "b", "c"];
+        let hardware = kinds.map(|it| format!("{{ name = '{it}', args = ['{flaw}'], start_seconds = 60 }}"));
+        let placed = kinds.map(|it| format!("{{ region = 'us', hardware = '{it}', price_per_hour = '1' }}"));
+        world.deploy(&format!(
+            "hardware = [{}]\nplacements = [{}, {{ region = 'us', price_per_hour = '3' }}]\nscaling = {{ min = 1, max = {max} }}",
+            hardware.join(","),
+            placed.join(",")
+        ));
+        world.until(3 * 70 + START_SECONDS, |world| world.serving() == 1);
+        world.always(1_000, |world| world.serving() == 1);
+    }
+}
+
+#[test]
 fn kinds_that_suit_the_same_nodes_do_not_book_a_gpu_twice() {
     let mut world = World::with_nodes(&["us"], 1, 3);
     world.deploy(
