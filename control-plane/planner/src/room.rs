@@ -43,6 +43,8 @@ struct Candidate {
     /// The number of the pool's processes that run here.
     processes: u32,
     room: u32,
+    /// False if it would join others on a GPU that is shared already.
+    takes_free_gpu: bool,
 }
 
 impl<'a> Rooms<'a> {
@@ -73,7 +75,11 @@ impl<'a> Rooms<'a> {
             .for_each(|zone| zone.shortlist(count * size, |at| hosts[at].room(spec, |_| false).ok()));
         while places.len() < count {
             let roomy = zones.iter_mut().filter(|zone| zone.candidates.len() >= size);
-            let Some(zone) = roomy.min_by_key(|zone| (zone.has_failed(size), zone.processes)) else { break };
+            let Some(zone) =
+                roomy.min_by_key(|zone| (zone.has_failed(size), zone.processes, zone.takes_free_gpu()))
+            else {
+                break;
+            };
             // Full nodes leave whole ones for larger replicas. But the first replicas must not fail together.
             let taken = zone.take(size, spec.needs.gpus > 0 && zone.processes >= SPREAD_PROCESSES);
             places.push(taken.into_iter().map(|at| hosts[at].name.clone()).collect());
@@ -244,6 +250,7 @@ fn survey(hosts: &[Host<'_>], members: &[Member], needs: &Needs, memory: &SiteMe
         is_cold: true,
         processes: 0,
         room: host.room_at_most(needs),
+        takes_free_gpu: !host.has_shared_gpu_for(needs),
     };
     let (mut all, find) =
         (Vec::from_iter(hosts.iter().enumerate().map(candidate)), |node| position(hosts, node));
@@ -288,7 +295,9 @@ fn position(hosts: &[Host<'_>], name: &NodeName) -> Option<usize> {
 impl Zone {
     /// Keeps the nodes of the pool and the best `count` others, of those that really have room.
     fn shortlist(&mut self, count: usize, room: impl Fn(usize) -> Option<u32>) {
-        let order = |it: &Candidate| (it.processes == 0, it.has_failed, it.room, it.is_cold, it.host);
+        let order = |it: &Candidate| {
+            (it.processes == 0, it.has_failed, it.takes_free_gpu, it.room, it.is_cold, it.host)
+        };
         let wanted = count + self.candidates.iter().filter(|it| it.processes > 0).count();
         let mut rest = std::mem::take(&mut self.candidates);
         // Usually the first few suit. If not, the batches grow.
@@ -307,10 +316,21 @@ impl Zone {
         self.candidates.iter().filter(|candidate| !candidate.has_failed).nth(size - 1).is_none()
     }
 
+    fn takes_free_gpu(&self) -> bool {
+        self.candidates.iter().all(|candidate| candidate.takes_free_gpu)
+    }
+
     /// Takes room on the best `size` nodes.
     fn take(&mut self, size: usize, packs: bool) -> Vec<usize> {
         self.candidates.select_nth_unstable_by_key(size - 1, |it| {
-            (it.has_failed, if packs { 0 } else { it.processes }, it.room, it.is_cold, it.host)
+            (
+                it.has_failed,
+                if packs { 0 } else { it.processes },
+                it.takes_free_gpu,
+                it.room,
+                it.is_cold,
+                it.host,
+            )
         });
         self.processes += size as u32;
         let mut nodes = Vec::new();

@@ -144,6 +144,19 @@ impl<'a> Host<'a> {
         self.guests.iter().any(|guest| guest.model != *model)
     }
 
+    /// Whether a share would join others on a GPU, and so leave the free ones to replicas that need them whole.
+    pub(super) fn has_shared_gpu_for(&self, needs: &Needs) -> bool {
+        if needs.gpu_share_mib == 0 || !self.is_irregular {
+            return false;
+        }
+        let mut gpus = self.inventory.gpus.clone();
+        for promised in self.guests.iter().filter_map(|guest| guest.promised.as_ref()) {
+            assign(&mut gpus, self.name, promised);
+        }
+        assign(&mut gpus, self.name, needs)
+            .is_some_and(|chosen| chosen.iter().all(|at| gpus[*at].shares.len() > 1))
+    }
+
     /// Without a look at what it has, beyond the number of GPUs.
     pub(super) fn room_at_most(&self, needs: &Needs) -> u32 {
         let ports = REPLICAS_MAX.saturating_sub(self.guests.len() as u32);

@@ -41,6 +41,21 @@ fn shares_fill_a_gpu_and_no_more() {
 }
 
 #[test]
+fn a_share_takes_no_free_gpu_while_a_shared_one_has_room_on_any_node() {
+    for (nodes, pause) in [(2, 60), (3, 60), (3, 0)] {
+        let mut world = World::with_nodes(&["us"], nodes, 2);
+        deploy(&mut world, "whole", "");
+        for model in ["a", "b", "c", "d"] {
+            world.run(pause);
+            deploy(&mut world, model, "gpu_share_mib = 5000");
+        }
+        world.run(200);
+        let row = &world.capacity().rows[0];
+        assert_eq!((row.replicas, row.used), (5, 2), "{nodes} nodes\n{}", world.explain());
+    }
+}
+
+#[test]
 fn an_older_agent_gives_each_share_a_whole_gpu() {
     let mut world = World::with_nodes(&["us"], 1, 2);
     world.agent("us/n0").inventory.gpus.iter_mut().for_each(|gpu| gpu.is_divisible = false);
