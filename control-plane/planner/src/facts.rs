@@ -58,6 +58,8 @@ pub(crate) struct Model {
     /// The model runs no other version.
     pub(crate) is_alone: bool,
     pub(crate) is_prefill: bool,
+    /// A guard asks it for verdicts.
+    pub(crate) is_guard: bool,
     /// Only for prefill replicas.
     pub(crate) decoders: BTreeMap<SiteKey, Decoders>,
     /// What decode replicas must leave of the budget, for a prefill replica that they depend on.
@@ -89,7 +91,7 @@ pub(crate) struct Server {
 }
 
 impl Intent {
-    pub const KINDS: [Kind; 12] = [
+    pub const KINDS: [Kind; 13] = [
         Kind::Region,
         Kind::Node,
         Kind::Policy,
@@ -102,12 +104,14 @@ impl Intent {
         Kind::Split,
         Kind::Rollout,
         Kind::Freeze,
+        Kind::Guard,
     ];
 
     pub fn new<'a>(revision: Revision, resources: impl IntoIterator<Item = &'a Stored>) -> Self {
         let mut intent = Self { revision, ..Self::default() };
         let (mut versions, mut parts) = (BTreeMap::new(), BTreeMap::<&ModelName, Parts<'_>>::new());
         let mut private = BTreeSet::new();
+        let mut guarding = BTreeSet::new();
         let mut audiences = BTreeMap::<_, Vec<_>>::new();
         for Stored { resource, revision, .. } in resources {
             match resource {
@@ -150,13 +154,13 @@ impl Intent {
                         .iter()
                         .for_each(|model| audiences.entry(model).or_default().push(&tenant.name));
                 }
+                Resource::Guard(guard) => guarding.extend(&guard.model),
                 Resource::Zone(_) | Resource::Key(_) | Resource::Model(_) => {}
                 Resource::Domain(_)
                 | Resource::Frontend(_)
                 | Resource::DnsKey(_)
                 | Resource::Certificate(_)
                 | Resource::Acme(_)
-                | Resource::Guard(_)
                 | Resource::Issuer(_)
                 | Resource::FormerStore(_)
                 | Resource::Erasure(_)
@@ -170,6 +174,9 @@ impl Intent {
         for (track, model) in intent.models.iter_mut().filter(|(track, _)| private.contains(&track.model)) {
             let tenants = audiences.get(&track.model).map_or(&[][..], Vec::as_slice);
             hardware::keep_private(model, &track.model, tenants);
+        }
+        for (track, model) in &mut intent.models {
+            model.is_guard = guarding.contains(&track.model);
         }
         intent.transfers = transfers::stored(&intent.models);
         intent
@@ -221,6 +228,7 @@ impl Model {
             is_deployed,
             is_alone,
             is_prefill,
+            is_guard: false,
             decoders,
             partners: BTreeMap::new(),
             reserve,

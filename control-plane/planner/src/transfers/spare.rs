@@ -180,7 +180,9 @@ impl<'a> Spare<'a> {
             .all(meets_targets);
         let keeps_minimum = SiteSet::all(sites.len()).sum(left) >= scaling.min
             && left(self.site) >= sites[self.site].placement.map_or(0, |placement| placement.min);
-        if !keeps_minimum || scaling.headroom && !is_surplus {
+        // Prompts would pass unchecked or fail for as long as the other model has traffic. A tenant may use only this region.
+        let is_last_of_guard = model.is_guard && sites[self.site].region.sum(left) == 0;
+        if !keeps_minimum || is_last_of_guard || scaling.headroom && !is_surplus {
             return None;
         }
         let mut busy: f64 = 0.0;

@@ -97,6 +97,16 @@ fn what_a_model_must_keep_is_never_taken() {
 }
 
 #[test]
+fn a_guard_keeps_its_last_replica_however_long_its_tenants_pause() {
+    for (gpus, expected) in [(1, false), (2, true)] {
+        let mut world = crowded(gpus, "min = 0", 0);
+        world.put("guard", "name = 'safety'\nmodel = 'other'");
+        assert_eq!(is_served(&mut world), expected, "{}", world.explain());
+        assert_eq!(world.serving_in("us", OTHER), 1);
+    }
+}
+
+#[test]
 fn headroom_is_never_taken() {
     for headroom in [false, true] {
         let mut world = World::with_nodes(&["us", "eu"], 1, 1);
