@@ -67,6 +67,18 @@ def test_streams_outlive_the_loss_of_the_cheap_kind_and_its_return(cluster: Clus
     assert clients.resumed == 1
 
 
+def test_a_cheap_kind_that_fails_long_prompts_replaces_nothing(cluster: Cluster) -> None:
+    cluster.agent("n1", gpus=2)
+    deploy(cluster, "m", "--min", 1, "--max", 3, "--price", 3, "--scale-down", "3s", args=[*settings(prefill=0, context=8000)])
+    until_states(cluster, "m", (None, "serving"))
+    with Clients(cluster, 1, lambda: chat("north by east " * 600)) as clients:
+        eventually("the prompts have been served", lambda: len(clients.responses) > 3)
+        flawed = settings(prefill=0, context=8000, fails_over=500)
+        cluster.run("deployment", "hardware", "m", "spot", "--gpus", 1, "--price", 1, "--", *flawed)
+        cluster.until_said("a prompt as long as those of clients", "deployment", "explain", "m")
+        throughout("the dear kind stays", lambda: (None, "serving") in states(cluster), 5)
+
+
 @pytest.mark.parametrize("flaw, words", [(["--no-such-flag"], "does not start in us-east on unused"),
                                          (settings(step=0.0005, says="wrong"), "golden prompts are missed"), ([], None)])
 def test_a_rollout_proves_its_version_on_a_kind_that_is_not_in_use(cluster: Cluster, flaw: list[str], words: str | None) -> None:

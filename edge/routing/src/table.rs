@@ -54,7 +54,7 @@ pub struct RoutingTable {
     pub prefill: BTreeMap<ModelName, u64>,
     /// The prefill servers of all models, sorted.
     pub prefill_servers: Vec<NodeKey>,
-    /// For each replica with newer settings than others of its pool: some of those, which it is to replace.
+    /// For each replica, some that it may replace: those of its pool with older settings, and those on other hardware.
     pub predecessors: BTreeMap<NodeKey, Vec<NodeKey>>,
     pub adapters: BTreeMap<ModelName, Arc<Adapter>>,
 }

@@ -156,7 +156,13 @@ impl Servers {
         let all = self.by_key.load();
         let mut workload = Workload::default();
         let mut is_reachable = false;
-        for server in table.predecessors.get(key).into_iter().flatten().filter_map(|key| all.get(key)) {
+        let hardware = |key: &NodeKey| table.nodes.get(key).map(|node| node.hardware);
+        for predecessor in table.predecessors.get(key).into_iter().flatten() {
+            let Some(server) = all.get(predecessor) else { continue };
+            // A kind that stands in for a lost one is better than nothing, even if it can do less.
+            if hardware(predecessor) != hardware(key) && server.facts().probe_fault.is_some() {
+                continue;
+            }
             workload.add(&server.facts().workload);
             workload.needs_transfer |= server.is_dependent();
             is_reachable |= server.facts().probe_fault.is_none();

@@ -40,6 +40,9 @@ pub(super) fn add(
         let hardware = has_kinds.then(|| HardwareId::new(pool.hardware.as_ref()));
         let replicas = add_replicas(table, pool, hardware, &mut hosted);
         add_predecessors(table, pool);
+        if has_kinds {
+            add_other_kinds(table, pool, pools);
+        }
         add_promises(table, pool, deployment.copied());
         let Some(model) = table.scaled.get_mut(&pool.key.model) else {
             // Without its deployment nothing knows of the reservation, so nobody gets it any more.
@@ -178,9 +181,29 @@ fn add_predecessors(table: &mut RoutingTable, pool: &Pool) {
     }
 }
 
+/// Any kind of hardware may come to replace the others of its region, so its new replicas must do what those have done.
+fn add_other_kinds(table: &mut RoutingTable, pool: &Pool, pools: &[&Pool]) {
+    let is_other_kind = |other: &&&Pool| {
+        (&other.key.model, &other.key.region, other.track())
+            == (&pool.key.model, &pool.key.region, pool.track())
+            && other.hardware != pool.hardware
+    };
+    let replicas = pools.iter().filter(is_other_kind).flat_map(|other| &other.replicas);
+    let active = replicas.filter(|it| it.state == ReplicaState::Active).take(OF_OTHER_KINDS_MAX);
+    let others = Vec::from_iter(active.map(|it| pool.node(&it.name)));
+    if others.is_empty() {
+        return;
+    }
+    for replica in &pool.replicas {
+        table.predecessors.entry(pool.node(&replica.name)).or_default().extend(others.iter().cloned());
+    }
+}
+
 fn unknown_zone() -> ZoneName {
     "unknown".parse().expect("it is a name")
 }
 
 /// Bounds the table, which would grow with the square of a pool.
 const PREDECESSORS_MAX: usize = 32;
+/// These stay for as long as kinds run side by side.
+const OF_OTHER_KINDS_MAX: usize = 4;
