@@ -148,10 +148,12 @@ impl ClusterCache {
         }
     }
 
-    /// Regions, models, and their deployments and nodes.
+    /// Regions, models, and their deployments and nodes. Voters show deployments without a version only along with pools.
     pub(crate) async fn layout(&self, read_timeout: Duration) -> CachedValue<Resources> {
-        let (cluster, kinds) =
-            (self.cluster(), [Kind::Region, Kind::Model, Kind::Version, Kind::Deployment, Kind::Node]);
+        let (cluster, kinds) = (
+            self.cluster(),
+            [Kind::Region, Kind::Model, Kind::Version, Kind::Deployment, Kind::Pool, Kind::Node],
+        );
         self.layout.get(read_timeout, async move { cluster.read_without_leader(&kinds).await }).await
     }
 
