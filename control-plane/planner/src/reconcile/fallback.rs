@@ -14,12 +14,11 @@ impl Reconciler<'_, '_> {
         let mut doubted = SiteSet::default();
         for (at, draft) in self.drafts.iter_mut().enumerate().filter(|(_, draft)| draft.memory.has_fallback) {
             let capacity = draft.capacity();
-            let serving = draft.serving();
             let Some(setback) = &mut draft.memory.setback else { continue };
             if draft.barrier.is_some() {
                 setback.capacity = capacity;
             }
-            let trusted = setback.capacity.min(capacity).max(serving);
+            let trusted = capacity - draft.on_trial();
             if draft.barrier.is_none() && draft.target > trusted {
                 offers[at].max = trusted;
                 doubted = doubted.with(at);
@@ -63,6 +62,14 @@ impl Reconciler<'_, '_> {
         // A rollout must learn that the kind has no room before it gives up the start.
         let of_rollout = self.model.rollout.as_ref().map(|rollout| rollout.start_timeout / 2);
         of_rollout.map_or(NODE_WAIT, |timeout| timeout.min(NODE_WAIT))
+    }
+}
+
+impl Draft<'_> {
+    /// The replicas that were started after a setback, and do not serve yet.
+    pub(super) fn on_trial(&self) -> u32 {
+        let setback = self.memory.setback.as_ref().filter(|_| self.memory.has_fallback);
+        setback.map_or(0, |setback| self.capacity().saturating_sub(setback.capacity.max(self.serving())))
     }
 }
 

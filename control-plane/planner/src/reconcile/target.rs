@@ -136,7 +136,9 @@ impl Reconciler<'_, '_> {
     /// The fewest replicas to keep, apart from `min`.
     fn least(&self) -> (Floor, u32) {
         // A replica and its replacement are one, also if that is in another region because its own may not keep it.
-        let kept = self.tally(|draft| draft.up_to_date().min(draft.max)).count;
+        // A trial is in addition to the target, so counting it would raise the floor with each one.
+        let kept =
+            self.tally(|draft| draft.up_to_date().saturating_sub(draft.on_trial()).min(draft.max)).count;
         let current = kept.max(self.tally(Draft::outdated).count);
         let is_alone = self.sites.iter().all(|site| site.unmanaged == 0);
         if !self.memory.is_complete {
