@@ -1,6 +1,7 @@
 //! AMD's GPUs. The topology of KFD, the compute interface of `amdgpu`, lists them in the order in which ROCm counts
 //! them. Their gauges are files of the PCI device.
 
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use super::{Access, PCI_DEVICES, Scan, number, numbered, text};
@@ -8,6 +9,9 @@ use crate::health::{Advice, Signs};
 use crate::inventory::Measured;
 use crate::reading::{CELSIUS, MEMORY_BYTES, mib};
 use crate::{Fault, Gpu, Vendor};
+
+/// The memory that firmware sets aside for the graphics unit of a desktop or server CPU: 512 MiB by default.
+const INTEGRATED_BYTES: RangeInclusive<u64> = 1..=2 << 30;
 
 pub fn scan(root: &Path) -> Result<Scan, String> {
     let topology = root.join("sys/class/kfd/kfd/topology/nodes");
@@ -24,6 +28,9 @@ pub fn scan(root: &Path) -> Result<Scan, String> {
             Some(card) => card.is_partitioned = true,
             None => cards.push(Card::new(root, index, node)),
         }
+    }
+    if !cards.iter().all(Card::is_integrated) {
+        cards.retain(|card| !card.is_integrated());
     }
     let is_unique = |id: u64| id != 0 && cards.iter().filter(|card| card.node.unique_id == id).count() == 1;
     let found = cards.iter().map(|card| card.measure(is_unique(card.node.unique_id))).collect();
@@ -105,6 +112,12 @@ impl Card {
         let mode = text(&directory.join("current_compute_partition"));
         let is_partitioned = matches!(mode.as_deref(), Some("DPX" | "TPX" | "QPX" | "CPX"));
         Self { index, node, address, directory, is_partitioned }
+    }
+
+    /// Whether it is the graphics unit of a CPU, which ROCm lists like a GPU. Engines crash on it.
+    fn is_integrated(&self) -> bool {
+        number(&self.directory.join("mem_info_vram_total"))
+            .is_some_and(|bytes| INTEGRATED_BYTES.contains(&bytes))
     }
 
     /// Some drivers give all partitions the id of their GPU, and others give each its own.

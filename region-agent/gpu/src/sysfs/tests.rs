@@ -173,6 +173,17 @@ fn amd_index_counts_the_nodes_that_may_be_opened_in_numeric_order() {
 }
 
 #[test]
+fn graphics_unit_of_the_cpu_is_left_out_if_there_is_a_gpu() {
+    let host = Host::with_amd(&[0, 2]);
+    host.set(&pci(1, "mem_info_vram_total"), "536870912");
+    assert_eq!(host.listed_after(1), ["1 GPU-0000000000000002"]);
+
+    let alone = Host::with_amd(&[1]);
+    alone.set(&pci(1, "mem_info_vram_total"), "536870912");
+    assert_eq!(alone.listed_after(1), ["0 GPU-0000000000000001"]);
+}
+
+#[test]
 fn only_new_uncorrected_errors_are_a_fault() {
     let host = Host::with_amd(&[1]);
     for counts in ["ue: 2\nce: 0", "ue: 2\nce: 900"] {
