@@ -2,14 +2,14 @@
 
 use super::{World, clock};
 use fleet_model::Process;
-use routing::Observation;
+use routing::{Observation, Test};
 use std::time::Duration;
 use types::fleet::Phase;
 use types::intent::NodeKind;
 use types::{LoadFrame, LoadState};
 
 impl World {
-    /// To be called every second. Each replica's metrics are read, as a real edge does.
+    /// To be called every second. Each replica is tested and its metrics are read, as a real edge does.
     pub(super) fn probe(&mut self, edge: usize) {
         let health = &mut self.edges[edge].health;
         let now = clock(self.now_ms);
@@ -32,6 +32,9 @@ impl World {
                 });
                 let frame = LoadFrame { state: LoadState::Serving, replicas: 1, slots, ..Default::default() };
                 health.probe_answered(key, &[(self.requests.version, frame)], rtt, now);
+            }
+            if health.node(key).is_some_and(|node| !node.proof.has_worked()) {
+                health.tested(key, Test::Passed, now);
             }
             let seen = Observation {
                 has_worked: Some(true),
