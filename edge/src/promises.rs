@@ -312,6 +312,9 @@ const NAMES_A_TENANT: &[(&str, &[&str])] = &[
     ("RequestSource.tenant", &[]),
     ("Suspension.tenant", &[]),
     ("SuspensionFilter.tenant", &[]),
+    // Likewise the times of requests, for a minute.
+    ("TimedRequest<'a>.tenant", &[]),
+    ("Attainment.longest_miss", &[]),
 ];
 
 /// Sorts every field of [`Edge`]: into those that keep something for tenants, with their rows, and the others.
