@@ -63,6 +63,8 @@ class Settings:
     fingerprint: str = "vllm-0.32.0-00000000"
     key: str | None = None
     step: float = 0.001
+    # The seconds that each other running request adds to a step.
+    slows_by: float = 0
     # Tokens in each chunk.
     group: int = 1
     # Servers with different values compute different numbers, as GPUs do. Then no seed or temperature makes them agree.
@@ -596,7 +598,7 @@ class Imitation:
         whole = sent = "</think>" if is_parsed and (END_THINK if settings.parses_prompt else THINK) in prompt else ""
         count, thoughts = 0, None
         for position, (token, text, reason) in enumerate(steps(prompt, request, settings, limit)):
-            await asyncio.sleep(settings.step)
+            await asyncio.sleep(settings.step + settings.slows_by * (self.running - 1))
             while self.computing.locked():
                 await asyncio.sleep(settings.step)
             if position == dies_after:
