@@ -18,6 +18,7 @@ pub(crate) mod outcome;
 pub(crate) mod demand;
 pub(crate) mod held;
 pub(crate) mod network;
+pub(crate) mod reservations;
 pub(crate) mod servers;
 pub(crate) mod waking;
 

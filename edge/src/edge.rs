@@ -18,6 +18,7 @@ use crate::base::quota::reserve::{Reservation, reserve};
 use crate::base::quota::store::Store;
 use crate::base::random;
 use crate::base::refusal::Refusal;
+use crate::base::reservations::Reservations;
 use crate::base::servers::Servers;
 use crate::base::tenant_table::{Caller, TenantTable};
 use crate::base::traces::Traces;
@@ -79,6 +80,7 @@ pub(crate) struct Edge {
     pub(crate) adapter_states: Mutex<AdapterStates>,
     pub(crate) held: WaitingRequests,
     pub(crate) flows: Flows,
+    pub(crate) reservations: Reservations,
     /// What clients have got since the last report to a voter.
     pub(crate) telemetry: Mutex<telemetry::tally::Tally>,
     pub(crate) wakes: Wakes,
@@ -154,6 +156,7 @@ impl Edge {
             adapter_states: Mutex::default(),
             held: WaitingRequests::default(),
             flows: Flows::new(random::seed()),
+            reservations: Reservations::default(),
             telemetry: Mutex::new(telemetry::tally::Tally::new(random::seed(), types::Monotonic::default())),
             wakes: Wakes::default(),
             tally: Mutex::default(),

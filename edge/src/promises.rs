@@ -304,6 +304,9 @@ const NAMES_A_TENANT: &[(&str, &[&str])] = &[
     ("KeyFields.tenant", &["key"]),
     ("Adapter.tenant", &["adapter"]),
     ("Placement.tenants", &["reservation"]),
+    ("Reservation.tenant", &["reservation"]),
+    ("ReservationPlan.tenant", &["reservation"]),
+    ("ModelUse.tenants", &["reservation"]),
     ("Pool.tenants", &["reservation"]),
     ("Split.pins", &["pin"]),
     ("Permissions.tenants", &["API token"]),
@@ -351,7 +354,7 @@ fields_of_edge! {
         held, wakes, resume_buffer, guard_queues,
         // Counts, hashes and what was measured of servers. They have no tenant's text, and an edge learns them again.
         wrong_keys, estimates, refusals, health, servers, budgets, quarantine, flows, tally, guard_memory, limits_met,
-        metrics, traces, in_demand, unreachable, unconfirmed_losses, adapter_states,
+        metrics, traces, in_demand, unreachable, unconfirmed_losses, adapter_states, reservations,
     }
 }
 

@@ -801,6 +801,15 @@ pub struct Deployment {
     /// Cluster version 31 or later.
     #[prost(message, repeated, tag = "9")]
     pub schedule: ::prost::alloc::vec::Vec<ScheduledMin>,
+    #[prost(message, repeated, tag = "10")]
+    pub reservations: ::prost::alloc::vec::Vec<Reservation>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Reservation {
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub requests: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ScheduledMin {
@@ -868,6 +877,15 @@ pub struct Pool {
     /// Cluster version 31 or later.
     #[prost(message, optional, tag = "15")]
     pub targets: ::core::option::Option<TargetFit>,
+    #[prost(message, repeated, tag = "16")]
+    pub reserved_slots: ::prost::alloc::vec::Vec<ReservedSlots>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReservedSlots {
+    #[prost(string, tag = "1")]
+    pub replica: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub slots: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReplicaSpec {

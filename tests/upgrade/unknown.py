@@ -19,6 +19,7 @@ HARDWARE_FIELDS: list[dict[str, object]] = [{"hardware": [{"name": "spot"}]}, {"
                                             {"scaling": {"max": 0, "priority": 1}}]
 PROMISED_FIELDS: list[dict[str, object]] = [
     {"scaling": {"max": 1}, "schedule": [{"min": 1, "from": "08:00", "to": "08:01", "time_zone": "UTC"}]},
+    {"scaling": {"max": 1}, "reservations": [{"tenant": "reserving", "requests": 1}]},
     {"scaling": {"max": 0, "targets": {"first_token_ms": 500}}},
 ]
 

@@ -175,6 +175,7 @@ impl<'a> SimulatedRequest<'a> {
             purpose,
             family: round.family(),
             hardware: None,
+            reserved: routing::ReservedAccess::Denied,
         }
     }
 }

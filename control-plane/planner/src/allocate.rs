@@ -4,7 +4,7 @@
 //! reached. So a budget that is too small costs the spare first, then batch requests, and never breaks residency. Each
 //! goes to the allowed region that is furthest below its share of the demand, and there to the preferred kind that can grow.
 
-use crate::sites::{SiteSet, lacking, requirements};
+use crate::sites::{SiteSet, lacking, requirements, requirements_without};
 use types::Priority;
 
 /// What one site offers.
@@ -36,6 +36,8 @@ pub(crate) struct Claim {
     pub(crate) replicas: f64,
     /// It may move a replica even if it needs only a part of one.
     pub(crate) is_established: bool,
+    /// It is a reservation, and comes before all demand.
+    pub(crate) is_reserved: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -74,6 +76,7 @@ pub(crate) struct Allocation {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cause {
     RegionMin,
+    Reserved,
     Demand(SiteSet),
     Min,
     /// To survive the loss of the region of this site.
@@ -138,6 +141,7 @@ impl Allocator<'_> {
         for site in regions().filter(|site| offers[*site].region_min > 0) {
             self.require(self.region(site), Amount::Size(offers[site].region_min), Cause::RegionMin);
         }
+        self.require_reserved(claims, regions());
         let all = requirements(&classes(Priority::Batch));
         self.result.sets = all.iter().map(|(set, _)| *set).collect();
         // One replica for each class comes first, so that a large one cannot leave another without any.
@@ -155,11 +159,26 @@ impl Allocator<'_> {
         }
         // Batch requests run in the spare, and give way when a region is lost.
         for lost in regions() {
-            let region = self.region(lost);
-            let left: Vec<_> =
-                classes(Priority::Standard).iter().map(|(set, it)| (set.without(region), *it)).collect();
-            for (set, load) in requirements(&left) {
+            for (set, load) in requirements_without(&classes(Priority::Standard), self.region(lost)) {
                 self.require(set, Amount::Load(load), Cause::Spare(lost));
+            }
+        }
+    }
+
+    /// `regions` has one site of each. Edges keep no slots at added servers, so those do not count.
+    fn require_reserved(&mut self, claims: &[Claim], regions: impl Iterator<Item = usize>) {
+        let reserved = claims.iter().filter(|claim| claim.is_reserved);
+        let reserved =
+            Vec::from_iter(reserved.map(|it| (SiteSet::from_iter(it.regions.iter().copied()), it.replicas)));
+        if reserved.is_empty() {
+            return;
+        }
+        let losses =
+            regions.filter(|_| self.limits.keeps_headroom).map(|at| (self.region(at), Cause::Spare(at)));
+        for (lost, cause) in Vec::from_iter([(SiteSet::NONE, Cause::Reserved)].into_iter().chain(losses)) {
+            for (set, load) in requirements_without(&reserved, lost) {
+                let unmanaged = self.weigh(set, |at| self.offers[at].unmanaged);
+                self.require(set, Amount::Load(load + unmanaged), cause);
             }
         }
     }

@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use types::briefing::{Briefing, PoolLoad, Reading, Roster, Speeds, StoreRoster};
+use types::briefing::{Briefing, ModelUse, PoolLoad, Reading, ReservedUse, Roster, Speeds, StoreRoster};
 use types::crashes::{CrashWitness, WITNESSES_MAX};
 use types::fleet::{Demand, ServerView};
-use types::{ModelName, NodeKey, NodeName, RegionName};
+use types::{ModelName, NodeKey, NodeName, RegionName, TenantName};
 
 /// Made once a second.
 #[derive(Debug, Default)]
@@ -29,6 +29,10 @@ pub struct Briefings {
     /// Each with its age in milliseconds and its edge, the newest first.
     crashes: Vec<(u32, NodeKey, CrashWitness)>,
     speeds: Speeds,
+    /// That of all edges together.
+    reserved: ReservedUse,
+    /// At how many edges each tenant has used its reservation.
+    reserving_edges: BTreeMap<(ModelName, TenantName), u32>,
 }
 
 impl Briefings {
@@ -77,6 +81,7 @@ impl Briefings {
                     witness.clone(),
                 ));
             }
+            all.add_reserved(&shared.reserved);
             all.edges.insert(edge, demand);
         }
         all.crashes.sort_by_key(|(age_ms, ..)| *age_ms);
@@ -93,6 +98,42 @@ impl Briefings {
 
     pub fn with_speeds(self, speeds: Speeds) -> Self {
         Self { speeds, ..self }
+    }
+
+    fn add_reserved(&mut self, used: &ReservedUse) {
+        for (name, model) in &used.models {
+            let sum = self.reserved.models.entry(name.clone()).or_default();
+            sum.edges = sum.edges.saturating_add(model.edges);
+            for (tenant, used) in &model.tenants {
+                let open = &mut sum.tenants.entry(tenant.clone()).or_default().open;
+                *open = open.saturating_add(used.open);
+                *self.reserving_edges.entry((name.clone(), tenant.clone())).or_default() += 1;
+            }
+        }
+        for (node, running) in &used.nodes {
+            let sum = self.reserved.nodes.entry(node.clone()).or_default();
+            *sum = sum.saturating_add(*running);
+        }
+    }
+
+    fn reserved_by_others(&self, own: &ReservedUse) -> ReservedUse {
+        let mut others = self.reserved.clone();
+        for (name, ModelUse { edges, tenants }) in &own.models {
+            let Some(model) = others.models.get_mut(name) else { continue };
+            model.edges = model.edges.saturating_sub(*edges);
+            for (tenant, used) in tenants {
+                if self.reserving_edges.get(&(name.clone(), tenant.clone())) == Some(&1) {
+                    model.tenants.remove(tenant);
+                } else if let Some(sum) = model.tenants.get_mut(tenant) {
+                    sum.open = sum.open.saturating_sub(used.open);
+                }
+            }
+        }
+        for (node, running) in &own.nodes {
+            others.nodes.entry(node.clone()).and_modify(|sum| *sum = sum.saturating_sub(*running));
+        }
+        others.nodes.retain(|_, running| *running > 0);
+        others
     }
 
     /// Ranks follow the names of edges, so all voters tell the same.
@@ -128,6 +169,11 @@ impl Briefings {
         Briefing {
             crashes: crashes.map(|(age_ms, _, witness)| (*age_ms, witness.clone())).collect(),
             speeds: self.speeds.clone(),
+            reserved: demand
+                .shared
+                .as_ref()
+                .map(|own| self.reserved_by_others(&own.reserved))
+                .unwrap_or_default(),
             direct_calls: of_others.map(|(place, _)| place.clone()).collect(),
             roster: Some(Roster { peers, ..self.roster.clone() }),
             stores: self.store_ranks.get(edge).map(|rank| StoreRoster { rank: *rank, ..self.stores.clone() }),

@@ -35,6 +35,7 @@ pub(crate) fn plan(round: &Reconciler<'_, '_>) -> ModelPlan {
         cost_per_hour: drafts.iter().any(|draft| draft.price > 0).then(|| Money(round.committed().cost)),
         speeds: crate::speeds::speeds(drafts.iter().map(|draft| &draft.memory.speeds)),
         targets: memory.targets.iter().map(|(kind, estimate)| estimate.plan(kind.clone())).collect(),
+        reservations: round.reservation_plans(),
         regions: (0..drafts.len()).filter(is_shown).map(|at| region(round, at)).collect(),
         transfers: transfers(round),
     }
@@ -268,6 +269,9 @@ fn general(round: &Reconciler<'_, '_>, cause: Cause) -> String {
             let seconds = scaling.scale_down_seconds;
             format!("the peak demand of the last {seconds} s needs {}, margin included", amount(round, need))
         }
+        (Cause::Reserved, _) => {
+            format!("{} requests are reserved", round.reserved.iter().map(|it| it.requests).sum::<u32>())
+        }
         (Cause::Spare(lost), _) => format!("headroom for the loss of {}", round.sites[lost].key.region),
         (_, Floor::Min) if scaling.fixed.is_some() => "its part of the fixed number".to_owned(),
         (_, Floor::Min) if round.model.is_prefill => format!("`prefill.min` is {}", scaling.min),
@@ -301,6 +305,7 @@ fn shortfall(round: &Reconciler<'_, '_>, Shortfall { cause, regions, missing, li
     let purpose = match (cause, round.floor) {
         (Cause::Demand(_), _) => "demand",
         (Cause::Spare(_), _) => "headroom",
+        (Cause::Reserved, _) => "the reserved capacity",
         (Cause::Min, Floor::Min) if round.scaling.fixed.is_some() => "the fixed number",
         (Cause::RegionMin, _) | (Cause::Min, Floor::Min) => "the minimum",
         (Cause::Min, _) => "its earlier size",

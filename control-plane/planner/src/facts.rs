@@ -11,12 +11,12 @@ use std::time::Duration;
 use types::admin::fleet::GpuTransfer;
 use types::fleet::{Demand, Inventory, ScalerReport};
 use types::intent::{
-    Deployment, DrainScope, Kind, NodeKind, Placement, Pool, PoolKey, ReplicaSpec, Resource, Revision,
-    Scaling, ScheduledMin, Stored,
+    Deployment, DrainScope, Kind, NodeKind, Placement, Pool, PoolKey, ReplicaSpec, Reservation, Resource,
+    Revision, Scaling, ScheduledMin, Stored,
 };
 use types::{
-    ClusterVersion, HardwareName, ModelName, ModelVersion, Monotonic, NodeKey, Place, RegionName, UnixMs,
-    VersionName, ZoneName,
+    ClusterVersion, HardwareName, ModelName, ModelVersion, Monotonic, NodeKey, Place, RegionName, TenantName,
+    UnixMs, VersionName, ZoneName,
 };
 
 /// The maps hold only reports of the last few seconds.
@@ -60,6 +60,8 @@ pub(crate) struct Model {
     pub(crate) is_prefill: bool,
     /// A guard asks it for verdicts.
     pub(crate) is_guard: bool,
+    /// The regions of the tenants with reservations, for those whose policy limits them.
+    pub(crate) residencies: BTreeMap<TenantName, Vec<RegionName>>,
     /// Only for prefill replicas.
     pub(crate) decoders: BTreeMap<SiteKey, Decoders>,
     /// What decode replicas must leave of the budget, for a prefill replica that they depend on.
@@ -112,6 +114,8 @@ impl Intent {
         let (mut versions, mut parts) = (BTreeMap::new(), BTreeMap::<&ModelName, Parts<'_>>::new());
         let mut private = BTreeSet::new();
         let mut guarding = BTreeSet::new();
+        let mut policies = BTreeMap::new();
+        let mut policy_names = BTreeMap::new();
         let mut audiences = BTreeMap::<_, Vec<_>>::new();
         for Stored { resource, revision, .. } in resources {
             match resource {
@@ -132,7 +136,10 @@ impl Intent {
                         }
                     }
                 },
-                Resource::Policy(policy) => intent.residencies.extend(policy.regions.clone()),
+                Resource::Policy(policy) => {
+                    intent.residencies.extend(policy.regions.clone());
+                    policies.insert(&policy.name, &policy.regions);
+                }
                 Resource::Version(version) => drop(versions.insert(version.version, &**version)),
                 Resource::Deployment(it) => {
                     parts.entry(&it.model).or_default().deployment = Some((it, *revision));
@@ -149,6 +156,7 @@ impl Intent {
                 Resource::Freeze(freeze) => intent.frozen_until = Some(freeze.until_unix_ms),
                 Resource::Model(model) if model.private => drop(private.insert(&model.name)),
                 Resource::Tenant(tenant) => {
+                    policy_names.extend(tenant.policy.iter().map(|policy| (&tenant.name, policy)));
                     tenant
                         .private_models
                         .iter()
@@ -177,6 +185,10 @@ impl Intent {
         }
         for (track, model) in &mut intent.models {
             model.is_guard = guarding.contains(&track.model);
+            let residency = |tenant: &TenantName| {
+                Some((tenant.clone(), (*policies.get(policy_names.get(tenant)?)?).clone()?))
+            };
+            model.residencies = model.reservations().iter().filter_map(|it| residency(&it.tenant)).collect();
         }
         intent.transfers = transfers::stored(&intent.models);
         intent
@@ -229,6 +241,7 @@ impl Model {
             is_alone,
             is_prefill,
             is_guard: false,
+            residencies: BTreeMap::new(),
             decoders,
             partners: BTreeMap::new(),
             reserve,
@@ -281,6 +294,10 @@ impl Model {
         let lead = start_ms.map_or(UNKNOWN_START, |ms| Duration::from_millis(ms.into()) * 3 / 2 + PLAN_TAKES);
         let due = deployment.schedule.iter().filter(|entry| entry.min > usual && entry.applies(now, lead));
         due.max_by_key(|entry| entry.min)
+    }
+
+    pub(crate) fn reservations(&self) -> &[Reservation] {
+        self.deployment().filter(|it| it.scaling.is_some()).map_or(&[], |it| &it.reservations)
     }
 
     pub(crate) fn has_kinds(&self) -> bool {

@@ -4,14 +4,15 @@
 use crate::census::Site;
 use crate::facts::Model;
 use crate::memory::Memory;
-use crate::sites::{SiteSet, requirements};
+use crate::reservations;
+use crate::sites::{SiteSet, requirements_without};
 use std::collections::BTreeMap;
 use types::admin::fleet::Headroom;
 use types::{ModelName, Priority, RegionName};
 
 /// One row for each class with requests, and each region of the model.
 pub(crate) fn rows(name: &ModelName, model: &Model, sites: &[Site<'_>], memory: &Memory) -> Vec<Headroom> {
-    let loads = loads(sites, memory);
+    let loads = loads(model, sites, memory);
     let is_known = memory.is_complete && memory.rates.request_seconds().is_some();
     let serving: Vec<u32> = sites.iter().map(Site::serving).collect();
     let replicas_in = |set: SiteSet| set.sum(|at| serving[at]);
@@ -21,7 +22,7 @@ pub(crate) fn rows(name: &ModelName, model: &Model, sites: &[Site<'_>], memory: 
     let mut rows = Vec::new();
     for site in (0..sites.len()).filter(is_first).map(|at| &sites[at]) {
         let lost = site.region;
-        let needs = requirements(&Vec::from_iter(loads.iter().map(|(set, load)| (set.without(lost), *load))));
+        let needs = requirements_without(&Vec::from_iter(loads.clone()), lost);
         for (class, own_load) in &loads {
             // A class suffers from the tightest set of regions that it has to share.
             let left = class.without(lost);
@@ -52,7 +53,7 @@ pub(crate) fn allowed(sites: &[Site<'_>], regions: Option<&[RegionName]>) -> Sit
 }
 
 /// In replicas, by the regions that it may use. Batch requests give way, and do not count.
-fn loads(sites: &[Site<'_>], memory: &Memory) -> BTreeMap<SiteSet, f64> {
+fn loads(model: &Model, sites: &[Site<'_>], memory: &Memory) -> BTreeMap<SiteSet, f64> {
     let (sizing, mut loads) = (memory.sizing, BTreeMap::new());
     for (regions, class) in memory.classes.iter().filter(|(_, class)| class.idle < sizing.scale_down) {
         let urgent = class.sources().filter(|(_, priority, _)| *priority > Priority::Batch);
@@ -61,6 +62,10 @@ fn loads(sites: &[Site<'_>], memory: &Memory) -> BTreeMap<SiteSet, f64> {
         // Any request needs a replica, even before its cost is known.
         let least = if share > 0.0 { f64::MIN_POSITIVE } else { 0.0 };
         *loads.entry(allowed(sites, regions.as_deref())).or_default() += load.max(least);
+    }
+    for reservation in model.reservations() {
+        let set = reservations::sites_for(model, sites, &reservation.tenant);
+        *loads.entry(set).or_default() += f64::from(reservation.requests) / sizing.slots;
     }
     loads.remove(&SiteSet::default());
     loads

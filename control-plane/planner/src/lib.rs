@@ -15,6 +15,7 @@
 //! | [`rates`] | learns how long a request and a start take, and how many requests a replica runs |
 //! | [`targets`] | learns how many it runs within the latency targets |
 //! | [`demand`], [`forecast`] | the replicas that each class needs by the time a new one would serve |
+//! | [`reservations`] | the capacity that tenants have reserved, and where |
 //! | [`allocate`], [`sites`] | a number for each site, within the limits |
 //! | [`rollouts`] | the bounds that a rollout sets for each of its versions |
 //! | [`reconcile`] | the replicas to start, drain and put on standby; [`room`] finds their nodes |
@@ -45,6 +46,7 @@ mod peers;
 mod prefill;
 mod rates;
 mod reconcile;
+mod reservations;
 mod rollouts;
 mod room;
 mod sites;

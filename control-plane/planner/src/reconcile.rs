@@ -7,6 +7,7 @@ mod draft;
 mod fallback;
 mod grow;
 mod heal;
+mod reserve;
 mod scaler;
 mod shrink;
 mod standby;
@@ -24,6 +25,7 @@ use crate::census::{Health, Member, SILENCE_MAX, Site};
 use crate::explain;
 use crate::facts::{Facts, Model};
 use crate::memory::Memory;
+use crate::reservations::{self, Reserved};
 use crate::rollouts::Orders;
 use crate::room::Rooms;
 use crate::sites::SiteSet;
@@ -46,6 +48,7 @@ pub(crate) struct Reconciler<'r, 'a> {
     pub(crate) scaling: Scaling,
     /// One for each site.
     pub(crate) drafts: Vec<Draft<'r>>,
+    pub(crate) reserved: Vec<Reserved<'r>>,
     /// In replicas, for all classes together.
     pub(crate) need: f64,
     pub(crate) floor: Floor,
@@ -108,6 +111,7 @@ impl<'r, 'a> Reconciler<'r, 'a> {
             rooms,
             scaling,
             drafts,
+            reserved: reservations::all(&track.model, model, sites, facts),
             need,
             floor,
             allocation,
@@ -144,6 +148,7 @@ impl<'r, 'a> Reconciler<'r, 'a> {
         } else {
             self.decide();
         }
+        self.reserve_slots();
         let plan = explain::plan(&self);
         let cramped = if self.scaling.paused { Cramped::default() } else { self.cramped() };
         let targets = self.drafts.iter().map(|draft| draft.target).collect();

@@ -107,6 +107,11 @@ pub(crate) fn requirements(classes: &[(SiteSet, f64)]) -> Vec<(SiteSet, f64)> {
     sets.into_iter().map(|set| (set, inside(set))).collect()
 }
 
+/// The same after some sites are lost. Classes that have no other site are left out.
+pub(crate) fn requirements_without(classes: &[(SiteSet, f64)], lost: SiteSet) -> Vec<(SiteSet, f64)> {
+    requirements(&Vec::from_iter(classes.iter().map(|(set, load)| (set.without(lost), *load))))
+}
+
 /// The replicas that a load needs beyond a capacity. Any load needs one, but a rounding error needs no further one.
 pub(crate) fn lacking(load: f64, capacity: f64) -> u32 {
     let least = u32::from(load > 0.0 && capacity == 0.0);

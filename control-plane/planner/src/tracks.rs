@@ -10,6 +10,7 @@ use crate::sites::SiteKey;
 use crate::{hardware, prefill};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use types::intent::Reservation;
 use types::intent::{
     Deployment, Placement, Pool, PoolKey, ReplicaState, Revision, Rollout, RolloutState, Scaling, Split,
     Traffic, Version,
@@ -174,6 +175,15 @@ fn beside(
     };
     own.placements = own.placements.into_iter().filter_map(place).collect();
     own.schedule.clear();
+    // The deployed version keeps all of them, for a rollback.
+    let percent =
+        own.placements.iter().map(|it| traffic.reserve(version.version, &it.region)).max().unwrap_or(0);
+    for Reservation { tenant, requests } in &mut own.reservations {
+        if traffic.split.and_then(|split| split.pins.get(tenant)) != Some(&version.version) {
+            *requests = (*requests * u32::from(percent)).div_ceil(100);
+        }
+    }
+    own.reservations.retain(|it| it.requests > 0);
     own.scaling = own.scaling.filter(|_| !own.placements.is_empty()).map(|scaling| Scaling {
         min: scaling.min.min(is_split.into()),
         max: scaling.fixed.map_or(scaling.max, |fixed| fixed.replicas.max(scaling.max)),

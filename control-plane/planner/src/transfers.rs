@@ -157,6 +157,7 @@ pub(crate) fn has_given_all(name: &ModelName, model: &Model, facts: &Facts<'_>) 
 impl Planned<'_> {
     fn has_minimum(&self) -> bool {
         self.scaling.is_some_and(|scaling| scaling.min > 0 || scaling.fixed.is_some())
+            || !self.model.reservations().is_empty()
             || self.sites.iter().filter_map(|site| site.placement).any(|placement| placement.min > 0)
     }
 

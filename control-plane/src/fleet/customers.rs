@@ -1,16 +1,16 @@
 //! The few policies and tenants that the planner needs. There may be a million of each.
 
 use state::State;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use types::intent::{Kind, Resource, Revision, Stored};
+use types::intent::{Kind, Resource, ResourceId, Revision, Stored};
 
 #[derive(Default)]
 pub(super) struct Customers {
-    /// One for each set of regions that tenants are limited to.
+    /// One for each set of regions that tenants are limited to, and those of the tenants with reservations.
     pub(super) policies: Vec<Arc<Stored>>,
-    /// Two of those that have each private model, which tells whether it has exactly one.
+    /// Two of those that have each private model, which tells whether it has exactly one. And those with reservations.
     pub(super) tenants: Vec<Arc<Stored>>,
     /// At which revision, and when, all policies were last read.
     read: Option<(Revision, Instant)>,
@@ -34,7 +34,24 @@ impl Customers {
         }
         (self.policies, self.read) = (by_regions.into_values().cloned().collect(), Some((revision, now)));
         self.tenants = with_private_models(state);
+        self.add_reserving(state);
         true
+    }
+
+    fn add_reserving(&mut self, state: &State) {
+        let mut names = BTreeSet::new();
+        for stored in state.by_kind(Kind::Deployment) {
+            if let Resource::Deployment(deployment) = &stored.resource {
+                names.extend(deployment.reservations.iter().map(|it| ResourceId::Tenant(it.tenant.clone())));
+            }
+        }
+        self.tenants.retain(|known| !names.contains(&known.resource.id()));
+        for stored in names.iter().filter_map(|name| state.get(name)) {
+            let Resource::Tenant(tenant) = &stored.resource else { continue };
+            let policy = tenant.policy.clone().and_then(|name| state.get(&ResourceId::Policy(name)));
+            self.policies.extend(policy.cloned());
+            self.tenants.push(stored.clone());
+        }
     }
 }
 

@@ -121,6 +121,12 @@ pub fn from_resource(resource: &Resource) -> Vec<Reference> {
                     placement.tenants.iter().flat_map(|it| one(&field, ResourceId::Tenant(it.clone()))),
                 );
             }
+            references.extend(deployment.reservations.iter().enumerate().map(|(at, reservation)| {
+                Reference {
+                    field: format!("reservations[{at}].tenant"),
+                    to: ResourceId::Tenant(reservation.tenant.clone()),
+                }
+            }));
             references
         }
         Resource::Drain(drain) => match &drain.scope {

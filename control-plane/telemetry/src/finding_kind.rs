@@ -104,6 +104,8 @@ kinds! {
     Plan: "plan", Some(Model), [EnginesCrash];
     /// Even an idle replica misses a latency target, or prompts are too long for it. No replica is added for that.
     Target: "target", Some(Model), [];
+    /// A tenant's reserved capacity is not there, or would not be after the loss of a region.
+    Reservation: "reservation", Some(Model), [];
     /// A model would not survive the loss of a region.
     Headroom: "headroom", Some(Model), [NoHeadroom];
     /// An agent cannot fetch the files of a version.

@@ -76,6 +76,10 @@ impl Classes {
         }
     }
 
+    pub(crate) fn batch(&self) -> u32 {
+        self.batch
+    }
+
     pub(crate) fn has_batch(&self) -> bool {
         self.batch > 0
     }

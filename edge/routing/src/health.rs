@@ -6,6 +6,7 @@
 //! A decision must not walk over thousands of nodes. So each signal updates one node, and with it the node's entry in
 //! the [`Pool`] of each model version in use.
 
+mod reserved;
 mod results;
 mod watch;
 
@@ -20,6 +21,7 @@ use crate::pool::Pool;
 use crate::prompt_rate::PromptRate;
 use crate::proof::{Proof, Test};
 use crate::request::{Cost, RouteRequest};
+use crate::results::RequestResult;
 use crate::signals::{LoadReport, Readiness};
 use crate::table::RoutingTable;
 use std::collections::BTreeMap;
@@ -210,6 +212,7 @@ impl Health {
             node.in_flight += 1;
             node.unanswered += 1;
             node.classes.begin(batch_id);
+            node.reserved.own += u32::from(cost.reserved.is_within_reservation());
             node.in_flight_prefill_tokens = node.in_flight_prefill_tokens.saturating_add(cost.prefill_tokens);
             node.in_flight_cached_tokens = node.in_flight_cached_tokens.saturating_add(cost.cached_tokens);
             node.versions.entry(cost.version).or_default().begin(cost.uncached_tokens(), now);
@@ -363,6 +366,8 @@ impl Health {
             node.in_flight = node.in_flight.saturating_sub(1);
             node.sessions = node.sessions.saturating_sub(held.is_session.into());
             node.classes.end(held.batch_id, now);
+            node.reserved.own =
+                node.reserved.own.saturating_sub(held.cost.reserved.is_within_reservation().into());
             held.place.into_iter().for_each(|place| node.queue.left(place));
             // A held replica still gets a request that has nowhere else to go. That is no substitute for its test.
             if held.is_complete && !node.is_held_for_test() {

@@ -295,7 +295,7 @@ fn membership(slot: u32, node: &NodeHealth, version: ModelVersion, now: Monotoni
         is_ready: readiness == Readiness::Ready,
         is_proven: node.proof.is_proven(),
         is_unverified: node.is_unverified(),
-        has_room: node.has_room_for_batch(now),
+        lacks: node.lacks(version, now),
         slow_since: node.slow_since,
         rtt_us: node.rtt_us,
         load: node.load(version, now),

@@ -59,6 +59,7 @@ mod proof;
 mod recent;
 mod region;
 pub mod request;
+pub mod reserved;
 pub mod results;
 mod resume_queue;
 mod retention;
@@ -93,6 +94,7 @@ pub use proof::{Proof, Test};
 pub use request::{
     Choice, Cost, Family, HardwareId, NoRoute, Prediction, Purpose, Reason, RouteRequest, Veto,
 };
+pub use reserved::ReservedAccess;
 pub use resume_queue::{Ticket, Turn};
 pub use retention::Recalled;
 pub use route::{is_elsewhere, route};

@@ -8,6 +8,7 @@ use crate::predict::Load;
 use crate::prompt_rate::PromptRate;
 use crate::proof::{Proof, Test};
 use crate::request::{Family, HardwareId};
+use crate::reserved::{Lacks, Occupancy, ReservedRequests};
 use crate::results::RecentResults;
 use crate::retention::Retention;
 use crate::signals::{LOAD_AGE_MAX, LoadReport, Readiness, Signals};
@@ -69,6 +70,7 @@ pub struct NodeHealth {
     /// Only measured for models with prefill servers.
     pub(crate) prompt_rate: PromptRate,
     pub(crate) classes: Classes,
+    pub(crate) reserved: ReservedRequests,
     engine_load: EngineLoad,
     pub(crate) versions: BTreeMap<ModelVersion, Signals>,
     /// The smoothed round trip time.
@@ -175,6 +177,7 @@ impl NodeHealth {
             retention: Retention::default(),
             prompt_rate: PromptRate::default(),
             classes: Classes::default(),
+            reserved: ReservedRequests::default(),
             engine_load: EngineLoad::default(),
             versions: BTreeMap::new(),
             rtt_us: None,
@@ -418,6 +421,7 @@ impl NodeHealth {
             ..*seen
         };
         self.classes.observe(seen, now);
+        self.note_reading();
         self.queue.observe(seen, self.in_flight, now);
         self.engine_load = EngineLoad {
             others: seen.others(self.in_flight),
@@ -463,19 +467,43 @@ impl NodeHealth {
     }
 
     pub(crate) fn has_room_for_batch(&self, now: Monotonic) -> bool {
-        self.batch_limit().is_none_or(|limit| self.classes.has_room(limit, now))
+        self.batch_limit(now).is_none_or(|limit| self.classes.has_room(limit, now))
+    }
+
+    pub(crate) fn lacks(&self, version: ModelVersion, now: Monotonic) -> Lacks {
+        match self.occupancy(version, now) {
+            None => Lacks::only_batch(self.has_room_for_batch(now)),
+            Some(occupancy) => self.reserved.lacks(occupancy, self.has_room_for_batch(now), now),
+        }
+    }
+
+    /// `None` unless its model has reservations.
+    fn occupancy(&self, version: ModelVersion, now: Monotonic) -> Option<Occupancy> {
+        let reserved_slots = self.promise(version)?.reserved_slots?;
+        let load = self.load(version, now);
+        let [slots, running] = [load.slots, load.outstanding].map(|it| u32::try_from(it).unwrap_or(u32::MAX));
+        // An agent preempts batch requests itself.
+        let preemptible = if self.is_server() { self.classes.preemptible() } else { self.classes.batch() };
+        (slots > 0).then_some(Occupancy { slots, reserved_slots, running, own: self.in_flight, preemptible })
+    }
+
+    fn note_reading(&mut self) {
+        self.reserved.unreserved_at_reading = self.in_flight.saturating_sub(self.reserved.own);
     }
 
     pub(crate) fn preempt(&mut self, now: Monotonic) -> Vec<BatchId> {
-        let limit = self.batch_limit().filter(|_| self.classes.has_batch());
+        let limit = self.batch_limit(now).filter(|_| self.classes.has_batch());
         limit.map(|limit| self.classes.preempt(limit, now)).unwrap_or_default()
     }
 
     /// The requests of this edge up to which batch requests may fill a server. They slow the others down, so together
     /// with those of other edges they must stay within the targets.
-    fn batch_limit(&self) -> Option<u32> {
+    fn batch_limit(&self, now: Monotonic) -> Option<u32> {
         let limit = self.limit()?;
         let Some(promises) = &self.promises else { return Some(limit) };
+        if let Some(occupancy) = promises.keys().find_map(|version| self.occupancy(*version, now)) {
+            return Some(limit.min(self.reserved.batch_limit(occupancy, now)));
+        }
         let within = promises.values().filter_map(|promise| promise.fit.slots).min();
         Some(within.map_or(limit, |slots| limit.min(slots.saturating_sub(self.classes.capacity.others()))))
     }
@@ -566,6 +594,10 @@ impl NodeHealth {
             return;
         }
         self.is_pending &= !serves;
+        // The load of a server comes from its metrics.
+        if !self.is_server() {
+            self.note_reading();
+        }
         let restarted = self.versions.entry(version).or_default().receive(frame, rtt, now);
         if restarted {
             self.breaker.replaced(now);

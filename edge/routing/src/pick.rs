@@ -27,7 +27,7 @@ pub(crate) struct Criteria<'a> {
     /// For a resume: the nodes that can continue the response.
     pub(crate) family: Option<Family>,
     pub(crate) hardware: Option<HardwareId>,
-    pub(crate) needs_room: bool,
+    pub(crate) room: Option<crate::reserved::Room>,
     /// Hashes of nodes that may be used although their breakers are open.
     pub(crate) readmitted: &'a [u64],
     pub(crate) random: u64,
@@ -200,7 +200,7 @@ pub(crate) fn is_eligible(member: &Member, criteria: &Criteria<'_>) -> bool {
         NodeState::Recovering | NodeState::Silent => false,
     };
     is_well
-        && (member.has_room || !criteria.needs_room)
+        && member.lacks.allows(criteria.room)
         && criteria.family.is_none_or(|family| member.continues(family))
         && member.is_on(criteria.hardware)
         && !criteria.tried.contains(&member.slot)

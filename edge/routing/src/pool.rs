@@ -7,6 +7,7 @@
 use crate::node::{NodeHealth, NodeState};
 use crate::predict::{Load, Usual, slot_us, slot_us_least};
 use crate::request::{Family, HardwareId};
+use crate::reserved::{Lacks, Room};
 use crate::sample::{Moves, Sample, Standing};
 use crate::shift::ShiftBudget;
 use crate::signals::LOAD_AGE_MAX;
@@ -68,8 +69,7 @@ pub(crate) struct Member {
     pub(crate) is_proven: bool,
     /// This edge has only just begun to watch it.
     pub(crate) is_unverified: bool,
-    /// It may get another batch request.
-    pub(crate) has_room: bool,
+    pub(crate) lacks: Lacks,
     pub(crate) slow_since: Option<Monotonic>,
     pub(crate) rtt_us: Option<u64>,
     pub(crate) load: Load,
@@ -88,7 +88,8 @@ pub(crate) struct Sums {
     pub(crate) proven: u64,
     own: u64,
     pub(crate) good: u64,
-    pub(crate) without_room: u64,
+    /// By the kind of [`Room`].
+    without_room: [u64; Room::ALL.len()],
     known: u64,
     known_outstanding: u64,
     known_own: u64,
@@ -367,7 +368,11 @@ impl Sums {
         }
         let load = &member.load;
         sum(&mut self.good, 1);
-        sum(&mut self.without_room, u64::from(!member.has_room));
+        if !member.lacks.is_nothing() {
+            for room in Room::ALL {
+                sum(&mut self.without_room[room as usize], u64::from(!member.lacks.allows(Some(room))));
+            }
+        }
         if load.is_known {
             sum(&mut self.known, 1);
             sum(&mut self.known_outstanding, load.outstanding);
@@ -386,6 +391,11 @@ impl Sums {
         sum(&mut self.step_us, load.step_us);
         sum(&mut self.measured, u64::from(member.rtt_us.is_some()));
         sum(&mut self.rtt_us, member.rtt_us.unwrap_or(0));
+    }
+
+    /// Whether a healthy member has no such slot.
+    pub(crate) fn some_lack(&self, room: Option<Room>) -> bool {
+        room.is_some_and(|room| self.without_room[room as usize] > 0)
     }
 
     /// The healthy members whose load is known, their requests, and their queued tokens.

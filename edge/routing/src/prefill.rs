@@ -54,7 +54,7 @@ pub fn choose(
         tried: &Vec::from_iter(others.iter().map(|member| member.slot)),
         family: None,
         hardware: None,
-        needs_room: false,
+        room: None,
         readmitted: &[],
         random,
         now,

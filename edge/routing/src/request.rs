@@ -1,6 +1,7 @@
 //! The input of a routing decision, and its result.
 
 use crate::prefix::Prefix;
+use crate::reserved::{ReservedAccess, Room};
 use crate::retention::Recalled;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::num::NonZeroU32;
@@ -24,6 +25,7 @@ pub struct RouteRequest<'a> {
     pub family: Family,
     /// Only replicas on this hardware may get it.
     pub hardware: Option<HardwareId>,
+    pub reserved: ReservedAccess,
 }
 
 /// Stands for one kind of hardware of a deployment that has several.
@@ -55,10 +57,16 @@ impl From<HardwareId> for u32 {
 }
 
 impl RouteRequest<'_> {
-    /// Whether the attempt goes only to servers with [room for batch requests](crate::batch). A second attempt does not
-    /// wait for that, because the first one may hang.
-    pub(crate) fn needs_room(&self) -> bool {
-        self.priority == Priority::Batch && self.purpose != Purpose::Hedge
+    /// The free slot that a node must have for the attempt. A second attempt does not wait for
+    /// [room for batch requests](crate::batch), because the first one may hang.
+    pub(crate) fn room(&self) -> Option<Room> {
+        match (self.reserved, self.priority == Priority::Batch && self.purpose != Purpose::Hedge) {
+            (ReservedAccess::Borrow, true) => Some(Room::Borrowed),
+            (_, true) => Some(Room::Batch),
+            (ReservedAccess::Denied | ReservedAccess::Borrow, false) => Some(Room::Unreserved),
+            (ReservedAccess::Granted, false) => Some(Room::Reserved),
+            (ReservedAccess::Missed | ReservedAccess::Exempt, false) => None,
+        }
     }
 
     /// Whether a node of this family may get the attempt. `None` is a node that cannot continue any response.
@@ -91,11 +99,19 @@ pub struct Cost {
     pub cached_tokens: u64,
     /// Set if it has had the start of the prompt before.
     pub recalled: Option<Recalled>,
+    pub reserved: ReservedAccess,
 }
 
 impl Cost {
     pub const fn uncached(version: ModelVersion, class: Priority, prefill_tokens: u64) -> Self {
-        Self { version, class, prefill_tokens, cached_tokens: 0, recalled: None }
+        Self {
+            version,
+            class,
+            prefill_tokens,
+            cached_tokens: 0,
+            recalled: None,
+            reserved: ReservedAccess::Denied,
+        }
     }
 
     pub fn uncached_tokens(&self) -> u64 {
@@ -186,7 +202,7 @@ pub enum Veto {
     /// The node reports that it is shutting down and takes no new requests.
     Draining,
     /// A server without an agent already has as many requests from this edge as its `slots` allow, has no room for
-    /// a batch request, or has asked for a pause.
+    /// a batch request, or has asked for a pause. Or the free slots of a replica are reserved.
     Full,
     /// The node does not answer probes, or has only just started to answer again.
     Down,
@@ -211,7 +227,7 @@ pub enum NoRoute {
     Draining,
     #[error("all eligible nodes are at their request limit")]
     Full,
-    /// The request should wait at the edge: it is a batch request, or such requests are in its way.
+    /// The request should wait at the edge: it is a batch request, such requests are in its way, or the free slots are reserved.
     #[error("all eligible servers are busy")]
     Busy,
     #[error("all servers of this model are at their rate limit; try again later")]

@@ -16,6 +16,7 @@ use crate::pool::{Member, Pool};
 use crate::predict::predict;
 use crate::region::{self, RegionChoice, View};
 use crate::request::{Choice, Cost, Family, NoRoute, Prediction, Purpose, Reason, RouteRequest, Veto};
+use crate::reserved::{ReservedAccess, Room};
 use crate::signals::Readiness;
 use crate::table::RoutingTable;
 use std::time::Duration;
@@ -37,7 +38,19 @@ pub fn route(
         return Ok(choice);
     }
     let context = Context::new(health, here, request, now);
-    let mut decided = decide(table, health, &context, request, now, random)?;
+    let mut decided = match decide(table, health, &context, request, now, random) {
+        Err(NoRoute::Busy) if request.reserved == ReservedAccess::Granted => {
+            return route(
+                table,
+                health,
+                here,
+                RouteRequest { reserved: ReservedAccess::Missed, ..request },
+                now,
+                random,
+            );
+        }
+        decided => decided?,
+    };
     // Engines of one host often hang together, and each resume that finds that out adds seconds to the client's pause.
     let is_mute = || health.slot(decided.slot).is_some_and(|node| node.liveness.is_mute());
     if request.purpose == Purpose::Resume && is_mute() {
@@ -62,6 +75,7 @@ pub fn route(
             now,
         );
     }
+    decided.choice.cost.reserved = request.reserved;
     Ok(decided.choice)
 }
 
@@ -107,11 +121,11 @@ pub fn is_elsewhere(
             is_lost && may_work(&choice.node)
         }
         Ok(_) => true,
-        Err(NoRoute::Busy) if request.needs_room() => is_elsewhere(
+        Err(NoRoute::Busy) if request.room().is_some() => is_elsewhere(
             table,
             health,
             here,
-            RouteRequest { priority: Priority::Standard, ..request },
+            RouteRequest { priority: Priority::Standard, reserved: ReservedAccess::Exempt, ..request },
             now,
             random,
         ),
@@ -179,8 +193,7 @@ impl Context {
             let mut view = View::new(region, at_home, pool, rtt_us, &request, now);
             let is_barred = request.purpose == Purpose::Resume
                 && (pool.sums.servers > 0 || request.family != Family::Agents);
-            let is_barred =
-                is_barred || request.hardware.is_some() || request.needs_room() && pool.sums.without_room > 0;
+            let is_barred = is_barred || request.hardware.is_some() || pool.sums.some_lack(request.room());
             if !request.tried.is_empty() || is_barred {
                 let tries = request.tried.iter().filter(|key| key.region == there.name).count();
                 view.tries = tries.saturating_sub(REGION_TRIES_FREE);
@@ -227,7 +240,7 @@ fn untried_good(
 
 fn fits(request: &RouteRequest<'_>, member: &Member) -> bool {
     (request.purpose != Purpose::Resume || member.continues(request.family))
-        && (member.has_room || !request.needs_room())
+        && member.lacks.allows(request.room())
         && member.is_on(request.hardware)
 }
 
@@ -267,9 +280,7 @@ pub(crate) fn decide(
         RegionChoice::NoneHealthy => {
             // Waiting for a healthy server is better than trying a doubtful one.
             let pools = health.index.pools(request.version);
-            if request.needs_room()
-                && context.views.iter().any(|view| pools[view.region].sums.without_room > 0)
-            {
+            if context.views.iter().any(|view| pools[view.region].sums.some_lack(request.room())) {
                 return Err(NoRoute::Busy);
             }
             let decided = last_resort(health, context, request, now, random, Reason::LastResort);
@@ -286,7 +297,7 @@ pub(crate) fn decide(
         tried: &context.tried,
         family: (request.purpose == Purpose::Resume).then_some(request.family),
         hardware: request.hardware,
-        needs_room: request.needs_room(),
+        room: request.room(),
         readmitted: &readmitted,
         random: mix(random, 3),
         now,
@@ -503,7 +514,7 @@ pub(crate) fn veto(
     if !request.accepts(node.family(request.version)) {
         return Some(Veto::NotReady);
     }
-    if node.is_full(request.version, now) || request.needs_room() && !node.has_room_for_batch(now) {
+    if node.is_full(request.version, now) || !node.lacks(request.version, now).allows(request.room()) {
         return Some(Veto::Full);
     }
     match node.state() {
@@ -538,7 +549,9 @@ fn refusal(table: &RoutingTable, health: &Health, request: RouteRequest<'_>, now
             // `None` is the least: one node that is only busy makes it a lack of capacity.
             match full.iter().map(|node| node.rate_limited_for(request.version, now)).min().flatten() {
                 Some(wait) => NoRoute::RateLimited { wait },
-                None if request.needs_room() || full.iter().any(|node| node.classes.has_batch()) => {
+                None if request.room().is_some_and(Room::is_for_batch)
+                    || full.iter().any(|node| node.classes.has_batch()) =>
+                {
                     NoRoute::Busy
                 }
                 None => NoRoute::Full,

@@ -78,6 +78,10 @@ pub struct ScaledModel {
     pub others: BTreeMap<ModelVersion, BTreeMap<RegionName, ScaledPool>>,
     /// The regions that only these tenants may use.
     pub reserved: BTreeMap<RegionName, Vec<TenantName>>,
+    /// The concurrent requests that tenants have reserved.
+    pub reservations: BTreeMap<TenantName, u32>,
+    /// Its replicas, if there are any such.
+    pub nodes_with_reservations: Vec<NodeKey>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -129,6 +133,8 @@ pub struct Node {
 pub struct ReplicaPromise {
     pub targets: Option<Targets>,
     pub fit: TargetFit,
+    /// `None` unless its model has reservations.
+    pub reserved_slots: Option<u32>,
 }
 
 /// How many requests a replica runs at once, if the planner has seen that they are fewer than its `slots`.

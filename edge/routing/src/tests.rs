@@ -78,6 +78,7 @@ fn request() -> RouteRequest<'static> {
         purpose: Purpose::First,
         hardware: None,
         family: Family::Agents,
+        reserved: crate::ReservedAccess::Denied,
     }
 }
 

@@ -45,6 +45,8 @@ pub(crate) enum Rank {
     /// It has been preempted, or an attempt has failed.
     BegunBatch,
     HigherClass,
+    /// It is within its tenant's reservation.
+    Reserved,
 }
 
 /// A place in a lane. Dropping it gives the place up.

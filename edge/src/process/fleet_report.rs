@@ -7,8 +7,9 @@ use crate::features::rollouts::evaluation::Evaluations;
 use crate::features::rollouts::golden::Schedule;
 use proto::{json, v1};
 use routing::{Health, RoutingTable};
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use types::briefing::Shared;
+use types::briefing::{ReservedUse, Shared};
 use types::fleet::{Demand, ServerView, Verdict};
 use types::{Condition, Monotonic, NodeKey, NodeName, ServerStatus};
 
@@ -58,7 +59,11 @@ fn demand(edge: &Arc<Edge>, golden: &Arc<Schedule>, evaluations: &Evaluations) -
     let crashes = edge.quarantine.lock().log.report(edge.clock.now());
     let results = edge.health().results(edge.clock.now());
     let built_in_results = edge.health().built_in_results(edge.clock.now());
-    let shared = Some(Shared { loads, readings: readings.collect(), dark, asks, direct_calls, crashes });
+    let models = edge.reservations.report(&table, &flows, edge.clock.now());
+    let nodes = if models.is_empty() { BTreeMap::new() } else { edge.health().reserved_at_nodes() };
+    let reserved = ReservedUse { models, nodes };
+    let shared =
+        Some(Shared { loads, readings: readings.collect(), dark, asks, direct_calls, crashes, reserved });
     let is_active = |model: &_, started| {
         let rollout = table.traffic.get(model).and_then(|traffic| traffic.rollout.as_ref());
         rollout.is_some_and(|rollout| rollout.started_unix_ms == started)

@@ -288,6 +288,10 @@ async fn receive_reports(edge: Arc<Edge>, dialer: Dialer, voters: VoterList, sto
             edge.quarantine.lock().log.briefed(briefing.crashes, now);
         }
         *edge.in_demand.lock() = briefing.in_demand;
+        // A voter that has just started may not have heard from the other edges.
+        if briefing.roster.is_some() {
+            edge.reservations.briefed(briefing.reserved.models, now);
+        }
         if let Some(roster) = briefing.stores {
             edge.stores.brief(roster);
         }

@@ -286,6 +286,7 @@ fn prepare(
         hold: table.scaled.get(&name).map(|scaled| scaled.hold),
         origin: caller.origin.clone(),
         counted: None,
+        reserved: None,
         is_at_engine: false.into(),
         is_stopped_by_guard: false.into(),
         losses: Losses::default(),

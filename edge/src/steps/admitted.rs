@@ -7,12 +7,13 @@ use crate::base::origin::Origin;
 use crate::base::quota::estimate::Size;
 use crate::base::random;
 use crate::base::refusal::Refusal;
+use crate::base::reservations::ReservedSlot;
 use crate::base::tenant_table::{Caller, Residency};
 use openai::Endpoint;
 use openai::outline::Field;
 use openai::view::Shape;
 use rollout::tally::Draw;
-use routing::{Adapter, Model, Prefix, RoutingTable, Waits};
+use routing::{Adapter, Model, Prefix, ReservedAccess, RoutingTable, Waits};
 use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -78,6 +79,8 @@ pub(crate) struct Admitted {
     pub(crate) origin: Origin,
     /// Set once it is within its tenant's limits.
     pub(crate) counted: Option<Counted>,
+    /// Set at the same time, if it is within its tenant's reservation.
+    pub(crate) reserved: Option<ReservedSlot>,
     /// An engine has its prompt, and has neither rejected nor failed it.
     pub(crate) is_at_engine: AtomicBool,
     /// A guard has blocked its input, or has failed. Its attempt then says nothing about its version.
@@ -160,6 +163,7 @@ impl Admitted {
             hold: None,
             origin: Origin::Edge,
             counted: None,
+            reserved: None,
             is_at_engine: AtomicBool::new(false),
             is_stopped_by_guard: AtomicBool::new(false),
             losses: Losses::default(),
@@ -180,6 +184,7 @@ impl Admitted {
             traceparent: None,
             origin: Origin::Edge,
             counted: None,
+            reserved: None,
             is_at_engine: AtomicBool::new(false),
             is_stopped_by_guard: AtomicBool::new(false),
             losses: Losses::default(),
@@ -225,6 +230,20 @@ impl Admitted {
         self.plan.as_ref().is_some_and(|plan| plan.has_alternatives())
     }
 
+    /// `can_yield` if it may still be preempted.
+    pub(crate) fn reserved_access(&self, can_yield: bool) -> ReservedAccess {
+        if self.reserved.is_some() {
+            ReservedAccess::Granted
+        } else if self.origin.is_edge() {
+            ReservedAccess::Exempt
+        } else if can_yield && !self.stream && !self.is_passed_through {
+            // Only its first event would tell whether a stream can be resumed.
+            ReservedAccess::Borrow
+        } else {
+            ReservedAccess::Denied
+        }
+    }
+
     pub(crate) fn is_tentative(&self) -> bool {
         self.plan.as_ref().is_some_and(|plan| plan.is_tentative)
     }
@@ -258,8 +277,16 @@ impl Admitted {
         let is_deployed = |model: &Model| model.version == self.version || model.former == Some(self.version);
         let is_other = self.plan.is_some() && !table.models.get(&self.model).is_some_and(is_deployed);
         let version = is_other.then_some(self.version);
-        // What is no demand needs a replica in no region.
-        let regions = if self.origin.is_demand() { regions.as_deref() } else { Some(&[][..]) };
+        self.reserved = None;
+        if self.hold.is_some() && self.priority != Priority::Batch {
+            self.reserved = edge.reservations.take(table, &self.model, &self.tenant, edge.clock.now());
+        }
+        // What is no demand needs a replica in no region. The planner keeps reservations anyway.
+        let regions = if self.origin.is_demand() && self.reserved.is_none() {
+            regions.as_deref()
+        } else {
+            Some(&[][..])
+        };
         self.counted = Some(edge.flows.count(&self.model, version, regions, self.priority));
     }
 

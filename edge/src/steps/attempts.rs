@@ -29,6 +29,7 @@ use crate::base::decision_log::{Decision, Event, predicted};
 use crate::base::demand::Counted;
 use crate::base::refusal::stop::Stop;
 use crate::base::refusal::{self, Refusal};
+use crate::base::reservations::ReservedSlot;
 use crate::steps::admitted::Admitted;
 use crate::steps::attempts::attempt::{
     Answering, Attempt, Failed, NodeFailed, Prompt, Rejection, Setback, purpose_as_str,
@@ -43,8 +44,8 @@ use openai::reply::{Cause, ServerError};
 use resume::Resumed;
 use routing::prefill::route_in_pairs;
 use routing::results::RequestResult;
-use routing::round::{ATTEMPTS_MAX, GaveUp, RESTARTS_MAX, Round, Stage};
-use routing::{Family, NoRoute, Node, Outcome, Purpose, RouteRequest, is_elsewhere, route};
+use routing::round::{ATTEMPTS_MAX, GaveUp, PREEMPTIONS_MAX, RESTARTS_MAX, Round, Stage};
+use routing::{Family, NoRoute, Node, Outcome, Purpose, ReservedAccess, RouteRequest, is_elsewhere, route};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 use types::intent::NodeKind;
@@ -428,6 +429,10 @@ impl<'a> Attempts<'a> {
                 purpose,
                 self.round.family(),
             );
+            let request = RouteRequest {
+                reserved: admitted.reserved_access(self.preemptions < PREEMPTIONS_MAX),
+                ..request
+            };
             let (from_tokens, random) = (table.prefill.get(&admitted.model).copied(), fastrand::u64(..));
             let is_dependent =
                 |key: &NodeKey| edge.servers.all().get(key).is_some_and(|it| it.is_dependent());
@@ -466,6 +471,9 @@ impl<'a> Attempts<'a> {
         if self.count == 0 {
             // Only this one was drawn at random.
             lease.observed = Observed::new(admitted, &choice, lease.server.is_some(), hardware);
+        }
+        if choice.cost.reserved == ReservedAccess::Missed {
+            admitted.reserved.iter().for_each(ReservedSlot::missed);
         }
         self.round.sent(choice.node.clone());
         self.count += 1;
@@ -560,6 +568,7 @@ fn route_request<'a>(
         purpose,
         family,
         hardware: admitted.plan.as_ref().and_then(|plan| plan.hardware),
+        reserved: admitted.reserved_access(false),
     }
 }
 

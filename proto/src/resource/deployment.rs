@@ -6,10 +6,10 @@ use crate::v1;
 use types::intent::scaler::{Aws, Azure, Gcp, Keda, Kubernetes, Webhook};
 use types::intent::{
     Deployment, EngineSettings, External, Fixed, GpuSource, Hardware, HardwareNeeds, Learned, Needs,
-    Placement, Pool, Prefill, Replica, ReplicaSpec, Scaler, Scaling, ScheduledMin, TargetFit, Targets,
-    Weights,
+    Placement, Pool, Prefill, Replica, ReplicaSpec, Reservation, Scaler, Scaling, ScheduledMin, TargetFit,
+    Targets, Weights,
 };
-use types::{ModelVersion, Money, UnixMs};
+use types::{ModelVersion, Money, NodeName, UnixMs};
 
 impl From<&Deployment> for v1::Deployment {
     fn from(deployment: &Deployment) -> Self {
@@ -22,6 +22,7 @@ impl From<&Deployment> for v1::Deployment {
             hardware: deployment.hardware.iter().map(hardware_wire).collect(),
             scaling: deployment.scaling.map(scaling_wire),
             schedule: deployment.schedule.iter().map(scheduled_wire).collect(),
+            reservations: deployment.reservations.iter().map(reservation_wire).collect(),
             prefill: deployment.prefill.clone().map(prefill_wire),
         }
     }
@@ -43,6 +44,7 @@ impl TryFrom<v1::Deployment> for Deployment {
             hardware: each("hardware", wire.hardware, hardware)?,
             scaling: wire.scaling.map(scaling),
             schedule: each("schedule", wire.schedule, scheduled)?,
+            reservations: each("reservations", wire.reservations, reservation)?,
             prefill: wire.prefill.map(prefill).transpose()?,
         })
     }
@@ -59,6 +61,7 @@ impl From<&Pool> for v1::Pool {
             wanted,
             tenants,
             is_blocked,
+            reserved_slots,
             learned,
             specs,
             replicas,
@@ -91,6 +94,7 @@ impl From<&Pool> for v1::Pool {
             wanted: *wanted,
             tenants: texts(tenants),
             blocked: *is_blocked,
+            reserved_slots: reserved_slots.iter().map(reserved_slots_wire).collect(),
             start_ms: learned.start_ms,
             request_ms: learned.request_ms,
             slots: learned.slots,
@@ -135,6 +139,9 @@ impl TryFrom<v1::Pool> for Pool {
             wanted: wire.wanted,
             tenants: parse_all("tenants", &wire.tenants)?,
             is_blocked: wire.blocked,
+            reserved_slots: each("reserved_slots", wire.reserved_slots, reserved_slots)?
+                .into_iter()
+                .collect(),
             learned: Learned {
                 start_ms: wire.start_ms,
                 request_ms: wire.request_ms,
@@ -327,6 +334,22 @@ fn fit(
     v1::TargetFit { slots, prompt_tokens_max, each_token_us, measured, missed }: v1::TargetFit,
 ) -> TargetFit {
     TargetFit { slots, prompt_tokens_max, each_token_us, is_measured: measured, is_missed: missed }
+}
+
+fn reservation_wire(Reservation { tenant, requests }: &Reservation) -> v1::Reservation {
+    v1::Reservation { tenant: tenant.to_string(), requests: *requests }
+}
+
+fn reservation(wire: v1::Reservation) -> Result<Reservation, BadMessage> {
+    Ok(Reservation { tenant: parse("tenant", &wire.tenant)?, requests: wire.requests })
+}
+
+fn reserved_slots_wire((replica, slots): (&NodeName, &u32)) -> v1::ReservedSlots {
+    v1::ReservedSlots { replica: replica.to_string(), slots: *slots }
+}
+
+fn reserved_slots(wire: v1::ReservedSlots) -> Result<(NodeName, u32), BadMessage> {
+    Ok((parse("replica", &wire.replica)?, wire.slots))
 }
 
 fn source_wire(GpuSource { model, replica }: &GpuSource) -> v1::GpuSource {

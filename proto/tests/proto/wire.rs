@@ -322,13 +322,14 @@ fn scaled_deployments_and_pools() -> Vec<Resource> {
             "hardware": "spot",
         });
         let deployment = json!({"model": "o/m", "placements": [placement], "engine": engine, "needs": needs, "scaling": scaling, "prefill": prefill,
-                                "hardware": [hardware], "schedule": [scheduled]});
+                                "hardware": [hardware], "schedule": [scheduled], "reservations": [{"tenant": "t", "requests": 46}]});
         let replica = |state| {
             json!({"name": "r", "state": state, "spec": 27, "nodes": ["n"], "external": {"id": "i", "url": "http://p/v1"},
                                      "gpus_from": [{"model": "x", "replica": "y"}]})
         };
         let pool = json!({
             "pool": "a/o/m~2", "version": ModelVersion::from_digest([2; 32]), "scaler": scaler, "wanted": 0, "tenants": ["t"], "is_blocked": true,
+            "reserved_slots": {"r": 47},
             "hardware": "spot", "version_track": 39,
             "learned": {"start_ms": 28, "request_ms": 29, "slots": 30,
                         "targets": {"slots": 49, "prompt_tokens_max": 50, "each_token_us": 51, "is_measured": true, "is_missed": true}},

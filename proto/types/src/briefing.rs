@@ -3,7 +3,7 @@
 
 use crate::crashes::CrashReports;
 use crate::results::Speed;
-use crate::{ModelName, ModelVersion, NodeKey, NodeName, RegionName};
+use crate::{ModelName, ModelVersion, NodeKey, NodeName, RegionName, TenantName};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,6 +23,43 @@ pub struct Shared {
     pub direct_calls: DirectCalls,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub crashes: CrashReports,
+    #[serde(skip_serializing_if = "ReservedUse::is_empty")]
+    pub reserved: ReservedUse,
+}
+
+/// The requests within reservations, at one edge or at several together.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ReservedUse {
+    /// Each model that has reservations.
+    pub models: BTreeMap<ModelName, ModelUse>,
+    /// Those that run at each node.
+    pub nodes: BTreeMap<NodeKey, u32>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ModelUse {
+    /// How many of the edges have had any request for the model within a day.
+    pub edges: u32,
+    /// The tenants that have used their reservation there within a day.
+    pub tenants: BTreeMap<TenantName, TenantUse>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TenantUse {
+    pub open: u32,
+    /// Since the edge started.
+    pub arrived: u64,
+    /// One of them has found no free slot since the last report.
+    pub has_missed: bool,
+}
+
+impl ReservedUse {
+    pub fn is_empty(&self) -> bool {
+        self.models.is_empty() && self.nodes.is_empty()
+    }
 }
 
 /// The models of guards for which clients have their own requests, with each region where those may run.
@@ -53,6 +90,9 @@ pub struct Briefing {
     /// Those of the old version of each rollout.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub speeds: Speeds,
+    /// That of all other edges together. Of each tenant, it has only the open requests.
+    #[serde(skip_serializing_if = "ReservedUse::is_empty")]
+    pub reserved: ReservedUse,
     /// `None` like `roster`, and for an edge that is leaving.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stores: Option<StoreRoster>,

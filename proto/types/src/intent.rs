@@ -9,6 +9,7 @@
 //! | [`adapter`] | a tenant's LoRA adapter |
 //! | [`hardware`] | the kinds of hardware of a deployment |
 //! | [`schedule`] | a deployment's `min` by the clock |
+//! | [`reservation`] | the capacity that it keeps for a tenant |
 //! | [`targets`] | the latency that a deployment promises |
 //! | [`pool`] | the replicas that the planner has decided on |
 //! | [`domain`], [`dns_record`], [`domain_keys`] | the global name, its zone, and its keys and certificates |
@@ -47,6 +48,7 @@ pub mod pool;
 pub mod prefill;
 pub mod rare;
 pub mod removal;
+pub mod reservation;
 pub mod resource;
 pub mod resource_id;
 pub mod restore;
@@ -86,6 +88,7 @@ pub use pool::{External, GpuSource, Learned, Pool, Replica, ReplicaSpec, Replica
 pub use prefill::{Prefill, Role};
 pub use rare::Rare;
 pub use removal::Removal;
+pub use reservation::Reservation;
 pub use resource::{Drain, Freeze, Model, Policy, Region, Resource, Resume, Stored, Tenant, Zone};
 pub use resource_id::{BadResourceId, DrainScope, Kind, NodeKey, PoolKey, ResourceId};
 pub use restore::Restore;

@@ -8,7 +8,7 @@ use operator::deployment::{
 use std::time::Duration;
 use terminal::duration;
 use types::intent::{EngineKind, ScheduledMin};
-use types::{Money, RegionName};
+use types::{Money, RegionName, TenantName};
 
 #[derive(Debug, Args)]
 pub struct Options {
@@ -79,6 +79,9 @@ pub struct Options {
     /// Remove the schedule
     #[arg(long, conflicts_with = "schedule", help_heading = SCALING)]
     no_schedule: bool,
+    /// Reserve this many concurrent requests for a tenant, such as acme=20; 0 removes its reservation
+    #[arg(long, value_name = "TENANT=N", value_delimiter = ',', value_parser = reservation, help_heading = SCALING)]
+    reserve: Vec<(TenantName, u32)>,
     /// Price of a replica for an hour, such as 5.20 or us-east=5.20,eu-west=6
     #[arg(long, value_name = "[REGION=]AMOUNT", value_delimiter = ',', value_parser = price, help_heading = SCALING)]
     price: Vec<(Option<RegionName>, Money)>,
@@ -153,6 +156,7 @@ impl Options {
             prefill: (self.no_prefill || prefill.is_some()).then_some(prefill),
             version: None,
             schedule: if self.no_schedule { Some(Vec::new()) } else { self.schedule },
+            reserve: self.reserve.into_iter().collect(),
             regions: self.regions,
             price: prices.clone().rfind(|(region, _)| region.is_none()).map(|(_, price)| price),
             prices: prices.filter_map(|(region, price)| Some((region?, price))).collect(),
@@ -206,6 +210,13 @@ pub(super) fn price(text: &str) -> anyhow::Result<(Option<RegionName>, Money)> {
         Some((region, price)) => (Some(region.trim().parse()?), price.trim().parse()?),
         None => (None, text.trim().parse()?),
     })
+}
+
+fn reservation(text: &str) -> anyhow::Result<(TenantName, u32)> {
+    let parts = text.split_once('=').and_then(|(tenant, requests)| Some((tenant, requests.parse().ok()?)));
+    let (tenant, requests) = parts
+        .ok_or_else(|| anyhow::anyhow!("must be a tenant and its concurrent requests, such as acme=20"))?;
+    Ok((tenant.parse()?, requests))
 }
 
 fn milliseconds(text: &str) -> Result<u32, &'static str> {

@@ -4,7 +4,7 @@ use crate::commands::status::render::{cell, paragraphs, section};
 use std::collections::BTreeSet;
 use terminal::table::printable;
 use types::RegionName;
-use types::admin::fleet::{Capacity, Headroom, ModelPlan, TargetPlan};
+use types::admin::fleet::{Capacity, Headroom, ModelPlan, ReservationPlan, TargetPlan};
 
 pub fn capacity(Capacity { rows, faults, silent_nodes }: &Capacity) -> String {
     let head = ["REGION", "GPU", "NODES", "REPLICAS", "GPUS", "USED", "FREE", "FAULTY", "UNAVAILABLE"];
@@ -87,6 +87,10 @@ fn plan(plan: &ModelPlan, with_replicas: bool) -> String {
     summary.extend(plan.targets.first().map(|first| format!("\n  target: {}", first.targets)));
     for kind in &plan.targets {
         summary += &format!("\n          {kind}");
+    }
+    for ReservationPlan { tenant, requests, in_use, problem, .. } in &plan.reservations {
+        summary += &format!("\n  reserved: {requests} for {tenant}, {in_use} in use");
+        summary.extend(problem.iter().map(|problem| format!("; {problem}")));
     }
     for speed in &plan.speeds {
         for (time, curve) in [("the first token", speed.first_token), ("each token", speed.each_token)] {

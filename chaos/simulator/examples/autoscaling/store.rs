@@ -27,6 +27,7 @@ pub(crate) fn deployment(model: &ModelName, slots: u32, scaling: Scaling) -> Dep
         hardware: Vec::new(),
         scaling: Some(scaling),
         schedule: Vec::new(),
+        reservations: Vec::new(),
         prefill: None,
     }
 }

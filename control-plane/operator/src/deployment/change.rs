@@ -7,10 +7,10 @@ use crate::version::{deployed, versions};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use types::intent::{
-    Deployment, EngineKind, EngineSettings, Needs, Placement, Prefill, ResourceId, Scaling, ScheduledMin,
-    Targets, Version,
+    Deployment, EngineKind, EngineSettings, Needs, Placement, Prefill, Reservation, ResourceId, Scaling,
+    ScheduledMin, Targets, Version,
 };
-use types::{ModelName, ModelVersion, Money, RegionName};
+use types::{ModelName, ModelVersion, Money, RegionName, TenantName};
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -27,6 +27,8 @@ pub struct DeploymentChange {
     pub scaling: ScalingChange,
     /// All of its entries.
     pub schedule: Option<Vec<ScheduledMin>>,
+    /// The concurrent requests to reserve for each of these tenants. 0 removes a reservation.
+    pub reserve: BTreeMap<TenantName, u32>,
     /// Null removes the prefill replicas.
     #[serde(deserialize_with = "given")]
     pub prefill: Patch<PrefillChange>,
@@ -101,6 +103,18 @@ pub struct ScalingChange {
 }
 
 impl DeploymentChange {
+    fn reservations(&self, kept: &[Reservation]) -> Vec<Reservation> {
+        let mut all = kept.to_vec();
+        for (tenant, requests) in &self.reserve {
+            match all.iter_mut().find(|it| it.tenant == *tenant) {
+                Some(known) => known.requests = *requests,
+                None => all.push(Reservation { tenant: tenant.clone(), requests: *requests }),
+            }
+        }
+        all.retain(|it| it.requests > 0);
+        all
+    }
+
     /// The deployment after the change. Voters check it.
     pub(super) fn applied(&self, known: &Resources, model: &ModelName) -> Result<Deployment, Invalid> {
         let kept = deployed(known, model);
@@ -125,6 +139,7 @@ impl DeploymentChange {
             hardware: kept.map(|kept| kept.hardware.clone()).unwrap_or_default(),
             scaling: scaling.map(|scaling| self.scaling.applied(scaling)),
             schedule: self.schedule.clone().or_else(|| Some(kept?.schedule.clone())).unwrap_or_default(),
+            reservations: self.reservations(kept.map_or(&[], |kept| &kept.reservations)),
             prefill: match (self.prefill.clone(), kept.and_then(|kept| kept.prefill.clone())) {
                 (None, kept) => kept,
                 (Some(change), kept) => change.map(|change| change.applied(kept)).transpose()?,

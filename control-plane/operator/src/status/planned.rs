@@ -68,6 +68,13 @@ pub(super) fn findings(plan: &ModelPlan) -> Vec<Finding> {
             found.push(Finding { is_fault: !is_covered, ..finding });
         }
     }
+    for reservation in &plan.reservations {
+        let Some(problem) = &reservation.problem else { continue };
+        let tenant = &reservation.tenant;
+        let finding = Finding::fault(format!("{model}, reserved for {tenant}: {problem}"), &next);
+        let finding = finding.about(FindingKind::Reservation, format!("{model} for {tenant}"));
+        found.push(Finding { is_fault: !reservation.is_met, ..finding });
+    }
     for kind in &plan.targets {
         let subject = kind.hardware.as_ref().map_or(model.to_string(), |name| format!("{model} on {name}"));
         let next =

@@ -16,7 +16,13 @@ const OPEN: Offer = Offer {
 };
 
 fn claim(regions: &[usize], replicas: f64) -> Claim {
-    Claim { regions: regions.into(), priority: Priority::Standard, replicas, is_established: true }
+    Claim {
+        regions: regions.into(),
+        priority: Priority::Standard,
+        is_reserved: false,
+        replicas,
+        is_established: true,
+    }
 }
 
 fn targets(offers: &[Offer], claims: &[Claim], limits: Limits) -> Vec<u32> {

@@ -95,12 +95,15 @@ impl Reconciler<'_, '_> {
 
     fn claims(&self) -> Vec<Claim> {
         let (memory, mut claims) = (&*self.memory, Vec::new());
+        // Reservations may take all slots of their replicas, so any other request needs a whole one.
+        let least = if self.reserved.is_empty() { 0.0 } else { 1.0 / memory.sizing.slots };
         for (regions, class) in memory.classes.iter().filter(|(_, class)| class.idle < self.idle_time()) {
             let (set, need) = (allowed(self.sites, regions.as_deref()), class.need(memory.sizing));
             claims.extend(class.sources().map(|(origin, priority, share)| Claim {
                 regions: self.by_preference(set, Some(origin)),
                 priority,
-                replicas: (need * share).max(f64::MIN_POSITIVE),
+                replicas: (need.max(least) * share).max(f64::MIN_POSITIVE),
+                is_reserved: false,
                 is_established: class.is_established(),
             }));
         }
@@ -109,8 +112,21 @@ impl Reconciler<'_, '_> {
         let replicas = occupied - claims.iter().map(|claim| claim.replicas).sum::<f64>();
         if memory.unreported.get() > 0.0 && replicas > OCCUPIED_MIN && memory.idle < self.idle_time() {
             let regions = self.by_preference(self.everywhere(), None);
-            claims.push(Claim { regions, priority: Priority::Standard, replicas, is_established: false });
+            claims.push(Claim {
+                regions,
+                priority: Priority::Standard,
+                replicas,
+                is_established: false,
+                is_reserved: false,
+            });
         }
+        claims.extend(self.reserved.iter().filter(|it| !it.sites.is_empty()).map(|reserved| Claim {
+            regions: self.by_preference(reserved.sites, reserved.origin),
+            priority: Priority::Interactive,
+            replicas: f64::from(reserved.requests) / memory.sizing.slots,
+            is_established: true,
+            is_reserved: true,
+        }));
         claims
     }
 

@@ -182,7 +182,10 @@ impl<'a> Spare<'a> {
             && left(self.site) >= sites[self.site].placement.map_or(0, |placement| placement.min);
         // Prompts would pass unchecked or fail for as long as the other model has traffic. A tenant may use only this region.
         let is_last_of_guard = model.is_guard && sites[self.site].region.sum(left) == 0;
-        if !keeps_minimum || is_last_of_guard || scaling.headroom && !is_surplus {
+        let is_reserved =
+            self.pool().is_some_and(|pool| pool.reserved_slots.contains_key(&self.replica().name));
+        if !keeps_minimum || is_last_of_guard || is_reserved && !is_surplus || scaling.headroom && !is_surplus
+        {
             return None;
         }
         let mut busy: f64 = 0.0;

@@ -35,6 +35,7 @@ pub(super) fn check(faults: &mut Faults, subject: &str, deployment: &Deployment,
     check.scaling(scaling);
     check.schedule(scaling);
     check.targets(scaling);
+    check.reservations(scaling);
     let all: Vec<&Deployment> = after.deployments().collect();
     for (at, placement) in deployment.placements.iter().enumerate().take(Scaling::REGIONS_MAX) {
         check.placement(&format!("placements[{at}]"), placement, scaling, &all);
@@ -53,13 +54,14 @@ impl Check<'_> {
     }
 
     fn without_scaling(&mut self) {
-        let Deployment { engine, needs, hardware, placements, schedule, .. } = self.deployment;
+        let Deployment { engine, needs, hardware, placements, schedule, reservations, .. } = self.deployment;
         let is_plain = |it: &Placement| *it == Placement::per_node(it.region.clone(), it.replicas_per_node);
         let users = [
             ("a stock engine", engine.kind != EngineKind::BuiltIn),
             ("`needs`", *needs != Needs::default()),
             ("`hardware`", !hardware.is_empty()),
             ("`schedule`", !schedule.is_empty()),
+            ("`reservations`", !reservations.is_empty()),
             ("a placement with more than `replicas_per_node`", !placements.iter().all(is_plain)),
         ];
         if let Some((user, _)) = users.into_iter().find(|(_, is_used)| *is_used) {

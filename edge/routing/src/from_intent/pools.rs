@@ -19,6 +19,7 @@ pub(super) fn add(
         let Some(scaling) = deployment.scaling else { continue };
         let mut model =
             ScaledModel { hold: Duration::from_secs(scaling.hold_seconds.into()), ..Default::default() };
+        model.reservations.extend(deployment.reservations.iter().map(|it| (it.tenant.clone(), it.requests)));
         for placement in &deployment.placements {
             let region = || placement.region.clone();
             model.pools.insert(region(), ScaledPool::default());
@@ -119,10 +120,11 @@ fn add_replicas(
     hosted: &mut Vec<(NodeKey, NodeKey)>,
 ) -> Vec<ScaledReplica> {
     let mut staying = Vec::new();
-    // The requests that a pilot gets beyond its share would miss the targets.
+    // The requests that a pilot gets beyond its share would miss the targets, or take reserved slots.
     let may_test = pool.learned.targets.slots.is_none_or(|within| Some(within) > pool.learned.slots);
-    let pilot =
-        pool.replicas.iter().find(|it| may_test && it.state == ReplicaState::Active).map(|it| &it.name);
+    let mut pilots =
+        pool.replicas.iter().filter(|it| may_test && !pool.reserved_slots.contains_key(&it.name));
+    let pilot = pilots.find(|it| it.state == ReplicaState::Active).map(|it| &it.name);
     for replica in pool.replicas.iter().filter(|_| table.regions.contains_key(&pool.key.region)) {
         let agents: Vec<NodeKey> = replica.nodes.iter().map(|node| pool.node(node)).collect();
         if !agents.iter().all(|agent| table.nodes.contains_key(agent)) {
@@ -155,17 +157,30 @@ fn add_replicas(
 }
 
 fn add_promises(table: &mut RoutingTable, pool: &Pool, deployment: Option<&Deployment>) {
-    let targets = deployment.and_then(|it| it.scaling?.targets).filter(|_| !pool.key.is_prefill());
-    if targets.is_none() {
+    let targets = deployment.and_then(|it| it.scaling?.targets);
+    let has_reservations = deployment.is_some_and(|it| !it.reservations.is_empty());
+    if pool.key.is_prefill() || targets.is_none() && !has_reservations {
         return;
     }
     for (replica, spec) in pool.replicas.iter().filter_map(|it| Some((it, pool.spec(it)?))) {
         // The built-in engine is reached as its agent.
         let name =
             if spec.engine.kind.stock().is_some() { Some(&replica.name) } else { replica.nodes.first() };
-        let Some(node) = name.and_then(|name| table.nodes.get_mut(&pool.node(name))) else { continue };
-        let promises = Arc::make_mut(node.promises.get_or_insert_default());
-        promises.insert(spec.version, ReplicaPromise { targets, fit: pool.learned.targets });
+        let Some(key) = name.map(|name| pool.node(name)) else { continue };
+        let Some(node) = table.nodes.get_mut(&key) else { continue };
+        let promise = Arc::make_mut(node.promises.get_or_insert_default()).entry(spec.version).or_default();
+        let reserved = promise
+            .reserved_slots
+            .unwrap_or(0)
+            .saturating_add(pool.reserved_slots.get(&replica.name).copied().unwrap_or(0));
+        *promise = ReplicaPromise {
+            targets,
+            fit: pool.learned.targets,
+            reserved_slots: has_reservations.then_some(reserved),
+        };
+        if has_reservations && let Some(model) = table.scaled.get_mut(&pool.key.model) {
+            model.nodes_with_reservations.push(key);
+        }
     }
 }
 

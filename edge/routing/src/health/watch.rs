@@ -114,6 +114,7 @@ impl Health {
 
     /// Takes what a voter tells.
     pub fn briefed(&mut self, briefing: &Briefing, table: &RoutingTable, now: Monotonic) {
+        self.told_reserved(&briefing.reserved, table, now);
         if briefing.roster.is_some() && briefing.roster != self.watch.roster {
             self.watch.roster.clone_from(&briefing.roster);
             self.assign_duties(table);

@@ -64,6 +64,7 @@ pub(crate) fn explained(edge: &Edge, query: &RouteQuery) -> Result<String, Canno
             purpose: Purpose::First,
             family: routing::Family::Agents,
             hardware: None,
+            reserved: routing::ReservedAccess::Denied,
         };
         (version, explain(&table, &mut health, &edge.region, request, now, fastrand::u64(..)))
     };

@@ -8,6 +8,7 @@ use crate::base::decision_log::Event;
 use crate::base::demand::Counted;
 use crate::base::held::{Lane, Rank};
 use crate::base::refusal::Refusal;
+use crate::base::reservations::ReservedSlot;
 use routing::round::ATTEMPT_TIME_MIN;
 use routing::{NoRoute, Purpose};
 use std::time::{Duration, Instant};
@@ -25,6 +26,7 @@ impl<'a> Attempts<'a> {
         let rank = match (is_batch, self.count) {
             (true, 0) => Rank::NewBatch,
             (true, _) => Rank::BegunBatch,
+            (false, _) if self.admitted.reserved.is_some() => Rank::Reserved,
             (false, _) => Rank::HigherClass,
         };
         // New requests must not take each slot that those in a lane have waited for.
@@ -80,6 +82,7 @@ impl<'a> Attempts<'a> {
         let lane = Lane { version, tenant: self.admitted.tenant.clone(), rank, is_resume };
         let place = held.enter(lane, is_cold).ok_or(NoRoute::Busy)?;
         self.decision.add(Event::Held);
+        self.admitted.reserved.iter().for_each(ReservedSlot::missed);
         let _waiting = self.admitted.counted.as_ref().map(Counted::waiting);
         let _first = place.turn.as_ref().expect("only dropping takes it").lock().await;
         loop {
@@ -87,7 +90,7 @@ impl<'a> Attempts<'a> {
             if held.has_lane(|lane| lane.version == version && lane.rank > rank) {
                 tokio::time::sleep(HEAD_START).await;
             }
-            if rank != Rank::HigherClass || is_cold {
+            if rank < Rank::HigherClass || is_cold {
                 self.round.postpone(std::mem::replace(&mut since, Instant::now()).elapsed());
             }
             match self.choose(tried, purpose, resumed) {

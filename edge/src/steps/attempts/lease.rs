@@ -375,7 +375,7 @@ impl<'a> Lease<'a> {
                 self.note_error(true);
             }
             self.edge.end_at(&self.node, held, outcome);
-            if self.server.is_some() {
+            if self.server.is_some() || self.entry.promises.is_some() {
                 self.edge.held.slot_freed.notify_waiters();
             }
         }

@@ -98,11 +98,25 @@ pub struct ModelPlan {
     /// One for each kind of hardware, if its deployment has targets.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub targets: Vec<TargetPlan>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub reservations: Vec<ReservationPlan>,
     /// One for each region and kind of hardware.
     pub regions: Vec<RegionPlan>,
     /// The running replicas that have got GPUs from this model, and those of this model that have got some from others.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub transfers: Vec<GpuTransfer>,
+}
+
+/// One tenant's reserved capacity, as it is now.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ReservationPlan {
+    pub tenant: crate::TenantName,
+    pub requests: u32,
+    pub in_use: u32,
+    /// Replicas that serve have its slots, and its latest requests have found one.
+    pub is_met: bool,
+    /// Why it is not met, or would not be after the loss of a region.
+    pub problem: Option<String>,
 }
 
 /// How the replicas on one kind of hardware do against their latency targets.

@@ -37,6 +37,9 @@ pub struct Deployment {
     /// Raises `scaling.min` during some hours of the week.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub schedule: Vec<ScheduledMin>,
+    /// Capacity that is kept for single tenants.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub reservations: Vec<super::Reservation>,
     /// Replicas that compute long prompts for the others. Only with vLLM or SGLang under region agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefill: Option<Prefill>,
@@ -197,6 +200,7 @@ impl Deployment {
             hardware: Vec::new(),
             scaling: None,
             schedule: Vec::new(),
+            reservations: Vec::new(),
             prefill: None,
         }
     }

@@ -49,6 +49,9 @@ pub struct Pool {
     pub specs: Vec<ReplicaSpec>,
     #[serde(default)]
     pub replicas: Vec<Replica>,
+    /// The slots of each replica that are kept for reservations.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub reserved_slots: BTreeMap<NodeName, u32>,
 }
 
 /// What the planner has measured, for edges and for the next leader.
@@ -163,6 +166,7 @@ impl Pool {
             wanted: None,
             tenants,
             is_blocked: false,
+            reserved_slots: BTreeMap::new(),
             learned,
             specs,
             replicas,

@@ -81,6 +81,7 @@ impl Deployment {
         own.scaling =
             Some(Scaling { min, max, warm: 0, headroom: false, fixed: None, targets: None, ..scaling });
         own.schedule.clear();
+        own.reservations.clear();
         for kind in &mut own.hardware {
             kind.needs.gpus = prefill.gpus.or(kind.needs.gpus);
         }

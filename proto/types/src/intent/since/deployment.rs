@@ -7,8 +7,8 @@ use crate::intent::older_edges::IGNORE;
 use crate::intent::scaler::{Aws, Azure, Gcp, Keda, Kubernetes, Webhook};
 use crate::intent::{
     Deployment, EngineKind, EngineSettings, External, Fixed, GpuSource, Hardware, HardwareNeeds, Learned,
-    Needs, Placement, Pool, Prefill, Replica, ReplicaSpec, ReplicaState, Scaler, Scaling, ScheduledMin,
-    TargetFit, Targets, Weights,
+    Needs, Placement, Pool, Prefill, Replica, ReplicaSpec, ReplicaState, Reservation, Scaler, Scaling,
+    ScheduledMin, TargetFit, Targets, Weights,
 };
 
 impl NewerParts {
@@ -22,6 +22,7 @@ impl NewerParts {
             hardware,
             scaling,
             schedule,
+            reservations,
             prefill,
         } = deployment;
         let has_prefill =
@@ -31,6 +32,8 @@ impl NewerParts {
         let has_schedule =
             schedule.iter().any(|ScheduledMin { min: _, days: _, from: _, to: _, time_zone: _ }| true);
         let since = since.or(has_schedule, "schedule", ClusterVersion::SCHEDULES, IGNORE);
+        let has_reservations = reservations.iter().any(|Reservation { tenant: _, requests: _ }| true);
+        let since = since.or(has_reservations, "reservations", ClusterVersion::RESERVES, &[Warn]);
         placements.iter().fold(hardware.iter().fold(since, Self::hardware), Self::placement)
     }
 
@@ -168,6 +171,7 @@ impl NewerParts {
             wanted: _,
             tenants: _,
             is_blocked: _,
+            reserved_slots,
             learned: Learned { start_ms: _, request_ms: _, slots: _, targets },
             specs,
             replicas,
@@ -206,6 +210,7 @@ impl NewerParts {
             ClusterVersion::HAS_TARGETS,
             IGNORE,
         );
+        let since = since.or(!reserved_slots.is_empty(), "reserved_slots", ClusterVersion::RESERVES, IGNORE);
         replicas.iter().fold(specs.iter().fold(scaler.iter().fold(since, Self::scaler), spec), replica)
     }
 }
