@@ -57,6 +57,7 @@ impl Edge {
         }
         recipient.count_for(caller);
         let mut chosen = admit::choose(self, caller, parameters, record)?;
+        recipient.tier = chosen.admitted.served_tier();
         let looked =
             cache::lookup::look(self, caller, &mut inference, &mut chosen, recipient, record).await?;
         let Looked::Miss(mut miss) = looked else { return Ok(()) };

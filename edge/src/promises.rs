@@ -286,6 +286,7 @@ fn kept_under(field: PolicyField) -> &'static [&'static str] {
         | PolicyField::SuspendSuspiciousKeys
         | PolicyField::ScaleForBatches
         | PolicyField::SubjectsShare
+        | PolicyField::ServiceTiers
         | PolicyField::LiveToolCalls => &[],
         // Engines keep that cache, and Rhumb only says who shares it.
         PolicyField::PromptCache => &[],

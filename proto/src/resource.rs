@@ -69,6 +69,7 @@ impl From<&Resource> for v1::Resource {
                 scale_for_batches: policy.scale_for_batches,
                 subjects_share: policy.subjects_share,
                 live_tool_calls: policy.live_tool_calls,
+                service_tiers: policy.service_tiers,
             }),
             Resource::Tenant(tenant) => Wire::Tenant(v1::Tenant {
                 name: tenant.name.to_string(),
@@ -210,6 +211,7 @@ impl TryFrom<v1::Resource> for Resource {
                 scale_for_batches: policy.scale_for_batches,
                 subjects_share: policy.subjects_share,
                 live_tool_calls: policy.live_tool_calls,
+                service_tiers: policy.service_tiers,
             })),
             Wire::Tenant(tenant) => Ok(Self::Tenant(Tenant {
                 name: parse("name", &tenant.name)?,

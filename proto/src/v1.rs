@@ -229,6 +229,9 @@ pub struct Policy {
     /// Cluster version 27 or later.
     #[prost(bool, tag = "18")]
     pub live_tool_calls: bool,
+    /// Cluster version 31 or later.
+    #[prost(bool, tag = "19")]
+    pub service_tiers: bool,
 }
 /// An absent field means no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -193,6 +193,9 @@ pub struct PolicyOptions {
     /// Whether arguments of tool calls stream at once, also where a stream then cannot be resumed inside of a call [default: false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     live_tool_calls: Option<bool>,
+    /// Whether requests may choose a service_tier, such as flex: the class and the price of batches [default: false]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    service_tiers: Option<bool>,
 }
 
 /// `None` for `off`.
@@ -384,6 +387,7 @@ impl From<PolicyOptions> for TenantChange {
             scale_for_batches: options.scale_for_batches,
             subjects_share: options.subjects_share,
             live_tool_calls: options.live_tool_calls,
+            service_tiers: options.service_tiers,
             // These belong to the tenant. They are named, so that a new field of a policy cannot lack its flag.
             limits: LimitsChange::default(),
             model_limits: None,
@@ -471,6 +475,7 @@ fn render(row: &Row, limits_met: &[LimitMet]) -> String {
         scale_for_batches,
         subjects_share,
         live_tool_calls,
+        service_tiers,
         limits,
         model_limits,
         models,
@@ -514,6 +519,7 @@ fn render(row: &Row, limits_met: &[LimitMet]) -> String {
         line("late batches", &if *scale_for_batches { "get replicas" } else { "expire" }),
         line("subjects share", &if *subjects_share { "yes" } else { "no" }),
         line("tool calls", &if *live_tool_calls { "live" } else { "may be held" }),
+        line("service tiers", &if *service_tiers { "yes" } else { "no" }),
         line("fallbacks", &if *fallbacks { "yes" } else { "no" }),
         line("engine fields", &if *engine_fields { "yes" } else { "no" }),
         line("suspicious keys", &if *suspend_suspicious_keys { "suspended" } else { "only listed" }),

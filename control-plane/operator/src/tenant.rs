@@ -120,6 +120,9 @@ pub struct TenantChange {
     /// Whether arguments of tool calls stream at once, also where a stream then cannot be resumed inside of a call.
     #[serde(deserialize_with = "or_default")]
     pub live_tool_calls: Option<bool>,
+    /// Whether requests may choose a `service_tier`, such as `flex`: the class and the price of batches.
+    #[serde(deserialize_with = "or_default")]
+    pub service_tiers: Option<bool>,
 }
 
 /// A tenant, with its policy and the defaults filled in.
@@ -163,6 +166,8 @@ pub struct Row {
     pub subjects_share: bool,
     /// Whether arguments of tool calls stream at once, also where a stream then cannot be resumed inside of a call.
     pub live_tool_calls: bool,
+    /// Whether requests may choose a `service_tier`, such as `flex`: the class and the price of batches.
+    pub service_tiers: bool,
     /// For all regions, models and keys together.
     pub limits: Limits,
     /// Additional limits for single models.
@@ -326,6 +331,7 @@ impl TenantChange {
             scale_for_batches: self.scale_for_batches.unwrap_or(policy.scale_for_batches),
             subjects_share: self.subjects_share.unwrap_or(policy.subjects_share),
             live_tool_calls: self.live_tool_calls.unwrap_or(policy.live_tool_calls),
+            service_tiers: self.service_tiers.unwrap_or(policy.service_tiers),
         }
     }
 }
@@ -355,6 +361,7 @@ impl Row {
             scale_for_batches,
             subjects_share,
             live_tool_calls,
+            service_tiers,
         } = kept.map_or_else(|| Policy::named(policy_name(&tenant.name)), |(policy, _)| policy.clone());
         let Tenant {
             name,
@@ -390,6 +397,7 @@ impl Row {
             scale_for_batches,
             subjects_share,
             live_tool_calls,
+            service_tiers,
             limits: *limits,
             model_limits: BTreeMap::clone(&model_limits),
             models: (*models).clone(),

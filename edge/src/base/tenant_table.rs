@@ -553,6 +553,10 @@ impl Caller {
         self.guards.as_ref()?.model(model)
     }
 
+    pub(crate) fn has_service_tiers(&self) -> bool {
+        self.policy().is_some_and(|policy| policy.service_tiers)
+    }
+
     pub(crate) fn takes_fallbacks(&self) -> bool {
         self.policy().is_some_and(|policy| policy.fallbacks)
     }

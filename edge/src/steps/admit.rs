@@ -22,6 +22,7 @@ use bytes::Bytes;
 use daemon::sabotage;
 use openai::Endpoint;
 use openai::outline::Field;
+use openai::service_tier::ServiceTier;
 use openai::view::Shape;
 use routing::{Model, Prefix, RoutingTable};
 use std::mem::take;
@@ -57,6 +58,8 @@ pub(crate) struct Parameters {
     /// The client's own header, for servers that trace requests.
     pub(crate) traceparent: Option<String>,
     pub(crate) user: Option<UserId>,
+    /// `None` unless its tenant may choose one.
+    pub(crate) tier: Option<ServiceTier>,
 }
 
 /// A request whose version is chosen, and that is yet to be admitted.
@@ -99,6 +102,7 @@ impl Parameters {
             is_for_vectors: false,
             traceparent,
             user: None,
+            tier: None,
         }
     }
 }
@@ -295,7 +299,12 @@ fn prepare(
         version,
         price: None,
         waits: model.waits,
-        priority: if sabotage::is_off("classes") { Priority::Standard } else { caller.priority() },
+        priority: match parameters.tier {
+            _ if sabotage::is_off("classes") => Priority::Standard,
+            Some(ServiceTier::Flex) => Priority::Batch,
+            _ => caller.priority(),
+        },
+        tier: parameters.tier,
         resume: if sabotage::is_off("resumes") { Resume::Off } else { caller.resume() },
         has_live_calls: caller.has_live_calls(),
         engine_priority: caller.engine_priority(),

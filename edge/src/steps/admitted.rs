@@ -11,6 +11,7 @@ use crate::base::reservations::ReservedSlot;
 use crate::base::tenant_table::{Caller, Residency};
 use openai::Endpoint;
 use openai::outline::Field;
+use openai::service_tier::ServiceTier;
 use openai::view::Shape;
 use rollout::tally::Draw;
 use routing::{Adapter, Model, Prefix, ReservedAccess, RoutingTable, Waits};
@@ -36,6 +37,8 @@ pub(crate) struct Admitted {
     pub(crate) price: Option<Price>,
     pub(crate) waits: Waits,
     pub(crate) priority: Priority,
+    /// What it has asked for. `None` unless its tenant may choose.
+    pub(crate) tier: Option<ServiceTier>,
     pub(crate) resume: Resume,
     /// Its tenant wants the arguments of tool calls at once, even if the stream can then not be resumed.
     pub(crate) has_live_calls: bool,
@@ -137,6 +140,7 @@ impl Admitted {
             price: None,
             waits: Waits::default(),
             priority: Priority::default(),
+            tier: None,
             resume: Resume::Off,
             has_live_calls: true,
             engine_priority: EnginePriority::default(),
@@ -268,7 +272,21 @@ impl Admitted {
 
     /// Looks up the price of its version. An adapter without one costs the same as its base.
     pub(crate) fn set_price(&mut self, table: &RoutingTable) {
-        self.price = price(table, &self.model, self.version, self.adapter.as_deref(), self.origin.is_batch());
+        self.price = price(table, &self.model, self.version, self.adapter.as_deref(), self.has_batch_price());
+    }
+
+    fn has_batch_price(&self) -> bool {
+        self.origin.is_batch() || self.tier == Some(ServiceTier::Flex)
+    }
+
+    /// What its response names.
+    pub(crate) fn served_tier(&self) -> Option<ServiceTier> {
+        self.tier?;
+        Some(match self.reserved {
+            _ if self.has_batch_price() => ServiceTier::Flex,
+            Some(_) => ServiceTier::Reserved,
+            None => ServiceTier::Default,
+        })
     }
 
     /// Counts it as demand for its version.
@@ -278,7 +296,8 @@ impl Admitted {
         let is_other = self.plan.is_some() && !table.models.get(&self.model).is_some_and(is_deployed);
         let version = is_other.then_some(self.version);
         self.reserved = None;
-        if self.hold.is_some() && self.priority != Priority::Batch {
+        if self.hold.is_some() && self.priority != Priority::Batch && self.tier != Some(ServiceTier::Default)
+        {
             self.reserved = edge.reservations.take(table, &self.model, &self.tenant, edge.clock.now());
         }
         // What is no demand needs a replica in no region. The planner keeps reservations anyway.

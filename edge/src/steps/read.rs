@@ -27,6 +27,7 @@ use openai::messages::Purpose;
 use openai::pass_through::{self, Summary};
 use openai::reply::Measures;
 use openai::scan::Strings;
+use openai::service_tier::{self, ServiceTier};
 use openai::translate::names::FieldNames;
 use openai::{BadRequest, Endpoint, Outline, RequestView, multipart};
 use std::mem::take;
@@ -46,7 +47,12 @@ pub(crate) async fn inference<'a>(
     recipient: &mut Recipient<'_>,
     record: &mut Record<'_>,
 ) -> Result<Option<ReadRequest<'a>>, Stop> {
-    let body = take(&mut request.body);
+    let mut body = take(&mut request.body);
+    let mut tier = None;
+    if caller.has_service_tiers() && matches!(request.kind, Kind::Generate(_) | Kind::Respond | Kind::Message)
+    {
+        tier = Some(Box::pin(take_tier(caller, &mut body, &mut request.held)).await?);
+    }
     let for_guards = caller.is_guarded(&edge.region).then(|| body.clone());
     let held = &mut request.held;
     let mut chat = match request.kind {
@@ -92,12 +98,33 @@ pub(crate) async fn inference<'a>(
     if let Some(original) = for_guards {
         let untranslated = recipient.field_names().map(|names| (names.clone(), original));
         let (chat, guarded) = Box::pin(guarded_chat(edge, caller, chat, untranslated, held)).await?;
-        return Ok(Some(of_chat(caller, request, chat, has_own_limit, Some(guarded))));
+        return Ok(Some(of_chat(caller, request, chat, (has_own_limit, tier), Some(guarded))));
     }
     if chat.view.has_moderation {
         return Err(BadRequest::NotOffered { param: "moderation".to_owned(), reason: NO_GUARD }.into());
     }
-    Ok(Some(of_chat(caller, request, chat, has_own_limit, None)))
+    Ok(Some(of_chat(caller, request, chat, (has_own_limit, tier), None)))
+}
+
+/// Takes the field out of the body. A provider would charge for a tier of its own.
+async fn take_tier(
+    caller: &Authorized,
+    body: &mut Bytes,
+    held: &mut BodyBytes,
+) -> Result<ServiceTier, Refusal> {
+    let take = |body: &[u8]| {
+        let has_field = Outline::from_body(body)
+            .fields
+            .iter()
+            .any(|it| *it.name(body) == *service_tier::FIELD.as_bytes());
+        has_field.then(|| stock::dialect::take_field(body, service_tier::FIELD)).flatten()
+    };
+    let Some((rest, tier)) = parse::read(&caller.tenant, body, take).await else {
+        return Ok(ServiceTier::Reserved);
+    };
+    held.grow(rest.len())?;
+    *body = rest.into();
+    Ok(ServiceTier::parse(&tier)?)
 }
 
 /// Those of the model that a name stands for. An adapter has each bound that it lacks from its base.
@@ -168,7 +195,7 @@ fn of_chat(
     caller: &Authorized,
     request: &mut Request,
     Chat { body, view, session, user, job }: Chat,
-    has_own_limit: bool,
+    (has_own_limit, tier): (bool, Option<ServiceTier>),
     guarded: Option<Box<GuardedRequest>>,
 ) -> ReadRequest<'static> {
     let for_cache = caller.has_cache().then(|| Box::new(view.clone()));
@@ -190,6 +217,7 @@ fn of_chat(
         is_for_vectors: false,
         traceparent: request.traceparent.take(),
         user: request.user.or(user),
+        tier,
         model: view.model,
         fields: Some(view.outline.fields.into()),
     };

@@ -15,6 +15,7 @@ use crate::base::tenant_table::Caller;
 use crate::features::batches::draft::{Draft, Full};
 use crate::features::kept_responses::Keeper;
 use bytes::Bytes;
+use openai::service_tier::ServiceTier;
 use openai::sse::write_event;
 use openai::translate::Translation;
 use openai::translate::names::FieldNames;
@@ -62,6 +63,8 @@ pub(crate) struct Recipient<'a> {
     tenant: Option<TenantName>,
     /// The form of errors without a client. A client has its own, from the head of its request.
     pub(crate) api: Api,
+    /// The service tier that the response names.
+    pub(crate) tier: Option<ServiceTier>,
 }
 
 impl<'a> Recipient<'a> {
@@ -77,6 +80,7 @@ impl<'a> Recipient<'a> {
             reserved_bytes: 0,
             tenant: None,
             api: Api::OpenAi,
+            tier: None,
         }
     }
 
@@ -262,12 +266,24 @@ impl<'a> Recipient<'a> {
                 return Ok(());
             }
         }
+        if let Some(tier) = self.tier {
+            part = Box::pin(self.edited(part, move |events| Some(tier.named_in_events(events)))).await;
+        }
         match &mut self.destination {
             Destination::Client(client) => client.write(part, last).await,
             Destination::Turn(turn) => turn.write(&part).await,
             Destination::Draft(draft) => draft.lock().write(&part).map_err(|Full| ClientGone),
             other => other.collect(None, &part),
         }
+    }
+
+    /// Edits a large response in its tenant's turn.
+    fn edited<E>(&self, bytes: Bytes, edit: E) -> impl Future<Output = Bytes> + use<E>
+    where
+        E: FnOnce(&[u8]) -> Option<Vec<u8>> + Send + 'static,
+    {
+        let tenant = self.tenant.clone().unwrap_or_else(|| parse::NO_TENANT.clone());
+        async move { parse::read(&tenant, &bytes, edit).await.map_or(bytes, Bytes::from) }
     }
 
     /// Ends a stream that cannot be completed. SDKs treat a regular end as success, so this sends the remaining
@@ -331,12 +347,15 @@ impl<'a> Recipient<'a> {
         status: u16,
         request_id: &str,
         headers: &[(&'static str, &str)],
-        json: Bytes,
+        mut json: Bytes,
     ) -> Result<(), ClientGone> {
         if self.tap.is_some() {
             let headers = headers.iter().map(|(name, value)| (*name, (*value).to_owned())).collect();
             self.held_end = Some(Box::new(HeldEnd::Whole { status, headers, json }));
             return Ok(());
+        }
+        if let Some(tier) = self.tier.filter(|_| status == 200) {
+            json = Box::pin(self.edited(json, move |json| tier.named_in(json))).await;
         }
         match &mut self.destination {
             Destination::Client(client) => client.answer_json(status, request_id, headers, json).await,

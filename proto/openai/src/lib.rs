@@ -30,6 +30,7 @@ pub mod reply;
 pub mod request;
 pub mod responses;
 pub mod scan;
+pub mod service_tier;
 pub mod sse;
 pub mod translate;
 pub mod view;

@@ -160,6 +160,7 @@ fn resource() -> impl Strategy<Value = Resource> {
                         scale_for_batches: regions.is_none(),
                         subjects_share: regions.is_some(),
                         live_tool_calls: regions.is_some(),
+                        service_tiers: regions.is_none(),
                         keep_responses_seconds: near_limit.map(|near| near.from_percent.into()),
                         name,
                         regions,

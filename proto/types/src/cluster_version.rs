@@ -141,7 +141,7 @@ impl ClusterVersion {
     pub const SCHEDULES: Self = Self(31);
     /// A deployment can have latency targets.
     pub const HAS_TARGETS: Self = Self(31);
-    /// A deployment can keep capacity for a tenant.
+    /// A deployment can keep capacity for a tenant, and requests can choose a service tier.
     pub const RESERVES: Self = Self(31);
     /// The newest version that this release supports.
     pub const NEWEST: Self = Self(31);

@@ -62,6 +62,7 @@ impl TenantChange {
             scale_for_batches,
             subjects_share,
             live_tool_calls,
+            service_tiers,
         } = self;
         let tenant_fields = [
             // A tenant could name the policy of another one.
@@ -98,6 +99,7 @@ impl TenantChange {
             PolicyField::ScaleForBatches => scale_for_batches.is_some(),
             PolicyField::SubjectsShare => subjects_share.is_some(),
             PolicyField::LiveToolCalls => live_tool_calls.is_some(),
+            PolicyField::ServiceTiers => service_tiers.is_some(),
         };
         Given {
             for_operators: closed.map(|(field, ..)| field).collect(),

@@ -31,6 +31,7 @@ pub enum PolicyField {
     ScaleForBatches,
     SubjectsShare,
     LiveToolCalls,
+    ServiceTiers,
 }
 
 /// The row of one field.
@@ -85,6 +86,7 @@ crate::text_enum! { PolicyField {
     ScaleForBatches: "scale_for_batches",
     SubjectsShare: "subjects_share",
     LiveToolCalls: "live_tool_calls",
+    ServiceTiers: "service_tiers",
 } }
 
 impl PolicyField {
@@ -213,6 +215,15 @@ impl PolicyField {
                 // They never hold a call.
                 older_edges: IGNORE,
             },
+            Self::ServiceTiers => PolicyFieldRules {
+                since: ClusterVersion::RESERVES,
+                right: FieldRight::Grants,
+                read_by: &[Role::Edge],
+                // `flex` costs less.
+                written_by: FieldWriter::Operators,
+                // Their responses name no tier, and cost the usual price.
+                older_edges: IGNORE,
+            },
         }
     }
 }
@@ -246,6 +257,7 @@ impl Policy {
             scale_for_batches,
             subjects_share,
             live_tool_calls,
+            service_tiers,
         } = self;
         match field {
             PolicyField::Regions => regions.is_some(),
@@ -265,6 +277,7 @@ impl Policy {
             PolicyField::ScaleForBatches => *scale_for_batches,
             PolicyField::SubjectsShare => *subjects_share,
             PolicyField::LiveToolCalls => *live_tool_calls,
+            PolicyField::ServiceTiers => *service_tiers,
         }
     }
 }
@@ -296,6 +309,7 @@ mod tests {
             PolicyField::ScaleForBatches => (json!(true), 19),
             PolicyField::SubjectsShare => (json!(true), 23),
             PolicyField::LiveToolCalls => (json!(true), 27),
+            PolicyField::ServiceTiers => (json!(true), 31),
         }
     }
 

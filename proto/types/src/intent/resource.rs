@@ -114,6 +114,9 @@ pub struct Policy {
     /// Arguments of tool calls stream at once, also where a stream then cannot be resumed inside of a call.
     #[serde(default, skip_serializing_if = "is_default")]
     pub live_tool_calls: bool,
+    /// Requests may choose a `service_tier`, such as `flex`: the class and the price of batches.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub service_tiers: bool,
 }
 
 /// How a stream may continue after its engine failed.
@@ -364,6 +367,7 @@ impl Policy {
             scale_for_batches: false,
             subjects_share: false,
             live_tool_calls: false,
+            service_tiers: false,
         }
     }
 
