@@ -148,6 +148,7 @@ const TABLE: &[Rule] = &[
     rule("Metering/RollUp", EDGES, None),
     // Edges only for one tenant at a time.
     rule("Metering/Usage", &[Role::Edge, Role::ControlPlane], Some(Viewer)),
+    rule("Metering/Spending", &[Role::ControlPlane], Some(Viewer)),
     rule("Metering/Keys", NONE, Some(Viewer)),
     rule("Metering/Erase", NONE, Some(Admin)),
 ];

@@ -12,10 +12,13 @@ pub(crate) mod keda;
 mod metrics;
 mod recording;
 mod service;
+pub(crate) mod spending;
 
 use crate::board::Boards;
 use crate::history::History;
 use customers::Customers;
+use metering::Ledger;
+use metering::spending::SpendingMeter;
 use parking_lot::Mutex;
 use planner::{Facts, Intent, Planner, Round};
 use raft::Raft;
@@ -48,6 +51,8 @@ struct Shared {
     rollouts: Mutex<Rollouts>,
     latest: Mutex<Arc<Latest>>,
     epoch: Instant,
+    ledger: Raft<Ledger>,
+    spending: Mutex<SpendingMeter>,
 }
 
 /// What the last round has to tell.
@@ -61,7 +66,12 @@ struct Latest {
 }
 
 impl Fleet {
-    pub(crate) fn new(raft: Raft<State>, boards: Arc<Boards>, history: History) -> Self {
+    pub(crate) fn new(
+        raft: Raft<State>,
+        ledger: Raft<Ledger>,
+        boards: Arc<Boards>,
+        history: History,
+    ) -> Self {
         let (scalers, intent, planner, rollouts, latest) = Default::default();
         Self(Arc::new(Shared {
             raft,
@@ -73,6 +83,8 @@ impl Fleet {
             rollouts,
             latest,
             epoch: Instant::now(),
+            ledger,
+            spending: Mutex::default(),
         }))
     }
 
@@ -101,6 +113,8 @@ impl Fleet {
         let (began, fleet, active) = (Instant::now(), self.clone(), self.active_rollouts());
         let decide = move |facts: &Facts<'_>| {
             let round = fleet.0.planner.lock().round(facts);
+            let counted = fleet.0.ledger.state().head().spent_until;
+            fleet.0.spending.lock().add(&round.spending, counted, facts.now, facts.wall);
             *fleet.0.boards.speeds.lock() = old_speeds(&active, &round.plans);
             let Facts { edges, now, wall, .. } = *facts;
             let (active, supply, is_frozen) = (&active, &round.supply, facts.is_frozen());

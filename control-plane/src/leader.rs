@@ -40,6 +40,7 @@ pub(crate) fn tasks(
         Some(jobs.task(HostExpiry::new(cluster.clone()))),
         Some(jobs.task(KeySuspension { cluster: cluster.clone(), history: fleet.history().clone() })),
         Some(jobs.task(Planning::new(fleet.clone(), cluster.clone()))),
+        Some(jobs.task(crate::fleet::spending::CountCosts(fleet.clone()))),
         Some(jobs.task(StoreUpkeep::new(cluster.clone(), fleet.clone()))),
         Some(jobs.task(Frontends::new(cluster.clone()))),
         Some(jobs.task(Orders::new(raft.clone()))),

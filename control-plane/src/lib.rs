@@ -255,7 +255,7 @@ async fn serve(prepared: Prepared, api: Option<Api>, shutdown: CancellationToken
     let access_control = AccessControl::new(raft.clone());
     let boards = Arc::new(Boards::default());
     let history = History::open(raft.clone(), boards.clone(), &config.data).await;
-    let fleet = Fleet::new(raft.clone(), boards.clone(), history.clone());
+    let fleet = Fleet::new(raft.clone(), metering.clone(), boards.clone(), history.clone());
     let signal = Signal::new(access_control.clone(), boards.clone(), metrics.clone(), stop.clone());
     let edges = Edges::default();
     let watch = WatchService::new(

@@ -82,6 +82,7 @@ impl UsageService {
 #[tonic::async_trait]
 impl v1::metering_server::Metering for UsageService {
     type UsageStream = BoxStream<'static, Result<v1::UsageReply, Status>>;
+    type SpendingStream = BoxStream<'static, Result<v1::SpendingReply, Status>>;
 
     async fn roll_up(
         &self,
@@ -145,8 +146,24 @@ impl v1::metering_server::Metering for UsageService {
             kept_from: usage.kept_from,
             groups: Vec::new(),
             continues_after: last.map(Into::into),
+            reservations: if usage.reservations.is_empty() {
+                Default::default()
+            } else {
+                proto::json::text(&usage.reservations).into()
+            },
         };
         Ok(Response::new(stream::iter(parts(first, usage.groups).map(Ok)).boxed()))
+    }
+
+    async fn spending(
+        &self,
+        request: Request<v1::SpendingRequest>,
+    ) -> Result<Response<Self::SpendingStream>, Status> {
+        let v1::SpendingRequest { from_day, to_day } = request.into_inner();
+        self.raft.catch_up().await.map_err(|error| unavailable(&error))?;
+        let lines = stream::iter(self.raft.state().spent().lines(from_day..to_day));
+        let reply = |lines: Vec<_>| Ok(v1::SpendingReply { lines: proto::json::text(&lines).into() });
+        Ok(Response::new(lines.chunks(PART_GROUPS_MAX).map(reply).boxed()))
     }
 
     async fn keys(&self, request: Request<v1::KeysRequest>) -> Result<Response<v1::KeysReply>, Status> {

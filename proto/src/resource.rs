@@ -117,6 +117,7 @@ impl From<&Resource> for v1::Resource {
                 long_context: text(&model.long_context),
                 private: model.private,
                 batch_price_percent: model.batch_price_percent,
+                provider_prices: model.provider_prices.iter().map(provider_price_wire).collect(),
                 aliases: texts(&model.aliases),
                 default_max_tokens: model.default_max_tokens,
                 largest_max_tokens: model.largest_max_tokens,
@@ -250,6 +251,10 @@ impl TryFrom<v1::Resource> for Resource {
                 long_context: optional("long_context", model.long_context)?,
                 private: model.private,
                 batch_price_percent: model.batch_price_percent,
+                provider_prices: each("provider_prices", model.provider_prices, provider_price)?
+                    .into_iter()
+                    .collect::<std::collections::BTreeMap<_, _>>()
+                    .into(),
                 aliases: parse_all("aliases", &model.aliases)?.into(),
                 default_max_tokens: model.default_max_tokens,
                 largest_max_tokens: model.largest_max_tokens,
@@ -439,4 +444,12 @@ fn text(value: &Option<impl ToString>) -> Option<String> {
 
 fn texts(values: &[impl ToString]) -> Vec<String> {
     values.iter().map(ToString::to_string).collect()
+}
+
+fn provider_price_wire((region, price): (&types::RegionName, &types::Price)) -> v1::ProviderPrice {
+    v1::ProviderPrice { region: region.to_string(), price: Some(version::price_wire(*price)) }
+}
+
+fn provider_price(wire: v1::ProviderPrice) -> Result<(types::RegionName, types::Price), BadMessage> {
+    Ok((parse("region", &wire.region)?, version::price(wire.price.unwrap_or_default())))
 }

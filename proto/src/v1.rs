@@ -410,7 +410,7 @@ pub struct Key {
     #[prost(uint64, optional, tag = "11")]
     pub overlap_until_unix_ms: ::core::option::Option<u64>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Model {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
@@ -437,6 +437,16 @@ pub struct Model {
     pub default_max_tokens: ::core::option::Option<u32>,
     #[prost(uint32, optional, tag = "10")]
     pub largest_max_tokens: ::core::option::Option<u32>,
+    /// Cluster version 31 or later.
+    #[prost(message, repeated, tag = "11")]
+    pub provider_prices: ::prost::alloc::vec::Vec<ProviderPrice>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProviderPrice {
+    #[prost(string, tag = "1")]
+    pub region: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub price: ::core::option::Option<Price>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Version {
@@ -4736,7 +4746,7 @@ pub struct MeteringCommand {
     /// The clock of the voter that proposed the command.
     #[prost(uint64, tag = "1")]
     pub unix_ms: u64,
-    #[prost(oneof = "metering_command::Command", tags = "2, 3, 4, 5")]
+    #[prost(oneof = "metering_command::Command", tags = "2, 3, 4, 5, 6")]
     pub command: ::core::option::Option<metering_command::Command>,
 }
 /// Nested message and enum types in `MeteringCommand`.
@@ -4752,6 +4762,9 @@ pub mod metering_command {
         /// The cluster uses this version from now on.
         #[prost(uint32, tag = "5")]
         RaiseVersion(u32),
+        /// A types::spending::Spending as JSON. Cluster version 31 or later.
+        #[prost(bytes, tag = "6")]
+        Spend(::prost::bytes::Bytes),
     }
 }
 /// A row of the ledger.
@@ -4822,6 +4835,23 @@ pub struct UsageReply {
     /// The last tenant of this page, if another follows. Totals and groups are those of the page.
     #[prost(string, optional, tag = "7")]
     pub continues_after: ::core::option::Option<::prost::alloc::string::String>,
+    /// If the request names a tenant, and that has had reservations: a list of types::spending::ReservationRecord as JSON.
+    #[prost(bytes = "bytes", tag = "8")]
+    pub reservations: ::prost::bytes::Bytes,
+}
+/// Days since 1970; `to_day` is excluded.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SpendingRequest {
+    #[prost(uint32, tag = "1")]
+    pub from_day: u32,
+    #[prost(uint32, tag = "2")]
+    pub to_day: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SpendingReply {
+    /// A list of types::spending::SpentLine as JSON.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub lines: ::prost::bytes::Bytes,
 }
 /// A dimension that was not asked for is absent.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5061,6 +5091,31 @@ pub mod metering_client {
             req.extensions_mut().insert(GrpcMethod::new("rhumb.v1.Metering", "Keys"));
             self.inner.unary(req, path, codec).await
         }
+        /// What the fleet has cost. Linearizable.
+        pub async fn spending(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SpendingRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::SpendingReply>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/rhumb.v1.Metering/Spending",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("rhumb.v1.Metering", "Spending"));
+            self.inner.server_streaming(req, path, codec).await
+        }
         pub async fn erase(
             &mut self,
             request: impl tonic::IntoRequest<super::EraseRequest>,
@@ -5116,6 +5171,17 @@ pub mod metering_server {
             &self,
             request: tonic::Request<super::KeysRequest>,
         ) -> std::result::Result<tonic::Response<super::KeysReply>, tonic::Status>;
+        /// Server streaming response type for the Spending method.
+        type SpendingStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::SpendingReply, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// What the fleet has cost. Linearizable.
+        async fn spending(
+            &self,
+            request: tonic::Request<super::SpendingRequest>,
+        ) -> std::result::Result<tonic::Response<Self::SpendingStream>, tonic::Status>;
         async fn erase(
             &self,
             request: tonic::Request<super::EraseRequest>,
@@ -5325,6 +5391,52 @@ pub mod metering_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/rhumb.v1.Metering/Spending" => {
+                    #[allow(non_camel_case_types)]
+                    struct SpendingSvc<T: Metering>(pub Arc<T>);
+                    impl<
+                        T: Metering,
+                    > tonic::server::ServerStreamingService<super::SpendingRequest>
+                    for SpendingSvc<T> {
+                        type Response = super::SpendingReply;
+                        type ResponseStream = T::SpendingStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SpendingRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Metering>::spending(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SpendingSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -5568,6 +5680,11 @@ pub struct LedgerHead {
     /// The last day on which the clocks of proposer and edges agreed.
     #[prost(uint32, tag = "7")]
     pub agreed: u32,
+    /// Until when the cost of replicas is counted, and whether there were any then.
+    #[prost(uint64, tag = "8")]
+    pub spent_until_unix_ms: u64,
+    #[prost(bool, tag = "9")]
+    pub is_spending: bool,
 }
 /// How many resources of a kind were deleted since a large deletion was last allowed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5582,7 +5699,7 @@ pub struct Loss {
 /// One row of the state, in snapshots and in the image on disk.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotRecord {
-    #[prost(oneof = "snapshot_record::Record", tags = "1, 2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "snapshot_record::Record", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
     pub record: ::core::option::Option<snapshot_record::Record>,
 }
 /// Nested message and enum types in `SnapshotRecord`.
@@ -5610,6 +5727,9 @@ pub mod snapshot_record {
         /// A types::access::Record as JSON. From version 5 of the cluster on.
         #[prost(bytes, tag = "7")]
         Access(::prost::bytes::Bytes),
+        /// A types::spending::SpentLine as JSON. From version 31 of the cluster on.
+        #[prost(bytes, tag = "8")]
+        Spent(::prost::bytes::Bytes),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5785,7 +5905,7 @@ pub struct ReadIndexReply {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProposeRequest {
-    #[prost(oneof = "propose_request::Ask", tags = "1, 2, 3, 4, 5, 8")]
+    #[prost(oneof = "propose_request::Ask", tags = "1, 2, 3, 4, 5, 8, 9")]
     pub ask: ::core::option::Option<propose_request::Ask>,
 }
 /// Nested message and enum types in `ProposeRequest`.
@@ -5808,6 +5928,9 @@ pub mod propose_request {
         /// For the group intent.
         #[prost(bool, tag = "8")]
         ConfirmRestore(bool),
+        /// For the group metering, as in MeteringCommand.
+        #[prost(bytes, tag = "9")]
+        Spend(::prost::bytes::Bytes),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5819,7 +5942,7 @@ pub struct ProposeReply {
     pub revision: u64,
     #[prost(message, repeated, tag = "3")]
     pub faults: ::prost::alloc::vec::Vec<Fault>,
-    #[prost(oneof = "propose_reply::Metering", tags = "4, 5, 6")]
+    #[prost(oneof = "propose_reply::Metering", tags = "4, 5, 6, 7")]
     pub metering: ::core::option::Option<propose_reply::Metering>,
 }
 /// Nested message and enum types in `ProposeReply`.
@@ -5832,6 +5955,9 @@ pub mod propose_reply {
         Erase(super::EraseReply),
         #[prost(message, tag = "6")]
         Draw(super::DrawReply),
+        /// Whether it was counted.
+        #[prost(bool, tag = "7")]
+        Spend(bool),
     }
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

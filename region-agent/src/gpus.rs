@@ -185,6 +185,7 @@ impl Users {
             vendor: vendor(gpu),
             is_slice: gpu.is_slice,
             is_divisible: true,
+            watts: gpu.power_milliwatts.map(|milliwatts| milliwatts.div_ceil(1_000)),
             excess_mib: shares.iter().map(|share| share.mib).fold(used_mib, u32::saturating_sub),
             shares,
         }

@@ -3,6 +3,7 @@
 mod add;
 pub(super) mod files;
 mod prefetch;
+mod provider_price;
 
 use crate::commands::price::{self, Price};
 use crate::commands::{ClusterOptions, change, names};
@@ -50,6 +51,9 @@ pub enum Model {
         /// What the lines of batches pay, as a percentage of its price [default: 100]
         #[arg(long, value_name = "PERCENT")]
         batch_price: Option<u32>,
+        /// What the provider in a region charges you for a million tokens, such as openai=2.50/1.25/10; `none` removes it
+        #[arg(long, value_name = "REGION=INPUT[/CACHED]/OUTPUT", value_parser = provider_price::parse)]
+        provider_price: Vec<(types::RegionName, Option<types::Price>)>,
         #[command(flatten)]
         timeouts: TimeoutOptions,
         #[command(flatten)]
@@ -134,6 +138,7 @@ impl Model {
                 default_max_tokens,
                 largest_max_tokens,
                 batch_price,
+                provider_price,
                 timeouts,
                 at,
             } => {
@@ -143,6 +148,7 @@ impl Model {
                     fallbacks: fallbacks.map(|names| names.into_iter().filter(is_some).collect()),
                     long_context: long_context.map(|name| Some(name).filter(is_some)),
                     batch_price_percent: batch_price,
+                    provider_prices: provider_price,
                     default_max_tokens: default_max_tokens.map(|it| it.0),
                     largest_max_tokens: largest_max_tokens.map(|it| it.0),
                     aliases: aliases.map(|names| names.into_iter().filter(is_some).collect()),
@@ -325,6 +331,10 @@ fn render(model: &Row) -> String {
     text.extend(model.long_context.iter().map(|other| format!("long context: {other}\n")));
     text.extend(model.default_max_tokens.map(|tokens| format!("default max_tokens: {tokens}\n")));
     text.extend(model.largest_max_tokens.map(|tokens| format!("largest max_tokens: {tokens}\n")));
+    for (region, types::Price { input, cached_input, output }) in &model.provider_prices {
+        text +=
+            &format!("provider in {region} charges: {input} input, {cached_input} cached, {output} output\n");
+    }
     if model.batch_price_percent != 100 {
         text += &format!("batches pay: {} %\n", model.batch_price_percent);
     }

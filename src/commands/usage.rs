@@ -1,5 +1,6 @@
 //! `rhumb usage`: usage and costs from the control plane's ledger; `reconcile` checks the ledger.
 
+mod costs;
 #[cfg(feature = "export")]
 mod reconcile;
 
@@ -28,6 +29,10 @@ pub struct Usage {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Show what models cost you, with revenue and margin
+    ///
+    /// Joins the time and price of replicas, and the prices of providers, to usage. It counts whole days in UTC.
+    Costs(costs::ShowCosts),
     /// Check the ledger against the raw records; exits with 1 if they differ
     ///
     /// Compares all hours that are over, by tenant and model, and each response with its region agent's token count.
@@ -93,14 +98,14 @@ struct Reconcile {
 
 /// A range of hours in UTC; the current month by default.
 #[derive(Debug, Clone, Default, Args)]
-struct During {
+pub(super) struct During {
     /// Start: a time ago, such as 7d, from the start of that hour; or a day or hour (UTC), such as 2026-11-20 or
     /// 2026-11-20T15 [default: start of the month]
     #[arg(long = "since", alias = "from", value_name = "TIME|DAY", value_parser = hour)]
-    from: Option<Hour>,
+    pub(super) from: Option<Hour>,
     /// End, in the same forms; this day or hour is not included [default: end of the month]
     #[arg(long = "until", alias = "to", value_name = "TIME|DAY", value_parser = hour)]
-    to: Option<Hour>,
+    pub(super) to: Option<Hour>,
 }
 
 /// What `erase --json` prints.
@@ -114,6 +119,7 @@ impl Usage {
     pub async fn run(self) -> anyhow::Result<ExitCode> {
         match self.command {
             None => self.show.run().await?,
+            Some(Command::Costs(costs)) => costs.run().await?,
             Some(Command::Reconcile(reconcile)) => return reconcile.run().await,
             Some(Command::Erase { tenant, yes, at }) => confirm_and_erase(tenant, yes, &at).await?,
         }
@@ -147,6 +153,14 @@ impl Show {
         }
         stdout::print(&if csv { report.to_csv(&query.by) } else { render(&report, &query.by) })?;
         say!("{} to {} (UTC), ledger revision {}", report.from, report.to, report.revision);
+        for it in &report.reservations {
+            say!(
+                "the reservation for {} was met for {} of {} s",
+                it.model,
+                it.met_seconds,
+                it.reserved_seconds
+            );
+        }
         if report.totals.saved_tokens > 0 {
             say!(
                 "note: the response cache has saved {} tokens; `--by mode` shows its hits",
@@ -248,8 +262,15 @@ mod tests {
             sums.into(),
             vec![operator::usage::Row { version_name: None, key_name: None, group, amounts: sums.into() }],
         );
-        let report =
-            Report { totals, by: rows, from: String::new(), to: String::new(), revision: 1, notes: vec![] };
+        let report = Report {
+            totals,
+            by: rows,
+            from: String::new(),
+            to: String::new(),
+            revision: 1,
+            reservations: vec![],
+            notes: vec![],
+        };
         assert_eq!(
             render(&report, &by),
             "REGION   MODEL  REQUESTS  PROMPT  CACHED  COMPLETION  COST\n\

@@ -198,6 +198,8 @@ fn routes() -> ApiRouter<Arc<Api>> {
         "usage" {
             get_with "/v1/usage" usage::get, "getUsage", "Get requests, tokens and cost";
             get_with "/v1/usage.csv" usage::export, "exportUsage", "Get the same as CSV, for a spreadsheet";
+            get_with "/v1/costs" usage::costs, "getCosts", "Get what models cost the operator, with revenue and margin";
+            get_with "/v1/costs.csv" usage::export_costs, "exportCosts", "Get the same as CSV, for a spreadsheet";
             delete_with "/v1/tenants/{name}/usage" usage::erase, "eraseUsage", "Erase a tenant's usage permanently";
         }
         "resources" {

@@ -1,6 +1,6 @@
 //! Usage and costs.
 
-use super::caller::{Caller, EraseUsage, ReadTenants};
+use super::caller::{Caller, EraseUsage, ReadCluster, ReadTenants};
 use super::error::{Code, Result};
 use super::input::{Path, Query};
 use super::tenants::Name;
@@ -10,6 +10,7 @@ use aide::openapi::{self, Operation};
 use axum::Json;
 use axum::response::{IntoResponse, Response};
 use http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
+use operator::usage::costs::{self, CostQuery, CostReport};
 use operator::usage::{self, Report};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -46,6 +47,18 @@ pub(super) async fn get(
 
 pub(super) async fn export(caller: Caller<ReadTenants>, Query(query): Query<usage::Query>) -> Result<Csv> {
     let report = report(&caller, query.clone()).await?;
+    Ok(Csv { name: report.file_name(), text: report.to_csv(&query.by) })
+}
+
+pub(super) async fn costs(
+    caller: Caller<ReadCluster>,
+    Query(query): Query<CostQuery>,
+) -> Result<Json<CostReport>> {
+    Ok(Json(costs::report(&caller.cluster(), &query).await?))
+}
+
+pub(super) async fn export_costs(caller: Caller<ReadCluster>, Query(query): Query<CostQuery>) -> Result<Csv> {
+    let report = costs::report(&caller.cluster(), &query).await?;
     Ok(Csv { name: report.file_name(), text: report.to_csv(&query.by) })
 }
 

@@ -72,6 +72,8 @@ pub fn routes(site: Arc<dyn Site>, login: Option<Login>, drills: Drills) -> Rout
         .route("/console/tenants", get(pages::tenants::list))
         .route("/console/tenants/{name}", get(pages::tenants::show))
         .route("/console/usage.csv", get(pages::tenants::export))
+        .route("/console/costs", get(pages::costs::show))
+        .route("/console/costs.csv", get(pages::costs::export))
         .route("/console/edit", get(edit::open).post(edit::submit))
         .route("/console/requests", get(pages::requests::show))
         .route("/console/drills", get(pages::history::drills))

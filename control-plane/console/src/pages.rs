@@ -1,6 +1,7 @@
 //! The pages that only read. Each collects what its template needs; what they share is here.
 
 pub(crate) mod batches;
+pub(crate) mod costs;
 pub(crate) mod dependencies;
 pub(crate) mod edges;
 mod events;

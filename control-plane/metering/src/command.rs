@@ -2,8 +2,10 @@
 
 use crate::Record;
 use crate::rows::RowId;
+use crate::spending::SpentId;
 use crate::stocks::StockId;
 use types::roll_up::{LogId, RollUp, RolledUp};
+use types::spending::Spending;
 use types::{ClusterVersion, Draw, TenantName, UnixMs};
 
 /// A command with the time at which the leader proposed it.
@@ -23,6 +25,8 @@ pub enum Command {
     },
     /// The central quota allocator draws credit from limits per day or month.
     Draw(Vec<Draw>),
+    /// Counts what the fleet has cost in a time, unless a part of that time is counted already.
+    Spend(Spending),
     /// The cluster uses this version from now on, if it is newer.
     RaiseVersion(ClusterVersion),
 }
@@ -39,6 +43,9 @@ pub enum Reply {
         amounts: Vec<u64>,
     },
     VersionRaised,
+    Spent {
+        is_counted: bool,
+    },
 }
 
 /// The rows that a command has changed.
@@ -50,4 +57,5 @@ pub struct Changes {
     pub deleted_rows: Vec<RowId>,
     pub deleted_logs: Vec<LogId>,
     pub deleted_stocks: Vec<StockId>,
+    pub deleted_spent: Vec<SpentId>,
 }

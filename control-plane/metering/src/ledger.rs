@@ -6,6 +6,7 @@ use crate::detail::{Detail, HOURS_A_DAY, KEPT_DAYS};
 use crate::logs::{Log, Logs, REMEMBERED_HOURS};
 use crate::rows::{RowId, Rows};
 use crate::series::{Interner, Series};
+use crate::spending::{SpentRows, SpentUntil};
 use crate::stocks::{StockId, Stocks};
 use crate::usage::Snapshot;
 use crate::users::Users;
@@ -14,6 +15,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use types::intent::Limit;
 use types::roll_up::{Mode, RollUp, RollUpRefusal, RolledUp, Sums, UsageLine};
+use types::spending::Spending;
 use types::{CREDIT_PER_TOKEN, ClusterVersion, Draw, LimitId, TenantName, UnixMs};
 
 /// The replicated state.
@@ -28,6 +30,7 @@ pub struct Ledger {
     rows_max: usize,
     series: Interner,
     users: Users,
+    spent: SpentRows,
 }
 
 /// Everything that is not in the tables.
@@ -48,6 +51,7 @@ pub struct Head {
     pub detail: Detail,
     /// The next tenant whose rows must be summed up, while that is going on.
     pub folding: Option<TenantName>,
+    pub spent_until: SpentUntil,
 }
 
 impl Head {
@@ -68,6 +72,7 @@ impl PartialEq for Ledger {
             && self.stocks == other.stocks
             && self.tenants == other.tenants
             && self.users == other.users
+            && self.spent == other.spent
     }
 }
 
@@ -91,6 +96,7 @@ impl Ledger {
             rows_max,
             series: Interner::default(),
             users: Users::default(),
+            spent: SpentRows::default(),
         }
     }
 
@@ -105,6 +111,9 @@ impl Ledger {
             }
             Command::Erase { tenant } => Reply::Erased { rows: self.erase(tenant, &mut changes) },
             Command::Draw(draws) => Reply::Drawn { amounts: self.draw(draws, &mut changes) },
+            Command::Spend(spending) => {
+                Reply::Spent { is_counted: self.spend(stamped.at, spending, &mut changes) }
+            }
             Command::RaiseVersion(to) => {
                 self.head.version = self.head.version.max(*to);
                 Reply::VersionRaised
@@ -261,6 +270,20 @@ impl Ledger {
         }
     }
 
+    fn spend(&mut self, stamp: UnixMs, spending: &Spending, changes: &mut Changes) -> bool {
+        let is_next = spending.from >= self.head.spent_until.seen_at(stamp).at;
+        if is_next {
+            self.head.spent_until =
+                SpentUntil { at: spending.until, is_spending: !spending.lines.is_empty() };
+            self.spent.count(spending, self.head.detail.kept_from, changes);
+        }
+        is_next
+    }
+
+    pub fn spent(&self) -> &SpentRows {
+        &self.spent
+    }
+
     fn draw(&mut self, draws: &[Draw], changes: &mut Changes) -> Vec<u64> {
         let Self { stocks, tenants, .. } = self;
         let mut draw = |draw: &Draw| {
@@ -302,6 +325,9 @@ impl Ledger {
     }
 
     fn erase(&mut self, tenant: &TenantName, changes: &mut Changes) -> u64 {
+        if let rows @ 1.. = self.spent.erase(tenant, changes) {
+            return rows;
+        }
         // Users first, so that they never have more usage than their tenant.
         changes.deleted_rows = self.users.erase(tenant, ERASED_MAX);
         if !changes.deleted_rows.is_empty() {
@@ -329,6 +355,7 @@ impl Ledger {
         match record {
             Record::Log(log) => self.logs.remember(log),
             Record::Stock(id, drawn) => self.stocks.take(id, drawn),
+            Record::Spent(line) => drop(self.spent.add(*line)),
             Record::Row(id, sums) if id.of.user.is_some() => {
                 self.users.add_row(&id, &sums);
             }
@@ -345,7 +372,8 @@ impl Ledger {
         let rows = self.snapshot(None).into_rows().map(|(id, sums)| Record::Row(id, sums));
         let stocks: Vec<_> = self.stocks.iter().collect();
         let stocks = stocks.into_iter().map(|(id, drawn)| Record::Stock(id, drawn));
-        logs.into_iter().map(Record::Log).chain(stocks).chain(rows)
+        let spent = self.spent.lines(0..u32::MAX).map(|line| Record::Spent(Box::new(line)));
+        logs.into_iter().map(Record::Log).chain(stocks).chain(spent).chain(rows)
     }
 
     /// The usage of one tenant or of all, as it is now. Queries on it do not block the ledger.
@@ -359,6 +387,7 @@ impl Ledger {
             detail: self.head.detail,
             tenants,
             users: self.users.share(tenant),
+            spent: self.spent.clone(),
         }
     }
 

@@ -10,6 +10,7 @@
 //! - [`users`] repeat a part of it by the `user` of requests
 //! - [`usage`] answers queries
 //! - [`stocks`] hold the credit of limits per day and per month
+//! - [`spending`] is what the fleet has cost
 
 pub mod command;
 pub mod detail;
@@ -17,6 +18,7 @@ pub mod ledger;
 pub mod logs;
 pub mod rows;
 pub mod series;
+pub mod spending;
 pub mod stocks;
 pub mod usage;
 pub mod users;
@@ -38,4 +40,5 @@ pub enum Record {
     Row(RowId, types::roll_up::Sums),
     /// A stock, and how much was drawn from it.
     Stock(StockId, u64),
+    Spent(Box<types::spending::SpentLine>),
 }

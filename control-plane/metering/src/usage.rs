@@ -17,6 +17,7 @@ pub struct Snapshot {
     pub(crate) tenants: Vec<(TenantName, Arc<Rows>)>,
     /// Sorted by tenant too, but with an entry for each month.
     pub(crate) users: Vec<(TenantName, Arc<Rows>)>,
+    pub(crate) spent: crate::spending::SpentRows,
 }
 
 /// The result would be too long.
@@ -60,6 +61,7 @@ impl Snapshot {
             }
         }
         let Detail { hourly_from, daily_from, kept_from } = self.detail;
+        let days = question.hours.start.div_ceil(HOURS_A_DAY)..question.hours.end.div_ceil(HOURS_A_DAY);
         let usage = Usage {
             revision: self.revision,
             totals,
@@ -67,6 +69,11 @@ impl Snapshot {
             daily_from: daily_from.saturating_mul(HOURS_A_DAY),
             kept_from: kept_from.saturating_mul(HOURS_A_DAY),
             groups: groups.into_iter().collect(),
+            reservations: question
+                .tenant
+                .as_ref()
+                .map(|tenant| self.spent.reservations(tenant, days))
+                .unwrap_or_default(),
         };
         Ok((usage, last))
     }

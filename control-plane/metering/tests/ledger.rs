@@ -47,6 +47,7 @@ impl World {
                 Record::Row(id, sums) => drop(self.rows.insert(id, sums)),
                 Record::Log(log) => drop(self.logs.insert(log.id, Record::Log(log))),
                 Record::Stock(id, drawn) => drop(self.stocks.insert(id, drawn)),
+                Record::Spent(_) => unreachable!("the tests of the meter count these"),
             }
         }
         for id in changed.deleted_rows {

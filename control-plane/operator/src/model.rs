@@ -52,6 +52,8 @@ pub struct ModelChange {
     pub fallbacks: Option<Vec<ModelName>>,
     pub long_context: Option<Option<ModelName>>,
     pub batch_price_percent: Option<u32>,
+    /// `None` removes that of a region.
+    pub provider_prices: Vec<(types::RegionName, Option<types::Price>)>,
     /// Other models lose these names.
     pub aliases: Option<Vec<ModelName>>,
     pub default_max_tokens: Option<Option<u32>>,
@@ -69,6 +71,7 @@ pub struct Row {
     pub fallbacks: Vec<ModelName>,
     pub long_context: Option<ModelName>,
     pub batch_price_percent: u32,
+    pub provider_prices: std::collections::BTreeMap<types::RegionName, types::Price>,
     pub aliases: Vec<ModelName>,
     pub default_max_tokens: Option<u32>,
     pub largest_max_tokens: Option<u32>,
@@ -153,6 +156,11 @@ impl Row {
             fallbacks: model.fallbacks.to_vec(),
             long_context: model.long_context.clone(),
             batch_price_percent: model.batch_price_percent.unwrap_or(100),
+            provider_prices: model
+                .provider_prices
+                .iter()
+                .map(|(region, price)| (region.clone(), *price))
+                .collect(),
             aliases: model.aliases.to_vec(),
             default_max_tokens: model.default_max_tokens,
             largest_max_tokens: model.largest_max_tokens,
@@ -260,8 +268,16 @@ pub async fn plan_change(
     let kept = timeouts.apply_to(&known, name);
     let fallbacks = change.fallbacks.map_or(kept.fallbacks, Into::into);
     let batch_price_percent = change.batch_price_percent.or(kept.batch_price_percent).filter(|it| *it != 100);
+    let mut provider_prices = std::collections::BTreeMap::clone(&kept.provider_prices);
+    for (region, price) in change.provider_prices {
+        match price {
+            Some(price) => provider_prices.insert(region, price),
+            None => provider_prices.remove(&region),
+        };
+    }
     let model = Model {
         fallbacks,
+        provider_prices: provider_prices.into(),
         batch_price_percent,
         long_context: change.long_context.unwrap_or(kept.long_context),
         aliases: change.aliases.map_or(kept.aliases, Into::into),

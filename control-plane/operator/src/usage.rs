@@ -1,5 +1,6 @@
 //! Usage and costs from the control plane's ledger.
 
+pub mod costs;
 mod spreadsheet;
 
 use crate::cluster::{Cluster, call};
@@ -52,6 +53,9 @@ pub struct Report {
     pub revision: u64,
     /// One row per group.
     pub by: Vec<Row>,
+    /// For one tenant: how often its reservations were met, on the days that begin in the period.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub reservations: Vec<types::spending::ReservationRecord>,
     /// Why the report may differ from what the query expects, as sentences.
     #[serde(skip)]
     pub notes: Vec<String>,
@@ -229,6 +233,12 @@ impl Query {
                 .map(|(group, sums)| Row { version_name: None, key_name: None, group, amounts: sums.into() })
                 .collect(),
             notes: notes(&hours, &self.by, usage),
+            reservations: usage
+                .reservations
+                .iter()
+                .filter(|it| self.model.as_ref().is_none_or(|model| *model == it.model))
+                .cloned()
+                .collect(),
         }
     }
 }
@@ -268,14 +278,19 @@ fn value(by: Dimension, group: &Group) -> String {
     value.unwrap_or_default()
 }
 
-fn from_list<'de, D: serde::Deserializer<'de>>(list: D) -> Result<Vec<Dimension>, D::Error> {
+fn from_list<'de, D: serde::Deserializer<'de>, T: FromStr<Err: std::fmt::Display>>(
+    list: D,
+) -> Result<Vec<T>, D::Error> {
     String::deserialize(list)?
         .split_terminator(',')
         .map(|word| word.parse().map_err(serde::de::Error::custom))
         .collect()
 }
 
-fn as_fields<S: serde::Serializer>(group: &[(Dimension, String)], serializer: S) -> Result<S::Ok, S::Error> {
+fn as_fields<S: serde::Serializer>(
+    group: &[(impl Serialize, String)],
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
     serializer.collect_map(group.iter().map(|(by, value)| (by, value)))
 }
 

@@ -71,6 +71,8 @@ pub(crate) struct Allocation {
     pub(crate) sets: Vec<SiteSet>,
     /// The most important requirement that is not met.
     pub(crate) shortfall: Option<Shortfall>,
+    /// The load that the replicas could carry which only headroom requires.
+    pub(crate) spare: f64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -120,6 +122,13 @@ pub(crate) fn allocate(offers: &[Offer], order: &[usize], claims: &[Claim], limi
     let result = Allocation { targets, causes, shares, ..Allocation::default() };
     let mut allocator = Allocator { offers, limits, order, ideal, total: 0, spent: 0, result };
     allocator.run(claims);
+    if limits.keeps_headroom {
+        let load = |targets: &[u32]| -> f64 {
+            targets.iter().zip(offers).map(|(count, offer)| f64::from(*count) * offer.weight).sum()
+        };
+        let without = allocate(offers, order, claims, Limits { keeps_headroom: false, ..limits });
+        allocator.result.spare = (load(&allocator.result.targets) - load(&without.targets)).max(0.0);
+    }
     allocator.result
 }
 

@@ -83,6 +83,8 @@ pub(crate) struct Model {
     pub(crate) pools: BTreeMap<SiteKey, (Pool, Revision)>,
     /// The nodes that operators have added for it.
     pub(crate) servers: Vec<Server>,
+    /// What their provider charges in each region.
+    pub(crate) provider_prices: BTreeMap<RegionName, types::Price>,
 }
 
 #[derive(Debug, Clone)]
@@ -114,6 +116,7 @@ impl Intent {
         let (mut versions, mut parts) = (BTreeMap::new(), BTreeMap::<&ModelName, Parts<'_>>::new());
         let mut private = BTreeSet::new();
         let mut guarding = BTreeSet::new();
+        let mut provider_prices = BTreeMap::new();
         let mut policies = BTreeMap::new();
         let mut policy_names = BTreeMap::new();
         let mut audiences = BTreeMap::<_, Vec<_>>::new();
@@ -154,7 +157,10 @@ impl Intent {
                 }
                 Resource::Drain(drain) => drop(intent.drains.insert(drain.scope.clone())),
                 Resource::Freeze(freeze) => intent.frozen_until = Some(freeze.until_unix_ms),
-                Resource::Model(model) if model.private => drop(private.insert(&model.name)),
+                Resource::Model(model) => {
+                    private.extend(model.private.then_some(&model.name));
+                    provider_prices.insert(&model.name, &model.provider_prices);
+                }
                 Resource::Tenant(tenant) => {
                     policy_names.extend(tenant.policy.iter().map(|policy| (&tenant.name, policy)));
                     tenant
@@ -163,7 +169,7 @@ impl Intent {
                         .for_each(|model| audiences.entry(model).or_default().push(&tenant.name));
                 }
                 Resource::Guard(guard) => guarding.extend(&guard.model),
-                Resource::Zone(_) | Resource::Key(_) | Resource::Model(_) => {}
+                Resource::Zone(_) | Resource::Key(_) => {}
                 Resource::Domain(_)
                 | Resource::Frontend(_)
                 | Resource::DnsKey(_)
@@ -185,6 +191,8 @@ impl Intent {
         }
         for (track, model) in &mut intent.models {
             model.is_guard = guarding.contains(&track.model);
+            model.provider_prices =
+                provider_prices.get(&track.model).map(|it| BTreeMap::clone(it)).unwrap_or_default();
             let residency = |tenant: &TenantName| {
                 Some((tenant.clone(), (*policies.get(policy_names.get(tenant)?)?).clone()?))
             };
@@ -242,6 +250,7 @@ impl Model {
             is_prefill,
             is_guard: false,
             residencies: BTreeMap::new(),
+            provider_prices: BTreeMap::new(),
             decoders,
             partners: BTreeMap::new(),
             reserve,

@@ -21,6 +21,7 @@
 //! | [`reconcile`] | the replicas to start, drain and put on standby; [`room`] finds their nodes |
 //! | [`transfers`] | after all models: the GPUs that go from one model to another |
 //! | [`explain`], [`headroom`], [`capacity`], [`occupancy`], [`supply`] | what operators and rollouts see |
+//! | [`spending`] | what the replicas cost, by what they do |
 //! | [`briefing`] | what each edge gets of the reports of the others |
 //!
 //! All decisions are in the pools, and each change expects the revision that it was made from. So a round can be lost or
@@ -51,6 +52,7 @@ mod rollouts;
 mod room;
 mod sites;
 mod speeds;
+mod spending;
 mod supply;
 mod targets;
 mod tracks;
@@ -73,6 +75,7 @@ use tracks::Track;
 use types::admin::fleet::{Headroom, ModelPlan};
 use types::admin::rollouts::Supply;
 use types::intent::{Change, Deployment, Expect, Operation, Resource, Scaling};
+use types::spending::SpendingRates;
 use types::{ModelName, NodeKey};
 
 #[derive(Debug, Default)]
@@ -94,6 +97,7 @@ pub struct Round {
     /// For all models, scaled or not.
     pub headroom: Vec<Headroom>,
     pub supply: Vec<Supply>,
+    pub spending: SpendingRates,
 }
 
 impl Planner {
@@ -152,6 +156,7 @@ impl Planner {
                 };
                 let (mut plan, mut cramped) = (None, supply::Cramped::default());
                 let mut standing = None;
+                let mut spent_now = spending::of_servers(name, model, &sites);
                 if model.scaling().is_some() || !model.pools.is_empty() {
                     let elsewhere = spent.saturating_sub(model.cost);
                     let outcome = Reconciler::new(track, model, facts, &sites, memory, &mut rooms)
@@ -161,8 +166,12 @@ impl Planner {
                         spent.max(elsewhere.saturating_add(outcome.plan.cost_per_hour.unwrap_or_default().0));
                     changes.extend(outcome.changes.into_iter().chain(end_of_fixed(model, facts)));
                     round.gone_hosts.extend(outcome.gone_hosts);
+                    spent_now.extend(outcome.spending);
                     standing = Some((outcome.targets, outcome.wants, outcome.homeless));
                     (plan, cramped) = (Some(outcome.plan), outcome.cramped);
+                }
+                for (account, spent) in spent_now {
+                    round.spending.entry(account).or_default().add(spent);
                 }
                 if model.is_prefill {
                     round.plans.extend(plan);

@@ -29,11 +29,13 @@ use crate::reservations::{self, Reserved};
 use crate::rollouts::Orders;
 use crate::room::Rooms;
 use crate::sites::SiteSet;
+use crate::spending;
 use crate::supply::Cramped;
 use crate::tracks::Track;
 use crate::transfers::{REFUSALS_MAX, Want};
 use types::admin::fleet::ModelPlan;
 use types::intent::{Change, Deployment, Scaling};
+use types::spending::{Account, Spent};
 use types::{Money, NodeKey, NodeName};
 
 pub(crate) struct Reconciler<'r, 'a> {
@@ -62,6 +64,7 @@ pub(crate) struct Outcome {
     pub(crate) changes: Vec<Change>,
     pub(crate) gone_hosts: Vec<NodeKey>,
     pub(crate) plan: ModelPlan,
+    pub(crate) spending: Vec<(Account, Spent)>,
     pub(crate) cramped: Cramped,
     /// One for each site.
     pub(crate) targets: Vec<u32>,
@@ -155,6 +158,7 @@ impl<'r, 'a> Reconciler<'r, 'a> {
         let (wants, homeless) = self.wants();
         Outcome {
             lacking: self.lacking(),
+            spending: spending::of_replicas(&self, &plan.reservations),
             changes: self.finish(),
             gone_hosts,
             plan,

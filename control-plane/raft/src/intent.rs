@@ -239,9 +239,10 @@ impl Tables for State {
             RecordBytes::Access(bytes) => {
                 json::parse("access", &bytes).map(Record::Access).map_err(|error| error.to_string())
             }
-            RecordBytes::UsageRow(_) | RecordBytes::UsageLog(_) | RecordBytes::UsageStock(_) => {
-                Err("it belongs to another group".to_owned())
-            }
+            RecordBytes::UsageRow(_)
+            | RecordBytes::UsageLog(_)
+            | RecordBytes::UsageStock(_)
+            | RecordBytes::Spent(_) => Err("it belongs to another group".to_owned()),
         }
     }
 }

@@ -4,6 +4,7 @@ use crate::commands::{BadCommand, Commands, raised_version, version_of, version_
 use crate::replicated::Replicated;
 use crate::tables::{Key, KeyType, RowChange, Table, Tables};
 use bytes::Bytes;
+use metering::spending::SpentUntil;
 use metering::{
     Changes, Command, Detail, Grain, Head, Ledger, Log, Record, Reply, RowId, Series, Stamped, StockId,
 };
@@ -13,9 +14,10 @@ use proto::roll_up::{log_id, mode_to_wire, user_to_wire};
 use proto::v1::propose_reply::Metering;
 use proto::v1::propose_request::Ask;
 use proto::v1::snapshot_record::Record as RecordBytes;
-use proto::{BadMessage, v1};
+use proto::{BadMessage, json, v1};
 use std::sync::Arc;
 use types::roll_up::{LogId, Mode, RollUpRefusal, RolledUp, Sums, UsageLine};
+use types::spending::Account;
 use types::{ClusterVersion, Draw, LimitId, Subject, TenantName, UnixMs};
 
 impl Replicated for Ledger {
@@ -50,6 +52,7 @@ impl Commands for Ledger {
             Command::RollUp(roll_up) => v1::metering_command::Command::RollUp(roll_up.into()),
             Command::Erase { tenant } => v1::metering_command::Command::Erase(erase_to_wire(tenant)),
             Command::Draw(draws) => v1::metering_command::Command::Draw(draw_to_wire(draws)),
+            Command::Spend(spending) => v1::metering_command::Command::Spend(json::text(spending).into()),
             Command::RaiseVersion(to) => v1::metering_command::Command::RaiseVersion(to.number()),
         };
         v1::MeteringCommand { unix_ms: at.0, command: Some(command) }.encode_to_vec().into()
@@ -61,6 +64,9 @@ impl Commands for Ledger {
             v1::metering_command::Command::RollUp(roll_up) => roll_up.try_into().map(Command::RollUp),
             v1::metering_command::Command::Erase(erase) => self::erase(&erase),
             v1::metering_command::Command::Draw(draw) => draws(&draw).map(Command::Draw),
+            v1::metering_command::Command::Spend(spending) => {
+                json::parse("spend", &spending).map(Command::Spend)
+            }
             v1::metering_command::Command::RaiseVersion(to) => Ok(Command::RaiseVersion(raised_version(to)?)),
         };
         Ok(Stamped { at: UnixMs(wire.unix_ms), command: command.map_err(BadCommand::Bad)? })
@@ -72,6 +78,7 @@ impl Commands for Ledger {
             Reply::RolledUp(rolled_up) => Metering::RollUp((&rolled_up).into()),
             Reply::Erased { rows } => Metering::Erase(v1::EraseReply { rows }),
             Reply::Drawn { amounts } => Metering::Draw(v1::DrawReply { amounts }),
+            Reply::Spent { is_counted } => Metering::Spend(is_counted),
             Reply::VersionRaised => return (v1::ProposeReply::default(), Some(changes)),
         };
         (reply_to_wire(metering), Some(changes))
@@ -87,6 +94,7 @@ impl Commands for Ledger {
             Command::RollUp(roll_up) => Ask::RollUp(roll_up.into()),
             Command::Erase { tenant } => Ask::Erase(erase_to_wire(tenant)),
             Command::Draw(draws) => Ask::Draw(draw_to_wire(draws)),
+            Command::Spend(spending) => Ask::Spend(json::text(spending).into()),
             Command::RaiseVersion(to) => Ask::RaiseVersion(to.number()),
         }
     }
@@ -96,6 +104,7 @@ impl Commands for Ledger {
             Ask::RollUp(roll_up) => roll_up.try_into().map(Command::RollUp),
             Ask::Erase(erase) => self::erase(&erase),
             Ask::Draw(draw) => draws(&draw).map(Command::Draw),
+            Ask::Spend(spending) => json::parse("spend", &spending).map(Command::Spend),
             Ask::Write(_) | Ask::RaiseVersion(_) | Ask::ConfirmRestore(_) => {
                 Err(BadMessage::malformed("ask", "it is for another group"))
             }
@@ -107,6 +116,7 @@ impl Commands for Ledger {
             Metering::RollUp(rolled_up) => rolled_up.try_into().map(Reply::RolledUp),
             Metering::Erase(erased) => Ok(Reply::Erased { rows: erased.rows }),
             Metering::Draw(drawn) => Ok(Reply::Drawn { amounts: drawn.amounts }),
+            Metering::Spend(is_counted) => Ok(Reply::Spent { is_counted }),
         }
     }
 }
@@ -116,27 +126,50 @@ impl Tables for Ledger {
         Table { name: ROWS, keys: KeyType::Bytes, row: RecordBytes::UsageRow },
         Table { name: LOGS, keys: KeyType::Bytes, row: RecordBytes::UsageLog },
         Table { name: STOCKS, keys: KeyType::Bytes, row: RecordBytes::UsageStock },
+        Table { name: SPENT, keys: KeyType::Bytes, row: RecordBytes::Spent },
     ];
 
     type Record = Record;
     type Changes = Changes;
 
     fn to_head(&self) -> v1::SnapshotHead {
-        let Head { version, revision, now, newest, agreed, detail, folding } = self.head();
+        let Head { version, revision, now, newest, agreed, detail, folding, spent_until } = self.head();
+        let SpentUntil { at: UnixMs(spent_until_unix_ms), is_spending } = spent_until;
         let Detail { hourly_from, daily_from, kept_from } = detail;
         let folding = folding.map(String::from).unwrap_or_default();
-        let ledger = v1::LedgerHead { now, newest, hourly_from, daily_from, kept_from, folding, agreed };
+        let ledger = v1::LedgerHead {
+            now,
+            newest,
+            hourly_from,
+            daily_from,
+            kept_from,
+            folding,
+            agreed,
+            spent_until_unix_ms,
+            is_spending,
+        };
         let version = version_to_wire(version);
         v1::SnapshotHead { version, revision, ledger: Some(ledger), ..v1::SnapshotHead::default() }
     }
 
     fn from_head(head: &v1::SnapshotHead) -> Self {
         let ledger = head.ledger.clone().unwrap_or_default();
-        let v1::LedgerHead { now, newest, hourly_from, daily_from, kept_from, folding, agreed } = ledger;
+        let v1::LedgerHead {
+            now,
+            newest,
+            hourly_from,
+            daily_from,
+            kept_from,
+            folding,
+            agreed,
+            spent_until_unix_ms,
+            is_spending,
+        } = ledger;
         let detail = Detail { hourly_from, daily_from, kept_from };
         let (revision, folding) = (head.revision, folding.parse().ok());
         let version = version_of(head);
-        Self::restore(Head { version, revision, now, newest, agreed, detail, folding })
+        let spent_until = SpentUntil { at: UnixMs(spent_until_unix_ms), is_spending };
+        Self::restore(Head { version, revision, now, newest, agreed, detail, folding, spent_until })
     }
 
     fn insert(&mut self, record: Record) {
@@ -152,7 +185,9 @@ impl Tables for Ledger {
         let rows = changes.deleted_rows.iter().map(|id| RowChange::Delete(row_key(id)));
         let logs = changes.deleted_logs.iter().map(|id| RowChange::Delete(log_key(*id)));
         let stocks = changes.deleted_stocks.iter().map(|id| RowChange::Delete(stock_key(id)));
-        put.chain(rows).chain(logs).chain(stocks).collect()
+        let spent =
+            changes.deleted_spent.iter().map(|(day, account)| RowChange::Delete(spent_key(*day, account)));
+        put.chain(rows).chain(logs).chain(stocks).chain(spent).collect()
     }
 
     fn key(record: &Record) -> Key {
@@ -160,6 +195,7 @@ impl Tables for Ledger {
             Record::Row(id, _) => row_key(id),
             Record::Log(log) => log_key(log.id),
             Record::Stock(id, _) => stock_key(id),
+            Record::Spent(line) => spent_key(line.day, &line.account),
         }
     }
 
@@ -180,6 +216,7 @@ impl Tables for Ledger {
                 };
                 RecordBytes::UsageLog(wire.encode_to_vec().into())
             }
+            Record::Spent(line) => RecordBytes::Spent(json::text(line).into()),
             Record::Stock((limit, window), drawn) => {
                 let wire = v1::UsageStock { limit: Some(limit.into()), window: *window, drawn: *drawn };
                 RecordBytes::UsageStock(wire.encode_to_vec().into())
@@ -212,6 +249,9 @@ impl Tables for Ledger {
                 let limit = wire.limit.as_ref().ok_or("a stock has no limit")?;
                 let limit = LimitId::try_from(limit).map_err(|error| error.to_string())?;
                 Ok(Record::Stock((limit, wire.window), wire.drawn))
+            }
+            RecordBytes::Spent(bytes) => {
+                json::parse("spent", &bytes).map(Record::Spent).map_err(|error| error.to_string())
             }
             RecordBytes::Resource(_)
             | RecordBytes::Session(_)
@@ -303,6 +343,12 @@ fn stock_key((limit, window): &StockId) -> Key {
     Key { table: STOCKS, key: bytes }
 }
 
+/// The key is the day (4 bytes, big endian), and the account as JSON.
+fn spent_key(day: u32, account: &Account) -> Key {
+    Key { table: SPENT, key: [&day.to_be_bytes(), json::text(account).as_bytes()].concat() }
+}
+
+const SPENT: &str = "spent";
 const STOCKS: &str = "stocks";
 const ROWS: &str = "usage";
 const LOGS: &str = "logs";
@@ -439,7 +485,7 @@ mod tests {
         let mut keys: Vec<_> = ledger.records().filter(|record| matches!(record, Record::Row(..))).collect();
         let by_time = |record: &Record| match record {
             Record::Row(id, _) => (id.grain, id.at),
-            Record::Log(_) | Record::Stock(..) => unreachable!(),
+            Record::Log(_) | Record::Stock(..) | Record::Spent(_) => unreachable!(),
         };
         // The ledger is ordered by tenant first. A stable sort by time keeps the order of everything else.
         keys.sort_by_key(by_time);

@@ -89,6 +89,7 @@ fn bytes_of(record: RecordBytes) -> Bytes {
         | RecordBytes::UsageRow(bytes)
         | RecordBytes::UsageLog(bytes)
         | RecordBytes::UsageStock(bytes)
+        | RecordBytes::Spent(bytes)
         | RecordBytes::Removal(bytes)
         | RecordBytes::Access(bytes) => bytes,
     }

@@ -339,6 +339,13 @@ fn version_fields(faults: &mut Faults, subject: &str, version: &Version) {
 }
 
 fn model_fields(faults: &mut Faults, subject: &str, model: &Model) {
+    faults.range(
+        subject,
+        "provider_prices",
+        model.provider_prices.len() as u64,
+        0,
+        types::intent::Scaling::REGIONS_MAX as u64,
+    );
     if let Some(percent) = model.batch_price_percent {
         faults.range(subject, "batch_price_percent", percent.into(), 0, 100);
     }

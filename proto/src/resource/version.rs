@@ -39,14 +39,7 @@ impl From<&Version> for v1::Version {
             source: source.clone(),
             origin: origin.clone(),
             prefetch: texts(prefetch),
-            price: price.map(|price| v1::Price {
-                input_nanos_per_token: price.input.nanos(),
-                input_picos: price.input.picos_beyond(),
-                cached_input_nanos_per_token: price.cached_input.nanos(),
-                cached_input_picos: price.cached_input.picos_beyond(),
-                output_nanos_per_token: price.output.nanos(),
-                output_picos: price.output.picos_beyond(),
-            }),
+            price: price.map(price_wire),
             engine: engine.as_ref().map(|VersionEngine { kind, release, args, env, gpus, target }| {
                 v1::VersionEngine {
                     kind: kind.to_string(),
@@ -94,14 +87,7 @@ impl TryFrom<v1::Version> for Version {
             source: wire.source,
             origin: wire.origin,
             prefetch: parse_all("prefetch", &wire.prefetch)?,
-            price: wire.price.map(|price| Price {
-                input: PerMillion::from_parts(price.input_nanos_per_token, price.input_picos),
-                cached_input: PerMillion::from_parts(
-                    price.cached_input_nanos_per_token,
-                    price.cached_input_picos,
-                ),
-                output: PerMillion::from_parts(price.output_nanos_per_token, price.output_picos),
-            }),
+            price: wire.price.map(price),
             engine: wire.engine.map(engine).transpose().map_err(|bad| bad.within("engine"))?,
             settings: VersionSettings {
                 context_length,
@@ -256,4 +242,23 @@ fn share_wire((of, percent): (&impl Display, &u8)) -> v1::Share {
 
 fn share<T: FromStr<Err: Display>>(wire: v1::Share) -> Result<(T, u8), BadMessage> {
     Ok((parse("of", &wire.of)?, short("percent", wire.percent)?))
+}
+
+pub(super) fn price_wire(price: Price) -> v1::Price {
+    v1::Price {
+        input_nanos_per_token: price.input.nanos(),
+        input_picos: price.input.picos_beyond(),
+        cached_input_nanos_per_token: price.cached_input.nanos(),
+        cached_input_picos: price.cached_input.picos_beyond(),
+        output_nanos_per_token: price.output.nanos(),
+        output_picos: price.output.picos_beyond(),
+    }
+}
+
+pub(super) fn price(price: v1::Price) -> Price {
+    Price {
+        input: PerMillion::from_parts(price.input_nanos_per_token, price.input_picos),
+        cached_input: PerMillion::from_parts(price.cached_input_nanos_per_token, price.cached_input_picos),
+        output: PerMillion::from_parts(price.output_nanos_per_token, price.output_picos),
+    }
 }

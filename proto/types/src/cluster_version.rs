@@ -38,6 +38,7 @@ use std::fmt;
 /// | 28 | a1b4356 | `aliases` of models; their `default_max_tokens` and `largest_max_tokens`; `extra_budget` of limits; `rotation` of keys, whose `hash` may then change; `restarts` of engines; usage by user |
 /// | 29 | 0adbbec | `settings` of versions |
 /// | 30 | 6e89175 | kinds of `hardware`, shares of GPUs, `priority`, and replicas that take another's GPUs |
+/// | 31 | XXXXXXX | `schedule`, `targets` and `reservations` of deployments; `service_tiers` of policies; `provider_prices` of models; costs in the ledger |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
@@ -143,6 +144,8 @@ impl ClusterVersion {
     pub const HAS_TARGETS: Self = Self(31);
     /// A deployment can keep capacity for a tenant, and requests can choose a service tier.
     pub const RESERVES: Self = Self(31);
+    /// The ledger counts what replicas cost, and a model can have the prices of providers.
+    pub const COUNTS_COSTS: Self = Self(31);
     /// The newest version that this release supports.
     pub const NEWEST: Self = Self(31);
     /// The first version in which members can be added and removed.

@@ -35,6 +35,9 @@ pub struct GpuReport {
     /// The memory in use beyond all shares, by engines that have grown or by other processes.
     #[serde(skip_serializing_if = "is_zero")]
     pub excess_mib: u32,
+    /// What it draws now, if its driver tells.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub watts: Option<u32>,
 }
 
 /// The part of a GPU that one replica has.

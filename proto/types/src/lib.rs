@@ -57,6 +57,7 @@ pub mod roll_up;
 mod schema;
 pub mod server_key;
 pub mod server_status;
+pub mod spending;
 mod text;
 pub mod time;
 pub mod units;

@@ -21,7 +21,7 @@ pub struct Money(pub u64);
 pub struct PerMillion(pub u64);
 
 /// The price of a model version's tokens.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(from = "PriceFields")]
 pub struct Price {
     pub input: PerMillion,

@@ -41,6 +41,8 @@ pub struct Usage {
     pub kept_from: u32,
     /// Sorted by group.
     pub groups: Vec<(Group, Sums)>,
+    /// Only for one tenant.
+    pub reservations: Vec<crate::spending::ReservationRecord>,
 }
 
 /// One group of a result. Dimensions that were not requested are `None`.

@@ -8,6 +8,7 @@ use std::str::FromStr;
 use std::time::Duration;
 use tonic::Status;
 use types::roll_up::Sums;
+use types::spending::SpentLine;
 use types::{KeyId, TenantName};
 
 pub use types::usage::{Group, KeyHistory, Question, Usage};
@@ -54,6 +55,19 @@ impl Operator {
             .await?;
         let after = replies.first().and_then(|first| first.continues_after.clone());
         Ok((join_replies(replies)?, after))
+    }
+
+    /// What the fleet has cost on these days since 1970.
+    pub async fn spending(&self, days: std::ops::Range<u32>) -> Result<Vec<SpentLine>, OperatorError> {
+        let request = v1::SpendingRequest { from_day: days.start, to_day: days.end };
+        let ask = |channel| async move {
+            all(MeteringClient::new(channel).spending(request).await?.into_inner()).await
+        };
+        let mut lines = Vec::new();
+        for reply in self.ask(SUMMING_MAX, ask).await? {
+            lines.extend(proto::json::parse::<Vec<SpentLine>>("lines", &reply.lines)?);
+        }
+        Ok(lines)
     }
 
     /// In the order of `keys`. Voters answer fastest if the keys of each tenant are together.
@@ -105,6 +119,11 @@ fn join_replies(replies: Vec<v1::UsageReply>) -> Result<Usage, BadMessage> {
     let first = replies.first().ok_or_else(|| BadMessage::missing("the first reply"))?;
     let v1::UsageReply { revision, hourly_from, daily_from, kept_from, .. } = *first;
     let totals = first.totals.ok_or_else(|| BadMessage::missing("totals"))?.into();
+    let reservations = if first.reservations.is_empty() {
+        Vec::new()
+    } else {
+        proto::json::parse("reservations", &first.reservations)?
+    };
     let groups = replies.into_iter().flat_map(|reply| reply.groups).map(group);
     Ok(Usage {
         revision,
@@ -113,6 +132,7 @@ fn join_replies(replies: Vec<v1::UsageReply>) -> Result<Usage, BadMessage> {
         daily_from,
         kept_from,
         groups: groups.collect::<Result<_, _>>()?,
+        reservations,
     })
 }
 

@@ -7,17 +7,11 @@ use types::roll_up::Dimension;
 impl Report {
     /// One line for each row, and none for the totals, so that a column can be summed. `by` is that of the query.
     pub fn to_csv(&self, by: &[Dimension]) -> String {
-        let mut writer = WriterBuilder::new();
-        writer.terminator(Terminator::CRLF).quote_style(QuoteStyle::NonNumeric);
-        let mut writer = writer.from_writer(Vec::from(BYTE_ORDER_MARK));
         let groups =
             by.iter().flat_map(|by| [Some(by.to_string()), has_name(*by).then(|| format!("{by}_name"))]);
         let head =
             PERIOD.map(str::to_owned).into_iter().chain(groups.flatten()).chain(AMOUNTS.map(str::to_owned));
-        for record in [head.collect()].into_iter().chain(self.by.iter().map(|row| self.cells(row))) {
-            writer.write_record(record).expect("all records have the same length, and go to memory");
-        }
-        String::from_utf8_lossy(&writer.into_inner().unwrap_or_default()).into_owned()
+        write([head.collect()].into_iter().chain(self.by.iter().map(|row| self.cells(row))))
     }
 
     /// What to save it as.
@@ -48,12 +42,22 @@ impl Report {
     }
 }
 
+pub(super) fn write(records: impl Iterator<Item = Vec<String>>) -> String {
+    let mut writer = WriterBuilder::new();
+    writer.terminator(Terminator::CRLF).quote_style(QuoteStyle::NonNumeric);
+    let mut writer = writer.from_writer(Vec::from(BYTE_ORDER_MARK));
+    for record in records {
+        writer.write_record(record).expect("all records have the same length, and go to memory");
+    }
+    String::from_utf8_lossy(&writer.into_inner().unwrap_or_default()).into_owned()
+}
+
 fn has_name(by: Dimension) -> bool {
     matches!(by, Dimension::Key | Dimension::Version)
 }
 
 /// Puts an apostrophe before what a spreadsheet would run as a formula. In many countries, cells also begin at semicolons.
-fn as_text(cell: &str) -> String {
+pub(super) fn as_text(cell: &str) -> String {
     let guarded = |part: &str| {
         let start = part.trim_start_matches(|letter: char| letter.is_whitespace() || letter == '"');
         format!("{}{part}", if start.starts_with(FORMULA_STARTS) { "'" } else { "" })
@@ -90,8 +94,15 @@ mod tests {
             amounts,
         };
         let by = ["=1+1", " @SUM(A1)", "a;-2", "Zoë, \"ci\""].map(row).into();
-        let report =
-            Report { totals: amounts, from: "f".into(), to: "t".into(), revision: 1, by, notes: Vec::new() };
+        let report = Report {
+            totals: amounts,
+            from: "f".into(),
+            to: "t".into(),
+            revision: 1,
+            by,
+            reservations: Vec::new(),
+            notes: Vec::new(),
+        };
         let csv = report.to_csv(&[Dimension::Key]);
         let mut lines = csv.split_terminator("\r\n");
         assert!(

@@ -23,6 +23,8 @@ pub(crate) struct SiteMemory {
     pub(crate) setback: Option<Setback>,
     /// Its region has other kinds of hardware, which serve while it cannot.
     pub(crate) has_fallback: bool,
+    /// The price of its placement, so that replicas which outlive that still have one.
+    pub(crate) price: Option<types::Money>,
     pub(crate) crashes: u32,
     pub(crate) renewals: Renewals,
     /// Those of the last round, for other regions.

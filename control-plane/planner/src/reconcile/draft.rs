@@ -84,6 +84,9 @@ impl<'a> Draft<'a> {
             ..Pool::new(key, None)
         };
         memory.has_fallback = site.region.len() > 1;
+        if let Some(placement) = model.placement(&site.key) {
+            memory.price = placement.price_per_hour;
+        }
         if let Some(Pool { scaler, wanted, tenants, is_blocked, learned, specs, .. }) = site.pool() {
             (pool.wanted, pool.is_blocked, pool.learned) = (*wanted, *is_blocked, *learned);
             (pool.scaler, pool.tenants, pool.specs) = (scaler.clone(), tenants.clone(), specs.clone());

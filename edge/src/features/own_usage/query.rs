@@ -8,9 +8,10 @@ use crate::base::network::client::Client;
 use crate::base::refusal::Refusal;
 use crate::base::refusal::stop::Stop;
 use crate::steps::authorize::Authorized;
-use statement::{KeyPart, Period, Statement, TenantPart, Used};
+use statement::{KeyPart, Period, ReservationPart, Statement, TenantPart, Used};
 use std::ops::Range;
 use types::roll_up::Dimension;
+use types::spending::ReservationRecord;
 use types::usage::Question;
 
 pub(crate) async fn show(
@@ -20,8 +21,18 @@ pub(crate) async fn show(
     request_id: &str,
 ) -> Result<(), Stop> {
     let period = Period::containing(edge.clock.wall());
-    let (key, tenant) = tokio::try_join!(key_part(edge, caller, period), tenant_part(edge, caller, period))?;
-    let json = proto::json::text(&Statement::new(period, key, tenant));
+    let question = Question { key: Some(caller.key_id()), ..question(caller, period.hours()) };
+    let (usage, tenant) =
+        tokio::try_join!(edge.ledger.ask(question, edge.clock.now()), tenant_part(edge, caller, period))?;
+    let key = KeyPart::new(caller.key(), Used::new(period, &usage.groups));
+    let table = edge.routing_table()?;
+    // Only those that it has now: an earlier tenant may have had its name.
+    let reservation = |record: &ReservationRecord| {
+        let requests = *table.scaled.get(&record.model)?.reservations.get(&caller.tenant)?;
+        caller.may_use(record.model.as_str()).then(|| ReservationPart { requests, record: record.clone() })
+    };
+    let reservations = usage.reservations.iter().filter_map(reservation).collect();
+    let json = proto::json::text(&Statement::new(period, key, tenant).with_reservations(reservations));
     Ok(client.answer_json(200, request_id, &[("cache-control", "no-store")], json.into()).await?)
 }
 
@@ -38,12 +49,6 @@ pub(crate) async fn page(client: &mut Client, nonce: &str) -> Result<(), Stop> {
         ("cache-control", "no-store"),
     ];
     Ok(client.answer(200, &headers, PAGE.replace("{nonce}", nonce).into()).await?)
-}
-
-async fn key_part<'a>(edge: &Edge, caller: &'a Authorized, period: Period) -> Result<KeyPart<'a>, Refusal> {
-    let question = Question { key: Some(caller.key_id()), ..question(caller, period.hours()) };
-    let usage = edge.ledger.ask(question, edge.clock.now()).await?;
-    Ok(KeyPart::new(caller.key(), Used::new(period, &usage.groups)))
 }
 
 async fn tenant_part<'a>(

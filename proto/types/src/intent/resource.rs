@@ -206,6 +206,9 @@ pub struct Model {
     /// Edges lower a higher `max_tokens` to this. Absent: the server decides.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub largest_max_tokens: Option<u32>,
+    /// What the provider behind its added servers charges the operator, in each region. Only reports of costs use it.
+    #[serde(default, skip_serializing_if = "Rare::is_nothing")]
+    pub provider_prices: Rare<BTreeMap<RegionName, crate::Price>>,
 }
 
 /// Stops new requests to a region or node; running ones finish.
@@ -426,6 +429,7 @@ impl Model {
             long_context: None,
             private: false,
             batch_price_percent: None,
+            provider_prices: Rare::default(),
             aliases: Rare::default(),
             default_max_tokens: None,
             largest_max_tokens: None,

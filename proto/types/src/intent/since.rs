@@ -247,6 +247,7 @@ impl NewerParts {
             aliases,
             default_max_tokens,
             largest_max_tokens,
+            provider_prices,
         } = model;
         self.or(!fallbacks.is_empty(), "fallbacks", ClusterVersion::ROLLS_OUT, &[Warn])
             .or(long_context.is_some(), "long_context", ClusterVersion::ROLLS_OUT, &[Warn])
@@ -255,6 +256,12 @@ impl NewerParts {
             .or(!aliases.is_empty(), "aliases", ClusterVersion::NAMES_MODELS, &[Warn])
             .or(default_max_tokens.is_some(), "default_max_tokens", ClusterVersion::BOUNDS_OUTPUT, &[Warn])
             .or(largest_max_tokens.is_some(), "largest_max_tokens", ClusterVersion::BOUNDS_OUTPUT, &[Warn])
+            .or(
+                !provider_prices.is_empty(),
+                "provider_prices",
+                ClusterVersion::COUNTS_COSTS,
+                super::older_edges::IGNORE,
+            )
     }
 
     fn version(self, version: &Version) -> Self {

@@ -26,6 +26,15 @@ pub(super) struct Statement<'a> {
     key: KeyPart<'a>,
     /// Null unless the tenant shares its usage with its keys.
     tenant: Option<TenantPart<'a>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    reservations: Vec<ReservationPart>,
+}
+
+#[derive(Serialize)]
+pub(super) struct ReservationPart {
+    pub(super) requests: u32,
+    #[serde(flatten)]
+    pub(super) record: types::spending::ReservationRecord,
 }
 
 #[derive(Serialize)]
@@ -87,7 +96,18 @@ impl Period {
 
 impl<'a> Statement<'a> {
     pub(super) fn new(period: Period, key: KeyPart<'a>, tenant: Option<TenantPart<'a>>) -> Self {
-        Self { object: "usage", from: date(period.first), to: date(period.end), key, tenant }
+        Self {
+            object: "usage",
+            from: date(period.first),
+            to: date(period.end),
+            key,
+            tenant,
+            reservations: Vec::new(),
+        }
+    }
+
+    pub(super) fn with_reservations(self, reservations: Vec<ReservationPart>) -> Self {
+        Self { reservations, ..self }
     }
 }
 
