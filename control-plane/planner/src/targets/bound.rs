@@ -99,7 +99,12 @@ impl Evidence<'_> {
         }
         let times = &self.results.times;
         let mean = times.mean_seconds();
-        let slope = times.curve().map_or(times.steepest_slope(), |curve| curve.per_request_us as f64 / 1e6);
+        let slope =
+            if times.mean_running() - lowest >= SPREAD_MIN.max(SPREAD_SHARE_MIN * times.mean_running()) {
+                times.curve().map_or(times.steepest_slope(), |curve| curve.per_request_us as f64 / 1e6)
+            } else {
+                mean / times.mean_running()
+            };
         let alone = mean - slope * (times.mean_running() - 1.0);
         let room = LINE_USED * self.target_seconds - alone;
         // From a far higher load the line says little about an idle replica, and halving that load costs little.
@@ -136,6 +141,9 @@ pub(super) const MISSES_MIN: f64 = 5.0;
 const SURPLUS_MIN: f64 = 2.0;
 /// If the load explains less of the mean time, it is not why some requests take far longer.
 const LOAD_SHARE_MIN: f64 = 0.2;
+/// A fixed number of clients keeps the load nearly the same. A line through such loads is only noise.
+const SPREAD_MIN: f64 = 3.0;
+const SPREAD_SHARE_MIN: f64 = 0.05;
 const NEARLY_ALL: f64 = 0.999;
 const STEP_DOWN: f64 = 0.9;
 const STEP_UP: f64 = 1.1;
