@@ -221,6 +221,8 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
             "engine",
             "models",
             "weights",
+            // `rhumb deployment replay` runs the planner and routing.
+            "simulator",
             // `rhumb usage reconcile` reads what edges export.
             "usage",
             "chaos",

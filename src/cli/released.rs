@@ -102,6 +102,8 @@ pub enum Released {
 pub enum Plan {
     /// The same as `rhumb deployment explain`
     Explain(commands::fleet::Explain),
+    /// The same as `rhumb deployment replay`
+    Replay(Box<commands::deployment::replay::Replay>),
 }
 
 #[derive(Debug, Subcommand)]
@@ -157,6 +159,7 @@ impl Released {
             Self::Capacity(it) => Command::Node(Node::Capacity(it)),
             Self::Load(it) => Command::Drill(Drill::Load(it)),
             Self::Plan(Plan::Explain(it)) => Command::Deployment(Deployment::Explain(it)),
+            Self::Plan(Plan::Replay(it)) => Command::Deployment(Deployment::Replay(it)),
             Self::Route(Route::Explain(it)) => Command::Request(Request::Route(it)),
             Self::Cache(Cache::Clear { tenant, at }) => {
                 Command::Tenant(Tenant::ClearCache { name: tenant, at })

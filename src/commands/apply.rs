@@ -111,7 +111,7 @@ fn name(path: &Path) -> String {
     if path == Path::new("-") { "standard input".to_owned() } else { path.display().to_string() }
 }
 
-fn read(path: &Path) -> anyhow::Result<Document> {
+pub(super) fn read(path: &Path) -> anyhow::Result<Document> {
     let name = name(path);
     let text = files::read_text(path, FILE_BYTES_MAX).with_context(|| format!("cannot read {name}"))?;
     Document::parse(&text).map_err(|problems| {

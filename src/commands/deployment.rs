@@ -2,6 +2,7 @@
 
 mod hardware;
 mod options;
+pub mod replay;
 mod schedule;
 
 use crate::commands::ClusterOptions;
@@ -33,6 +34,11 @@ pub enum Deployment {
     Show(Target),
     /// Show the replicas of each scaled model, with one reason for each number
     Explain(super::fleet::Explain),
+    /// Run recorded requests through the planner and the router with other settings, and compare cost and lateness
+    ///
+    /// Takes the options of `rhumb deployment set`, and changes nothing.
+    #[command(after_long_help = replay::EXAMPLES)]
+    Replay(Box<replay::Replay>),
     /// List the deployments
     List {
         #[command(flatten)]
@@ -112,6 +118,7 @@ impl Deployment {
             }
             Self::Hardware(hardware) => hardware.run().await,
             Self::Explain(explain) => explain.run().await,
+            Self::Replay(replay) => replay.run().await,
             Self::List { at } => {
                 let rows = deployment::list(&at.connect().await?).await?;
                 COLUMNS.list(&rows, &at)

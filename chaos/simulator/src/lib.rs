@@ -6,13 +6,15 @@
 //!
 //! In reading order: [`plan`] describes a simulation, [`arrivals`] the requests, [`node`] what serves them, and
 //! [`fleet_model`] edges and the intent. [`world`] runs the events, and [`tally`] has the results. [`drill`] does all this for a drill
-//! file. [`autoscaled`] is a simpler world, for hours and days of one scaled model.
+//! file. [`autoscaled`] is a simpler world, for hours and days of one scaled model, and [`replay`] runs
+//! recorded requests in it.
 
 pub mod arrivals;
 pub mod autoscaled;
 pub mod drill;
 mod node;
 pub mod plan;
+pub mod replay;
 pub mod tally;
 mod world;
 

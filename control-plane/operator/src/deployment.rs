@@ -83,6 +83,11 @@ pub async fn plan(cluster: &Cluster, model: &ModelName, change: &DeploymentChang
     Ok(Planned::new(&known, change.applied(&known, model)?))
 }
 
+/// The deployment of a model after a change, among these deployments, versions and models.
+pub fn changed(known: &Resources, model: &ModelName, change: &DeploymentChange) -> Result<Deployment> {
+    Ok(change.applied(known, model)?)
+}
+
 pub async fn plan_control(cluster: &Cluster, model: &ModelName, control: Control) -> Result<Planned> {
     let known = cluster.read(&[Kind::Deployment, Kind::Model]).await?;
     let (kept, _) = require::<Deployment>(&known, &ResourceId::Deployment(model.clone()))?;
