@@ -9,6 +9,7 @@ mod prefill;
 mod random;
 mod replacing;
 mod reports;
+mod reservations;
 mod scalers;
 mod schedule;
 mod sharing;

@@ -185,6 +185,34 @@ fn kinds_of_hardware_and_shares_that_could_not_work_are_rejected() {
 }
 
 #[test]
+fn reservations_that_the_limits_cannot_keep_are_rejected() {
+    let world = world_at(31);
+    let placement = |region: &str| json!({"region": region, "price_per_hour": "2"});
+    let with = |scaling: Value, requests: [u32; 2]| {
+        let reservations = [("a", requests[0]), ("b", requests[1])]
+            .map(|(tenant, requests)| json!({"tenant": tenant, "requests": requests}));
+        let engine = json!({"kind": "vllm", "args": ["/m"], "slots": 10});
+        let placements = [placement("us-east"), placement("eu-west")];
+        scaled(
+            json!({"engine": engine, "placements": placements, "scaling": scaling, "reservations": reservations}),
+        )
+    };
+    for (scaling, requests, words) in [
+        (json!({"max": 4}), [30, 10], ""),
+        (json!({"max": 4}), [30, 11], "need 41 slots together, but `scaling.max` allows at most 40"),
+        (json!({"max": 4, "budget_per_hour": "7.9"}), [30, 1], "the budget allows at most 30"),
+        (json!({"max": 5, "headroom": true}), [20, 1], "at most 20 after the loss of a region"),
+        (json!({"max": 4}), [0, 1], "reservations[0].requests"),
+    ] {
+        let found = faults(&world, with(scaling, requests), ClusterVersion::NEWEST);
+        assert!(
+            found.contains(words) && found.contains("slots together") == words.contains("at most"),
+            "{words}: {found}"
+        );
+    }
+}
+
+#[test]
 fn a_schedule_that_could_not_be_followed_is_rejected() {
     let world = world_at(31);
     let with = |field: &str, value: Value| {
