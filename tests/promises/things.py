@@ -235,6 +235,13 @@ class ReservedKind(Reservation):
         return {"hardware": [{"name": "spot"}], "placements": [{"region": "eu-west", "hardware": "spot", "tenants": [item.caller.tenant]}]}
 
 
+class ReservedCapacity(Reservation):
+    """Concurrent requests that a deployment keeps for its tenant."""
+
+    def fields(self, item: Item) -> dict[str, Any]:
+        return {"placements": [{"region": "eu-west"}], "reservations": [{"tenant": item.caller.tenant, "requests": 1}]}
+
+
 class Pin(OfVoters):
     """The version that a tenant gets."""
 
@@ -484,4 +491,5 @@ VARIANTS = [
     RotatedKey("rotated key"),
     UserUsage("usage by user"),
     ReservedKind("reserved kind of hardware"),
+    ReservedCapacity("reserved capacity"),
 ]

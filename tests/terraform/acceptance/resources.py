@@ -29,6 +29,7 @@ resource "rhumb_region" "north" {
 resource "rhumb_model" "chat" {
   name                = "meta/chat:8b"
   batch_price_percent = 50
+  provider_prices     = { us-east = { input = "0.1", cached_input = "0.05", output = "0.4" } }
   first_token_seconds = 20
 }
 resource "rhumb_model_version" "v1" {
@@ -41,7 +42,8 @@ resource "rhumb_deployment" "chat" {
   model   = rhumb_model.chat.name
   version = rhumb_model_version.v1.version
   engine  = { slots = 64 }
-  scaling = { max = 4, budget_per_hour = "12.50", weights = { price = 10 } }
+  scaling = { max = 4, budget_per_hour = "12.50", weights = { price = 10 }, targets = { first_token_ms = 500 } }
+  schedule = [{ min = 1, days = ["mon"], from = "08:00", to = "08:01", time_zone = "Europe/Berlin" }]
   placements = [
     { region = rhumb_region.north.name, price_per_hour = "2.50" },
     { region = "us-east", price_per_hour = "3", scaler = { kind = "keda" } },
