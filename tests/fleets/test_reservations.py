@@ -80,11 +80,23 @@ def test_a_flood_at_two_edges_delays_no_request_within_a_reservation(cluster: Cl
     assert ask(cluster.edge, CHAT, key=key).is_done
     with flood(edges, cluster.tenant("--priority", priority).key, 24) as others:
         eventually("the flood is served too", lambda: len(others) >= 10)
-        assert on_time(first_tokens(cluster.edge, key, 3, 40)) >= 0.99
+        assert on_time(first_tokens(cluster.edge, key, 3, 100)) >= 0.99
         cluster.show("deployment", "explain", "m")
         assert all(it.is_done for it in others)
-        cluster.run("deployment", "set", "m", "--reserve", "acme=0")
-        eventually("without it, requests are late", lambda: on_time(first_tokens(cluster.edge, key, 3, 1)) < 1 or priority == "batch")
+        if priority != "batch":
+            cluster.run("deployment", "set", "m", "--reserve", "acme=0")
+            eventually("without it, requests are late", lambda: on_time(first_tokens(cluster.edge, key, 3, 1)) < 1)
+
+
+def test_a_flood_at_one_edge_leaves_unreserved_slots_to_another(cluster: Cluster) -> None:
+    cluster.agent("n1", gpus=1)
+    cluster.deploy({"min": 1, "max": 1}, ENGINE, gpus=1)
+    cluster.until(serving=1)
+    other = second_edge(cluster, "us-east")
+    reserve(cluster, 2)
+    with flood([cluster.edge], cluster.tenant().key, 8) as others:
+        eventually("the flood is served", lambda: len(others) >= 4)
+        assert max(first_tokens(other, cluster.key, 1, 3)) < 10
 
 
 def test_a_reservation_outlives_a_region_beside_a_flood(cluster: Cluster) -> None:

@@ -4,7 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use types::briefing::{Briefing, ModelUse, PoolLoad, Reading, ReservedUse, Roster, Speeds, StoreRoster};
+use types::briefing::{
+    Briefing, ModelUse, NodeUse, PoolLoad, Reading, ReservedUse, Roster, Speeds, StoreRoster,
+};
 use types::crashes::{CrashWitness, WITNESSES_MAX};
 use types::fleet::{Demand, ServerView};
 use types::{ModelName, NodeKey, NodeName, RegionName, TenantName};
@@ -33,6 +35,7 @@ pub struct Briefings {
     reserved: ReservedUse,
     /// At how many edges each tenant has used its reservation.
     reserving_edges: BTreeMap<(ModelName, TenantName), u32>,
+    waiting_edges: BTreeMap<ModelName, BTreeSet<NodeKey>>,
 }
 
 impl Briefings {
@@ -81,7 +84,7 @@ impl Briefings {
                     witness.clone(),
                 ));
             }
-            all.add_reserved(&shared.reserved);
+            all.add_reserved(&edge, &shared.reserved);
             all.edges.insert(edge, demand);
         }
         all.crashes.sort_by_key(|(age_ms, ..)| *age_ms);
@@ -100,10 +103,13 @@ impl Briefings {
         Self { speeds, ..self }
     }
 
-    fn add_reserved(&mut self, used: &ReservedUse) {
+    fn add_reserved(&mut self, edge: &NodeKey, used: &ReservedUse) {
         for (name, model) in &used.models {
             let sum = self.reserved.models.entry(name.clone()).or_default();
             sum.edges = sum.edges.saturating_add(model.edges);
+            if model.waiting_edges > 0 {
+                self.waiting_edges.entry(name.clone()).or_default().insert(edge.clone());
+            }
             for (tenant, used) in &model.tenants {
                 let open = &mut sum.tenants.entry(tenant.clone()).or_default().open;
                 *open = open.saturating_add(used.open);
@@ -112,15 +118,19 @@ impl Briefings {
         }
         for (node, running) in &used.nodes {
             let sum = self.reserved.nodes.entry(node.clone()).or_default();
-            *sum = sum.saturating_add(*running);
+            sum.reserved = sum.reserved.saturating_add(running.reserved);
+            sum.unreserved = sum.unreserved.saturating_add(running.unreserved);
         }
     }
 
-    fn reserved_by_others(&self, own: &ReservedUse) -> ReservedUse {
+    fn reserved_by_others(&self, edge: &NodeKey, own: &ReservedUse) -> ReservedUse {
         let mut others = self.reserved.clone();
-        for (name, ModelUse { edges, tenants }) in &own.models {
+        for (name, ModelUse { edges, tenants, .. }) in &own.models {
             let Some(model) = others.models.get_mut(name) else { continue };
             model.edges = model.edges.saturating_sub(*edges);
+            let waiting = self.waiting_edges.get(name).into_iter().flatten();
+            model.waiting_edges = waiting.clone().filter(|it| *it != edge).count() as u32;
+            model.rank = waiting.filter(|it| *it < edge).count() as u32;
             for (tenant, used) in tenants {
                 if self.reserving_edges.get(&(name.clone(), tenant.clone())) == Some(&1) {
                     model.tenants.remove(tenant);
@@ -130,9 +140,11 @@ impl Briefings {
             }
         }
         for (node, running) in &own.nodes {
-            others.nodes.entry(node.clone()).and_modify(|sum| *sum = sum.saturating_sub(*running));
+            let Some(sum) = others.nodes.get_mut(node) else { continue };
+            sum.reserved = sum.reserved.saturating_sub(running.reserved);
+            sum.unreserved = sum.unreserved.saturating_sub(running.unreserved);
         }
-        others.nodes.retain(|_, running| *running > 0);
+        others.nodes.retain(|_, running| *running != NodeUse::default());
         others
     }
 
@@ -172,7 +184,7 @@ impl Briefings {
             reserved: demand
                 .shared
                 .as_ref()
-                .map(|own| self.reserved_by_others(&own.reserved))
+                .map(|own| self.reserved_by_others(edge, &own.reserved))
                 .unwrap_or_default(),
             direct_calls: of_others.map(|(place, _)| place.clone()).collect(),
             roster: Some(Roster { peers, ..self.roster.clone() }),

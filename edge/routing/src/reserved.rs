@@ -1,11 +1,13 @@
 //! Keeps the slots of a replica free that the planner has reserved for tenants.
 //!
 //! Other requests wait at their edge while only those slots are left. An edge hears of the requests of other edges late, so
-//! between two readings of a node it takes only its share of the free slots. A batch request borrows a reserved slot only if
-//! the edge that needs it back can preempt it.
+//! between two readings of a node it takes only its share of the free slots. Edges whose requests wait divide the unreserved
+//! slots evenly, so that they need not race for them, and a flood at one starves no other. A batch request borrows a reserved
+//! slot only if the edge that needs it back can preempt it.
 
 use std::time::Duration;
 use types::Monotonic;
+use types::briefing::NodeUse;
 
 /// What a request may do with reserved slots.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -49,10 +51,13 @@ pub(crate) struct ReservedRequests {
 /// What voters tell of the other edges.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct OtherEdges {
-    /// Their requests within reservations at this node.
-    pub(crate) reserved: u32,
+    /// Their requests at this node.
+    pub(crate) running: NodeUse,
     /// How many of them have requests for its model.
     pub(crate) count: u32,
+    /// How many hold some, and how many of those come before this edge.
+    pub(crate) waiting: u32,
+    pub(crate) rank: u32,
     /// One has had a request within a reservation lately.
     pub(crate) use_reservations: bool,
 }
@@ -110,29 +115,42 @@ impl ReservedRequests {
 
     /// `has_room_for_batch` is by the rules of [`crate::batch`].
     pub(crate) fn lacks(&self, node: Occupancy, has_room_for_batch: bool, now: Monotonic) -> Lacks {
-        let open = node.slots.saturating_sub(self.unused(node, now));
-        let staying = node.running.saturating_sub(node.preemptible);
-        let taken = node.own.saturating_sub(self.own).saturating_sub(self.unreserved_at_reading);
-        let left_to_others = taken.saturating_mul(self.others(now).count);
-        let has_room = |used: u32| used.saturating_add(left_to_others) < open;
+        let others = self.others(now);
+        let unreserved = node.own.saturating_sub(self.own);
+        let taken = unreserved.saturating_sub(self.unreserved_at_reading);
+        let left_to_others = if taken == 0 { 0 } else { (taken + 1).saturating_mul(others.count) };
+        let has_room = |own: u32| own.saturating_add(left_to_others) < self.open_slots(node, now);
+        let share = node
+            .slots
+            .saturating_sub(node.reserved_slots)
+            .saturating_sub(others.rank)
+            .div_ceil(others.waiting.saturating_add(1));
+        let staying = unreserved.saturating_sub(node.preemptible);
+        let takes_batch = has_room_for_batch && others.waiting == 0;
         let may_borrow = self.may_lend(now) && node.running < node.slots;
         Lacks::default()
-            .unless(has_room_for_batch && has_room(node.running), Room::Batch)
-            .unless(has_room_for_batch && (has_room(node.running) || may_borrow), Room::Borrowed)
-            .unless(has_room(staying), Room::Unreserved)
-            .unless(staying < node.slots, Room::Reserved)
+            .unless(takes_batch && has_room(unreserved), Room::Batch)
+            .unless(takes_batch && (has_room(unreserved) || may_borrow), Room::Borrowed)
+            .unless(has_room(staying) && staying < share, Room::Unreserved)
+            .unless(node.running.saturating_sub(node.preemptible) < node.slots, Room::Reserved)
     }
 
     /// The requests of this edge beyond which its batch requests have to leave.
     pub(crate) fn batch_limit(&self, node: Occupancy, now: Monotonic) -> u32 {
-        let kept = if self.may_lend(now) { 0 } else { self.unused(node, now) };
-        node.slots.saturating_sub(kept).saturating_sub(node.running.saturating_sub(node.own))
+        if self.may_lend(now) {
+            node.slots.saturating_sub(node.running.saturating_sub(node.own))
+        } else {
+            self.open_slots(node, now).saturating_add(self.own)
+        }
     }
 
-    /// The reserved slots that are to be free.
-    fn unused(&self, node: Occupancy, now: Monotonic) -> u32 {
-        let of_others = self.others(now).reserved.min(node.running.saturating_sub(node.own));
-        node.reserved_slots.saturating_sub(self.own).saturating_sub(of_others)
+    /// The slots that this edge's requests outside of reservations may have.
+    fn open_slots(&self, node: Occupancy, now: Monotonic) -> u32 {
+        let (told, read) = (self.others(now).running, node.running.saturating_sub(node.own));
+        // Those within reservations may have ended since, and must not hide others.
+        let unreserved = told.unreserved.max(read.saturating_sub(told.reserved));
+        let reserved = self.own.saturating_add(read.saturating_sub(unreserved));
+        node.slots.saturating_sub(reserved.max(node.reserved_slots)).saturating_sub(unreserved)
     }
 
     /// An edge preempts only for its own requests.
@@ -144,7 +162,7 @@ impl ReservedRequests {
     fn others(&self, now: Monotonic) -> OtherEdges {
         match self.others {
             Some((others, at)) if now.since(at) <= TOLD_AGE_MAX => others,
-            Some((others, _)) => OtherEdges { reserved: 0, ..others },
+            Some((others, _)) => OtherEdges { running: NodeUse::default(), waiting: 0, rank: 0, ..others },
             None => OtherEdges { use_reservations: true, ..OtherEdges::default() },
         }
     }
@@ -161,7 +179,7 @@ mod tests {
     fn rooms(own: [u32; 3], others: [u32; 2], told: OtherEdges, read: u32) -> Vec<Room> {
         let ([reserved, _, preemptible], now) = (own, Monotonic::default());
         let mut requests = ReservedRequests { own: reserved, unreserved_at_reading: read, others: None };
-        requests.told(OtherEdges { reserved: others[0], ..told }, now);
+        requests.told(OtherEdges { running: NodeUse { reserved: others[0], ..told.running }, ..told }, now);
         let own = own.iter().sum();
         let node = Occupancy {
             slots: 10,
@@ -185,11 +203,30 @@ mod tests {
 
     #[test]
     fn edges_share_the_free_slots_and_lend_none_that_another_needs() {
-        let shared = OtherEdges { count: 2, use_reservations: true, reserved: 0 };
+        let shared = OtherEdges { count: 2, use_reservations: true, ..OtherEdges::default() };
         assert_eq!(rooms([0, 1, 0], [0, 0], shared, 0), Room::ALL);
         assert_eq!(rooms([0, 2, 0], [0, 0], shared, 0), [Room::Reserved]);
         assert_eq!(rooms([0, 2, 0], [0, 0], shared, 2), Room::ALL);
         assert_eq!(rooms([0, 2, 0], [4, 3], shared, 2), Room::ALL);
         assert_eq!(rooms([0, 2, 0], [3, 4], shared, 2), [Room::Reserved]);
+    }
+
+    #[test]
+    fn reserved_requests_that_have_ended_hide_no_others() {
+        let running = NodeUse { reserved: 0, unreserved: 4 };
+        let shared = OtherEdges { count: 1, use_reservations: true, running, ..OtherEdges::default() };
+        assert_eq!(rooms([0, 2, 0], [4, 0], shared, 2), [Room::Reserved]);
+    }
+
+    #[test]
+    fn edges_whose_requests_wait_divide_the_unreserved_slots() {
+        let takes = |own, rank| {
+            let waiting = OtherEdges { count: 3, waiting: 3, rank, ..OtherEdges::default() };
+            rooms([0, own, 0], [0, 0], waiting, own).contains(&Room::Unreserved)
+        };
+        assert_eq!(
+            [0, 1, 2, 3].map(|rank| (0..10).take_while(|own| takes(*own, rank)).count()),
+            [2, 2, 1, 1]
+        );
     }
 }

@@ -8,13 +8,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use types::briefing::{ModelUse, TenantUse};
 use types::fleet::Flow;
-use types::{ModelName, Monotonic, TenantName};
+use types::{ModelName, Monotonic, Priority, TenantName};
 
 #[derive(Default)]
 pub(crate) struct Reservations {
-    own: Mutex<BTreeMap<(ModelName, TenantName), Arc<Mutex<Account>>>>,
+    own: Mutex<BTreeMap<(ModelName, TenantName), SharedAccount>>,
     others: Mutex<(BTreeMap<ModelName, ModelUse>, Monotonic)>,
 }
+
+type SharedAccount = Arc<Mutex<Account>>;
 
 #[derive(Default)]
 struct Account {
@@ -23,7 +25,7 @@ struct Account {
 }
 
 /// One of the concurrent requests that a tenant has reserved. Dropping it frees it.
-pub(crate) struct ReservedSlot(Arc<Mutex<Account>>);
+pub(crate) struct ReservedSlot(SharedAccount);
 
 impl Reservations {
     /// `None` if the tenant has no reservation for the model, or uses all of it.
@@ -64,10 +66,13 @@ impl Reservations {
         now: Monotonic,
     ) -> BTreeMap<ModelName, ModelUse> {
         let reserved = table.scaled.iter().filter(|(_, model)| !model.reservations.is_empty());
-        let edges = |name: &ModelName| flows.iter().any(|flow| flow.model == *name).into();
-        let mut models = BTreeMap::from_iter(
-            reserved.map(|(name, _)| (name.clone(), ModelUse { edges: edges(name), ..ModelUse::default() })),
-        );
+        let of_model = |name: &ModelName| {
+            let mut own = flows.iter().filter(|flow| flow.model == *name).peekable();
+            let edges = own.peek().is_some().into();
+            let waiting_edges = own.any(|flow| flow.held > 0 && flow.priority != Priority::Batch).into();
+            ModelUse { edges, waiting_edges, ..ModelUse::default() }
+        };
+        let mut models = BTreeMap::from_iter(reserved.map(|(name, _)| (name.clone(), of_model(name))));
         self.own.lock().retain(|(model, tenant), account| {
             let mut account = account.lock();
             let exists = table.scaled.get(model).is_some_and(|it| it.reservations.contains_key(tenant));

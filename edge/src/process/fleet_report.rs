@@ -7,7 +7,6 @@ use crate::features::rollouts::evaluation::Evaluations;
 use crate::features::rollouts::golden::Schedule;
 use proto::{json, v1};
 use routing::{Health, RoutingTable};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use types::briefing::{ReservedUse, Shared};
 use types::fleet::{Demand, ServerView, Verdict};
@@ -60,7 +59,7 @@ fn demand(edge: &Arc<Edge>, golden: &Arc<Schedule>, evaluations: &Evaluations) -
     let results = edge.health().results(edge.clock.now());
     let built_in_results = edge.health().built_in_results(edge.clock.now());
     let models = edge.reservations.report(&table, &flows, edge.clock.now());
-    let nodes = if models.is_empty() { BTreeMap::new() } else { edge.health().reserved_at_nodes() };
+    let nodes = edge.health().reserved_at_nodes(&table);
     let reserved = ReservedUse { models, nodes };
     let shared =
         Some(Shared { loads, readings: readings.collect(), dark, asks, direct_calls, crashes, reserved });

@@ -33,8 +33,16 @@ pub struct Shared {
 pub struct ReservedUse {
     /// Each model that has reservations.
     pub models: BTreeMap<ModelName, ModelUse>,
-    /// Those that run at each node.
-    pub nodes: BTreeMap<NodeKey, u32>,
+    /// The replicas of those models that have requests.
+    pub nodes: BTreeMap<NodeKey, NodeUse>,
+}
+
+/// Requests within reservations, and others.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeUse {
+    pub reserved: u32,
+    pub unreserved: u32,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +50,10 @@ pub struct ReservedUse {
 pub struct ModelUse {
     /// How many of the edges have had any request for the model within a day.
     pub edges: u32,
+    /// How many of them hold requests for it that are not of the class `batch`.
+    pub waiting_edges: u32,
+    /// Only in a briefing: how many of those come before the edge that is told.
+    pub rank: u32,
     /// The tenants that have used their reservation there within a day.
     pub tenants: BTreeMap<TenantName, TenantUse>,
 }
