@@ -231,12 +231,20 @@ fn cells(row: &Row) -> [String; 7] {
     [
         model.to_string(),
         placements.iter().map(place).collect::<Vec<_>>().join(","),
-        scaling.map_or("-".to_owned(), render_scaling),
+        scaling.map_or("-".to_owned(), render_scaling) + &render_promises(&row.deployment),
         engine.kind.to_string(),
         engine.slots.to_string(),
         format!("{}ms", engine.step_time_ms),
         row.version_name.as_ref().map_or_else(|| cell(*version, ""), ToString::to_string),
     ]
+}
+
+fn render_promises(deployment: &Intent) -> String {
+    let targets = deployment.scaling.and_then(|it| it.targets).map(|targets| format!("; {targets}"));
+    let schedule = deployment.schedule.iter().map(|entry| format!("; {} for {entry}", entry.min));
+    let reservations =
+        deployment.reservations.iter().map(|it| format!("; {} reserved for {}", it.requests, it.tenant));
+    targets.into_iter().chain(schedule).chain(reservations).collect()
 }
 
 fn render_scaling(scaling: Scaling) -> String {

@@ -99,6 +99,23 @@ def test_a_flood_at_one_edge_leaves_unreserved_slots_to_another(cluster: Cluster
         assert max(first_tokens(other, cluster.key, 1, 3)) < 10
 
 
+def test_one_request_after_the_other_stays_within_its_reservation_whatever_its_class(cluster: Cluster) -> None:
+    cluster.agent("n1", gpus=1)
+    cluster.deploy({"min": 1, "max": 1}, ENGINE, gpus=1)
+    key = reserve(cluster, 1, "--service-tiers", "--priority", "batch")
+    tiers = [ask(cluster.edge, CHAT | {"max_tokens": 1}, key=key).chunks[0]["service_tier"] for _ in range(300)]
+    assert set(tiers) == {"scale"}
+
+
+def test_an_engine_with_fewer_slots_than_its_settings_still_keeps_a_reservation(cluster: Cluster) -> None:
+    cluster.agent("n1", gpus=1)
+    cluster.deploy({"min": 1, "max": 1}, ENGINE | {"slots": 12}, gpus=1)
+    key = reserve(cluster, 2)
+    with flood([cluster.edge], cluster.key, 12) as others:
+        eventually("the first queue is gone", lambda: len(others) >= 16)
+        assert on_time(first_tokens(cluster.edge, key, 2, 50)) >= 0.99
+
+
 def test_a_reservation_outlives_a_region_beside_a_flood(cluster: Cluster) -> None:
     lost = cluster.agent("n1", gpus=2)
     cluster.agent("n2", "eu-west", gpus=2)

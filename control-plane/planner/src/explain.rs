@@ -270,7 +270,10 @@ fn general(round: &Reconciler<'_, '_>, cause: Cause) -> String {
             format!("the peak demand of the last {seconds} s needs {}, margin included", amount(round, need))
         }
         (Cause::Reserved, _) => {
-            format!("{} requests are reserved", round.reserved.iter().map(|it| it.requests).sum::<u32>())
+            format!(
+                "tenants have reserved {} of its slots",
+                round.reserved.iter().map(|it| it.requests).sum::<u32>()
+            )
         }
         (Cause::Spare(lost), _) => format!("headroom for the loss of {}", round.sites[lost].key.region),
         (_, Floor::Min) if scaling.fixed.is_some() => "its part of the fixed number".to_owned(),

@@ -288,8 +288,8 @@ const MISSES_KEPT: f64 = 50.0;
 const OWN_PROMPT_SHARE: f64 = 0.75;
 /// The share of its slots that the planner's margin lets a replica use.
 const USUAL_LOAD: f64 = 0.8;
-/// Half of the one minute in twenty that may miss.
-const MINUTES_MISSED: f64 = 0.025;
+/// One minute in twenty may miss.
+const MINUTES_MISSED: f64 = 1.0 / 30.0;
 const CAUTION_PER_MINUTE: f64 = 0.02;
 const CAUTION_MIN: f64 = 0.8;
 const STRETCH_MAX: f64 = 4.0;

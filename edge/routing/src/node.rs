@@ -2,6 +2,7 @@
 
 use crate::batch::{BatchId, Classes};
 use crate::breaker::{Breaker, Refused};
+use crate::capacity::Slots;
 use crate::engine_queue::{EngineQueue, Place};
 use crate::liveness::{Liveness, Observation};
 use crate::predict::Load;
@@ -482,6 +483,11 @@ impl NodeHealth {
         let reserved_slots = self.promise(version)?.reserved_slots?;
         let load = self.load(version, now);
         let [slots, running] = [load.slots, load.outstanding].map(|it| u32::try_from(it).unwrap_or(u32::MAX));
+        // An engine that has let requests wait has fewer slots than its settings say.
+        let slots = match self.classes.capacity.slots(false, now) {
+            Slots::Confirmed(seen) => slots.min(seen),
+            Slots::Probing { .. } | Slots::Unknown => slots,
+        };
         // An agent preempts batch requests itself.
         let preemptible = if self.is_server() { self.classes.preemptible() } else { self.classes.batch() };
         (slots > 0).then_some(Occupancy { slots, reserved_slots, running, own: self.in_flight, preemptible })

@@ -5,6 +5,7 @@ use routing::RoutingTable;
 use routing::reserved::TOLD_AGE_MAX;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use types::briefing::{ModelUse, TenantUse};
 use types::fleet::Flow;
@@ -25,7 +26,10 @@ struct Account {
 }
 
 /// One of the concurrent requests that a tenant has reserved. Dropping it frees it.
-pub(crate) struct ReservedSlot(SharedAccount);
+pub(crate) struct ReservedSlot {
+    account: SharedAccount,
+    is_free: AtomicBool,
+}
 
 impl Reservations {
     /// `None` if the tenant has no reservation for the model, or uses all of it.
@@ -51,7 +55,7 @@ impl Reservations {
         account.used.arrived += 1;
         account.used_at = now;
         drop(account);
-        Some(ReservedSlot(shared))
+        Some(ReservedSlot { account: shared, is_free: false.into() })
     }
 
     pub(crate) fn briefed(&self, others: BTreeMap<ModelName, ModelUse>, now: Monotonic) {
@@ -90,13 +94,20 @@ impl Reservations {
 impl ReservedSlot {
     /// Its request has found no free slot at a replica.
     pub(crate) fn missed(&self) {
-        self.0.lock().used.has_missed = true;
+        self.account.lock().used.has_missed = true;
+    }
+
+    /// A client that has its response sends the next request at once. Only the first call has an effect.
+    pub(crate) fn free(&self) {
+        if !self.is_free.swap(true, Relaxed) {
+            self.account.lock().used.open -= 1;
+        }
     }
 }
 
 impl Drop for ReservedSlot {
     fn drop(&mut self) {
-        self.0.lock().used.open -= 1;
+        self.free();
     }
 }
 

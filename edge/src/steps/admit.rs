@@ -26,7 +26,7 @@ use openai::service_tier::ServiceTier;
 use openai::view::Shape;
 use routing::{Model, Prefix, RoutingTable};
 use std::mem::take;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use types::intent::{Limit, NearAction, Resume};
 use types::{ModelName, Priority, UserId};
 
@@ -290,7 +290,8 @@ fn prepare(
         hold: table.scaled.get(&name).map(|scaled| scaled.hold),
         origin: caller.origin.clone(),
         counted: None,
-        reserved: None,
+        reserved: OnceLock::new(),
+        is_raised: false,
         is_at_engine: false.into(),
         is_stopped_by_guard: false.into(),
         losses: Losses::default(),

@@ -17,8 +17,8 @@ use rollout::tally::Draw;
 use routing::{Adapter, Model, Prefix, ReservedAccess, RoutingTable, Waits};
 use std::borrow::Cow;
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use types::crashes::RequestSource;
 use types::intent::{EnginePriority, NearAction, PromptCache, Resume, Rollout};
@@ -82,8 +82,10 @@ pub(crate) struct Admitted {
     pub(crate) origin: Origin,
     /// Set once it is within its tenant's limits.
     pub(crate) counted: Option<Counted>,
-    /// Set at the same time, if it is within its tenant's reservation.
-    pub(crate) reserved: Option<ReservedSlot>,
+    /// Set at the same time if it is within its tenant's reservation, or later while it waits.
+    pub(crate) reserved: OnceLock<ReservedSlot>,
+    /// It is of the class `batch`, except at the model that its tenant has reserved.
+    pub(crate) is_raised: bool,
     /// An engine has its prompt, and has neither rejected nor failed it.
     pub(crate) is_at_engine: AtomicBool,
     /// A guard has blocked its input, or has failed. Its attempt then says nothing about its version.
@@ -167,7 +169,8 @@ impl Admitted {
             hold: None,
             origin: Origin::Edge,
             counted: None,
-            reserved: None,
+            reserved: OnceLock::new(),
+            is_raised: false,
             is_at_engine: AtomicBool::new(false),
             is_stopped_by_guard: AtomicBool::new(false),
             losses: Losses::default(),
@@ -188,7 +191,8 @@ impl Admitted {
             traceparent: None,
             origin: Origin::Edge,
             counted: None,
-            reserved: None,
+            reserved: OnceLock::new(),
+            is_raised: false,
             is_at_engine: AtomicBool::new(false),
             is_stopped_by_guard: AtomicBool::new(false),
             losses: Losses::default(),
@@ -236,7 +240,7 @@ impl Admitted {
 
     /// `can_yield` if it may still be preempted.
     pub(crate) fn reserved_access(&self, can_yield: bool) -> ReservedAccess {
-        if self.reserved.is_some() {
+        if self.reserved.get().is_some() {
             ReservedAccess::Granted
         } else if self.origin.is_edge() {
             ReservedAccess::Exempt
@@ -282,7 +286,7 @@ impl Admitted {
     /// What its response names.
     pub(crate) fn served_tier(&self) -> Option<ServiceTier> {
         self.tier?;
-        Some(match self.reserved {
+        Some(match self.reserved.get() {
             _ if self.has_batch_price() => ServiceTier::Flex,
             Some(_) => ServiceTier::Reserved,
             None => ServiceTier::Default,
@@ -295,18 +299,36 @@ impl Admitted {
         let is_deployed = |model: &Model| model.version == self.version || model.former == Some(self.version);
         let is_other = self.plan.is_some() && !table.models.get(&self.model).is_some_and(is_deployed);
         let version = is_other.then_some(self.version);
-        self.reserved = None;
-        if self.hold.is_some() && self.priority != Priority::Batch && self.tier != Some(ServiceTier::Default)
-        {
-            self.reserved = edge.reservations.take(table, &self.model, &self.tenant, edge.clock.now());
+        self.reserved.take();
+        if std::mem::take(&mut self.is_raised) {
+            self.priority = Priority::Batch;
+        }
+        if self.take_reserved(edge, table) && self.priority == Priority::Batch {
+            self.priority = Priority::Standard;
+            self.is_raised = true;
         }
         // What is no demand needs a replica in no region. The planner keeps reservations anyway.
-        let regions = if self.origin.is_demand() && self.reserved.is_none() {
+        let regions = if self.origin.is_demand() && self.reserved.get().is_none() {
             regions.as_deref()
         } else {
             Some(&[][..])
         };
         self.counted = Some(edge.flows.count(&self.model, version, regions, self.priority));
+    }
+
+    /// Returns whether it is within its tenant's reservation now.
+    pub(crate) fn take_reserved(&self, edge: &Edge, table: &RoutingTable) -> bool {
+        let may = self.hold.is_some()
+            && !self.origin.is_edge()
+            && !self.has_batch_price()
+            && self.tier != Some(ServiceTier::Default);
+        if may
+            && self.reserved.get().is_none()
+            && let Some(slot) = edge.reservations.take(table, &self.model, &self.tenant, edge.clock.now())
+        {
+            self.reserved.get_or_init(|| slot);
+        }
+        self.reserved.get().is_some()
     }
 
     /// Applies the tenant's policy for requests near a limit.

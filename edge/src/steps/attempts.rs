@@ -44,7 +44,7 @@ use openai::reply::{Cause, ServerError};
 use resume::Resumed;
 use routing::prefill::route_in_pairs;
 use routing::results::RequestResult;
-use routing::round::{ATTEMPTS_MAX, GaveUp, PREEMPTIONS_MAX, RESTARTS_MAX, Round, Stage};
+use routing::round::{ATTEMPTS_MAX, GaveUp, RESTARTS_MAX, Round, Stage};
 use routing::{Family, NoRoute, Node, Outcome, Purpose, ReservedAccess, RouteRequest, is_elsewhere, route};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
@@ -416,6 +416,7 @@ impl<'a> Attempts<'a> {
     ) -> Result<Box<Attempt<'a>>, Refusal> {
         let (edge, admitted, now) = (self.edge, self.admitted, self.edge.clock.now());
         let residency = edge.tenants.residency(&admitted.tenant);
+        let may_borrow = self.may_borrow();
         let (hardware, mut lease, choice, from_tokens) = {
             // The table only changes under this lock, so both belong together.
             let mut health = edge.health();
@@ -429,10 +430,7 @@ impl<'a> Attempts<'a> {
                 purpose,
                 self.round.family(),
             );
-            let request = RouteRequest {
-                reserved: admitted.reserved_access(self.preemptions < PREEMPTIONS_MAX),
-                ..request
-            };
+            let request = RouteRequest { reserved: admitted.reserved_access(may_borrow), ..request };
             let (from_tokens, random) = (table.prefill.get(&admitted.model).copied(), fastrand::u64(..));
             let is_dependent =
                 |key: &NodeKey| edge.servers.all().get(key).is_some_and(|it| it.is_dependent());
@@ -473,7 +471,7 @@ impl<'a> Attempts<'a> {
             lease.observed = Observed::new(admitted, &choice, lease.server.is_some(), hardware);
         }
         if choice.cost.reserved == ReservedAccess::Missed {
-            admitted.reserved.iter().for_each(ReservedSlot::missed);
+            admitted.reserved.get().into_iter().for_each(ReservedSlot::missed);
         }
         self.round.sent(choice.node.clone());
         self.count += 1;

@@ -33,7 +33,7 @@ fn a_reservation_has_its_slots_without_traffic_and_under_a_new_leader() {
     world.run(3);
     assert_eq!(problem(&world), "the replicas that serve have 0 of the 20 slots that are reserved there");
     world.until(2 * START_SECONDS, |world| world.serving() == 3 && problem(world).is_empty());
-    assert_eq!(world.plan().reason, "20 requests are reserved");
+    assert_eq!(world.plan().reason, "tenants have reserved 20 of its slots");
     world.run(2_000);
     world.change_leader(true);
     world.rests(300);

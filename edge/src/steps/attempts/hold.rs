@@ -26,7 +26,7 @@ impl<'a> Attempts<'a> {
         let rank = match (is_batch, self.count) {
             (true, 0) => Rank::NewBatch,
             (true, _) => Rank::BegunBatch,
-            (false, _) if self.admitted.reserved.is_some() => Rank::Reserved,
+            (false, _) if self.admitted.reserved.get().is_some() => Rank::Reserved,
             (false, _) => Rank::HigherClass,
         };
         // New requests must not take each slot that those in a lane have waited for.
@@ -82,13 +82,19 @@ impl<'a> Attempts<'a> {
         let lane = Lane { version, tenant: self.admitted.tenant.clone(), rank, is_resume };
         let place = held.enter(lane, is_cold).ok_or(NoRoute::Busy)?;
         self.decision.add(Event::Held);
-        self.admitted.reserved.iter().for_each(ReservedSlot::missed);
+        self.admitted.reserved.get().into_iter().for_each(ReservedSlot::missed);
         let _waiting = self.admitted.counted.as_ref().map(Counted::waiting);
         let _first = place.turn.as_ref().expect("only dropping takes it").lock().await;
         loop {
             let freed = held.slot_freed.notified();
             if held.has_lane(|lane| lane.version == version && lane.rank > rank) {
                 tokio::time::sleep(HEAD_START).await;
+            }
+            // Another request of its tenant may have left the reservation meanwhile.
+            if rank == Rank::HigherClass
+                && let Ok(table) = self.edge.routing_table()
+            {
+                self.admitted.take_reserved(self.edge, &table);
             }
             if rank < Rank::HigherClass || is_cold {
                 self.round.postpone(std::mem::replace(&mut since, Instant::now()).elapsed());

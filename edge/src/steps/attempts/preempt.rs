@@ -5,12 +5,23 @@ use super::Attempts;
 use super::attempt::{Answering, Attempt, Failed};
 use super::lease::Lease;
 use crate::base::decision_log::Event;
+use crate::base::held::{Lane, Rank};
 use crate::base::parse;
 use crate::steps::response::progress::Progress;
 use routing::Yields;
 use routing::round::PREEMPTIONS_MAX;
+use types::Priority;
 
 impl<'a> Attempts<'a> {
+    /// Whether it may have an idle reserved slot. One that can no longer be preempted needs an unreserved slot, and would never
+    /// get it while newer ones borrow.
+    pub(super) fn may_borrow(&self) -> bool {
+        let is_ahead = |lane: &Lane| lane.version == self.admitted.version && lane.rank == Rank::BegunBatch;
+        self.admitted.priority == Priority::Batch
+            && self.preemptions < PREEMPTIONS_MAX
+            && (self.count > 0 || !self.edge.held.has_lane(is_ahead))
+    }
+
     /// Makes an attempt to begin the response. Returns `None` if it is preempted.
     pub(super) async fn open_until_preempted(
         &mut self,
