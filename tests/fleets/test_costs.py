@@ -7,7 +7,7 @@ import signal
 import time
 
 import pytest
-from harness import Clients, Cluster, eventually
+from harness import Clients, Cluster, eventually, throughout
 
 STREAM = {"max_tokens": 100, "ignore_eos": True}
 PARTS = ["serving", "idle", "headroom", "starting", "unreported"]
@@ -63,9 +63,12 @@ def test_a_provider_costs_its_price_and_without_one_the_cost_is_unknown(cluster:
     unknown = eventually("it is counted", lambda: now if (now := costs(cluster))["tokens"] else None)
     assert (unknown["spent"], unknown["serving"], unknown["revenue"], len(unknown["notes"])) == (None, None, None, 2)
     cluster.run("model", "set", "m", "--provider-price", "us-east=0/20000")
-    eventually("100 tokens cost 2", lambda: costs(cluster)["spent"] == "2")
+    assert cluster.ask("m", STREAM).is_done
+    eventually("the day's 200 tokens cost 4", lambda: costs(cluster)["spent"] == "4")
+    cluster.run("model", "set", "m", "--provider-price", "us-east=0/900000")
+    throughout("a new price does not change the past", lambda: costs(cluster)["spent"] == "4", 22)
     [row] = csv.DictReader(cluster.run("usage", "costs", "--by", "kind,tenant", "--csv").lstrip("\ufeff").splitlines())
-    assert (row["kind"], row["tenant"], row["spent"], row["margin"]) == ("(provider)", "all", "2", "")
+    assert (row["kind"], row["tenant"], row["spent"], row["margin"]) == ("(provider)", "all", "4", "")
     cluster.fails("such as openai=2.50/10", "model", "set", "m", "--provider-price", "us-east=1")
     cluster.fails("model, region, kind, tenant and day", "usage", "costs", "--by", "key")
 

@@ -21,6 +21,8 @@ struct Edge {
 
 pub(crate) struct Arrivals<'a> {
     by_model: BTreeMap<&'a ModelName, Vec<Sample<'a>>>,
+    /// The requests that each server has completed since the last round.
+    pub(crate) completed: BTreeMap<NodeKey, u64>,
     /// False if an edge has just fallen silent or begun to report, or if none reports.
     pub(crate) is_complete: bool,
 }
@@ -43,12 +45,14 @@ pub(crate) struct Sample<'a> {
 
 impl Meter {
     pub(crate) fn read(&mut self, facts: &Facts<'_>) -> Arrivals<'_> {
+        let mut completed = BTreeMap::new();
         for (name, report) in facts.edges {
             let before = self.0.remove(name).filter(|edge| edge.last.boot == report.boot);
             let edge = match before {
                 Some(edge) if report.uptime_ms <= edge.last.uptime_ms => edge,
                 before => {
                     let rates = rates(before.as_ref().map(|edge| &*edge.last), report);
+                    before.iter().for_each(|edge| add_completed(&edge.last, report, &mut completed));
                     Edge { last: report.clone(), heard: facts.now, rates }
                 }
             };
@@ -67,7 +71,7 @@ impl Meter {
         let is_known =
             |(name, edge): (&NodeKey, &Edge)| edge.rates.is_some() && facts.edges.contains_key(name);
         let is_complete = !self.0.is_empty() && self.0.iter().all(is_known);
-        Arrivals { by_model, is_complete }
+        Arrivals { by_model, completed, is_complete }
     }
 }
 
@@ -75,6 +79,18 @@ impl Arrivals<'_> {
     pub(crate) fn samples(&self, name: &ModelName, model: &Model) -> Vec<Sample<'_>> {
         let samples = self.by_model.get(name).into_iter().flatten();
         samples.filter(|sample| model.has(sample.flow.version)).copied().collect()
+    }
+}
+
+/// Both reports usually list the same servers in the same order.
+fn add_completed(before: &Demand, now: &Demand, sums: &mut BTreeMap<NodeKey, u64>) {
+    for (at, view) in now.servers.iter().enumerate().filter(|(_, view)| view.completed > 0) {
+        let same = before.servers.get(at).filter(|it| it.node == view.node);
+        let earlier = same.or_else(|| before.servers.iter().find(|it| it.node == view.node));
+        if let more @ 1.. = view.completed.saturating_sub(earlier.map_or(view.completed, |it| it.completed)) {
+            let sum = sums.entry(view.node.clone()).or_default();
+            *sum = sum.saturating_add(more);
+        }
     }
 }
 

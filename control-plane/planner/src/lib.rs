@@ -76,13 +76,14 @@ use types::admin::fleet::{Headroom, ModelPlan};
 use types::admin::rollouts::Supply;
 use types::intent::{Change, Deployment, Expect, Operation, Resource, Scaling};
 use types::spending::SpendingRates;
-use types::{ModelName, NodeKey};
+use types::{ModelName, Monotonic, NodeKey};
 
 #[derive(Debug, Default)]
 pub struct Planner {
     meter: Meter,
     models: BTreeMap<Track, Memory>,
     handovers: BTreeMap<ModelName, Handover>,
+    planned_at: Option<Monotonic>,
 }
 
 /// The result of one round.
@@ -107,6 +108,7 @@ impl Planner {
         let reached = (!unreachable.is_empty()).then(|| census::without(facts, &unreachable));
         let facts = &Facts { nodes: reached.as_ref().unwrap_or(facts.nodes), ..*facts };
         let (mut round, mut rooms) = (Round::default(), Rooms::new(facts));
+        let elapsed = facts.now.since(self.planned_at.replace(facts.now).unwrap_or(facts.now));
         let arrivals = self.meter.read(facts);
         let reports = Reports::new(facts, &unreachable, arrivals.is_complete);
         self.models.retain(|track, _| facts.intent.models.contains_key(track));
@@ -156,7 +158,8 @@ impl Planner {
                 };
                 let (mut plan, mut cramped) = (None, supply::Cramped::default());
                 let mut standing = None;
-                let mut spent_now = spending::of_servers(name, model, &sites);
+                let mut spent_now =
+                    spending::of_requests((name, model), &sites, &arrivals.completed, elapsed);
                 if model.scaling().is_some() || !model.pools.is_empty() {
                     let elsewhere = spent.saturating_sub(model.cost);
                     let outcome = Reconciler::new(track, model, facts, &sites, memory, &mut rooms)

@@ -1,13 +1,15 @@
 //! What the replicas of a model cost now, for each hour: by what they do, and for whom.
 
 use crate::census::{Health, Member, Site};
-use crate::facts::{Facts, Model};
+use crate::facts::{Facts, Model, Server};
 use crate::reconcile::{Draft, Reconciler};
 use crate::sites::SiteSet;
+use std::collections::BTreeMap;
+use std::time::Duration;
 use types::admin::fleet::ReservationPlan;
 use types::gpus::GpuReport;
 use types::spending::{Account, MS_AN_HOUR, Part, Spent, Supplier};
-use types::{ModelName, Money, TenantName};
+use types::{ModelName, Money, NodeKey, RegionName, TenantName};
 
 /// Replicas of one site, and parts of them.
 #[derive(Debug, Clone, Copy, Default)]
@@ -53,11 +55,12 @@ pub(crate) fn of_replicas(round: &Reconciler<'_, '_>, plans: &[ReservationPlan])
         replicas[at].headroom = headroom;
     }
     for ((draft, replicas), rate) in round.drafts.iter().zip(replicas).zip(rates) {
-        let requests = if round.model.is_prefill { 0.0 } else { replicas.serving * draft.weight * slots };
-        lines.push((
-            account(draft, None),
-            Spent { work_ms: ms(requests / draft.slowness), ..replicas.spent(rate) },
-        ));
+        // Edges do not count the requests of the built-in engine by replica.
+        let is_built_in = draft.site.spec.is_some_and(|spec| spec.engine.kind.stock().is_none());
+        let seconds = round.memory.rates.request_seconds().filter(|seconds| is_built_in && *seconds > 0.0);
+        let millirequests =
+            seconds.map_or(0, |seconds| ms(replicas.serving * draft.weight * slots / seconds));
+        lines.push((account(draft, None), Spent { millirequests, ..replicas.spent(rate) }));
     }
     for plan in plans.iter().filter(|_| round.model.is_deployed) {
         let tenant = Some(plan.tenant.clone());
@@ -76,26 +79,39 @@ pub(crate) fn of_replicas(round: &Reconciler<'_, '_>, plans: &[ReservationPlan])
     lines
 }
 
-/// The work of added servers, where a provider has a price or they share a region with replicas. Other usage has no line, and
-/// so an unknown cost.
-pub(crate) fn of_servers(name: &ModelName, model: &Model, sites: &[Site<'_>]) -> Vec<(Account, Spent)> {
-    let line = |site: &Site<'_>| {
-        let region = &site.key.region;
-        let price = model.provider_prices.get(region).copied();
-        let is_counted =
-            site.unmanaged > 0 && !model.is_prefill && (price.is_some() || site.stored.is_some());
-        let of_members: u32 = site.members.iter().map(|it| it.load.running).sum();
-        // Requests between two reports are not seen, so each moment counts a little.
-        let work_ms = ms(f64::from(site.load.running.saturating_sub(of_members)) + UNSEEN_REQUESTS);
-        let account = || Account {
-            model: name.clone(),
-            region: Some(region.clone()),
-            supplier: Supplier::Servers(price),
-            tenant: None,
+/// The requests that replicas and added servers have completed in this round, which has taken `elapsed`.
+///
+/// Servers have a line where a provider has a price, or they share a region with replicas. Other usage has none, and so an
+/// unknown cost.
+pub(crate) fn of_requests(
+    (name, model): (&ModelName, &Model),
+    sites: &[Site<'_>],
+    completed: &BTreeMap<NodeKey, u64>,
+    elapsed: Duration,
+) -> Vec<(Account, Spent)> {
+    let mut lines = Vec::new();
+    let mut add = |region: &RegionName, supplier, node: &NodeKey| {
+        let Some(requests) = completed.get(node).filter(|_| !model.is_prefill && !elapsed.is_zero()) else {
+            return;
         };
-        is_counted.then(|| (account(), Spent { work_ms, ..Spent::default() }))
+        let account = Account { model: name.clone(), region: Some(region.clone()), supplier, tenant: None };
+        lines.push((
+            account,
+            Spent { millirequests: ms(*requests as f64 / elapsed.as_secs_f64()), ..Spent::default() },
+        ));
     };
-    sites.iter().filter_map(line).collect()
+    for Server { key, .. } in &model.servers {
+        let price = model.provider_prices.get(&key.region).copied();
+        if price.is_some() || model.pools_in(&key.region).next().is_some() {
+            add(&key.region, Supplier::Servers(price), key);
+        }
+    }
+    for pool in sites.iter().filter_map(Site::pool).filter(|_| !completed.is_empty()) {
+        for replica in &pool.replicas {
+            add(&pool.key.region, Supplier::Replicas(pool.hardware.clone()), &pool.node(&replica.name));
+        }
+    }
+    lines
 }
 
 /// Takes the same share of the idle replicas at each of these sites, as far as they can carry `load`. Returns what each gives.
@@ -199,5 +215,3 @@ fn watts(draft: &Draft<'_>, member: &Member, facts: &Facts<'_>) -> Option<f64> {
 fn ms(hours: f64) -> u64 {
     (hours * MS_AN_HOUR as f64).round() as u64
 }
-
-const UNSEEN_REQUESTS: f64 = 0.001;

@@ -365,6 +365,7 @@ impl Health {
             }
             node.in_flight = node.in_flight.saturating_sub(1);
             node.sessions = node.sessions.saturating_sub(held.is_session.into());
+            node.completed += u64::from(held.is_complete);
             node.classes.end(held.batch_id, now);
             node.reserved.own =
                 node.reserved.own.saturating_sub(held.cost.reserved.is_within_reservation().into());

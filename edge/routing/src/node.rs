@@ -28,6 +28,8 @@ pub struct NodeHealth {
     pub proof: Proof,
     /// This edge's own requests that run there. Always exact, unlike load reports.
     pub in_flight: u32,
+    /// Those that it has completed.
+    pub completed: u64,
     /// Those of them whose responses have not begun.
     pub(crate) unanswered: u32,
     /// The realtime sessions among them.
@@ -154,6 +156,7 @@ impl NodeHealth {
             breaker: Breaker::default(),
             proof: Proof::new(false),
             in_flight: 0,
+            completed: 0,
             unanswered: 0,
             sessions: 0,
             away: 0,

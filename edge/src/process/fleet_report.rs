@@ -115,6 +115,7 @@ fn remembered(health: &Health, table: &RoutingTable, now: Monotonic) -> Vec<(Ser
                     verdict,
                     is_remembered,
                     is_on_probation: false,
+                    completed: 0,
                 };
                 kinds.push((view, Vec::new()));
             }
@@ -154,6 +155,7 @@ fn view(
         verdict,
         is_remembered: node.is_vouched_for(),
         is_on_probation: has_workload && !node.proof.has_worked() && !node.is_vouched_for(),
+        completed: node.completed,
     })
 }
 

@@ -281,6 +281,9 @@ pub struct ServerView {
     /// It has yet to do what its predecessors have done for the clients of this edge, whatever others find.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_on_probation: bool,
+    /// The requests of this edge that it has completed, for as long as the edge has known it.
+    #[serde(default)]
+    pub completed: u64,
 }
 
 /// What the requests of one edge have shown about a server. Where edges differ, the greatest counts.

@@ -60,9 +60,9 @@ pub struct Spent {
     /// The time in those parts for which no power was reported.
     #[serde(skip_serializing_if = "is_zero")]
     pub unmetered_ms: u64,
-    /// The time of its requests, as on the model's fastest hardware. The tokens of a region are divided by it.
+    /// Thousandths of the requests that it has completed. The tokens of a region are divided by it.
     #[serde(skip_serializing_if = "is_zero")]
-    pub work_ms: u64,
+    pub millirequests: u64,
     /// For how long a reservation was in effect, and for how long it was met.
     #[serde(skip_serializing_if = "is_zero")]
     pub reserved_ms: u64,
@@ -147,7 +147,7 @@ impl Spent {
             unpriced_ms,
             millijoules,
             unmetered_ms,
-            work_ms,
+            millirequests,
             reserved_ms,
             met_ms,
         } = self;
@@ -165,7 +165,7 @@ impl Spent {
             unpriced_ms,
             millijoules,
             unmetered_ms,
-            work_ms,
+            millirequests,
             reserved_ms,
             met_ms,
         ]

@@ -351,6 +351,7 @@ impl Edge {
             let node = health.node(key).unwrap();
             let is_serving = node.serves_any(now);
             ServerView {
+                completed: 0,
                 node: key.clone(),
                 is_serving,
                 hangs: false,

@@ -85,8 +85,10 @@ impl<'a> Place<'a> {
         if suppliers.is_empty() {
             suppliers.push((&UNKNOWN_SUPPLIER, Spent::default()));
         }
-        // Requests between two reports are not seen, so the time of replicas counts a little.
-        let work = |spent: &Spent| spent.work_ms as f64 + spent.total().ms as f64 / 1e3 + f64::EPSILON;
+        // Older edges count no requests.
+        let has_requests = suppliers.iter().any(|(_, spent)| spent.millirequests > 0);
+        let work =
+            |spent: &Spent| if has_requests { spent.millirequests } else { spent.total().ms.max(1) } as f64;
         let all_work: f64 = suppliers.iter().map(|(_, spent)| work(spent)).sum();
         let all_weight: f64 = self.usage.iter().map(|(_, sums)| weight(sums)).sum();
         for (supplier, spent) in suppliers {
@@ -255,7 +257,7 @@ mod tests {
 
     #[test]
     fn tenants_share_by_their_work_and_pay_for_their_own_idle_reservation() {
-        let shared = Spent { serving: hours(2, 2), idle: hours(2, 2), work_ms: 1, ..Spent::default() };
+        let shared = Spent { serving: hours(2, 2), idle: hours(2, 2), millirequests: 1, ..Spent::default() };
         let lines = [
             line(Supplier::Replicas(None), None, shared),
             line(Supplier::Replicas(None), Some("b"), Spent { idle: hours(5, 2), ..Spent::default() }),
@@ -270,9 +272,9 @@ mod tests {
 
     #[test]
     fn a_price_that_changes_applies_to_the_work_of_its_time() {
-        let provider = |nanos, work_ms| {
+        let provider = |nanos, millirequests| {
             let price = Price { output: PerMillion::from_nanos(nanos), ..Price::default() };
-            line(Supplier::Servers(Some(price)), None, Spent { work_ms, ..Spent::default() })
+            line(Supplier::Servers(Some(price)), None, Spent { millirequests, ..Spent::default() })
         };
         let report = report(&[provider(1_000, 2_000), provider(4_000, 1_000)], CostDimension::Kind);
         assert_eq!(column(&report, "spent"), ["(provider) 6"]);

@@ -219,6 +219,7 @@ impl Traffic {
         }
         let counted = counter.report(held, second * 1_000);
         let view = |server: &Server| ServerView {
+            completed: 0,
             node: server.key.clone(),
             is_serving: server.phase == Phase::Serving,
             is_drained: server.is_drained,
