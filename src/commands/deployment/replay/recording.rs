@@ -12,7 +12,8 @@ use simulator::replay::Recorded;
 use std::collections::{BTreeMap, BTreeSet};
 use types::ModelName;
 use types::intent::{Kind, Version};
-use types::roll_up::LogId;
+use types::roll_up::{Dimension, LogId};
+use types::usage::Question;
 use usage::Item;
 
 pub(super) struct Recording {
@@ -31,6 +32,9 @@ struct Reader {
     logs: BTreeMap<LogId, [u64; 3]>,
     /// Requests of which edges have kept only sums.
     summed: u64,
+    /// All of its requests that are in records or sums, and those in the ledger.
+    found: u64,
+    billed: u64,
     /// The hours that have records of any model.
     hours: BTreeSet<u32>,
 }
@@ -81,6 +85,16 @@ impl Recording {
             !reader.requests.is_empty(),
             "{from} has no requests for {model} from {first} to {end}; edges export an hour when it is over"
         );
+        let usage = cluster
+            .operator()
+            .usage(&Question { hours, by: [Dimension::Model].into(), ..Question::default() })
+            .await
+            .map_err(operator::Error::from)?;
+        let own = usage
+            .groups
+            .iter()
+            .filter(|(group, _)| group.model.as_ref().is_some_and(|it| reader.names.contains(it)));
+        reader.billed = own.map(|(_, sums)| sums.requests).sum();
         Ok(reader.finish())
     }
 }
@@ -92,6 +106,10 @@ impl Reader {
         *first = sequence.min(*first);
         *last = sequence.max(*last);
         *count += 1;
+        self.found += match item {
+            Item::Record(it) => self.names.contains(&it.model).into(),
+            Item::Tally(it) => it.sums.requests,
+        };
         let tokens = |count: u64| count.min(TOKENS_MAX) as u32;
         match item {
             // The lines of batches only fill idle slots, and the cache needs none.
@@ -125,6 +143,10 @@ impl Reader {
         let empty = u64::from(spanned) - self.hours.len() as u64;
         let gaps = [
             (missing, "records of any model are missing between others, so the demand may have been higher"),
+            (
+                self.billed.saturating_sub(self.found),
+                "requests of the ledger have no record: files are missing, or not exported yet",
+            ),
             (self.summed, "requests are only in sums, because an edge had no room for their records"),
             (empty, "hours have no records, and are replayed as idle"),
         ];
