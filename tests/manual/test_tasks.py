@@ -27,11 +27,11 @@ ALONE = {"sandbox", "voters"}
 # These have cases of their own, which CI leaves out.
 SPECIAL = {"fine-tune", "prompt-injection", "upgrade"}
 # CI leaves these out. They start processes, wait for the leader's jobs, or need packages.
-LONG = {"adapters", "autoscale", "backups", "crashes", "global-name", "host-an-engine", "jwt", "kubernetes", "maintenance", "prefill",
-        "roll-out", "splits", "terraform", "terraform-provider"}
+LONG = {"adapters", "autoscale", "backups", "costs", "crashes", "global-name", "host-an-engine", "jwt", "kubernetes", "maintenance", "prefill",
+        "reservations", "roll-out", "splits", "terraform", "terraform-provider"}
 # These show a state that takes a moment to settle, and can be pasted again until it has.
 REPEATABLE = {"global-name", "monitoring", "voters"}
-WITH_COUNTS = {"sandbox", "voters"}
+WITH_COUNTS = {"costs", "sandbox", "voters"}
 # This one needs no cluster, and the tests of lib/litellm check it.
 ELSEWHERE = "from-litellm"
 PAGES = {page.stem: example(page, page.stem in WITH_COUNTS) for page in (DOCS / "tasks").glob("*.md") if page.stem != ELSEWHERE}
@@ -77,6 +77,8 @@ def prepare(page: str, shell: Shell) -> None:
             shell.servers["127.0.0.1:8000"] = sandbox.engine(name="Qwen/Qwen3-8B", context=40960).address
         case "autoscale":
             shell.condition = lambda: is_serving(sandbox, "ranker")
+        case "costs":
+            shell.condition = lambda: sandbox.json("usage", "costs", "--model", "scorer")["idle"] != "0"
         case "crashes":
             crash_an_engine_twice(sandbox)
         case "guard-models":
