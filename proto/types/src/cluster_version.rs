@@ -38,7 +38,7 @@ use std::fmt;
 /// | 28 | a1b4356 | `aliases` of models; their `default_max_tokens` and `largest_max_tokens`; `extra_budget` of limits; `rotation` of keys, whose `hash` may then change; `restarts` of engines; usage by user |
 /// | 29 | 0adbbec | `settings` of versions |
 /// | 30 | 6e89175 | kinds of `hardware`, shares of GPUs, `priority`, and replicas that take another's GPUs |
-/// | 31 | XXXXXXX | `schedule`, `targets` and `reservations` of deployments; `service_tiers` of policies; `provider_prices` of models; costs in the ledger |
+/// | 31 | 6b2b8bd | `schedule`, `targets` and `reservations` of deployments; `service_tiers` of policies; `provider_prices` of models; costs in the ledger |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
