@@ -10,10 +10,12 @@ use crate::resources::find;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::ops::Range;
 use std::str::FromStr;
 use types::intent::{Key, Kind, ResourceId, Version};
 use types::roll_up::{Dimension, Sums, UNKNOWN};
+use types::spending::ReservationRecord;
 use types::usage::{Group, Question, Usage};
 use types::{KeyId, ModelName, Money, RegionName, TenantName, UserId};
 
@@ -54,8 +56,8 @@ pub struct Report {
     /// One row per group.
     pub by: Vec<Row>,
     /// For one tenant: how often its reservations were met, on the days that begin in the period.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub reservations: Vec<types::spending::ReservationRecord>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub reservations: Vec<ReservationRecord>,
     /// Why the report may differ from what the query expects, as sentences.
     #[serde(skip)]
     pub notes: Vec<String>,
@@ -278,7 +280,7 @@ fn value(by: Dimension, group: &Group) -> String {
     value.unwrap_or_default()
 }
 
-fn from_list<'de, D: serde::Deserializer<'de>, T: FromStr<Err: std::fmt::Display>>(
+fn from_list<'de, D: serde::Deserializer<'de>, T: FromStr<Err: Display>>(
     list: D,
 ) -> Result<Vec<T>, D::Error> {
     String::deserialize(list)?
