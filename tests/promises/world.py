@@ -71,8 +71,8 @@ class World:
         self.apply({"deployment": [{
             "model": SHARING, "engine": engine, "needs": {"gpus": 1, "gpu_share_mib": 9000, "gpu_group": "all"},
             "hardware": [{"name": "small", "needs": {"gpu_share_mib": 4000}}],
-            "scaling": {"min": 1, "max": 1, "priority": 3, "targets": {"first_token_ms": 5000, "each_token_ms": 500},
-                        "schedule": [{"from": "08:00", "to": "18:00", "time_zone": "Europe/Berlin", "min": 1}]},
+            "scaling": {"min": 1, "max": 1, "priority": 3, "targets": {"first_token_ms": 5000, "each_token_ms": 500}},
+            "schedule": [{"from": "08:00", "to": "18:00", "time_zone": "Europe/Berlin", "min": 1}],
             "placements": [{"region": region, "hardware": "small", "price_per_hour": "1"}, {"region": region, "price_per_hour": "2"}]}]})
 
     def until_serving(self, *nodes: str) -> None:
