@@ -7,6 +7,7 @@ use crate::domains::orders::Orders;
 use crate::domains::publishing::Publishing;
 use crate::fleet::Fleet;
 use crate::fleet::job::Planning;
+use crate::fleet::spending::CountCosts;
 use crate::history::keys::KeySuspension;
 use crate::hosts::expiry::HostExpiry;
 use crate::jobs::{Done, Job, JobError, Jobs, Writer};
@@ -40,7 +41,7 @@ pub(crate) fn tasks(
         Some(jobs.task(HostExpiry::new(cluster.clone()))),
         Some(jobs.task(KeySuspension { cluster: cluster.clone(), history: fleet.history().clone() })),
         Some(jobs.task(Planning::new(fleet.clone(), cluster.clone()))),
-        Some(jobs.task(crate::fleet::spending::CountCosts(fleet.clone()))),
+        Some(jobs.task(CountCosts(fleet.clone()))),
         Some(jobs.task(StoreUpkeep::new(cluster.clone(), fleet.clone()))),
         Some(jobs.task(Frontends::new(cluster.clone()))),
         Some(jobs.task(Orders::new(raft.clone()))),

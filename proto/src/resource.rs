@@ -17,7 +17,7 @@ use types::intent::{
     Drain, Freeze, Key, Limits, Model, NearAction, NearLimit, OnStale, Policy, Region, Resource, Resume,
     Revision, Stored, Tenant, Zone,
 };
-use types::{KeyHash, ModelName, Money, Priority, UnixMs};
+use types::{KeyHash, ModelName, Money, Price, Priority, RegionName, UnixMs};
 
 impl From<&Resource> for v1::Resource {
     fn from(resource: &Resource) -> Self {
@@ -253,7 +253,7 @@ impl TryFrom<v1::Resource> for Resource {
                 batch_price_percent: model.batch_price_percent,
                 provider_prices: each("provider_prices", model.provider_prices, provider_price)?
                     .into_iter()
-                    .collect::<std::collections::BTreeMap<_, _>>()
+                    .collect::<BTreeMap<_, _>>()
                     .into(),
                 aliases: parse_all("aliases", &model.aliases)?.into(),
                 default_max_tokens: model.default_max_tokens,
@@ -446,10 +446,10 @@ fn texts(values: &[impl ToString]) -> Vec<String> {
     values.iter().map(ToString::to_string).collect()
 }
 
-fn provider_price_wire((region, price): (&types::RegionName, &types::Price)) -> v1::ProviderPrice {
+fn provider_price_wire((region, price): (&RegionName, &Price)) -> v1::ProviderPrice {
     v1::ProviderPrice { region: region.to_string(), price: Some(version::price_wire(*price)) }
 }
 
-fn provider_price(wire: v1::ProviderPrice) -> Result<(types::RegionName, types::Price), BadMessage> {
+fn provider_price(wire: v1::ProviderPrice) -> Result<(RegionName, Price), BadMessage> {
     Ok((parse("region", &wire.region)?, version::price(wire.price.unwrap_or_default())))
 }

@@ -53,7 +53,7 @@ pub enum Model {
         batch_price: Option<u32>,
         /// What the provider in a region charges you for a million tokens, such as openai=2.50/1.25/10; `none` removes it
         #[arg(long, value_name = "REGION=INPUT[/CACHED]/OUTPUT", value_parser = provider_price::parse)]
-        provider_price: Vec<(types::RegionName, Option<types::Price>)>,
+        provider_price: Vec<(RegionName, Option<types::Price>)>,
         #[command(flatten)]
         timeouts: TimeoutOptions,
         #[command(flatten)]

@@ -3,6 +3,7 @@
 use crate::detail::{Detail, Grain, HOURS_A_DAY};
 use crate::rows::{RowId, Rows};
 use crate::series::Series;
+use crate::spending::SpentRows;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use types::roll_up::{Dimension, Sums};
@@ -17,7 +18,7 @@ pub struct Snapshot {
     pub(crate) tenants: Vec<(TenantName, Arc<Rows>)>,
     /// Sorted by tenant too, but with an entry for each month.
     pub(crate) users: Vec<(TenantName, Arc<Rows>)>,
-    pub(crate) spent: crate::spending::SpentRows,
+    pub(crate) spent: SpentRows,
 }
 
 /// The result would be too long.

@@ -10,6 +10,7 @@ use crate::version::{deployed, versions};
 use crate::{Cluster, Plan, Result};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+
 use types::intent::{
     Deployment, Kind, Model, ModelFile, Node, Resource, ResourceId, Revision, Stored, Version, VersionEngine,
     VersionSettings,
@@ -53,7 +54,7 @@ pub struct ModelChange {
     pub long_context: Option<Option<ModelName>>,
     pub batch_price_percent: Option<u32>,
     /// `None` removes that of a region.
-    pub provider_prices: Vec<(types::RegionName, Option<types::Price>)>,
+    pub provider_prices: Vec<(RegionName, Option<Price>)>,
     /// Other models lose these names.
     pub aliases: Option<Vec<ModelName>>,
     pub default_max_tokens: Option<Option<u32>>,
@@ -71,7 +72,7 @@ pub struct Row {
     pub fallbacks: Vec<ModelName>,
     pub long_context: Option<ModelName>,
     pub batch_price_percent: u32,
-    pub provider_prices: std::collections::BTreeMap<types::RegionName, types::Price>,
+    pub provider_prices: BTreeMap<RegionName, Price>,
     pub aliases: Vec<ModelName>,
     pub default_max_tokens: Option<u32>,
     pub largest_max_tokens: Option<u32>,
@@ -268,7 +269,7 @@ pub async fn plan_change(
     let kept = timeouts.apply_to(&known, name);
     let fallbacks = change.fallbacks.map_or(kept.fallbacks, Into::into);
     let batch_price_percent = change.batch_price_percent.or(kept.batch_price_percent).filter(|it| *it != 100);
-    let mut provider_prices = std::collections::BTreeMap::clone(&kept.provider_prices);
+    let mut provider_prices = BTreeMap::clone(&kept.provider_prices);
     for (region, price) in change.provider_prices {
         match price {
             Some(price) => provider_prices.insert(region, price),

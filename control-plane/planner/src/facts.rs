@@ -15,8 +15,8 @@ use types::intent::{
     Revision, Scaling, ScheduledMin, Stored,
 };
 use types::{
-    ClusterVersion, HardwareName, ModelName, ModelVersion, Monotonic, NodeKey, Place, RegionName, TenantName,
-    UnixMs, VersionName, ZoneName,
+    ClusterVersion, HardwareName, ModelName, ModelVersion, Monotonic, NodeKey, Place, Price, RegionName,
+    TenantName, UnixMs, VersionName, ZoneName,
 };
 
 /// The maps hold only reports of the last few seconds.
@@ -84,7 +84,7 @@ pub(crate) struct Model {
     /// The nodes that operators have added for it.
     pub(crate) servers: Vec<Server>,
     /// What their provider charges in each region.
-    pub(crate) provider_prices: BTreeMap<RegionName, types::Price>,
+    pub(crate) provider_prices: BTreeMap<RegionName, Price>,
 }
 
 #[derive(Debug, Clone)]

@@ -10,10 +10,9 @@ use crate::sites::SiteKey;
 use crate::{hardware, prefill};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use types::intent::Reservation;
 use types::intent::{
-    Deployment, Placement, Pool, PoolKey, ReplicaState, Revision, Rollout, RolloutState, Scaling, Split,
-    Traffic, Version,
+    Deployment, Placement, Pool, PoolKey, ReplicaState, Reservation, Revision, Rollout, RolloutState,
+    Scaling, Split, Traffic, Version,
 };
 use types::{ModelName, ModelVersion, Money, NodeKey, RegionName, ZoneName};
 

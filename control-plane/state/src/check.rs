@@ -24,8 +24,8 @@ use types::ClusterVersion;
 use types::base_url::is_host_name;
 use types::intent::{
     Agent, Change, Deployment, Drain, EngineSettings, Expect, Fault, Key, Kind, Location, Model, Node,
-    NodeKind, OpenAiServer, Operation, Policy, Reason, Region, Removal, Resource, ResourceId, Stored,
-    Version, Write, is_large_loss,
+    NodeKind, OpenAiServer, Operation, Policy, Reason, Region, Removal, Resource, ResourceId, Scaling,
+    Stored, Version, Write, is_large_loss,
 };
 use types::{BaseUrl, ModelVersion};
 
@@ -344,7 +344,7 @@ fn model_fields(faults: &mut Faults, subject: &str, model: &Model) {
         "provider_prices",
         model.provider_prices.len() as u64,
         0,
-        types::intent::Scaling::REGIONS_MAX as u64,
+        Scaling::REGIONS_MAX as u64,
     );
     if let Some(percent) = model.batch_price_percent {
         faults.range(subject, "batch_price_percent", percent.into(), 0, 100);

@@ -11,6 +11,7 @@ use crate::node::NodeState;
 use crate::pool::{Member, Pool};
 use crate::predict::{Load, RESPONSE_STEPS, Usual, predict};
 use crate::request::{Family, HardwareId, Prediction, Reason};
+use crate::reserved::Room;
 use crate::slow_start::{self, NODE_RAMP, WHOLE};
 use std::cell::LazyCell;
 use types::Monotonic;
@@ -27,7 +28,7 @@ pub(crate) struct Criteria<'a> {
     /// For a resume: the nodes that can continue the response.
     pub(crate) family: Option<Family>,
     pub(crate) hardware: Option<HardwareId>,
-    pub(crate) room: Option<crate::reserved::Room>,
+    pub(crate) room: Option<Room>,
     /// Hashes of nodes that may be used although their breakers are open.
     pub(crate) readmitted: &'a [u64],
     pub(crate) random: u64,

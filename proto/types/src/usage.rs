@@ -4,6 +4,7 @@ use crate::access::Holder;
 use crate::id::{KeyId, UserId};
 use crate::name::{ModelName, RegionName, TenantName};
 use crate::roll_up::{Dimension, Mode, Sums};
+use crate::spending::ReservationRecord;
 use crate::version::ModelVersion;
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -42,7 +43,7 @@ pub struct Usage {
     /// Sorted by group.
     pub groups: Vec<(Group, Sums)>,
     /// Only for one tenant.
-    pub reservations: Vec<crate::spending::ReservationRecord>,
+    pub reservations: Vec<ReservationRecord>,
 }
 
 /// One group of a result. Dimensions that were not requested are `None`.

@@ -4,6 +4,7 @@ use super::hedge::ASK_MAX;
 use super::{HEDGE_AFTER, MESSAGE_BYTES_MAX, Operator, OperatorError, all};
 use proto::v1::metering_client::MeteringClient;
 use proto::{BadMessage, v1};
+use std::ops::Range;
 use std::str::FromStr;
 use std::time::Duration;
 use tonic::Status;
@@ -58,7 +59,7 @@ impl Operator {
     }
 
     /// What the fleet has cost on these days since 1970.
-    pub async fn spending(&self, days: std::ops::Range<u32>) -> Result<Vec<SpentLine>, OperatorError> {
+    pub async fn spending(&self, days: Range<u32>) -> Result<Vec<SpentLine>, OperatorError> {
         let request = v1::SpendingRequest { from_day: days.start, to_day: days.end };
         let ask = |channel| async move {
             all(MeteringClient::new(channel).spending(request).await?.into_inner()).await

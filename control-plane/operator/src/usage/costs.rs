@@ -11,6 +11,7 @@ use join::{Share, Total};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use types::intent::{Kind, Version};
 use types::roll_up::Dimension;
 use types::usage::Question;
@@ -136,7 +137,7 @@ pub async fn report(cluster: &Cluster, query: &CostQuery) -> Result<CostReport> 
 }
 
 impl CostQuery {
-    fn report(&self, shares: &[Share<'_>], days: std::ops::Range<u32>) -> CostReport {
+    fn report(&self, shares: &[Share<'_>], days: Range<u32>) -> CostReport {
         let mut rows = BTreeMap::<Vec<_>, Total>::new();
         let mut totals = Total::default();
         for share in shares.iter().filter(|share| self.selects(share)) {

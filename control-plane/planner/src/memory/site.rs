@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use types::fleet::Phase;
 use types::intent::{Learned, ReplicaState};
-use types::{Backoff, Monotonic, NodeName};
+use types::{Backoff, Money, Monotonic, NodeName};
 
 #[derive(Debug, Default)]
 pub(crate) struct SiteMemory {
@@ -24,7 +24,7 @@ pub(crate) struct SiteMemory {
     /// Its region has other kinds of hardware, which serve while it cannot.
     pub(crate) has_fallback: bool,
     /// The price of its placement, so that replicas which outlive that still have one.
-    pub(crate) price: Option<types::Money>,
+    pub(crate) price: Option<Money>,
     pub(crate) crashes: u32,
     pub(crate) renewals: Renewals,
     /// Those of the last round, for other regions.

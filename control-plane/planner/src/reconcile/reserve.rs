@@ -28,6 +28,13 @@ struct Rule {
     counts: fn(&Slots<'_>) -> bool,
 }
 
+/// Some sites whose serving replicas have too few reserved slots.
+struct Shortage {
+    sites: SiteSet,
+    needed: u32,
+    found: u32,
+}
+
 impl Reconciler<'_, '_> {
     pub(super) fn reserve_slots(&mut self) {
         if self.reserved.is_empty() {
@@ -41,17 +48,14 @@ impl Reconciler<'_, '_> {
                 self.reserved.iter().find(|it| it.sites.includes(rule.sites)).and_then(|it| it.origin);
             for site in self.by_preference(rule.sites, origin) {
                 let missing = rule.slots.saturating_sub(rule.found(&replicas));
-                spread(
-                    missing,
-                    replicas.iter_mut().filter(|it| it.site == site && (rule.counts)(it)).collect(),
-                );
+                let here = replicas.iter_mut().filter(|it| it.site == site && rule.applies_to(it));
+                spread(missing, here.collect());
             }
         }
         trim(&mut replicas, &rules);
         let kept = replicas.iter().filter(|it| it.reserved > 0);
-        for (site, name, slots) in
-            Vec::from_iter(kept.map(|it| (it.site, it.member.replica.name.clone(), it.reserved)))
-        {
+        let kept = Vec::from_iter(kept.map(|it| (it.site, it.member.replica.name.clone(), it.reserved)));
+        for (site, name, slots) in kept {
             self.drafts[site].pool.reserved_slots.insert(name, slots);
         }
     }
@@ -62,34 +66,17 @@ impl Reconciler<'_, '_> {
         }
         let replicas =
             self.slots(|draft, member| draft.pool.reserved_slots.get(&member.replica.name).copied());
-        let broken = |lost: SiteSet| -> Vec<(Rule, u32)> {
-            let rules = self.rules_without(lost, serves).into_iter();
-            rules
-                .map(|rule| (rule.found(&replicas), rule))
-                .filter(|(found, rule)| *found < rule.slots)
-                .map(|(found, rule)| (rule, found))
-                .collect()
-        };
-        let now = broken(SiteSet::NONE);
-        let losses = Vec::from_iter(self.losses().map(|lost| (lost, broken(lost))));
+        let now = self.shortages(&replicas, SiteSet::NONE);
+        let losses = Vec::from_iter(self.losses().map(|lost| (lost, self.shortages(&replicas, lost))));
         let plan = |reserved: &Reserved<'_>| {
-            let short = now.iter().find(|(rule, _)| rule.sites.includes(reserved.sites));
-            let unmet = match short {
-                _ if reserved.sites.is_empty() => {
-                    Some("the tenant may use none of the model's regions".to_owned())
-                }
-                Some((rule, found)) => Some(format!(
-                    "the replicas that serve have {found} of the {} slots that are reserved there",
-                    rule.slots
-                )),
-                None => reserved.has_missed.then(|| "a request has found no free slot".to_owned()),
-            };
-            let at_risk = losses.iter().find_map(|(lost, broken)| {
+            let unmet = why_unmet(reserved, &now);
+            let at_risk = losses.iter().find(|(lost, shortages)| {
                 let left = reserved.sites.without(*lost);
-                let is_short = left.is_empty() || broken.iter().any(|(rule, _)| rule.sites.includes(left));
-                let region = &self.sites[lost.iter().next()?].key.region;
-                is_short.then(|| format!("it would not be met after the loss of {region}"))
+                left.is_empty() || shortages.iter().any(|it| it.sites.includes(left))
             });
+            let region =
+                at_risk.and_then(|(lost, _)| lost.iter().next()).map(|at| &self.sites[at].key.region);
+            let at_risk = region.map(|region| format!("it would not be met after the loss of {region}"));
             let Reserved { tenant, requests, in_use, .. } = *reserved;
             ReservationPlan {
                 tenant: tenant.clone(),
@@ -100,6 +87,12 @@ impl Reconciler<'_, '_> {
             }
         };
         self.reserved.iter().map(plan).collect()
+    }
+
+    fn shortages(&self, replicas: &[Slots<'_>], lost: SiteSet) -> Vec<Shortage> {
+        let shortage =
+            |rule: Rule| Shortage { sites: rule.sites, needed: rule.slots, found: rule.found(replicas) };
+        self.rules_without(lost, serves).into_iter().map(shortage).filter(|it| it.found < it.needed).collect()
     }
 
     fn slots(&self, reserved: impl Fn(&Draft<'_>, &Member) -> Option<u32>) -> Vec<Slots<'_>> {
@@ -149,6 +142,18 @@ impl Rule {
 
     fn found(&self, replicas: &[Slots<'_>]) -> u32 {
         replicas.iter().filter(|it| self.applies_to(it)).map(|it| it.reserved).fold(0, u32::saturating_add)
+    }
+}
+
+fn why_unmet(reserved: &Reserved<'_>, shortages: &[Shortage]) -> Option<String> {
+    if reserved.sites.is_empty() {
+        return Some("the tenant may use none of the model's regions".to_owned());
+    }
+    match shortages.iter().find(|it| it.sites.includes(reserved.sites)) {
+        Some(Shortage { needed, found, .. }) => Some(format!(
+            "the replicas that serve have {found} of the {needed} slots that are reserved there"
+        )),
+        None => reserved.has_missed.then(|| "a request has found no free slot".to_owned()),
     }
 }
 

@@ -1,7 +1,9 @@
 //! What the planner tells operators: `rhumb node capacity`, `rhumb region headroom` and `rhumb deployment explain`.
 
 use crate::intent::{EngineKind, Targets};
-use crate::{HardwareName, ModelName, ModelVersion, Money, NodeKey, NodeName, RegionName, VersionName};
+use crate::{
+    HardwareName, ModelName, ModelVersion, Money, NodeKey, NodeName, RegionName, TenantName, VersionName,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -110,7 +112,7 @@ pub struct ModelPlan {
 /// One tenant's reserved capacity, as it is now.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ReservationPlan {
-    pub tenant: crate::TenantName,
+    pub tenant: TenantName,
     pub requests: u32,
     pub in_use: u32,
     /// Replicas that serve have its slots, and its latest requests have found one.

@@ -5,6 +5,7 @@ use super::hosted::Launch;
 use super::is_default;
 use super::node::OpenAiServer;
 use super::prefill::Prefill;
+use super::reservation::Reservation;
 use super::scaler::Scaler;
 use super::scaling::Scaling;
 use super::schedule::ScheduledMin;
@@ -39,7 +40,7 @@ pub struct Deployment {
     pub schedule: Vec<ScheduledMin>,
     /// Capacity that is kept for single tenants.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub reservations: Vec<super::Reservation>,
+    pub reservations: Vec<Reservation>,
     /// Replicas that compute long prompts for the others. Only with vLLM or SGLang under region agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefill: Option<Prefill>,

@@ -21,6 +21,7 @@ use super::treatment::{EnginePriority, NearLimit, OnStale, PromptCache};
 use super::version::Version;
 use crate::access::Role;
 use crate::id::{StoredId, SubjectId};
+use crate::money::Price;
 use crate::name::{GuardName, ModelName, PolicyName, RegionName, TenantName, ZoneName};
 use crate::server_key::ServerKey;
 use crate::time::UnixMs;
@@ -208,7 +209,7 @@ pub struct Model {
     pub largest_max_tokens: Option<u32>,
     /// What the provider behind its added servers charges the operator, in each region. Only reports of costs use it.
     #[serde(default, skip_serializing_if = "Rare::is_nothing")]
-    pub provider_prices: Rare<BTreeMap<RegionName, crate::Price>>,
+    pub provider_prices: Rare<BTreeMap<RegionName, Price>>,
 }
 
 /// Stops new requests to a region or node; running ones finish.

@@ -256,12 +256,7 @@ impl NewerParts {
             .or(!aliases.is_empty(), "aliases", ClusterVersion::NAMES_MODELS, &[Warn])
             .or(default_max_tokens.is_some(), "default_max_tokens", ClusterVersion::BOUNDS_OUTPUT, &[Warn])
             .or(largest_max_tokens.is_some(), "largest_max_tokens", ClusterVersion::BOUNDS_OUTPUT, &[Warn])
-            .or(
-                !provider_prices.is_empty(),
-                "provider_prices",
-                ClusterVersion::COUNTS_COSTS,
-                super::older_edges::IGNORE,
-            )
+            .or(!provider_prices.is_empty(), "provider_prices", ClusterVersion::COUNTS_COSTS, IGNORE)
     }
 
     fn version(self, version: &Version) -> Self {

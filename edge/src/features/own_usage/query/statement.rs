@@ -6,6 +6,7 @@ use std::ops::Range;
 use time::{Duration, OffsetDateTime};
 use types::intent::{Expiry, Key, Limits, Tenant};
 use types::roll_up::Sums;
+use types::spending::ReservationRecord;
 use types::usage::Group;
 use types::{KeyId, KeyName, ModelName, Money, Month, TenantName, UnixMs};
 
@@ -34,7 +35,7 @@ pub(super) struct Statement<'a> {
 pub(super) struct ReservationPart {
     pub(super) requests: u32,
     #[serde(flatten)]
-    pub(super) record: types::spending::ReservationRecord,
+    pub(super) record: ReservationRecord,
 }
 
 #[derive(Serialize)]
