@@ -132,8 +132,10 @@ impl World {
         self.edges.iter_mut().for_each(|edge| edge.health.follow(&self.table));
         for Turn { replica, from, to } in fleet.step(store, self.now_ms.into()) {
             match (from, to) {
-                (Phase::Stopped, None) => self.requests.forget(&replica),
-                (_, None) => {}
+                (_, None) => {
+                    assert_eq!(from, Phase::Stopped, "{replica} was removed before it had drained");
+                    self.requests.forget(&replica);
+                }
                 (Phase::Stopped, _) => self.tally.turned(replica.region, true, self.now_ms),
                 (Phase::Starting, Some(Phase::Stopped)) | (_, Some(Phase::Draining)) => {
                     self.tally.turned(replica.region, false, self.now_ms);
@@ -141,7 +143,7 @@ impl World {
                 _ => {}
             }
         }
-        debug_assert!(!fleet.processes().any(Process::waits), "a replica was placed where no GPU is free");
+        assert!(!fleet.processes().any(Process::waits), "a replica was placed where no GPU is free");
     }
 
     /// Counts the last second of each replica that has a process.
