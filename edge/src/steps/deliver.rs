@@ -34,7 +34,6 @@ pub(crate) async fn deliver(
     }
     loop {
         let mut direct_call = None;
-        recipient.tier = admitted.served_tier();
         if guarded.is_some() || caller.guard_model(&admitted.model).is_some() {
             let request = (&*admitted, &inference.body);
             direct_call =

@@ -59,6 +59,8 @@ async fn relay_chat(
         );
         record.served_by(&answering.lease.node.region);
         recipient.expect_prompt(answering.prompt_tokens);
+        // It may have taken its reservation while it waited.
+        recipient.tier = attempts.admitted.served_tier();
         if let Some(adjusted) = recipient.with_left_out(&answering.adjusted) {
             Box::pin(recipient.tell(ADJUSTED, &adjusted)).await?;
         }
