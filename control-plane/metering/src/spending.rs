@@ -57,8 +57,11 @@ impl SpentRows {
 
     /// What was spent for its reservations stays, as the cost of all tenants. Returns the number of its rows.
     pub(crate) fn erase(&mut self, tenant: &TenantName, changes: &mut Changes) -> u64 {
-        let own =
-            Vec::from_iter(self.lines(0..u32::MAX).filter(|it| it.account.tenant.as_ref() == Some(tenant)));
+        let mut own = Vec::new();
+        for (&day, rows) in &self.0 {
+            let rows = rows.iter().filter(|(account, _)| account.tenant.as_ref() == Some(tenant));
+            own.extend(rows.map(|(account, &spent)| SpentLine { day, account: account.clone(), spent }));
+        }
         for SpentLine { day, account, spent } in &own {
             if account.region.is_some() {
                 let account = Account { tenant: None, ..account.clone() };
