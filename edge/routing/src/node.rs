@@ -26,10 +26,10 @@ pub struct NodeHealth {
     pub breaker: Breaker,
     /// Only for servers.
     pub proof: Proof,
+    /// The number of this edge's requests that it has completed.
+    pub completed: u64,
     /// This edge's own requests that run there. Always exact, unlike load reports.
     pub in_flight: u32,
-    /// Those that it has completed.
-    pub completed: u64,
     /// Those of them whose responses have not begun.
     pub(crate) unanswered: u32,
     /// The realtime sessions among them.
@@ -501,8 +501,10 @@ impl NodeHealth {
     }
 
     pub(crate) fn preempt(&mut self, now: Monotonic) -> Vec<BatchId> {
-        let limit = self.batch_limit(now).filter(|_| self.classes.has_batch());
-        limit.map(|limit| self.classes.preempt(limit, now)).unwrap_or_default()
+        if !self.classes.has_batch() {
+            return Vec::new();
+        }
+        self.batch_limit(now).map(|limit| self.classes.preempt(limit, now)).unwrap_or_default()
     }
 
     /// The requests of this edge up to which batch requests may fill a server. They slow the others down, so together
