@@ -9,6 +9,7 @@ use crate::base::random;
 use crate::base::refusal::Refusal;
 use crate::base::reservations::ReservedSlot;
 use crate::base::tenant_table::{Caller, Residency};
+use daemon::sabotage;
 use openai::Endpoint;
 use openai::outline::Field;
 use openai::service_tier::ServiceTier;
@@ -321,7 +322,8 @@ impl Admitted {
         let may = self.hold.is_some()
             && !self.origin.is_edge()
             && !self.has_batch_price()
-            && self.tier != Some(ServiceTier::Default);
+            && self.tier != Some(ServiceTier::Default)
+            && !sabotage::is_off("reservations");
         if may
             && self.reserved.get().is_none()
             && let Some(slot) = edge.reservations.take(table, &self.model, &self.tenant, edge.clock.now())
