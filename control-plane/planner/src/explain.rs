@@ -36,6 +36,7 @@ pub(crate) fn plan(round: &Reconciler<'_, '_>) -> ModelPlan {
         speeds: crate::speeds::speeds(drafts.iter().map(|draft| &draft.memory.speeds)),
         targets: memory.targets.iter().map(|(kind, estimate)| estimate.plan(kind.clone())).collect(),
         reservations: round.reservation_plans(),
+        schedule: round.model.deployment().map(|it| it.schedule.clone()).unwrap_or_default(),
         regions: (0..drafts.len()).filter(is_shown).map(|at| region(round, at)).collect(),
         transfers: transfers(round),
     }

@@ -102,6 +102,9 @@ pub struct ModelPlan {
     pub targets: Vec<TargetPlan>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub reservations: Vec<ReservationPlan>,
+    /// The hours in which its deployment has a higher `min`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub schedule: Vec<crate::intent::ScheduledMin>,
     /// One for each region and kind of hardware.
     pub regions: Vec<RegionPlan>,
     /// The running replicas that have got GPUs from this model, and those of this model that have got some from others.
