@@ -74,23 +74,24 @@ def test_a_provider_costs_its_price_and_without_one_the_cost_is_unknown(cluster:
 
 
 def test_a_replay_needs_the_hours_that_the_recording_has_had(cluster: Cluster) -> None:
-    """`RECORDED_SECONDS=3600` records an hour."""
+    """`RECORDED_SECONDS=3600` records an hour, in which a replica takes 45 s to start."""
+    seconds = int(os.environ.get("RECORDED_SECONDS", 240))
     edge, raw = cluster.hosts["c1"], cluster.directory / "raw"
     raw.mkdir()
     edge.kill("edge")
     edge.config("edge").write_text(edge.config("edge").read_text().replace("[usage]\n", f'[usage]\nexport = {{ url = "file://{raw}" }}\n'))
     edge.start("edge")
     cluster.agent("n1", gpus=6)
-    engine = {"args": ["--settings", json.dumps({"step": 0.02, "slots": 4})], "slots": 4}
+    engine = {"args": ["--settings", json.dumps({"step": 0.02, "slots": 4}), "--load-seconds", str(seconds / 80)], "slots": 4}
     cluster.deploy({"min": 1, "max": 6, "scale_down_seconds": 15, "idle_seconds": 60}, engine, {"us-east": {"price_per_hour": "3600"}}, gpus=1)
-    cluster.until(serving=1)
+    cluster.until(serving=1, seconds=120)
     replay = ["deployment", "replay", "m", "--raw", f"file://{raw}", "--since", "2h"]
     cluster.fails("has no requests for m", *replay)
     before, loads = next_count(cluster), [1, 6, 12, 3, 9, 1]
     with Clients(cluster, 0, lambda: STREAM) as clients:
         for load in loads:
             clients.set(load)
-            for _ in range(int(os.environ.get("RECORDED_SECONDS", 240)) // 10 // len(loads)):
+            for _ in range(seconds // 10 // len(loads)):
                 after = next_count(cluster)
     # An edge exports the open hour when it stops.
     edge.processes["edge"].child.send_signal(signal.SIGTERM)
