@@ -12,6 +12,7 @@ use metering::Ledger;
 use raft::{Raft, Unavailable};
 use state::State;
 use tracing::info;
+use types::spending::MS_AN_HOUR;
 use types::{ClusterVersion, NodeKey};
 
 #[derive(Clone)]
@@ -107,8 +108,6 @@ fn common(supported: &[(String, u32)]) -> (ClusterVersion, Vec<String>) {
     // This voter is one of them, so it knows the version.
     (ClusterVersion::new(least).unwrap_or_default(), behind.map(|(name, _)| name.clone()).collect())
 }
-
-const MS_AN_HOUR: u64 = 3_600_000;
 
 #[cfg(test)]
 mod tests {

@@ -15,7 +15,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use types::intent::Limit;
 use types::roll_up::{Mode, RollUp, RollUpRefusal, RolledUp, Sums, UsageLine};
-use types::spending::Spending;
+use types::spending::{MS_AN_HOUR, Spending};
 use types::{CREDIT_PER_TOKEN, ClusterVersion, Draw, LimitId, TenantName, UnixMs};
 
 /// The replicated state.
@@ -448,7 +448,6 @@ fn hour_of(at: UnixMs) -> u32 {
     u32::try_from(at.0 / MS_AN_HOUR).unwrap_or(u32::MAX)
 }
 
-const MS_AN_HOUR: u64 = 3_600_000;
 /// Allows for wrong clocks and time zones.
 const AHEAD_HOURS_MAX: u32 = 24;
 /// Per day. This is enough to catch up after a cluster was off, and limits the damage of a wrong clock.

@@ -106,6 +106,6 @@ pub use write::{
     CHANGES_MAX, Change, ClientId, Event, Expect, Fault, Operation, Reason, Write, is_large_loss,
 };
 
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }

@@ -2,6 +2,7 @@
 //!
 //! The ledger stores these types as JSON, so their fields are never renamed.
 
+use crate::intent::is_default;
 use crate::{HardwareName, ModelName, Price, RegionName, TenantName, UnixMs};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -36,37 +37,38 @@ pub struct Part {
     pub nanos: u64,
 }
 
-/// Each moment of a replica is in exactly one of the parts.
+/// Each moment of a replica is in exactly one of the parts. Zeros are left out, since one command of the ledger has all
+/// lines, and at most 2 MiB.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Spent {
     /// The share of its slots that had a request.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub serving: Part,
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub idle: Part,
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub headroom: Part,
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub starting: Part,
     /// Nothing is known of what it did.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub unreported: Part,
     /// The time in those parts that has no price.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub unpriced_ms: u64,
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub millijoules: u64,
     /// The time in those parts for which no power was reported.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub unmetered_ms: u64,
     /// Thousandths of the requests that it has completed. The tokens of a region are divided by it.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub millirequests: u64,
     /// For how long a reservation was in effect, and for how long it was met.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub reserved_ms: u64,
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub met_ms: u64,
 }
 
@@ -170,9 +172,4 @@ impl Spent {
             met_ms,
         ]
     }
-}
-
-/// One command of the ledger has all lines, and at most 2 MiB.
-fn is_zero<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
 }

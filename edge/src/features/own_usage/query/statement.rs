@@ -6,6 +6,7 @@ use std::ops::Range;
 use time::{Duration, OffsetDateTime};
 use types::intent::{Expiry, Key, Limits, Tenant};
 use types::roll_up::Sums;
+use types::spending::MS_AN_HOUR;
 use types::spending::ReservationRecord;
 use types::usage::Group;
 use types::{KeyId, KeyName, ModelName, Money, Month, TenantName, UnixMs};
@@ -172,7 +173,6 @@ fn narrow(number: u64) -> u32 {
 }
 
 const HOURS_A_DAY: u32 = 24;
-const MS_AN_HOUR: u64 = 3_600_000;
 
 #[cfg(test)]
 mod tests {
