@@ -14,6 +14,7 @@ from harness.web import ask, request
 ENGINE = {"args": ["--settings", json.dumps({"step": 0.01, "slots": 4})], "slots": 4}
 CHAT = {"model": "m", "messages": [{"role": "user", "content": "north"}], "max_tokens": 50, "ignore_eos": True}
 FIRST_TOKEN_SECONDS = 0.25
+TARGETS = {"first_token_ms": round(1000 * FIRST_TOKEN_SECONDS)}
 
 
 @contextmanager
@@ -74,7 +75,7 @@ def second_edge(cluster: Cluster, region: str) -> str:
 @pytest.mark.parametrize("priority", ["interactive", "batch"])
 def test_a_flood_at_two_edges_delays_no_request_within_a_reservation(cluster: Cluster, priority: str) -> None:
     cluster.agent("n1", gpus=2)
-    cluster.deploy({"min": 2, "max": 2}, ENGINE, gpus=1)
+    cluster.deploy({"min": 2, "max": 2, "targets": TARGETS}, ENGINE, gpus=1)
     cluster.until(serving=2)
     edges, key = [cluster.edge, second_edge(cluster, "us-east")], reserve(cluster, 3)
     assert ask(cluster.edge, CHAT, key=key).is_done
@@ -119,7 +120,7 @@ def test_an_engine_with_fewer_slots_than_its_settings_still_keeps_a_reservation(
 def test_a_reservation_outlives_a_region_beside_a_flood(cluster: Cluster) -> None:
     lost = cluster.agent("n1", gpus=2)
     cluster.agent("n2", "eu-west", gpus=2)
-    cluster.deploy({"max": 4, "headroom": True}, ENGINE, {"us-east": {"min": 2}, "eu-west": {"min": 2}}, gpus=1)
+    cluster.deploy({"max": 4, "headroom": True, "targets": TARGETS}, ENGINE, {"us-east": {"min": 2}, "eu-west": {"min": 2}}, gpus=1)
     key = reserve(cluster, 3)
     with flood([cluster.edge], cluster.key, 30) as others:
         eventually("the flood is served", lambda: len(others) >= 20)
