@@ -4,11 +4,12 @@ import json
 import threading
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 import pytest
-from harness import Cluster, eventually
-from harness.web import ask, request
+from harness import Cluster, eventually, throughout
+from harness.web import ask, metric, request
 
 # A response takes half a second, and a replica runs four.
 ENGINE = {"args": ["--settings", json.dumps({"step": 0.01, "slots": 4})], "slots": 4}
@@ -72,6 +73,27 @@ def second_edge(cluster: Cluster, region: str) -> str:
     return f"{host.address}:8080"
 
 
+@contextmanager
+def occupied_slot(cluster: Cluster, key: str) -> Iterator[None]:
+    """A stream that runs until the block ends."""
+    with request(cluster.edge, "/v1/chat/completions", CHAT | {"max_tokens": 3000, "stream": True}, key=key) as response:
+        assert response.status == 200 and response.readline()
+        yield
+        response.close()
+
+
+def edge_metric(cluster: Cluster, name: str) -> float:
+    return metric(f"{cluster.hosts['c1'].address}:9101", f"rhumb_edge_{name}")
+
+
+def reserve_one_of_two_slots(cluster: Cluster) -> str:
+    cluster.agent("n1", gpus=1)
+    cluster.deploy({"min": 1, "max": 1}, gpus=1)
+    key = reserve(cluster, 1, "--service-tiers")
+    eventually("the edge knows it", lambda: ask(cluster.edge, CHAT, key=key).is_done and reservation(cluster)["in_use"])
+    return key
+
+
 @pytest.mark.parametrize("priority", ["interactive", "batch"])
 def test_a_flood_at_two_edges_delays_no_request_within_a_reservation(cluster: Cluster, priority: str) -> None:
     cluster.agent("n1", gpus=2)
@@ -106,6 +128,36 @@ def test_one_request_after_the_other_stays_within_its_reservation_whatever_its_c
     key = reserve(cluster, 1, "--service-tiers", "--priority", "batch")
     tiers = [ask(cluster.edge, CHAT | {"max_tokens": 1}, key=key).chunks[0]["service_tier"] for _ in range(300)]
     assert set(tiers) == {"scale"}
+
+
+def test_a_request_that_takes_its_reservation_while_it_waits_names_that_tier(cluster: Cluster) -> None:
+    key = reserve_one_of_two_slots(cluster)
+    with ThreadPoolExecutor() as pool, occupied_slot(cluster, cluster.key):
+        with occupied_slot(cluster, key):
+            second = pool.submit(ask, cluster.edge, CHAT, key)
+            eventually("the second request waits", lambda: edge_metric(cluster, "held_requests") == 1)
+        assert {chunk["service_tier"] for chunk in second.result().chunks} == {"scale"}
+
+
+def test_no_new_batch_request_borrows_a_slot_ahead_of_a_preempted_one(cluster: Cluster) -> None:
+    """After three preemptions it needs an unreserved slot, and none is free while others borrow."""
+    key = reserve_one_of_two_slots(cluster)
+    jobs = cluster.tenant("--priority", "batch").key
+    batch = CHAT | {"stream": False}
+    eventually("the edge knows the key", lambda: ask(cluster.edge, batch, jobs).is_done)
+
+    def preempt() -> bool:
+        assert ask(cluster.edge, CHAT | {"max_tokens": 1}, key).is_done
+        return edge_metric(cluster, "preempted_total") == 3
+
+    with ThreadPoolExecutor() as pool:
+        with occupied_slot(cluster, cluster.key):
+            preempted = pool.submit(ask, cluster.edge, batch | {"max_tokens": 300}, jobs)
+            eventually("it has been preempted three times", preempt)
+            eventually("it waits", lambda: edge_metric(cluster, "held_requests") == 1)
+            newer = pool.submit(ask, cluster.edge, batch | {"max_tokens": 1}, jobs)
+            throughout("the newer one waits behind it", lambda: not newer.done(), 2)
+        assert preempted.result().is_done and newer.result().is_done
 
 
 def test_an_engine_with_fewer_slots_than_its_settings_still_keeps_a_reservation(cluster: Cluster) -> None:
