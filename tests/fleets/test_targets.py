@@ -46,6 +46,21 @@ def test_a_target_of_1_ms_buys_nothing_and_is_a_finding(cluster: Cluster) -> Non
         throughout("one replica is enough", lambda: cluster.region()["wanted"] == 1, 10)
 
 
+def test_a_first_token_target_of_1_ms_buys_nothing_and_is_a_finding(cluster: Cluster) -> None:
+    cluster.agent("n1", gpus=4)
+    engine = {"args": ["--settings", json.dumps({"step": 0.01})], "slots": 32}
+    cluster.deploy({"min": 1, "max": 4, "targets": {"first_token_ms": 1}}, engine, gpus=1)
+    cluster.until(serving=1)
+
+    def is_a_finding() -> bool:
+        assert cluster.region()["wanted"] == 1
+        return "even an idle replica misses the target of 1 ms for the first token" in cluster.attempt("status").stdout
+
+    with Clients(cluster, 4, lambda: STREAM):
+        eventually("it is a finding", is_a_finding, 240)
+        throughout("one replica is enough", lambda: cluster.region()["wanted"] == 1, 10)
+
+
 def token_ms(cluster: Cluster) -> float:
     began = time.monotonic()
     assert cluster.ask("m", STREAM | {"max_tokens": SWEPT_TOKENS}).is_done
