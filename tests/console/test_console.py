@@ -496,8 +496,12 @@ def test_a_model_shows_its_roles_and_its_adapters(sandbox: Sandbox, browser: Bro
         Path(files, "adapter_config.json").write_text('{"r": 8}')
         Path(files, "adapter_model.safetensors").write_bytes(b"\2\0\0\0\0\0\0\0{}")
         name = sandbox.run("adapter", "add", "otter", files, "--base", "base", "--tenant", "tuned").strip()
+    # The day before yesterday, so that no replica is wanted now.
+    day = time.strftime("%a", time.gmtime(time.time() - 2 * 86400)).lower()
+    sandbox.run("deployment", "set", "base", "--schedule", f"{day} 08:00-18:00 Europe/Berlin=1", "--yes")
+    eventually("it is planned", lambda: any(plan.get("schedule") for plan in sandbox.json("deployment", "explain")))
     page = browser.open(browser.url + "models/base")
-    for text in ["0 decode replicas", "0 prefill replicas"]:
+    for text in ["0 decode replicas", "0 prefill replicas", f"At least 1 from 08:00 to 18:00 in Europe/Berlin, {day}."]:
         shows(page, text)
     browser.check(page, "model-with-an-adapter")
     press(page, name, "link")
