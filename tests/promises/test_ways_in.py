@@ -115,10 +115,11 @@ class Run:
         world = self.world
         groups: dict[object, list[Way]] = {}
         for way in ways:
-            groups.setdefault((guards(way), str(regions(way)), way.needs_own_key and way.name), []).append(way)
+            groups.setdefault((guards(way), str(regions(way)), way.needs_service_tiers, way.needs_own_key and way.name), []).append(way)
         tenants = {f"t{next(world.cluster.numbers)}": group for group in groups.values()}
         if tenants:
-            world.create([world.tenant(name, regions(group[0]), guards=guards(group[0]), private_models=PRIVATE) for name, group in tenants.items()])
+            world.create([world.tenant(name, regions(group[0]), group[0].needs_service_tiers, guards=guards(group[0]), private_models=PRIVATE)
+                          for name, group in tenants.items()])
         callers = {}
         for name, group in tenants.items():
             adapter = world.add_adapter(name, new_text("weights")) if any(way.needs_adapter for way in group) else None

@@ -85,6 +85,8 @@ class Way:
     # The guards of its tenant.
     guards: tuple[str, ...] = ()
     needs_adapter = False
+    # True if its tenant needs `service_tiers`, which would add a field to the responses of other ways.
+    needs_service_tiers = False
     # True if it changes its key, which other ways then cannot share.
     needs_own_key = False
     # The most text that it can have, if that is less than a body.
@@ -183,6 +185,15 @@ class FormerSecret(Post):
     def prepare(self, trial: Trial) -> None:
         rotated = trial.world.rotated(trial.caller)
         eventually("the edge knows the new secret", lambda: rotated.send("GET", "/v1/models").error is None)
+
+
+class Flex(Post):
+    path = CHAT
+    fields = {"service_tier": "flex"}
+    needs_service_tiers = True
+
+    def was_taken(self, trial: Trial) -> bool:
+        return super().was_taken(trial) and trial.outcome.json().get("service_tier") == "flex"
 
 
 class ContinuedResponse(Way):
@@ -563,6 +574,7 @@ WAYS = [
 # The same ways, with other fields or in another state. The product has no type that lists these.
 VARIANTS = [
     Post("streamed chat", path=CHAT, fields={"stream": True}),
+    Flex("flex chat"),
     FormerSecret("former secret", exempt=SAME_COST),
     Post("alias in a chat", path=CHAT, model=ALIAS, exempt=SAME_COST),
     NewSession("alias in a realtime session", model=ALIAS, exempt=SAME_COST),

@@ -88,9 +88,10 @@ class World:
             replicas = [one for one in self.agent.servers().values() if one["state"] == "serving"]
             return [json.dumps(request).encode() for one in replicas for request in control(one["addr"])]
 
-    def tenant(self, name: str, regions: list[str] | None = None, **fields: object) -> tuple[Json, Json]:
+    def tenant(self, name: str, regions: list[str] | None = None, service_tiers: bool = False, **fields: object) -> tuple[Json, Json]:
         """The resources of a tenant that has every feature, and of its policy."""
         features = {"keep_files_seconds": KEPT_SECONDS, "keep_responses_seconds": KEPT_SECONDS, "cache_seconds": KEPT_SECONDS, "fallbacks": True}
+        features |= {"service_tiers": True} if service_tiers else {}
         return {"name": name, "policy": name} | fields, {"name": name} | features | ({"regions": regions} if regions else {})
 
     def apply(self, resources: Json) -> None:
