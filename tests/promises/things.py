@@ -242,6 +242,33 @@ class ReservedCapacity(Reservation):
         return {"placements": [{"region": "eu-west"}], "reservations": [{"tenant": item.caller.tenant, "requests": 1}]}
 
 
+class ReservationRecord(ReservedCapacity):
+    """For how long the ledger says that it had those. The reservation has ended, so a lost record does not come back."""
+
+    blocks_removal_as = None
+
+    def allow(self, item: Item) -> None:
+        super().allow(item)
+        eventually("it is counted", lambda: self.seconds(item))
+        item.world.cluster.run("deployment", "set", self.model(item), "--reserve", f"{item.caller.tenant}=0", "--yes")
+
+    def put(self, item: Item) -> int:
+        return self.seconds(item)
+
+    def is_there(self, item: Item) -> bool:
+        return bool(self.seconds(item) >= item.handle > 0)
+
+    def is_found(self, item: Item) -> bool:
+        return self.seconds(item) > 0
+
+    def seconds(self, item: Item) -> int:
+        records = item.world.cluster.json("usage", "--tenant", item.caller.tenant).get("reservations", [])
+        return sum(record["reserved_seconds"] for record in records if record["model"] == self.model(item))
+
+    def erase(self, item: Item) -> None:
+        item.world.cluster.run("usage", "erase", "--tenant", item.caller.tenant, "--yes")
+
+
 class Pin(OfVoters):
     """The version that a tenant gets."""
 
@@ -492,4 +519,5 @@ VARIANTS = [
     UserUsage("usage by user"),
     ReservedKind("reserved kind of hardware"),
     ReservedCapacity("reserved capacity"),
+    ReservationRecord("record of reserved capacity"),
 ]
