@@ -33,7 +33,14 @@ pub fn prepare(served: &Served, request: &ChatRequest, created: u64) -> Result<C
     let continued = last.filter(|text| request.continue_final_message && !text.is_empty());
     let opens_turn =
         if request.continue_final_message { continued.is_none() } else { request.add_generation_prompt };
-    let mut prompt = template.render(&variables(request, opens_turn)?, created)?;
+    let mut variables = variables(request, opens_turn)?;
+    let mut rendered = template.render(&variables, created);
+    // Such a model must then be able to read the result.
+    if rendered.is_err() && !template.knows_calls() && request.tools.is_some() {
+        results_from_user(&mut variables);
+        rendered = template.render(&variables, created);
+    }
+    let mut prompt = rendered?;
     if let Some(last) = continued {
         cut_after(&mut prompt, last)?;
     }
@@ -103,6 +110,13 @@ fn message(message: &Message, json: &mut JsonReader) -> Result<Value, BadRequest
         calls.iter_mut().for_each(parse_arguments);
     }
     Ok(Value::Object(fields))
+}
+
+fn results_from_user(variables: &mut Variables) {
+    let messages = variables.get_mut("messages").and_then(Value::as_array_mut).into_iter().flatten();
+    for result in messages.filter(|message| message["role"] == "tool") {
+        result["role"] = "user".into();
+    }
 }
 
 /// Templates expect an object, and the API has a text. That of a call that was cut off stays a text.
