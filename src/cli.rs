@@ -57,6 +57,9 @@ enum Command {
     /// Identity providers whose JWTs work as API keys
     #[command(subcommand)]
     Issuer(commands::issuer::Issuer),
+    /// MCP servers that edges call for models, such as a web search
+    #[command(subcommand)]
+    Tool(commands::tool::Tool),
     /// Rules and models that block or mask prompts and responses
     #[command(subcommand)]
     Guard(commands::guard::Guard),
@@ -241,6 +244,7 @@ impl Command {
             Self::Tenant(tenant) => block_on(tenant.run())?,
             Self::Key(key) => block_on(key.run())?,
             Self::Issuer(issuer) => block_on(issuer.run())?,
+            Self::Tool(tool) => block_on(tool.run())?,
             Self::Guard(guard) => block_on(guard.run())?,
             Self::Batch(batch) => block_on(batch.run())?,
             Self::Store(store) => block_on(store.run())?,

@@ -55,6 +55,7 @@ pub mod store;
 pub mod suspension;
 pub mod tenant;
 pub mod tls;
+pub mod tool;
 pub mod upgrade;
 pub mod usage;
 

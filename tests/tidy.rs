@@ -23,6 +23,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     ("guard", "edge/guard", true, &["types", "openai"]),
     ("batch", "edge/batch", true, &["types", "openai"]),
     ("cache", "edge/cache", true, &["openai"]),
+    ("tools", "edge/tools", true, &["types", "openai"]),
     ("jwt", "lib/jwt", true, &["types"]),
     // Its tests give the result to the rules of voters.
     ("litellm", "lib/litellm", true, &["types"]),
@@ -35,6 +36,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     // It reports the checks of `rhumb doctor` in the form of all others.
     ("outbound", "lib/outbound", false, &["types", "jwt"]),
     ("daemon", "lib/daemon", false, &[]),
+    ("mcp", "lib/mcp", false, &["types", "daemon"]),
     ("geo", "dns/geo", true, &["types"]),
     ("steering", "dns/steering", true, &["types"]),
     ("nameserver", "dns/server", false, &[]),
@@ -107,6 +109,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         &[
             "types", "openai", "proto", "identity", "routing", "stock", "quota", "client", "usage", "daemon",
             "rollout", "configuration", "quota-client", "telemetry", "guard", "batch", "cache", "jwt", "websocket",
+            "tools", "mcp",
         ],
     ),
     // It reads the metrics of stock engines as edges do, to restart those that hang.
@@ -187,7 +190,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         false,
         &[
             "chaos", "configuration", "console", "daemon", "disk", "engine", "identity", "models", "operator",
-            "outbound", "terminal", "types", "raft",
+            "outbound", "terminal", "types", "raft", "mcp",
         ],
     ),
     (
@@ -199,6 +202,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
             "openai",
             "proto",
             "jwt",
+            "mcp",
             "identity",
             "routing",
             // `rhumb rollout start` checks the cases of an evaluation as edges do.

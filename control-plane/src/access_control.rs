@@ -32,9 +32,12 @@ impl AccessControl {
         Self { raft, refusals: Arc::default() }
     }
 
-    /// Checks whether the holder of a certificate may make a call.
-    pub(crate) async fn admit(&self, caller: &Name, path: &str) -> Result<(), Status> {
-        let admit = || authorise(caller.role, self.level(caller)?, path);
+    /// Checks whether the holder of a certificate may make a call. Returns its level.
+    pub(crate) async fn admit(&self, caller: &Name, path: &str) -> Result<Option<Level>, Status> {
+        let admit = || {
+            let level = self.level(caller)?;
+            authorise(caller.role, level, path).map(|()| level)
+        };
         let mut admitted = admit();
         // Another voter may have just made or promoted this operator.
         if admitted.is_err() && caller.is_invited() && self.raft.catch_up().await.is_ok() {
@@ -43,13 +46,13 @@ impl AccessControl {
         self.unless_denied(caller, admitted)
     }
 
-    /// The same for a call that another voter makes for an API token or a person. Returns the name under which it acts.
+    /// The same for a call that another voter makes for an API token or a person. Returns the name under which it acts too.
     pub(crate) async fn admit_principal(
         &self,
         cluster: &str,
         header: &HeaderValue,
         path: &str,
-    ) -> Result<Name, Status> {
+    ) -> Result<(Name, Option<Level>), Status> {
         let principal = Principal::from_header(header.to_str().unwrap_or_default());
         let principal = principal.map_err(|bad| Status::unauthenticated(bad.to_string()))?;
         let level = match &principal {
@@ -58,7 +61,7 @@ impl AccessControl {
             Principal::Person(_, level) => Level::Operator.min(*level),
         };
         let name = Name::invited(cluster, principal.name().clone());
-        self.unless_denied(&name, authorise(Role::Operator, Some(level), path)).map(|()| name)
+        self.unless_denied(&name, authorise(Role::Operator, Some(level), path)).map(|()| (name, Some(level)))
     }
 
     async fn level_of_token(&self, bearer: &Bearer) -> Result<Level, Status> {
@@ -71,12 +74,30 @@ impl AccessControl {
         level().map_err(|error| Status::unauthenticated(error.to_string()))
     }
 
-    fn unless_denied(&self, caller: &Name, admitted: Result<(), Status>) -> Result<(), Status> {
+    fn unless_denied<T>(&self, caller: &Name, admitted: Result<T, Status>) -> Result<T, Status> {
         admitted.inspect_err(|status| {
             if status.code() == Code::PermissionDenied {
                 self.refused(caller, status.message());
             }
         })
+    }
+
+    /// Fails if a write adds or changes a resource whose kind needs a higher level than the operator has.
+    pub(crate) fn check_level(
+        &self,
+        caller: &Name,
+        level: Option<Level>,
+        changes: &[Change],
+    ) -> Result<(), Status> {
+        let Some(level) = level else { return Ok(()) };
+        let puts = changes.iter().filter(|change| matches!(change.operation, Operation::Put(_)));
+        let Some(id) = puts.map(|change| change.operation.id()).find(|id| id.kind().rules().put_by > level)
+        else {
+            return Ok(());
+        };
+        let needed = id.kind().rules().put_by;
+        let why = format!("adding or changing {id} needs the level {needed}, and this caller has {level}");
+        self.unless_denied(caller, Err(Status::permission_denied(why)))
     }
 
     /// `None` for a process.

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Instant;
 use tonic::{Request, Response, Status};
 use types::ClusterVersion;
-use types::access::Action;
+use types::access::{Action, Level};
 use types::intent::{Fault, Kind, Position, ResourceId, Stored, Write};
 
 pub(crate) struct IntentService {
@@ -51,12 +51,14 @@ impl IntentService {
     async fn write_checked(
         &self,
         caller: &Name,
+        level: Option<Level>,
         is_passed_on: bool,
         request: v1::WriteRequest,
     ) -> Result<(WriteOutcome, v1::WriteReply), Status> {
         let client = ClusterVersion::from_client(request.newest_version);
         match Write::try_from(request) {
             Ok(write) => {
+                self.access_control.check_level(caller, level, &write.changes)?;
                 // The idempotency key of an API token is the only thing that a client may set there.
                 let once = write.act.and_then(|act| act.action);
                 let once = once.filter(|action| is_passed_on && matches!(action, Action::Once(_)));
@@ -85,13 +87,15 @@ impl v1::intent_server::Intent for IntentService {
         let began = Instant::now();
         let caller = caller(&request)?;
         let is_passed_on = caller != peer(&request)?.subject.name;
-        match self.write_checked(&caller, is_passed_on, request.into_inner()).await {
+        let level = request.extensions().get().copied();
+        match self.write_checked(&caller, level, is_passed_on, request.into_inner()).await {
             Ok((outcome, reply)) => {
                 self.metrics.count_write(outcome, began.elapsed());
                 Ok(Response::new(reply))
             }
             Err(status) => {
-                let is_refused = status.code() == tonic::Code::FailedPrecondition;
+                let is_refused =
+                    matches!(status.code(), tonic::Code::FailedPrecondition | tonic::Code::PermissionDenied);
                 let outcome = if is_refused { WriteOutcome::Refused } else { WriteOutcome::Unavailable };
                 self.metrics.count_write(outcome, began.elapsed());
                 Err(status)

@@ -46,12 +46,16 @@ impl Service for Calls {
         // Only voters call for others, after they have checked a token's scope or a person's session.
         let caller = match request.headers().get(AUTHORIZATION).filter(|_| name.role == Role::ControlPlane) {
             Some(header) => access_control.admit_principal(&name.cluster, header, path).await,
-            None => access_control.admit(name, path).await.map(|()| name.clone()),
+            None => access_control.admit(name, path).await.map(|level| (name.clone(), level)),
         };
-        match caller {
-            Ok(caller) => request.extensions_mut().insert(caller),
+        let (caller, level) = match caller {
+            Ok(admitted) => admitted,
             Err(status) => return status.into_http(),
         };
+        request.extensions_mut().insert(caller);
+        if let Some(level) = level {
+            request.extensions_mut().insert(level);
+        }
         request.extensions_mut().insert(peer);
         match self.routes.clone().call(request).await {
             Ok(response) => response,

@@ -1,9 +1,11 @@
 //! Answers a request. Each step is one call, with a file of its own.
 //!
 //! Requests reach [`Edge::steps`] in three ways: from a connection in [`http`], when a WebSocket opens in [`upgraded`],
-//! and at [`Edge::answer_without_client`], which jobs and the [`turns`] on a WebSocket use.
+//! and at [`Edge::answer_without_client`], which jobs and the [`turns`] on a WebSocket use. With hosted tools,
+//! a response then has further [`rounds`].
 
 mod http;
+mod rounds;
 mod turns;
 mod upgraded;
 
@@ -11,6 +13,7 @@ use crate::Edge;
 use crate::base::entrance::Entrance;
 use crate::base::network::client::{Api, ClientGone};
 use crate::base::origin::Origin;
+use crate::base::origin::hosted::HostedResponse;
 use crate::base::outcome::Ended;
 use crate::base::refusal::stop::Stop;
 use crate::features::batches::calls::responses;
@@ -36,6 +39,8 @@ pub(crate) struct Sender<'a> {
     pub(crate) session: Option<u64>,
     /// Its end user, unless the body names that.
     pub(crate) user: Option<types::UserId>,
+    /// Set if it is a round of a background response with hosted tools.
+    pub(crate) hosted: Option<Arc<HostedResponse>>,
 }
 
 impl Edge {
@@ -56,6 +61,8 @@ impl Edge {
                 .await;
         }
         recipient.count_for(caller);
+        // A cached round would repeat its calls, and a cached response would skip them.
+        inference.may_use_cache &= record.hosted.is_none();
         let mut chosen = admit::choose(self, caller, parameters, record)?;
         recipient.tier = chosen.admitted.served_tier();
         let looked =
@@ -76,7 +83,7 @@ impl Edge {
     pub(crate) async fn answer_without_client(
         self: &Arc<Self>,
         entrance: Entrance,
-        Sender { credential, origin, kind, session, user }: Sender<'_>,
+        Sender { credential, origin, kind, session, user, hosted }: Sender<'_>,
         body: Bytes,
         destination: Destination<'_>,
     ) -> Result<Ended, Stop> {
@@ -86,11 +93,16 @@ impl Edge {
         }
         let mut record = Record::begin(self, entrance, origin.address());
         record.operation = kind.operation();
-        let outcome = Box::pin(async {
+        record.hosted = hosted;
+        let outcome: Result<(), Stop> = Box::pin(async {
             let caller = self.authorize(credential, origin, None, &mut record).await?;
             let held = BodyBytes::whole(caller.entry.clone(), body.len())?;
             let mut request = Request { session, user, ..Request::new(kind, body, held) };
-            self.steps(&caller, &mut request, &mut recipient, &mut record).await
+            self.steps(&caller, &mut request, &mut recipient, &mut record).await?;
+            if recipient.rounds.is_some() {
+                Box::pin(rounds::after_first(self, &caller, &mut recipient, &mut record)).await?;
+            }
+            Ok(())
         })
         .await;
         if let Err(stop) = &outcome {

@@ -30,6 +30,7 @@ use crate::features::guards::memory::GuardMemory;
 use crate::features::guards::queues::GuardQueues;
 use crate::features::issuers::Issuers;
 use crate::features::own_usage::ledger::Ledger;
+use crate::features::tools::table::ToolTable;
 use crate::steps::request::wrong_keys::WrongKeys;
 use crate::steps::response::resume_buffer::{RESUME_BYTES_MAX, ResumeBuffer};
 use arc_swap::ArcSwapOption;
@@ -60,6 +61,7 @@ pub(crate) struct Edge {
     pub(crate) clock: Clock,
     pub(crate) tenants: TenantTable,
     pub(crate) issuers: Arc<Issuers>,
+    pub(crate) tools: ToolTable,
     pub(crate) wrong_keys: Mutex<WrongKeys>,
     pub(crate) quotas: Arc<Quotas>,
     pub(crate) estimates: Estimates,
@@ -141,6 +143,7 @@ impl Edge {
             clock: Clock::start(),
             tenants: TenantTable::default(),
             issuers: Arc::new(Issuers::new(config.data.join(ISSUERS), metrics.clone())),
+            tools: ToolTable::default(),
             wrong_keys: Mutex::default(),
             quotas: Arc::new(Quotas::open(&config.data, store)),
             estimates: Estimates::default(),

@@ -9,3 +9,4 @@ pub(crate) mod kept_responses;
 pub(crate) mod models;
 pub(crate) mod own_usage;
 pub(crate) mod rollouts;
+pub(crate) mod tools;

@@ -156,6 +156,7 @@ fn ways_in(entrance: Entrance) -> Vec<String> {
         Entrance::WebSocket => &["realtime session"],
         Entrance::Turn => &["turn", "warm-up turn"],
         Entrance::BackgroundJob => &["background job"],
+        Entrance::Round => &["later round"],
         Entrance::ShadowCopy => &["shadow copy"],
         Entrance::GuardCall => &["guard call"],
         Entrance::GoldenPrompt => &["golden prompt"],
@@ -210,7 +211,7 @@ fn is_among_the_paths(target: &Target) -> bool {
         Target::Post(Kind::Generate(_) | Kind::Respond | Kind::Message | Kind::CountTokens) => true,
         Target::Post(Kind::PassThrough(path)) => *path != VOICES,
         // These have no path, but an entrance.
-        Target::Post(Kind::Background | Kind::WarmUp | Kind::Realtime) => false,
+        Target::Post(Kind::Translated | Kind::WarmUp | Kind::Realtime) => false,
         Target::ListModels | Target::ListVoices | Target::ShowModel(_) => true,
         Target::Stored(call) => match **call {
             Call::Create(_) | Call::List(_) | Call::About(..) => true,
@@ -257,12 +258,13 @@ events_of_requests! {
         Failed: ["retry"],
         Resumed: ["resumed stream"],
         Prefill: ["prefill"],
+        ToolCall: ["tool call"],
     }
     no_rows {
         // Every row is sent, and a server that is asked again already has the request.
         Sent, AskedAgain,
-        // Jobs have entrances of their own.
-        Queued, Job,
+        // Jobs and rounds have entrances of their own.
+        Queued, Job, Round,
         // These tell how a request went, and send it nowhere.
         Held, Began, Adjusted, Refused, Suspected, FalseAlarm, Broke, Paced, Lost, Other,
     }
@@ -356,6 +358,8 @@ fields_of_edge! {
         // Counts, hashes and what was measured of servers. They have no tenant's text, and an edge learns them again.
         wrong_keys, estimates, refusals, health, servers, budgets, quarantine, flows, tally, guard_memory, limits_met,
         metrics, traces, in_demand, unreachable, unconfirmed_losses, adapter_states, reservations,
+        // The row of its kind, and what servers say of their own functions.
+        tools,
     }
 }
 

@@ -6,6 +6,7 @@ mod guard;
 mod issuer;
 mod node;
 mod storage;
+mod tool;
 mod version;
 
 use crate::bad::{BadMessage, parse, parse_all, required};
@@ -91,6 +92,7 @@ impl From<&Resource> for v1::Resource {
                 guards: texts(&tenant.guards),
                 cancelled_batches: texts(&tenant.cancelled_batches),
                 suspended_subjects: texts(&tenant.suspended_subjects),
+                tools: texts(&tenant.tools),
             }),
             Resource::Key(key) => Wire::Key(v1::Key {
                 id: key.id.to_string(),
@@ -137,6 +139,7 @@ impl From<&Resource> for v1::Resource {
             Resource::Acme(it) => Wire::Acme((&**it).into()),
             Resource::Guard(it) => Wire::Guard((&**it).into()),
             Resource::Issuer(it) => Wire::Issuer((&**it).into()),
+            Resource::Tool(it) => Wire::Tool((&**it).into()),
             Resource::FormerStore(it) => Wire::FormerStore(it.into()),
             Resource::Erasure(it) => Wire::Erasure((&**it).into()),
             Resource::Adoption(it) => Wire::Adoption(it.into()),
@@ -227,6 +230,7 @@ impl TryFrom<v1::Resource> for Resource {
                 guards: parse_all("guards", &tenant.guards)?.into(),
                 cancelled_batches: parse_all("cancelled_batches", &tenant.cancelled_batches)?.into(),
                 suspended_subjects: parse_all("suspended_subjects", &tenant.suspended_subjects)?.into(),
+                tools: parse_all("tools", &tenant.tools)?.into(),
             })),
             Wire::Key(key) => Ok(Self::Key(Key {
                 id: parse("id", &key.id)?,
@@ -274,6 +278,7 @@ impl TryFrom<v1::Resource> for Resource {
             Wire::Acme(it) => Ok(Self::Acme(Box::new(it.try_into()?))),
             Wire::Guard(it) => Ok(Self::Guard(Box::new(it.try_into()?))),
             Wire::Issuer(it) => Ok(Self::Issuer(Box::new(it.try_into()?))),
+            Wire::Tool(it) => Ok(Self::Tool(Box::new(it.try_into()?))),
             Wire::FormerStore(it) => Ok(Self::FormerStore(it.try_into()?)),
             Wire::Erasure(it) => Ok(Self::Erasure(Box::new(it.try_into()?))),
             Wire::Adoption(it) => Ok(Self::Adoption(it.try_into()?)),

@@ -296,6 +296,9 @@ pub struct Tenant {
     /// Cluster version 23 or later.
     #[prost(string, repeated, tag = "15")]
     pub suspended_subjects: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Cluster version 32 or later.
+    #[prost(string, repeated, tag = "16")]
+    pub tools: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Issuer {
@@ -327,6 +330,26 @@ pub struct IssuerRule {
     pub key: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "4")]
     pub subject_limits: ::core::option::Option<Limits>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Tool {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub url: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "3")]
+    pub secret: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "4")]
+    pub calls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "5")]
+    pub serves: ::core::option::Option<::prost::alloc::string::String>,
+    /// Absent: anywhere.
+    #[prost(message, optional, tag = "6")]
+    pub regions: ::core::option::Option<Names>,
+    #[prost(bool, tag = "7")]
+    pub repeatable: bool,
+    #[prost(uint64, optional, tag = "8")]
+    pub price_nanos: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Guard {
@@ -1190,7 +1213,7 @@ pub struct AcmeState {
 pub struct Resource {
     #[prost(
         oneof = "resource::Resource",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25"
     )]
     pub resource: ::core::option::Option<resource::Resource>,
 }
@@ -1246,6 +1269,8 @@ pub mod resource {
         Erasure(super::Erasure),
         #[prost(message, tag = "24")]
         Adoption(super::Adoption),
+        #[prost(message, tag = "25")]
+        Tool(super::Tool),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]

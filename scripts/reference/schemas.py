@@ -7,7 +7,7 @@ from markdown import table, text
 
 Json = dict[str, Any]
 # The leader writes the other kinds, and commands write those with private keys.
-KINDS = "region zone node policy guard tenant key issuer model version deployment drain split rollout freeze domain".split()
+KINDS = "region zone node policy guard tenant key issuer tool model version deployment drain split rollout freeze domain".split()
 
 
 class Types:

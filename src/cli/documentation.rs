@@ -138,7 +138,7 @@ fn check(words: &[String], is_example: bool) -> Result<(), String> {
 fn check_with(argument: &str, words: &[String], is_example: bool) -> Result<(), String> {
     let filled = words.iter().map(|word| match PLACEHOLDERS.iter().find(|(name, _)| name == word) {
         Some((_, value)) => *value,
-        None if word.starts_with('{') && word.ends_with('}') => argument,
+        None if word.starts_with('{') && word.ends_with('}') && !word.contains('"') => argument,
         None => word,
     });
     let Err(error) = LISTED.with_borrow_mut(|listed| listed.try_get_matches_from_mut(filled)) else {

@@ -25,7 +25,7 @@ pub fn template() -> String {
 const HEADINGS: &[(&str, &[&str])] = &[
     ("Try it on this machine", &["up", "down", "sandbox"]),
     ("Serve models", &["node", "model", "deployment", "rollout", "region"]),
-    ("Serve customers", &["tenant", "key", "usage", "guard", "issuer", "batch", "store"]),
+    ("Serve customers", &["tenant", "key", "usage", "guard", "issuer", "tool", "batch", "store"]),
     ("Find out what is wrong", &["status", "doctor", "history", "request", "logs", "console", "drill"]),
     ("Work with files", &["get", "apply", "import", "completion"]),
     ("Run a cluster", &["init", "join", "login", "host", "cluster", "domain", "access", "run"]),

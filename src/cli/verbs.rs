@@ -34,6 +34,7 @@ pub(super) const NOUNS: &[(&[&str], [Cell; 5])] = &[
     (&["tenant"], [CREATE, LIST, SHOW, SET, REMOVE]),
     (&["key"], [CREATE, LIST, SHOW, SET, By("revoke")]),
     (&["issuer"], [CREATE, LIST, SHOW, SET, REMOVE]),
+    (&["tool"], [CREATE, LIST, SHOW, SET, REMOVE]),
     (&["guard"], [CREATE, LIST, SHOW, SET, REMOVE]),
     (&["model"], [ADD, LIST, SHOW, SET, REMOVE]),
     (&["deployment"], [CREATE, LIST, SHOW, SET, REMOVE]),

@@ -32,7 +32,7 @@ pub struct Apply {
     /// Allow removing more than 30 % of a kind
     #[arg(long)]
     expect_shrink: bool,
-    /// Also bring back keys, tenants, policies, guards and issuers that were removed after the file was written, and
+    /// Also bring back keys, tenants, policies, guards, issuers and tools that were removed after the file was written, and
     /// what those tenants have stored
     #[arg(long)]
     restore: bool,

@@ -25,7 +25,7 @@ pub struct History {
     /// List only the findings and changes that concern this tenant
     #[arg(long, value_name = "NAME", conflicts_with_all = ["about", "model", "region"])]
     tenant: Option<TenantName>,
-    /// The same for a guard, issuer, key, model, node or store, such as guard/standard
+    /// The same for a guard, issuer, tool, key, model, node or store, such as guard/standard
     #[arg(long, value_name = "KIND/NAME", conflicts_with_all = ["model", "region"])]
     about: Option<Entity>,
     #[command(flatten)]

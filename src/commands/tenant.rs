@@ -18,7 +18,7 @@ use types::admin::limits::LimitMet;
 use types::intent::{
     BadNearLimit, EnginePriority, Kind, NearLimit, OnStale, PromptCache, ResourceId, Resume,
 };
-use types::{ClusterVersion, GuardName, ModelName, Priority, RegionName, SubjectId, TenantName};
+use types::{ClusterVersion, GuardName, ModelName, Priority, RegionName, SubjectId, TenantName, ToolName};
 
 #[derive(Debug, Subcommand)]
 pub enum Tenant {
@@ -127,6 +127,9 @@ struct AccessOptions {
     /// The guards that check its requests and responses, separated by commas, or none [default: none]
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     guards: Option<Vec<GuardName>>,
+    /// The hosted tools that its requests may use, separated by commas, or none [default: none]
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    tools: Option<Vec<ToolName>>,
     /// Whether each of its keys may read the usage and limits of the whole tenant, at /v1/usage [default: false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     share_usage: Option<bool>,
@@ -291,6 +294,9 @@ impl Create {
             say!("created tenant/{name} at revision {}", change::write(&cluster, &new.plan()).await?);
             history.iter().for_each(|history| say!("{}", render_history(history)));
         }
+        if new.settings.tools.is_some() {
+            super::tool::note_unusable(&cluster, &name).await;
+        }
         if at.output.json {
             stdout::print_json(&Created { tenant: get(&cluster, &name).await?, history })?;
         }
@@ -318,6 +324,7 @@ impl AccessOptions {
                 .private_models
                 .map(|models| names::unless("none", models).unwrap_or_default()),
             guards: self.guards.map(|guards| names::unless("none", guards).unwrap_or_default()),
+            tools: self.tools.map(|tools| names::unless("none", tools).unwrap_or_default()),
             share_usage: self.share_usage,
             ..policy.into()
         }
@@ -343,6 +350,9 @@ async fn set(name: &TenantName, wanted: &TenantChange, yes: bool, at: &ClusterOp
     let revision = change::set(&cluster, &plan, format!("tenant/{name}")).await?;
     let unconfirmed_edges = change::unconfirmed(&cluster, &plan, revision).await;
     move_after_change(at, &cluster, &stranded).await;
+    if wanted.tools.is_some() || wanted.regions.is_some() {
+        super::tool::note_unusable(&cluster, name).await;
+    }
     if at.output.json {
         let change = Confirmed { change: get(&cluster, name).await?, unconfirmed_edges };
         stdout::print_json(&Reviewed { change, stranded })?;
@@ -398,6 +408,7 @@ impl From<PolicyOptions> for TenantChange {
             unsuspend_subject: None,
             share_usage: None,
             guards: None,
+            tools: None,
             clear_cache: false,
             cancel_batch: None,
             policy: None,
@@ -484,6 +495,7 @@ fn render(row: &Row, limits_met: &[LimitMet]) -> String {
         suspended_subjects,
         share_usage,
         guards,
+        tools,
         created_unix_ms,
         revision,
         last_revision: _,
@@ -502,6 +514,7 @@ fn render(row: &Row, limits_met: &[LimitMet]) -> String {
         line("models", &names::render("all", models.as_deref())),
         line("private models", &names::render("none", Some(private_models))),
         line("guards", &names::render("none", Some(guards))),
+        if tools.is_empty() { String::new() } else { line("tools", &names::render("none", Some(tools))) },
         line("policy", &or_none(policy.as_ref().map(ToString::to_string))),
         line("regions", &names::render("all", regions.as_deref())),
         line("priority", priority),

@@ -42,6 +42,7 @@ pub enum Feature {
     Stores,
     Cache,
     Issuers,
+    Tools,
     SharedLimits,
     UsageExport,
     Backups,
@@ -64,6 +65,7 @@ types::text_enum! { Feature {
     Stores: "stores",
     Cache: "cache",
     Issuers: "issuers",
+    Tools: "tools",
     SharedLimits: "shared-limits",
     UsageExport: "usage-export",
     Backups: "backups",
@@ -147,6 +149,7 @@ impl Feature {
             ],
             Self::Cache => vec![(Edge, Memory { bytes: CACHE_MIB << 20, purpose: "for cached responses" })],
             Self::Issuers => vec![(Edge, https("issuers")), (Operator, https("issuers"))],
+            Self::Tools => vec![(Edge, chosen_port("tools")), (Operator, chosen_port("tools"))],
             Self::SharedLimits => vec![(Edge, chosen_port("Redis"))],
             Self::UsageExport => vec![
                 (Edge, https("buckets")),

@@ -21,6 +21,7 @@ fn every_kind_belongs_to_a_feature_with_rows() {
                 Feature::GlobalName
             }
             Kind::Issuer => Feature::Issuers,
+            Kind::Tool => Feature::Tools,
             Kind::FormerStore | Kind::Erasure | Kind::Adoption => Feature::Stores,
         };
         assert!(!feature.requirements().is_empty(), "{kind:?}");
@@ -30,7 +31,7 @@ fn every_kind_belongs_to_a_feature_with_rows() {
 /// Every new field of the intent needs a cluster version.
 #[test]
 fn the_rows_cover_the_newest_cluster_version() {
-    assert_eq!(ClusterVersion::NEWEST.number(), 31, "{DECIDE}");
+    assert_eq!(ClusterVersion::NEWEST.number(), 32, "{DECIDE}");
 }
 
 #[test]

@@ -36,6 +36,6 @@ fn log_panic(panic: &PanicHookInfo<'_>) {
 
 /// Pingora logs an ERROR for a harmless race in its connection pool, and a WARN when a client leaves. openraft logs
 /// every message, every missed heartbeat and every call that arrives while a voter stops, and rskafka every retry; our
-/// own packages log the results.
+/// own packages log the results. rmcp would log the arguments and results of tools.
 const QUIET: &str = "pingora_core=error,pingora_core::connectors=off,openraft=error,openraft::raft::raft_inner=off,\
-                     rskafka=off";
+                     rskafka=off,rmcp=off";

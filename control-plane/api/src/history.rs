@@ -18,8 +18,8 @@ pub(super) struct Period {
     from_unix_ms: Option<u64>,
     /// Absent: now.
     until_unix_ms: Option<u64>,
-    /// Only what concerns this tenant, key, guard, issuer, model, node or store, as `KIND/NAME`.
-    #[schemars(pattern("^(tenant|key|policy|guard|issuer|model|node|store|region)/.+$"))]
+    /// Only what concerns this tenant, key, guard, issuer, tool, model, node or store, as `KIND/NAME`.
+    #[schemars(pattern("^(tenant|key|policy|guard|issuer|tool|model|node|store|region)/.+$"))]
     about: Option<String>,
 }
 

@@ -54,7 +54,7 @@ pub(super) struct Write {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "lowercase")]
 enum Edit {
-    /// Fails if the resource exists, or if it is a tenant, policy, key, guard or issuer that was removed.
+    /// Fails if the resource exists, or if it is a tenant, policy, key, guard, issuer or tool that was removed.
     Create(Resource),
     /// Creates it also if it was removed.
     Restore(Resource),

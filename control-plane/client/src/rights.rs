@@ -1,4 +1,4 @@
-//! The rights of tenants: keys, tenants, policies, guards and issuers. They never go back to an older state.
+//! The rights of tenants: keys, tenants, policies, guards, issuers and tools. They never go back to an older state.
 //!
 //! An older snapshot is a remedy for routes that crash their process. For permissions, it would undo what operators
 //! decided since: a revoked key would open again, and a tenant could leave its regions. So older rights are only a

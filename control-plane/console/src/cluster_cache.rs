@@ -161,7 +161,7 @@ impl ClusterCache {
     pub(crate) async fn customers(&self, read_timeout: Duration) -> CachedValue<Resources> {
         let (cluster, kinds) = (
             self.cluster(),
-            [Kind::Tenant, Kind::Policy, Kind::Key, Kind::Guard, Kind::Region, Kind::Issuer],
+            [Kind::Tenant, Kind::Policy, Kind::Key, Kind::Guard, Kind::Region, Kind::Issuer, Kind::Tool],
         );
         self.customers.get(read_timeout, async move { cluster.read_without_leader(&kinds).await }).await
     }

@@ -67,6 +67,8 @@ pub fn routes(site: Arc<dyn Site>, login: Option<Login>, drills: Drills) -> Rout
         .route("/console/guards/{name}", get(pages::dependencies::guard))
         .route("/console/issuers", get(pages::dependencies::issuers))
         .route("/console/issuers/{name}", get(pages::dependencies::issuer))
+        .route("/console/tools", get(pages::dependencies::tools))
+        .route("/console/tools/{name}", get(pages::dependencies::tool))
         .route("/console/batches", get(pages::batches::show))
         .route("/console/rollouts", get(pages::rollouts::show))
         .route("/console/tenants", get(pages::tenants::list))

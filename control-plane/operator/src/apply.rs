@@ -37,7 +37,7 @@ pub struct Options {
     pub prune: bool,
     /// Allow removing a large part of a kind.
     pub expect_shrink: bool,
-    /// Also bring back keys, tenants, policies, guards and issuers that were removed after the document was written.
+    /// Also bring back keys, tenants, policies, guards, issuers and tools that were removed after the document was written.
     pub restore: bool,
 }
 

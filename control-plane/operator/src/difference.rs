@@ -85,7 +85,7 @@ pub(crate) fn added(differences: &[Difference]) -> Vec<ResourceId> {
 }
 
 /// Marks additions that bring back what was removed. Returns those that the file must not bring back, one line each:
-/// all that were removed after its revision and, without a revision, keys and issuers. With `restore` it may bring back
+/// all that were removed after its revision and, without a revision, keys, issuers and tools. With `restore` it may bring back
 /// everything.
 pub(crate) fn restored(
     differences: &mut [Difference],
@@ -119,7 +119,7 @@ pub(crate) fn restored(
     refused
 }
 
-/// The keys and issuers that a file from before a restore must not write, one line each.
+/// The keys, issuers and tools that a file from before a restore must not write, one line each.
 ///
 /// The restored cluster knows of no removal after its backup. Edges do, but they accept whatever is written later.
 pub(crate) fn possibly_removed(differences: &[Difference], known_removals: &[Removal]) -> Vec<String> {
@@ -365,7 +365,7 @@ mod tests {
                 let removals = Vec::from_iter(added(&differences).into_iter().map(removal));
                 !restored(&mut differences, &removals, since.map(Revision), restore).is_empty()
             };
-            let opens_edges = [Kind::Key, Kind::Issuer].contains(&kind);
+            let opens_edges = [Kind::Key, Kind::Issuer, Kind::Tool].contains(&kind);
             let is_right = opens_edges || [Kind::Policy, Kind::Tenant, Kind::Guard].contains(&kind);
             let can_forbid = [Kind::Model, Kind::Region].contains(&kind);
             assert_eq!(is_refused(Some(7), false), is_right || can_forbid, "{kind}: the file is older");

@@ -109,6 +109,7 @@ pub fn write<'a>(
             Resource::Acme(it) => entry("acme", it),
             Resource::Guard(it) => entry("guard", it),
             Resource::Issuer(it) => entry("issuer", it),
+            Resource::Tool(it) => entry("tool", it),
             Resource::FormerStore(it) => entry("formerstore", it),
             Resource::Erasure(it) => entry("erasure", it),
             Resource::Adoption(it) => entry("adoption", it),
@@ -170,6 +171,7 @@ fn resource(kind: Kind, table: Spanned<DeValue<'_>>) -> Result<Resource, toml::d
         Kind::Acme => Deserialize::deserialize(table).map(Resource::Acme),
         Kind::Guard => Deserialize::deserialize(table).map(Resource::Guard),
         Kind::Issuer => Deserialize::deserialize(table).map(Resource::Issuer),
+        Kind::Tool => Deserialize::deserialize(table).map(Resource::Tool),
         Kind::FormerStore => Deserialize::deserialize(table).map(Resource::FormerStore),
         Kind::Erasure => Deserialize::deserialize(table).map(Resource::Erasure),
         Kind::Adoption => Deserialize::deserialize(table).map(Resource::Adoption),
@@ -354,13 +356,20 @@ name = "corp"
 url = "https://login.example.com"
 audience = "rhumb"
 rules = [{ claim = "groups", has = "ml", key = "aaaaaaaaaaaaaaaa", subject_limits = { requests_per_minute = 5 } }]
+
+[[tool]]
+name = "search"
+url = "https://search.example.net/mcp"
+calls = ["find"]
+serves = "web_search"
+price = "0.01"
 "#;
 
     #[test]
     fn every_kind_is_written_and_read_back() {
         let document = Document::parse(WHOLE).unwrap();
         assert_eq!(document.kinds.len(), Kind::managed_by_operators().count());
-        assert_eq!(document.resources.len(), 17);
+        assert_eq!(document.resources.len(), 18);
         let text = write(Revision(7), document.resources.values()).unwrap();
         let document = Document { revision: Some(Revision(7)), ..document };
         assert_eq!(Document::parse(&text).unwrap(), document, "{text}");

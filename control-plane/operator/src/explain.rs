@@ -130,6 +130,11 @@ pub fn in_words(event: &Event) -> (String, String) {
         Event::Cached { saved_tokens, age_seconds } => {
             format!("saved {saved_tokens} tokens, with a response from {age_seconds} s ago")
         }
+        Event::Round { number, request } => format!("round {number} is request {request}"),
+        Event::ToolCall { tool, function, outcome, took_ms, why } => {
+            let why = if why.is_empty() { String::new() } else { format!(": {why}") };
+            format!("{function} of tool {tool}: {outcome} after {took_ms} ms{why}")
+        }
         Event::Queued { job } => format!("as {job}; that id explains where it ran"),
         Event::Job { job, created_by: Some(request), region: Some(region) } => {
             format!("{job}, created by request {request} in {region}")

@@ -8,7 +8,7 @@
 //! - [`resources`], [`difference`], [`plan`]: what exists, and what would change; [`document`]: resources as TOML
 //! - [`places`] and [`effects`], with [`review`]: the clients and the stored data that a plan would hurt
 //! - [`apply`]: gets and applies resources of any kind
-//! - [`tenant`], [`key`], with [`limits`] and [`patch`]; [`guard`]; [`issuer`]; [`batch`], [`stores`]; [`usage`]
+//! - [`tenant`], [`key`], with [`limits`] and [`patch`]; [`guard`]; [`issuer`]; [`tool`]; [`batch`], [`stores`]; [`usage`]
 //! - [`model`], [`adapter`], [`price`], [`deployment`]; [`region`]; [`node`], [`drain`]
 //! - [`domain`]: the global name, with its keys and certificates
 //! - [`member`], [`cluster_version`], [`upgrade`]; [`access`], [`invitation`], [`join_token`], [`api_token`], [`audit`], [`drills`]
@@ -66,6 +66,7 @@ pub mod status;
 pub mod stores;
 pub mod suspension;
 pub mod tenant;
+pub mod tool;
 pub mod traffic;
 pub mod upgrade;
 pub mod usage;

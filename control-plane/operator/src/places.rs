@@ -46,7 +46,7 @@ pub struct Stranded {
     /// Adapters whose files stay in a region that their tenant loses. At most 100.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub adapters: Vec<StrandedAdapter>,
-    /// The tenants of each guard, issuer, adapter, store, fallback or model that it takes away. At most 100.
+    /// The tenants of each guard, issuer, tool, adapter, store, fallback or model that it takes away. At most 100.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dependents: Vec<Dependents>,
     /// What it does to files, batches and responses. At most 100.

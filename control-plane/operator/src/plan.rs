@@ -141,7 +141,7 @@ fn place_in_order(change: &Change) -> isize {
         Kind::Model => 0,
         Kind::Guard => 1,
         Kind::Region => 2,
-        Kind::Zone => 4,
+        Kind::Zone | Kind::Tool => 4,
         Kind::Version => 6,
         Kind::Node => 8,
         Kind::Policy => 10,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use types::intent::{
     AcmeState as Acme, Adoption, Certificate, Deployment, DnsKey, Domain, Drain, Erasure, Fault, FormerStore,
     Freeze, Frontend, Guard, Issuer, Key, Model, Node, Policy, Pool, Reason, Region, Resource, ResourceId,
-    Revision, Rollout, Split, Stored, Tenant, Version,
+    Revision, Rollout, Split, Stored, Tenant, Tool, Version,
 };
 
 /// Stored resources by id, ordered by kind.
@@ -28,7 +28,7 @@ macro_rules! fields {
 }
 
 fields!(Region, Node, Policy, Tenant, Key, Model, Version, Deployment, Drain, Pool, Split, Rollout, Freeze);
-fields!(Domain, Frontend, DnsKey, Certificate, Acme, Guard, Issuer, FormerStore, Erasure, Adoption);
+fields!(Domain, Frontend, DnsKey, Certificate, Acme, Guard, Issuer, Tool, FormerStore, Erasure, Adoption);
 
 /// All resources of one kind.
 pub fn all<T: Fields>(known: &Resources) -> impl Iterator<Item = (&T, &Stored)> {

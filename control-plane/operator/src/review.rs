@@ -161,6 +161,7 @@ fn may_affect_data(Change { expect, operation }: &Change) -> bool {
             !matches!(expect, Expect::Absent | Expect::AbsentOrRemoved)
         }
         Kind::Zone
+        | Kind::Tool
         | Kind::Node
         | Kind::Model
         | Kind::Version
@@ -233,14 +234,15 @@ async fn read_and_compare(cluster: &Cluster, plan: &Plan) -> Result<Stranded> {
     Ok(stranded)
 }
 
-/// Whether an operation changes the graph, or what stands behind an issuer or a store. Places cover its nodes.
+/// Whether an operation changes the graph, or what stands behind an issuer, a tool or a store. Places cover its nodes.
 fn is_relinked(known: &Resources, operation: &Operation) -> bool {
     let before = known.get(&operation.id()).map(|stored| &stored.resource);
     match (before, operation) {
         (None, Operation::Put(new)) => !new.guards().is_empty(),
         (None, Operation::Delete(_)) => false,
         (Some(Resource::Node(_) | Resource::Deployment(_) | Resource::Policy(_)), _) => false,
-        (Some(Resource::Issuer(_)), _) | (Some(Resource::Guard(_)), Operation::Delete(_)) => true,
+        (Some(Resource::Issuer(_) | Resource::Tool(_)), _)
+        | (Some(Resource::Guard(_)), Operation::Delete(_)) => true,
         (Some(Resource::Region(old)), Operation::Put(Resource::Region(new))) if old.store != new.store => {
             true
         }
@@ -289,7 +291,9 @@ fn may_strand(Change { expect, operation }: &Change) -> bool {
         // A new deployment may reserve a region in which servers have the model already.
         Kind::Deployment => true,
         Kind::Drain => is_put,
-        Kind::Node | Kind::Region | Kind::Model | Kind::Guard | Kind::Issuer => !is_put || !is_new,
+        Kind::Node | Kind::Region | Kind::Model | Kind::Guard | Kind::Issuer | Kind::Tool => {
+            !is_put || !is_new
+        }
         Kind::Version => !is_put,
         Kind::Policy => is_put && !is_new,
         Kind::Tenant => matches!(operation, Operation::Put(tenant) if !is_new || !tenant.guards().is_empty()),

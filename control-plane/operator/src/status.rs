@@ -77,7 +77,7 @@ pub struct Status {
     pub jobs: Vec<Job>,
     /// What is wrong or soon will be. Faults come first.
     pub findings: Vec<Finding>,
-    /// The guards, issuers and stores, and the models with fallbacks, adapters or prefill servers, that have worked for
+    /// The guards, issuers, tools and stores, and the models with fallbacks, adapters or prefill servers, that have worked for
     /// edges in the last five minutes and have no finding. The health of any other without a finding is unknown.
     pub working: BTreeSet<Entity>,
     /// Without most tenants.
@@ -312,10 +312,11 @@ impl State {
     }
 }
 
-const KINDS: [Kind; 16] = [
+const KINDS: [Kind; 17] = [
     Kind::Model,
     Kind::Guard,
     Kind::Issuer,
+    Kind::Tool,
     Kind::Region,
     Kind::Node,
     Kind::Drain,

@@ -18,7 +18,7 @@ use types::intent::{
 };
 use types::{
     ClusterVersion, GuardName, ModelName, PolicyName, Priority, RegionName, StoredId, SubjectId, TenantName,
-    UnixMs,
+    ToolName, UnixMs,
 };
 
 /// As many as a tenant can have running.
@@ -62,6 +62,9 @@ pub struct TenantChange {
     /// The guards that check its requests and responses.
     #[serde(deserialize_with = "or_default")]
     pub guards: Option<Vec<GuardName>>,
+    /// The hosted tools that its requests may use.
+    #[serde(deserialize_with = "or_default")]
+    pub tools: Option<Vec<ToolName>>,
     /// True empties its response cache at all edges, as every change of a tenant does.
     pub clear_cache: bool,
     /// Cancels one of its batches.
@@ -184,6 +187,8 @@ pub struct Row {
     pub share_usage: bool,
     /// The guards that check its requests and responses. Those of a region apply too, at its edges.
     pub guards: Vec<GuardName>,
+    /// The hosted tools that its requests may use.
+    pub tools: Vec<ToolName>,
     pub created_unix_ms: UnixMs,
     /// The write that last changed the tenant; in the admin API, the tenant or its policy.
     pub revision: Revision,
@@ -294,6 +299,7 @@ impl TenantChange {
             cache_generation: tenant.cache_generation.wrapping_add(self.clear_cache.into()),
             cancelled_batches: cancelled.into(),
             suspended_subjects: subjects.into(),
+            tools: self.tools.clone().map_or(tenant.tools, Into::into),
         };
         let policy = policy.map(|policy| Resource::Policy(self.apply_to_policy(policy)));
         policy.into_iter().chain([Resource::Tenant(tenant)]).collect()
@@ -376,6 +382,7 @@ impl Row {
             cache_generation: _,
             cancelled_batches: _,
             suspended_subjects,
+            tools,
         } = tenant.clone();
         Self {
             name,
@@ -406,6 +413,7 @@ impl Row {
             suspended_subjects: suspended_subjects.to_vec(),
             share_usage,
             guards: guards.to_vec(),
+            tools: tools.to_vec(),
             created_unix_ms: stored.created_unix_ms,
             revision: stored.revision,
             last_revision: kept.map_or(stored.revision, |(_, policy)| policy.revision.max(stored.revision)),

@@ -176,6 +176,7 @@ impl Intent {
                 | Resource::Certificate(_)
                 | Resource::Acme(_)
                 | Resource::Issuer(_)
+                | Resource::Tool(_)
                 | Resource::FormerStore(_)
                 | Resource::Erasure(_)
                 | Resource::Adoption(_) => {}

@@ -9,6 +9,7 @@ mod issuers;
 mod models;
 mod scaling;
 mod tenants;
+mod tools;
 mod versions;
 
 use crate::check::{FAULTS_MAX, Faults};
@@ -65,6 +66,7 @@ fn check_by_kind(faults: &mut Faults, after: &After<'_>, subject: &str, resource
         Resource::Key(key) => tenants::check_key(faults, subject, key),
         Resource::Issuer(issuer) => issuers::check(faults, after, issuer),
         Resource::Model(model) => models::check(faults, subject, model, after),
+        Resource::Tool(tool) => tools::check(faults, subject, tool, after),
         // Their rules also judge removals, or hold for several kinds.
         Resource::Region(_)
         | Resource::Zone(_)
@@ -193,6 +195,7 @@ fn free_text(resource: &Resource) -> Option<(&'static str, &str)> {
         | Resource::Acme(_)
         | Resource::Guard(_)
         | Resource::Issuer(_)
+        | Resource::Tool(_)
         | Resource::FormerStore(_)
         | Resource::Erasure(_)
         | Resource::Adoption(_) => None,

@@ -165,6 +165,7 @@ pub(crate) fn fields(faults: &mut Faults, resource: &Resource) {
         | Resource::Certificate(_)
         | Resource::Acme(_)
         | Resource::Guard(_)
+        | Resource::Tool(_)
         | Resource::FormerStore(_)
         | Resource::Erasure(_)
         | Resource::Adoption(_) => {}
@@ -450,6 +451,7 @@ fn immutable_fields(faults: &mut Faults, state: &State, resource: &Resource) {
         | Resource::Acme(_)
         | Resource::Guard(_)
         | Resource::Issuer(_)
+        | Resource::Tool(_)
         | Resource::FormerStore(_)
         | Resource::Erasure(_)
         | Resource::Adoption(_) => {}

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 use types::GuardName;
+use types::ModelName;
 use types::intent::{Adapter, DrainScope, NodeKind, Resource, ResourceId};
 
 /// A reference to another resource, and the field that holds it.
@@ -19,6 +20,11 @@ pub fn from_resource(resource: &Resource) -> Vec<Reference> {
         Resource::Pool(_) | Resource::Freeze(_) => Vec::new(),
         // A reference would be in the way when its key must be revoked.
         Resource::Issuer(_) => Vec::new(),
+        // Otherwise a later region of the same name would count as its place.
+        Resource::Tool(tool) => {
+            let regions = tool.regions.iter().flatten();
+            regions.flat_map(|it| one("regions", ResourceId::Region(it.clone()))).collect()
+        }
         // They outlast their regions and tenants.
         Resource::FormerStore(_) | Resource::Erasure(_) | Resource::Adoption(_) => Vec::new(),
         Resource::Region(region) => guards(&region.guards).collect(),
@@ -81,7 +87,9 @@ pub fn from_resource(resource: &Resource) -> Vec<Reference> {
         Resource::Tenant(tenant) => {
             let named = |field: &str, to| Reference { field: field.to_owned(), to };
             let policy = tenant.policy.iter().map(|name| named("policy", ResourceId::Policy(name.clone())));
-            let models = tenant.model_limits.keys();
+            // The calls of its tools can have limits too.
+            let is_tool = |name: &ModelName| tenant.tools.iter().any(|tool| tool.as_model() == *name);
+            let models = tenant.model_limits.keys().filter(|name| !is_tool(name));
             let models =
                 models.map(|name| named(&format!("model_limits.{name}"), ResourceId::Model(name.clone())));
             // Otherwise a later model of the same name would be open to it.
@@ -89,7 +97,8 @@ pub fn from_resource(resource: &Resource) -> Vec<Reference> {
                 .private_models
                 .iter()
                 .map(|name| named("private_models", ResourceId::Model(name.clone())));
-            policy.chain(models).chain(private).chain(guards(&tenant.guards)).collect()
+            let tools = tenant.tools.iter().map(|name| named("tools", ResourceId::Tool(name.clone())));
+            policy.chain(models).chain(private).chain(tools).chain(guards(&tenant.guards)).collect()
         }
         // The models of a key only restrict it, so they need not exist yet.
         Resource::Key(key) => one("tenant", ResourceId::Tenant(key.tenant.clone())),

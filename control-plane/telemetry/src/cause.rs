@@ -38,6 +38,7 @@ pub enum Cause {
     UpstreamFailed,
     StreamInterrupted,
     GuardUnavailable,
+    ToolUnavailable,
     StoreUnavailable,
     NotReady,
     UsageLogFull,
@@ -116,6 +117,7 @@ types::text_enum! { Cause {
     UpstreamFailed: "upstream_failed",
     StreamInterrupted: "stream_interrupted",
     GuardUnavailable: "guard_unavailable",
+    ToolUnavailable: "tool_unavailable",
     StoreUnavailable: "store_unavailable",
     NotReady: "not_ready",
     UsageLogFull: "usage_log_full",
@@ -147,7 +149,10 @@ impl Cause {
             | Self::Blocked => Fault::Client,
             Self::RateLimit | Self::Budget | Self::NoSpareCapacity => Fault::Limit,
             Self::NoCapacity | Self::ModelStarting | Self::ServersLimited => Fault::Capacity,
-            Self::UpstreamFailed | Self::StreamInterrupted | Self::GuardUnavailable => Fault::Engine,
+            Self::UpstreamFailed
+            | Self::StreamInterrupted
+            | Self::GuardUnavailable
+            | Self::ToolUnavailable => Fault::Engine,
             Self::StoreUnavailable
             | Self::NotReady
             | Self::UsageLogFull

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::mem::take;
 use types::TenantName;
 
-/// One thing that an edge needs of a guard, an issuer, a store or a model.
+/// One thing that an edge needs of a guard, an issuer, a tool, a store or a model.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Dependency {
     pub service: Service,
@@ -36,6 +36,10 @@ pub enum Service {
     AdapterLoads,
     /// Nothing is suspended for crashing the engines of a model.
     EnginesSurvive,
+    /// A tool lists its functions, and responds to calls in time.
+    ToolResponds,
+    /// Its responses are no errors.
+    ToolSucceeds,
     /// From a newer edge.
     #[serde(other)]
     Unknown,
@@ -91,6 +95,7 @@ impl Service {
             Self::PrefillHandsOver => FindingKind::Prefill,
             Self::AdapterLoads => FindingKind::Adapter,
             Self::EnginesSurvive => FindingKind::Suspended,
+            Self::ToolResponds | Self::ToolSucceeds => FindingKind::ToolFails,
             Self::Unknown => return None,
         })
     }

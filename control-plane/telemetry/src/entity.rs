@@ -23,6 +23,7 @@ pub enum EntityKind {
     Policy,
     Issuer,
     Guard,
+    Tool,
     /// Also an adapter.
     Model,
     /// Those of one model.
@@ -43,6 +44,7 @@ types::text_enum! { EntityKind {
     Policy: "policy",
     Issuer: "issuer",
     Guard: "guard",
+    Tool: "tool",
     Model: "model",
     Fallbacks: "fallbacks",
     Hardware: "hardware",
@@ -54,7 +56,9 @@ types::text_enum! { EntityKind {
 } or BadEntity }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("must be KIND/NAME, with a kind such as tenant, key, issuer, guard, model, node, store or region")]
+#[error(
+    "must be KIND/NAME, with a kind such as tenant, key, issuer, guard, tool, model, node, store or region"
+)]
 pub struct BadEntity;
 
 impl EntityKind {
@@ -69,6 +73,7 @@ impl EntityKind {
             Self::Tenant | Self::Key | Self::Policy => &[FindingKind::TenantOutage],
             Self::Issuer => &[FindingKind::IssuerKeys, FindingKind::TokensRejected],
             Self::Guard => &[FindingKind::GuardFails],
+            Self::Tool => &[FindingKind::ToolFails],
             Self::Model | Self::Fallbacks => &[FindingKind::Adapter, FindingKind::ModelOutage],
             Self::Node | Self::Agents => {
                 &[FindingKind::Server, FindingKind::Agent, FindingKind::Unreachable, FindingKind::Role]
@@ -141,6 +146,7 @@ impl Entity {
             ResourceId::Pool(pool) => EntityKind::Model.named(&pool.model),
             ResourceId::Guard(guard) => EntityKind::Guard.named(guard),
             ResourceId::Issuer(issuer) => EntityKind::Issuer.named(issuer),
+            ResourceId::Tool(tool) => EntityKind::Tool.named(tool),
             ResourceId::FormerStore(region, _) => EntityKind::Store.named(region),
             // A version serves nothing until a change of its model, or of a node, says so.
             ResourceId::Version(_) | ResourceId::Zone(..) | ResourceId::Freeze => return Vec::new(),

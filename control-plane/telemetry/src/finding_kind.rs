@@ -1,7 +1,7 @@
 //! The kinds of findings that voters have. `packaging/monitoring/generate` makes the alerts and a page of the manual from
 //! this table, and fails if an alert has no finding.
 
-use crate::entity::EntityKind::{self, Edges, Guard, Issuer, Model, Node, Region, Store, Tenant};
+use crate::entity::EntityKind::{self, Edges, Guard, Issuer, Model, Node, Region, Store, Tenant, Tool};
 
 /// A row has the text of a kind, what its subject names, and its alerts. Every kind without an alert of its own has
 /// `RhumbFault` and `RhumbWarning`.
@@ -52,6 +52,8 @@ kinds! {
     IssuerKeys: "issuer-keys", Some(Issuer), [IssuerUnreachable, ClientsLockedOut];
     /// More than 5 % of the calls to a store fail. It is a fault if requests or batches need it.
     StoreFails: "store-fails", Some(Store), [StoreFails];
+    /// A tool gives no response to more than 5 % of its calls. It is a warning if it only answers more than 90 % with errors.
+    ToolFails: "tool-fails", Some(Tool), [];
     /// Fallbacks serve more than half of the requests that may take them.
     Fallback: "fallback", Some(Model), [DependencyBypassed];
     /// More than half of the prompts that a prefill server should compute are not handed over.

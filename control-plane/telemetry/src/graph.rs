@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! tenant ─┬─ key ───── issuer
+//!         ├─ tool
 //!         ├─ policy ─┬ store
 //!         │          └ fallbacks ─┐
 //!         ├─ adapter ─────────────┤
@@ -16,7 +17,7 @@
 
 use crate::entity::Entity;
 use crate::entity::EntityKind::{
-    Agents, Edges, Fallbacks, Guard, Issuer, Key, Model, Node, Policy, Region, Store, Tenant,
+    Agents, Edges, Fallbacks, Guard, Issuer, Key, Model, Node, Policy, Region, Store, Tenant, Tool,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,7 +53,7 @@ pub enum Need {
 pub const ANY: &str = "*";
 
 /// The kinds that a graph needs besides tenants, policies and keys, of which there may be millions.
-pub const SHARED_KINDS: [Kind; 8] = [
+pub const SHARED_KINDS: [Kind; 9] = [
     Kind::Region,
     Kind::Node,
     Kind::Drain,
@@ -61,6 +62,7 @@ pub const SHARED_KINDS: [Kind; 8] = [
     Kind::Deployment,
     Kind::Guard,
     Kind::Issuer,
+    Kind::Tool,
 ];
 
 /// What a resource adds to the graph. A new kind with links belongs into [`SHARED_KINDS`].
@@ -70,8 +72,11 @@ pub fn links(resource: &Resource) -> Vec<Link> {
         Resource::Tenant(tenant) => {
             let own = Tenant.named(&tenant.name);
             let policy = tenant.policy.iter().map(|it| Link(own.clone(), Always, Policy.named(it)));
-            policy.chain(to_guards(&own, &tenant.guards)).collect()
+            let tools = tenant.tools.iter().map(|it| Link(own.clone(), Sometimes, Tool.named(it)));
+            policy.chain(tools).chain(to_guards(&own, &tenant.guards)).collect()
         }
+        // Its server is outside of the cluster.
+        Resource::Tool(_) => Vec::new(),
         Resource::Key(key) => vec![Link(Tenant.named(&key.tenant), Sometimes, Key.named(key.id))],
         Resource::Issuer(issuer) => issuer
             .rules
@@ -175,7 +180,7 @@ impl Graph {
             }
         }
         for link in resources.filter(is_customer).flat_map(links) {
-            if link.2.is(Guard) || graph.needs.contains_key(&link.2) {
+            if link.2.is(Guard) || link.2.is(Tool) || graph.needs.contains_key(&link.2) {
                 graph.extend([link]);
             }
         }

@@ -235,7 +235,7 @@ impl Tolerance {
         let (share_max, failures_min) = match service {
             Service::GuardGivesVerdicts => (0.01, 5),
             // A tenant can cause these, so a developer who tries a request a few times must not.
-            Service::GuardPassesPrompts | Service::GuardPassesResponses => (0.9, 10),
+            Service::GuardPassesPrompts | Service::GuardPassesResponses | Service::ToolSucceeds => (0.9, 10),
             // The issuer also signs tokens for other applications. Any token that fits shows that the settings do.
             Service::IssuerFitsTokens => (0.99, 10),
             Service::IssuerHasRules => (0.5, 10),
@@ -244,7 +244,7 @@ impl Tolerance {
             | Service::IssuerRenewsKeys
             | Service::GuardReads
             | Service::EnginesSurvive => (0.0, 7),
-            Service::StoreResponds => (0.05, 3),
+            Service::StoreResponds | Service::ToolResponds => (0.05, 3),
             Service::ModelServesItself | Service::PrefillHandsOver | Service::AdapterLoads => (0.5, 5),
             Service::Unknown => (1.0, u64::MAX),
         };

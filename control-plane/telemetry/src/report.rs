@@ -76,7 +76,7 @@ pub struct Errors {
     /// The model and the key of the latest one.
     pub model: Option<ModelName>,
     pub key: Option<KeyId>,
-    /// The guard, issuer or store that has stopped it.
+    /// The guard, issuer, tool or store that has stopped it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stopped_by: Option<Dependency>,
 }

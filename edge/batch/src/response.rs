@@ -5,6 +5,7 @@
 
 use crate::job::{State, Status};
 use openai::BadRequest;
+use openai::hosted::Offer;
 use openai::responses::{Background, Earlier, ResponsesRequest};
 use openai::translate::Translated;
 use serde::{Deserialize, Serialize};
@@ -47,6 +48,16 @@ pub struct Input {
     body: String,
     inputs: BTreeMap<String, String>,
     outputs: BTreeMap<String, String>,
+    /// Takes the place of `body` if hosted tools are a part of its chat. An edge from before cluster version 32 would run the
+    /// response without them. It cannot read an empty body, and so leaves the response to a newer one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    hosted: Option<HostedInput>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct HostedInput {
+    body: String,
+    offer: Offer,
 }
 
 /// What one entry adds.
@@ -125,20 +136,31 @@ impl Terms {
 
 impl NewResponse {
     /// Returns its chat too. Its terms still lack what only its request's head says.
-    pub fn parse(body: &[u8], id: StoredId, earlier: &Earlier) -> Result<(Self, Translated), BadRequest> {
-        let Background { request, is_streamed, window, opening, .. } = parse(body, &id, earlier)?;
+    pub fn parse(
+        body: &[u8],
+        id: StoredId,
+        earlier: &Earlier,
+        offer: Option<&Offer>,
+    ) -> Result<(Self, Translated), BadRequest> {
+        let Background { request, is_streamed, window, opening, .. } = parse(body, &id, earlier, offer)?;
+        let is_same_without = || {
+            parse(body, &id, earlier, None)
+                .is_ok_and(|plain| plain.request.translated.chat == request.translated.chat)
+        };
+        let offer = offer.filter(|offer| !offer.is_empty() || !is_same_without());
         let ResponsesRequest { translated, input_to_keep, is_stored } = request;
         let terms = Terms {
             window,
             is_streamed,
             is_stored,
-            bytes: body.len() + earlier.bytes(),
+            bytes: body.len() + earlier.bytes() + offer.map_or(0, Offer::bytes),
             opening: Events::new(0, &opening),
             subject_limits: None,
             cache_control: None,
             keep: None,
         };
-        let input = serde_json::to_vec(&Input::new(body, earlier)).expect("the keys of its maps are text");
+        let input =
+            serde_json::to_vec(&Input::new(body, earlier, offer)).expect("the keys of its maps are text");
         Ok((Self { id, terms, input, items: input_to_keep }, translated))
     }
 
@@ -150,20 +172,34 @@ impl NewResponse {
 
 impl Input {
     pub fn bytes(&self) -> usize {
-        self.inputs.values().chain(self.outputs.values()).chain([&self.body]).map(String::len).sum()
+        let hosted = self.hosted.as_ref().map_or(0, |hosted| hosted.body.len() + hosted.offer.bytes());
+        hosted
+            + self
+                .inputs
+                .values()
+                .chain(self.outputs.values())
+                .chain([&self.body])
+                .map(String::len)
+                .sum::<usize>()
     }
 
-    fn new(body: &[u8], Earlier { inputs, outputs }: &Earlier) -> Self {
+    pub fn offer(&self) -> Option<&Offer> {
+        Some(&self.hosted.as_ref()?.offer)
+    }
+
+    fn new(body: &[u8], Earlier { inputs, outputs }: &Earlier, offer: Option<&Offer>) -> Self {
         let text = |json: &[u8]| String::from_utf8_lossy(json).into_owned();
         let [inputs, outputs] =
             [inputs, outputs].map(|lists| lists.iter().map(|(id, json)| (id.clone(), text(json))).collect());
-        Self { body: text(body), inputs, outputs }
+        let hosted = offer.map(|offer| HostedInput { body: text(body), offer: offer.clone() });
+        Self { body: if hosted.is_some() { String::new() } else { text(body) }, inputs, outputs, hosted }
     }
 
     pub fn parse(self, id: &StoredId) -> Result<Background, BadRequest> {
         let [inputs, outputs] = [self.inputs, self.outputs]
             .map(|lists| lists.into_iter().map(|(id, json)| (id, json.into())).collect());
-        parse(self.body.as_bytes(), id, &Earlier { inputs, outputs })
+        let (body, offer) = self.hosted.map_or((self.body, None), |hosted| (hosted.body, Some(hosted.offer)));
+        parse(body.as_bytes(), id, &Earlier { inputs, outputs }, offer.as_ref())
     }
 }
 
@@ -196,8 +232,13 @@ impl Events {
     }
 }
 
-fn parse(body: &[u8], id: &StoredId, earlier: &Earlier) -> Result<Background, BadRequest> {
-    ResponsesRequest::parse_background(body, &id.to_string(), id.created().0 / 1000, earlier)
+fn parse(
+    body: &[u8],
+    id: &StoredId,
+    earlier: &Earlier,
+    offer: Option<&Offer>,
+) -> Result<Background, BadRequest> {
+    ResponsesRequest::parse_background(body, &id.to_string(), id.created().0 / 1000, earlier, offer)
 }
 
 pub fn parse_id(text: &str) -> Option<StoredId> {

@@ -104,6 +104,7 @@ impl<'a> Builder<'a> {
             | Resource::Acme(_)
             | Resource::Guard(_)
             | Resource::Issuer(_)
+            | Resource::Tool(_)
             | Resource::FormerStore(_)
             | Resource::Erasure(_)
             | Resource::Adoption(_) => {}

@@ -1,6 +1,6 @@
 //! Reads a request from a client's connection, and answers those that no model has to work for.
 
-use super::{reject, upgraded};
+use super::{reject, rounds, upgraded};
 use crate::Edge;
 use crate::base::entrance::Entrance;
 use crate::base::network::client::{Client, ClientGone};
@@ -44,7 +44,11 @@ impl Answer for Arc<Edge> {
         let mut received = self.receive(client, &mut record).await;
         let mut recipient = Recipient::new(Destination::Client(client));
         if let Ok(Some((caller, request))) = &mut received {
-            received = self.steps(caller, request, &mut recipient, &mut record).await.map(|()| None);
+            let mut outcome = self.steps(caller, request, &mut recipient, &mut record).await;
+            if outcome.is_ok() && recipient.rounds.is_some() {
+                outcome = Box::pin(rounds::after_first(self, caller, &mut recipient, &mut record)).await;
+            }
+            received = outcome.map(|()| None);
         }
         if let Err(stop) = &received {
             Box::pin(reject(stop, &mut recipient, &mut record)).await;

@@ -146,6 +146,7 @@ impl Connection<'_> {
                 kind: if generates { Kind::Respond } else { Kind::WarmUp },
                 session: opener.session,
                 user: None,
+                hosted: None,
             };
             self.pending.push(Box::pin(async move {
                 let _in_flight = edge.metrics.requests_in_flight.guard();

@@ -15,6 +15,8 @@ pub(crate) enum Entrance {
     BatchLine,
     /// The job that runs a background response.
     BackgroundJob,
+    /// A round after the first, of a response with hosted tools whose client waits.
+    Round,
     /// A call of [`Handle`](crate::Handle), by the program that runs the edge.
     Handle,
     /// A key asks for its own usage.
@@ -34,6 +36,7 @@ types::text_enum! { Entrance {
     Turn: "turn",
     BatchLine: "batch-line",
     BackgroundJob: "background-job",
+    Round: "round",
     Handle: "handle",
     UsageQuery: "usage-query",
     ShadowCopy: "shadow-copy",
@@ -52,6 +55,7 @@ impl Entrance {
             | Self::Turn
             | Self::BatchLine
             | Self::BackgroundJob
+            | Self::Round
             | Self::Handle => false,
             Self::ShadowCopy
             | Self::GuardCall

@@ -64,6 +64,7 @@ pub(crate) struct Metrics {
     pub(crate) batch_lines: IntCounterVec,
     pub(crate) batch_takeovers: IntCounter,
     pub(crate) store_requests: IntCounterVec,
+    pub(crate) tool_calls: IntCounterVec,
     pub(crate) guard_checks: IntCounterVec,
     pub(crate) guard_flags: IntCounterVec,
     pub(crate) guard_findings: GuardFindings,
@@ -364,6 +365,11 @@ impl Metrics {
                 "rhumb_edge_store_requests_total",
                 "Requests to the stores of files and batches, by region and outcome: ok or failed.",
                 &["store", "outcome"],
+            ),
+            tool_calls: counters_by(
+                "rhumb_edge_tool_calls_total",
+                "Calls of hosted tools, by outcome: succeeded, failed, unknown, refused or blocked.",
+                &["tool", "outcome"],
             ),
             guard_checks: counters_by(
                 "rhumb_edge_guard_checks_total",

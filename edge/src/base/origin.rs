@@ -1,5 +1,6 @@
 //! Where a request comes from. It is decided once, when the request is authorized, and all later steps ask it.
 
+pub(crate) mod hosted;
 pub(crate) mod line;
 
 use crate::features::batches::draft::{Checkpoint, Draft, Head};

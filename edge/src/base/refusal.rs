@@ -17,7 +17,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 use types::crashes::SuspensionKind;
 use types::intent::Limit;
-use types::{KeyId, RegionName, TenantName};
+use types::{KeyId, RegionName, TenantName, ToolName};
 
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub(crate) enum Refusal {
@@ -132,6 +132,8 @@ pub(crate) enum Refusal {
     Blocked(Box<Block>),
     #[error("a guard must check this text, and has given no verdict; try again")]
     GuardUnavailable,
+    #[error("the tool {0} does not list its functions; try again")]
+    ToolUnavailable(ToolName),
     #[error("the model of a guard has more text than it can check in time; try again later")]
     GuardBusy,
     #[error("the text is longer than {max} bytes, which is the most that a guard checks")]
@@ -237,6 +239,7 @@ impl Refusal {
             Self::UnusableAdapter | Self::AfterCrashes(_) => (400, REQUEST, code::ADAPTER_UNUSABLE),
             Self::Blocked(_) => (400, REQUEST, code::CONTENT_POLICY_VIOLATION),
             Self::GuardUnavailable => (503, SERVER, code::GUARD_UNAVAILABLE),
+            Self::ToolUnavailable(_) => (503, SERVER, code::TOOL_UNAVAILABLE),
             Self::FilesNotAllowed | Self::NoStore => (403, REQUEST, code::FILES_NOT_ALLOWED),
             Self::StoreUnavailable(_) => (503, SERVER, code::STORE_UNAVAILABLE),
             Self::NotFound(_) => (404, REQUEST, code::NOT_FOUND),
@@ -271,6 +274,7 @@ impl Refusal {
             Self::CrashesEngines | Self::UnusableAdapter | Self::AfterCrashes(_) => Cause::RejectedByServer,
             Self::Blocked(_) => Cause::Blocked,
             Self::GuardUnavailable => Cause::GuardUnavailable,
+            Self::ToolUnavailable(_) => Cause::ToolUnavailable,
             Self::StoreUnavailable(_) => Cause::StoreUnavailable,
             Self::UsageLogFull => Cause::UsageLogFull,
             Self::OverLimit(over) if over.limit == Limit::BudgetPerMonth && over.wait.is_none() => {
@@ -340,6 +344,7 @@ impl Refusal {
             | Self::IssuerUnavailable
             | Self::StoreUnavailable(_)
             | Self::GuardUnavailable
+            | Self::ToolUnavailable(_)
             | Self::GuardBusy
             | Self::UsageLogFull => Duration::from_secs(2),
             Self::AttemptsFailed { retry_after, .. } => {

@@ -62,6 +62,7 @@ type PrivateModels = Option<Arc<BTreeSet<ModelName>>>;
 #[derive(Debug, Default)]
 pub(crate) struct TenantEntry {
     pub(crate) requests: AtomicUsize,
+    pub(crate) tool_calls: AtomicUsize,
     /// The sum of its [`CountedBytes`](crate::base::memory::CountedBytes).
     pub(crate) memory_bytes: AtomicUsize,
     pub(crate) was_served: AtomicBool,
@@ -364,6 +365,7 @@ impl Rows {
                     | ResourceId::Certificate(_)
                     | ResourceId::Acme(_)
                     | ResourceId::Issuer(_)
+                    | ResourceId::Tool(_)
                     | ResourceId::FormerStore(..)
                     | ResourceId::Erasure(_)
                     | ResourceId::Adoption(_),
@@ -398,7 +400,7 @@ impl Rows {
                 let known = CompiledGuard::new((**guard).clone(), stored.revision);
                 self.guards().by_name.insert(guard.name.clone(), Arc::new(known));
             }
-            // Issuers have a table of their own, and this one does not follow the other kinds.
+            // Issuers and tools have tables of their own, and this one does not follow the other kinds.
             Resource::Zone(_)
             | Resource::Node(_)
             | Resource::Version(_)
@@ -414,6 +416,7 @@ impl Rows {
             | Resource::Certificate(_)
             | Resource::Acme(_)
             | Resource::Issuer(_)
+            | Resource::Tool(_)
             | Resource::FormerStore(_)
             | Resource::Erasure(_)
             | Resource::Adoption(_) => {}

@@ -21,7 +21,7 @@ impl Handle {
         let origin = Origin::Client(None);
         let key = self.0.tenants.owner(key, origin.clone(), self.0.clock.wall()).ok()?.key_id();
         let credential = Credential::Proven(Proof { key, subject: None, hash: None });
-        let sender = Sender { credential, origin, kind, session: None, user: None };
+        let sender = Sender { credential, origin, kind, session: None, user: None, hosted: None };
         Some(Box::pin(async move {
             let mut response = Collected::default();
             // The response has the error too.

@@ -2,7 +2,7 @@
 //!
 //! The routing table and the tenant table are updated separately. So a new key does not wait for a routing table, and a
 //! rejected routing table does not keep a revoked key valid. Both know which models are private, so that a model is
-//! private whichever of them is behind. Issuers and guards come with the tenants, and so do the regions, for their guards and stores.
+//! private whichever of them is behind. Issuers, guards and tools come with the tenants, and so do the regions, for their guards and stores.
 
 use crate::Edge;
 use crate::base::config::Config;
@@ -61,6 +61,7 @@ pub(crate) fn open(
         edge.tenants.take(snapshot, changed).inspect(|()| {
             edge.quotas.follow(changed);
             edge.issuers.follow(snapshot, changed);
+            edge.tools.follow(snapshot, changed);
             edge.stores.follow(snapshot, changed, changes_retention);
         })
     });

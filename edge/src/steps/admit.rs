@@ -6,6 +6,7 @@ pub(crate) mod plan;
 use crate::Edge;
 use crate::base::losses::Losses;
 use crate::base::origin::BATCH_LIMITS;
+use crate::base::origin::hosted::ChosenVersion;
 use crate::base::quota::charge::{ExpectedUse, Used};
 use crate::base::quota::estimate::{Expected, Size, Tokens};
 use crate::base::quota::headers::RateLimits;
@@ -23,7 +24,7 @@ use daemon::sabotage;
 use openai::Endpoint;
 use openai::outline::Field;
 use openai::service_tier::ServiceTier;
-use openai::view::Shape;
+use openai::view::{Demand, Shape};
 use routing::{Model, Prefix, RoutingTable};
 use std::mem::take;
 use std::sync::{Arc, OnceLock};
@@ -130,6 +131,15 @@ pub(crate) fn choose(
         (admitted.version, admitted.seed) = (head.version, head.seed);
         admitted.set_price(&table);
         admitted.plan = Some(Box::default());
+    } else if let Some(kept) = record.hosted.as_ref().and_then(|hosted| hosted.kept_version())
+        && keep_version(edge, &table, caller, &mut admitted, kept)
+    {
+        // Results make a prompt longer, so a later round needs the model for long contexts most.
+        let mut plan = Box::new(Plan { size, max_tokens, ..Plan::default() });
+        if admitted.adapter.is_none() {
+            plan.allow_fallbacks(&table, caller, &admitted.model);
+        }
+        admitted.plan = Some(plan);
     } else if table.traffic.contains_key(&admitted.model) {
         let conversation = prefix::conversation(&caller.tenant, &admitted.prefix, &first_turn);
         let mut plan = Box::new(Plan { conversation, size, is_for_vectors, max_tokens, ..Plan::default() });
@@ -148,6 +158,27 @@ pub(crate) fn choose(
     }
     record.version_chosen(&admitted, table.names.get(&admitted.version));
     Ok(Chosen { admitted, size, saved_tokens: None, max_tokens, user, table: Some(table) })
+}
+
+/// Gives a round the version of the one before it. Returns false if no node serves that any longer.
+fn keep_version(
+    edge: &Edge,
+    table: &RoutingTable,
+    caller: &Caller,
+    admitted: &mut Admitted,
+    (name, version): ChosenVersion,
+) -> bool {
+    let Some((name, model)) = model_named(table, caller, name.as_str()) else { return false };
+    let base = table.adapters.get(&name).map_or(&name, |adapter| &adapter.base);
+    let regions = table.regions_for(base.as_str(), &caller.tenant, caller.regions());
+    if !edge.health().is_served(version, regions.as_deref(), edge.clock.now()) {
+        return false;
+    }
+    admitted.is_aliased |= name != *admitted.name();
+    admitted.aim_at(edge, table, caller, name, model);
+    admitted.version = version;
+    admitted.set_price(table);
+    true
 }
 
 impl Chosen {
@@ -216,6 +247,7 @@ impl Chosen {
             subject: caller.subject.as_ref().map(|subject| subject.id),
             user: self.user,
             saved_tokens: self.saved_tokens,
+            response: record.hosted.as_ref().map(|hosted| hosted.id),
         }
     }
 }
@@ -284,6 +316,10 @@ fn prepare(
     let name = adapter.as_ref().map_or(name, |adapter| adapter.base.clone());
     let regions = table.regions_for(name.as_str(), &caller.tenant, caller.regions());
     let version = routing::version(&mut edge.health(), model, regions.as_deref(), edge.clock.now());
+    let mut shape = parameters.shape;
+    if shape.demand == Demand::NoCall && record.hosted.is_some() {
+        shape.demand = Demand::RatherNoCall;
+    }
     Ok(Admitted {
         endpoint: parameters.endpoint,
         is_aliased,
@@ -311,7 +347,7 @@ fn prepare(
         engine_priority: caller.engine_priority(),
         prompt_cache: caller.prompt_cache(),
         has_policy_fields: parameters.has_policy_fields,
-        shape: parameters.shape,
+        shape,
         fields: parameters.fields,
         is_translated: parameters.is_translated,
         has_own_limit: parameters.has_own_limit,

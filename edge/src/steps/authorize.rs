@@ -78,6 +78,16 @@ impl Edge {
         Ok(caller)
     }
 
+    /// The same for work that is a part of an earlier request, whose entry in the decision log it shares.
+    pub(crate) fn authorize_again(
+        &self,
+        proof: &Proof,
+        origin: Origin,
+        decision: Arc<Decision>,
+    ) -> Result<Authorized, Refusal> {
+        Ok(Authorized { caller: self.check_again(proof, origin)?, decision })
+    }
+
     pub(crate) fn check_certificate(&self) -> Result<(), Refusal> {
         if self.is_revoked.load(Relaxed) {
             Err(Refusal::NotReady { missing: "valid certificate" })

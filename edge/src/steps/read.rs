@@ -2,6 +2,7 @@
 //! session. After this step, all of them are chosen, admitted and delivered by the same lines.
 
 use crate::Edge;
+use crate::base::origin::hosted::HostedResponse;
 use crate::base::parse;
 use crate::base::quota::estimate::Size;
 use crate::base::refusal::Refusal;
@@ -48,7 +49,7 @@ pub(crate) async fn inference<'a>(
     record: &mut Record<'_>,
 ) -> Result<Option<ReadRequest<'a>>, Stop> {
     let mut body = take(&mut request.body);
-    let mut tier = None;
+    let mut tier = record.hosted.as_ref().and_then(|hosted| hosted.tier);
     if caller.has_service_tiers() && matches!(request.kind, Kind::Generate(_) | Kind::Respond | Kind::Message)
     {
         tier = Some(Box::pin(take_tier(caller, &mut body, &mut request.held)).await?);
@@ -56,7 +57,7 @@ pub(crate) async fn inference<'a>(
     let for_guards = caller.is_guarded(&edge.region).then(|| body.clone());
     let held = &mut request.held;
     let mut chat = match request.kind {
-        Kind::Generate(_) | Kind::Background => {
+        Kind::Generate(_) | Kind::Translated => {
             // Its texts are checked for valid UTF-8 later, by whatever has to read them anyway.
             let view = |body: &[u8]| RequestView::with_outline(body, Outline::from_body(body));
             let view = parse::read(&caller.tenant, &body, view).await?;
@@ -68,7 +69,8 @@ pub(crate) async fn inference<'a>(
             Box::pin(translate::response(edge, recipient, caller, record.id, body, held)).await?
         }
         Kind::Message => {
-            Box::pin(translate::message(recipient, caller, record.id, body, held, Purpose::Respond)).await?
+            Box::pin(translate::message(edge, recipient, caller, record.id, body, held, Purpose::Respond))
+                .await?
         }
         Kind::WarmUp => {
             Box::pin(translate::warm_up(edge, recipient, caller, body, record)).await?;
@@ -91,12 +93,18 @@ pub(crate) async fn inference<'a>(
                 .map(Some);
         }
     };
+    if recipient.rounds.is_some() && record.hosted.is_none() {
+        let session = request.session.or(chat.session);
+        record.hosted =
+            Some(HostedResponse::new(record.id, caller.decision.clone(), chat.user, session, tier));
+    }
     let has_own_limit = chat.view.max_tokens.is_some();
     if let Some(bounds) = output_bounds(edge, caller, &chat.view.model) {
         chat = Box::pin(bounded_chat(caller, chat, request.kind.endpoint(), bounds, held)).await?;
     }
     if let Some(original) = for_guards {
-        let untranslated = recipient.field_names().map(|names| (names.clone(), original));
+        let names = if request.kind == Kind::Translated { None } else { recipient.field_names() };
+        let untranslated = names.map(|names| (names.clone(), original));
         let (chat, guarded) = Box::pin(guarded_chat(edge, caller, chat, untranslated, held)).await?;
         return Ok(Some(of_chat(caller, request, chat, (has_own_limit, tier), Some(guarded))));
     }
@@ -209,7 +217,7 @@ fn of_chat(
         has_own_limit,
         size: Size::measure(&body, view.file_bytes()),
         shape: view.shape,
-        is_translated: matches!(request.kind, Kind::Respond | Kind::Background | Kind::Message),
+        is_translated: matches!(request.kind, Kind::Respond | Kind::Translated | Kind::Message),
         has_policy_fields: view.has_policy_fields,
         prefix: prefix::keys(&caller.tenant, request.session.or(session), &view.outline, &body),
         first_turn: body.slice_ref(prefix::first_turn(&view.outline, &body)),

@@ -2,6 +2,7 @@
 //!
 //! The steps of a request know only this, so they run with and without a client's connection.
 
+mod rounds;
 pub(crate) mod tap;
 pub(crate) mod turn;
 
@@ -23,6 +24,7 @@ use openai::{BrokenResponse, ErrorObject};
 use parking_lot::Mutex;
 use std::time::Duration;
 use tap::{HeldEnd, Tap};
+use tools::rounds::Rounds;
 use turn::Turn;
 use types::TenantName;
 
@@ -65,6 +67,10 @@ pub(crate) struct Recipient<'a> {
     pub(crate) api: Api,
     /// The service tier that the response names.
     pub(crate) tier: Option<ServiceTier>,
+    /// Set if the model can call hosted tools.
+    pub(crate) rounds: Option<Box<Rounds>>,
+    /// A tool that is not repeatable has been called, so a client must not retry after an error.
+    pub(crate) has_effects: bool,
 }
 
 impl<'a> Recipient<'a> {
@@ -81,6 +87,8 @@ impl<'a> Recipient<'a> {
             tenant: None,
             api: Api::OpenAi,
             tier: None,
+            rounds: None,
+            has_effects: false,
         }
     }
 
@@ -198,6 +206,10 @@ impl<'a> Recipient<'a> {
 
     /// Sends a client a header, or a comment if it has the head already.
     pub(crate) async fn tell(&mut self, name: &'static str, value: &str) -> Result<(), ClientGone> {
+        // The first round has told it for all.
+        if self.rounds.as_ref().is_some_and(|rounds| rounds.number() > 1) {
+            return Ok(());
+        }
         match self.client() {
             Some(client) if !client.has_begun() => client.add_header(name, value),
             Some(_) => self.write(format!(": {name} {value}\n\n").into(), false).await?,
@@ -240,7 +252,7 @@ impl<'a> Recipient<'a> {
     }
 
     /// Sends a part of a stream.
-    pub(crate) async fn write(&mut self, mut part: Bytes, last: bool) -> Result<(), ClientGone> {
+    pub(crate) async fn write(&mut self, mut part: Bytes, mut last: bool) -> Result<(), ClientGone> {
         if let Some(tap) = &mut self.tap {
             if tap.write(&part) {
                 return Ok(());
@@ -260,6 +272,9 @@ impl<'a> Recipient<'a> {
                 self.keep(output).await;
             } else {
                 part = Box::pin(self.translate_large(part, bytes)).await;
+            }
+            if last && self.is_between_rounds() {
+                last = false;
             }
             // An empty chunk would end the response.
             if part.is_empty() && !last {
@@ -349,6 +364,9 @@ impl<'a> Recipient<'a> {
         headers: &[(&'static str, &str)],
         mut json: Bytes,
     ) -> Result<(), ClientGone> {
+        if status == 200 && self.is_between_rounds() {
+            return Ok(());
+        }
         if self.tap.is_some() {
             let headers = headers.iter().map(|(name, value)| (*name, (*value).to_owned())).collect();
             self.held_end = Some(Box::new(HeldEnd::Whole { status, headers, json }));
@@ -410,7 +428,8 @@ impl<'a> Recipient<'a> {
                     Some((status, body)) => (status, body.into()),
                     None => (*status, refusal::whole(body.clone())),
                 };
-                self.write_json(status, request_id, &[], body).await
+                self.write_json(status, request_id, self.has_effects.then_some(NO_RETRY).as_slice(), body)
+                    .await
             }
         }
     }
@@ -432,8 +451,8 @@ impl<'a> Recipient<'a> {
             // RFC 6455 demands it if the version is wrong.
             headers.push(("sec-websocket-version", websocket::VERSION));
         }
-        if !refusal.retry_helps() {
-            headers.push(("x-should-retry", "false"));
+        if self.has_effects || !refusal.retry_helps() {
+            headers.push(NO_RETRY);
         } else if let Refusal::UnknownSigner { .. } = refusal {
             // Otherwise SDKs do not retry a 401.
             headers.push(("x-should-retry", "true"));
@@ -492,6 +511,7 @@ fn retry_after(wait: Duration) -> [String; 2] {
     [1_000_000_000, 1_000_000].map(|unit| wait.as_nanos().div_ceil(unit).to_string())
 }
 
+const NO_RETRY: (&str, &str) = ("x-should-retry", "false");
 /// Streams and responses that are passed through have no limit of their own.
 pub(crate) const COLLECTED_BYTES_MAX: usize = 64 << 20;
 

@@ -8,6 +8,7 @@ use crate::base::decision_log::{Decision, Ending, Event, SentBy};
 use crate::base::entrance::Entrance;
 use crate::base::metrics::Finished;
 use crate::base::metrics::gen_ai::Operation;
+use crate::base::origin::hosted::HostedResponse;
 use crate::base::origin::line::Line;
 use crate::base::outcome::{Cause, Ended, Fault};
 use crate::base::quota::charge::Used;
@@ -42,6 +43,8 @@ pub(crate) struct Record<'a> {
     tallied: tally::Tallied,
     /// Set for the request of a job, which writes its bill.
     line: Option<Arc<Line>>,
+    /// Set if it is a round of a response with hosted tools.
+    pub(crate) hosted: Option<Arc<HostedResponse>>,
     /// Set once the client's key is known, or the request is refused.
     decision: Option<Arc<Decision>>,
     pub(crate) operation: Option<Operation>,
@@ -69,6 +72,7 @@ pub(crate) struct Record<'a> {
     cause: Option<Cause>,
     all_failed: bool,
     entrance: Entrance,
+    is_finished: bool,
 }
 
 /// The quota that was reserved for the request, and what is needed to settle it.
@@ -96,6 +100,7 @@ impl<'a> Record<'a> {
             tenant: None,
             tallied: tally::Tallied::default(),
             line: None,
+            hosted: None,
             decision: None,
             operation: None,
             model: None,
@@ -118,6 +123,7 @@ impl<'a> Record<'a> {
             cause: None,
             all_failed: false,
             entrance,
+            is_finished: false,
         }
     }
 
@@ -145,7 +151,10 @@ impl<'a> Record<'a> {
             principal: Some(caller.principal()),
             issuer: self.tallied.issuer.clone(),
             client: self.client,
-            job: line.map(|line| line.item.id.digits),
+            // The id of a response with hosted tools explains all of its rounds.
+            job: line
+                .filter(|line| self.hosted.is_none() || line.order.response.is_none())
+                .map(|line| line.item.id.digits),
         };
         let context =
             self.edge.traces.as_ref().map(|it| it.context(self.id, traceparent, &tenant, self.started));
@@ -153,6 +162,9 @@ impl<'a> Record<'a> {
         if let Some(line) = line {
             self.line.insert(line.clone()).id.get_or_init(|| self.id);
             decision.add(line.event());
+        }
+        if let Some(hosted) = &self.hosted {
+            hosted.note_request(self.id);
         }
         self.tenant = Some(tenant);
         self.decision.insert(decision).clone()
@@ -165,6 +177,9 @@ impl<'a> Record<'a> {
     pub(crate) fn version_chosen(&mut self, admitted: &Admitted, name: Option<&VersionName>) {
         (self.model, self.version) = (Some(admitted.name().clone()), Some(admitted.version));
         (self.is_batch, self.is_paced) = (admitted.priority == Priority::Batch, admitted.stream);
+        if let Some(hosted) = &self.hosted {
+            hosted.note_version((admitted.name().clone(), admitted.version));
+        }
         if let Some(plan) = &admitted.plan {
             self.tallied.planned(admitted.name(), plan);
         }
@@ -302,6 +317,12 @@ impl<'a> Record<'a> {
         self.unbilled_tokens = tokens;
     }
 
+    /// Notes that the client has got nothing of a round that was lost, which is therefore free.
+    pub(crate) fn discard_round(&mut self) {
+        self.prompt_tokens = 0;
+        self.delivered = Delivered::default();
+    }
+
     /// Notes that the stream is about to end with an error.
     pub(crate) fn broken(&mut self, cause: Cause) {
         self.cause = Some(cause);
@@ -312,6 +333,8 @@ impl<'a> Record<'a> {
     /// Notes why the request has stopped. The status of that counts unless the client had received another one before.
     pub(crate) fn stopped(&mut self, stop: &Stop) {
         let refusal = match stop {
+            // A later round has stopped, which has its own record.
+            _ if self.is_finished => return,
             Stop::Refused(refusal) => refusal,
             Stop::Engine { status, .. } => return self.refused_by_engine(*status),
             Stop::ClientGone => return,
@@ -497,7 +520,14 @@ impl Record<'_> {
 
 impl Drop for Record<'_> {
     fn drop(&mut self) {
-        if self.is_own() {
+        self.finish();
+    }
+}
+
+impl Record<'_> {
+    /// Acts on the facts, once. A round does that before its response goes on, so that it holds nothing of any limit.
+    pub(crate) fn finish(&mut self) {
+        if self.is_own() || std::mem::replace(&mut self.is_finished, true) {
             return;
         }
         let cost = self.settle().unwrap_or_default();
@@ -547,7 +577,7 @@ impl Drop for Record<'_> {
         );
         let Some(decision) = self.decision.take() else { return };
         let is_slow = finished.is_slow == Some(true);
-        let attempts = decision.ended(Ending {
+        let ending = Ending {
             ended: self.ended.as_str().into(),
             status: self.status,
             attempts: self.attempts,
@@ -558,7 +588,11 @@ impl Drop for Record<'_> {
             fault: finished.cause.map(|cause| cause.fault().as_str().into()),
             code: finished.cause.map(|cause| cause.as_str().into()),
             is_slow,
-        });
+        };
+        if let Some(hosted) = self.hosted.take() {
+            hosted.note_ending(&ending);
+        }
+        let attempts = decision.ended(ending);
         let is_troubled = is_slow || attempts > 1 || finished.fault().is_operators();
         if is_troubled || finished.cause.is_some_and(|cause| cause != Cause::ClientGone) {
             self.edge.decisions.keep_troubled(decision.clone(), finished.cause);

@@ -34,8 +34,8 @@ pub(crate) enum Kind {
     Generate(Endpoint),
     /// A chat in the form of the Responses API.
     Respond,
-    /// The chat of a background response, which its job has translated.
-    Background,
+    /// A chat that its sender has translated: that of a background response, or a later round of any response.
+    Translated,
     /// A turn on a WebSocket that asks no model.
     WarmUp,
     /// A chat in the form of Anthropic's API.
@@ -65,7 +65,7 @@ impl Kind {
     /// `None` if no engine is needed.
     pub(crate) fn operation(self) -> Option<Operation> {
         match self {
-            Self::Generate(Endpoint::Chat) | Self::Respond | Self::Background | Self::Message => {
+            Self::Generate(Endpoint::Chat) | Self::Respond | Self::Translated | Self::Message => {
                 Some(Operation::Chat)
             }
             Self::Generate(Endpoint::Completions) => Some(Operation::TextCompletion),

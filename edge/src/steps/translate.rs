@@ -8,6 +8,7 @@ use crate::base::refusal::Refusal;
 use crate::base::refusal::stop::Stop;
 use crate::features::batches::calls;
 use crate::features::kept_responses::Keeper;
+use crate::features::tools::offer;
 use crate::steps::admit;
 use crate::steps::authorize::Authorized;
 use crate::steps::recipient::Recipient;
@@ -18,10 +19,12 @@ use crate::steps::request::prefix;
 use batch::response::NewResponse;
 use bytes::Bytes;
 use openai::RequestView;
+use openai::hosted::{Offer, Wanted};
 use openai::messages::{self, Purpose};
 use openai::responses::{Earlier, References, ResponsesRequest, WarmUp};
 use openai::translate::Translated;
 use std::sync::Arc;
+use tools::rounds::Rounds;
 use types::{RequestId, UserId};
 
 /// A request in the form that engines know.
@@ -52,21 +55,36 @@ pub(crate) async fn response(
     } else {
         (None, false)
     };
-    let (bytes, can_keep) = (body.len() + earlier.as_ref().map_or(0, Earlier::bytes), owner.is_some());
+    let mut offer = None;
+    if !caller.settings().tools.is_empty() {
+        offer = Some(Box::pin(offer::for_request(edge, caller, &body, Wanted::in_response)).await?);
+    }
+    let bytes =
+        body.len() + earlier.as_ref().map_or(0, Earlier::bytes) + offer.as_deref().map_or(0, Offer::bytes);
+    let can_keep = owner.is_some();
     held.grow(bytes)?;
     if is_background && caller.keeps_files() && recipient.client().is_some() {
         // Its input, its conversation and its chat each repeat it.
         held.grow(4 * bytes)?;
         let id = calls::new_id(edge, caller)?;
-        let parse = move |body: &[u8]| NewResponse::parse(body, id, &earlier.unwrap_or_default());
+        let parse =
+            move |body: &[u8]| NewResponse::parse(body, id, &earlier.unwrap_or_default(), offer.as_deref());
         let (job, translated) = parse::read_as_large_as(&caller.tenant, bytes, &body, parse).await?;
-        let chat = into_chat(recipient, caller, &body, translated, held).await?;
+        let chat = into_chat(recipient, caller, &body, (translated, None), held).await?;
         return Ok(Chat { job: Some(Box::new(job)), ..chat });
     }
     // Without any, errors say how responses can be kept.
     let earlier = earlier.filter(|earlier| can_keep || is_turn || earlier.bytes() > 0);
+    let offered = offer.clone();
     let parse = move |body: &[u8]| {
-        ResponsesRequest::parse_with(body, &id.to_string(), earlier.as_ref(), can_keep, is_turn)
+        ResponsesRequest::parse_with(
+            body,
+            &id.to_string(),
+            earlier.as_ref(),
+            can_keep,
+            is_turn,
+            offered.as_deref(),
+        )
     };
     let ResponsesRequest { translated, input_to_keep, is_stored } =
         parse::read_as_large_as(&caller.tenant, bytes, &body, parse).await?;
@@ -89,7 +107,7 @@ pub(crate) async fn response(
             });
         }
     }
-    into_chat(recipient, caller, &body, translated, held).await
+    into_chat(recipient, caller, &body, (translated, offer), held).await
 }
 
 /// Answers a turn with `generate: false`, from which the next one can continue.
@@ -144,6 +162,7 @@ async fn earlier(
 }
 
 pub(crate) async fn message(
+    edge: &Edge,
     recipient: &mut Recipient<'_>,
     caller: &Authorized,
     id: RequestId,
@@ -151,17 +170,24 @@ pub(crate) async fn message(
     held: &mut BodyBytes,
     purpose: Purpose,
 ) -> Result<Chat, Refusal> {
-    let translated =
-        parse::read(&caller.tenant, &body, move |body| messages::translate(body, &id.to_string(), purpose))
-            .await?;
-    into_chat(recipient, caller, &body, translated, held).await
+    let mut offer = None;
+    if !caller.settings().tools.is_empty() {
+        offer = Some(Box::pin(offer::for_request(edge, caller, &body, Wanted::in_message)).await?);
+    }
+    let offered = offer.clone();
+    let translate =
+        move |body: &[u8]| messages::translate_with(body, &id.to_string(), purpose, offered.as_deref());
+    let translated = parse::read(&caller.tenant, &body, translate).await?;
+    let offer = if purpose == Purpose::Respond { offer } else { None };
+    into_chat(recipient, caller, &body, (translated, offer), held).await
 }
 
+/// With an offer, the recipient runs the rounds of its tools.
 async fn into_chat(
     recipient: &mut Recipient<'_>,
     caller: &Authorized,
     original: &[u8],
-    translated: Translated,
+    (translated, offer): (Translated, Option<Arc<Offer>>),
     held: &mut BodyBytes,
 ) -> Result<Chat, Refusal> {
     let Translated { chat, outline, translation, session, user } = translated;
@@ -169,8 +195,11 @@ async fn into_chat(
         return Err(Refusal::BodyTooLarge { max: BODY_BYTES_MAX });
     }
     held.grow(chat.len())?;
-    recipient.translate(translation);
     let (unread, chat) = (chat.len() - outline.prompt.len(), Bytes::from(chat));
+    if let Some(offer) = offer {
+        recipient.rounds = Rounds::new(&translation, &offer, &chat, false).map(Box::new);
+    }
+    recipient.translate(translation);
     let view = parse::read_as_large_as(&caller.tenant, unread, &chat, |chat| {
         RequestView::with_outline(chat, outline)
     })
@@ -190,7 +219,7 @@ pub(crate) async fn count_tokens(
     record: &mut Record<'_>,
 ) -> Result<(), Stop> {
     let Chat { body: chat, view, .. } =
-        message(recipient, caller, record.id, body, held, Purpose::Count).await?;
+        message(edge, recipient, caller, record.id, body, held, Purpose::Count).await?;
     let (_, model) = admit::model(&*edge.routing_table()?, caller, &view.model)?;
     let size = Size::measure(&chat, view.file_bytes());
     let tokens = edge.estimates.expected((model.version, &caller.tenant), size, None, 1).usual_prompt;

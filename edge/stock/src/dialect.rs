@@ -175,7 +175,7 @@ impl Dialect {
 
     fn write_tool_choice(&self, body: &mut Object<'_>, terms: &Terms) {
         match (self.kind.tool_choice, terms.shape.demand) {
-            (ToolChoice::Ignored, Demand::NoCall) => {
+            (ToolChoice::Ignored, Demand::NoCall | Demand::RatherNoCall) => {
                 ["tools", "tool_choice"].into_iter().for_each(|name| body.remove(name));
             }
             (ToolChoice::Ignored | ToolChoice::OnlyWords, Demand::Call) => {

@@ -165,6 +165,7 @@ fn leave_log(scene: &Scene, number: u32) -> types::roll_up::LogId {
     let opened = Opened {
         subject: None,
         saved_tokens: None,
+        response: None,
         user: None,
         id: RequestId::from_random([1; 16]),
         tenant: "anyone".parse().unwrap(),

@@ -366,6 +366,7 @@ impl UsageLog {
             subject,
             user,
             saved_tokens,
+            response,
         } = opened;
         Record {
             id,
@@ -390,6 +391,7 @@ impl UsageLog {
             saved_tokens,
             batch: None,
             user,
+            response,
         }
     }
 

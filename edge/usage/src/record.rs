@@ -57,6 +57,9 @@ pub struct Record {
     /// The end user that the request names.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<UserId>,
+    /// The digits in the id of the response with hosted tools that it is a round or a call of.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub response: Option<RequestId>,
 }
 
 /// A request that was admitted.
@@ -73,6 +76,7 @@ pub struct Opened {
     pub subject: Option<SubjectId>,
     pub user: Option<UserId>,
     pub saved_tokens: Option<u64>,
+    pub response: Option<RequestId>,
 }
 
 /// What is known once a node has begun to answer.

@@ -10,6 +10,7 @@
 //! | [`reply`] | what servers send: whether it is complete, whose fault an error is, and its usage |
 //! | [`responses`], [`messages`] | the Responses API and Anthropic's Messages API |
 //! | [`translate`] | what both need to become chats, and to be answered by them |
+//! | [`hosted`] | the tools that the edge runs for a model |
 //! | [`pass_through`], [`multipart`] | pass-through endpoints, and the forms that some of them use |
 //! | [`realtime`] | what the edge reads and changes in the messages of a realtime session |
 //! | [`error`], [`models`] | errors, and the list of models |
@@ -19,6 +20,7 @@ pub mod assemble;
 pub mod chunk;
 pub mod engine_fields;
 pub mod error;
+pub mod hosted;
 pub mod logprobs;
 pub mod messages;
 pub mod models;

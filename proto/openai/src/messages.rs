@@ -1,16 +1,18 @@
 //! `POST /v1/messages`: Anthropic's API, [translated](crate::translate) to and from chat completions.
 //!
-//! [`request`] translates a request, its [`blocks`] and its [`tools`]; [`writer`] writes the message. [`error`] and
+//! [`request`] translates a request, its [`blocks`] and its [`tools`]; [`writer`] writes the message, with the
+//! blocks of [`hosted`] tools. [`error`] and
 //! [`models`] are this API's forms of errors and of the list of models.
 
 mod blocks;
 pub mod error;
+mod hosted;
 pub mod models;
 mod request;
 mod tools;
 mod writer;
 
-pub use request::{Purpose, translate};
+pub use request::{Purpose, translate, translate_with};
 
 /// The first value of the header `anthropic-version` with today's events.
 pub const OLDEST_VERSION: &str = "2023-06-01";

@@ -4,7 +4,7 @@
 //! A request becomes a [`conversation`] of [`message`]s with their [`text`] and its [`functions`], and then a [`chat`].
 //! The [`reader`] takes the chat's response apart, with its [`calls`] and [`attachments`], and the `Writer` of an API
 //! puts it together again. What the server needs back in the next turn travels in a [`carrier`] and in [`call_ids`].
-//! [`names`] translates the fields that errors speak of.
+//! [`names`] translates the fields that errors speak of. With hosted tools, a response has several [`rounds`].
 
 mod attachments;
 mod call_ids;
@@ -17,6 +17,7 @@ pub(crate) mod lists;
 pub(crate) mod message;
 pub mod names;
 pub(crate) mod reader;
+pub mod rounds;
 pub mod text;
 
 use crate::assemble::BrokenResponse;
@@ -48,6 +49,8 @@ pub struct Translation {
     writer: Box<dyn Writer>,
     names: FieldNames,
     has_ended: bool,
+    /// Set if the model is offered hosted tools.
+    hosting: Option<Box<rounds::Hosting>>,
 }
 
 /// Writes a response in the form of one API. Each method appends the events of a stream to `out`.
@@ -67,7 +70,14 @@ pub(crate) trait Writer: Send + Sync {
 
 impl Translation {
     pub(crate) fn new(reader: Reader, writer: impl Writer + 'static, names: FieldNames) -> Self {
-        Self { events: Framer::default(), reader, writer: Box::new(writer), names, has_ended: false }
+        Self {
+            events: Framer::default(),
+            reader,
+            writer: Box::new(writer),
+            names,
+            has_ended: false,
+            hosting: None,
+        }
     }
 
     /// Sets the length of the prompt as far as it is known before the response. Its usage comes only at its end.
@@ -110,8 +120,11 @@ impl Translation {
         out
     }
 
-    /// Translates a whole response.
+    /// Translates a whole response. The result is empty if it is only a round.
     pub fn whole(&mut self, chat: &[u8]) -> Result<String, BrokenResponse> {
+        if self.hosting.is_some() {
+            return self.whole_round(chat).map(|()| String::new());
+        }
         // It is read as a stream of one chunk, whose events nobody gets.
         let (writer, mut unsent) = (&mut self.writer, Vec::new());
         self.reader.whole(chat, &mut |piece| writer.add(piece, &mut unsent))?;
@@ -144,23 +157,29 @@ impl Translation {
         if self.has_ended {
             return;
         }
-        let (reader, writer) = (&mut self.reader, &mut self.writer);
-        let broken = |broken: BrokenResponse| {
-            ErrorObject::new(broken.to_string(), "server_error", code::STREAM_INTERRUPTED)
-        };
-        let read = match data {
-            DONE => reader
-                .end(&mut |piece| writer.add(piece, out))
-                .and_then(|end| writer.finish(end, out))
-                .map_err(broken),
-            _ if data.starts_with(b"{\"error\"") => Err(ErrorObject::from_engine(data)),
-            _ => reader.chunk(data, &mut |piece| writer.add(piece, out)).map_err(broken),
-        };
-        self.has_ended = data == DONE || read.is_err();
+        let read = if self.hosting.is_some() { self.event_of_round(data, out) } else { self.read(data, out) };
         if let Err(error) = read {
-            writer.fail(&self.names.renamed(&error).unwrap_or(error), out);
+            self.has_ended = true;
+            self.writer.fail(&self.names.renamed(&error).unwrap_or(error), out);
         }
     }
+
+    fn read(&mut self, data: &[u8], out: &mut Vec<u8>) -> Result<(), ErrorObject> {
+        let Self { reader, writer, has_ended, .. } = self;
+        match data {
+            DONE => {
+                *has_ended = true;
+                let end = reader.end(&mut |piece| writer.add(piece, out));
+                end.and_then(|end| writer.finish(end, out)).map_err(interrupted)
+            }
+            _ if data.starts_with(b"{\"error\"") => Err(ErrorObject::from_engine(data)),
+            _ => reader.chunk(data, &mut |piece| writer.add(piece, out)).map_err(interrupted),
+        }
+    }
+}
+
+fn interrupted(broken: BrokenResponse) -> ErrorObject {
+    ErrorObject::new(broken.to_string(), "server_error", code::STREAM_INTERRUPTED)
 }
 
 /// Writes an event that has a name.

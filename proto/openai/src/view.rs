@@ -54,6 +54,8 @@ pub enum Demand {
     #[default]
     Nothing,
     NoCall,
+    /// The edge has set `none` itself, after the last allowed call of a hosted tool. It answers a further one with an error.
+    RatherNoCall,
     Call,
 }
 

@@ -199,6 +199,7 @@ fn resource() -> impl Strategy<Value = Resource> {
                         suspended,
                         share_usage,
                         cache_generation: suspended.into(),
+                        tools: Vec::from_iter(share_usage.then(|| "search".parse().unwrap())).into(),
                         suspended_subjects: Vec::from_iter(suspended.then_some(types::SubjectId([7; 16])))
                             .into(),
                         cancelled_batches: Vec::from_iter(
@@ -371,6 +372,9 @@ fn versions_and_their_traffic() -> Vec<Resource> {
         json!({"model": {"name": "m", "fallbacks": ["b", "a"], "long_context": "c", "batch_price_percent": 50,
             "provider_prices": {"us": {"input": "0.15", "cached_input": "0.0001", "output": "2"}}}}),
         json!({"model": {"name": "m", "aliases": ["b", "a"], "default_max_tokens": 1, "largest_max_tokens": 2}}),
+        json!({"tool": {"name": "t", "url": "u", "calls": ["b", "a"]}}),
+        json!({"tool": {"name": "t", "url": "u", "secret": "RHUMB_SECRET_T", "calls": ["c"], "serves": "web_search",
+                        "regions": ["r"], "repeatable": true, "price": "0"}}),
         json!({"issuer": {"name": "i", "url": "u", "audience": "a", "jwks": "k", "rules": [rule]}}),
         json!({"node": {"node": "r/n", "zone": "z", "kind": "openai", "base_url": "http://a/v1", "models": ["m"], "version": one,
                         "role": "prefill", "from_tokens": 23, "bootstrap_port": 24}}),

@@ -39,6 +39,7 @@ use std::fmt;
 /// | 29 | 0adbbec | `settings` of versions |
 /// | 30 | 6e89175 | kinds of `hardware`, shares of GPUs, `priority`, and replicas that take another's GPUs |
 /// | 31 | 6b2b8bd | `schedule`, `targets` and `reservations` of deployments; `service_tiers` of policies; `provider_prices` of models; costs in the ledger |
+/// | 32 | TOOLCOMMIT | tools, and `tools` of tenants |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
@@ -146,8 +147,10 @@ impl ClusterVersion {
     pub const RESERVES: Self = Self(31);
     /// The ledger counts what replicas cost, and a model can have the prices of providers.
     pub const COUNTS_COSTS: Self = Self(31);
+    /// Edges call the operator's tools for models.
+    pub const HOSTS_TOOLS: Self = Self(32);
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self(31);
+    pub const NEWEST: Self = Self(32);
     /// The first version in which members can be added and removed.
     pub const CHANGES_MEMBERS: Self = Self(2);
 

@@ -15,6 +15,7 @@
 //! | [`domain`], [`dns_record`], [`domain_keys`] | the global name, its zone, and its keys and certificates |
 //! | [`guard`], [`guard_rule`] | what checks prompts and responses |
 //! | [`issuer`] | whose tokens stand for API keys |
+//! | [`tool`] | the MCP servers that edges call for models |
 //! | [`storage`] | former stores, and the orders to erase or adopt what tenants have stored |
 //! | [`resource_id`] | how a resource is named, for example `tenant/acme` |
 //! | [`kind_rules`], [`ties`] | the row of each kind, and how a resource is tied to others |
@@ -62,6 +63,7 @@ pub mod split;
 pub mod storage;
 pub mod targets;
 pub mod ties;
+pub mod tool;
 pub mod treatment;
 pub mod version;
 pub mod write;
@@ -100,6 +102,7 @@ pub use schedule::{ScheduledMin, TimeOfDay, Weekday};
 pub use split::{Share, Split, Traffic};
 pub use storage::{Adoption, Erasure, ErasureKey, ErasureScope, FormerStore, StorageOrders};
 pub use targets::{TargetFit, Targets};
+pub use tool::{Serves, Tool};
 pub use treatment::{BadNearLimit, BadOnStale, EnginePriority, NearAction, NearLimit, OnStale, PromptCache};
 pub use version::{ModelFile, Version, VersionEngine, VersionSettings};
 pub use write::{

@@ -85,7 +85,8 @@ pub use majority::{VOTERS_RTT_MAX, loss_of_voters};
 pub use money::{BadAmount, Money, PerMillion, Price};
 pub use name::{
     BadName, EngineRelease, GuardName, GuardRuleName, HardwareName, IssuerName, KeyName, ModelName, NodeName,
-    PolicyName, RegionName, ResidencyName, SecretName, ServedName, TenantName, VersionName, ZoneName,
+    PolicyName, RegionName, ResidencyName, SecretName, ServedName, TenantName, ToolName, VersionName,
+    ZoneName,
 };
 pub use network::{BadNetwork, Network};
 pub use resume::{BadResume, ResumeLine};

@@ -119,6 +119,8 @@ names! {
     GuardRuleName, "rule", "[a-z][a-z0-9-]{0,31}", is_label;
     /// An identity provider whose tokens edges accept.
     IssuerName, "issuer", "[A-Za-z0-9][A-Za-z0-9._-]{0,63}", is_account;
+    /// An MCP server that edges call for models.
+    ToolName, "tool", "[A-Za-z0-9][A-Za-z0-9._-]{0,63}", is_account;
     /// A customer, whose usage is counted and billed.
     TenantName, "tenant", "[A-Za-z0-9][A-Za-z0-9._-]{0,63}", is_account;
     /// The name that clients request. A deployment maps it to a model version.

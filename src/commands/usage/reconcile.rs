@@ -366,6 +366,7 @@ mod tests {
             witness,
             subject: None,
             saved_tokens: None,
+            response: None,
             user: None,
             batch: None,
         }

@@ -36,6 +36,7 @@ pub fn add_to(catalog: Catalog) -> Catalog {
         intent::Kind::Policy => add::<intent::Policy>(catalog, "rhumb_policy"),
         intent::Kind::Guard => add::<intent::Guard>(catalog, "rhumb_guard"),
         intent::Kind::Issuer => add::<intent::Issuer>(catalog, "rhumb_issuer"),
+        intent::Kind::Tool => add::<intent::Tool>(catalog, "rhumb_tool"),
         intent::Kind::Key => add::<intent::Key>(catalog, "rhumb_key"),
         intent::Kind::Region => add::<intent::Region>(catalog, "rhumb_region"),
         intent::Kind::Node => add::<intent::Node>(catalog, "rhumb_node"),

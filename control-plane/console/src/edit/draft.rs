@@ -226,6 +226,9 @@ fn tenant_inputs(form: &mut Form, now: Option<&tenant::Row>) -> TenantChange {
         guards: form
             .list("guards", "Guards", "none", now.map(|it| &it.guards[..]))
             .map(Option::unwrap_or_default),
+        tools: form
+            .list("tools", "Hosted tools", "none", now.map(|it| &it.tools[..]))
+            .map(Option::unwrap_or_default),
         regions: form.list("regions", "Regions", "all", now.and_then(|it| it.regions.as_deref())),
         priority: form.choice(
             "priority",

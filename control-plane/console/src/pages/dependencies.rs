@@ -1,4 +1,4 @@
-//! Guards, issuers and nodes: their health, what they need, and who needs them.
+//! Guards, issuers, tools and nodes: their health, what they need, and who needs them.
 
 use super::past::{self, Period};
 use super::situation::Situation;
@@ -16,13 +16,13 @@ use operator::scope::Scope;
 use operator::status::{Node, Status};
 use operator::{Entity, EntityKind, Resources};
 use std::sync::Arc;
-use types::intent::{DrainScope, Guard, Issuer, Key, ResourceId};
+use types::intent::{DrainScope, Guard, Issuer, Key, ResourceId, Tool};
 
-/// What the pages of guards and issuers read.
+/// What the pages of guards, issuers and tools read.
 struct Facts {
     situation: Situation,
     customers: CachedValue<Resources>,
-    /// Of tenants, up to their guards and issuers.
+    /// Of tenants, up to their guards, issuers and tools.
     graph: Graph,
 }
 
@@ -48,6 +48,17 @@ pub(crate) async fn issuers(
     facts.page(&console, "issuers.html", &visitor, context! { rows })
 }
 
+pub(crate) async fn tools(
+    State(console): State<Arc<Console>>,
+    visitor: Visitor,
+    Query(search): Query<Search>,
+) -> Response {
+    let facts = Facts::read(&console).await;
+    let tools = facts.customers.value().into_iter().flat_map(all::<Tool>);
+    let rows = facts.rows(&search, tools.map(|(tool, _)| EntityKind::Tool.named(&tool.name)));
+    facts.page(&console, "tools.html", &visitor, context! { rows })
+}
+
 pub(crate) async fn guard(
     State(console): State<Arc<Console>>,
     visitor: Visitor,
@@ -62,6 +73,14 @@ pub(crate) async fn issuer(
     Path(name): Path<String>,
 ) -> Response {
     show(&console, &visitor, EntityKind::Issuer, &name).await
+}
+
+pub(crate) async fn tool(
+    State(console): State<Arc<Console>>,
+    visitor: Visitor,
+    Path(name): Path<String>,
+) -> Response {
+    show(&console, &visitor, EntityKind::Tool, &name).await
 }
 
 async fn show(console: &Console, visitor: &Visitor, kind: EntityKind, name: &str) -> Response {
@@ -174,6 +193,7 @@ impl Facts {
                 });
                 context! { name => name.as_str(), url => url.as_str(), audience => audience.as_str(), rules => Vec::from_iter(rules) }
             }
+            None if entity.is(EntityKind::Tool) => Serde(find::<Tool>(known, &id)?).into(),
             None => Serde(find::<Guard>(known, &id)?).into(),
         };
         Some(

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use telemetry::graph::{ANY, Graph};
 use telemetry::{Entity, EntityKind};
 use types::destination::is_same_store;
-use types::intent::{Guard, GuardMode, Issuer, OnFailure, Resource, ResourceId, Tenant};
+use types::intent::{Guard, GuardMode, Issuer, OnFailure, Resource, ResourceId, Tenant, Tool};
 use types::{ModelName, TenantName};
 
 /// The tenants that lose something which their requests need.
@@ -121,6 +121,13 @@ fn harm_of_loss(from: &Entity, to: &Entity, before: &Side<'_, '_>, after: &Side<
             (Resource::Issuer(old), Some(Resource::Issuer(new))) if accepts_the_same(old, new, from) => None,
             _ => Some(format!("issuer {name} will reject tokens that it accepts now, for")),
         },
+        EntityKind::Tool => match (before.resource(to)?, after.resource(to)) {
+            (_, None) => Some(format!("tool {name} will no longer be called for")),
+            (Resource::Tool(old), Some(Resource::Tool(new))) if !is_still_within(old, new) => Some(format!(
+                "tool {name} will process data in more regions, which those with regions may lack, among"
+            )),
+            _ => None,
+        },
         EntityKind::Guard => (before.resource(to).is_some() && after.resource(to).is_none())
             .then(|| format!("guard {name} will no longer check")),
         EntityKind::Store if name == ANY => None,
@@ -151,6 +158,11 @@ fn harm_of_loss(from: &Entity, to: &Entity, before: &Side<'_, '_>, after: &Side<
         | EntityKind::Hardware
         | EntityKind::Edges => None,
     }
+}
+
+/// Whether each tenant whose regions allowed the old tool gets the new one.
+fn is_still_within(old: &Tool, new: &Tool) -> bool {
+    new.is_within(old.regions.as_deref())
 }
 
 /// Whether all tokens that stand for this key are still let in.

@@ -5,6 +5,7 @@ use crate::moment::shown;
 use crate::names::a_few;
 use telemetry::budget::{LowBudget, Warnings};
 use telemetry::{EntityKind, FindingKind};
+use types::ToolName;
 use types::{LimitId, Subject};
 
 pub(super) fn findings(Warnings { low, more_low, unpriced }: &Warnings) -> Vec<Finding> {
@@ -17,12 +18,13 @@ pub(super) fn findings(Warnings { low, more_low, unpriced }: &Warnings) -> Vec<F
         );
     }
     for (model, tenants) in unpriced {
-        let problem = format!(
-            "model {model} has no price, so its use counts against no budget of {}",
-            a_few(tenants, false)
-        );
-        let next =
-            "`rhumb model price --help` shows how to set one; a price of 0 says that it is meant to be free";
+        let (what, command) = match ToolName::from_model(model) {
+            Some(tool) => (format!("tool {tool}"), "`rhumb tool set --help`"),
+            None => (format!("model {model}"), "`rhumb model price --help`"),
+        };
+        let problem =
+            format!("{what} has no price, so its use counts against no budget of {}", a_few(tenants, false));
+        let next = format!("{command} shows how to set one; a price of 0 says that it is meant to be free");
         let tenants = tenants.iter().map(|tenant| EntityKind::Tenant.named(tenant));
         found.push(Finding::warning(problem, next).about(FindingKind::Unpriced, model).involving(tenants));
     }

@@ -138,6 +138,7 @@ fn is_harmless(touched: &Touched, finding: &Finding) -> bool {
         Some(FindingKind::GuardFails) => &["rules", "patterns", "threshold", "on_failure"],
         Some(FindingKind::TokensRejected) => &["rules"],
         Some(FindingKind::IssuerKeys) => &["rules", "audience", "audience_claim"],
+        Some(FindingKind::ToolFails) => &["price", "repeatable", "regions"],
         Some(FindingKind::StoreFails) => &["grace_seconds", "guards"],
         _ => &[],
     };

@@ -174,6 +174,18 @@ fn describe(
                 "`rhumb model suspension list` says for how long; once the cause is gone, `rhumb model suspension lift --model {name}` ends it"
             ),
         ),
+        Service::ToolResponds => Finding::fault(
+            format!(
+                "{edges} get no response from tool {name}, so calls of {whom} fail: {why} ({count} calls)"
+            ),
+            format!(
+                "`rhumb tool test {name}` tries it from here, and `rhumb tool show {name}` says where it is"
+            ),
+        ),
+        Service::ToolSucceeds => Finding::warning(
+            format!("tool {name} answers nearly all calls of {whom} with an error: {count} so far"),
+            format!("see the log of its server; `rhumb tool test {name} --help` shows how to make a call"),
+        ),
         Service::Unknown => return None,
     })
 }

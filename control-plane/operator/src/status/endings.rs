@@ -120,6 +120,9 @@ fn explain_cause(cause: Cause, words: Words) -> Explanation {
         Cause::Blocked => {
             ("a guard blocks them".into(), format!("`rhumb request list --guard {dependency}` has examples"))
         }
+        Cause::ToolUnavailable => {
+            ("a tool does not list its functions".into(), format!("`rhumb tool test {dependency}` tries it"))
+        }
         Cause::GuardUnavailable => {
             ("a guard gives no verdict".into(), format!("`rhumb guard show {dependency}` names its model"))
         }

@@ -2,6 +2,7 @@
 
 use super::after::After;
 use crate::check::{Faults, duplicates};
+use types::ToolName;
 use types::intent::{Model, Reason, ResourceId};
 
 pub(super) fn check(faults: &mut Faults, subject: &str, model: &Model, after: &After<'_>) {
@@ -23,6 +24,11 @@ fn check_names(faults: &mut Faults, subject: &str, model: &Model, after: &After<
     }
     duplicates(faults, subject, "aliases", model.aliases.iter());
     let mut add = |field, text| faults.add(subject, field, Reason::Malformed { text });
+    if let Some(tool) = ToolName::from_model(&model.name).map(ResourceId::Tool)
+        && after.get(&tool).is_some()
+    {
+        add("name", format!("the calls of {tool} are billed under this name"));
+    }
     for alias in model.aliases.iter() {
         if after.get(&ResourceId::Model(alias.clone())).is_some() {
             add("aliases", format!("{alias} is the name of a model"));

@@ -15,6 +15,10 @@ pub(super) fn check(faults: &mut Faults, subject: &str, tenant: &Tenant) {
     if tenant.suspended_subjects.len() > ENTRIES_MAX {
         faults.add(subject, "suspended_subjects", Reason::TooMany { most: ENTRIES_MAX as u64 });
     }
+    if tenant.tools.len() > ENTRIES_MAX {
+        faults.add(subject, "tools", Reason::TooMany { most: ENTRIES_MAX as u64 });
+    }
+    duplicates(faults, subject, "tools", tenant.tools.iter());
     let lists = [
         ("models", tenant.models.as_deref().unwrap_or_default()),
         ("private_models", &tenant.private_models[..]),

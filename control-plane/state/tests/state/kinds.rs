@@ -60,6 +60,7 @@ fn sample_without_keys(kind: Kind) -> Resource {
         })),
         Kind::Guard => parsed(json!({"name": "words", "patterns": ["secret"]})),
         Kind::Issuer => parsed(json!({"name": "corp", "url": "https://login.example.com", "audience": "a"})),
+        Kind::Tool => parsed(json!({"name": "search", "url": "https://example.com/mcp", "calls": ["find"]})),
         Kind::FormerStore => parsed(json!({"region": "us-east", "replaced": 1})),
         Kind::Erasure => parsed(json!({"name": "gone.1/all/1"})),
         Kind::Adoption => parsed(json!({"owner": "acme.1", "heir_created_unix_ms": 2})),
@@ -77,7 +78,14 @@ fn world_with(resource: &Resource, version: u32) -> World {
 /// The cluster version from which removals are remembered. Old logs are replayed with these numbers, so they must
 /// never change.
 fn released_memory(kind: Kind) -> Option<u32> {
-    let all = [(Kind::Policy, 2), (Kind::Tenant, 2), (Kind::Key, 2), (Kind::Guard, 22), (Kind::Issuer, 22)];
+    let all = [
+        (Kind::Policy, 2),
+        (Kind::Tenant, 2),
+        (Kind::Key, 2),
+        (Kind::Guard, 22),
+        (Kind::Issuer, 22),
+        (Kind::Tool, 32),
+    ];
     all.into_iter().find(|(each, _)| *each == kind).map(|(_, since)| since)
 }
 

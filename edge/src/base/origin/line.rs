@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use stock::Continuable;
 use tokio::sync::OwnedSemaphorePermit;
 use types::RequestId;
-use usage::{Closed, Opened};
+use usage::{Closed, Opened, Record, UsageLog};
 
 #[derive(Debug)]
 pub(crate) struct Line {
@@ -26,6 +26,8 @@ pub(crate) struct Line {
     pub(crate) id: OnceLock<RequestId>,
     /// It is billed only once its result is in the store.
     pub(crate) usage: Mutex<Option<(Opened, Closed)>>,
+    /// The same for the earlier rounds and the calls of a batch's line with hosted tools.
+    pub(crate) earlier_usage: Mutex<Vec<Record>>,
     /// Set for a background response.
     pub(crate) draft: Option<Mutex<Draft>>,
     /// Set if it continues one that has stored events.
@@ -59,6 +61,7 @@ impl Line {
             reserved_bytes: 0,
             id: OnceLock::new(),
             usage: Mutex::default(),
+            earlier_usage: Mutex::default(),
             draft: None,
             stored: None,
             continuable: Continuable::default(),
@@ -117,6 +120,18 @@ impl Line {
             created_by: arrival.map(|arrival| arrival.request.to_string()),
             region: arrival.map(|arrival| arrival.region.clone()),
         }
+    }
+
+    /// The usage of its latest request so far.
+    pub(crate) fn bill(&self, log: &UsageLog) -> Option<Record> {
+        let (opened, closed) = self.usage.lock().clone()?;
+        Some(log.closed_record(self.is_batch.then_some(self.item.id.digits), opened, closed))
+    }
+
+    /// Makes room for the usage of its next round.
+    pub(crate) fn set_usage_aside(&self, log: &UsageLog) {
+        self.earlier_usage.lock().extend(self.bill(log));
+        self.usage.lock().take();
     }
 
     pub(crate) fn note_slot(&self) {

@@ -135,6 +135,7 @@ mod tests {
             subject: None,
             saved_tokens: None,
             user: None,
+            response: None,
             batch: None,
             id: RequestId::from_random([1; 16]),
             tenant: "acme".parse().unwrap(),

@@ -5,6 +5,7 @@
 //!
 //! If guards mask, the request writes the same number of events with other bytes. Then the job stores those too.
 
+use openai::hosted::CallResult;
 use openai::sse::split_events;
 use serde::{Deserialize, Serialize};
 use stock::Transcript;
@@ -23,6 +24,33 @@ pub(crate) struct Checkpoint {
     pub(crate) is_approximate: bool,
     /// What is billed if the response goes no further.
     pub(crate) bill: Option<usage::Record>,
+    /// An entry with a mark has nothing else.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) mark: Option<Mark>,
+}
+
+/// What has happened between the rounds of a response with hosted tools. The steps before it belong to a round that is over.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Mark {
+    /// `rest` has the last events of its chat.
+    RoundEnded {
+        rest: String,
+        model: Option<ModelName>,
+        version: Option<ModelVersion>,
+    },
+    /// The round was lost before its client had any of it.
+    StartedOver,
+    /// A call is about to be sent. `bill` is its record if nothing more is known of it.
+    Calling {
+        call: usize,
+        is_repeatable: bool,
+        bill: Box<usage::Record>,
+    },
+    Called {
+        call: usize,
+        result: CallResult,
+    },
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

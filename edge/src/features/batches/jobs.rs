@@ -100,6 +100,8 @@ struct LineResult {
     is_success: bool,
     text: Bytes,
     record: Option<usage::Record>,
+    /// Those of its earlier rounds and its calls, if it has hosted tools.
+    earlier_records: Vec<usage::Record>,
     reasoning_tokens: u64,
     /// Why it has not run.
     reason: Option<Reason>,

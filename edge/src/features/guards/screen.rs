@@ -8,6 +8,7 @@ pub(crate) mod checker;
 mod findings;
 mod read_ahead;
 mod relay;
+pub(crate) mod results;
 pub(crate) mod watch;
 
 use crate::Edge;

@@ -62,6 +62,9 @@ impl Tallied {
         if let Refusal::StoreUnavailable(Some(region)) = refusal {
             self.stopped_by = Some(Service::StoreResponds.named(region).into());
         }
+        if let Refusal::ToolUnavailable(tool) = refusal {
+            self.stopped_by = Some(Service::ToolResponds.named(tool).into());
+        }
         self.exact_cause = Some(match refusal {
             Refusal::ExpiredKey(..) => (ExactCause::KeyExpired, Blame::Tenant),
             Refusal::RevokedKey(..) => (ExactCause::KeyRevoked, Blame::Tenant),

@@ -120,6 +120,7 @@ const COLUMNS: &[(&str, Column)] = {
         ("saved_tokens", Number(|row| record(row)?.saved_tokens)),
         ("batch", Text(|row| Some(record(row)?.batch.as_ref()?))),
         ("user", Text(|row| Some(record(row)?.user.as_ref()?))),
+        ("response", Text(|row| Some(record(row)?.response.as_ref()?))),
     ]
 };
 
@@ -273,6 +274,7 @@ impl Cells<'_> {
             saved_tokens: self.optional_number("saved_tokens")?,
             batch: self.optional("batch")?,
             user: self.optional("user")?,
+            response: self.optional("response")?,
         })
     }
 

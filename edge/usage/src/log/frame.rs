@@ -237,7 +237,7 @@ pub(crate) const HEADER: usize = 10;
 /// The longest body is that of all tallies. A greater length means damage.
 pub(crate) const BODY_MAX: usize = 128 << 10;
 /// Upper bound for a frame with one record.
-pub(crate) const RECORD_FRAME_MAX: u64 = 592;
+pub(crate) const RECORD_FRAME_MAX: u64 = 624;
 /// Lower bound for a frame with a sequence.
 pub(crate) const CLOSE_FRAME_MIN: u64 = 96;
 /// Entries in one `Marks` frame, so that its body stays below `BODY_MAX`.

@@ -63,6 +63,7 @@ pub(crate) fn opened(id: u64) -> Opened {
         subject: None,
         saved_tokens: None,
         user: None,
+        response: None,
         id: request(id),
         tenant: "acme".parse().unwrap(),
         key: KeyId::from_random([1; 10]),

@@ -31,6 +31,7 @@ pub(crate) fn longest() -> Record {
         subject: Some(types::SubjectId([255; 16])),
         saved_tokens: Some(u64::MAX),
         user: Some(types::UserId([255; 8])),
+        response: Some(RequestId::from_random([255; 16])),
         batch: Some(RequestId::from_random([255; 16])),
     }
 }
@@ -61,6 +62,7 @@ pub(crate) fn usual(id: u64) -> Record {
         subject: None,
         saved_tokens: None,
         user: None,
+        response: None,
         batch: None,
     }
 }
@@ -92,6 +94,7 @@ pub(crate) fn any_record() -> impl Strategy<Value = Record> {
             subject: options.1.map(|it| types::SubjectId([it as u8; 16])),
             saved_tokens: options.1,
             user: options.0.map(|it| types::UserId(it.to_be_bytes())),
+            response: options.1.map(|it| RequestId::from_random(u128::from(it).to_be_bytes())),
             batch: options.1.map(|it| RequestId::from_random([it as u8; 16])),
             price: price.map(|(input, cached, output)| Price {
                 input: PerMillion(input),

@@ -54,6 +54,8 @@ pub(crate) struct RecordBody {
     batch: Option<Vec<u8>>,
     #[prost(bytes = "vec", optional, tag = "22")]
     user: Option<Vec<u8>>,
+    #[prost(bytes = "vec", optional, tag = "23")]
+    response: Option<Vec<u8>>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -188,6 +190,12 @@ impl TryFrom<RecordBody> for Record {
                 .map_err(|_| field("batch"))?
                 .map(RequestId::from_random),
             user: body.user.map(TryInto::try_into).transpose().map_err(|_| field("user"))?.map(UserId),
+            response: body
+                .response
+                .map(TryInto::try_into)
+                .transpose()
+                .map_err(|_| field("response"))?
+                .map(RequestId::from_random),
         })
     }
 }

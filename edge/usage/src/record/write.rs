@@ -45,6 +45,7 @@ impl Fields<'_> {
         self.optional(20, record.saved_tokens);
         record.batch.iter().for_each(|batch| self.bytes(21, batch.as_bytes()));
         record.user.iter().for_each(|user| self.bytes(22, &user.0));
+        record.response.iter().for_each(|response| self.bytes(23, response.as_bytes()));
     }
 
     pub(crate) fn served(&mut self, served: &Served) {

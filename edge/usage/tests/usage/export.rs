@@ -38,6 +38,7 @@ async fn keep(log: &UsageLog, records: u64) -> u64 {
             subject: (number % 4 == 0).then_some(types::SubjectId([7; 16])),
             saved_tokens: (number % 7 == 0).then_some(number),
             user: (number % 3 == 0).then_some(types::UserId([9; 8])),
+            response: (number % 4 == 0).then(|| types::RequestId::from_random([4; 16])),
             started_unix_ms: UnixMs((BASE_HOUR + number % HOURS) * HOUR_MS + number),
             price: (number % 2 == 0).then_some(Price {
                 input: PerMillion(3),

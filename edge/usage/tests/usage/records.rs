@@ -29,6 +29,7 @@ pub fn opened(number: u128) -> Opened {
         subject: None,
         saved_tokens: None,
         user: None,
+        response: None,
     }
 }
 

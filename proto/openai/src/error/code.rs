@@ -105,6 +105,8 @@ pub const NOT_READY: &str = "not_ready";
 pub const MODEL_STARTING: &str = "model_starting";
 /// 503, or as an event: A guard has given no verdict. Retry after `retry-after`.
 pub const GUARD_UNAVAILABLE: &str = "guard_unavailable";
+/// 503: A hosted tool has not listed its functions. Retry after `retry-after`.
+pub const TOOL_UNAVAILABLE: &str = "tool_unavailable";
 /// 503: The edge lacks the key that has signed the token, and cannot reach its issuer. Retry after `retry-after`.
 pub const ISSUER_UNAVAILABLE: &str = "issuer_unavailable";
 /// 503: The edge cannot reach the store with the file or batch. Retry after `retry-after`.

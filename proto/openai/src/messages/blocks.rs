@@ -1,5 +1,6 @@
 //! Translates the content blocks of messages to those of a chat.
 
+use super::hosted;
 use super::tools::{self, Tool};
 use crate::error::{BadRequest, parse_within};
 use crate::scan;
@@ -12,6 +13,7 @@ use crate::translate::names::Origin;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 #[derive(Default)]
 pub(super) struct Blocks<'a> {
@@ -49,6 +51,8 @@ struct Block<'a> {
     tool: Option<&'a RawValue>,
     #[serde(borrow)]
     tool_changes: Option<&'a RawValue>,
+    #[serde(borrow)]
+    server_name: Option<&'a RawValue>,
 }
 
 /// The tool of a block that adds or removes one.
@@ -93,6 +97,7 @@ impl<'a> Blocks<'a> {
         content: &'a RawValue,
     ) -> Result<(), BadRequest> {
         let (param, mut said) = (origin.field("content"), Vec::new());
+        let mut hosted_calls = BTreeSet::new();
         for (at, block) in self.read(content, &param)?.into_iter().enumerate() {
             let field = |name: &str| format!("{param}[{at}].{name}");
             let missing = |name| BadRequest::missing(field(name));
@@ -122,6 +127,26 @@ impl<'a> Blocks<'a> {
                         &id,
                         failed.into_iter().chain(result.unwrap_or_default()).collect(),
                     );
+                }
+                ("server_tool_use" | "mcp_tool_use", true) if self.functions.hosted.is_some() => {
+                    if let Some((id, tool, input)) = block.hosted_call() {
+                        self.conversation.call(origin, id, self.functions.name(&tool)?, input.into());
+                        hosted_calls.insert(id.to_owned());
+                    }
+                }
+                ("web_search_tool_result" | "mcp_tool_result", true) => {
+                    let id = block.tool_use_id.as_deref().map(hosted::call_id);
+                    if let Some(id) = id.filter(|id| hosted_calls.remove(*id)) {
+                        // The text before it belongs to the turn that has the call.
+                        if !said.is_empty() {
+                            self.conversation.say(origin, role.clone(), std::mem::take(&mut said));
+                        }
+                        self.conversation.answer_call(
+                            origin,
+                            id,
+                            vec![Part::text(hosted::result_text(block.content))],
+                        );
+                    }
                 }
                 ("tool_addition" | "tool_removal", _) => self.change_tool(&block, &field("tool"))?,
                 // It replaces all that came before it. One without content has failed, and changes nothing.
@@ -221,6 +246,18 @@ impl<'a> Blocks<'a> {
         let blocks = parts_of(content, param)?.unwrap_or_else(as_block);
         self.count.add(blocks.len(), "messages")?;
         Ok(blocks)
+    }
+}
+
+impl Block<'_> {
+    /// The id, the tool and the arguments. `None` for other tools of providers, and for a block that cannot be read.
+    fn hosted_call(&self) -> Option<(&str, ClientTool, String)> {
+        let name = self.name.as_deref()?;
+        let tool = match self.server_name {
+            Some(label) => ClientTool::mcp(&serde_json::from_str::<String>(label.get()).ok()?, name),
+            None => Some(ClientTool::search()).filter(|search| search.name == name)?,
+        };
+        Some((hosted::call_id(self.id.as_deref()?), tool, scan::compact(self.input?.get())))
     }
 }
 

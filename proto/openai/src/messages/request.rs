@@ -4,11 +4,13 @@ use super::blocks::Blocks;
 use super::tools::{self, Choice, Tool};
 use super::writer::{MessageWriter, Thoughts};
 use crate::error::{BadRequest, parse_outlined};
+use crate::hosted::Offer;
 use crate::translate::chat::{Chat, Format, Prefill, Sampling, Schema, Stream};
 use crate::translate::conversation::Finished;
 use crate::translate::lists::List;
 use crate::translate::names::{FieldNames, Origin};
 use crate::translate::reader::Reader;
+use crate::translate::rounds::RoundTerms;
 use crate::translate::{Translated, Translation};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -24,12 +26,26 @@ pub enum Purpose {
 
 /// `id` is that of the request, and becomes that of the message.
 pub fn translate(body: &[u8], id: &str, purpose: Purpose) -> Result<Translated, BadRequest> {
+    translate_with(body, id, purpose, None)
+}
+
+/// `offer` is `None` for a tenant without hosted tools.
+pub fn translate_with(
+    body: &[u8],
+    id: &str,
+    purpose: Purpose,
+    offer: Option<&Offer>,
+) -> Result<Translated, BadRequest> {
     let (mut wire, outline) = parse_outlined::<Wire<'_>>(body)?;
+    // The offer has been made of them.
+    wire.mcp_servers.take_if(|_| offer.is_some());
     wire.check(purpose)?;
     let mut blocks = Blocks::default();
+    blocks.functions.hosted = offer;
     for (at, tool) in wire.tools.take().into_iter().flat_map(|tools| tools.0).enumerate() {
         tools::define(&mut blocks.functions, tool, &|name| format!("tools[{at}].{name}"))?;
     }
+    blocks.functions.define_hosted()?;
     if let Some(system) = wire.system {
         blocks.add_system(system)?;
     }
@@ -53,6 +69,11 @@ pub fn translate(body: &[u8], id: &str, purpose: Purpose) -> Result<Translated, 
         _ if tools.is_some() => Thoughts::Carried,
         _ => Thoughts::Dropped,
     };
+    let terms = tools.as_ref().filter(|tools| tools.allows_calls()).map(|_| RoundTerms {
+        is_streamed: wire.stream == Some(true),
+        max_output_tokens: wire.max_tokens,
+        max_calls: None,
+    });
     let schema =
         wire.output_config.as_ref().and_then(|config| config.format.as_ref()).or(wire.output_format.as_ref());
     let chat = Chat {
@@ -78,7 +99,8 @@ pub fn translate(body: &[u8], id: &str, purpose: Purpose) -> Result<Translated, 
     };
     let writer = MessageWriter::new(id, &wire.model, thoughts);
     let translation =
-        Translation::new(Reader::new(id, names, ids), writer, FieldNames { fields: FIELDS, origins });
+        Translation::new(Reader::new(id, names, ids), writer, FieldNames { fields: FIELDS, origins })
+            .with_rounds(terms);
     let user = outline.user(body).map(Cow::into_owned);
     let (session, (chat, outline)) = (outline.session, chat.into_body(body));
     Ok(Translated { chat, outline, translation, session, user })

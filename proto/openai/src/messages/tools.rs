@@ -1,7 +1,8 @@
 //! Offers the tools of a request as functions.
 //!
 //! Anthropic's models know some tools by their type, so requests do not describe them. Those that the client runs get a
-//! description here. Those that only Anthropic could run are left out, unless `tool_choice` insists on them.
+//! description here. Those that only Anthropic could run are left out, unless `tool_choice` insists on them, or the
+//! tenant has a [hosted](crate::hosted) one.
 
 use crate::error::BadRequest;
 use crate::translate::chat::{ToolChoice, Tools};
@@ -74,6 +75,7 @@ pub(super) fn define<'a>(
                 "send its tools, each with an `input_schema`",
             ));
         }
+        _ if functions.is_hosted(kind) => return Ok(()),
         _ => {
             functions.leave_out(kind.trim_end_matches('_'));
             return Ok(());
@@ -91,7 +93,7 @@ pub(super) fn choose(
     choice: Option<Choice>,
 ) -> Result<(Option<Tools<'_>>, ToolNames), BadRequest> {
     let chosen = choice.as_ref().and_then(|choice| choice.name.as_deref());
-    let chosen = chosen.map(|name| functions.name(&ClientTool::function(name))).transpose()?;
+    let chosen = chosen.map(|name| functions.name(&functions.named(name))).transpose()?;
     let (offered, names) = functions.finish();
     let Some(Choice { kind, disable_parallel_tool_use, .. }) = choice else {
         return Ok((Tools::new(offered, None, None), names));

@@ -6,16 +6,19 @@
 //! The signature of thoughts carries what the server has attached so far. The rest follows as redacted thinking, which is
 //! never the first block: many clients look for the text or the call there.
 
-use super::error;
+use super::{error, hosted};
 use crate::assemble::BrokenResponse;
 use crate::error::ErrorObject;
+use crate::hosted::CallResult;
 use crate::reply::Finish;
 use crate::translate::carrier::Carrier;
 use crate::translate::conversation::as_object;
+use crate::translate::functions::{ClientTool, ToolKind};
 use crate::translate::lists::on_one_line;
 use crate::translate::reader::{End, Piece};
 use crate::translate::{Writer, to_json, write_event};
 use serde::Serialize;
+use serde_json::Value;
 use serde_json::value::RawValue;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -38,6 +41,10 @@ pub(super) struct MessageWriter {
     started: usize,
     /// The index of the block of each call.
     calls: Vec<usize>,
+    /// The same for the calls of hosted tools.
+    hosted_calls: Vec<usize>,
+    /// How many searches have succeeded. `None` before the first call.
+    searches: Option<u64>,
     has_refused: bool,
     end: Option<End>,
 }
@@ -55,7 +62,25 @@ enum Kind {
     Thinking,
     Redacted,
     Text,
-    Call { id: String, name: String },
+    Call {
+        id: String,
+        name: String,
+    },
+    /// A search has no server.
+    HostedCall {
+        id: String,
+        name: String,
+        server: Option<String>,
+    },
+    SearchResult {
+        id: String,
+        content: Value,
+    },
+    McpResult {
+        id: String,
+        content: Value,
+        is_error: bool,
+    },
 }
 
 impl Writer for MessageWriter {
@@ -91,6 +116,8 @@ impl Writer for MessageWriter {
                 self.calls.push(at);
             }
             Piece::Arguments { call, text } => self.extend(self.calls[call], text, out),
+            Piece::HostedCall { id, tool, arguments, .. } => self.begin_hosted(id, tool, arguments, out),
+            Piece::HostedResult { call, result } => self.end_hosted(self.hosted_calls[call], result, out),
         }
     }
 
@@ -129,9 +156,38 @@ impl MessageWriter {
             blocks: Vec::new(),
             started: 0,
             calls: Vec::new(),
+            hosted_calls: Vec::new(),
+            searches: None,
             has_refused: false,
             end: None,
         }
+    }
+
+    fn begin_hosted(&mut self, id: &str, tool: &ClientTool, arguments: &str, out: &mut Vec<u8>) {
+        // What the server has attached belongs to this turn of the model, and not to that of the next round.
+        if let carrier @ Some(_) = self.carrier.seal() {
+            self.blocks.push(Block { kind: Kind::Redacted, text: String::new(), carrier });
+            self.start_next(out);
+        }
+        let id = hosted::block_id(tool.kind == ToolKind::Search, id);
+        let at =
+            self.begin(Kind::HostedCall { id, name: tool.name.clone(), server: tool.namespace.clone() }, out);
+        // The response goes on after a call with broken arguments, so SDKs must be able to parse them.
+        self.extend(at, &as_object(arguments.into()), out);
+        self.hosted_calls.push(at);
+    }
+
+    fn end_hosted(&mut self, at: usize, result: &CallResult, out: &mut Vec<u8>) {
+        let Kind::HostedCall { id, server, .. } = &self.blocks[at].kind else { return };
+        let id = id.clone();
+        let is_error = result.failure.is_some();
+        let kind = if server.is_none() {
+            *self.searches.get_or_insert(0) += u64::from(!is_error);
+            Kind::SearchResult { id, content: hosted::search_content(result) }
+        } else {
+            Kind::McpResult { id, content: hosted::mcp_content(result), is_error }
+        };
+        self.begin(kind, out);
     }
 
     fn append(&mut self, kind: Kind, text: &str, out: &mut Vec<u8>) {
@@ -179,8 +235,10 @@ impl MessageWriter {
     fn write_delta(&self, index: usize, text: &str, out: &mut Vec<u8>) {
         let delta = match self.blocks[index].kind {
             Kind::Thinking => Delta::Thinking { thinking: text },
-            Kind::Text | Kind::Redacted => Delta::Text { text },
-            Kind::Call { .. } => Delta::InputJson { partial_json: text },
+            Kind::Text | Kind::Redacted | Kind::SearchResult { .. } | Kind::McpResult { .. } => {
+                Delta::Text { text }
+            }
+            Kind::Call { .. } | Kind::HostedCall { .. } => Delta::InputJson { partial_json: text },
         };
         write(&Event::ContentBlockDelta { index, delta }, out);
     }
@@ -204,6 +262,7 @@ impl MessageWriter {
             _ if self.has_refused => "refusal",
             // Engines say `stop` after a call that the client has demanded.
             _ if !self.calls.is_empty() => "tool_use",
+            _ if end.is_paused => "pause_turn",
             _ if end.stop.is_some() => "stop_sequence",
             _ => "end_turn",
         };
@@ -217,7 +276,16 @@ impl MessageWriter {
             .map_or((self.prompt_tokens, 0, 0), |usage| (usage.prompt, usage.cached, usage.completion));
         // Here, cached tokens are not a part of the input, but beside it.
         let input_tokens = prompt.saturating_sub(cached);
-        Usage { input_tokens, cache_creation_input_tokens: 0, cache_read_input_tokens: cached, output_tokens }
+        let server_tool_use = self
+            .searches
+            .map(|web_search_requests| ServerToolUse { web_search_requests, web_fetch_requests: 0 });
+        Usage {
+            input_tokens,
+            cache_creation_input_tokens: 0,
+            cache_read_input_tokens: cached,
+            output_tokens,
+            server_tool_use,
+        }
     }
 }
 
@@ -231,14 +299,24 @@ impl Block {
             Kind::Thinking => Content::Thinking { thinking: text, signature },
             Kind::Redacted => Content::RedactedThinking { data: self.signature() },
             Kind::Text => Content::Text { text },
-            Kind::Call { id, name } => {
-                // The input must be an object, also if the model was cut off or wrote nonsense.
-                let object = as_object(text.into());
-                let input = serde_json::from_str(&object).expect("it has been checked");
-                Content::ToolUse { id, name, input: on_one_line(input) }
+            Kind::Call { id, name } => Content::ToolUse { id, name, input: input(text) },
+            Kind::HostedCall { id, name, server: None } => {
+                Content::ServerToolUse { id, name, input: input(text) }
+            }
+            Kind::HostedCall { id, name, server: Some(server_name) } => {
+                Content::McpToolUse { id, name, server_name, input: input(text) }
+            }
+            Kind::SearchResult { id, content } => Content::WebSearchToolResult { tool_use_id: id, content },
+            Kind::McpResult { id, content, is_error } => {
+                Content::McpToolResult { tool_use_id: id, is_error: *is_error, content }
             }
         }
     }
+}
+
+/// The input must be an object, also if the model was cut off or wrote nonsense.
+fn input(arguments: &str) -> Box<RawValue> {
+    on_one_line(serde_json::from_str(&as_object(arguments.into())).expect("it has been checked"))
 }
 
 fn write(event: &Event<'_>, out: &mut Vec<u8>) {
@@ -283,6 +361,10 @@ enum Content<'a> {
     RedactedThinking { data: &'a str },
     Text { text: &'a str },
     ToolUse { id: &'a str, name: &'a str, input: Box<RawValue> },
+    ServerToolUse { id: &'a str, name: &'a str, input: Box<RawValue> },
+    McpToolUse { id: &'a str, name: &'a str, server_name: &'a str, input: Box<RawValue> },
+    WebSearchToolResult { tool_use_id: &'a str, content: &'a Value },
+    McpToolResult { tool_use_id: &'a str, is_error: bool, content: &'a Value },
 }
 
 #[derive(Serialize)]
@@ -312,6 +394,14 @@ struct Usage {
     cache_creation_input_tokens: u64,
     cache_read_input_tokens: u64,
     output_tokens: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    server_tool_use: Option<ServerToolUse>,
+}
+
+#[derive(Serialize)]
+struct ServerToolUse {
+    web_search_requests: u64,
+    web_fetch_requests: u64,
 }
 
 /// Clients drop thoughts without a signature. This one carries nothing.

@@ -4,6 +4,7 @@
 //! tell the model something which a chat cannot express are rejected; records of what a provider did are left out.
 
 use super::built_in::BuiltIn;
+use super::hosted_items::{EarlierCall, HostedResults};
 use super::tools::{self, custom_arguments};
 use crate::error::{BadRequest, parse_within};
 use crate::scan;
@@ -28,6 +29,7 @@ pub(super) struct Input<'a> {
     /// The last item asks for a summary, which the client will send in place of the conversation.
     pub(super) wants_compaction: bool,
     count: PartCount,
+    hosted_results: HostedResults,
 }
 
 /// An item of any type, in one flat struct: with tagged enums, serde errors do not name the wrong field.
@@ -88,8 +90,11 @@ struct WirePart<'a> {
 
 impl<'a> Input<'a> {
     pub(super) fn add(&mut self, items: &[(Origin, &'a RawValue)]) -> Result<(), BadRequest> {
-        for (at, &(origin, item)) in items.iter().enumerate() {
-            let item: Item<'a> = parse_within(item, &origin.field(""))?;
+        for (at, &(origin, json)) in items.iter().enumerate() {
+            let item: Item<'a> = parse_within(json, &origin.field(""))?;
+            if self.functions.hosted.is_some() && self.add_hosted(origin, &item, json)? {
+                continue;
+            }
             if item.kind.as_deref() == Some("compaction_trigger") && at + 1 == items.len() {
                 self.wants_compaction = true;
                 self.conversation.say(origin, "user".into(), vec![Part::text(COMPACT)]);
@@ -97,7 +102,32 @@ impl<'a> Input<'a> {
                 self.add_item(origin, item)?;
             }
         }
+        self.hosted_results.add_to(&mut self.conversation);
         Ok(())
+    }
+
+    /// Returns false unless the item belongs to a call of a hosted tool.
+    fn add_hosted(&mut self, origin: Origin, item: &Item<'a>, json: &RawValue) -> Result<bool, BadRequest> {
+        let calls = match item.kind.as_deref() {
+            // Its result follows in a carrier.
+            Some("web_search_call") => return Ok(true),
+            Some("mcp_call") => Vec::from_iter(EarlierCall::from_mcp_call(json)),
+            Some("reasoning") if item.content.is_none_or(|content| content.get() == "[]") => {
+                let carried = Carrier::open(item.encrypted_content).unwrap_or_default().calls;
+                carried.into_iter().map(EarlierCall::from).collect()
+            }
+            _ => Vec::new(),
+        };
+        if calls.is_empty() {
+            self.hosted_results.add_to(&mut self.conversation);
+            return Ok(false);
+        }
+        self.count.add(calls.len(), "input")?;
+        for call in calls {
+            let name = self.functions.name(&call.tool)?;
+            self.hosted_results.call(&mut self.conversation, origin, name, call);
+        }
+        Ok(true)
     }
 
     fn add_item(&mut self, origin: Origin, item: Item<'a>) -> Result<(), BadRequest> {

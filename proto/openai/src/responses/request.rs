@@ -6,6 +6,7 @@ use super::tools;
 use super::writer::{Mode, ResponseWriter};
 use crate::Outline;
 use crate::error::{BadRequest, parse_outlined, parse_within};
+use crate::hosted::Offer;
 use crate::translate::chat::{Chat, Format, Sampling, Schema, Stream};
 use crate::translate::conversation::Finished;
 use crate::translate::functions::constant;
@@ -13,6 +14,7 @@ use crate::translate::lists::{List, TextOr, on_one_line};
 use crate::translate::message::Part;
 use crate::translate::names::{FieldNames, Origin};
 use crate::translate::reader::Reader;
+use crate::translate::rounds::RoundTerms;
 use crate::translate::{Translated, Translation, to_json};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
@@ -77,21 +79,23 @@ impl ResponsesRequest {
     /// `id` is that of the request, and all ids of the response contain it. `earlier` is `None` if the tenant keeps no
     /// responses.
     pub fn parse(body: &[u8], id: &str, earlier: Option<&Earlier>) -> Result<Self, BadRequest> {
-        Self::parse_with(body, id, earlier, earlier.is_some(), false)
+        Self::parse_with(body, id, earlier, earlier.is_some(), false, None)
     }
 
     /// A tenant that keeps no responses may still have `earlier` ones: from the background, or on its WebSocket.
+    /// `offer` is `None` for a tenant without hosted tools.
     pub fn parse_with(
         body: &[u8],
         id: &str,
         earlier: Option<&Earlier>,
         can_keep: bool,
         is_turn: bool,
+        offer: Option<&Offer>,
     ) -> Result<Self, BadRequest> {
         let (wire, outline) = parse_outlined::<Wire<'_>>(body)?;
         wire.refuse_unsupported(can_keep)?;
         let is_stored = can_keep && wire.store != Some(false);
-        Self::translate((body, wire, outline), id, earlier, (is_stored, is_turn), |_| {})
+        Self::translate((body, wire, outline), id, (earlier, offer), (is_stored, is_turn), |_| {})
     }
 
     /// The same arguments give the same translation, so another edge can continue the events of this one.
@@ -100,6 +104,7 @@ impl ResponsesRequest {
         id: &str,
         created: u64,
         earlier: &Earlier,
+        offer: Option<&Offer>,
     ) -> Result<Background, BadRequest> {
         let (mut wire, outline) = parse_outlined::<Wire<'_>>(body)?;
         let (is_streamed, model) = (wire.stream.replace(true) == Some(true), wire.model.to_string());
@@ -107,7 +112,8 @@ impl ResponsesRequest {
         wire.refuse_unsupported(true)?;
         let (is_stored, window, mut opening) = (wire.store != Some(false), wire.window()?, Vec::new());
         let queue = |writer: &mut ResponseWriter| opening = writer.queue(created, model.clone());
-        let request = Self::translate((body, wire, outline), id, Some(earlier), (is_stored, false), queue)?;
+        let request =
+            Self::translate((body, wire, outline), id, (Some(earlier), offer), (is_stored, false), queue)?;
         Ok(Background { request, model, is_streamed, window, opening })
     }
 
@@ -126,7 +132,7 @@ impl ResponsesRequest {
     fn translate(
         (body, wire, outline): (&[u8], Wire<'_>, Outline),
         id: &str,
-        earlier: Option<&Earlier>,
+        (earlier, offer): (Option<&Earlier>, Option<&Offer>),
         (is_stored, is_turn): (bool, bool),
         prepare: impl FnOnce(&mut ResponseWriter),
     ) -> Result<Self, BadRequest> {
@@ -136,6 +142,7 @@ impl ResponsesRequest {
         let as_item = wire.text_as_item();
         let items = wire.items(as_item.as_deref(), earlier)?;
         let mut input = Input::default();
+        input.functions.hosted = offer;
         if let Some(instructions) = wire.instructions.as_deref() {
             input.conversation.say(
                 Origin::Field("instructions"),
@@ -146,6 +153,7 @@ impl ResponsesRequest {
         if let Some(tools) = wire.tools {
             tools::add(&mut input.functions, tools, "tools", None)?;
         }
+        input.functions.define_hosted()?;
         input.add(&items)?;
         let mut settings = wire.settings(&input)?;
         let Finished { messages, origins, ids } = input.conversation.finish();
@@ -166,16 +174,25 @@ impl ResponsesRequest {
         } else {
             Mode::Plain
         };
+        let terms = tools.as_ref().filter(|tools| tools.allows_calls()).map(|_| RoundTerms {
+            is_streamed: wire.stream == Some(true),
+            max_output_tokens: wire.max_output_tokens,
+            max_calls: wire.max_tool_calls,
+        });
         let user = outline.user(body).map(Cow::into_owned);
         let (session, (chat, outline)) =
             (outline.session, Chat { messages, tools, ..settings }.into_body(body));
 
         let input_to_keep = (is_stored || is_turn).then(|| to_list(&items));
         let mut writer = ResponseWriter::new(id, wire.into_echo(is_stored), mode);
+        if let Some(offer) = offer.filter(|_| mode != Mode::Compaction) {
+            writer.list(offer);
+        }
         prepare(&mut writer);
         // The ids of calls must be short, so they leave out the region of a background response.
         let reader = Reader::new(id.split_once('-').map_or(id, |(digits, _)| digits), names, ids);
-        let translation = Translation::new(reader, writer, FieldNames { fields: FIELDS, origins });
+        let translation =
+            Translation::new(reader, writer, FieldNames { fields: FIELDS, origins }).with_rounds(terms);
         Ok(Self {
             translated: Translated { chat, outline, translation, session, user },
             input_to_keep,

@@ -1,10 +1,12 @@
 //! Offers the tools of a request as functions.
 //!
 //! A custom tool, which takes free text, becomes a function of one string. Tools that only a provider could run, such as a
-//! web search, are an offer to the model and no demand, so they are left out unless `tool_choice` insists on them.
+//! web search, are an offer to the model and no demand, so they are left out unless `tool_choice` insists on them, or the
+//! tenant has a [hosted](crate::hosted) one.
 
 use super::built_in::BuiltIn;
 use crate::error::{BadRequest, parse_within};
+use crate::hosted;
 use crate::translate::chat::{Tool, ToolChoice, Tools};
 use crate::translate::functions::{ClientTool, Functions, ToolKind, ToolNames, constant};
 use crate::translate::lists::List;
@@ -34,6 +36,8 @@ struct Wire<'a> {
     execution: Option<Cow<'a, str>>,
     /// Where a shell runs.
     environment: Option<Environment>,
+    #[serde(borrow)]
+    server_label: Option<&'a RawValue>,
 }
 
 #[derive(Deserialize)]
@@ -148,6 +152,7 @@ fn define<'a>(
             let tools = wire.tools.ok_or_else(|| missing("tools"))?;
             return add(functions, tools, &field("tools"), Some(&wire.name.ok_or_else(|| missing("name"))?));
         }
+        kind if functions.is_hosted(kind) => return Ok(Vec::new()),
         "function" | "custom" if wire.name.is_none() => return Err(missing("name")),
         "computer" | "computer_use_preview" => {
             return Err(BadRequest::not_offered(field("type"), "describe its actions as functions"));
@@ -189,9 +194,16 @@ fn chosen<'a>(functions: &mut Functions<'a>, choice: &'a RawValue) -> Result<Too
         parse_within(choice, "tool_choice")?
     } else {
         let choice: Wire<'a> = parse_within(choice, "tool_choice")?;
-        match (&*choice.kind, choice.tool(None)) {
+        let hosted = choice.hosted_tool().filter(|_| functions.is_hosted(&choice.kind));
+        match (&*choice.kind, hosted.or_else(|| choice.tool(None))) {
             (_, Some(tool)) => return Ok(ToolChoice::function(functions.name(&tool)?.into())),
             ("function" | "custom", None) => return Err(BadRequest::missing("tool_choice.name")),
+            // Any function of one server. The model is then offered no others.
+            ("mcp", None) if functions.is_hosted("mcp") => {
+                let is_allowed = among(vec![choice]);
+                functions.offer(false, |tool| !is_allowed(tool))?;
+                Mode::Required
+            }
             // Chats have `allowed_tools` too, but engines do not know it. So they are offered only these.
             ("allowed_tools", None) => {
                 let allowed = choice.tools.ok_or_else(|| BadRequest::missing("tool_choice.tools"))?;
@@ -211,16 +223,31 @@ fn chosen<'a>(functions: &mut Functions<'a>, choice: &'a RawValue) -> Result<Too
 
 /// Tells whether references name a tool, or its namespace.
 fn among(references: Vec<Wire<'_>>) -> impl Fn(&ClientTool) -> bool + use<> {
-    let tools: BTreeSet<_> = references.iter().filter_map(|one| Some(one.tool(None)?.identity())).collect();
+    let identity = |one: &Wire<'_>| Some(one.hosted_tool().or_else(|| one.tool(None))?.identity());
+    let tools: BTreeSet<_> = references.iter().filter_map(identity).collect();
+    let servers = references.iter().filter(|one| one.kind == "mcp" && one.name.is_none());
+    let labels: BTreeSet<_> = servers.filter_map(Wire::label).collect();
     let namespaces = references.into_iter().filter(|one| one.kind == "namespace");
     let namespaces: BTreeSet<_> = namespaces.filter_map(|one| one.name.map(Cow::into_owned)).collect();
     move |tool| {
-        tools.contains(&tool.identity())
-            || tool.namespace.as_ref().is_some_and(|own| namespaces.contains(own))
+        let groups = if tool.kind == ToolKind::Mcp { &labels } else { &namespaces };
+        tools.contains(&tool.identity()) || tool.namespace.as_ref().is_some_and(|own| groups.contains(own))
     }
 }
 
 impl Wire<'_> {
+    /// The hosted tool that this names.
+    fn hosted_tool(&self) -> Option<ClientTool> {
+        match &*self.kind {
+            "mcp" => Some(ClientTool::mcp(&self.label()?, self.name.as_deref()?)),
+            kind => hosted::is_search(kind).then(ClientTool::search),
+        }
+    }
+
+    fn label(&self) -> Option<String> {
+        serde_json::from_str(self.server_label?.get()).ok()
+    }
+
     /// The tool that this defines or names, if a client can run it.
     fn tool(&self, namespace: Option<&str>) -> Option<ClientTool> {
         let (name, kind) = match &*self.kind {

@@ -3,7 +3,9 @@
 use super::built_in::BuiltIn;
 use super::request::Echo;
 use crate::error::ErrorObject;
+use crate::hosted::OfferedFunction;
 use crate::reply::Billed;
+use crate::translate::carrier::CarriedCall;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
@@ -73,6 +75,26 @@ pub(super) enum Body {
         call: Call,
         input: String,
     },
+    WebSearchCall {
+        action: SearchAction,
+        /// For the carrier of its result.
+        #[serde(skip)]
+        carried: Option<CarriedCall>,
+    },
+    McpListTools {
+        server_label: String,
+        tools: Vec<OfferedFunction>,
+    },
+    McpCall {
+        server_label: String,
+        name: String,
+        arguments: String,
+        output: Option<String>,
+        error: Option<McpError>,
+        /// Not in OpenAI's item, like `round`. With these, a later turn has the same prompt as the rounds had.
+        call_id: String,
+        round: u32,
+    },
     #[serde(untagged)]
     BuiltInCall {
         call_id: String,
@@ -84,6 +106,31 @@ pub(super) enum Body {
         #[serde(skip)]
         arguments: String,
     },
+}
+
+#[derive(Serialize)]
+#[serde(tag = "type", rename = "search")]
+pub(super) struct SearchAction {
+    pub(super) query: String,
+    pub(super) sources: Vec<SearchSource>,
+}
+
+#[derive(Serialize)]
+#[serde(tag = "type", rename = "url")]
+pub(super) struct SearchSource {
+    pub(super) url: String,
+}
+
+#[derive(Serialize)]
+#[serde(tag = "type", rename = "mcp_tool_execution_error")]
+pub(super) struct McpError {
+    pub(super) content: [McpText; 1],
+}
+
+#[derive(Serialize)]
+#[serde(tag = "type", rename = "text")]
+pub(super) struct McpText {
+    pub(super) text: String,
 }
 
 #[derive(Serialize)]
@@ -194,4 +241,6 @@ pub(super) enum Detail<'a> {
     Reasoning { text: &'a str },
     Arguments { name: &'a str, arguments: &'a str },
     Input { input: &'a str },
+    HostedArguments { arguments: &'a str },
+    Nothing {},
 }

@@ -6,6 +6,8 @@
 //! The `encrypted_content` of thoughts carries what the server has attached so far. The rest follows in a last item of
 //! reasoning, never in the first: many clients look for the text or the call there.
 
+mod hosted;
+
 use super::built_in::BuiltIn;
 use super::earlier::{RESPONSE, item_id};
 use super::request::Echo;
@@ -46,6 +48,10 @@ pub(super) struct ResponseWriter {
     open: Option<usize>,
     /// The index of the item of each call.
     calls: Vec<usize>,
+    /// The same for the calls of hosted tools.
+    hosted_calls: Vec<usize>,
+    /// The functions of MCP servers, which become its first items.
+    listings: Vec<Body>,
     status: Status,
     end: End,
     is_output_taken: bool,
@@ -63,6 +69,7 @@ impl Writer for ResponseWriter {
                     self.write_state("response.created", None, out);
                 }
                 self.write_state("response.in_progress", None, out);
+                self.write_listings(out);
             }
             Piece::Text { text, .. } if self.mode == Mode::Compaction => self.carrier.text.push_str(text),
             _ if self.mode == Mode::Compaction => {}
@@ -91,6 +98,10 @@ impl Writer for ResponseWriter {
                 self.write_inside("response.refusal.delta", at, Detail::Delta { delta }, out);
             }
             Piece::Call { id, tool } => self.begin_call(id, tool, out),
+            Piece::HostedCall { id, tool, arguments, round } => {
+                self.begin_hosted(id, tool, arguments, round, out);
+            }
+            Piece::HostedResult { call, result } => self.end_hosted(self.hosted_calls[call], result, out),
             Piece::Arguments { call, text: delta } => {
                 let at = self.calls[call];
                 match &mut self.items[at].body {
@@ -131,14 +142,7 @@ impl Writer for ResponseWriter {
         for at in std::mem::take(&mut self.calls) {
             self.close_call(at, status, out);
         }
-        if let encrypted_content @ Some(_) = self.carrier.seal() {
-            let at = self.begin_item(
-                "rs",
-                Body::Reasoning { summary: [], content: Vec::new(), encrypted_content },
-                out,
-            );
-            self.close_item(at, Status::Completed, out);
-        }
+        self.write_carrier(out);
         (self.status, self.end) = (status, end);
         self.write_state(kind, None, out);
         Ok(())
@@ -189,6 +193,8 @@ impl ResponseWriter {
             items: Vec::new(),
             open: None,
             calls: Vec::new(),
+            hosted_calls: Vec::new(),
+            listings: Vec::new(),
             status: Status::InProgress,
             end: End::default(),
             is_output_taken: false,
@@ -215,10 +221,24 @@ impl ResponseWriter {
         out
     }
 
+    /// Writes an item for what no other carries.
+    fn write_carrier(&mut self, out: &mut Vec<u8>) {
+        if let encrypted_content @ Some(_) = self.carrier.seal() {
+            let at = self.begin_item(
+                "rs",
+                Body::Reasoning { summary: [], content: Vec::new(), encrypted_content },
+                out,
+            );
+            self.close_item(at, Status::Completed, out);
+        }
+    }
+
     fn break_off(&mut self, status: Status) {
         self.status = status;
         for item in self.items.iter_mut().filter(|item| item.status == Status::InProgress) {
-            item.status = Status::Incomplete;
+            // A search has no other status for that.
+            item.status =
+                if let Body::WebSearchCall { .. } = item.body { Status::Failed } else { Status::Incomplete };
         }
     }
 

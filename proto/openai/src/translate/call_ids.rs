@@ -18,6 +18,10 @@ impl CallIds {
         Self { taken, given: BTreeSet::new() }
     }
 
+    pub(super) fn take_for_next_turn(&mut self) -> Self {
+        Self::after(std::mem::take(&mut self.taken))
+    }
+
     /// The client's id for the next call of the response to `request`.
     pub(super) fn for_client(&mut self, request: &str, id: &str) -> String {
         // With one id for two calls of a turn, the server could not tell their results apart.

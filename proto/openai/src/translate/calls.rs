@@ -4,7 +4,7 @@
 //! calls at once. So a call waits until they are certain and the calls before it have begun, at most until the end.
 
 use super::call_ids::CallIds;
-use super::functions::{ClientTool, ToolNames};
+use super::functions::ToolNames;
 use super::reader::{Piece, Sink};
 use crate::assemble::BrokenResponse;
 use serde::de::IgnoredAny;
@@ -58,6 +58,11 @@ impl Calls {
         let (by_index, by_id, waiting) = Default::default();
         let (request, all, changed) = (request.to_owned(), Vec::new(), Vec::new());
         Self { request, names, ids, all, by_index, by_id, waiting, next_rank: 0, begun: 0, changed }
+    }
+
+    /// The arguments of [`Self::new`] for the model's next turn.
+    pub(super) fn take_for_next_turn(&mut self) -> (String, ToolNames, CallIds) {
+        (std::mem::take(&mut self.request), std::mem::take(&mut self.names), self.ids.take_for_next_turn())
     }
 
     pub(super) fn len(&self) -> usize {
@@ -159,8 +164,7 @@ impl Calls {
         for at in self.changed.drain(..) {
             let call = &mut self.all[at];
             let number = *call.number.get_or_insert_with(|| {
-                // Models also invent names. The client tells them so.
-                let invented = ClientTool::function(&call.name);
+                let invented = self.names.invented(&call.name);
                 let tool = self.names.get(&call.name).unwrap_or(&invented);
                 sink(Piece::Call { id: call.client_id.as_deref().unwrap_or_default(), tool });
                 self.begun += 1;

@@ -17,6 +17,18 @@ pub(crate) struct Carrier {
     /// Thoughts that the client may not send back otherwise, or the summary of a compaction.
     pub(crate) text: String,
     pub(crate) attached: Vec<Attachment>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) calls: Vec<CarriedCall>,
+}
+
+/// A search with its result, for which neither API has a field that clients return.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct CarriedCall {
+    pub(crate) id: String,
+    /// Calls of one round are one turn of the model.
+    pub(crate) round: u32,
+    pub(crate) arguments: String,
+    pub(crate) result: String,
 }
 
 /// A field of a turn that chats do not define: where it was, its name and its value.
@@ -39,7 +51,7 @@ impl Carrier {
         if carrier.text.len() > CARRIED_BYTES_MAX {
             carrier.text.clear();
         }
-        (!carrier.text.is_empty() || !carrier.attached.is_empty())
+        (!carrier.text.is_empty() || !carrier.attached.is_empty() || !carrier.calls.is_empty())
             .then(|| format!("{PREFIX}{}", BASE64URL_NOPAD.encode(to_json(&carrier).as_bytes())))
     }
 
@@ -48,7 +60,7 @@ impl Carrier {
         if sealed.len() > SEALED_BYTES_MAX {
             return None;
         }
-        let Self { text, attached } =
+        let Self { text, attached, calls } =
             serde_json::from_slice(&BASE64URL_NOPAD.decode(sealed.as_bytes()).ok()?).ok()?;
         let checked = attached.into_iter().filter_map(|(holder, name, value)| {
             // Raw JSON may have strings and numbers that parsers reject.
@@ -61,7 +73,7 @@ impl Carrier {
                 to_raw_value(&value).ok()?,
             ))
         });
-        Some(Self { text, attached: checked.collect() })
+        Some(Self { text, attached: checked.collect(), calls })
     }
 }
 

@@ -132,6 +132,11 @@ pub(crate) struct Tools<'a> {
 }
 
 impl<'a> Tools<'a> {
+    /// False if the client has forbidden calls.
+    pub(crate) fn allows_calls(&self) -> bool {
+        !matches!(self.tool_choice, Some(ToolChoice::None))
+    }
+
     /// `None` without functions, because engines refuse a choice among none.
     pub(crate) fn new(
         functions: Vec<Function<'a>>,

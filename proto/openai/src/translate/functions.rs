@@ -4,12 +4,13 @@ use super::call_ids::is_plain;
 use super::chat::Function;
 use super::lists::LIST_MAX;
 use crate::error::BadRequest;
+use crate::hosted::{self, Offer};
 use crate::scan;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::value::{RawValue, to_raw_value};
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 /// A tool as the client knows it.
@@ -27,6 +28,10 @@ pub(crate) enum ToolKind {
     Custom,
     /// Has its own type of items, which is its name.
     BuiltIn,
+    /// The hosted web search.
+    Search,
+    /// A function of a hosted MCP server, whose label is its namespace.
+    Mcp,
 }
 
 #[derive(Default)]
@@ -36,6 +41,8 @@ pub(crate) struct Functions<'a> {
     defined: Vec<Defined<'a>>,
     places: BTreeMap<String, usize>,
     steps: usize,
+    /// `None` for a tenant without hosted tools.
+    pub(crate) hosted: Option<&'a Offer>,
 }
 
 struct Defined<'a> {
@@ -51,6 +58,9 @@ pub(crate) struct ToolNames {
     functions: BTreeMap<ClientTool, String>,
     /// The types of the tools that only a provider could run.
     pub(super) left_out: Vec<String>,
+    /// The hosted tools that are offered, and whether any of the client's are.
+    hosted: BTreeSet<ClientTool>,
+    pub(super) has_own: bool,
 }
 
 impl<'a> Functions<'a> {
@@ -74,6 +84,41 @@ impl<'a> Functions<'a> {
             None => return Err(BadRequest::OutOfRange { param: "tools", expected: "fewer" }),
         }
         Ok(())
+    }
+
+    /// Offers the hosted tools. They come after the client's, which so keep their names.
+    pub(crate) fn define_hosted(&mut self) -> Result<(), BadRequest> {
+        let Some(offer) = self.hosted else { return Ok(()) };
+        if offer.search.is_some() {
+            let parameters = constant(SEARCH_PARAMETERS);
+            self.define(ClientTool::search(), Some(SEARCH_DESCRIPTION.into()), Some(parameters), None)?;
+        }
+        for server in &offer.servers {
+            for function in &server.functions {
+                let tool = ClientTool::mcp(&server.label, &function.name);
+                self.define(
+                    tool,
+                    Some(function.description.as_str().into()),
+                    Some(&function.input_schema),
+                    None,
+                )?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a hosted tool stands for the client's tools of this type.
+    pub(crate) fn is_hosted(&self, kind: &str) -> bool {
+        self.hosted.is_some_and(|offer| match kind {
+            "mcp" | "mcp_toolset" => !offer.servers.is_empty(),
+            _ => hosted::is_search(kind) && offer.search.is_some(),
+        })
+    }
+
+    /// The tool that a client means by a bare name: its own, or else a hosted one.
+    pub(crate) fn named(&self, name: &str) -> ClientTool {
+        let tools = self.defined.iter().map(|defined| &defined.tool).filter(|tool| tool.name == name);
+        tools.min_by_key(|tool| tool.is_hosted()).cloned().unwrap_or_else(|| ClientTool::function(name))
     }
 
     /// Records the type of a tool that is not offered, in a form that fits into a header.
@@ -130,15 +175,35 @@ impl<'a> Functions<'a> {
     }
 
     /// The functions that are offered, and the way back from their names.
-    pub(crate) fn finish(self) -> (Vec<Function<'a>>, ToolNames) {
-        let offered = self.defined.into_iter().filter(|defined| defined.is_offered);
-        (offered.map(|defined| defined.function).collect(), self.names)
+    pub(crate) fn finish(mut self) -> (Vec<Function<'a>>, ToolNames) {
+        let mut offered = Vec::with_capacity(self.defined.len());
+        for Defined { tool, function, .. } in self.defined.into_iter().filter(|defined| defined.is_offered) {
+            offered.push(function);
+            if tool.is_hosted() {
+                self.names.hosted.insert(tool);
+            } else {
+                self.names.has_own = true;
+            }
+        }
+        (offered, self.names)
     }
 }
 
 impl ClientTool {
     pub(crate) fn function(name: &str) -> Self {
         Self { namespace: None, name: name.to_owned(), kind: ToolKind::Function }
+    }
+
+    pub(crate) fn search() -> Self {
+        Self { namespace: None, name: hosted::SEARCH.to_owned(), kind: ToolKind::Search }
+    }
+
+    pub(crate) fn mcp(label: &str, name: &str) -> Self {
+        Self { namespace: Some(label.to_owned()), name: name.to_owned(), kind: ToolKind::Mcp }
+    }
+
+    pub(crate) fn is_hosted(&self) -> bool {
+        matches!(self.kind, ToolKind::Search | ToolKind::Mcp)
     }
 
     /// What is equal in all references to a tool.
@@ -153,6 +218,28 @@ impl ClientTool {
 impl ToolNames {
     pub(super) fn get(&self, name: &str) -> Option<&ClientTool> {
         self.tools.get(name)
+    }
+
+    /// The tool for a name that a model has invented. The client tells the model so, or the edge if the client runs no tool.
+    pub(super) fn invented(&self, name: &str) -> ClientTool {
+        if self.has_hosted() && !self.has_own {
+            ClientTool::mcp("", name)
+        } else {
+            ClientTool::function(name)
+        }
+    }
+
+    pub(super) fn function_of(&self, tool: &ClientTool) -> String {
+        self.functions.get(&tool.identity()).unwrap_or(&tool.name).clone()
+    }
+
+    pub(super) fn has_hosted(&self) -> bool {
+        !self.hosted.is_empty()
+    }
+
+    /// For a hosted tool.
+    pub(super) fn is_offered(&self, tool: &ClientTool) -> bool {
+        self.hosted.contains(tool)
     }
 
     /// Whether a longer name begins with this text.
@@ -201,6 +288,9 @@ pub(crate) fn constant(json: &'static str) -> &'static RawValue {
     serde_json::from_str(json).expect("tests read each constant")
 }
 
+const SEARCH_DESCRIPTION: &str = "Searches the web, and returns the titles, URLs and extracts of pages.";
+const SEARCH_PARAMETERS: &str =
+    r#"{"type":"object","properties":{"query":{"type":"string"}},"required":["query"]}"#;
 /// OpenAI's limit for chats, which other providers have adopted.
 const NAME_BYTES_MAX: usize = 64;
 /// More types than either API has.

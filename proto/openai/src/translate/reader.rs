@@ -6,6 +6,7 @@ use super::calls::{Calls, Fragment};
 use super::carrier::{Attachment, Holder};
 use super::functions::{ClientTool, ToolNames};
 use crate::assemble::{BrokenResponse, TEXT_BYTES_MAX};
+use crate::hosted::CallResult;
 use crate::reply::chunk::{self, Call, Chunk, Turn, text};
 use crate::reply::pattern::Pattern;
 use crate::reply::{Billed, Finish};
@@ -38,6 +39,17 @@ pub(crate) enum Piece<'a> {
     },
     /// Comes when the first thoughts end, so that these can carry it, and at the end if there is more.
     Attached(Vec<Attachment>),
+    /// A whole call of a hosted tool. These are numbered apart from the client's, through all rounds.
+    HostedCall {
+        id: &'a str,
+        tool: &'a ClientTool,
+        arguments: &'a str,
+        round: u32,
+    },
+    HostedResult {
+        call: usize,
+        result: &'a CallResult,
+    },
 }
 
 #[derive(Default)]
@@ -49,6 +61,8 @@ pub(crate) struct End {
     /// The extra field that the edge adds to the stream.
     pub(crate) rhumb: Option<Box<RawValue>>,
     pub(crate) moderation: Option<Box<RawValue>>,
+    /// The model has called hosted tools in the last round that it may have.
+    pub(crate) is_paused: bool,
 }
 
 pub(crate) struct Reader {
@@ -83,6 +97,16 @@ impl Reader {
             end: End::default(),
             pattern: Pattern::default(),
         }
+    }
+
+    /// Prepares for another chat of the same response.
+    pub(super) fn start_again(&mut self) {
+        let (request, names, ids) = self.calls.take_for_next_turn();
+        *self = Self::new(&request, names, ids);
+    }
+
+    pub(super) fn names(&self) -> &ToolNames {
+        &self.calls.names
     }
 
     pub(super) fn left_out(&self) -> &[String] {

@@ -6,7 +6,9 @@ pub use filter::{BadOnly, Filter, Only};
 
 use super::Word;
 use super::route::Predicted;
-use crate::{IssuerName, KeyId, ModelName, NodeKey, RegionName, SubjectId, TenantName, UnixMs, VersionName};
+use crate::{
+    IssuerName, KeyId, ModelName, NodeKey, RegionName, SubjectId, TenantName, ToolName, UnixMs, VersionName,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
@@ -130,6 +132,11 @@ pub enum Event {
     /// The request is a line of this batch, or a try of this background response. `created_by` is the request that has
     /// created the job at an edge of `region`. Jobs of earlier releases lack these two.
     Job { job: String, created_by: Option<String>, region: Option<RegionName> },
+    /// The model is asked for a response with hosted tools. That round is a request of its own.
+    Round { number: u32, request: String },
+    /// A call of a hosted tool has `succeeded`, `failed`, was `refused` or `blocked`, or its outcome is `unknown`. `why`
+    /// never quotes its arguments or its result.
+    ToolCall { tool: ToolName, function: String, outcome: Word, took_ms: u64, why: String },
     /// An event of a newer edge, with all its fields.
     #[serde(untagged)]
     Other(serde_json::Map<String, serde_json::Value>),

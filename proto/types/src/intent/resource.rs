@@ -17,11 +17,13 @@ use super::revision::Revision;
 use super::rollout::Rollout;
 use super::split::Split;
 use super::storage::{Adoption, Erasure, FormerStore};
+use super::tool::Tool;
 use super::treatment::{EnginePriority, NearLimit, OnStale, PromptCache};
 use super::version::Version;
 use crate::access::Role;
 use crate::id::{StoredId, SubjectId};
 use crate::money::Price;
+use crate::name::ToolName;
 use crate::name::{GuardName, ModelName, PolicyName, RegionName, TenantName, ZoneName};
 use crate::server_key::ServerKey;
 use crate::time::UnixMs;
@@ -171,6 +173,9 @@ pub struct Tenant {
     /// Edges reject the tokens of these subjects.
     #[serde(default, skip_serializing_if = "Rare::is_nothing")]
     pub suspended_subjects: Rare<Vec<SubjectId>>,
+    /// The hosted tools that its requests may use.
+    #[serde(default, skip_serializing_if = "Rare::is_nothing")]
+    pub tools: Rare<Vec<ToolName>>,
 }
 
 /// A model name that clients request.
@@ -265,6 +270,7 @@ pub enum Resource {
     Acme(Box<AcmeState>),
     Guard(Box<Guard>),
     Issuer(Box<Issuer>),
+    Tool(Box<Tool>),
     FormerStore(FormerStore),
     Erasure(Box<Erasure>),
     Adoption(Adoption),
@@ -309,6 +315,7 @@ impl Stored {
             | Resource::Frontend(_)
             | Resource::Guard(_)
             | Resource::Issuer(_)
+            | Resource::Tool(_)
             | Resource::FormerStore(_)
             | Resource::Erasure(_)
             | Resource::Adoption(_) => None,
@@ -411,6 +418,7 @@ impl Tenant {
             cache_generation: 0,
             cancelled_batches: Rare::default(),
             suspended_subjects: Rare::default(),
+            tools: Rare::default(),
         }
     }
 }
@@ -472,6 +480,7 @@ impl Resource {
             Self::Acme(state) => ResourceId::Acme(state.domain.clone()),
             Self::Guard(guard) => ResourceId::Guard(guard.name.clone()),
             Self::Issuer(issuer) => ResourceId::Issuer(issuer.name.clone()),
+            Self::Tool(tool) => ResourceId::Tool(tool.name.clone()),
             Self::FormerStore(store) => ResourceId::FormerStore(store.region.clone(), store.replaced.0),
             Self::Erasure(erasure) => ResourceId::Erasure(erasure.name.clone().into()),
             Self::Adoption(adoption) => ResourceId::Adoption(adoption.owner.clone()),
@@ -501,6 +510,7 @@ impl Resource {
             Self::Acme(_) => Kind::Acme,
             Self::Guard(_) => Kind::Guard,
             Self::Issuer(_) => Kind::Issuer,
+            Self::Tool(_) => Kind::Tool,
             Self::FormerStore(_) => Kind::FormerStore,
             Self::Erasure(_) => Kind::Erasure,
             Self::Adoption(_) => Kind::Adoption,

@@ -3,7 +3,9 @@
 use super::storage::ErasureKey;
 use crate::domain_name::DomainName;
 use crate::id::{KeyId, Owner};
-use crate::name::{GuardName, IssuerName, ModelName, NodeName, PolicyName, RegionName, TenantName, ZoneName};
+use crate::name::{
+    GuardName, IssuerName, ModelName, NodeName, PolicyName, RegionName, TenantName, ToolName, ZoneName,
+};
 use crate::text::text_form;
 use crate::version::ModelVersion;
 use schemars::JsonSchema;
@@ -37,6 +39,7 @@ pub enum Kind {
     Acme,
     Guard,
     Issuer,
+    Tool,
     FormerStore,
     Erasure,
     Adoption,
@@ -70,6 +73,7 @@ pub enum ResourceId {
     Acme(DomainName),
     Guard(GuardName),
     Issuer(IssuerName),
+    Tool(ToolName),
     /// With the revision at which it was replaced.
     FormerStore(RegionName, u64),
     Erasure(Box<ErasureKey>),
@@ -142,6 +146,7 @@ crate::text_enum! { Kind {
     Acme: "acme",
     Guard: "guard",
     Issuer: "issuer",
+    Tool: "tool",
     FormerStore: "formerstore",
     Erasure: "erasure",
     Adoption: "adoption",
@@ -179,6 +184,7 @@ impl ResourceId {
             Self::Acme(_) => Kind::Acme,
             Self::Guard(_) => Kind::Guard,
             Self::Issuer(_) => Kind::Issuer,
+            Self::Tool(_) => Kind::Tool,
             Self::FormerStore(..) => Kind::FormerStore,
             Self::Erasure(_) => Kind::Erasure,
             Self::Adoption(_) => Kind::Adoption,
@@ -197,6 +203,7 @@ impl fmt::Display for ResourceId {
             Self::Tenant(name) => name.fmt(f),
             Self::Guard(name) => name.fmt(f),
             Self::Issuer(name) => name.fmt(f),
+            Self::Tool(name) => name.fmt(f),
             Self::FormerStore(region, replaced) => write!(f, "{region}/{replaced}"),
             Self::Erasure(key) => key.fmt(f),
             Self::Adoption(owner) => owner.fmt(f),
@@ -252,6 +259,7 @@ impl FromStr for ResourceId {
             Kind::Acme => parse(name).map(Self::Acme),
             Kind::Guard => parse(name).map(Self::Guard),
             Kind::Issuer => parse(name).map(Self::Issuer),
+            Kind::Tool => parse(name).map(Self::Tool),
             Kind::FormerStore => name
                 .split_once('/')
                 .ok_or(())
@@ -375,6 +383,7 @@ mod tests {
             "acme/api.example.com",
             "guard/standard",
             "issuer/standard",
+            "tool/search",
             "formerstore/us-east/7",
             "erasure/acme.1/all/7",
             "adoption/acme.1",

@@ -17,8 +17,8 @@ use super::{
     Golden, Guard, GuardMode, GuardRule, Hosted, Issuer, Key, KeyExtras, Launch, Limits, Location, Milestone,
     Model, ModelFile, Node, NodeKey, NodeKind, OnFailure, OpenAiServer, Operation, Policy, PolicyField,
     PoolKey, Proof, Reason, RecordKind, Region, Resource, ResourceId, Role, Rollout, RolloutSettings,
-    RolloutState, Rotation, Rule, RuleAction, Share, Speaks, Split, Supervision, Tenant, Version,
-    VersionEngine, VersionSettings, Zone,
+    RolloutState, Rotation, Rule, RuleAction, Serves, Share, Speaks, Split, Supervision, Tenant, Tool,
+    Version, VersionEngine, VersionSettings, Zone,
 };
 use crate::name::is_label;
 use crate::{ClusterVersion, Engine, Price};
@@ -172,6 +172,7 @@ impl NewerParts {
             cache_generation,
             cancelled_batches,
             suspended_subjects,
+            tools,
         } = tenant;
         let since = policy.iter().fold(self, |since, policy| since.name("policy", policy.as_str()));
         let since = model_limits.values().fold(since.limits(limits), Self::limits);
@@ -181,6 +182,7 @@ impl NewerParts {
             .or(!private_models.is_empty(), "private_models", ClusterVersion::GOVERNS_TENANTS, &[Warn])
             .or(*share_usage, "share_usage", ClusterVersion::GOVERNS_TENANTS, &[Warn])
             .or(!guards.is_empty(), "guards", ClusterVersion::GUARDS, NO_GUARDS)
+            .or(!tools.is_empty(), "tools", ClusterVersion::HOSTS_TOOLS, &[Warn])
             .or(*cache_generation > 0, "cache_generation", ClusterVersion::CACHES, &[Warn])
             .or(!cancelled_batches.is_empty(), "cancelled_batches", ClusterVersion::RUNS_BATCHES, &[Warn])
             .or(
@@ -428,6 +430,7 @@ impl ResourceId {
             | Self::Acme(_)
             | Self::Guard(_)
             | Self::Issuer(_)
+            | Self::Tool(_)
             | Self::FormerStore(_, _)
             | Self::Erasure(_)
             | Self::Adoption(_)
@@ -468,6 +471,19 @@ impl Resource {
             }
             Self::Guard(guard) => since.guard(guard),
             Self::Issuer(issuer) => since.issuer(issuer),
+            Self::Tool(tool) => {
+                let Tool {
+                    name: _,
+                    url: _,
+                    secret: _,
+                    calls: _,
+                    serves: None | Some(Serves::WebSearch),
+                    regions: _,
+                    repeatable: _,
+                    price: _,
+                } = **tool;
+                since
+            }
             Self::Zone(Zone { region: _, name: _ })
             | Self::Freeze(Freeze { reason: _, until_unix_ms: _ }) => since,
             Self::Drain(Drain { scope: _, reason: _, until_unix_ms: _, pod }) => {

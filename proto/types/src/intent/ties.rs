@@ -42,6 +42,7 @@ impl Resource {
             | Self::Acme(_)
             | Self::Guard(_)
             | Self::Issuer(_)
+            | Self::Tool(_)
             | Self::FormerStore(_)
             | Self::Erasure(_)
             | Self::Adoption(_) => None,
@@ -72,6 +73,7 @@ impl Resource {
             | Self::Acme(_)
             | Self::Guard(_)
             | Self::Issuer(_)
+            | Self::Tool(_)
             | Self::FormerStore(_)
             | Self::Erasure(_)
             | Self::Adoption(_) => &[],
@@ -112,6 +114,7 @@ impl Resource {
             | Self::Acme(_)
             | Self::Guard(_)
             | Self::Issuer(_)
+            | Self::Tool(_)
             | Self::FormerStore(_)
             | Self::Erasure(_)
             | Self::Adoption(_) => None,
@@ -144,6 +147,7 @@ impl ResourceId {
             | Self::Acme(_)
             | Self::Guard(_)
             | Self::Issuer(_)
+            | Self::Tool(_)
             | Self::FormerStore(..)
             | Self::Erasure(_)
             | Self::Adoption(_) => None,

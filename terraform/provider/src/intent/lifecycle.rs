@@ -287,7 +287,7 @@ fn overtaken(id: &ResourceId) -> Diagnostic {
 }
 
 /// The kinds on which stored data, jobs and requests depend.
-const REVIEWED: [intent::Kind; 9] = [
+const REVIEWED: [intent::Kind; 10] = [
     intent::Kind::Guard,
     intent::Kind::Model,
     intent::Kind::Node,
@@ -297,6 +297,7 @@ const REVIEWED: [intent::Kind; 9] = [
     intent::Kind::Tenant,
     intent::Kind::Key,
     intent::Kind::Issuer,
+    intent::Kind::Tool,
 ];
 /// The codes with which the API rejects a write that started from an older state.
 const OVERTAKEN: [&str; 3] = ["stale_revision", "already_exists", "not_found"];

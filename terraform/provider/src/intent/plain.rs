@@ -4,7 +4,7 @@ use super::{Kind, fields};
 use crate::protocol::{Diagnostic, Result, Schema, Value};
 use operator::resources::{Fields, find};
 use operator::{Plan, Resources};
-use types::intent::{self, Guard, Issuer, Model, Policy, Resource, ResourceId, Tenant};
+use types::intent::{self, Guard, Issuer, Model, Policy, Resource, ResourceId, Tenant, Tool};
 use types::{GuardName, ModelVersion};
 
 impl Kind for Tenant {
@@ -76,6 +76,18 @@ impl Kind for Issuer {
 
     fn changes(value: &Value, known: &Resources) -> Result<Plan> {
         Ok(Plan::put(known, [Resource::Issuer(fields::parse(value.to_json())?)]))
+    }
+}
+
+impl Kind for Tool {
+    const KIND: intent::Kind = intent::Kind::Tool;
+
+    fn schema() -> Schema {
+        fields::schema_for::<Self>().replaced_by(&["name"])
+    }
+
+    fn changes(value: &Value, known: &Resources) -> Result<Plan> {
+        Ok(Plan::put(known, [Resource::Tool(fields::parse(value.to_json())?)]))
     }
 }
 

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use types::RequestId;
+use types::{RequestId, ToolName};
 use usage::{PendingRecords, Record};
 
 pub(super) struct Journal<'a> {
@@ -38,19 +38,23 @@ impl Journal<'_> {
     pub(super) async fn commit(&mut self, results: Vec<Done>) -> Result<(), Left> {
         let (mut parts, mut records) = ([Vec::new(), Vec::new()], Vec::new());
         for Done {
-            line, result: LineResult { is_success, text, record, reasoning_tokens, reason }, ..
+            line,
+            result: LineResult { is_success, text, record, earlier_records, reasoning_tokens, reason },
+            ..
         } in &results
         {
             self.state.cancelled += u32::from(*reason == Some(CANCELLED));
             self.state.expired += u32::from(*reason == Some(EXPIRED));
-            let generated = record.as_ref().map_or(0, |record| record.completion_tokens);
+            let own = earlier_records.iter().chain(record);
+            let generated: u64 = own.clone().map(|record| record.completion_tokens).sum();
             self.state.reasoning_tokens =
                 self.state.reasoning_tokens.saturating_add(generated.min(*reasoning_tokens));
             self.state.add(*line, *is_success, text.len());
             parts[usize::from(!is_success)].push(text.clone());
-            records.extend(record.clone());
+            records.extend(own.cloned());
         }
-        for Record { prompt_tokens, cached_tokens, completion_tokens, .. } in &records {
+        let of_models = records.iter().filter(|record| ToolName::from_model(&record.model).is_none());
+        for Record { prompt_tokens, cached_tokens, completion_tokens, .. } in of_models {
             let tokens = self.state.tokens.iter_mut().zip([prompt_tokens, cached_tokens, completion_tokens]);
             tokens.for_each(|(sum, tokens)| *sum = sum.saturating_add(*tokens));
         }
@@ -66,20 +70,20 @@ impl Journal<'_> {
     }
 
     /// Writes the next entry of a background response.
-    pub(super) async fn commit_part(&mut self, part: Part, bill: Option<Record>) -> Result<(), Left> {
+    pub(super) async fn commit_part(&mut self, part: Part, bills: &[Record]) -> Result<(), Left> {
         let bytes = part.events.bytes();
         let count = move || (part.events.next(), Some(Arc::new(part)));
         (self.state.events, self.state.part) = parse::work(&self.job.item.owner.tenant, bytes, count).await;
-        self.write(Default::default(), bill.as_slice()).await?;
+        self.write(Default::default(), bills).await?;
         self.state.part.take_if(|_| !self.state.status.has_ended());
         Ok(())
     }
 
     /// Writes its last one.
-    pub(super) async fn end_with(&mut self, part: Part, bill: Option<Record>) -> Result<(), Left> {
+    pub(super) async fn end_with(&mut self, part: Part, bills: &[Record]) -> Result<(), Left> {
         self.state.advance(self.state.ending(), retention::clocks(self.edge).later);
         self.state.runner = None;
-        self.commit_part(part, bill).await
+        self.commit_part(part, bills).await
     }
 
     /// Counts the results of a batch for its tenant, once they have grown by some megabytes.

@@ -2,6 +2,11 @@
 //!
 //! Each try begins at the last checkpoint, so a lost engine is handled like a lost edge. The job translates the chat itself,
 //! and only what it stores. So another one arrives at the same events, with the same numbers.
+//!
+//! With hosted tools, it does that for each round, and makes the [`calls`] between them.
+
+mod calls;
+mod replay;
 
 use super::journal::{Journal, retry_until_available};
 use super::tries::{self, TOO_LARGE};
@@ -28,8 +33,9 @@ use futures_util::TryStreamExt;
 use openai::ErrorObject;
 use openai::error::code;
 use openai::sse::write_event;
-use openai::translate::Translation;
 use parking_lot::Mutex;
+use replay::Replay;
+use std::ops::ControlFlow;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,8 +51,11 @@ struct Response<'a, 'j> {
     chat: Bytes,
     user: Option<UserId>,
     continuable: Continuable,
-    /// It has read all that is `stored`.
-    translation: Arc<Mutex<Translation>>,
+    /// It has read all that is stored.
+    replay: Arc<Mutex<Replay>>,
+    /// Set if its model can call hosted tools.
+    tools: Option<calls::Tools>,
+    /// Of the current round.
     stored: Checkpoint,
     counted: CountedBytes,
     /// After this, it waits for no further engine.
@@ -58,6 +67,9 @@ pub(super) async fn run(edge: &Arc<Edge>, journal: &mut Journal<'_>, terms: &Ter
     let Some(mut response) = Response::restore(edge, journal, terms).await? else { return Ok(()) };
     let (mut pause, mut failures, mut is_outage) = (Duration::ZERO, 0, false);
     loop {
+        if response.tools.is_some() && response.make_calls().await?.is_break() {
+            return Ok(());
+        }
         // With a completion window it takes only idle slots, but it wakes a model from zero.
         let is_demand = terms.window.is_none() || is_outage;
         let line = Arc::new(Line::for_response(
@@ -69,10 +81,23 @@ pub(super) async fn run(edge: &Arc<Edge>, journal: &mut Journal<'_>, terms: &Ter
         ));
         let ended = response.send(&line, pause).await?;
         is_outage = tries::is_outage(edge, tries::bill(edge, &line).as_ref());
+        if response.tools.is_some() {
+            match response.end_round(&line, ended.as_ref()).await? {
+                Some(ControlFlow::Break(())) => return Ok(()),
+                Some(ControlFlow::Continue(())) => {
+                    pause = Duration::ZERO;
+                    failures = 0;
+                    continue;
+                }
+                None => {}
+            }
+        }
+        // A round of which nothing is stored can simply be asked again.
+        let is_unstored = response.tools.is_some() && response.stored.head.is_none();
         let again = match &ended {
             Some(Err(Stop::Refused(refusal))) => tries::pause_after(refusal, &mut failures, is_outage, true),
             Some(Ok(Ended::Broken))
-                if line.draft.as_ref().is_some_and(|draft| draft.lock().may_try_again()) =>
+                if is_unstored || line.draft.as_ref().is_some_and(|draft| draft.lock().may_try_again()) =>
             {
                 failures += 1;
                 tries::pause_after_failures(failures)
@@ -81,7 +106,7 @@ pub(super) async fn run(edge: &Arc<Edge>, journal: &mut Journal<'_>, terms: &Ter
         };
         match again.filter(|_| retention::clocks(edge).earlier < response.deadline) {
             Some(again) => pause = again,
-            None => return response.end(&line, ended).await,
+            None => return response.end(&line, ended, Vec::new()).await,
         }
     }
 }
@@ -115,38 +140,32 @@ impl<'a, 'j> Response<'a, 'j> {
         let bytes = input.as_ref().map_or(0, Input::bytes);
         let can_start_over = !terms.is_streamed;
         let parse = move || {
-            let mut stored = Checkpoint::default();
-            let is_whole = parts
-                .into_iter()
-                .all(|part| serde_json::from_value(part).map(|it| stored.append(it)).is_ok());
-            let translated = input.filter(|_| is_whole).and_then(|input| {
-                let mut translated = input.parse(&id).ok()?.request.translated;
-                translated.translation.events(&stored.chat());
-                Some((Continuable::new(translated.chat.as_ref(), can_start_over), translated))
-            });
-            (translated, stored)
+            let (replay, stored) = Replay::restore(input, &id, parts);
+            (replay.map(|replay| (Continuable::new(&replay.chat(), can_start_over), replay)), stored)
         };
-        let (translated, stored) = journal.beside(parse::in_turn(&item.owner.tenant, bytes, parse)).await?;
-        let Some((continuable, translated)) = translated else {
+        let (restored, stored) = journal.beside(parse::in_turn(&item.owner.tenant, bytes, parse)).await?;
+        let Some((continuable, replay)) = restored else {
             tracing::error!(job = %item.id, is_lost, "cannot read a background response from its store");
             // Otherwise a newer edge may be able to read it.
             if !is_lost && journal.state.status != Status::Cancelling && edge.clock.wall() < order.expires() {
                 return Err(Left);
             }
             let part = terms.last_without_input(&journal.state, LOST);
-            return journal.end_with(part, stored.bill).await.map(|()| None);
+            return journal.end_with(part, stored.bill.as_slice()).await.map(|()| None);
         };
         journal.state.events = journal.state.events.max(terms.opening.next());
-        let deadline =
-            if stored.head.is_some() { edge.clock.wall() + terms.pause_max() } else { order.expires() };
+        let has_begun = stored.head.is_some() || replay.round() > 1;
+        let deadline = if has_begun { edge.clock.wall() + terms.pause_max() } else { order.expires() };
+        let user = replay.user.as_ref().map(|user| UserId::from_name(&item.owner.tenant, user));
         Ok(Some(Self {
             edge,
+            tools: replay.has_rounds().then(|| calls::Tools::new(edge, journal.job, user)),
             journal,
             terms,
             continuable,
-            chat: translated.chat.into(),
-            user: translated.user.map(|user| UserId::from_name(&item.owner.tenant, &user)),
-            translation: Arc::new(Mutex::new(translated.translation)),
+            chat: replay.chat(),
+            user,
+            replay: Arc::new(Mutex::new(replay)),
             stored,
             counted: CountedBytes::none(edge.tenants.entry(&item.owner.tenant)),
             deadline,
@@ -161,9 +180,10 @@ impl<'a, 'j> Response<'a, 'j> {
             let chat = self.chat.clone();
             let line = line.clone();
             let user = self.user;
+            let hosted = self.tools.as_ref().map(|tools| tools.response.clone());
             async move {
                 sleep(pause).await;
-                let sender = Sender { user, ..tries::sender(&edge, &line, Kind::Background)? };
+                let sender = Sender { user, hosted, ..tries::sender(&edge, &line, Kind::Translated)? };
                 let draft = Destination::Draft(line.draft.as_ref().ok_or(Stop::ClientGone)?);
                 edge.answer_without_client(Entrance::BackgroundJob, sender, chat, draft).await
             }
@@ -197,18 +217,18 @@ impl<'a, 'j> Response<'a, 'j> {
         if let Some((chat, checkpoint)) = taken {
             let checkpoint = Checkpoint { bill: tries::bill(edge, line), ..checkpoint };
             let first = self.journal.state.events;
-            let translation = self.translation.clone();
+            let replay = self.replay.clone();
             let bytes = chat.len() * ENTRY_COST;
             self.counted.set(self.text_bytes() + bytes);
             let to_part = move || {
-                let events = Events::new(first, &translation.lock().events(&chat));
+                let events = Events::new(first, &replay.lock().translation.events(&chat));
                 serde_json::to_value(&checkpoint)
                     .map(|value| (Part { events, checkpoint: value }, checkpoint))
             };
             let (part, checkpoint) =
                 parse::work(&job.item.owner.tenant, bytes, to_part).await.map_err(|_| Left)?;
             self.journal.state.advance(Status::InProgress, edge.clock.wall());
-            self.journal.commit_part(part, None).await?;
+            self.journal.commit_part(part, &[]).await?;
             self.stored.append(checkpoint);
             self.counted.set(self.text_bytes());
             self.deadline = edge.clock.wall() + self.terms.pause_max();
@@ -229,8 +249,13 @@ impl<'a, 'j> Response<'a, 'j> {
         2 * (self.chat.len() + self.stored.chat_bytes())
     }
 
-    /// Writes the last entry, which has the one bill.
-    async fn end(self, line: &Line, ended: Option<Result<Ended, Stop>>) -> Result<(), Left> {
+    /// Writes the last entry, which has the bill of its last round besides `bills`.
+    async fn end(
+        &mut self,
+        line: &Line,
+        ended: Option<Result<Ended, Stop>>,
+        mut bills: Vec<usage::Record>,
+    ) -> Result<(), Left> {
         let mut chat = line.draft.as_ref().map(|draft| draft.lock().take_rest()).unwrap_or_default();
         let error = match ended {
             Some(Err(Stop::Refused(refusal))) => Some(refusal.to_client().1.to_json()),
@@ -241,24 +266,18 @@ impl<'a, 'j> Response<'a, 'j> {
             Some(Ok(_)) | None => None,
         };
         error.iter().for_each(|error| write_event(&mut chat, None, error.as_bytes()));
-        let bill = tries::bill(self.edge, line);
+        bills.extend(self.stored.larger_bill(tries::bill(self.edge, line)));
         let text_bytes = self.text_bytes();
-        let Self { journal, terms, translation, stored, mut counted, .. } = self;
+        let Self { journal, terms, replay, stored, counted, .. } = self;
         let Job { store, item, .. } = journal.job;
         let first = journal.state.events;
         // The last events repeat the whole response.
         let bytes = terms.bytes + stored.chat_bytes() + chat.len();
-        let translate = move || {
-            let mut translation = translation.lock();
-            let mut events = translation.events(&chat);
-            events.extend(translation.cancel());
-            Events::new(first, &events)
-        };
+        let replay = replay.clone();
+        let translate = move || Events::new(first, &replay.lock().end_with(&chat));
         let events = journal.beside(parse::work(&item.owner.tenant, bytes, translate)).await?;
         counted.set(text_bytes + 2 * events.bytes());
-        journal
-            .end_with(Part { events, checkpoint: serde_json::Value::Null }, stored.larger_bill(bill))
-            .await?;
+        journal.end_with(Part { events, checkpoint: serde_json::Value::Null }, &bills).await?;
         // Nothing can continue it, and a guard may have blocked its prompt.
         if error.is_some() {
             let _ = store.delete(&item.name(DATA)).await;

@@ -72,6 +72,7 @@ struct Try {
     stop: Option<Stop>,
     response: Collected,
     record: Option<usage::Record>,
+    earlier_records: Vec<usage::Record>,
 }
 
 /// What a line has been through.
@@ -372,11 +373,12 @@ impl LineSender {
             stop,
             response,
             record: tries::bill(&self.edge, &line),
+            earlier_records: std::mem::take(&mut line.earlier_usage.lock()),
         }
     }
 
     async fn result_of(&self, tried: Try, custom_id: String, counted: &mut CountedBytes) -> LineResult {
-        let Try { id, stop, response: Collected { status, body }, record, .. } = tried;
+        let Try { id, stop, response: Collected { status, body }, record, earlier_records, .. } = tried;
         if !self.is_paused() {
             *self.waits_for.lock() = None;
         }
@@ -384,7 +386,7 @@ impl LineSender {
         let id = id.unwrap_or_else(new_id).to_string();
         if matches!(stop, Some(Stop::ClientGone)) {
             let text = lines::unrun(&custom_id, &id, TOO_LARGE).into();
-            return LineResult { text, record, ..LineResult::default() };
+            return LineResult { text, record, earlier_records, ..LineResult::default() };
         }
         let version = record.as_ref().and_then(|it| Some(self.edge.routing_table().ok()?.label(it.version)));
         let bytes = body.len();
@@ -399,7 +401,14 @@ impl LineSender {
         counted.set(text.len());
         let expected = self.result_bytes.load(Relaxed);
         self.result_bytes.store(text.len().max(expected - expected / 4), Relaxed);
-        LineResult { is_success: status < 400, text: text.into(), record, reasoning_tokens, reason: None }
+        LineResult {
+            is_success: status < 400,
+            text: text.into(),
+            record,
+            earlier_records,
+            reasoning_tokens,
+            reason: None,
+        }
     }
 
     fn with_evidence<T>(&self, model: &str, read: impl FnOnce(&Bytes, &mut Evidence) -> T) -> Option<T> {

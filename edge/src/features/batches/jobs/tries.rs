@@ -18,22 +18,33 @@ use usage::Record;
 /// The sender of one try, if it is let in now. So changes of the tenant apply to a job that runs, and the tries of one that
 /// has to wait leave no records.
 pub(super) fn sender(edge: &Edge, line: &Arc<Line>, kind: Kind) -> Result<Sender<'static>, Refusal> {
-    let Order { key, subject, arrival, response, .. } = &*line.order;
+    let proof = proof(edge, &line.order);
+    let origin = Origin::Job(line.clone());
+    edge.check_again(&proof, origin.clone())?;
+    Ok(Sender {
+        credential: Credential::Proven(proof),
+        origin,
+        kind,
+        session: None,
+        user: None,
+        hosted: None,
+    })
+}
+
+/// What the request that created a job has proven.
+pub(super) fn proof(edge: &Edge, order: &Order) -> Proof {
+    let Order { key, subject, arrival, response, .. } = order;
     let subject = subject.map(|(id, tokens_per_day)| {
         let all = response.as_ref().and_then(|terms| terms.subject_limits);
         let rule = arrival.as_ref().and_then(|arrival| arrival.rule.clone());
         edge.issuers.limited(id, *key, all.unwrap_or(Limits { tokens_per_day, ..Limits::NONE }), rule)
     });
-    let proof = Proof { key: *key, subject, hash: None };
-    let origin = Origin::Job(line.clone());
-    edge.check_again(&proof, origin.clone())?;
-    Ok(Sender { credential: Credential::Proven(proof), origin, kind, session: None, user: None })
+    Proof { key: *key, subject, hash: None }
 }
 
 /// The usage of a try so far.
 pub(super) fn bill(edge: &Edge, line: &Line) -> Option<Record> {
-    let (opened, closed) = line.usage.lock().clone()?;
-    Some(edge.usage_recorder.log.closed_record(line.is_batch.then_some(line.item.id.digits), opened, closed))
+    line.bill(&edge.usage_recorder.log)
 }
 
 /// While no node serves its version, a failure says nothing about a line.
