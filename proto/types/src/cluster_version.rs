@@ -39,7 +39,7 @@ use std::fmt;
 /// | 29 | 0adbbec | `settings` of versions |
 /// | 30 | 6e89175 | kinds of `hardware`, shares of GPUs, `priority`, and replicas that take another's GPUs |
 /// | 31 | 6b2b8bd | `schedule`, `targets` and `reservations` of deployments; `service_tiers` of policies; `provider_prices` of models; costs in the ledger |
-/// | 32 | TOOLCOMMIT | tools, and `tools` of tenants |
+/// | 32 | c995b62 | tools, and `tools` of tenants |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
