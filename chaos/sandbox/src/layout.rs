@@ -268,6 +268,11 @@ impl Layout {
         (self.anycast_ip(), ApiFile::PORT).into()
     }
 
+    /// That of `--tool`.
+    pub fn tool_server(&self) -> SocketAddr {
+        (self.anycast_ip(), TOOL_PORT).into()
+    }
+
     pub fn name_server(&self) -> Host {
         self.hosts().find(|host| host.has(Role::Dns)).expect("a sandbox has a region")
     }
@@ -431,6 +436,7 @@ const ENGINE_PORT: u16 = 7500;
 const DNS_PORT: u16 = 5300;
 const EDGE_PORT: u16 = 8080;
 const EDGE_TLS_PORT: u16 = 8443;
+const TOOL_PORT: u16 = 8090;
 /// Added to a region's number to get its address in other regions.
 const SEEN_FROM: u8 = 10;
 /// More than thirty-two engines are too much for a laptop.

@@ -7,7 +7,7 @@
 //! - [`served_model`]: the models to serve; [`task`]: what each is for
 //! - [`supervise`], [`ready`], [`replicas`]: the processes, and whether they are ready
 //! - [`progress`], [`report`]: what `up` prints
-//! - [`up`], [`detach`]: `rhumb up`; [`control`]: how the other commands talk to it; its [`console`]
+//! - [`up`], [`detach`]: `rhumb up`; [`control`]: how the other commands talk to it; its [`console`] and [`tool_server`]
 //! - [`down`], [`status`], [`ps`], [`start`], [`link`], [`logs`], [`view`]: the other commands
 
 pub mod claim;
@@ -31,6 +31,7 @@ pub mod start;
 pub mod status;
 pub mod supervise;
 pub mod task;
+pub mod tool_server;
 pub mod up;
 pub mod view;
 pub mod write;

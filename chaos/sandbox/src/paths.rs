@@ -92,6 +92,11 @@ impl Paths {
         self.data.join("usage")
     }
 
+    /// An empty file that says that a start had `--tool`.
+    pub fn tool_marker(&self) -> PathBuf {
+        self.data.join("tool")
+    }
+
     /// The files and batches of all regions.
     pub fn stores(&self) -> PathBuf {
         self.data.join("stores")

@@ -4,12 +4,13 @@
 pub mod domain;
 pub mod guard;
 mod model;
+pub mod tools;
 
 use crate::layout::{Host, Layout, Role};
 use crate::served_model::{Served, ServedModel};
 use crate::task::Offer;
 use operator::Resources;
-use operator::resources::all;
+use operator::resources::{all, find};
 use std::collections::BTreeMap;
 use types::intent::{
     Agent, Change, Deployment, DrainScope, Expect, Key, Kind, Model, Node, NodeKey, NodeKind, Operation,
@@ -27,6 +28,8 @@ pub struct Seed {
     pub served: Served,
     /// None = no change.
     pub step_time_ms: Option<u64>,
+    /// None if no MCP server runs.
+    pub tools: Option<tools::Tools>,
 }
 
 /// Changes in one write.
@@ -69,6 +72,7 @@ impl Seed {
             key_is_new,
             served,
             step_time_ms,
+            tools: None,
         }
     }
 
@@ -86,7 +90,11 @@ impl Seed {
         for model in &self.served.models {
             self.model_that_differs(model, current, &new_regions, &mut first, &mut second);
         }
-        self.guard_that_differs(current, &mut second);
+        if let Some(mut tenant) = find::<Tenant>(current, &ResourceId::Tenant(tenant())).cloned() {
+            self.guard_that_differs(current, &mut tenant, &mut second);
+            self.tools_that_differ(current, &mut tenant, &mut second);
+            replace(current, &mut second, Resource::Tenant(tenant));
+        }
         [first, second].into_iter().filter(|batch| !batch.is_empty()).collect()
     }
 
@@ -97,8 +105,11 @@ impl Seed {
             resources.push(Resource::Zone(zone.clone()));
             resources.push(Resource::Node(Box::new(node.clone())));
         }
-        let (guard, tenant) = self.guarded(Tenant::named(tenant()));
-        resources.extend(guard.into_iter().chain([tenant, Resource::Key(self.key.clone())]));
+        let mut tenant = Tenant::named(tenant());
+        resources.extend(self.requested_guard(&mut tenant));
+        resources
+            .extend(self.requested_tools(&mut tenant).into_iter().map(|tool| Resource::Tool(tool.into())));
+        resources.extend([Resource::Tenant(tenant), Resource::Key(self.key.clone())]);
         for model in &self.served.models {
             resources.extend([
                 Resource::Model(Model::named(model.name().clone())),
@@ -218,8 +229,7 @@ const STEP_TIME_MS: u64 = 20;
 mod tests {
     use super::*;
     use crate::task::Task;
-    use operator::resources::find;
-    use types::intent::{Drain, Revision, Version};
+    use types::intent::{Drain, Revision, Tool, Version};
     use types::{ModelName, ModelVersion, UnixMs};
 
     fn model() -> ModelName {
@@ -355,6 +365,25 @@ mod tests {
         let node = |region: &str| format!("node/{region}/n1").parse::<ResourceId>().unwrap();
         assert!(!fewer.contains_key(&node("us-west")) && fewer.contains_key(&node("ap-south")));
         assert!(fewer.contains_key(&"region/us-west".parse().unwrap()));
+    }
+
+    #[test]
+    fn tools_follow_the_subnet_and_come_back_only_on_request() {
+        let start = |current: &Resources, is_requested, [last, now]: [u8; 2]| {
+            let at = |subnet| Layout::new(subnet, "us-east".parse().unwrap()).tool_server();
+            let tools = Some(tools::Tools { address: at(now), last_address: Some(at(last)), is_requested });
+            let seed = Seed { tools, ..seed("us-east,eu-west,ap-south", &dir(), None) };
+            done(current.clone(), &seed.plan(current))
+        };
+        let urls = |current: &Resources| Vec::from_iter(all::<Tool>(current).map(|(it, _)| it.url.clone()));
+        let allowed = |current: &Resources| all::<Tenant>(current).next().unwrap().0.tools.len();
+        let mut current = start(&founded(), true, [0, 0]);
+        assert_eq!((urls(&current), allowed(&current)), (vec!["http://127.0.0.1:8090/mcp".to_owned(); 2], 2));
+
+        insert(&mut current, Resource::Tenant(Tenant::named(tenant())));
+        current.remove(&"tool/counter".parse().unwrap());
+        let current = start(&current, false, [0, 5]);
+        assert_eq!((urls(&current), allowed(&current)), (vec!["http://127.5.0.1:8090/mcp".to_owned()], 0));
     }
 
     #[test]

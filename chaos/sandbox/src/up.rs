@@ -8,11 +8,12 @@ use crate::progress::{Message, Progress, Step, send};
 use crate::ready::{self, NotReady, Started};
 use crate::report::{Invocation, Report};
 use crate::seed::Seed;
+use crate::seed::tools::Tools;
 use crate::served_model::ServedModel;
 use crate::supervise::{Exit, Supervisor};
 use crate::view::View;
 use crate::write::{self, Written};
-use crate::{Data, console, detach, kept_layout_if_any, link, logs, served_model};
+use crate::{Data, console, detach, kept_layout_if_any, link, logs, served_model, tool_server};
 use ::console::Drills;
 use anyhow::{Context, bail};
 use chaos::network::{Faults, Network};
@@ -47,6 +48,9 @@ pub struct Options {
     voters: Option<u8>,
     #[command(flatten)]
     models: served_model::Choice,
+    /// Start a small MCP server, and allow the sandbox's tenant its tools `search` and `counter`; later starts keep it
+    #[arg(long)]
+    tool: bool,
     #[command(flatten)]
     data: Data,
     /// Minimum time of one decode step, to stream like a large model; 0 for full speed [default: the value of the
@@ -140,6 +144,26 @@ fn present(report: &Report, audience: Audience, rhumb: &Invocation) -> anyhow::R
     Ok(())
 }
 
+/// The cluster keeps its tools, so every start after one with `--tool` needs their server.
+fn start_tools(
+    is_requested: bool,
+    layout: &Layout,
+    kept: Option<&Layout>,
+    paths: &Paths,
+) -> anyhow::Result<Option<Tools>> {
+    if is_requested {
+        std::fs::write(paths.tool_marker(), "")?;
+    } else if !paths.tool_marker().exists() {
+        return Ok(None);
+    }
+    tool_server::start(layout)?;
+    Ok(Some(Tools {
+        address: layout.tool_server(),
+        last_address: kept.map(Layout::tool_server),
+        is_requested,
+    }))
+}
+
 /// A running sandbox, and the sources of everything that can happen to it.
 struct Sandbox {
     layout: Layout,
@@ -198,6 +222,9 @@ impl Sandbox {
         let Written { cluster, key, key_is_new } = written;
         let models = Vec::from_iter(served.models.iter().map(ServedModel::offer));
         let intent = Seed::new(&layout, &cluster, (&key, key_is_new), served, step_time_ms);
+        let tools =
+            start_tools(options.tool, &layout, kept.as_ref(), &paths).context("cannot start the tool")?;
+        let intent = Seed { tools, ..intent };
         logs::put_aside(&paths, &layout).context("cannot move the logs of the last start")?;
 
         let signals = Signals::new().context("cannot listen for signals")?;
