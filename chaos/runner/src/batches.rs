@@ -1,9 +1,11 @@
-//! Runs the batches of a drill's tenants through the public API, and fetches their output.
+//! Runs the batches and background responses of a drill's tenants through the public API, and fetches their output.
 
 use crate::running::Running;
+use crate::tool::Tool;
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 use load::send::Content;
+use scenario::drill::Tenant;
 use scenario::observation::{Batch, BatchLine, IfObserved};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -11,15 +13,29 @@ use tokio::time::{sleep, timeout};
 
 /// Returns when each has completed, or can no longer do so in time.
 pub async fn run_all(running: &Running<'_>) -> Vec<Batch> {
-    let run = async |(tenant, lines)| {
+    let run = async |(tenant, settings): (usize, &Tenant)| {
         let owner = Owner { running, tenant };
-        let output = running.abort.run_until_cancelled(owner.run(lines)).await;
+        let work = async {
+            match settings.batch_lines {
+                Some(lines) => owner.run_batch(lines).await,
+                None => {
+                    try_join_all((0..settings.tool_responses.unwrap_or(0)).map(|at| owner.run_response(at)))
+                        .await
+                }
+            }
+        };
+        let output = running.abort.run_until_cancelled(work).await;
         let output = output.unwrap_or_else(|| Err("the drill was aborted".to_owned()));
-        running.tell(if output.is_ok() { "a batch has completed" } else { "giving up on a batch" });
+        let what = if settings.batch_lines.is_some() { "a batch" } else { "a set of background responses" };
+        running.tell(&if output.is_ok() {
+            format!("{what} has completed")
+        } else {
+            format!("giving up on {what}")
+        });
         Batch { tenant, ended: running.now(), output }
     };
     let tenants = running.drill.tenants.iter().enumerate();
-    join_all(tenants.filter_map(|(at, it)| Some((at, it.batch_lines?))).map(run)).await
+    join_all(tenants.filter(|(_, it)| it.batch_lines.or(it.tool_responses).is_some()).map(run)).await
 }
 
 struct Owner<'a> {
@@ -28,7 +44,7 @@ struct Owner<'a> {
 }
 
 impl Owner<'_> {
-    async fn run(&self, lines: u32) -> IfObserved<Vec<BatchLine>> {
+    async fn run_batch(&self, lines: u32) -> IfObserved<Vec<BatchLine>> {
         let file = self.post("files", FORM, self.form(lines)).await?;
         let order = json!({"input_file_id": file["id"], "endpoint": ENDPOINT, "completion_window": "24h"});
         let mut batch = self.post("batches", "application/json", order.to_string()).await?;
@@ -50,11 +66,44 @@ impl Owner<'_> {
             let custom_id = text(&line["custom_id"]).to_owned();
             Ok(BatchLine {
                 custom_id,
+                requests: 1,
                 prompt_tokens: usage("prompt_tokens"),
                 tokens: usage("completion_tokens"),
             })
         };
         output.split_inclusive(|byte| *byte == b'\n').map(result).collect()
+    }
+
+    /// The call is forced, so that any model makes it.
+    async fn run_response(&self, number: u32) -> IfObserved<BatchLine> {
+        let Running { stage, clients, .. } = self.running;
+        let order = json!({
+            "model": stage.model, "input": clients.chats[number as usize % clients.chats.len()].prompt,
+            "background": true, "max_output_tokens": RESPONSE_TOKENS, "max_tool_calls": 1, "tool_choice": "required",
+            "parallel_tool_calls": false, "temperature": 0,
+            "tools": [{"type": "mcp", "server_label": Tool::NAME, "require_approval": "never"}],
+        });
+        let mut response = self.post("responses", "application/json", order.to_string()).await?;
+        let path = format!("responses/{}", text(&response["id"]));
+        // A response that reaches its limit of tokens is incomplete.
+        while !["completed", "incomplete"].contains(&text(&response["status"])) {
+            let status = text(&response["status"]);
+            if self.is_late() || !["queued", "in_progress"].contains(&status) {
+                return Err(format!("a response is {status}"));
+            }
+            sleep(POLL_EVERY).await;
+            response = parse(&self.get(&path).await?)?;
+        }
+        let mut items = response["output"].as_array().into_iter().flatten();
+        let call = items.find(|item| item["type"] == "mcp_call").ok_or("a response has made no call")?;
+        let usage = |name: &str| response["usage"][name].as_u64().unwrap_or(0);
+        Ok(BatchLine {
+            custom_id: number.to_string(),
+            // Two rounds and the call, which costs one input token if it has succeeded.
+            requests: 3,
+            prompt_tokens: usage("input_tokens") + u64::from(call["error"].is_null()),
+            tokens: usage("output_tokens"),
+        })
     }
 
     /// The lines have the prompts of the load, so logs are searched for them too.
@@ -131,6 +180,8 @@ fn text(value: &Value) -> &str {
 
 const ENDPOINT: &str = "/v1/chat/completions";
 const FORM: &str = "multipart/form-data; boundary=drill";
+/// Enough for a call and a few words.
+const RESPONSE_TOKENS: u32 = 160;
 const POLL_EVERY: Duration = Duration::from_millis(500);
 /// Longer than an edge waits for its store.
 const CALL_WITHIN: Duration = Duration::from_secs(15);

@@ -3,6 +3,7 @@
 use crate::issuer::Issuer;
 use crate::site;
 use crate::stage::{self, OTHER_WEIGHTS, Stage};
+use crate::tool::Tool;
 use anyhow::Context;
 use futures_util::future::join_all;
 use http::HeaderValue;
@@ -28,6 +29,8 @@ pub struct Clients {
     tenants: Vec<Created>,
     /// If a tenant has `jwt`.
     pub issuer: Option<Issuer>,
+    /// If a tenant has `tool_responses`.
+    pub tool: Option<Tool>,
     pub chats: Vec<Chat>,
     pub is_deterministic: bool,
 }
@@ -62,6 +65,7 @@ impl Clients {
             placeholders,
             tenants: Vec::new(),
             issuer: None,
+            tool: None,
             chats: Vec::new(),
             is_deterministic: false,
         }
@@ -80,6 +84,10 @@ impl Clients {
                 adapter: None,
                 key: None,
             });
+        }
+        if drill.has_tool() {
+            let tool = self.tool.insert(Tool::start().await.context("cannot start a tool")?);
+            stage.site.succeed(&tool.creation(), None).await?;
         }
         let creations =
             self.tenants.iter_mut().zip(&policies).map(|(it, policy)| it.create(policy, drill, stage));
@@ -275,6 +283,9 @@ fn policy(tenant: &Tenant) -> String {
     }
     if tenant.batch_lines.is_some() {
         options += " --keep-files 1d";
+    }
+    if tenant.tool_responses.is_some() {
+        options += &format!(" --keep-files 1d --tools {}", Tool::NAME);
     }
     if !tenant.regions.is_empty() {
         options += &format!(

@@ -67,7 +67,7 @@ pub async fn make(site: &Site, order: &Order, end: &CancellationToken) -> anyhow
         }
         Fault::Gpu { problem } => fleet::break_gpu(it, *problem).await,
         Fault::NoCapacity {} => fleet::reject_scaling(it).await,
-        Fault::Flood { .. } | Fault::IssuerOutage {} | Fault::IssuerRotation {} => {
+        Fault::Flood { .. } | Fault::IssuerOutage {} | Fault::IssuerRotation {} | Fault::ToolHangs {} => {
             Err(anyhow::anyhow!("the runner makes this fault itself"))
         }
     };

@@ -6,6 +6,7 @@ use crate::history::History;
 use crate::options::Options;
 use crate::running::Running;
 use crate::stage::{Stage, Unable};
+use crate::tool::Tool;
 use crate::{batches, cpu, timeline, traffic, watch};
 use futures_util::future::join_all;
 use operator::moment;
@@ -139,7 +140,7 @@ async fn observe(running: Running<'_>) -> Observation {
         running.over.cancel();
         seen
     };
-    let ((((healthy_at, more_checks, timed_checks), batches), cpu), (), work, resumed, lookups, ()) = tokio::join!(
+    let ((((healthy_at, mut more_checks, timed_checks), batches), cpu), (), work, resumed, lookups, ()) = tokio::join!(
         cpu::during(running.stage.sandbox_pid(), run_to_end),
         traffic::send_load(&running),
         watch::work(&running),
@@ -160,6 +161,7 @@ async fn observe(running: Running<'_>) -> Observation {
         Some(_) => Err("the drill was aborted".to_owned()),
         None => watch::ledger(&running, &batches).await,
     };
+    more_checks.extend(running.clients.tool.as_ref().map(Tool::check));
     running.live.end();
     Observation {
         comparison: running.clients.comparison(),

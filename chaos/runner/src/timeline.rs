@@ -80,6 +80,10 @@ async fn apply(running: &Running<'_>, step: &Step, seed: u64) -> anyhow::Result<
             let issuer = running.clients.issuer.as_ref().context("no tenant has `jwt`")?;
             (began(running.now()), issuer.carry_out(&order, &running.abort).await?)
         }
+        Fault::ToolHangs {} => {
+            let tool = running.clients.tool.as_ref().context("no tenant has `tool_responses`")?;
+            (began(running.now()), tool.hang(&order, &running.abort).await)
+        }
         _ => {
             let injector = running.stage.injector(&order, permit.as_ref()).await?;
             let number = began(running.now());

@@ -42,6 +42,10 @@ pub fn all(drill: &Drill, seen: &Observation) -> Vec<Check> {
         findings.push((HISTORY, Err("no history of the voters was recorded".to_owned())));
     }
     for batch in &seen.batches {
+        if drill.tenants[batch.tenant].tool_responses.is_some() {
+            findings.push(("background responses completed", completion(seen, batch)));
+            continue;
+        }
         findings.push(("the batch completed", completion(seen, batch)));
         findings.push(("one result per line", results(drill, batch)));
     }
@@ -152,7 +156,7 @@ pub fn billable(tenant: usize, requests: &[Request], batches: &[Batch], faults: 
     // No fault changes what a batch costs.
     let mut least = Billed::default();
     for line in batches.iter().filter(|it| it.tenant == tenant).flat_map(|it| &it.output).flatten() {
-        least.requests += 1;
+        least.requests += line.requests;
         least.prompt_tokens += line.prompt_tokens;
         least.tokens += line.tokens;
     }
@@ -354,7 +358,7 @@ pub(crate) fn percentile(values: &mut [Duration], percent: usize) -> Option<Dura
 pub const HISTORY: &str = "no write lost, no read stale";
 /// The cause of a request that was limited although its tenant has no limit.
 pub(crate) const UNLIMITED: &str = "429 without a limit";
-const INCOMPLETE: &str = "a batch has not completed";
+const INCOMPLETE: &str = "a batch or a background response has not completed";
 /// Edges notice within two rounds of probes that a fault has ended.
 const AFTERMATH: Duration = Duration::from_secs(2);
 /// An edge has tokens on disk after 250 ms. The rest is for their way to the client, and for a busy host.

@@ -129,7 +129,7 @@ pub enum Entrance {
 #[serde(deny_unknown_fields)]
 pub struct Tenant {
     pub name: String,
-    /// Its part of the load, relative to the others. With 0, it only sends floods and its batch.
+    /// Its part of the load, relative to the others. With 0, it only sends floods, its batch and its background responses.
     #[serde(default = "one")]
     pub weight: u32,
     #[serde(default)]
@@ -150,6 +150,10 @@ pub struct Tenant {
     /// `recovery` after the last fault. Needs a new sandbox.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub batch_lines: Option<u32>,
+    /// When the load begins, it creates this many background responses in the first region. Each calls the drill's own
+    /// tool once, which takes 5 s. They must complete within `recovery` after the last fault. Needs a new sandbox.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tool_responses: Option<u32>,
 }
 
 /// Ends the drill early, and reverts all faults.
@@ -249,6 +253,10 @@ impl Drill {
         self.tenants.iter().any(|tenant| tenant.batch_lines.is_some())
     }
 
+    pub fn has_tool(&self) -> bool {
+        self.tenants.iter().any(|tenant| tenant.tool_responses.is_some())
+    }
+
     pub fn commands(&self) -> impl Iterator<Item = &Command> {
         let fault_commands = self.steps.iter().flat_map(|step| match &step.fault {
             Fault::Command { run, undo, .. } => [Some(run), undo.as_ref()],
@@ -334,6 +342,7 @@ fn one_tenant() -> Vec<Tenant> {
         may_fail: false,
         jwt: false,
         batch_lines: None,
+        tool_responses: None,
     }]
 }
 

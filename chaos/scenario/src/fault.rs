@@ -131,6 +131,8 @@ pub enum Fault {
     IssuerOutage {},
     /// That issuer publishes a new key, which signs half of the tokens while this lasts, and all of them afterwards.
     IssuerRotation {},
+    /// The tool of the tenants with `tool_responses` never responds to the calls that it has while this lasts.
+    ToolHangs {},
 
     /// An operator drains the regions of these agents.
     Drain {},
@@ -315,7 +317,7 @@ impl Fault {
             Self::Delay { .. } | Self::Loss { .. } => return Hits::Links,
             Self::RedisOutage {} | Self::RedisWipe {} | Self::ObjectStoreOutage {} => return Hits::Nothing,
             Self::FileStoreOutage {} | Self::Command { .. } => return Hits::Nothing,
-            Self::IssuerOutage {} | Self::IssuerRotation {} => return Hits::Nothing,
+            Self::IssuerOutage {} | Self::IssuerRotation {} | Self::ToolHangs {} => return Hits::Nothing,
             Self::Kill { engines: Some(_), .. } | Self::Kill { role: Some(_), .. } => &[Engine],
             Self::Kill { .. } | Self::Terminate {} | Self::Pause {} | Self::CrashLoop {} => &Role::ALL,
             Self::CpuLimit { .. } | Self::MemoryLimit { .. } => &Role::ALL,

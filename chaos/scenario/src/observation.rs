@@ -82,7 +82,7 @@ pub struct Tokens {
     pub durable: u64,
 }
 
-/// The batch of a tenant with `batch_lines`.
+/// The batch of a tenant with `batch_lines`, or the background responses of one with `tool_responses`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Batch {
     /// Its position in the drill.
@@ -97,6 +97,8 @@ pub struct Batch {
 pub struct BatchLine {
     /// The position of its request in the input file, from 0.
     pub custom_id: String,
+    /// Its records in the ledger: more than one if it has called a tool.
+    pub requests: u64,
     pub prompt_tokens: u64,
     pub tokens: u64,
 }

@@ -70,6 +70,9 @@ fn check_tenant(tenant: &Tenant, drill: &Drill) -> Vec<String> {
     problems.extend(within("weight", tenant.weight, 0..=RATE_MAX));
     problems.extend(within("requests_per_minute", tenant.requests_per_minute.unwrap_or(12), 12..=u32::MAX));
     problems.extend(within("batch_lines", tenant.batch_lines.unwrap_or(1), 1..=BATCH_LINES_MAX));
+    problems.extend(within("tool_responses", tenant.tool_responses.unwrap_or(1), 1..=TOOL_RESPONSES_MAX));
+    let has_both = tenant.batch_lines.is_some() && tenant.tool_responses.is_some();
+    problems.extend(unless(!has_both, "`batch_lines` and `tool_responses` each need a tenant of their own"));
     problems.extend(tenant.regions.iter().flat_map(|region| known(region, drill)));
     problems
 }
@@ -133,6 +136,7 @@ fn check_settings(step: &Step, drill: &Drill) -> Vec<String> {
         Fault::IssuerOutage {} | Fault::IssuerRotation {} => {
             unless(drill.has_issuer(), "it needs a tenant with `jwt = true`")
         }
+        Fault::ToolHangs {} => unless(drill.has_tool(), "it needs a tenant with `tool_responses`"),
         Fault::FileStoreOutage {} => unless(drill.has_batches(), "it needs a tenant with `batch_lines`"),
         Fault::Flood { of, rate, tenant } => {
             let is_known = |name: &String| drill.tenants.iter().any(|it| it.name == *name);
@@ -242,6 +246,8 @@ const FLOOD_MAX: u32 = 20_000;
 const TOKENS_MAX: u32 = 4_096;
 /// The most that edges accept.
 const BATCH_LINES_MAX: u32 = 50_000;
+/// An edge has at most 128 calls of a tenant in flight.
+const TOOL_RESPONSES_MAX: u32 = 100;
 const REGIONS_MAX: usize = 64;
 const TENANTS_MAX: usize = 16;
 const NAME_BYTES_MAX: usize = 16;

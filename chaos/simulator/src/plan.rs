@@ -229,6 +229,7 @@ impl Plan {
             may_fail: false,
             jwt: false,
             batch_lines: None,
+            tool_responses: None,
         };
         let regions = ["us-east", "eu-west", "ap-south"].into_iter().enumerate();
         Self {

@@ -175,7 +175,8 @@ fn a_batch_must_meet_a_fault_and_have_one_result_and_one_bill_for_each_line() {
         (None, 1, 20_000, Verdict::Failed, "the batch completed"),
     ] {
         let mut world = world();
-        let line = |id: &str| BatchLine { custom_id: id.to_owned(), prompt_tokens: 3, tokens: 7 };
+        let line =
+            |id: &str| BatchLine { custom_id: id.to_owned(), requests: 1, prompt_tokens: 3, tokens: 7 };
         let output = ids.map(|ids| ids.split(' ').map(line).collect()).ok_or_else(String::new);
         world.drill.tenants[0].batch_lines = Some(2);
         world.seen.batches.push(Batch { tenant: 0, ended: ms(ended), output });

@@ -36,6 +36,9 @@ pub(super) fn plan(drill: &Drill, options: &Options, seed: u64) -> Result<Plan, 
     if drill.has_issuer() {
         return Err("the simulator has no model of issuers and their tokens".to_owned());
     }
+    if drill.has_tool() {
+        return Err("the simulator has no model of tools".to_owned());
+    }
     if drill.has_batches() {
         return Err("the simulator has no model of batches and their stores".to_owned());
     }
