@@ -34,7 +34,7 @@ class Exchange(BaseHTTPRequestHandler):
         self.body = self.rfile.read(int(self.headers.get("content-length", 0)))
         self.server.respond(self)
 
-    do_HEAD = do_PATCH = do_POST = do_GET
+    do_DELETE = do_HEAD = do_PATCH = do_POST = do_GET
 
     def begin(self, status: int, headers: Json = {}) -> None:
         self.send_response_only(status)
@@ -48,12 +48,12 @@ class Exchange(BaseHTTPRequestHandler):
 
 
 class Server(ThreadingHTTPServer):
-    """Calls `respond` for each request, on a free port."""
+    """Calls `respond` for each request, by default on a free port."""
 
     protocol, request_queue_size = "HTTP/1.0", 128
 
-    def __init__(self, respond: Callable[[Exchange], object]) -> None:
-        super().__init__(("127.0.0.1", 0), Exchange)
+    def __init__(self, respond: Callable[[Exchange], object], port: int = 0) -> None:
+        super().__init__(("127.0.0.1", port), Exchange)
         self.respond, self.address = respond, f"127.0.0.1:{self.server_port}"
         # A case may have a hundred of them, so they do not poll. `__exit__` wakes the loop instead.
         threading.Thread(target=self.serve_forever, args=[None], daemon=True).start()

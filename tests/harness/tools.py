@@ -118,12 +118,19 @@ def node() -> Path:
 
 def node_modules() -> Path:
     """The packages of npm that test the console."""
-    def install(home: Path) -> None:
-        npm = node().parents[1] / "lib/node_modules/npm/bin/npm-cli.js"
-        cache.run(node(), npm, "install", "--prefix", home, "--ignore-scripts", "--no-audit", "--no-fund", *packages)
-
     packages = ["axe-core@4.14.1", "oidc-provider@9.16.1", "typescript@5.9.3", "oxlint@1.20.0"]
-    return cache.cached("console-node", packages, install) / "node_modules"
+    return cache.cached("console-node", packages, lambda home: npm_install(home, packages)) / "node_modules"
+
+
+def mcp_servers() -> Path:
+    """A directory with two programs for Node: MCP's reference server, and a search."""
+    packages = ["@modelcontextprotocol/server-everything@2026.8.31", "mcp-searxng@2.4.0"]
+    return cache.cached("mcp-servers", packages, lambda home: npm_install(home, packages)) / "node_modules/.bin"
+
+
+def npm_install(home: Path, packages: list[str]) -> None:
+    npm = node().parents[1] / "lib/node_modules/npm/bin/npm-cli.js"
+    cache.run(node(), npm, "install", "--prefix", home, "--ignore-scripts", "--no-audit", "--no-fund", *packages)
 
 
 def shifted_clock(offset: str) -> dict[str, str]:
