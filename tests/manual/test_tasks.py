@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from engines.hosted_tools import start_workbench
 from harness import Sandbox, eventually
 from harness.engines import imitation
 from harness.issuer import Issuer
@@ -27,8 +28,8 @@ ALONE = {"sandbox", "voters"}
 # These have cases of their own, which CI leaves out.
 SPECIAL = {"fine-tune", "prompt-injection", "upgrade"}
 # CI leaves these out. They start processes, wait for the leader's jobs, or need packages.
-LONG = {"adapters", "autoscale", "backups", "costs", "crashes", "global-name", "host-an-engine", "jwt", "kubernetes", "maintenance", "prefill",
-        "reservations", "roll-out", "splits", "terraform", "terraform-provider"}
+LONG = {"adapters", "autoscale", "backups", "costs", "crashes", "global-name", "host-an-engine", "jwt", "kubernetes", "maintenance", "memory-and-code",
+        "prefill", "reservations", "roll-out", "splits", "terraform", "terraform-provider"}
 # These show a state that takes a moment to settle, and can be pasted again until it has.
 REPEATABLE = {"global-name", "monitoring", "voters"}
 WITH_COUNTS = {"costs", "sandbox", "voters"}
@@ -41,7 +42,7 @@ SHARING = sorted(PAGES.keys() - ALONE - SPECIAL, key=lambda page: (page in LONG,
 @pytest.fixture(scope="module")
 def sandbox(shared_sandbox: Sandbox) -> Sandbox:
     """The reader's three regions. With one voter, a starved host causes no election."""
-    return shared_sandbox.start("--voters", "1")
+    return shared_sandbox.start("--voters", "1", "--tool")
 
 
 def install_vllm(sandbox: Sandbox) -> None:
@@ -93,6 +94,8 @@ def prepare(page: str, shell: Shell) -> None:
             shell.variables["TOKEN"] = issuer.token()
         case "kubernetes":
             shell.add_to_path(helm())
+        case "memory-and-code":
+            shell.servers["127.0.0.1:8000"] = start_workbench(sandbox)
         case "prefill":
             for port in 8002, 8003:
                 shell.servers[f"127.0.0.1:{port}"] = sandbox.engine(name="Qwen/Qwen3-32B", context=40960, transfers=True).address
