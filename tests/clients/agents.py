@@ -45,7 +45,7 @@ def task() -> Iterator[Path]:
         equal(after["messages"][:len(before["messages"])], before["messages"])
 
 
-def run(home: Path, turns: Turns | None, command: list, environment: dict[str, str]) -> None:
+def run(home: Path, turns: Turns | None, command: list, environment: dict[str, str]) -> str:
     """Runs an agent that has none of this user's settings or keys. Without `turns`, other servers than the script respond."""
     Script.turns += [] if turns is None else [*turns, []]
     inherited = {name: value for name, value in os.environ.items() if name == "PATH" or name.lower().endswith("_proxy")}
@@ -53,9 +53,10 @@ def run(home: Path, turns: Turns | None, command: list, environment: dict[str, s
                           stdin=subprocess.DEVNULL, capture_output=True, timeout=90)
     equal(Script.rejections, [])
     assert done.returncode == 0 and (turns is None or done.stdout.strip() == DONE), done.stdout + done.stderr
+    return done.stdout + done.stderr
 
 
-def codex(home: Path, options: list[str], turns: Turns | None) -> None:
+def codex(home: Path, options: list[str], turns: Turns | None) -> str:
     (home / ".codex").mkdir()
     (home / ".codex/config.toml").write_text(f"""
         model_provider = "rhumb-edge"
@@ -70,13 +71,13 @@ def codex(home: Path, options: list[str], turns: Turns | None) -> None:
     # Its own sandbox needs features of the kernel that containers lack.
     command = [next(MODULES.glob("@openai/codex-*/vendor/*/*/codex")), "exec", "--skip-git-repo-check",
                "--sandbox", "danger-full-access", *options, "Turn the note around."]
-    run(home, turns, command, {"RHUMB_KEY": WORLD.key})
+    return run(home, turns, command, {"RHUMB_KEY": WORLD.key})
 
 
-def claude_code(home: Path, options: list[str], turns: Turns | None, **environment: str) -> None:
+def claude_code(home: Path, options: list[str], turns: Turns | None, **environment: str) -> str:
     command = [min(MODULES.glob("@anthropic-ai/claude-code-*/claude")), "--print", "Turn the note around.",
                "--permission-mode", "acceptEdits", *options]
-    run(home, turns, command, environment | {
+    return run(home, turns, command, environment | {
         "ANTHROPIC_BASE_URL": WORLD.endpoint.removesuffix("/v1"), "ANTHROPIC_API_KEY": WORLD.key,
         "CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC": "1", "CLAUDE_CODE_MAX_RETRIES": "0"})
 
@@ -172,6 +173,42 @@ def claude_code_finishes_a_task_without_thinking() -> None:
         claude_code(note.parent, ["--model", "claude-haiku-4-5"], read_and_edit(note), MAX_THINKING_TOKENS="0")
 
 
+class Searcher(puppet.Handler):
+    """Searches with the tool that it is offered, and then repeats the result."""
+
+    model = "searcher"
+
+    def deltas(self, chat: dict) -> Iterator[dict]:
+        names = [tool["function"]["name"] for tool in chat.get("tools", [])]
+        results = [puppet.text_of(message) for message in chat["messages"] if message["role"] == "tool"]
+        # Claude Code has a tool of its own, which sends a second request with the hosted one.
+        name = next((name for name in ["web_search", "WebSearch", "ToolSearch"] if name in names), None)
+        if name is None or any("Raft" in result for result in results) or len(results) > 2:
+            yield {"content": f"Found: {' '.join(results)}"}
+        else:
+            arguments = {"query": "select:WebSearch", "max_results": 1} if name == "ToolSearch" else {"query": "What do voters do?"}
+            yield {"tool_calls": [{"index": 0, "id": f"call_{len(results)}", "function": {"name": name, "arguments": json.dumps(arguments)}}]}
+
+
+@case
+def codex_shows_a_web_search() -> None:
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as home:
+        printed = codex(Path(home), ["--model", Searcher.model, "--config", 'web_search="live"', "--json"], None)
+    items = [json.loads(line)["item"] for line in printed.splitlines() if line.startswith('{"type":"item.completed"')]
+    equal([item["query"] for item in items if item["type"] == "web_search"], ["What do voters do?"])
+    assert "by Raft" in items[-1]["text"], printed
+
+
+@case
+def claude_code_shows_the_results_of_a_web_search() -> None:
+    options = ["--model", Searcher.model, "--allowedTools", "WebSearch", "--output-format", "stream-json", "--verbose"]
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as home:
+        printed = claude_code(Path(home), options, None, ANTHROPIC_DEFAULT_HAIKU_MODEL=Searcher.model)
+    shown = [json.loads(line)["tool_use_result"] for line in printed.splitlines() if '"tool_use_result"' in line]
+    equal(shown[-1]["results"][0]["content"], [{"title": "Voters", "url": "https://docs.rhumb.test/voters"}])
+
+
+puppet.attach(WORLD, Searcher)
 puppet.attach(WORLD, Script)
 WORLD.rhumb("tenant", "set", "default", *(f"--alias={alias}={MODEL}" for alias in ALIASES))
 run_cases()

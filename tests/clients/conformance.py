@@ -125,6 +125,16 @@ def thoughts_and_all_kinds_of_calls_are_as_described() -> None:
     check_both("/responses", asked | {"input": [*HI, {"type": "compaction_trigger"}]})
 
 
+@case
+def hosted_tools_are_as_described() -> None:
+    asked = {"model": puppet.MODEL, "tools": [{"type": "web_search"}, {"type": "mcp", "server_label": "counter", "require_approval": "never"}]}
+    events = set()
+    for call in ['web_search {"query": "edges"}', "web_search {}", "counter__count {}", 'counter__count {"a" 1}']:
+        events |= check_both("/responses", asked | {"input": f"CALL {call}", "include": ["reasoning.encrypted_content"]})
+    steps = ["web_search_call.searching", "web_search_call.completed", "mcp_list_tools.completed", "mcp_call_arguments.done", "mcp_call.completed", "mcp_call.failed"]
+    equal({f"response.{step}" for step in steps} - events, set())
+
+
 class Recording(puppet.Handler):
     """Answers as a vLLM once did."""
 

@@ -28,6 +28,7 @@ HERE = Path(__file__).resolve().parent
 SUITE_SECONDS_MAX = 900
 # Small, and openly licensed.
 CHAT_MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
+WITH_TOOL = [*worlds.ONE_REGION, "--tool"]
 ENDED_BY = (signal.SIGTERM, signal.SIGHUP, signal.SIGINT)
 
 
@@ -172,13 +173,14 @@ def main() -> int:
     others = [
         Suite("python", python("frameworks.py"), has_puppet=True),
         Suite("node", node("frameworks.mjs"), has_puppet=True),
-        Suite("agents", with_modules("agents.py")),
+        Suite("agents", with_modules("agents.py"), WITH_TOOL),
         Suite("front", with_modules("front.py"), has_puppet=True),
-        Suite("schemas", python("conformance.py"), has_puppet=True),
+        Suite("schemas", python("conformance.py"), WITH_TOOL, has_puppet=True),
         Suite("engine", python("engine.py"), wanted=["sdk_"] if "--short" in sys.argv else []),
         Suite("guards", python("guards.py")),
         Suite("sockets", python("sockets.py"), has_puppet=True),
         Suite("batches", python("batches.py")),
+        Suite("tools", python("hosted.py"), WITH_TOOL, has_puppet=True),
     ]
     if "--oldest" in sys.argv:
         others.append(Suite("old python", python("frameworks.py", "oldest"), has_puppet=True))
