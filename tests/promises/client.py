@@ -38,11 +38,11 @@ class Caller:
     guards: tuple[str, ...] = ()
     adapter: str | None = None
 
-    def send(self, method: str, path: str, body: Json | bytes | None = None) -> Outcome:
+    def send(self, method: str, path: str, body: Json | bytes | None = None, seconds: float = 60) -> Outcome:
         """A body of bytes is a form."""
         kind = f"multipart/form-data; boundary={BOUNDARY}" if isinstance(body, bytes) else "application/json"
         headers = {"authorization": f"Bearer {self.credential}", "content-type": kind}
-        with contextlib.closing(http.client.HTTPConnection(self.edge, timeout=60)) as connection:
+        with contextlib.closing(http.client.HTTPConnection(self.edge, timeout=seconds)) as connection:
             connection.request(method, path, json.dumps(body) if isinstance(body, dict) else body, headers)
             response = connection.getresponse()
             text = response.read().decode()

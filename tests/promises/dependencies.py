@@ -17,10 +17,12 @@ from typing import NamedTuple
 
 from engines.sockets import open_socket
 from harness import eventually, request
+from harness.agent_model import AgentModel, plan
 from harness.batches import CHAT, Batches, line
 from harness.bucket import Bucket, reply
 from harness.engines import control
 from harness.issuer import Issuer, Signer
+from harness.mcp import ToolServer
 from harness.processes import send
 from harness.rhumb import toml
 from harness.servers import Stage, stream
@@ -130,8 +132,8 @@ class Dependency:
     def apply(self, **resources):
         self.run("apply", "-f", self.file(resources), "--yes")
 
-    def serve(self, model, node=None):
-        server = self.cluster.enter_context(Stage(generate=generate))
+    def serve(self, model, node=None, server=None):
+        server = self.cluster.enter_context(server or Stage(generate=generate))
         fields = {"zone": "a", "kind": "openai", "slots": 64, "base_url": f"http://{server.address}/v1"}
         self.apply(model=[{"name": model}], node=[fields | {"node": node or f"us-east/{model}", "models": [{"name": model, "served_as": "m"}]}])
         return server
@@ -294,6 +296,34 @@ class Store(Dependency):
 
     def removal(self):
         return "apply", "-f", self.file({"region": [self.region]}), "--yes"
+
+
+class Tool(Dependency):
+    kinds = ["tool"]
+
+    def create(self):
+        self.serve(self.model, server=AgentModel())
+        self.server = self.cluster.enter_context(ToolServer(note=lambda _: "noted"))
+        self.apply(tool=[{"name": self.name, "url": self.server.url, "calls": ["note"]}])
+        self.add_tenant("--tools", self.name)
+
+    def use(self):
+        body = {"model": self.model, "input": plan([("note", {})]), "tools": [{"type": "mcp", "server_label": self.name, "require_approval": "never"}]}
+        with request(self.edge, "/v1/responses", body, key=self.credential, timeout=PATIENCE_SECONDS) as response:
+            response.read()
+            return response.status
+
+    def loudly(self):
+        self.server.respond = reset
+        return Expected("tool-fails", self.name)
+
+    def silently(self):
+        """Its own backend is down, which it reports with the status 200."""
+        self.server.functions["note"] = lambda _: {"content": [{"type": "text", "text": "no database"}], "isError": True}
+        return Expected("tool-fails", self.name)
+
+    def removal(self):
+        return "tool", "remove", self.name, "--yes"
 
 
 class Fallback(Dependency):
@@ -518,4 +548,4 @@ class Rollout(Dependency):
         return "key", "revoke", self.key_id
 
 
-KINDS = [Adapter, Agent, Hardware, Edge, Prefill, Decode, Model, Node, Region, Guard, Classifier, Canary, Tokens, Store, Fallback, Limit, Key]
+KINDS = [Adapter, Agent, Hardware, Edge, Prefill, Decode, Model, Node, Region, Guard, Classifier, Canary, Tokens, Store, Tool, Fallback, Limit, Key]

@@ -20,6 +20,9 @@ SLOW = "slowly"
 # A request with this word gets a long response, in many chunks if it is streamed.
 AT_LENGTH = "lengthily"
 LONG_REPLY = [REPLY, *["Voilà une phrase ordinaire. " * 70] * 2_000]
+# The one function of the tool, and how many of its calls wait for a gate. Four run at once, so these take three turns.
+WAIT = "wait"
+HELD_CALLS = 12
 # From RFC 6455.
 WEBSOCKET_GUID = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 
@@ -46,6 +49,11 @@ class ModelServer(Server):
         parts = LONG_REPLY if AT_LENGTH.encode() in exchange.body else [REPLY]
         if path == "/v1/realtime":
             self.session(exchange)
+        elif (calls := calls_for(request)) and request.get("stream"):
+            exchange.send(200, stream({"tool_calls": calls}, usage=USAGE), "text/event-stream")
+        elif calls:
+            choice = {"index": 0, "message": {"role": "assistant", "tool_calls": calls}, "finish_reason": "tool_calls"}
+            exchange.send(200, json.dumps({"choices": [choice], "usage": USAGE}))
         elif path == "/v1/chat/completions" and request.get("stream"):
             exchange.send(200, stream(*({"content": part} for part in parts), usage=USAGE), "text/event-stream")
         elif path in ("/v1/audio/speech", "/v1/videos/sync"):
@@ -73,6 +81,17 @@ class ModelServer(Server):
                     usage = {"input_tokens": 7, "output_tokens": 3}
                     done = {"type": "response.done", "response": {"output": [{"text": REPLY}], "usage": usage}}
                     socket.send_text(json.dumps(done).encode())
+
+
+def calls_for(chat: Json) -> list[Json]:
+    """In the first round with the tool. The instructions have a gate, and whether a last call gets the user's text."""
+    name = f"gated__{WAIT}"
+    if [tool["function"]["name"] for tool in chat.get("tools", [])] != [name] or chat["messages"][-1]["role"] == "tool":
+        return []
+    gate, passes_text = chat["messages"][0]["content"].split()
+    arguments = [{"gate": gate}] * HELD_CALLS + [{"query": chat["messages"][-1]["content"]}] * (passes_text == "True")
+    return [{"index": at, "id": f"call_{at}", "type": "function", "function": {"name": name, "arguments": json.dumps(it)}}
+            for at, it in enumerate(arguments)]
 
 
 def response_to(method: str, path: str, request: Json) -> Json | None:

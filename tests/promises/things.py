@@ -499,7 +499,7 @@ THINGS = [
     Decision("decisions"),
     History("history"),
     *map(Resource, ["region", "zone", "node", "policy", "tenant", "key", "model", "version", "deployment", "drain", "split", "rollout",
-                    "freeze", "domain", "guard", "issuer", "pool", "frontend", "dnskey", "certificate", "acme",
+                    "freeze", "domain", "guard", "issuer", "tool", "pool", "frontend", "dnskey", "certificate", "acme",
                     "formerstore", "erasure", "adoption"]),
     Key("key"),
     Adapter("adapter"),

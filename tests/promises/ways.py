@@ -7,6 +7,7 @@ imposed, and the way is used. Every check of `rules.py` runs on a way, unless it
 import contextlib
 import json
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -18,8 +19,9 @@ from websockets.exceptions import ConnectionClosed, InvalidStatus
 
 from .client import Caller, Outcome, body_for, error_in, form
 from .pairs import HEALTHY
+from .server import HELD_CALLS
 from .table import because
-from .world import SHARING, World, new_text
+from .world import SHARING, TOOL, World, new_text
 
 # The models. `FAR` and `QUEUED` run in eu-west, and `QUEUED` is drained while ways are prepared.
 FAR = "far"
@@ -394,6 +396,51 @@ class QueuedJob(NewJob):
     for_other = Way.prepared_by_other
 
 
+class LaterRound(Way):
+    """The second round of a response whose tool has held it up since before the rule."""
+
+    runs_later = True
+    bill = (2 + HELD_CALLS, 14 + HELD_CALLS, 6)
+    passes_text = False
+
+    def prepare(self, trial: Trial) -> Any:
+        world, name = trial.world, new_text("gate")
+        world.gates[name] = gate = threading.Event()
+        world.cluster.callback(gate.set)
+        body = {"model": FAR, "instructions": f"{name} {self.passes_text}", "input": trial.text, "store": False,
+                "tools": [{"type": "mcp", "server_label": TOOL, "require_approval": "never"}]}
+        response = ThreadPoolExecutor(1).submit(trial.caller.send, "POST", "/v1/responses", body, 600)
+        eventually("the tool holds it", lambda: any(call.arguments.get("gate") == name for call in world.tool.calls) or response.done())
+        assert not response.done(), response.result()
+        return gate, response
+
+    def use(self, trial: Trial) -> Outcome:
+        trial.prepared[0].set()
+        return Outcome()
+
+    def finish(self, trial: Trial) -> None:
+        trial.outcome = trial.prepared[1].result()
+
+    def is_refused(self, trial: Trial) -> bool:
+        return True
+
+    def for_other(self, trial: Trial, other: Caller) -> Trial:
+        return self.prepared_by_other(trial, other)
+
+
+class ToolCall(LaterRound):
+    """A call with the user's text, which waits behind the others of its round."""
+
+    bill = (3 + HELD_CALLS, 15 + HELD_CALLS, 6)
+    passes_text = True
+    # The arguments of a call are output of a model.
+    text_bytes_max = 1 << 20
+
+    def times_seen(self, trial: Trial, text: str) -> int:
+        word = text.partition("\n")[0].removeprefix("prompt-")
+        return sum(word in call.arguments.get("query", "") for call in trial.world.tool.calls)
+
+
 class Turn(Way):
     """A turn on a WebSocket that was opened before the rule."""
 
@@ -550,6 +597,9 @@ WAYS = [
     Stored("POST /v1/messages/batches/ID/cancel", bill=(0, 0, 0)),
     QueuedJob("batch line /v1/embeddings", bill=INPUT_ONLY, exempt=BATCH_RATE | NO_TEXT_OUT),
     QueuedJob("background job"),
+    LaterRound("later round"),
+    ToolCall("tool call", exempt=because("a tenant has its own list of tools", "access: allowed models", "access: private model")
+             | because("its arguments have passed the guards of their round", *INPUT_CHECKS, MASK_CHECK)),
     Turn("turn"),
     Turn("warm-up turn", fields={"generate": False}, asks_server=False, bill=(0, 0, 0), exempt=NO_WORK | SHARED),
     NewSession("realtime session"),

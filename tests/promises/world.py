@@ -12,16 +12,21 @@ from harness import Cluster, eventually
 from harness.cluster import Host
 from harness.engines import control
 from harness.issuer import Issuer
+from harness.mcp import Call, ToolServer
 from harness.web import Json, metric
 
 from .client import Caller
-from .server import REPLY, ModelServer
+from .server import REPLY, WAIT, ModelServer
 
 # The model of `Cluster.deploy`, which adapters have as their base.
 BASE = "m"
 # It runs beside the base, on a named kind of hardware that is a share of a GPU.
 SHARING = "sharing"
 KEPT_SECONDS = 86400
+# Every tenant has this tool, which is in eu-west.
+TOOL = "gated"
+# Less than the time of a call.
+HELD_SECONDS = 55
 
 
 def new_text(word: str) -> str:
@@ -45,6 +50,15 @@ class World:
         for region, store in self.stores.items():
             cluster.run("region", "set", region, "--store", f"file://{store}")
         cluster.run("issuer", "set", "corp", "--url", self.issuer.url, "--audience", "rhumb")
+        # Calls of the tool wait for the gate that they name.
+        self.gates: dict[str, threading.Event] = {}
+        self.tool = cluster.enter_context(ToolServer(**{WAIT: self.hold}))
+        cluster.run("tool", "create", TOOL, "--url", self.tool.url, "--calls", WAIT, "--regions", "eu-west", "--price", 1)
+
+    def hold(self, call: Call) -> str:
+        if gate := call.arguments.get("gate"):
+            self.gates[gate].wait(HELD_SECONDS)
+        return "done"
 
     def add_edge(self, name: str, region: str) -> Host:
         host = self.cluster.join(name, region, "edge")
@@ -92,7 +106,7 @@ class World:
         """The resources of a tenant that has every feature, and of its policy."""
         features = {"keep_files_seconds": KEPT_SECONDS, "keep_responses_seconds": KEPT_SECONDS, "cache_seconds": KEPT_SECONDS, "fallbacks": True}
         features |= {"service_tiers": True} if service_tiers else {}
-        return {"name": name, "policy": name} | fields, {"name": name} | features | ({"regions": regions} if regions else {})
+        return {"name": name, "policy": name, "tools": [TOOL]} | fields, {"name": name} | features | ({"regions": regions} if regions else {})
 
     def apply(self, resources: Json) -> None:
         # The cluster has only one file for this.

@@ -4,8 +4,10 @@ import shutil
 
 import pytest
 from harness import ask, eventually, tools
+from harness.agent_model import AgentModel, plan
 from harness.batches import Batches, line, tokens
 from harness.issuer import Issuer
+from harness.mcp import ToolServer
 from harness.servers import Cutter, Plan
 from harness.web import Json
 
@@ -243,4 +245,22 @@ def test_an_old_edge_takes_a_new_secret_and_an_old_command_line_undoes_no_rotati
     assert "rotation" in raised.old.rejection("key", "set", key, "--name", "renamed")
     raised.new.run("deployment", "restart", HOUSE)
     raised.until_accepted(raised.key_of_new_tenant(raised.new))
+    raised.assert_no_update_was_rejected()
+
+
+def test_an_old_edge_serves_a_tenant_with_tools_as_one_without(raised: MixedCluster) -> None:
+    old, new = raised.edges[:2]
+    tool = raised.enter_context(ToolServer(note=lambda _: "noted"))
+    raised.new.run("node", "add", f"http://{raised.enter_context(AgentModel()).address}", "--model", "agent=m", "--region", new.region)
+    raised.new.run("tool", "create", "notes", "--url", tool.url, "--calls", "note")
+    key = raised.key_of_new_tenant(raised.new, "--tools", "notes")
+    body = {"model": "agent", "input": plan([("note", {})]), "tools": [{"type": "mcp", "server_label": "notes", "require_approval": "never"}]}
+
+    def kinds_at(edge: Edge) -> list[str]:
+        client = Batches(edge.address, key)
+        response: Json = eventually("it serves", lambda: it if isinstance(it := client.call("POST", "responses", body), dict) else {})
+        return [item["type"] for item in response["output"]]
+
+    assert kinds_at(old) == ["message"] and not tool.calls
+    assert kinds_at(new) == ["mcp_list_tools", "mcp_call", "message"]
     raised.assert_no_update_was_rejected()

@@ -60,6 +60,7 @@ def new_writes(cluster: MixedCluster, region: str) -> list[NewWrite]:
         NewWrite(27, {"policy": [{"name": "live", "live_tool_calls": True}]}, ["cluster version 27", OLDER]),
         NewWrite(31, {"model": [{"name": "bought", "provider_prices": {region: {"input": "1", "output": "2"}}}]}, ["cluster version 31", OLDER]),
         NewWrite(31, {"policy": [{"name": "tiers", "service_tiers": True}]}, ["cluster version 31", OLDER]),
+        NewWrite(32, {"tool": [{"name": "search", "url": "http://127.0.0.1:9/mcp", "calls": ["find"]}]}, ["cluster version 32", OLDER]),
         NewWrite(28, {"tenant": [{"name": "generous", "limits": {"budget_per_month": "5", "extra_budget": {"month": "2026-11", "amount": "1"}}}]}, ["cluster version 28", OLDER]),
         NewWrite(28, {"model": [{"name": "brief", "default_max_tokens": 5, "largest_max_tokens": 9}]}, ["cluster version 28", OLDER]),
         NewWrite(28, ["key", "rotate", cluster.key.split("_")[1]], ["cluster version 28", OLDER]),

@@ -268,6 +268,29 @@ resource "rhumb_deployment" "it" {
 
 
 @case()
+def a_tenant_gets_a_tool_and_loses_it(w: Workspace) -> None:
+    w.write("""
+resource "rhumb_tool" "it" {
+  name   = "search"
+  url    = "https://search.example.net/mcp"
+  calls  = ["find"]
+  serves = "web_search"
+  price  = "0.01"
+}
+resource "rhumb_tenant" "it" {
+  name  = "searching"
+  tools = [rhumb_tool.it.name]
+}""")
+    w.apply()
+    assert (w.stored("tool/search")["price"], w.stored("tenant/searching")["tools"]) == ("0.01", ["search"])
+    w.has_no_drift()
+    w.edit("[rhumb_tool.it.name]", "[]")
+    w.apply()
+    assert "tools" not in w.stored("tenant/searching")
+    w.destroy()
+
+
+@case()
 def guards_stay_unless_the_configuration_names_others(w: Workspace) -> None:
     w.write("""
 resource "rhumb_model" "judge" { name = "judge" }
