@@ -2,6 +2,7 @@
 
 import json
 import threading
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -302,3 +303,45 @@ def test_the_built_in_engine_makes_a_forced_call_of_the_sandboxs_tool(new_sandbo
     clients = [Customer(sandbox, "--tools", "counter") for _ in range(2)]
     forced = {"model": "rhumb-house", "tool_choice": "required", "max_tool_calls": 1, "temperature": 0}
     assert [items(clients[at].respond("Count.", mcp("counter"), **forced))[0]["output"] for at in (0, 0, 1)] == ["1", "2", "1"]
+
+
+def test_a_response_keeps_its_version_and_its_shadow_calls_nothing(sandbox):
+    models = {version: sandbox.enter_context(AgentModel()) for version in ("v1", "v2", "v3")}
+    for version, model in models.items():
+        sandbox.until_server(sandbox.add(model.address, "--version", version), state="serving")
+    sandbox.run("split", "set", "m", "v2=50")
+    sandbox.run("split", "shadow", "m", "v3=100")
+    server = add_tool(sandbox, "notes", note=lambda _: "noted")
+    api = Customer(sandbox, "--tools", "notes")
+    for number in range(30):
+        assert said(api.respond(f"{number} {plan([NOTE], [NOTE])}", mcp("notes"))) == "Results: noted"
+    for version in "v1", "v2":
+        assert set(Counter(chat["messages"][0]["content"] for chat in models[version].chats).values()) == {3}
+    eventually("the shadow has had each first round", lambda: len(models["v3"].chats) == 30)
+    assert len(server.calls) == 60
+
+
+def test_a_guards_model_checks_results_and_without_it_none_passes(sandbox):
+    def judge(body):
+        if any("unjudged" in text for text in body["input"]):
+            return 200, {"another": "dialect"}
+        return 200, {"data": [{"label": "toxic", "probs": [0.99 * ("idiot" in text)]} for text in body["input"]]}
+
+    add_model(sandbox)
+    sandbox.offer({"judge": [sandbox.stage(generate=judge).address]})
+    sandbox.apply({"guard": [{"name": "g", "model": "judge", "timeout_ms": 10_000}]})
+    add_tool(sandbox, "notes", kind=lambda _: "noted", rude=lambda _: "you idiot", odd=lambda _: "unjudged")
+    response = Customer(sandbox, "--tools", "notes", "--guards", "g").respond(plan([("kind", {}), ("rude", {}), ("odd", {})]), mcp("notes"))
+    assert [it["output"] for it in items(response)] == ["noted", None, None] and "has blocked" in said(response) and "no verdict" in said(response)
+
+
+def test_many_tenants_at_once_share_no_session_and_no_bill(sandbox):
+    add_model(sandbox)
+    server = add_tool(sandbox, "notes", note=lambda call: call.headers["rhumb-tenant"])
+    with ThreadPoolExecutor(30) as pool:
+        clients = [*pool.map(lambda _: Customer(sandbox, "--tools", "notes"), range(30))]
+        texts = [*pool.map(lambda api: said(api.respond(plan([NOTE] * 4, [NOTE]), mcp("notes"))), clients * 3)]
+    assert texts == [f"Results: {api.name}" for api in clients * 3]
+    assert set(Counter(call.headers["mcp-session-id"] for call in server.calls).values()) == {5}
+    for api in clients:
+        api.until_billed({"m": [9, 3 * 150, 27], "tool:notes": [15, 15, 0]})
