@@ -57,6 +57,11 @@ pub fn engine(config: engine::Config) -> anyhow::Result<()> {
     serve(|shutdown| async { engine::run(config, shutdown, None).await.context("the engine failed") })
 }
 
+pub fn search(config: search::Config) -> anyhow::Result<()> {
+    begin()?;
+    serve(|shutdown| async { search::run(config, shutdown).await.context("the search replica failed") })
+}
+
 fn begin() -> anyhow::Result<()> {
     logging::start()?;
     daemon::lifeline::watch().context("cannot watch the parent process")?;

@@ -21,9 +21,12 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
     ("routing", "edge/routing", true, &["types"]),
     ("stock", "edge/stock", true, &["types", "openai"]),
     ("guard", "edge/guard", true, &["types", "openai"]),
-    ("batch", "edge/batch", true, &["types", "openai"]),
+    ("vectors", "edge/vectors", true, &["types", "openai"]),
+    // A vector store is an item of a store, and indexing is a job.
+    ("batch", "edge/batch", true, &["types", "openai", "vectors"]),
     ("cache", "edge/cache", true, &["openai"]),
-    ("tools", "edge/tools", true, &["types", "openai"]),
+    // `file_search` is a hosted tool.
+    ("tools", "edge/tools", true, &["types", "openai", "vectors"]),
     ("jwt", "lib/jwt", true, &["types"]),
     // Its tests give the result to the rules of voters.
     ("litellm", "lib/litellm", true, &["types"]),
@@ -109,7 +112,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         &[
             "types", "openai", "proto", "identity", "routing", "stock", "quota", "client", "usage", "daemon",
             "rollout", "configuration", "quota-client", "telemetry", "guard", "batch", "cache", "jwt", "websocket",
-            "tools", "mcp",
+            "tools", "mcp", "vectors",
         ],
     ),
     // It reads the metrics of stock engines as edges do, to restart those that hang.
@@ -123,6 +126,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
         ],
     ),
     ("engine", "engine", false, &["types", "openai"]),
+    ("search", "engine/search", false, &["types", "vectors"]),
     ("weights", "region-agent/weights", false, &["types"]),
     // It asks the hub as agents do.
     ("models", "engine/models", false, &["types", "engine", "terminal", "weights"]),
@@ -223,6 +227,7 @@ const PACKAGES: &[(&str, &str, bool, &[&str])] = &[
             // `rhumb domain geo lookup` works without a cluster.
             "geo",
             "engine",
+            "search",
             "models",
             "weights",
             // `rhumb deployment replay` runs the planner and routing.

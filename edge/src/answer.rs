@@ -12,36 +12,22 @@ mod upgraded;
 use crate::Edge;
 use crate::base::entrance::Entrance;
 use crate::base::network::client::{Api, ClientGone};
-use crate::base::origin::Origin;
-use crate::base::origin::hosted::HostedResponse;
 use crate::base::outcome::Ended;
 use crate::base::refusal::stop::Stop;
 use crate::features::batches::calls::responses;
 use crate::features::cache::lookup::Looked;
 use crate::features::{cache, rollouts};
 use crate::steps::admit;
-use crate::steps::authorize::{Authorized, Credential};
+use crate::steps::authorize::Authorized;
 use crate::steps::deliver::deliver;
 use crate::steps::read;
 use crate::steps::recipient::{Destination, Recipient};
 use crate::steps::record::Record;
 use crate::steps::request::body_bytes::BodyBytes;
 use crate::steps::request::{Kind, Request};
+use crate::steps::sender::Sender;
 use bytes::Bytes;
 use std::sync::Arc;
-
-/// Who sends a request that has no connection of its own, and what it asks for.
-pub(crate) struct Sender<'a> {
-    pub(crate) credential: Credential<'a>,
-    pub(crate) origin: Origin,
-    pub(crate) kind: Kind,
-    /// A hash of the session that its client has named.
-    pub(crate) session: Option<u64>,
-    /// Its end user, unless the body names that.
-    pub(crate) user: Option<types::UserId>,
-    /// Set if it is a round of a background response with hosted tools.
-    pub(crate) hosted: Option<Arc<HostedResponse>>,
-}
 
 impl Edge {
     /// Runs the steps of one request. `record` settles limits and usage when it is dropped, even after an error.
@@ -61,8 +47,7 @@ impl Edge {
                 .await;
         }
         recipient.count_for(caller);
-        // A cached round would repeat its calls, and a cached response would skip them.
-        inference.may_use_cache &= record.hosted.is_none();
+        inference.may_use_cache &= record.may_use_cache();
         let mut chosen = admit::choose(self, caller, parameters, record)?;
         recipient.tier = chosen.admitted.served_tier();
         let looked =
@@ -83,6 +68,18 @@ impl Edge {
     pub(crate) async fn answer_without_client(
         self: &Arc<Self>,
         entrance: Entrance,
+        sender: Sender<'_>,
+        body: Bytes,
+        destination: Destination<'_>,
+    ) -> Result<Ended, Stop> {
+        let mut record = Record::begin(self, entrance, sender.origin.address());
+        self.answer_with_record(&mut record, sender, body, destination).await
+    }
+
+    /// The same for a caller that reads the record afterwards.
+    pub(crate) async fn answer_with_record(
+        self: &Arc<Self>,
+        record: &mut Record<'_>,
         Sender { credential, origin, kind, session, user, hosted }: Sender<'_>,
         body: Bytes,
         destination: Destination<'_>,
@@ -91,22 +88,21 @@ impl Edge {
         if matches!(kind, Kind::Message | Kind::CountTokens) {
             recipient.api = Api::Anthropic;
         }
-        let mut record = Record::begin(self, entrance, origin.address());
         record.operation = kind.operation();
         record.hosted = hosted;
         let outcome: Result<(), Stop> = Box::pin(async {
-            let caller = self.authorize(credential, origin, None, &mut record).await?;
+            let caller = self.authorize(credential, origin, None, record).await?;
             let held = BodyBytes::whole(caller.entry.clone(), body.len())?;
             let mut request = Request { session, user, ..Request::new(kind, body, held) };
-            self.steps(&caller, &mut request, &mut recipient, &mut record).await?;
+            self.steps(&caller, &mut request, &mut recipient, record).await?;
             if recipient.rounds.is_some() {
-                Box::pin(rounds::after_first(self, &caller, &mut recipient, &mut record)).await?;
+                Box::pin(rounds::after_first(self, &caller, &mut recipient, record)).await?;
             }
             Ok(())
         })
         .await;
         if let Err(stop) = &outcome {
-            reject(stop, &mut recipient, &mut record).await;
+            reject(stop, &mut recipient, record).await;
         }
         outcome.map(|()| record.ended())
     }

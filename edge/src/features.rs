@@ -10,3 +10,4 @@ pub(crate) mod models;
 pub(crate) mod own_usage;
 pub(crate) mod rollouts;
 pub(crate) mod tools;
+pub(crate) mod vector_search;

@@ -24,6 +24,7 @@ pub use process::handle::Handle;
 pub use process::prepare::{Prepared, StartError, prepare};
 pub use steps::recipient::Collected;
 pub use steps::request::body_bytes::BODY_BYTES_MAX;
+pub use vectors::names::PREFIX as VECTORS_PREFIX;
 
 pub(crate) use crate::edge::Edge;
 

@@ -157,6 +157,11 @@ fn ways_in(entrance: Entrance) -> Vec<String> {
         Entrance::Turn => &["turn", "warm-up turn"],
         Entrance::BackgroundJob => &["background job"],
         Entrance::Round => &["later round"],
+        Entrance::Indexing => &["indexing"],
+        // The route of a search has the embedding of its query.
+        Entrance::SearchModel => &["reranking"],
+        // It has no text, and runs in each search.
+        Entrance::SearchReplica => &[],
         Entrance::ShadowCopy => &["shadow copy"],
         Entrance::GuardCall => &["guard call"],
         Entrance::GoldenPrompt => &["golden prompt"],
@@ -190,6 +195,14 @@ fn routes() -> Vec<String> {
     let words = strings_in(&calls).map(|word| format!("/ID/{word}"));
     let below = BTreeSet::from_iter([String::new(), "/ID".to_owned()].into_iter().chain(words));
     paths.extend(below.into_iter().map(|rest| format!("{}{rest}", batch::messages::PATH)));
+    let calls = sources("vectors/src/call.rs").concat();
+    let words = BTreeSet::from_iter(strings_in(&calls));
+    for word in &words {
+        let path = format!("/v1/vector_stores/ID/{word}");
+        let below = words.iter().map(|last| format!("{path}/ID/{last}"));
+        let all = [path.clone(), format!("{path}/ID")].into_iter().chain(below);
+        paths.extend(Vec::from_iter(all.filter(|path| !paths.contains(path))));
+    }
     // Only the id of a background response makes a path below `/v1/responses`.
     let id = StoredId::new("us-east".parse().unwrap(), UnixMs(1), Default::default());
     let id = format!("{}{id}", batch::response::PREFIX);
@@ -216,6 +229,7 @@ fn is_among_the_paths(target: &Target) -> bool {
         Target::Stored(call) => match **call {
             Call::Create(_) | Call::List(_) | Call::About(..) => true,
             Call::CreateMessages | Call::ListMessages | Call::AboutMessages(..) => true,
+            Call::AboutVectorStore(..) => true,
         },
     }
 }
@@ -225,6 +239,7 @@ fn collection(kind: batch::names::Kind) -> &'static str {
         batch::names::Kind::File => "/v1/files",
         batch::names::Kind::Job => "/v1/batches",
         batch::names::Kind::Response => "/v1/responses",
+        batch::names::Kind::VectorStore | batch::names::Kind::Indexing => "/v1/vector_stores",
     }
 }
 
@@ -263,8 +278,8 @@ events_of_requests! {
     no_rows {
         // Every row is sent, and a server that is asked again already has the request.
         Sent, AskedAgain,
-        // Jobs and rounds have entrances of their own.
-        Queued, Job, Round,
+        // Jobs, rounds and the steps of searches have entrances of their own.
+        Queued, Job, Round, Searched,
         // These tell how a request went, and send it nowhere.
         Held, Began, Adjusted, Refused, Suspected, FalseAlarm, Broke, Paced, Lost, Other,
     }
@@ -276,6 +291,7 @@ fn kept_under(field: PolicyField) -> &'static [&'static str] {
         PolicyField::KeepResponsesSeconds => &["stored responses"],
         PolicyField::CacheSeconds => &["cache"],
         PolicyField::KeepFilesSeconds => &["files", "jobs", "responses"],
+        PolicyField::Embedder => &["vector_stores", "indexings"],
         PolicyField::Regions
         | PolicyField::Priority
         | PolicyField::Resume
@@ -289,6 +305,7 @@ fn kept_under(field: PolicyField) -> &'static [&'static str] {
         | PolicyField::ScaleForBatches
         | PolicyField::SubjectsShare
         | PolicyField::ServiceTiers
+        | PolicyField::Reranker
         | PolicyField::LiveToolCalls => &[],
         // Engines keep that cache, and Rhumb only says who shares it.
         PolicyField::PromptCache => &[],
@@ -298,7 +315,7 @@ fn kept_under(field: PolicyField) -> &'static [&'static str] {
 /// The fields of the shared types that name a tenant, each with the rows of what it says is that tenant's.
 const NAMES_A_TENANT: &[(&str, &[&str])] = &[
     ("Tenant.name", &["resource tenant"]),
-    ("Owner.tenant", &["files", "jobs", "responses"]),
+    ("Owner.tenant", &["files", "jobs", "responses", "vector_stores", "indexings"]),
     ("LimitId.tenant", &["budgets"]),
     ("UsageLine.tenant", &["ledger"]),
     ("Question.tenant", &["ledger"]),

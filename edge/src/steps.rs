@@ -5,6 +5,7 @@ pub(crate) mod authorize;
 pub(crate) mod inference;
 pub(crate) mod read;
 pub(crate) mod request;
+pub(crate) mod sender;
 pub(crate) mod translate;
 
 // Choosing its version, and reserving what it may use.

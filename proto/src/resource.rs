@@ -71,6 +71,8 @@ impl From<&Resource> for v1::Resource {
                 subjects_share: policy.subjects_share,
                 live_tool_calls: policy.live_tool_calls,
                 service_tiers: policy.service_tiers,
+                embedder: policy.embedder.as_ref().map(ToString::to_string),
+                reranker: policy.reranker.as_ref().map(ToString::to_string),
             }),
             Resource::Tenant(tenant) => Wire::Tenant(v1::Tenant {
                 name: tenant.name.to_string(),
@@ -123,6 +125,8 @@ impl From<&Resource> for v1::Resource {
                 aliases: texts(&model.aliases),
                 default_max_tokens: model.default_max_tokens,
                 largest_max_tokens: model.largest_max_tokens,
+                query_prefix: (*model.query_prefix).clone(),
+                document_prefix: (*model.document_prefix).clone(),
             }),
             Resource::Version(version) => Wire::Version((&**version).into()),
             Resource::Split(split) => Wire::Split((&**split).into()),
@@ -175,7 +179,11 @@ impl TryFrom<v1::Resource> for Resource {
             Wire::Node(node) => Ok(Self::Node(Box::new(node.try_into()?))),
             Wire::Policy(policy) => Ok(Self::Policy(Policy {
                 name: parse("name", &policy.name)?,
-                regions: policy.regions.map(|regions| parse_all("regions", &regions.names)).transpose()?,
+                regions: policy
+                    .regions
+                    .map(|regions| parse_all("regions", &regions.names))
+                    .transpose()?
+                    .into(),
                 priority: match v1::Priority::try_from(policy.priority) {
                     // Older peers do not set this field.
                     Ok(v1::Priority::Unspecified) => Priority::default(),
@@ -216,6 +224,8 @@ impl TryFrom<v1::Resource> for Resource {
                 subjects_share: policy.subjects_share,
                 live_tool_calls: policy.live_tool_calls,
                 service_tiers: policy.service_tiers,
+                embedder: policy.embedder.map(|it| parse("embedder", &it)).transpose()?,
+                reranker: policy.reranker.map(|it| parse("reranker", &it)).transpose()?,
             })),
             Wire::Tenant(tenant) => Ok(Self::Tenant(Tenant {
                 name: parse("name", &tenant.name)?,
@@ -247,7 +257,7 @@ impl TryFrom<v1::Resource> for Resource {
                 .into(),
                 suspended: key.suspended,
             })),
-            Wire::Model(model) => Ok(Self::Model(Model {
+            Wire::Model(model) => Ok(Self::Model(Box::new(Model {
                 name: parse("name", &model.name)?,
                 first_token_seconds: model.first_token_seconds,
                 stall_seconds: model.stall_seconds,
@@ -262,7 +272,9 @@ impl TryFrom<v1::Resource> for Resource {
                 aliases: parse_all("aliases", &model.aliases)?.into(),
                 default_max_tokens: model.default_max_tokens,
                 largest_max_tokens: model.largest_max_tokens,
-            })),
+                query_prefix: model.query_prefix.into(),
+                document_prefix: model.document_prefix.into(),
+            }))),
             Wire::Version(version) => Ok(Self::Version(Box::new(version.try_into()?))),
             Wire::Split(split) => Ok(Self::Split(Box::new(split.try_into()?))),
             Wire::Rollout(rollout) => Ok(Self::Rollout(Box::new(rollout.try_into()?))),

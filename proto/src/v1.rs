@@ -232,6 +232,11 @@ pub struct Policy {
     /// Cluster version 31 or later.
     #[prost(bool, tag = "19")]
     pub service_tiers: bool,
+    /// Cluster version 33 or later, like the field below.
+    #[prost(string, optional, tag = "20")]
+    pub embedder: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "21")]
+    pub reranker: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// An absent field means no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -463,6 +468,11 @@ pub struct Model {
     /// Cluster version 31 or later.
     #[prost(message, repeated, tag = "11")]
     pub provider_prices: ::prost::alloc::vec::Vec<ProviderPrice>,
+    /// Cluster version 33 or later, like the field below.
+    #[prost(string, optional, tag = "12")]
+    pub query_prefix: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "13")]
+    pub document_prefix: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProviderPrice {

@@ -129,7 +129,8 @@ fn refuse(node: &Node, kind: Kind, refusal: &Refusal) -> IngressResponse {
 
 /// Whether requests for this path are passed to an engine.
 fn is_served(path: &str) -> bool {
-    matches!(path, CHAT | COMPLETIONS | header::RESUME_PATH) || openai::pass_through::path(path).is_some()
+    matches!(path, CHAT | COMPLETIONS | header::RESUME_PATH | header::SEARCH_PATH)
+        || openai::pass_through::path(path).is_some()
 }
 
 /// One line for each version that runs here. Older edges limit its length, and do not ask for the servers.

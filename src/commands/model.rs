@@ -48,6 +48,12 @@ pub enum Model {
         /// A higher `max_tokens` is lowered to this; or none [default: none]
         #[arg(long, alias = "max-tokens", value_name = "N", value_parser = tokens)]
         largest_max_tokens: Option<Tokens>,
+        /// What it expects before a query when it embeds for a vector store, such as 'query: '; empty for nothing
+        #[arg(long, value_name = "TEXT")]
+        query_prefix: Option<String>,
+        /// The same before the chunk of a file, such as 'passage: '
+        #[arg(long, value_name = "TEXT")]
+        document_prefix: Option<String>,
         /// What the lines of batches pay, as a percentage of its price [default: 100]
         #[arg(long, value_name = "PERCENT")]
         batch_price: Option<u32>,
@@ -137,6 +143,8 @@ impl Model {
                 long_context,
                 default_max_tokens,
                 largest_max_tokens,
+                query_prefix,
+                document_prefix,
                 batch_price,
                 provider_price,
                 timeouts,
@@ -151,6 +159,8 @@ impl Model {
                     provider_prices: provider_price,
                     default_max_tokens: default_max_tokens.map(|it| it.0),
                     largest_max_tokens: largest_max_tokens.map(|it| it.0),
+                    query_prefix,
+                    document_prefix,
                     aliases: aliases.map(|names| names.into_iter().filter(is_some).collect()),
                 };
                 let plan = model::plan_change(&cluster, &name, timeouts.into(), others).await?;
@@ -331,6 +341,8 @@ fn render(model: &Row) -> String {
     text.extend(model.long_context.iter().map(|other| format!("long context: {other}\n")));
     text.extend(model.default_max_tokens.map(|tokens| format!("default max_tokens: {tokens}\n")));
     text.extend(model.largest_max_tokens.map(|tokens| format!("largest max_tokens: {tokens}\n")));
+    text.extend(model.query_prefix.iter().map(|prefix| format!("query prefix: {prefix:?}\n")));
+    text.extend(model.document_prefix.iter().map(|prefix| format!("document prefix: {prefix:?}\n")));
     for (region, types::Price { input, cached_input, output }) in &model.provider_prices {
         text +=
             &format!("provider in {region} charges: {input} input, {cached_input} cached, {output} output\n");

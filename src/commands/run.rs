@@ -117,6 +117,10 @@ impl Run {
             Self::Voter(config) => role::control_plane(&config.path),
             Self::Agent(config) => role::region_agent(&config.path),
             Self::Dns(config) => role::dns(&config.path),
+            Self::Engine(engine) if engine.version == Some(ModelVersion::SEARCH) => {
+                let Engine { listen, replica, slots, .. } = *engine;
+                role::search(search::Config { listen, replica, slots })
+            }
             Self::Engine(engine) => role::engine(block_on(engine.config())?),
         }
     }

@@ -199,6 +199,12 @@ pub struct PolicyOptions {
     /// Whether requests may choose a service_tier, such as flex: the class and the price of batches [default: false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     service_tiers: Option<bool>,
+    /// The model that embeds for its vector stores, which also need `--keep-files`; or none [default: none]
+    #[arg(long, value_name = "MODEL")]
+    embedder: Option<ModelName>,
+    /// The model that orders the results of their searches, or none [default: none]
+    #[arg(long, value_name = "MODEL")]
+    reranker: Option<ModelName>,
 }
 
 /// `None` for `off`.
@@ -398,6 +404,8 @@ impl From<PolicyOptions> for TenantChange {
             subjects_share: options.subjects_share,
             live_tool_calls: options.live_tool_calls,
             service_tiers: options.service_tiers,
+            embedder: options.embedder.map(unless_none),
+            reranker: options.reranker.map(unless_none),
             // These belong to the tenant. They are named, so that a new field of a policy cannot lack its flag.
             limits: LimitsChange::default(),
             model_limits: None,
@@ -464,6 +472,10 @@ fn state(row: &Row) -> &'static str {
     if row.suspended { "suspended" } else { "active" }
 }
 
+fn unless_none(model: ModelName) -> Option<ModelName> {
+    (model.as_str() != "none").then_some(model)
+}
+
 fn render(row: &Row, limits_met: &[LimitMet]) -> String {
     // Without `..`, so that a new field cannot be left out.
     let Row {
@@ -487,6 +499,8 @@ fn render(row: &Row, limits_met: &[LimitMet]) -> String {
         subjects_share,
         live_tool_calls,
         service_tiers,
+        embedder,
+        reranker,
         limits,
         model_limits,
         models,
@@ -532,6 +546,8 @@ fn render(row: &Row, limits_met: &[LimitMet]) -> String {
         line("late batches", &if *scale_for_batches { "get replicas" } else { "expire" }),
         line("subjects share", &if *subjects_share { "yes" } else { "no" }),
         line("tool calls", &if *live_tool_calls { "live" } else { "may be held" }),
+        embedder.as_ref().map(|model| line("embedder", model)).unwrap_or_default(),
+        reranker.as_ref().map(|model| line("reranker", model)).unwrap_or_default(),
         line("service tiers", &if *service_tiers { "yes" } else { "no" }),
         line("fallbacks", &if *fallbacks { "yes" } else { "no" }),
         line("engine fields", &if *engine_fields { "yes" } else { "no" }),

@@ -63,8 +63,8 @@ pub struct Set {
     /// Send no token
     #[arg(long, conflicts_with = "secret")]
     no_secret: bool,
-    /// web_search makes it the search of both APIs, and its one call gets `query`; or none [default: none]
-    #[arg(long, value_name = "TYPE", value_parser = ["web_search", "none"])]
+    /// What its one call does: the search of both APIs, that of your own vector database, or getting the text of a PDF [default: none]
+    #[arg(long, value_name = "TYPE", value_parser = ["web_search", "file_search", "convert", "none"])]
     serves: Option<String>,
     /// Where it processes data, separated by commas, or anywhere. A tenant with regions must have all of them
     /// [default: anywhere]

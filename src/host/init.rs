@@ -246,7 +246,7 @@ impl Init {
         Ok([
             Resource::Tenant(Tenant::named(tenant.clone())),
             Resource::Key(Key::new(key, tenant)),
-            Resource::Model(Model::named(model.clone())),
+            Resource::Model(Model::named(model.clone()).into()),
             Resource::Version(Box::new(Version::new(
                 version,
                 model.clone(),

@@ -43,6 +43,7 @@ pub enum Feature {
     Cache,
     Issuers,
     Tools,
+    VectorStores,
     SharedLimits,
     UsageExport,
     Backups,
@@ -66,6 +67,7 @@ types::text_enum! { Feature {
     Cache: "cache",
     Issuers: "issuers",
     Tools: "tools",
+    VectorStores: "vector-stores",
     SharedLimits: "shared-limits",
     UsageExport: "usage-export",
     Backups: "backups",
@@ -150,6 +152,19 @@ impl Feature {
             Self::Cache => vec![(Edge, Memory { bytes: CACHE_MIB << 20, purpose: "for cached responses" })],
             Self::Issuers => vec![(Edge, https("issuers")), (Operator, https("issuers"))],
             Self::Tools => vec![(Edge, chosen_port("tools")), (Operator, chosen_port("tools"))],
+            Self::VectorStores => vec![
+                (RegionAgent, https("buckets")),
+                (
+                    RegionAgent,
+                    Bucket {
+                        bucket: BucketKind::Store,
+                        all_regions: false,
+                        prefix: edge::VECTORS_PREFIX,
+                        rights: &[Read],
+                    },
+                ),
+                (RegionAgent, Memory { bytes: search::MEMORY_BYTES_MAX, purpose: "for each search replica" }),
+            ],
             Self::SharedLimits => vec![(Edge, chosen_port("Redis"))],
             Self::UsageExport => vec![
                 (Edge, https("buckets")),

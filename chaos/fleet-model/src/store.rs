@@ -37,7 +37,7 @@ impl Store {
     }
 
     pub fn deploy(&mut self, deployment: Deployment) {
-        self.put(Resource::Model(Model::named(deployment.model.clone())));
+        self.put(Resource::Model(Model::named(deployment.model.clone()).into()));
         self.put(Resource::Deployment(Box::new(deployment)));
     }
 

@@ -1,4 +1,7 @@
-//! Runs the batches and background responses of a drill's tenants through the public API, and fetches their output.
+//! Runs the batches, background responses and searches of a drill's tenants through the public API, and fetches their
+//! output.
+
+mod searches;
 
 use crate::running::Running;
 use crate::tool::Tool;
@@ -18,6 +21,7 @@ pub async fn run_all(running: &Running<'_>) -> Vec<Batch> {
         let work = async {
             match settings.batch_lines {
                 Some(lines) => owner.run_batch(lines).await,
+                None if let Some(count) = settings.searches => owner.run_searches(count).await,
                 None => {
                     try_join_all((0..settings.tool_responses.unwrap_or(0)).map(|at| owner.run_response(at)))
                         .await
@@ -26,7 +30,11 @@ pub async fn run_all(running: &Running<'_>) -> Vec<Batch> {
         };
         let output = running.abort.run_until_cancelled(work).await;
         let output = output.unwrap_or_else(|| Err("the drill was aborted".to_owned()));
-        let what = if settings.batch_lines.is_some() { "a batch" } else { "a set of background responses" };
+        let what = match (settings.batch_lines, settings.searches) {
+            (Some(_), _) => "a batch",
+            (None, Some(_)) => "a series of searches",
+            (None, None) => "a set of background responses",
+        };
         running.tell(&if output.is_ok() {
             format!("{what} has completed")
         } else {
@@ -35,7 +43,10 @@ pub async fn run_all(running: &Running<'_>) -> Vec<Batch> {
         Batch { tenant, ended: running.now(), output }
     };
     let tenants = running.drill.tenants.iter().enumerate();
-    join_all(tenants.filter(|(_, it)| it.batch_lines.or(it.tool_responses).is_some()).map(run)).await
+    join_all(
+        tenants.filter(|(_, it)| it.batch_lines.or(it.tool_responses).or(it.searches).is_some()).map(run),
+    )
+    .await
 }
 
 struct Owner<'a> {
@@ -119,10 +130,7 @@ impl Owner<'_> {
                 json!({"custom_id": number.to_string(), "method": "POST", "url": ENDPOINT, "body": body})
             )
         }));
-        let part = "--drill\r\ncontent-disposition: form-data; name=";
-        format!(
-            "{part}\"purpose\"\r\n\r\nbatch\r\n{part}\"file\"; filename=\"drill.jsonl\"\r\n\r\n{lines}\r\n--drill--\r\n"
-        )
+        form("batch", "drill.jsonl", &lines)
     }
 
     /// It goes to the edge of the first region, and only once, because a second batch would be billed too.
@@ -162,6 +170,13 @@ impl Owner<'_> {
 }
 
 type Reply = Result<(u16, Bytes), &'static str>;
+
+fn form(purpose: &str, filename: &str, content: &str) -> String {
+    let part = "--drill\r\ncontent-disposition: form-data; name=";
+    format!(
+        "{part}\"purpose\"\r\n\r\n{purpose}\r\n{part}\"file\"; filename=\"{filename}\"\r\n\r\n{content}\r\n--drill--\r\n"
+    )
+}
 
 fn failure(path: &str, reply: Reply) -> String {
     let cause = reply.map_or_else(str::to_owned, |(status, body)| {

@@ -1,5 +1,6 @@
 //! The clients of a drill: their tenants, their requests, and the responses that they would get without faults.
 
+use crate::embedder::Embedder;
 use crate::issuer::Issuer;
 use crate::site;
 use crate::stage::{self, OTHER_WEIGHTS, Stage};
@@ -31,6 +32,8 @@ pub struct Clients {
     pub issuer: Option<Issuer>,
     /// If a tenant has `tool_responses`.
     pub tool: Option<Tool>,
+    /// If a tenant has `searches`.
+    embedder: Option<Embedder>,
     pub chats: Vec<Chat>,
     pub is_deterministic: bool,
 }
@@ -66,6 +69,7 @@ impl Clients {
             tenants: Vec::new(),
             issuer: None,
             tool: None,
+            embedder: None,
             chats: Vec::new(),
             is_deterministic: false,
         }
@@ -89,6 +93,12 @@ impl Clients {
             let tool = self.tool.insert(Tool::start().await.context("cannot start a tool")?);
             stage.site.succeed(&tool.creation(), None).await?;
         }
+        if drill.has_searches() {
+            let embedder = self.embedder.insert(Embedder::start().await.context("cannot start an embedder")?);
+            for command in embedder.creation(&stage.regions[0]) {
+                stage.site.succeed(&command, None).await?;
+            }
+        }
         let creations =
             self.tenants.iter_mut().zip(&policies).map(|(it, policy)| it.create(policy, drill, stage));
         join_all(creations).await.into_iter().collect::<anyhow::Result<()>>()?;
@@ -107,7 +117,7 @@ impl Clients {
             stage.site.succeed(&self.fill(command), None).await?;
         }
         let deadline = Instant::now() + STEADY_WITHIN;
-        while !drill.setup.is_empty() && !stage.is_healthy().await {
+        while (!drill.setup.is_empty() || drill.has_searches()) && !stage.is_healthy().await {
             anyhow::ensure!(Instant::now() < deadline, "`rhumb status` shows a problem after the setup");
             sleep(RETRY).await;
         }
@@ -286,6 +296,9 @@ fn policy(tenant: &Tenant) -> String {
     }
     if tenant.tool_responses.is_some() {
         options += &format!(" --keep-files 1d --tools {}", Tool::NAME);
+    }
+    if tenant.searches.is_some() {
+        options += &format!(" --keep-files 1d --embedder {}", Embedder::MODEL);
     }
     if !tenant.regions.is_empty() {
         options += &format!(

@@ -6,7 +6,7 @@
 //! - `timeline` starts the faults, `floods` are those that the runner makes itself, and `watch` looks on
 //! - `traffic`, `batches`: the load; `running`: what all of these share; `live` shows it; `cpu`: what the host gives it
 //! - `clients`: tenants and their undisturbed responses; `history`: the load of the voters, and its checks
-//! - `issuer`: signs the tokens of clients; `tool`: counts their calls; both have faults of their own
+//! - `issuer`: signs the tokens of clients; `tool`: counts their calls; both have faults of their own. `embedder` is for searches
 //! - `stage`: the sandbox or cluster
 //! - `options`: those of `run`; `files`: finds drills; `results`: prints and saves reports
 //! - [`injector`]: the process that makes one fault and reverts it; `host`: the same in a cluster, under a `lease`
@@ -17,6 +17,7 @@ mod batches;
 pub mod cli;
 mod clients;
 mod cpu;
+mod embedder;
 mod faults;
 mod files;
 mod floods;

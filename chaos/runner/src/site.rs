@@ -19,7 +19,6 @@ use terminal::say;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::time::timeout;
 use types::admin::replicas::Replica;
-use types::intent;
 use types::{NodeKey, RegionName, access};
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -63,16 +62,15 @@ impl Site {
 
     /// The ids of the process, or of all engines of its host. Empty if it does not run.
     pub async fn pids(&self, process: &Process) -> anyhow::Result<Vec<Pid>> {
-        self.pids_in_role(process, None).await
+        self.pids_if(process, |_| true).await
     }
 
-    /// With a `role`, other engines are left out.
-    pub async fn pids_in_role(
+    /// The same for the engines that are meant.
+    pub async fn pids_if(
         &self,
         process: &Process,
-        role: Option<intent::Role>,
+        is_meant: impl Fn(&&Replica) -> bool,
     ) -> anyhow::Result<Vec<Pid>> {
-        let is_meant = |replica: &&Replica| role.is_none() || replica.role == role;
         if self.is_host() {
             return units::pids(process.role, is_meant).await;
         }

@@ -7,7 +7,7 @@
 //! - [`served_model`]: the models to serve; [`task`]: what each is for
 //! - [`supervise`], [`ready`], [`replicas`]: the processes, and whether they are ready
 //! - [`progress`], [`report`]: what `up` prints
-//! - [`up`], [`detach`]: `rhumb up`; [`control`]: how the other commands talk to it; its [`console`] and [`tool_server`]
+//! - [`up`], [`detach`]: `rhumb up`; [`control`]: how the other commands talk to it; its [`console`], [`tool_server`] and [`manual`]
 //! - [`down`], [`status`], [`ps`], [`start`], [`link`], [`logs`], [`view`]: the other commands
 
 pub mod claim;
@@ -19,6 +19,7 @@ mod firsthand;
 pub mod layout;
 pub mod link;
 pub mod logs;
+pub mod manual;
 pub mod paths;
 pub mod progress;
 pub mod ps;

@@ -26,6 +26,9 @@ pub struct Report {
     pub dns: Option<String>,
     /// URL of the web console.
     pub console: Option<String>,
+    /// The id of the vector store with the manual, after `--search`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vector_store: Option<String>,
     pub data_dir: PathBuf,
     pub regions: Vec<RegionReport>,
 }
@@ -54,6 +57,7 @@ impl Report {
             models: vec![Offer { name: model.clone(), task: Task::Chat }],
             dns: Some(layout.name_server().name_server().to_string()),
             console: None,
+            vector_store: None,
             data_dir: paths.data().to_owned(),
             regions,
         }
@@ -87,6 +91,13 @@ impl Report {
                  -H 'authorization: Bearer {api_key}' \\\n    \
                  -H 'content-type: application/json' \\\n    \
                  -d '{{{fields}}}'\n\n"
+            );
+        }
+        if let Some(id) = &self.vector_store {
+            text += &format!(
+                "Search the manual:\n\n  curl {endpoint}/vector_stores/{id}/search \\\n    \
+                 -H 'authorization: Bearer {api_key}' \\\n    \
+                 -d '{{\"query\":\"How do I replace a leaked key?\",\"max_num_results\":3}}'\n\n"
             );
         }
         for (title, words) in self.next_steps() {

@@ -4,6 +4,7 @@
 pub mod domain;
 pub mod guard;
 mod model;
+pub mod search;
 pub mod tools;
 
 use crate::layout::{Host, Layout, Role};
@@ -93,6 +94,7 @@ impl Seed {
         if let Some(mut tenant) = find::<Tenant>(current, &ResourceId::Tenant(tenant())).cloned() {
             self.guard_that_differs(current, &mut tenant, &mut second);
             self.tools_that_differ(current, &mut tenant, &mut second);
+            self.search_that_differs(current, &mut tenant, &mut second);
             replace(current, &mut second, Resource::Tenant(tenant));
         }
         [first, second].into_iter().filter(|batch| !batch.is_empty()).collect()
@@ -109,10 +111,11 @@ impl Seed {
         resources.extend(self.requested_guard(&mut tenant));
         resources
             .extend(self.requested_tools(&mut tenant).into_iter().map(|tool| Resource::Tool(tool.into())));
+        resources.extend(self.requested_search(&Resources::new(), &mut tenant));
         resources.extend([Resource::Tenant(tenant), Resource::Key(self.key.clone())]);
         for model in &self.served.models {
             resources.extend([
-                Resource::Model(Model::named(model.name().clone())),
+                Resource::Model(Model::named(model.name().clone()).into()),
                 Resource::Version(Box::new(model.version.clone())),
                 Resource::Deployment(Box::new(self.deployment(model))),
             ]);
@@ -247,7 +250,7 @@ mod tests {
             is_requested: !replaces.is_empty(),
         };
         let retired = replaces.iter().map(|name| name.parse().unwrap()).collect();
-        Served { models: vec![model], retired, guard: None }
+        Served { models: vec![model], retired, guard: None, embedder: None }
     }
 
     fn seed(regions: &str, dir: &str, step_time_ms: Option<u64>) -> Seed {

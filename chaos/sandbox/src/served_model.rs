@@ -4,7 +4,7 @@
 
 use crate::layout::ENGINES_PER_REGION;
 use crate::paths::Paths;
-use crate::seed::guard;
+use crate::seed::{guard, search};
 use crate::task::{Offer, Task};
 use anyhow::Context;
 use clap::{Args, ValueEnum};
@@ -36,6 +36,9 @@ pub struct Choice {
     /// threats; stays until `--also` leaves that model out
     #[arg(long)]
     guard: bool,
+    /// Serve all-MiniLM-L6-v2 too (90 MB), let the sandbox's tenant have vector stores, and index Rhumb's manual in one
+    #[arg(long)]
+    pub search: bool,
     /// Round the weights of all these models when loading them: half the memory, and faster [default: the value of the
     /// last start, or none]
     #[arg(long, value_name = "TYPE")]
@@ -56,6 +59,8 @@ pub struct Served {
     pub retired: Vec<ModelName>,
     /// The model of `--guard`.
     pub guard: Option<ModelName>,
+    /// The model of `--search`.
+    pub embedder: Option<ModelName>,
 }
 
 /// A model on disk.
@@ -137,9 +142,10 @@ pub async fn find(
 
     kept.also.clear();
     let mut texts = others(choice, &before, &kept.model.name)?;
-    if choice.guard {
-        texts.retain(|text| text.to_string_lossy().split('@').next() != Some(guard::MODEL));
-        texts.push(Path::new(guard::MODEL));
+    let of_options = [(choice.search, search::MODEL), (choice.guard, guard::MODEL)];
+    for (_, model) in of_options.iter().filter(|(is_wanted, _)| *is_wanted) {
+        texts.retain(|text| text.to_string_lossy().split('@').next() != Some(model));
+        texts.push(Path::new(model));
     }
     for text in texts {
         let hint = "name the other models with `--also`, or remove them with `--also none`";
@@ -152,8 +158,10 @@ pub async fn find(
         kept.also.push(named);
         models.push(model);
     }
-    let guard = kept.also.last().filter(|_| choice.guard).map(|last| last.name.clone());
-    kept.also_replaces.extend(guard.clone());
+    let mut last_first = kept.also.iter().rev().map(|it| it.name.clone());
+    let guard = choice.guard.then(|| last_first.next()).flatten();
+    let embedder = choice.search.then(|| last_first.next()).flatten();
+    kept.also_replaces.extend(guard.iter().chain(&embedder).cloned());
     if !choice.also.is_empty() || choice.quantize.is_some() {
         kept.also_replaces.extend(before.also.iter().chain(&kept.also).map(|it| it.name.clone()));
         kept.also_replaces.sort();
@@ -165,7 +173,7 @@ pub async fn find(
     }
     let replaced = BTreeSet::from_iter(kept.replaces.into_iter().chain(kept.also_replaces));
     let retired = replaced.into_iter().filter(|name| models.iter().all(|it| it.name() != name)).collect();
-    Ok(Served { models, retired, guard })
+    Ok(Served { models, retired, guard, embedder })
 }
 
 /// After the cluster serves the models, only operators change them.

@@ -2,7 +2,7 @@
 
 use crate::claim::{self, Claim, Subnet};
 use crate::control::{self, Question, Reply, Request};
-use crate::layout::{Instance, Layout, Regions};
+use crate::layout::{Instance, Layout, Regions, Role};
 use crate::paths::Paths;
 use crate::progress::{Message, Progress, Step, send};
 use crate::ready::{self, NotReady, Started};
@@ -13,7 +13,7 @@ use crate::served_model::ServedModel;
 use crate::supervise::{Exit, Supervisor};
 use crate::view::View;
 use crate::write::{self, Written};
-use crate::{Data, console, detach, kept_layout_if_any, link, logs, served_model, tool_server};
+use crate::{Data, console, detach, kept_layout_if_any, link, logs, manual, served_model, tool_server};
 use ::console::Drills;
 use anyhow::{Context, bail};
 use chaos::network::{Faults, Network};
@@ -144,6 +144,17 @@ fn present(report: &Report, audience: Audience, rhumb: &Invocation) -> anyhow::R
     Ok(())
 }
 
+/// Also indexes the manual, if that was asked for.
+async fn until_ready(begun: Started, steps: mpsc::Sender<Step>) -> Result<Option<String>, NotReady> {
+    let for_manual = begun.seed.served.embedder.is_some().then(|| (begun.layout.clone(), begun.key.clone()));
+    ready::everything(begun, steps).await?;
+    let Some((layout, key)) = for_manual else { return Ok(None) };
+    manual::index(&layout, &key).await.map(Some).map_err(|error| NotReady {
+        instance: Instance { region: layout.regions.names()[0].clone(), role: Role::Edge },
+        problem: format!("cannot index the manual: {}", failure::chain(&error).join(": ")),
+    })
+}
+
 /// The cluster keeps its tools, so every start after one with `--tool` needs their server.
 fn start_tools(
     is_requested: bool,
@@ -177,8 +188,8 @@ struct Sandbox {
     exited: mpsc::Receiver<Exit>,
     requests: mpsc::Receiver<Request>,
     steps: mpsc::Receiver<Step>,
-    /// None after everything is ready.
-    waiting: Option<JoinHandle<Result<(), NotReady>>>,
+    /// None after everything is ready. It returns the vector store of the manual.
+    waiting: Option<JoinHandle<Result<Option<String>, NotReady>>>,
     signals: Signals,
     data: Claim,
     _subnet: Claim,
@@ -187,7 +198,7 @@ struct Sandbox {
 
 enum Event {
     Step(Step),
-    Ready(Result<(), NotReady>),
+    Ready(Result<Option<String>, NotReady>),
     Exited(Exit),
     Request(Request),
     Signal,
@@ -244,7 +255,7 @@ impl Sandbox {
         let report = Report { console, models, ..report };
         let (step, steps) = mpsc::channel(STEPS_MAX);
         let begun = Started { layout: layout.clone(), paths: paths.clone(), key, seed: intent };
-        let waiting = Some(tokio::spawn(ready::everything(begun, step)));
+        let waiting = Some(tokio::spawn(until_ready(begun, step)));
         let looks = tokio::time::interval(LOOK_EVERY);
         Ok(Self {
             layout,
@@ -275,7 +286,8 @@ impl Sandbox {
         loop {
             match self.next().await {
                 Event::Step(step) => progress.step(&step),
-                Event::Ready(Ok(())) => {
+                Event::Ready(Ok(vector_store)) => {
+                    self.report.vector_store = vector_store;
                     served_model::settle(&self.paths)?;
                     progress.end();
                     present(&self.report, audience, rhumb)?;

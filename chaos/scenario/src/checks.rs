@@ -46,6 +46,10 @@ pub fn all(drill: &Drill, seen: &Observation) -> Vec<Check> {
             findings.push(("background responses completed", completion(seen, batch)));
             continue;
         }
+        if drill.tenants[batch.tenant].searches.is_some() {
+            findings.push(("each search found its page", completion(seen, batch)));
+            continue;
+        }
         findings.push(("the batch completed", completion(seen, batch)));
         findings.push(("one result per line", results(drill, batch)));
     }
@@ -358,7 +362,7 @@ pub(crate) fn percentile(values: &mut [Duration], percent: usize) -> Option<Dura
 pub const HISTORY: &str = "no write lost, no read stale";
 /// The cause of a request that was limited although its tenant has no limit.
 pub(crate) const UNLIMITED: &str = "429 without a limit";
-const INCOMPLETE: &str = "a batch or a background response has not completed";
+const INCOMPLETE: &str = "a batch, a background response or a search has not completed";
 /// Edges notice within two rounds of probes that a fault has ended.
 const AFTERMATH: Duration = Duration::from_secs(2);
 /// An edge has tokens on disk after 250 ms. The rest is for their way to the client, and for a busy host.

@@ -129,7 +129,7 @@ pub enum Entrance {
 #[serde(deny_unknown_fields)]
 pub struct Tenant {
     pub name: String,
-    /// Its part of the load, relative to the others. With 0, it only sends floods, its batch and its background responses.
+    /// Its part of the load, relative to the others. With 0, it only sends floods, its batch, its background responses or its searches.
     #[serde(default = "one")]
     pub weight: u32,
     #[serde(default)]
@@ -154,6 +154,10 @@ pub struct Tenant {
     /// tool once, which takes 5 s. They must complete within `recovery` after the last fault. Needs a new sandbox.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tool_responses: Option<u32>,
+    /// When the load begins, it fills a vector store in the first region, and then searches that this many times, ten a
+    /// second. Each search must find its own page. Needs a new sandbox.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub searches: Option<u32>,
 }
 
 /// Ends the drill early, and reverts all faults.
@@ -253,6 +257,10 @@ impl Drill {
         self.tenants.iter().any(|tenant| tenant.batch_lines.is_some())
     }
 
+    pub fn has_searches(&self) -> bool {
+        self.tenants.iter().any(|tenant| tenant.searches.is_some())
+    }
+
     pub fn has_tool(&self) -> bool {
         self.tenants.iter().any(|tenant| tenant.tool_responses.is_some())
     }
@@ -343,6 +351,7 @@ fn one_tenant() -> Vec<Tenant> {
         jwt: false,
         batch_lines: None,
         tool_responses: None,
+        searches: None,
     }]
 }
 

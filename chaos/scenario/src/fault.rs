@@ -49,6 +49,9 @@ pub enum Fault {
         /// Only engines with this role.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         role: Option<types::intent::Role>,
+        /// Only the engines of this model.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        model: Option<String>,
     },
     /// SIGTERM. The process is started again at the end.
     Terminate {},

@@ -82,7 +82,7 @@ pub struct Tokens {
     pub durable: u64,
 }
 
-/// The batch of a tenant with `batch_lines`, or the background responses of one with `tool_responses`.
+/// The batch of a tenant with `batch_lines`, or the work of one with `tool_responses` or `searches`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Batch {
     /// Its position in the drill.

@@ -71,8 +71,12 @@ fn check_tenant(tenant: &Tenant, drill: &Drill) -> Vec<String> {
     problems.extend(within("requests_per_minute", tenant.requests_per_minute.unwrap_or(12), 12..=u32::MAX));
     problems.extend(within("batch_lines", tenant.batch_lines.unwrap_or(1), 1..=BATCH_LINES_MAX));
     problems.extend(within("tool_responses", tenant.tool_responses.unwrap_or(1), 1..=TOOL_RESPONSES_MAX));
-    let has_both = tenant.batch_lines.is_some() && tenant.tool_responses.is_some();
-    problems.extend(unless(!has_both, "`batch_lines` and `tool_responses` each need a tenant of their own"));
+    problems.extend(within("searches", tenant.searches.unwrap_or(1), 1..=BATCH_LINES_MAX));
+    let jobs = [tenant.batch_lines, tenant.tool_responses, tenant.searches].into_iter().flatten().count();
+    problems.extend(unless(
+        jobs <= 1,
+        "`batch_lines`, `tool_responses` and `searches` each need a tenant of their own",
+    ));
     problems.extend(tenant.regions.iter().flat_map(|region| known(region, drill)));
     problems
 }

@@ -230,6 +230,7 @@ impl Plan {
             jwt: false,
             batch_lines: None,
             tool_responses: None,
+            searches: None,
         };
         let regions = ["us-east", "eu-west", "ap-south"].into_iter().enumerate();
         Self {

@@ -27,7 +27,7 @@ fn repriced(older: &Resources, newest: &Resource) -> Option<Resource> {
             if old.batch_price_percent != new.batch_price_percent =>
         {
             let batch_price_percent = new.batch_price_percent;
-            Some(Resource::Model(Model { batch_price_percent, ..Model::clone(old) }))
+            Some(Resource::Model(Model { batch_price_percent, ..Model::clone(old) }.into()))
         }
         (Some(Resource::Version(old)), Resource::Version(new)) if old.price != new.price => {
             Some(Resource::Version(Version { price: new.price, ..Version::clone(old) }.into()))

@@ -86,7 +86,7 @@ fn still_private(held: &Stored, new: &Snapshot, restore: &Restore) -> Option<Sto
     if model.private || !is_superseded(restored, held, restore) {
         return None;
     }
-    Some(Stored { resource: Resource::Model(Model { private: true, ..model.clone() }), ..*held })
+    Some(Stored { resource: Resource::Model(Model { private: true, ..Model::clone(model) }.into()), ..*held })
 }
 
 /// The region `held`, if its guards have changed after the backup.
@@ -183,7 +183,7 @@ mod tests {
         let rights = |is_restricted, revision| {
             let tenant = Tenant { suspended: is_restricted, ..Tenant::named("acme".parse().unwrap()) };
             let model = Model { private: is_restricted, ..Model::named("m".parse().unwrap()) };
-            vec![stored(Resource::Tenant(tenant), revision), stored(Resource::Model(model), revision)]
+            vec![stored(Resource::Tenant(tenant), revision), stored(Resource::Model(model.into()), revision)]
         };
         let restore = Restore::new(Incarnation(1), None, Revision(1_000));
         let (has, mut new) = (snapshot(1, 20, rights(true, 15)), snapshot(2, 1_000, rights(false, 5)));

@@ -207,7 +207,7 @@ fn path_in_store(adapter: &Adapter, digest: ModelVersion) -> String {
 pub fn plan_add(known: &Resources, version: Version) -> Plan {
     let kept = find(known, &ResourceId::Model(version.model.clone())).cloned();
     let model = kept.unwrap_or_else(|| Model { private: true, ..Model::named(version.model.clone()) });
-    Plan::put(known, [Resource::Model(model), Resource::Version(version.into())])
+    Plan::put(known, [Resource::Model(model.into()), Resource::Version(version.into())])
 }
 
 /// The tenant of a model, if that is an adapter.

@@ -16,7 +16,7 @@ use types::engine::demands::Flags;
 use types::intent::{
     Deployment, Fixed, Kind, Model, Operation, Resource, ResourceId, Revision, Scaling, Stored, Version,
 };
-use types::{ModelName, RegionName, VersionName};
+use types::{ModelName, ModelVersion, RegionName, VersionName};
 
 #[derive(Debug, Serialize)]
 pub struct Row {
@@ -132,11 +132,16 @@ impl Planned {
             before.filter(|region| deployment.regions().all(|stays| stays != *region)).cloned().collect();
         let resource = Resource::Deployment(Box::new(deployment.clone()));
         let revision = known.get(&resource.id()).map(|stored| stored.revision).unwrap_or_default();
-        // The model of a stock engine has no files to register first.
-        let model = Resource::Model(Model::named(deployment.model.clone()));
-        let is_new = deployment.engine.kind.stock().is_some() && !known.contains_key(&model.id());
-        let wanted =
-            is_new.then_some(model).into_iter().chain(kept_price(known, &deployment)).chain([resource]);
+        // Neither the search nor the model of a stock engine has files to register first.
+        let model = Resource::Model(Model::named(deployment.model.clone()).into());
+        let mut needed = Vec::new();
+        if deployment.version == Some(ModelVersion::SEARCH) {
+            needed = vec![model, Resource::Version(Version::for_search().into())];
+        } else if deployment.engine.kind.stock().is_some() {
+            needed = vec![model];
+        }
+        needed.retain(|resource| !known.contains_key(&resource.id()));
+        let wanted = needed.into_iter().chain(kept_price(known, &deployment)).chain([resource]);
         let plan = Plan::put(known, wanted);
         Self { plan, row: Row { deployment, revision, version_name: None }, emptied }
     }

@@ -135,6 +135,11 @@ pub fn in_words(event: &Event) -> (String, String) {
             let why = if why.is_empty() { String::new() } else { format!(": {why}") };
             format!("{function} of tool {tool}: {outcome} after {took_ms} ms{why}")
         }
+        Event::Searched { step, node, request } => {
+            let node = node.as_ref().map_or_else(|| "no node".to_owned(), ToString::to_string);
+            let request = request.as_ref().map(|id| format!(", as request {id}")).unwrap_or_default();
+            format!("{step} by {node}{request}")
+        }
         Event::Queued { job } => format!("as {job}; that id explains where it ran"),
         Event::Job { job, created_by: Some(request), region: Some(region) } => {
             format!("{job}, created by request {request} in {region}")

@@ -59,6 +59,9 @@ pub struct ModelChange {
     pub aliases: Option<Vec<ModelName>>,
     pub default_max_tokens: Option<Option<u32>>,
     pub largest_max_tokens: Option<Option<u32>>,
+    /// An empty one removes it.
+    pub query_prefix: Option<String>,
+    pub document_prefix: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -76,6 +79,8 @@ pub struct Row {
     pub aliases: Vec<ModelName>,
     pub default_max_tokens: Option<u32>,
     pub largest_max_tokens: Option<u32>,
+    pub query_prefix: Option<String>,
+    pub document_prefix: Option<String>,
     /// It exists only for the tenants that have it in `private_models`.
     pub private: bool,
     pub created_unix_ms: UnixMs,
@@ -165,6 +170,8 @@ impl Row {
             aliases: model.aliases.to_vec(),
             default_max_tokens: model.default_max_tokens,
             largest_max_tokens: model.largest_max_tokens,
+            query_prefix: (*model.query_prefix).clone(),
+            document_prefix: (*model.document_prefix).clone(),
             private: model.private,
             created_unix_ms: stored.created_unix_ms,
             revision: stored.revision,
@@ -255,7 +262,7 @@ pub async fn plan_add(cluster: &Cluster, new: &NewVersion, timeouts: Timeouts) -
     let known = cluster.read_ids_and_kinds(&[&ResourceId::Version(new.version)], &[Kind::Model]).await?;
     let version =
         Resource::Version(Box::new(new.clone().over(find(&known, &ResourceId::Version(new.version)))));
-    Ok(Plan::put(&known, [Resource::Model(timeouts.apply_to(&known, &new.model)), version]))
+    Ok(Plan::put(&known, [Resource::Model(timeouts.apply_to(&known, &new.model).into()), version]))
 }
 
 pub async fn plan_change(
@@ -276,6 +283,7 @@ pub async fn plan_change(
             None => provider_prices.remove(&region),
         };
     }
+    let unless_empty = |prefix: String| Some(prefix).filter(|it| !it.is_empty()).into();
     let model = Model {
         fallbacks,
         provider_prices: provider_prices.into(),
@@ -284,6 +292,8 @@ pub async fn plan_change(
         aliases: change.aliases.map_or(kept.aliases, Into::into),
         default_max_tokens: change.default_max_tokens.unwrap_or(kept.default_max_tokens),
         largest_max_tokens: change.largest_max_tokens.unwrap_or(kept.largest_max_tokens),
+        query_prefix: change.query_prefix.map_or(kept.query_prefix, unless_empty),
+        document_prefix: change.document_prefix.map_or(kept.document_prefix, unless_empty),
         ..kept
     };
     // In the same write, so that an alias which moves never names nothing.
@@ -292,8 +302,8 @@ pub async fn plan_change(
         Model { aliases: Vec::from_iter(left.cloned()).into(), ..other.clone() }
     };
     let others = all::<Model>(&known).filter(|(other, _)| other.name != *name && !other.aliases.is_empty());
-    let mut changed = Vec::from_iter(others.map(|(other, _)| Resource::Model(without_them(other))));
-    changed.push(Resource::Model(model));
+    let mut changed = Vec::from_iter(others.map(|(other, _)| Resource::Model(without_them(other).into())));
+    changed.push(Resource::Model(model.into()));
     Ok(Plan::put(&known, changed))
 }
 

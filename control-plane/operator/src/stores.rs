@@ -154,7 +154,7 @@ fn erasure_of_hidden(known: &Resources, whose: &str) -> Result<Plan> {
     let mut add =
         |scope, kept_in| plan.differences.extend(order(known, (tenant, stored), scope, kept_in).differences);
     for (scope, is_kept) in [(ErasureScope::Files, keeps_files), (ErasureScope::Responses, keeps_responses)] {
-        match policy.and_then(|policy| policy.regions.clone()) {
+        match policy.and_then(|policy| Option::clone(&policy.regions)) {
             _ if !is_kept => add(scope, Vec::new()),
             Some(regions) => add(scope, regions),
             None => {}

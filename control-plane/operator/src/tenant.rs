@@ -126,6 +126,12 @@ pub struct TenantChange {
     /// Whether requests may choose a `service_tier`, such as `flex`: the class and the price of batches.
     #[serde(deserialize_with = "or_default")]
     pub service_tiers: Option<bool>,
+    /// The model that embeds for its vector stores. Null allows none.
+    #[serde(deserialize_with = "given")]
+    pub embedder: Patch<ModelName>,
+    /// The model that orders the results of their searches.
+    #[serde(deserialize_with = "given")]
+    pub reranker: Patch<ModelName>,
 }
 
 /// A tenant, with its policy and the defaults filled in.
@@ -171,6 +177,10 @@ pub struct Row {
     pub live_tool_calls: bool,
     /// Whether requests may choose a `service_tier`, such as `flex`: the class and the price of batches.
     pub service_tiers: bool,
+    /// The model that embeds for its vector stores. Null: it can have none.
+    pub embedder: Option<ModelName>,
+    /// The model that orders the results of their searches.
+    pub reranker: Option<ModelName>,
     /// For all regions, models and keys together.
     pub limits: Limits,
     /// Additional limits for single models.
@@ -317,7 +327,7 @@ impl TenantChange {
         let keep_responses_seconds = self.keep_responses_seconds.unwrap_or(policy.keep_responses_seconds);
         Policy {
             name: policy.name,
-            regions: self.regions.clone().unwrap_or(policy.regions),
+            regions: self.regions.clone().map_or(policy.regions, Into::into),
             priority: self.priority.unwrap_or(policy.priority),
             resume: self.resume.unwrap_or(policy.resume),
             on_stale: self.on_stale.unwrap_or(policy.on_stale),
@@ -338,6 +348,8 @@ impl TenantChange {
             subjects_share: self.subjects_share.unwrap_or(policy.subjects_share),
             live_tool_calls: self.live_tool_calls.unwrap_or(policy.live_tool_calls),
             service_tiers: self.service_tiers.unwrap_or(policy.service_tiers),
+            embedder: self.embedder.clone().unwrap_or(policy.embedder),
+            reranker: self.reranker.clone().unwrap_or(policy.reranker),
         }
     }
 }
@@ -368,6 +380,8 @@ impl Row {
             subjects_share,
             live_tool_calls,
             service_tiers,
+            embedder,
+            reranker,
         } = kept.map_or_else(|| Policy::named(policy_name(&tenant.name)), |(policy, _)| policy.clone());
         let Tenant {
             name,
@@ -387,7 +401,7 @@ impl Row {
         Self {
             name,
             policy,
-            regions,
+            regions: Option::clone(&regions),
             priority,
             resume,
             on_stale,
@@ -405,6 +419,8 @@ impl Row {
             subjects_share,
             live_tool_calls,
             service_tiers,
+            embedder,
+            reranker,
             limits: *limits,
             model_limits: BTreeMap::clone(&model_limits),
             models: (*models).clone(),
@@ -519,7 +535,7 @@ fn users<'a>(known: &'a Resources, policy: &'a PolicyName) -> impl Iterator<Item
     users.map(|(tenant, _)| &tenant.name)
 }
 
-fn policy_name(tenant: &TenantName) -> PolicyName {
+pub fn policy_name(tenant: &TenantName) -> PolicyName {
     tenant.as_str().parse().expect("tenants and policies are named by the same pattern")
 }
 

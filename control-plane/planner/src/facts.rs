@@ -140,8 +140,8 @@ impl Intent {
                     }
                 },
                 Resource::Policy(policy) => {
-                    intent.residencies.extend(policy.regions.clone());
-                    policies.insert(&policy.name, &policy.regions);
+                    intent.residencies.extend(Option::clone(&policy.regions));
+                    policies.insert(&policy.name, &*policy.regions);
                 }
                 Resource::Version(version) => drop(versions.insert(version.version, &**version)),
                 Resource::Deployment(it) => {

@@ -37,7 +37,7 @@ pub(crate) fn resources() -> Vec<Resource> {
             )),
         })),
         Resource::Policy(Policy {
-            regions: Some(vec![region()]),
+            regions: Some(vec![region()]).into(),
             priority: types::Priority::Interactive,
             resume: Resume::Approximate,
             on_stale: OnStale::Floor,
@@ -69,7 +69,7 @@ pub(crate) fn resources() -> Vec<Resource> {
             models: Some(vec!["llama".parse().unwrap()]).into(),
             limits: Limits { concurrent_requests: Some(4), ..Limits::default() }.into(),
         }),
-        Resource::Model(Model::named("llama".parse().unwrap())),
+        Resource::Model(Model::named("llama".parse().unwrap()).into()),
         Resource::Version(Box::new(Version {
             price: Some(types::Price {
                 input: types::PerMillion::from_nanos(150),

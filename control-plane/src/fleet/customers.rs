@@ -29,7 +29,7 @@ impl Customers {
         let mut by_regions = BTreeMap::new();
         for stored in state.by_kind(Kind::Policy) {
             if let Resource::Policy(policy) = &stored.resource {
-                by_regions.insert(&policy.regions, stored);
+                by_regions.insert(&*policy.regions, stored);
             }
         }
         (self.policies, self.read) = (by_regions.into_values().cloned().collect(), Some((revision, now)));
@@ -86,7 +86,7 @@ mod tests {
             let policy = |number: u64| {
                 let region = if number < READ_PER_SECOND { "us-east" } else { "eu-west" };
                 let named = Policy::named(format!("p{number}").parse().unwrap());
-                let policy = Policy { regions: Some(vec![region.parse().unwrap()]), ..named };
+                let policy = Policy { regions: Some(vec![region.parse().unwrap()]).into(), ..named };
                 Record::Resource(stored(Resource::Policy(policy), 1).into())
             };
             State::restore(Head { revision: Revision(count), ..Head::default() }, (0..count).map(policy))

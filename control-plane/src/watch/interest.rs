@@ -183,7 +183,7 @@ mod tests {
     #[test]
     fn other_kinds_are_not_sent() {
         let models = interest(&[Kind::Model], None);
-        assert!(models.includes(&Resource::Model(Model::named("m".parse().unwrap()))));
+        assert!(models.includes(&Resource::Model(Model::named("m".parse().unwrap()).into())));
         let region = Region {
             name: "us-east".parse().unwrap(),
             latitude_e6: 0,

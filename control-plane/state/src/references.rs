@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 use types::GuardName;
-use types::ModelName;
 use types::intent::{Adapter, DrainScope, NodeKind, Resource, ResourceId};
+use types::{ModelName, ToolName};
 
 /// A reference to another resource, and the field that holds it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,12 +83,15 @@ pub fn from_resource(resource: &Resource) -> Vec<Reference> {
                 field: format!("aliases.{alias}"),
                 to: ResourceId::Model(model.clone()),
             }))
+            .chain(policy.embedder.iter().flat_map(|model| one("embedder", ResourceId::Model(model.clone()))))
+            .chain(policy.reranker.iter().flat_map(|model| one("reranker", ResourceId::Model(model.clone()))))
             .collect(),
         Resource::Tenant(tenant) => {
             let named = |field: &str, to| Reference { field: field.to_owned(), to };
             let policy = tenant.policy.iter().map(|name| named("policy", ResourceId::Policy(name.clone())));
             // The calls of its tools can have limits too.
-            let is_tool = |name: &ModelName| tenant.tools.iter().any(|tool| tool.as_model() == *name);
+            let tools = || tenant.tools.iter().cloned().chain([ToolName::for_vector_stores()]);
+            let is_tool = |name: &ModelName| tools().any(|tool| tool.as_model() == *name);
             let models = tenant.model_limits.keys().filter(|name| !is_tool(name));
             let models =
                 models.map(|name| named(&format!("model_limits.{name}"), ResourceId::Model(name.clone())));

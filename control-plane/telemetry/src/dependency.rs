@@ -40,6 +40,8 @@ pub enum Service {
     ToolResponds,
     /// Its responses are no errors.
     ToolSucceeds,
+    /// The vector stores of a region can be searched.
+    SearchWorks,
     /// From a newer edge.
     #[serde(other)]
     Unknown,
@@ -96,6 +98,7 @@ impl Service {
             Self::AdapterLoads => FindingKind::Adapter,
             Self::EnginesSurvive => FindingKind::Suspended,
             Self::ToolResponds | Self::ToolSucceeds => FindingKind::ToolFails,
+            Self::SearchWorks => FindingKind::SearchFails,
             Self::Unknown => return None,
         })
     }

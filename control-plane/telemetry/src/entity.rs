@@ -31,10 +31,12 @@ pub enum EntityKind {
     /// One kind of hardware of a model in a region: `REGION/MODEL/KIND`, or `REGION/MODEL` for the model's own settings.
     Hardware,
     Node,
-    /// Those of one region, as are the next two.
+    /// Those of one region, as are the next three.
     Agents,
     Edges,
     Store,
+    /// The search in its vector stores.
+    Search,
     Region,
 }
 
@@ -52,6 +54,7 @@ types::text_enum! { EntityKind {
     Agents: "agents",
     Edges: "edges",
     Store: "store",
+    Search: "search",
     Region: "region",
 } or BadEntity }
 
@@ -82,6 +85,7 @@ impl EntityKind {
             Self::Hardware => &[],
             Self::Edges => &[FindingKind::Edges],
             Self::Store => &[FindingKind::StoreFails],
+            Self::Search => &[FindingKind::SearchFails],
             Self::Region => &[FindingKind::Region],
         }
     }
@@ -103,9 +107,10 @@ impl Entity {
 
     /// The region that it is a part of.
     pub fn region(&self) -> Option<Self> {
-        use EntityKind::{Agents, Edges, Hardware, Node, Region, Store};
+        use EntityKind::{Agents, Edges, Hardware, Node, Region, Search, Store};
         let name = self.name().split('/').next()?;
-        matches!(self.kind()?, Hardware | Node | Agents | Edges | Store | Region).then(|| Region.named(name))
+        matches!(self.kind()?, Hardware | Node | Agents | Edges | Store | Search | Region)
+            .then(|| Region.named(name))
     }
 
     pub fn from_hardware(region: &RegionName, model: &ModelName, kind: Option<&HardwareName>) -> Self {

@@ -1,7 +1,9 @@
 //! The kinds of findings that voters have. `packaging/monitoring/generate` makes the alerts and a page of the manual from
 //! this table, and fails if an alert has no finding.
 
-use crate::entity::EntityKind::{self, Edges, Guard, Issuer, Model, Node, Region, Store, Tenant, Tool};
+use crate::entity::EntityKind::{
+    self, Edges, Guard, Issuer, Model, Node, Region, Search, Store, Tenant, Tool,
+};
 
 /// A row has the text of a kind, what its subject names, and its alerts. Every kind without an alert of its own has
 /// `RhumbFault` and `RhumbWarning`.
@@ -54,6 +56,8 @@ kinds! {
     StoreFails: "store-fails", Some(Store), [StoreFails];
     /// A tool gives no response to more than 5 % of its calls. It is a warning if it only answers more than 90 % with errors.
     ToolFails: "tool-fails", Some(Tool), [];
+    /// More than 5 % of the searches in a region's vector stores fail: for want of a replica, by a damaged object, or after a change of the embedder.
+    SearchFails: "search-fails", Some(Search), [];
     /// Fallbacks serve more than half of the requests that may take them.
     Fallback: "fallback", Some(Model), [DependencyBypassed];
     /// More than half of the prompts that a prefill server should compute are not handed over.

@@ -17,12 +17,12 @@
 
 use crate::entity::Entity;
 use crate::entity::EntityKind::{
-    Agents, Edges, Fallbacks, Guard, Issuer, Key, Model, Node, Policy, Region, Store, Tenant, Tool,
+    Agents, Edges, Fallbacks, Guard, Issuer, Key, Model, Node, Policy, Region, Search, Store, Tenant, Tool,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use types::GuardName;
 use types::intent::{self, Kind, Resource};
+use types::{GuardName, ModelVersion};
 
 #[derive(Debug, Clone, Default)]
 pub struct Graph {
@@ -49,7 +49,7 @@ pub enum Need {
     Sometimes,
 }
 
-/// The name that stands for all stores, or for the fallbacks of all models.
+/// The name that stands for all stores or searches, or for the fallbacks of all models.
 pub const ANY: &str = "*";
 
 /// The kinds that a graph needs besides tenants, policies and keys, of which there may be millions.
@@ -85,17 +85,24 @@ pub fn links(resource: &Resource) -> Vec<Link> {
             .collect(),
         Resource::Policy(policy) => {
             let mut needed = Vec::from_iter(policy.aliases.values().map(|it| Model.named(it)));
+            needed.extend(policy.embedder.iter().chain(&policy.reranker).map(|it| Model.named(it)));
             needed.extend(policy.fallbacks.then(|| Fallbacks.named(ANY)));
-            match (policy.keep_files_seconds, &policy.regions) {
-                (Some(_), Some(regions)) => needed.extend(regions.iter().map(|it| Store.named(it))),
-                (Some(_), None) => needed.push(Store.named(ANY)),
-                (None, _) => {}
+            let keeps_files = policy.keep_files_seconds.is_some();
+            for (kind, is_needed) in
+                [(Store, keeps_files), (Search, keeps_files && policy.embedder.is_some())]
+            {
+                match &*policy.regions {
+                    _ if !is_needed => {}
+                    Some(regions) => needed.extend(regions.iter().map(|it| kind.named(it))),
+                    None => needed.push(kind.named(ANY)),
+                }
             }
             needed.into_iter().map(|it| Link(Policy.named(&policy.name), Sometimes, it)).collect()
         }
         Resource::Region(region) => {
-            let store = Link(Store.named(ANY), Sometimes, Store.named(&region.name));
-            to_guards(&Edges.named(&region.name), &region.guards).chain([store]).collect()
+            let parts =
+                [Store, Search].map(|kind| Link(kind.named(ANY), Sometimes, kind.named(&region.name)));
+            to_guards(&Edges.named(&region.name), &region.guards).chain(parts).collect()
         }
         Resource::Guard(guard) => {
             guard.model.iter().map(|it| Link(Guard.named(&guard.name), Always, Model.named(it))).collect()
@@ -129,7 +136,13 @@ pub fn links(resource: &Resource) -> Vec<Link> {
                 ]
             };
             let on_kinds = deployment.placements.iter().filter(|_| !deployment.hardware.is_empty());
-            deployment.regions().flat_map(to_agents).chain(on_kinds.flat_map(to_hardware)).collect()
+            let to_search = |region| {
+                let needed = [Model.named(&deployment.model), Agents.named(region), Store.named(region)];
+                needed.map(|it| Link(Search.named(region), Always, it))
+            };
+            let searched = deployment.regions().filter(|_| deployment.version == Some(ModelVersion::SEARCH));
+            let links = deployment.regions().flat_map(to_agents).chain(on_kinds.flat_map(to_hardware));
+            links.chain(searched.flat_map(to_search)).collect()
         }
         Resource::Node(node) => of_node(node),
         // These choose among the nodes of a model.

@@ -244,7 +244,7 @@ impl Tolerance {
             | Service::IssuerRenewsKeys
             | Service::GuardReads
             | Service::EnginesSurvive => (0.0, 7),
-            Service::StoreResponds | Service::ToolResponds => (0.05, 3),
+            Service::StoreResponds | Service::ToolResponds | Service::SearchWorks => (0.05, 3),
             Service::ModelServesItself | Service::PrefillHandsOver | Service::AdapterLoads => (0.5, 5),
             Service::Unknown => (1.0, u64::MAX),
         };

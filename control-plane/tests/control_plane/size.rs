@@ -64,7 +64,7 @@ async fn a_million_tenants_with_their_own_regions_are_created_listed_and_billed(
         let (name, mut id) = (format!("t{number}"), [0; 10]);
         id[..8].copy_from_slice(&number.to_le_bytes());
         let policy = Policy {
-            regions: Some(vec!["us-east".parse().unwrap()]),
+            regions: Some(vec!["us-east".parse().unwrap()]).into(),
             ..Policy::named(name.parse().unwrap())
         };
         let tenant = Tenant { policy: Some(policy.name.clone()), ..Tenant::named(name.parse().unwrap()) };

@@ -1,4 +1,4 @@
-//! The paths of files, batches and background responses.
+//! The paths of files, batches, background responses and vector stores.
 
 use crate::names::Kind;
 use crate::{file, job, messages, response};
@@ -14,6 +14,7 @@ pub enum Call {
     CreateMessages,
     ListMessages,
     AboutMessages(Option<StoredId>, Action),
+    AboutVectorStore(Option<StoredId>, vectors::call::Call),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,10 +38,17 @@ impl Call {
         if let Some(rest) = path.strip_prefix(messages::PATH) {
             return Self::parse_messages(method, rest);
         }
+        if let Some(rest) = path.strip_prefix("/v1/vector_stores/") {
+            let parts = Vec::from_iter(rest.splitn(5, '/'));
+            let id = vectors::call::parse_id(Kind::VectorStore.prefix(), parts[0]);
+            let call = vectors::call::Call::parse(method, &parts[1..])?;
+            return Some(call.map(|call| Self::AboutVectorStore(id, call)));
+        }
         let mut parts = path.strip_prefix("/v1/")?.splitn(3, '/');
         let (kind, parse_id): (_, fn(&str) -> _) = match parts.next()? {
             "files" => (Kind::File, file::parse_id),
             "batches" => (Kind::Job, job::parse_id),
+            "vector_stores" => (Kind::VectorStore, |_| None),
             // Other responses cannot be read.
             "responses" if response::parse_id(parts.clone().next()?).is_some() => {
                 (Kind::Response, response::parse_id)

@@ -84,8 +84,10 @@ impl Form {
                 .find(|(name, _)| name == wanted)
                 .map(|(_, value)| String::from_utf8_lossy(value).into_owned())
         };
-        let purpose = get("purpose").filter(|purpose| purpose == "batch");
-        let purpose = purpose.ok_or(BadRequest::OutOfRange { param: "purpose", expected: "batch" })?;
+        let purpose =
+            get("purpose").filter(|it| it == "batch" || PURPOSES_OF_DOCUMENTS.contains(&it.as_str()));
+        let purpose = purpose
+            .ok_or(BadRequest::OutOfRange { param: "purpose", expected: "batch, assistants or user_data" })?;
         let expires = match (get("expires_after[anchor]"), get("expires_after[seconds]")) {
             (None, None) => end,
             (anchor, seconds) => {
@@ -113,6 +115,15 @@ impl File {
     pub fn batch(&self) -> Option<StoredId> {
         let (id, _) = self.filename.strip_prefix(job::PREFIX)?.rsplit_once('_')?;
         id.parse().ok().filter(|_| self.purpose == RESULTS_PURPOSE)
+    }
+
+    pub fn is_document(&self) -> bool {
+        PURPOSES_OF_DOCUMENTS.contains(&self.purpose.as_str())
+    }
+
+    /// Its expiry, if its client has chosen one.
+    pub fn own_expiry(&self) -> Option<UnixMs> {
+        self.marked.is_some_and(|(until, _)| self.expires < until).then_some(self.expires)
     }
 
     pub fn for_client(&self) -> Value {
@@ -148,6 +159,8 @@ pub fn parse_id(text: &str) -> Option<StoredId> {
 
 const FIELD_BYTES_MAX: usize = 256;
 pub const PREFIX: &str = "file-";
+/// Those of the files that vector stores take.
+pub const PURPOSES_OF_DOCUMENTS: [&str; 2] = ["assistants", "user_data"];
 pub const RESULTS_PURPOSE: &str = "batch_output";
 /// OpenAI's 200 MB, in the larger of its two readings.
 pub const BYTES_MAX: u64 = 200 << 20;

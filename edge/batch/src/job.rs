@@ -1,4 +1,4 @@
-//! A batch or a background response as edges run it: its [`Order`], which never changes, and its [`State`].
+//! A batch, a background response or an indexing as edges run it: its [`Order`], which never changes, and its [`State`].
 //!
 //! A job is a numbered series of entries in a store, each of which has the whole state. An entry can only be created, never
 //! replaced. So of two edges that write the same number, one learns that it has lost, without Raft or equal clocks.
@@ -11,6 +11,7 @@
 
 use crate::file::{self, ExpiresAfter};
 use crate::lines::Fault;
+use crate::names::Item;
 use crate::response::{Part, Terms};
 use openai::BadRequest;
 use serde::{Deserialize, Serialize};
@@ -45,6 +46,15 @@ pub struct Order {
     pub until: Option<UnixMs>,
     /// Set for a Message Batch, whose requests are counted and checked when it is created.
     pub lines: Option<u32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub indexing: Option<Indexing>,
+}
+
+/// The files that a job indexes, and for what. The catalog of the vector store has its progress.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Indexing {
+    pub vector_store: Item,
+    pub files: Vec<Item>,
 }
 
 /// Where a job was admitted, and by what right.
@@ -136,6 +146,9 @@ pub struct State {
     pub events: u64,
     /// Unlike all other fields, this is not copied to the next entry.
     pub part: Option<Arc<Part>>,
+    /// For an indexing, the files whose bills it has written last. The catalog may not have them yet.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub indexed: Vec<(StoredId, vectors::catalog::Status)>,
 }
 
 /// What a store has lost of a job. The job then ends with what it has.
@@ -212,6 +225,7 @@ impl Order {
             end: None,
             until: None,
             lines: None,
+            indexing: None,
         }
     }
 

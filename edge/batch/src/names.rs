@@ -5,20 +5,24 @@
 //!
 //! | Name | Content |
 //! |---|---|
-//! | `index/SHELF/KIND.ID.UNTIL.REVISION` | nothing. It is written before all else of a file or job, and deleted last |
+//! | `index/SHELF/KIND.ID.UNTIL.REVISION` | nothing. It is written before all else of an item, and deleted last. That of a vector store ends with `.USED` |
 //! | `files/SHELF/ID/data`, `about` | a file. It exists once it has the second |
 //! | `jobs/SHELF/ID/order` | what its client has asked for, and how it has ended |
 //! | `jobs/OWNER/ID/shared` | nothing. It is known to belong to the whole tenant, also after an older edge has rewritten its order |
 //! | `jobs/SHELF/ID/log/N` | its entries, which are only ever created |
 //! | `jobs/SHELF/ID/work/…` | a copy of its input, and the results of each entry, until it has ended |
 //! | `responses/SHELF/ID/…` | a background response, like a job. `data` has its input for later requests |
-//! | `active/SHELF/ID`, `…/responses.ID` | nothing. Edges look here for jobs to run |
+//! | `files/SHELF/ID/in/STORE` | the directory of a vector store to which the file has been attached |
+//! | `vector_stores/SHELF/ID/…` | a [vector store](vectors::names) |
+//! | `indexings/SHELF/ID/…` | the job that indexes files for one, like a batch |
+//! | `active/SHELF/ID`, `…/responses.ID`, `…/indexings.ID` | nothing. Edges look here for jobs to run |
 //! | `active/edges/…` | the [lease](crate::lease) of each edge that runs jobs |
 //! | `grace/OWNER` | the [grace period](crate::retention::Grace) of what a change has hidden |
-//! | `sizes/OWNER/ID/N.BYTES` | nothing. The size of a job at its entry `N`, since it has too many objects to list them |
+//! | `sizes/OWNER/ID/N.BYTES` | nothing. The size of a job or vector store at its entry `N`, since it has too many objects to list them |
 
 use crate::job::{self, Author};
 use crate::{file, response};
+use serde::{Deserialize, Serialize};
 use std::hash::{Hash, Hasher};
 use std::time::Duration;
 use types::intent::Revision;
@@ -29,10 +33,14 @@ pub enum Kind {
     File,
     Job,
     Response,
+    VectorStore,
+    /// A job that indexes one file, or a file batch.
+    Indexing,
 }
 
-/// A file, a batch or a background response.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+/// A file, a batch, a background response, a vector store or the job that fills one. Its stored form is its directory.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
 pub struct Item {
     pub owner: Owner,
     /// `None` if it belongs to the whole tenant.
@@ -41,13 +49,15 @@ pub struct Item {
     pub id: StoredId,
 }
 
-/// An item in the index. It may have several; the first that is due erases it.
+/// An item in the index. It may have several; the first that is due erases it, unless another has a later use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Marker {
     pub item: Item,
     pub until: UnixMs,
     /// The intent by which it was allowed.
     pub revision: Revision,
+    /// For a vector store, the use from which its lifetime counts.
+    pub used: Option<UnixMs>,
 }
 
 /// What a job takes in its store. The one with the highest number counts.
@@ -61,7 +71,55 @@ types::text_enum! { Kind {
     File: "files",
     Job: "jobs",
     Response: "responses",
+    VectorStore: "vector_stores",
+    Indexing: "indexings",
 } }
+
+impl Kind {
+    /// What clients call it.
+    pub fn noun(self) -> &'static str {
+        match self {
+            Self::File => "file",
+            Self::Job => "batch",
+            Self::Response => "response",
+            Self::VectorStore => "vector store",
+            Self::Indexing => "file batch",
+        }
+    }
+
+    pub fn prefix(self) -> &'static str {
+        match self {
+            Self::File => file::PREFIX,
+            Self::Job => job::PREFIX,
+            Self::Response => response::PREFIX,
+            Self::VectorStore => vectors::call::PREFIX,
+            Self::Indexing => vectors::call::BATCH_PREFIX,
+        }
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| kind.as_str() == text)
+    }
+}
+
+impl From<Item> for String {
+    fn from(item: Item) -> Self {
+        item.directory()
+    }
+}
+
+impl TryFrom<String> for Item {
+    type Error = &'static str;
+
+    fn try_from(directory: String) -> Result<Self, Self::Error> {
+        let parse = || {
+            let kind = Kind::parse(directory.split('/').next()?)?;
+            let (owner, subject, id) = on_shelf(&directory, kind.as_str())?;
+            Some(Self { owner, subject, kind, id: id.parse().ok()? })
+        };
+        parse().ok_or("it is not the directory of an item")
+    }
+}
 
 impl Hash for Item {
     fn hash<H: Hasher>(&self, state: &mut H) {
@@ -80,17 +138,15 @@ impl Item {
 
     /// Its id, as clients have it.
     pub fn public_id(&self) -> String {
-        let prefix = match self.kind {
-            Kind::File => file::PREFIX,
-            Kind::Job => job::PREFIX,
-            Kind::Response => response::PREFIX,
-        };
-        format!("{prefix}{}", self.id)
+        format!("{}{}", self.kind.prefix(), self.id)
     }
 
     /// The object that makes it exist.
     pub fn head(&self) -> String {
-        self.name(if self.kind == Kind::File { ABOUT } else { ORDER })
+        self.name(match self.kind {
+            Kind::File | Kind::VectorStore => ABOUT,
+            Kind::Job | Kind::Response | Kind::Indexing => ORDER,
+        })
     }
 
     /// The directory of its [`Size`]s.
@@ -103,7 +159,7 @@ impl Item {
     }
 
     pub fn entry(&self, number: u64) -> String {
-        self.name(&format!("log/{number:08}"))
+        self.name(&vectors::names::entry(number))
     }
 
     /// The results of an entry. They count only if this author has written it.
@@ -112,39 +168,67 @@ impl Item {
     }
 
     pub fn active(&self) -> String {
-        format!(
-            "{ACTIVE}/{}/{}{}",
-            self.shelf(),
-            if self.kind == Kind::Response { RESPONSE } else { "" },
-            self.id
-        )
+        match self.kind {
+            Kind::Job => format!("{ACTIVE}/{}/{}", self.shelf(), self.id),
+            kind => format!("{ACTIVE}/{}/{kind}.{}", self.shelf(), self.id),
+        }
     }
 
     pub fn from_active(name: &str) -> Option<Self> {
         let (owner, subject, id) = on_shelf(name, ACTIVE)?;
-        let (kind, id) = id.strip_prefix(RESPONSE).map_or((Kind::Job, id), |id| (Kind::Response, id));
+        let (kind, id) = match id.split_once('.') {
+            Some((kind, id)) => (Kind::parse(kind)?, id),
+            None => (Kind::Job, id),
+        };
         Some(Self { owner, subject, kind, id: id.parse().ok()? })
     }
 
     /// When it is gone at the latest, if its tenant keeps files for this long.
     pub fn end(&self, keep: Duration) -> UnixMs {
-        // A job outlives its window, in which it may still be running.
-        self.id.created() + keep + if self.kind == Kind::File { Duration::ZERO } else { job::WINDOW }
+        match self.kind {
+            Kind::File => self.id.created() + keep,
+            // A job outlives its window, in which it may still be running.
+            Kind::Job | Kind::Response | Kind::Indexing => self.id.created() + keep + job::WINDOW,
+            // Each use moves its end.
+            Kind::VectorStore => UnixMs(u64::MAX),
+        }
     }
 }
 
 impl Marker {
+    pub fn new(item: Item, until: UnixMs, revision: Revision) -> Self {
+        let used = (item.kind == Kind::VectorStore).then(|| item.id.created());
+        Self { item, until, revision, used }
+    }
+
     pub fn name(&self) -> String {
-        let Self { item: item @ Item { kind, id, .. }, until, revision } = self;
-        format!("{INDEX}/{}/{kind}.{id}.{}.{}", item.shelf(), until.0, revision.0)
+        let Self { item: item @ Item { kind, id, .. }, until, revision, used } = self;
+        let used = used.map(|used| format!(".{}", used.0)).unwrap_or_default();
+        format!("{INDEX}/{}/{kind}.{id}.{}.{}{used}", item.shelf(), until.0, revision.0)
     }
 
     pub fn parse(name: &str) -> Option<Self> {
         let (owner, subject, rest) = on_shelf(name, INDEX)?;
-        let [kind, id, until, revision] = Vec::from_iter(rest.split('.'))[..] else { return None };
-        let kind = Kind::ALL.into_iter().find(|it| it.as_str() == kind)?;
-        let item = Item { owner, subject, kind, id: id.parse().ok()? };
-        Some(Self { item, until: UnixMs(until.parse().ok()?), revision: Revision(revision.parse().ok()?) })
+        let [kind, id, until, revision, ref used @ ..] = Vec::from_iter(rest.split('.'))[..] else {
+            return None;
+        };
+        let item = Item { owner, subject, kind: Kind::parse(kind)?, id: id.parse().ok()? };
+        let used = match used {
+            [] => None,
+            [used] => Some(UnixMs(used.parse().ok()?)),
+            _ => return None,
+        };
+        Some(Self {
+            item,
+            until: UnixMs(until.parse().ok()?),
+            revision: Revision(revision.parse().ok()?),
+            used,
+        })
+    }
+
+    /// When its item is gone at the latest, if its tenant keeps files for this long.
+    pub fn end(&self, keep: Duration) -> UnixMs {
+        self.used.map_or_else(|| self.item.end(keep), |used| used + keep)
     }
 }
 
@@ -179,7 +263,7 @@ fn on_shelf<'a>(name: &'a str, directory: &str) -> Option<(Owner, Option<Princip
 
 /// The item that an object belongs to, for any name outside of the index.
 pub fn id_in(name: &str) -> Option<StoredId> {
-    name.split('/').skip(2).find_map(|part| part.strip_prefix(RESPONSE).unwrap_or(part).parse().ok())
+    name.split('/').skip(2).find_map(|part| part.rsplit('.').next()?.parse().ok())
 }
 
 /// Whose object or directory this is.
@@ -205,4 +289,4 @@ pub const ORDER: &str = "order";
 pub const SHARED: &str = "shared";
 pub const WORK: &str = "work";
 pub const INPUT: &str = "work/input";
-const RESPONSE: &str = "responses.";
+pub const IN_VECTOR_STORES: &str = "in";

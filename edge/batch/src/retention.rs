@@ -76,13 +76,20 @@ impl Grace {
 
 impl Rule {
     fn end(&self, marker: &Marker) -> UnixMs {
-        self.keep.map_or(UnixMs(0), |keep| marker.item.end(keep))
+        self.keep.map_or(UnixMs(0), |keep| marker.end(keep))
     }
 }
 
 impl Standing {
     pub fn is_erased(&self, stored_at: Revision) -> bool {
         self.erased_before.is_some_and(|order| stored_at < order)
+    }
+
+    /// The fate of an item by all of its markers. A use of a vector store replaces those before it.
+    pub fn fate_of_item(&self, markers: &[Marker], grace: Option<&Grace>, known: Revision) -> Option<Fate> {
+        let last_use = markers.iter().map(|marker| marker.used).max()?;
+        let counting = markers.iter().filter(|marker| marker.used == last_use);
+        counting.map(|marker| self.fate(marker, grace, known)).min_by_key(|fate| fate.erased_at)
     }
 
     /// `grace` is the period [under](Grace::under) its rule. `known` is the revision of the intent: an edge that is behind
@@ -128,7 +135,7 @@ mod tests {
     fn file(day: u32, keep_days: u32, revision: u64) -> Marker {
         let id = StoredId::new("us".parse().unwrap(), at(day), [0; 10]);
         let item = Item { owner: "a.1".parse().unwrap(), subject: None, kind: Kind::File, id };
-        Marker { item, until: at(day + keep_days), revision: Revision(revision) }
+        Marker::new(item, at(day + keep_days), Revision(revision))
     }
 
     /// The day on which a file of day 0, which is kept for 30, is erased by daily sweeps. Each change has its day.
@@ -176,6 +183,31 @@ mod tests {
         let standing = Standing { rule: Some(gone), erased_before: None };
         let erased_at = |known| standing.fate(&file(0, 30, 20), Some(&grace), Revision(known)).erased_at;
         assert_eq!([erased_at(19), erased_at(20)], [at(30), at(0)]);
+    }
+
+    #[test]
+    fn a_vector_store_lasts_from_its_last_use() {
+        let item = Item { kind: Kind::VectorStore, ..file(0, 30, 0).item };
+        let used_on = |day, lifetime| {
+            let marker =
+                Marker { used: Some(at(day)), ..Marker::new(item.clone(), at(day + lifetime), Revision(1)) };
+            Marker::parse(&marker.name()).unwrap()
+        };
+        let erased_at = |markers: &[Marker], keep_days, erased_before| {
+            let rule = rule(Some(keep_days), 2);
+            let grace = Grace::under(rule, None, Duration::ZERO, Clocks::new(at(21), at(21)));
+            let standing = Standing { rule: Some(rule), erased_before };
+            standing.fate_of_item(markers, Some(&grace), Revision(99)).unwrap().erased_at
+        };
+        let both = [used_on(0, 30), used_on(20, 30)];
+        assert_eq!(erased_at(&both, 30, None), at(50));
+        assert_eq!(erased_at(&both, 5, None), at(25), "its tenant keeps less");
+        assert_eq!(
+            erased_at(&[used_on(0, 30), used_on(1, 2)], 30, None),
+            at(3),
+            "its client has shortened it"
+        );
+        assert_eq!(erased_at(&both, 30, Some(Revision(2))), at(0));
     }
 
     proptest! {

@@ -87,7 +87,12 @@ fn a_cancellation_holds_whatever_the_runner_was_about_to_write() {
 fn marker(kind: Kind, number: u8, subject: Option<Principal>) -> Marker {
     let id = StoredId::new("eu-1".parse().unwrap(), UnixMs(5), [number; 10]);
     let owner = Owner { tenant: "a.b".parse().unwrap(), created: UnixMs(1) };
-    Marker { item: Item { owner, subject, kind, id }, until: UnixMs(9_000), revision: Revision(20) }
+    Marker {
+        item: Item { owner, subject, kind, id },
+        until: UnixMs(9_000),
+        revision: Revision(20),
+        used: None,
+    }
 }
 
 #[test]

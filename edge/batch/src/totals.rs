@@ -9,7 +9,7 @@ use types::StoredId;
 pub struct Totals {
     pub bytes: u64,
     pub files: u64,
-    /// Files, batches and background responses.
+    /// Of all kinds.
     pub items: u64,
 }
 
@@ -46,13 +46,16 @@ impl Totals {
     pub fn exceeded(self, kind: Kind) -> Option<&'static str> {
         match kind {
             _ if self.bytes > MAX.bytes => {
-                Some("10 GiB of files, batches and background responses; delete some")
+                Some("10 GiB of files, batches, background responses and vector stores; delete some")
             }
             Kind::File | Kind::Job if self.files > MAX.files => Some("10 GiB or 10,000 files; delete some"),
             Kind::Response if self.items > MAX.items => {
                 Some("100,000 background responses; delete some, or send `store: false`")
             }
-            Kind::File | Kind::Job | Kind::Response => None,
+            Kind::VectorStore | Kind::Indexing if self.items > MAX.items => Some(
+                "100,000 vector stores, file batches and other items; delete some, or attach files in batches",
+            ),
+            Kind::File | Kind::Job | Kind::Response | Kind::VectorStore | Kind::Indexing => None,
         }
     }
 

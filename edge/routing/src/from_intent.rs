@@ -72,6 +72,10 @@ impl<'a> Builder<'a> {
                 if bounds != (None, None) {
                     self.table.max_tokens.insert(model.name.clone(), bounds);
                 }
+                let prefixes = [&model.query_prefix, &model.document_prefix].map(|it| (**it).clone());
+                if prefixes != [None, None] {
+                    self.table.prefixes.insert(model.name.clone(), prefixes.map(Option::unwrap_or_default));
+                }
                 self.models.insert(stored.resource.id(), (model, stored.created_unix_ms));
             }
             Resource::Version(version) => {
@@ -347,12 +351,12 @@ mod tests {
     }
 
     fn model(name: &str) -> Resource {
-        Resource::Model(intent::Model::named(name.parse().unwrap()))
+        Resource::Model(intent::Model::named(name.parse().unwrap()).into())
     }
 
     fn impatient(name: &str, first_token_seconds: u32) -> Resource {
         let named = intent::Model::named(name.parse().unwrap());
-        Resource::Model(intent::Model { first_token_seconds: Some(first_token_seconds), ..named })
+        Resource::Model(intent::Model { first_token_seconds: Some(first_token_seconds), ..named }.into())
     }
 
     fn version_of(byte: u8, model: &str) -> Resource {

@@ -28,6 +28,8 @@ pub struct RoutingTable {
     pub aliases: BTreeMap<ModelName, ModelName>,
     /// The default and the largest `max_tokens`, for the models that have either.
     pub max_tokens: BTreeMap<ModelName, (Option<u32>, Option<u32>)>,
+    /// What goes before a query and before a document, for the embedders that have either.
+    pub prefixes: BTreeMap<ModelName, [String; 2]>,
     /// The regions where operators want each version to run.
     pub placed: BTreeSet<(ModelVersion, RegionName)>,
     /// Prices of the versions that have one.

@@ -59,7 +59,7 @@ impl Answer for Arc<Edge> {
 impl Edge {
     /// Returns `None` if the request has been answered here.
     async fn receive(
-        &self,
+        self: &Arc<Self>,
         client: &mut Client,
         record: &mut Record<'_>,
     ) -> Result<Option<(Authorized, Request)>, Stop> {

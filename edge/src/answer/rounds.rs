@@ -78,9 +78,9 @@ impl Response<'_, '_> {
                     self.recipient.has_effects |= !call.is_repeatable;
                     self.calls.send(call);
                 }
-                CallStep::Ended(EndedCall { number, result, bill }) => {
-                    if let Some((line, bill)) = self.caller.origin.line().zip(bill) {
-                        line.earlier_usage.lock().push(*bill);
+                CallStep::Ended(EndedCall { number, result, bills }) => {
+                    if let Some(line) = self.caller.origin.line() {
+                        line.earlier_usage.lock().extend(bills);
                     }
                     return Ok((number, result));
                 }

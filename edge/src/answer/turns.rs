@@ -1,7 +1,6 @@
 //! The Responses API over a WebSocket. Each turn is a request of its own: authenticated, limited, guarded, resumed and
 //! billed. The connection only orders them, and remembers the latest response of each lane.
 
-use super::Sender;
 use crate::Edge;
 use crate::base::entrance::Entrance;
 use crate::base::origin::Origin;
@@ -15,6 +14,7 @@ use crate::steps::relay::realtime::{CONNECTION_MAX, TOO_OLD};
 use crate::steps::request::Kind;
 use crate::steps::request::body_bytes::BodyBytes;
 use crate::steps::request::upgrade::{Closing, poll_message};
+use crate::steps::sender::Sender;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};

@@ -17,12 +17,18 @@ pub(crate) enum Entrance {
     BackgroundJob,
     /// A round after the first, of a response with hosted tools whose client waits.
     Round,
+    /// The embedding of some chunks of a file.
+    Indexing,
+    /// The embedding of the query of a search, or the reranking of its results.
+    SearchModel,
     /// A call of [`Handle`](crate::Handle), by the program that runs the edge.
     Handle,
     /// A key asks for its own usage.
     UsageQuery,
     ShadowCopy,
     GuardCall,
+    /// The call of a search replica.
+    SearchReplica,
     /// A golden prompt of a rollout, or its comparison of embeddings.
     GoldenPrompt,
     EvaluationCase,
@@ -37,16 +43,23 @@ types::text_enum! { Entrance {
     BatchLine: "batch-line",
     BackgroundJob: "background-job",
     Round: "round",
+    Indexing: "indexing",
+    SearchModel: "search-model",
     Handle: "handle",
     UsageQuery: "usage-query",
     ShadowCopy: "shadow-copy",
     GuardCall: "guard-call",
+    SearchReplica: "search-replica",
     GoldenPrompt: "golden-prompt",
     EvaluationCase: "evaluation-case",
     AdapterTrial: "adapter-trial",
 } }
 
 impl Entrance {
+    pub(crate) fn is_for_vector_store(self) -> bool {
+        matches!(self, Self::Indexing | Self::SearchModel)
+    }
+
     /// True if its requests count as the edge's own, which are not billed, counted or logged.
     pub(crate) fn is_own(self) -> bool {
         match self {
@@ -56,9 +69,12 @@ impl Entrance {
             | Self::BatchLine
             | Self::BackgroundJob
             | Self::Round
+            | Self::Indexing
+            | Self::SearchModel
             | Self::Handle => false,
             Self::ShadowCopy
             | Self::GuardCall
+            | Self::SearchReplica
             | Self::GoldenPrompt
             | Self::EvaluationCase
             | Self::AdapterTrial => true,

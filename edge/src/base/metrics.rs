@@ -61,6 +61,7 @@ pub(crate) struct Metrics {
     pub(crate) websockets: Gauge,
     pub(crate) batches: Gauge,
     pub(crate) background_responses: Gauge,
+    pub(crate) indexings: Gauge,
     pub(crate) batch_lines: IntCounterVec,
     pub(crate) batch_takeovers: IntCounter,
     pub(crate) store_requests: IntCounterVec,
@@ -351,6 +352,10 @@ impl Metrics {
             background_responses: Gauge(gauge(
                 "rhumb_edge_background_responses",
                 "Background responses that this edge runs.",
+            )),
+            indexings: Gauge(gauge(
+                "rhumb_edge_indexings",
+                "Jobs of this edge that index files for vector stores.",
             )),
             batch_lines: counters(
                 "rhumb_edge_batch_lines_total",

@@ -145,8 +145,18 @@ pub(crate) enum Refusal {
     /// With the region of the store, unless only one object is the problem.
     #[error("this edge cannot reach the store for files and batches; try again")]
     StoreUnavailable(Option<RegionName>),
-    #[error("there is no such {}; it may have expired", match .0 { Kind::File => "file", Kind::Job => "batch", Kind::Response => "response" })]
+    #[error("there is no such {}; it may have expired", .0.noun())]
     NotFound(Kind),
+    #[error("this tenant may not have vector stores; contact the operator of this service")]
+    VectorStoresNotAllowed,
+    #[error(
+        "this vector store was indexed with another embedder than the one that this tenant has now; contact the operator of this service, or create a new vector store"
+    )]
+    EmbedderChanged,
+    #[error("this vector store cannot be searched, because {why}; contact the operator of this service")]
+    SearchUnavailable { region: RegionName, why: &'static str },
+    #[error("a part of this vector store cannot be read; contact the operator of this service")]
+    UnreadableVectorStore(RegionName),
     #[error("this tenant already has {0}")]
     StorageFull(&'static str),
     #[error("the batch cannot be cancelled, because its status is {0}")]
@@ -241,7 +251,12 @@ impl Refusal {
             Self::GuardUnavailable => (503, SERVER, code::GUARD_UNAVAILABLE),
             Self::ToolUnavailable(_) => (503, SERVER, code::TOOL_UNAVAILABLE),
             Self::FilesNotAllowed | Self::NoStore => (403, REQUEST, code::FILES_NOT_ALLOWED),
-            Self::StoreUnavailable(_) => (503, SERVER, code::STORE_UNAVAILABLE),
+            Self::StoreUnavailable(_) | Self::UnreadableVectorStore(_) => {
+                (503, SERVER, code::STORE_UNAVAILABLE)
+            }
+            Self::VectorStoresNotAllowed => (403, REQUEST, code::VECTOR_STORES_NOT_ALLOWED),
+            Self::EmbedderChanged => (409, REQUEST, code::EMBEDDER_CHANGED),
+            Self::SearchUnavailable { .. } => (503, SERVER, code::SEARCH_UNAVAILABLE),
             Self::NotFound(_) => (404, REQUEST, code::NOT_FOUND),
             Self::StorageFull(_) => (429, REQUEST, code::STORAGE_FULL),
             Self::NotCancellable(_) => (409, REQUEST, code::BATCH_NOT_CANCELLABLE),
@@ -270,12 +285,12 @@ impl Refusal {
             Self::ServersLimited { .. } | Self::NoRoute(NoRoute::RateLimited { .. }) => Cause::ServersLimited,
             Self::NoRoute(_) => Cause::NoCapacity,
             Self::Starting { .. } => Cause::ModelStarting,
-            Self::AttemptsFailed { .. } => Cause::UpstreamFailed,
+            Self::AttemptsFailed { .. } | Self::SearchUnavailable { .. } => Cause::UpstreamFailed,
             Self::CrashesEngines | Self::UnusableAdapter | Self::AfterCrashes(_) => Cause::RejectedByServer,
             Self::Blocked(_) => Cause::Blocked,
             Self::GuardUnavailable => Cause::GuardUnavailable,
             Self::ToolUnavailable(_) => Cause::ToolUnavailable,
-            Self::StoreUnavailable(_) => Cause::StoreUnavailable,
+            Self::StoreUnavailable(_) | Self::UnreadableVectorStore(_) => Cause::StoreUnavailable,
             Self::UsageLogFull => Cause::UsageLogFull,
             Self::OverLimit(over) if over.limit == Limit::BudgetPerMonth && over.wait.is_none() => {
                 Cause::Budget
@@ -315,6 +330,8 @@ impl Refusal {
             | Self::NotServed { .. }
             | Self::TooMuchText { .. }
             | Self::FilesNotAllowed
+            | Self::VectorStoresNotAllowed
+            | Self::EmbedderChanged
             | Self::NoStore
             | Self::NotFound(_)
             | Self::NotCancellable(_) => Cause::InvalidRequest,
@@ -343,6 +360,8 @@ impl Refusal {
             | Self::UsageUnreachable
             | Self::IssuerUnavailable
             | Self::StoreUnavailable(_)
+            | Self::UnreadableVectorStore(_)
+            | Self::SearchUnavailable { .. }
             | Self::GuardUnavailable
             | Self::ToolUnavailable(_)
             | Self::GuardBusy
@@ -363,6 +382,7 @@ impl Refusal {
             | Self::BodyStalled
             | Self::StorageFull(_)
             | Self::NotCancellable(_)
+            | Self::EmbedderChanged
             | Self::TooManyBadKeys { .. } => false,
             Self::OverLimit(over) if over.wait.is_none() => false,
             // Some SDKs ignore a longer wait, and retry at once.

@@ -196,7 +196,8 @@ async fn request(
 /// SDKs show the id of a request with a prefix, such as `chatcmpl-` or `resp_`; the header `x-request-id` has none. That of
 /// a job ends with its region.
 fn digits_of(id: &str) -> Option<types::RequestId> {
-    let of_jobs = [batch::job::parse_id, batch::messages::parse_id, batch::response::parse_id];
+    let of_indexings = |id: &str| vectors::call::parse_id(vectors::call::BATCH_PREFIX, id);
+    let of_jobs = [batch::job::parse_id, batch::messages::parse_id, batch::response::parse_id, of_indexings];
     match of_jobs.iter().find_map(|parse| parse(id)) {
         Some(job) => Some(job.digits),
         None => id.rsplit(['-', '_']).next()?.parse().ok(),

@@ -1,12 +1,12 @@
 //! Lets the program that runs an edge send it a tenant's requests without a connection. Tests use it.
 
 use crate::Edge;
-use crate::answer::Sender;
 use crate::base::entrance::Entrance;
 use crate::base::origin::Origin;
 use crate::steps::authorize::{Credential, Proof};
 use crate::steps::recipient::{Collected, Destination};
 use crate::steps::request::receive::{self, Target};
+use crate::steps::sender::Sender;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use std::sync::Arc;

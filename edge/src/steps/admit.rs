@@ -29,7 +29,7 @@ use routing::{Model, Prefix, RoutingTable};
 use std::mem::take;
 use std::sync::{Arc, OnceLock};
 use types::intent::{Limit, NearAction, Resume};
-use types::{ModelName, Priority, UserId};
+use types::{ModelName, ModelVersion, Priority, UserId};
 
 /// The parameters of a request that the edge needs to know.
 pub(crate) struct Parameters {
@@ -142,9 +142,17 @@ pub(crate) fn choose(
         admitted.plan = Some(plan);
     } else if table.traffic.contains_key(&admitted.model) {
         let conversation = prefix::conversation(&caller.tenant, &admitted.prefix, &first_turn);
-        let mut plan = Box::new(Plan { conversation, size, is_for_vectors, max_tokens, ..Plan::default() });
+        let is_for_vector_store = record.is_for_vector_store();
+        let mut plan = Box::new(Plan {
+            conversation,
+            size,
+            is_for_vectors,
+            is_for_vector_store,
+            max_tokens,
+            ..Plan::default()
+        });
         // The fallbacks of its base know nothing of what an adapter has learned.
-        if admitted.adapter.is_none() {
+        if admitted.adapter.is_none() && !is_for_vector_store {
             plan.allow_fallbacks(&table, caller, &admitted.model);
         }
         plan.draw(edge, &table, caller, &mut admitted);
@@ -415,6 +423,8 @@ fn placed(table: &RoutingTable, caller: &Caller, name: &str) -> Option<(ModelNam
     let regions = table.regions_for(name, &caller.tenant, caller.regions());
     let model =
         table.models.get_key_value(name).filter(|(_, model)| table.is_placed(model, regions.as_deref()));
+    // Only edges ask search replicas.
+    let model = model.filter(|(_, model)| model.version != ModelVersion::SEARCH);
     model.filter(|_| caller.may_know(name, &table.private)).map(|(name, model)| (name.clone(), *model))
 }
 

@@ -104,6 +104,8 @@ pub(crate) struct Plan {
     pub(crate) size: Size,
     /// It asks for embeddings, which must not come from two versions that differ.
     pub(crate) is_for_vectors: bool,
+    /// Its response must fit what a vector store has, so it gets no share of a split, and no fallback.
+    pub(crate) is_for_vector_store: bool,
     /// The client's own limit.
     pub(crate) max_tokens: Option<u64>,
     /// Its first attempt is evidence in this rollout.

@@ -131,6 +131,20 @@ impl<'a> Record<'a> {
         self.entrance.is_own()
     }
 
+    pub(crate) fn is_for_vector_store(&self) -> bool {
+        self.entrance.is_for_vector_store()
+    }
+
+    /// A cached round would repeat its calls, and a cached response would skip them. A cached fingerprint would hide that
+    /// an embedder has changed.
+    pub(crate) fn may_use_cache(&self) -> bool {
+        self.hosted.is_none() && !self.is_for_vector_store()
+    }
+
+    pub(crate) fn responding_node(&self) -> Option<NodeKey> {
+        self.decision.as_ref()?.responding_node()
+    }
+
     pub(crate) fn ended(&self) -> Ended {
         self.ended
     }

@@ -56,7 +56,7 @@ pub(crate) async fn response(
         (None, false)
     };
     let mut offer = None;
-    if !caller.settings().tools.is_empty() {
+    if !caller.settings().tools.is_empty() || caller.embedder().is_some() {
         offer = Some(Box::pin(offer::for_request(edge, caller, &body, Wanted::in_response)).await?);
     }
     let bytes =

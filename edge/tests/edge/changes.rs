@@ -135,7 +135,7 @@ async fn a_stream_of_a_revoked_key_is_still_resumed() {
 /// Keeps the tenant `anyone` to one region.
 async fn keep_to(region: &str, voter: &Voter) {
     let regions = Some(vec![region.parse().unwrap()]);
-    let policy = Policy { regions, ..Policy::named("anywhere".parse().unwrap()) };
+    let policy = Policy { regions: regions.into(), ..Policy::named("anywhere".parse().unwrap()) };
     voter.change(vec![Change::Put(Resource::Policy(policy))]).await.unwrap();
 }
 

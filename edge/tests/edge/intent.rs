@@ -10,7 +10,7 @@ pub const VERSION: &str = "sha256:0000000000000000000000000000000000000000000000
 
 pub fn models(resources: &mut [Resource]) -> impl Iterator<Item = &mut Model> {
     resources.iter_mut().filter_map(|resource| match resource {
-        Resource::Model(model) => Some(model),
+        Resource::Model(model) => Some(&mut **model),
         _ => None,
     })
 }
@@ -48,7 +48,7 @@ pub fn world(near: &Node, far: &Node) -> Vec<Resource> {
         |region: &str| Resource::Zone(Zone { region: region.parse().unwrap(), name: "a".parse().unwrap() });
     let policy = |name: &str, region: Option<&str>, resume| {
         Resource::Policy(Policy {
-            regions: region.map(|region| vec![region.parse().unwrap()]),
+            regions: region.map(|region| vec![region.parse().unwrap()]).into(),
             priority: Priority::Batch,
             resume,
             ..Policy::named(name.parse().unwrap())

@@ -1,12 +1,16 @@
 //! Which of its tenant's tools a request gets.
 
+use crate::files;
 use crate::result::break_special_tokens;
 use openai::BadRequest;
-use openai::hosted::{Offer, OfferedFunction, OfferedSearch, OfferedServer, Wanted, WantedServer};
+use openai::hosted::{
+    Offer, OfferedFiles, OfferedFunction, OfferedSearch, OfferedServer, Wanted, WantedFiles, WantedServer,
+};
 use serde_json::Value;
 use serde_json::value::RawValue;
 use types::RegionName;
 use types::intent::{Serves, Tool};
+use vectors::call::{PREFIX, parse_id};
 
 /// What decides whether a request may use a tool of its tenant. It is asked again before each call.
 #[derive(Debug, Clone, Copy)]
@@ -20,6 +24,7 @@ pub struct Access<'a> {
 /// The tools of a request, before their servers have listed their functions.
 pub struct Choice<'a> {
     search: Option<OfferedSearch>,
+    files: Option<OfferedFiles>,
     pub servers: Vec<(&'a WantedServer, &'a Tool)>,
 }
 
@@ -54,18 +59,26 @@ impl<'a> Choice<'a> {
         let mut servers = Vec::new();
         for server in &wanted.servers {
             let refused = |reason| BadRequest::NotOffered { param: server.param.clone(), reason };
-            let tool = meant_by(server, tools).ok_or_else(|| refused(UNKNOWN_SERVER))?;
+            let tool = meant_by(server, tools)
+                .filter(|tool| tool.serves != Some(Serves::Convert))
+                .ok_or_else(|| refused(UNKNOWN_SERVER))?;
             if let Some(reason) = access.obstacle(tool) {
                 return Err(refused(reason));
             }
             servers.push((server, tool));
         }
-        Ok(Self { search, servers })
+        let files = wanted.files.as_ref().map(|files| offered_files(files, tools, access)).transpose()?;
+        Ok(Self { search, files, servers })
+    }
+
+    /// The ids of the vector stores of Rhumb that it searches. The caller checks that they exist.
+    pub fn vector_stores(&self) -> Option<&[String]> {
+        self.files.as_ref().filter(|files| files.tool.is_none()).map(|files| &files.vector_store_ids[..])
     }
 
     /// `listings` has the functions of each of [`Self::servers`].
     pub fn offer(self, listings: &[impl AsRef<[OfferedFunction]>]) -> Result<Offer, BadRequest> {
-        let mut offer = Offer { search: self.search, servers: Vec::new() };
+        let mut offer = Offer { search: self.search, files: self.files, servers: Vec::new() };
         for ((wanted, tool), listing) in self.servers.into_iter().zip(listings) {
             let functions = listing.as_ref().iter().filter(|function| wanted.allows(&function.name));
             let (label, tool) = (wanted.label.clone(), tool.name.to_string());
@@ -83,6 +96,26 @@ impl<'a> Choice<'a> {
 pub fn offered(name: String, description: &str, parameters: &Value) -> Option<OfferedFunction> {
     let input_schema = RawValue::from_string(break_special_tokens(&parameters.to_string())).ok()?;
     Some(OfferedFunction { name, description: break_special_tokens(description), input_schema })
+}
+
+/// Ids in another form than Rhumb's own go to the operator's database, if the tenant has one.
+fn offered_files(
+    wanted: &WantedFiles,
+    tools: &[&Tool],
+    access: Access<'_>,
+) -> Result<OfferedFiles, BadRequest> {
+    let is_own = wanted.vector_store_ids.iter().any(|id| parse_id(PREFIX, id).is_some());
+    let database = tools.iter().find(|tool| !is_own && tool.serves == Some(Serves::FileSearch));
+    if let Some(reason) = database.and_then(|tool| access.obstacle(tool)) {
+        return Err(BadRequest::NotOffered { param: wanted.param.clone(), reason });
+    }
+    let offered = OfferedFiles {
+        tool: database.map(|tool| tool.name.to_string()),
+        vector_store_ids: wanted.vector_store_ids.clone(),
+        options: wanted.options.clone(),
+    };
+    files::parse_arguments(&files::arguments(&offered, "a query"))?;
+    Ok(offered)
 }
 
 /// A URL only picks among the tenant's tools. Several may have the same, with different functions.

@@ -21,12 +21,12 @@ pub fn shortened(text: &str, is_search: bool) -> String {
 pub fn success(text: &str, is_search: bool) -> CallResult {
     let text = break_special_tokens(text);
     let hits = if is_search { hits::in_lines(&text) } else { Vec::new() };
-    CallResult { text, failure: None, hits }
+    CallResult { text, failure: None, hits, files: Vec::new() }
 }
 
 pub fn failure(failure: CallFailure, why: &str) -> CallResult {
     let text = format!("The tool failed: {}", break_special_tokens(why));
-    CallResult { text, failure: Some(failure), hits: Vec::new() }
+    CallResult { text, failure: Some(failure), hits: Vec::new(), files: Vec::new() }
 }
 
 /// For a call that was sent, and has no response.

@@ -8,20 +8,22 @@
 //!
 //! The same inputs give the same events, so an edge that takes over a background response arrives at the same state.
 
-use crate::result;
+use crate::{files, result};
 use bytes::Bytes;
-use openai::hosted::{self, CallFailure, CallResult, Offer};
+use openai::hosted::{self, CallFailure, CallResult, Offer, OfferedFiles};
 use openai::translate::Translation;
-use openai::translate::rounds::{Ending, HostedCall, NextRound, RoundState, RoundTerms};
+use openai::translate::rounds::{Ending, HostedCall, HostedTool, NextRound, RoundState, RoundTerms};
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
 use types::ToolName;
+use types::intent::{Serves, Tool};
 
 /// The rounds of one response. Each method takes its translation, and appends the client's events to `out`.
 #[derive(Debug)]
 pub struct Rounds {
     terms: RoundTerms,
     search: Option<ToolName>,
+    files: Option<OfferedFiles>,
     /// By label.
     servers: BTreeMap<String, ToolName>,
     chat: Bytes,
@@ -52,9 +54,38 @@ pub struct Call {
     /// Counts through all rounds, from 0.
     pub number: usize,
     pub tool: ToolName,
-    /// `None` for a search, which is the one call of its tool.
-    pub function: Option<String>,
+    pub action: Action,
     pub arguments: Map<String, Value>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Action {
+    Function(String),
+    /// The one call of a tool that serves this, like the next.
+    WebSearch,
+    FileSearch,
+    /// A `file_search` that needs no tool.
+    SearchVectorStores,
+}
+
+impl Action {
+    pub fn name(&self) -> &str {
+        match self {
+            Self::Function(name) => name,
+            Self::WebSearch => Serves::WebSearch.as_str(),
+            Self::FileSearch | Self::SearchVectorStores => Serves::FileSearch.as_str(),
+        }
+    }
+
+    /// Whether a model may have this tool do it.
+    pub fn is_of(&self, tool: &Tool) -> bool {
+        match self {
+            Self::Function(name) => tool.calls.contains(name) && tool.serves != Some(Serves::Convert),
+            Self::WebSearch => tool.serves == Some(Serves::WebSearch),
+            Self::FileSearch => tool.serves == Some(Serves::FileSearch),
+            Self::SearchVectorStores => false,
+        }
+    }
 }
 
 impl Rounds {
@@ -65,6 +96,7 @@ impl Rounds {
         Some(Self {
             terms,
             search: offer.search.as_ref().and_then(|search| search.tool.parse().ok()),
+            files: offer.files.clone(),
             servers: servers.collect(),
             chat: chat.clone(),
             number: 1,
@@ -168,16 +200,19 @@ impl Rounds {
     /// Counts the call if it may run. `before` have been allowed in its round.
     fn check(&mut self, call: &HostedCall, before: usize) -> Result<Call, CallResult> {
         let refused = |failure, why| Err(result::failure(failure, why));
-        let is_search = call.label.is_none();
-        let tool = call.label.as_ref().map_or(self.search.as_ref(), |label| self.servers.get(label));
-        let Some(tool) = tool.filter(|_| call.is_offered).cloned() else {
+        let Some((tool, action)) = self.action(&call.tool).filter(|_| call.is_offered) else {
             return refused(CallFailure::Unavailable, "it is not available in this response.");
         };
-        let arguments = if is_search {
-            let query = hosted::query(&call.arguments).filter(|query| !query.trim().is_empty());
-            query.map(|query| Map::from_iter([("query".to_owned(), query.into())]))
-        } else {
-            serde_json::from_str(&call.arguments).ok()
+        let is_search = action == Action::WebSearch;
+        let query = || hosted::query(&call.arguments).filter(|query| !query.trim().is_empty());
+        let arguments = match &call.tool {
+            HostedTool::WebSearch => {
+                query().map(|query| Map::from_iter([("query".to_owned(), query.into())]))
+            }
+            HostedTool::FileSearch => {
+                self.files.as_ref().zip(query()).map(|(it, query)| files::arguments(it, &query))
+            }
+            HostedTool::Mcp { .. } => serde_json::from_str(&call.arguments).ok(),
         };
         let Some(arguments) = arguments else {
             return refused(
@@ -185,7 +220,7 @@ impl Rounds {
                 "its arguments are not the JSON object that it takes.",
             );
         };
-        if !is_search && has_inexact_integer(&call.arguments) {
+        if matches!(action, Action::Function(_)) && has_inexact_integer(&call.arguments) {
             return refused(
                 CallFailure::InvalidToolInput,
                 "an integer in its arguments has more than 64 bits.",
@@ -205,11 +240,19 @@ impl Rounds {
         }
         self.calls_left -= 1;
         self.searches_left -= u64::from(is_search);
-        Ok(Call {
-            number: call.number,
-            tool,
-            function: (!is_search).then(|| call.function.clone()),
-            arguments,
+        Ok(Call { number: call.number, tool, action, arguments })
+    }
+
+    fn action(&self, tool: &HostedTool) -> Option<(ToolName, Action)> {
+        Some(match tool {
+            HostedTool::WebSearch => (self.search.clone()?, Action::WebSearch),
+            HostedTool::FileSearch => match &self.files.as_ref()?.tool {
+                Some(tool) => (tool.parse().ok()?, Action::FileSearch),
+                None => (ToolName::for_vector_stores(), Action::SearchVectorStores),
+            },
+            HostedTool::Mcp { label, function } => {
+                (self.servers.get(label)?.clone(), Action::Function(function.clone()))
+            }
         })
     }
 
@@ -217,7 +260,8 @@ impl Rounds {
         self.number += 1;
         self.restarts = 0;
         self.open_calls = None;
-        let has_hosted = self.calls_left > 0 && (self.searches_left > 0 || !self.servers.is_empty());
+        let has_hosted = self.calls_left > 0
+            && (self.searches_left > 0 || self.files.is_some() || !self.servers.is_empty());
         let may_call = self.number < self.number_max && (has_hosted || translation.has_client_tools());
         self.chat = translation.next_round(&self.chat, NextRound { max_tokens, may_call }).into();
         Next::Round

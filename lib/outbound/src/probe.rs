@@ -15,6 +15,8 @@ pub struct Probe<'a> {
     pub key: Option<&'a str>,
     /// The body of a `POST`. Without one, the method is `GET`.
     pub json: Option<&'a str>,
+    /// For a body that is no JSON after all.
+    pub content_type: &'a str,
     /// For all of it, from resolving the name to the end of the body.
     pub timeout: Duration,
     pub bytes_max: usize,
@@ -44,7 +46,14 @@ pub async fn get(address: SocketAddr, path: &str) -> Result<(StatusCode, Bytes),
 
 impl<'a> Probe<'a> {
     pub fn new(path: &'a str) -> Self {
-        Self { path, key: None, json: None, timeout: TIMEOUT, bytes_max: BYTES_MAX }
+        Self {
+            path,
+            key: None,
+            json: None,
+            content_type: "application/json",
+            timeout: TIMEOUT,
+            bytes_max: BYTES_MAX,
+        }
     }
 
     pub async fn send(self, server: impl Into<Server>) -> Result<Response<Bytes>, ProbeError> {
@@ -56,7 +65,7 @@ impl<'a> Probe<'a> {
     async fn exchange(&self, server: &Server) -> Result<Response<Bytes>, ProbeError> {
         let name = || server.authority.clone();
         let mut request = match self.json {
-            Some(_) => Request::post(self.path).header(CONTENT_TYPE, "application/json"),
+            Some(_) => Request::post(self.path).header(CONTENT_TYPE, self.content_type),
             None => Request::get(self.path),
         };
         if let Some(key) = self.key {

@@ -73,7 +73,7 @@ pub async fn delete((store, prefix): &Connected, name: &str) -> io::Result<()> {
     }
 }
 
-fn open_at(url: &StoreUrl) -> Result<Connected, OpenError> {
+pub fn open_at(url: &StoreUrl) -> Result<Connected, OpenError> {
     let destination = &url.destination;
     let failed = |source| OpenError::Open { destination: destination.clone(), source: Box::new(source) };
     match destination {

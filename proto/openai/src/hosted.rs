@@ -4,16 +4,19 @@
 
 mod wanted;
 
-pub use wanted::{Wanted, WantedSearch, WantedServer};
+pub use wanted::{Wanted, WantedFiles, WantedSearch, WantedServer};
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
+use serde_json::{Map, Number, Value};
 
 /// The hosted tools of one request. Background responses store it, so fields may only be added.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Offer {
     pub search: Option<OfferedSearch>,
     pub servers: Vec<OfferedServer>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub files: Option<OfferedFiles>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -21,6 +24,16 @@ pub struct OfferedSearch {
     /// The operator's name for it.
     pub tool: String,
     pub max_uses: Option<u64>,
+}
+
+/// A `file_search`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct OfferedFiles {
+    /// The operator's name for its own database. `None` for the vector stores of Rhumb.
+    pub tool: Option<String>,
+    pub vector_store_ids: Vec<String>,
+    /// See [`WantedFiles::options`].
+    pub options: Map<String, Value>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -48,6 +61,19 @@ pub struct CallResult {
     pub failure: Option<CallFailure>,
     /// The pages that a search has found.
     pub hits: Vec<Hit>,
+    /// The same for a `file_search`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub files: Vec<FoundChunk>,
+}
+
+/// In the form of the results of a `file_search_call`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FoundChunk {
+    pub file_id: String,
+    pub filename: String,
+    pub score: Number,
+    pub text: String,
+    pub attributes: Value,
 }
 
 /// Named as Anthropic's codes for a search.
@@ -67,7 +93,7 @@ pub struct Hit {
 
 impl Offer {
     pub fn is_empty(&self) -> bool {
-        self.search.is_none() && self.servers.is_empty()
+        self.search.is_none() && self.files.is_none() && self.servers.is_empty()
     }
 
     pub fn bytes(&self) -> usize {
@@ -98,3 +124,5 @@ pub fn query(arguments: &str) -> Option<String> {
 
 /// The name of the search's function, and the beginning of its types.
 pub(crate) const SEARCH: &str = "web_search";
+/// The type and the function of the search in files.
+pub(crate) const FILE_SEARCH: &str = "file_search";

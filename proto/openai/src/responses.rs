@@ -5,6 +5,7 @@
 //! [`writer`] writes the response, in the shapes of [`wire`]. A [`turn`] is a request on a WebSocket.
 
 mod built_in;
+mod citations;
 mod earlier;
 mod hosted_items;
 mod input;

@@ -161,9 +161,11 @@ fn resource() -> impl Strategy<Value = Resource> {
                         subjects_share: regions.is_some(),
                         live_tool_calls: regions.is_some(),
                         service_tiers: regions.is_none(),
+                        embedder: regions.is_none().then(|| "e".parse().unwrap()),
+                        reranker: regions.is_some().then(|| "r".parse().unwrap()),
                         keep_responses_seconds: near_limit.map(|near| near.from_percent.into()),
                         name,
-                        regions,
+                        regions: regions.into(),
                         priority,
                         resume,
                         on_stale,
@@ -241,7 +243,9 @@ fn resource() -> impl Strategy<Value = Resource> {
             }),
         (name(), any::<Option<u32>>(), any::<Option<u32>>(), any::<bool>()).prop_map(
             |(name, first_token_seconds, stall_seconds, private)| {
-                Resource::Model(Model { first_token_seconds, stall_seconds, private, ..Model::named(name) })
+                Resource::Model(
+                    Model { first_token_seconds, stall_seconds, private, ..Model::named(name) }.into(),
+                )
             }
         ),
         (version(), name(), any::<String>(), prop::option::of(price())).prop_map(
@@ -372,6 +376,7 @@ fn versions_and_their_traffic() -> Vec<Resource> {
         json!({"model": {"name": "m", "fallbacks": ["b", "a"], "long_context": "c", "batch_price_percent": 50,
             "provider_prices": {"us": {"input": "0.15", "cached_input": "0.0001", "output": "2"}}}}),
         json!({"model": {"name": "m", "aliases": ["b", "a"], "default_max_tokens": 1, "largest_max_tokens": 2}}),
+        json!({"model": {"name": "m", "query_prefix": "query: ", "document_prefix": "passage: "}}),
         json!({"tool": {"name": "t", "url": "u", "calls": ["b", "a"]}}),
         json!({"tool": {"name": "t", "url": "u", "secret": "RHUMB_SECRET_T", "calls": ["c"], "serves": "web_search",
                         "regions": ["r"], "repeatable": true, "price": "0"}}),

@@ -40,6 +40,7 @@ use std::fmt;
 /// | 30 | 6e89175 | kinds of `hardware`, shares of GPUs, `priority`, and replicas that take another's GPUs |
 /// | 31 | 6b2b8bd | `schedule`, `targets` and `reservations` of deployments; `service_tiers` of policies; `provider_prices` of models; costs in the ledger |
 /// | 32 | c995b62 | tools, and `tools` of tenants |
+/// | 33 | VECTORCOMMIT | `embedder` and `reranker` of policies; `query_prefix` and `document_prefix` of models; tools that serve `file_search` or `convert` |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
@@ -149,8 +150,10 @@ impl ClusterVersion {
     pub const COUNTS_COSTS: Self = Self(31);
     /// Edges call the operator's tools for models.
     pub const HOSTS_TOOLS: Self = Self(32);
+    /// Tenants can have vector stores.
+    pub const SEARCHES_FILES: Self = Self(33);
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self(32);
+    pub const NEWEST: Self = Self(33);
     /// The first version in which members can be added and removed.
     pub const CHANGES_MEMBERS: Self = Self(2);
 

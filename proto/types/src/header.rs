@@ -54,6 +54,8 @@ pub const FAILURE_COMMENT: &str = "rhumb-failure ";
 
 /// The path for resuming a broken stream, see [`crate::ResumeLine`].
 pub const RESUME_PATH: &str = "/rhumb/v1/resume";
+/// The path at which a replica searches vector stores.
+pub const SEARCH_PATH: &str = "/rhumb/v1/search";
 
 /// Followed by the name of a server that the agent hosts, and by the path at that server.
 pub const SERVERS_PATH: &str = "/rhumb/v1/servers/";

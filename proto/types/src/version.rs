@@ -16,6 +16,9 @@ pub struct ModelVersion([u8; 32]);
 pub struct BadVersion;
 
 impl ModelVersion {
+    /// That of the replicas which search vector stores. They have no weights.
+    pub const SEARCH: Self = Self(*b"rhumb-search scans vector stores");
+
     /// The version whose canonical manifest has this SHA-256.
     pub const fn from_digest(digest: [u8; 32]) -> Self {
         Self(digest)

@@ -2,7 +2,7 @@
 
 use crate::desired::ReplicaSpec;
 use crate::processes::{Process, Processes, Purpose};
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::fmt::Display;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -12,7 +12,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 use tokio::process::Command;
 use tracing::warn;
-use types::ReplicaId;
+use types::{ModelVersion, ReplicaId};
 
 /// What is the same for all engines of this node.
 #[derive(Debug, Clone)]
@@ -52,6 +52,7 @@ impl Launcher {
         let child = command(&self.program, &path, replica)
             .args(arguments(spec, files, address, replica))
             .env("RHUMB_LIFELINE", "stdin")
+            .envs(credentials(spec.version))
             .stdin(Stdio::piped())
             // So that Ctrl-C at the terminal reaches only the agent, which lets its engines finish first.
             .process_group(0)
@@ -83,6 +84,19 @@ pub(crate) fn command(program: impl AsRef<OsStr>, log: &Path, name: &dyn Display
     // SAFETY: the closure makes one system call, and neither allocates nor takes a lock.
     unsafe { command.pre_exec(|| nix::sys::prctl::set_thp_disable(false).or(Ok(()))) };
     command
+}
+
+/// Search replicas read the store, so they alone get what the agent reaches buckets with.
+fn credentials(version: ModelVersion) -> Vec<(OsString, OsString)> {
+    let is_for_buckets = |name: &OsString| {
+        let name = name.to_string_lossy().to_uppercase();
+        name.ends_with("_PROXY") || FOR_BUCKETS.iter().any(|prefix| name.starts_with(prefix))
+    };
+    if version == ModelVersion::SEARCH {
+        std::env::vars_os().filter(|(name, _)| is_for_buckets(name)).collect()
+    } else {
+        Vec::new()
+    }
 }
 
 fn arguments(spec: &ReplicaSpec, files: &Path, address: SocketAddr, replica: &ReplicaId) -> Vec<String> {
@@ -133,6 +147,9 @@ const ENVIRONMENT: &[&str] = &[
     "RUST_BACKTRACE",
 ];
 
+/// How the variables of the three clouds begin, and those that name CAs.
+const FOR_BUCKETS: &[&str] = &["AWS_", "GOOGLE_", "GCE_", "AZURE_", "AZURITE_", "IDENTITY_", "SSL_CERT_"];
+
 /// A longer log is replaced at the next start, and one old log is kept, so that an engine that crashes for weeks does
 /// not fill the disk. The built-in engine logs changes of state and no requests, so it needs no bound while it runs.
 pub(crate) const LOG_MAX: u64 = 64 * 1024 * 1024;
@@ -141,7 +158,6 @@ pub(crate) const LOG_MAX: u64 = 64 * 1024 * 1024;
 mod tests {
     use super::*;
     use std::time::Duration;
-    use types::ModelVersion;
 
     fn spec() -> ReplicaSpec {
         ReplicaSpec {

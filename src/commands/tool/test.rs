@@ -6,7 +6,6 @@ use clap::Args;
 use mcp::{Endpoint, Session};
 use serde_json::{Map, Value, json};
 use terminal::table::table;
-use types::intent::Serves;
 
 #[derive(Debug, Args)]
 pub struct Test {
@@ -34,11 +33,13 @@ impl Test {
                 let names = Vec::from_iter(functions.iter().map(|function| &function.name));
                 format!("its server has no function {call}; it has {names:?}")
             })?;
-            let takes_query = function.parameters["properties"].get("query").is_some();
-            ensure!(
-                takes_query || tool.serves != Some(Serves::WebSearch),
-                "{call} has no argument `query`, so it cannot serve web_search"
-            );
+            if let Some(serves) = tool.serves {
+                let argument = serves.argument();
+                ensure!(
+                    function.parameters["properties"].get(argument).is_some(),
+                    "{call} has no argument `{argument}`, so it cannot serve {serves}"
+                );
+            }
         }
         let mut result = None;
         if let Some(call) = call {

@@ -30,7 +30,7 @@ pub fn node(region: &str, name: &str, ingress: SocketAddr) -> Resource {
 }
 
 pub fn model(name: &str) -> Resource {
-    Resource::Model(Model::named(name.parse().unwrap()))
+    Resource::Model(Model::named(name.parse().unwrap()).into())
 }
 
 pub fn digest(number: u32) -> ModelVersion {

@@ -10,6 +10,7 @@ use outbound::probe;
 use scenario::target::{Process, Role};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
+use types::admin::replicas::Replica;
 
 pub async fn kill(it: &Making<'_>, engines: Option<u32>) -> Bite {
     counted("killed", end_with(it, SIGKILL, engines).await?, PROCESSES)
@@ -100,8 +101,14 @@ pub async fn find(it: &Making<'_>, engines: Option<u32>) -> anyhow::Result<Vec<P
 
 /// All are found before the first one is hit, since only their agents know the engines.
 async fn find_each(it: &Making<'_>, engines: Option<u32>) -> anyhow::Result<Vec<Vec<Pid>>> {
-    let role = if let scenario::Fault::Kill { role, .. } = it.order.fault { role } else { None };
-    let mut found = try_join_all(it.processes().map(|process| it.site.pids_in_role(process, role))).await?;
+    let is_meant = |replica: &&Replica| match &it.order.fault {
+        scenario::Fault::Kill { role, model, .. } => {
+            (role.is_none() || replica.role == *role)
+                && model.as_ref().is_none_or(|model| *model == replica.model)
+        }
+        _ => true,
+    };
+    let mut found = try_join_all(it.processes().map(|process| it.site.pids_if(process, is_meant))).await?;
     found.iter_mut().for_each(|pids| pids.truncate(engines.map_or(usize::MAX, |most| most as usize)));
     Ok(found)
 }

@@ -50,9 +50,10 @@ pub fn check(drill: &Drill, is_new: bool) -> Result<(), Unable> {
     if !is_new && (drill.load.history || drill.voters.is_some() || drill.certificate_life.is_some()) {
         return Err(Unable("`history`, `voters` and `certificate_life` need a new sandbox".to_owned()));
     }
-    if !is_new && (drill.has_issuer() || drill.has_batches() || drill.has_tool()) {
+    if !is_new && (drill.has_issuer() || drill.has_batches() || drill.has_tool() || drill.has_searches()) {
         return Err(Unable(
-            "a tenant with `jwt`, `batch_lines` or `tool_responses` needs a new sandbox".to_owned(),
+            "a tenant with `jwt`, `batch_lines`, `tool_responses` or `searches` needs a new sandbox"
+                .to_owned(),
         ));
     }
     for fault in drill.steps.iter().map(|step| &step.fault) {

@@ -46,7 +46,7 @@ impl Seed {
         second: &mut Batch,
     ) {
         if served.is_requested {
-            add(current, first, Resource::Model(Model::named(served.name().clone())));
+            add(current, first, Resource::Model(Model::named(served.name().clone()).into()));
         } else if !current.contains_key(&ResourceId::Model(served.name().clone())) {
             // An operator removed it.
             return;

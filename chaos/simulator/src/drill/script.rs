@@ -95,12 +95,16 @@ impl Cast {
                 drill.tenants.iter().position(|it| Some(&it.name) == tenant.as_ref()).map(Part::Flood)
             }
             // The engines of a sandbox's host are the nodes of a region here.
-            (Victim::Process(it), Fault::Kill { engines: Some(engines), .. }) => match self.0[it] {
-                Part::Engine(node) if node - plan.nodes_of(number(&it.region)).start >= *engines as usize => {
-                    None
+            (Victim::Process(it), Fault::Kill { engines: Some(engines), model: None, .. }) => {
+                match self.0[it] {
+                    Part::Engine(node)
+                        if node - plan.nodes_of(number(&it.region)).start >= *engines as usize =>
+                    {
+                        None
+                    }
+                    part => Some(part),
                 }
-                part => Some(part),
-            },
+            }
             (Victim::Process(it), _) => Some(self.0[it]),
         };
         let mut parts = Vec::from_iter(victims.iter().filter_map(part));
@@ -134,7 +138,7 @@ pub(super) fn script(
                 _ => None,
             }
         }
-        (Part::Engine(node), Fault::Kill { role: None, .. }) => once(EngineDies(node), None),
+        (Part::Engine(node), Fault::Kill { role: None, model: None, .. }) => once(EngineDies(node), None),
         (Part::Engine(node), Fault::CrashLoop {}) => {
             Some(Script { faults: each(CRASH_EVERY).map(|at| (at, EngineDies(node))).collect(), end: None })
         }

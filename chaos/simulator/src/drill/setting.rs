@@ -39,7 +39,7 @@ pub(super) fn plan(drill: &Drill, options: &Options, seed: u64) -> Result<Plan, 
     if drill.has_tool() {
         return Err("the simulator has no model of tools".to_owned());
     }
-    if drill.has_batches() {
+    if drill.has_batches() || drill.has_searches() {
         return Err("the simulator has no model of batches and their stores".to_owned());
     }
     let node = NodePlan { slots: SLOTS, chunk_tokens: CHUNK_TOKENS, ..NodePlan::default() };

@@ -21,8 +21,9 @@ fn limits() -> impl Strategy<Value = Limits> {
 }
 
 fn policy(name: &'static str) -> impl Strategy<Value = Resource> {
-    some::<RegionName>(REGIONS)
-        .prop_map(|regions| Resource::Policy(Policy { regions, ..Policy::named(name.parse().unwrap()) }))
+    some::<RegionName>(REGIONS).prop_map(|regions| {
+        Resource::Policy(Policy { regions: regions.into(), ..Policy::named(name.parse().unwrap()) })
+    })
 }
 
 fn tenant(name: &'static str) -> impl Strategy<Value = Resource> {
@@ -97,7 +98,7 @@ fn allowed(table: &Resources) -> Vec<(u8, u8, &'static str, &'static str, u64, u
         };
         let regions = match tenant.policy.clone().map(|policy| get(table, &ResourceId::Policy(policy))) {
             None => None,
-            Some(Some(Resource::Policy(policy))) => policy.regions.clone(),
+            Some(Some(Resource::Policy(policy))) => Option::clone(&policy.regions),
             Some(_) => continue,
         };
         let may =
@@ -151,7 +152,7 @@ fn older_rights_neither_lift_a_suspension_nor_publish_a_private_model() {
     let rights = |is_restricted| {
         let tenant = Tenant { suspended: is_restricted, ..Tenant::named("a".parse().unwrap()) };
         let model = Model { private: is_restricted, ..Model::named("large".parse().unwrap()) };
-        table(vec![Some(Resource::Tenant(tenant)), Some(Resource::Model(model))])
+        table(vec![Some(Resource::Tenant(tenant)), Some(Resource::Model(model.into()))])
     };
     let left = unchanged(&rights(false), &rights(true));
     assert_eq!(Vec::from_iter(left.iter().map(|stored| stored.resource.forbids())), [true]);

@@ -1,4 +1,4 @@
-//! The batches that have not ended, and the health of the stores that they are in.
+//! The batches that have not ended, and the health of each region's store and of the searches in it.
 
 use super::situation::{self, Situation};
 use super::{READ_TIMEOUT, Search};
@@ -31,7 +31,10 @@ pub(crate) async fn show(
     };
     let stores = layout.value().into_iter().flat_map(all::<Region>).map(|(region, _)| {
         let health = situation.health(&EntityKind::Store.named(&region.name));
-        context! { region => region.name.as_str(), url => region.store.as_deref(), health }
+        let searches = EntityKind::Search.named(&region.name);
+        let is_deployed = situation.graph().needs(&searches).next().is_some();
+        let searches = is_deployed.then(|| situation.health(&searches));
+        context! { region => region.name.as_str(), url => region.store.as_deref(), health, searches }
     });
     let batches = found.value().into_iter().flat_map(|it| &it.items);
     let batches = batches.filter(|it| search.matches(&format!("batch_{} {}", it.id, it.tenant)));
@@ -49,7 +52,8 @@ pub(crate) async fn show(
     )
 }
 
-const KINDS: [FindingKind; 6] = [
+const KINDS: [FindingKind; 7] = [
+    FindingKind::SearchFails,
     FindingKind::StoreFails,
     FindingKind::Store,
     FindingKind::DamagedJob,

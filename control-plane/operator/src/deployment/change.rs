@@ -274,6 +274,7 @@ fn only_version(known: &Resources, model: &ModelName) -> Result<ModelVersion, In
         .filter(|(it, _)| !it.source.is_empty() || it.origin.is_some() || it.engine.is_some());
     let versions: Vec<ModelVersion> = loadable.map(|(version, _)| version.version).collect();
     match versions[..] {
+        [] if model.as_str() == Version::SEARCH_MODEL => Ok(ModelVersion::SEARCH),
         [version] => Ok(version),
         _ => Err(Invalid::Version { model: model.clone(), versions }),
     }

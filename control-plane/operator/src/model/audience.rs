@@ -51,7 +51,7 @@ fn plan(known: &Resources, name: &ModelName, tenants: Option<&[TenantName]>) -> 
             _ => Err(UnusableAdapter::Shared { name: name.clone(), owner: owner.clone() }.into()),
         };
     }
-    let model = Resource::Model(Model { private: tenants.is_some(), ..model.clone() });
+    let model = Resource::Model(Model { private: tenants.is_some(), ..model.clone() }.into());
     let tenants = tenants.unwrap_or_default();
     for tenant in tenants {
         require::<Tenant>(known, &ResourceId::Tenant(tenant.clone()))?;

@@ -94,7 +94,7 @@ impl NewServer {
             Some(before) => (before.key.clone(), self.zone.clone().unwrap_or_else(|| before.zone.clone())),
             None => self.place(known, engine)?,
         };
-        let new_models = server.models.iter().map(|name| Resource::Model(Model::named(name.clone())));
+        let new_models = server.models.iter().map(|name| Resource::Model(Model::named(name.clone()).into()));
         let mut wanted: Vec<_> = new_models.filter(|model| !known.contains_key(&model.id())).collect();
         if let Some(text) = &self.version {
             let version = self.version(known, &server.models, text)?;

@@ -9,7 +9,7 @@ use telemetry::graph::{ANY, Graph};
 use telemetry::{Entity, EntityKind};
 use types::destination::is_same_store;
 use types::intent::{Guard, GuardMode, Issuer, OnFailure, Resource, ResourceId, Tenant, Tool};
-use types::{ModelName, TenantName};
+use types::{ModelName, ModelVersion, TenantName};
 
 /// The tenants that lose something which their requests need.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
@@ -130,6 +130,15 @@ fn harm_of_loss(from: &Entity, to: &Entity, before: &Side<'_, '_>, after: &Side<
         },
         EntityKind::Guard => (before.resource(to).is_some() && after.resource(to).is_none())
             .then(|| format!("guard {name} will no longer check")),
+        EntityKind::Search => {
+            let is_deployed = |side: &Side<'_, '_>| {
+                let mut searching =
+                    side.places.deployments.values().filter(|it| it.version == Some(ModelVersion::SEARCH));
+                searching.any(|it| it.regions().any(|region| region.as_str() == name))
+            };
+            (is_deployed(before) && !is_deployed(after))
+                .then(|| format!("the vector stores in {name} can no longer be searched by"))
+        }
         EntityKind::Store if name == ANY => None,
         EntityKind::Store => {
             let region = to.region()?;

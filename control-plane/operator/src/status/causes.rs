@@ -72,7 +72,7 @@ fn follows_from(finding: &Finding, other: &Finding, graph: &Graph) -> bool {
 fn suspects(finding: &Finding, graph: &Graph) -> Vec<Entity> {
     use FindingKind::{
         Agent, Attempts, Fallback, GuardFails, ModelErrors, ModelOutage, Plan, Prefill, Region, Replicas,
-        Server, SlowModel, Store, TenantOutage, Unreachable,
+        SearchFails, Server, SlowModel, Store, TenantOutage, Unreachable,
     };
     let involved =
         |kind| -> Vec<Entity> { finding.entities.iter().filter(|it| it.is(kind)).cloned().collect() };
@@ -84,8 +84,8 @@ fn suspects(finding: &Finding, graph: &Graph) -> Vec<Entity> {
         }
         Some(Attempts | Region) => involved(EntityKind::Node),
         Some(
-            ModelOutage | ModelErrors | SlowModel | Fallback | GuardFails | Store | Server | Agent
-            | Unreachable | Replicas,
+            ModelOutage | ModelErrors | SlowModel | Fallback | GuardFails | SearchFails | Store | Server
+            | Agent | Unreachable | Replicas,
         ) => finding.entity().into_iter().collect(),
         _ => Vec::new(),
     }

@@ -186,6 +186,10 @@ fn describe(
             format!("tool {name} answers nearly all calls of {whom} with an error: {count} so far"),
             format!("see the log of its server; `rhumb tool test {name} --help` shows how to make a call"),
         ),
+        Service::SearchWorks => Finding::fault(
+            format!("searches in the vector stores of {whom} in {name} fail: {why} ({count} searches)"),
+            "`rhumb deployment show rhumb-search` says where it runs, and `rhumb tenant show --help` how to see a tenant's embedder",
+        ),
         Service::Unknown => return None,
     })
 }

@@ -64,6 +64,8 @@ impl TenantChange {
             subjects_share,
             live_tool_calls,
             service_tiers,
+            embedder,
+            reranker,
         } = self;
         let tenant_fields = [
             // A tenant could name the policy of another one.
@@ -102,6 +104,8 @@ impl TenantChange {
             PolicyField::SubjectsShare => subjects_share.is_some(),
             PolicyField::LiveToolCalls => live_tool_calls.is_some(),
             PolicyField::ServiceTiers => service_tiers.is_some(),
+            PolicyField::Embedder => embedder.is_some(),
+            PolicyField::Reranker => reranker.is_some(),
         };
         Given {
             for_operators: closed.map(|(field, ..)| field).collect(),

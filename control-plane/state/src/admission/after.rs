@@ -80,7 +80,7 @@ impl<'a> After<'a> {
 
     pub(super) fn models_with_aliases(&self) -> impl Iterator<Item = &'a Model> {
         let with_aliases = |resource: &'a Resource| match resource {
-            Resource::Model(model) if !model.aliases.is_empty() => Some(model),
+            Resource::Model(model) if !model.aliases.is_empty() => Some(&**model),
             _ => None,
         };
         let find = || self.all(Kind::Model).filter_map(with_aliases).collect();

@@ -14,6 +14,13 @@ pub(super) fn check(faults: &mut Faults, subject: &str, model: &Model, after: &A
     if let Some(tokens) = model.largest_max_tokens {
         faults.range(subject, "largest_max_tokens", tokens.into(), 1, MAX_TOKENS_MAX.into());
     }
+    for (field, prefix) in
+        [("query_prefix", &model.query_prefix), ("document_prefix", &model.document_prefix)]
+    {
+        if let Some(prefix) = prefix.as_ref() {
+            faults.range(subject, field, prefix.len() as u64, 1, PREFIX_BYTES_MAX);
+        }
+    }
 }
 
 /// Each name that clients can request stands for one model.
@@ -48,3 +55,5 @@ fn check_names(faults: &mut Faults, subject: &str, model: &Model, after: &After<
 const ALIASES_MAX: usize = 32;
 /// Beyond the context of any model.
 const MAX_TOKENS_MAX: u32 = 100_000_000;
+/// Each chunk of a file is embedded with it.
+const PREFIX_BYTES_MAX: u64 = 512;

@@ -2,7 +2,7 @@
 
 use super::after::After;
 use crate::check::{Faults, duplicates};
-use types::intent::{Reason, ResourceId, Tool};
+use types::intent::{Reason, ResourceId, Serves, Tool};
 use url::Url;
 
 pub(super) fn check(faults: &mut Faults, subject: &str, tool: &Tool, after: &After<'_>) {
@@ -19,11 +19,19 @@ pub(super) fn check(faults: &mut Faults, subject: &str, tool: &Tool, after: &Aft
         add("calls", "must name the functions that models may call");
     } else if !tool.calls.iter().all(|call| is_function_name(call)) {
         add("calls", "must be names of 1 to 128 letters, digits and _-./:");
-    } else if tool.serves.is_some() && tool.calls.len() > 1 {
+    } else if let Some(serves) = tool.serves
+        && tool.calls.len() > 1
+    {
+        let argument = serves.argument();
         add(
             "calls",
-            "must be one function, which gets the argument `query`, since the tool serves web_search",
+            &format!(
+                "must be one function, which gets the argument `{argument}`, since the tool serves {serves}"
+            ),
         );
+    }
+    if tool.serves == Some(Serves::Convert) && !tool.repeatable {
+        add("repeatable", "must be true for a converter, since a file may be indexed again after a crash");
     }
     if tool.regions.as_ref().is_some_and(Vec::is_empty) {
         add("regions", "is empty; leave it out if the tool may process data anywhere");

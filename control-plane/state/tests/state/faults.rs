@@ -71,7 +71,7 @@ fn every_invalid_field_is_reported() {
         (openai_node("us-east", secret_to("http://[::ffff:192.0.2.7]/v1")), &["secret"]),
         (policy("p", Some(&[])), &["regions"]),
         (policy("p", Some(&["nowhere"])), &["regions[0]"]),
-        (with!(Policy, policy("p", None), regions = twice()), &["regions[1]"]),
+        (with!(Policy, policy("p", None), regions = twice().into()), &["regions[1]"]),
         (with!(Version, version(2, "house"), price = price(1, 2, 1)), &["price.cached_input"]),
         (with!(Version, version(2, "house"), price = price(1, 1, u64::MAX)), &["price.output"]),
         (with!(Tenant, tenant("t"), policy = Some("nothing".parse().unwrap())), &["policy"]),

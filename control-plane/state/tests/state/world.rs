@@ -113,7 +113,7 @@ pub fn openai_node(region: &str, server: OpenAiServer) -> Resource {
 
 pub fn policy(name: &str, regions: Option<&[&str]>) -> Resource {
     let regions = regions.map(|regions| regions.iter().map(|region| region.parse().unwrap()).collect());
-    Resource::Policy(Policy { regions, ..Policy::named(name.parse().unwrap()) })
+    Resource::Policy(Policy { regions: regions.into(), ..Policy::named(name.parse().unwrap()) })
 }
 
 pub fn tenant(name: &str) -> Resource {
@@ -135,7 +135,7 @@ pub fn key(number: u8, tenant: &str) -> Resource {
 }
 
 pub fn model(name: &str) -> Resource {
-    Resource::Model(Model::named(name.parse().unwrap()))
+    Resource::Model(Model::named(name.parse().unwrap()).into())
 }
 
 pub fn version(number: u8, model: &str) -> Resource {

@@ -32,7 +32,7 @@ impl TenantTable {
         let owners = keeping.into_iter().map(|(tenant, keep_seconds, policy)| FileOwner {
             owner: tenant.owner(),
             keep_seconds,
-            regions: policy.regions.clone(),
+            regions: Option::clone(&policy.regions),
         });
         owners.collect()
     }

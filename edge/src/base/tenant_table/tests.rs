@@ -28,7 +28,7 @@ fn tenant(name: &str, policy: Option<&str>) -> Arc<Stored> {
 
 fn policy(name: &str, region: Option<&str>) -> Arc<Stored> {
     stored(Resource::Policy(Policy {
-        regions: region.map(|region| vec![region.parse().unwrap()]),
+        regions: region.map(|region| vec![region.parse().unwrap()]).into(),
         priority: Priority::Batch,
         ..Policy::named(name.parse().unwrap())
     }))

@@ -1,10 +1,12 @@
-//! Answers the calls about files, batches and background responses. Any edge can, because all that they need is in the stores.
+//! Answers the calls about files, batches, background responses and vector stores. Any edge can, because all that they need
+//! is in the stores.
 
 mod batches;
 pub(crate) mod files;
 mod lists;
 mod messages;
 pub(crate) mod responses;
+pub(crate) mod vector_stores;
 
 use crate::Edge;
 use crate::base::memory::CountedBytes;
@@ -54,12 +56,18 @@ struct Begun {
 }
 
 pub(crate) async fn answer(
-    edge: &Edge,
+    edge: &Arc<Edge>,
     client: &mut Client,
     caller: &Authorized,
     record: &mut Record<'_>,
     call: Call,
 ) -> Result<(), Stop> {
+    let call = match call {
+        Call::Create(Kind::VectorStore) | Call::List(Kind::VectorStore) | Call::AboutVectorStore(..) => {
+            return Box::pin(vector_stores::answer(edge, client, caller, record, call)).await;
+        }
+        call => call,
+    };
     if !caller.keeps_files() {
         return Err(Refusal::FilesNotAllowed.into());
     }
@@ -72,6 +80,7 @@ pub(crate) async fn answer(
         Call::Create(Kind::File) => shelf.upload(client, &mut held, record).await?,
         Call::Create(_) => shelf.create_batch(&receive::body(client, held).await?.0, record).await?,
         Call::List(kind) => shelf.list(kind, client.query()).await?,
+        Call::AboutVectorStore(..) => return Err(Refusal::NotFound(Kind::VectorStore).into()),
         Call::CreateMessages => shelf.create_message_batch(client, held, record).await?,
         Call::ListMessages => shelf.list_message_batches(client.query()).await?,
         Call::AboutMessages(id, action) => {
@@ -199,7 +208,7 @@ impl<'a> Shelf<'a> {
         // In this order, so that an erasure either covers the item or is known to have come before its policy.
         let revision = self.edge.stores.revision();
         let keep = retention::keep(self.edge, &item).ok_or(Refusal::NoStore)?;
-        let marker = Marker { until: until(&item, keep), item: item.clone(), revision };
+        let marker = Marker::new(item.clone(), until(&item, keep), revision);
         store.mark(&item, marker.until, revision).await?;
         Ok(Begun { located: Located { store, item, keep }, marker, room })
     }
@@ -232,7 +241,7 @@ impl<'a> Shelf<'a> {
         store.erase(item).await?;
         let mut markers = match marked {
             Some((all, revision)) => {
-                Vec::from_iter(all.iter().map(|until| Marker { item: item.clone(), until: *until, revision }))
+                Vec::from_iter(all.iter().map(|until| Marker::new(item.clone(), *until, revision)))
             }
             None => store.markers_of(item).await?,
         };
@@ -247,6 +256,8 @@ impl<'a> Shelf<'a> {
     async fn show(&self, located: &Located) -> Result<Option<Value>, Unavailable> {
         Ok(match located.item.kind {
             Kind::File => self.file(located).await?.map(|file| file.for_client()),
+            Kind::VectorStore => self.show_vector_store(located).await?,
+            Kind::Indexing => None,
             Kind::Job | Kind::Response => match self.job(located).await? {
                 Some((order, state)) if !order.is_message_batch() => {
                     Some(self.for_client(order, state).await)
@@ -273,8 +284,11 @@ impl<'a> Shelf<'a> {
     }
 
     async fn send(&self, response: Value, client: &mut Client, record: &mut Record<'_>) -> Result<(), Stop> {
-        // Only lists and background responses can be large. Their calls have counted this copy.
-        let json = if matches!(response["object"].as_str(), Some("list" | "response")) {
+        // Only pages and background responses can be large. Their calls have counted this copy.
+        let json = if response["object"]
+            .as_str()
+            .is_some_and(|it| matches!(it, "list" | "response") || it.ends_with(".page"))
+        {
             parse::in_turn(&self.owner.tenant, 0, move || response.to_string()).await
         } else {
             response.to_string()

@@ -1,14 +1,15 @@
-//! Runs the batches and background responses that no other edge runs.
+//! Runs the batches, background responses and indexings that no other edge runs.
 //!
 //! - this file takes them, as far as this edge has room
 //! - [`watch`] looks for them in a store, and [`lease`] tells other edges which ones this edge runs
 //! - [`runner`] takes one through its states, and [`results`] writes the files of a batch
 //! - [`input`] reads the lines of a batch, [`feed`] paces them, and [`send`] sends one until it has a result
-//! - [`response`] runs a background response, and both keep to the rules of [`tries`]
+//! - [`response`] runs a background response and [`indexing`] fills a vector store, and all keep to the rules of [`tries`]
 //! - [`journal`] writes its entries, results and bills, and [`billing`] decides the bills that a dead process has left
 
 mod billing;
 mod feed;
+mod indexing;
 mod input;
 mod journal;
 mod lease;
@@ -61,9 +62,13 @@ pub(crate) struct Jobs {
     turns: Cache<TenantName, Arc<TenantTurns>>,
 }
 
-/// What the batches of one tenant do one after the other.
+/// What the jobs of one tenant do one after the other.
 struct TenantTurns {
     validations: Semaphore,
+    /// A permit lets a file be indexed.
+    files: Semaphore,
+    /// While the embedder has no capacity, one of its requests is demand, so that the planner wakes a replica.
+    embedding_demand: Semaphore,
     /// Held while a line runs that was at a crash, so that no other such line is at the next.
     suspect: tokio::sync::Mutex<()>,
 }
@@ -227,9 +232,11 @@ impl Jobs {
         let run = async move {
             let Running { jobs, job, .. } = &running;
             let metrics = &jobs.edge.metrics;
-            let _counted =
-                if job.item.kind == Kind::Job { &metrics.batches } else { &metrics.background_responses }
-                    .guard();
+            let _counted = match job.item.kind {
+                Kind::Response => metrics.background_responses.guard(),
+                Kind::Indexing => metrics.indexings.guard(),
+                Kind::Job | Kind::File | Kind::VectorStore => metrics.batches.guard(),
+            };
             let has_ended = runner::run(jobs, job, state).await;
             running.end(has_ended);
         };
@@ -268,6 +275,8 @@ impl Jobs {
         let new = || {
             Arc::new(TenantTurns {
                 validations: Semaphore::new(VALIDATIONS_MAX),
+                files: Semaphore::new(indexing::FILES_AT_ONCE),
+                embedding_demand: Semaphore::new(1),
                 suspect: Default::default(),
             })
         };
@@ -301,7 +310,7 @@ struct Load {
 impl Load {
     /// Whether one more fits into this share of the edge. [`Places`] bound the batches that run.
     fn fits(&self, kind: Kind, bytes: usize, share: usize) -> bool {
-        let has_place = kind == Kind::Job || self.jobs - self.waiting < RESPONSES_MAX / share;
+        let has_place = kind != Kind::Response || self.jobs - self.waiting < RESPONSES_MAX / share;
         self.jobs == 0
             || has_place && self.jobs < TAKEN_MAX / share && self.bytes + bytes <= BYTES_MAX / share
     }

@@ -1,7 +1,7 @@
 //! The object stores of regions, which have the files and batches of tenants.
 //!
 //! [`store`] reads and writes objects, and [`items`] makes files and jobs of them. [`index`] lists those, [`erase`] erases
-//! them, and [`account`] bounds each tenant.
+//! them, and [`account`] bounds each tenant. A [`vector_store`] is an item with a log of its own.
 
 pub(crate) mod account;
 mod copies;
@@ -11,6 +11,7 @@ pub(crate) mod index;
 pub(crate) mod items;
 mod mount;
 pub(crate) mod store;
+pub(crate) mod vector_store;
 
 use crate::base::config::Config;
 use crate::base::metrics::Metrics;

@@ -3,13 +3,16 @@
 //! A call is first admitted, and is sent only when its owner says so. In between, a background response stores that it is
 //! about to be sent. No call is ever sent twice from here.
 
-use super::bill::CallBill;
+mod files;
+
+use super::bill::{CallBill, Charge};
 use super::table::{self, KnownTool};
 use crate::Edge;
 use crate::base::decision_log::Event;
 use crate::base::origin::Origin;
 use crate::base::origin::hosted::HostedResponse;
 use crate::base::parse;
+use crate::base::random;
 use crate::base::refusal::Refusal;
 use crate::features::guards::screen::results::ResultGuard;
 use crate::steps::authorize::{Authorized, Proof};
@@ -24,8 +27,8 @@ use telemetry::dependency::{Service, Tries};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tools::result;
-use tools::rounds::Call;
-use types::ToolName;
+use tools::rounds::{Action, Call};
+use types::{RequestId, ToolName};
 use usage::{Outcome, Record};
 
 /// Dropping it cancels the calls, and ends their sessions.
@@ -53,8 +56,8 @@ pub(crate) struct AdmittedCall {
 pub(crate) struct EndedCall {
     pub(crate) number: usize,
     pub(crate) result: CallResult,
-    /// Set for a job, which has to bill it.
-    pub(crate) bill: Option<Box<Record>>,
+    /// For a job, which has to write them.
+    pub(crate) bills: Vec<Record>,
 }
 
 /// What all calls of a response share.
@@ -109,7 +112,7 @@ impl ToolCalls {
 
     /// Whether the tool of a call may be called a second time now.
     pub(crate) fn is_repeatable(&self, call: &Call) -> bool {
-        self.context.check(call).is_ok_and(|(_, known)| known.tool.repeatable)
+        self.context.check(call).is_ok_and(|(_, known)| is_repeatable(known.as_deref()))
     }
 
     /// Cancels all calls, and returns the numbers of those that have gone to their servers.
@@ -121,7 +124,7 @@ impl ToolCalls {
     /// Ends a call that another edge may have sent.
     pub(crate) fn give_up(&self, call: &Call, why: &str) -> CallResult {
         let verdict = Verdict { result: result::unknown(), outcome: "unknown", why: why.to_owned() };
-        self.context.end(call, Instant::now(), verdict, None).result
+        self.context.end(call, Instant::now(), verdict, Vec::new()).result
     }
 }
 
@@ -144,9 +147,13 @@ impl CallContext {
                 Ok(allowed) => allowed,
                 Err(why) => break why,
             };
-            match CallBill::open(&self.edge, &caller, &known.tool, &self.response).await {
+            let charge = match &known {
+                Some(known) => Charge::for_tool(&known.tool),
+                None => Charge::for_search(RequestId::from_random(random::bytes())),
+            };
+            match CallBill::open(&self.edge, &caller, charge.within(&self.response)).await {
                 Ok(bill) => {
-                    let is_repeatable = known.tool.repeatable;
+                    let is_repeatable = is_repeatable(known.as_deref());
                     return CallStep::Admitted(Box::new(AdmittedCall { call, bill, began, is_repeatable }));
                 }
                 Err(refusal) => match pause_after(&refusal, began) {
@@ -155,56 +162,78 @@ impl CallContext {
                 },
             }
         };
-        CallStep::Ended(self.end(&call, began, Verdict::refused(refused), None))
+        CallStep::Ended(self.end(&call, began, Verdict::refused(refused), Vec::new()))
     }
 
     async fn send(self: Arc<Self>, admitted: Box<AdmittedCall>, guard: Arc<ResultGuard>) -> CallStep {
         let AdmittedCall { call, mut bill, began, .. } = *admitted;
-        let (verdict, outcome) = match self.exchange(&call, &mut bill).await {
-            Ok((caller, output)) => {
-                let outcome = if output.is_error { Outcome::Failed } else { Outcome::Complete };
-                (self.read(&call, &caller, output, &guard).await, outcome)
+        let mut bills = Vec::new();
+        // A store may have held the call up since its admission.
+        let (verdict, outcome) = match self.check(&call) {
+            Err(why) => (Verdict::refused(why), Outcome::Failed),
+            Ok((caller, None)) => {
+                self.note_sent(&call, &mut bill);
+                bill.settle_now();
+                Box::pin(self.search_vector_stores(&call, &caller, &guard, &mut bills)).await
             }
-            Err(verdict) => (verdict, Outcome::Failed),
+            Ok((caller, Some(known))) => match self.exchange(&call, &caller, &known, &mut bill).await {
+                Ok(output) => {
+                    let outcome = if output.is_error { Outcome::Failed } else { Outcome::Complete };
+                    (self.read(&call, &caller, output, &guard).await, outcome)
+                }
+                Err(verdict) => (verdict, Outcome::Failed),
+            },
         };
-        CallStep::Ended(self.end(&call, began, verdict, bill.close(outcome)))
+        bills.extend(bill.close(outcome));
+        CallStep::Ended(self.end(&call, began, verdict, bills))
     }
 
-    /// Key, tenant and tool may each have changed since the response began.
-    fn check(&self, call: &Call) -> Result<(Authorized, Arc<KnownTool>), String> {
+    fn note_sent(&self, call: &Call, bill: &mut CallBill) {
+        bill.note_sent();
+        self.sent.lock().insert(call.number);
+    }
+
+    /// Key, tenant and tool may each have changed since the response began. A search of vector stores has no tool.
+    fn check(&self, call: &Call) -> Result<(Authorized, Option<Arc<KnownTool>>), String> {
         let decision = self.response.decision.clone();
         let caller = self.edge.authorize_again(&self.proof, self.origin.clone(), decision);
         let caller = caller.map_err(|refusal| refusal.to_string())?;
-        let has_call = |known: &Arc<KnownTool>| match &call.function {
-            _ if known.tool.name != call.tool => false,
-            Some(function) => known.tool.calls.contains(function),
-            None => known.tool.serves.is_some(),
-        };
+        if call.action == Action::SearchVectorStores {
+            return Ok((caller, None));
+        }
+        let has_call =
+            |known: &Arc<KnownTool>| known.tool.name == call.tool && call.action.is_of(&known.tool);
         let known = self.edge.tools.of_tenant(&caller).into_iter().find(has_call);
         let known = known.ok_or("this tenant may no longer use it")?;
         match table::access(&caller).obstacle(&known.tool) {
             Some(why) => Err(why.to_owned()),
-            None => Ok((caller, known)),
+            None => Ok((caller, Some(known))),
         }
     }
 
-    async fn exchange(&self, call: &Call, bill: &mut CallBill) -> Result<(Authorized, Output), Verdict> {
-        // A store may have held the call up since its admission.
-        let (caller, known) = self.check(call).map_err(Verdict::refused)?;
+    async fn exchange(
+        &self,
+        call: &Call,
+        caller: &Authorized,
+        known: &Arc<KnownTool>,
+        bill: &mut CallBill,
+    ) -> Result<Output, Verdict> {
         let failed = |failure: Failure, result, outcome| {
             let why = failure.to_string();
-            self.report(Service::ToolResponds, call, &caller, Tries::BAD, &why);
+            self.report(Service::ToolResponds, call, caller, Tries::BAD, &why);
             Verdict { result, outcome, why }
         };
         let slot = self.sessions.lock().entry(call.tool.clone()).or_default().clone();
-        let session = session(&slot, &known, &caller).await.map_err(|failure| {
+        let session = session(&slot, known, caller).await.map_err(|failure| {
             failed(failure, result::failure(CallFailure::Unavailable, "it cannot be reached."), "failed")
         })?;
         // The same at each edge, so that a server can tell a repetition.
         let id = format!("{}-{}", self.response.id, call.number);
-        let function = call.function.as_ref().or(known.tool.calls.first()).cloned().unwrap_or_default();
-        bill.note_sent();
-        self.sent.lock().insert(call.number);
+        let function = match &call.action {
+            Action::Function(name) => name.clone(),
+            _ => known.tool.calls.first().cloned().unwrap_or_default(),
+        };
+        self.note_sent(call, bill);
         let output = session.call(function, call.arguments.clone(), id).await.map_err(|failure| {
             // Its server may have restarted.
             self.sessions.lock().remove(&call.tool);
@@ -214,34 +243,30 @@ impl CallContext {
             }
             failed(failure, result::unknown(), "unknown")
         })?;
-        self.report(Service::ToolResponds, call, &caller, Tries::GOOD, "");
+        self.report(Service::ToolResponds, call, caller, Tries::GOOD, "");
         self.report(
             Service::ToolSucceeds,
             call,
-            &caller,
+            caller,
             if output.is_error { Tries::BAD } else { Tries::GOOD },
             "",
         );
-        Ok((caller, output))
+        Ok(output)
     }
 
     /// Neither model nor client gets anything of a tool's text that guards have not passed.
     async fn read(&self, call: &Call, caller: &Authorized, output: Output, guard: &ResultGuard) -> Verdict {
         let Output { text, is_error } = output;
-        let is_search = call.function.is_none();
+        if call.action == Action::FileSearch && !is_error {
+            return Box::pin(self.read_files(call, caller, text, guard)).await;
+        }
+        let is_search = call.action == Action::WebSearch;
         let mut text =
             parse::work(&caller.tenant, text.len(), move || result::shortened(&text, is_search)).await;
         if caller.is_guarded(&self.edge.region) {
             text = match guard.check(&self.edge, caller, text).await {
                 Ok(text) => text,
-                Err(refusal) => {
-                    let why = match refusal {
-                        Refusal::Blocked(_) => "a guard has blocked its result.",
-                        _ => "a guard must check its result, and has given no verdict.",
-                    };
-                    let result = result::failure(CallFailure::Unavailable, why);
-                    return Verdict { result, outcome: "blocked", why: why.to_owned() };
-                }
+                Err(refusal) => return Verdict::unchecked(&refusal),
             };
         }
         if is_error {
@@ -255,17 +280,17 @@ impl CallContext {
         Verdict { result: result::success(&text, is_search), outcome: "succeeded", why: String::new() }
     }
 
-    fn end(&self, call: &Call, began: Instant, verdict: Verdict, bill: Option<Record>) -> EndedCall {
+    fn end(&self, call: &Call, began: Instant, verdict: Verdict, bills: Vec<Record>) -> EndedCall {
         let Verdict { result, outcome, why } = verdict;
         self.edge.metrics.tool_calls.with_label_values(&[call.tool.as_str(), outcome]).inc();
         self.response.decision.add(Event::ToolCall {
             tool: call.tool.clone(),
-            function: call.function.clone().unwrap_or_else(|| "web_search".to_owned()),
+            function: call.action.name().to_owned(),
             outcome: outcome.into(),
             took_ms: began.elapsed().as_millis() as u64,
             why,
         });
-        EndedCall { number: call.number, result, bill: bill.map(Box::new) }
+        EndedCall { number: call.number, result, bills }
     }
 
     fn report(&self, service: Service, call: &Call, caller: &Authorized, tries: Tries, why: &str) {
@@ -275,10 +300,27 @@ impl CallContext {
 }
 
 impl Verdict {
+    /// For a result that has not passed the guards.
+    fn unchecked(refusal: &Refusal) -> Self {
+        let why = match refusal {
+            Refusal::Blocked(_) => "a guard has blocked its result.",
+            _ => "a guard must check its result, and has given no verdict.",
+        };
+        Self {
+            result: result::failure(CallFailure::Unavailable, why),
+            outcome: "blocked",
+            why: why.to_owned(),
+        }
+    }
+
     fn refused(why: String) -> Self {
         let result = result::failure(CallFailure::Unavailable, &format!("it was not called, because {why}."));
         Self { result, outcome: "refused", why }
     }
+}
+
+fn is_repeatable(known: Option<&KnownTool>) -> bool {
+    known.is_none_or(|known| known.tool.repeatable)
 }
 
 /// How long a later round or a call waits before it asks again. `None` if it has to give up.

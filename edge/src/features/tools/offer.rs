@@ -4,7 +4,8 @@ use super::table::{self, Listed};
 use crate::Edge;
 use crate::base::parse;
 use crate::base::refusal::Refusal;
-use crate::base::tenant_table::Caller;
+use crate::features::batches::calls::vector_stores;
+use crate::steps::authorize::Authorized;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use openai::BadRequest;
@@ -16,7 +17,7 @@ use tools::choice::Choice;
 /// `read` is that of the request's API.
 pub(crate) async fn for_request(
     edge: &Edge,
-    caller: &Caller,
+    caller: &Authorized,
     body: &Bytes,
     read: fn(&[u8]) -> Result<Wanted, BadRequest>,
 ) -> Result<Arc<Offer>, Refusal> {
@@ -24,6 +25,9 @@ pub(crate) async fn for_request(
     let known = edge.tools.of_tenant(caller);
     let tools = Vec::from_iter(known.iter().map(|known| &known.tool));
     let choice = Choice::new(&wanted, &tools, table::access(caller))?;
+    if let Some(ids) = choice.vector_stores() {
+        vector_stores::for_search(edge, caller, ids).await?;
+    }
     let chosen =
         choice.servers.iter().filter_map(|(_, tool)| known.iter().find(|known| known.tool.name == tool.name));
     let mut listings = Vec::new();

@@ -44,7 +44,9 @@ impl Plan {
             let rollout = traffic.rollout.as_ref().filter(|rollout| !is_barred(rollout));
             (admitted.version, self.stand_in) = match (drawn, rollout) {
                 (Drawn::Pinned(version), _) => (version, None),
-                (Drawn::Share(version), _) if version != deployed => (version, Some(deployed)),
+                (Drawn::Share(version), _) if version != deployed && !self.is_for_vector_store => {
+                    (version, Some(deployed))
+                }
                 (Drawn::Rollout { region, percent, is_new }, Some(rollout)) => {
                     let arm = if is_new { Arm::New } else { Arm::Old };
                     let planned = Draw { region, percent, arm, conversation, is_trial: false };

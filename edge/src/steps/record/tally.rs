@@ -62,6 +62,9 @@ impl Tallied {
         if let Refusal::StoreUnavailable(Some(region)) = refusal {
             self.stopped_by = Some(Service::StoreResponds.named(region).into());
         }
+        if let Refusal::SearchUnavailable { region, .. } | Refusal::UnreadableVectorStore(region) = refusal {
+            self.stopped_by = Some(Service::SearchWorks.named(region).into());
+        }
         if let Refusal::ToolUnavailable(tool) = refusal {
             self.stopped_by = Some(Service::ToolResponds.named(tool).into());
         }

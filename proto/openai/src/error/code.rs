@@ -49,6 +49,8 @@ pub const NO_MATCHING_RULE: &str = "no_matching_rule";
 pub const MODEL_NOT_ALLOWED: &str = "model_not_allowed";
 /// 403: The operator must allow the tenant to keep files, with `rhumb tenant set --keep-files`.
 pub const FILES_NOT_ALLOWED: &str = "files_not_allowed";
+/// 403: The operator must give the tenant an embedder, with `rhumb tenant set --embedder --keep-files`.
+pub const VECTOR_STORES_NOT_ALLOWED: &str = "vector_stores_not_allowed";
 /// 403: The operator has suspended the tenant.
 pub const TENANT_SUSPENDED: &str = "tenant_suspended";
 /// 403: The key, or the subject of the token, is suspended, by an operator or because its use was suspicious.
@@ -75,6 +77,8 @@ pub const BODY_TIMEOUT: &str = "body_timeout";
 pub const HEAD_TIMEOUT: &str = "head_timeout";
 /// 409: The batch has ended, or is writing its files.
 pub const BATCH_NOT_CANCELLABLE: &str = "batch_not_cancellable";
+/// 409: The vector store was indexed with another embedder. The operator can restore that, or you can index the files again.
+pub const EMBEDDER_CHANGED: &str = "embedder_changed";
 /// 413: The body is larger than 32 MiB or a file than 200 MB, or it has more text than a guard checks.
 pub const REQUEST_TOO_LARGE: &str = "request_too_large";
 /// 415: Send the body uncompressed.
@@ -111,6 +115,8 @@ pub const TOOL_UNAVAILABLE: &str = "tool_unavailable";
 pub const ISSUER_UNAVAILABLE: &str = "issuer_unavailable";
 /// 503: The edge cannot reach the store with the file or batch. Retry after `retry-after`.
 pub const STORE_UNAVAILABLE: &str = "store_unavailable";
+/// 503: The region of a vector store has no deployment of `rhumb-search`, or its embedder or reranker returns no valid response.
+pub const SEARCH_UNAVAILABLE: &str = "search_unavailable";
 /// 503: The edge cannot record usage, and is set to reject requests then. Retry after `retry-after`.
 pub const USAGE_LOG_FULL: &str = "usage_log_full";
 /// 503: Only `/v1/usage` fails so, while the edge cannot reach the control plane.

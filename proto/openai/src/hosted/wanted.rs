@@ -1,16 +1,27 @@
 //! Reads which hosted tools a request asks for. Only requests of tenants with tools are read for that.
 
-use super::is_search;
+use super::{FILE_SEARCH, is_search};
 use crate::error::{BadRequest, parse, parse_within};
 use crate::translate::lists::List;
 use serde::Deserialize;
 use serde_json::value::RawValue;
+use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
 pub struct Wanted {
     pub search: Option<WantedSearch>,
+    pub files: Option<WantedFiles>,
     pub servers: Vec<WantedServer>,
+}
+
+#[derive(Debug)]
+pub struct WantedFiles {
+    pub param: String,
+    /// Each once.
+    pub vector_store_ids: Vec<String>,
+    /// `filters`, `max_num_results` and `ranking_options`, as the client has sent them.
+    pub options: Map<String, Value>,
 }
 
 #[derive(Debug)]
@@ -39,6 +50,10 @@ impl Wanted {
         for Listed { param, kind, json } in parse::<Request<'_>>(body)?.tools()? {
             if kind == "mcp" {
                 wanted.add(parse_within::<McpTool<'_>>(json, &param)?.into_server(param)?)?;
+            } else if kind == FILE_SEARCH {
+                if wanted.files.replace(WantedFiles::parse(json, param.clone())?).is_some() {
+                    return Err(BadRequest::not_offered(param, "a request can have one file_search"));
+                }
             } else if is_search(&kind) {
                 let SearchTool { external_web_access, filters } = parse_within(json, &param)?;
                 // Codex asks for cached pages in this way, and a tool has only live ones.
@@ -90,6 +105,33 @@ impl Wanted {
             return Ok(());
         };
         Err(BadRequest::not_offered(server.param, reason))
+    }
+}
+
+impl WantedFiles {
+    fn parse(json: &RawValue, param: String) -> Result<Self, BadRequest> {
+        #[derive(Deserialize)]
+        struct Tool {
+            vector_store_ids: Vec<String>,
+            #[serde(flatten)]
+            options: Map<String, Value>,
+        }
+        if json.get().len() > FILE_SEARCH_BYTES_MAX {
+            return Err(BadRequest::not_offered(param, "a file_search can have 64 KiB"));
+        }
+        let Tool { mut vector_store_ids, mut options } = parse_within(json, &param)?;
+        vector_store_ids.sort();
+        vector_store_ids.dedup();
+        if !(1..=VECTOR_STORES_MAX).contains(&vector_store_ids.len()) {
+            return Err(BadRequest::not_offered(
+                format!("{param}.vector_store_ids"),
+                "name 1 to 8 vector stores",
+            ));
+        }
+        options.retain(|name, value| {
+            matches!(name.as_str(), "filters" | "max_num_results" | "ranking_options") && !value.is_null()
+        });
+        Ok(Self { param, vector_store_ids, options })
     }
 }
 
@@ -257,3 +299,5 @@ const OPERATORS_ONLY: &str =
 /// Each may have to be asked for its functions before the response can begin.
 const SERVERS_MAX: usize = 16;
 const LABEL_BYTES_MAX: usize = 64;
+const VECTOR_STORES_MAX: usize = 8;
+const FILE_SEARCH_BYTES_MAX: usize = 64 << 10;

@@ -56,8 +56,9 @@ impl EarlierCall {
 }
 
 impl From<CarriedCall> for EarlierCall {
-    fn from(CarriedCall { id, round, arguments, result }: CarriedCall) -> Self {
-        Self { id, round: Some(round), tool: ClientTool::search(), arguments, result }
+    fn from(CarriedCall { id, round, arguments, result, is_in_files }: CarriedCall) -> Self {
+        let tool = if is_in_files { ClientTool::file_search() } else { ClientTool::search() };
+        Self { id, round: Some(round), tool, arguments, result }
     }
 }
 

@@ -108,14 +108,16 @@ impl<'a> Input<'a> {
 
     /// Returns false unless the item belongs to a call of a hosted tool.
     fn add_hosted(&mut self, origin: Origin, item: &Item<'a>, json: &RawValue) -> Result<bool, BadRequest> {
+        let carried = || {
+            let calls = Carrier::open(item.encrypted_content).unwrap_or_default().calls;
+            Vec::from_iter(calls.into_iter().map(EarlierCall::from))
+        };
         let calls = match item.kind.as_deref() {
             // Its result follows in a carrier.
             Some("web_search_call") => return Ok(true),
+            Some("file_search_call") => carried(),
             Some("mcp_call") => Vec::from_iter(EarlierCall::from_mcp_call(json)),
-            Some("reasoning") if item.content.is_none_or(|content| content.get() == "[]") => {
-                let carried = Carrier::open(item.encrypted_content).unwrap_or_default().calls;
-                carried.into_iter().map(EarlierCall::from).collect()
-            }
+            Some("reasoning") if item.content.is_none_or(|content| content.get() == "[]") => carried(),
             _ => Vec::new(),
         };
         if calls.is_empty() {

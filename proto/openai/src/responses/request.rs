@@ -184,9 +184,11 @@ impl ResponsesRequest {
             (outline.session, Chat { messages, tools, ..settings }.into_body(body));
 
         let input_to_keep = (is_stored || is_turn).then(|| to_list(&items));
+        let shows_results = wire.includes("file_search_call.results")
+            || wire.includes("output[*].file_search_call.search_results");
         let mut writer = ResponseWriter::new(id, wire.into_echo(is_stored), mode);
         if let Some(offer) = offer.filter(|_| mode != Mode::Compaction) {
-            writer.list(offer);
+            writer.host(offer, shows_results);
         }
         prepare(&mut writer);
         // The ids of calls must be short, so they leave out the region of a background response.

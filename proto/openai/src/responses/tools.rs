@@ -161,7 +161,7 @@ fn define<'a>(
         "file_search" => {
             return Err(BadRequest::not_offered(
                 field("type"),
-                "search the files in the client, with a function",
+                "this tenant has no vector stores; ask the operator of this service for them",
             ));
         }
         "tool_search" => wire.execution.as_deref() != Some("client"),
@@ -240,6 +240,7 @@ impl Wire<'_> {
     fn hosted_tool(&self) -> Option<ClientTool> {
         match &*self.kind {
             "mcp" => Some(ClientTool::mcp(&self.label()?, self.name.as_deref()?)),
+            hosted::FILE_SEARCH => Some(ClientTool::file_search()),
             kind => hosted::is_search(kind).then(ClientTool::search),
         }
     }

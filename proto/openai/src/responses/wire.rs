@@ -1,9 +1,10 @@
 //! The objects and events of a response, as clients get them.
 
 use super::built_in::BuiltIn;
+use super::citations::Citation;
 use super::request::Echo;
 use crate::error::ErrorObject;
-use crate::hosted::OfferedFunction;
+use crate::hosted::{FoundChunk, OfferedFunction};
 use crate::reply::Billed;
 use crate::translate::carrier::CarriedCall;
 use serde::Serialize;
@@ -81,6 +82,14 @@ pub(super) enum Body {
         #[serde(skip)]
         carried: Option<CarriedCall>,
     },
+    FileSearchCall {
+        queries: [String; 1],
+        results: Option<Vec<FoundChunk>>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        encrypted_content: Option<String>,
+        #[serde(skip)]
+        carried: Option<CarriedCall>,
+    },
     McpListTools {
         server_label: String,
         tools: Vec<OfferedFunction>,
@@ -144,7 +153,7 @@ pub(super) struct Call {
 #[derive(Serialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub(super) enum Part {
-    OutputText { text: String, annotations: [(); 0], logprobs: Vec<Box<RawValue>> },
+    OutputText { text: String, annotations: Vec<Citation>, logprobs: Vec<Box<RawValue>> },
     Refusal { refusal: String },
     ReasoningText { text: String },
 }
@@ -242,5 +251,6 @@ pub(super) enum Detail<'a> {
     Arguments { name: &'a str, arguments: &'a str },
     Input { input: &'a str },
     HostedArguments { arguments: &'a str },
+    Annotation { annotation_index: usize, annotation: &'a Citation },
     Nothing {},
 }

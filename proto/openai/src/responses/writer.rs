@@ -9,6 +9,7 @@
 mod hosted;
 
 use super::built_in::BuiltIn;
+use super::citations::FoundFiles;
 use super::earlier::{RESPONSE, item_id};
 use super::request::Echo;
 use super::tools::custom_input;
@@ -52,6 +53,10 @@ pub(super) struct ResponseWriter {
     hosted_calls: Vec<usize>,
     /// The functions of MCP servers, which become its first items.
     listings: Vec<Body>,
+    /// What its text may cite.
+    found_files: FoundFiles,
+    /// The client wants the results of each `file_search_call`.
+    shows_results: bool,
     status: Status,
     end: End,
     is_output_taken: bool,
@@ -195,6 +200,8 @@ impl ResponseWriter {
             calls: Vec::new(),
             hosted_calls: Vec::new(),
             listings: Vec::new(),
+            found_files: FoundFiles::default(),
+            shows_results: false,
             status: Status::InProgress,
             end: End::default(),
             is_output_taken: false,
@@ -308,7 +315,8 @@ impl ResponseWriter {
     }
 
     /// Writes the events for the end of an item's last part, if it has one.
-    fn close_part(&self, at: usize, out: &mut Vec<u8>) {
+    fn close_part(&mut self, at: usize, out: &mut Vec<u8>) {
+        self.cite_files(at, out);
         let Some(part) = self.parts(at).last() else { return };
         let (kind, detail) = match part {
             Part::OutputText { text, logprobs, .. } => {
@@ -407,7 +415,7 @@ impl ResponseWriter {
 }
 
 fn empty_text() -> Part {
-    Part::OutputText { text: String::new(), annotations: [], logprobs: Vec::new() }
+    Part::OutputText { text: String::new(), annotations: Vec::new(), logprobs: Vec::new() }
 }
 
 #[cfg(test)]

@@ -29,6 +29,8 @@ pub(crate) struct CarriedCall {
     pub(crate) round: u32,
     pub(crate) arguments: String,
     pub(crate) result: String,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_in_files: bool,
 }
 
 /// A field of a turn that chats do not define: where it was, its name and its value.

@@ -30,6 +30,7 @@ pub(crate) enum ToolKind {
     BuiltIn,
     /// The hosted web search.
     Search,
+    FileSearch,
     /// A function of a hosted MCP server, whose label is its namespace.
     Mcp,
 }
@@ -93,6 +94,15 @@ impl<'a> Functions<'a> {
             let parameters = constant(SEARCH_PARAMETERS);
             self.define(ClientTool::search(), Some(SEARCH_DESCRIPTION.into()), Some(parameters), None)?;
         }
+        if offer.files.is_some() {
+            let parameters = constant(SEARCH_PARAMETERS);
+            self.define(
+                ClientTool::file_search(),
+                Some(FILE_SEARCH_DESCRIPTION.into()),
+                Some(parameters),
+                None,
+            )?;
+        }
         for server in &offer.servers {
             for function in &server.functions {
                 let tool = ClientTool::mcp(&server.label, &function.name);
@@ -111,6 +121,7 @@ impl<'a> Functions<'a> {
     pub(crate) fn is_hosted(&self, kind: &str) -> bool {
         self.hosted.is_some_and(|offer| match kind {
             "mcp" | "mcp_toolset" => !offer.servers.is_empty(),
+            hosted::FILE_SEARCH => offer.files.is_some(),
             _ => hosted::is_search(kind) && offer.search.is_some(),
         })
     }
@@ -198,12 +209,16 @@ impl ClientTool {
         Self { namespace: None, name: hosted::SEARCH.to_owned(), kind: ToolKind::Search }
     }
 
+    pub(crate) fn file_search() -> Self {
+        Self { namespace: None, name: hosted::FILE_SEARCH.to_owned(), kind: ToolKind::FileSearch }
+    }
+
     pub(crate) fn mcp(label: &str, name: &str) -> Self {
         Self { namespace: Some(label.to_owned()), name: name.to_owned(), kind: ToolKind::Mcp }
     }
 
     pub(crate) fn is_hosted(&self) -> bool {
-        matches!(self.kind, ToolKind::Search | ToolKind::Mcp)
+        matches!(self.kind, ToolKind::Search | ToolKind::FileSearch | ToolKind::Mcp)
     }
 
     /// What is equal in all references to a tool.
@@ -289,6 +304,8 @@ pub(crate) fn constant(json: &'static str) -> &'static RawValue {
 }
 
 const SEARCH_DESCRIPTION: &str = "Searches the web, and returns the titles, URLs and extracts of pages.";
+const FILE_SEARCH_DESCRIPTION: &str =
+    "Searches the user's documents, and returns the passages that fit the query best.";
 const SEARCH_PARAMETERS: &str =
     r#"{"type":"object","properties":{"query":{"type":"string"}},"required":["query"]}"#;
 /// OpenAI's limit for chats, which other providers have adopted.

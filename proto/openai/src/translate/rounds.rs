@@ -44,12 +44,21 @@ pub enum RoundState {
 pub struct HostedCall {
     /// Counts through all rounds, from 0.
     pub number: usize,
-    /// The client's name for the server. `None` for a search.
-    pub label: Option<String>,
-    pub function: String,
+    pub tool: HostedTool,
     pub arguments: String,
     /// False if the model knows it only from earlier turns.
     pub is_offered: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum HostedTool {
+    WebSearch,
+    FileSearch,
+    /// `label` is the client's name for the server.
+    Mcp {
+        label: String,
+        function: String,
+    },
 }
 
 /// Why a response ends after a round.
@@ -153,8 +162,13 @@ impl Translation {
         let Some(hosting) = &self.hosting else { return Vec::new() };
         let public = |(number, call): (usize, &HeldCall)| HostedCall {
             number,
-            label: call.tool.namespace.clone().filter(|_| call.tool.kind == ToolKind::Mcp),
-            function: call.tool.name.clone(),
+            tool: match call.tool.clone() {
+                ClientTool { kind: ToolKind::Search, .. } => HostedTool::WebSearch,
+                ClientTool { kind: ToolKind::FileSearch, .. } => HostedTool::FileSearch,
+                ClientTool { namespace, name, .. } => {
+                    HostedTool::Mcp { label: namespace.unwrap_or_default(), function: name }
+                }
+            },
             arguments: call.arguments.clone(),
             is_offered: self.reader.names().is_offered(&call.tool),
         };

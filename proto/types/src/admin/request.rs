@@ -137,6 +137,9 @@ pub enum Event {
     /// A call of a hosted tool has `succeeded`, `failed`, was `refused` or `blocked`, or its outcome is `unknown`. `why`
     /// never quotes its arguments or its result.
     ToolCall { tool: ToolName, function: String, outcome: Word, took_ms: u64, why: String },
+    /// A search of vector stores has ended its `embedding`, `scan` or `reranking`. The first and the last are requests of
+    /// their own.
+    Searched { step: Word, node: Option<NodeKey>, request: Option<String> },
     /// An event of a newer edge, with all its fields.
     #[serde(untagged)]
     Other(serde_json::Map<String, serde_json::Value>),

@@ -23,6 +23,8 @@ pub enum EdgePrecaution {
 
 /// No precaution: an older edge does no harm by ignoring it.
 pub const IGNORE: &[EdgePrecaution] = &[];
+pub(super) const NO_VECTOR_STORES: &[EdgePrecaution] =
+    &[EdgePrecaution::Warn, EdgePrecaution::RejectWrite("vector stores")];
 
 /// A field that may only be written once all edges know it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

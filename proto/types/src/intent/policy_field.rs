@@ -5,7 +5,7 @@
 
 #![deny(clippy::wildcard_enum_match_arm)]
 
-use super::older_edges::{EdgePrecaution, IGNORE};
+use super::older_edges::{EdgePrecaution, IGNORE, NO_VECTOR_STORES};
 use super::resource::{Policy, Resume};
 use super::treatment::{EnginePriority, NearAction, NearLimit, OnStale, PromptCache};
 use crate::access::Role;
@@ -32,6 +32,8 @@ pub enum PolicyField {
     SubjectsShare,
     LiveToolCalls,
     ServiceTiers,
+    Embedder,
+    Reranker,
 }
 
 /// The row of one field.
@@ -87,6 +89,8 @@ crate::text_enum! { PolicyField {
     SubjectsShare: "subjects_share",
     LiveToolCalls: "live_tool_calls",
     ServiceTiers: "service_tiers",
+    Embedder: "embedder",
+    Reranker: "reranker",
 } }
 
 impl PolicyField {
@@ -224,6 +228,21 @@ impl PolicyField {
                 // Their responses name no tier, and cost the usual price.
                 older_edges: IGNORE,
             },
+            Self::Embedder => PolicyFieldRules {
+                since: ClusterVersion::SEARCHES_FILES,
+                right: FieldRight::Grants,
+                read_by: &[Role::Edge],
+                written_by: FieldWriter::Operators,
+                // They would report an erasure as done, and leave its vector stores.
+                older_edges: NO_VECTOR_STORES,
+            },
+            Self::Reranker => PolicyFieldRules {
+                since: ClusterVersion::SEARCHES_FILES,
+                right: FieldRight::No,
+                read_by: &[Role::Edge],
+                written_by: FieldWriter::Operators,
+                older_edges: IGNORE,
+            },
         }
     }
 }
@@ -258,6 +277,8 @@ impl Policy {
             subjects_share,
             live_tool_calls,
             service_tiers,
+            embedder,
+            reranker,
         } = self;
         match field {
             PolicyField::Regions => regions.is_some(),
@@ -278,6 +299,8 @@ impl Policy {
             PolicyField::SubjectsShare => *subjects_share,
             PolicyField::LiveToolCalls => *live_tool_calls,
             PolicyField::ServiceTiers => *service_tiers,
+            PolicyField::Embedder => embedder.is_some(),
+            PolicyField::Reranker => reranker.is_some(),
         }
     }
 }
@@ -310,6 +333,7 @@ mod tests {
             PolicyField::SubjectsShare => (json!(true), 23),
             PolicyField::LiveToolCalls => (json!(true), 27),
             PolicyField::ServiceTiers => (json!(true), 31),
+            PolicyField::Embedder | PolicyField::Reranker => (json!("m"), 33),
         }
     }
 

@@ -69,8 +69,8 @@ pub struct Zone {
 pub struct Policy {
     pub name: PolicyName,
     /// Data residency: the regions that may serve the requests. Absent: all.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub regions: Option<Vec<RegionName>>,
+    #[serde(default, skip_serializing_if = "Rare::is_nothing")]
+    pub regions: Rare<Option<Vec<RegionName>>>,
     #[serde(default)]
     pub priority: Priority,
     #[serde(default)]
@@ -105,7 +105,7 @@ pub struct Policy {
     /// How long edges answer a request from their cache, if it is the same as an earlier one. Absent: never.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache_seconds: Option<u32>,
-    /// How long the files of batches are kept. Absent: there can be no files and no batches.
+    /// How long files are kept, and vector stores after their last use. Absent: there can be no files and no batches.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep_files_seconds: Option<u32>,
     /// The planner adds replicas for a batch that would otherwise miss its window.
@@ -120,6 +120,12 @@ pub struct Policy {
     /// Requests may choose a `service_tier`, such as `flex`: the class and the price of batches.
     #[serde(default, skip_serializing_if = "is_default")]
     pub service_tiers: bool,
+    /// The model that embeds the files of vector stores, and their queries. Absent: there can be no vector stores.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub embedder: Option<ModelName>,
+    /// The model that orders the results of their searches.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reranker: Option<ModelName>,
 }
 
 /// How a stream may continue after its engine failed.
@@ -215,6 +221,12 @@ pub struct Model {
     /// What the provider behind its added servers charges the operator, in each region. Only reports of costs use it.
     #[serde(default, skip_serializing_if = "Rare::is_nothing")]
     pub provider_prices: Rare<BTreeMap<RegionName, Price>>,
+    /// What it expects before a query when it embeds for a vector store, such as `query: `.
+    #[serde(default, skip_serializing_if = "Rare::is_nothing")]
+    pub query_prefix: Rare<Option<String>>,
+    /// The same before the chunk of a file, such as `passage: `.
+    #[serde(default, skip_serializing_if = "Rare::is_nothing")]
+    pub document_prefix: Rare<Option<String>>,
 }
 
 /// Stops new requests to a region or node; running ones finish.
@@ -255,7 +267,7 @@ pub enum Resource {
     Policy(Policy),
     Tenant(Tenant),
     Key(Key),
-    Model(Model),
+    Model(Box<Model>),
     Version(Box<Version>),
     Deployment(Box<Deployment>),
     Drain(Drain),
@@ -361,7 +373,7 @@ impl Policy {
     pub fn named(name: PolicyName) -> Self {
         Self {
             name,
-            regions: None,
+            regions: Rare::default(),
             priority: Priority::default(),
             resume: Resume::default(),
             on_stale: OnStale::default(),
@@ -379,6 +391,8 @@ impl Policy {
             subjects_share: false,
             live_tool_calls: false,
             service_tiers: false,
+            embedder: None,
+            reranker: None,
         }
     }
 
@@ -442,6 +456,8 @@ impl Model {
             aliases: Rare::default(),
             default_max_tokens: None,
             largest_max_tokens: None,
+            query_prefix: Rare::default(),
+            document_prefix: Rare::default(),
         }
     }
 }

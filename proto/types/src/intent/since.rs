@@ -9,7 +9,7 @@
 mod deployment;
 
 use super::older_edges::EdgePrecaution::{self, BarKeys, RejectWrite, Warn};
-use super::older_edges::IGNORE;
+use super::older_edges::{IGNORE, NO_VECTOR_STORES};
 use super::scaler::Webhook;
 use super::{
     Acme, AcmeState, Adapter, Adoption, Agent, Certificate, Challenge, Dialect, DnsKey, DnsRecord, Domain,
@@ -250,6 +250,8 @@ impl NewerParts {
             default_max_tokens,
             largest_max_tokens,
             provider_prices,
+            query_prefix,
+            document_prefix,
         } = model;
         self.or(!fallbacks.is_empty(), "fallbacks", ClusterVersion::ROLLS_OUT, &[Warn])
             .or(long_context.is_some(), "long_context", ClusterVersion::ROLLS_OUT, &[Warn])
@@ -259,6 +261,8 @@ impl NewerParts {
             .or(default_max_tokens.is_some(), "default_max_tokens", ClusterVersion::BOUNDS_OUTPUT, &[Warn])
             .or(largest_max_tokens.is_some(), "largest_max_tokens", ClusterVersion::BOUNDS_OUTPUT, &[Warn])
             .or(!provider_prices.is_empty(), "provider_prices", ClusterVersion::COUNTS_COSTS, IGNORE)
+            .or(query_prefix.is_some(), "query_prefix", ClusterVersion::SEARCHES_FILES, IGNORE)
+            .or(document_prefix.is_some(), "document_prefix", ClusterVersion::SEARCHES_FILES, IGNORE)
     }
 
     fn version(self, version: &Version) -> Self {
@@ -477,12 +481,16 @@ impl Resource {
                     url: _,
                     secret: _,
                     calls: _,
-                    serves: None | Some(Serves::WebSearch),
+                    serves,
                     regions: _,
                     repeatable: _,
                     price: _,
                 } = **tool;
-                since
+                let is_for_files = match serves {
+                    None | Some(Serves::WebSearch) => false,
+                    Some(Serves::FileSearch | Serves::Convert) => true,
+                };
+                since.or(is_for_files, "serves", ClusterVersion::SEARCHES_FILES, NO_VECTOR_STORES)
             }
             Self::Zone(Zone { region: _, name: _ })
             | Self::Freeze(Freeze { reason: _, until_unix_ms: _ }) => since,

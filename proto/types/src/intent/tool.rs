@@ -19,7 +19,7 @@ pub struct Tool {
     pub secret: Option<SecretName>,
     /// The functions of the server that models may call. No others are offered.
     pub calls: Vec<String>,
-    /// The type of tool that it stands for. Its one call then gets the argument `query`.
+    /// The built-in task that its one call does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub serves: Option<Serves>,
     /// Where it processes data. A tenant with regions gets it only if it has all of these. Absent: anywhere.
@@ -33,20 +33,37 @@ pub struct Tool {
     pub price: Option<Money>,
 }
 
-/// A type of tool that the APIs have built in.
+/// A task that Rhumb has a tool do, with arguments of its own choice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Serves {
+    /// It gets `query`.
     WebSearch,
+    /// It searches the operator's own database, and gets `query`, `vector_store_ids` and the options of the request.
+    FileSearch,
+    /// It returns the text of a file for a vector store, and gets the file as `uri`. No model is offered it.
+    Convert,
 }
 
 crate::text_enum! { Serves {
     WebSearch: "web_search",
+    FileSearch: "file_search",
+    Convert: "convert",
 } or BadServes }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("must be web_search")]
+#[error("must be web_search, file_search or convert")]
 pub struct BadServes;
+
+impl Serves {
+    /// The argument that its function must take.
+    pub fn argument(self) -> &'static str {
+        match self {
+            Self::WebSearch | Self::FileSearch => "query",
+            Self::Convert => "uri",
+        }
+    }
+}
 
 impl Tool {
     /// As many functions as providers accept in one request.
@@ -71,6 +88,11 @@ impl Tool {
 }
 
 impl ToolName {
+    /// The name under which the searches of vector stores are counted.
+    pub fn for_vector_stores() -> Self {
+        Serves::FileSearch.as_str().parse().expect("it is a name")
+    }
+
     /// The model that usage records name for its calls.
     pub fn as_model(&self) -> ModelName {
         format!("{MODEL_PREFIX}{self}").parse().expect("the names of models may be longer, and have colons")

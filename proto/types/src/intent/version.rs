@@ -107,6 +107,8 @@ impl VersionSettings {
 }
 
 impl Version {
+    /// The model whose replicas search vector stores.
+    pub const SEARCH_MODEL: &str = "rhumb-search";
     /// With 255 bytes a path, a version still fits into one write.
     pub const FILES_MAX: usize = 2_000;
     /// The origin of files that an operator has sent to the voters.
@@ -115,6 +117,12 @@ impl Version {
     pub fn new(version: ModelVersion, model: ModelName, source: String) -> Self {
         let (name, origin, prefetch, price, engine, settings, files, adapter) = Default::default();
         Self { version, model, name, source, origin, prefetch, price, engine, settings, files, adapter }
+    }
+
+    /// The one version of the model [`Self::SEARCH_MODEL`]. It reads no file, and names a directory that every node has.
+    pub fn for_search() -> Self {
+        let model = Self::SEARCH_MODEL.parse().expect("it is a name");
+        Self::new(ModelVersion::SEARCH, model, "file:///".to_owned())
     }
 
     /// The digest of a version with a stock engine. That of the built-in engine is the digest of its manifest.

@@ -64,7 +64,11 @@ impl Shelf<'_> {
     }
 
     /// Takes one of the tenant's requests per minute. No model works for an upload, so other limits do not count it.
-    async fn count_as_request(&self, client: &mut Client, record: &mut Record<'_>) -> Result<(), Refusal> {
+    pub(super) async fn count_as_request(
+        &self,
+        client: &mut Client,
+        record: &mut Record<'_>,
+    ) -> Result<(), Refusal> {
         let tokens = Expected::exactly(Tokens { prompt: 0, output: 0 });
         let expected = ExpectedUse { model: "", requests: 1, tokens, price: None };
         let reservation = self.edge.reserve_only(Limit::RequestsPerMinute, self.caller, expected).await?;
@@ -111,7 +115,14 @@ impl Shelf<'_> {
 
     /// Returns false if it does not exist. One that is damaged can still be deleted.
     pub(super) async fn remove_file(&self, located: &Located) -> Result<bool, Unavailable> {
-        match located.store.file(&located.item).await {
+        let file = located.store.file(&located.item).await;
+        if file
+            .as_ref()
+            .map_or_else(|error| error.is_damage, |file| file.as_ref().is_some_and(File::is_document))
+        {
+            self.remove_from_vector_stores(located).await?;
+        }
+        match file {
             Ok(Some(File { expires, .. })) if expires <= self.edge.clock.wall() => return Ok(false),
             Ok(Some(File { marked: Some((until, revision)), expires, .. })) => {
                 self.remove(located, Some((&[until, expires], revision))).await?;

@@ -26,6 +26,7 @@ impl Shelf<'_> {
         let page = match kind {
             Kind::File => Page::parse(get, file::PREFIX, [10_000, 10_000])?,
             Kind::Job | Kind::Response => Page::parse(get, job::PREFIX, [20, 100])?,
+            Kind::VectorStore | Kind::Indexing => Page::parse_both_ways(get, kind.prefix())?,
         };
         let purpose = &get("purpose").filter(|_| kind == Kind::File);
         let is_wanted =
@@ -95,6 +96,7 @@ impl Shelf<'_> {
         for (store, Run { markers, .. }) in runs {
             for marker in markers {
                 if !self.edge.stores.is_erased(&marker.item, marker.revision)
+                    && !page.ends_before(&marker.item.id)
                     && frontier.as_ref().is_none_or(|end| page.compare(&marker.item.id, end).is_le())
                 {
                     candidates.extend(self.place(store, marker.item));

@@ -79,6 +79,11 @@ impl Journal<'_> {
         Ok(())
     }
 
+    /// Writes the next entry of an indexing.
+    pub(super) async fn commit_bills(&mut self, bills: &[Record]) -> Result<(), Left> {
+        self.write(Default::default(), bills).await
+    }
+
     /// Writes its last one.
     pub(super) async fn end_with(&mut self, part: Part, bills: &[Record]) -> Result<(), Left> {
         self.state.advance(self.state.ending(), retention::clocks(self.edge).later);

@@ -5,7 +5,7 @@ use super::input::{Input, InputLost};
 use super::journal::{HEARTBEAT, Journal};
 use super::results::finalize;
 use super::send::LineSender;
-use super::{Done, Job, Jobs, Left, response};
+use super::{Done, Job, Jobs, Left, indexing, response};
 use crate::Edge;
 use crate::base::origin::Origin;
 use crate::base::origin::line::Line;
@@ -63,9 +63,10 @@ async fn steps(journal: &mut Journal<'_>) -> Result<(), Left> {
         if is_takeover || item.kind == Kind::Job {
             tracing::info!(job = %item.id, tenant = %item.owner.tenant, former, is_takeover, "running a job");
         }
-        match &order.response {
-            Some(terms) => response::run(edge, journal, terms).await?,
-            None => run_batch(journal).await?,
+        match (&order.response, &order.indexing) {
+            (Some(terms), _) => response::run(edge, journal, terms).await?,
+            (None, Some(files)) => indexing::run(journal, files).await?,
+            (None, None) => run_batch(journal).await?,
         }
     }
     let end = std::mem::take(&mut journal.state);

@@ -1,12 +1,12 @@
 //! The line of a job is sent until it has a result. This decides its sender, its pauses and its bill.
 
 use crate::Edge;
-use crate::answer::Sender;
 use crate::base::origin::Origin;
 use crate::base::origin::line::Line;
 use crate::base::refusal::Refusal;
 use crate::steps::authorize::{Credential, Proof};
 use crate::steps::request::Kind;
+use crate::steps::sender::Sender;
 use batch::job::Order;
 use routing::NoRoute;
 use std::sync::Arc;

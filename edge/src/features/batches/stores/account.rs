@@ -98,6 +98,21 @@ impl Store {
         Ok(())
     }
 
+    /// The same for a vector store. Several edges write its sizes, so each deletes only those before its own.
+    pub(crate) async fn replace_size(
+        &self,
+        item: &Item,
+        size: Size,
+        added_bytes: u64,
+    ) -> Result<(), Unavailable> {
+        self.note_size(item, size, added_bytes).await?;
+        let is_earlier = |name: &str| Size::parse(name).is_some_and(|(_, other)| other < size);
+        for (name, _) in self.list_if(&item.sizes(), is_earlier).await? {
+            self.delete(&name).await?;
+        }
+        Ok(())
+    }
+
     /// Counts what a job has written.
     pub(crate) fn note_added(&self, owner: &Owner, added: Totals) {
         let account = self.account(owner);

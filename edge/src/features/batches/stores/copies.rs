@@ -1,9 +1,9 @@
-//! Chooses between the copies of a job. An operator who changes a store may copy the former one while jobs run in it, and
+//! Chooses between the copies of a job or a vector store. An operator who changes a store may copy the former one while jobs run in it, and
 //! each job must still run, and be billed, once.
 
 use super::store::{Store, Unavailable};
 use batch::names::{Item, Kind};
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -16,8 +16,11 @@ pub(super) async fn furthest(
     item: &Item,
 ) -> Result<Arc<Store>, Unavailable> {
     let mut furthest = found;
-    if item.kind == Kind::File {
+    if item.kind == Kind::File || stores.len() == 1 {
         return Ok(furthest.clone());
+    }
+    if item.kind == Kind::VectorStore {
+        return Ok(with_longest_log(stores, item).await?.unwrap_or(found).clone());
     }
     let have_it = join_all(stores.iter().map(|store| has_copy(store, found, item))).await;
     let copies =
@@ -33,6 +36,20 @@ pub(super) async fn furthest(
         }
     }
     Ok(furthest.clone())
+}
+
+/// Of equal ones the newest, so that its changes go to the store that stays. A store that fails may have later changes.
+async fn with_longest_log<'a>(
+    stores: &'a [Arc<Store>],
+    item: &Item,
+) -> Result<Option<&'a Arc<Store>>, Unavailable> {
+    let entries = async |store: &Arc<Store>| match store.checked_size(&item.head()).await? {
+        Some(_) => store.vectors().last_entry(item, 0).await,
+        None => Ok(0),
+    };
+    let lengths = try_join_all(stores.iter().map(entries)).await?;
+    let copies = stores.iter().zip(lengths).filter(|(_, length)| *length > 0);
+    Ok(copies.rev().max_by_key(|(_, length)| *length).map(|(store, _)| store))
 }
 
 async fn has_copy(store: &Arc<Store>, found: &Arc<Store>, job: &Item) -> bool {

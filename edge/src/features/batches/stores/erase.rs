@@ -18,6 +18,10 @@ impl Store {
             self.delete(&item.active()).await?;
             self.delete_all(&item.sizes()).await?;
         }
+        if item.kind == Kind::VectorStore {
+            self.catalogs.invalidate(item);
+            self.vectors().delete_all(&item.directory()).await?;
+        }
         // A hold on the head must not keep the prompts.
         self.delete_all(&item.directory()).await.and(head)
     }
@@ -41,8 +45,13 @@ impl Store {
         }
         let kinds = BTreeSet::from_iter(items.values().map(|item| item.kind.as_str()));
         let mut resisting = Resisting::new();
-        for directory in Vec::from_iter([ACTIVE].into_iter().chain(kinds).chain([SIZES])) {
-            let mut listing = self.list_after(&format!("{directory}/{owner}"), "").await?;
+        let mut directories =
+            Vec::from_iter([ACTIVE].into_iter().chain(kinds).chain([SIZES]).map(|it| (self, it)));
+        if items.values().any(|item| item.kind == Kind::VectorStore) {
+            directories.push((self.vectors(), Kind::VectorStore.as_str()));
+        }
+        for (store, directory) in directories {
+            let mut listing = store.list_after(&format!("{directory}/{owner}"), "").await?;
             let mut deleting = FuturesUnordered::new();
             let mut has_ended = false;
             while !has_ended {
@@ -60,7 +69,7 @@ impl Store {
                     }
                 };
                 has_ended = tokio::join!(fill, make_room).0?;
-                deleting.push(self.delete_page(names));
+                deleting.push(store.delete_page(names));
             }
             resisting.extend(by_item(deleting.concat().await));
         }

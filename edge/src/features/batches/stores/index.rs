@@ -33,7 +33,7 @@ impl Store {
         until: UnixMs,
         revision: Revision,
     ) -> Result<(), Unavailable> {
-        self.put(&Marker { item: item.clone(), until, revision }.name(), Bytes::new()).await
+        self.put(&Marker::new(item.clone(), until, revision).name(), Bytes::new()).await
     }
 
     /// All that an owner has, with its subjects.

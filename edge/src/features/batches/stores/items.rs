@@ -47,6 +47,7 @@ impl Store {
                 }
                 Some(_) | None => return Ok(false),
             },
+            Kind::VectorStore | Kind::Indexing => return Ok(false),
             Kind::Job | Kind::Response if self.checked_size(&item.head()).await?.is_none() => {
                 return Ok(false);
             }
@@ -68,9 +69,18 @@ impl Store {
         Ok(self.size(&Item { kind: Kind::File, id, ..job.clone() }.head()).await?.is_some())
     }
 
-    /// Entries have no gaps, so a search finds the last one in far fewer requests than a list would take.
     pub(super) async fn count_entries(&self, job: &Item) -> Result<u64, Unavailable> {
-        let (mut number, mut step) = (self.known_entries.get(job).unwrap_or(0), 1);
+        if job.kind == Kind::VectorStore {
+            return self.vectors().last_entry(job, 0).await;
+        }
+        let number = self.last_entry(job, self.known_entries.get(job).unwrap_or(0)).await?;
+        self.known_entries.insert(job.clone(), number);
+        Ok(number)
+    }
+
+    /// Entries have no gaps, so a search from a known one finds the last in far fewer requests than a list would take.
+    pub(super) async fn last_entry(&self, job: &Item, mut number: u64) -> Result<u64, Unavailable> {
+        let mut step = 1;
         while self.size(&job.entry(number + step)).await?.is_some() {
             (number, step) = (number + step, step * 2);
         }
@@ -78,7 +88,6 @@ impl Store {
             step /= 2;
             number += if self.size(&job.entry(number + step)).await?.is_some() { step } else { 0 };
         }
-        self.known_entries.insert(job.clone(), number);
         Ok(number)
     }
 
@@ -209,7 +218,11 @@ pub(super) fn below(directory: &str, owner: Option<&Owner>) -> String {
 }
 
 /// Also gives back the value, which is about this large.
-async fn to_json<T: Serialize + Send + 'static>(item: &Item, bytes: usize, value: T) -> (Bytes, T) {
+pub(super) async fn to_json<T: Serialize + Send + 'static>(
+    item: &Item,
+    bytes: usize,
+    value: T,
+) -> (Bytes, T) {
     let write = move || (serde_json::to_vec(&value).expect("the keys of its maps are text").into(), value);
     parse::work(&item.owner.tenant, bytes, write).await
 }

@@ -3,6 +3,7 @@
 use super::account::Account;
 use super::health::StoreHealth;
 use super::mount::Mount;
+use super::vector_store::KnownCatalog;
 use crate::base::metrics::Metrics;
 use crate::base::refusal::Refusal;
 use batch::names::Item;
@@ -19,8 +20,8 @@ use parking_lot::Mutex;
 use prometheus::IntCounterVec;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::OnceCell;
@@ -58,6 +59,10 @@ pub(crate) struct Store {
     pub(super) promised_bytes: AtomicU64,
     requests: IntCounterVec,
     pub(super) health: Mutex<StoreHealth>,
+    /// See [`Self::vectors`].
+    vectors: OnceLock<Box<Store>>,
+    /// What this edge has last read of vector stores, each with its weight.
+    pub(super) catalogs: Cache<Item, (Arc<KnownCatalog>, u32)>,
 }
 
 /// Its cause is for operators.
@@ -126,8 +131,34 @@ impl Store {
             }
             Destination::Directory(_) | Destination::Bucket { .. } => None,
         };
+        Self { mount, ..Self::at(region, named, url, cluster, &metrics.store_requests) }
+    }
+
+    /// The part of it that search replicas may read.
+    pub(crate) fn vectors(&self) -> &Self {
+        self.vectors.get_or_init(|| {
+            let url = self.url.clone().join(vectors::names::PREFIX.trim_end_matches('/'));
+            Self::at(self.region.clone(), self.named.clone(), url, &self.prefix[0], &self.requests).into()
+        })
+    }
+
+    /// The URL below which its names are.
+    pub(crate) fn full_url(&self) -> String {
+        self.url.clone().join(&self.prefix.join("/")).to_string()
+    }
+
+    fn at(
+        region: RegionName,
+        named: Option<String>,
+        url: StoreUrl,
+        cluster: &str,
+        requests: &IntCounterVec,
+    ) -> Self {
+        let catalogs = Cache::builder().max_capacity(CATALOG_FILES_MAX).time_to_idle(CATALOG_KEPT_FOR);
         Self {
-            mount,
+            mount: None,
+            vectors: OnceLock::new(),
+            catalogs: catalogs.weigher(|_, (_, files): &(_, u32)| *files).build(),
             prefix: [cluster.to_owned(), region.to_string()],
             region,
             named,
@@ -141,7 +172,7 @@ impl Store {
             known_entries: Cache::new(KNOWN_JOBS_MAX),
             accounts: Cache::builder().max_capacity(ACCOUNTS_MAX).time_to_idle(ACCOUNT_KEPT_FOR).build(),
             promised_bytes: AtomicU64::new(0),
-            requests: metrics.store_requests.clone(),
+            requests: requests.clone(),
             health: Mutex::default(),
         }
     }
@@ -529,6 +560,9 @@ const KNOWN_JOBS_MAX: u64 = 10_000;
 const DAMAGE_KEPT_FOR: Duration = Duration::from_secs(45);
 const ACCOUNT_KEPT_FOR: Duration = Duration::from_hours(24);
 const ACCOUNTS_MAX: u64 = 200_000;
+/// In all catalogs of one store, which is about 100 MB.
+const CATALOG_FILES_MAX: u64 = 400_000;
+const CATALOG_KEPT_FOR: Duration = Duration::from_mins(30);
 /// The names that a bucket lists, or deletes, with one request.
 pub(crate) const PAGE: usize = 1_000;
 /// Longer than a job's runner may be silent, so that other edges go on watching until they can take over.

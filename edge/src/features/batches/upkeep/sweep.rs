@@ -152,8 +152,7 @@ impl Sweep {
         let mut hidden = None;
         for of_item in markers.chunk_by(|one, other| one.item == other.item) {
             tokio::task::coop::consume_budget().await;
-            let fates = of_item.iter().map(|marker| standing.fate(marker, grace, known));
-            let Some(fate) = fates.min_by_key(|fate| fate.erased_at) else { continue };
+            let Some(fate) = standing.fate_of_item(of_item, grace, known) else { continue };
             is_cut_short |= fate.hidden_from.is_some() && !standing.is_erased(of_item[0].revision);
             if fate.erased_at <= now.earlier {
                 due.extend_from_slice(of_item);

@@ -70,6 +70,20 @@ impl ResultGuard {
         Ok(text)
     }
 
+    /// The same without the models of guards.
+    pub(crate) async fn apply_only_rules(
+        &self,
+        edge: &Arc<Edge>,
+        caller: &Authorized,
+        mut text: String,
+    ) -> Result<String, Refusal> {
+        let checker = GuardClient::new(edge, caller).await?;
+        for side in Side::ALL {
+            text = self.apply_rules(&checker, side, text).await?;
+        }
+        Ok(text)
+    }
+
     async fn apply_rules(&self, checker: &GuardClient, side: Side, text: String) -> Result<String, Refusal> {
         let acting = guards(checker, side, GuardMode::Block);
         if acting.is_empty() {

@@ -65,13 +65,13 @@ impl Response<'_, '_> {
                 let mark =
                     Mark::RoundEnded { rest: String::from_utf8_lossy(&rest).into_owned(), model, version };
                 let bill = self.stored.larger_bill(tries::bill(self.edge, line));
-                self.commit_mark(mark, bill).await.map(Some)
+                self.commit_mark(mark, bill.as_slice()).await.map(Some)
             }
             // No engine could go on from what is stored.
             Some(Ok(Ended::Broken) | Err(Stop::Refused(Refusal::AttemptsFailed { .. })))
                 if self.stored.head.is_some() && self.replay.lock().may_start_over() =>
             {
-                self.commit_mark(Mark::StartedOver, None).await.map(Some)
+                self.commit_mark(Mark::StartedOver, &[]).await.map(Some)
             }
             _ => Ok(None),
         }
@@ -88,7 +88,7 @@ impl Response<'_, '_> {
                 Some(SentCall { is_repeatable, bill }) if !(is_repeatable && calls.is_repeatable(&call)) => {
                     let result = calls.give_up(&call, "its edge was lost in the call");
                     if self
-                        .commit_mark(Mark::Called { call: call.number, result }, Some(*bill))
+                        .commit_mark(Mark::Called { call: call.number, result }, &[*bill])
                         .await?
                         .is_break()
                     {
@@ -134,20 +134,16 @@ impl Response<'_, '_> {
                         bill: call.bill_if_lost().into(),
                     };
                     if !sabotage::is_off("call-entries") {
-                        let _ = self.commit_mark(mark, earlier.map(|sent| *sent.bill)).await?;
+                        let _ = self.commit_mark(mark, earlier.map(|sent| *sent.bill).as_slice()).await?;
                     }
                     if self.journal.state.status != Status::Cancelling {
                         in_flight.insert(number);
                         self.tools()?.calls.send(call);
                     }
                 }
-                Ok(Some(CallStep::Ended(EndedCall { number, result, bill }))) => {
+                Ok(Some(CallStep::Ended(EndedCall { number, result, bills }))) => {
                     in_flight.remove(&number);
-                    if self
-                        .commit_mark(Mark::Called { call: number, result }, bill.map(|bill| *bill))
-                        .await?
-                        .is_break()
-                    {
+                    if self.commit_mark(Mark::Called { call: number, result }, &bills).await?.is_break() {
                         return Ok(Break(()));
                     }
                 }
@@ -195,7 +191,7 @@ impl Response<'_, '_> {
     }
 
     /// Writes an entry with the mark and its events. The bill counts if that entry does.
-    async fn commit_mark(&mut self, mark: Mark, bill: Option<Record>) -> Result<ControlFlow<()>, Left> {
+    async fn commit_mark(&mut self, mark: Mark, bills: &[Record]) -> Result<ControlFlow<()>, Left> {
         let (edge, first, replay) = (self.edge, self.journal.state.events, self.replay.clone());
         let bytes =
             self.text_bytes() + if let Mark::RoundEnded { rest, .. } = &mark { rest.len() } else { 0 };
@@ -212,9 +208,9 @@ impl Response<'_, '_> {
         self.counted.set(self.text_bytes() + ENTRY_COST * part.events.bytes());
         self.journal.state.advance(Status::InProgress, edge.clock.wall());
         if has_ended {
-            return self.journal.end_with(part, bill.as_slice()).await.map(Break);
+            return self.journal.end_with(part, bills).await.map(Break);
         }
-        self.journal.commit_part(part, bill.as_slice()).await?;
+        self.journal.commit_part(part, bills).await?;
         self.deadline = edge.clock.wall() + self.terms.pause_max();
         Ok(Continue(()))
     }
