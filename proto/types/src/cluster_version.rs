@@ -40,7 +40,7 @@ use std::fmt;
 /// | 30 | 6e89175 | kinds of `hardware`, shares of GPUs, `priority`, and replicas that take another's GPUs |
 /// | 31 | 6b2b8bd | `schedule`, `targets` and `reservations` of deployments; `service_tiers` of policies; `provider_prices` of models; costs in the ledger |
 /// | 32 | c995b62 | tools, and `tools` of tenants |
-/// | 33 | VECTORCOMMIT | `embedder` and `reranker` of policies; `query_prefix` and `document_prefix` of models; tools that serve `file_search` or `convert` |
+/// | 33 | f9427a9 | `embedder` and `reranker` of policies; `query_prefix` and `document_prefix` of models; tools that serve `file_search` or `convert` |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
