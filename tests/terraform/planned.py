@@ -159,7 +159,8 @@ class Azure(Region):
     ACTIONS = {"list": {"blobs/read"}, "read": {"blobs/read"}, "write": {"blobs/write"}, "multipart": {"blobs/write"}, "delete": {"blobs/delete", "write"}}
     ROLES = {"Storage Blob Data Reader": {"blobs/read"}, "Storage Blob Data Contributor": set().union(*ACTIONS.values())}
     EXCEPT = rf"!\(ActionMatches\{{'{CONTAINERS}([\w/]+)'\}}\)"
-    CONDITION = rf"\({EXCEPT}( AND {EXCEPT})*\) OR \(@Resource\[{CONTAINERS}blobs:path\] StringStartsWith '(?P<prefix>[^']+)'\)"
+    PREFIX = rf" OR \(@Resource\[{CONTAINERS}blobs:path\] StringStartsWith '([^']+)'\)"
+    CONDITION = rf"\({EXCEPT}( AND {EXCEPT})*\)({PREFIX})+"
 
     def port_ranges(self, direction, kind, protocol, other):
         end = {"in": "source", "out": "destination"}[direction]
@@ -185,8 +186,9 @@ class Azure(Region):
                 actions = {action.removeprefix(self.CONTAINERS) for field in ("actions", "data_actions") for action in role[field] or []}
             else:
                 actions = set(self.ROLES[it["role_definition_name"]])
+            assert not it["condition"] or re.fullmatch(self.CONDITION, it["condition"]), it["condition"]
             # A list has no path.
-            if it["condition"] and (right == "list" or not name.startswith(re.fullmatch(self.CONDITION, it["condition"])["prefix"])):
+            if it["condition"] and (right == "list" or not name.startswith(tuple(re.findall(self.PREFIX, it["condition"])))):
                 actions -= set(re.findall(self.EXCEPT, it["condition"]))
             granted |= actions
         return self.ACTIONS[right] <= granted

@@ -118,6 +118,8 @@ locals {
         Resource  = [for it in local.stores : "${it}/rhumb-adapters/*"]
         Condition = { StringEquals = { "s3:ResourceAccount" = local.account } }
       },
+      # Search replicas read the vectors of their own region, and no texts.
+      { Action = ["s3:GetObject"], Resource = var.store ? ["${local.buckets.store}/rhumb-vectors/*"] : [] },
       merge(local.keys_of_stores, { Action = ["kms:Decrypt"] }),
     ])
   }

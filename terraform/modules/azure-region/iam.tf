@@ -125,7 +125,8 @@ resource "azurerm_role_assignment" "store" {
   principal_type       = "ServicePrincipal"
 }
 
-# An adapter is kept in one of its tenant's regions, and served in all of them.
+# An adapter is kept in one of its tenant's regions, and served in all of them. Search replicas read the vectors of their
+# own region; an identity can have the role only once.
 resource "azurerm_role_assignment" "adapters" {
   for_each = var.store ? merge(var.other_agents, { (var.region) = azurerm_user_assigned_identity.this["agent"].principal_id }) : {}
 
@@ -135,10 +136,13 @@ resource "azurerm_role_assignment" "adapters" {
   principal_type       = "ServicePrincipal"
 
   condition_version = "2.0"
-  condition = join(" OR ", [
-    "(!(ActionMatches{'Microsoft.Storage/storageAccounts/blobServices/containers/blobs/read'}))",
-    "(@Resource[Microsoft.Storage/storageAccounts/blobServices/containers/blobs:path] StringStartsWith 'rhumb-adapters/')",
-  ])
+  condition = join(" OR ", concat(
+    ["(!(ActionMatches{'Microsoft.Storage/storageAccounts/blobServices/containers/blobs/read'}))"],
+    [
+      for prefix in concat(["rhumb-adapters/"], each.key == var.region ? ["rhumb-vectors/"] : []) :
+      "(@Resource[Microsoft.Storage/storageAccounts/blobServices/containers/blobs:path] StringStartsWith '${prefix}')"
+    ],
+  ))
 }
 
 # For `rhumb model adapter add` and `remove` on a voter. The Contributor could also delete the whole container.

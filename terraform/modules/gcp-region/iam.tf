@@ -132,6 +132,20 @@ resource "google_storage_bucket_iam_member" "adapters" {
   }
 }
 
+# Search replicas read the vectors of their own region, and no texts.
+resource "google_storage_bucket_iam_member" "vectors" {
+  count = var.store ? 1 : 0
+
+  bucket = google_storage_bucket.this["store"].name
+  role   = "roles/storage.objectViewer"
+  member = "serviceAccount:${google_service_account.this["agent"].email}"
+
+  condition {
+    title      = "Only vectors"
+    expression = "resource.name.startsWith(\"projects/_/buckets/${google_storage_bucket.this["store"].name}/objects/rhumb-vectors/\")"
+  }
+}
+
 # For `rhumb model adapter add` and `remove` on a voter.
 resource "google_storage_bucket_iam_member" "adapter_writers" {
   for_each = var.store ? local.all_voters : {}

@@ -422,6 +422,7 @@ resource "rhumb_model" "it" {
   aliases            = ["newest", "default"]
   default_max_tokens = 20
   largest_max_tokens = 50
+  query_prefix       = "query: "
 }
 resource "rhumb_deployment" "it" {
   model      = rhumb_model.it.name
