@@ -90,8 +90,8 @@ def pip_install(python: Path, *arguments: object) -> None:
     run(python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", *arguments)
 
 
-def conda(name: str, package: str) -> Path:
-    """An environment with a package of conda-forge."""
+def conda(name: str, packages: str) -> Path:
+    """An environment with packages of conda-forge, which are separated by spaces."""
 
     def create(entry: Path) -> None:
         program = next(filter(None, map(shutil.which, ["micromamba", "mamba", "conda"])), None)
@@ -99,9 +99,9 @@ def conda(name: str, package: str) -> Path:
             raise FileNotFoundError("it needs micromamba or conda on PATH")
         # It rejects a directory that it has not created.
         entry.rmdir()
-        run(program, "create", "-qy", "-p", entry, "-c", "conda-forge", package)
+        run(program, "create", "-qy", "-p", entry, "-c", "conda-forge", *packages.split())
 
-    return cached(name, package, create)
+    return cached(name, packages, create)
 
 
 def debian(name: str, packages: list[str]) -> Path:

@@ -58,6 +58,13 @@ def start_workbench(rhumb, source=None):
     return start_server(rhumb, [python, "-c", source], "PORT", NOTES=str(rhumb.directory / "notes.db"))
 
 
+def library():
+    """The command of the manual's server for pgvector, with the packages that its page names."""
+    page = (tools.ROOT / "docs/tasks/own-vector-database.md").read_text()
+    python = cache.pip("library", *re.search(r"`pip install (.*?)`", page)[1].split()) / "bin/python"
+    return [python, "-c", re.search(r"(?s)```python\n(.*?)```", page)[1]]
+
+
 def until_edge_follows(rhumb):
     """An edge gets changes in order, so it has all earlier ones once it knows a new key."""
     rhumb.tenant()

@@ -1,7 +1,7 @@
 """A server whose model makes the calls that its prompt plans, because no model that runs here chooses tools reliably.
 
-After its plan, or when it may not call, it repeats the last results. It rejects chats whose calls and results do not pair up.
-As a program, it takes a port and the seconds between two chunks.
+Without a plan, it searches files for the prompt if it can. After its plan, or when it may not call, it repeats the last results.
+It rejects chats whose calls and results do not pair up. As a program, it takes a port and the seconds between two chunks.
 """
 
 import itertools
@@ -43,6 +43,8 @@ def turn(chat: Json) -> Json:
     number = sum(message["role"] == "assistant" for message in messages[asked:])
     rounds = json.JSONDecoder().raw_decode(text_of(messages[asked]).partition(MARK)[2] or "[]")[0]
     names = [tool["function"]["name"] for tool in chat.get("tools", [])]
+    if not rounds and names == ["file_search"]:
+        rounds = [[("file_search", {"query": text_of(messages[asked])})]]
     if number >= len(rounds) or not names or chat.get("tool_choice") == "none":
         results = [*itertools.takewhile(lambda one: one["role"] == "tool", reversed(messages))]
         return {"content": "Results: " + " | ".join(map(text_of, reversed(results)))}

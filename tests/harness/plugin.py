@@ -81,6 +81,14 @@ def new_cluster(pytestconfig: pytest.Config, directory: Path) -> Iterator[Cluste
         yield cluster
 
 
+@pytest.fixture(scope="module")
+def shared_cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
+    """Like `shared_sandbox`."""
+    with tempfile.TemporaryDirectory(prefix="rhumb-") as path, Cluster(request.config.option.binary.resolve(), Path(path)) as cluster:
+        request.node.stash[DIRECTORY] = cluster.directory
+        yield cluster
+
+
 @pytest.fixture
 def cluster(new_cluster: Cluster) -> Cluster:
     """A running voter and edge, which other hosts can join."""

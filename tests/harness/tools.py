@@ -34,6 +34,16 @@ def seaweedfs() -> Path:
     return cache.conda("seaweedfs", "seaweedfs=4.18") / "bin/weed"
 
 
+def pgvector() -> Path:
+    """A directory with the programs of PostgreSQL."""
+    return cache.conda("pgvector", "pgvector=0.8.1 postgresql=18") / "bin"
+
+
+def markitdown() -> Path:
+    """An MCP server that converts files to text."""
+    return cache.pip("markitdown", "markitdown-mcp") / "bin/markitdown-mcp"
+
+
 def from_conda(name: str, package: str) -> Path:
     return Path(shutil.which(name) or cache.conda(name, package) / "bin" / name)
 
