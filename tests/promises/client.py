@@ -53,8 +53,8 @@ class Caller:
     def chat(self, model: str, text: str) -> Outcome:
         return self.send("POST", CHAT, {"model": model} | body_for(CHAT, text))
 
-    def upload(self, content: str) -> Outcome:
-        return self.send("POST", "/v1/files", form({"purpose": "batch"}, "file", content.encode()))
+    def upload(self, content: str, purpose: str = "batch") -> Outcome:
+        return self.send("POST", "/v1/files", form({"purpose": purpose}, "file", content.encode()))
 
     def upload_line(self, model: str, text: str, endpoint: str = CHAT) -> str:
         """Uploads the input of a batch with one line, and returns its id."""
@@ -70,6 +70,17 @@ class Caller:
 
     def respond(self, model: str, text: str, **fields: object) -> Outcome:
         return self.send("POST", "/v1/responses", {"model": model} | body_for("/v1/responses", text) | fields)
+
+    def upload_document(self, text: str) -> str:
+        return str(self.upload(text, "assistants").json()["id"])
+
+    def create_vector_store(self) -> str:
+        """Returns its path."""
+        return f"/v1/vector_stores/{self.send('POST', '/v1/vector_stores', {}).json()['id']}"
+
+    def indexed(self, path: str) -> Outcome:
+        """A vector store, one of its files or a file batch, once it is no longer in progress."""
+        return eventually(f"{path} is indexed", lambda: None if '"status":"in_progress"' in (shown := self.send("GET", path)).body else shown)
 
     def job(self, job: str) -> Outcome:
         """A batch or a background response, with the text of its results."""

@@ -26,6 +26,7 @@ from harness.mcp import ToolServer
 from harness.processes import send
 from harness.rhumb import toml
 from harness.servers import Stage, stream
+from harness.vector_stores import SEARCH, Embedder, VectorStores
 from harness.web import get
 
 USAGE = {"prompt_tokens": 5, "completion_tokens": 5}
@@ -50,6 +51,7 @@ class Site:
         self.bucket = bucket
         self.has_ended = threading.Event()
         self.join_lock = threading.Lock()
+        self.search_regions = []
         cluster.callback(self.has_ended.set)
 
     def hang(self, _):
@@ -453,6 +455,48 @@ class Adapter(Agent):
         return "adapter", "remove", self.model, "--yes"
 
 
+class Search(Dependency):
+    """The search replicas of one region. All regions share one deployment."""
+
+    kinds = ["search"]
+
+    def create(self):
+        self.store = self.cluster.directory / f"store-{self.name}"
+        self.add_region(store=f"file://{self.store}")
+        self.embedder = self.serve(self.model, f"{self.name}/a", Embedder())
+        with self.site.join_lock:
+            self.cluster.agent(self.name, self.name)
+            # Only an edge in its tenant's region indexes.
+            host = self.cluster.join(f"edge-{self.name}", self.name, "edge")
+            host.configure("edge", listen=f"{host.address}:8080")
+            host.start("edge")
+            self.site.search_regions.append(self.name)
+            self.run(*self.deployment(self.site.search_regions))
+        self.add_tenant("--regions", self.name, "--keep-files", "1d", "--embedder", self.model)
+        self.client = VectorStores(self.edge, self.credential)
+        eventually("it has a store", lambda: isinstance(self.client.call("GET", "vector_stores"), dict))
+        self.path = self.client.new(self.client.document("The ship holds her course."))
+
+    def deployment(self, regions):
+        return "deployment", "apply", "--model", SEARCH, "--regions", ",".join(f"{region}=1" for region in regions), "--yes"
+
+    def use(self):
+        return self.client.send("POST", f"{self.path}/search", b'{"query": "ship"}')[0]
+
+    def loudly(self):
+        for text in self.store.rglob("text.*"):
+            text.unlink()
+        return Expected("search-fails", self.name)
+
+    def silently(self):
+        """Its server has loaded other weights."""
+        self.embedder.seed = 1
+        return Expected("search-fails", self.name)
+
+    def removal(self):
+        return "deployment", "remove", SEARCH, "--yes"
+
+
 class Limit(Dependency):
     kinds = ["tenant", "policy"]
 
@@ -548,4 +592,4 @@ class Rollout(Dependency):
         return "key", "revoke", self.key_id
 
 
-KINDS = [Adapter, Agent, Hardware, Edge, Prefill, Decode, Model, Node, Region, Guard, Classifier, Canary, Tokens, Store, Tool, Fallback, Limit, Key]
+KINDS = [Adapter, Agent, Hardware, Edge, Prefill, Decode, Model, Node, Region, Guard, Classifier, Canary, Tokens, Store, Tool, Search, Fallback, Limit, Key]

@@ -10,7 +10,7 @@ from harness import eventually, free_port
 
 from .server import ModelServer
 from .table import Cell, Table, concurrently, fault_or_exception
-from .things import CHEAP, COSTLY, HELD, Item, Thing
+from .things import CHEAP, COSTLY, EMBEDDER, HELD, Item, Thing
 from .world import SHARING, World, files_with, new_text
 
 Items = dict[Thing, Item]
@@ -28,7 +28,8 @@ class Scene:
         self.things = things
         self.table = table
         world.deploy_base("us-east")
-        models = [CHEAP, COSTLY, HELD]
+        world.deploy_search(EMBEDDER, "us-east")
+        models = [CHEAP, COSTLY, HELD, EMBEDDER]
         self.cluster.apply({"model": [{"name": model} for model in models], "node": [world.node(f"us-east/{model}") for model in models]})
         for model, price in (CHEAP, 1), (COSTLY, 10**6):
             self.cluster.run("model", "price", model, "--input", price, "--output", price)
@@ -89,7 +90,8 @@ class Scene:
         self.world.issuer.instead = lambda exchange: exchange.send(503)
 
     def let_jobs_end(self) -> None:
-        self.world.servers[f"us-east/{HELD}"].released.set()
+        for model in HELD, EMBEDDER:
+            self.world.servers[f"us-east/{model}"].released.set()
 
     def remove_tenant(self, name: str, items: Items = {}) -> None:
         """What should block the removal is only erased if it does. Otherwise it stays, and its cell fails."""

@@ -26,7 +26,7 @@ PLACES = {
         **dict.fromkeys(["engines", "voters"], NOT_OF_TENANTS),
     },
     "store": {"files": "files", "index": "files", "grace": "files", "jobs": "jobs", "sizes": "jobs", "active": "running batch", "responses": "responses", "rhumb-adapters": "adapter",
-              "probe": NOT_OF_TENANTS},
+              "vector_stores": "vector_stores", "rhumb-vectors": "vector_stores", "indexings": "indexings", "probe": NOT_OF_TENANTS},
 }
 IN_DATA = re.compile(r"[^/]+/var/lib/rhumb/([^/]+)/data/([^/]+)")
 IN_STORE = re.compile(r"(store)-[^/]+/(?:cluster-\w+/[^/]+/)?([^/]+)")

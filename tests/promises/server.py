@@ -84,12 +84,14 @@ class ModelServer(Server):
 
 
 def calls_for(chat: Json) -> list[Json]:
-    """In the first round with the tool. The instructions have a gate, and whether a last call gets the user's text."""
-    name = f"gated__{WAIT}"
-    if [tool["function"]["name"] for tool in chat.get("tools", [])] != [name] or chat["messages"][-1]["role"] == "tool":
+    """In the first round with a tool. For the gated one, the instructions have a gate, and whether a last call gets the user's text."""
+    name = "".join(tool["function"]["name"] for tool in chat.get("tools", []))
+    if name not in (f"gated__{WAIT}", "file_search") or chat["messages"][-1]["role"] == "tool":
         return []
-    gate, passes_text = chat["messages"][0]["content"].split()
-    arguments = [{"gate": gate}] * HELD_CALLS + [{"query": chat["messages"][-1]["content"]}] * (passes_text == "True")
+    arguments = [{"query": chat["messages"][-1]["content"]}]
+    if name != "file_search":
+        gate, passes_text = chat["messages"][0]["content"].split()
+        arguments = [{"gate": gate}] * HELD_CALLS + arguments * (passes_text == "True")
     return [{"index": at, "id": f"call_{at}", "type": "function", "function": {"name": name, "arguments": json.dumps(it)}}
             for at, it in enumerate(arguments)]
 
@@ -109,7 +111,11 @@ def response_to(method: str, path: str, request: Json) -> Json | None:
         case _, "/v1/completions":
             return names | {"object": "text_completion", "choices": [{"index": 0, "text": REPLY, "finish_reason": "stop"}], "usage": USAGE}
         case _, "/v1/embeddings":
-            return {"object": "list", "model": "m", "data": [{"object": "embedding", "index": 0, "embedding": [0.6, 0.8]}], "usage": INPUT_USAGE}
+            count = len(request["input"]) if isinstance(request["input"], list) else 1
+            rows = [{"object": "embedding", "index": at, "embedding": [0.6, 0.8]} for at in range(count)]
+            return {"object": "list", "model": "m", "data": rows, "usage": INPUT_USAGE}
+        case _, "/v1/rerank":
+            return {"results": [{"index": at, "relevance_score": 0.5} for at in range(len(request["documents"]))], "usage": INPUT_USAGE}
         case _, "/v1/moderations":
             texts = request["input"] if isinstance(request["input"], list) else [request["input"]]
             verdict = {"flagged": False, "categories": {"hate": False}, "category_scores": {"hate": 0.0}}

@@ -9,17 +9,19 @@ from functools import partial
 import pytest
 from harness import Cluster, eventually
 
-from . import cost
+from . import cost, vector_stores, ways
 from .client import Caller
 from .pairs import Breaking, Failing, Vllm
 from .places import unknown_places
 from .rules import GUARDS, ROUNDS, Rule
 from .server import REPLY, ModelServer
 from .table import Cell, Exempt, Table, concurrently, fault_or_exception, product_rows
-from .ways import (ALIAS, BREAKING, DOWN, FAILING, FAR, JUDGE, NEAR, NO_TENANT, OUTPUT_CHECK, PAIRED, QUEUED, SHADOWED, VARIANTS, WAYS,
-                   Adapter, RolloutRequest, Trial, Way)
+from .ways import (ALIAS, BREAKING, DOWN, FAILING, FAR, JUDGE, NEAR, NO_TENANT, OUTPUT_CHECK, PAIRED, QUEUED, SHADOWED, Adapter,
+                   RolloutRequest, Stored, Trial, Way)
 from .world import BASE, SHARING, World, files_with, new_text
 
+WAYS = ways.WAYS + vector_stores.WAYS
+VARIANTS = ways.VARIANTS + vector_stores.VARIANTS
 RULE_CHECKS = [name for rules in ROUNDS for rule in rules for name in (rule.name, rule.nothing_stored) if name]
 CHECKS = [*RULE_CHECKS, "one record", "explanation", "another subject", "another tenant", cost.WORKER_CHECK, cost.MEMORY_CHECK]
 PRIVATE = [FAR, QUEUED, NEAR, SHADOWED, FAILING, BREAKING, PAIRED, SHARING]
@@ -59,6 +61,8 @@ def set_up(world: World) -> World:
     models = [{"name": model, "private": model in PRIVATE, "aliases": [ALIAS] if model == FAR else []} for model in [*PRIVATE, JUDGE]]
     cluster.apply({"model": [*models, {"name": DOWN, "fallbacks": [FAR]}], "node": nodes, "guard": [*GUARDS, cost.GUARD], "drain": [{"scope": node} for node in drained]})
     world.deploy_sharing("eu-west")
+    cluster.agent("n2", "us-east")
+    world.deploy_search(FAR, *world.stores)
     with_versions = []
     for model in SHADOWED, "golden", "evaluation":
         for version, region in ("v1", "us-east" if model == SHADOWED else "eu-west"), ("v2", "eu-west"):
@@ -115,10 +119,10 @@ class Run:
         world = self.world
         groups: dict[object, list[Way]] = {}
         for way in ways:
-            groups.setdefault((guards(way), str(regions(way)), way.needs_service_tiers, way.needs_own_key and way.name), []).append(way)
+            groups.setdefault((guards(way), str(regions(way)), str(way.policy), way.needs_own_key and way.name), []).append(way)
         tenants = {f"t{next(world.cluster.numbers)}": group for group in groups.values()}
         if tenants:
-            world.create([world.tenant(name, regions(group[0]), group[0].needs_service_tiers, guards=guards(group[0]), private_models=PRIVATE)
+            world.create([world.tenant(name, regions(group[0]), group[0].policy, guards=guards(group[0]), private_models=PRIVATE)
                           for name, group in tenants.items()])
         callers = {}
         for name, group in tenants.items():
@@ -212,7 +216,7 @@ class Run:
         concurrently(lambda pair: use(*pair), plain.items(), 16)
         # A job that is still cancelling may send a line, and that would be billed.
         for way, trial in plain.items():
-            if way.name.endswith("/cancel"):
+            if way.name.endswith("/cancel") and isinstance(way, Stored):
                 trial.caller.ended_job(trial.prepared)
         self.let_jobs_run()
         concurrently(lambda pair: assert_works(*pair), plain.items(), 16)

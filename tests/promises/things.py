@@ -21,6 +21,8 @@ CHEAP = "cheap"
 COSTLY = "costly"
 # It has a server of its own, since that seems to hang.
 HELD = "held"
+# The same for every tenant's embedder.
+EMBEDDER = "embedder"
 
 RESTARTS = ["restart: without voters", "restart: of everything"]
 RESTORES = ["restore: older tenant", "restore: newer tenant"]
@@ -114,6 +116,32 @@ class Job(Thing):
 
     def is_found(self, item: Item) -> bool:
         return item.caller.job(item.handle).error is None if self.is_running else self.is_there(item)
+
+
+class VectorStore(Thing):
+    def put(self, item: Item) -> str:
+        caller = item.caller
+        path = caller.create_vector_store()
+        caller.send("POST", f"{path}/files", {"file_id": caller.upload_document(item.text)}).json()
+        caller.indexed(path)
+        return path
+
+    def is_there(self, item: Item) -> bool:
+        return item.text in item.caller.send("POST", f"{item.handle}/search", {"query": new_text("question")}).body
+
+
+class Indexing(VectorStore):
+    """A file batch whose file gets its vectors after the event."""
+
+    def put(self, item: Item) -> str:
+        caller = item.caller
+        path = caller.create_vector_store()
+        caller.send("POST", f"{path}/file_batches", {"file_ids": [caller.upload_document(f"{item.text} {SLOW}")]}).json()
+        eventually("it runs", lambda: any(item.text.encode() in body for body in item.world.received["us-east"]))
+        return path
+
+    def is_found(self, item: Item) -> bool:
+        return item.caller.send("GET", item.handle).error is None
 
 
 class StoredResponse(Thing):
@@ -489,6 +517,8 @@ THINGS = [
     File("files"),
     Job("jobs", is_batch=True),
     Job("responses", is_batch=False),
+    VectorStore("vector_stores"),
+    Indexing("indexings"),
     StoredResponse("stored responses"),
     CacheEntry("cache"),
     IssuerKeys("keys of issuers"),

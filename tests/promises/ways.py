@@ -87,8 +87,8 @@ class Way:
     # The guards of its tenant.
     guards: tuple[str, ...] = ()
     needs_adapter = False
-    # True if its tenant needs `service_tiers`, which would add a field to the responses of other ways.
-    needs_service_tiers = False
+    # The fields of its tenant's policy that would change other ways.
+    policy: Json = {}
     # True if it changes its key, which other ways then cannot share.
     needs_own_key = False
     # The most text that it can have, if that is less than a body.
@@ -192,7 +192,7 @@ class FormerSecret(Post):
 class Flex(Post):
     path = CHAT
     fields = {"service_tier": "flex"}
-    needs_service_tiers = True
+    policy = {"service_tiers": True}
 
     def was_taken(self, trial: Trial) -> bool:
         return super().was_taken(trial) and trial.outcome.json().get("service_tier") == "flex"

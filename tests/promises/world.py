@@ -23,6 +23,7 @@ BASE = "m"
 # It runs beside the base, on a named kind of hardware that is a share of a GPU.
 SHARING = "sharing"
 KEPT_SECONDS = 86400
+SEARCH = "rhumb-search"
 # Every tenant has this tool, which is in eu-west.
 TOOL = "gated"
 # Less than the time of a call.
@@ -44,6 +45,8 @@ class World:
         self.servers: dict[str, ModelServer] = {}
         self.issuer = cluster.enter_context(Issuer())
         self.agent: Host | None = None
+        # That of each tenant, unless it is given another.
+        self.embedder = "none"
         self.replica_lock = threading.Lock()
         self.apply_lock = threading.Lock()
         self.issuer_lock = threading.Lock()
@@ -89,6 +92,11 @@ class World:
             "schedule": [{"from": "08:00", "to": "18:00", "time_zone": "Europe/Berlin", "min": 1}],
             "placements": [{"region": region, "hardware": "small", "price_per_hour": "1"}, {"region": region, "price_per_hour": "2"}]}]})
 
+    def deploy_search(self, embedder: str, *regions: str) -> None:
+        """Each of these regions needs an agent."""
+        self.embedder = embedder
+        self.cluster.run("deployment", "create", SEARCH, "--regions", ",".join(f"{region}=1" for region in regions))
+
     def until_serving(self, *nodes: str) -> None:
         def are_serving() -> bool:
             return set(nodes) <= {server["name"] for server in self.cluster.status()["servers"] if server["state"] == "serving"}
@@ -102,10 +110,10 @@ class World:
             replicas = [one for one in self.agent.servers().values() if one["state"] == "serving"]
             return [json.dumps(request).encode() for one in replicas for request in control(one["addr"])]
 
-    def tenant(self, name: str, regions: list[str] | None = None, service_tiers: bool = False, **fields: object) -> tuple[Json, Json]:
+    def tenant(self, name: str, regions: list[str] | None = None, policy: Json = {}, **fields: object) -> tuple[Json, Json]:
         """The resources of a tenant that has every feature, and of its policy."""
         features = {"keep_files_seconds": KEPT_SECONDS, "keep_responses_seconds": KEPT_SECONDS, "cache_seconds": KEPT_SECONDS, "fallbacks": True}
-        features |= {"service_tiers": True} if service_tiers else {}
+        features |= {"embedder": self.embedder} | policy
         return {"name": name, "policy": name, "tools": [TOOL]} | fields, {"name": name} | features | ({"regions": regions} if regions else {})
 
     def apply(self, resources: Json) -> None:
