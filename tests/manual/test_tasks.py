@@ -26,7 +26,7 @@ pytestmark = pytest.mark.xdist_group("manual")
 # These change or show the voters, so each gets a sandbox with three.
 ALONE = {"sandbox", "voters"}
 # These have cases of their own, which CI leaves out.
-SPECIAL = {"fine-tune", "prompt-injection", "upgrade"}
+SPECIAL = {"fine-tune", "prompt-injection", "upgrade", "vector-stores"}
 # CI leaves these out. They start processes, wait for the leader's jobs, or need packages.
 LONG = {"adapters", "autoscale", "backups", "costs", "crashes", "global-name", "host-an-engine", "jwt", "kubernetes", "maintenance", "memory-and-code",
         "prefill", "reservations", "roll-out", "splits", "terraform", "terraform-provider"}
@@ -36,7 +36,9 @@ WITH_COUNTS = {"costs", "sandbox", "voters"}
 # This one needs no cluster, and the tests of lib/litellm check it.
 ELSEWHERE = "from-litellm"
 PAGES = {page.stem: example(page, page.stem in WITH_COUNTS) for page in (DOCS / "tasks").glob("*.md") if page.stem != ELSEWHERE}
-SHARING = sorted(PAGES.keys() - ALONE - SPECIAL, key=lambda page: (page in LONG, page))
+# Its tool would be in the list that an earlier page shows.
+LAST = "own-vector-database"
+SHARING = sorted(PAGES.keys() - ALONE - SPECIAL, key=lambda page: (page in LONG, page == LAST, page))
 
 
 @pytest.fixture(scope="module")
@@ -142,6 +144,11 @@ def test_every_page_begins_with_an_example() -> None:
 def test_an_example_that_leaves_a_fault_prints_what_its_page_shows(new_sandbox: Sandbox, options: Namespace, page: str) -> None:
     """The first needs Hugging Face, and its deployment finds no GPU. The second's tiny model flags no canary."""
     check(new_sandbox.start(), page, options)
+
+
+def test_the_example_of_a_search_prints_what_its_page_shows(new_sandbox: Sandbox, options: Namespace) -> None:
+    """It needs Hugging Face."""
+    check(new_sandbox.start("--search"), "vector-stores", options)
 
 
 def test_the_example_of_an_upgrade_prints_what_its_page_shows(directory: Path, options: Namespace) -> None:
