@@ -51,7 +51,7 @@ pub(crate) struct Recipient<'a> {
     destination: Destination<'a>,
     /// Translates responses for requests of the Responses API and of Anthropic's.
     translation: Option<Box<Translation>>,
-    /// How much of a stream that has read.
+    /// How much that has read: of a stream, or of the responses of all rounds.
     translated_bytes: usize,
     keeper: Option<Box<Keeper>>,
     /// While this is set, the end of the response waits in `held_end`.
@@ -319,6 +319,7 @@ impl<'a> Recipient<'a> {
         }
         let wants_output = self.wants_output();
         let Some(mut translation) = self.translation.take() else { return Ok(chat) };
+        self.translated_bytes += chat.len();
         let translate = move |chat: &[u8]| {
             let response = translation.whole(chat);
             let output = (wants_output && response.is_ok()).then(|| translation.take_output()).flatten();
