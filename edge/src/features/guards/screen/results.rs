@@ -93,8 +93,9 @@ impl ResultGuard {
             let (checker, acting) = (checker.clone(), acting.clone());
             move || checker.search(&acting, true, &GuardedText::new(Source::json(chat)))
         };
-        let alone =
-            parse::in_turn(&checker.tenant, text.len(), search(with_message(b"", side, &text))).await?;
+        let (chat, text) =
+            parse::work(&checker.tenant, text.len(), move || (with_message(b"", side, &text), text)).await;
+        let alone = parse::in_turn(&checker.tenant, text.len(), search(chat)).await?;
         for found in &alone.findings {
             let finding = GuardFinding { place: None, ..GuardFinding::from_search(found, side) };
             match found.rule.action {
@@ -108,8 +109,8 @@ impl ResultGuard {
         }
         let mut conversation = self.conversation.lock().await;
         let earlier = conversation.clone();
-        let all =
-            parse::work(&checker.tenant, earlier.len(), move || with_message(&earlier, side, &text)).await;
+        let bytes = earlier.len() + text.len();
+        let all = parse::work(&checker.tenant, bytes, move || with_message(&earlier, side, &text)).await;
         let masked = parse::in_turn(&checker.tenant, all.len(), search(all.clone())).await?.masked;
         let masked = masked.or(alone.masked).unwrap_or_default();
         // Unmasked, so that a value gets the same number in the next result.

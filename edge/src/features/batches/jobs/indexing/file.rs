@@ -104,12 +104,12 @@ impl FileWork<'_> {
             return Err(Status::Failed(Failure::StorageFull));
         }
         let text = self.read_text(file).await?;
-        let text: Arc<str> = self.apply_rules(text).await?.into();
-        let cut = {
-            let text = text.clone();
-            move || Vec::from_iter(chunking.cut(&text).take(Segment::CHUNKS_MAX + 1))
+        let text = self.apply_rules(text).await?;
+        let bytes = text.len();
+        let cut = move || {
+            (Vec::from_iter(chunking.cut(&text).take(Segment::CHUNKS_MAX + 1)), Arc::<str>::from(text))
         };
-        let chunks = parse::work(tenant, text.len(), cut).await;
+        let (chunks, text) = parse::work(tenant, bytes, cut).await;
         let failure = match chunks.len() {
             0 => Some(Failure::Empty),
             count if count > Segment::CHUNKS_MAX => Some(Failure::TooLarge),
@@ -161,7 +161,7 @@ impl FileWork<'_> {
     }
 
     /// The rules of guards read the whole text, since a secret can lie across two chunks.
-    async fn apply_rules(&mut self, text: String) -> Result<String, Status> {
+    async fn apply_rules(&mut self, mut text: String) -> Result<String, Status> {
         let Indexer { edge, job, .. } = *self.indexer;
         let mut failures = 0;
         loop {
@@ -172,7 +172,11 @@ impl FileWork<'_> {
                 decision,
             ) {
                 Ok(caller) if !caller.is_guarded(&edge.region) => return Ok(text),
-                Ok(caller) => ResultGuard::default().apply_only_rules(edge, &caller, text.clone()).await,
+                Ok(caller) => {
+                    let copy;
+                    (copy, text) = parse::work(&caller.tenant, text.len(), || (text.clone(), text)).await;
+                    ResultGuard::default().apply_only_rules(edge, &caller, copy).await
+                }
                 Err(refusal) => Err(refusal),
             };
             match masked {
