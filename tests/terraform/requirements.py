@@ -21,7 +21,7 @@ RIGHTS = ["list", "read", "write", "multipart", "delete"]
 # Edges have no public address of their own, as docs/tasks/terraform.md says.
 NOT_IN_MODULES = {"dial-out"}
 # The default instance types, in GiB.
-MEMORY = {"c7i.large": 4, "n2-standard-2": 8, "Standard_D2s_v5": 8}
+MEMORY = {"c7i.large": 4, "g6.xlarge": 16, "g2-standard-8": 32, "Standard_NC24ads_A100_v4": 220, "n2-standard-2": 8, "Standard_D2s_v5": 8}
 
 
 def read(binary: Path) -> list[Row]:
