@@ -98,7 +98,7 @@ def test_every_page_has_its_data_and_is_accessible(sandbox: Sandbox, browser: Br
     for path, text in {"": "All is well", "regions/us-east": "us-east/n1", "models": MODEL,
                        f"models/{MODEL}": "eu-west/n1", "history?range=15m": "Time for each further token", "edges": "api.rhumb.test", "rollouts": "rhumb rollout start",
                        "tenants": "600 requests per minute", "tenants/default": "Tokens in each hour, by key", "requests": "The latest", "drills": "region-loss",
-                       "nodes": "eu-west/n1", "guards": "rhumb guard set", "issuers": "rhumb issuer set", "tools": "rhumb tool create", "batches": "Batches",
+                       "nodes": "eu-west/n1", "guards": "rhumb guard set", "issuers": "rhumb issuer set", "tools": "rhumb tool set", "batches": "Batches",
                        "audit": "added tenant acme", "try": "Prompt", "regions/mars": "no region mars"}.items():
         page.goto(browser.url + path)
         shows(page, text)
