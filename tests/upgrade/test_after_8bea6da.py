@@ -1,6 +1,7 @@
 """The features from cluster version 22 on, beside processes and a command line that know none of them."""
 
 import shutil
+import threading
 
 import pytest
 from harness import ask, eventually, tools
@@ -9,6 +10,7 @@ from harness.batches import Batches, line, tokens
 from harness.issuer import Issuer
 from harness.mcp import ToolServer
 from harness.servers import Cutter, Plan
+from harness.vector_stores import Embedder, VectorStores
 from harness.web import Json
 
 from .cluster import HOUSE, Edge, MixedCluster
@@ -263,4 +265,31 @@ def test_an_old_edge_serves_a_tenant_with_tools_as_one_without(raised: MixedClus
 
     assert kinds_at(old) == ["message"] and not tool.calls
     assert kinds_at(new) == ["mcp_list_tools", "mcp_call", "message"]
+    raised.assert_no_update_was_rejected()
+
+
+def test_vector_stores_wait_for_the_old_edge_which_leaves_them_alone_after_a_rollback(raised: MixedCluster) -> None:
+    late, new = raised.edges[:2]
+    embedder = raised.enter_context(Embedder())
+    raised.new.run("node", "add", f"http://{embedder.address}", "--model", "embedder=m", "--region", new.region)
+    raised.new.run("region", "set", late.region, "--store", f"file://{raised.directory}/store")
+    raised.new.run("tenant", "create", "corp", "--keep-files", "1d")
+    key = raised.new.new_key("corp")
+    allow = ["tenant", "set", "corp", "--embedder", "embedder"]
+    assert f"edge {late.region}/" in raised.new.rejection(*allow)
+
+    raised.replace([late], raised.new)
+    eventually("the embedder is accepted", lambda: raised.new.attempt(*allow).returncode == 0)
+    at_late = VectorStores(late.address, key)
+    eventually("it has vector stores", lambda: isinstance(at_late.call("GET", "vector_stores"), dict))
+    may_embed = threading.Event()
+    embedder.before = lambda _: may_embed.wait(120)
+    file = at_late.document("The harbour master keeps a parrot.")
+    path = "vector_stores/" + at_late.call("POST", "vector_stores", {"file_ids": [file]})["id"]
+
+    raised.replace([late], raised.old)
+    may_embed.set()
+    assert at_late.send("GET", path)[0] == 404
+    assert at_late.until(at_late.create([line(1)]))["status"] == "completed"
+    assert VectorStores(new.address, key).ended(path, 120)["file_counts"]["completed"] == 1
     raised.assert_no_update_was_rejected()
