@@ -128,7 +128,9 @@ def check_chart(rows: list[Row], render: helm_clouds.Render) -> None:
     policy = {"clientsFrom": namespace("clients"), "peersFrom": namespace("peers"), "apiFrom": namespace("api-clients"),
               "metricsFrom": namespace("monitoring")}
     edge = helm_clouds.INGRESS | {"persistence": {"enabled": True}}
-    objects = helm_clouds.parse(render({"agent": {"enabled": True}, "edge": edge, "networkPolicy": policy}))
+    # What docs/tasks/kubernetes.md says for one search replica. A larger default would leave the agents of small nodes pending.
+    agent = {"enabled": True, "resources": {"requests": {"memory": "2560Mi"}}}
+    objects = helm_clouds.parse(render({"agent": agent, "edge": edge, "networkPolicy": policy}))
     report("the chart", chart_problems([it for it in rows if it["role"] != "dns"], objects))
 
 
