@@ -281,6 +281,9 @@ resource "rhumb_tenant" "it" {
   name  = "searching"
   tools = [rhumb_tool.it.name]
 }""")
+    w.fails("needs the level admin")
+    token = w.rhumb("api-token", "create", f"tools-{w.program.name}", "--level", "admin", "--scope", "cluster")
+    w.environment["RHUMB_API_TOKEN"] = token.strip()
     w.apply()
     assert (w.stored("tool/search")["price"], w.stored("tenant/searching")["tools"]) == ("0.01", ["search"])
     w.has_no_drift()
