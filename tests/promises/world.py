@@ -13,6 +13,7 @@ from harness.cluster import Host
 from harness.engines import control
 from harness.issuer import Issuer
 from harness.mcp import Call, ToolServer
+from harness.vector_stores import SEARCH
 from harness.web import Json, metric
 
 from .client import Caller
@@ -23,7 +24,6 @@ BASE = "m"
 # It runs beside the base, on a named kind of hardware that is a share of a GPU.
 SHARING = "sharing"
 KEPT_SECONDS = 86400
-SEARCH = "rhumb-search"
 # Every tenant has this tool, which is in eu-west.
 TOOL = "gated"
 # Less than the time of a call.
