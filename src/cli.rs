@@ -66,6 +66,9 @@ enum Command {
     /// Batches that tenants have sent
     #[command(subcommand)]
     Batch(commands::batch::Batch),
+    /// Chats that are kept for training: export or erase them
+    #[command(subcommand)]
+    Transcript(commands::transcript::Transcript),
     /// Where tenants' files are kept; erase a tenant's data
     #[command(subcommand)]
     Store(commands::store::Store),
@@ -247,6 +250,7 @@ impl Command {
             Self::Tool(tool) => block_on(tool.run())?,
             Self::Guard(guard) => block_on(guard.run())?,
             Self::Batch(batch) => block_on(batch.run())?,
+            Self::Transcript(transcript) => block_on(transcript.run())?,
             Self::Store(store) => block_on(store.run())?,
             Self::Usage(usage) => return block_on(usage.run()),
             Self::Model(model) => model.run()?,

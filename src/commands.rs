@@ -56,6 +56,7 @@ pub mod suspension;
 pub mod tenant;
 pub mod tls;
 pub mod tool;
+pub mod transcript;
 pub mod upgrade;
 pub mod usage;
 

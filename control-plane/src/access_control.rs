@@ -100,6 +100,23 @@ impl AccessControl {
         self.unless_denied(caller, Err(Status::permission_denied(why)))
     }
 
+    /// Fails if a write keeps more chats than before, and its caller is no admin. Returns its entries for the audit log.
+    pub(crate) fn check_transcripts(
+        &self,
+        caller: &Name,
+        level: Option<Level>,
+        changes: &[Change],
+    ) -> Result<Vec<String>, Status> {
+        let raised = crate::transcripts::raised(&self.raft.state(), changes);
+        match (raised.first(), level) {
+            (Some(what), Some(level)) if level < Level::Admin => {
+                let why = format!("only an admin may {what}; this caller has the level {level}");
+                self.unless_denied(caller, Err(Status::permission_denied(why)))
+            }
+            _ => Ok(raised),
+        }
+    }
+
     /// `None` for a process.
     pub fn level(&self, caller: &Name) -> Result<Option<Level>, Status> {
         if !caller.is_invited() {

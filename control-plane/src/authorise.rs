@@ -50,6 +50,7 @@ fn purpose(call: &str) -> &'static str {
         "Processes/Log" => "reading logs",
         "Processes/TestServer" => "testing a server",
         "Processes/Lift" => "lifting a suspension",
+        "Processes/Store" => "exporting transcripts",
         "Processes/Upgrade" => "upgrading hosts",
         "Processes/HoldDrill" | "Processes/Fault" => "running a drill",
         "Uploads/Append" => "uploading files",
@@ -117,6 +118,7 @@ const TABLE: &[Rule] = &[
     // It spends tokens.
     rule("Processes/TestServer", NONE, Some(Operator)),
     rule("Processes/Lift", NONE, Some(Operator)),
+    rule("Processes/Store", NONE, Some(Admin)),
     rule("Processes/Upgrade", NONE, Some(Admin)),
     rule("Processes/HoldDrill", NONE, Some(Admin)),
     rule("Processes/Fault", NONE, Some(Admin)),

@@ -59,6 +59,7 @@ impl IntentService {
         match Write::try_from(request) {
             Ok(write) => {
                 self.access_control.check_level(caller, level, &write.changes)?;
+                let transcripts = self.access_control.check_transcripts(caller, level, &write.changes)?;
                 // The idempotency key of an API token is the only thing that a client may set there.
                 let once = write.act.and_then(|act| act.action);
                 let once = once.filter(|action| is_passed_on && matches!(action, Action::Once(_)));
@@ -70,6 +71,10 @@ impl IntentService {
                 self.access_control.approve_write(caller, &write.changes).await?;
                 let written = self.raft.write(write).await.map_err(|error| unavailable(&error))?;
                 let is_done = written.faults.is_empty();
+                if is_done && let Some(what) = transcripts.first() {
+                    let more = if transcripts.len() > 1 { ", and of more in the same write" } else { "" };
+                    self.access_control.record_done(caller, format!("{what}{more}")).await;
+                }
                 let outcome = if is_done { WriteOutcome::Done } else { WriteOutcome::Refused };
                 Ok((outcome, reply(written.position, &written.faults)))
             }

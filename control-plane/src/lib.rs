@@ -66,6 +66,7 @@ mod servers;
 mod signal;
 mod store_facts;
 mod stores;
+mod transcripts;
 mod uploads;
 mod usage;
 mod watch;

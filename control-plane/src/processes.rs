@@ -1,5 +1,6 @@
 //! Holds the streams of the processes that attend this voter, and passes the questions of operators on to them.
 
+mod audited;
 mod trust;
 
 use crate::authorise::{caller, peer};
@@ -23,8 +24,9 @@ use tonic::{Request, Response, Status, Streaming};
 use trust::Announcer;
 use types::access::{Digest, Holder, Role, Trust};
 use types::admin::dns::ROUND_TRIPS_PATH;
+use types::admin::store_call::StoreCall;
 use types::crashes::SuspensionFilter;
-use types::{ModelName, NodeKey, UnixMs};
+use types::{ClusterVersion, ModelName, NodeKey, UnixMs};
 
 type Answered = Result<Response<v1::ProcessAnswer>, Status>;
 type Question = (to_process::Message, oneshot::Sender<v1::ProcessAnswer>);
@@ -34,6 +36,7 @@ type Question = (to_process::Message, oneshot::Sender<v1::ProcessAnswer>);
 pub(crate) struct Processes {
     attending: Arc<Mutex<Attending>>,
     announcer: Announcer,
+    audited: Arc<audited::Audited>,
     drills: Drills,
     cluster: Cluster,
     stop: CancellationToken,
@@ -52,6 +55,7 @@ impl Processes {
         Self {
             attending: Arc::default(),
             announcer: Announcer::default(),
+            audited: Arc::default(),
             drills: Drills::new(cluster.clone()),
             cluster,
             stop,
@@ -250,6 +254,25 @@ impl v1::processes_server::Processes for Processes {
             .map_err(|bad| Status::invalid_argument(bad.to_string()))?;
         self.cluster.access_control.record(&caller, format!("lift {filter}")).await?;
         self.ask(lift.run, to_process::Message::Lift(lift)).await
+    }
+
+    async fn store(&self, request: Request<v1::StoreRequest>) -> Answered {
+        let caller = caller(&request)?;
+        let asked = request.into_inner();
+        let call: StoreCall = parse(&asked.json, STATUS_BYTES_MAX)?;
+        let access_control = &self.cluster.access_control;
+        access_control.require(ClusterVersion::KEEPS_TRANSCRIPTS)?;
+        if let Some(what) = call.for_audit() {
+            if call.needs_approval() {
+                access_control.approve_admin(&caller, &what).await?;
+            }
+            let entry = format!("{caller} {what}");
+            if !call.is_repeated() || !self.audited.has(&entry) {
+                access_control.record(&caller, what).await?;
+                self.audited.insert(entry);
+            }
+        }
+        self.ask(asked.run, to_process::Message::Store(asked)).await
     }
 
     async fn upgrade(&self, request: Request<v1::UpgradeRequest>) -> Answered {

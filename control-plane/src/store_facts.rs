@@ -7,7 +7,7 @@ use std::time::Duration;
 use types::admin::stores::{DamagedJob, ErasureState, StoreState, Stores, SweptStore};
 use types::destination::is_same_store;
 use types::fleet::Demand;
-use types::intent::{Change, Erasure, ErasureScope, Expect, Kind, Operation, Resource, ResourceId, Stored};
+use types::intent::{Change, Erasure, Expect, Kind, Operation, Resource, ResourceId, Stored};
 use types::{NodeKey, RegionName, UnixMs};
 
 pub(crate) struct StoreFacts {
@@ -146,9 +146,8 @@ impl StoreFacts {
             items_left: 0,
             waits_for: BTreeSet::new(),
         };
-        let is_concerned = |region: &RegionName| {
-            erasure.ended_unix_ms.is_none() && erasure.covers(ErasureScope::Files, region)
-        };
+        let is_concerned =
+            |region: &RegionName| erasure.ended_unix_ms.is_none() && erasure.concerns_store(region);
         for (_, report) in self.reports.iter().filter(|(_, report)| is_concerned(&report.region)) {
             let left = report.erasing.iter().find(|(name, _)| *name == erasure.name);
             state.items_left += left.map_or(0, |(_, items)| *items);

@@ -16,6 +16,7 @@ use crate::base::outcome::Ended;
 use crate::base::refusal::stop::Stop;
 use crate::features::batches::calls::responses;
 use crate::features::cache::lookup::Looked;
+use crate::features::transcripts::capture::{self, Capture};
 use crate::features::{cache, rollouts};
 use crate::steps::admit;
 use crate::steps::authorize::Authorized;
@@ -38,6 +39,10 @@ impl Edge {
         recipient: &mut Recipient<'_>,
         record: &mut Record<'_>,
     ) -> Result<(), Stop> {
+        recipient.is_transcribed = match caller.transcripts() {
+            Some(kept) => Box::pin(capture::choose(caller, kept, request, recipient.is_transcribed)).await,
+            None => false,
+        };
         let asked = read::inference(self, caller, request, recipient, record).await?;
         let Some((parameters, mut inference, mut guarded)) = asked else { return Ok(()) };
         if let Some(job) = inference.job.take() {
@@ -45,6 +50,12 @@ impl Edge {
             drop(inference);
             return Box::pin(responses::create(self, caller, job, &mut request.held, recipient, record))
                 .await;
+        }
+        if recipient.is_transcribed && parameters.choices == 1 {
+            let has_media = parameters.shape.has_media;
+            recipient.capture =
+                Box::pin(Capture::begin(self, caller, &inference.body, has_media, parameters.user)).await;
+            record.capture = recipient.capture.clone();
         }
         recipient.count_for(caller);
         inference.may_use_cache &= record.may_use_cache();

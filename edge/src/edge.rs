@@ -31,6 +31,7 @@ use crate::features::guards::queues::GuardQueues;
 use crate::features::issuers::Issuers;
 use crate::features::own_usage::ledger::Ledger;
 use crate::features::tools::table::ToolTable;
+use crate::features::transcripts::queue::TranscriptQueue;
 use crate::steps::request::wrong_keys::WrongKeys;
 use crate::steps::response::resume_buffer::{RESUME_BYTES_MAX, ResumeBuffer};
 use arc_swap::ArcSwapOption;
@@ -96,6 +97,7 @@ pub(crate) struct Edge {
     pub(crate) guard_queues: GuardQueues,
     pub(crate) cache: ResponseCache,
     pub(crate) stores: Stores,
+    pub(crate) transcripts: TranscriptQueue,
     pub(crate) resume_buffer: Arc<ResumeBuffer>,
     pub(crate) kept_responses: Mutex<client::responses::store::Store>,
     pub(crate) kept_at_voters: Remote,
@@ -169,6 +171,7 @@ impl Edge {
             guard_queues: GuardQueues::default(),
             cache: ResponseCache::new(config.cache_bytes, &metrics),
             stores: Stores::new(config, &identity.current().name().cluster, metrics.clone()),
+            transcripts: TranscriptQueue::new(&metrics),
             resume_buffer: ResumeBuffer::new(RESUME_BYTES_MAX),
             kept_responses: Mutex::default(),
             kept_at_voters: Remote::new(dialer.clone(), voters.clone()),

@@ -10,4 +10,5 @@ pub(crate) mod models;
 pub(crate) mod own_usage;
 pub(crate) mod rollouts;
 pub(crate) mod tools;
+pub(crate) mod transcripts;
 pub(crate) mod vector_search;

@@ -182,7 +182,7 @@ fn routes() -> Vec<String> {
     // Each word that the parser of calls knows is tried too, since it may be another name for a kind or an action.
     let calls = sources("batch/src/call.rs").concat();
     for kind in batch::names::Kind::ALL {
-        let collection = collection(kind);
+        let Some(collection) = collection(kind) else { continue };
         let candidates = Action::ALL.map(|action| format!("{collection}/ID{}", suffix(action)));
         let aliases =
             strings_in(&calls).flat_map(|word| [format!("/v1/{word}"), format!("{collection}/ID/{word}")]);
@@ -234,12 +234,15 @@ fn is_among_the_paths(target: &Target) -> bool {
     }
 }
 
-fn collection(kind: batch::names::Kind) -> &'static str {
+/// `None` for what only operators reach.
+fn collection(kind: batch::names::Kind) -> Option<&'static str> {
+    use batch::names::Kind;
     match kind {
-        batch::names::Kind::File => "/v1/files",
-        batch::names::Kind::Job => "/v1/batches",
-        batch::names::Kind::Response => "/v1/responses",
-        batch::names::Kind::VectorStore | batch::names::Kind::Indexing => "/v1/vector_stores",
+        Kind::File => Some("/v1/files"),
+        Kind::Job => Some("/v1/batches"),
+        Kind::Response => Some("/v1/responses"),
+        Kind::VectorStore | Kind::Indexing => Some("/v1/vector_stores"),
+        Kind::Transcripts | Kind::Export => None,
     }
 }
 
@@ -292,6 +295,7 @@ fn kept_under(field: PolicyField) -> &'static [&'static str] {
         PolicyField::CacheSeconds => &["cache"],
         PolicyField::KeepFilesSeconds => &["files", "jobs", "responses"],
         PolicyField::Embedder => &["vector_stores", "indexings"],
+        PolicyField::Transcripts => &["transcripts", "exports"],
         PolicyField::Regions
         | PolicyField::Priority
         | PolicyField::Resume
@@ -315,7 +319,7 @@ fn kept_under(field: PolicyField) -> &'static [&'static str] {
 /// The fields of the shared types that name a tenant, each with the rows of what it says is that tenant's.
 const NAMES_A_TENANT: &[(&str, &[&str])] = &[
     ("Tenant.name", &["resource tenant"]),
-    ("Owner.tenant", &["files", "jobs", "responses", "vector_stores", "indexings"]),
+    ("Owner.tenant", &["files", "jobs", "responses", "vector_stores", "indexings", "transcripts", "exports"]),
     ("LimitId.tenant", &["budgets"]),
     ("UsageLine.tenant", &["ledger"]),
     ("Question.tenant", &["ledger"]),
@@ -354,6 +358,7 @@ fields_of_edge! {
     rows {
         // These have the rows of their kinds.
         stores: [],
+        transcripts: [],
         tenants: [],
         routing_table: [],
         kept_responses: ["stored responses"],

@@ -16,7 +16,7 @@ use std::fmt::Display;
 use std::str::FromStr;
 use types::intent::{
     Drain, Freeze, Key, Limits, Model, NearAction, NearLimit, OnStale, Policy, Region, Resource, Resume,
-    Revision, Stored, Tenant, Zone,
+    Revision, Stored, Tenant, Transcripts, Zone,
 };
 use types::{KeyHash, ModelName, Money, Price, Priority, RegionName, UnixMs};
 
@@ -73,6 +73,9 @@ impl From<&Resource> for v1::Resource {
                 service_tiers: policy.service_tiers,
                 embedder: policy.embedder.as_ref().map(ToString::to_string),
                 reranker: policy.reranker.as_ref().map(ToString::to_string),
+                transcripts: policy
+                    .transcripts
+                    .map(|it| v1::Transcripts { keep_seconds: it.keep_seconds, per_million: it.per_million }),
             }),
             Resource::Tenant(tenant) => Wire::Tenant(v1::Tenant {
                 name: tenant.name.to_string(),
@@ -224,8 +227,12 @@ impl TryFrom<v1::Resource> for Resource {
                 subjects_share: policy.subjects_share,
                 live_tool_calls: policy.live_tool_calls,
                 service_tiers: policy.service_tiers,
-                embedder: policy.embedder.map(|it| parse("embedder", &it)).transpose()?,
-                reranker: policy.reranker.map(|it| parse("reranker", &it)).transpose()?,
+                embedder: optional("embedder", policy.embedder)?,
+                reranker: optional("reranker", policy.reranker)?,
+                transcripts: policy
+                    .transcripts
+                    .map(|it| Transcripts { keep_seconds: it.keep_seconds, per_million: it.per_million })
+                    .into(),
             })),
             Wire::Tenant(tenant) => Ok(Self::Tenant(Tenant {
                 name: parse("name", &tenant.name)?,

@@ -237,6 +237,16 @@ pub struct Policy {
     pub embedder: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(string, optional, tag = "21")]
     pub reranker: ::core::option::Option<::prost::alloc::string::String>,
+    /// Cluster version 34 or later.
+    #[prost(message, optional, tag = "22")]
+    pub transcripts: ::core::option::Option<Transcripts>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Transcripts {
+    #[prost(uint32, tag = "1")]
+    pub keep_seconds: u32,
+    #[prost(uint32, tag = "2")]
+    pub per_million: u32,
 }
 /// An absent field means no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1061,6 +1071,9 @@ pub struct Evaluation {
     pub cases: u32,
     #[prost(string, optional, tag = "4")]
     pub edge: ::core::option::Option<::prost::alloc::string::String>,
+    /// "export://<owner>/<id>". Cluster version 34 or later.
+    #[prost(string, optional, tag = "5")]
+    pub export: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Milestone {
@@ -9225,6 +9238,15 @@ pub struct TestServerRequest {
     pub forget: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StoreRequest {
+    /// The run of an edge.
+    #[prost(uint64, tag = "1")]
+    pub run: u64,
+    /// A types::admin::store_call::StoreCall.
+    #[prost(string, tag = "2")]
+    pub json: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LiftRequest {
     /// The run of an edge.
     #[prost(uint64, tag = "1")]
@@ -9289,7 +9311,7 @@ pub mod from_process {
 pub struct ToProcess {
     #[prost(uint64, tag = "1")]
     pub number: u64,
-    #[prost(oneof = "to_process::Message", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "to_process::Message", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
     pub message: ::core::option::Option<to_process::Message>,
 }
 /// Nested message and enum types in `ToProcess`.
@@ -9318,6 +9340,8 @@ pub mod to_process {
         Fault(super::FaultRequest),
         #[prost(message, tag = "10")]
         Lift(super::LiftRequest),
+        #[prost(message, tag = "11")]
+        Store(super::StoreRequest),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -9571,6 +9595,25 @@ pub mod processes_client {
             req.extensions_mut().insert(GrpcMethod::new("rhumb.v1.Processes", "Lift"));
             self.inner.unary(req, path, codec).await
         }
+        /// Asks an edge to do something in a store. The body of the response depends on the call.
+        pub async fn store(
+            &mut self,
+            request: impl tonic::IntoRequest<super::StoreRequest>,
+        ) -> std::result::Result<tonic::Response<super::ProcessAnswer>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/rhumb.v1.Processes/Store");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("rhumb.v1.Processes", "Store"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Takes, renews or returns the lease of a drill at this voter. The body is a list of client::drill::Heard as JSON.
         pub async fn hold_drill(
             &mut self,
@@ -9686,6 +9729,11 @@ pub mod processes_server {
         async fn lift(
             &self,
             request: tonic::Request<super::LiftRequest>,
+        ) -> std::result::Result<tonic::Response<super::ProcessAnswer>, tonic::Status>;
+        /// Asks an edge to do something in a store. The body of the response depends on the call.
+        async fn store(
+            &self,
+            request: tonic::Request<super::StoreRequest>,
         ) -> std::result::Result<tonic::Response<super::ProcessAnswer>, tonic::Status>;
         /// Takes, renews or returns the lease of a drill at this voter. The body is a list of client::drill::Heard as JSON.
         async fn hold_drill(
@@ -10072,6 +10120,49 @@ pub mod processes_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = LiftSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/rhumb.v1.Processes/Store" => {
+                    #[allow(non_camel_case_types)]
+                    struct StoreSvc<T: Processes>(pub Arc<T>);
+                    impl<T: Processes> tonic::server::UnaryService<super::StoreRequest>
+                    for StoreSvc<T> {
+                        type Response = super::ProcessAnswer;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::StoreRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Processes>::store(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = StoreSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

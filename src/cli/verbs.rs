@@ -75,6 +75,13 @@ pub(super) const NOUNS: &[(&[&str], [Cell; 5])] = &[
         Instead("a batch never changes; `rhumb batch cancel` ends it"),
         Instead("`rhumb batch cancel` ends a batch, and `rhumb store erase` erases a tenant's data"),
     ]),
+    (&["transcript"], [
+        Instead("`rhumb tenant set --keep-transcripts` keeps chats, and `rhumb transcript export` makes an export"),
+        LIST,
+        Instead("`rhumb transcript export --local-copy` writes chats to a file"),
+        Instead("`rhumb tenant set --keep-transcripts` changes what is kept"),
+        REMOVE,
+    ]),
     (&["store"], [
         Instead("`rhumb region set --store` gives a region a store"),
         LIST,

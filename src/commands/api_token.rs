@@ -26,8 +26,8 @@ pub enum ApiToken {
         /// viewer reads, operator also changes, admin also erases usage, invites hosts and upgrades them
         #[arg(long, default_value = "viewer")]
         level: Level,
-        /// What it may change: keys, tenants (with their keys) or cluster (everything). With each, it reads tenants, keys
-        /// and usage
+        /// What it may change: keys, tenants (with their keys), cluster (everything else too) or transcripts (also exports of
+        /// them). With each, it reads tenants, keys and usage
         #[arg(long, default_value = "tenants")]
         scope: Scope,
         /// Only these tenants, separated by commas [default: all]

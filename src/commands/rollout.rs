@@ -109,8 +109,9 @@ pub struct Options {
     /// TOML file with [[golden]] tables: a `prompt`, and text to `expect` in its response
     #[arg(long, value_name = "FILE")]
     golden: Option<PathBuf>,
-    /// JSON Lines with `messages` and `expect`; roll back before any traffic if the new version misses more of them
-    #[arg(long, value_name = "FILE")]
+    /// JSON Lines with `messages` and `expect`, or an export of transcripts; roll back before any traffic if the new version
+    /// misses more of them
+    #[arg(long, value_name = "FILE|EXPORT")]
     eval: Option<PathBuf>,
     /// Let clients get embeddings of both versions, even if their vectors differ
     #[arg(long)]
@@ -121,9 +122,11 @@ impl Rollout {
     pub async fn run(self) -> anyhow::Result<ExitCode> {
         match self {
             Self::Start { target: Target { model, at }, version, options, wait } => {
-                let (settings, cases) =
-                    (options.settings()?, options.eval.as_deref().map(Cases::read).transpose()?);
-                let evaluation = cases.as_ref().map(|cases| cases.evaluation.clone());
+                let settings = options.settings()?;
+                let (evaluation, cases) = match options.eval.as_deref() {
+                    Some(source) => cases::open(source, &at).await?,
+                    None => (None, None),
+                };
                 let new = NewRollout { model, version, settings, regions: options.regions, evaluation };
                 start(&new, cases.as_ref(), wait, &at).await
             }

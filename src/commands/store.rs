@@ -77,7 +77,7 @@ impl Store {
     }
 }
 
-async fn order(
+pub(super) async fn order(
     at: &ClusterOptions,
     cluster: &Cluster,
     plan: &Plan,

@@ -16,7 +16,7 @@ use terminal::table::table;
 use terminal::{say, stdout};
 use types::admin::limits::LimitMet;
 use types::intent::{
-    BadNearLimit, EnginePriority, Kind, NearLimit, OnStale, PromptCache, ResourceId, Resume,
+    BadNearLimit, EnginePriority, Kind, NearLimit, OnStale, PromptCache, ResourceId, Resume, Transcripts,
 };
 use types::{ClusterVersion, GuardName, ModelName, Priority, RegionName, SubjectId, TenantName, ToolName};
 
@@ -205,6 +205,12 @@ pub struct PolicyOptions {
     /// The model that orders the results of their searches, or none [default: none]
     #[arg(long, value_name = "MODEL")]
     reranker: Option<ModelName>,
+    /// How long its chats are kept for training, such as 7d; only admins may. 0 erases them with their exports [default: 0]
+    #[arg(long, value_name = "TIME", value_parser = seconds)]
+    keep_transcripts: Option<u32>,
+    /// The share of its chats that is kept [default: 100]
+    #[arg(long, value_name = "PERCENT", value_parser = per_million, requires = "keep_transcripts")]
+    transcript_sample: Option<u32>,
 }
 
 /// `None` for `off`.
@@ -313,7 +319,14 @@ impl Create {
 impl Set {
     async fn run(self) -> anyhow::Result<()> {
         let Self { name, model, limits, lifted, access, policy_options, yes, at } = self;
+        let keeps_sample = policy_options.transcript_sample.is_none();
         let mut wanted = access.with(policy_options);
+        if keeps_sample
+            && let Some(Some(transcripts)) = &mut wanted.transcripts
+            && let Some(before) = tenant::get(&at.connect().await?, &name).await?.transcripts
+        {
+            transcripts.per_million = before.per_million;
+        }
         match model {
             None => wanted.limits = limits.change(&lifted),
             Some(model) => wanted.model_limits = Some(Some([(model, Some(limits.change(&lifted)))].into())),
@@ -406,6 +419,10 @@ impl From<PolicyOptions> for TenantChange {
             service_tiers: options.service_tiers,
             embedder: options.embedder.map(unless_none),
             reranker: options.reranker.map(unless_none),
+            transcripts: options.keep_transcripts.map(|keep_seconds| {
+                let per_million = options.transcript_sample.unwrap_or(Transcripts::ALL_CHATS);
+                (keep_seconds > 0).then_some(Transcripts { keep_seconds, per_million })
+            }),
             // These belong to the tenant. They are named, so that a new field of a policy cannot lack its flag.
             limits: LimitsChange::default(),
             model_limits: None,
@@ -427,6 +444,14 @@ impl From<PolicyOptions> for TenantChange {
 fn seconds(text: &str) -> Result<u32, &'static str> {
     let seconds = terminal::duration::parse(text)?.as_millis().div_ceil(1000);
     Ok(seconds.try_into().unwrap_or(u32::MAX))
+}
+
+fn per_million(text: &str) -> Result<u32, &'static str> {
+    let percent =
+        text.trim_end_matches('%').parse::<f64>().ok().filter(|percent| (0.0001..=100.0).contains(percent));
+    percent
+        .map(|percent| (percent * 10_000.0).round() as u32)
+        .ok_or("must be a percentage from 0.0001 to 100")
 }
 
 fn alias(text: &str) -> anyhow::Result<(ModelName, Option<ModelName>)> {
@@ -501,6 +526,7 @@ fn render(row: &Row, limits_met: &[LimitMet]) -> String {
         service_tiers,
         embedder,
         reranker,
+        transcripts,
         limits,
         model_limits,
         models,
@@ -548,6 +574,9 @@ fn render(row: &Row, limits_met: &[LimitMet]) -> String {
         line("tool calls", &if *live_tool_calls { "live" } else { "may be held" }),
         embedder.as_ref().map(|model| line("embedder", model)).unwrap_or_default(),
         reranker.as_ref().map(|model| line("reranker", model)).unwrap_or_default(),
+        transcripts
+            .map(|kept| line("keeps transcripts", &super::transcript::in_words(kept)))
+            .unwrap_or_default(),
         line("service tiers", &if *service_tiers { "yes" } else { "no" }),
         line("fallbacks", &if *fallbacks { "yes" } else { "no" }),
         line("engine fields", &if *engine_fields { "yes" } else { "no" }),

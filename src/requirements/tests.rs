@@ -31,7 +31,7 @@ fn every_kind_belongs_to_a_feature_with_rows() {
 /// Every new field of the intent needs a cluster version.
 #[test]
 fn the_rows_cover_the_newest_cluster_version() {
-    assert_eq!(ClusterVersion::NEWEST.number(), 33, "{DECIDE}");
+    assert_eq!(ClusterVersion::NEWEST.number(), 34, "{DECIDE}");
 }
 
 #[test]

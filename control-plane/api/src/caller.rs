@@ -63,6 +63,7 @@ permissions! {
     Diagnose: Viewer, Cluster, false;
     Administer: Admin, Cluster, true;
     Survey: Admin, Cluster, false;
+    ExportTranscripts: Admin, Transcripts, true;
 }
 
 impl<P> Caller<P> {

@@ -27,6 +27,7 @@ mod server;
 mod stores;
 mod suspensions;
 mod tenants;
+mod transcripts;
 mod usage;
 
 pub use ::console::link;
@@ -216,6 +217,13 @@ fn routes() -> ApiRouter<Arc<Api>> {
             get_with "/v1/stores" stores::list, "listStores", "Get the stores of regions, their hidden data, and the erasures of the last week";
             post_with "/v1/stores/erase" stores::erase, "eraseHiddenData", "Erase hidden data at once";
             post_with "/v1/stores/adopt" stores::adopt, "adoptData", "Give a tenant what an earlier one of its name has stored";
+        }
+        "transcripts" {
+            get_with "/v1/tenants/{name}/transcripts" transcripts::list, "listTranscripts", "Get how many transcripts a tenant has, and its exports";
+            post_with "/v1/tenants/{name}/transcripts/erase" transcripts::erase, "eraseTranscripts", "Erase the transcripts of a tenant or of one person, with what was made of them";
+            post_with "/v1/exports" transcripts::export, "createExport", "Begin an export of a tenant's transcripts to its store";
+            get_with "/v1/exports/{owner}/{id}" transcripts::get_export, "getExport", "Get an export, or why it has failed";
+            delete_with "/v1/exports/{owner}/{id}" transcripts::delete_export, "deleteExport", "Delete an export";
         }
         "drains" {
             get_with "/v1/drains" drains::list, "listDrains", "List drains";

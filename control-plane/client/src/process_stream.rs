@@ -29,6 +29,7 @@ use tonic::{Code, Status};
 use tower::{Service, ServiceExt};
 use types::HostPort;
 use types::admin::preflight::PREFLIGHT_PATH;
+use types::admin::store_call::StoreCall;
 use types::crashes::{Suspension, SuspensionFilter};
 
 /// What a role shows of itself.
@@ -36,6 +37,7 @@ pub struct Process {
     page: Box<dyn Fn(Request<Empty<Bytes>>) -> Page + Send + Sync>,
     test_server: Option<TestServer>,
     lift: Option<Lift>,
+    store: Option<Store>,
     preflight: Preflight,
     admin: SocketAddr,
     data: PathBuf,
@@ -48,6 +50,7 @@ pub struct Process {
 
 type Page = BoxFuture<'static, (StatusCode, Bytes)>;
 type Lift = Box<dyn Fn(&SuspensionFilter) -> Vec<Suspension> + Send + Sync>;
+type Store = Box<dyn Fn(StoreCall) -> BoxFuture<'static, Result<Bytes, String>> + Send + Sync>;
 type TestServer = Box<dyn Fn(&v1::TestServerRequest) -> v1::ProcessAnswer + Send + Sync>;
 
 /// The page of an agent with the logs of its engines. It needs the rights for logs.
@@ -78,6 +81,7 @@ impl Process {
             page,
             test_server: None,
             lift: None,
+            store: None,
             preflight: Preflight::new(Vec::new),
             admin,
             data,
@@ -113,6 +117,14 @@ impl Process {
         lift: impl Fn(&SuspensionFilter) -> Vec<Suspension> + Send + Sync + 'static,
     ) -> Self {
         Self { lift: Some(Box::new(lift)), ..self }
+    }
+
+    /// `store` carries out a call in a store, or says why not. Voters wait only a few seconds for it.
+    pub fn with_stores(
+        self,
+        store: impl Fn(StoreCall) -> BoxFuture<'static, Result<Bytes, String>> + Send + Sync + 'static,
+    ) -> Self {
+        Self { store: Some(Box::new(store)), ..self }
     }
 
     /// `plan` lists what this role relies on, besides the voters.
@@ -231,10 +243,19 @@ impl Process {
                     Err(error) => (StatusCode::BAD_REQUEST, error.to_string().into()),
                 }
             }
+            Some(to_process::Message::Store(request)) if let Some(store) = &self.store => {
+                match proto::json::parse("json", request.json.as_bytes()).map(store) {
+                    Ok(done) => done
+                        .await
+                        .map_or_else(|why| (StatusCode::CONFLICT, why.into()), |body| (StatusCode::OK, body)),
+                    Err(error) => (StatusCode::BAD_REQUEST, error.to_string().into()),
+                }
+            }
             Some(
                 to_process::Message::Page(_)
                 | to_process::Message::TestServer(_)
-                | to_process::Message::Lift(_),
+                | to_process::Message::Lift(_)
+                | to_process::Message::Store(_),
             )
             | None => (StatusCode::NOT_FOUND, Bytes::new()),
         };

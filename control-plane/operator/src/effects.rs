@@ -120,8 +120,11 @@ impl Reviewed<'_> {
 
     fn of_removal(&self, tenant: &Tenant) -> Option<(Effect, String)> {
         let policy = self.policy_of(tenant)?;
-        let what =
-            kinds_of_data(policy.keep_files_seconds.is_some(), policy.keep_responses_seconds.is_some())?;
+        let what = kinds_of_data(
+            policy.keep_files_seconds.is_some(),
+            policy.keep_responses_seconds.is_some(),
+            policy.transcripts.is_some(),
+        )?;
         let name = &tenant.name;
         if self.is_ordered(tenant, ErasureScope::All) {
             None
@@ -154,15 +157,16 @@ impl Reviewed<'_> {
         };
         let files = lost(ErasureScope::Files, Policy::keeps_files_in);
         let responses = lost(ErasureScope::Responses, Policy::keeps_responses_in);
-        let what = kinds_of_data(!files.is_empty(), !responses.is_empty())?;
-        let regions =
-            BTreeMap::from_iter(files.iter().chain(&responses).map(|it| (&it.name, self.grace(it))));
-        let is_shortened = |region: &&RegionName| {
-            after.is_some_and(|it| {
-                if files.is_empty() { it.keeps_responses_in(region) } else { it.keeps_files_in(region) }
-                    .is_some()
-            })
+        let transcripts = lost(ErasureScope::Transcripts, Policy::keeps_transcripts_in);
+        let what = kinds_of_data(!files.is_empty(), !responses.is_empty(), !transcripts.is_empty())?;
+        let regions = files.iter().chain(&responses).chain(&transcripts);
+        let regions = BTreeMap::from_iter(regions.map(|it| (&it.name, self.grace(it))));
+        let keeps = match (files.is_empty(), transcripts.is_empty()) {
+            (false, _) => Policy::keeps_files_in,
+            (true, false) => Policy::keeps_transcripts_in,
+            (true, true) => Policy::keeps_responses_in,
         };
+        let is_shortened = |region: &&RegionName| after.is_some_and(|it| keeps(it, region).is_some());
         let which = if regions.keys().all(is_shortened) { "the older" } else { "the" };
         let data =
             format!("{which} {what} of {whose} in {}", crate::names::listed(&Vec::from_iter(regions.keys())));
@@ -315,9 +319,14 @@ fn cancellations<'a>(
 fn erased(Erasure { name, except_regions, .. }: &Erasure) -> String {
     let what = match name.scope {
         ErasureScope::All => "files, batches and responses",
+        ErasureScope::Transcripts => "transcripts, their exports and the jobs on those",
+        ErasureScope::Person(_) => {
+            &format!("transcripts of {}, the exports with one of them and the jobs on those", name.scope)
+        }
         ErasureScope::Files => "files, batches and background responses",
         ErasureScope::Responses => "stored responses",
     };
+    let more = if name.scope == ErasureScope::All { ", with its transcripts and jobs" } else { "" };
     let place = match except_regions[..] {
         [] => "in all regions".to_owned(),
         _ => format!("outside of {}", crate::names::listed(except_regions)),
@@ -327,16 +336,20 @@ fn erased(Erasure { name, except_regions, .. }: &Erasure) -> String {
         0 => format!("the former tenant {}", name.owner),
         _ => format!("tenant {}", name.owner.tenant),
     };
-    format!("this erases any {what} that {whose} has {place}, and cannot be undone")
+    format!("this erases any {what} that {whose} has {place}{more}, and cannot be undone")
 }
 
-fn kinds_of_data(has_files: bool, has_responses: bool) -> Option<&'static str> {
-    match (has_files, has_responses) {
-        (true, true) => Some("files, batches and responses"),
-        (true, false) => Some("files and batches"),
-        (false, true) => Some("stored responses"),
-        (false, false) => None,
-    }
+fn kinds_of_data(has_files: bool, has_responses: bool, has_transcripts: bool) -> Option<&'static str> {
+    Some(match (has_files, has_responses, has_transcripts) {
+        (true, true, false) => "files, batches and responses",
+        (true, true, true) => "files, batches, responses and transcripts",
+        (true, false, false) => "files and batches",
+        (true, false, true) => "files, batches and transcripts",
+        (false, true, false) => "stored responses",
+        (false, true, true) => "stored responses and transcripts",
+        (false, false, true) => "transcripts",
+        (false, false, false) => return None,
+    })
 }
 
 fn named(url: &Option<String>) -> &str {

@@ -118,6 +118,12 @@ impl NewRollout {
             timeline: Vec::new(),
             evidence: Vec::new(),
         };
+        // The new version is evaluated in the first region, which must be one of the export's tenant.
+        if let Some(export) = self.evaluation.as_ref().and_then(|it| it.export.as_ref())
+            && self.regions.is_empty()
+        {
+            rollout.regions.sort_by_key(|region| *region != export.id.region);
+        }
         if is_undo {
             rollout.stage = rollout.stages();
         }

@@ -3,7 +3,7 @@
 use crate::cluster::call;
 use crate::error::{Error, Invalid, Result};
 use crate::resources::{Resources, all, find, require};
-use crate::{Cluster, Plan};
+use crate::{Cluster, Plan, cluster_version};
 use std::sync::Arc;
 use types::admin::stores::Stores;
 use types::destination::is_same_store;
@@ -11,7 +11,7 @@ use types::intent::{
     Adoption, Erasure, ErasureKey, ErasureScope, Expect, FormerStore, Kind, Operation, Policy, Region,
     Resource, ResourceId, StorageOrders, Stored, Tenant,
 };
-use types::{Owner, RegionName, TenantName};
+use types::{ClusterVersion, Owner, RegionName, TenantName};
 
 pub async fn list(cluster: &Cluster) -> Result<Stores> {
     call(cluster.operator().stores()).await
@@ -28,7 +28,7 @@ pub async fn plan_erase(cluster: &Cluster, whose: &str) -> Result<Plan> {
     if !policies.is_empty() {
         known.extend(cluster.read_ids(&Vec::from_iter(&policies)).await?);
     }
-    let plan = erasure_of_hidden(&known, whose)?;
+    let plan = erasure_of_hidden(&known, whose, cluster_version::current(cluster).await?)?;
     if let Some(owner) = as_owner {
         check_spelling(cluster, &owner).await?;
     }
@@ -128,7 +128,7 @@ fn put(erasure: Erasure) -> Plan {
     Plan::single(Expect::Anything, Operation::Put(Resource::Erasure(erasure.into())))
 }
 
-fn erasure_of_hidden(known: &Resources, whose: &str) -> Result<Plan> {
+fn erasure_of_hidden(known: &Resources, whose: &str, version: ClusterVersion) -> Result<Plan> {
     let tenant = |name: TenantName| require::<Tenant>(known, &ResourceId::Tenant(name));
     let (tenant, stored) = match (whose.parse().ok().map(tenant), Owner::parse(whose)) {
         (Some(Ok(found)), _) => found,
@@ -153,7 +153,11 @@ fn erasure_of_hidden(known: &Resources, whose: &str) -> Result<Plan> {
     let mut plan = Plan::default();
     let mut add =
         |scope, kept_in| plan.differences.extend(order(known, (tenant, stored), scope, kept_in).differences);
-    for (scope, is_kept) in [(ErasureScope::Files, keeps_files), (ErasureScope::Responses, keeps_responses)] {
+    let mut scopes = vec![(ErasureScope::Files, keeps_files), (ErasureScope::Responses, keeps_responses)];
+    if version >= ClusterVersion::KEEPS_TRANSCRIPTS {
+        scopes.push((ErasureScope::Transcripts, policy.is_some_and(|it| it.transcripts.is_some())));
+    }
+    for (scope, is_kept) in scopes {
         match policy.and_then(|policy| Option::clone(&policy.regions)) {
             _ if !is_kept => add(scope, Vec::new()),
             Some(regions) => add(scope, regions),
@@ -194,13 +198,16 @@ mod tests {
                 }
                 other => panic!("{other:?}"),
             };
-            let plan = erasure_of_hidden(&known(&text), whose).ok()?;
+            let plan = erasure_of_hidden(&known(&text), whose, ClusterVersion::NEWEST).ok()?;
             Some(Vec::from_iter(plan.changes().into_iter().map(describe)).join(", "))
         };
-        let all = "keep_files_seconds = 3600\nkeep_responses_seconds = 60";
+        let all = "keep_files_seconds = 3600\nkeep_responses_seconds = 60\ntranscripts.keep_seconds = 3600";
         assert_eq!(orders(all, "acme"), None);
-        assert_eq!(orders("keep_files_seconds = 3600", "acme").unwrap(), "responses 0");
-        assert_eq!(orders(&format!("{all}\nregions = ['eu']"), "acme").unwrap(), "files 1, responses 1");
+        assert_eq!(orders("keep_files_seconds = 3600", "acme").unwrap(), "responses 0, transcripts 0");
+        assert_eq!(
+            orders(&format!("{all}\nregions = ['eu']"), "acme").unwrap(),
+            "files 1, responses 1, transcripts 1"
+        );
         assert_eq!(orders(all, "acme.123").unwrap(), "all 0");
         assert_eq!(orders(all, "other"), None);
     }

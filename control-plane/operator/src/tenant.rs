@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use types::intent::{
     EnginePriority, ErasureScope, Kind, Limits, NearLimit, OnStale, Policy, PromptCache, Resource,
-    ResourceId, Resume, Revision, Stored, Tenant,
+    ResourceId, Resume, Revision, Stored, Tenant, Transcripts,
 };
 use types::{
     ClusterVersion, GuardName, ModelName, PolicyName, Priority, RegionName, StoredId, SubjectId, TenantName,
@@ -132,6 +132,9 @@ pub struct TenantChange {
     /// The model that orders the results of their searches.
     #[serde(deserialize_with = "given")]
     pub reranker: Patch<ModelName>,
+    /// Which of its chats are kept, and for how long. Only an admin may keep more. Null erases them with their exports, and keeps none.
+    #[serde(deserialize_with = "given")]
+    pub transcripts: Patch<Transcripts>,
 }
 
 /// A tenant, with its policy and the defaults filled in.
@@ -181,6 +184,8 @@ pub struct Row {
     pub embedder: Option<ModelName>,
     /// The model that orders the results of their searches.
     pub reranker: Option<ModelName>,
+    /// Which of its chats are kept, and for how long; null if none are.
+    pub transcripts: Option<Transcripts>,
     /// For all regions, models and keys together.
     pub limits: Limits,
     /// Additional limits for single models.
@@ -248,23 +253,21 @@ impl TenantChange {
             plan.differences.extend(differences);
             plan.expects_shrink = expects_shrink;
         }
-        if let Some(scope) = self.erases()
-            && version >= ClusterVersion::ORDERS_ERASURES
-        {
+        for scope in self.erases().filter(|scope| version >= scope.since()) {
             plan.differences.extend(stores::order(known, (tenant, stored), scope, Vec::new()).differences);
         }
         Ok(plan)
     }
 
     /// To say that nothing is kept is an order to erase, unlike a file that only lacks the line.
-    fn erases(&self) -> Option<ErasureScope> {
+    fn erases(&self) -> impl Iterator<Item = ErasureScope> {
         let is_none = |seconds: Patch<u32>| matches!(seconds, Some(None | Some(0)));
-        match (is_none(self.keep_files_seconds), is_none(self.keep_responses_seconds)) {
-            (true, true) => Some(ErasureScope::All),
-            (true, false) => Some(ErasureScope::Files),
-            (false, true) => Some(ErasureScope::Responses),
-            (false, false) => None,
-        }
+        let scopes = [
+            (ErasureScope::Files, is_none(self.keep_files_seconds)),
+            (ErasureScope::Responses, is_none(self.keep_responses_seconds)),
+            (ErasureScope::Transcripts, self.transcripts == Some(None)),
+        ];
+        scopes.into_iter().filter_map(|(scope, is_erased)| is_erased.then_some(scope))
     }
 
     pub fn check(&self) -> Result<()> {
@@ -350,6 +353,7 @@ impl TenantChange {
             service_tiers: self.service_tiers.unwrap_or(policy.service_tiers),
             embedder: self.embedder.clone().unwrap_or(policy.embedder),
             reranker: self.reranker.clone().unwrap_or(policy.reranker),
+            transcripts: self.transcripts.map_or(policy.transcripts, Into::into),
         }
     }
 }
@@ -382,6 +386,7 @@ impl Row {
             service_tiers,
             embedder,
             reranker,
+            transcripts,
         } = kept.map_or_else(|| Policy::named(policy_name(&tenant.name)), |(policy, _)| policy.clone());
         let Tenant {
             name,
@@ -421,6 +426,7 @@ impl Row {
             service_tiers,
             embedder,
             reranker,
+            transcripts: *transcripts,
             limits: *limits,
             model_limits: BTreeMap::clone(&model_limits),
             models: (*models).clone(),
@@ -461,7 +467,7 @@ pub async fn plan_change(
         read_one(cluster, name).await?
     };
     // Only an order depends on it.
-    let version = if change.erases().is_some() {
+    let version = if change.erases().next().is_some() {
         cluster_version::current(cluster).await?
     } else {
         ClusterVersion::FIRST
@@ -501,7 +507,7 @@ fn own_policy<'a>(known: &'a Resources, name: &TenantName) -> Option<&'a Stored>
 }
 
 /// A tenant and its policy, at one revision.
-async fn read_one(cluster: &Cluster, name: &TenantName) -> Result<Resources> {
+pub(crate) async fn read_one(cluster: &Cluster, name: &TenantName) -> Result<Resources> {
     let id = ResourceId::Tenant(name.clone());
     let known = cluster.read_ids(&[&id, &ResourceId::Policy(policy_name(name))]).await?;
     if require::<Tenant>(&known, &id)?.0.policy.as_ref().is_some_and(|policy| *policy != policy_name(name)) {

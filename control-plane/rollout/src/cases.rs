@@ -1,4 +1,4 @@
-//! The cases of `rollout start --eval`: one JSON object on each line.
+//! The cases of `rollout start --eval`: one JSON object on each line. A line of an export of transcripts is a case too.
 
 use regex::{Regex, RegexBuilder};
 use serde::Deserialize;
@@ -15,6 +15,16 @@ pub struct Case {
     #[serde(default)]
     tools: Vec<Value>,
     expect: Expect,
+}
+
+/// A chat and its response, as TRL reads them.
+#[derive(Deserialize)]
+struct Exported {
+    prompt: Vec<Value>,
+    completion: [Value; 1],
+    /// The list, or its JSON as a text.
+    #[serde(default)]
+    tools: Value,
 }
 
 /// What the response to a chat must have. A golden prompt expects a text.
@@ -57,7 +67,12 @@ impl Case {
             return Err("each line must be one JSON object, as in JSON Lines".to_owned());
         }
         let without_line = |error: serde_json::Error| error.to_string().replace("line 1 column", "column");
-        let case = Self { line, ..serde_json::from_str(text).map_err(without_line)? };
+        let case = match serde_json::from_str(text) {
+            Ok(case) => Self { line, ..case },
+            Err(error) => {
+                serde_json::from_str::<Exported>(text).map_err(|_| without_line(error))?.into_case(line)
+            }
+        };
         let has_tool = |name: &str| case.tools.iter().any(|tool| tool["function"]["name"] == name);
         match &case.expect {
             _ if case.messages.is_empty() => Err("`messages` is empty".to_owned()),
@@ -83,6 +98,22 @@ impl Case {
 
     pub fn is_met_by(&self, response: &[u8]) -> bool {
         self.expect.is_met_by(response)
+    }
+}
+
+impl Exported {
+    /// It expects the tool that was called, or else the text of the response.
+    fn into_case(self, line: u32) -> Case {
+        let Self { prompt, completion: [response], tools } = self;
+        let tools = match tools {
+            Value::String(json) => serde_json::from_str(&json),
+            list => serde_json::from_value(list),
+        };
+        let expect = match response["tool_calls"][0]["function"]["name"].as_str() {
+            Some(tool) => Expect::Tool { tool: tool.to_owned() },
+            None => Expect::Text(response["content"].as_str().unwrap_or_default().trim().to_owned()),
+        };
+        Case { line, messages: prompt, tools: tools.unwrap_or_default(), expect }
     }
 }
 
@@ -138,6 +169,22 @@ mod tests {
                     .enumerate()
                     .all(|(own, case)| case.is_met_by(response.as_bytes()) == (own == at))
             );
+        }
+    }
+
+    #[test]
+    fn a_line_of_an_export_expects_what_was_delivered() {
+        let prompt = json!([{"role": "user", "content": "?"}]);
+        let tools = json!([{"function": {"name": "weather"}}]).to_string();
+        let text = json!({"content": " Positive\n"});
+        let call = json!({"content": "", "tool_calls": [{"function": {"name": "weather"}}]});
+        for (message, other, tools) in [(&text, &call, "null"), (&call, &text, &tools)] {
+            let cases =
+                parse(&json!({"prompt": prompt, "completion": [message], "tools": tools}).to_string());
+            let case = cases.unwrap().remove(0);
+            let is_met =
+                |message| case.is_met_by(json!({"choices": [{"message": message}]}).to_string().as_bytes());
+            assert!(is_met(message) && !is_met(other), "{message}");
         }
     }
 

@@ -57,7 +57,9 @@ impl Interest {
     /// Whether the subscriber could receive a resource with this id.
     fn may_include(&self, id: &ResourceId) -> bool {
         let is_here = id.confined_to().zip(self.region.as_ref()).is_none_or(|(region, here)| region == here);
-        is_here && self.kinds.contains(&id.kind())
+        // Older edges would reject their whole table.
+        let is_known = !matches!(id, ResourceId::Erasure(key) if key.scope.since() > self.newest_version);
+        is_here && is_known && self.kinds.contains(&id.kind())
     }
 }
 

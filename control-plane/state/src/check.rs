@@ -279,6 +279,10 @@ fn policy_fields(faults: &mut Faults, subject: &str, policy: &Policy) {
     if let Some(seconds) = policy.keep_files_seconds {
         faults.range(subject, "keep_files_seconds", seconds.into(), 3600, 365 * 24 * 3600);
     }
+    if let Some(kept) = *policy.transcripts {
+        faults.range(subject, "transcripts.keep_seconds", kept.keep_seconds.into(), 3600, 365 * 24 * 3600);
+        faults.range(subject, "transcripts.per_million", kept.per_million.into(), 1, 1_000_000);
+    }
     if let Some(seconds) = policy.cache_seconds {
         faults.range(subject, "cache_seconds", seconds.into(), 1, 7 * 24 * 3600);
     }

@@ -88,9 +88,10 @@ pub fn links(resource: &Resource) -> Vec<Link> {
             needed.extend(policy.embedder.iter().chain(&policy.reranker).map(|it| Model.named(it)));
             needed.extend(policy.fallbacks.then(|| Fallbacks.named(ANY)));
             let keeps_files = policy.keep_files_seconds.is_some();
-            for (kind, is_needed) in
-                [(Store, keeps_files), (Search, keeps_files && policy.embedder.is_some())]
-            {
+            for (kind, is_needed) in [
+                (Store, keeps_files || policy.transcripts.is_some()),
+                (Search, keeps_files && policy.embedder.is_some()),
+            ] {
                 match &*policy.regions {
                     _ if !is_needed => {}
                     Some(regions) => needed.extend(regions.iter().map(|it| kind.named(it))),

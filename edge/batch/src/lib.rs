@@ -6,10 +6,13 @@
 //!
 //! [`duty`] says which edges watch a store, and a [`lease`] which jobs an edge runs. [`places`] shares an edge between
 //! batches, and [`alike`] tells a bad line from a bad moment. Only [`intact`] results reach a client.
+//!
+//! A store also has the [`transcript`]s of tenants, of which an [`export`] makes a training set.
 
 pub mod alike;
 pub mod call;
 pub mod duty;
+pub mod export;
 pub mod file;
 pub mod intact;
 pub mod job;
@@ -22,6 +25,7 @@ pub mod places;
 pub mod response;
 pub mod retention;
 pub mod totals;
+pub mod transcript;
 
 #[cfg(test)]
 mod tests;

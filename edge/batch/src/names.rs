@@ -15,6 +15,8 @@
 //! | `files/SHELF/ID/in/STORE` | the directory of a vector store to which the file has been attached |
 //! | `vector_stores/SHELF/ID/…` | a [vector store](vectors::names) |
 //! | `indexings/SHELF/ID/…` | the job that indexes files for one, like a batch |
+//! | `transcripts/OWNER/ID/data` | many [transcripts](crate::transcript) |
+//! | `exports/OWNER/ID/…` | an export of transcripts, in the part of the store that agents read. It exists once it has `about` |
 //! | `active/SHELF/ID`, `…/responses.ID`, `…/indexings.ID` | nothing. Edges look here for jobs to run |
 //! | `active/edges/…` | the [lease](crate::lease) of each edge that runs jobs |
 //! | `grace/OWNER` | the [grace period](crate::retention::Grace) of what a change has hidden |
@@ -25,7 +27,7 @@ use crate::{file, response};
 use serde::{Deserialize, Serialize};
 use std::hash::{Hash, Hasher};
 use std::time::Duration;
-use types::intent::Revision;
+use types::intent::{ErasureScope, Revision};
 use types::{Owner, Principal, StoredId, UnixMs};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,6 +38,9 @@ pub enum Kind {
     VectorStore,
     /// A job that indexes one file, or a file batch.
     Indexing,
+    /// One object with many.
+    Transcripts,
+    Export,
 }
 
 /// A file, a batch, a background response, a vector store or the job that fills one. Its stored form is its directory.
@@ -73,6 +78,8 @@ types::text_enum! { Kind {
     Response: "responses",
     VectorStore: "vector_stores",
     Indexing: "indexings",
+    Transcripts: "transcripts",
+    Export: "exports",
 } }
 
 impl Kind {
@@ -84,6 +91,8 @@ impl Kind {
             Self::Response => "response",
             Self::VectorStore => "vector store",
             Self::Indexing => "file batch",
+            Self::Transcripts => "transcripts",
+            Self::Export => "export",
         }
     }
 
@@ -94,7 +103,24 @@ impl Kind {
             Self::Response => response::PREFIX,
             Self::VectorStore => vectors::call::PREFIX,
             Self::Indexing => vectors::call::BATCH_PREFIX,
+            // No client sees their ids.
+            Self::Transcripts | Self::Export => "",
         }
+    }
+
+    /// The orders that erase it, besides those for all that its tenant has.
+    pub fn scope(self) -> ErasureScope {
+        match self {
+            Self::File | Self::Job | Self::Response | Self::VectorStore | Self::Indexing => {
+                ErasureScope::Files
+            }
+            Self::Transcripts | Self::Export => ErasureScope::Transcripts,
+        }
+    }
+
+    /// Whether all but its markers and sizes is below [`JOBS_PREFIX`](types::manifest::JOBS_PREFIX).
+    pub fn is_for_agents(self) -> bool {
+        self == Self::Export
     }
 
     fn parse(text: &str) -> Option<Self> {
@@ -144,7 +170,8 @@ impl Item {
     /// The object that makes it exist.
     pub fn head(&self) -> String {
         self.name(match self.kind {
-            Kind::File | Kind::VectorStore => ABOUT,
+            Kind::File | Kind::VectorStore | Kind::Export => ABOUT,
+            Kind::Transcripts => DATA,
             Kind::Job | Kind::Response | Kind::Indexing => ORDER,
         })
     }
@@ -186,7 +213,7 @@ impl Item {
     /// When it is gone at the latest, if its tenant keeps files for this long.
     pub fn end(&self, keep: Duration) -> UnixMs {
         match self.kind {
-            Kind::File => self.id.created() + keep,
+            Kind::File | Kind::Transcripts | Kind::Export => self.id.created() + keep,
             // A job outlives its window, in which it may still be running.
             Kind::Job | Kind::Response | Kind::Indexing => self.id.created() + keep + job::WINDOW,
             // Each use moves its end.
@@ -290,3 +317,5 @@ pub const SHARED: &str = "shared";
 pub const WORK: &str = "work";
 pub const INPUT: &str = "work/input";
 pub const IN_VECTOR_STORES: &str = "in";
+/// The subjects and users whose chats an export has.
+pub const PERSONS: &str = "persons";

@@ -6,7 +6,7 @@
 //! | nothing of its owner | hidden, and erased when it expires |
 //! | that its owner keeps less than when it was stored | hidden from its new end on, and erased after the [`Grace`] period |
 
-use crate::names::Marker;
+use crate::names::{Kind, Marker};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use types::UnixMs;
@@ -17,14 +17,23 @@ use types::intent::Revision;
 pub struct Standing {
     /// `None` if it has no such tenant.
     pub rule: Option<Rule>,
-    /// An erasure covers what was stored before this revision.
-    pub erased_before: Option<Revision>,
+    pub erased_before: ErasedBefore,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+/// For each scope, the revision before which an erasure covers what was stored.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ErasedBefore {
+    pub files: Option<Revision>,
+    pub transcripts: Option<Revision>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rule {
-    /// `None` if the tenant may have nothing in this store.
+    /// `None` if the tenant may have no files in this store.
     pub keep: Option<Duration>,
+    /// The same for transcripts and their exports.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_transcripts: Option<Duration>,
     /// The last change of the tenant or its policy.
     pub revision: Revision,
 }
@@ -67,7 +76,7 @@ impl Grace {
         if let Some(stored) = stored.filter(|stored| stored.rule == rule) {
             return stored;
         }
-        let narrowed = stored.filter(|stored| rule.keep <= stored.rule.keep);
+        let narrowed = stored.filter(|stored| rule.is_within(&stored.rule));
         let settled = narrowed.and_then(|it| if it.ends <= now.earlier { Some(it.rule) } else { it.settled });
         let ends = if period.is_zero() { UnixMs(0) } else { now.later + period };
         Self { rule, ends, settled }
@@ -75,14 +84,37 @@ impl Grace {
 }
 
 impl Rule {
+    /// How long it keeps items of this kind.
+    pub fn keeps(&self, kind: Kind) -> Option<Duration> {
+        match kind {
+            Kind::File | Kind::Job | Kind::Response | Kind::VectorStore | Kind::Indexing => self.keep,
+            Kind::Transcripts | Kind::Export => self.keep_transcripts,
+        }
+    }
+
     fn end(&self, marker: &Marker) -> UnixMs {
-        self.keep.map_or(UnixMs(0), |keep| marker.end(keep))
+        self.keeps(marker.item.kind).map_or(UnixMs(0), |keep| marker.end(keep))
+    }
+
+    fn is_within(&self, other: &Self) -> bool {
+        Kind::ALL.into_iter().all(|kind| self.keeps(kind) <= other.keeps(kind))
     }
 }
 
 impl Standing {
-    pub fn is_erased(&self, stored_at: Revision) -> bool {
-        self.erased_before.is_some_and(|order| stored_at < order)
+    pub fn is_erased(&self, marker: &Marker) -> bool {
+        let order = match marker.item.kind {
+            Kind::File | Kind::Job | Kind::Response | Kind::VectorStore | Kind::Indexing => {
+                self.erased_before.files
+            }
+            Kind::Transcripts | Kind::Export => self.erased_before.transcripts,
+        };
+        order.is_some_and(|order| marker.revision < order)
+    }
+
+    /// Whether its owner may use the item now.
+    pub fn allows(&self, marker: &Marker, now: UnixMs) -> bool {
+        !self.is_erased(marker) && self.rule.is_some_and(|rule| now < rule.end(marker).min(marker.until))
     }
 
     /// The fate of an item by all of its markers. A use of a vector store replaces those before it.
@@ -96,7 +128,7 @@ impl Standing {
     /// the one which has stored the item would take a new tenant for a lost one.
     pub fn fate(&self, marker: &Marker, grace: Option<&Grace>, known: Revision) -> Fate {
         let kept = Fate { erased_at: marker.until, hidden_from: None };
-        if self.is_erased(marker.revision) {
+        if self.is_erased(marker) {
             return Fate { erased_at: UnixMs(0), hidden_from: Some(UnixMs(0)) };
         }
         if marker.revision > known {
@@ -118,7 +150,7 @@ impl Standing {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::names::{Item, Kind};
+    use crate::names::Item;
     use proptest::prelude::*;
     use types::StoredId;
 
@@ -129,7 +161,11 @@ mod tests {
     }
 
     fn rule(keep_days: Option<u32>, revision: u64) -> Rule {
-        Rule { keep: keep_days.map(|days| days * DAY), revision: Revision(revision) }
+        Rule { keep: keep_days.map(|days| days * DAY), revision: Revision(revision), ..Rule::default() }
+    }
+
+    fn files_before(files: Option<Revision>) -> ErasedBefore {
+        ErasedBefore { files, ..ErasedBefore::default() }
     }
 
     fn file(day: u32, keep_days: u32, revision: u64) -> Marker {
@@ -145,7 +181,7 @@ mod tests {
             let latest = changes.iter().rfind(|(from, _)| from <= day);
             let rule = latest.map_or(rule(Some(30), 0), |(from, keep)| rule(*keep, u64::from(*from)));
             grace = Some(Grace::under(rule, grace, 3 * DAY, Clocks::new(at(*day), at(*day))));
-            let standing = Standing { rule: Some(rule), erased_before: None };
+            let standing = Standing { rule: Some(rule), erased_before: ErasedBefore::default() };
             standing.fate(&file(0, 30, 0), grace.as_ref(), Revision(99)).erased_at <= at(*day)
         };
         (1..).find(is_erased).unwrap()
@@ -167,7 +203,7 @@ mod tests {
     #[test]
     fn an_unknown_owner_is_no_order_and_an_order_spares_what_came_after_it() {
         let erased_at = |erased_before: Option<u64>, stored_at| {
-            let standing = Standing { rule: None, erased_before: erased_before.map(Revision) };
+            let standing = Standing { rule: None, erased_before: files_before(erased_before.map(Revision)) };
             standing.fate(&file(0, 30, stored_at), None, Revision(99)).erased_at
         };
         assert_eq!(
@@ -180,7 +216,7 @@ mod tests {
     fn an_edge_that_is_behind_the_one_that_has_stored_an_item_waits_for_its_expiry() {
         let gone = rule(None, 0);
         let grace = Grace::under(gone, None, Duration::ZERO, Clocks::new(at(1), at(1)));
-        let standing = Standing { rule: Some(gone), erased_before: None };
+        let standing = Standing { rule: Some(gone), erased_before: ErasedBefore::default() };
         let erased_at = |known| standing.fate(&file(0, 30, 20), Some(&grace), Revision(known)).erased_at;
         assert_eq!([erased_at(19), erased_at(20)], [at(30), at(0)]);
     }
@@ -196,7 +232,7 @@ mod tests {
         let erased_at = |markers: &[Marker], keep_days, erased_before| {
             let rule = rule(Some(keep_days), 2);
             let grace = Grace::under(rule, None, Duration::ZERO, Clocks::new(at(21), at(21)));
-            let standing = Standing { rule: Some(rule), erased_before };
+            let standing = Standing { rule: Some(rule), erased_before: files_before(erased_before) };
             standing.fate_of_item(markers, Some(&grace), Revision(99)).unwrap().erased_at
         };
         let both = [used_on(0, 30), used_on(20, 30)];
@@ -208,6 +244,27 @@ mod tests {
             "its client has shortened it"
         );
         assert_eq!(erased_at(&both, 30, Some(Revision(2))), at(0));
+    }
+
+    #[test]
+    fn files_and_transcripts_each_have_their_own_time_and_their_own_orders() {
+        let file = file(0, 30, 1);
+        let transcripts =
+            Marker { item: Item { kind: Kind::Transcripts, ..file.item.clone() }, ..file.clone() };
+        let erased_at = |rule: Rule, erased_before| {
+            let grace = Grace::under(rule, None, Duration::ZERO, Clocks::new(at(1), at(1)));
+            let standing = Standing { rule: Some(rule), erased_before };
+            [&file, &transcripts].map(|marker| standing.fate(marker, Some(&grace), Revision(99)).erased_at)
+        };
+        let both = Rule { keep_transcripts: Some(7 * DAY), ..rule(Some(30), 2) };
+        let no_order = ErasedBefore::default();
+        assert_eq!(erased_at(both, no_order), [at(30), at(7)]);
+        assert_eq!(erased_at(Rule { keep: None, ..both }, no_order), [at(0), at(7)]);
+        assert_eq!(erased_at(both, files_before(Some(Revision(2)))), [at(0), at(7)]);
+        assert_eq!(
+            erased_at(both, ErasedBefore { transcripts: Some(Revision(2)), ..no_order }),
+            [at(30), at(0)]
+        );
     }
 
     proptest! {
@@ -231,7 +288,7 @@ mod tests {
                 }
                 let now = Clocks::new(at(day), at(wrong_day));
                 grace = Some(Grace::under(current, grace, 3 * DAY, now));
-                let standing = Standing { rule: Some(current), erased_before: None };
+                let standing = Standing { rule: Some(current), erased_before: ErasedBefore::default() };
                 let fate = standing.fate(&file(0, 30, 0), grace.as_ref(), Revision(99));
                 if fate.erased_at <= now.earlier {
                     let has_settled = grace.is_some_and(|grace| grace.settled.is_some());

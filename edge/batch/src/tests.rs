@@ -113,7 +113,7 @@ fn a_tenant_has_its_files_and_the_latest_size_of_each_job_that_exists() {
     let sizes = [size(&job, 10, 30), size(&job, 9, 5_000), size(&erased, 0, 700)];
     let files = [(file.item.name("about"), 90), (file.item.name("data"), 4)];
     let (totals, left_over) = Totals::from_lists(&sizes, &[file.clone(), file, job], &files);
-    assert_eq!(totals, Totals { bytes: 34, files: 1, items: 2 });
+    assert_eq!(totals, Totals { bytes: 34, files: 1, items: 2, ..Totals::default() });
     assert_eq!(left_over, [erased.item.id].into());
 }
 

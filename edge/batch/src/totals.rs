@@ -9,14 +9,17 @@ use types::StoredId;
 pub struct Totals {
     pub bytes: u64,
     pub files: u64,
-    /// Of all kinds.
+    /// Of all kinds but the next, which their tenant cannot delete.
     pub items: u64,
+    /// Objects with transcripts.
+    pub transcripts: u64,
 }
 
 impl Totals {
     /// One new item, which is still empty.
     pub fn one(kind: Kind) -> Self {
-        Self { bytes: 0, files: u64::from(kind == Kind::File), items: 1 }
+        let transcripts = u64::from(kind == Kind::Transcripts);
+        Self { bytes: 0, files: u64::from(kind == Kind::File), items: 1 - transcripts, transcripts }
     }
 
     pub fn from_bytes(bytes: u64) -> Self {
@@ -24,7 +27,7 @@ impl Totals {
     }
 
     /// Sums up three lists of a tenant. Also returns the jobs that have a size and no marker: an edge of an earlier release
-    /// has erased them. So `sizes` must have been listed before `markers`.
+    /// has erased them. So `sizes` must have been listed before `markers`. `files` also has the objects of transcripts.
     pub fn from_lists(
         sizes: &[(String, u64)],
         markers: &[Marker],
@@ -37,9 +40,16 @@ impl Totals {
         }
         let items = BTreeSet::from_iter(markers.iter().map(|marker| &marker.item.id));
         let erased = latest.extract_if(.., |id, _| !items.contains(id)).map(|(id, _)| id).collect();
-        let files = files.iter().filter(|(name, _)| name.ends_with(DATA)).map(|(_, bytes)| *bytes);
-        let bytes = files.clone().chain(latest.values().map(|size| size.bytes)).fold(0, u64::saturating_add);
-        (Self { bytes, files: files.count() as u64, items: items.len() as u64 }, erased)
+        let data = files.iter().filter(|(name, _)| name.ends_with(DATA));
+        let bytes = data.clone().map(|(_, bytes)| *bytes).chain(latest.values().map(|size| size.bytes));
+        let transcripts = markers.iter().filter(|marker| marker.item.kind == Kind::Transcripts).count();
+        let totals = Self {
+            bytes: bytes.fold(0, u64::saturating_add),
+            files: data.filter(|(name, _)| !name.starts_with(Kind::Transcripts.as_str())).count() as u64,
+            items: items.len().saturating_sub(transcripts) as u64,
+            transcripts: transcripts as u64,
+        };
+        (totals, erased)
     }
 
     /// The bound that they exceed, in words for a client that adds an item of this kind.
@@ -48,6 +58,11 @@ impl Totals {
             _ if self.bytes > MAX.bytes => {
                 Some("10 GiB of files, batches, background responses and vector stores; delete some")
             }
+            // The rest stays for an export of them, and for what their tenant stores itself.
+            Kind::Transcripts if self.bytes > MAX.bytes / 5 * 2 || self.transcripts > MAX.transcripts => {
+                Some("4 GiB, or 200,000 objects with transcripts")
+            }
+            Kind::Export if self.items > MAX.items => Some("100,000 items"),
             Kind::File | Kind::Job if self.files > MAX.files => Some("10 GiB or 10,000 files; delete some"),
             Kind::Response if self.items > MAX.items => {
                 Some("100,000 background responses; delete some, or send `store: false`")
@@ -55,7 +70,13 @@ impl Totals {
             Kind::VectorStore | Kind::Indexing if self.items > MAX.items => Some(
                 "100,000 vector stores, file batches and other items; delete some, or attach files in batches",
             ),
-            Kind::File | Kind::Job | Kind::Response | Kind::VectorStore | Kind::Indexing => None,
+            Kind::File
+            | Kind::Job
+            | Kind::Response
+            | Kind::VectorStore
+            | Kind::Indexing
+            | Kind::Transcripts
+            | Kind::Export => None,
         }
     }
 
@@ -64,6 +85,7 @@ impl Totals {
         self.bytes > MAX.bytes / UNSEEN_PART
             || self.files > MAX.files / UNSEEN_PART
             || self.items > MAX.items / UNSEEN_PART
+            || self.transcripts > MAX.transcripts / UNSEEN_PART
     }
 }
 
@@ -75,6 +97,7 @@ impl Add for Totals {
             bytes: self.bytes.saturating_add(more.bytes),
             files: self.files + more.files,
             items: self.items + more.items,
+            transcripts: self.transcripts + more.transcripts,
         }
     }
 }
@@ -87,12 +110,13 @@ impl Sub for Totals {
             bytes: self.bytes.saturating_sub(part.bytes),
             files: self.files.saturating_sub(part.files),
             items: self.items.saturating_sub(part.items),
+            transcripts: self.transcripts.saturating_sub(part.transcripts),
         }
     }
 }
 
 /// Nothing new is accepted beyond these.
-pub const MAX: Totals = Totals { bytes: 10 << 30, files: 10_000, items: 100_000 };
+pub const MAX: Totals = Totals { bytes: 10 << 30, files: 10_000, items: 100_000, transcripts: 200_000 };
 /// Batches that were accepted go on until their tenant has this much.
 pub const RUNNING_BYTES_MAX: u64 = 2 * MAX.bytes;
 const UNSEEN_PART: u64 = 32;

@@ -65,6 +65,7 @@ pub(crate) struct Metrics {
     pub(crate) batch_lines: IntCounterVec,
     pub(crate) batch_takeovers: IntCounter,
     pub(crate) store_requests: IntCounterVec,
+    pub(crate) transcripts: IntCounterVec,
     pub(crate) tool_calls: IntCounterVec,
     pub(crate) guard_checks: IntCounterVec,
     pub(crate) guard_flags: IntCounterVec,
@@ -370,6 +371,11 @@ impl Metrics {
                 "rhumb_edge_store_requests_total",
                 "Requests to the stores of files and batches, by region and outcome: ok or failed.",
                 &["store", "outcome"],
+            ),
+            transcripts: counters_by(
+                "rhumb_edge_transcripts_total",
+                "Transcripts, by outcome: stored, or dropped as queue_full, too_large, store_failed, store_full, no_store or withdrawn.",
+                &["outcome"],
             ),
             tool_calls: counters_by(
                 "rhumb_edge_tool_calls_total",

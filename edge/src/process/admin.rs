@@ -5,11 +5,14 @@ mod checkup;
 pub(crate) mod other_edges;
 pub(crate) mod route_page;
 pub(crate) mod server_tests;
+pub(crate) mod store_calls;
 
 use crate::Edge;
 use crate::base::network::round_trips::Distances;
 use crate::base::network::tls::Certificates;
 use crate::features::batches::jobs::Jobs;
+use crate::features::transcripts::export::Exports;
+use crate::features::transcripts::stock;
 use crate::process::admin::other_edges::{NoExplanation, OtherEdges};
 use crate::process::intent::FollowerStates;
 use axum::Router;
@@ -32,7 +35,10 @@ use types::admin::request::{Filter, Only, REQUESTS_PATH, is_plain_id};
 use types::admin::route::RouteQuery;
 use types::admin::stores::{EdgeJobs, JOBS_PATH};
 use types::admin::traffic::TRAFFIC_PATH;
+use types::admin::transcripts::{EXPORTS_PATH, TRANSCRIPTS_PATH};
 use types::crashes::SUSPENSIONS_PATH;
+use types::intent::ExportName;
+use types::{Owner, StoredId, TenantName};
 
 /// What the pages show.
 pub(crate) struct Pages {
@@ -44,6 +50,7 @@ pub(crate) struct Pages {
     pub(crate) public: Option<Arc<Certificates>>,
     pub(crate) distances: Arc<Distances>,
     pub(crate) jobs: Arc<Jobs>,
+    pub(crate) exports: Arc<Exports>,
 }
 
 /// The query of `/requests/{id}`.
@@ -66,6 +73,8 @@ pub(crate) fn routes(pages: Pages) -> Router {
         .route(LIMITS_PATH, get(limits))
         .route(BATCHES_PATH, get(batches))
         .route(JOBS_PATH, get(jobs))
+        .route(&format!("{TRANSCRIPTS_PATH}/{{tenant}}"), get(transcripts))
+        .route(&format!("{EXPORTS_PATH}/{{owner}}/{{id}}"), get(export))
         .route(ADAPTERS_PATH, get(adapters))
         .route(SUSPENSIONS_PATH, get(suspensions))
         .route("/route", get(route))
@@ -137,6 +146,20 @@ async fn jobs(State(pages): State<Arc<Pages>>, RawQuery(query): RawQuery) -> Res
         page.former_stores = pages.edge.stores.former();
     }
     json(StatusCode::OK, proto::json::text(&page))
+}
+
+async fn transcripts(State(pages): State<Arc<Pages>>, Path(tenant): Path<TenantName>) -> Response {
+    match tokio::time::timeout(batches::READ_MAX, stock::of_tenant(&pages.edge, &tenant)).await {
+        Ok(page) => json(StatusCode::OK, proto::json::text(&page)),
+        Err(_) => StatusCode::GATEWAY_TIMEOUT.into_response(),
+    }
+}
+
+async fn export(State(pages): State<Arc<Pages>>, Path((owner, id)): Path<(Owner, StoredId)>) -> Response {
+    match pages.exports.state(&ExportName { owner, id }) {
+        Some(state) => json(StatusCode::OK, proto::json::text(&state)),
+        None => StatusCode::NOT_FOUND.into_response(),
+    }
 }
 
 async fn limits(State(pages): State<Arc<Pages>>) -> Response {

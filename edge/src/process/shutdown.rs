@@ -3,6 +3,7 @@
 use crate::Edge;
 use crate::base::network::listen::Listener;
 use crate::base::usage_log::ship::LAST_WITHIN;
+use crate::features::transcripts::writer;
 use daemon::handover::Offer;
 use daemon::workers::Threads;
 use std::sync::Arc;
@@ -56,6 +57,7 @@ impl Running {
             self.edge.upstreams.tunnels().redial(true);
         }
         drain(&self.edge, &self.listener, self.drain).await;
+        writer::flush(&self.edge, None).await;
         self.tasks.stop().await;
     }
 }

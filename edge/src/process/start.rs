@@ -16,8 +16,11 @@ use crate::features::adapters;
 use crate::features::batches::jobs::Jobs;
 use crate::features::guards::canary;
 use crate::features::rollouts::evaluation::Evaluations;
+use crate::features::transcripts::export::Exports;
+use crate::features::transcripts::writer;
 use crate::process::admin::other_edges::OtherEdges;
 use crate::process::admin::server_tests::ServerTests;
+use crate::process::admin::store_calls;
 use crate::process::admin::{self, Pages};
 use crate::process::fleet_report;
 use crate::process::intent;
@@ -101,7 +104,9 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
     edge.stores.follower.get_or_init(|| tenants);
     let name = format!("{}/{}", config.region, config.name);
     let jobs = Jobs::new(edge.clone(), name.clone(), listener.connections.clone());
+    let exports = Arc::<Exports>::default();
     let pages = Pages {
+        exports: exports.clone(),
         edge: edge.clone(),
         name,
         jobs: jobs.clone(),
@@ -149,6 +154,9 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
     let process = process.with_server_tests(move |request| tests.answer(request));
     let lifter = edge.clone();
     let process = process.with_lifts(move |filter| lifter.quarantine.lock().lift(filter, lifter.clock.now()));
+    let storing = edge.clone();
+    let process = process
+        .with_stores(move |call| Box::pin(store_calls::answer(storing.clone(), exports.clone(), call)));
     let process = process.with_preflight(move || preflight::jobs(&tried, &settings));
     background.spawn(process.attend(dialer.clone(), voters.clone(), stop.clone()));
     let probes = tokio::spawn(probe::probe_all(edge.clone())).abort_handle();
@@ -167,6 +175,7 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
         background.spawn(exporting);
     }
     let drained = CancellationToken::new();
+    tokio::spawn(drained.clone().run_until_cancelled_owned(writer::keep_writing(edge.clone())));
     let sender = client::usage::RollUpSender::new(dialer.clone(), voters.clone());
     let owes_credit = {
         let edge = edge.clone();

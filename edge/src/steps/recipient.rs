@@ -15,6 +15,7 @@ use crate::base::refusal::{self, Refusal};
 use crate::base::tenant_table::Caller;
 use crate::features::batches::draft::{Draft, Full};
 use crate::features::kept_responses::Keeper;
+use crate::features::transcripts::capture::Capture;
 use bytes::Bytes;
 use openai::service_tier::ServiceTier;
 use openai::sse::write_event;
@@ -71,6 +72,9 @@ pub(crate) struct Recipient<'a> {
     pub(crate) rounds: Option<Box<Rounds>>,
     /// A tool that is not repeatable has been called, so a client must not retry after an error.
     pub(crate) has_effects: bool,
+    /// Its request was chosen for a transcript, and so are its later rounds.
+    pub(crate) is_transcribed: bool,
+    pub(crate) capture: Option<Capture>,
 }
 
 impl<'a> Recipient<'a> {
@@ -89,6 +93,8 @@ impl<'a> Recipient<'a> {
             tier: None,
             rounds: None,
             has_effects: false,
+            is_transcribed: false,
+            capture: None,
         }
     }
 
@@ -262,6 +268,9 @@ impl<'a> Recipient<'a> {
                 return Ok(());
             }
         }
+        if let Some(capture) = &self.capture {
+            capture.add_events(&part);
+        }
         if let Some(translation) = &mut self.translation {
             self.translated_bytes += part.len();
             // The last events repeat the whole response.
@@ -316,6 +325,9 @@ impl<'a> Recipient<'a> {
     ) -> Result<Bytes, BrokenResponse> {
         if let Some(Tap::Chat { recording, .. }) = self.tap.as_deref_mut() {
             recording.add(&chat);
+        }
+        if let Some(capture) = &self.capture {
+            capture.add_whole(&chat);
         }
         let wants_output = self.wants_output();
         let Some(mut translation) = self.translation.take() else { return Ok(chat) };

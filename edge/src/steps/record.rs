@@ -19,6 +19,7 @@ use crate::base::refusal::Refusal;
 use crate::base::refusal::stop::Stop;
 use crate::base::tenant_table::Caller;
 use crate::base::usage_log::OpenRecord;
+use crate::features::transcripts::capture::{self, Capture};
 use crate::steps::admitted::Admitted;
 use crate::steps::response::progress::{Delivered, Exactness};
 use std::net::SocketAddr;
@@ -45,6 +46,8 @@ pub(crate) struct Record<'a> {
     line: Option<Arc<Line>>,
     /// Set if it is a round of a response with hosted tools.
     pub(crate) hosted: Option<Arc<HostedResponse>>,
+    /// Set if it gets a transcript.
+    pub(crate) capture: Option<Capture>,
     /// Set once the client's key is known, or the request is refused.
     decision: Option<Arc<Decision>>,
     pub(crate) operation: Option<Operation>,
@@ -101,6 +104,7 @@ impl<'a> Record<'a> {
             tallied: tally::Tallied::default(),
             line: None,
             hosted: None,
+            capture: None,
             decision: None,
             operation: None,
             model: None,
@@ -546,6 +550,15 @@ impl Record<'_> {
         }
         let cost = self.settle().unwrap_or_default();
         self.close();
+        if let Some(capture) = self.capture.take()
+            && let Some(model) = self.model.clone()
+        {
+            let usage = openai::Usage::new(self.prompt_tokens, self.delivered.completion_tokens);
+            capture.end(
+                self.edge,
+                capture::Ending { id: self.id, started: self.started, model, ended: self.ended, usage },
+            );
+        }
         let (finished, metrics) = (self.finished(cost), &self.edge.metrics);
         metrics.breakdown.count(&finished);
         self.add_to_tally(&finished);

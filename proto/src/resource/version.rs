@@ -173,7 +173,8 @@ impl From<&Rollout> for v1::Rollout {
             slowdown_percent,
             golden: golden.into_iter().map(|it| v1::Alias { from: it.prompt, to: it.expect }).collect(),
             mix_vectors,
-            evaluation: evaluation.map(|Evaluation { file, cases, edge }| v1::Evaluation {
+            evaluation: evaluation.map(|Evaluation { file, cases, edge, export }| v1::Evaluation {
+                export: export.map(|export| export.to_string()),
                 digest: file.digest.to_string(),
                 bytes: file.bytes,
                 cases,
@@ -219,10 +220,10 @@ impl TryFrom<v1::Rollout> for Rollout {
 }
 
 fn evaluation(
-    v1::Evaluation { digest, bytes, cases, edge }: v1::Evaluation,
+    v1::Evaluation { digest, bytes, cases, edge, export }: v1::Evaluation,
 ) -> Result<Evaluation, BadMessage> {
     let file = ModelFile { bytes, digest: parse("digest", &digest)? };
-    Ok(Evaluation { file, cases, edge: optional("edge", edge)? })
+    Ok(Evaluation { file, cases, edge: optional("edge", edge)?, export: optional("export", export)? })
 }
 
 fn engine(wire: v1::VersionEngine) -> Result<VersionEngine, BadMessage> {

@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use types::intent::{
     Agent, Change, ClientId, Deployment, Drain, EngineSettings, Expect, Fault, Hosted, Key, Kind, Launch,
     Limits, Location, Model, NearAction, NearLimit, Node, NodeKind, OnStale, OpenAiServer, Operation,
-    Placement, Policy, Reason, Region, Resource, Resume, Revision, Stored, Supervision, Tenant, Version,
-    Write, Zone,
+    Placement, Policy, Reason, Region, Resource, Resume, Revision, Stored, Supervision, Tenant, Transcripts,
+    Version, Write, Zone,
 };
 use types::{KeyHash, KeyId, ModelVersion, Money, PerMillion, Price, Priority, UnixMs};
 
@@ -163,6 +163,10 @@ fn resource() -> impl Strategy<Value = Resource> {
                         service_tiers: regions.is_none(),
                         embedder: regions.is_none().then(|| "e".parse().unwrap()),
                         reranker: regions.is_some().then(|| "r".parse().unwrap()),
+                        transcripts: regions
+                            .as_ref()
+                            .map(|_| Transcripts { keep_seconds: 3600, per_million: 1 })
+                            .into(),
                         keep_responses_seconds: near_limit.map(|near| near.from_percent.into()),
                         name,
                         regions: regions.into(),

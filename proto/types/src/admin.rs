@@ -13,8 +13,10 @@ pub mod replicas;
 pub mod request;
 pub mod rollouts;
 pub mod route;
+pub mod store_call;
 pub mod stores;
 pub mod traffic;
+pub mod transcripts;
 
 /// A word from a set that may grow. The writer's constants are not copied, since edges record some for each request.
 pub type Word = std::borrow::Cow<'static, str>;

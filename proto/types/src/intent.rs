@@ -16,6 +16,7 @@
 //! | [`guard`], [`guard_rule`] | what checks prompts and responses |
 //! | [`issuer`] | whose tokens stand for API keys |
 //! | [`tool`] | the MCP servers that edges call for models |
+//! | [`transcripts`] | the chats that are kept of a tenant |
 //! | [`storage`] | former stores, and the orders to erase or adopt what tenants have stored |
 //! | [`resource_id`] | how a resource is named, for example `tenant/acme` |
 //! | [`kind_rules`], [`ties`] | the row of each kind, and how a resource is tied to others |
@@ -64,6 +65,7 @@ pub mod storage;
 pub mod targets;
 pub mod ties;
 pub mod tool;
+pub mod transcripts;
 pub mod treatment;
 pub mod version;
 pub mod write;
@@ -100,9 +102,10 @@ pub use scaler::Scaler;
 pub use scaling::{Fixed, Scaling, Weights};
 pub use schedule::{ScheduledMin, TimeOfDay, Weekday};
 pub use split::{Share, Split, Traffic};
-pub use storage::{Adoption, Erasure, ErasureKey, ErasureScope, FormerStore, StorageOrders};
+pub use storage::{Adoption, Erasure, ErasureKey, ErasureScope, FormerStore, Person, StorageOrders};
 pub use targets::{TargetFit, Targets};
 pub use tool::{Serves, Tool};
+pub use transcripts::{ExportName, Transcripts};
 pub use treatment::{BadNearLimit, BadOnStale, EnginePriority, NearAction, NearLimit, OnStale, PromptCache};
 pub use version::{ModelFile, Version, VersionEngine, VersionSettings};
 pub use write::{

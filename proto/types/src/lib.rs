@@ -17,6 +17,7 @@
 //! | [`places`] | where regions are on the map |
 //! | [`backoff`], [`error`] | when to retry, and what to say about a failure |
 //! | [`cluster_version`], [`majority`] | which rules the voters of a cluster use, and how many may fail |
+//! | [`manifest`] | the files of an export or a job in a store |
 //! | [`roll_up`], [`usage`] | usage in sums: as edges report it, and as operators query it |
 
 pub mod access;
@@ -47,6 +48,7 @@ pub mod intent;
 pub mod limit_id;
 pub mod load;
 pub mod majority;
+pub mod manifest;
 pub mod money;
 pub mod name;
 pub mod network;

@@ -1,5 +1,6 @@
-//! The file of `rhumb rollout start --eval`.
+//! The file or export of `rhumb rollout start --eval`.
 
+use crate::commands::ClusterOptions;
 use anyhow::Context;
 use operator::Cluster;
 use operator::model::upload::Local;
@@ -8,24 +9,48 @@ use std::path::Path;
 use tempfile::TempDir;
 use terminal::say;
 use types::ModelName;
-use types::intent::{Evaluation, ModelFile};
+use types::intent::{Evaluation, ExportName, ModelFile};
 use weights::Digests;
 
 /// A copy of the file in UTF-8, whatever encoding it was saved in.
 pub struct Cases {
     directory: TempDir,
-    pub(super) evaluation: Evaluation,
+    evaluation: Evaluation,
+}
+
+/// Only a file has cases to upload. Those of an export stay in its store.
+pub(super) async fn open(
+    source: &Path,
+    at: &ClusterOptions,
+) -> anyhow::Result<(Option<Evaluation>, Option<Cases>)> {
+    let Some(name) = source.to_str().filter(|text| text.starts_with(ExportName::SCHEME)) else {
+        let cases = Cases::read(source)?;
+        return Ok((Some(cases.evaluation.clone()), Some(cases)));
+    };
+    let export = operator::transcript::export(&at.connect().await?, &name.parse()?).await?;
+    if u64::from(export.cases) < export.chats {
+        say!("note: the evaluation takes the first {} of its {} chats", export.cases, export.chats);
+    }
+    Ok((
+        Some(Evaluation {
+            file: export.cases_file,
+            cases: export.cases,
+            edge: None,
+            export: Some(export.name),
+        }),
+        None,
+    ))
 }
 
 impl Cases {
-    pub(super) fn read(path: &Path) -> anyhow::Result<Self> {
+    fn read(path: &Path) -> anyhow::Result<Self> {
         let read = || {
             let text = disk::files::read_text(path, Evaluation::BYTES_MAX)?;
             let (cases, directory) = (rollout::cases::parse(&text)?.len() as u32, tempfile::tempdir()?);
             let copy = directory.path().join(NAME);
             std::fs::write(&copy, &text)?;
             let file = ModelFile { bytes: text.len() as u64, digest: Digests::below(None).digest(&copy)? };
-            anyhow::Ok(Self { directory, evaluation: Evaluation { file, cases, edge: None } })
+            anyhow::Ok(Self { directory, evaluation: Evaluation { file, cases, edge: None, export: None } })
         };
         read().with_context(|| format!("cannot read the cases in {}", path.display()))
     }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tonic::{Code, Response, Status};
 use types::access::{Holder, Role};
+use types::admin::store_call::StoreCall;
 use types::crashes::SuspensionFilter;
 use types::{ModelName, NodeKey, UnixMs};
 
@@ -114,6 +115,12 @@ impl Process {
     pub async fn lift(&self, filter: &SuspensionFilter) -> Result<ProcessAnswer, OperatorError> {
         let request = v1::LiftRequest { run: self.status.run, json: proto::json::text(filter) };
         answered(self.client.clone().lift(request)).await
+    }
+
+    /// Asks an edge to do something in a store.
+    pub async fn store(&self, call: &StoreCall) -> Result<ProcessAnswer, OperatorError> {
+        let request = v1::StoreRequest { run: self.status.run, json: proto::json::text(call) };
+        answered(self.client.clone().store(request)).await
     }
 
     /// Asks its host to install a version. The outcome appears in its status, with this id.

@@ -66,6 +66,7 @@ impl TenantChange {
             service_tiers,
             embedder,
             reranker,
+            transcripts,
         } = self;
         let tenant_fields = [
             // A tenant could name the policy of another one.
@@ -106,6 +107,7 @@ impl TenantChange {
             PolicyField::ServiceTiers => service_tiers.is_some(),
             PolicyField::Embedder => embedder.is_some(),
             PolicyField::Reranker => reranker.is_some(),
+            PolicyField::Transcripts => transcripts.is_some(),
         };
         Given {
             for_operators: closed.map(|(field, ..)| field).collect(),

@@ -43,8 +43,12 @@ impl Turn<'_> {
             return Next::Wait(format!("the evaluation: {done} of {cases} cases are done{why}"));
         }
         let able = edges.iter().filter(|(_, report)| report.unreachable.is_some()).map(|(edge, _)| edge);
+        // The cases of an export stay in the region of its store.
+        let home = evaluation.export.as_ref().map(|export| &export.id.region);
+        let able = able.filter(|edge| home.is_none_or(|home| edge.region == *home));
         match able.min_by_key(|edge| edge.region != *region) {
             Some(edge) => Next::Evaluate(edge.clone()),
+            None if let Some(home) = home => Next::Wait(format!("an edge in {home}, to run the evaluation")),
             None => Next::Wait("an edge of this release, to run the evaluation".to_owned()),
         }
     }

@@ -7,7 +7,9 @@ use routing::RoutingTable;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use types::intent::{EnginePriority, Key, Limits, NearLimit, OnStale, Policy, PromptCache, Resume, Tenant};
+use types::intent::{
+    EnginePriority, Key, Limits, NearLimit, OnStale, Policy, PromptCache, Resume, Tenant, Transcripts,
+};
 use types::{KeyId, ModelName, Owner, Principal, Priority, RegionName, UnixMs};
 
 impl Caller {
@@ -109,6 +111,10 @@ impl Caller {
 
     pub(crate) fn keeps_files(&self) -> bool {
         self.policy().is_some_and(|policy| policy.keep_files_seconds.is_some())
+    }
+
+    pub(crate) fn transcripts(&self) -> Option<Transcripts> {
+        *self.policy.as_ref()?.transcripts
     }
 
     /// `None` unless the tenant may have vector stores.

@@ -4,7 +4,7 @@ use super::{Rows, TenantTable};
 use client::{Changed, Event};
 use types::admin::stores::FileOwner;
 use types::intent::{Policy, Resource, ResourceId, Revision};
-use types::{Owner, RegionName, TenantName};
+use types::{Owner, TenantName};
 
 impl TenantTable {
     pub(crate) fn keeps_any_files(&self) -> bool {
@@ -77,6 +77,8 @@ impl Rows {
 
 const NEWEST_MAX: usize = 100;
 
-fn kept(policy: &Policy) -> Option<(u32, Option<&[RegionName]>)> {
-    Some((policy.keep_files_seconds?, policy.regions.as_deref()))
+/// The seconds for files and for transcripts, and the regions. `None` if it keeps neither.
+fn kept(policy: &Policy) -> Option<impl PartialEq> {
+    let seconds = [policy.keep_files_seconds, policy.transcripts.map(|it| it.keep_seconds)];
+    (seconds != [None; 2]).then(|| (seconds, policy.regions.as_deref()))
 }

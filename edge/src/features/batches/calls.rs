@@ -180,7 +180,7 @@ impl<'a> Shelf<'a> {
 
     /// Whether an erasure covers it. That may still be running when its tenant is allowed files again.
     async fn is_erased(&self, Located { store, item, .. }: &Located) -> Result<bool, Unavailable> {
-        let Some(order) = self.edge.stores.erased_before(&item.owner, &store.region) else {
+        let Some(order) = self.edge.stores.erased_before(&item.owner, item.kind, &store.region) else {
             return Ok(false);
         };
         Ok(store.markers_of(item).await?.iter().all(|marker| marker.revision < order))
@@ -257,7 +257,7 @@ impl<'a> Shelf<'a> {
         Ok(match located.item.kind {
             Kind::File => self.file(located).await?.map(|file| file.for_client()),
             Kind::VectorStore => self.show_vector_store(located).await?,
-            Kind::Indexing => None,
+            Kind::Indexing | Kind::Transcripts | Kind::Export => None,
             Kind::Job | Kind::Response => match self.job(located).await? {
                 Some((order, state)) if !order.is_message_batch() => {
                     Some(self.for_client(order, state).await)

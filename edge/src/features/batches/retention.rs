@@ -2,11 +2,11 @@
 
 use crate::Edge;
 use crate::base::random;
-use batch::names::Item;
-use batch::retention::{Clocks, Rule, Standing};
+use batch::names::{Item, Kind};
+use batch::retention::{Clocks, ErasedBefore, Rule, Standing};
 use std::ops::Deref;
 use std::time::Duration;
-use types::intent::{Policy, Revision};
+use types::intent::Policy;
 use types::{Owner, RegionName, StoredId};
 
 pub(crate) fn clocks(edge: &Edge) -> Clocks {
@@ -24,18 +24,24 @@ pub(crate) fn policy(edge: &Edge, owner: &Owner) -> Option<impl Deref<Target = P
     edge.tenants.policy_of_owner(&heir)
 }
 
-/// How long the tenant of an item may keep files in its store. `None` if the item is hidden for that reason.
+/// How long the tenant of an item may keep it in its store. `None` if the item is hidden for that reason.
 pub(crate) fn keep(edge: &Edge, item: &Item) -> Option<Duration> {
-    standing(edge, &item.owner, &item.id.region).rule?.keep
+    standing(edge, &item.owner, &item.id.region).rule?.keeps(item.kind)
 }
 
 pub(crate) fn standing(edge: &Edge, owner: &Owner, region: &RegionName) -> Standing {
     let heir = edge.stores.orders().heir(owner);
     let rule = edge.tenants.revision_of_owner(&heir).map(|revision| {
         let policy = edge.tenants.policy_of_owner(&heir).filter(|_| edge.stores.has_region(region));
-        Rule { keep: policy.and_then(|policy| policy.keeps_files_in(region)), revision }
+        Rule {
+            keep: policy.as_ref().and_then(|policy| policy.keeps_files_in(region)),
+            keep_transcripts: policy.as_ref().and_then(|policy| policy.keeps_transcripts_in(region)),
+            revision,
+        }
     });
     // Until the cluster can store orders, a tenant that is gone has been deleted.
-    let deleted = edge.stores.lacks_orders().then(|| Rule { keep: None, revision: Revision::default() });
-    Standing { rule: rule.or(deleted), erased_before: edge.stores.erased_before(owner, region) }
+    let deleted = edge.stores.lacks_orders().then(Rule::default);
+    let before = |kind| edge.stores.erased_before(owner, kind, region);
+    let erased_before = ErasedBefore { files: before(Kind::File), transcripts: before(Kind::Transcripts) };
+    Standing { rule: rule.or(deleted), erased_before }
 }

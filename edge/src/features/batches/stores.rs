@@ -16,7 +16,7 @@ pub(crate) mod vector_store;
 use crate::base::config::Config;
 use crate::base::metrics::Metrics;
 use batch::duty::{Duty, Knowledge};
-use batch::names::Item;
+use batch::names::{Item, Kind};
 use batch::retention::Clocks;
 use client::{Changed, Event, FollowerState, Snapshot};
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
@@ -30,9 +30,7 @@ use tokio::sync::{Notify, broadcast, watch};
 use types::admin::stores::{DamagedJob, EdgeStores};
 use types::briefing::StoreRoster;
 use types::destination::{Destination, StoreUrl, is_same_store};
-use types::intent::{
-    ErasureScope, FormerStore, Region, Resource, ResourceId, Revision, StorageOrders, Stored,
-};
+use types::intent::{FormerStore, Region, Resource, ResourceId, Revision, StorageOrders, Stored};
 use types::{ClusterVersion, Owner, RegionName, UnixMs};
 
 pub(crate) struct Stores {
@@ -194,17 +192,15 @@ impl Stores {
         MutexGuard::map(self.table.lock(), |table| &mut table.orders)
     }
 
-    /// An erasure covers what this owner has stored there before this revision.
-    pub(crate) fn erased_before(&self, owner: &Owner, region: &RegionName) -> Option<Revision> {
+    /// An erasure covers what this owner has stored of this kind there before this revision.
+    pub(crate) fn erased_before(&self, owner: &Owner, kind: Kind, region: &RegionName) -> Option<Revision> {
         let orders = self.orders();
-        orders
-            .latest_erasure(owner, ErasureScope::Files, region)
-            .map(|(erasure, stored)| erasure.revision(stored))
+        orders.latest_erasure(owner, kind.scope(), region).map(|(erasure, stored)| erasure.revision(stored))
     }
 
     /// Whether an erasure covers an item that was stored at this revision.
     pub(crate) fn is_erased(&self, item: &Item, stored_at: Revision) -> bool {
-        self.erased_before(&item.owner, &item.id.region) > Some(stored_at)
+        self.erased_before(&item.owner, item.kind, &item.id.region) > Some(stored_at)
     }
 
     /// The stores in which an item of this region may be, the current one first.
@@ -269,6 +265,10 @@ impl Stores {
             .values()
             .filter_map(|region| Some((region.name.clone(), region.store.clone()?)))
             .collect()
+    }
+
+    pub(crate) fn regions(&self) -> Vec<RegionName> {
+        self.table.lock().regions.keys().cloned().collect()
     }
 
     pub(crate) fn former(&self) -> Vec<FormerStore> {

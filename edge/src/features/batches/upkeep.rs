@@ -1,16 +1,21 @@
 //! Erases what is due in one store, at the one edge that has this duty, and reports to the voters how far it is.
 //!
-//! [`sweep`] reads the whole index for what has expired or is hidden. [`erasures`] carries out the orders of operators.
+//! [`sweep`] reads the whole index for what has expired or is hidden. [`erasures`] carries out the orders of operators,
+//! and [`persons`] those that take only some transcripts.
 //! Neither acts without a voter: this edge may have missed that a change was undone, and has only its own clock.
 
 mod erasures;
+mod persons;
 mod sweep;
 
 use crate::Edge;
+use crate::features::batches::stores::erase::Resisting;
 use crate::features::batches::stores::store::{Store, Unavailable};
+use batch::names::Marker;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
+use types::Owner;
 use types::admin::stores::{StoreContent, SweptStore};
 use types::intent::Revision;
 
@@ -20,6 +25,8 @@ struct Upkeep {
     store: Arc<Store>,
     /// Why the last erasure has failed, and why the last sweep has.
     problems: Mutex<[Option<String>; 2]>,
+    /// Held alone while an object is rewritten. Otherwise that could bring it back after its erasure, without a marker.
+    rewriting: tokio::sync::RwLock<()>,
 }
 
 /// Never returns.
@@ -31,7 +38,7 @@ pub(crate) async fn keep_up(edge: Arc<Edge>, store: Arc<Store>) {
         tried_through: Revision::default(),
         erasing: Vec::new(),
     });
-    let upkeep = Upkeep { edge, store, problems: Mutex::default() };
+    let upkeep = Upkeep { edge, store, problems: Mutex::default(), rewriting: Default::default() };
     tokio::join!(erasures::keep_erasing(&upkeep), sweep::keep_sweeping(&upkeep));
 }
 
@@ -49,6 +56,16 @@ impl Upkeep {
             }
             named => Ok(named.is_some() || self.store.exists()),
         }
+    }
+
+    async fn erase_all(
+        &self,
+        owner: &Owner,
+        markers: &[Marker],
+        total: usize,
+    ) -> Result<Resisting, Unavailable> {
+        let _shared = self.rewriting.read().await;
+        self.store.erase_all(owner, markers, total).await
     }
 
     fn report(&self, change: impl FnOnce(&mut SweptStore)) {

@@ -32,7 +32,11 @@ pub(crate) async fn show(
         caller.may_use(record.model.as_str()).then(|| ReservationPart { requests, record: record.clone() })
     };
     let reservations = usage.reservations.iter().filter_map(reservation).collect();
-    let json = proto::json::text(&Statement::new(period, key, tenant).with_reservations(reservations));
+    let json = proto::json::text(
+        &Statement::new(period, key, tenant)
+            .with_reservations(reservations)
+            .with_transcripts(caller.transcripts()),
+    );
     Ok(client.answer_json(200, request_id, &[("cache-control", "no-store")], json.into()).await?)
 }
 

@@ -2,11 +2,13 @@
 
 use crate::Edge;
 use crate::base::entrance::Entrance;
+use crate::features::batches::retention;
 use crate::features::rollouts::target::Target;
+use crate::features::transcripts::stock::{self, FoundExport};
 use client::VoterList;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
-use rollout::cases::{self, Case};
+use rollout::cases::{self, BadCases, Case};
 use rollout::misses::{self, Miss};
 use routing::HardwareId;
 use routing::RoutingTable;
@@ -16,7 +18,7 @@ use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 use types::NodeKey;
 use types::evidence::Evaluated;
-use types::intent::{ModelFile, Rollout};
+use types::intent::{Evaluation, Rollout};
 
 pub(crate) struct Evaluations {
     own_name: NodeKey,
@@ -28,6 +30,14 @@ struct Running {
     rollout: Arc<Rollout>,
     progress: Arc<Mutex<Evaluated>>,
     _task: AbortOnDropHandle<()>,
+}
+
+/// What all cases of one evaluation share.
+struct Asking<'a> {
+    edge: &'a Edge,
+    rollout: &'a Rollout,
+    export: Option<&'a FoundExport>,
+    progress: &'a Mutex<Evaluated>,
 }
 
 impl Evaluations {
@@ -49,12 +59,12 @@ impl Evaluations {
                     == (&rollout.model, rollout.started_unix_ms, rollout.stage)
             };
             let known = before.extract_if(.., is_same).next();
-            running.push(known.unwrap_or_else(|| self.start(edge, rollout, evaluation.file)));
+            running.push(known.unwrap_or_else(|| self.start(edge, rollout, evaluation.clone())));
         }
         running.iter().map(|it| it.progress.lock().clone()).collect()
     }
 
-    fn start(&self, edge: &Arc<Edge>, rollout: &Arc<Rollout>, file: ModelFile) -> Running {
+    fn start(&self, edge: &Arc<Edge>, rollout: &Arc<Rollout>, evaluation: Evaluation) -> Running {
         let progress = Arc::new(Mutex::new(Evaluated {
             model: rollout.model.clone(),
             started_unix_ms: rollout.started_unix_ms,
@@ -64,8 +74,13 @@ impl Evaluations {
             missed_by_new: Vec::new(),
             problem: None,
         }));
-        let task =
-            tokio::spawn(run(edge.clone(), self.voters.clone(), rollout.clone(), file, progress.clone()));
+        let task = tokio::spawn(run(
+            edge.clone(),
+            self.voters.clone(),
+            rollout.clone(),
+            evaluation,
+            progress.clone(),
+        ));
         Running { rollout: rollout.clone(), progress, _task: AbortOnDropHandle::new(task) }
     }
 }
@@ -74,21 +89,22 @@ async fn run(
     edge: Arc<Edge>,
     voters: VoterList,
     rollout: Arc<Rollout>,
-    file: ModelFile,
+    evaluation: Evaluation,
     progress: Arc<Mutex<Evaluated>>,
 ) {
-    let cases = loop {
-        match read(&edge, &voters, file).await {
-            Ok(cases) => break cases,
+    let (cases, export) = loop {
+        match read(&edge, &voters, &evaluation).await {
+            Ok(read) => break read,
             Err(why) => progress.lock().problem = Some(format!("the edge cannot read its file: {why}")),
         }
         sleep(AGAIN_AFTER).await;
     };
     let Some([old, new]) = Target::both(&edge, Entrance::EvaluationCase, &rollout) else { return };
+    let asking = &Asking { edge: &edge, rollout: &rollout, export: export.as_ref(), progress: &progress };
     let ask = |at: usize| {
-        let (case, old, new, rollout, progress) = (&cases[at], &old, &new, &rollout, &progress);
+        let (case, old, new) = (&cases[at], &old, &new);
         async move {
-            let ask = |target| ask_case(target, rollout, case, progress);
+            let ask = |target| asking.ask_case(target, case);
             let (by_old, by_new) = tokio::join!(ask(old), ask(new));
             let [by_old, by_new] = misses::compare(&by_old, &by_new);
             (case.line, (by_old, by_new))
@@ -107,13 +123,30 @@ async fn run(
     }
 }
 
-async fn read(edge: &Edge, voters: &VoterList, file: ModelFile) -> Result<Vec<Case>, String> {
-    let bytes = client::files::read(&edge.dialer, voters, file)
-        .await
-        .map_err(|status| status.message().to_owned())?;
+async fn read(
+    edge: &Edge,
+    voters: &VoterList,
+    evaluation: &Evaluation,
+) -> Result<(Vec<Case>, Option<FoundExport>), String> {
+    let Evaluation { file, export, .. } = evaluation;
+    let (bytes, export) = match export {
+        Some(name) => {
+            let found = stock::find_export(edge, name).await.map_err(|error| error.why)?;
+            (found.read(0..file.bytes).await.map_err(|error| error.why)?.into(), Some(found))
+        }
+        None => {
+            let read = client::files::read(&edge.dialer, voters, *file).await;
+            (read.map_err(|status| status.message().to_owned())?, None)
+        }
+    };
     // Thousands of patterns take seconds to compile.
     let parsed = tokio::task::spawn_blocking(move || cases::parse(&String::from_utf8_lossy(&bytes))).await;
-    parsed.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+    match parsed.map_err(|error| error.to_string())? {
+        Ok(cases) => Ok((cases, export)),
+        // The parser's own words could quote a prompt.
+        Err(BadCases::Line { line, .. }) if export.is_some() => Err(format!("line {line} is no valid case")),
+        Err(error) => Err(error.to_string()),
+    }
 }
 
 async fn is_missed(target: Target<'_>, rollout: &Rollout, case: &Case) -> Option<bool> {
@@ -121,19 +154,32 @@ async fn is_missed(target: Target<'_>, rollout: &Rollout, case: &Case) -> Option
     reply.is_missed(|response| case.is_met_by(response))
 }
 
-/// Tries until it has asked on each kind of hardware.
-async fn ask_case(
-    target: &Target<'_>,
-    rollout: &Rollout,
-    case: &Case,
-    progress: &Mutex<Evaluated>,
-) -> Vec<Miss<HardwareId>> {
-    loop {
-        if let Some(misses) = target.misses(|target| is_missed(target, rollout, case)).await {
-            return misses;
+impl Asking<'_> {
+    /// Tries until it has asked on each kind of hardware.
+    async fn ask_case(&self, target: &Target<'_>, case: &Case) -> Vec<Miss<HardwareId>> {
+        loop {
+            let problem = match self.confined(target).await {
+                Ok(target) => match target.misses(|target| is_missed(target, self.rollout, case)).await {
+                    Some(misses) => return misses,
+                    None if self.export.is_some() => {
+                        "a version has no replica with room for it in the tenant's regions"
+                    }
+                    None => "a version has no replica with room for it",
+                },
+                Err(problem) => problem,
+            };
+            self.progress.lock().problem = Some(problem.to_owned());
+            sleep(AGAIN_AFTER).await;
         }
-        progress.lock().problem = Some("a version has no replica with room for it".to_owned());
-        sleep(AGAIN_AFTER).await;
+    }
+
+    /// The cases of an export go only to the regions that its tenant has now, and nowhere once it is erased.
+    async fn confined<'t>(&self, target: &Target<'t>) -> Result<Target<'t>, &'static str> {
+        let Some(export) = self.export else { return Ok(target.clone()) };
+        let may_be_used = export.may_be_used(self.edge).await.map_err(|_| "the store of its export fails")?;
+        let policy = retention::policy(self.edge, &export.marker.item.owner).filter(|_| may_be_used);
+        let policy = policy.ok_or("its export has expired, or was erased or hidden")?;
+        Ok(target.within(policy.regions.as_deref()))
     }
 }
 

@@ -50,6 +50,13 @@ impl<'a> Target<'a> {
         }))
     }
 
+    /// The same version in the `allowed` ones of its regions, or else in any of those. `None` allows all.
+    pub(crate) fn within(&self, allowed: Option<&[RegionName]>) -> Self {
+        let Some(allowed) = allowed else { return self.clone() };
+        let both = Vec::from_iter(allowed.iter().filter(|region| self.regions.contains(region)).cloned());
+        Self { regions: if both.is_empty() { allowed.to_vec() } else { both }, ..self.clone() }
+    }
+
     /// One for each kind of hardware on which its version serves now, and at least one.
     pub(crate) fn on_each_hardware(&self) -> Vec<Self> {
         let kinds =

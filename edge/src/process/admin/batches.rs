@@ -80,5 +80,5 @@ async fn in_store(
 }
 
 /// Voters wait a little longer for an edge's page.
-const READ_MAX: Duration = Duration::from_secs(4);
+pub(super) const READ_MAX: Duration = Duration::from_secs(4);
 const LISTED_MAX: usize = 200;

@@ -1,6 +1,7 @@
 //! Tokens with which programs call the admin API, and the receipts that make their creates safe to repeat.
 
 use super::{Digest, Holder, Level, Secret};
+use crate::ClusterVersion;
 use crate::intent::Revision;
 use crate::name::{NodeName, TenantName};
 use crate::time::UnixMs;
@@ -42,8 +43,10 @@ pub enum Scope {
     Keys,
     /// Tenants, keys and usage.
     Tenants,
-    /// Everything.
+    /// Everything but transcripts.
     Cluster,
+    /// Also exports of transcripts, which have the text of tenants.
+    Transcripts,
 }
 
 /// The name of a token. The token acts as the operator `api-NAME`, so older releases can read its audit entries.
@@ -80,7 +83,7 @@ pub struct Receipt {
 pub struct BadTokenName;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("must be keys, tenants or cluster")]
+#[error("must be keys, tenants, cluster or transcripts")]
 pub struct BadScope;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -94,7 +97,17 @@ crate::text_enum! { Scope {
     Keys: "keys",
     Tenants: "tenants",
     Cluster: "cluster",
+    Transcripts: "transcripts",
 } or BadScope }
+
+impl Scope {
+    pub fn since(self) -> ClusterVersion {
+        match self {
+            Self::Keys | Self::Tenants | Self::Cluster => ClusterVersion::ISSUES_API_TOKENS,
+            Self::Transcripts => ClusterVersion::KEEPS_TRANSCRIPTS,
+        }
+    }
+}
 
 impl Permissions {
     pub fn includes(&self, tenant: &TenantName) -> bool {

@@ -4,7 +4,7 @@
 
 use super::{
     Action, ApiToken, Digest, Enrolment, Grant, Holder, Host, Idempotency, Invitation, Order, Permissions,
-    Record, Role, Scope, Standing, Trust,
+    Record, Role, Standing, Trust,
 };
 use crate::ClusterVersion;
 use std::sync::Arc;
@@ -53,11 +53,10 @@ impl Order {
                 name: _,
                 digest: _,
                 salt: _,
-                permissions:
-                    Permissions { level: _, scope: Scope::Keys | Scope::Tenants | Scope::Cluster, tenants: _ },
+                permissions: Permissions { level: _, scope, tenants: _ },
                 seconds: _,
-            }
-            | Self::RevokeApiToken(_) => ClusterVersion::ISSUES_API_TOKENS,
+            } => scope.since(),
+            Self::RevokeApiToken(_) => ClusterVersion::ISSUES_API_TOKENS,
         }
     }
 }
@@ -80,7 +79,7 @@ impl Record {
                 | Self::Audit(_)) => (ClusterVersion::CONTROLS_ACCESS, record),
                 // Only voters may know the salt.
                 Self::ApiToken(token) => (
-                    ClusterVersion::ISSUES_API_TOKENS,
+                    token.permissions.scope.since(),
                     Self::ApiToken(ApiToken { salt: Digest::default(), ..token }),
                 ),
                 Self::Receipt(_) | Self::KeyOrigin(_) | Self::SignOuts(_) => return None,

@@ -25,6 +25,8 @@ pub enum EdgePrecaution {
 pub const IGNORE: &[EdgePrecaution] = &[];
 pub(super) const NO_VECTOR_STORES: &[EdgePrecaution] =
     &[EdgePrecaution::Warn, EdgePrecaution::RejectWrite("vector stores")];
+pub(super) const NO_TRANSCRIPTS: &[EdgePrecaution] =
+    &[EdgePrecaution::Warn, EdgePrecaution::RejectWrite("transcripts")];
 
 /// A field that may only be written once all edges know it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

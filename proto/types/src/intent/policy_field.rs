@@ -5,7 +5,7 @@
 
 #![deny(clippy::wildcard_enum_match_arm)]
 
-use super::older_edges::{EdgePrecaution, IGNORE, NO_VECTOR_STORES};
+use super::older_edges::{EdgePrecaution, IGNORE, NO_TRANSCRIPTS, NO_VECTOR_STORES};
 use super::resource::{Policy, Resume};
 use super::treatment::{EnginePriority, NearAction, NearLimit, OnStale, PromptCache};
 use crate::access::Role;
@@ -34,6 +34,7 @@ pub enum PolicyField {
     ServiceTiers,
     Embedder,
     Reranker,
+    Transcripts,
 }
 
 /// The row of one field.
@@ -91,6 +92,7 @@ crate::text_enum! { PolicyField {
     ServiceTiers: "service_tiers",
     Embedder: "embedder",
     Reranker: "reranker",
+    Transcripts: "transcripts",
 } }
 
 impl PolicyField {
@@ -243,6 +245,15 @@ impl PolicyField {
                 written_by: FieldWriter::Operators,
                 older_edges: IGNORE,
             },
+            Self::Transcripts => PolicyFieldRules {
+                since: ClusterVersion::KEEPS_TRANSCRIPTS,
+                right: FieldRight::Grants,
+                read_by: &[Role::Edge],
+                // Any operator may end them. Voters ask for an admin if a write keeps more.
+                written_by: FieldWriter::Operators,
+                // They would report an erasure as done, and leave its transcripts.
+                older_edges: NO_TRANSCRIPTS,
+            },
         }
     }
 }
@@ -279,6 +290,7 @@ impl Policy {
             service_tiers,
             embedder,
             reranker,
+            transcripts,
         } = self;
         match field {
             PolicyField::Regions => regions.is_some(),
@@ -301,6 +313,7 @@ impl Policy {
             PolicyField::ServiceTiers => *service_tiers,
             PolicyField::Embedder => embedder.is_some(),
             PolicyField::Reranker => reranker.is_some(),
+            PolicyField::Transcripts => transcripts.is_some(),
         }
     }
 }
@@ -334,6 +347,7 @@ mod tests {
             PolicyField::LiveToolCalls => (json!(true), 27),
             PolicyField::ServiceTiers => (json!(true), 31),
             PolicyField::Embedder | PolicyField::Reranker => (json!("m"), 33),
+            PolicyField::Transcripts => (json!({"keep_seconds": 1}), 34),
         }
     }
 

@@ -18,6 +18,7 @@ use super::rollout::Rollout;
 use super::split::Split;
 use super::storage::{Adoption, Erasure, FormerStore};
 use super::tool::Tool;
+use super::transcripts::Transcripts;
 use super::treatment::{EnginePriority, NearLimit, OnStale, PromptCache};
 use super::version::Version;
 use crate::access::Role;
@@ -126,6 +127,9 @@ pub struct Policy {
     /// The model that orders the results of their searches.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reranker: Option<ModelName>,
+    /// Which chats are kept, and for how long. Only an admin may set or raise it. Absent: none.
+    #[serde(default, skip_serializing_if = "Rare::is_nothing")]
+    pub transcripts: Rare<Option<Transcripts>>,
 }
 
 /// How a stream may continue after its engine failed.
@@ -393,6 +397,7 @@ impl Policy {
             service_tiers: false,
             embedder: None,
             reranker: None,
+            transcripts: Rare::default(),
         }
     }
 
@@ -411,9 +416,17 @@ impl Policy {
         self.time_in(region, self.keep_files_seconds?)
     }
 
+    /// The same for transcripts and their exports.
+    pub fn keeps_transcripts_in(&self, region: &RegionName) -> Option<Duration> {
+        self.time_in(region, self.transcripts.as_ref()?.keep_seconds)
+    }
+
+    pub fn allows(&self, region: &RegionName) -> bool {
+        self.regions.as_ref().is_none_or(|regions| regions.contains(region))
+    }
+
     fn time_in(&self, region: &RegionName, seconds: u32) -> Option<Duration> {
-        let is_allowed = self.regions.as_ref().is_none_or(|regions| regions.contains(region));
-        is_allowed.then(|| Duration::from_secs(seconds.into()))
+        self.allows(region).then(|| Duration::from_secs(seconds.into()))
     }
 }
 

@@ -65,8 +65,11 @@ pub struct RolloutSettings {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Evaluation {
-    /// An upload at the voters, with one case on each line.
+    /// An upload at the voters or the start of `export`, with one case on each line.
     pub file: ModelFile,
+    /// Its cases stay in the regions of its tenant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub export: Option<super::ExportName>,
     pub cases: u32,
     /// The edge that asks them now.
     #[serde(default, skip_serializing_if = "Option::is_none")]

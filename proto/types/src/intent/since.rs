@@ -341,9 +341,15 @@ impl NewerParts {
                 finding;
             since
         };
-        let since = evaluation.iter().fold(self, |since, Evaluation { file: _, cases: _, edge: _ }| {
-            since.or(true, "evaluation", ClusterVersion::EVALUATES, IGNORE)
-        });
+        let since =
+            evaluation.iter().fold(self, |since, Evaluation { file: _, cases: _, edge: _, export }| {
+                since.or(true, "evaluation", ClusterVersion::EVALUATES, IGNORE).or(
+                    export.is_some(),
+                    "evaluation.export",
+                    ClusterVersion::KEEPS_TRANSCRIPTS,
+                    &[Warn],
+                )
+            });
         let since = since.or(*mix_vectors, "mix_vectors", ClusterVersion::EVALUATES, IGNORE);
         let since = golden.iter().fold(since, |since, Golden { prompt: _, expect: _ }| since);
         let since = timeline.iter().fold(since, |since, Milestone { unix_ms: _, text: _ }| since);
@@ -414,6 +420,8 @@ impl ResourceId {
         match self {
             Self::Policy(name) => since.name("name", name.as_str()),
             Self::Tenant(name) => since.name("name", name.as_str()),
+            // Voters send an edge no erasure that it cannot parse.
+            Self::Erasure(key) => since.or(true, "name", key.scope.since(), IGNORE),
             Self::Pool(PoolKey { region: _, model: _, track }) => {
                 since.or(*track > 0, "pool", ClusterVersion::ROLLS_OUT, IGNORE)
             }
@@ -436,7 +444,6 @@ impl ResourceId {
             | Self::Issuer(_)
             | Self::Tool(_)
             | Self::FormerStore(_, _)
-            | Self::Erasure(_)
             | Self::Adoption(_)
             | Self::Drain(DrainScope::Region(_) | DrainScope::Node(_)) => since,
         }

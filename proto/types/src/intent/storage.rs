@@ -4,7 +4,7 @@ use super::resource::{Resource, Stored};
 use super::resource_id::{BadResourceId, ResourceId};
 use super::revision::Revision;
 use crate::text::text_form;
-use crate::{Owner, RegionName, TenantName, UnixMs};
+use crate::{ClusterVersion, Owner, RegionName, SubjectId, TenantName, UnixMs, UserId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ pub struct FormerStore {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Erasure {
-    /// `OWNER/SCOPE/NUMBER`. The scope is `all`, `files` or `responses`.
+    /// `OWNER/SCOPE/NUMBER`. The scope is `all`, `files`, `responses` or `transcripts`, or the id of a subject or a user.
     #[schemars(with = "String")]
     pub name: ErasureKey,
     /// What is in these regions stays.
@@ -60,13 +60,19 @@ pub enum ErasureScope {
     Files,
     /// The responses that edges and voters keep in memory.
     Responses,
+    /// Transcripts, their exports, and the jobs on those.
+    Transcripts,
+    /// The transcripts of one person, the exports that have any of them, and the jobs on those.
+    Person(Person),
 }
 
-crate::text_enum! { ErasureScope {
-    All: "all",
-    Files: "files",
-    Responses: "responses",
-} }
+/// Whose chat a transcript is, besides its tenant's.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum Person {
+    Subject(SubjectId),
+    User(UserId),
+}
 
 /// Gives a tenant what an earlier tenant of the same name has stored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -94,6 +100,43 @@ impl Erasure {
 
     pub fn covers(&self, scope: ErasureScope, region: &RegionName) -> bool {
         [scope, ErasureScope::All].contains(&self.name.scope) && !self.except_regions.contains(region)
+    }
+
+    /// Whether the store of this region has to carry it out.
+    pub fn concerns_store(&self, region: &RegionName) -> bool {
+        self.name.scope != ErasureScope::Responses && !self.except_regions.contains(region)
+    }
+}
+
+impl ErasureScope {
+    pub fn since(self) -> ClusterVersion {
+        match self {
+            Self::All | Self::Files | Self::Responses => ClusterVersion::ORDERS_ERASURES,
+            Self::Transcripts | Self::Person(_) => ClusterVersion::KEEPS_TRANSCRIPTS,
+        }
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        Some(match text {
+            "all" => Self::All,
+            "files" => Self::Files,
+            "responses" => Self::Responses,
+            "transcripts" => Self::Transcripts,
+            _ => Self::Person(text.parse().map(Person::Subject).or(text.parse().map(Person::User)).ok()?),
+        })
+    }
+}
+
+impl fmt::Display for ErasureScope {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::All => f.write_str("all"),
+            Self::Files => f.write_str("files"),
+            Self::Responses => f.write_str("responses"),
+            Self::Transcripts => f.write_str("transcripts"),
+            Self::Person(Person::Subject(subject)) => subject.fmt(f),
+            Self::Person(Person::User(user)) => user.fmt(f),
+        }
     }
 }
 
@@ -143,20 +186,37 @@ impl StorageOrders {
         std::iter::once(heir).chain(adopted).cloned().collect()
     }
 
-    /// The latest erasure of this data. The order of an heir counts only if it was given after the adoption.
+    /// The latest erasure of this data.
     pub fn latest_erasure(
         &self,
         owner: &Owner,
         scope: ErasureScope,
         region: &RegionName,
     ) -> Option<(&Erasure, &Stored)> {
-        let is_about_owner = |(erasure, stored): &(&Erasure, &Stored)| {
-            self.succession(owner)
-                .any(|(to, since)| to == erasure.name.owner && since <= erasure.revision(stored))
-        };
-        let covering =
-            self.named(&owner.tenant).filter_map(as_erasure).filter(|(it, _)| it.covers(scope, region));
-        covering.filter(is_about_owner).max_by_key(|(erasure, stored)| erasure.revision(stored))
+        let covering = self.erasures_of(owner).filter(|(it, _)| it.covers(scope, region));
+        covering.max_by_key(|(erasure, stored)| erasure.revision(stored))
+    }
+
+    /// The persons whose transcripts are to be erased, each with the revision of the latest order.
+    pub fn erased_persons(&self, owner: &Owner) -> BTreeMap<Person, Revision> {
+        let mut persons = BTreeMap::new();
+        for (erasure, stored) in self.erasures_of(owner) {
+            if let ErasureScope::Person(person) = erasure.name.scope {
+                let latest = persons.entry(person).or_default();
+                *latest = erasure.revision(stored).max(*latest);
+            }
+        }
+        persons
+    }
+
+    /// The order of an heir counts only if it was given after the adoption.
+    fn erasures_of(&self, owner: &Owner) -> impl Iterator<Item = (&Erasure, &Stored)> + use<'_> {
+        let succession = Vec::from_iter(self.succession(owner));
+        self.named(&owner.tenant).filter_map(as_erasure).filter(move |(erasure, stored)| {
+            succession
+                .iter()
+                .any(|(to, since)| *to == erasure.name.owner && *since <= erasure.revision(stored))
+        })
     }
 
     pub fn erasures(&self) -> impl Iterator<Item = (&Erasure, &Stored)> {
@@ -205,7 +265,7 @@ impl FromStr for ErasureKey {
     fn from_str(text: &str) -> Result<Self, BadResourceId> {
         let parse = || {
             let [owner, scope, number] = Vec::from_iter(text.split('/'))[..] else { return None };
-            let scope = ErasureScope::ALL.into_iter().find(|it| it.as_str() == scope)?;
+            let scope = ErasureScope::parse(scope)?;
             Some(Self { owner: Owner::parse(owner)?, scope, number: number.parse().ok()? })
         };
         parse().ok_or_else(|| BadResourceId { text: text.to_owned(), shape: "<owner>/<scope>/<number>" })

@@ -54,7 +54,8 @@ impl AccountState {
     }
 
     fn is_outdated(&self) -> bool {
-        let pages = u32::try_from(self.counted.items / PAGE as u64 + 1).unwrap_or(u32::MAX);
+        let pages = u32::try_from((self.counted.items + self.counted.transcripts) / PAGE as u64 + 1)
+            .unwrap_or(u32::MAX);
         self.added.is_much() || self.counted_at.is_none_or(|(at, _)| at.elapsed() > COUNTED_EACH * pages)
     }
 
@@ -187,7 +188,10 @@ impl Store {
     async fn count(&self, owner: &Owner) -> Result<Totals, Unavailable> {
         let sizes = self.list(&format!("{SIZES}/{owner}")).await?;
         let markers = self.markers(owner).await?;
-        let files = self.list(&format!("{FILES}/{owner}")).await?;
+        let mut files = self.list(&format!("{FILES}/{owner}")).await?;
+        if markers.iter().any(|marker| marker.item.kind == Kind::Transcripts) {
+            files.extend(self.list(&format!("{}/{owner}", Kind::Transcripts)).await?);
+        }
         let bytes = (sizes.len() + markers.len() + files.len()) * size_of::<Totals>();
         let sum = move || Totals::from_lists(&sizes, &markers, &files);
         let (totals, erased) = parse::in_turn(&owner.tenant, bytes, sum).await;

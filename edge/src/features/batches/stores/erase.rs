@@ -13,8 +13,9 @@ pub(crate) type Resisting = BTreeMap<StoredId, Unavailable>;
 impl Store {
     /// Erases all but its markers. It is out of sight after the first steps.
     pub(crate) async fn erase(&self, item: &Item) -> Result<(), Unavailable> {
-        let head = self.delete(&item.head()).await;
-        if item.kind != Kind::File {
+        let home = self.for_kind(item.kind);
+        let head = home.delete(&item.head()).await;
+        if !matches!(item.kind, Kind::File | Kind::Transcripts) {
             self.delete(&item.active()).await?;
             self.delete_all(&item.sizes()).await?;
         }
@@ -23,7 +24,7 @@ impl Store {
             self.vectors().delete_all(&item.directory()).await?;
         }
         // A hold on the head must not keep the prompts.
-        self.delete_all(&item.directory()).await.and(head)
+        home.delete_all(&item.directory()).await.and(head)
     }
 
     /// The same for items of one owner, who has `total` markers in all. It goes on past those that resist.
@@ -33,18 +34,21 @@ impl Store {
         markers: &[Marker],
         total: usize,
     ) -> Result<Resisting, Unavailable> {
-        let items = BTreeMap::from_iter(markers.iter().map(|marker| (&marker.item.id, &marker.item)));
+        let mut items = BTreeMap::from_iter(markers.iter().map(|marker| (&marker.item.id, &marker.item)));
         // One list of all that the owner has takes fewer requests than a list for each of many items.
-        if self.is_directory() || items.len() < FEW || items.len() < total / FEW {
-            let erase = async |item: Item| Some((item.id.clone(), self.erase(&item).await.err()?));
-            let at_once = if self.is_directory() { AT_ONCE } else { DELETES_AT_ONCE };
-            let erased = stream::iter(Vec::from_iter(items.into_values().cloned()))
-                .map(erase)
-                .buffer_unordered(at_once);
-            return Ok(erased.collect::<Vec<_>>().await.into_iter().flatten().collect());
+        let are_few = self.is_directory() || items.len() < FEW || items.len() < total / FEW;
+        // An agent stops writing when the head of its item is gone, so that must go before the list is made.
+        let singles = Vec::from_iter(
+            items.extract_if(.., |_, it| are_few || it.kind.is_for_agents()).map(|(_, it)| it.clone()),
+        );
+        let erase = async |item: Item| Some((item.id.clone(), self.erase(&item).await.err()?));
+        let at_once = if self.is_directory() { AT_ONCE } else { DELETES_AT_ONCE };
+        let erased = stream::iter(singles).map(erase).buffer_unordered(at_once);
+        let mut resisting: Resisting = erased.collect::<Vec<_>>().await.into_iter().flatten().collect();
+        if items.is_empty() {
+            return Ok(resisting);
         }
         let kinds = BTreeSet::from_iter(items.values().map(|item| item.kind.as_str()));
-        let mut resisting = Resisting::new();
         let mut directories =
             Vec::from_iter([ACTIVE].into_iter().chain(kinds).chain([SIZES]).map(|it| (self, it)));
         if items.values().any(|item| item.kind == Kind::VectorStore) {

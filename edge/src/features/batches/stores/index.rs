@@ -60,6 +60,11 @@ impl Store {
 }
 
 impl Index<'_> {
+    /// The oldest first.
+    pub(crate) async fn all(&self) -> Result<Vec<Marker>, Unavailable> {
+        Ok(self.read("", |_| false, usize::MAX).await?.markers)
+    }
+
     /// At least `wanted` markers from the start of a page on, in its order, unless there are fewer.
     pub(crate) async fn page(&self, page: &Page, wanted: usize, now: UnixMs) -> Result<Run, Unavailable> {
         // A request takes no less for fewer names, and a directory is listed whole.

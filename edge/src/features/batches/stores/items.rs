@@ -47,7 +47,7 @@ impl Store {
                 }
                 Some(_) | None => return Ok(false),
             },
-            Kind::VectorStore | Kind::Indexing => return Ok(false),
+            Kind::VectorStore | Kind::Indexing | Kind::Transcripts | Kind::Export => return Ok(false),
             Kind::Job | Kind::Response if self.checked_size(&item.head()).await?.is_none() => {
                 return Ok(false);
             }

@@ -6,7 +6,7 @@ use super::mount::Mount;
 use super::vector_store::KnownCatalog;
 use crate::base::metrics::Metrics;
 use crate::base::refusal::Refusal;
-use batch::names::Item;
+use batch::names::{Item, Kind};
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
@@ -30,6 +30,7 @@ use tokio::time::{sleep, timeout};
 use types::RegionName;
 use types::admin::stores::SweptStore;
 use types::destination::{Cloud, Destination, StoreUrl};
+use types::manifest::JOBS_PREFIX;
 
 pub(crate) struct Store {
     pub(crate) region: RegionName,
@@ -61,6 +62,8 @@ pub(crate) struct Store {
     pub(super) health: Mutex<StoreHealth>,
     /// See [`Self::vectors`].
     vectors: OnceLock<Box<Store>>,
+    /// See [`Self::for_kind`].
+    for_agents: OnceLock<Box<Store>>,
     /// What this edge has last read of vector stores, each with its weight.
     pub(super) catalogs: Cache<Item, (Arc<KnownCatalog>, u32)>,
 }
@@ -136,10 +139,23 @@ impl Store {
 
     /// The part of it that search replicas may read.
     pub(crate) fn vectors(&self) -> &Self {
-        self.vectors.get_or_init(|| {
-            let url = self.url.clone().join(vectors::names::PREFIX.trim_end_matches('/'));
-            Self::at(self.region.clone(), self.named.clone(), url, &self.prefix[0], &self.requests).into()
-        })
+        self.vectors.get_or_init(|| self.part(vectors::names::PREFIX))
+    }
+
+    /// The part of it that has the objects of such an item.
+    pub(crate) fn for_kind(&self, kind: Kind) -> &Self {
+        if kind.is_for_agents() { self.for_agents.get_or_init(|| self.part(JOBS_PREFIX)) } else { self }
+    }
+
+    fn part(&self, prefix: &str) -> Box<Self> {
+        let url = self.url.clone().join(prefix.trim_end_matches('/'));
+        Self::at(self.region.clone(), self.named.clone(), url, &self.prefix[0], &self.requests).into()
+    }
+
+    /// The URL of the directory of an item.
+    pub(crate) fn url_of(&self, item: &Item) -> String {
+        let part = self.for_kind(item.kind);
+        part.url.clone().join(&part.prefix.join("/")).join(&item.directory()).to_string()
     }
 
     /// The URL below which its names are.
@@ -158,6 +174,7 @@ impl Store {
         Self {
             mount: None,
             vectors: OnceLock::new(),
+            for_agents: OnceLock::new(),
             catalogs: catalogs.weigher(|_, (_, files): &(_, u32)| *files).build(),
             prefix: [cluster.to_owned(), region.to_string()],
             region,

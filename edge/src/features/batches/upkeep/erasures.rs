@@ -1,6 +1,7 @@
 //! Carries out the erasures that have not ended, a few at a time, until nothing of each is left in this store.
 
-use super::{TICK, Upkeep};
+use super::{TICK, Upkeep, persons};
+use crate::features::batches::retention;
 use crate::features::batches::stores::store::Unavailable;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -8,7 +9,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use types::intent::{ErasureKey, ErasureScope, Revision};
+use types::intent::{ErasureKey, Revision};
 
 /// An order, by its age.
 type OrderId = (Revision, ErasureKey);
@@ -56,9 +57,8 @@ pub(super) async fn keep_erasing(upkeep: &Upkeep) {
 
 fn open_orders(Upkeep { edge, store, .. }: &Upkeep) -> Vec<OrderId> {
     let orders = edge.stores.orders();
-    let open = orders
-        .erasures()
-        .filter(|(it, _)| it.ended_unix_ms.is_none() && it.covers(ErasureScope::Files, &store.region));
+    let open =
+        orders.erasures().filter(|(it, _)| it.ended_unix_ms.is_none() && it.concerns_store(&store.region));
     open.map(|(erasure, stored)| (erasure.revision(stored), erasure.name.clone())).collect()
 }
 
@@ -109,15 +109,16 @@ async fn erase(
     let owners = edge.stores.orders().with_adopted(&order.owner);
     let mut result = Ok(());
     for owner in &owners {
-        let Some(revision) = edge.stores.erased_before(owner, &store.region) else { continue };
-        let mut markers = store.markers(owner).await?;
-        let total = markers.len();
-        markers.retain(|marker| marker.revision < revision);
+        let standing = retention::standing(edge, owner, &store.region);
+        let all = store.markers(owner).await?;
+        let total = all.len();
+        let (mut markers, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|it| standing.is_erased(it));
+        markers.extend(persons::erase(upkeep, order.scope, &others, &note_left).await?);
         if markers.is_empty() {
             continue;
         }
         note_left(markers.len());
-        let resisting = store.erase_all(owner, &markers, total).await?;
+        let resisting = upkeep.erase_all(owner, &markers, total).await?;
         note_left(resisting.len());
         result = store.unmark(&markers, &resisting).await.and(result);
         store.note_erased(owner);

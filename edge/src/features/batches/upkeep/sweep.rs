@@ -126,7 +126,7 @@ impl Sweep {
         }
         let mut erased = Ok(());
         if !due.is_empty() {
-            let resisting = store.erase_all(owner, &due, markers.len()).await;
+            let resisting = upkeep.erase_all(owner, &due, markers.len()).await;
             self.items += resisting.as_ref().map_or(due.len(), BTreeMap::len) as u64;
             erased = store.unmark(&due, &resisting?).await;
             store.note_erased(owner);
@@ -153,7 +153,7 @@ impl Sweep {
         for of_item in markers.chunk_by(|one, other| one.item == other.item) {
             tokio::task::coop::consume_budget().await;
             let Some(fate) = standing.fate_of_item(of_item, grace, known) else { continue };
-            is_cut_short |= fate.hidden_from.is_some() && !standing.is_erased(of_item[0].revision);
+            is_cut_short |= fate.hidden_from.is_some() && !standing.is_erased(&of_item[0]);
             if fate.erased_at <= now.earlier {
                 due.extend_from_slice(of_item);
                 continue;

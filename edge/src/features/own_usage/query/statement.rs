@@ -4,7 +4,7 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use time::{Duration, OffsetDateTime};
-use types::intent::{Expiry, Key, Limits, Tenant};
+use types::intent::{Expiry, Key, Limits, Tenant, Transcripts};
 use types::roll_up::Sums;
 use types::spending::MS_AN_HOUR;
 use types::spending::ReservationRecord;
@@ -30,6 +30,9 @@ pub(super) struct Statement<'a> {
     tenant: Option<TenantPart<'a>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     reservations: Vec<ReservationPart>,
+    /// Set if chats of the tenant are kept.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    transcripts: Option<Transcripts>,
 }
 
 #[derive(Serialize)]
@@ -105,11 +108,16 @@ impl<'a> Statement<'a> {
             key,
             tenant,
             reservations: Vec::new(),
+            transcripts: None,
         }
     }
 
     pub(super) fn with_reservations(self, reservations: Vec<ReservationPart>) -> Self {
         Self { reservations, ..self }
+    }
+
+    pub(super) fn with_transcripts(self, transcripts: Option<Transcripts>) -> Self {
+        Self { transcripts, ..self }
     }
 }
 

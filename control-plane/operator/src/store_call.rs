@@ -1,0 +1,31 @@
+//! Asks an edge to do something in a store. Operators need no credentials of their own for that.
+
+use crate::error::{Conflict, Failure, Result};
+use crate::{Cluster, Error};
+use client::operator::processes::Process;
+use serde::de::DeserializeOwned;
+use types::RegionName;
+use types::admin::store_call::StoreCall;
+
+/// An edge of this region. What it reads from that region's store stays there.
+pub(crate) async fn edge_in(cluster: &Cluster, region: &RegionName) -> Result<Process> {
+    let mut edges = cluster.edges().await;
+    edges.retain(|edge| edge.host.region == *region);
+    let ready_first = edges.into_iter().min_by_key(|edge| !edge.status.waits_for.is_empty());
+    ready_first.ok_or_else(|| Error::unavailable(format!("no edge of {region} reaches a voter")))
+}
+
+pub(crate) async fn bytes(edge: &Process, call: &StoreCall) -> Result<Vec<u8>> {
+    let response = edge.store(call).await?;
+    match response.status {
+        200 => Ok(response.body.into()),
+        400 | 404 => {
+            Err(Error::NeedsUpgrade(format!("edge {} runs an older release; upgrade it", edge.host)))
+        }
+        _ => Err(Conflict::State(String::from_utf8_lossy(&response.body).into_owned()).into()),
+    }
+}
+
+pub(crate) async fn json<T: DeserializeOwned>(edge: &Process, call: &StoreCall) -> Result<T> {
+    Ok(proto::json::parse("response", &bytes(edge, call).await?).map_err(Failure::BadReply)?)
+}

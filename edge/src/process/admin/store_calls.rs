@@ -1,0 +1,44 @@
+//! Carries out what admins ask of this edge in the stores. Only a voter passes such a call on; the admin port has no way to.
+
+use crate::Edge;
+use crate::features::transcripts::export::Exports;
+use crate::features::transcripts::{stock, writer};
+use bytes::Bytes;
+use std::sync::Arc;
+use std::time::Duration;
+use types::admin::store_call::StoreCall;
+
+type AnyError = Box<dyn std::error::Error + Send + Sync>;
+
+pub(crate) async fn answer(edge: Arc<Edge>, exports: Arc<Exports>, call: StoreCall) -> Result<Bytes, String> {
+    if !edge.stores.follower_state().is_current {
+        return Err("the edge has not received the latest changes; try again in a moment".to_owned());
+    }
+    let late = |_| format!("its store has not responded within {} s", CALL_MAX.as_secs());
+    tokio::time::timeout(CALL_MAX, run(&edge, &exports, call))
+        .await
+        .map_err(late)?
+        .map_err(|error| error.to_string())
+}
+
+async fn run(edge: &Arc<Edge>, exports: &Arc<Exports>, call: StoreCall) -> Result<Bytes, AnyError> {
+    Ok(match call {
+        StoreCall::Flush(tenant) => proto::json::text(&writer::flush(edge, Some(&tenant)).await).into(),
+        StoreCall::Export(wanted) => proto::json::text(&exports.begin(edge, wanted)?).into(),
+        StoreCall::ShowExport(name) => {
+            proto::json::text(&stock::find_export(edge, &name).await?.about).into()
+        }
+        StoreCall::ReadExport { name, offset } => {
+            stock::find_export(edge, &name).await?.read(offset..offset.saturating_add(PART_BYTES)).await?
+        }
+        StoreCall::RemoveExport(name) => {
+            stock::find_export(edge, &name).await?.remove().await?;
+            Bytes::new()
+        }
+    })
+}
+
+/// Voters wait a little longer.
+const CALL_MAX: Duration = Duration::from_secs(4);
+/// Less than a response to a voter may have.
+const PART_BYTES: u64 = 2 << 20;
