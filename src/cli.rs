@@ -69,6 +69,9 @@ enum Command {
     /// Chats that are kept for training: export or erase them
     #[command(subcommand)]
     Transcript(commands::transcript::Transcript),
+    /// Your own programs on idle GPUs, such as training
+    #[command(subcommand)]
+    Job(commands::job::Job),
     /// Where tenants' files are kept; erase a tenant's data
     #[command(subcommand)]
     Store(commands::store::Store),
@@ -153,6 +156,17 @@ enum Command {
     GpuTest {
         /// As `nvidia-smi -L` shows it
         uuid: String,
+    },
+    /// Run the program of a job, and leave none of its processes behind; region agents do this in a child process
+    #[command(hide = true)]
+    JobReaper {
+        /// The most memory of all its processes; 0 for no limit
+        #[arg(long, value_name = "GIB")]
+        memory_gib: u32,
+        /// The program
+        program: OsString,
+        /// Its arguments
+        args: Vec<OsString>,
     },
     /// What the pods of the Helm chart run
     #[command(hide = true, subcommand)]
@@ -251,6 +265,7 @@ impl Command {
             Self::Guard(guard) => block_on(guard.run())?,
             Self::Batch(batch) => block_on(batch.run())?,
             Self::Transcript(transcript) => block_on(transcript.run())?,
+            Self::Job(job) => return block_on(job.run()),
             Self::Store(store) => block_on(store.run())?,
             Self::Usage(usage) => return block_on(usage.run()),
             Self::Model(model) => model.run()?,
@@ -277,6 +292,9 @@ impl Command {
             Self::Access(access) => access.run()?,
             Self::Run(process) => process.run()?,
             Self::GpuTest { uuid } => gpu::self_test(&uuid)?,
+            Self::JobReaper { memory_gib, program, args } => {
+                region_agent::jobs::reaper::run(&program, &args, memory_gib)?;
+            }
             Self::Pod(pod) => pod.run()?,
             Self::Completion { shell } => {
                 let mut script = Vec::new();

@@ -30,6 +30,7 @@ pub mod hosts;
 pub mod import;
 pub mod invite;
 pub mod issuer;
+pub mod job;
 pub mod key;
 pub mod limits;
 pub mod live_view;

@@ -16,7 +16,8 @@ use tonic::{Code, Status};
 use tracing::warn;
 use types::access::{Act, Action, Bearer, Digest, Holder, Level};
 use types::intent::{
-    Change, ClientId, Expect, Key, Kind, Operation, Reason, Resource, RolloutState, Rotation, Tenant, Write,
+    Change, ClientId, Expect, Key, Kind, Operation, Reason, Resource, ResourceId, RolloutState, Rotation,
+    Tenant, Write,
 };
 use types::{ClusterVersion, UnixMs};
 
@@ -90,7 +91,11 @@ impl AccessControl {
         changes: &[Change],
     ) -> Result<(), Status> {
         let Some(level) = level else { return Ok(()) };
-        let puts = changes.iter().filter(|change| matches!(change.operation, Operation::Put(_)));
+        // Only an admin can erase the files of a job, which nothing finds after its removal.
+        let counts = |change: &&Change| {
+            matches!(change.operation, Operation::Put(_) | Operation::Delete(ResourceId::GpuJob(_)))
+        };
+        let puts = changes.iter().filter(counts);
         let Some(id) = puts.map(|change| change.operation.id()).find(|id| id.kind().rules().put_by > level)
         else {
             return Ok(());
@@ -100,7 +105,7 @@ impl AccessControl {
         self.unless_denied(caller, Err(Status::permission_denied(why)))
     }
 
-    /// Fails if a write keeps more chats than before, and its caller is no admin. Returns its entries for the audit log.
+    /// Fails if a write keeps more chats than before or reads an export, and its caller is no admin. Returns its entries for the audit log.
     pub(crate) fn check_transcripts(
         &self,
         caller: &Name,
@@ -291,7 +296,10 @@ fn guarded_as(state: &State, change: &Change) -> Vec<Kind> {
         Operation::Put(resource) => resource,
     };
     // A way back must not wait for a second operator.
-    if matches!(resource, Resource::Rollout(rollout) if rollout.state == RolloutState::Aborted) {
+    let is_cancellation = matches!(resource, Resource::GpuJob(job) if job.end.is_some());
+    if is_cancellation
+        || matches!(resource, Resource::Rollout(rollout) if rollout.state == RolloutState::Aborted)
+    {
         return Vec::new();
     }
     let mut kinds = resource.kind().rules().approved_as.to_vec();

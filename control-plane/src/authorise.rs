@@ -50,7 +50,7 @@ fn purpose(call: &str) -> &'static str {
         "Processes/Log" => "reading logs",
         "Processes/TestServer" => "testing a server",
         "Processes/Lift" => "lifting a suspension",
-        "Processes/Store" => "exporting transcripts",
+        "Processes/Store" => "using exports of transcripts, or the files of jobs",
         "Processes/Upgrade" => "upgrading hosts",
         "Processes/HoldDrill" | "Processes/Fault" => "running a drill",
         "Uploads/Append" => "uploading files",

@@ -7,6 +7,7 @@
 
 mod customers;
 mod drivers;
+mod gpu_jobs;
 pub(crate) mod job;
 pub(crate) mod keda;
 mod metrics;
@@ -35,6 +36,7 @@ use types::admin::rollouts::{Standing, Supply};
 use types::briefing::Speeds;
 use types::fleet::ScalerReport;
 use types::intent::{Change, Kind, PoolKey, Resource, ResourceId, Stored};
+use types::jobs::JobStanding;
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -62,6 +64,7 @@ struct Latest {
     headroom: Vec<Headroom>,
     supply: Vec<Supply>,
     rollouts: Vec<Standing>,
+    jobs: Vec<JobStanding>,
     took: Duration,
 }
 
@@ -131,7 +134,9 @@ impl Fleet {
         let (mut round, judged) = self.with_facts(decide).await?;
         let (plans, headroom, supply) =
             (take(&mut round.plans), take(&mut round.headroom), take(&mut round.supply));
-        let latest = Latest { plans, headroom, supply, rollouts: judged.standings, took: began.elapsed() };
+        let jobs = take(&mut round.jobs);
+        let latest =
+            Latest { plans, headroom, supply, jobs, rollouts: judged.standings, took: began.elapsed() };
         *self.0.latest.lock() = Arc::new(latest);
         Ok((round, judged.changes))
     }
@@ -192,9 +197,12 @@ impl Fleet {
                 .chain(&customers.policies)
                 .chain(&customers.tenants);
             let stored: Vec<Arc<Stored>> = stored.cloned().collect();
+            let jobs = gpu_jobs::unended(&state);
             drop(state);
             *intent = Arc::new(
-                Intent::new(revision, stored.iter().map(AsRef::as_ref)).with_cluster_version(version),
+                Intent::new(revision, stored.iter().map(AsRef::as_ref))
+                    .with_cluster_version(version)
+                    .with_jobs(jobs),
             );
         }
         intent.clone()

@@ -11,7 +11,7 @@ use types::intent::{Change, Erasure, Expect, Kind, Operation, Resource, Resource
 use types::{NodeKey, RegionName, UnixMs};
 
 pub(crate) struct StoreFacts {
-    /// Regions, former stores, erasures and adoptions.
+    /// Regions, former stores, erasures, adoptions and jobs on idle GPUs.
     resources: Vec<Arc<Stored>>,
     /// The store of each region, and then the former ones. `None` is the default directory.
     stores: Vec<(RegionName, Option<String>, bool)>,
@@ -22,7 +22,7 @@ pub(crate) struct StoreFacts {
 
 impl StoreFacts {
     pub(crate) fn from_state(state: &State, edges: BTreeMap<NodeKey, Arc<Demand>>) -> Self {
-        let kinds = [Kind::Region, Kind::FormerStore, Kind::Erasure, Kind::Adoption];
+        let kinds = [Kind::Region, Kind::FormerStore, Kind::Erasure, Kind::Adoption, Kind::GpuJob];
         Self::new(kinds.into_iter().flat_map(|kind| state.by_kind(kind)).cloned().collect(), edges)
     }
 
@@ -133,6 +133,12 @@ impl StoreFacts {
                 let stores = self.edges.get(edge).and_then(|demand| demand.stores.as_ref());
                 stores.is_some_and(|stores| stores.revision >= former.replaced)
             };
+            // No edge counts the files of a job without a tenant.
+            let may_use_it = |job: &Arc<Stored>| {
+                matches!(&job.resource, Resource::GpuJob(job)
+                    if *job.region() == former.region && job.id.created() < stored.created_unix_ms + HEARD_WITHIN)
+            };
+            let is_empty = is_empty && !self.resources.iter().any(may_use_it);
             is_empty && (former.url.is_none() || !reports.is_empty()) && known().iter().all(has_heard)
         };
         self.resources.iter().filter(is_needless).map(|stored| stored.resource.id()).collect()
@@ -184,6 +190,8 @@ impl StoreFacts {
 
 /// An edge that has been away for up to this long still finds the order.
 const ERASURE_KEPT: Duration = Duration::from_hours(7 * 24);
+/// An edge may begin a job in a store for this long after the region has left that.
+const HEARD_WITHIN: Duration = Duration::from_mins(1);
 /// Longer than any tenant may keep files.
 const ADOPTION_KEPT: Duration = Duration::from_hours(370 * 24);
 const ERASURES_SHOWN_MAX: usize = 200;

@@ -3,6 +3,7 @@
 pub(crate) mod adapters;
 pub(crate) mod batches;
 pub(crate) mod cache;
+pub(crate) mod gpu_jobs;
 pub(crate) mod guards;
 pub(crate) mod issuers;
 pub(crate) mod kept_responses;

@@ -242,7 +242,7 @@ fn collection(kind: batch::names::Kind) -> Option<&'static str> {
         Kind::Job => Some("/v1/batches"),
         Kind::Response => Some("/v1/responses"),
         Kind::VectorStore | Kind::Indexing => Some("/v1/vector_stores"),
-        Kind::Transcripts | Kind::Export => None,
+        Kind::Transcripts | Kind::Export | Kind::GpuJob => None,
     }
 }
 

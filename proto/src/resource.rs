@@ -2,6 +2,7 @@
 
 mod deployment;
 mod domain;
+mod gpu_job;
 mod guard;
 mod issuer;
 mod node;
@@ -16,7 +17,7 @@ use std::fmt::Display;
 use std::str::FromStr;
 use types::intent::{
     Drain, Freeze, Key, Limits, Model, NearAction, NearLimit, OnStale, Policy, Region, Resource, Resume,
-    Revision, Stored, Tenant, Transcripts, Zone,
+    Revision, SearchModels, Stored, Tenant, Transcripts, Zone,
 };
 use types::{KeyHash, ModelName, Money, Price, Priority, RegionName, UnixMs};
 
@@ -71,8 +72,8 @@ impl From<&Resource> for v1::Resource {
                 subjects_share: policy.subjects_share,
                 live_tool_calls: policy.live_tool_calls,
                 service_tiers: policy.service_tiers,
-                embedder: policy.embedder.as_ref().map(ToString::to_string),
-                reranker: policy.reranker.as_ref().map(ToString::to_string),
+                embedder: policy.search.embedder.as_ref().map(ToString::to_string),
+                reranker: policy.search.reranker.as_ref().map(ToString::to_string),
                 transcripts: policy
                     .transcripts
                     .map(|it| v1::Transcripts { keep_seconds: it.keep_seconds, per_million: it.per_million }),
@@ -150,6 +151,7 @@ impl From<&Resource> for v1::Resource {
             Resource::FormerStore(it) => Wire::FormerStore(it.into()),
             Resource::Erasure(it) => Wire::Erasure((&**it).into()),
             Resource::Adoption(it) => Wire::Adoption(it.into()),
+            Resource::GpuJob(it) => Wire::GpuJob((&**it).into()),
             Resource::Drain(drain) => Wire::Drain(v1::Drain {
                 scope: drain.scope.to_string(),
                 reason: drain.reason.clone(),
@@ -227,8 +229,11 @@ impl TryFrom<v1::Resource> for Resource {
                 subjects_share: policy.subjects_share,
                 live_tool_calls: policy.live_tool_calls,
                 service_tiers: policy.service_tiers,
-                embedder: optional("embedder", policy.embedder)?,
-                reranker: optional("reranker", policy.reranker)?,
+                search: SearchModels {
+                    embedder: optional("embedder", policy.embedder)?,
+                    reranker: optional("reranker", policy.reranker)?,
+                }
+                .into(),
                 transcripts: policy
                     .transcripts
                     .map(|it| Transcripts { keep_seconds: it.keep_seconds, per_million: it.per_million })
@@ -301,6 +306,7 @@ impl TryFrom<v1::Resource> for Resource {
             Wire::FormerStore(it) => Ok(Self::FormerStore(it.try_into()?)),
             Wire::Erasure(it) => Ok(Self::Erasure(Box::new(it.try_into()?))),
             Wire::Adoption(it) => Ok(Self::Adoption(it.try_into()?)),
+            Wire::GpuJob(it) => Ok(Self::GpuJob(Box::new(it.try_into()?))),
             Wire::Drain(drain) => Ok(Self::Drain(Drain {
                 scope: parse("scope", &drain.scope)?,
                 reason: drain.reason,

@@ -49,6 +49,74 @@ pub struct Adoption {
     #[prost(uint64, tag = "2")]
     pub heir_created_unix_ms: u64,
 }
+/// Cluster version 35 or later.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GpuJob {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub program: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "4")]
+    pub args: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "5")]
+    pub needs: ::core::option::Option<Needs>,
+    #[prost(message, optional, tag = "6")]
+    pub base: ::core::option::Option<JobBase>,
+    #[prost(string, optional, tag = "7")]
+    pub owner: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, tag = "8")]
+    pub store: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "9")]
+    pub export: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, tag = "10")]
+    pub complete_when: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "11")]
+    pub price_nanos: u64,
+    #[prost(uint32, tag = "12")]
+    pub attempt: u32,
+    #[prost(string, repeated, tag = "13")]
+    pub nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "14")]
+    pub tally: ::core::option::Option<JobTally>,
+    #[prost(message, optional, tag = "15")]
+    pub end: ::core::option::Option<JobEnd>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JobBase {
+    #[prost(string, tag = "1")]
+    pub model: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub version: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JobTally {
+    #[prost(uint64, optional, tag = "1")]
+    pub checkpoint: ::core::option::Option<u64>,
+    #[prost(uint32, tag = "2")]
+    pub preemptions: u32,
+    #[prost(uint32, tag = "3")]
+    pub futile_preemptions: u32,
+    #[prost(uint32, tag = "4")]
+    pub failures: u32,
+    #[prost(uint64, tag = "5")]
+    pub kept_gpu_ms: u64,
+    #[prost(uint64, tag = "6")]
+    pub lost_gpu_ms: u64,
+    #[prost(uint64, tag = "7")]
+    pub unsaved_gpu_ms: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JobEnd {
+    /// "succeeded", "failed" or "cancelled".
+    #[prost(string, tag = "1")]
+    pub outcome: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub unix_ms: u64,
+    #[prost(string, tag = "3")]
+    pub detail: ::prost::alloc::string::String,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Zone {
     #[prost(string, tag = "1")]
@@ -1236,7 +1304,7 @@ pub struct AcmeState {
 pub struct Resource {
     #[prost(
         oneof = "resource::Resource",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26"
     )]
     pub resource: ::core::option::Option<resource::Resource>,
 }
@@ -1294,6 +1362,8 @@ pub mod resource {
         Adoption(super::Adoption),
         #[prost(message, tag = "25")]
         Tool(super::Tool),
+        #[prost(message, tag = "26")]
+        GpuJob(super::GpuJob),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]

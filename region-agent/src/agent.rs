@@ -14,7 +14,7 @@ use crate::replicas::launch::Launcher;
 use crate::replicas::{Options, Replicas};
 use crate::servers;
 use crate::supervisor::life::Stage;
-use crate::{engine_logs, intent, preflight};
+use crate::{engine_logs, intent, jobs, preflight};
 use axum::routing::get;
 use client::follow::OpenError;
 use client::process_stream::{ENGINE_LOGS, Process};
@@ -105,11 +105,13 @@ async fn serve(config: Config, shutdown: CancellationToken) -> Result<(), StartE
     });
     let status = replicas.status();
     let drain = CancellationToken::new();
-    node.gpus.watch(gpu::Gpus::watch(config.program.clone()).await);
+    node.gpus.watch(gpu::Gpus::watch(config.program.clone()).await, config.job_idle);
     let (built_in, with_planned) = watch::channel(None);
     let replicas = replicas.run(with_planned, drain.clone());
     let host = Host { node: node.clone(), config: Arc::new(config.clone()), processes: processes.clone() };
     let planned = pools::run(host.clone(), intent.desired.clone(), built_in, drain.clone());
+    let stop_jobs = CancellationToken::new();
+    let jobs = jobs::run(host.clone(), intent.desired.clone(), stop_jobs.clone());
     let servers = servers::run(host, intent.desired.clone(), drain.clone());
     let engines = [tokio::spawn(replicas), tokio::spawn(servers), tokio::spawn(planned)];
 
@@ -164,6 +166,8 @@ async fn serve(config: Config, shutdown: CancellationToken) -> Result<(), StartE
     let offer = sockets.serving().await;
     processes.set_shared(false);
     processes.forget_inherited();
+    // Only now, because the agent that this one replaces has the same directories.
+    let jobs = tokio::spawn(jobs);
 
     let replaced = async {
         match offer {
@@ -171,7 +175,10 @@ async fn serve(config: Config, shutdown: CancellationToken) -> Result<(), StartE
             None => std::future::pending().await,
         }
     };
-    if shutdown.run_until_cancelled(replaced).await.is_some() {
+    let is_replaced = shutdown.run_until_cancelled(replaced).await.is_some();
+    // The next agent could not learn how an adopted process ends, so jobs give way.
+    stop_jobs.cancel();
+    if is_replaced {
         info!(in_flight = node.in_flight.len(), "another agent has taken over; running requests may finish");
         processes.set_shared(true);
         engines.iter().for_each(JoinHandle::abort);
@@ -185,7 +192,7 @@ async fn serve(config: Config, shutdown: CancellationToken) -> Result<(), StartE
         close.cancel();
     }
     // Edges and voters may keep idle connections open, which must not keep the agent from ending.
-    let closed = async { tokio::join!(listeners.wait(), clients.wait()) };
+    let closed = async { tokio::join!(listeners.wait(), clients.wait(), jobs) };
     if tokio::time::timeout(CLOSE_MAX, closed).await.is_err() {
         warn!("some connections did not close in time; ending anyway");
     }

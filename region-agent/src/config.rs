@@ -6,7 +6,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
-use types::{DialMap, Engine, EngineRelease, NodeKey, NodeName, RegionName, ZoneName};
+use types::{DialMap, Engine, EngineRelease, NodeKey, NodeName, ProgramName, RegionName, ZoneName};
 
 pub use configuration::region_agent::File;
 
@@ -31,6 +31,10 @@ pub struct Config {
     pub program: PathBuf,
     /// Program and first arguments, by `KIND` or `KIND@RELEASE`.
     pub commands: BTreeMap<String, Vec<String>>,
+    /// The same for jobs.
+    pub programs: BTreeMap<ProgramName, Vec<String>>,
+    pub job_idle: Duration,
+    pub job_upload_bytes_per_second: u64,
     pub weights: PathBuf,
     pub weights_bytes: Option<u64>,
     pub dcgm_names: bool,
@@ -74,6 +78,13 @@ impl TryFrom<File> for Config {
         check.range("drain_seconds", file.drain_seconds, 0, DRAIN_SECONDS_MAX);
         let program = check.program(file.program);
         file.commands.iter().for_each(|(entry, command)| check.command(entry, command));
+        for (name, _) in file.programs.iter().filter(|(_, command)| command.is_empty()) {
+            check.problem(format!("programs.{name}"), "must name a program");
+        }
+        let job_idle_seconds = file.job_idle_seconds.unwrap_or(60);
+        check.range("job_idle_seconds", job_idle_seconds, 1, 24 * 3600);
+        let job_upload_mib = file.job_upload_mib_per_second.unwrap_or(100);
+        check.range("job_upload_mib_per_second", job_upload_mib, 1, 100_000);
         if let Some(gib) = file.weights_gib {
             check.range("weights_gib", gib, 1, WEIGHTS_GIB_MAX);
         }
@@ -109,6 +120,9 @@ impl TryFrom<File> for Config {
                 handover: file.handover,
                 program,
                 commands: file.commands,
+                programs: file.programs,
+                job_idle: Duration::from_secs(job_idle_seconds),
+                job_upload_bytes_per_second: job_upload_mib << 20,
                 dcgm_names: file.dcgm_names,
                 labels: file.labels,
             }),

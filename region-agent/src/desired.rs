@@ -8,8 +8,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use types::intent::{
-    self, Deployment, EngineSettings, NodeKey, NodeKind, OpenAiServer, ReplicaState, Resource, Supervision,
-    Traffic, Version, VersionSettings,
+    self, Deployment, EngineSettings, GpuJob, NodeKey, NodeKind, OpenAiServer, ReplicaState, Resource,
+    Supervision, Traffic, Version, VersionSettings,
 };
 use types::{ModelName, ModelVersion, NodeName, RegionName};
 use weights::Catalog;
@@ -52,6 +52,8 @@ pub struct Desired {
     pub drains: BTreeMap<ModelName, Duration>,
     /// The deployments that have replicas in this region, or may get some.
     pub deployments: Vec<Deployment>,
+    /// The jobs of this region that have not ended, on any of its nodes.
+    pub jobs: Vec<GpuJob>,
     pub catalog: Arc<Catalog>,
 }
 
@@ -84,6 +86,7 @@ pub fn desired<'a>(
     let mut deployments: BTreeMap<&ModelName, &Deployment> = BTreeMap::new();
     let (mut pools, mut agents) = (Vec::new(), BTreeMap::new());
     let mut traffic: BTreeMap<&ModelName, Traffic<'_>> = BTreeMap::new();
+    let mut jobs = Vec::new();
     for resource in resources {
         match resource {
             Resource::Rollout(rollout) => traffic.entry(&rollout.model).or_default().rollout = Some(rollout),
@@ -107,6 +110,7 @@ pub fn desired<'a>(
             Resource::Deployment(deployment) => {
                 deployments.insert(&deployment.model, deployment);
             }
+            Resource::GpuJob(job) if *job.region() == node.region && job.end.is_none() => jobs.push(&**job),
             _ => {}
         }
     }
@@ -157,6 +161,12 @@ pub fn desired<'a>(
                 },
             );
         }
+    }
+    for job in jobs.into_iter().filter(|_| is_known) {
+        let base = job.base.as_ref().and_then(|base| versions.get(&base.version));
+        desired.files.extend(base.and_then(|base| base.source.strip_prefix(FILE)).map(str::to_owned));
+        desired.files.extend(job.needs.files.iter().cloned());
+        desired.jobs.push(job.clone());
     }
     let is_prefetched =
         |it: &&&Version| is_known && it.origin.is_some() && it.prefetch.contains(&node.region);

@@ -1,18 +1,22 @@
 //! Hands the GPUs of this node to replicas: each whole to one, or in shares to several. The rule is that of
-//! [`types::gpus`].
+//! [`types::gpus`]. Jobs get a [`loan`] of those that are idle.
 
 mod devices;
+mod loan;
 mod turn;
 
 pub(crate) use devices::Devices;
+pub(crate) use loan::Loan;
 pub(crate) use turn::Turn;
 
 use devices::DeviceList;
 use futures_util::future::try_join_all;
 use gpu::{Fault, Gpu, Reading};
+use loan::Loans;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use types::gpus::{GpuReport, GpuShare, Vendor, assign, suitable, tolerated_mib};
 use types::intent::{Needs, Supervision};
 use types::{Engine, ModelName, NodeName};
@@ -47,6 +51,7 @@ struct Users {
     visible: Vec<DeviceList>,
     /// GPUs that have passed their self-test, and under which no engine has failed since.
     trusted: BTreeSet<String>,
+    loans: Loans,
 }
 
 /// The GPUs of one replica. Dropping it frees them.
@@ -65,7 +70,8 @@ pub(crate) struct Successions {
 }
 
 impl Gpus {
-    pub(crate) fn watch(&self, hardware: gpu::Gpus) {
+    pub(crate) fn watch(&self, hardware: gpu::Gpus, job_idle: Duration) {
+        self.0.users.lock().loans = Loans::new(job_idle, host_memory_gib());
         self.0.users.lock().visible = DeviceList::all_in(|name| std::env::var(name).ok());
         let _ = self.0.hardware.set(hardware);
     }
@@ -101,7 +107,8 @@ impl Gpus {
     }
 
     pub(crate) fn reports(&self, reading: &Reading) -> Vec<GpuReport> {
-        let users = self.0.users.lock();
+        let mut users = self.0.users.lock();
+        users.refresh(reading);
         reading.gpus.iter().map(|gpu| users.report(gpu)).collect()
     }
 
@@ -114,6 +121,7 @@ impl Gpus {
     ) -> Result<Claim, String> {
         let (claim, untested) = {
             let (reading, mut users) = (self.reading(), self.0.users.lock());
+            users.refresh(&reading);
             let uuids = users.choose(&reading, replica, needs)?;
             // A test would take memory from the engines that are there, and disturb one that measures it.
             let needs_test = |uuid: &&String| {
@@ -123,6 +131,7 @@ impl Gpus {
             users.add(&reading, replica, &uuids, needs);
             (Claim { gpus: self.clone(), replica: replica.clone(), uuids }, untested)
         };
+        self.recall(&claim.uuids).await?;
         if let Some(hardware) = self.0.hardware.get() {
             try_join_all(untested.iter().map(|uuid| hardware.test(uuid))).await?;
         }
@@ -173,15 +182,22 @@ impl Users {
         let user =
             self.claimed.get(&gpu.uuid).or(shares.first().map(|share| &share.user)).or(pinned).cloned();
         let is_hidden = self.visible.iter().any(|list| list.hides(gpu));
-        let is_busy = !gpu.is_idle() && !self.is_lent(gpu);
-        let used_mib = gpu.memory_used_mib.filter(|_| !shares.is_empty()).unwrap_or(0);
+        let job = self.loans.borrower(gpu);
+        let is_busy = !gpu.is_idle() && !self.is_lent(gpu) && job.is_none();
+        let used_mib = gpu.memory_used_mib.filter(|_| !shares.is_empty() && job.is_none()).unwrap_or(0);
         self.charge(&mut shares, used_mib);
         GpuReport {
             name: gpu.name.clone(),
             memory_mib: gpu.memory_mib,
             is_foreign: user.is_none() && (is_hidden || is_busy),
             user,
-            fault: gpu.fault.as_ref().map(|Fault { detail, advice, .. }| format!("{detail}; {advice}")),
+            fault: gpu
+                .fault
+                .as_ref()
+                .map(|Fault { detail, advice, .. }| format!("{detail}; {advice}"))
+                .or_else(|| self.loans.fault(gpu)),
+            is_idle: self.loans.is_idle(gpu),
+            job,
             vendor: vendor(gpu),
             is_slice: gpu.is_slice,
             is_divisible: true,
@@ -210,17 +226,18 @@ impl Users {
     }
 
     fn is_free(&self, gpu: &Gpu) -> bool {
-        self.report(gpu).is_free()
+        self.report(gpu).is_free() && self.loans.borrower(gpu).is_none()
     }
 
-    /// Neighbours first, since they tend to share a switch; those of sleeping replicas last.
+    /// Neighbours first, since they tend to share a switch; then those of the jobs that lose least; those of sleeping
+    /// replicas last.
     fn choose(&self, reading: &Reading, replica: &NodeName, needs: &Needs) -> Result<Vec<String>, String> {
         let count = usize::from(needs.gpus);
         if let Some(problem) = reading.problem.as_ref().filter(|_| count > 0) {
             return Err(problem.clone());
         }
         let mut gpus = Vec::from_iter(&reading.gpus);
-        gpus.sort_by_key(|gpu| self.is_lent(gpu));
+        gpus.sort_by_cached_key(|gpu| (self.is_lent(gpu), self.loans.loss(gpu)));
         let mut reports = Vec::from_iter(gpus.iter().map(|gpu| self.report(gpu)));
         for at in self.successions.reserved(&reports, replica) {
             reports[at].fault = Some("it is reserved".to_owned());
@@ -298,12 +315,17 @@ impl Claim {
     /// Lets other replicas use them while this one sleeps.
     pub(crate) fn lend(&mut self) {
         let mut users = self.gpus.0.users.lock();
+        users.loans.note_used(&self.uuids);
         users.claimed.retain(|_, user| *user != self.replica);
         users.lent.extend(self.uuids.iter().map(|uuid| (uuid.clone(), self.replica.clone())));
     }
 
     /// Returns false if one of them is no longer free.
-    pub(crate) fn take_back(&mut self) -> bool {
+    pub(crate) async fn take_back(&mut self) -> bool {
+        self.claim_again() && self.gpus.recall(&self.uuids).await.is_ok()
+    }
+
+    fn claim_again(&self) -> bool {
         let (reading, mut users) = (self.gpus.reading(), self.gpus.0.users.lock());
         let reports = Vec::from_iter(reading.gpus.iter().map(|gpu| users.report(gpu)));
         let reserved = users.successions.reserved(&reports, &self.replica);
@@ -322,6 +344,7 @@ impl Claim {
 impl Drop for Claim {
     fn drop(&mut self) {
         let mut users = self.gpus.0.users.lock();
+        users.loans.note_used(&self.uuids);
         users.claimed.retain(|_, user| *user != self.replica);
         users.lent.retain(|(_, sleeper)| *sleeper != self.replica);
         users.taken_mib.remove(&self.replica);
@@ -330,6 +353,11 @@ impl Drop for Claim {
             !shares.is_empty()
         });
     }
+}
+
+pub(crate) fn host_memory_gib() -> u32 {
+    let bytes = nix::sys::sysinfo::sysinfo().map_or(0, |info| info.ram_total());
+    u32::try_from(bytes.div_ceil(1 << 30)).unwrap_or(u32::MAX)
 }
 
 fn vendor(gpu: &Gpu) -> Vendor {

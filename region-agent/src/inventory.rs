@@ -30,12 +30,12 @@ impl Reporter {
         desired: watch::Receiver<Option<Arc<Desired>>>,
         replicas: watch::Receiver<NodeStatus>,
     ) -> Self {
-        let memory = nix::sys::sysinfo::sysinfo().map_or(0, |info| info.ram_total());
         let host = Inventory {
             engines: config.commands.keys().filter_map(|entry| entry.parse().ok()).collect(),
             releases: config.commands.keys().filter(|entry| entry.contains('@')).cloned().collect(),
             labels: config.labels.clone(),
-            memory_gib: u32::try_from(memory.div_ceil(1 << 30)).unwrap_or(u32::MAX),
+            memory_gib: crate::gpus::host_memory_gib(),
+            programs: config.programs.keys().cloned().collect(),
             ..Inventory::default()
         };
         Self { node, desired, replicas, host: watch::Sender::new(host) }
@@ -79,6 +79,8 @@ impl Reporter {
             is_draining: self.node.slots.is_draining(),
             replicas,
             fetches: self.node.files.store().map(|store| store.fetches()).unwrap_or_default(),
+            hosts_servers: !desired.servers.is_empty(),
+            jobs: self.node.jobs.lock().values().cloned().collect(),
             ..self.host.borrow().clone()
         })
     }

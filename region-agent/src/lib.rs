@@ -13,7 +13,8 @@
 //! Stock engines, such as vLLM, are no replicas: [`servers`] runs them, and passes requests on as they are.
 //! [`pools`] runs the replicas of both kinds that the planner has put here, on [`gpus`] that it claims, and
 //! [`inventory`] tells the planner how they are. The [`processes`] of both kinds have the same [`supervisor`], and
-//! outlive an agent that is replaced. No replica starts before its [`files`] are fetched and verified.
+//! outlive an agent that is replaced. No replica starts before its [`files`] are fetched and verified. [`jobs`] use the
+//! GPUs that no replica needs.
 //!
 //! Around all of it: [`agent`] starts and stops everything, [`config`] holds the settings and [`node`] what all parts
 //! share, such as the state of [`hosted`] servers and [`planned`] replicas. [`load`] is what edges learn of this node;
@@ -33,6 +34,7 @@ mod hosted;
 pub mod ingress;
 pub mod intent;
 mod inventory;
+pub mod jobs;
 mod load;
 mod metrics;
 pub mod node;

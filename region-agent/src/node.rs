@@ -9,8 +9,12 @@ use crate::metrics::Metrics;
 use crate::planned::Planned;
 use crate::processes::Processes;
 use crate::slots::Slots;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 use tokio_util::task::TaskTracker;
+use types::jobs::JobReport;
 use types::{LoadFrame, ModelVersion, NodeName, RegionName};
 
 pub struct Node {
@@ -21,6 +25,8 @@ pub struct Node {
     pub(crate) planned: Planned,
     pub(crate) gpus: Gpus,
     pub(crate) files: Files,
+    /// What each attempt of a job has to tell, by its directory.
+    pub(crate) jobs: Mutex<BTreeMap<PathBuf, JobReport>>,
     pub metrics: Metrics,
     /// Holds a token for each request until its response has ended. A drain waits for them.
     pub in_flight: TaskTracker,
@@ -46,6 +52,7 @@ impl Node {
             planned: Planned::default(),
             gpus: Gpus::default(),
             files: Files::default(),
+            jobs: Mutex::default(),
             metrics: Metrics::new(),
             in_flight: TaskTracker::new(),
             boot: getrandom::u64().expect("the operating system has random numbers for a running process"),

@@ -1,4 +1,4 @@
-//! What an agent relies on, for `rhumb doctor`: other agents, the edges that it dials, and the origins of weights. These
+//! What an agent relies on, for `rhumb doctor`: other agents, the edges that it dials, the origins of weights and the store of jobs. These
 //! are tried for all that may run in its region, because a new host has no replica yet.
 
 use crate::desired::Desired;
@@ -22,10 +22,13 @@ pub(crate) fn jobs(dialer: &Dialer, desired: &Desired, edges: &[HostPort]) -> Ve
     let on_each_kind = Vec::from_iter(on_each_kind);
     let deployments = Vec::from_iter(on_each_kind.iter().filter(runs_on_agents));
     let mut jobs = origins(desired, &deployments);
+    #[cfg(feature = "buckets")]
+    jobs.extend(stores(desired, own.node.as_str()));
     let others = desired.catalog.agents.iter().filter(|(name, _)| **name != own.node);
     let key = |node| NodeKey { region: own.region.clone(), node };
     let others = Vec::from_iter(others.map(|(name, agent)| (key(name.clone()), agent.clone())));
-    if deployments.iter().any(|deployment| deployment.needs.nodes > 1) {
+    let mut needs = deployments.iter().map(|it| &it.needs).chain(desired.jobs.iter().map(|it| &it.needs));
+    if needs.any(|needs| needs.nodes > 1) {
         let (chosen, _) = preflight::some(dialer, others.clone(), "agents");
         let ports = chosen.iter().flat_map(|peer| ENGINE_PORTS.map(|port| engine_port(dialer, peer, port)));
         jobs.extend(ports);
@@ -64,6 +67,21 @@ fn origins(desired: &Desired, deployments: &[&Deployment]) -> Vec<Job> {
         jobs.push(Job::done([Check::left_out("the weights of further models", why)]));
     }
     jobs
+}
+
+/// Only a job tells an agent the store of its region.
+#[cfg(feature = "buckets")]
+fn stores(desired: &Desired, node: &str) -> Vec<Job> {
+    let try_store = |url: &String| {
+        let node = node.to_owned();
+        let parsed = url.parse().ok()?;
+        Some(Job::new(url.clone(), async move { outbound::preflight::jobs(&parsed, &node).await }))
+    };
+    BTreeSet::from_iter(desired.jobs.iter().map(|job| &job.store))
+        .into_iter()
+        .filter_map(try_store)
+        .take(MODELS_MAX)
+        .collect()
 }
 
 /// Nothing listens there, so a refusal shows that packets pass.

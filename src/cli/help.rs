@@ -26,7 +26,7 @@ const HEADINGS: &[(&str, &[&str])] = &[
     ("Try it on this machine", &["up", "down", "sandbox"]),
     ("Serve models", &["node", "model", "deployment", "rollout", "region"]),
     ("Serve customers", &["tenant", "key", "usage", "guard", "issuer", "tool", "batch", "store"]),
-    ("Train on your traffic", &["transcript"]),
+    ("Train on your traffic", &["transcript", "job"]),
     ("Find out what is wrong", &["status", "doctor", "history", "request", "logs", "console", "drill"]),
     ("Work with files", &["get", "apply", "import", "completion"]),
     ("Run a cluster", &["init", "join", "login", "host", "cluster", "domain", "access", "run"]),

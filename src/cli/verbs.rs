@@ -82,6 +82,7 @@ pub(super) const NOUNS: &[(&[&str], [Cell; 5])] = &[
         Instead("`rhumb tenant set --keep-transcripts` changes what is kept"),
         REMOVE,
     ]),
+    (&["job"], [By("run"), LIST, SHOW, Instead("a job never changes; `rhumb job cancel` ends it"), REMOVE]),
     (&["store"], [
         Instead("`rhumb region set --store` gives a region a store"),
         LIST,

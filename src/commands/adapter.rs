@@ -4,18 +4,20 @@ pub mod files;
 
 use crate::commands::ClusterOptions;
 use crate::commands::change::{self, Confirmed};
+use crate::commands::job;
 use crate::commands::model::files::{Place, describe, url};
 use crate::commands::show::Columns;
-use anyhow::Context;
+use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
 use models::Settings;
 use operator::adapter::{self, NewAdapter, Row};
-use operator::{Cluster, Resources, model};
+use operator::{Cluster, Resources, gpu_job, model};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
+use tempfile::TempDir;
 use terminal::say;
 use terminal::table::printable;
 use types::admin::adapters::AdapterState;
@@ -73,7 +75,7 @@ pub enum Adapter {
 pub struct Add {
     /// A short name, which becomes a part of the model's
     name: VersionName,
-    /// A directory, OWNER/NAME on Hugging Face, or a URL with s3://, gs:// or az://
+    /// A directory, job://NAME for the result of a job, OWNER/NAME on Hugging Face, or a URL with s3://, gs:// or az://
     source: PathBuf,
     /// The model that it was trained on
     #[arg(long, value_name = "MODEL")]
@@ -127,10 +129,13 @@ impl Adapter {
 }
 
 impl Add {
-    async fn run(self) -> anyhow::Result<()> {
-        let (cluster, place) = (self.at.connect().await?, Place::parse(&self.source)?);
-        let (known, context) =
-            (cluster.read(adapter::KINDS).await?, format!("cannot use the adapter {place}"));
+    async fn run(mut self) -> anyhow::Result<()> {
+        let cluster = self.at.connect().await?;
+        let known = cluster.read(adapter::KINDS).await?;
+        let result = self.fetch_result(&cluster, &known).await?;
+        let place = Place::parse(result.as_ref().map_or(&self.source, TempDir::path))?;
+        let shown = if result.is_some() { self.source.display().to_string() } else { place.to_string() };
+        let context = format!("cannot use the adapter {shown}");
         let (listing, config, files) = read(place).await.context(context.clone())?;
         let (name, base, tenant) = (self.name.clone(), self.base.clone(), self.tenant.clone());
         let new = NewAdapter { name, base, tenant, trusts_base: self.trust_base };
@@ -151,6 +156,35 @@ impl Add {
         let unconfirmed_edges = change::unconfirmed(&cluster, &plan, revision).await;
         let added = Confirmed { change: adapter::get(&cluster, &name).await?, unconfirmed_edges };
         self.at.output.print(&added, || format!("{name}\n"))
+    }
+
+    /// Copies the result of a job to a temporary directory, if the source names one.
+    async fn fetch_result(
+        &mut self,
+        cluster: &Cluster,
+        known: &Resources,
+    ) -> anyhow::Result<Option<TempDir>> {
+        let Some(name) = self.source.to_str().and_then(|it| it.strip_prefix("job://")) else {
+            return Ok(None);
+        };
+        ensure!(!self.in_place, "--in-place is for a directory, not for the result of a job");
+        let row = gpu_job::get(cluster, &name.parse()?).await?;
+        if let Some(owner) = row.job.owner.as_ref().filter(|owner| owner.tenant != self.tenant) {
+            bail!(
+                "job/{name} is of tenant {}, so its result is not for tenant {}",
+                owner.tenant,
+                self.tenant
+            );
+        }
+        // Its configuration names a path on the node that has trained it.
+        self.trust_base |= row
+            .job
+            .base
+            .as_ref()
+            .is_some_and(|it| it.version == operator::version::current(known, &self.base));
+        let directory = tempfile::tempdir()?;
+        job::files::fetch(cluster, &row, false, directory.path()).await?;
+        Ok(Some(directory))
     }
 
     /// Says where the files of a new version are. Returns what has to be copied for that.

@@ -1,7 +1,7 @@
 //! `rhumb deployment`: what runs a model, where, and how many replicas it may have.
 
 mod hardware;
-mod options;
+pub mod options;
 pub mod replay;
 mod schedule;
 

@@ -21,6 +21,7 @@ use types::Engine;
 use types::access::Role::{self, ControlPlane, Dns, Edge, Operator, RegionAgent};
 use types::access::join::port;
 use types::intent::Prefill;
+use types::manifest::JOBS_PREFIX;
 use weights::cache::RESERVE_BYTES_MAX;
 
 /// A part of Rhumb that needs something of its surroundings.
@@ -44,6 +45,7 @@ pub enum Feature {
     Issuers,
     Tools,
     VectorStores,
+    Jobs,
     SharedLimits,
     UsageExport,
     Backups,
@@ -68,6 +70,7 @@ types::text_enum! { Feature {
     Issuers: "issuers",
     Tools: "tools",
     VectorStores: "vector-stores",
+    Jobs: "jobs",
     SharedLimits: "shared-limits",
     UsageExport: "usage-export",
     Backups: "backups",
@@ -164,6 +167,20 @@ impl Feature {
                     },
                 ),
                 (RegionAgent, Memory { bytes: search::MEMORY_BYTES_MAX, purpose: "for each search replica" }),
+            ],
+            // Jobs on several nodes also need `multi-node`.
+            Self::Jobs => vec![
+                (RegionAgent, https("buckets")),
+                (
+                    RegionAgent,
+                    Bucket {
+                        bucket: BucketKind::Store,
+                        all_regions: false,
+                        prefix: JOBS_PREFIX,
+                        rights: &BucketRight::ALL,
+                    },
+                ),
+                (Operator, in_all_regions(BucketKind::Store, JOBS_PREFIX, &[List, Read, Write, Multipart])),
             ],
             Self::SharedLimits => vec![(Edge, chosen_port("Redis"))],
             Self::UsageExport => vec![

@@ -21,6 +21,7 @@ fn every_kind_belongs_to_a_feature_with_rows() {
                 Feature::GlobalName
             }
             Kind::Issuer => Feature::Issuers,
+            Kind::GpuJob => Feature::Jobs,
             Kind::Tool => Feature::Tools,
             Kind::FormerStore | Kind::Erasure | Kind::Adoption => Feature::Stores,
         };
@@ -31,7 +32,7 @@ fn every_kind_belongs_to_a_feature_with_rows() {
 /// Every new field of the intent needs a cluster version.
 #[test]
 fn the_rows_cover_the_newest_cluster_version() {
-    assert_eq!(ClusterVersion::NEWEST.number(), 34, "{DECIDE}");
+    assert_eq!(ClusterVersion::NEWEST.number(), 35, "{DECIDE}");
 }
 
 #[test]
@@ -43,7 +44,7 @@ fn the_rows_cover_every_setting() {
         let (settings, covered) = match role {
             Role::ControlPlane => (configuration::control_plane::settings(), 37),
             Role::Edge => (configuration::edge::settings(), 45),
-            Role::RegionAgent => (configuration::region_agent::settings(), 22),
+            Role::RegionAgent => (configuration::region_agent::settings(), 25),
             Role::Dns => (configuration::dns::settings(), 13),
             Role::Operator => continue,
         };

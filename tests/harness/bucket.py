@@ -87,7 +87,9 @@ class Bucket(Server):
                 self.is_sorted = True
             at = max(bisect.bisect_right(self.in_order, after), bisect.bisect_left(self.in_order, prefix))
             while len(rows) <= PAGE and at < len(self.in_order) and self.in_order[at].startswith(prefix):
-                if self.in_order[at] in self.objects:
+                # Directories are not listed, since nothing reads them.
+                is_below = "delimiter" in query and "/" in self.in_order[at].removeprefix(prefix)
+                if self.in_order[at] in self.objects and not is_below:
                     rows.append(self.in_order[at])
                 at += 1
             contents = "".join(f"<Contents><Key>{name}</Key><Size>{len(self.objects[name])}</Size>"

@@ -83,7 +83,7 @@ class Cluster(Rhumb):
         return self.hosts[name.split("/")[1]]
 
     def agent(self, name: str, region: str = "us-east", gpus: int = 0, zone: str = "a", engine: str = "imitation",
-              dials_out: bool = False, env: dict[str, str] = {}) -> Host:
+              dials_out: bool = False, env: dict[str, str] = {}, **settings: object) -> Host:
         host, command = self.join(name, region, "region-agent", "--zone", zone, dials_out=dials_out), COMMANDS[engine]()
         file, program = host.config("region-agent"), json.dumps([*map(str, command.program), *command.first])
         file.write_text(re.sub(r'(?m)^"(llama.cpp|sglang|vllm)" = .*\n', "", file.read_text()).replace(
@@ -91,6 +91,7 @@ class Cluster(Rhumb):
         for index in range(gpus):
             (host.gpus / str(index)).mkdir(parents=True)
         host.env = env
+        host.configure("region-agent", **settings)
         host.start("region-agent")
         return host
 

@@ -1,10 +1,10 @@
 //! A region agent: it runs the processes that name its node, gives them GPUs, and reports. Its fields are its faults.
 
 use crate::Turn;
+use crate::jobs::{Jobs, PROGRAM};
 use crate::process::{Order, Process};
 use std::collections::BTreeMap;
 use types::fleet::{GpuReport, Inventory, Phase, ReplicaReport};
-use types::gpus::assign;
 use types::intent::Revision;
 use types::{Engine, NodeKey, NodeName};
 
@@ -27,6 +27,7 @@ pub struct Agent {
     /// The number of starts that it has begun.
     pub starts: u32,
     pub processes: BTreeMap<NodeName, Process>,
+    pub(crate) jobs: Jobs,
     /// The revision of the intent that it has followed.
     revision: Revision,
 }
@@ -41,7 +42,13 @@ impl Agent {
             ..Default::default()
         };
         let (engines, gpus) = ([Engine::Vllm].into(), vec![gpu; gpus]);
-        let inventory = Inventory { engines, gpus, memory_gib: 256, ..Default::default() };
+        let inventory = Inventory {
+            engines,
+            gpus,
+            memory_gib: 256,
+            programs: [crate::name(PROGRAM)].into(),
+            ..Default::default()
+        };
         Self { inventory, start_ms, ..Self::default() }
     }
 
@@ -71,7 +78,7 @@ impl Agent {
 
     pub(crate) fn advance(&mut self, now_ms: u64, turns: &mut Vec<Turn>) {
         if self.is_down {
-            (self.processes, self.revision) = Default::default();
+            (self.processes, self.jobs, self.revision) = Default::default();
         }
         for gpu in &mut self.inventory.gpus {
             let runs = |it: &Process| matches!(it.phase, Phase::Starting | Phase::Serving | Phase::Draining);
@@ -83,8 +90,10 @@ impl Agent {
             let from = process.phase;
             process.turn();
             let may_begin = process.waits() && !self.is_exhausted;
-            if may_begin && assign(&mut self.inventory.gpus, name, &process.order.needs).is_some() {
-                (process.began_ms, self.starts) = (Some(now_ms), self.starts + 1);
+            if may_begin
+                && let Some(wait_ms) = self.jobs.claim(&mut self.inventory.gpus, name, &process.order.needs)
+            {
+                (process.began_ms, self.starts) = (Some(now_ms + wait_ms), self.starts + 1);
             }
             process.start(now_ms, self.start_ms, self.hangs);
             if process.phase != from {
@@ -92,6 +101,7 @@ impl Agent {
                 turns.push(Turn { replica: process.key.clone(), from, to: Some(process.phase) });
             }
         }
+        self.jobs.advance(&mut self.inventory.gpus, now_ms);
     }
 
     pub(crate) fn report(&self, key: &NodeKey) -> Option<Inventory> {
@@ -115,8 +125,11 @@ impl Agent {
                 detail: detail.to_owned(),
             }
         };
-        let mut inventory =
-            Inventory { replicas: self.processes.values().map(report).collect(), ..self.inventory.clone() };
+        let mut inventory = Inventory {
+            replicas: self.processes.values().map(report).collect(),
+            jobs: self.jobs.reports(),
+            ..self.inventory.clone()
+        };
         self.tamper.inspect(|tamper| tamper(&mut inventory));
         (!self.is_down && !self.is_silent).then_some(inventory)
     }

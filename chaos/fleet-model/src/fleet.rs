@@ -1,6 +1,6 @@
 //! All agents: what the intent orders each to run, and what they report.
 
-use crate::{Agent, Order, Process, Store};
+use crate::{Agent, Order, Process, Store, planned_jobs};
 use std::collections::BTreeMap;
 use std::iter::repeat;
 use std::sync::Arc;
@@ -66,6 +66,9 @@ impl Fleet {
         for (key, agent) in &mut self.agents {
             if agent.is_behind(store.revision) {
                 agent.follow(store.revision, orders.remove(key).unwrap_or_default(), turns);
+                let jobs = planned_jobs(store).map(|(job, _)| job);
+                let here = jobs.filter(|job| *job.region() == key.region && job.nodes.contains(&key.node));
+                agent.jobs.follow(&Vec::from_iter(here));
             }
             let leaders = agent.processes.values().filter(|process| !process.order.is_worker);
             self.hosts.extend(leaders.map(|process| (process.key.clone(), key.clone())));

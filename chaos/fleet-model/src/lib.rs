@@ -10,6 +10,7 @@ mod agent;
 mod demand;
 mod edge;
 mod fleet;
+mod jobs;
 mod process;
 mod store;
 
@@ -17,6 +18,7 @@ pub use agent::Agent;
 pub use demand::{DemandCounter, FlowIndex};
 pub use edge::{SecondAttempt, SimulatedEdge, SimulatedRequest};
 pub use fleet::{Fleet, Turn};
+pub use jobs::{Training, planned_jobs};
 pub use process::{Order, Process};
 pub use store::{Store, agent_key};
 

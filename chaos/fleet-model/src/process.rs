@@ -95,7 +95,7 @@ impl Process {
         let Some(began_ms) = self.began_ms.filter(|_| self.phase == Phase::Starting) else { return };
         let has = |flag: &str| self.order.args.iter().any(|arg| arg == flag);
         let (took_ms, needed_ms) =
-            ((now_ms - began_ms) as u32, if has("--slow") { 10 * usual_ms } else { usual_ms });
+            (now_ms.saturating_sub(began_ms) as u32, if has("--slow") { 10 * usual_ms } else { usual_ms });
         if has("--crash") && took_ms >= CRASH_MS {
             self.phase = Phase::Failed;
         } else if self.order.is_worker || self.is_waking {

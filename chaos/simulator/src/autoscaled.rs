@@ -12,8 +12,8 @@ mod tally;
 pub use engine::EngineSpeed;
 pub use tally::{Figures, Minute, Tally};
 
-use fleet_model::{Fleet, Process, SimulatedEdge, Store, Turn};
-use planner::{Facts, Intent, Planner, Round};
+use fleet_model::{Fleet, Process, SimulatedEdge, Store, Turn, planned_jobs};
+use planner::{Facts, Intent, Job, Planner, Round};
 use requests::Requests;
 use routing::{Health, RoutingTable};
 use std::collections::BTreeMap;
@@ -126,7 +126,8 @@ impl World {
         if store.revision == self.intent.revision() {
             return;
         }
-        self.intent = Intent::new(store.revision, store.resources.values());
+        let jobs = planned_jobs(store).map(|(job, revision)| Job::new(job.clone(), revision));
+        self.intent = Intent::new(store.revision, store.resources.values()).with_jobs(jobs.collect());
         let table = routing::from_intent::build(store.resources.values(), &self.edges[0].key.region);
         self.table = table.expect("edges accept every pool that the planner writes");
         self.edges.iter_mut().for_each(|edge| edge.health.follow(&self.table));

@@ -18,6 +18,7 @@ mod error;
 mod history;
 mod hosts;
 mod input;
+mod jobs;
 mod join_tokens;
 mod keys;
 mod once;
@@ -224,6 +225,14 @@ fn routes() -> ApiRouter<Arc<Api>> {
             post_with "/v1/exports" transcripts::export, "createExport", "Begin an export of a tenant's transcripts to its store";
             get_with "/v1/exports/{owner}/{id}" transcripts::get_export, "getExport", "Get an export, or why it has failed";
             delete_with "/v1/exports/{owner}/{id}" transcripts::delete_export, "deleteExport", "Delete an export";
+        }
+        "jobs" {
+            get_with "/v1/jobs" jobs::list, "listJobs", "List the jobs on idle GPUs";
+            post_with "/v1/jobs" jobs::run, "runJob", "Run a program on idle GPUs";
+            get_with "/v1/jobs/{name}" jobs::get, "getJob", "Get a job, and what it waits for";
+            get_with "/v1/jobs/{name}/log" jobs::log, "getJobLog", "Get the end of a job's output";
+            post_with "/v1/jobs/{name}/cancel" jobs::cancel, "cancelJob", "Cancel a job";
+            delete_with "/v1/jobs/{name}" jobs::delete, "deleteJob", "Delete a job that has ended, with its files";
         }
         "drains" {
             get_with "/v1/drains" drains::list, "listDrains", "List drains";

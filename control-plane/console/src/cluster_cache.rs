@@ -48,6 +48,7 @@ pub(crate) struct ClusterCache {
     capacity: Latest<Capacity>,
     headroom: Latest<Vec<Headroom>>,
     rollouts: Latest<Vec<rollout::Row>>,
+    jobs: Latest<Vec<operator::gpu_job::Row>>,
     audit: Latest<Vec<AuditEntry>>,
     drills: Latest<Vec<drills::Run>>,
     places: Latest<Resources>,
@@ -75,6 +76,7 @@ impl ClusterCache {
             capacity: Latest::new(SOMETIMES),
             headroom: Latest::new(SOMETIMES),
             rollouts: Latest::new(SOMETIMES),
+            jobs: Latest::new(SOMETIMES),
             audit: Latest::new(SOMETIMES),
             drills: Latest::new(SOMETIMES),
             places: Latest::large(RARELY),
@@ -224,6 +226,11 @@ impl ClusterCache {
     pub(crate) async fn rollouts(&self, read_timeout: Duration) -> CachedValue<Vec<rollout::Row>> {
         let cluster = self.cluster();
         self.rollouts.get(read_timeout, async move { rollout::list(&cluster).await }).await
+    }
+
+    pub(crate) async fn jobs(&self, read_timeout: Duration) -> CachedValue<Vec<operator::gpu_job::Row>> {
+        let cluster = self.cluster();
+        self.jobs.get(read_timeout, async move { operator::gpu_job::list(&cluster).await }).await
     }
 
     /// The newest entries, oldest first.

@@ -69,6 +69,7 @@ pub fn routes(site: Arc<dyn Site>, login: Option<Login>, drills: Drills) -> Rout
         .route("/console/issuers/{name}", get(pages::dependencies::issuer))
         .route("/console/tools", get(pages::dependencies::tools))
         .route("/console/tools/{name}", get(pages::dependencies::tool))
+        .route("/console/jobs", get(pages::jobs::show))
         .route("/console/batches", get(pages::batches::show))
         .route("/console/rollouts", get(pages::rollouts::show))
         .route("/console/tenants", get(pages::tenants::list))

@@ -6,6 +6,7 @@ pub(crate) mod dependencies;
 pub(crate) mod edges;
 mod events;
 pub(crate) mod history;
+pub(crate) mod jobs;
 pub(crate) mod models;
 pub(crate) mod overview;
 pub(crate) mod past;

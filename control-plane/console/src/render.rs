@@ -188,7 +188,7 @@ macro_rules! templates {
 const TEMPLATES: &[(&str, &str)] = templates! {
     "frame" "page" "parts" "map" "overview" "region" "models" "model" "plots" "history" "edges" "rollouts" "tenants"
     "tenant" "tenant_parts" "requests" "drills" "audit" "change" "edit" "try" "login" "missing"
-    "guards" "issuers" "tools" "nodes" "batches" "costs" "dependency" "dependency_parts"
+    "guards" "issuers" "tools" "nodes" "batches" "jobs" "costs" "dependency" "dependency_parts"
 };
 
 #[cfg(test)]

@@ -113,6 +113,7 @@ pub fn write<'a>(
             Resource::FormerStore(it) => entry("formerstore", it),
             Resource::Erasure(it) => entry("erasure", it),
             Resource::Adoption(it) => entry("adoption", it),
+            Resource::GpuJob(it) => entry("job", it),
         }?;
         text.push('\n');
         text += &one;
@@ -175,6 +176,7 @@ fn resource(kind: Kind, table: Spanned<DeValue<'_>>) -> Result<Resource, toml::d
         Kind::FormerStore => Deserialize::deserialize(table).map(Resource::FormerStore),
         Kind::Erasure => Deserialize::deserialize(table).map(Resource::Erasure),
         Kind::Adoption => Deserialize::deserialize(table).map(Resource::Adoption),
+        Kind::GpuJob => Deserialize::deserialize(table).map(Resource::GpuJob),
     }
 }
 

@@ -325,6 +325,7 @@ fn erased(Erasure { name, except_regions, .. }: &Erasure) -> String {
         }
         ErasureScope::Files => "files, batches and background responses",
         ErasureScope::Responses => "stored responses",
+        ErasureScope::Jobs => "files of jobs",
     };
     let more = if name.scope == ErasureScope::All { ", with its transcripts and jobs" } else { "" };
     let place = match except_regions[..] {

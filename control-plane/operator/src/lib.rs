@@ -35,6 +35,7 @@ pub mod error;
 pub mod explain;
 pub mod fleet;
 pub mod freeze;
+pub mod gpu_job;
 pub mod guard;
 pub mod history;
 pub mod hosts;

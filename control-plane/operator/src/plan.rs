@@ -155,6 +155,7 @@ fn place_in_order(change: &Change) -> isize {
         | Kind::Acme
         | Kind::FormerStore
         | Kind::Erasure
+        | Kind::GpuJob
         | Kind::Adoption => 20,
     };
     match &change.operation {

@@ -4,8 +4,8 @@ use crate::error::{Error, Result};
 use std::collections::BTreeMap;
 use types::intent::{
     AcmeState as Acme, Adoption, Certificate, Deployment, DnsKey, Domain, Drain, Erasure, Fault, FormerStore,
-    Freeze, Frontend, Guard, Issuer, Key, Model, Node, Policy, Pool, Reason, Region, Resource, ResourceId,
-    Revision, Rollout, Split, Stored, Tenant, Tool, Version,
+    Freeze, Frontend, GpuJob, Guard, Issuer, Key, Model, Node, Policy, Pool, Reason, Region, Resource,
+    ResourceId, Revision, Rollout, Split, Stored, Tenant, Tool, Version,
 };
 
 /// Stored resources by id, ordered by kind.
@@ -29,6 +29,7 @@ macro_rules! fields {
 
 fields!(Region, Node, Policy, Tenant, Key, Model, Version, Deployment, Drain, Pool, Split, Rollout, Freeze);
 fields!(Domain, Frontend, DnsKey, Certificate, Acme, Guard, Issuer, Tool, FormerStore, Erasure, Adoption);
+fields!(GpuJob);
 
 /// All resources of one kind.
 pub fn all<T: Fields>(known: &Resources) -> impl Iterator<Item = (&T, &Stored)> {

@@ -161,6 +161,7 @@ fn may_affect_data(Change { expect, operation }: &Change) -> bool {
             !matches!(expect, Expect::Absent | Expect::AbsentOrRemoved)
         }
         Kind::Zone
+        | Kind::GpuJob
         | Kind::Tool
         | Kind::Node
         | Kind::Model
@@ -310,6 +311,7 @@ fn may_strand(Change { expect, operation }: &Change) -> bool {
         | Kind::Acme
         | Kind::FormerStore
         | Kind::Erasure
+        | Kind::GpuJob
         | Kind::Adoption => false,
     }
 }

@@ -12,6 +12,7 @@ mod domains;
 mod endings;
 mod findings;
 mod firsthand;
+mod gpu_jobs;
 mod planned;
 mod reach;
 mod stores;
@@ -282,6 +283,9 @@ async fn gather(operator: &client::Operator) -> Facts {
             let plans = tokio::time::timeout(LEADER_TIMEOUT, operator.plans()).await;
             facts.plans = plans.ok().and_then(Result::ok).unwrap_or_default();
         }
+        if facts.resources.iter().flatten().any(|it| it.resource.kind() == Kind::GpuJob) {
+            facts.gpu_jobs = voter.show("jobs").await.unwrap_or_default();
+        }
         if voter.reply.as_ref().is_ok_and(|reply| reply.version >= ClusterVersion::ROLLS_OUT.number()) {
             facts.fetches = voter.show("fetches").await.unwrap_or_default();
         }
@@ -312,7 +316,8 @@ impl State {
     }
 }
 
-const KINDS: [Kind; 17] = [
+const KINDS: [Kind; 18] = [
+    Kind::GpuJob,
     Kind::Model,
     Kind::Guard,
     Kind::Issuer,

@@ -15,6 +15,13 @@ pub(crate) async fn edge_in(cluster: &Cluster, region: &RegionName) -> Result<Pr
     ready_first.ok_or_else(|| Error::unavailable(format!("no edge of {region} reaches a voter")))
 }
 
+/// The same, or any other edge. That reaches the region's store if it is a bucket.
+pub(crate) async fn edge_near(cluster: &Cluster, region: &RegionName) -> Result<Process> {
+    let edges = cluster.edges().await.into_iter();
+    let nearest = edges.min_by_key(|edge| (edge.host.region != *region, !edge.status.waits_for.is_empty()));
+    nearest.ok_or_else(|| Error::unavailable("no edge reaches a voter".to_owned()))
+}
+
 pub(crate) async fn bytes(edge: &Process, call: &StoreCall) -> Result<Vec<u8>> {
     let response = edge.store(call).await?;
     match response.status {

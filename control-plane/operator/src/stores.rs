@@ -157,6 +157,9 @@ fn erasure_of_hidden(known: &Resources, whose: &str, version: ClusterVersion) ->
     if version >= ClusterVersion::KEEPS_TRANSCRIPTS {
         scopes.push((ErasureScope::Transcripts, policy.is_some_and(|it| it.transcripts.is_some())));
     }
+    if version >= ClusterVersion::RUNS_JOBS {
+        scopes.push((ErasureScope::Jobs, true));
+    }
     for (scope, is_kept) in scopes {
         match policy.and_then(|policy| Option::clone(&policy.regions)) {
             _ if !is_kept => add(scope, Vec::new()),
@@ -206,7 +209,7 @@ mod tests {
         assert_eq!(orders("keep_files_seconds = 3600", "acme").unwrap(), "responses 0, transcripts 0");
         assert_eq!(
             orders(&format!("{all}\nregions = ['eu']"), "acme").unwrap(),
-            "files 1, responses 1, transcripts 1"
+            "files 1, responses 1, transcripts 1, jobs 1"
         );
         assert_eq!(orders(all, "acme.123").unwrap(), "all 0");
         assert_eq!(orders(all, "other"), None);

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use types::intent::{
     EnginePriority, ErasureScope, Kind, Limits, NearLimit, OnStale, Policy, PromptCache, Resource,
-    ResourceId, Resume, Revision, Stored, Tenant, Transcripts,
+    ResourceId, Resume, Revision, SearchModels, Stored, Tenant, Transcripts,
 };
 use types::{
     ClusterVersion, GuardName, ModelName, PolicyName, Priority, RegionName, StoredId, SubjectId, TenantName,
@@ -351,8 +351,11 @@ impl TenantChange {
             subjects_share: self.subjects_share.unwrap_or(policy.subjects_share),
             live_tool_calls: self.live_tool_calls.unwrap_or(policy.live_tool_calls),
             service_tiers: self.service_tiers.unwrap_or(policy.service_tiers),
-            embedder: self.embedder.clone().unwrap_or(policy.embedder),
-            reranker: self.reranker.clone().unwrap_or(policy.reranker),
+            search: SearchModels {
+                embedder: self.embedder.clone().unwrap_or_else(|| policy.search.embedder.clone()),
+                reranker: self.reranker.clone().unwrap_or_else(|| policy.search.reranker.clone()),
+            }
+            .into(),
             transcripts: self.transcripts.map_or(policy.transcripts, Into::into),
         }
     }
@@ -384,8 +387,7 @@ impl Row {
             subjects_share,
             live_tool_calls,
             service_tiers,
-            embedder,
-            reranker,
+            search,
             transcripts,
         } = kept.map_or_else(|| Policy::named(policy_name(&tenant.name)), |(policy, _)| policy.clone());
         let Tenant {
@@ -424,8 +426,8 @@ impl Row {
             subjects_share,
             live_tool_calls,
             service_tiers,
-            embedder,
-            reranker,
+            embedder: search.embedder.clone(),
+            reranker: search.reranker.clone(),
             transcripts: *transcripts,
             limits: *limits,
             model_limits: BTreeMap::clone(&model_limits),

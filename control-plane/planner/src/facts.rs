@@ -1,5 +1,6 @@
 //! What a round is decided from.
 
+use crate::jobs::Job;
 use crate::prefill::{Decoders, Partner};
 use crate::rollouts::Progress;
 use crate::sites::SiteKey;
@@ -45,6 +46,8 @@ pub struct Intent {
     pub(crate) transfers: Vec<GpuTransfer>,
     /// Some voters could not store such a transfer.
     pub(crate) lacks_transfers: bool,
+    /// Those that have not ended, the oldest first.
+    pub(crate) jobs: Vec<Job>,
     drains: BTreeSet<DrainScope>,
     frozen_until: Option<UnixMs>,
 }
@@ -179,6 +182,7 @@ impl Intent {
                 | Resource::Tool(_)
                 | Resource::FormerStore(_)
                 | Resource::Erasure(_)
+                | Resource::GpuJob(_)
                 | Resource::Adoption(_) => {}
             }
         }
@@ -207,6 +211,13 @@ impl Intent {
     #[must_use]
     pub fn with_cluster_version(self, version: ClusterVersion) -> Self {
         Self { lacks_transfers: version < ClusterVersion::SHARES_GPUS, ..self }
+    }
+
+    /// Jobs come apart from other resources, because each depends on a tenant, of which there may be a million.
+    #[must_use]
+    pub fn with_jobs(self, mut jobs: Vec<Job>) -> Self {
+        jobs.sort_by_key(|it| (it.job.id.created(), it.job.name.clone()));
+        Self { jobs, ..self }
     }
 
     /// Whether it was made for this version.

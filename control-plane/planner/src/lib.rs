@@ -20,6 +20,7 @@
 //! | [`rollouts`] | the bounds that a rollout sets for each of its versions |
 //! | [`reconcile`] | the replicas to start, drain and put on standby; [`room`] finds their nodes |
 //! | [`transfers`] | after all models: the GPUs that go from one model to another |
+//! | [`jobs`] | after that: the nodes of the jobs that use idle GPUs |
 //! | [`explain`], [`headroom`], [`capacity`], [`occupancy`], [`supply`] | what operators and rollouts see |
 //! | [`spending`] | what the replicas cost, by what they do |
 //! | [`briefing`] | what each edge gets of the reports of the others |
@@ -41,6 +42,7 @@ mod facts;
 mod forecast;
 mod hardware;
 mod headroom;
+mod jobs;
 mod memory;
 mod occupancy;
 mod peers;
@@ -61,6 +63,7 @@ mod transfers;
 pub use briefing::Briefings;
 pub use capacity::capacity;
 pub use facts::{Facts, Intent};
+pub use jobs::{Job, JobObstacle};
 pub use occupancy::{Occupancy, occupancy};
 
 use arrivals::{Meter, ModelArrivals};
@@ -75,6 +78,7 @@ use tracks::Track;
 use types::admin::fleet::{Headroom, ModelPlan};
 use types::admin::rollouts::Supply;
 use types::intent::{Change, Deployment, Expect, Operation, Resource, Scaling};
+use types::jobs::JobStanding;
 use types::spending::SpendingRates;
 use types::{ModelName, Monotonic, NodeKey};
 
@@ -83,6 +87,7 @@ pub struct Planner {
     meter: Meter,
     models: BTreeMap<Track, Memory>,
     handovers: BTreeMap<ModelName, Handover>,
+    jobs: jobs::Jobs,
     planned_at: Option<Monotonic>,
 }
 
@@ -99,6 +104,7 @@ pub struct Round {
     pub headroom: Vec<Headroom>,
     pub supply: Vec<Supply>,
     pub spending: SpendingRates,
+    pub jobs: Vec<JobStanding>,
 }
 
 impl Planner {
@@ -204,6 +210,7 @@ impl Planner {
         let together = Vec::from_iter(involved.iter().filter_map(|name| all_changes.remove(name)).flatten());
         round.changes =
             [together].into_iter().chain(all_changes.into_values()).filter(|it| !it.is_empty()).collect();
+        self.jobs.round(facts, &mut rooms, &mut round);
         round.plans.sort_by(|one, other| one.model.cmp(&other.model));
         round.headroom.sort_by(|one, other| one.model.cmp(&other.model));
         round

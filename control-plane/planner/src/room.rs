@@ -1,8 +1,10 @@
 //! Finds nodes for new replicas. The agent chooses the GPUs, and has the last word.
 
 mod host;
+mod idle;
 
 pub(crate) use host::Guest;
+pub(crate) use idle::IdleRoom;
 
 use crate::census::Member;
 use crate::facts::{Facts, in_region};

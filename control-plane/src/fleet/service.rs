@@ -50,7 +50,7 @@ impl v1::fleet_server::Fleet for Fleet {
     ) -> Result<Response<v1::ShowFleetReply>, Status> {
         let v1::ShowFleetRequest { what, query } = request.into_inner();
         let json = match what.as_str() {
-            "capacity" | "headroom" | "plan" | "supply" | "rollouts"
+            "capacity" | "headroom" | "plan" | "supply" | "rollouts" | "jobs"
                 if self.0.epoch.elapsed() < HEARD_ALL_IN =>
             {
                 return Err(Status::unavailable(
@@ -84,6 +84,7 @@ impl v1::fleet_server::Fleet for Fleet {
             "headroom" => json::text(&self.latest().headroom),
             // The others have no reports of scalers.
             "plan" if self.is_leader() => json::text(&self.latest().plans),
+            "jobs" => json::text(&self.latest().jobs),
             "supply" => json::text(&self.latest().supply),
             "rollouts" if self.is_leader() => json::text(&self.latest().rollouts),
             "plan" | "rollouts" => {
@@ -91,7 +92,7 @@ impl v1::fleet_server::Fleet for Fleet {
             }
             _ => {
                 return Err(Status::unimplemented(
-                    "what: must be capacity, episodes, fetches, findings, headroom, plan, rollouts, series or supply",
+                    "what: must be capacity, episodes, fetches, findings, headroom, jobs, plan, rollouts, series or supply",
                 ));
             }
         };

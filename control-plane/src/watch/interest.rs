@@ -7,7 +7,7 @@ use types::intent::{Event, Kind, Resource, ResourceId, Stored};
 use types::{ClusterVersion, RegionName};
 
 /// The kinds that a subscriber asked for. With a region, also only the zones, nodes, drains and pools of that region, and the
-/// deployments placed in it. Regions, models, versions and everything else without a region go to all subscribers.
+/// deployments and unended jobs in it. Regions, models, versions and everything else without a region go to all subscribers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Interest {
     pub(crate) kinds: BTreeSet<Kind>,
@@ -31,6 +31,7 @@ impl Interest {
             (Resource::Deployment(deployment), Some(region)) => {
                 deployment.placements.iter().any(|placement| placement.region == *region)
             }
+            (Resource::GpuJob(job), Some(region)) => job.region() == region && job.end.is_none(),
             _ => true,
         };
         is_placed && self.may_include(&resource.id())

@@ -6,6 +6,7 @@ mod after;
 mod domains;
 mod guards;
 mod issuers;
+mod jobs;
 mod models;
 mod scaling;
 mod tenants;
@@ -46,6 +47,7 @@ pub fn check(state: &State, write: &Write, client: ClusterVersion) -> Vec<Fault>
         if let Some(resource) = resource {
             check_by_kind(&mut others, &after, &id.to_string(), resource);
         }
+        jobs::check_removal(&mut others, &after, id);
         versions::check(&mut others, &after, id);
         adapters::check(&mut others, &after, id);
         domains::check(&mut others, &after, id);
@@ -67,6 +69,7 @@ fn check_by_kind(faults: &mut Faults, after: &After<'_>, subject: &str, resource
         Resource::Issuer(issuer) => issuers::check(faults, after, issuer),
         Resource::Model(model) => models::check(faults, subject, model, after),
         Resource::Tool(tool) => tools::check(faults, subject, tool, after),
+        Resource::GpuJob(job) => jobs::check(faults, subject, job, after),
         // Their rules also judge removals, or hold for several kinds.
         Resource::Region(_)
         | Resource::Zone(_)
@@ -198,6 +201,7 @@ fn free_text(resource: &Resource) -> Option<(&'static str, &str)> {
         | Resource::Tool(_)
         | Resource::FormerStore(_)
         | Resource::Erasure(_)
+        | Resource::GpuJob(_)
         | Resource::Adoption(_) => None,
     }
 }

@@ -168,6 +168,7 @@ pub(crate) fn fields(faults: &mut Faults, resource: &Resource) {
         | Resource::Tool(_)
         | Resource::FormerStore(_)
         | Resource::Erasure(_)
+        | Resource::GpuJob(_)
         | Resource::Adoption(_) => {}
         Resource::Issuer(issuer) => limits::issuer_fields(faults, &subject, issuer),
     }
@@ -458,6 +459,7 @@ fn immutable_fields(faults: &mut Faults, state: &State, resource: &Resource) {
         | Resource::Tool(_)
         | Resource::FormerStore(_)
         | Resource::Erasure(_)
+        | Resource::GpuJob(_)
         | Resource::Adoption(_) => {}
     }
 }

@@ -27,6 +27,8 @@ pub fn from_resource(resource: &Resource) -> Vec<Reference> {
         }
         // They outlast their regions and tenants.
         Resource::FormerStore(_) | Resource::Erasure(_) | Resource::Adoption(_) => Vec::new(),
+        // A job must not be in the way of a removal. The planner ends it.
+        Resource::GpuJob(_) => Vec::new(),
         Resource::Region(region) => guards(&region.guards).collect(),
         Resource::Guard(guard) => {
             guard.model.iter().flat_map(|model| one("model", ResourceId::Model(model.clone()))).collect()
@@ -83,8 +85,20 @@ pub fn from_resource(resource: &Resource) -> Vec<Reference> {
                 field: format!("aliases.{alias}"),
                 to: ResourceId::Model(model.clone()),
             }))
-            .chain(policy.embedder.iter().flat_map(|model| one("embedder", ResourceId::Model(model.clone()))))
-            .chain(policy.reranker.iter().flat_map(|model| one("reranker", ResourceId::Model(model.clone()))))
+            .chain(
+                policy
+                    .search
+                    .embedder
+                    .iter()
+                    .flat_map(|model| one("embedder", ResourceId::Model(model.clone()))),
+            )
+            .chain(
+                policy
+                    .search
+                    .reranker
+                    .iter()
+                    .flat_map(|model| one("reranker", ResourceId::Model(model.clone()))),
+            )
             .collect(),
         Resource::Tenant(tenant) => {
             let named = |field: &str, to| Reference { field: field.to_owned(), to };

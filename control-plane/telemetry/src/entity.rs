@@ -38,6 +38,8 @@ pub enum EntityKind {
     /// The search in its vector stores.
     Search,
     Region,
+    /// A job on idle GPUs. No request depends on one.
+    Job,
 }
 
 types::text_enum! { EntityKind {
@@ -56,6 +58,7 @@ types::text_enum! { EntityKind {
     Store: "store",
     Search: "search",
     Region: "region",
+    Job: "job",
 } or BadEntity }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -87,6 +90,7 @@ impl EntityKind {
             Self::Store => &[FindingKind::StoreFails],
             Self::Search => &[FindingKind::SearchFails],
             Self::Region => &[FindingKind::Region],
+            Self::Job => &[FindingKind::GpuJob],
         }
     }
 }
@@ -143,6 +147,7 @@ impl Entity {
             ResourceId::Tenant(tenant) => EntityKind::Tenant.named(tenant),
             ResourceId::Erasure(erasure) => EntityKind::Tenant.named(&erasure.owner.tenant),
             ResourceId::Adoption(owner) => EntityKind::Tenant.named(&owner.tenant),
+            ResourceId::GpuJob(job) => EntityKind::Job.named(job),
             ResourceId::Key(key) => EntityKind::Key.named(key),
             ResourceId::Model(model)
             | ResourceId::Deployment(model)

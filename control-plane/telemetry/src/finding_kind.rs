@@ -2,7 +2,7 @@
 //! this table, and fails if an alert has no finding.
 
 use crate::entity::EntityKind::{
-    self, Edges, Guard, Issuer, Model, Node, Region, Search, Store, Tenant, Tool,
+    self, Edges, Guard, Issuer, Job, Model, Node, Region, Search, Store, Tenant, Tool,
 };
 
 /// A row has the text of a kind, what its subject names, and its alerts. Every kind without an alert of its own has
@@ -84,6 +84,8 @@ kinds! {
     OlderSweeper: "older-sweeper", None, [];
     /// A batch or background response cannot be read from its store.
     DamagedJob: "damaged-job", None, [];
+    /// A job on idle GPUs has failed within the last day, cannot store its checkpoints, or never reaches one.
+    GpuJob: "gpu-job", Some(Job), [];
     /// All regions are down or drained.
     Regions: "regions", None, [];
     /// All nodes of a region are down or hung.

@@ -53,7 +53,7 @@ pub enum Need {
 pub const ANY: &str = "*";
 
 /// The kinds that a graph needs besides tenants, policies and keys, of which there may be millions.
-pub const SHARED_KINDS: [Kind; 9] = [
+pub const SHARED_KINDS: [Kind; 10] = [
     Kind::Region,
     Kind::Node,
     Kind::Drain,
@@ -63,6 +63,7 @@ pub const SHARED_KINDS: [Kind; 9] = [
     Kind::Guard,
     Kind::Issuer,
     Kind::Tool,
+    Kind::GpuJob,
 ];
 
 /// What a resource adds to the graph. A new kind with links belongs into [`SHARED_KINDS`].
@@ -85,12 +86,14 @@ pub fn links(resource: &Resource) -> Vec<Link> {
             .collect(),
         Resource::Policy(policy) => {
             let mut needed = Vec::from_iter(policy.aliases.values().map(|it| Model.named(it)));
-            needed.extend(policy.embedder.iter().chain(&policy.reranker).map(|it| Model.named(it)));
+            needed.extend(
+                policy.search.embedder.iter().chain(&policy.search.reranker).map(|it| Model.named(it)),
+            );
             needed.extend(policy.fallbacks.then(|| Fallbacks.named(ANY)));
             let keeps_files = policy.keep_files_seconds.is_some();
             for (kind, is_needed) in [
                 (Store, keeps_files || policy.transcripts.is_some()),
-                (Search, keeps_files && policy.embedder.is_some()),
+                (Search, keeps_files && policy.search.embedder.is_some()),
             ] {
                 match &*policy.regions {
                     _ if !is_needed => {}
@@ -145,6 +148,11 @@ pub fn links(resource: &Resource) -> Vec<Link> {
             let links = deployment.regions().flat_map(to_agents).chain(on_kinds.flat_map(to_hardware));
             links.chain(searched.flat_map(to_search)).collect()
         }
+        Resource::GpuJob(job) if job.end.is_none() => {
+            let needed = [Store.named(job.region()), Agents.named(job.region())];
+            needed.map(|it| Link(crate::EntityKind::Job.named(&job.name), Always, it)).into()
+        }
+        Resource::GpuJob(_) => Vec::new(),
         Resource::Node(node) => of_node(node),
         // These choose among the nodes of a model.
         Resource::Drain(_)

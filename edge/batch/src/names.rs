@@ -17,6 +17,7 @@
 //! | `indexings/SHELF/ID/…` | the job that indexes files for one, like a batch |
 //! | `transcripts/OWNER/ID/data` | many [transcripts](crate::transcript) |
 //! | `exports/OWNER/ID/…` | an export of transcripts, in the part of the store that agents read. It exists once it has `about` |
+//! | `gpu_jobs/OWNER/ID/…` | a job on idle GPUs, in the same part. Agents write its checkpoints, logs and result, as long as it has `about` |
 //! | `active/SHELF/ID`, `…/responses.ID`, `…/indexings.ID` | nothing. Edges look here for jobs to run |
 //! | `active/edges/…` | the [lease](crate::lease) of each edge that runs jobs |
 //! | `grace/OWNER` | the [grace period](crate::retention::Grace) of what a change has hidden |
@@ -41,6 +42,7 @@ pub enum Kind {
     /// One object with many.
     Transcripts,
     Export,
+    GpuJob,
 }
 
 /// A file, a batch, a background response, a vector store or the job that fills one. Its stored form is its directory.
@@ -80,6 +82,7 @@ types::text_enum! { Kind {
     Indexing: "indexings",
     Transcripts: "transcripts",
     Export: "exports",
+    GpuJob: "gpu_jobs",
 } }
 
 impl Kind {
@@ -93,6 +96,7 @@ impl Kind {
             Self::Indexing => "file batch",
             Self::Transcripts => "transcripts",
             Self::Export => "export",
+            Self::GpuJob => "job",
         }
     }
 
@@ -104,7 +108,7 @@ impl Kind {
             Self::VectorStore => vectors::call::PREFIX,
             Self::Indexing => vectors::call::BATCH_PREFIX,
             // No client sees their ids.
-            Self::Transcripts | Self::Export => "",
+            Self::Transcripts | Self::Export | Self::GpuJob => "",
         }
     }
 
@@ -115,12 +119,13 @@ impl Kind {
                 ErasureScope::Files
             }
             Self::Transcripts | Self::Export => ErasureScope::Transcripts,
+            Self::GpuJob => ErasureScope::Jobs,
         }
     }
 
     /// Whether all but its markers and sizes is below [`JOBS_PREFIX`](types::manifest::JOBS_PREFIX).
     pub fn is_for_agents(self) -> bool {
-        self == Self::Export
+        matches!(self, Self::Export | Self::GpuJob)
     }
 
     fn parse(text: &str) -> Option<Self> {
@@ -170,7 +175,7 @@ impl Item {
     /// The object that makes it exist.
     pub fn head(&self) -> String {
         self.name(match self.kind {
-            Kind::File | Kind::VectorStore | Kind::Export => ABOUT,
+            Kind::File | Kind::VectorStore | Kind::Export | Kind::GpuJob => ABOUT,
             Kind::Transcripts => DATA,
             Kind::Job | Kind::Response | Kind::Indexing => ORDER,
         })
@@ -218,6 +223,8 @@ impl Item {
             Kind::Job | Kind::Response | Kind::Indexing => self.id.created() + keep + job::WINDOW,
             // Each use moves its end.
             Kind::VectorStore => UnixMs(u64::MAX),
+            // It stays until an operator removes it.
+            Kind::GpuJob => UnixMs(u64::MAX),
         }
     }
 }
@@ -317,5 +324,5 @@ pub const SHARED: &str = "shared";
 pub const WORK: &str = "work";
 pub const INPUT: &str = "work/input";
 pub const IN_VECTOR_STORES: &str = "in";
-/// The subjects and users whose chats an export has.
+/// The subjects and users whose chats an export has. A job on an export has a copy.
 pub const PERSONS: &str = "persons";

@@ -25,6 +25,7 @@ pub struct Standing {
 pub struct ErasedBefore {
     pub files: Option<Revision>,
     pub transcripts: Option<Revision>,
+    pub jobs: Option<Revision>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,6 +35,9 @@ pub struct Rule {
     /// The same for transcripts and their exports.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep_transcripts: Option<Duration>,
+    /// The store is outside of the tenant's regions, so it may have no jobs on idle GPUs there.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_outside: bool,
     /// The last change of the tenant or its policy.
     pub revision: Revision,
 }
@@ -89,6 +93,7 @@ impl Rule {
         match kind {
             Kind::File | Kind::Job | Kind::Response | Kind::VectorStore | Kind::Indexing => self.keep,
             Kind::Transcripts | Kind::Export => self.keep_transcripts,
+            Kind::GpuJob => (!self.is_outside).then_some(Duration::MAX),
         }
     }
 
@@ -108,6 +113,7 @@ impl Standing {
                 self.erased_before.files
             }
             Kind::Transcripts | Kind::Export => self.erased_before.transcripts,
+            Kind::GpuJob => self.erased_before.jobs,
         };
         order.is_some_and(|order| marker.revision < order)
     }

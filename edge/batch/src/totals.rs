@@ -71,6 +71,7 @@ impl Totals {
                 "100,000 vector stores, file batches and other items; delete some, or attach files in batches",
             ),
             Kind::File
+            | Kind::GpuJob
             | Kind::Job
             | Kind::Response
             | Kind::VectorStore

@@ -111,6 +111,7 @@ impl<'a> Builder<'a> {
             | Resource::Tool(_)
             | Resource::FormerStore(_)
             | Resource::Erasure(_)
+            | Resource::GpuJob(_)
             | Resource::Adoption(_) => {}
         }
     }

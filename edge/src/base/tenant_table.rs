@@ -365,6 +365,7 @@ impl Rows {
                     | ResourceId::Tool(_)
                     | ResourceId::FormerStore(..)
                     | ResourceId::Erasure(_)
+                    | ResourceId::GpuJob(_)
                     | ResourceId::Adoption(_),
                 ) => {}
             }
@@ -416,6 +417,7 @@ impl Rows {
             | Resource::Tool(_)
             | Resource::FormerStore(_)
             | Resource::Erasure(_)
+            | Resource::GpuJob(_)
             | Resource::Adoption(_) => {}
         }
     }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
-use types::{DialMap, NodeName, RegionName, VoterAddress, ZoneName, field_order};
+use types::{DialMap, NodeName, ProgramName, RegionName, VoterAddress, ZoneName, field_order};
 
 /// `region-agent.toml`. Operators read the comments of these fields in the file that `rhumb host config` prints.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -58,7 +58,17 @@ pub struct File {
     /// is for versions that name this release; releases before cluster version 8 reject it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub commands: BTreeMap<String, Vec<String>>,
-    /// Directory for the files of models that this node fetches; `weights` in `data` if absent. Releases before cluster
+    /// The programs that jobs may run on idle GPUs of this host, and the command for each. Admins add their arguments, by
+    /// which they can run any code as this agent's user. Releases before cluster version 35 reject this setting and the next two.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub programs: BTreeMap<ProgramName, Vec<String>>,
+    /// How long no replica must have had a GPU before a job gets it; 60 if absent. 1 to 86400.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job_idle_seconds: Option<u64>,
+    /// How fast jobs may upload, together; 100 if absent. Lower it if checkpoints slow streams down. 1 to 100000.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job_upload_mib_per_second: Option<u64>,
+    /// Directory for the files of models that this node fetches, and of its jobs; `weights` in `data` if absent. Releases before cluster
     /// version 8 reject this setting and the next.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub weights: Option<PathBuf>,
@@ -108,6 +118,9 @@ pub fn file(
         handover: None,
         program: None,
         commands: usual_commands(),
+        programs: BTreeMap::new(),
+        job_idle_seconds: None,
+        job_upload_mib_per_second: None,
         weights: None,
         weights_gib: None,
         dcgm_names: false,
@@ -122,6 +135,9 @@ pub fn settings() -> Vec<Setting> {
         ("handover", "\"/run/rhumb/region-agent.sock\""),
         ("program", "\"/usr/bin/rhumb\""),
         ("commands", COMMANDS),
+        ("programs", r#"{ trl = ["trl", "sft"] }"#),
+        ("job_idle_seconds", "300"),
+        ("job_upload_mib_per_second", "50"),
         ("weights", "\"/mnt/nvme/rhumb\""),
         ("weights_gib", "2000"),
         ("dcgm_names", "true"),

@@ -89,6 +89,9 @@ fn agents() -> [region_agent::File; 2] {
         weights: Some("/mnt/nvme/rhumb".into()),
         weights_gib: Some(2000),
         dcgm_names: true,
+        programs: [("trl".parse().unwrap(), vec!["trl".to_owned()])].into(),
+        job_idle_seconds: Some(300),
+        job_upload_mib_per_second: Some(50),
         labels: [("fabric".to_owned(), "infiniband".to_owned())].into(),
         ..file(dial_map())
     };
@@ -156,7 +159,7 @@ fn each_optional_setting_can_be_uncommented() {
             switched_on(&control_planes[at], &control_plane::settings()),
         ]
     };
-    assert_eq!(off(0), [19, 7, 8]);
+    assert_eq!(off(0), [19, 10, 8]);
     assert_eq!(off(1), [0, 0, 0]);
 }
 

@@ -4,7 +4,7 @@
 mod buckets;
 
 #[cfg(feature = "buckets")]
-pub use buckets::{backups, read, usage};
+pub use buckets::{backups, jobs, read, usage};
 
 use crate::Proxies;
 use crate::response::excerpt;

@@ -219,7 +219,7 @@ fn engine(wire: Option<v1::EngineSettings>) -> Result<EngineSettings, BadMessage
 }
 
 /// The default takes no bytes.
-fn needs_wire(needs: &Needs) -> Option<v1::Needs> {
+pub(super) fn needs_wire(needs: &Needs) -> Option<v1::Needs> {
     (*needs != Needs::default()).then(|| v1::Needs {
         gpus: needs.gpus.into(),
         gpu_type: needs.gpu_type.clone(),
@@ -233,7 +233,7 @@ fn needs_wire(needs: &Needs) -> Option<v1::Needs> {
     })
 }
 
-fn needs(wire: Option<v1::Needs>) -> Result<Needs, BadMessage> {
+pub(super) fn needs(wire: Option<v1::Needs>) -> Result<Needs, BadMessage> {
     let Some(wire) = wire else { return Ok(Needs::default()) };
     Ok(Needs {
         gpus: short("needs.gpus", wire.gpus)?,

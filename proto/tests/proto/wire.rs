@@ -161,8 +161,11 @@ fn resource() -> impl Strategy<Value = Resource> {
                         subjects_share: regions.is_some(),
                         live_tool_calls: regions.is_some(),
                         service_tiers: regions.is_none(),
-                        embedder: regions.is_none().then(|| "e".parse().unwrap()),
-                        reranker: regions.is_some().then(|| "r".parse().unwrap()),
+                        search: types::intent::SearchModels {
+                            embedder: regions.is_none().then(|| "e".parse().unwrap()),
+                            reranker: regions.is_some().then(|| "r".parse().unwrap()),
+                        }
+                        .into(),
                         transcripts: regions
                             .as_ref()
                             .map(|_| Transcripts { keep_seconds: 3600, per_million: 1 })
@@ -421,6 +424,17 @@ fn records_of_stores() -> Vec<Resource> {
         json!({"formerstore": {"region": "r", "replaced": 1, "url": "s3://old"}}),
         json!({"erasure": {"name": "acme.1/files/2", "except_regions": ["r"], "ordered": 3, "ended_unix_ms": 4}}),
         json!({"adoption": {"owner": "acme.1", "heir_created_unix_ms": 5}}),
+        json!({"job": {
+            "name": "otter", "id": format!("{}-eu", "0".repeat(32)), "program": "trl", "args": ["{input}"],
+            "needs": {"gpus": 2, "nodes": 2}, "owner": "acme.1", "store": "s3://files/eu", "complete_when": "done",
+            "base": {"model": "m", "version": format!("sha256:{}", "1".repeat(64))}, "price": "2",
+            "export": format!("export://acme.1/{}-eu", "2".repeat(32)), "attempt": 3, "nodes": ["n1", "n2"],
+            "tally": {
+                "checkpoint": 0, "preemptions": 4, "futile_preemptions": 3, "failures": 2,
+                "kept_gpu_ms": 5, "lost_gpu_ms": 6, "unsaved_gpu_ms": 7,
+            },
+            "end": {"outcome": "cancelled", "unix_ms": 8, "detail": "why"},
+        }}),
     ];
     samples.map(|sample| from_value(sample).unwrap()).into()
 }

@@ -41,7 +41,8 @@ use std::fmt;
 /// | 31 | 6b2b8bd | `schedule`, `targets` and `reservations` of deployments; `service_tiers` of policies; `provider_prices` of models; costs in the ledger |
 /// | 32 | c995b62 | tools, and `tools` of tenants |
 /// | 33 | f9427a9 | `embedder` and `reranker` of policies; `query_prefix` and `document_prefix` of models; tools that serve `file_search` or `convert` |
-/// | 34 | COMMIT34 | `transcripts` of policies; erasures of transcripts; evaluations on exports; the scope `transcripts` of API tokens |
+/// | 34 | 26f83dc | `transcripts` of policies; erasures of transcripts; evaluations on exports; the scope `transcripts` of API tokens |
+/// | 35 | COMMIT35 | jobs on idle GPUs, and their erasures |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
@@ -155,8 +156,10 @@ impl ClusterVersion {
     pub const SEARCHES_FILES: Self = Self(33);
     /// Edges can keep the chats of a tenant.
     pub const KEEPS_TRANSCRIPTS: Self = Self(34);
+    /// The first version with jobs on idle GPUs.
+    pub const RUNS_JOBS: Self = Self(35);
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self(34);
+    pub const NEWEST: Self = Self(35);
     /// The first version in which members can be added and removed.
     pub const CHANGES_MEMBERS: Self = Self(2);
 

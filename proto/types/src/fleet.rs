@@ -7,8 +7,9 @@
 use crate::briefing::Shared;
 use crate::evidence::{Batch, Evaluated};
 pub use crate::gpus::GpuReport;
+use crate::jobs::JobReport;
 use crate::results::ReplicaResults;
-use crate::{BaseUrl, Engine, ModelName, ModelVersion, NodeKey, NodeName, Priority, RegionName};
+use crate::{BaseUrl, Engine, ModelName, ModelVersion, NodeKey, NodeName, Priority, ProgramName, RegionName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,6 +36,14 @@ pub struct Inventory {
     /// The versions whose files it waits for, and those that it has prefetched.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub fetches: Vec<Fetch>,
+    /// The entries of its `programs`, which jobs may run.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub programs: BTreeSet<ProgramName>,
+    /// It hosts a server that an operator has added, which may take any GPU at any time. So it runs no jobs.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub hosts_servers: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub jobs: Vec<JobReport>,
 }
 
 /// How far a node is with the files of a version.

@@ -2,8 +2,8 @@
 //!
 //! Agents assign by this rule, and the planner predicts with it, so both agree on what fits.
 
-use crate::NodeName;
 use crate::intent::Needs;
+use crate::{JobName, NodeName};
 use serde::{Deserialize, Serialize};
 
 /// One GPU, slice of MIG or other chip, as its agent reports it.
@@ -38,6 +38,12 @@ pub struct GpuReport {
     /// What it draws now, if its driver tells.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub watts: Option<u32>,
+    /// The job that has it. For replicas it is free all the same.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub job: Option<JobName>,
+    /// No replica has had it for so long that a job may take it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_idle: bool,
 }
 
 /// The part of a GPU that one replica has.
@@ -79,6 +85,10 @@ impl Vendor {
 impl GpuReport {
     pub fn is_free(&self) -> bool {
         self.user.is_none() && !self.is_foreign && self.fault.is_none()
+    }
+
+    pub fn is_open_to_jobs(&self) -> bool {
+        self.is_free() && self.is_idle && self.job.is_none()
     }
 
     /// Whether this replica has it, or a share of it.
@@ -171,6 +181,17 @@ pub fn assign(gpus: &mut [GpuReport], replica: &NodeName, needs: &Needs) -> Opti
             let group = needs.gpu_group.clone();
             gpu.shares.push(GpuShare { user: replica.clone(), mib: needs.gpu_share_mib, group });
         }
+    }
+    Some(chosen)
+}
+
+/// Gives a job idle GPUs by the same rule, and returns their indexes. `None` if too few are idle.
+pub fn assign_to_job(gpus: &mut [GpuReport], job: &JobName, needs: &Needs) -> Option<Vec<usize>> {
+    let open = |gpu: &GpuReport| GpuReport { is_foreign: !gpu.is_open_to_jobs(), ..gpu.clone() };
+    let user = "job".parse().expect("that is a name");
+    let chosen = assign(&mut Vec::from_iter(gpus.iter().map(open)), &user, needs)?;
+    for at in &chosen {
+        gpus[*at].job = Some(job.clone());
     }
     Some(chosen)
 }

@@ -17,6 +17,7 @@
 //! | [`issuer`] | whose tokens stand for API keys |
 //! | [`tool`] | the MCP servers that edges call for models |
 //! | [`transcripts`] | the chats that are kept of a tenant |
+//! | [`gpu_job`] | programs that run on idle GPUs |
 //! | [`storage`] | former stores, and the orders to erase or adopt what tenants have stored |
 //! | [`resource_id`] | how a resource is named, for example `tenant/acme` |
 //! | [`kind_rules`], [`ties`] | the row of each kind, and how a resource is tied to others |
@@ -35,6 +36,7 @@ pub mod dns_record;
 pub mod domain;
 pub mod domain_keys;
 pub mod expiry;
+pub mod gpu_job;
 pub mod guard;
 pub mod guard_rule;
 pub mod hardware;
@@ -46,6 +48,7 @@ pub mod limits;
 pub mod node;
 pub mod older_edges;
 pub mod policy_field;
+mod policy_form;
 pub mod pool;
 pub mod prefill;
 pub mod rare;
@@ -77,6 +80,7 @@ pub use dns_record::{DnsRecord, RecordKind, RecordValue};
 pub use domain::{Acme, Challenge, Domain, Frontend};
 pub use domain_keys::{AcmeState, Certificate, DnsKey, Proof};
 pub use expiry::Expiry;
+pub use gpu_job::{GpuJob, JobBase, JobEnd, JobOutcome, Placeholder};
 pub use guard::{Guard, GuardMode, OnFailure, Speaks, Threshold, UnreadableKind};
 pub use guard_rule::{GuardRule, ReadyRule, RuleAction, TextRole};
 pub use hardware::{Hardware, HardwareNeeds};
@@ -93,7 +97,9 @@ pub use prefill::{Prefill, Role};
 pub use rare::Rare;
 pub use removal::Removal;
 pub use reservation::Reservation;
-pub use resource::{Drain, Freeze, Model, Policy, Region, Resource, Resume, Stored, Tenant, Zone};
+pub use resource::{
+    Drain, Freeze, Model, Policy, Region, Resource, Resume, SearchModels, Stored, Tenant, Zone,
+};
 pub use resource_id::{BadResourceId, DrainScope, Kind, NodeKey, PoolKey, ResourceId};
 pub use restore::Restore;
 pub use revision::{Incarnation, Position, Revision};

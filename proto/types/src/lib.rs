@@ -45,6 +45,7 @@ pub mod header;
 pub mod host_port;
 pub mod id;
 pub mod intent;
+pub mod jobs;
 pub mod limit_id;
 pub mod load;
 pub mod majority;
@@ -86,9 +87,9 @@ pub use load::{LoadFrame, LoadState};
 pub use majority::{VOTERS_RTT_MAX, loss_of_voters};
 pub use money::{BadAmount, Money, PerMillion, Price};
 pub use name::{
-    BadName, EngineRelease, GuardName, GuardRuleName, HardwareName, IssuerName, KeyName, ModelName, NodeName,
-    PolicyName, RegionName, ResidencyName, SecretName, ServedName, TenantName, ToolName, VersionName,
-    ZoneName,
+    BadName, EngineRelease, GuardName, GuardRuleName, HardwareName, IssuerName, JobName, KeyName, ModelName,
+    NodeName, PolicyName, ProgramName, RegionName, ResidencyName, SecretName, ServedName, TenantName,
+    ToolName, VersionName, ZoneName,
 };
 pub use network::{BadNetwork, Network};
 pub use resume::{BadResume, ResumeLine};

@@ -121,6 +121,10 @@ names! {
     IssuerName, "issuer", "[A-Za-z0-9][A-Za-z0-9._-]{0,63}", is_account;
     /// An MCP server that edges call for models.
     ToolName, "tool", "[A-Za-z0-9][A-Za-z0-9._-]{0,63}", is_account;
+    /// A job on idle GPUs.
+    JobName, "job", "[A-Za-z0-9][A-Za-z0-9._-]{0,63}", is_account;
+    /// An entry of an agent's `programs`.
+    ProgramName, "program", "[A-Za-z0-9][A-Za-z0-9._-]{0,63}", is_account;
     /// A customer, whose usage is counted and billed.
     TenantName, "tenant", "[A-Za-z0-9][A-Za-z0-9._-]{0,63}", is_account;
     /// The name that clients request. A deployment maps it to a model version.

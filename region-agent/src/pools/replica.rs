@@ -330,7 +330,7 @@ impl Replica {
         gpus.lend();
         self.set(Phase::Asleep, "");
         let order = self.until(|order| !matches!(order, Order::Rest { .. })).await;
-        if order != Some(Order::Run) || !gpus.take_back() {
+        if order != Some(Order::Run) || !gpus.take_back().await {
             return false;
         }
         self.set(Phase::Starting, "it wakes up");

@@ -45,10 +45,9 @@ pub(super) fn start(
         .spawn()?;
     let group = guard.id().and_then(|id| id.try_into().ok()).ok_or(io::ErrorKind::NotFound)?;
     let address = TcpListener::bind((ip, 0))?.local_addr()?;
-    let is_inherited = |name: &str| INHERITED.iter().any(|start| name.to_uppercase().starts_with(start));
-    let path = std::env::var_os("PATH");
+    let path = std::env::var_os("PATH").unwrap_or_default();
     let flags = [first, &launch.args].concat();
-    let resume_flag = installed_release(launch.engine, program.as_ref(), &path.clone().unwrap_or_default())
+    let resume_flag = installed_release(launch.engine, program.as_ref(), &path)
         .and_then(|release| launch.engine.demands().resume_flag(&release, Flags(&flags)))
         .filter(|_| stock::derender::suits_parser(Flags(&flags)));
     let mut engine = launch::command(program, log, name);
@@ -59,19 +58,29 @@ pub(super) fn start(
         .args(launch.engine.demands().metrics_flag.filter(|flag| !Flags(&launch.args).has(&[flag])))
         .args(resume_flag)
         .args(arguments)
-        .envs(std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_inherited)))
-        .envs(path.map(|path| ("PATH", search_path(program.as_ref(), &path))))
+        .envs(inherited_variables(program.as_ref()))
         .envs(own.all.iter().cloned())
         .envs(&launch.env)
         .stdin(Stdio::null())
         .process_group(group);
+    set_devices(&mut engine, variables);
+    Ok(processes.add(purpose, address, engine.spawn()?, Some(guard), uuids))
+}
+
+/// The variables of the agent that are meant for an engine or a job with this program.
+pub(crate) fn inherited_variables(program: &Path) -> Vec<(OsString, OsString)> {
+    let is_inherited = |name: &str| INHERITED.iter().any(|start| name.to_uppercase().starts_with(start));
+    let path = std::env::var_os("PATH").map(|path| ("PATH".into(), search_path(program, &path)));
+    std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_inherited)).chain(path).collect()
+}
+
+pub(crate) fn set_devices(command: &mut Command, variables: Vec<(&str, Option<String>)>) {
     for (name, value) in variables {
         match value {
-            Some(value) => engine.env(name, value),
-            None => engine.env_remove(name),
+            Some(value) => command.env(name, value),
+            None => command.env_remove(name),
         };
     }
-    Ok(processes.add(purpose, address, engine.spawn()?, Some(guard), uuids))
 }
 
 /// vLLM and SGLang install tools such as `ninja` beside their program, and look for them in `PATH`. So `inherited` gains
@@ -117,7 +126,7 @@ fn installed_release(engine: Engine, program: &Path, path: &OsStr) -> Option<Str
 }
 
 /// Stock engines log each request, probes included. The engine appends, so it goes on at the new end.
-pub(super) async fn bound_log(log: &Path) -> io::Result<()> {
+pub(crate) async fn bound_log(log: &Path) -> io::Result<()> {
     if tokio::fs::metadata(log).await?.len() > LOG_MAX {
         // If the disk is full, making room matters more than the copy.
         let _ = tokio::fs::copy(log, log.with_extension("log.1")).await;

@@ -44,6 +44,9 @@ impl World {
         let ([ingress, admin, unused], [engines_listen]) = (free_addresses(), free_addresses());
         let file = File {
             dcgm_names: false,
+            programs: Default::default(),
+            job_idle_seconds: None,
+            job_upload_mib_per_second: None,
             labels: Default::default(),
             region: "us-east".parse().unwrap(),
             zone: "a".parse().unwrap(),

@@ -18,6 +18,7 @@ mod digests;
 pub mod hub;
 mod jobs;
 pub mod listing;
+mod loans;
 pub mod lora;
 mod metrics;
 pub mod origin;
@@ -30,6 +31,7 @@ mod store;
 mod transfer;
 
 pub use digests::Digests;
+pub use loans::DiskLoan;
 pub use metrics::Metrics;
 pub use progress::size;
 pub use region::{Catalog, Cluster, Holding, Peer, ranked};

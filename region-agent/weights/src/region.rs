@@ -265,10 +265,21 @@ impl Attempt {
     }
 
     async fn part(&self) -> Result<Part, FetchError> {
+        let began = Instant::now();
+        let mut had_loans = false;
         loop {
             let (store, file) = (self.store.clone(), self.file);
             match blocking(move || store.part(file)).await {
                 Err(CacheError::Busy) => sleep(POLL.max).await,
+                Err(error @ (CacheError::Full { .. } | CacheError::Limit { .. })) => {
+                    let has_loans = self.store.recall_disk(self.version.version);
+                    // The last loan may have ended since the look at the disk.
+                    if !(has_loans || had_loans) || began.elapsed() > RECALL_MAX {
+                        return Err(FetchError { from: None, error: error.into() });
+                    }
+                    had_loans = has_loans;
+                    sleep(POLL.max).await;
+                }
                 part => return part.map_err(|error| FetchError { from: None, error: error.into() }),
             }
         }
@@ -288,6 +299,8 @@ impl FetchError {
 
 /// Small files arrive within milliseconds.
 const POLL: Backoff = Backoff { first: Duration::from_millis(10), max: Duration::from_millis(250) };
+/// For jobs to end, and to remove their files.
+const RECALL_MAX: Duration = Duration::from_mins(1);
 const FIND_MAX: Duration = Duration::from_secs(5);
 /// In a row, a second apart. A peer that is restarted is back by then.
 const ERRORS_MAX: u32 = 4;

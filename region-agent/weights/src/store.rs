@@ -6,6 +6,7 @@ use crate::blocking;
 use crate::cache::{Cache, CacheError, Part};
 use crate::hub::Settings;
 use crate::jobs::{FileState, Jobs};
+use crate::loans::Loans;
 use crate::metrics::Metrics;
 use crate::progress::size;
 use crate::region::{Cluster, Holding};
@@ -25,6 +26,8 @@ pub struct Store {
     pub(crate) options: Options,
     pub(crate) cluster: Arc<dyn Cluster>,
     pub(crate) jobs: Jobs,
+    /// Locked before `uses`.
+    pub(crate) loans: Mutex<Loans>,
     uses: Mutex<BTreeMap<ModelVersion, Uses>>,
 }
 
@@ -68,7 +71,14 @@ impl Options {
 
 impl Store {
     pub fn new(cache: Cache, options: Options, cluster: Arc<dyn Cluster>) -> Arc<Self> {
-        Arc::new(Self { cache, options, cluster, jobs: Jobs::new(), uses: Mutex::default() })
+        Arc::new(Self {
+            cache,
+            options,
+            cluster,
+            jobs: Jobs::new(),
+            loans: Mutex::default(),
+            uses: Mutex::default(),
+        })
     }
 
     /// Returns when all files of the version are here and match their digests. It never gives up: [`Self::waits_for`]
@@ -107,6 +117,10 @@ impl Store {
     /// Why a version is not provided yet, if that takes more than a moment.
     pub fn waits_for(&self, version: ModelVersion) -> Option<Fetch> {
         self.uses.lock().get(&version)?.report.clone()
+    }
+
+    pub(crate) fn is_awaited(&self, version: ModelVersion) -> bool {
+        self.uses.lock().get(&version).is_some_and(|uses| uses.waiting > 0)
     }
 
     pub fn is_waiting(&self) -> bool {

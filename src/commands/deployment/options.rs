@@ -223,7 +223,7 @@ fn milliseconds(text: &str) -> Result<u32, &'static str> {
     duration::parse(text).map(|time| u32::try_from(time.as_millis()).unwrap_or(u32::MAX))
 }
 
-pub(super) fn pair(text: &str) -> Result<(String, String), &'static str> {
+pub fn pair(text: &str) -> Result<(String, String), &'static str> {
     text.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned())).ok_or("must be NAME=VALUE")
 }
 

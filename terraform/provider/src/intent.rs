@@ -57,6 +57,7 @@ pub fn add_to(catalog: Catalog) -> Catalog {
         | intent::Kind::Acme
         | intent::Kind::FormerStore
         | intent::Kind::Erasure
+        | intent::Kind::GpuJob
         | intent::Kind::Adoption => catalog,
     });
     catalog.ephemeral("rhumb_key", key::FullKey)

@@ -3,7 +3,9 @@
 use super::{Batch, Seed, put, replace};
 use operator::Resources;
 use operator::resources::find;
-use types::intent::{Deployment, Expect, Model, Placement, Policy, Resource, ResourceId, Tenant, Version};
+use types::intent::{
+    Deployment, Expect, Model, Placement, Policy, Resource, ResourceId, SearchModels, Tenant, Version,
+};
 
 impl Seed {
     /// A search replica in each region, and a policy with the embedder for the sandbox's tenant, if they were asked for.
@@ -12,7 +14,7 @@ impl Seed {
         let name = tenant.policy.get_or_insert_with(|| operator::tenant::policy_name(&tenant.name)).clone();
         let kept = find::<Policy>(current, &ResourceId::Policy(name.clone())).cloned();
         let mut policy = kept.unwrap_or_else(|| Policy::named(name));
-        policy.embedder = Some(embedder);
+        policy.search = SearchModels { embedder: Some(embedder), reranker: None }.into();
         policy.keep_files_seconds.get_or_insert(KEEP_FILES_SECONDS);
         let version = Version::for_search();
         let placements = self.regions.iter().map(|(region, ..)| Placement::per_node(region.name.clone(), 1));

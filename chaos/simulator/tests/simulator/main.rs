@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod drills;
+mod jobs;
 mod lies;
 mod routing;
 mod targets;

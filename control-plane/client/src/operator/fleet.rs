@@ -35,6 +35,11 @@ impl Operator {
         self.show_fleet("stores").await
     }
 
+    /// Those on idle GPUs that have not ended.
+    pub async fn gpu_jobs(&self) -> Result<Vec<types::jobs::JobStanding>, OperatorError> {
+        self.show_fleet("jobs").await
+    }
+
     pub async fn supply(&self) -> Result<Vec<Supply>, OperatorError> {
         self.show_fleet("supply").await
     }

@@ -158,7 +158,9 @@ fn harm_of_loss(from: &Entity, to: &Entity, before: &Side<'_, '_>, after: &Side<
             is_cut().then(|| format!("{} will no longer fall back to {name} for", from.name()))
         }
         // Places say who loses these.
-        EntityKind::Model | EntityKind::Node | EntityKind::Agents | EntityKind::Region => None,
+        EntityKind::Model | EntityKind::Job | EntityKind::Node | EntityKind::Agents | EntityKind::Region => {
+            None
+        }
         // Their changes are about the tenants themselves.
         EntityKind::Tenant
         | EntityKind::Key

@@ -39,6 +39,7 @@ pub(super) struct Facts {
     pub headroom: Vec<Headroom>,
     pub gpus: Vec<GpuFault>,
     pub stores: types::admin::stores::Stores,
+    pub gpu_jobs: Vec<types::jobs::JobStanding>,
     pub approvals: Vec<ApprovalRequest>,
     pub errors: Vec<String>,
 }
@@ -83,6 +84,7 @@ impl Status {
         let resource_problems = [
             versions::findings(&known, now),
             tls::findings(&known, now),
+            super::gpu_jobs::findings(&known, &facts.gpu_jobs, now),
             domains::findings(&known, &status.hosts),
         ]
         .concat();

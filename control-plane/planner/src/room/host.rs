@@ -28,7 +28,7 @@ pub(super) struct Host<'a> {
     pub(super) inventory: &'a Inventory,
     is_drained: bool,
     /// An instance of an Auto Scaling group, which goes when its own replica does.
-    is_dedicated: bool,
+    pub(super) is_dedicated: bool,
     guests: Vec<Guest>,
 }
 
@@ -149,10 +149,7 @@ impl<'a> Host<'a> {
         if needs.gpu_share_mib == 0 || !self.is_irregular {
             return false;
         }
-        let mut gpus = self.inventory.gpus.clone();
-        for promised in self.guests.iter().filter_map(|guest| guest.promised.as_ref()) {
-            assign(&mut gpus, self.name, promised);
-        }
+        let (mut gpus, _) = self.left_by_replicas();
         assign(&mut gpus, self.name, needs)
             .is_some_and(|chosen| chosen.iter().all(|at| gpus[*at].shares.len() > 1))
     }
@@ -180,22 +177,51 @@ impl<'a> Host<'a> {
     }
 
     fn suits<'s>(&self, spec: &'s ReplicaSpec) -> Result<(), Misfit<'s>> {
-        let (Inventory { engines, releases, labels, files, gpu_problem, .. }, needs) =
-            (self.inventory, &spec.needs);
-        let require = |holds: bool, misfit| if holds { Ok(()) } else { Err(misfit) };
-        require(!self.is_dedicated, Misfit::NoAgent)?;
-        require(!self.is_drained, Misfit::Drained)?;
+        let Inventory { engines, releases, .. } = self.inventory;
         // A release that no node has is tried anyway, so that its start fails, and says what is missing.
         let has_engine = match spec.engine.program() {
             Some(program) if releases.contains(&program) => true,
             Some(program) if self.missing_releases.contains(&program) => false,
             _ => spec.engine.kind.stock().is_none_or(|engine| engines.contains(&engine)),
         };
-        require(has_engine, Misfit::Engine)?;
+        self.meets(&spec.needs, has_engine, spec.files())
+    }
+
+    /// Whether it has all that does not run out.
+    pub(super) fn meets<'s>(
+        &self,
+        needs: &Needs,
+        has_program: bool,
+        mut paths: impl Iterator<Item = &'s str>,
+    ) -> Result<(), Misfit<'s>> {
+        let Inventory { labels, files, gpu_problem, .. } = self.inventory;
+        let require = |holds: bool, misfit| if holds { Ok(()) } else { Err(misfit) };
+        require(!self.is_dedicated, Misfit::NoAgent)?;
+        require(!self.is_drained, Misfit::Drained)?;
+        require(has_program, Misfit::Engine)?;
         require(needs.labels.iter().all(|(name, value)| labels.get(name) == Some(value)), Misfit::Labels)?;
         require(needs.gpus == 0 || gpu_problem.is_none(), Misfit::GpusUnknown)?;
         require(needs.gpus == 0 || self.gpus(needs).count() >= usize::from(needs.gpus), Misfit::GpuType)?;
-        spec.files().try_for_each(|file| require(files.contains(file), Misfit::File(file)))
+        paths.try_for_each(|file| require(files.contains(file), Misfit::File(file)))
+    }
+
+    /// Its GPUs and its memory in GiB, once all replicas that are to run have theirs.
+    pub(super) fn left_by_replicas(&self) -> (Vec<GpuReport>, u32) {
+        let mut gpus = self.inventory.gpus.clone();
+        for promised in self.guests.iter().filter_map(|guest| guest.promised.as_ref()) {
+            assign(&mut gpus, self.name, promised);
+        }
+        (
+            gpus,
+            self.guests
+                .iter()
+                .map(|guest| guest.memory_gib)
+                .fold(self.inventory.memory_gib, u32::saturating_sub),
+        )
+    }
+
+    pub(super) fn has_standby(&self) -> bool {
+        self.guests.iter().any(|guest| guest.state == ReplicaState::Standby)
     }
 
     /// The resource that suffices for the fewest replicas, and their number.
@@ -252,6 +278,12 @@ fn whole_gpus(needs: &Needs) -> u32 {
 
 impl Misfit<'_> {
     pub(super) fn describe(&self, ReplicaSpec { engine, needs, .. }: &ReplicaSpec) -> String {
+        let program = engine.program().unwrap_or_else(|| engine.kind.to_string());
+        self.describe_for(needs, &format!("{program} in its `commands`"))
+    }
+
+    /// `program` is what a node lacks with [`Self::Engine`].
+    pub(super) fn describe_for(&self, needs: &Needs, program: &str) -> String {
         let Needs {
             gpus,
             gpu_type,
@@ -267,10 +299,7 @@ impl Misfit<'_> {
         match self {
             Self::NoAgent => "no region agent reports".to_owned(),
             Self::Drained => "all nodes are drained".to_owned(),
-            Self::Engine => format!(
-                "no node has {} in its `commands`",
-                engine.program().unwrap_or_else(|| engine.kind.to_string())
-            ),
+            Self::Engine => format!("no node has {program}"),
             Self::Labels => {
                 let labels: Vec<String> =
                     labels.iter().map(|(name, value)| format!("{name}={value}")).collect();

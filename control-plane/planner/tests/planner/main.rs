@@ -4,6 +4,7 @@
 
 mod faults;
 mod hardware;
+mod jobs;
 mod placing;
 mod prefill;
 mod random;

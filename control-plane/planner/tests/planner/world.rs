@@ -10,13 +10,13 @@ pub use cloud::Cloud;
 pub use fleet_model::{Agent, name};
 pub use traffic::Traffic;
 
-use fleet_model::{Fleet, Store};
-use planner::{Facts, Intent, Planner, Round};
+use fleet_model::{Fleet, Store, Training, planned_jobs};
+use planner::{Facts, Intent, Job, Planner, Round};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use types::admin::fleet::{Capacity, ModelPlan, RegionPlan};
 use types::fleet::{Demand, Inventory, Phase, ScalerReport};
-use types::intent::{Deployment, Operation, Pool, PoolKey, ReplicaState, Resource};
+use types::intent::{Deployment, GpuJob, Needs, Operation, Pool, PoolKey, ReplicaState, Resource};
 use types::{ClusterVersion, ModelVersion, Monotonic, NodeKey, UnixMs};
 
 /// The model of most tests.
@@ -117,6 +117,20 @@ impl World {
     pub fn put(&mut self, kind: &str, text: &str) {
         let table = toml::Table::from_iter([(kind.to_owned(), text.parse::<toml::Table>().unwrap().into())]);
         self.store.put(table.try_into().unwrap());
+    }
+
+    /// A job in `us` with a checkpoint each minute. One with a lower number is older.
+    pub fn submit(&mut self, number: u64, gpus: u16, nodes: u16, checkpoints: u64) {
+        let training = Training { start_seconds: 0, checkpoint_seconds: 60, checkpoints };
+        let job = training.job(number, &name("us"), Needs { gpus, nodes, ..Needs::default() });
+        self.store.put(Resource::GpuJob(job.into()));
+    }
+
+    pub fn job(&self, number: u64) -> &GpuJob {
+        match &self.store.resources[&name(&format!("job/j{number}"))].resource {
+            Resource::GpuJob(job) => job,
+            other => panic!("{other:?}"),
+        }
     }
 
     pub fn delete(&mut self, id: &str) {
@@ -241,7 +255,9 @@ impl World {
     }
 
     fn intent(&self) -> Intent {
+        let jobs = planned_jobs(&self.store).map(|(job, revision)| Job::new(job.clone(), revision));
         Intent::new(self.store.revision, self.store.resources.values())
+            .with_jobs(jobs.collect())
             .with_cluster_version(self.cluster_version.unwrap_or(ClusterVersion::NEWEST))
     }
 

@@ -105,11 +105,11 @@ impl<'a> After<'a> {
         servers.filter(move |server| server.models.contains(model))
     }
 
-    fn stored(&self, id: &ResourceId) -> Option<&'a Resource> {
+    pub(super) fn stored(&self, id: &ResourceId) -> Option<&'a Resource> {
         self.state.get(id).map(|stored| &stored.resource)
     }
 
-    fn all(&self, kind: Kind) -> impl Iterator<Item = &'a Resource> {
+    pub(super) fn all(&self, kind: Kind) -> impl Iterator<Item = &'a Resource> {
         let stored = self.state.by_kind(kind).map(|stored| &stored.resource);
         let written = self.written.values().flatten().copied().filter(move |it| it.kind() == kind);
         stored.filter(|it| !self.written.contains_key(&it.id())).chain(written)

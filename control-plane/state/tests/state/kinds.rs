@@ -63,6 +63,10 @@ fn sample_without_keys(kind: Kind) -> Resource {
         Kind::Tool => parsed(json!({"name": "search", "url": "https://example.com/mcp", "calls": ["find"]})),
         Kind::FormerStore => parsed(json!({"region": "us-east", "replaced": 1})),
         Kind::Erasure => parsed(json!({"name": "gone.1/all/1"})),
+        Kind::GpuJob => parsed(json!({
+            "name": "otter", "id": format!("{}-us-east", "0".repeat(32)), "program": "trl", "needs": {"gpus": 1},
+            "store": "s3://bucket", "complete_when": "done",
+        })),
         Kind::Adoption => parsed(json!({"owner": "acme.1", "heir_created_unix_ms": 2})),
     }
 }

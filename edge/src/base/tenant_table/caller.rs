@@ -119,11 +119,11 @@ impl Caller {
 
     /// `None` unless the tenant may have vector stores.
     pub(crate) fn embedder(&self) -> Option<&ModelName> {
-        self.policy().filter(|_| self.keeps_files())?.embedder.as_ref()
+        self.policy().filter(|_| self.keeps_files())?.search.embedder.as_ref()
     }
 
     pub(crate) fn reranker(&self) -> Option<&ModelName> {
-        self.policy()?.reranker.as_ref()
+        self.policy()?.search.reranker.as_ref()
     }
 
     /// How long the store of this region may keep its files.

@@ -257,7 +257,7 @@ impl<'a> Shelf<'a> {
         Ok(match located.item.kind {
             Kind::File => self.file(located).await?.map(|file| file.for_client()),
             Kind::VectorStore => self.show_vector_store(located).await?,
-            Kind::Indexing | Kind::Transcripts | Kind::Export => None,
+            Kind::Indexing | Kind::Transcripts | Kind::Export | Kind::GpuJob => None,
             Kind::Job | Kind::Response => match self.job(located).await? {
                 Some((order, state)) if !order.is_message_batch() => {
                     Some(self.for_client(order, state).await)

@@ -235,9 +235,12 @@ impl Jobs {
             let _counted = match job.item.kind {
                 Kind::Response => metrics.background_responses.guard(),
                 Kind::Indexing => metrics.indexings.guard(),
-                Kind::Job | Kind::File | Kind::VectorStore | Kind::Transcripts | Kind::Export => {
-                    metrics.batches.guard()
-                }
+                Kind::Job
+                | Kind::File
+                | Kind::VectorStore
+                | Kind::Transcripts
+                | Kind::Export
+                | Kind::GpuJob => metrics.batches.guard(),
             };
             let has_ended = runner::run(jobs, job, state).await;
             running.end(has_ended);

@@ -33,15 +33,21 @@ pub(crate) fn standing(edge: &Edge, owner: &Owner, region: &RegionName) -> Stand
     let heir = edge.stores.orders().heir(owner);
     let rule = edge.tenants.revision_of_owner(&heir).map(|revision| {
         let policy = edge.tenants.policy_of_owner(&heir).filter(|_| edge.stores.has_region(region));
+        let regions = policy.as_ref().and_then(|policy| policy.regions.as_ref());
         Rule {
             keep: policy.as_ref().and_then(|policy| policy.keeps_files_in(region)),
             keep_transcripts: policy.as_ref().and_then(|policy| policy.keeps_transcripts_in(region)),
+            is_outside: !edge.stores.has_region(region) || regions.is_some_and(|all| !all.contains(region)),
             revision,
         }
     });
     // Until the cluster can store orders, a tenant that is gone has been deleted.
     let deleted = edge.stores.lacks_orders().then(Rule::default);
     let before = |kind| edge.stores.erased_before(owner, kind, region);
-    let erased_before = ErasedBefore { files: before(Kind::File), transcripts: before(Kind::Transcripts) };
+    let erased_before = ErasedBefore {
+        files: before(Kind::File),
+        transcripts: before(Kind::Transcripts),
+        jobs: before(Kind::GpuJob),
+    };
     Standing { rule: rule.or(deleted), erased_before }
 }

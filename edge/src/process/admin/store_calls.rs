@@ -1,6 +1,7 @@
 //! Carries out what admins ask of this edge in the stores. Only a voter passes such a call on; the admin port has no way to.
 
 use crate::Edge;
+use crate::features::gpu_jobs;
 use crate::features::transcripts::export::Exports;
 use crate::features::transcripts::{stock, writer};
 use bytes::Bytes;
@@ -33,6 +34,18 @@ async fn run(edge: &Arc<Edge>, exports: &Arc<Exports>, call: StoreCall) -> Resul
         }
         StoreCall::RemoveExport(name) => {
             stock::find_export(edge, &name).await?.remove().await?;
+            Bytes::new()
+        }
+        StoreCall::BeginJob { name, region, tenant, export } => {
+            proto::json::text(&gpu_jobs::begin(edge, name, &region, tenant.as_ref(), export.as_ref()).await?)
+                .into()
+        }
+        StoreCall::ReadJobLog { files, attempt } => gpu_jobs::read_log(edge, &files, attempt).await?,
+        StoreCall::OpenJob(files) => gpu_jobs::open(edge, &files).await.map(|_| Bytes::new())?,
+        StoreCall::EraseJob(files) => {
+            // Many files take longer than a call may. They go all the same, and the operator asks again.
+            let edge = edge.clone();
+            tokio::spawn(async move { gpu_jobs::erase(&edge, &files).await }).await??;
             Bytes::new()
         }
     })

@@ -9,6 +9,7 @@ use object_store::client::{HttpError, HttpErrorKind};
 use object_store::path::Path;
 use object_store::{Error, GetOptions, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
 use types::admin::preflight::{Check, Kind, Outcome};
+use types::destination::StoreUrl;
 use types::error::chain;
 
 #[derive(Clone, Copy)]
@@ -43,8 +44,20 @@ pub async fn usage(destination: &Destination) -> Vec<Check> {
 
 /// Each voter has a scratch object of its own, so that none deletes what another is about to read.
 pub async fn backups(destination: &Destination, voter: &str) -> Vec<Check> {
-    let url = destination.to_string();
-    let (objects, prefix) = match store::create(destination) {
+    all_rights(destination.to_string(), store::create(destination), voter).await
+}
+
+/// The same for an agent, in the part of a store that jobs use.
+pub async fn jobs(url: &StoreUrl, agent: &str) -> Vec<Check> {
+    all_rights(url.to_string(), store::open_at(url), agent).await
+}
+
+async fn all_rights(
+    url: String,
+    opened: Result<store::Connected, store::OpenError>,
+    host: &str,
+) -> Vec<Check> {
+    let (objects, prefix) = match opened {
         Ok(opened) => opened,
         Err(error) => return vec![Verb::Write.check(&url).fails(chain(&error), SETTINGS)],
     };
@@ -52,7 +65,7 @@ pub async fn backups(destination: &Destination, voter: &str) -> Vec<Check> {
     if listed.kind == Kind::Path {
         return vec![listed];
     }
-    let scratch = prefix.join(format!("{SCRATCH}-{voter}"));
+    let scratch = prefix.join(format!("{SCRATCH}-{host}"));
     let written = Verb::Write.judge(&url, create(&*objects, &scratch).await.err().as_ref());
     let [read, deleted] = if written.result == Outcome::Works {
         let read = Verb::Read.judge(&url, objects.get(&scratch).await.err().as_ref());

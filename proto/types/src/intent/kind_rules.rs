@@ -442,6 +442,21 @@ impl Kind {
                 count_max: 1_000_000,
                 older_edges: IGNORE,
             },
+            Self::GpuJob => KindRules {
+                since: ClusterVersion::RUNS_JOBS,
+                right: None,
+                written_by: KindWriter::CommandsAndLeader,
+                // It runs as the agent's user, who can read the agent's key.
+                put_by: Level::Admin,
+                followed_by: &[Agent],
+                is_private: false,
+                secret: KindSecret::None,
+                // Like a deployment, it runs code on GPU hosts.
+                approved_as: &[Self::GpuJob, Self::Deployment],
+                removal_approved_as: &[],
+                count_max: 10_000,
+                older_edges: IGNORE,
+            },
         }
     }
 

@@ -288,8 +288,7 @@ impl Policy {
             subjects_share,
             live_tool_calls,
             service_tiers,
-            embedder,
-            reranker,
+            search,
             transcripts,
         } = self;
         match field {
@@ -311,8 +310,8 @@ impl Policy {
             PolicyField::SubjectsShare => *subjects_share,
             PolicyField::LiveToolCalls => *live_tool_calls,
             PolicyField::ServiceTiers => *service_tiers,
-            PolicyField::Embedder => embedder.is_some(),
-            PolicyField::Reranker => reranker.is_some(),
+            PolicyField::Embedder => search.embedder.is_some(),
+            PolicyField::Reranker => search.reranker.is_some(),
             PolicyField::Transcripts => transcripts.is_some(),
         }
     }

@@ -3,6 +3,7 @@
 use super::deployment::Deployment;
 use super::domain::{Domain, Frontend};
 use super::domain_keys::{AcmeState, Certificate, DnsKey};
+use super::gpu_job::GpuJob;
 use super::guard::Guard;
 use super::is_default;
 use super::issuer::Issuer;
@@ -10,8 +11,9 @@ use super::key::Key;
 use super::kind_rules::KindSecret;
 use super::limits::Limits;
 use super::node::Node;
+use super::policy_form::PolicyForm;
 use super::pool::Pool;
-use super::rare::Rare;
+use super::rare::{Nothing, Rare};
 use super::resource_id::{DrainScope, Kind, ResourceId};
 use super::revision::Revision;
 use super::rollout::Rollout;
@@ -66,70 +68,40 @@ pub struct Zone {
 
 /// How requests of the tenants that use this policy are treated.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(from = "PolicyForm", into = "PolicyForm")]
 pub struct Policy {
     pub name: PolicyName,
-    /// Data residency: the regions that may serve the requests. Absent: all.
-    #[serde(default, skip_serializing_if = "Rare::is_nothing")]
     pub regions: Rare<Option<Vec<RegionName>>>,
-    #[serde(default)]
     pub priority: Priority,
-    #[serde(default)]
     pub resume: Resume,
-    /// What happens to limits while the quota allocator cannot be reached.
-    #[serde(default)]
     pub on_stale: OnStale,
-    /// What happens before a limit refuses requests. Absent: nothing.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub near_limit: Option<NearLimit>,
-    /// What servers without an agent get as the `priority` of a request.
-    #[serde(default, skip_serializing_if = "is_default")]
     pub engine_priority: EnginePriority,
-    /// Whose cached prompts a request may use.
-    #[serde(default, skip_serializing_if = "is_default")]
     pub prompt_cache: PromptCache,
-    /// More names that clients may request, and the model that each stands for.
-    #[serde(default, skip_serializing_if = "Rare::is_nothing")]
     pub aliases: Rare<BTreeMap<ModelName, ModelName>>,
-    /// How long later requests can refer to a response of the Responses API. Absent: none is kept.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep_responses_seconds: Option<u32>,
-    /// A model's `fallbacks` and `long_context` may respond in its place, at their own prices.
-    #[serde(default, skip_serializing_if = "is_default")]
     pub fallbacks: bool,
-    /// Requests may have the fields that engines accept from routers, such as `kv_transfer_params`.
-    #[serde(default, skip_serializing_if = "is_default")]
     pub engine_fields: bool,
-    /// The leader suspends a key whose use is suddenly far above its own peak.
-    #[serde(default, skip_serializing_if = "is_default")]
     pub suspend_suspicious_keys: bool,
-    /// How long edges answer a request from their cache, if it is the same as an earlier one. Absent: never.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache_seconds: Option<u32>,
-    /// How long files are kept, and vector stores after their last use. Absent: there can be no files and no batches.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep_files_seconds: Option<u32>,
-    /// The planner adds replicas for a batch that would otherwise miss its window.
-    #[serde(default, skip_serializing_if = "is_default")]
     pub scale_for_batches: bool,
-    /// The subjects of tokens store files, batches and responses for the whole tenant, as keys with a secret do.
-    #[serde(default, skip_serializing_if = "is_default")]
     pub subjects_share: bool,
-    /// Arguments of tool calls stream at once, also where a stream then cannot be resumed inside of a call.
-    #[serde(default, skip_serializing_if = "is_default")]
     pub live_tool_calls: bool,
-    /// Requests may choose a `service_tier`, such as `flex`: the class and the price of batches.
-    #[serde(default, skip_serializing_if = "is_default")]
     pub service_tiers: bool,
-    /// The model that embeds the files of vector stores, and their queries. Absent: there can be no vector stores.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub embedder: Option<ModelName>,
-    /// The model that orders the results of their searches.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub reranker: Option<ModelName>,
-    /// Which chats are kept, and for how long. Only an admin may set or raise it. Absent: none.
-    #[serde(default, skip_serializing_if = "Rare::is_nothing")]
+    pub search: Rare<SearchModels>,
     pub transcripts: Rare<Option<Transcripts>>,
+}
+
+/// The models of a policy's vector stores. They share one pointer, which keeps each stored resource within 128 bytes.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct SearchModels {
+    pub embedder: Option<ModelName>,
+    pub reranker: Option<ModelName>,
+}
+
+impl Nothing for SearchModels {
+    const NOTHING: &'static Self = &Self { embedder: None, reranker: None };
 }
 
 /// How a stream may continue after its engine failed.
@@ -290,6 +262,8 @@ pub enum Resource {
     FormerStore(FormerStore),
     Erasure(Box<Erasure>),
     Adoption(Adoption),
+    #[serde(rename = "job")]
+    GpuJob(Box<GpuJob>),
 }
 
 /// A resource with the metadata that the control plane adds.
@@ -334,6 +308,7 @@ impl Stored {
             | Resource::Tool(_)
             | Resource::FormerStore(_)
             | Resource::Erasure(_)
+            | Resource::GpuJob(_)
             | Resource::Adoption(_) => None,
         };
         resource.map_or_else(|| self.clone(), |resource| Arc::new(Self { resource, ..**self }))
@@ -395,8 +370,7 @@ impl Policy {
             subjects_share: false,
             live_tool_calls: false,
             service_tiers: false,
-            embedder: None,
-            reranker: None,
+            search: Rare::default(),
             transcripts: Rare::default(),
         }
     }
@@ -513,6 +487,7 @@ impl Resource {
             Self::FormerStore(store) => ResourceId::FormerStore(store.region.clone(), store.replaced.0),
             Self::Erasure(erasure) => ResourceId::Erasure(erasure.name.clone().into()),
             Self::Adoption(adoption) => ResourceId::Adoption(adoption.owner.clone()),
+            Self::GpuJob(job) => ResourceId::GpuJob(job.name.clone()),
         }
     }
 
@@ -543,6 +518,7 @@ impl Resource {
             Self::FormerStore(_) => Kind::FormerStore,
             Self::Erasure(_) => Kind::Erasure,
             Self::Adoption(_) => Kind::Adoption,
+            Self::GpuJob(_) => Kind::GpuJob,
         }
     }
 }

@@ -4,7 +4,8 @@ use super::storage::ErasureKey;
 use crate::domain_name::DomainName;
 use crate::id::{KeyId, Owner};
 use crate::name::{
-    GuardName, IssuerName, ModelName, NodeName, PolicyName, RegionName, TenantName, ToolName, ZoneName,
+    GuardName, IssuerName, JobName, ModelName, NodeName, PolicyName, RegionName, TenantName, ToolName,
+    ZoneName,
 };
 use crate::text::text_form;
 use crate::version::ModelVersion;
@@ -43,6 +44,8 @@ pub enum Kind {
     FormerStore,
     Erasure,
     Adoption,
+    #[serde(rename = "job")]
+    GpuJob,
 }
 
 /// Names one resource.
@@ -78,6 +81,7 @@ pub enum ResourceId {
     FormerStore(RegionName, u64),
     Erasure(Box<ErasureKey>),
     Adoption(Owner),
+    GpuJob(JobName),
 }
 
 /// The replicas of one model in one region: `<region>/<model>`, with `~<track>` unless that is 0.
@@ -150,6 +154,7 @@ crate::text_enum! { Kind {
     FormerStore: "formerstore",
     Erasure: "erasure",
     Adoption: "adoption",
+    GpuJob: "job",
 } }
 
 impl Kind {
@@ -188,6 +193,7 @@ impl ResourceId {
             Self::FormerStore(..) => Kind::FormerStore,
             Self::Erasure(_) => Kind::Erasure,
             Self::Adoption(_) => Kind::Adoption,
+            Self::GpuJob(_) => Kind::GpuJob,
         }
     }
 }
@@ -207,6 +213,7 @@ impl fmt::Display for ResourceId {
             Self::FormerStore(region, replaced) => write!(f, "{region}/{replaced}"),
             Self::Erasure(key) => key.fmt(f),
             Self::Adoption(owner) => owner.fmt(f),
+            Self::GpuJob(name) => name.fmt(f),
             Self::Key(id) => id.fmt(f),
             Self::Model(name) | Self::Deployment(name) | Self::Split(name) | Self::Rollout(name) => {
                 name.fmt(f)
@@ -266,6 +273,7 @@ impl FromStr for ResourceId {
                 .and_then(|(region, replaced)| Ok(Self::FormerStore(parse(region)?, parse(replaced)?))),
             Kind::Erasure => parse(name).map(|key| Self::Erasure(Box::new(key))),
             Kind::Adoption => parse(name).map(Self::Adoption),
+            Kind::GpuJob => parse(name).map(Self::GpuJob),
         };
         id.map_err(bad)
     }
@@ -387,6 +395,7 @@ mod tests {
             "formerstore/us-east/7",
             "erasure/acme.1/all/7",
             "adoption/acme.1",
+            "job/otter",
         ];
         for text in texts {
             let id: ResourceId = text.parse().unwrap();

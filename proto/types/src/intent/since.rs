@@ -445,6 +445,7 @@ impl ResourceId {
             | Self::Tool(_)
             | Self::FormerStore(_, _)
             | Self::Adoption(_)
+            | Self::GpuJob(_)
             | Self::Drain(DrainScope::Region(_) | DrainScope::Node(_)) => since,
         }
     }
@@ -479,6 +480,28 @@ impl Resource {
             Self::Erasure(erasure) => {
                 let Erasure { name: _, except_regions: _, ordered: _, ended_unix_ms: _ } = **erasure;
                 since
+            }
+            Self::GpuJob(job) => {
+                let super::GpuJob {
+                    name: _,
+                    id: _,
+                    program: _,
+                    args: _,
+                    needs: _,
+                    base: _,
+                    ref owner,
+                    store: _,
+                    export: _,
+                    complete_when: _,
+                    price: _,
+                    attempt: _,
+                    nodes: _,
+                    tally: _,
+                    end: _,
+                } = **job;
+                // An older edge would not erase the job's files with its tenant.
+                let older_edges = &[Warn, RejectWrite("jobs of tenants")];
+                since.or(owner.is_some(), "owner", ClusterVersion::RUNS_JOBS, older_edges)
             }
             Self::Guard(guard) => since.guard(guard),
             Self::Issuer(issuer) => since.issuer(issuer),

@@ -28,7 +28,7 @@ pub struct FormerStore {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Erasure {
-    /// `OWNER/SCOPE/NUMBER`. The scope is `all`, `files`, `responses` or `transcripts`, or the id of a subject or a user.
+    /// `OWNER/SCOPE/NUMBER`. The scope is `all`, `files`, `responses`, `transcripts` or `jobs`, or the id of a subject or a user.
     #[schemars(with = "String")]
     pub name: ErasureKey,
     /// What is in these regions stays.
@@ -64,6 +64,8 @@ pub enum ErasureScope {
     Transcripts,
     /// The transcripts of one person, the exports that have any of them, and the jobs on those.
     Person(Person),
+    /// The files of jobs on idle GPUs.
+    Jobs,
 }
 
 /// Whose chat a transcript is, besides its tenant's.
@@ -113,6 +115,7 @@ impl ErasureScope {
         match self {
             Self::All | Self::Files | Self::Responses => ClusterVersion::ORDERS_ERASURES,
             Self::Transcripts | Self::Person(_) => ClusterVersion::KEEPS_TRANSCRIPTS,
+            Self::Jobs => ClusterVersion::RUNS_JOBS,
         }
     }
 
@@ -122,6 +125,7 @@ impl ErasureScope {
             "files" => Self::Files,
             "responses" => Self::Responses,
             "transcripts" => Self::Transcripts,
+            "jobs" => Self::Jobs,
             _ => Self::Person(text.parse().map(Person::Subject).or(text.parse().map(Person::User)).ok()?),
         })
     }
@@ -134,6 +138,7 @@ impl fmt::Display for ErasureScope {
             Self::Files => f.write_str("files"),
             Self::Responses => f.write_str("responses"),
             Self::Transcripts => f.write_str("transcripts"),
+            Self::Jobs => f.write_str("jobs"),
             Self::Person(Person::Subject(subject)) => subject.fmt(f),
             Self::Person(Person::User(user)) => user.fmt(f),
         }

@@ -45,6 +45,7 @@ impl Resource {
             | Self::Tool(_)
             | Self::FormerStore(_)
             | Self::Erasure(_)
+            | Self::GpuJob(_)
             | Self::Adoption(_) => None,
         }
     }
@@ -76,6 +77,7 @@ impl Resource {
             | Self::Tool(_)
             | Self::FormerStore(_)
             | Self::Erasure(_)
+            | Self::GpuJob(_)
             | Self::Adoption(_) => &[],
         }
     }
@@ -117,6 +119,7 @@ impl Resource {
             | Self::Tool(_)
             | Self::FormerStore(_)
             | Self::Erasure(_)
+            | Self::GpuJob(_)
             | Self::Adoption(_) => None,
         }
     }
@@ -150,6 +153,7 @@ impl ResourceId {
             | Self::Tool(_)
             | Self::FormerStore(..)
             | Self::Erasure(_)
+            | Self::GpuJob(_)
             | Self::Adoption(_) => None,
         }
     }

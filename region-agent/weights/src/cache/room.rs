@@ -48,6 +48,11 @@ impl Cache {
         self.bytes_max.map_or_else(|| Ok(self.disk()?.0 / 100 * DISK_PERCENT), Ok)
     }
 
+    /// The free bytes of its disk beyond the reserve.
+    pub fn spare_bytes(&self) -> Result<u64, CacheError> {
+        self.disk().map(|(size, free)| free.saturating_sub(reserve(size)))
+    }
+
     /// Removes nothing unless that makes enough room.
     pub(super) fn make_room(
         &self,
@@ -55,7 +60,7 @@ impl Cache {
         is_kept: &dyn Fn(ModelVersion) -> bool,
     ) -> Result<(), CacheError> {
         let ((size, free), limit, root) = (self.disk()?, self.limit()?, self.root.to_path_buf());
-        let reserve = (size / 10).min(RESERVE_BYTES_MAX);
+        let reserve = reserve(size);
         let is_spare =
             |entry: &Entry| !is_kept(entry.digest) && part::lock(&self.directory(entry.digest)).is_ok();
         let (spare, kept): (Vec<_>, Vec<_>) = self.entries().into_iter().partition(is_spare);
@@ -86,6 +91,10 @@ impl Cache {
         let bytes = |blocks: u64| blocks.saturating_mul(found.fragment_size());
         Ok((bytes(found.blocks()), bytes(found.blocks_available())))
     }
+}
+
+fn reserve(disk_bytes: u64) -> u64 {
+    (disk_bytes / 10).min(RESERVE_BYTES_MAX)
 }
 
 const DISK_PERCENT: u64 = 80;

@@ -27,7 +27,7 @@ impl Shelf<'_> {
             Kind::File => Page::parse(get, file::PREFIX, [10_000, 10_000])?,
             Kind::Job | Kind::Response => Page::parse(get, job::PREFIX, [20, 100])?,
             Kind::VectorStore | Kind::Indexing => Page::parse_both_ways(get, kind.prefix())?,
-            Kind::Transcripts | Kind::Export => return Err(Refusal::NotFound(kind)),
+            Kind::Transcripts | Kind::Export | Kind::GpuJob => return Err(Refusal::NotFound(kind)),
         };
         let purpose = &get("purpose").filter(|_| kind == Kind::File);
         let is_wanted =

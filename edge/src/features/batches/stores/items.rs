@@ -47,7 +47,9 @@ impl Store {
                 }
                 Some(_) | None => return Ok(false),
             },
-            Kind::VectorStore | Kind::Indexing | Kind::Transcripts | Kind::Export => return Ok(false),
+            Kind::VectorStore | Kind::Indexing | Kind::Transcripts | Kind::Export | Kind::GpuJob => {
+                return Ok(false);
+            }
             Kind::Job | Kind::Response if self.checked_size(&item.head()).await?.is_none() => {
                 return Ok(false);
             }

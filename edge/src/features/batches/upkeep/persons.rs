@@ -4,6 +4,7 @@ use super::Upkeep;
 use crate::base::parse;
 use crate::features::batches::stores::items::unless_damaged;
 use crate::features::batches::stores::store::Unavailable;
+use crate::features::gpu_jobs;
 use batch::names::{Kind, Marker, PERSONS};
 use batch::transcript;
 use std::collections::BTreeSet;
@@ -17,14 +18,16 @@ pub(super) async fn erase(
     note_left: &impl Fn(usize),
 ) -> Result<Vec<Marker>, Unavailable> {
     let mut whole = Vec::new();
-    if !matches!(scope, ErasureScope::Person(_)) {
+    let is_for_person = matches!(scope, ErasureScope::Person(_));
+    if !is_for_person && scope != ErasureScope::Transcripts {
         return Ok(whole);
     }
     for (at, marker) in markers.iter().enumerate() {
         note_left(markers.len() - at);
         let goes = match marker.item.kind {
-            Kind::Transcripts => rewrite(upkeep, marker).await?,
-            Kind::Export => has_erased_person(upkeep, marker).await?,
+            Kind::Transcripts => is_for_person && rewrite(upkeep, marker).await?,
+            Kind::Export => is_for_person && has_erased_person(upkeep, marker).await?,
+            Kind::GpuJob => gpu_jobs::is_of_erased_chats(&upkeep.edge, &upkeep.store, marker).await?,
             Kind::File | Kind::Job | Kind::Response | Kind::VectorStore | Kind::Indexing => false,
         };
         if goes {
