@@ -1,9 +1,9 @@
-//! Finds the changes of a write by which more chats are kept. Only an admin may make them. Pure.
+//! Finds the changes of a write by which more chats are kept, or by which an export is read. Only an admin may make them. Pure.
 
 use state::State;
-use types::intent::{Change, Operation, Policy, Resource, ResourceId, Tenant, Transcripts};
+use types::intent::{Change, ExportName, Operation, Policy, Resource, ResourceId, Tenant, Transcripts};
 
-/// Each policy and tenant of which more is kept afterwards, in words for the audit log.
+/// Each policy and tenant of which more is kept afterwards, and each rollout with a new export, in words for the audit log.
 pub(crate) fn raised(state: &State, changes: &[Change]) -> Vec<String> {
     let stored = |id: &ResourceId| state.get(id).map(|stored| &stored.resource);
     let written = || {
@@ -26,6 +26,10 @@ pub(crate) fn raised(state: &State, changes: &[Change]) -> Vec<String> {
                 }
                 (former.and_then(|former| of_policy(stored(&former))), of_policy(after(&policy))?)
             }
+            Resource::Rollout(_) => {
+                let export = export_of(Some(new)).filter(|it| Some(*it) != export_of(stored(&id)))?;
+                return Some(format!("evaluate {id} on {export}"));
+            }
             _ => return None,
         };
         let (percent, seconds) = (after.percent(), after.keep_seconds);
@@ -34,6 +38,13 @@ pub(crate) fn raised(state: &State, changes: &[Change]) -> Vec<String> {
             .then(|| format!("keep transcripts of {id}: {percent} % of the chats, for {seconds} s"))
     };
     written().filter_map(raise).collect()
+}
+
+fn export_of(resource: Option<&Resource>) -> Option<&ExportName> {
+    match resource? {
+        Resource::Rollout(rollout) => rollout.evaluation.as_ref()?.export.as_ref(),
+        _ => None,
+    }
 }
 
 fn of_policy(resource: Option<&Resource>) -> Option<Transcripts> {

@@ -39,9 +39,11 @@ impl Edge {
         recipient: &mut Recipient<'_>,
         record: &mut Record<'_>,
     ) -> Result<(), Stop> {
-        recipient.is_transcribed = match caller.transcripts() {
-            Some(kept) => Box::pin(capture::choose(caller, kept, request, recipient.is_transcribed)).await,
-            None => false,
+        recipient.transcribed_at = match caller.transcripts() {
+            Some(kept) => {
+                Box::pin(capture::choose(self, caller, kept, request, recipient.transcribed_at)).await
+            }
+            None => None,
         };
         let asked = read::inference(self, caller, request, recipient, record).await?;
         let Some((parameters, mut inference, mut guarded)) = asked else { return Ok(()) };
@@ -51,10 +53,13 @@ impl Edge {
             return Box::pin(responses::create(self, caller, job, &mut request.held, recipient, record))
                 .await;
         }
-        if recipient.is_transcribed && parameters.choices == 1 {
+        if let Some(revision) = recipient.transcribed_at
+            && parameters.choices == 1
+        {
             let has_media = parameters.shape.has_media;
             recipient.capture =
-                Box::pin(Capture::begin(self, caller, &inference.body, has_media, parameters.user)).await;
+                Box::pin(Capture::begin(self, caller, revision, &inference.body, has_media, parameters.user))
+                    .await;
             record.capture = recipient.capture.clone();
         }
         recipient.count_for(caller);

@@ -59,9 +59,12 @@ pub enum Transcript {
         /// Only those of this subject of tokens, as `rhumb issuer test` shows it
         #[arg(long, value_name = "ID")]
         subject: Option<SubjectId>,
-        /// Only those of requests with this `user`, or with this id in usage
+        /// Only those of requests with this `user`
         #[arg(long, value_name = "NAME", conflicts_with = "subject")]
         user: Option<String>,
+        /// The same, by the id that `rhumb usage` shows for that user
+        #[arg(long, value_name = "ID", conflicts_with_all = ["subject", "user"])]
+        user_id: Option<UserId>,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
@@ -122,9 +125,8 @@ impl Transcript {
                 say!("removed {}", export.name);
                 at.output.print(&export, String::new)
             }
-            Self::Erase { tenant, subject, user, yes, at } => {
-                let user = user
-                    .map(|name| name.parse().unwrap_or_else(|_| UserId::from_name(&tenant, name.as_bytes())));
+            Self::Erase { tenant, subject, user, user_id, yes, at } => {
+                let user = user.map(|name| UserId::from_name(&tenant, name.as_bytes())).or(user_id);
                 let person = subject.map(Person::Subject).or(user.map(Person::User));
                 let cluster = at.connect().await?;
                 let plan = transcript::plan_erase(&cluster, &tenant, person).await?;

@@ -104,7 +104,14 @@ impl Case {
 impl Exported {
     /// It expects the tool that was called, or else the text of the response.
     fn into_case(self, line: u32) -> Case {
-        let Self { prompt, completion: [response], tools } = self;
+        let Self { mut prompt, completion: [response], tools } = self;
+        // Trainers take arguments as objects, and servers as texts.
+        let calls = prompt.iter_mut().filter_map(|message| message.get_mut("tool_calls")?.as_array_mut());
+        for arguments in calls.flatten().filter_map(|call| call.pointer_mut("/function/arguments")) {
+            if arguments.is_object() {
+                *arguments = arguments.to_string().into();
+            }
+        }
         let tools = match tools {
             Value::String(json) => serde_json::from_str(&json),
             list => serde_json::from_value(list),
@@ -174,7 +181,7 @@ mod tests {
 
     #[test]
     fn a_line_of_an_export_expects_what_was_delivered() {
-        let prompt = json!([{"role": "user", "content": "?"}]);
+        let prompt = json!([{"role": "assistant", "tool_calls": [{"function": {"arguments": {"a": 1}}}]}]);
         let tools = json!([{"function": {"name": "weather"}}]).to_string();
         let text = json!({"content": " Positive\n"});
         let call = json!({"content": "", "tool_calls": [{"function": {"name": "weather"}}]});
@@ -185,6 +192,7 @@ mod tests {
             let is_met =
                 |message| case.is_met_by(json!({"choices": [{"message": message}]}).to_string().as_bytes());
             assert!(is_met(message) && !is_met(other), "{message}");
+            assert_eq!(case.messages[0]["tool_calls"][0]["function"]["arguments"], r#"{"a":1}"#);
         }
     }
 

@@ -1,8 +1,9 @@
 //! Makes a training set of [transcripts](crate::transcript): JSON Lines with `prompt` and `completion`, as TRL reads them.
 //!
-//! All lines have the same columns with the same types, because Hugging Face's `datasets` takes those from the first ones.
+//! Hugging Face's `datasets` would guess the types of columns from the first lines, so a [`CARD`] declares them.
 
 use crate::transcript::{self, Head, Outcome};
+use openai::reply::Finish;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
@@ -89,10 +90,11 @@ impl Exported {
         let completion = message(choice.message);
         let text = completion["content"].as_str().unwrap_or_default();
         let is_empty = text.trim().is_empty() && completion.get("tool_calls").is_none();
-        let is_truncated = choice.finish_reason.as_deref() == Some("length");
-        let has_ended =
-            is_truncated || matches!(choice.finish_reason.as_deref(), Some("stop" | "tool_calls"));
-        if head.outcome != Outcome::Complete || !has_ended || is_empty || request.messages.is_empty() {
+        let finish = choice.finish_reason.as_deref().and_then(Finish::from_reason);
+        let is_truncated = finish == Some(Finish::Length);
+        let has_ended = head.outcome == Outcome::Complete && (is_truncated || finish == Some(Finish::Stop));
+        let is_usable = has_ended && !is_empty && has_valid_calls(&completion, &request.tools);
+        if !is_usable || request.messages.is_empty() {
             self.left_out.incomplete += 1;
             return None;
         }
@@ -132,12 +134,32 @@ fn is_selected(head: &Head, wanted: &NewExport) -> bool {
         && wanted.to_unix_ms.is_none_or(|to| head.unix_ms < to)
 }
 
+/// A training must not learn to call a tool that was not offered, or to write broken arguments.
+fn has_valid_calls(message: &Value, tools: &Value) -> bool {
+    let is_offered = |name: &Value| {
+        name.is_string() && tools.as_array().into_iter().flatten().any(|it| it["function"]["name"] == *name)
+    };
+    let mut functions = message["tool_calls"].as_array().into_iter().flatten().map(|call| &call["function"]);
+    functions.all(|function| is_offered(&function["name"]) && function["arguments"].is_object())
+}
+
+/// Templates write arguments as JSON themselves, so a text would be encoded twice.
+fn parse_arguments(call: &mut Value) {
+    let Some(arguments) = call.pointer_mut("/function/arguments") else { return };
+    let text = arguments.as_str().map(|text| if text.trim().is_empty() { "{}" } else { text });
+    if let Some(Ok(object @ Value::Object(_))) = text.map(serde_json::from_str) {
+        *arguments = object;
+    }
+}
+
 /// A message as chat templates expect it: its content is one text, and it has no field without a value.
 fn message(mut fields: Map<String, Value>) -> Value {
     let content = match fields.remove("content") {
         Some(Value::String(text)) => text,
         Some(Value::Array(parts)) => {
-            let texts = parts.iter().filter_map(|part| part["text"].as_str().or(part["refusal"].as_str()));
+            let texts = parts
+                .iter()
+                .filter_map(|part| part.as_str().or(part["text"].as_str()).or(part["refusal"].as_str()));
             Vec::from_iter(texts).join("\n")
         }
         _ => fields.get("refusal").and_then(Value::as_str).unwrap_or_default().to_owned(),
@@ -147,21 +169,36 @@ fn message(mut fields: Map<String, Value>) -> Value {
         role => role.unwrap_or("assistant"),
     };
     let mut message = json!({"role": role, "content": content});
-    for name in ["reasoning_content", "name", "tool_call_id"] {
+    for name in ["reasoning", "reasoning_content", "name", "tool_call_id"] {
         if let Some(text) = fields.remove(name).filter(Value::is_string) {
-            message[name] = text;
+            message[if name == "reasoning" { "reasoning_content" } else { name }] = text;
         }
     }
-    if let Some(calls) =
-        fields.remove("tool_calls").filter(|it| it.as_array().is_some_and(|all| !all.is_empty()))
+    if let Some(Value::Array(mut calls)) = fields.remove("tool_calls")
+        && !calls.is_empty()
     {
-        message["tool_calls"] = calls;
+        calls.iter_mut().for_each(parse_arguments);
+        message["tool_calls"] = calls.into();
     }
     message
 }
 
-/// The only file of an export. `datasets` takes the name for that of a split.
+/// The chats of an export. `datasets` takes the name for that of a split.
 pub const FILE: &str = "train.jsonl";
+pub const CARD_FILE: &str = "README.md";
+pub const CARD: &str = "\
+---
+dataset_info:
+  features:
+  - {name: prompt, list: json}
+  - {name: completion, list: json}
+  - {name: tools, dtype: string}
+  - {name: id, dtype: string}
+  - {name: model, dtype: string}
+  - {name: unix_ms, dtype: int64}
+  - {name: media_omitted, dtype: bool}
+---
+";
 
 #[cfg(test)]
 mod tests {
@@ -197,5 +234,30 @@ mod tests {
         assert_eq!(exported.left_out, LeftOut { incomplete: 2, truncated: 1, unreadable: 1 });
         assert_eq!((exported.cases, exported.cases_bytes), (1, lines.len() as u64));
         assert_eq!(exported.persons, [Person::User(UserId([1; 8]))].into());
+    }
+
+    #[test]
+    fn calls_get_objects_as_arguments_and_invalid_ones_leave_their_chat_out() {
+        let request =
+            json!({"messages": [{"role": "user", "content": ["?"]}], "tools": [{"function": {"name": "f"}}]});
+        let call = |name: &str, arguments: Value| json!({"function": {"name": name, "arguments": arguments}});
+        let mut object = Vec::new();
+        for call in
+            [call("f", json!(r#"{"a": 1}"#)), call("f", json!(r#"{"a""#)), call("g", json!("{}")), json!(1)]
+        {
+            let message = json!({"reasoning": "hm", "tool_calls": [call]});
+            let response = json!({"choices": [{"message": message, "finish_reason": "tool_use"}]});
+            head(1).write_line(request.to_string().as_bytes(), response.to_string().as_bytes(), &mut object);
+        }
+        let wanted = serde_json::from_value(json!({"tenant": "a"})).unwrap();
+        let line: Value =
+            serde_json::from_slice(&Exported::default().add(&object, &wanted, |_| false)).unwrap();
+        let calls = [call("f", json!({"a": 1}))];
+        assert_eq!(line["prompt"][0]["content"], "?");
+        assert_eq!(
+            line["completion"],
+            json!([{"role": "assistant", "content": "", "reasoning_content": "hm", "tool_calls": calls}])
+        );
+        assert!(line.as_object().unwrap().keys().all(|column| CARD.contains(&format!("name: {column},"))));
     }
 }

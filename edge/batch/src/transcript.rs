@@ -9,7 +9,8 @@ pub use media::without_media;
 
 use openai::outline::FIELDS_MAX;
 use openai::sse::{DONE, Framer};
-use openai::{Assembler, Endpoint, Outline, Usage};
+use openai::translate::joined::JoinedChat;
+use openai::{Outline, Usage};
 use serde::{Deserialize, Serialize};
 use types::intent::Person;
 use types::{KeyId, ModelName, RequestId, SubjectId, UnixMs, UserId};
@@ -49,9 +50,10 @@ pub enum Recording {
     #[default]
     Empty,
     Whole(Vec<u8>),
-    Stream(Box<(Framer, Assembler)>),
-    /// It is too large, or has a chunk that cannot be read.
-    Spoiled,
+    Stream(Box<(Framer, JoinedChat)>),
+    TooLarge,
+    /// It has a chunk that cannot be read.
+    Unreadable,
 }
 
 impl Head {
@@ -85,48 +87,49 @@ impl Head {
 
 impl Recording {
     pub fn add_whole(&mut self, json: &[u8]) {
-        *self = if json.len() > RESPONSE_BYTES_MAX { Self::Spoiled } else { Self::Whole(json.to_vec()) };
+        *self = if json.len() > RESPONSE_BYTES_MAX { Self::TooLarge } else { Self::Whole(json.to_vec()) };
     }
 
     /// Adds the next bytes of a stream.
     pub fn add_events(&mut self, bytes: &[u8]) {
         if let Self::Empty = self {
-            *self = Self::Stream(Box::new((Framer::default(), Assembler::new(Endpoint::Chat))));
+            *self = Self::Stream(Box::default());
+        }
+        if bytes.len() > RESPONSE_BYTES_MAX {
+            *self = Self::TooLarge;
         }
         let Self::Stream(stream) = self else { return };
-        let (events, assembler) = &mut **stream;
-        let mut is_intact = bytes.len() <= RESPONSE_BYTES_MAX;
+        let (events, joined) = &mut **stream;
+        let mut is_intact = true;
         for piece in bytes.chunks(PIECE_BYTES) {
             is_intact = is_intact && events.push(piece).is_ok();
             while is_intact && let Some(event) = events.next_event() {
                 // An error ends a stream that has broken, which its outcome says.
                 let chunk = event.data.filter(|data| *data != DONE && !data.starts_with(br#"{"error""#));
-                is_intact = chunk.is_none_or(|chunk| assembler.add(chunk).is_ok());
+                is_intact = chunk.is_none_or(|chunk| joined.add(chunk).is_ok());
             }
         }
-        if !is_intact || assembler.bytes() > RESPONSE_BYTES_MAX {
-            *self = Self::Spoiled;
+        if joined.bytes() > RESPONSE_BYTES_MAX {
+            *self = Self::TooLarge;
+        } else if !is_intact {
+            *self = Self::Unreadable;
         }
     }
 
     pub fn bytes(&self) -> usize {
         match self {
-            Self::Empty | Self::Spoiled => 0,
+            Self::Empty | Self::TooLarge | Self::Unreadable => 0,
             Self::Whole(json) => json.len(),
             Self::Stream(stream) => stream.1.bytes(),
         }
     }
 
     /// The response as a whole chat completion. `None` if there is none.
-    pub fn finish(self, usage: Usage) -> Option<Vec<u8>> {
+    pub fn finish(self, outcome: Outcome, usage: Usage) -> Option<Vec<u8>> {
         match self {
-            Self::Empty | Self::Spoiled => None,
+            Self::Empty | Self::TooLarge | Self::Unreadable => None,
             Self::Whole(json) => Some(json),
-            Self::Stream(stream) => {
-                let (_, mut assembler) = *stream;
-                assembler.cut_off();
-                assembler.finish(usage).ok().map(String::into_bytes)
-            }
+            Self::Stream(stream) => Some(stream.1.finish(outcome == Outcome::Complete, usage)),
         }
     }
 }
@@ -211,7 +214,8 @@ pub(crate) mod tests {
         );
         let mut recording = Recording::default();
         events.as_bytes().chunks(7).for_each(|piece| recording.add_events(piece));
-        let response: Value = serde_json::from_slice(&recording.finish(Usage::new(1, 2)).unwrap()).unwrap();
+        let response: Value =
+            serde_json::from_slice(&recording.finish(Outcome::CutOff, Usage::new(1, 2)).unwrap()).unwrap();
         assert_eq!(response["choices"][0]["message"]["content"], "Hello");
     }
 

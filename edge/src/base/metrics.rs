@@ -374,7 +374,7 @@ impl Metrics {
             ),
             transcripts: counters_by(
                 "rhumb_edge_transcripts_total",
-                "Transcripts, by outcome: stored, or dropped as queue_full, too_large, store_failed, store_full, no_store or withdrawn.",
+                "Transcripts, by outcome: stored, or dropped as queue_full, too_large, unreadable, store_failed, store_full, no_store or withdrawn.",
                 &["outcome"],
             ),
             tool_calls: counters_by(

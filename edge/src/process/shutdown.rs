@@ -57,7 +57,7 @@ impl Running {
             self.edge.upstreams.tunnels().redial(true);
         }
         drain(&self.edge, &self.listener, self.drain).await;
-        writer::flush(&self.edge, None).await;
+        writer::flush_last(&self.edge).await;
         self.tasks.stop().await;
     }
 }

@@ -72,8 +72,8 @@ pub(crate) struct Recipient<'a> {
     pub(crate) rounds: Option<Box<Rounds>>,
     /// A tool that is not repeatable has been called, so a client must not retry after an error.
     pub(crate) has_effects: bool,
-    /// Its request was chosen for a transcript, and so are its later rounds.
-    pub(crate) is_transcribed: bool,
+    /// The revision at which its request was chosen for a transcript. That holds for its later rounds too.
+    pub(crate) transcribed_at: Option<types::intent::Revision>,
     pub(crate) capture: Option<Capture>,
 }
 
@@ -93,7 +93,7 @@ impl<'a> Recipient<'a> {
             tier: None,
             rounds: None,
             has_effects: false,
-            is_transcribed: false,
+            transcribed_at: None,
             capture: None,
         }
     }

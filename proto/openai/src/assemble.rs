@@ -125,11 +125,6 @@ impl Assembler {
         self.held + self.logprobs.as_ref().map_or(0, Joined::bytes)
     }
 
-    /// Ends a response whose stream has stopped early, as if it had reached its limit.
-    pub fn cut_off(&mut self) {
-        self.finish_reason.get_or_insert(FinishReason::Length);
-    }
-
     /// Returns the whole response as JSON.
     pub fn finish(self, usage: Usage) -> Result<String, BrokenResponse> {
         let head = self.head.ok_or(BrokenResponse::Unfinished)?;

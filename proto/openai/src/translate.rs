@@ -13,6 +13,7 @@ pub(crate) mod carrier;
 pub(crate) mod chat;
 pub(crate) mod conversation;
 pub(crate) mod functions;
+pub mod joined;
 pub(crate) mod lists;
 pub(crate) mod message;
 pub mod names;

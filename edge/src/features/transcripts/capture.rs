@@ -40,17 +40,26 @@ pub(crate) struct Ending {
     pub(crate) usage: Usage,
 }
 
-/// Whether a request gets a transcript. `was_chosen` is that of its first round, if it is a later one.
-pub(crate) async fn choose(caller: &Caller, kept: Transcripts, request: &Request, was_chosen: bool) -> bool {
+/// Chooses a request for a transcript, by returning the revision at which its text has arrived. Any later erasure covers
+/// it, also if the request waits in a batch or for a tool. `first_round` is what this has returned for an earlier round.
+pub(crate) async fn choose(
+    edge: &Edge,
+    caller: &Caller,
+    kept: Transcripts,
+    request: &Request,
+    first_round: Option<Revision>,
+) -> Option<Revision> {
     let is_sampled = || {
         kept.per_million >= Transcripts::ALL_CHATS
             || random::seed() % u64::from(Transcripts::ALL_CHATS) < u64::from(kept.per_million)
     };
-    match request.kind {
+    let order = caller.origin.line().map(|line| &line.order);
+    let revision = order.map_or_else(|| edge.stores.revision(), |order| order.revision);
+    let is_chosen = match request.kind {
         // Its client's own `store` is not in this body.
-        Kind::Translated => match caller.origin.line().and_then(|line| line.order.response.as_ref()) {
+        Kind::Translated => match order.and_then(|order| order.response.as_ref()) {
             Some(terms) => terms.is_stored && is_sampled(),
-            None => was_chosen,
+            None => return first_round,
         },
         Kind::Generate(Endpoint::Chat) | Kind::Respond | Kind::Message => {
             is_sampled() && !parse::read(&caller.tenant, &request.body, transcript::is_forbidden_by).await
@@ -60,7 +69,8 @@ pub(crate) async fn choose(caller: &Caller, kept: Transcripts, request: &Request
         | Kind::CountTokens
         | Kind::PassThrough(_)
         | Kind::Realtime => false,
-    }
+    };
+    is_chosen.then_some(revision)
 }
 
 impl Capture {
@@ -68,6 +78,7 @@ impl Capture {
     pub(crate) async fn begin(
         edge: &Edge,
         caller: &Caller,
+        revision: Revision,
         chat: &Bytes,
         has_media: bool,
         user: Option<UserId>,
@@ -88,7 +99,7 @@ impl Capture {
         };
         Some(Self(Arc::new(Mutex::new(Some(Captured {
             owner: Owner { tenant: caller.tenant.clone(), created: caller.created() },
-            revision: edge.stores.revision(),
+            revision,
             key: caller.key_id(),
             subject: caller.principal().subject,
             user,
@@ -126,8 +137,10 @@ impl Capture {
             Ended::Refused | Ended::Blocked => return,
         };
         match response {
-            Recording::Spoiled => edge.transcripts.count(Fate::TooLarge, 1),
-            _ if response.bytes() == 0 => {}
+            Recording::TooLarge => edge.transcripts.count(Fate::TooLarge, 1),
+            Recording::Unreadable => edge.transcripts.count(Fate::Unreadable, 1),
+            Recording::Empty => {}
+            _ if response.bytes() == 0 && outcome != Outcome::Complete => {}
             response => {
                 let head = Head { id, unix_ms: started, model, key, subject, user, outcome, media_omitted };
                 edge.transcripts.push(

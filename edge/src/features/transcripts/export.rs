@@ -8,7 +8,7 @@ use crate::base::refusal::Refusal;
 use crate::features::batches::retention;
 use crate::features::batches::stores::account::Room;
 use crate::features::batches::stores::store::{Store, Unavailable, Upload};
-use batch::export::{Exported, FILE};
+use batch::export::{CARD, CARD_FILE, Exported, FILE};
 use batch::names::{Item, Kind, Marker, PERSONS, Size};
 use batch::totals::Totals;
 use parking_lot::Mutex;
@@ -149,8 +149,10 @@ impl Running {
         let Progress { exported, of_all, of_cases } = upload.end(copied).await?;
         let Exported { chats, bytes, left_out, persons, cases, cases_bytes } = exported;
         let file = ListedFile { bytes, blake3: Digest(of_all.finalize().into()) };
-        let manifest =
-            Manifest { directory: INPUT_DIRECTORY.to_owned(), files: [(FILE.to_owned(), file)].into() };
+        let card =
+            ListedFile { bytes: CARD.len() as u64, blake3: Digest(blake3::hash(CARD.as_bytes()).into()) };
+        let files = [(FILE.to_owned(), file), (CARD_FILE.to_owned(), card)].into();
+        let manifest = Manifest { directory: INPUT_DIRECTORY.to_owned(), files };
         let digest =
             ModelVersion::from_digest(of_cases.finish().as_ref().try_into().expect("SHA-256 has 32 bytes"));
         let export = Export {
@@ -167,6 +169,7 @@ impl Running {
         };
         store.note_size(item, Size { number: 0, bytes }, 0).await?;
         home.put(&item.name(PERSONS), proto::json::text(&persons)).await?;
+        home.put(&item.name(&format!("{INPUT_DIRECTORY}/{CARD_FILE}")), CARD).await?;
         home.put(&item.name(INPUT_MANIFEST), proto::json::text(&manifest)).await?;
         home.put(&item.head(), proto::json::text(&export)).await?;
         let orders = edge.stores.orders().erased_persons(&item.owner);

@@ -34,6 +34,7 @@ pub(super) enum Fate {
     Stored,
     QueueFull,
     TooLarge,
+    Unreadable,
     StoreFailed,
     /// Its tenant has too much in the store.
     StoreFull,
@@ -47,6 +48,7 @@ types::text_enum! { Fate {
     Stored: "stored",
     QueueFull: "queue_full",
     TooLarge: "too_large",
+    Unreadable: "unreadable",
     StoreFailed: "store_failed",
     StoreFull: "store_full",
     NoStore: "no_store",
@@ -67,6 +69,10 @@ struct Lane {
     due: Monotonic,
     /// It grows while the tenant sends little, so that its objects stay few.
     pause: Duration,
+    /// How many of the waiting ones a flush has asked for. Later ones keep their pause, or each would get an object.
+    to_flush: usize,
+    /// A flush waits for those that are being written.
+    is_write_awaited: bool,
 }
 
 impl Transcript {
@@ -104,20 +110,21 @@ impl TranscriptQueue {
         let QueueState { tenants, bytes } = &mut *self.state.lock();
         if let Some(lane) = tenants.get_mut(owner) {
             *bytes -= std::mem::take(&mut lane.writing_bytes);
+            lane.is_write_awaited = false;
         }
     }
 
-    /// Makes the transcripts of one tenant due now, or those of all. Returns whether any are not written yet.
-    pub(super) fn flush(&self, tenant: Option<&TenantName>) -> bool {
-        let mut state = self.state.lock();
-        let lanes = state.tenants.iter_mut().filter(|(owner, _)| tenant.is_none_or(|it| *it == owner.tenant));
-        let mut has_any = false;
-        for (_, lane) in lanes.filter(|(_, lane)| lane.bytes() > 0) {
-            lane.due = Monotonic::default();
-            has_any = true;
+    /// Makes the transcripts that one tenant has now due, or those of all.
+    pub(super) fn flush(&self, tenant: Option<&TenantName>) {
+        for lane in self.state.lock().lanes(tenant) {
+            lane.to_flush = lane.waiting.len();
+            lane.is_write_awaited = lane.writing_bytes > 0;
         }
         self.is_due.notify_one();
-        has_any
+    }
+
+    pub(super) fn is_flushed(&self, tenant: Option<&TenantName>) -> bool {
+        self.state.lock().lanes(tenant).all(|lane| lane.to_flush == 0 && !lane.is_write_awaited)
     }
 }
 
@@ -128,6 +135,11 @@ impl Lane {
 }
 
 impl QueueState {
+    fn lanes(&mut self, tenant: Option<&TenantName>) -> impl Iterator<Item = &mut Lane> {
+        let lanes = self.tenants.iter_mut();
+        lanes.filter(move |(owner, _)| tenant.is_none_or(|it| *it == owner.tenant)).map(|(_, lane)| lane)
+    }
+
     /// Returns whether its tenant now has enough for an object, or `None` if there is no room.
     fn push(&mut self, owner: Owner, transcript: Transcript, now: Monotonic) -> Option<bool> {
         let bytes = transcript.bytes();
@@ -137,6 +149,8 @@ impl QueueState {
             writing_bytes: 0,
             due: now + FIRST_PAUSE,
             pause: FIRST_PAUSE,
+            to_flush: 0,
+            is_write_awaited: false,
         };
         let lane = self.tenants.entry(owner).or_insert_with(new);
         // No tenant gets more than is left afterwards, so those with a slow store cannot take it all.
@@ -150,11 +164,13 @@ impl QueueState {
     }
 
     fn take_due(&mut self, now: Monotonic) -> Vec<(Owner, Vec<Transcript>)> {
-        self.tenants.retain(|_, lane| lane.bytes() > 0 || now < lane.due);
+        // An empty lane remembers its pause for a while, so that sparse chats share objects too.
+        self.tenants.retain(|_, lane| lane.bytes() > 0 || now < lane.due + PAUSE_MAX);
         let is_crowded = self.bytes > BYTES_MAX / 2;
         let mut due = Vec::new();
         for (owner, lane) in &mut self.tenants {
-            let is_due = lane.due <= now || lane.waiting_bytes >= OBJECT_BYTES || is_crowded;
+            let is_due =
+                lane.due <= now || lane.to_flush > 0 || lane.waiting_bytes >= OBJECT_BYTES || is_crowded;
             if !is_due || lane.writing_bytes > 0 || lane.waiting.is_empty() {
                 continue;
             }
@@ -165,6 +181,8 @@ impl QueueState {
             }
             due.push((owner.clone(), lane.waiting.drain(..count).collect()));
             lane.waiting_bytes -= lane.writing_bytes;
+            lane.is_write_awaited = lane.to_flush > 0;
+            lane.to_flush = lane.to_flush.saturating_sub(count);
             if lane.waiting.is_empty() {
                 lane.waiting = Vec::new();
                 lane.pause = (2 * lane.pause).min(PAUSE_MAX);
@@ -216,6 +234,21 @@ mod tests {
             // Each takes two writes.
             assert!((9..50).contains(&objects), "{objects} at {apart:?}");
         }
+    }
+
+    #[test]
+    fn sparse_chats_share_objects() {
+        let mut state = QueueState::default();
+        let mut objects = 0;
+        for second in 0..3600 {
+            let now = Monotonic::default() + Duration::from_secs(second);
+            assert!(second % 18 > 0 || push(&mut state, "a", now));
+            for (owner, _) in state.take_due(now) {
+                state.bytes -= std::mem::take(&mut state.tenants.get_mut(&owner).unwrap().writing_bytes);
+                objects += 1;
+            }
+        }
+        assert!((12..20).contains(&objects), "{objects}");
     }
 
     #[test]

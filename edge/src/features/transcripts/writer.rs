@@ -7,12 +7,14 @@ use crate::base::refusal::Refusal;
 use crate::features::batches::retention;
 use crate::features::batches::stores::store::{Store, Unavailable};
 use batch::names::{Item, Kind};
+use batch::transcript;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
+use tracing::warn;
 use types::intent::Revision;
 use types::{Owner, TenantName};
 
@@ -41,14 +43,26 @@ pub(crate) async fn keep_writing(edge: Arc<Edge>) {
     }
 }
 
-/// Waits a few seconds for the transcripts of one tenant to be written, or for those of all. Returns whether they are.
-pub(crate) async fn flush(edge: &Edge, tenant: Option<&TenantName>) -> bool {
+/// Waits a few seconds for the transcripts of one tenant to be written. Returns whether they are.
+pub(crate) async fn flush(edge: &Edge, tenant: &TenantName) -> bool {
+    flush_within(edge, Some(tenant), FLUSH_MAX).await
+}
+
+/// Writes all that is left when the edge ends.
+pub(crate) async fn flush_last(edge: &Edge) {
+    if !flush_within(edge, None, LAST_FLUSH_MAX).await {
+        warn!("transcripts are lost, because their store is slow or no voter responds");
+    }
+}
+
+async fn flush_within(edge: &Edge, tenant: Option<&TenantName>, time: Duration) -> bool {
+    edge.transcripts.flush(tenant);
     let flushed = async {
-        while edge.transcripts.flush(tenant) {
+        while !edge.transcripts.is_flushed(tenant) {
             sleep(FLUSH_CHECKED_EACH).await;
         }
     };
-    timeout(FLUSH_MAX, flushed).await.is_ok()
+    timeout(time, flushed).await.is_ok()
 }
 
 async fn write(edge: &Edge, owner: &Owner, mut transcripts: Vec<Transcript>) {
@@ -83,7 +97,7 @@ async fn write(edge: &Edge, owner: &Owner, mut transcripts: Vec<Transcript>) {
 fn into_object(transcripts: Vec<Transcript>, bytes: usize) -> Bytes {
     let mut object = Vec::with_capacity(bytes + HEAD_BYTES * transcripts.len());
     for Transcript { head, request, response, usage, .. } in transcripts {
-        if let Some(response) = response.finish(usage) {
+        if let Some(response) = response.finish(head.outcome, usage) {
             head.write_line(&request, &response, &mut object);
         }
     }
@@ -95,7 +109,7 @@ async fn put(
     store: &Arc<Store>,
     item: &Item,
     revision: Revision,
-    object: Bytes,
+    mut object: Bytes,
 ) -> Result<Fate, Unavailable> {
     let bytes = object.len() as u64;
     let room = match store.make_room(item, bytes).await {
@@ -105,19 +119,43 @@ async fn put(
     };
     let Some(keep) = retention::keep(edge, item) else { return Ok(Fate::Withdrawn) };
     store.mark(item, item.end(keep), revision).await?;
-    let written = store.put(&item.head(), object).await;
-    // An erasure that has come meanwhile may have missed it. The marker stays, and has a late write erased too.
-    let has_order = edge.stores.orders().erased_persons(&item.owner).values().any(|order| revision < *order);
-    if has_order || edge.stores.is_erased(item, revision) {
-        return store.erase(item).await.map(|()| Fate::Withdrawn);
+    loop {
+        let written = store.put(&item.head(), object.clone()).await;
+        // An erasure that has come meanwhile may have missed it. The marker stays, and has a late write erased too.
+        let rest = without_erased_persons(edge, &item.owner, revision, &object).await;
+        let cannot_be_mended = rest.as_ref().is_some_and(|rest| rest.is_empty() || written.is_err());
+        if cannot_be_mended || edge.stores.is_erased(item, revision) {
+            return store.erase(item).await.map(|()| Fate::Withdrawn);
+        }
+        written?;
+        let Some(rest) = rest else { break };
+        object = rest.into();
     }
-    written?;
     room.used(bytes);
     Ok(Fate::Stored)
+}
+
+/// `None` if no order after this revision concerns the object.
+async fn without_erased_persons(
+    edge: &Edge,
+    owner: &Owner,
+    revision: Revision,
+    object: &Bytes,
+) -> Option<Vec<u8>> {
+    let mut orders = edge.stores.orders().erased_persons(owner);
+    orders.retain(|_, order| revision < *order);
+    if orders.is_empty() {
+        return None;
+    }
+    let object = object.clone();
+    let bytes = object.len();
+    let edit = move || transcript::without_persons(&object, |person| orders.contains_key(&person));
+    parse::aside(&owner.tenant, bytes, edit).await
 }
 
 const TICK: Duration = Duration::from_secs(1);
 /// Less than a voter waits for a call.
 const FLUSH_MAX: Duration = Duration::from_secs(3);
+const LAST_FLUSH_MAX: Duration = Duration::from_secs(15);
 const FLUSH_CHECKED_EACH: Duration = Duration::from_millis(20);
 const HEAD_BYTES: usize = 256;

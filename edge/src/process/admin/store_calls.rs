@@ -24,7 +24,7 @@ pub(crate) async fn answer(edge: Arc<Edge>, exports: Arc<Exports>, call: StoreCa
 
 async fn run(edge: &Arc<Edge>, exports: &Arc<Exports>, call: StoreCall) -> Result<Bytes, AnyError> {
     Ok(match call {
-        StoreCall::Flush(tenant) => proto::json::text(&writer::flush(edge, Some(&tenant)).await).into(),
+        StoreCall::Flush(tenant) => proto::json::text(&writer::flush(edge, &tenant).await).into(),
         StoreCall::Export(wanted) => proto::json::text(&exports.begin(edge, wanted)?).into(),
         StoreCall::ShowExport(name) => {
             proto::json::text(&stock::find_export(edge, &name).await?.about).into()

@@ -6,6 +6,7 @@ use data_encoding::BASE64URL_NOPAD;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
+#[derive(Default)]
 pub(crate) struct CallIds {
     /// The ids that the client has.
     taken: BTreeSet<String>,

@@ -52,7 +52,7 @@ pub struct Export {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct LeftOut {
-    /// The client has left, the stream has broken, or the response is empty.
+    /// The client has left, the stream has broken, or the response is empty or has an invalid tool call.
     pub incomplete: u64,
     /// The response was cut off by `max_tokens`.
     pub truncated: u64,
