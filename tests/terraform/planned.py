@@ -29,6 +29,8 @@ class Host(NamedTuple):
 class Region(ABC):
     # Default ports that the module's settings change.
     moved_ports: dict[int, int] = {}
+    # Rights that the cloud cannot withhold from a host that has another right.
+    implied_rights: dict[str, str] = {}
 
     def __init__(self, message: dict):
         """From a message of `terraform test -json -verbose`."""
@@ -53,7 +55,10 @@ class Region(ABC):
 
     @abstractmethod
     def allows(self, kind: str, is_far: bool, bucket: str, name: str, right: str) -> bool:
-        """Whether a kind of host has a right on an object. `is_far`: the host and the bucket are in different regions."""
+        """Whether a kind of host has a right on an object, or may list with its name as the prefix.
+
+        `is_far`: the host and the bucket are in different regions.
+        """
 
     @abstractmethod
     def disk_gib(self, kind: str) -> int: ...
@@ -81,7 +86,8 @@ class Aws(Region):
         arn = f"arn:aws:s3:::{own['bucket_prefix']}far" if is_far else own["arn"]
         of_key = {"kms:ViaService": f"s3.{region}.amazonaws.com", "kms:EncryptionContext:aws:s3:arn": arn}
         of_key |= {f"aws:ResourceTag/{tag}": value for tag, value in key["tags"].items()}
-        requests = {"s3": (arn if right == "list" else f"{arn}/{name}", {"s3:ResourceAccount": self.ACCOUNT}),
+        of_bucket = {"s3:ResourceAccount": self.ACCOUNT}
+        requests = {"s3": (arn, of_bucket | {"s3:prefix": name}) if right == "list" else (f"{arn}/{name}", of_bucket),
                     "kms": (key["arn"].replace(own["region"], region), of_key)}
         statements = json.loads(self.one("aws_iam_role_policy.this", kind)["policy"])["Statement"]
         return all(any(self.grants(it, action, *requests[action.split(":")[0]]) for it in statements) for action in self.ACTIONS[right])
@@ -110,6 +116,7 @@ class Aws(Region):
 class Google(Region):
     # Its balancer cannot change a port.
     moved_ports = {8443: 443}
+    implied_rights = {"write": "delete"}
     FAR_ACCOUNTS = {"voter": "far", "edge": "far-edge", "agent": "far-agent"}
     # To replace an object is also to delete it.
     PERMISSIONS = {"list": {"storage.objects.list"}, "read": {"storage.objects.get"}, "delete": {"storage.objects.delete"},
@@ -138,6 +145,11 @@ class Google(Region):
             prefixes = [re.fullmatch(r'resource\.name\.startsWith\("([^"]+)"\)', each["expression"])[1] for each in it["condition"]]
             if (it["bucket"], it["member"]) == (bucket, f"serviceAccount:{account}") and all(map(resource.startswith, prefixes)):
                 granted.update(roles[it["role"]])
+        # Unlike a condition, a managed folder also covers a list with its prefix.
+        for it in self.all("google_storage_managed_folder_iam_member."):
+            assert not it["condition"], it
+            if (it["bucket"], it["member"]) == (bucket, f"serviceAccount:{account}") and name.startswith(it["managed_folder"]):
+                granted.update(roles[it["role"]])
         return self.PERMISSIONS[right] <= granted
 
     def disk_gib(self, kind):
@@ -158,9 +170,11 @@ class Azure(Region):
     # Rhumb deletes with Blob Batch, which also needs the right to write the container.
     ACTIONS = {"list": {"blobs/read"}, "read": {"blobs/read"}, "write": {"blobs/write"}, "multipart": {"blobs/write"}, "delete": {"blobs/delete", "write"}}
     ROLES = {"Storage Blob Data Reader": {"blobs/read"}, "Storage Blob Data Contributor": set().union(*ACTIONS.values())}
-    EXCEPT = rf"!\(ActionMatches\{{'{CONTAINERS}([\w/]+)'\}}\)"
-    PREFIX = rf" OR \(@Resource\[{CONTAINERS}blobs:path\] StringStartsWith '([^']+)'\)"
-    CONDITION = rf"\({EXCEPT}( AND {EXCEPT})*\)({PREFIX})+"
+    EXCEPT = rf"!\(ActionMatches\{{'{CONTAINERS}([\w/]+)'\}}(?: AND (NOT )?(SubOperationMatches)\{{'Blob\.List'\}})?\)"
+    PREFIX = rf" OR \(@(Resource\[{CONTAINERS}blobs:path|Request\[{CONTAINERS}blobs:prefix)\] StringStartsWith '([^']+)'\)"
+    # The calls that it names need one of its prefixes.
+    CLAUSE = rf"\({EXCEPT}(?: AND {EXCEPT})*\)(?:{PREFIX})+"
+    CONDITION = rf"{CLAUSE}|\({CLAUSE}\)(?: AND \({CLAUSE}\))+"
 
     def port_ranges(self, direction, kind, protocol, other):
         end = {"in": "source", "out": "destination"}[direction]
@@ -179,6 +193,7 @@ class Azure(Region):
         [scope] = [it["id"] for it in self.all("azurerm_storage_container.") if it["id"].endswith(f"/{bucket}")]
         custom = {it["role_definition_resource_id"]: it["permissions"][0] for it in self.all("azurerm_role_definition.")}
         granted = set()
+        assignments = set()
         for it in self.all("azurerm_role_assignment."):
             if it["principal_id"] != principal or not f"{scope}/".startswith(f"{it['scope']}/"):
                 continue
@@ -186,12 +201,27 @@ class Azure(Region):
                 actions = {action.removeprefix(self.CONTAINERS) for field in ("actions", "data_actions") for action in role[field] or []}
             else:
                 actions = set(self.ROLES[it["role_definition_name"]])
-            assert not it["condition"] or re.fullmatch(self.CONDITION, it["condition"]), it["condition"]
-            # A list has no path.
-            if it["condition"] and (right == "list" or not name.startswith(tuple(re.findall(self.PREFIX, it["condition"])))):
-                actions -= set(re.findall(self.EXCEPT, it["condition"]))
+            assignment = it["scope"], it["role_definition_id"] if role else it["role_definition_name"]
+            assert assignment not in assignments, f"Azure gives {kind} a role only once on a scope: {assignment}"
+            assignments.add(assignment)
+            if it["condition"]:
+                actions -= self.withheld(it["condition"], name, right == "list")
             granted |= actions
         return self.ACTIONS[right] <= granted
+
+    def withheld(self, condition: str, name: str, is_list: bool) -> set[str]:
+        """The actions that a condition denies to a call."""
+        assert re.fullmatch(self.CONDITION, condition), condition
+        # A list has a prefix and no path.
+        attribute = ":prefix" if is_list else ":path"
+        actions = set()
+        for clause in re.finditer(self.CLAUSE, condition):
+            if any(it.endswith(attribute) and name.startswith(prefix) for it, prefix in re.findall(self.PREFIX, clause[0])):
+                continue
+            for action, negation, suboperation in re.findall(self.EXCEPT, clause[0]):
+                if not suboperation or is_list != bool(negation):
+                    actions.add(action)
+        return actions
 
     def disk_gib(self, kind):
         if kind == "voter":

@@ -106,6 +106,7 @@ def bucket_problems(rows: list[Row], region: Region) -> Iterator[str]:
             own = [it for it in rows if HOSTS[it["role"]] == kind and prefix.startswith(it["prefix"])]
             for is_far in False, True:
                 needed = {right for it in own if it["all_regions"] or not is_far for right in it["rights"]}
+                needed |= {implied for right, implied in region.implied_rights.items() if right in needed}
                 if spare := [it for it in RIGHTS if it not in needed and region.allows(kind, is_far, "store", f"{prefix}a", it)]:
                     yield f"no feature needs {spare} of {kind} in store/{prefix}"
 

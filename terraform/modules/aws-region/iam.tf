@@ -7,6 +7,8 @@ locals {
   # Every edge uses the stores of all regions. A pattern covers them, so that no region has to refer to another.
   stores = var.store ? ["${local.arn}:s3:::${var.name}-store-*"] : []
 
+  own_store = var.store ? [local.buckets.store] : []
+
   keys_of_stores = {
     Resource = var.store ? ["${local.arn}:kms:*:${local.account}:key/*"] : []
     Condition = {
@@ -66,6 +68,20 @@ locals {
           Resource  = [for it in local.stores : "${it}/rhumb-adapters/*"]
           Condition = { StringEquals = { "s3:ResourceAccount" = local.account } }
         },
+        # For `rhumb job run --input` and `rhumb job fetch`.
+        {
+          Action    = ["s3:GetObject", "s3:PutObject", "s3:AbortMultipartUpload"]
+          Resource  = [for it in local.stores : "${it}/rhumb-jobs/*"]
+          Condition = { StringEquals = { "s3:ResourceAccount" = local.account } }
+        },
+        {
+          Action   = ["s3:ListBucket"]
+          Resource = local.stores
+          Condition = {
+            StringEquals = { "s3:ResourceAccount" = local.account }
+            StringLike   = { "s3:prefix" = "rhumb-jobs/*" }
+          }
+        },
         merge(local.keys_of_stores, { Action = ["kms:GenerateDataKey"] }),
         # AWS has no narrower form of these.
         { Action = ["autoscaling:DescribeAutoScalingGroups", "autoscaling:DescribeScalingActivities"], Resource = ["*"] },
@@ -121,6 +137,20 @@ locals {
       # Search replicas read the vectors of their own region, and no texts.
       { Action = ["s3:GetObject"], Resource = var.store ? ["${local.buckets.store}/rhumb-vectors/*"] : [] },
       merge(local.keys_of_stores, { Action = ["kms:Decrypt"] }),
+      # A job keeps its files in the store of its own region.
+      {
+        Action   = ["s3:GetObject", "s3:PutObject", "s3:DeleteObject", "s3:AbortMultipartUpload"]
+        Resource = [for it in local.own_store : "${it}/rhumb-jobs/*"]
+      },
+      { Action = ["s3:ListBucket"], Resource = local.own_store, Condition = { StringLike = { "s3:prefix" = "rhumb-jobs/*" } } },
+      # With a bucket key, the encryption context is the bucket, not the object.
+      {
+        Action   = ["kms:GenerateDataKey"]
+        Resource = var.store ? [aws_kms_key.this.arn] : []
+        Condition = {
+          StringEquals = { "kms:ViaService" = "s3.${var.region}.amazonaws.com", "kms:EncryptionContext:aws:s3:arn" = local.own_store }
+        }
+      },
     ])
   }
 

@@ -97,7 +97,7 @@ resource "aws_s3_bucket_lifecycle_configuration" "this" {
   }
 }
 
-# An edge that dies during an upload leaves parts behind, which no listing shows.
+# A process that dies during an upload leaves parts behind, which no listing shows.
 resource "aws_s3_bucket_lifecycle_configuration" "store" {
   count = var.store ? 1 : 0
 

@@ -298,7 +298,7 @@ variable "usage_bucket" {
 }
 
 variable "store" {
-  description = "Create a bucket for tenants' files and batches, and let this region's edges use those of all regions in the account. Its agents may read the adapters in them. Set it in all regions or in none."
+  description = "Create a bucket for tenants' files and batches, and let this region's edges use those of all regions in the account. Its agents may read the adapters in them, and keep the files of jobs in this region's. Set it in all regions or in none."
   type        = bool
   default     = false
   nullable    = false

@@ -18,7 +18,16 @@ locals {
     { for it in var.voters.count > 0 ? [var.region] : [] : it => azurerm_user_assigned_identity.this["voter"].principal_id },
   )
 
-  adapter_actions = [for it in ["read", "write", "delete"] : "Microsoft.Storage/storageAccounts/blobServices/containers/blobs/${it}"]
+  blobs           = "Microsoft.Storage/storageAccounts/blobServices/containers/blobs"
+  adapter_actions = [for it in ["read", "write", "delete"] : "${local.blobs}/${it}"]
+
+  # What each kind of host may do with the files of jobs. `read` also lists.
+  job_verbs = { agent = ["read", "write", "delete"], voter = ["read", "write"] }
+  # A job keeps its files in the store of its own region. Voters run `rhumb job run --input` and `rhumb job fetch`.
+  job_users = merge(
+    { agent = { kind = "agent", id = azurerm_user_assigned_identity.this["agent"].principal_id } },
+    { for region, id in local.all_voters : "voter ${region}" => { kind = "voter", id = id } },
+  )
 }
 
 resource "azurerm_user_assigned_identity" "this" {
@@ -171,6 +180,45 @@ resource "azurerm_role_assignment" "adapter_writers" {
   condition = join(" OR ", [
     "(${join(" AND ", [for it in local.adapter_actions : "!(ActionMatches{'${it}'})"])})",
     "(@Resource[Microsoft.Storage/storageAccounts/blobServices/containers/blobs:path] StringStartsWith 'rhumb-adapters/')",
+  ])
+}
+
+# Jobs have roles of their own, because an identity can have a role only once on the container.
+resource "azurerm_role_definition" "jobs" {
+  for_each = { for kind, verbs in local.job_verbs : kind => verbs if var.store }
+
+  scope = azurerm_resource_group.this.id
+  name  = "Rhumb jobs ${each.key} ${local.unique_name}"
+
+  permissions {
+    # Blobs are deleted in batches, which needs this action.
+    actions      = contains(each.value, "delete") ? ["Microsoft.Storage/storageAccounts/blobServices/containers/write"] : []
+    data_actions = [for it in each.value : "${local.blobs}/${it}"]
+  }
+}
+
+resource "azurerm_role_assignment" "jobs" {
+  for_each = { for name, user in local.job_users : name => user if var.store }
+
+  scope              = azurerm_storage_container.store[0].id
+  role_definition_id = azurerm_role_definition.jobs[each.value.kind].role_definition_resource_id
+  principal_id       = each.value.id
+  principal_type     = "ServicePrincipal"
+
+  # A list has a prefix and no path, and every other call has a path and no prefix. So each needs its own clause.
+  condition_version = "2.0"
+  condition = join(" AND ", [
+    format(
+      "((%s) OR (@Resource[${local.blobs}:path] StringStartsWith 'rhumb-jobs/'))",
+      join(" AND ", [
+        for it in local.job_verbs[each.value.kind] :
+        "!(ActionMatches{'${local.blobs}/${it}'}${it == "read" ? " AND NOT SubOperationMatches{'Blob.List'}" : ""})"
+      ]),
+    ),
+    format(
+      "((%s) OR (@Request[${local.blobs}:prefix] StringStartsWith 'rhumb-jobs/'))",
+      "!(ActionMatches{'${local.blobs}/read'} AND SubOperationMatches{'Blob.List'})",
+    ),
   ])
 }
 

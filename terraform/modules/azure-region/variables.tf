@@ -335,7 +335,7 @@ variable "outbound" {
 }
 
 variable "other_voters" {
-  description = "The output `principal_ids.voter` of each other region that has voters, by region. Any voter may become the leader, and must then scale the groups here. They may also read this region's backups, and with `store`, add and remove the adapters in it."
+  description = "The output `principal_ids.voter` of each other region that has voters, by region. Any voter may become the leader, and must then scale the groups here. They may also read this region's backups, and with `store`, add and remove adapters and read and write the files of jobs."
   type        = map(string)
   default     = {}
 

@@ -1,5 +1,5 @@
-# Hosts have roles on single secrets and buckets. Only those for instance groups are on the project, because a group has
-# no policy of its own.
+# Hosts have roles on single secrets, buckets and folders. Only those for instance groups are on the project, because a
+# group has no policy of its own.
 locals {
   secret_readers = merge(
     { for host in keys(local.voters) : host => "voter" },
@@ -158,6 +158,31 @@ resource "google_storage_bucket_iam_member" "adapter_writers" {
     title      = "Only adapters"
     expression = "resource.name.startsWith(\"projects/_/buckets/${google_storage_bucket.this["store"].name}/objects/rhumb-adapters/\")"
   }
+}
+
+# The files of jobs. Only a managed folder limits a list to a prefix: Google supports the attribute `objectListPrefix` in
+# Credential Access Boundaries, but not in the condition of a role binding.
+resource "google_storage_managed_folder" "jobs" {
+  count = var.store ? 1 : 0
+
+  bucket = google_storage_bucket.this["store"].name
+  name   = "rhumb-jobs/"
+  # Destroying the folder deletes no objects.
+  force_destroy = true
+}
+
+# A job keeps its files in the store of its own region. Voters run `rhumb job run --input` and `rhumb job fetch`. They may
+# also delete, because a write that is repeated after a lost response is a deletion to Google.
+resource "google_storage_managed_folder_iam_member" "jobs" {
+  for_each = !var.store ? {} : merge(
+    { agent = google_service_account.this["agent"].email },
+    { for region, email in local.all_voters : "voter ${region}" => email },
+  )
+
+  bucket         = google_storage_managed_folder.jobs[0].bucket
+  managed_folder = google_storage_managed_folder.jobs[0].name
+  role           = google_project_iam_custom_role.this["store"].name
+  member         = "serviceAccount:${each.value}"
 }
 
 resource "google_project_iam_member" "edge" {

@@ -222,6 +222,13 @@ run "a_store" {
     ]) == ["s3:GetObject arn:aws:s3:::${aws_s3_bucket.this["store"].bucket_prefix}*/rhumb-adapters/*"]
     error_message = "Agents must be able to read the adapters in all stores, and nothing else there."
   }
+
+  assert {
+    condition = toset(flatten([
+      for it in local.statements.agent : it.Resource if contains(it.Action, "s3:PutObject") || contains(it.Action, "s3:DeleteObject")
+    ])) == toset(["arn:aws:s3:::rhumb-store-1/rhumb-jobs/*"])
+    error_message = "Agents must be able to change only the files of jobs, and only in their own region."
+  }
 }
 
 run "a_spot_group_beside_one_on_demand" {

@@ -511,6 +511,14 @@ run "a_store" {
       toset([for it in azurerm_role_assignment.adapters : it.principal_id if strcontains(it.condition, "StringStartsWith 'rhumb-adapters/'")]) ==
       toset([output.principal_ids.agent, var.other_agents.westeurope])
     )
-    error_message = "The agents of all regions must be able to read adapters, and nothing else in the store."
+    error_message = "The agents of all regions must be able to read adapters."
+  }
+
+  assert {
+    condition = (
+      toset([for it in azurerm_role_assignment.jobs : it.principal_id]) ==
+      toset([output.principal_ids.agent, output.principal_ids.voter, var.other_voters.westeurope])
+    )
+    error_message = "This region's agents and all voters, but no agents of other regions, must be able to use the files of jobs."
   }
 }

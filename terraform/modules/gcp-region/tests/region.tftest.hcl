@@ -397,6 +397,14 @@ run "a_store" {
       for it in google_storage_bucket_iam_member.adapters : it.member
       if strcontains(one(it.condition).expression, "/buckets/${output.buckets.store}/objects/rhumb-adapters/")
     ]) == toset(["serviceAccount:${output.service_accounts.agent}", "serviceAccount:${var.other_agents.europe-west3}"])
-    error_message = "The agents of all regions must be able to read adapters, and nothing else in the store."
+    error_message = "The agents of all regions must be able to read adapters."
+  }
+
+  assert {
+    condition = (
+      toset([for it in google_storage_managed_folder_iam_member.jobs : it.member if it.managed_folder == "rhumb-jobs/"]) ==
+      toset(formatlist("serviceAccount:%s", [output.service_accounts.agent, output.service_accounts.voter, var.other_voters.europe-west3]))
+    )
+    error_message = "This region's agents and all voters, but no agents of other regions, must be able to use the files of jobs."
   }
 }
