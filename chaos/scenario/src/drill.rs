@@ -261,6 +261,11 @@ impl Drill {
         self.tenants.iter().any(|tenant| tenant.searches.is_some())
     }
 
+    /// Its agents then get GPUs, and the program `count`.
+    pub fn has_jobs(&self) -> bool {
+        self.setup.iter().any(|command| command.0.split_whitespace().take(2).eq(["job", "run"]))
+    }
+
     pub fn has_tool(&self) -> bool {
         self.tenants.iter().any(|tenant| tenant.tool_responses.is_some())
     }

@@ -241,9 +241,9 @@ pub const FAULT_MAX: Time = Time::seconds(3_600);
 pub const LASTS_MAX: Time = Time::seconds(4 * 3_600);
 /// The load before the first fault shows what is usual.
 const QUIET_MIN: Time = Time::seconds(1);
-const COMMANDS: &str = "apply batch capacity deployment domain freeze get guard headroom key logs model node plan region request rollout route split status tenant unfreeze usage";
+const COMMANDS: &str = "apply batch capacity deployment domain freeze get guard headroom job key logs model node plan region request rollout route split status tenant unfreeze usage";
 /// Commands below those that handle private keys or tenants' files.
-const EXCLUDED: [&str; 3] = ["domain tls", "domain dnssec", "model adapter"];
+const EXCLUDED: [&str; 4] = ["domain tls", "domain dnssec", "job fetch", "model adapter"];
 /// The runner keeps each request in memory.
 const RATE_MAX: u32 = 1_000;
 const FLOOD_MAX: u32 = 20_000;

@@ -30,6 +30,7 @@ enum Need {
     /// The deadline of production. That of a sandbox is short, so that Ctrl-C ends it soon.
     Drain,
     Gpus,
+    Jobs,
     Cloud,
     /// Nothing is installed, but the fault is too much for a sandbox that is in use.
     NewSandbox,
@@ -55,6 +56,9 @@ pub fn check(drill: &Drill, is_new: bool) -> Result<(), Unable> {
             "a tenant with `jwt`, `batch_lines`, `tool_responses` or `searches` needs a new sandbox"
                 .to_owned(),
         ));
+    }
+    if drill.has_jobs() && !(has_compiler() && cfg!(feature = "gpu")) {
+        return Err(Unable("a job needs a C compiler (cc), and a build with the feature `gpu`".to_owned()));
     }
     for fault in drill.steps.iter().map(|step| &step.fault) {
         let missing = match (need(fault), fault) {
@@ -118,6 +122,9 @@ pub fn install(drill: &Drill, layout: &Layout, paths: &Paths) -> anyhow::Result<
     for voter in layout.instances().filter(|it| drill.load.history && it.role == Role::ControlPlane) {
         needs.entry(voter).or_default().insert(Need::Snapshots);
     }
+    for agent in all(Role::RegionAgent).into_iter().filter(|_| drill.has_jobs()) {
+        needs.entry(agent).or_default().extend([Need::Gpus, Need::Jobs]);
+    }
     for server in [Role::Edge, Role::RegionAgent].into_iter().flat_map(all) {
         needs.entry(server).or_default().insert(Need::Drain);
     }
@@ -162,6 +169,12 @@ pub fn install(drill: &Drill, layout: &Layout, paths: &Paths) -> anyhow::Result<
                     added.environment.push(("FAKE_GPUS", home.join(GPUS).display().to_string()));
                     added.environment.push(("LD_LIBRARY_PATH", fake_driver(paths)?));
                     added.set("commands", BTreeMap::from([("vllm", vec![script(&home, "vllm", VLLM)?])]));
+                }
+                Need::Jobs => {
+                    let count =
+                        [&script(&home, "count", COUNT)?, "{output}", "{checkpoint}"].map(str::to_owned);
+                    added.set("programs", BTreeMap::from([("count", count.to_vec())]));
+                    added.set("job_idle_seconds", 1);
                 }
                 Need::Cloud => {
                     added.environment.push(("RHUMB_SECRET_DRILL", format!("whsec_{}", "A".repeat(32))));
@@ -261,4 +274,15 @@ const VLLM: &str = r#"while [ $# -gt 1 ]; do
 done
 exec "$home/rhumb" engine --model "$home"/../../../../models/* --listen "$host:$port" --served-name "$name" \
     --threads 1 --step-time 40ms --faults "$home""#;
+/// Stands in for a trainer: `count {output} {checkpoint}` writes a checkpoint each second, and never ends.
+const COUNT: &str = r#"step=0
+if [ -n "$2" ]; then
+    step=$(cat "$2/trainer_state.json")
+    echo "it continues from checkpoint $step"
+fi
+while sleep 1; do
+    step=$((step + 1))
+    mkdir "$1/checkpoint-$step"
+    echo "$step" >"$1/checkpoint-$step/trainer_state.json"
+done"#;
 pub const OTHER_WEIGHTS: &str = "other_weights";

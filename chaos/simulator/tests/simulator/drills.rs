@@ -84,10 +84,11 @@ fn built_in_drills_pass() {
 const NOT_SIMULATED: &str = "
     agent-starved bad-version batch-edge-crash batch-edge-freezes batch-store-outage certificates-expire
     cheap-hardware-lost cloud-without-capacity control-plane-gone-72h damaged-certificate edge-disk-full edge-power-loss
-    five-voters-under-random-faults gpu-lost guard-crash guard-freezes issuer-outage leader-crash
+    five-voters-under-random-faults gpu-lost guard-crash guard-freezes issuer-outage job-node-dies leader-crash
     member-replaced name-server-restart object-store-outage operator-mistakes out-of-memory redis-outage
     redis-wipe reservation-region-loss resolver-outage search-replica-crash slow-clients tool-edge-crash
-    tool-hangs voter-with-old-data voters-lose-power voters-under-random-faults websocket-region-loss wrong-weights
+    tool-hangs voter-with-old-data voters-lose-power voters-under-random-faults wake-beside-job
+    websocket-region-loss wrong-weights
     anthropic-2025-08-05 aws-2017-02-28 aws-2025-10-20 azure-2025-10-29
     cloudflare-2017-01-01 cloudflare-2019-07-02 cloudflare-2023-11-02 cloudflare-2025-11-18
     facebook-2021-10-04 github-2018-10-21 google-2025-06-12 openai-2024-12-11 roblox-2021-10-28
