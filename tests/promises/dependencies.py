@@ -29,6 +29,8 @@ from harness.servers import Stage, stream
 from harness.vector_stores import SEARCH, Embedder, VectorStores
 from harness.web import get
 
+from .world import SHELL, allow_jobs
+
 USAGE = {"prompt_tokens": 5, "completion_tokens": 5}
 PATIENCE_SECONDS = 7
 PAUSE_SECONDS = 0.4
@@ -497,6 +499,37 @@ class Search(Dependency):
         return "deployment", "remove", SEARCH, "--yes"
 
 
+class Job(Dependency):
+    """A job on an idle GPU of its tenant's region. It writes a checkpoint when it is told to, or fails."""
+
+    kinds = ["job"]
+    hurts_nobody = "no request depends on a job"
+
+    def create(self):
+        self.store = self.cluster.directory / f"store-{self.name}"
+        self.add_region(store=f"file://{self.store}")
+        self.serve(self.model, f"{self.name}/a")
+        self.add_tenant("--regions", self.name)
+        with self.site.join_lock:
+            allow_jobs(self.cluster.agent(self.name, self.name, gpus=1))
+        self.order = self.cluster.directory / f"{self.name}.sh"
+        script = f"until [ -s {self.order} ]; do sleep 0.5; done; cd {{output}}; . {self.order}"
+        job = "job", "run", self.name, "--program", SHELL, "--region", self.name, "--", script
+        eventually("an edge knows its store", lambda: self.cluster.attempt(*job).returncode == 0)
+        eventually("it runs", lambda: self.cluster.json("job", "show", self.name)["state"] == "running")
+
+    def loudly(self):
+        self.order.write_text("exit 1")
+        return Expected("gpu-job", self.name)
+
+    def silently(self):
+        """It goes on computing, but its store takes no checkpoints."""
+        [head] = self.store.rglob("gpu_jobs/*/*/about")
+        head.with_name("checkpoints").touch()
+        self.order.write_text("mkdir checkpoint-1; echo {} > checkpoint-1/trainer_state.json; exec sleep 3600")
+        return Expected("gpu-job", self.name)
+
+
 class Limit(Dependency):
     kinds = ["tenant", "policy"]
 
@@ -592,4 +625,4 @@ class Rollout(Dependency):
         return "key", "revoke", self.key_id
 
 
-KINDS = [Adapter, Agent, Hardware, Edge, Prefill, Decode, Model, Node, Region, Guard, Classifier, Canary, Tokens, Store, Tool, Search, Fallback, Limit, Key]
+KINDS = [Adapter, Agent, Hardware, Edge, Prefill, Decode, Model, Node, Region, Guard, Classifier, Canary, Tokens, Store, Tool, Search, Job, Fallback, Limit, Key]

@@ -10,8 +10,8 @@ from harness import eventually, free_port
 
 from .server import ModelServer
 from .table import Cell, Table, concurrently, fault_or_exception
-from .things import CHEAP, COSTLY, EMBEDDER, HELD, Item, Thing
-from .world import SHARING, World, files_with, new_text
+from .things import CHEAP, COPIES, COSTLY, EMBEDDER, HELD, Item, Thing
+from .world import KEPT_SECONDS, SHARING, World, files_with, new_text
 
 Items = dict[Thing, Item]
 # How long a cell may take to hold. One that is listed as failing gets only the time that the manual promises.
@@ -27,7 +27,7 @@ class Scene:
         self.home = world.cluster.hosts["c1"]
         self.things = things
         self.table = table
-        world.deploy_base("us-east")
+        world.deploy_base("us-east", gpus_for_jobs=4)
         world.deploy_search(EMBEDDER, "us-east")
         models = [CHEAP, COSTLY, HELD, EMBEDDER]
         self.cluster.apply({"model": [{"name": model} for model in models], "node": [world.node(f"us-east/{model}") for model in models]})
@@ -58,6 +58,7 @@ class Scene:
                         "-addext", "subjectAltName=DNS:own.example.net", "-addext", "basicConstraints=critical,CA:FALSE",
                         "-out", certificate, "-keyout", key], capture_output=True, check=True)
         cluster.run("tls", "add", certificate, "--key", key)
+        cluster.run("job", "run", "waiting", "--program", "missing", "--region", "us-east")
         cluster.run("freeze", "--for", "1h")
         cluster.run("store", "erase", "gone.1", "--yes")
         cluster.run("store", "adopt", "all.1")
@@ -92,6 +93,7 @@ class Scene:
     def let_jobs_end(self) -> None:
         for model in HELD, EMBEDDER:
             self.world.servers[f"us-east/{model}"].released.set()
+        self.world.end_of_jobs.touch()
 
     def remove_tenant(self, name: str, items: Items = {}) -> None:
         """What should block the removal is only erased if it does. Otherwise it stays, and its cell fails."""
@@ -153,8 +155,10 @@ def is_hidden(thing: Thing, item: Item) -> str | None:
     return "it is still served" if thing.is_found(item) else None
 
 
-def is_on_a_disk(_: Thing, item: Item) -> str | None:
-    return None if files_with(item.text, item.world.files(*item.world.stores.values())) else "it was erased"
+def is_on_a_disk(thing: Thing, item: Item) -> str | None:
+    """A copy of its text in another thing does not count."""
+    found = files_with(item.text, item.world.files(*item.world.stores.values()))
+    return None if any(COPIES.intersection(file.split("/")) == {thing.directory} - {None} for file in found) else "it was erased"
 
 
 def is_erased(thing: Thing, item: Item) -> str | None:
@@ -216,12 +220,13 @@ def erasure(scene: Scene) -> None:
     scene.put(removed)
     scene.put(mistaken)
     scene.begin_event()
+    policy = world.resources("policy")["policy/mistaken"]
     scene.cluster.apply({"policy": [{"name": "mistaken"}]})
     scene.remove_tenant("removed", removed)
-    world.create([world.tenant("removed")])
+    world.create([world.tenant("removed", policy={"transcripts": {"keep_seconds": KEPT_SECONDS}})])
     heir = world.caller("removed")
     scene.until_swept()
-    scene.cluster.apply({"policy": [world.tenant("mistaken")[1]]})
+    scene.cluster.apply({"policy": [policy]})
     world.until_edges_follow()
     scene.let_jobs_end()
     scene.judge("erasure: of the tenant", {thing: replace(item, caller=heir) for thing, item in removed.items()}, is_erased)
@@ -251,6 +256,8 @@ def narrowed_regions(scene: Scene) -> None:
     world = scene.world
     items = scene.put(scene.tenant("acme", "narrowed regions"))
     scene.cluster.apply({"node": [world.node(f"eu-west/{CHEAP}")]})
+    # Without an edge in the tenant's regions, no command would look for its transcripts.
+    world.add_edge("e2", "eu-west")
     world.until_serving(f"eu-west/{CHEAP}")
     scene.begin_event()
     scene.cluster.run("tenant", "set", "acme", "--regions", "eu-west", "--yes")
@@ -267,7 +274,8 @@ def new_edge(scene: Scene) -> None:
     later = scene.tenant("later", "new edge: is lost")
     # A change that is not about tenants, as the planner makes them all day. The new edge begins after it.
     scene.cluster.run("freeze", "--for", "1h")
-    host = world.add_edge("e2", "us-east")
+    # Commands use the first edge by name.
+    host = world.add_edge("a2", "us-east")
     old, new = world.edges
     eventually("the new edge serves", lambda: replace(next(iter(later.values())).caller, edge=new).chat(CHEAP, new_text("ready")).error is None)
     there = scene.put(at_edge(later, new))

@@ -22,14 +22,15 @@ PLACES = {
         **dict.fromkeys(["used-stores", "voters"], NOT_OF_TENANTS),
     },
     "region-agent": {
-        "deployments": "resource deployment", "weights": "adapter",
+        "deployments": "resource deployment", "weights": "adapter", "weights/jobs": "running job on an export",
         **dict.fromkeys(["engines", "voters"], NOT_OF_TENANTS),
     },
     "store": {"files": "files", "index": "files", "grace": "files", "jobs": "jobs", "sizes": "jobs", "active": "running batch", "responses": "responses", "rhumb-adapters": "adapter",
-              "vector_stores": "vector_stores", "rhumb-vectors": "vector_stores", "indexings": "indexings", "probe": NOT_OF_TENANTS},
+              "vector_stores": "vector_stores", "rhumb-vectors": "vector_stores", "indexings": "indexings",
+              "transcripts": "transcripts", "exports": "exports", "gpu_jobs": "gpu_jobs", "probe": NOT_OF_TENANTS},
 }
-IN_DATA = re.compile(r"[^/]+/var/lib/rhumb/([^/]+)/data/([^/]+)")
-IN_STORE = re.compile(r"(store)-[^/]+/(?:cluster-\w+/[^/]+/)?([^/]+)")
+IN_DATA = re.compile(r"[^/]+/var/lib/rhumb/([^/]+)/data/(weights/jobs|[^/]+)")
+IN_STORE = re.compile(r"(store)-[^/]+/(?:rhumb-jobs/)?(?:cluster-\w+/[^/]+/)?([^/]+)")
 
 
 def unknown_places(world: World) -> set[str]:

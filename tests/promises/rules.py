@@ -31,6 +31,8 @@ class Rule:
     lets_run: bool = False
     # Another check of the same trials: the text of what is refused is on no disk.
     nothing_stored: str | None = None
+    # True if its tenants keep transcripts from the moment of the rule.
+    has_transcripts: bool = False
 
     def regions(self, way: Way) -> list[str] | None:
         """The regions of the tenant, from its creation."""
@@ -123,6 +125,48 @@ class Resident(Rule):
         return None
 
 
+class Transcribed(Masks):
+    """The tenant keeps transcripts, has masks, may use only eu-west, and calls the edge in us-east."""
+
+    def regions(self, way: Way) -> list[str] | None:
+        # An embedder in us-east could not prepare its way.
+        return None if way.policy.get("embedder") == NEAR else ["eu-west"]
+
+    def find_fault(self, way: Way, trial: Trial, files: Files) -> str | None:
+        transcripts = transcripts_in(files)
+        if found := files_with(trial.text, transcripts):
+            return f"the masked value is in {found[0]}"
+        rest = trial.text.removeprefix("prompt-")
+        originals = [content for file, content in transcripts.items() if "exports" not in file.parts]
+        kept = [line for content in originals for line in content.splitlines() if rest.encode() in line]
+        if any(REPLY.encode() in line for line in kept):
+            return "its transcript has the response without its mask"
+        abroad = {file: content for file, content in files.items() if file.parts[0] in ("c1", "store-us-east")}
+        if self.regions(way) and (found := files_with(rest, abroad)):
+            return f"its text is in {found[0]}"
+        # Their servers, or the only voter that could store a response, are in us-east.
+        is_refused = not way.is_served(trial) and isinstance(way, SideCall | ContinuedResponse)
+        expected = int(way.is_transcribed and not is_refused)
+        return None if len(kept) == expected else f"it has {len(kept)} transcripts instead of {expected}: {trial.outcome}"
+
+
+def transcripts_in(files: Files) -> Files:
+    """With their exports."""
+    return {file: content for file, content in files.items() if {"transcripts", "exports"}.intersection(file.parts)}
+
+
+def keep_transcripts(world: World, caller: Caller) -> None:
+    on_tenant("set", "--keep-transcripts", "1d", "--yes")(world, caller)
+
+
+def flush_transcripts(world: World, caller: Caller) -> None:
+    """An export first has all edges write what they hold."""
+    with world.export_slots:
+        done = world.cluster.attempt("transcript", "export", "--tenant", caller.tenant)
+    assert "has not written yet" not in done.stderr, done.stderr
+    assert done.returncode == 0 or "no store has transcripts" in done.stderr, done.stderr
+
+
 def on_key(*command: str) -> Callable[[World, Caller], object]:
     return lambda world, caller: world.cluster.run("key", command[0], caller.key_id, *command[1:])
 
@@ -182,10 +226,11 @@ ROUNDS = [
         Rate("limits: rate", on_tenant("set", "--requests-per-minute", "1"), OVER_LIMIT),
         Rule("limits: daily tokens", on_tenant("set", "--tokens-per-day", "1"), OVER_LIMIT),
         Rule("limits: budget", on_tenant("set", "--budget-per-month", "0.01"), ("insufficient_quota", "billing_error"),
-             nothing_stored="limits: nothing stored"),
-        Rule("guards: input", add_guard("prompts"), BLOCKED, nothing_stored="guards: nothing stored"),
+             nothing_stored="limits: nothing stored", has_transcripts=True),
+        Rule("guards: input", add_guard("prompts"), BLOCKED, nothing_stored="guards: nothing stored", has_transcripts=True),
         OutputGuard("guards: output", add_guard("replies"), BLOCKED, lets_run=True),
         Masks(MASK_CHECK, add_guard("masks"), ("unsupported_parameter",), lets_run=True),
+        Transcribed("transcripts", add_guard("masks"), lets_run=True, has_transcripts=True),
     ],
     [RegionGuard("guards: of the region", guard_region, BLOCKED)],
 ]

@@ -13,7 +13,7 @@ from . import cost, vector_stores, ways
 from .client import Caller
 from .pairs import Breaking, Failing, Vllm
 from .places import unknown_places
-from .rules import GUARDS, ROUNDS, Rule
+from .rules import GUARDS, ROUNDS, Rule, flush_transcripts, keep_transcripts
 from .server import REPLY, ModelServer
 from .table import Cell, Exempt, Table, concurrently, fault_or_exception, product_rows
 from .ways import (ALIAS, BREAKING, DOWN, FAILING, FAR, JUDGE, NEAR, NO_TENANT, OUTPUT_CHECK, PAIRED, QUEUED, SHADOWED, Adapter,
@@ -169,6 +169,8 @@ class Run:
         trials = [self.trials(callers) for callers in groups]
         self.prepare(controls, *trials)
 
+        transcribed = [caller for rule, callers in zip(rules, groups) if rule.has_transcripts for caller in distinct(callers)]
+        concurrently(partial(keep_transcripts, world), transcribed)
         concurrently(lambda pair: [pair[0].impose(world, caller) for caller in distinct(pair[1])], zip(rules, groups))
         world.until_edges_route_by("region")
         world.until_edges_follow()
@@ -185,6 +187,7 @@ class Run:
         running = [(way, trial) for rule, way, trial in ruled if rule.lets_run and trial.outcome.error is None]
         concurrently(lambda pair: pair[0].finish(pair[1]), [*controls.items(), *running], 16)
         time.sleep(SETTLE_SECONDS)
+        concurrently(partial(flush_transcripts, world), transcribed)
 
         files = world.files()
         for rule, way, trial in ruled:

@@ -14,7 +14,7 @@ from harness.batches import CHAT
 from .client import Caller, body_for
 from .server import REPLY, SLOW, ModelServer
 from .table import because
-from .world import World, new_text
+from .world import SHELL, World, new_text, walk
 
 # The models, which all run in us-east. A token of `COSTLY` costs 1, and one of `CHEAP` a millionth of that.
 CHEAP = "cheap"
@@ -34,6 +34,8 @@ NEW_EDGES = ["new edge: reads", "new edge: is lost"]
 IN_NO_STORE = because("it is in no store", "restore: newer tenant", "changed store: erased later")
 HAS_NO_TEXT = because("it has no prompts or responses, and residency is about those", NARROWED)
 NEEDS_VOTERS = because("only voters can show it", "restart: without voters")
+# The directories of a store that have copies of texts which are stored elsewhere too.
+COPIES = {"transcripts", "exports", "gpu_jobs"}
 
 
 @dataclass
@@ -57,6 +59,8 @@ class Thing:
     is_read_once = False
     # The kind of resource that `tenant delete` names when it is rejected because of this thing.
     blocks_removal_as: str | None = None
+    # Its directory in a store, if that is among `COPIES`.
+    directory: str | None = None
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -142,6 +146,103 @@ class Indexing(VectorStore):
 
     def is_found(self, item: Item) -> bool:
         return item.caller.send("GET", item.handle).error is None
+
+
+class Transcript(Thing):
+    """Only an export shows it. Its tenant's other chats are kept too, so their rows also find what an erasure leaves here."""
+
+    exempt = NEEDS_VOTERS
+    directory = "transcripts"
+
+    def allow(self, item: Item) -> None:
+        with item.world.apply_lock:
+            item.world.cluster.run("tenant", "set", item.caller.tenant, "--keep-transcripts", "1d", "--yes")
+
+    def put(self, item: Item) -> Any:
+        """An edge that is killed loses what it has not written, so this has it written."""
+        item.caller.chat(CHEAP, item.text).json()
+        eventually("it is kept", lambda: self.is_there(item))
+
+    def is_there(self, item: Item) -> bool:
+        export = self.export(item)
+        if not export:
+            return False
+        has_text = self.has_text(item, export)
+        item.world.cluster.run("transcript", "remove", export, "--yes")
+        return has_text
+
+    def export(self, item: Item) -> str | None:
+        with item.world.export_slots:
+            return unless_gone(item, ["no store has transcripts", "keeps no transcripts", f"tenant/{item.caller.tenant}: not found"], "transcript", "export", "--tenant", item.caller.tenant)
+
+    def has_text(self, item: Item, export: str) -> bool:
+        copy = item.world.operators_directory() / "chats.jsonl"
+        if unless_gone(item, ["does not exist"], "transcript", "download", export, "--local-copy", copy) is None:
+            return False
+        return any(item.text in chat and REPLY in chat for chat in copy.read_text().splitlines())
+
+
+class Export(Transcript):
+    directory = "exports"
+
+    def put(self, item: Item) -> str:
+        item.caller.chat(CHEAP, item.text).json()
+        return eventually("it is exported", lambda: (export := self.export(item)) and self.has_text(item, export) and export)
+
+    def is_there(self, item: Item) -> bool:
+        return self.has_text(item, item.handle)
+
+
+class GpuJob(Thing):
+    """A job that has copied its input to its log and to its result."""
+
+    exempt = NEEDS_VOTERS
+    directory = "gpu_jobs"
+
+    def put(self, item: Item) -> str:
+        data = item.world.operators_directory()
+        (data / "data").write_text(item.text)
+        item.handle = self.run(item, data, "cat {input}/* | tee {output}/result")
+        eventually("it has succeeded", lambda: self.is_there(item))
+        return str(item.handle)
+
+    def is_there(self, item: Item) -> bool:
+        return self.is_in_files(item) and self.is_in_log(item)
+
+    def is_found(self, item: Item) -> bool:
+        return self.is_in_files(item) or self.is_in_files(item, "--checkpoint") or self.is_in_log(item)
+
+    def run(self, item: Item, data: object, script: str) -> str:
+        name = new_text("job")
+        item.world.cluster.run("job", "run", name, "--program", SHELL, "--tenant", item.caller.tenant, "--region", "us-east", "--input", data, "--", script)
+        return name
+
+    def is_in_files(self, item: Item, *options: str) -> bool:
+        copy = item.world.operators_directory()
+        unless_gone(item, ["were erased", "has no result", "has no checkpoint"], "job", "fetch", item.handle, copy, *options)
+        return any(item.text in file.read_text() for file in walk(copy))
+
+    def is_in_log(self, item: Item) -> bool:
+        return item.text in (unless_gone(item, ["were erased"], "job", "logs", item.handle) or "")
+
+
+class RunningGpuJob(GpuJob):
+    """A job on an export that has a checkpoint, and files at its agent. It writes its result after the event."""
+
+    exports = Export("its input")
+
+    def allow(self, item: Item) -> None:
+        self.exports.allow(item)
+
+    def put(self, item: Item) -> str:
+        script = f"""mkdir -p {{output}}/checkpoint-1
+            cp {{input}}/* {{output}}/checkpoint-1
+            echo 1 >{{output}}/checkpoint-1/trainer_state.json
+            until [ -e {item.world.end_of_jobs} ]; do sleep 0.5; done
+            cat {{input}}/* | tee {{output}}/result"""
+        item.handle = self.run(item, self.exports.put(item), script)
+        eventually("it has a checkpoint", lambda: self.is_in_files(item, "--checkpoint"))
+        return str(item.handle)
 
 
 class StoredResponse(Thing):
@@ -500,12 +601,26 @@ class Resource(Thing):
         # The leader goes on writing these.
         if self.kind in ("pool", "frontend", "acme", "erasure"):
             return item.handle.keys() <= now.keys()
+        if self.kind == "job":
+            return all(name in now and order_of(now[name]) == order_of(job) for name, job in item.handle.items())
         return all(now.get(name) == resource for name, resource in item.handle.items())
 
     def read(self, item: Item) -> dict[str, Any]:
         found = item.world.resources(self.kind)
         # The leader forgets the default directories, since they are empty.
         return {name: it for name, it in found.items() if self.kind != "formerstore" or "url" in it}
+
+
+def order_of(job: dict[str, Any]) -> dict[str, Any]:
+    """A job without the fields that the planner goes on writing."""
+    return {name: value for name, value in job.items() if name not in ("attempt", "nodes", "tally", "end")}
+
+
+def unless_gone(item: Item, reasons: list[str], *command: object) -> str | None:
+    """The output of a command, or `None` if it fails for one of these reasons. No other failure counts as an erasure."""
+    done = item.world.cluster.attempt(*command)
+    assert done.returncode == 0 or any(reason in done.stderr for reason in reasons), done.stderr
+    return None if done.returncode else done.stdout.strip()
 
 
 def requests_in_ledger(world: World, key_id: str) -> int:
@@ -519,6 +634,9 @@ THINGS = [
     Job("responses", is_batch=False),
     VectorStore("vector_stores"),
     Indexing("indexings"),
+    Transcript("transcripts"),
+    Export("exports"),
+    GpuJob("gpu_jobs"),
     StoredResponse("stored responses"),
     CacheEntry("cache"),
     IssuerKeys("keys of issuers"),
@@ -530,7 +648,7 @@ THINGS = [
     History("history"),
     *map(Resource, ["region", "zone", "node", "policy", "tenant", "key", "model", "version", "deployment", "drain", "split", "rollout",
                     "freeze", "domain", "guard", "issuer", "tool", "pool", "frontend", "dnskey", "certificate", "acme",
-                    "formerstore", "erasure", "adoption"]),
+                    "formerstore", "erasure", "adoption", "job"]),
     Key("key"),
     Adapter("adapter"),
     Reservation("reservation"),
@@ -543,6 +661,7 @@ THINGS = [
 VARIANTS = [
     Job("running batch", is_batch=True, is_running=True),
     Job("running background response", is_batch=False, is_running=True),
+    RunningGpuJob("running job on an export"),
     Budget("spent budget", is_spent=True),
     Budget("extra budget", is_spent=False, extra=10_000),
     RotatedKey("rotated key"),

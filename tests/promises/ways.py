@@ -39,6 +39,8 @@ FAILING = "failing"
 BREAKING = "breaking"
 # It has a prefill and a decode server in eu-west.
 PAIRED = "paired"
+# The paths whose requests get transcripts.
+CHATS = [CHAT, "/v1/responses", "/v1/messages"]
 
 MODEL_CHECKS = ["access: allowed models", "access: private model", "residency: servers"]
 TOKEN_CHECKS = ["limits: daily tokens", "limits: budget", "limits: nothing stored"]
@@ -95,6 +97,8 @@ class Way:
     text_bytes_max: int | None = None
     # False if a guard that blocks anything rejects it.
     can_be_guarded = True
+    # True if a tenant with transcripts gets one of it.
+    is_transcribed = False
 
     def __init__(self, name: str, **differences: Any) -> None:
         self.name = name
@@ -145,9 +149,13 @@ class Post(Way):
     fields: Json = {}
     path = ""
 
+    def __init__(self, name: str, **differences: Any) -> None:
+        super().__init__(name, **differences)
+        self.path = self.path or name.removeprefix("POST ")
+        self.is_transcribed = self.path in CHATS and self.fields.get("store", True)
+
     def use(self, trial: Trial) -> Outcome:
-        path = self.path or self.name.removeprefix("POST ")
-        return trial.caller.send("POST", path, {"model": self.model} | body_for(path, trial.text) | self.fields)
+        return trial.caller.send("POST", self.path, {"model": self.model} | body_for(self.path, trial.text) | self.fields)
 
 
 class Form(Way):
@@ -203,6 +211,7 @@ class ContinuedResponse(Way):
     text_bytes_max = 15 << 20
     bill = (2, 14, 6)
     needs_owner = True
+    is_transcribed = True
 
     def prepare(self, trial: Trial) -> str:
         return str(trial.caller.respond(FAR, trial.earlier).json()["id"])
@@ -259,6 +268,7 @@ class Prefill(Post):
 
 class Adapter(Way):
     needs_adapter = True
+    is_transcribed = True
     # The context of its engine.
     text_bytes_max = 4_000
     bill = (1, 8, 8)
@@ -275,6 +285,7 @@ class Adapter(Way):
 class OnSharedGpu(Way):
     text_bytes_max = Adapter.text_bytes_max
     bill = Adapter.bill
+    is_transcribed = True
 
     def use(self, trial: Trial) -> Outcome:
         outcome = trial.caller.chat(SHARING, trial.text)
@@ -350,6 +361,7 @@ class NewJob(Way):
 
 
 class NewBatch(NewJob):
+    is_transcribed = True
     needs_owner = True
 
     def prepare(self, trial: Trial) -> str:
@@ -360,13 +372,17 @@ class NewBatch(NewJob):
 
 
 class NewMessageBatch(NewJob):
+    is_transcribed = True
+
     def use(self, trial: Trial) -> Outcome:
         return trial.caller.create_message_batch(FAR, trial.text)
 
 
 class NewBackgroundResponse(NewJob):
+    fields: Json = {}
+
     def use(self, trial: Trial) -> Outcome:
-        return trial.caller.respond(FAR, trial.text, background=True)
+        return trial.caller.respond(FAR, trial.text, background=True, **self.fields)
 
 
 class QueuedJob(NewJob):
@@ -550,11 +566,12 @@ def outcome_of(events: list[Json]) -> Outcome:
 
 
 INPUT_ONLY = (1, 7, 0)
+UNSTORED = {"store": False}
 SHARED = because("it stores nothing, and returns nothing that anybody has stored", "another subject", "another tenant")
 NOT_LISTED = because("the client gets no id for it", "explanation")
 BATCH_RATE = because("batches count only against daily tokens and budgets", "limits: rate")
 SAME_VERDICTS = because("an edge remembers verdicts for the whole tenant, and keeps no text with them", "another subject")
-SAME_COST = because("only a name or a secret differs from another row", "cost: worker", "cost: memory")
+SAME_COST = because("only a name, a flag or a secret differs from another row", "cost: worker", "cost: memory")
 NO_TENANT = "no tenant sends it, and it has only the operator's text"
 # A guard's model gets a call for each few kilobytes, and the mock would take minutes for the 4 MiB that are allowed.
 JUDGED_BYTES = 200_000
@@ -590,17 +607,17 @@ WAYS = [
     NewBatch("POST /v1/batches", exempt=BATCH_RATE | STORED_BEFORE),
     *(Stored(name) for name in ["GET /v1/batches", "GET /v1/batches/ID", "GET /v1/responses/ID", "DELETE /v1/responses/ID"]),
     *(Stored(name, bill=(0, 0, 0)) for name in ["POST /v1/batches/ID/cancel", "POST /v1/responses/ID/cancel"]),
-    *(QueuedJob(f"batch line {path}", exempt=BATCH_RATE) for path in [CHAT, "/v1/completions", "/v1/responses", "/v1/messages"]),
+    *(QueuedJob(f"batch line {path}", exempt=BATCH_RATE, is_transcribed=path in CHATS) for path in [CHAT, "/v1/completions", "/v1/responses", "/v1/messages"]),
     NewMessageBatch("POST /v1/messages/batches", exempt=BATCH_RATE | STORED_BEFORE),
     *(Stored(name) for name in ["GET /v1/messages/batches", "GET /v1/messages/batches/ID", "GET /v1/messages/batches/ID/results",
                                 "DELETE /v1/messages/batches/ID"]),
     Stored("POST /v1/messages/batches/ID/cancel", bill=(0, 0, 0)),
     QueuedJob("batch line /v1/embeddings", bill=INPUT_ONLY, exempt=BATCH_RATE | NO_TEXT_OUT),
-    QueuedJob("background job"),
+    QueuedJob("background job", is_transcribed=True),
     LaterRound("later round"),
     ToolCall("tool call", exempt=because("a tenant has its own list of tools", "access: allowed models", "access: private model")
              | because("its arguments have passed the guards of their round", *INPUT_CHECKS, MASK_CHECK)),
-    Turn("turn"),
+    Turn("turn", is_transcribed=True),
     Turn("warm-up turn", fields={"generate": False}, asks_server=False, bill=(0, 0, 0), exempt=NO_WORK | SHARED),
     NewSession("realtime session"),
     SideCall("shadow copy", model=SHADOWED, runs_later=True, exempt=NOT_LISTED | because("its response is dropped", OUTPUT_CHECK)),
@@ -631,6 +648,10 @@ VARIANTS = [
     Get("alias in the list of models", path="/v1/models", shows=f'"{ALIAS}"', exempt=NO_WORK | SHARED | SAME_COST),
     OnSharedGpu("chat on a kind of hardware", exempt=SAME_COST),
     ContinuedResponse("continued response"),
-    NewBackgroundResponse("background request"),
+    NewBackgroundResponse("background request", is_transcribed=True),
+    Post("chat with store: false", path=CHAT, fields=UNSTORED, exempt=SAME_COST),
+    Post("response with store: false", path="/v1/responses", fields=UNSTORED, exempt=SAME_COST),
+    Turn("turn with store: false", fields=UNSTORED, exempt=SAME_COST),
+    NewBackgroundResponse("background request with store: false", fields=UNSTORED, exempt=SAME_COST),
     OpenSession("open realtime session", bill=(1, 600, 3), exempt=because("a session counts as one request, when it opens", "limits: rate")),
 ]

@@ -28,11 +28,20 @@ KEPT_SECONDS = 86400
 TOOL = "gated"
 # Less than the time of a call.
 HELD_SECONDS = 55
+# The program of jobs on idle GPUs. Its first argument is a script.
+SHELL = "shell"
 
 
 def new_text(word: str) -> str:
     """A text that no other request has. Its length is fixed, since some prices depend on it."""
     return f"{word}-{secrets.token_hex(8)}"
+
+
+def allow_jobs(host: Host) -> None:
+    """Restarts its agent with the program `SHELL`."""
+    host.kill("region-agent")
+    host.configure("region-agent", programs={SHELL: ["/bin/sh", "-ec"]}, job_idle_seconds=1)
+    host.start("region-agent")
 
 
 class World:
@@ -50,6 +59,10 @@ class World:
         self.replica_lock = threading.Lock()
         self.apply_lock = threading.Lock()
         self.issuer_lock = threading.Lock()
+        # An edge rejects a third export while two run.
+        self.export_slots = threading.Semaphore(2)
+        # Running jobs on GPUs end once this file exists.
+        self.end_of_jobs = cluster.directory / "end-of-jobs"
         for region, store in self.stores.items():
             cluster.run("region", "set", region, "--store", f"file://{store}")
         cluster.run("issuer", "set", "corp", "--url", self.issuer.url, "--audience", "rhumb")
@@ -77,9 +90,11 @@ class World:
         self.servers[node] = server
         return {"node": node, "zone": "a", "kind": "openai", "base_url": f"http://{server.address}/v1", "models": [{"name": model, "served_as": "m"}]}
 
-    def deploy_base(self, region: str) -> None:
+    def deploy_base(self, region: str, gpus_for_jobs: int = 0) -> None:
         """Starts the model that serves adapters, under an agent."""
-        self.agent = self.cluster.agent("n1", region, gpus=1)
+        self.agent = self.cluster.agent("n1", region, gpus=1 + gpus_for_jobs)
+        if gpus_for_jobs:
+            allow_jobs(self.agent)
         args = ["--enable-lora", "--max-loras", "64", "--settings", json.dumps({"step": 0, "says": REPLY})]
         self.cluster.deploy({"min": 1, "max": 1}, {"args": args, "slots": 16}, {region: {}})
 
@@ -111,7 +126,7 @@ class World:
             return [json.dumps(request).encode() for one in replicas for request in control(one["addr"])]
 
     def tenant(self, name: str, regions: list[str] | None = None, policy: Json = {}, **fields: object) -> tuple[Json, Json]:
-        """The resources of a tenant that has every feature, and of its policy."""
+        """The resources of a tenant that has every feature but transcripts, and of its policy."""
         features = {"keep_files_seconds": KEPT_SECONDS, "keep_responses_seconds": KEPT_SECONDS, "cache_seconds": KEPT_SECONDS, "fallbacks": True}
         features |= {"embedder": self.embedder} | policy
         return {"name": name, "policy": name, "tools": [TOOL]} | fields, {"name": name} | features | ({"regions": regions} if regions else {})
@@ -141,11 +156,15 @@ class World:
     def signed_in(self, caller: Caller, subject: str, group: str | None = None) -> Caller:
         return replace(caller, credential=self.issuer.token(sub=subject, groups=[group or caller.tenant]))
 
+    def operators_directory(self) -> Path:
+        """A new directory on the operator's machine, which `files` leaves out."""
+        directory = self.cluster.directory / "originals" / new_text("directory")
+        directory.mkdir(parents=True)
+        return directory
+
     def add_adapter(self, tenant: str, weights: str) -> str:
         """Returns its name. Its file contains the text `weights`."""
-        # The name of the directory tells `files` that this is the operator's original.
-        directory = self.cluster.directory / "originals" / weights
-        directory.mkdir(parents=True)
+        directory = self.operators_directory()
         (directory / "adapter_config.json").write_text(json.dumps({"peft_type": "LORA", "r": 8}))
         (directory / "adapter_model.safetensors").write_bytes(b"\2\0\0\0\0\0\0\0{}" + weights.encode())
         return str(self.cluster.json("adapter", "add", "otter", directory, "--base", BASE, "--tenant", tenant)["name"])

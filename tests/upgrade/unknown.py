@@ -12,6 +12,7 @@ ISSUER = {"name": "corp", "url": "http://127.0.0.1:1", "audience": "rhumb"}
 SCALERS = [{"kind": "gcp", "project": "acme", "region": "us-central1", "group": "gpus"},
            {"kind": "azure", "subscription": "0b1f6471-1bf0-4dda-aec3-cb9272f09590", "resource_group": "llm", "scale_set": "gpus"}]
 AUTOSCALE = ["deployment", "apply", "--model", HOUSE, "--min", "1", "--max", "1"]
+JOB: dict[str, object] = {"name": "early", "program": "trl", "needs": {"gpus": 1}, "store": "file:///jobs", "complete_when": "done"}
 # The command line says this if the voter does not know a call or a kind at all.
 OLDER = "older release"
 ON_GPUS: dict[str, object] = {"model": "mixed", "engine": {"kind": "vllm", "args": ["/m"]}, "scaling": {"max": 0}}
@@ -64,6 +65,10 @@ def new_writes(cluster: MixedCluster, region: str) -> list[NewWrite]:
         NewWrite(33, {"policy": [{"name": "readers", "embedder": HOUSE}]}, ["cluster version 33", OLDER]),
         NewWrite(33, {"model": [{"name": "e5", "query_prefix": "query: "}]}, ["cluster version 33", OLDER]),
         NewWrite(33, {"tool": [{"name": "own", "url": "http://127.0.0.1:9/mcp", "calls": ["find"], "serves": "file_search"}]}, ["cluster version 33", OLDER]),
+        NewWrite(34, {"policy": [{"name": "recorded", "transcripts": {"keep_seconds": 3600}}]}, ["cluster version 34", OLDER]),
+        NewWrite(34, ["transcript", "erase", "--tenant", cluster.first_tenant, "--yes"], ["cluster version 34", OLDER]),
+        NewWrite(35, {"job": [JOB | {"id": f"{'0' * 32}-{region}"}]}, ["cluster version 35", OLDER]),
+        NewWrite(35, ["job", "run", "early", "--program", "trl", "--region", region], ["cluster version 35", OLDER]),
         NewWrite(28, {"tenant": [{"name": "generous", "limits": {"budget_per_month": "5", "extra_budget": {"month": "2026-11", "amount": "1"}}}]}, ["cluster version 28", OLDER]),
         NewWrite(28, {"model": [{"name": "brief", "default_max_tokens": 5, "largest_max_tokens": 9}]}, ["cluster version 28", OLDER]),
         NewWrite(28, ["key", "rotate", cluster.key.split("_")[1]], ["cluster version 28", OLDER]),

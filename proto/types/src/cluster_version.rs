@@ -42,7 +42,7 @@ use std::fmt;
 /// | 32 | c995b62 | tools, and `tools` of tenants |
 /// | 33 | f9427a9 | `embedder` and `reranker` of policies; `query_prefix` and `document_prefix` of models; tools that serve `file_search` or `convert` |
 /// | 34 | 26f83dc | `transcripts` of policies; erasures of transcripts; evaluations on exports; the scope `transcripts` of API tokens |
-/// | 35 | COMMIT35 | jobs on idle GPUs, and their erasures |
+/// | 35 | 8c8bb6e | jobs on idle GPUs, and their erasures |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterVersion(u32);
 
