@@ -28,8 +28,12 @@ class Ours(Sandbox):
         self.address, self.model = self.edge, model
         self.tls_address = self.on_port(8443)
         self.add(model, workers, is_attached)
-        self.run("tenant", "create", "bench", "--requests-per-minute", 10**9, "--tokens-per-minute", 10**12)
-        self.headers = {"authorization": f"Bearer {self.run('key', 'create', '--tenant', 'bench').strip()}"}
+        self.headers = {"authorization": f"Bearer {self.add_tenant('bench')}"}
+
+    def add_tenant(self, name, *options):
+        """Returns its key."""
+        self.run("tenant", "create", name, "--requests-per-minute", 10**9, "--tokens-per-minute", 10**12, *options)
+        return self.run("key", "create", "--tenant", name).strip()
 
     def add(self, model, workers, is_attached=False):
         """Attached workers are reached through the agent."""

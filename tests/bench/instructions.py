@@ -13,6 +13,7 @@ PHASES = {
                               r"edge::base::network::(head|socket::read_some)|receive::(head|body)|client::in_place|Client::(forget|read_|header\b|gone)",
     "response's head and write": r"HttpSession::(write|prepare|finish)|BodyWriter|Client::(write|answer|begin|headers_of)|client::response_head",
     "usage": r"usage::|usage_log",
+    "transcripts": r"features::transcripts|batch::transcript",
     "route and lease": r"routing::|attempts::lease|Attempts::choose|request::prefix",
     "reading the response": r"openai::(reply|sse)|stock::(response|editor|pattern|prompt_ids|transcript)|response::(stream|progress)",
     "translation": r"openai::(translate|messages|responses)",
@@ -82,8 +83,8 @@ class Refused(Exception):
     """Under valgrind on a busy host, an edge can be too slow for its quota or its probes."""
 
 
-def post(connection, edge, path, body):
-    connection.request("POST", path, body, {"content-type": "application/json", **edge.headers})
+def post(connection, edge, path, body, headers={}):
+    connection.request("POST", path, body, {"content-type": "application/json", **edge.headers, **headers})
 
 
 def response(connection):
@@ -93,14 +94,23 @@ def response(connection):
     return answer
 
 
-def small(edge, connections, rounds=10):
+def small(edge, connections, rounds=10, headers={}):
     body = answers.question(1024)
     for _ in range(rounds):
         for connection in connections:
-            post(connection, edge, histories.PATHS["chat"], body)
+            post(connection, edge, histories.PATHS["chat"], body, headers)
         for connection in connections:
             response(connection).read()
     return rounds * len(connections)
+
+
+def transcribed(edge, connections, rounds=10):
+    """The same chats, of a tenant that keeps all transcripts. It ends when they are in the store."""
+    stored = lambda: edge.metrics('rhumb_edge_transcripts_total{outcome="stored"}')[0]
+    before = stored()
+    done = small(edge, connections, rounds, {"authorization": f"Bearer {edge.transcribed_key}"})
+    peers.eventually("all transcripts are stored", lambda: stored() >= before + done)
+    return done
 
 
 def history(api, size, edge, connections, rounds=15):
@@ -149,6 +159,8 @@ def response_event(is_websocket, edge, connections=None, rounds=1):
 CASES = {"1 KB": small, "event": functools.partial(event, "chat"), "event, messages": functools.partial(event, "messages")}
 CASES |= {"event, responses": functools.partial(response_event, False), "event, WebSocket": functools.partial(response_event, True)}
 CASES |= {f"{size} {api}": functools.partial(history, api, size) for size in histories.SIZES for api in histories.PATHS}
+# This case needs a tenant of its own. Count it last, since the edge looks after a store from then on.
+TRANSCRIBED = "1 KB, transcripts"
 
 
 def add_vllm(edge, is_attached=False):
@@ -180,7 +192,9 @@ def count(edge, cases, folder, chains_to=None, role="edge"):
                          lambda: peers.status(edge.address, histories.PATHS["chat"], ask, edge.headers) == 200)
         control("--instr=on")
         for number, name in enumerate(cases, 1):
-            done = undisturbed(edge, CASES[name], lambda: control("--zero"))
+            if name == TRANSCRIBED:
+                edge.transcribed_key = edge.add_tenant("transcribed", "--keep-transcripts", "1h")
+            done = undisturbed(edge, transcribed if name == TRANSCRIBED else CASES[name], lambda: control("--zero"))
             control("--dump")
             costs = chains(out.with_suffix(f".out.{number}"))
             if not any(map(phase_of, costs)):
@@ -245,6 +259,9 @@ def named_by(role, frame):
 
 def phase_in(role, chain):
     phases = [phase for frame in chain if (phase := named_by(role, frame))]
+    # Their writes use the same library as the hourly file.
+    if "transcripts" in phases:
+        return "transcripts"
     if not phases or EVERY_SECOND in phases:
         return None
     # A translation reads and scans too.
