@@ -25,10 +25,10 @@ pytestmark = pytest.mark.xdist_group("manual")
 
 # These change or show the voters, so each gets a sandbox with three.
 ALONE = {"sandbox", "voters"}
-# These have cases of their own, which CI leaves out.
-SPECIAL = {"fine-tune", "prompt-injection", "upgrade", "vector-stores"}
+# These have cases of their own, which CI leaves out. That of train-on-traffic is in tests/fleets/test_jobs.py.
+SPECIAL = {"fine-tune", "prompt-injection", "train-on-traffic", "upgrade", "vector-stores"}
 # CI leaves these out. They start processes, wait for the leader's jobs, or need packages.
-LONG = {"adapters", "autoscale", "backups", "costs", "crashes", "global-name", "host-an-engine", "jwt", "kubernetes", "maintenance", "memory-and-code",
+LONG = {"adapters", "autoscale", "backups", "costs", "crashes", "global-name", "gpu-jobs", "host-an-engine", "jwt", "kubernetes", "maintenance", "memory-and-code",
         "prefill", "reservations", "roll-out", "splits", "terraform", "terraform-provider"}
 # These show a state that takes a moment to settle, and can be pasted again until it has.
 REPEATABLE = {"global-name", "monitoring", "voters"}
@@ -84,6 +84,8 @@ def prepare(page: str, shell: Shell) -> None:
             shell.condition = lambda: sandbox.json("usage", "costs", "--model", "scorer")["idle"] != "0"
         case "crashes":
             crash_an_engine_twice(sandbox)
+        case "gpu-jobs":
+            shell.condition = lambda: "programs" in sandbox.run("job", "show", "otter")
         case "guard-models":
             shell.servers["127.0.0.1:8001"] = sandbox.stage(models=[{"id": "unitary/toxic-bert"}], generate=generate).address
         case "hardware":
