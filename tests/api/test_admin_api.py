@@ -401,9 +401,22 @@ def test_a_voter_without_a_majority_changes_nothing(sandbox: Sandbox) -> None:
     assert first_result(api.ok(*create, voter=2, idempotency_key="before")) == first_result(key)
 
 
+def test_only_an_admins_token_runs_reads_and_removes_a_job(sandbox: Sandbox) -> None:
+    admin, operator = [sandbox.admin_api(f"jobs-{level}", "--level", level, "--scope", "cluster") for level in ("admin", "operator")]
+    order = {"name": "otter", "program": "trl", "needs": {"gpus": 1}, "region": "us-east"}
+    assert operator.call("POST", "/jobs", order)[0] == 403
+    admin.ok("POST", "/jobs", order)
+    assert admin.ok("GET", "/jobs/otter/log") == {"text": ""} and operator.call("GET", "/jobs/otter/log")[0] == 403
+    assert operator.ok("GET", "/jobs/otter")["state"] == "waiting"
+    assert admin.ok("POST", "/jobs/otter/cancel")["state"] == "cancelled"
+    assert operator.call("DELETE", "/resources/job/otter")[0] == 403
+    admin.ok("DELETE", "/jobs/otter")
+    assert operator.call("GET", "/jobs/otter")[0] == 404
+
+
 def run_schemathesis(sandbox: Sandbox, seed: int, examples: int, phases: str) -> None:
     """Sends what the OpenAPI description allows, and what it does not. That may change anything, so these cases come last."""
-    api = sandbox.admin_api(f"fuzz-{examples}", "--level", "admin", "--scope", "cluster")
+    api = sandbox.admin_api(f"fuzz-{examples}", "--level", "admin", "--scope", "transcripts")
     description = json.dumps(api.ok("GET", "/openapi.json"))
     subprocess.run([tools.schemathesis() / "openapi-spec-validator", "-"], input=description, text=True, check=True)
     subprocess.run([tools.schemathesis() / "schemathesis", "--config-file", Path(__file__).with_name("schemathesis.toml"), "run",

@@ -6,13 +6,21 @@ use client::operator::processes::Process;
 use serde::de::DeserializeOwned;
 use types::RegionName;
 use types::admin::store_call::StoreCall;
+use types::intent::ResourceId;
 
 /// An edge of this region. What it reads from that region's store stays there.
 pub(crate) async fn edge_in(cluster: &Cluster, region: &RegionName) -> Result<Process> {
     let mut edges = cluster.edges().await;
     edges.retain(|edge| edge.host.region == *region);
-    let ready_first = edges.into_iter().min_by_key(|edge| !edge.status.waits_for.is_empty());
-    ready_first.ok_or_else(|| Error::unavailable(format!("no edge of {region} reaches a voter")))
+    if let Some(ready_first) = edges.into_iter().min_by_key(|edge| !edge.status.waits_for.is_empty()) {
+        return Ok(ready_first);
+    }
+    let id = ResourceId::Region(region.clone());
+    if cluster.read_ids(&[&id]).await?.contains_key(&id) {
+        Err(Error::unavailable(format!("no edge of {region} reaches a voter")))
+    } else {
+        Err(Error::NotFound(id))
+    }
 }
 
 /// The same, or any other edge. That reaches the region's store if it is a bucket.
