@@ -487,6 +487,16 @@ def test_an_evaluation_signs_in_with_a_real_token_and_its_repetitions_are_hits(s
     browser.check(page, "tenant-with-a-cache")
 
 
+def test_a_job_shows_what_it_waits_for(sandbox: Sandbox, browser: Browser) -> None:
+    sandbox.run("job", "run", "otter", "--program", "trl", "--region", "us-east")
+    page = browser.open(browser.url + "jobs")
+    shows(page, "no node has trl")
+    browser.check(page, "jobs")
+    sandbox.run("job", "cancel", "otter")
+    shows(page, "cancelled")
+    sandbox.run("job", "remove", "otter", "--yes")
+
+
 def test_a_model_shows_its_roles_and_its_adapters(sandbox: Sandbox, browser: Browser) -> None:
     sandbox.run("tenant", "create", "tuned")
     with tempfile.TemporaryDirectory() as files:
