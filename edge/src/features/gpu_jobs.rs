@@ -150,14 +150,13 @@ pub(crate) async fn is_of_erased_chats(
     let item = &marker.item;
     let are_all_erased =
         edge.stores.erased_before(&item.owner, Kind::Transcripts, &store.region) > Some(marker.revision);
-    let mut erased = edge.stores.orders().erased_persons(&item.owner);
-    erased.retain(|_, order| marker.revision < *order);
+    let erased = edge.stores.orders().persons_erased_after(&item.owner, marker.revision);
     if !are_all_erased && erased.is_empty() {
         return Ok(false);
     }
     let listed = store.for_kind(item.kind).read::<Vec<Person>>(item, &item.name(PERSONS)).await;
     let is_erased =
-        |persons: Vec<Person>| are_all_erased || persons.iter().any(|person| erased.contains_key(person));
+        |persons: Vec<Person>| are_all_erased || persons.iter().any(|person| erased.contains(person));
     Ok(unless_damaged(listed)?.is_none_or(|listed| listed.is_some_and(is_erased)))
 }
 

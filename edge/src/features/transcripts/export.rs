@@ -172,8 +172,8 @@ impl Running {
         home.put(&item.name(&format!("{INPUT_DIRECTORY}/{CARD_FILE}")), CARD).await?;
         home.put(&item.name(INPUT_MANIFEST), proto::json::text(&manifest)).await?;
         home.put(&item.head(), proto::json::text(&export)).await?;
-        let orders = edge.stores.orders().erased_persons(&item.owner);
-        if orders.iter().any(|(person, order)| marker.revision < *order && persons.contains(person)) {
+        let erased = edge.stores.orders().persons_erased_after(&item.owner, marker.revision);
+        if erased.iter().any(|person| persons.contains(person)) {
             return Err(ExportError::Erased);
         }
         self.check_allowed().map(|()| export)
@@ -188,13 +188,12 @@ impl Running {
         for (store, Marker { item, revision, .. }) in self.sources().await?.into_values() {
             self.check_allowed()?;
             let Some(object) = store.get(&item.head()).await? else { continue };
-            let orders = self.edge.stores.orders().erased_persons(&item.owner);
+            let erased = self.edge.stores.orders().persons_erased_after(&item.owner, revision);
             let wanted = self.wanted.clone();
             let bytes = object.len();
             let convert = move || {
                 let cases_before = progress.exported.cases_bytes;
-                let is_erased = |person| orders.get(&person).is_some_and(|order| revision < *order);
-                let lines = progress.exported.add(&object, &wanted, is_erased);
+                let lines = progress.exported.add(&object, &wanted, |person| erased.contains(&person));
                 progress.of_all.update(&lines);
                 progress.of_cases.update(&lines[..(progress.exported.cases_bytes - cases_before) as usize]);
                 (progress, lines)

@@ -116,13 +116,12 @@ impl FoundExport {
         if !retention::standing(edge, &item.owner, &store.region).allows(marker, edge.clock.wall()) {
             return Ok(false);
         }
-        let mut erased = edge.stores.orders().erased_persons(&item.owner);
-        erased.retain(|_, order| marker.revision < *order);
+        let erased = edge.stores.orders().persons_erased_after(&item.owner, marker.revision);
         if erased.is_empty() {
             return Ok(true);
         }
         let persons = store.for_kind(item.kind).read::<Vec<Person>>(item, &item.name(PERSONS)).await?;
-        Ok(persons.is_some_and(|persons| !persons.iter().any(|person| erased.contains_key(person))))
+        Ok(persons.is_some_and(|persons| !persons.iter().any(|person| erased.contains(person))))
     }
 
     /// Returns fewer bytes at its end.

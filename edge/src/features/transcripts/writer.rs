@@ -142,14 +142,13 @@ async fn without_erased_persons(
     revision: Revision,
     object: &Bytes,
 ) -> Option<Vec<u8>> {
-    let mut orders = edge.stores.orders().erased_persons(owner);
-    orders.retain(|_, order| revision < *order);
-    if orders.is_empty() {
+    let erased = edge.stores.orders().persons_erased_after(owner, revision);
+    if erased.is_empty() {
         return None;
     }
     let object = object.clone();
     let bytes = object.len();
-    let edit = move || transcript::without_persons(&object, |person| orders.contains_key(&person));
+    let edit = move || transcript::without_persons(&object, |person| erased.contains(&person));
     parse::aside(&owner.tenant, bytes, edit).await
 }
 

@@ -7,7 +7,7 @@ use crate::text::text_form;
 use crate::{ClusterVersion, Owner, RegionName, SubjectId, TenantName, UnixMs, UserId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -212,6 +212,12 @@ impl StorageOrders {
             }
         }
         persons
+    }
+
+    /// The persons who are to be erased from what was stored at this revision.
+    pub fn persons_erased_after(&self, owner: &Owner, revision: Revision) -> BTreeSet<Person> {
+        let orders = self.erased_persons(owner).into_iter();
+        orders.filter(|(_, order)| revision < *order).map(|(person, _)| person).collect()
     }
 
     /// The order of an heir counts only if it was given after the adoption.

@@ -39,8 +39,7 @@ pub(super) async fn erase(
 
 /// Those whose order has come after this item.
 fn erased_persons(Upkeep { edge, .. }: &Upkeep, marker: &Marker) -> BTreeSet<Person> {
-    let orders = edge.stores.orders().erased_persons(&marker.item.owner);
-    orders.into_iter().filter(|(_, order)| marker.revision < *order).map(|(person, _)| person).collect()
+    edge.stores.orders().persons_erased_after(&marker.item.owner, marker.revision)
 }
 
 /// Returns true if nothing would be left of it.
