@@ -41,7 +41,7 @@ fn obstacle(state: &State, job: &GpuJob) -> Option<JobObstacle> {
         return removed(format!("its tenant {name}"));
     };
     let Resource::Policy(policy) = &state.get(&tenant.resource.granted_by()?)?.resource else { return None };
-    let why = if policy.regions.as_ref().is_some_and(|regions| !regions.contains(job.region())) {
+    let why = if !policy.allows(job.region()) {
         format!("{} is no longer among the regions of tenant {name}", job.region())
     } else if job.export.is_some() && policy.transcripts.is_none() {
         format!("tenant {name} no longer keeps transcripts")

@@ -103,7 +103,7 @@ fn bad_place(job: &GpuJob, after: &After<'_>) -> Option<(&'static str, &'static 
     }
     let tenant = after.get(&ResourceId::Tenant(job.owner.as_ref()?.tenant.clone()))?;
     let Resource::Policy(policy) = after.get(&tenant.granted_by()?)? else { return None };
-    let is_outside = policy.regions.as_ref().is_some_and(|regions| !regions.contains(job.region()));
+    let is_outside = !policy.allows(job.region());
     is_outside.then_some(("owner", "the job's region is not among those of its tenant"))
 }
 

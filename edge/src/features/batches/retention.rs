@@ -33,11 +33,11 @@ pub(crate) fn standing(edge: &Edge, owner: &Owner, region: &RegionName) -> Stand
     let heir = edge.stores.orders().heir(owner);
     let rule = edge.tenants.revision_of_owner(&heir).map(|revision| {
         let policy = edge.tenants.policy_of_owner(&heir).filter(|_| edge.stores.has_region(region));
-        let regions = policy.as_ref().and_then(|policy| policy.regions.as_ref());
+        let is_allowed = policy.as_ref().is_none_or(|policy| policy.allows(region));
         Rule {
             keep: policy.as_ref().and_then(|policy| policy.keeps_files_in(region)),
             keep_transcripts: policy.as_ref().and_then(|policy| policy.keeps_transcripts_in(region)),
-            is_outside: !edge.stores.has_region(region) || regions.is_some_and(|all| !all.contains(region)),
+            is_outside: !edge.stores.has_region(region) || !is_allowed,
             revision,
         }
     });
