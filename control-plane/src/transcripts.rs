@@ -1,6 +1,7 @@
 //! Finds the changes of a write by which more chats are kept, or by which an export is read. Only an admin may make them. Pure.
 
 use state::State;
+use std::collections::BTreeMap;
 use types::intent::{Change, ExportName, Operation, Policy, Resource, ResourceId, Tenant, Transcripts};
 
 /// Each policy and tenant of which more is kept afterwards, and each rollout with a new export, in words for the audit log.
@@ -12,7 +13,8 @@ pub(crate) fn raised(state: &State, changes: &[Change]) -> Vec<String> {
             Operation::Delete(_) => None,
         })
     };
-    let after = |id: &ResourceId| written().find(|it| it.id() == *id).or_else(|| stored(id));
+    let by_id = BTreeMap::from_iter(written().map(|resource| (resource.id(), resource)));
+    let after = |id: &ResourceId| by_id.get(id).copied().or_else(|| stored(id));
     let raise = |new: &Resource| {
         let id = new.id();
         let (before, after) = match new {
