@@ -47,15 +47,15 @@ impl ResultGuard {
         &self,
         edge: &Arc<Edge>,
         caller: &Authorized,
-        mut text: String,
+        text: String,
     ) -> Result<String, Refusal> {
         let checker = GuardClient::new(edge, caller).await?;
         // No model of a guard may get what any rule masks.
+        let mut text = self.apply_rules(&checker, text).await?;
         for side in Side::ALL {
-            text = self.apply_rules(&checker, side, text).await?;
-        }
-        for side in Side::ALL {
-            let source = Source::json(with_message(b"", side, &text));
+            let chat;
+            (chat, text) = as_chat(&checker, side, text).await;
+            let source = Source::json(chat);
             for known in guards(&checker, side, GuardMode::Score) {
                 checker.score(known, side, GuardedText::new(source.clone()));
             }
@@ -75,16 +75,24 @@ impl ResultGuard {
         &self,
         edge: &Arc<Edge>,
         caller: &Authorized,
-        mut text: String,
+        text: String,
     ) -> Result<String, Refusal> {
-        let checker = GuardClient::new(edge, caller).await?;
+        self.apply_rules(&GuardClient::new(edge, caller).await?, text).await
+    }
+
+    async fn apply_rules(&self, checker: &GuardClient, mut text: String) -> Result<String, Refusal> {
         for side in Side::ALL {
-            text = self.apply_rules(&checker, side, text).await?;
+            text = self.apply_rules_of(checker, side, text).await?;
         }
         Ok(text)
     }
 
-    async fn apply_rules(&self, checker: &GuardClient, side: Side, text: String) -> Result<String, Refusal> {
+    async fn apply_rules_of(
+        &self,
+        checker: &GuardClient,
+        side: Side,
+        text: String,
+    ) -> Result<String, Refusal> {
         let acting = guards(checker, side, GuardMode::Block);
         if acting.is_empty() {
             return Ok(text);
@@ -93,8 +101,7 @@ impl ResultGuard {
             let (checker, acting) = (checker.clone(), acting.clone());
             move || checker.search(&acting, true, &GuardedText::new(Source::json(chat)))
         };
-        let (chat, text) =
-            parse::work(&checker.tenant, text.len(), move || (with_message(b"", side, &text), text)).await;
+        let (chat, text) = as_chat(checker, side, text).await;
         let alone = parse::in_turn(&checker.tenant, text.len(), search(chat)).await?;
         for found in &alone.findings {
             let finding = GuardFinding { place: None, ..GuardFinding::from_search(found, side) };
@@ -117,6 +124,11 @@ impl ResultGuard {
         *conversation = all;
         Ok(parse::work(&checker.tenant, masked.len(), move || last_text(&masked)).await?)
     }
+}
+
+/// A chat with the text as its only message, and the text. Escaping a large one would delay the worker's other requests.
+async fn as_chat(checker: &GuardClient, side: Side, text: String) -> (Bytes, String) {
+    parse::work(&checker.tenant, text.len(), move || (with_message(b"", side, &text), text)).await
 }
 
 fn guards(checker: &GuardClient, side: Side, mode: GuardMode) -> Vec<Arc<CompiledGuard>> {
