@@ -126,8 +126,8 @@ def test_one_request_after_the_other_stays_within_its_reservation_whatever_its_c
     cluster.agent("n1", gpus=1)
     cluster.deploy({"min": 1, "max": 1}, ENGINE, gpus=1)
     key = reserve(cluster, 1, "--service-tiers", "--priority", "batch")
-    tiers = [ask(cluster.edge, CHAT | {"max_tokens": 1}, key=key).chunks[0]["service_tier"] for _ in range(300)]
-    assert set(tiers) == {"scale"}
+    tiers = [ask(cluster.edge, CHAT | {"max_tokens": 1}, key=key).chunks[0]["service_tier"] for _ in range(2000)]
+    assert [number for number, tier in enumerate(tiers) if tier != "scale"] == []
 
 
 def test_a_request_that_takes_its_reservation_while_it_waits_names_that_tier(cluster: Cluster) -> None:

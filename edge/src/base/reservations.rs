@@ -97,7 +97,7 @@ impl ReservedSlot {
         self.account.lock().used.has_missed = true;
     }
 
-    /// A client that has its response sends the next request at once. Only the first call has an effect.
+    /// Only the first call has an effect.
     pub(crate) fn free(&self) {
         if !self.is_free.swap(true, Relaxed) {
             self.account.lock().used.open -= 1;

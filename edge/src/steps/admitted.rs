@@ -335,6 +335,11 @@ impl Admitted {
         self.reserved.get().is_some()
     }
 
+    /// Must come before the end of a response is written: its client may send the next request at once.
+    pub(crate) fn free_reserved(&self) {
+        self.reserved.get().into_iter().for_each(ReservedSlot::free);
+    }
+
     /// Applies the tenant's policy for requests near a limit.
     pub(crate) fn degrade(&mut self, action: NearAction) {
         match action {

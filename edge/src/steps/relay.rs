@@ -115,6 +115,9 @@ async fn relay_events<'a>(
     loop {
         let progress = delivery.progress();
         let (events, is_complete) = (progress.take_events(), progress.is_complete());
+        if is_complete {
+            admitted.free_reserved();
+        }
         let sent_before = recipient.bytes_sent();
         recipient.write(events.into(), is_complete).await?;
         let ended = if is_complete { Ended::Complete } else { Ended::ClientGone };

@@ -4,7 +4,6 @@
 use crate::Edge;
 use crate::base::losses::{Loss, Sign, suspect_id};
 use crate::base::network::upstream::Upstream;
-use crate::base::reservations::ReservedSlot;
 use crate::base::servers::Server;
 use crate::steps::admitted::Admitted;
 use crate::steps::attempts::observed::Observed;
@@ -188,7 +187,7 @@ impl<'a> Lease<'a> {
         let Self { edge, admitted, .. } = *self;
         let Some(held) = &mut self.held else { return };
         held.complete();
-        admitted.reserved.get().into_iter().for_each(ReservedSlot::free);
+        admitted.free_reserved();
         if self.is_timed() {
             self.report_times();
         }

@@ -116,6 +116,9 @@ pub(super) async fn relay_pass_through(
         if !is_refusal {
             record.delivered(delivered, Ended::ClientGone);
         }
+        if has_ended || length == Some(size as u64) {
+            admitted.free_reserved();
+        }
         recipient.write(part, has_ended).await?;
         if has_ended {
             break;
