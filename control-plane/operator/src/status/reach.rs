@@ -23,7 +23,14 @@ pub(super) async fn ask(processes: &[Process]) -> Views {
 }
 
 /// Corrects the states of nodes. Returns those that it has changed, and why.
-pub(super) fn apply(views: &Views, nodes: &mut BTreeMap<NodeKey, Node>) -> (BTreeSet<NodeKey>, Vec<Finding>) {
+///
+/// `missing` are the hosts whose agent reaches no voter. They have a finding of their own, and their last report may
+/// still be recent.
+pub(super) fn apply(
+    views: &Views,
+    missing: &BTreeSet<&NodeKey>,
+    nodes: &mut BTreeMap<NodeKey, Node>,
+) -> (BTreeSet<NodeKey>, Vec<Finding>) {
     let (mut changed, mut findings, mut by_edge) =
         (BTreeSet::new(), Vec::new(), BTreeMap::<_, Vec<_>>::new());
     let mut sizes: BTreeMap<_, usize> = BTreeMap::new();
@@ -40,6 +47,9 @@ pub(super) fn apply(views: &Views, nodes: &mut BTreeMap<NodeKey, Node>) -> (BTre
         let is_enough = watchers.peek().is_some() || failing.len() >= views.len().min(2);
         if is_enough && watchers.all(|(_, view)| view.contains_key(name)) {
             *state = State::Down;
+            if missing.contains(name) {
+                continue;
+            }
             let problem = format!("no edge reaches node {name}, although its agent runs: {why}");
             findings.push(
                 Finding::fault(problem, NEXT).about(FindingKind::Unreachable, &*name).in_region(&name.region),
@@ -79,21 +89,25 @@ mod tests {
     fn a_node_is_as_well_as_edges_find_it() {
         let key = |name: &str| format!("r/{name}").parse::<NodeKey>().unwrap();
         let view = |nodes: &str| nodes.split(' ').map(|node| (key(node), "refused".to_owned())).collect();
-        let views =
-            [(key("e1"), view("walled far dead drained")), (key("e2"), view("walled dead drained"))].into();
+        let views = [
+            (key("e1"), view("walled far dead drained stopped")),
+            (key("e2"), view("walled dead drained stopped")),
+        ]
+        .into();
         let before = [
             ("dead", State::Down),
             ("drained", State::Drained),
             ("far", State::Serving),
             ("near", State::Serving),
+            ("stopped", State::Serving),
             ("walled", State::Serving),
         ];
         let node =
             |(name, state)| (key(name), Node { name: key(name), state, replicas: 1, queued: 0, running: 0 });
         let mut nodes = before.map(node).into();
-        let (_, findings) = apply(&views, &mut nodes);
+        let (_, findings) = apply(&views, &[&key("stopped")].into(), &mut nodes);
         let states = Vec::from_iter(nodes.values().map(|node| node.state.as_str()));
-        assert_eq!(states, ["down", "drained", "degraded", "serving", "down"]);
+        assert_eq!(states, ["down", "drained", "degraded", "serving", "down", "down"]);
         let [walled, far] = &findings[..] else { panic!("{findings:?}") };
         assert!(
             walled.problem.starts_with("no edge reaches node r/walled")

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use telemetry::graph::Graph;
 use telemetry::journal::Current;
-use types::access::ApprovalRequest;
+use types::access::{ApprovalRequest, Role};
 use types::admin::fleet::{GpuFault, Headroom, ModelPlan};
 use types::fleet::NodeFetch;
 use types::intent::{self, Drain, DrainScope, Resource, Stored};
@@ -189,7 +189,9 @@ impl Status {
             );
         }
         planned::add_stock_engines(&mut nodes, &self.servers, &self.plans);
-        let (mut explained, mut findings) = reach::apply(views, &mut nodes);
+        let missing = self.hosts.0.iter().filter(|it| it.missing.contains(&Role::RegionAgent));
+        let missing = BTreeSet::from_iter(missing.map(|it| &it.name));
+        let (mut explained, mut findings) = reach::apply(views, &missing, &mut nodes);
         findings.extend(unpaired);
         let vanished =
             BTreeSet::from_iter(self.hosts.0.iter().filter(|it| it.has_vanished()).map(|it| &it.name));
