@@ -111,18 +111,7 @@ async fn rotate(
         None => Authority::create(&format!("{} {}", name.cluster, now.unix_timestamp()), now)?,
     };
     let pin = pin_of(new.certificate()).context("the CA is malformed")?.to_string();
-    let members = member::list(&cluster).await?.all;
-    let hosts = Hosts::new(&cluster.access().await?, &operator.attendance().await);
-    let awaited: BTreeSet<Holder> =
-        hosts.processes().map(|(host, it)| Holder::Process(it.role, host.name.clone())).collect();
-    let mut voters =
-        members.iter().map(|member| format!("{}/{}/{}", Role::ControlPlane, member.region, member.name));
-    if let Some(silent) = voters.find(|voter| !voter.parse().is_ok_and(|voter| awaited.contains(&voter))) {
-        return Err(Problems::one(
-            format!("{silent} does not respond"),
-            "all voters must run; start it, or take it out with `rhumb host remove`",
-        ));
-    }
+    let (hosts, awaited) = running_processes(&cluster).await?;
     let absent =
         hosts.0.iter().filter(|host| !host.missing.is_empty()).map(|host| format!("host {}", host.name));
     let others = access::operators(&cluster)
@@ -201,6 +190,32 @@ async fn rotate(
     at.output.print(&serde_json::json!({ "pin": pin }), || format!("the CA is replaced; its pin is {pin}\n"))
 }
 
+/// Fails unless all voters are among them.
+///
+/// It asks for a while: just after the last step of an interrupted rotation, voters close their connections.
+async fn running_processes(cluster: &Cluster) -> anyhow::Result<(Hosts, BTreeSet<Holder>)> {
+    let members = member::list(cluster).await?.all;
+    let deadline = Instant::now() + RECONNECT_MAX;
+    loop {
+        let hosts = Hosts::new(&cluster.access().await?, &cluster.operator().attendance().await);
+        let running: BTreeSet<Holder> =
+            hosts.processes().map(|(host, it)| Holder::Process(it.role, host.name.clone())).collect();
+        let mut voters =
+            members.iter().map(|member| format!("{}/{}/{}", Role::ControlPlane, member.region, member.name));
+        let Some(silent) = voters.find(|voter| !voter.parse().is_ok_and(|voter| running.contains(&voter)))
+        else {
+            return Ok((hosts, running));
+        };
+        if Instant::now() > deadline {
+            return Err(Problems::one(
+                format!("{silent} does not respond"),
+                "all voters must run; start it, or take it out with `rhumb host remove`",
+            ));
+        }
+        tokio::time::sleep(ASK_EVERY).await;
+    }
+}
+
 async fn until_all(
     cluster: &Cluster,
     awaited: &BTreeSet<Holder>,
@@ -235,3 +250,4 @@ async fn until_all(
 
 const STEP_MAX: Duration = Duration::from_secs(120);
 const ASK_EVERY: Duration = Duration::from_millis(500);
+const RECONNECT_MAX: Duration = Duration::from_secs(3);
