@@ -6,6 +6,7 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from http.client import HTTPException
 
 import pytest
 from harness import Cluster, eventually, throughout
@@ -24,8 +25,13 @@ def flood(edges: list[str], key: str, clients: int, **fields: object) -> Iterato
     responses, stop = [], threading.Event()
 
     def send(edge: str) -> None:
-        while not stop.is_set():
-            responses.append(ask(edge, CHAT | {"max_tokens": 200} | fields, key=key))
+        try:
+            while not stop.is_set():
+                responses.append(ask(edge, CHAT | {"max_tokens": 200} | fields, key=key))
+        except (OSError, HTTPException):
+            # The last requests outlive the cluster.
+            if not stop.is_set():
+                raise
 
     for number in range(clients):
         threading.Thread(target=send, args=[edges[number % len(edges)]], daemon=True).start()
