@@ -41,6 +41,7 @@ def stop_edge(cluster: Cluster) -> None:
     assert edge.wait(60) == 0
 
 
+@pytest.mark.alone
 def test_costs_add_up_over_the_death_of_a_leader_and_a_new_price(cluster: Cluster) -> None:
     """A replica costs 1 a second, and then 2."""
     cluster.add_two_voters()
