@@ -3,6 +3,7 @@
 import subprocess
 import tempfile
 from pathlib import Path
+from urllib.request import Request, urlopen
 
 from . import tools
 from .rhumb import Rhumb
@@ -21,6 +22,9 @@ class SeaweedFS:
         self.rhumb, self.data = rhumb, Path(rhumb.enter_context(tempfile.TemporaryDirectory(prefix="rhumb-")))
         self.start()
         subprocess.run([tools.seaweedfs(), "shell", "-master=127.0.0.1:9333"], input=b"s3.bucket.create -name files", check=True, capture_output=True)
+        # The first write can wait 15 s for new volumes, which is longer than an edge waits for a store.
+        for method, data in ("PUT", b"ready"), ("DELETE", None):
+            urlopen(Request("http://127.0.0.1:8888/buckets/files/ready", data, method=method), timeout=120).close()
 
     def start(self) -> None:
         options = ["-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-s3", "-s3.port.iceberg=0", "-master.telemetry=false", "-master.volumeSizeLimitMB=64",
