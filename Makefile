@@ -51,7 +51,9 @@ reference: program ## Rewrite the generated pages of the manual, and the dashboa
 	RHUMB=$(RHUMB) scripts/reference/generate
 	packaging/monitoring/generate
 
-check-all: lint features deny test-long full-disk promises clients engines kernels fleets stores dns drills sabotage edge-speed monitoring console api examples upgrade hosts test-terraform ## Run the following twenty-two, which takes about four hours
+SUITES := lint features deny test-long full-disk promises clients engines kernels fleets stores dns drills sabotage edge-speed monitoring console api examples upgrade hosts test-terraform
+check-all: ## Run those of the following twenty-two that have not passed on this commit; all take over four hours
+	@scripts/check-all $(SUITES)
 
 lint: prepare ruff mypy ## Run rustfmt, clippy, ruff and mypy
 	cargo fmt --all --check
