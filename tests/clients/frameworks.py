@@ -49,7 +49,7 @@ def openai_responses_take_files_and_name_their_own_fields() -> None:
     equal(answer.output_text, "1 messages, file")
     assert "server-1" in WORLD.rhumb("request", "explain", answer.id)
     # The built-in engine cannot enforce this, and calls the field `response_format`.
-    schema = {"format": {"type": "json_schema", "name": "set", "schema": {"type": "array", "uniqueItems": True}}}
+    schema = {"format": {"type": "json_schema", "name": "set", "strict": True, "schema": {"type": "array", "uniqueItems": True}}}
     error = raises(openai.BadRequestError, lambda: OPENAI.responses.create(model=WORLD.model, input="Hi", text=schema))
     equal(error.param, "text.format")
 
