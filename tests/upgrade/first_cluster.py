@@ -62,7 +62,13 @@ class FirstCluster(CommandLine):
             command_line.apply(intent(next(self.numbers)))
             command_line.run("usage", "erase", "--tenant", "t1", "--yes")
         self.remove()
-        known, *others = [command_line.run("get") for command_line in command_lines]
+
+        def intents() -> list[str] | None:
+            """None if the leader has written meanwhile, as it does to end the erasure of a removed tenant."""
+            *read, again = [command_line.run("get") for command_line in [*command_lines, command_lines[0]]]
+            return read if again == read[0] else None
+
+        known, *others = eventually("the intent does not change", intents)
         for other in others:
             assert other == known, "two voters know different intents"
         lost = self.written - {tenant["name"] for tenant in tomllib.loads(known)["tenant"]}
