@@ -16,8 +16,8 @@ from .roles import REGIONS, Role, start
 
 pytestmark = [pytest.mark.upgrade, pytest.mark.alone]
 
-# It takes four seconds.
-STREAM = {"model": HOUSE, "prompt": "Rhumb is", "temperature": None, "seed": 7, "max_tokens": 200, "ignore_eos": True}
+# It takes eight seconds, so that the first of five is still running when a slow host has begun the last.
+STREAM = {"model": HOUSE, "prompt": "Rhumb is", "temperature": None, "seed": 7, "max_tokens": 400, "ignore_eos": True}
 ATTEMPTS_MAX = 50
 
 
@@ -62,6 +62,7 @@ def kill_under_streams(cluster: MixedCluster, edge: Edge, agent: Role, expected:
     with cluster.out_of_rotation(cluster.edges), ThreadPoolExecutor(len(expected)) as pool:
         undisturbed = begin_at(agent, edge, newest_key, 0, pool).result().joined()["text"]
         streams = {key: begin_at(agent, edge, key, running, pool) for running, key in enumerate(expected)}
+        assert not any(stream.done() for stream in streams.values()), "a stream has ended before its engine"
         agent.process.end()
         for key, stream in streams.items():
             response = stream.result()
