@@ -2,8 +2,10 @@
 
 import contextlib
 import json
+import re
 import shlex
 from argparse import Namespace
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -140,6 +142,14 @@ def check(sandbox: Sandbox, page: str, options: Namespace) -> None:
 @pytest.mark.short
 def test_every_page_begins_with_an_example() -> None:
     assert not [page for page, sample in PAGES.items() if not sample.find() or not sample.found()["text"]]
+
+
+@pytest.mark.short
+def test_examples_that_share_a_sandbox_create_different_tenants() -> None:
+    """CI runs only some of them, so it would not see the second one fail."""
+    created = r'(?:tenant create |resource "rhumb_tenant" ")([a-z0-9-]+)'
+    pages = Counter(name for page in SHARING for name in set(re.findall(created, PAGES[page].found()["commands"])))
+    assert pages and not [name for name, count in pages.items() if count > 1]
 
 
 @pytest.mark.parametrize("page", ["fine-tune", "prompt-injection"])
