@@ -45,17 +45,17 @@ pub(super) fn apply(
         let watches = |edge: &NodeKey| edge.region == name.region || sizes[&name.region] <= WATCHED_WHOLE_MAX;
         let mut watchers = views.iter().filter(|(edge, _)| watches(edge)).peekable();
         let is_enough = watchers.peek().is_some() || failing.len() >= views.len().min(2);
-        if is_enough && watchers.all(|(_, view)| view.contains_key(name)) {
-            *state = State::Down;
-            if missing.contains(name) {
-                continue;
-            }
+        let is_down = is_enough && watchers.all(|(_, view)| view.contains_key(name));
+        *state = if is_down { State::Down } else { State::Degraded };
+        if missing.contains(name) {
+            continue;
+        }
+        if is_down {
             let problem = format!("no edge reaches node {name}, although its agent runs: {why}");
             findings.push(
                 Finding::fault(problem, NEXT).about(FindingKind::Unreachable, &*name).in_region(&name.region),
             );
         } else {
-            *state = State::Degraded;
             failing
                 .into_iter()
                 .for_each(|(edge, why)| by_edge.entry(edge).or_default().push((name.clone(), why)));
@@ -90,7 +90,7 @@ mod tests {
         let key = |name: &str| format!("r/{name}").parse::<NodeKey>().unwrap();
         let view = |nodes: &str| nodes.split(' ').map(|node| (key(node), "refused".to_owned())).collect();
         let views = [
-            (key("e1"), view("walled far dead drained stopped")),
+            (key("e1"), view("walled far dead drained stopped stopping")),
             (key("e2"), view("walled dead drained stopped")),
         ]
         .into();
@@ -100,18 +100,19 @@ mod tests {
             ("far", State::Serving),
             ("near", State::Serving),
             ("stopped", State::Serving),
+            ("stopping", State::Serving),
             ("walled", State::Serving),
         ];
         let node =
             |(name, state)| (key(name), Node { name: key(name), state, replicas: 1, queued: 0, running: 0 });
         let mut nodes = before.map(node).into();
-        let (_, findings) = apply(&views, &[&key("stopped")].into(), &mut nodes);
+        let (_, findings) = apply(&views, &[&key("stopped"), &key("stopping")].into(), &mut nodes);
         let states = Vec::from_iter(nodes.values().map(|node| node.state.as_str()));
-        assert_eq!(states, ["down", "drained", "degraded", "serving", "down", "down"]);
+        assert_eq!(states, ["down", "drained", "degraded", "serving", "down", "degraded", "down"]);
         let [walled, far] = &findings[..] else { panic!("{findings:?}") };
         assert!(
             walled.problem.starts_with("no edge reaches node r/walled")
-                && far.problem.starts_with("edge r/e1 does not reach r/far,")
+                && far.problem.starts_with("edge r/e1 does not reach r/far, which")
         );
     }
 }
