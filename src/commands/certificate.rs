@@ -190,9 +190,9 @@ async fn rotate(
     at.output.print(&serde_json::json!({ "pin": pin }), || format!("the CA is replaced; its pin is {pin}\n"))
 }
 
-/// Fails unless all voters are among them.
+/// Returns the hosts and their running processes. Fails unless all voters are among them.
 ///
-/// It asks for a while: just after the last step of an interrupted rotation, voters close their connections.
+/// It asks for a while: just after the last step of an interrupted rotation, processes connect to their voters again.
 async fn running_processes(cluster: &Cluster) -> anyhow::Result<(Hosts, BTreeSet<Holder>)> {
     let members = member::list(cluster).await?.all;
     let deadline = Instant::now() + RECONNECT_MAX;

@@ -43,8 +43,8 @@ impl Operator {
         let list = async |voter| {
             let mut client =
                 ProcessesClient::new(self.channel(voter)).max_decoding_message_size(MESSAGE_BYTES_MAX);
-            let listed = timeout(LISTED_WITHIN, client.list(v1::ListProcessesRequest {})).await.ok()?.ok()?;
-            Some((listed.into_inner(), client))
+            let listed = timeout(LISTED_WITHIN, list_processes(&mut client)).await.ok()?.ok()?;
+            Some((listed, client))
         };
         let mut all = Attendance::default();
         for (listed, client) in join_all(voters.iter().chain(&learners).map(list)).await.into_iter().flatten()
@@ -134,6 +134,16 @@ impl Process {
     pub async fn fault(&self, fault: u64) -> Result<ProcessAnswer, OperatorError> {
         answered(self.client.clone().fault(v1::FaultRequest { run: self.status.run, fault })).await
     }
+}
+
+/// Asks a second time after an error: a voter closes its connections when the CA changes, and all its processes would
+/// look stopped.
+async fn list_processes(client: &mut ProcessesClient<Channel>) -> Result<v1::ProcessStatuses, Status> {
+    let listed = match client.list(v1::ListProcessesRequest {}).await {
+        Ok(listed) => listed,
+        Err(_) => client.list(v1::ListProcessesRequest {}).await?,
+    };
+    Ok(listed.into_inner())
 }
 
 pub(crate) async fn answered(
