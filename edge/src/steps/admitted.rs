@@ -337,7 +337,16 @@ impl Admitted {
 
     /// Must come before the end of a response is written: its client may send the next request at once.
     pub(crate) fn free_reserved(&self) {
-        self.reserved.get().into_iter().for_each(ReservedSlot::free);
+        if let Some(slot) = self.reserved.get() {
+            slot.free();
+        }
+    }
+
+    /// Records that it has found no free slot at a replica, if it is within its tenant's reservation.
+    pub(crate) fn note_missed_reservation(&self) {
+        if let Some(slot) = self.reserved.get() {
+            slot.missed();
+        }
     }
 
     /// Applies the tenant's policy for requests near a limit.

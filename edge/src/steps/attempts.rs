@@ -29,7 +29,6 @@ use crate::base::decision_log::{Decision, Event, predicted};
 use crate::base::demand::Counted;
 use crate::base::refusal::stop::Stop;
 use crate::base::refusal::{self, Refusal};
-use crate::base::reservations::ReservedSlot;
 use crate::steps::admitted::Admitted;
 use crate::steps::attempts::attempt::{
     Answering, Attempt, Failed, NodeFailed, Prompt, Rejection, Setback, purpose_as_str,
@@ -471,7 +470,7 @@ impl<'a> Attempts<'a> {
             lease.observed = Observed::new(admitted, &choice, lease.server.is_some(), hardware);
         }
         if choice.cost.reserved == ReservedAccess::Missed {
-            admitted.reserved.get().into_iter().for_each(ReservedSlot::missed);
+            admitted.note_missed_reservation();
         }
         self.round.sent(choice.node.clone());
         self.count += 1;

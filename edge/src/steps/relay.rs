@@ -115,13 +115,14 @@ async fn relay_events<'a>(
     loop {
         let progress = delivery.progress();
         let (events, is_complete) = (progress.take_events(), progress.is_complete());
+        let delivered = progress.delivered();
         if is_complete {
-            admitted.free_reserved();
+            delivery.free_slot();
         }
         let sent_before = recipient.bytes_sent();
         recipient.write(events.into(), is_complete).await?;
         let ended = if is_complete { Ended::Complete } else { Ended::ClientGone };
-        let (delivered, joins) = (progress.delivered(), record.joins());
+        let joins = record.joins();
         record.delivered(delivered, ended);
         if delivered.joins.count > joins {
             record.served_by(&delivery.node().region);

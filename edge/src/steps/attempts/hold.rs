@@ -8,7 +8,6 @@ use crate::base::decision_log::Event;
 use crate::base::demand::Counted;
 use crate::base::held::{Lane, Rank};
 use crate::base::refusal::Refusal;
-use crate::base::reservations::ReservedSlot;
 use routing::round::ATTEMPT_TIME_MIN;
 use routing::{NoRoute, Purpose};
 use std::time::{Duration, Instant};
@@ -82,7 +81,7 @@ impl<'a> Attempts<'a> {
         let lane = Lane { version, tenant: self.admitted.tenant.clone(), rank, is_resume };
         let place = held.enter(lane, is_cold).ok_or(NoRoute::Busy)?;
         self.decision.add(Event::Held);
-        self.admitted.reserved.get().into_iter().for_each(ReservedSlot::missed);
+        self.admitted.note_missed_reservation();
         let _waiting = self.admitted.counted.as_ref().map(Counted::waiting);
         let _first = place.turn.as_ref().expect("only dropping takes it").lock().await;
         loop {

@@ -191,7 +191,7 @@ impl<'a, 'b> Delivery<'a, 'b> {
         }
     }
 
-    /// Frees the slot of a complete response, which guards may have yet to check.
+    /// Frees the slot and the reservation of a complete response, which guards or the client have yet to read.
     pub(crate) fn free_slot(&mut self) {
         self.note_completion();
         let Answering { lease, stream, .. } = &mut *self.answering;

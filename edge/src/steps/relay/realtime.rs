@@ -138,6 +138,7 @@ pub(super) async fn relay_realtime(
     }
     // A client may be able to make a server hang up. Probes find out whether it is broken.
     lease.end(if record.ended() == Ended::Broken { Outcome::Unknown } else { Outcome::Served });
+    admitted.free_reserved();
     join(client.close(code, &reason), server.close(CloseCode::Normal, "")).await;
     Ok(())
 }
