@@ -53,13 +53,17 @@ impl ResultGuard {
         // No model of a guard may get what any rule masks.
         let mut text = self.apply_rules(&checker, text).await?;
         for side in Side::ALL {
+            let scoring = guards(&checker, side, GuardMode::Score);
+            let blocking = guards(&checker, side, GuardMode::Block);
+            if scoring.is_empty() && blocking.is_empty() {
+                continue;
+            }
             let chat;
             (chat, text) = as_chat(&checker, side, text).await;
             let source = Source::json(chat);
-            for known in guards(&checker, side, GuardMode::Score) {
+            for known in scoring {
                 checker.score(known, side, GuardedText::new(source.clone()));
             }
-            let blocking = guards(&checker, side, GuardMode::Block);
             if blocking.iter().any(|known| known.guard.model.is_some()) {
                 let prompt =
                     parse::in_turn(&caller.tenant, text.len(), move || Prompt::read(&source)).await?;
