@@ -7,6 +7,7 @@ import contextlib
 import http.client
 import http.server
 import json
+import os
 import re
 import signal
 import subprocess
@@ -16,6 +17,7 @@ import urllib.parse
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from unittest import mock
 
 import dashboards
 import pytest
@@ -96,8 +98,9 @@ def sandbox(shared_sandbox: Sandbox, collector: Collector) -> Sandbox:
     write(sandbox, "data/regions/us-east/region-agent/override.toml", "dcgm_names = true")
     for name, value in {"utilization": 80, "temperature": 61, "power": 350500, "sm_clock": 1980, "ecc_errors": 0}.items():
         write(sandbox, f"gpus/0/{name}", str(value))
-    sandbox.export({"FAKE_GPUS": str(sandbox.directory / "gpus"), "LD_LIBRARY_PATH": str(tools.fake_driver())})
-    return sandbox.start("--rtt", "40ms", "--regions", "us-east,eu-west")
+    # Only for its start, since the cases with a cluster of their own have no GPUs.
+    with mock.patch.dict(os.environ, {"FAKE_GPUS": str(sandbox.directory / "gpus"), "LD_LIBRARY_PATH": str(tools.fake_driver())}):
+        return sandbox.start("--rtt", "40ms", "--regions", "us-east,eu-west")
 
 
 @pytest.fixture(scope="module")
