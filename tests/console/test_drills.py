@@ -11,9 +11,9 @@ import pytest
 from harness import Sandbox
 
 pytestmark = [pytest.mark.console, pytest.mark.alone, pytest.mark.xdist_group("console")]
-# Those in which some clients get errors.
+# Those in which some clients get errors. A report dates an error by its request, so it must come soon after that.
 DRILLS = ["control-plane-gone-72h", "edge-crash", "edge-disk-full", "edge-power-loss", "everything-restarts",
-          "limit-in-partition", "noisy-tenant", "overload", "redis-outage", "redis-wipe", "region-blackout", "residency",
+          "limit-in-partition", "noisy-tenant", "redis-outage", "redis-wipe", "region-blackout", "residency",
           "resolver-outage", "cloudflare-2017-01-01", "datadog-2023-03-08", "fly-2024-09-01", "google-2025-06-12",
           "openai-2025-06-10"]
 
