@@ -162,7 +162,7 @@ impl Task {
                 ) => (CallEnd::Withdrawn, false),
             };
             ticket.end(end);
-            if !may_be_load {
+            if !may_be_load || sabotage::is_off("retries") {
                 return replied;
             }
             let Some(pause) = pauses.next() else {
