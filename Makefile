@@ -52,7 +52,7 @@ reference: program ## Rewrite the generated pages of the manual, and the dashboa
 	packaging/monitoring/generate
 
 SUITES := lint features deny test-long full-disk promises clients engines kernels fleets stores dns drills sabotage edge-speed monitoring console api examples upgrade hosts test-terraform
-check-all: ## Run those of the following twenty-two that have not passed on this commit; all take over four hours
+check-all: ## Run those of the following twenty-two that have not passed on this commit; all take about eight hours on two cores
 	@scripts/check-all $(SUITES)
 
 lint: prepare ruff mypy ## Run rustfmt, clippy, ruff and mypy
