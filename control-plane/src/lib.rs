@@ -166,6 +166,20 @@ pub struct Prepared {
     identity: Identity,
     authority: Option<Arc<Authority>>,
     api_certificate: Option<Arc<PublicCertificate>>,
+    listeners: Option<Listeners>,
+}
+
+/// The sockets for `listen` and `admin`.
+pub struct Listeners {
+    pub listen: TcpListener,
+    pub admin: TcpListener,
+}
+
+impl Prepared {
+    /// For a caller that has let the kernel choose the ports. If it closed them, another process could take them.
+    pub fn with_listeners(self, listeners: Listeners) -> Self {
+        Self { listeners: Some(listeners), ..self }
+    }
 }
 
 /// Loads and checks the files that the configuration refers to, and returns every problem.
@@ -182,7 +196,7 @@ pub fn prepare(config: Config) -> Result<Prepared, Vec<StartError>> {
         files.map(|(chain, key)| PublicCertificate::load(chain, key).map_err(StartError::ApiCertificate));
     match (identity, authority.transpose(), api_certificate.transpose(), not_built) {
         (Ok(identity), Ok(authority), Ok(api_certificate), None) => {
-            Ok(Prepared { config, identity, authority, api_certificate })
+            Ok(Prepared { config, identity, authority, api_certificate, listeners: None })
         }
         (identity, authority, api_certificate, not_built) => {
             Err([identity.err(), authority.err(), api_certificate.err(), not_built]
@@ -226,11 +240,16 @@ pub fn run(
 }
 
 async fn serve(prepared: Prepared, api: Option<Api>, shutdown: CancellationToken) -> Result<(), RunError> {
-    let Prepared { mut config, identity, authority, api_certificate } = prepared;
+    let Prepared { mut config, identity, authority, api_certificate, listeners } = prepared;
     follow_own_address(&mut config);
     let listen = |field, address| move |source| RunError::Listen { field, address, source };
-    let listener = TcpListener::bind(config.listen).await.map_err(listen("listen", config.listen))?;
-    let pages = TcpListener::bind(config.admin).await.map_err(listen("admin", config.admin))?;
+    let Listeners { listen: listener, admin: pages } = match listeners {
+        Some(listeners) => listeners,
+        None => Listeners {
+            listen: TcpListener::bind(config.listen).await.map_err(listen("listen", config.listen))?,
+            admin: TcpListener::bind(config.admin).await.map_err(listen("admin", config.admin))?,
+        },
+    };
     let keda = match config.keda {
         Some(address) => Some(TcpListener::bind(address).await.map_err(listen("keda_listen", address))?),
         None => None,

@@ -17,16 +17,18 @@ use client::own_address::towards;
 use client::{Dialer, Operator};
 use configuration::Site;
 use configuration::voter::Voter;
+use control_plane::Listeners;
 use disk::{Readers, write_atomically};
 use identity::{Authority, CERTIFICATE_LIFE, Identity, Live, Name, Role};
 use operator::invitation::{self, NewInvitation, Terms};
 use operator::seed::Seed;
 use operator::{Cluster, Plan, Resources};
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, Ipv6Addr, TcpListener};
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 use std::time::Duration;
 use time::OffsetDateTime;
+use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use types::access::{Grant, Token};
 use types::intent::{Resource, Zone};
@@ -96,9 +98,12 @@ impl<'a> Founding<'a> {
         write_atomically(&staging.join(UNFINISHED), "", Readers::Owner)?;
         self.layout.set_last_cluster(&cluster)?;
         let authority = self.authority.map_or_else(|| Ok(Authority::create(&cluster, now)?), external)?;
-        let free = [(); 2].map(|()| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)));
-        let [listen, admin] = free.map(|listener| listener?.local_addr());
-        let (listen, admin) = (listen?, admin?);
+        let listeners = Listeners {
+            listen: TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?,
+            admin: TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?,
+        };
+        let listen = listeners.listen.local_addr()?;
+        let admin = listeners.admin.local_addr()?;
         let voter = Voter { region: host.region.clone(), name: host.node.clone(), address: listen.into() };
         let (identity, data, founder) =
             (staging.join("voter"), staging.join("data"), staging.join("founder"));
@@ -131,7 +136,8 @@ impl<'a> Founding<'a> {
             control_plane::prepare(file.try_into()?).map_err(|mut problems| problems.swap_remove(0))?;
 
         let stop = CancellationToken::new();
-        let running = tokio::spawn(control_plane::run(prepared, None, stop.clone()));
+        let running =
+            tokio::spawn(control_plane::run(prepared.with_listeners(listeners), None, stop.clone()));
         let operator = Operator::new(Dialer::new(Live::new(Identity::load(&founder)?)), vec![voter.listed()]);
         let (founded, at) = (Cluster::new(operator), Voters(vec![voter.address]));
         let filled = async {
