@@ -6,6 +6,7 @@
 //! if it cannot serve. [`bootstrap`] opens a prefill replica to other hosts.
 
 pub(crate) mod bootstrap;
+mod ports;
 pub(crate) mod process;
 pub(crate) mod proxy;
 pub(crate) mod stock;

@@ -1,13 +1,14 @@
 //! Starts a stock engine so that none of its processes outlives it or the agent. A worker that was left behind would
 //! keep its accelerator's memory, and the next start would fail.
 
+use super::ports::free_port;
 use super::variables::OwnVariables;
 use crate::gpus::Devices;
 use crate::processes::{Process, Processes, Purpose};
 use crate::replicas::launch::{self, LOG_MAX};
 use std::ffi::{OsStr, OsString};
 use std::io::{self, Read, Seek, SeekFrom};
-use std::net::{IpAddr, TcpListener};
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
@@ -44,7 +45,7 @@ pub(super) fn start(
         .process_group(0)
         .spawn()?;
     let group = guard.id().and_then(|id| id.try_into().ok()).ok_or(io::ErrorKind::NotFound)?;
-    let address = TcpListener::bind((ip, 0))?.local_addr()?;
+    let address = SocketAddr::new(ip, free_port(ip)?);
     let path = std::env::var_os("PATH").unwrap_or_default();
     let flags = [first, &launch.args].concat();
     let resume_flag = installed_release(launch.engine, program.as_ref(), &path)

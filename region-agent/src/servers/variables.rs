@@ -2,10 +2,11 @@
 //!
 //! They are not among the settings by which the next agent recognises the engine, and an operator's own take their place.
 
+use super::ports::free_port;
 use crate::desired::assignment::SIDE_CHANNEL_HOST;
 use parking_lot::Mutex;
 use std::io;
-use std::net::{IpAddr, TcpListener};
+use std::net::IpAddr;
 use std::path::Path;
 use types::access::Digest;
 use types::engine::demands::Flags;
@@ -36,8 +37,7 @@ impl OwnVariables {
             }
         }
         if let Some(host) = launch.env.get(SIDE_CHANNEL_HOST).and_then(|host| host.parse::<IpAddr>().ok()) {
-            let port = TcpListener::bind((host, 0))?.local_addr()?.port();
-            all.push(("VLLM_NIXL_SIDE_CHANNEL_PORT", port.to_string()));
+            all.push(("VLLM_NIXL_SIDE_CHANNEL_PORT", free_port(host)?.to_string()));
         }
         Ok(Self { all, adapter_key })
     }
