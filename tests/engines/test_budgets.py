@@ -3,11 +3,13 @@
 import itertools
 import json
 import re
+import signal
 import time
 from collections import Counter
 
 import pytest
 from harness import Cluster, ask, eventually, throughout
+from harness.processes import send
 from harness.servers import Stage, stream
 from harness.web import metric
 
@@ -239,6 +241,32 @@ def test_debts_are_paid_however_little_is_left_and_however_many_they_are(cluster
     # The estimate of a last request does not fit.
     eventually("the rest is spent", lambda: min(flood(most), flood(removed)) >= 70)
     throughout("nothing is spent twice", lambda: max(flood(most), flood(removed)) <= 100 and flood(lowered) == 0, 2)
+
+
+def test_a_debt_is_charged_once_after_a_short_outage(cluster: Cluster) -> None:
+    """Its usage and its payment race to the ledger, so it takes many outages."""
+    serve_priced_model(cluster)
+    home = cluster.hosts["c1"]
+    data = home.root / "var/lib/rhumb/edge/data"
+    voter = home.processes["control-plane"].pids()
+    spent = Counter()
+
+    def flood(tenant):
+        while not ask(cluster.edge, {"max_tokens": 3, "messages": [{"role": "user", "content": "a"}]}, tenant.key).error:
+            spent[tenant.name] += 10
+        return spent[tenant.name]
+
+    eventually("it has its share", lambda: (data / "quota-share").read_text() == "500000 1" and (data / "quota-drawn").exists())
+    for _ in range(40):
+        tenant = cluster.tenant("--budget-per-month", BUDGET)
+        send(signal.SIGSTOP, voter)
+        eventually("it serves alone", lambda: flood(tenant) >= 30)
+        eventually("the debt is saved", lambda: json.loads((data / "quota-debts").read_text()))
+        send(signal.SIGCONT, voter)
+        eventually("the debt is paid", lambda: (data / "quota-debts").read_text() == "[]")
+        # The estimate of a last request does not fit.
+        eventually("the rest is spent", lambda: flood(tenant) >= BUDGET - 20)
+    assert max(spent.values()) <= BUDGET
 
 
 @pytest.mark.parametrize("store", ["edge", "redis"])

@@ -25,6 +25,8 @@ pub struct Allowances {
     pub debts: BTreeMap<LimitId, Debt>,
     /// True from a start with damaged debts until a voter's next list.
     pub has_lost_debts: bool,
+    /// True from a payment that a voter has rejected until one is accepted.
+    is_payment_rejected: bool,
     /// The list of a new connection, which replaces `drawn` once it is complete.
     arriving: Option<BTreeMap<LimitId, Drawn>>,
 }
@@ -49,7 +51,7 @@ pub enum NoAllowance {
 
 impl Allowances {
     pub fn new(drawn: Option<BTreeMap<LimitId, Drawn>>, debts: BTreeMap<LimitId, Debt>) -> Self {
-        Self { drawn: drawn.map(Arc::new), debts, has_lost_debts: false, arriving: None }
+        Self { drawn: drawn.map(Arc::new), debts, ..Self::default() }
     }
 
     /// Whether it knows what is left of this allowance. Without its debts, it only knows that of a limit that is spent.
@@ -77,9 +79,20 @@ impl Allowances {
     }
 
     pub fn paid(&mut self, payment: &[(LimitId, Drawn)], wall: UnixMs) {
+        self.is_payment_rejected = false;
         for (limit, Drawn { window, amount }) in payment {
             self.settle(limit, *window, (*amount, 0), wall);
         }
+    }
+
+    pub fn payment_rejected(&mut self) {
+        self.is_payment_rejected = true;
+    }
+
+    /// Whether usage has to wait for a payment. It does not wait for one that voters may never accept, such as those of
+    /// an earlier release.
+    pub fn has_payable_debts(&self) -> bool {
+        !self.is_payment_rejected && self.debts.values().any(|debt| debt.amount > 0)
     }
 
     pub fn receive(&mut self, DrawnPage { limits, is_first, is_last }: DrawnPage) {
@@ -276,6 +289,20 @@ mod tests {
         note(&mut list, 0, BUDGET);
         edge.receive(list.page(&mut cursor).unwrap());
         assert_eq!(flood(&mut edge, 500_000, 0), 0);
+    }
+
+    #[test]
+    fn usage_waits_for_a_payment_unless_that_was_rejected() {
+        let mut edge = told(0);
+        assert!(!edge.has_payable_debts());
+        flood(&mut edge, 500_000, 0);
+        assert!(edge.has_payable_debts());
+        edge.payment_rejected();
+        assert!(!edge.has_payable_debts());
+        edge.paid(&edge.next_payment(), UnixMs(0));
+        assert!(!edge.has_payable_debts());
+        flood(&mut edge, 500_000, 0);
+        assert!(edge.has_payable_debts(), "the next outage starts afresh");
     }
 
     #[test]

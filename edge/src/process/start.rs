@@ -177,11 +177,11 @@ pub(crate) async fn start(prepared: Prepared, shutdown: &CancellationToken) -> R
     let drained = CancellationToken::new();
     tokio::spawn(drained.clone().run_until_cancelled_owned(writer::keep_writing(edge.clone())));
     let sender = client::usage::RollUpSender::new(dialer.clone(), voters.clone());
-    let owes_credit = {
+    let has_debts = {
         let edge = edge.clone();
-        move || edge.quotas.has_debts_and_no_voter(edge.clock.uptime())
+        move || edge.quotas.has_payable_debts()
     };
-    let shipping = tokio::spawn(keep_shipping(usage_recorder, sender, owes_credit, drained.clone()));
+    let shipping = tokio::spawn(keep_shipping(usage_recorder, sender, has_debts, drained.clone()));
     background.spawn(receive_reports(edge.clone(), dialer.clone(), voters.clone(), stop.clone()));
     background.spawn(stop.clone().run_until_cancelled_owned(edge.clone().keep_sweeping_responses()));
     background.spawn(stop.clone().run_until_cancelled_owned(edge.clone().keep_refilling_voters()));

@@ -54,6 +54,8 @@ pub trait AllocatorClient: Sync {
     }
     /// The ledger has them.
     fn paid(&self, _payment: &[(LimitId, Drawn)]) {}
+    /// A voter has rejected them, and may always do so.
+    fn payment_rejected(&self) {}
     /// For a voter: the edges that it does not hear.
     fn silence(&self) -> SilenceReport {
         SilenceReport::default()

@@ -9,6 +9,7 @@ use proto::v1;
 use proto::v1::quota_client::QuotaClient;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
+use tonic::{Code, Status};
 use types::Backoff;
 
 /// `current` is the voter that the edge asks for credit. Never returns.
@@ -32,12 +33,20 @@ pub(super) async fn keep_paying(
                 failures = 0;
             }
             Err(status) => {
+                if !is_transient(&status) {
+                    client.payment_rejected();
+                }
                 tracing::warn!(voter = %voter.address, %status, "cannot charge what was spent of budgets without a voter");
                 sleep(RETRY.delay(failures)).await;
                 failures = failures.saturating_add(1);
             }
         }
     }
+}
+
+/// A broken connection is `Unknown`.
+fn is_transient(status: &Status) -> bool {
+    matches!(status.code(), Code::Unavailable | Code::Unknown | Code::DeadlineExceeded | Code::Cancelled)
 }
 
 const PAUSE: Duration = Duration::from_millis(250);

@@ -85,6 +85,10 @@ impl SavedAllowances {
         self.debts.is_outdated.store(true, Relaxed);
     }
 
+    pub(super) fn payment_rejected(&self) {
+        self.state.lock().payment_rejected();
+    }
+
     /// Blocks.
     fn save(&self, now: UnixMs) {
         self.debts.save(|| {
@@ -123,8 +127,8 @@ impl Quotas {
         }
     }
 
-    pub(crate) fn has_debts_and_no_voter(&self, now: Duration) -> bool {
-        !self.contact().is_connected(now) && !self.allowances.state.lock().debts.is_empty()
+    pub(crate) fn has_payable_debts(&self) -> bool {
+        self.allowances.state.lock().has_payable_debts()
     }
 
     pub(crate) fn report_debts(&self) -> Debts {

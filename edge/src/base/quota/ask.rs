@@ -83,6 +83,10 @@ impl AllocatorClient for EdgeClient {
         self.quotas.allowances.paid(payment, self.clock.wall());
     }
 
+    fn payment_rejected(&self) {
+        self.quotas.allowances.payment_rejected();
+    }
+
     fn lost(&self) {
         let mut tenants = self.quotas.tenants.lock();
         tenants.wake_all();

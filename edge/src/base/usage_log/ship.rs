@@ -31,15 +31,16 @@ use usage::{Status, UsageLog};
 
 /// Sends records until `stop`, and then those that are left, if a voter accepts them.
 ///
-/// The ledger gets none while the edge `owes_credit` that it cannot ask for yet. The first draw of a day or month starts
-/// from the recorded usage, so it would count that debt twice.
+/// The ledger gets none while the edge `has_debts`. The first draw of a day or month starts from the recorded usage, so a
+/// debt that is paid after its usage has arrived would count twice.
 pub(crate) async fn keep_shipping(
     recorder: Arc<Recorder>,
     sender: RollUpSender,
-    owes_credit: impl Fn() -> bool,
+    has_debts: impl Fn() -> bool + Send + Sync + 'static,
     stop: CancellationToken,
 ) {
-    let ledger = Ledger { sender, is_answering: true, not_before: Instant::now() };
+    let ledger =
+        Ledger { sender, has_debts: Box::new(has_debts), is_answering: true, not_before: Instant::now() };
     let last = {
         let (log, stop) = (recorder.log.clone(), stop.clone());
         async move {
@@ -54,9 +55,6 @@ pub(crate) async fn keep_shipping(
     let mut tick = interval(EACH);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while stop.run_until_cancelled(tick.tick()).await.is_some() {
-        if owes_credit() {
-            shipper.ledger.not_before = shipper.ledger.not_before.max(Instant::now() + DEBTS_PAID_WITHIN);
-        }
         // An interrupted roll-up is sent again, which is safe.
         stop.run_until_cancelled(shipper.round()).await;
     }
@@ -85,6 +83,7 @@ struct Shipper {
 /// The connection to the ledger.
 struct Ledger {
     sender: RollUpSender,
+    has_debts: Box<dyn Fn() -> bool + Send + Sync>,
     is_answering: bool,
     /// No roll-up is sent before, since the last one had no response.
     not_before: Instant,
@@ -286,7 +285,7 @@ impl Ledger {
             return Step::Nothing;
         }
         let now = Instant::now();
-        if now < cursor.not_before || now < self.not_before {
+        if now < cursor.not_before || now < self.not_before || (self.has_debts)() {
             return Step::Waits;
         }
         let reading = log.clone();
@@ -302,6 +301,10 @@ impl Ledger {
                 return cursor.wait();
             }
         };
+        // A request may have run up a debt, and ended, while the log was read.
+        if (self.has_debts)() {
+            return Step::Waits;
+        }
         let options = SumOptions {
             edge: &recorder.edge,
             first: cursor.next,
@@ -508,8 +511,6 @@ const CLOSING_PAUSE: Duration = Duration::from_millis(50);
 const CLOSING_MAX: Duration = Duration::from_secs(1);
 /// Less than service managers give a process to exit.
 pub(crate) const LAST_WITHIN: Duration = Duration::from_secs(3);
-/// From the last look without a voter. The edge asks for its debts as soon as one answers.
-const DEBTS_PAID_WITHIN: Duration = Duration::from_secs(4);
 
 #[cfg(test)]
 mod tests {
