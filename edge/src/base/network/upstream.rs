@@ -233,8 +233,10 @@ async fn exchange(
     body: &[Bytes],
 ) -> Result<(), Box<pingora_core::Error>> {
     let stays_open = head.method == header::UPGRADE_METHOD;
-    session.write_request_header(Box::new(head), false)?;
-    if stays_open {
+    // Such a request ends with its head. An agent may respond to the head at once, and reset a stream that is still open.
+    let is_empty = !stays_open && body.iter().all(Bytes::is_empty);
+    session.write_request_header(Box::new(head), is_empty)?;
+    if stays_open || is_empty {
         return session.read_response_header().await;
     }
     let Err(unwritten) = write(session, body).await else { return session.read_response_header().await };
@@ -247,11 +249,9 @@ async fn exchange(
 }
 
 async fn write(session: &mut Http2Session, body: &[Bytes]) -> Result<(), Box<pingora_core::Error>> {
-    let Some(last) = body.iter().rposition(|slice| !slice.is_empty()) else {
-        return session.finish_request_body();
-    };
+    let last = body.iter().rposition(|slice| !slice.is_empty());
     for (at, slice) in body.iter().enumerate().filter(|(_, slice)| !slice.is_empty()) {
-        session.write_request_body(slice.clone(), at == last).await?;
+        session.write_request_body(slice.clone(), Some(at) == last).await?;
     }
     Ok(())
 }
