@@ -1,6 +1,5 @@
 """Budgets while no voter answers."""
 
-import itertools
 import json
 import re
 import signal
@@ -37,7 +36,12 @@ def test_edges_that_are_alone_spend_their_shares_of_what_was_left_once_and_pay_a
 
     def flood(host, tenant):
         """What it spends until its first error."""
-        return 10 * len(list(itertools.takewhile(lambda _: error(host, tenant) is None, range(BUDGET))))
+        for amount in range(0, 10 * BUDGET, 10):
+            # A request returns the rest of its estimate just after its last byte.
+            eventually("the last request has ended", lambda: metric(f"{host.address}:9101", "rhumb_edge_requests_in_flight") == 0)
+            if error(host, tenant):
+                return amount
+        pytest.fail("nothing limits it")
 
     def saved(host, name):
         return {limit["tenant"]: amount for limit, _, amount, *_ in json.loads((host.root / "var/lib/rhumb/edge/data" / name).read_text())}
