@@ -68,7 +68,7 @@ features: prepare ## Compile what `make lint` leaves out: the lean build, the fe
 	cargo check --manifest-path tests/fuzz/Cargo.toml --target-dir $(TARGET)
 
 ruff:
-	ruff=$$(scripts/cache.py --pip ruff ruff==0.17.8)/bin/ruff && \
+	ruff=$$(scripts/cache.py --pip ruff ruff==0.17.9)/bin/ruff && \
 	{ git ls-files '*.py'; git grep --files-with-matches '^#!/usr/bin/env python3'; } | xargs "$$ruff" check --no-cache --select E9,F
 
 # For the scripts that run on hosts, those that generate files, the test harness and the upgrade tests.

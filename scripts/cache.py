@@ -10,6 +10,7 @@ can be deleted whenever no test runs.
 """
 
 import fcntl
+import functools
 import hashlib
 import os
 import shutil
@@ -25,6 +26,7 @@ CACHE = Path(os.environ.get("RHUMB_CACHE") or Path.home() / ".cache/rhumb").reso
 ENTRIES_KEPT = 2
 # Longer than any run uses an entry, so that no run loses one to another.
 IN_USE_SECONDS = 2 * 60 * 60
+NODE_VERSION = 26
 
 
 class CannotInstall(Exception):
@@ -102,6 +104,27 @@ def conda(name: str, packages: str) -> Path:
         run(program, "create", "-qy", "-p", entry, "-c", "conda-forge", *packages.split())
 
     return cached(name, packages, create)
+
+
+@functools.cache
+def node() -> Path:
+    """Node.js: this machine's if it is new enough, or else conda-forge's."""
+    if program := shutil.which("node"):
+        version = subprocess.check_output([program, "--version"], text=True)
+        if int(version.removeprefix("v").partition(".")[0]) >= NODE_VERSION:
+            return Path(program)
+    return conda(f"node-{NODE_VERSION}", f"nodejs={NODE_VERSION}") / "bin/node"
+
+
+def npm(name: str, *packages: str) -> Path:
+    """A `node_modules` with these packages."""
+    return cached(name, packages, lambda entry: run_npm(entry, "install", *packages)) / "node_modules"
+
+
+def run_npm(directory: Path, *arguments: str) -> None:
+    # npm takes the first Node.js in PATH.
+    path = f"PATH={node().parent}{os.pathsep}{os.environ['PATH']}"
+    run("env", path, "npm", *arguments, "--prefix", directory, "--ignore-scripts", "--no-audit", "--no-fund")
 
 
 def debian(name: str, packages: list[str]) -> Path:

@@ -114,7 +114,7 @@ def test_a_webhook_is_signed_and_names_what_has_drained(new_cluster: Cluster) ->
 @pytest.mark.short
 def test_keda_reads_the_number(new_cluster: Cluster) -> None:
     """With Google's gRPC client, and the messages by their field numbers."""
-    python, address = cache.pip("grpcio", "grpcio==1.76.0") / "bin/python", f"{new_cluster.subnet}.1:7002"
+    python, address = cache.pip("grpcio", "grpcio==1.86.1") / "bin/python", f"{new_cluster.subnet}.1:7002"
 
     def field(number: int, value: bytes) -> bytes:
         return bytes([number << 3 | 2, len(value)]) + value

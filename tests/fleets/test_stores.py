@@ -8,7 +8,6 @@ import email.utils
 import hmac
 import urllib.request
 from collections.abc import Callable
-from pathlib import Path
 
 import cache
 import pytest
@@ -16,7 +15,7 @@ from harness import Cluster, eventually, free_port, get, tools
 from harness.weights import deploy, fetched, house, size, until_serving, write_random
 
 pytestmark = pytest.mark.stores
-AZURITE = "azurite@3.37.0"
+AZURITE = "azurite@3.38.0"
 ACCOUNT, KEY = "models", base64.b64encode(b"a key for tests").decode()
 
 
@@ -26,11 +25,8 @@ def start(cluster: Cluster, port: int, command: list, env: dict[str, str] = {}) 
 
 
 def azurite(port: int) -> list:
-    def install(home: Path) -> None:
-        cache.run("npm", "install", "--silent", "--no-audit", "--ignore-scripts", "--prefix", home, AZURITE)
-
-    program = cache.cached("azurite", AZURITE, install) / "node_modules/.bin/azurite-blob"
-    return [program, "--blobHost", "127.0.0.1", "--blobPort", port, "--inMemoryPersistence", "--disableTelemetry"]
+    program = cache.npm("azurite", AZURITE) / ".bin/azurite-blob"
+    return [cache.node(), program, "--blobHost", "127.0.0.1", "--blobPort", port, "--inMemoryPersistence", "--disableTelemetry"]
 
 
 def send(method: str, url: str, data: bytes = b"", headers: dict[str, str] = {}) -> None:

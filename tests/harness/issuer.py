@@ -15,7 +15,7 @@ from .web import Json
 
 
 def load(module: str) -> Any:
-    packages = cache.pip("pyjwt", "pyjwt==2.15.1", "cryptography==51.0.1").glob("lib/*/site-packages")
+    packages = cache.pip("pyjwt", "pyjwt==2.16.0", "cryptography==51.0.1").glob("lib/*/site-packages")
     sys.path += {str(path) for path in packages} - set(sys.path)
     return importlib.import_module(module)
 

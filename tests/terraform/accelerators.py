@@ -234,6 +234,6 @@ CASES = [the_build_for_cuda_is_rejected_only_on_other_hardware, the_engine_of_an
 
 if __name__ == "__main__":
     # Before the cases point pip at their own index.
-    tools.cache.pip("uv", "uv==0.14.0")
+    tools.cache.pip("uv", "uv==0.14.1")
     for each in CASES:
         run(each)
