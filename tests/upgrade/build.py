@@ -6,28 +6,25 @@
 Both need `tests` and `scripts` in PYTHONPATH.
 """
 
-import json
 import os
 import shutil
 import subprocess
 import sys
 import tempfile
-import tomllib
 from pathlib import Path
 
 import cache
 from harness.rhumb import toml
 from harness.tools import ROOT
 
-from .releases import FIRST, LATEST, RELEASES, Release, since
+from .releases import FIRST, LATEST, RELEASES, Release
 
 TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 FIRST_VOTER = Path(__file__).with_name("first_voter.rs")
 FIRST_VOTER_USES = ["control-plane", "identity", "time", "tokio", "tokio-util", "toml"]
-HACK = "lib/workspace-hack"
-# The first release that has the workspace hack. Its lock file has each crate of the earlier ones, in the same version.
-WITH_HACK = since(21)[0]
 PROFILES = "\n[profile.dev]\n"
+# Only what computes is optimised: the rest builds twice as fast without, and the cases send few requests.
+OPTIMISED = ["rhumb-engine", "blake3", "ring", "sha2"]
 FETCH_SECONDS_MAX = 300
 
 
@@ -58,27 +55,25 @@ def missing(release: Release) -> str | None:
 
 
 def build(release: Release, destination: Path) -> None:
-    """Uses a target directory of its own, so that it neither waits for cargo's lock nor holds it."""
+    """Builds with the release's own lock file, since its libraries write the formats that an upgrade must read.
+
+    Uses a target directory of its own, so that it neither waits for cargo's lock nor holds it.
+    """
     TARGET.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="release-", dir=TARGET) as temporary:
         source = Path(temporary)
         extract(release, source)
-        if not (source / HACK).exists():
-            extract(WITH_HACK, source, HACK, "Cargo.lock")
-            add_member(source, HACK)
         name = add_first_voter(source) if release == FIRST else "rhumb"
         set_profiles(source)
-        borrow_dependencies(source / "target/debug")
-        # `--workspace` builds no more than the binary needs, but with the features that this checkout's builds have.
-        command = ["cargo", "build", "--workspace", "--bin", name, "--target-dir", "target"]
+        command = ["cargo", "build", "--package", name, "--bin", name, "--target-dir", "target"]
         subprocess.run(command, cwd=source, env=os.environ | {"CARGO_INCREMENTAL": "0"}, stdout=sys.stderr, check=True)
         shutil.move(source / "target/debug" / name, destination)
 
 
-def extract(release: Release, directory: Path, *paths: str) -> None:
+def extract(release: Release, directory: Path) -> None:
     if reason := missing(release):
         raise FileNotFoundError(reason)
-    archive = subprocess.check_output(["git", "-C", ROOT, "archive", release.commit, *paths])
+    archive = subprocess.check_output(["git", "-C", ROOT, "archive", release.commit])
     subprocess.run(["tar", "-x", "-C", directory], input=archive, check=True)
 
 
@@ -99,35 +94,9 @@ def add_first_voter(source: Path) -> str:
 
 
 def set_profiles(source: Path) -> None:
-    """Gives dependencies the profile of this checkout, so that their builds fit, and optimises only the release's engine."""
-    profile = tomllib.loads((ROOT / "Cargo.toml").read_text())["profile"]["dev"]
-    members = subprocess.check_output(["cargo", "metadata", "--no-deps", "--format-version=1"], cwd=source)
-    for package in json.loads(members)["packages"]:
-        if package["name"] != "rhumb-engine":
-            profile["package"][package["name"]] = {"opt-level": 0}
+    profile = {"debug": False, "package": dict.fromkeys(OPTIMISED, {"opt-level": 3})}
     manifest = source / "Cargo.toml"
     manifest.write_text(toml({"profile": {"dev": profile}}) + manifest.read_text().split(PROFILES)[0])
-
-
-def borrow_dependencies(debug: Path) -> None:
-    """Copies the compiled crates of the registry from this checkout's build. Cargo compiles those that do not fit."""
-    ours = TARGET / "debug"
-    # Each file of a compilation has its hash in the name.
-    units = {unit.name.rsplit("-", 1)[-1] for unit in ours.glob(".fingerprint/*") if not unit.name.startswith("rhumb-")}
-    for part in ".fingerprint", "build", "deps":
-        (debug / part).mkdir(parents=True)
-        for path in ours.glob(f"{part}/*"):
-            if path.name.rsplit("-", 1)[-1].split(".")[0] not in units:
-                continue
-            copy = debug / part / path.name
-            if path.is_dir():
-                # CMake would reject its own cache for having moved.
-                shutil.copytree(path, copy, symlinks=True, ignore=shutil.ignore_patterns("CMakeCache.txt"))
-            elif path.suffix in (".rlib", ".rmeta"):
-                # These are most of the bytes, and rustc never changes them in place.
-                copy.hardlink_to(path)
-            else:
-                shutil.copy2(path, copy)
 
 
 def main(arguments: list[str]) -> None:
