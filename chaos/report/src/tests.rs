@@ -53,7 +53,7 @@ fn elements(document: &str) -> Vec<String> {
         match reader.read_event().unwrap() {
             Event::Start(tag) | Event::Empty(tag) => {
                 let names = [tag.name()].into_iter().chain(tag.attributes().map(|it| it.unwrap().key));
-                found.push(Vec::from_iter(names.map(|it| str::from_utf8(it.0).unwrap())).join(" "));
+                found.push(Vec::from_iter(names.map(|it| it.0)).join(" "));
             }
             Event::Eof => return found,
             _ => {}

@@ -145,7 +145,11 @@ async fn serve(setup: Setup, stop: CancellationToken) {
             })
         }
     };
-    let mut tls = ServerConfig::builder().with_no_client_auth().with_cert_resolver(certificate);
+    let mut tls = ServerConfig::builder_with_provider(identity::tls::provider())
+        .with_safe_default_protocol_versions()
+        .expect("ring supports the default versions")
+        .with_no_client_auth()
+        .with_cert_resolver(certificate);
     tls.alpn_protocols = vec![b"http/1.1".to_vec()];
     let api = Arc::new(Api {
         raft,

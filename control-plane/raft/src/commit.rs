@@ -9,6 +9,7 @@ use crate::wire::{Proposal, Reply, TypeConfig};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use openraft::errors::Fatal;
+use openraft::raft::WriteOption;
 use std::collections::VecDeque;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
@@ -84,7 +85,7 @@ async fn commit<S: Replicated>(
     proposals: Vec<Proposal>,
     writers: Vec<oneshot::Sender<Result<Reply, Unavailable>>>,
 ) -> Result<(), Fatal<TypeConfig>> {
-    let mut replies = raft.client_write_many(proposals).await?;
+    let mut replies = raft.client_write_many(proposals, WriteOption::default()).await?;
     for writer in writers {
         let reply = match replies.next().await {
             Some(Ok(Ok(applied))) => Ok(applied.response),

@@ -23,8 +23,8 @@ use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError
 use openraft::network::v2::RaftNetworkV2;
 use openraft::network::{RPCOption, RaftNetworkFactory};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::SnapshotOf;
 use parking_lot::{Mutex, MutexGuard};
@@ -172,8 +172,7 @@ impl Network {
         deadline: Duration,
     ) -> Result<v1::MeetReply, Status> {
         let mut client = self.client(self.channels.to(id, server_name).urgent, id);
-        let met = tokio::time::timeout(deadline, client.meet(timed(request, deadline))).await;
-        let met = met.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response in time")));
+        let met = within(deadline, client.meet(timed(request, deadline))).await;
         if met.as_ref().map_or_else(|status| status.code() == tonic::Code::Unimplemented, |_| true) {
             self.local.contacts.answered(id);
         }
@@ -235,27 +234,21 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         &mut self,
         append: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let deadline = if append.entries.is_empty() { option.hard_ttl() } else { APPEND_DEADLINE };
-        let (request, mut client) = (timed(append_to_wire(append), deadline), self.urgent());
+        let last = append.entries.last().map(|entry| entry.log_id).or(append.prev_log_id);
+        let request = timed(append_to_wire(append), deadline);
+        let mut client = self.urgent();
         let reply = tokio::select! {
-            reply = client.append(request) => reply.map_err(|status| self.failed(&status))?,
+            reply = within(deadline, client.append(request)) => reply.map_err(|status| self.failed(&status))?,
             // A silent voter counts as if it had the entries, as in semi-synchronous replication.
             () = tokio::time::sleep(APPEND_DEADLINE / 5), if sabotage::is_off("majority") => {
-                return Ok(AppendEntriesResponse::Success);
+                return Ok(Ok(last));
             }
         };
-        Ok(match reply.into_inner().outcome {
-            Some(Outcome::Success(_)) => AppendEntriesResponse::Success,
-            Some(Outcome::Partial(matching)) => {
-                AppendEntriesResponse::PartialSuccess(matching.id.as_ref().map(log_id))
-            }
-            Some(Outcome::Conflict(_)) => AppendEntriesResponse::Conflict,
-            Some(Outcome::HigherVote(higher)) => {
-                AppendEntriesResponse::HigherVote(vote(Some(&higher)).map_err(bad_reply)?)
-            }
-            None => return Err(bad_reply(BadMessage::missing("outcome"))),
-        })
+        // Older voters name the last entry only in streams.
+        let reply = v1::AppendReply { last: last.as_ref().map(log_id_to_wire), ..reply.into_inner() };
+        appended(reply).map_err(bad_reply)
     }
 
     fn stream_append<'s, S>(
@@ -292,7 +285,8 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let request = timed(vote_request_to_wire(&request), option.hard_ttl());
-        let reply = self.urgent().vote(request).await.map_err(|status| self.failed(&status))?;
+        let reply = within(option.hard_ttl(), self.urgent().vote(request)).await;
+        let reply = reply.map_err(|status| self.failed(&status))?;
         vote_response(&reply.into_inner()).map_err(bad_reply)
     }
 
@@ -302,7 +296,8 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let request = timed(vote_request_to_wire(&request), option.hard_ttl());
-        let reply = self.urgent().pre_vote(request).await.map_err(|status| self.failed(&status))?;
+        let reply = within(option.hard_ttl(), self.urgent().pre_vote(request)).await;
+        let reply = reply.map_err(|status| self.failed(&status))?;
         vote_response(&reply.into_inner()).map_err(bad_reply)
     }
 
@@ -342,12 +337,13 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
             last: request.last_log_id().map(log_id_to_wire),
         };
         let request = timed(request, option.hard_ttl());
-        self.urgent().transfer(request).await.map_err(|status| self.failed(&status))?;
+        let reply = within(option.hard_ttl(), self.urgent().transfer(request)).await;
+        reply.map_err(|status| self.failed(&status))?;
         Ok(Ok(()))
     }
 }
 
-type Appended<'a> = BoxStream<'a, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
+type Appended<'a> = BoxStream<'a, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>;
 
 /// Streams the file in parts, which are read only as the receiver takes them.
 fn parts(leader: &Vote, meta: &Meta, file: &SnapshotFile) -> io::Result<ReceiverStream<v1::SnapshotPart>> {
@@ -380,6 +376,12 @@ pub(crate) fn timed<T>(message: T, deadline: Duration) -> Request<T> {
     request
 }
 
+/// Ends a call at its deadline. Only the other voter enforces the one of [`timed`], and openraft waits for each call.
+async fn within<T>(deadline: Duration, call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    let reply = tokio::time::timeout(deadline, call).await;
+    reply.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response in time")))
+}
+
 /// Makes openraft pause if the voter cannot be reached or refuses calls. After other errors it retries at once.
 fn failed(status: &Status) -> RPCError<TypeConfig> {
     match status.code() {
@@ -404,12 +406,12 @@ fn append_to_wire(append: AppendEntriesRequest<TypeConfig>) -> v1::AppendRequest
     }
 }
 
-fn appended(reply: v1::AppendReply) -> Result<StreamAppendResult<TypeConfig>, BadMessage> {
+fn appended(reply: v1::AppendReply) -> Result<AppendResult<TypeConfig>, BadMessage> {
     Ok(match reply.outcome.ok_or_else(|| BadMessage::missing("outcome"))? {
         Outcome::Success(_) => Ok(reply.last.as_ref().map(log_id)),
         Outcome::Partial(matching) => Ok(matching.id.as_ref().map(log_id)),
-        Outcome::Conflict(id) => Err(StreamAppendError::Conflict(log_id(&id))),
-        Outcome::HigherVote(higher) => Err(StreamAppendError::HigherVote(vote(Some(&higher))?)),
+        Outcome::Conflict(id) => Err(AppendError::Conflict { log_id: log_id(&id), hint: None }),
+        Outcome::HigherVote(higher) => Err(AppendError::HigherVote(vote(Some(&higher))?)),
     })
 }
 
@@ -417,7 +419,8 @@ fn vote_request_to_wire(request: &VoteRequest<TypeConfig>) -> v1::VoteRequest {
     v1::VoteRequest {
         vote: Some(vote_to_wire(&request.vote)),
         last: request.last_log_id.as_ref().map(log_id_to_wire),
-        transfer: request.leadership_transfer,
+        transfer: request.leadership_transfer_from.is_some(),
+        transfer_from: request.leadership_transfer_from.as_ref().map(vote_to_wire),
     }
 }
 

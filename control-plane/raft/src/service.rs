@@ -9,14 +9,14 @@ use crate::replicated::Replicated;
 use crate::snapshot::{self, SnapshotFile};
 use crate::starts::Start;
 use crate::wire::{
-    TypeConfig, entry, log_id, log_id_to_wire, meta, stored_membership_to_wire, vote, vote_to_wire,
+    TypeConfig, Vote, entry, log_id, log_id_to_wire, meta, stored_membership_to_wire, vote, vote_to_wire,
 };
 use crate::{Raft, Unavailable};
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
+use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderRequest, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use openraft::storage::Snapshot;
 use proto::v1::append_reply::Outcome;
@@ -123,6 +123,10 @@ impl Group {
 }
 
 impl<S: Replicated> Handler<S> {
+    fn own_vote(&self) -> Vote {
+        self.0.0.raft.server_metrics().borrow_watched().vote
+    }
+
     /// Receives a snapshot file and verifies it.
     async fn receive(
         &self,
@@ -216,33 +220,24 @@ impl<S: Replicated> v1::raft_server::Raft for Handler<S> {
     async fn append(&self, request: Request<v1::AppendRequest>) -> Result<Response<v1::AppendReply>, Status> {
         self.0.0.local.admit(&request)?;
         let append = append_request(request.into_inner()).map_err(bad)?;
-        let previous = append.prev_log_id.as_ref().map(log_id_to_wire);
         let response = self.0.0.raft.append_entries(append).await.map_err(|error| failed(&error))?;
         // Heartbeats arrive here, also while the stream is busy.
-        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+        if !matches!(response, Err(AppendError::HigherVote(_))) {
             self.0.0.local.leader_contact.renew();
         }
-        let outcome = match response {
-            AppendEntriesResponse::Success => Outcome::Success(true),
-            AppendEntriesResponse::PartialSuccess(id) => {
-                Outcome::Partial(v1::Matching { id: id.as_ref().map(log_id_to_wire) })
-            }
-            AppendEntriesResponse::Conflict => Outcome::Conflict(previous.unwrap_or_default()),
-            AppendEntriesResponse::HigherVote(vote) => Outcome::HigherVote(vote_to_wire(&vote)),
-        };
-        Ok(Response::new(v1::AppendReply { outcome: Some(outcome), last: None }))
+        Ok(Response::new(appended(response)))
     }
 
     async fn vote(&self, request: Request<v1::VoteRequest>) -> Result<Response<v1::VoteReply>, Status> {
         self.0.0.local.admit(&request)?;
-        let request = vote_request(&request.into_inner()).map_err(bad)?;
+        let request = vote_request(&request.into_inner(), self.own_vote()).map_err(bad)?;
         let response = self.0.0.raft.vote(request).await.map_err(|error| failed(&error))?;
         Ok(Response::new(vote_reply(&response)))
     }
 
     async fn pre_vote(&self, request: Request<v1::VoteRequest>) -> Result<Response<v1::VoteReply>, Status> {
         self.0.0.local.admit(&request)?;
-        let request = vote_request(&request.into_inner()).map_err(bad)?;
+        let request = vote_request(&request.into_inner(), self.own_vote()).map_err(bad)?;
         let response = self.0.0.raft.pre_vote(request).await.map_err(|error| failed(&error))?;
         Ok(Response::new(vote_reply(&response)))
     }
@@ -330,18 +325,22 @@ fn append_request(wire: v1::AppendRequest) -> Result<AppendEntriesRequest<TypeCo
     })
 }
 
-fn appended(result: StreamAppendResult<TypeConfig>) -> v1::AppendReply {
+fn appended(result: AppendResult<TypeConfig>) -> v1::AppendReply {
     let (outcome, last) = match result {
         Ok(last) => (Outcome::Success(true), last.as_ref().map(log_id_to_wire)),
-        Err(StreamAppendError::Conflict(id)) => (Outcome::Conflict(log_id_to_wire(&id)), None),
-        Err(StreamAppendError::HigherVote(vote)) => (Outcome::HigherVote(vote_to_wire(&vote)), None),
+        Err(AppendError::Conflict { log_id: id, hint: _ }) => (Outcome::Conflict(log_id_to_wire(&id)), None),
+        Err(AppendError::HigherVote(vote)) => (Outcome::HigherVote(vote_to_wire(&vote)), None),
     };
     v1::AppendReply { outcome: Some(outcome), last }
 }
 
-fn vote_request(wire: &v1::VoteRequest) -> Result<VoteRequest<TypeConfig>, BadMessage> {
+fn vote_request(wire: &v1::VoteRequest, own: Vote) -> Result<VoteRequest<TypeConfig>, BadMessage> {
     let mut request = VoteRequest::new(vote(wire.vote.as_ref())?, wire.last.as_ref().map(log_id));
-    request.leadership_transfer = wire.transfer;
+    request.leadership_transfer_from = match &wire.transfer_from {
+        Some(leader) => Some(vote(Some(leader))?),
+        // An older voter does not say who has handed over to it, so that is taken to be the leader of this one.
+        None => wire.transfer.then_some(own),
+    };
     Ok(request)
 }
 
@@ -378,3 +377,22 @@ fn failed(error: &impl fmt::Display) -> Status {
 
 /// Far above the largest state that is allowed.
 const SNAPSHOT_BYTES_MAX: u64 = 64 << 30;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_handover_counts_for_the_leader_that_it_names_or_else_for_the_own_one() {
+        let own = Vote::new_committed(7, 1);
+        let former = Vote::new_committed(6, 2);
+        let leader_of = |transfer, from: Option<&Vote>| {
+            let vote = Some(vote_to_wire(&Vote::new(8, 3)));
+            let wire = v1::VoteRequest { vote, last: None, transfer, transfer_from: from.map(vote_to_wire) };
+            vote_request(&wire, own).unwrap().leadership_transfer_from
+        };
+        assert_eq!(leader_of(true, Some(&former)), Some(former));
+        assert_eq!(leader_of(true, None), Some(own));
+        assert_eq!(leader_of(false, None), None);
+    }
+}

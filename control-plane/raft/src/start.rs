@@ -279,7 +279,7 @@ fn config(
         replication_lag_threshold: snapshot_every.saturating_mul(4),
         install_snapshot_timeout: 600_000,
         // A voter that returns is found within half a second.
-        backoff: "20ms 40ms 80ms 160ms 320ms ...500ms".to_owned(),
+        backoff: Some("20ms 40ms 80ms 160ms 320ms ...500ms".to_owned()),
         ..Config::default()
     };
     config.validate().map_err(|error| StartError::Settings(error.to_string()))

@@ -22,7 +22,7 @@ openraft::declare_raft_types!(
 
 pub(crate) type LogId = LogIdOf<TypeConfig>;
 pub(crate) type Vote = VoteOf<TypeConfig>;
-pub(crate) type Payload = EntryPayload<Proposal, u64, Peer>;
+pub(crate) type Payload = EntryPayload<Proposal, Membership>;
 pub(crate) type Entry = openraft::Entry<leader_id_std::CommittedLeaderId<u64>, Payload>;
 pub(crate) type Membership = openraft::Membership<u64, Peer>;
 pub(crate) type StoredMembership = StoredMembershipOf<TypeConfig>;

@@ -172,8 +172,8 @@ impl Tally {
             output.filter(|_| draw.arm == Arm::Old).into_iter().for_each(|output| lengths.add(output.tokens));
         }
         // A wait that was given up shows only that the first token would have come later.
-        let first = Some(attempt.first_token)
-            .filter(|_| attempt.has_begun || attempt.end.is_none() && !attempt.is_whole);
+        let is_timed = attempt.has_begun || attempt.end.is_none() && !attempt.is_whole;
+        let first = is_timed.then_some(attempt.first_token);
         let streamed = attempt.output.filter(|output| !attempt.is_whole && output.tokens >= TIMED_TOKENS_MIN);
         let times = [
             (Measure::FirstToken, if attempt.is_whole { Time::Whole } else { Time::FirstToken }, first),

@@ -134,7 +134,7 @@ fn records(mut bytes: &[u8]) -> impl Iterator<Item = (UnixMs, &[u8])> {
         let (length, rest) = rest.split_first_chunk()?;
         let (record, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
         bytes = rest;
-        Some((UnixMs(u64::from_le_bytes(*start)), record)).filter(|_| !record.is_empty())
+        (!record.is_empty()).then_some((UnixMs(u64::from_le_bytes(*start)), record))
     })
 }
 

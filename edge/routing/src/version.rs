@@ -42,8 +42,10 @@ impl RoutingTable {
             let Some(before) = before.models.get(name) else { continue };
             model.former = if before.version == model.version {
                 before.former.or(model.former)
+            } else if is_promoted {
+                None
             } else {
-                Some(before.version).filter(|_| !is_promoted)
+                Some(before.version)
             };
             let mut others = self.traffic.get(name).into_iter().flat_map(|it| it.others(model.version));
             model.is_former_kept = others.any(|other| Some(other) == model.former);

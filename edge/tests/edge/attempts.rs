@@ -47,7 +47,8 @@ async fn a_failure_before_the_first_event_is_invisible() {
         let got = kit::eventually("the near node is asked", async || {
             world.near.will([act.clone()]);
             world.far.will([]);
-            Some(world.ask(STREAM).await).filter(|_| !world.near.seen().is_empty())
+            let got = world.ask(STREAM).await;
+            (!world.near.seen().is_empty()).then_some(got)
         })
         .await;
         assert_eq!(got.status, 200, "{act:?}: {}", got.body);

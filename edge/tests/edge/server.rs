@@ -66,7 +66,7 @@ impl Server {
         let stage = Arc::new(Stage::default());
         let on_stage = stage.clone();
         tokio::spawn(async move {
-            for connection in 0.. {
+            for connection in 0..usize::MAX {
                 let (stream, _) = listener.accept().await.unwrap();
                 tokio::spawn(serve(on_stage.clone(), stream, connection));
             }

@@ -130,19 +130,19 @@ impl Segment {
     fn from_body(body: &[u8], [dimensions, chunks, postings]: [usize; 3]) -> Option<Self> {
         let (chunk_bytes, rest) = body.split_at_checked(chunks * CHUNK_BYTES)?;
         let (vector_bytes, posting_bytes) = rest.split_at_checked(chunks * dimensions)?;
-        let chunk = |bytes: &[u8]| {
+        let chunk = |bytes: &[u8; CHUNK_BYTES]| {
             let [start, end, checksum, words, scale] = numbers(bytes);
             Chunk { span: Span { start, end, checksum }, words, scale: f32::from_bits(scale) }
         };
-        let posting = |bytes: &[u8]| {
+        let posting = |bytes: &[u8; POSTING_BYTES]| {
             let [word, both] = numbers(bytes);
             Posting { word, chunk: both as u16, count: (both >> 16) as u16 }
         };
         let segment = Self {
             dimensions,
-            chunks: chunk_bytes.chunks_exact(CHUNK_BYTES).map(chunk).collect(),
+            chunks: chunk_bytes.as_chunks().0.iter().map(chunk).collect(),
             vectors: vector_bytes.iter().map(|byte| byte.cast_signed()).collect(),
-            postings: posting_bytes.chunks_exact(POSTING_BYTES).map(posting).collect(),
+            postings: posting_bytes.as_chunks().0.iter().map(posting).collect(),
         };
         let is_sound = (1..=DIMENSIONS_MAX).contains(&dimensions)
             && posting_bytes.len() == postings * POSTING_BYTES

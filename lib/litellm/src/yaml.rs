@@ -87,23 +87,23 @@ impl TreeBuilder<'_> {
             return Err(YamlProblem::Tag);
         }
         match event {
-            Event::Scalar(text, style, anchor, _) => {
-                let is_null =
-                    style == ScalarStyle::Plain && ["", "~", "null", "Null", "NULL"].contains(&&*text);
+            Event::Scalar { value: text, style, anchor_id: anchor, .. } => {
+                let is_null = matches!(style, ScalarStyle::Plain { .. })
+                    && ["", "~", "null", "Null", "NULL"].contains(&&*text);
                 let value = if is_null { Value::Null } else { Value::Text(text.into()) };
                 let setting = Setting::new(self.file.clone(), line, value);
                 self.count(&setting, self.open.len())?;
                 self.add(setting, anchor)
             }
-            Event::Alias(anchor) => {
+            Event::Alias { anchor_id: anchor, .. } => {
                 let mut setting = self.anchors.get(&anchor).ok_or(YamlProblem::Recursion)?.clone();
                 setting.line = line;
                 self.count(&setting, self.open.len())?;
                 self.add(setting, 0)
             }
-            Event::SequenceStart(_, anchor, _) => self.begin(false, line, anchor),
-            Event::MappingStart(_, anchor, _) => self.begin(true, line, anchor),
-            Event::SequenceEnd | Event::MappingEnd => self.end(),
+            Event::SequenceStart { anchor_id: anchor, .. } => self.begin(false, line, anchor),
+            Event::MappingStart { anchor_id: anchor, .. } => self.begin(true, line, anchor),
+            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => self.end(),
             _ => Ok(()),
         }
     }

@@ -32,7 +32,7 @@ pub mod webhook;
 
 pub use client::{BadProxy, Proxies, client};
 pub use server::{ConnectError, Server};
-pub use trust::{Trust, TrustError};
+pub use trust::{Trust, TrustError, crypto_provider};
 pub use types::destination::{BadDestination, Cloud, Destination};
 pub use unverified::{Shown, Witness};
 

@@ -62,6 +62,6 @@ impl ServerCertVerifier for Witness {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        rustls::crypto::ring::default_provider().signature_verification_algorithms.supported_schemes()
+        crate::crypto_provider().signature_verification_algorithms.supported_schemes()
     }
 }

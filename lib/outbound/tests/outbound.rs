@@ -99,7 +99,10 @@ async fn a_server_is_verified_by_the_given_cas() {
         std::fs::write(path, issued.cert.pem()).map(|()| issued).unwrap()
     });
     let key = PrivateKeyDer::Pkcs8(issued.signing_key.serialize_der().into());
-    let tls = rustls::ServerConfig::builder().with_no_client_auth();
+    let tls = rustls::ServerConfig::builder_with_provider(outbound::crypto_provider())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth();
     let (address, _) = serve(OK, tls.with_single_cert(vec![issued.cert.der().clone()], key).ok()).await;
     let get = async |trust: Trust<'_>| {
         Probe::new("/").send(Server { tls: Some(trust.load().unwrap().into()), ..address.into() }).await

@@ -94,8 +94,11 @@ fn read(certificate: &Path, key: &Path) -> Result<CertifiedKey, TlsError> {
         .and_then(Iterator::collect)
         .map_err(unreadable(certificate))?;
     let private = PrivateKeyDer::from_pem_file(key).map_err(unreadable(key))?;
-    CertifiedKey::from_der(chain, private, &rustls::crypto::ring::default_provider())
-        .map_err(|source| TlsError::Mismatch { certificate: certificate.into(), key: key.into(), source })
+    CertifiedKey::from_der(chain, private, &crate::tls::provider()).map_err(|source| TlsError::Mismatch {
+        certificate: certificate.into(),
+        key: key.into(),
+        source,
+    })
 }
 
 const READ_EVERY: Duration = Duration::from_secs(3);

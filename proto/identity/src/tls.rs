@@ -213,7 +213,9 @@ impl<F> fmt::Debug for Verifier<F> {
     }
 }
 
-pub(crate) fn provider() -> Arc<CryptoProvider> {
+/// The algorithms of TLS.
+#[expect(deprecated, reason = "pingora uses ring, and with a second provider rustls could not choose")]
+pub fn provider() -> Arc<CryptoProvider> {
     let mut provider = rustls::crypto::ring::default_provider();
     // AES-128 is faster than AES-256, and is as strong as the keys of the handshake.
     provider.cipher_suites.sort_by_key(|it| it.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);

@@ -204,7 +204,7 @@ mod tests {
             &[(MODEL.0, &long)],
             &[MODEL; PARTS_MAX + 1],
         ] {
-            assert!(model(&form(parts)).is_err(), "{:?}", &parts[0]);
+            assert!(model(&form(parts)).is_err(), "{:?}", parts[0]);
         }
         let whole = form(&[MODEL]);
         for cut in 0..whole.len() - 4 {

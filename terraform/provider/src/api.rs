@@ -202,8 +202,7 @@ fn client(ca_certificate: Option<&str>) -> Result<reqwest::Client, Diagnostic> {
                 "It must be the content of ca.pem, not its path.",
             ));
         }
-        let tls =
-            rustls::ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
+        let tls = rustls::ClientConfig::builder_with_provider(outbound::crypto_provider());
         let tls = tls.with_safe_default_protocol_versions().map_err(|error| broken(&error))?;
         builder = builder.tls_backend_preconfigured(tls.with_root_certificates(roots).with_no_client_auth());
     }

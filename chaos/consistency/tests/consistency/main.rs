@@ -10,9 +10,15 @@ mod liar;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+/// The `rhumb` of this test's profile. Cargo names it only to the tests of its own package.
+fn built() -> PathBuf {
+    let test = std::env::current_exe().unwrap();
+    let mut candidates = test.ancestors().map(|directory| directory.join("rhumb"));
+    candidates.find(|path| path.is_file()).expect("rhumb is built; run `cargo build`, or set RHUMB")
+}
+
 /// It keeps its files in `home`.
 fn rhumb(home: &Path) -> Command {
-    let built = || std::env::current_exe().unwrap().parent().unwrap().with_file_name("rhumb");
     let binary = std::env::var_os("RHUMB").map_or_else(built, PathBuf::from);
     let mut command = Command::new(binary.canonicalize().unwrap());
     command.current_dir(home).env("TMPDIR", home);

@@ -25,7 +25,7 @@ fn each_fault_comes_once_before_any_comes_again() {
     for seed in 0..100 {
         assert_eq!(kinds(&drill.drawn(seed, None).steps), kinds(&drill.steps));
         let drawn = drill.drawn(seed, Some(duration));
-        assert!(drawn.steps.chunks_exact(3).all(|round| kinds(round) == kinds(&drill.steps)));
+        assert!(drawn.steps.as_chunks::<3>().0.iter().all(|round| kinds(round) == kinds(&drill.steps)));
         assert!((duration - Duration::from_secs(10)..=duration).contains(&drawn.faults_end()));
         assert!(drawn.steps.windows(2).all(|pair| pair[0].end() < pair[1].at.0));
         assert!(!drawn.steps.iter().flat_map(|it| &it.targets).any(Target::is_open));

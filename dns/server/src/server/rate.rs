@@ -74,7 +74,7 @@ impl Buckets {
     fn take(&self, hash: u64, now_ns: u64) -> bool {
         let pay =
             |until: u64| Some(until.max(now_ns) + self.cost_ns).filter(|until| *until <= now_ns + SECOND_NS);
-        self.paid_until_ns[hash as usize % BUCKETS].fetch_update(Relaxed, Relaxed, pay).is_ok()
+        self.paid_until_ns[hash as usize % BUCKETS].try_update(Relaxed, Relaxed, pay).is_ok()
     }
 }
 

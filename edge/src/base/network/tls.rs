@@ -40,7 +40,7 @@ impl HttpsAcceptor {
     pub(crate) fn new(certificate: &Path, key: &Path) -> Result<Self, TlsError> {
         let files = PublicCertificate::load(certificate, key)?;
         let certificates = Arc::new(Certificates { files, named: ArcSwap::default() });
-        let mut config = ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
+        let mut config = ServerConfig::builder_with_provider(outbound::crypto_provider())
             .with_safe_default_protocol_versions()
             .expect("ring supports the default versions")
             .with_no_client_auth()

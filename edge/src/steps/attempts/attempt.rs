@@ -538,7 +538,7 @@ impl NodeFailed {
             Some(Rejection::NoPath | Rejection::NoModel | Rejection::Unsupported | Rejection::Adapter) => {
                 Some(End::Rejected)
             }
-            _ if self.is_spill_over() => Some(End::NoRoom).filter(|_| !self.is_late),
+            _ if self.is_spill_over() => (!self.is_late).then_some(End::NoRoom),
             _ => Some(if self.is_reported { End::Failed } else { End::Lost }),
         }
     }

@@ -41,7 +41,7 @@ fn child() {
         let log = log.clone();
         runtime.spawn(async move {
             let rng = &mut fastrand::Rng::with_seed(life << 8 | task);
-            for number in 0u64.. {
+            for number in 0..u64::MAX {
                 let opened = opened(u128::from(life << 8 | task) << 64 | u128::from(number));
                 let (id, ticket) = (opened.id, log.begin(opened).unwrap());
                 ticket.served(Served { prompt_tokens: number, ..Served::default() });

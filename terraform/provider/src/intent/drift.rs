@@ -18,7 +18,7 @@ pub fn closest(previous: &Value, actual: &Value, is_true: &dyn Fn(&Value) -> boo
             {
                 let with = |part: &Value| {
                     let others = state.entries().filter(|(other, _)| *other != name);
-                    let part = Some((name, part)).filter(|_| !part.is_null());
+                    let part = (!part.is_null()).then_some((name, part));
                     Value::object(others.chain(part).map(|(name, value)| (name, value.clone())))
                 };
                 state = with(&closest(&previous[name], &actual[name], &|part| is_true(&with(part))));

@@ -145,11 +145,11 @@ impl Reply {
             _ => return None,
         };
         let short = usize::try_from(short).ok().filter(|short| *short <= buckets)?;
-        let bucket = |bucket: &[Credit]| (Reading { level: bucket[0], requested: bucket[1] }, bucket[2]);
+        let bucket = |bucket: &[Credit; 3]| (Reading { level: bucket[0], requested: bucket[1] }, bucket[2]);
         Some(Self {
             short: short.checked_sub(1),
             broken: broken.unsigned_abs(),
-            buckets: rest.chunks_exact(3).map(bucket).collect(),
+            buckets: rest.as_chunks().0.iter().map(bucket).collect(),
         })
     }
 }
