@@ -37,7 +37,7 @@ AGENT_PHASES = {
     "scheduler": r"scheduler::current_thread",
 }
 AGENT_EVERY_SECOND = (r"region_agent::(servers::(relay|stock)|replicas|supervisor|gpus|inventory|pools|admin|slots)|ingress::loads|"
-                      r"outbound::|tonic::|axum::|^<?client::|h2::client|hyper::proto::h2::client|Server::handshake")
+                      r"outbound::|tonic::|axum::|^client::|h2::client|hyper::proto::h2::client|Server::handshake")
 ROLES = {"edge": (PHASES, EVERY_SECOND), "region-agent": (AGENT_PHASES, AGENT_EVERY_SECOND)}
 CONNECTIONS = 32
 # More than a stream's start costs, by far.
@@ -249,9 +249,23 @@ def chains(dump):
     return costs
 
 
+def without_generics(frame):
+    """`<a::B<c::D>>::e::<f::G>` as `a::B::e`. A frame belongs to the phase of its function, not to that of its types."""
+    kept, depth = [], 0
+    for part in re.split(r"(->|::<|[<>])", frame):
+        if depth:
+            depth += part.endswith("<") - (part == ">")
+        elif part == "::<" or part == "<" and re.search(r"\w$", "".join(kept)):
+            depth = 1
+        elif part not in ("<", ">"):
+            kept.append(part)
+    return "".join(kept)
+
+
 @functools.cache
 def named_by(role, frame):
     phases, every_second = ROLES[role]
+    frame = without_generics(frame)
     if re.search(every_second, frame):
         return EVERY_SECOND
     return next((phase for phase, pattern in phases.items() if re.search(pattern, frame)), None)
