@@ -29,7 +29,8 @@ class Signer:
         self.jwk = self.jwt.get_algorithm_by_name(algorithm).to_jwk(self.private.public_key(), as_dict=True) | {"kid": name}
 
     def sign(self, claims: str, **header: object) -> str:
-        return str(self.jwt.PyJWS().encode(claims.encode(), self.private, self.algorithm, {"kid": self.name} | header))
+        key = self.jwt.Key.load(self.private, self.algorithm)
+        return str(self.jwt.PyJWS().encode(claims.encode(), key, self.algorithm, {"kid": self.name} | header))
 
 
 class Issuer(Server):
