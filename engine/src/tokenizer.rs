@@ -5,15 +5,14 @@ mod word_pieces;
 use crate::manifest::Manifest;
 use crate::model::encoder::Token;
 use crate::stop::Piece;
-use serde_json::Value;
 use std::collections::BTreeSet;
-use std::fmt;
 use std::path::Path;
-use tokenizers::decoders::Decoder;
-use tokenizers::pipeline::Template;
-use tokenizers::{DecodeOptions, EncodeOptions};
+use tokenizers::{
+    DecoderWrapper, Encoding, PostProcessor, TruncationDirection, TruncationParams, truncate_encodings,
+};
 
 /// A Hugging Face tokenizer.
+#[derive(Debug)]
 pub struct Tokenizer {
     inner: tokenizers::Tokenizer,
     /// The length of the longest token.
@@ -47,33 +46,30 @@ impl From<tokenizers::Error> for TokenizeError {
     }
 }
 
-impl fmt::Debug for Tokenizer {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("Tokenizer").finish_non_exhaustive()
-    }
-}
-
 impl Tokenizer {
     pub fn read(directory: &Path, manifest: &Manifest) -> Result<Self, TokenizerError> {
         let (file, read) = if manifest.files.contains_key(TOKENIZER) {
-            (TOKENIZER, read_definition(directory))
+            (TOKENIZER, tokenizers::Tokenizer::from_file(directory.join(TOKENIZER)))
         } else {
             (WORD_PIECES, word_pieces::read(directory))
         };
         let failed = |error: tokenizers::Error| TokenizerError { file, reason: error.to_string() };
-        let mut definition = read.map_err(failed)?;
-        word_pieces::follow_settings(&mut definition, directory).map_err(failed)?;
+        let mut inner = read.map_err(failed)?;
+        word_pieces::follow_settings(&mut inner, directory).map_err(failed)?;
         if manifest.architecture == "roberta" {
-            word_pieces::follow_prefix_space(&mut definition, directory).map_err(failed)?;
+            word_pieces::follow_prefix_space(&mut inner, directory).map_err(failed)?;
         }
-        let inner = tokenizers::from_str(&definition.to_string()).map_err(failed)?;
-        let token_bytes_max = inner.get_vocab(true).map(|(token, _)| token.len()).max().unwrap_or(0);
+        // Requests that are too long must be refused, not truncated.
+        inner.with_truncation(None).map_err(failed)?;
+        inner.with_padding(None);
+        let vocabulary = inner.get_vocab(true);
+        let token_bytes_max = vocabulary.keys().map(String::len).max().unwrap_or(0);
         // Byte-level tokens are independent. Others lose a leading space without the tokens before them.
-        let is_byte_level = matches!(inner.get_decoder(), Some(Decoder::ByteLevel(_)));
+        let is_byte_level = matches!(inner.get_decoder(), Some(DecoderWrapper::ByteLevel(_)));
         let context = if is_byte_level { 0 } else { CONTEXT };
-        let added: Vec<_> = inner.get_added_vocabulary().get_added_tokens_decoder().collect();
+        let added = inner.get_added_tokens_decoder();
         let special = added.iter().filter(|(_, token)| token.special).map(|(id, _)| *id).collect();
-        let added = added.iter().map(|(id, _)| *id).collect();
+        let added = added.keys().copied().collect();
         Ok(Self { inner, token_bytes_max, context, added, special, is_byte_level })
     }
 
@@ -82,68 +78,56 @@ impl Tokenizer {
     ///
     /// With `special`, the tokenizer may add tokens around the text, such as one for the beginning.
     pub fn encode(&self, text: &str, special: bool) -> Result<Vec<u32>, TokenizeError> {
-        // Requests that are too long must be refused, not truncated.
-        let options =
-            EncodeOptions::default().with_add_special_tokens(special).without_truncation().without_padding();
-        let mut tokens = Vec::new();
-        self.inner.encode_into(text, &options, &mut tokens)?;
-        Ok(tokens.into_iter().map(u32::from).collect())
+        Ok(self.inner.encode_fast(text, special)?.get_ids().to_vec())
     }
 
     /// A text without the tokens around it, for [`Tokenizer::frame`].
-    pub fn split(&self, text: &str) -> Result<Vec<u32>, TokenizeError> {
-        self.encode(text, false)
+    pub fn split(&self, text: &str) -> Result<Encoding, TokenizeError> {
+        Ok(self.inner.encode_fast(text, false)?)
     }
 
-    /// The text of the first tokens of a text, special ones included, up to its last whole character.
-    pub fn join(&self, ids: &[u32]) -> Result<String, TokenizeError> {
-        let text = self.inner.decode(ids, &DecodeOptions::keep_specials())?;
-        Ok(text.trim_end_matches(char::REPLACEMENT_CHARACTER).to_owned())
+    /// The text before the token with this index.
+    pub fn before_token<'a>(&self, text: &'a str, index: usize) -> Result<&'a str, TokenizeError> {
+        let end =
+            self.inner.encode(text, false)?.get_offsets().get(index).map_or(text.len(), |(begin, _)| *begin);
+        Ok(&text[..text.floor_char_boundary(end)])
     }
 
     /// How many tokens [`Tokenizer::frame`] adds.
     pub fn frame_length(&self, special: bool, is_pair: bool) -> usize {
-        if special { self.template(is_pair).n_special() } else { 0 }
+        self.inner.get_post_processor().filter(|_| special).map_or(0, |frame| frame.added_tokens(is_pair))
     }
 
     /// One text or a pair, with the tokens around them if `special`. With `cut_to`, the end of the longer text is
     /// dropped until the whole has that many tokens.
     pub fn frame(
         &self,
-        first: &[u32],
-        second: Option<&[u32]>,
+        (mut first, mut second): (Encoding, Option<Encoding>),
         special: bool,
         cut_to: Option<usize>,
-    ) -> Vec<Token> {
-        let template = self.template(second.is_some());
-        let room = cut_to.unwrap_or(usize::MAX).saturating_sub(self.frame_length(special, second.is_some()));
-        let second = second.unwrap_or_default();
-        let (first_kept, second_kept) = share(room, first.len(), second.len());
-        let parts = [
-            (&template.prefix, &first[..first_kept], template.a_type_id),
-            (&template.infix, &second[..second_kept], template.b_type_id.unwrap_or_default()),
-            (&template.suffix, &[], 0),
-        ];
-        let mut whole = Vec::new();
-        for (before, text, segment) in parts {
-            if special {
-                whole.extend(
-                    before.iter().map(|&(id, segment)| Token { id: id.into(), segment: segment.into() }),
-                );
-            }
-            whole.extend(text.iter().map(|&id| Token { id, segment: segment.into() }));
+    ) -> Result<Vec<Token>, TokenizeError> {
+        if let Some(most) = cut_to {
+            let max_length = most.saturating_sub(self.frame_length(special, second.is_some()));
+            let cut = TruncationParams { max_length, ..TruncationParams::default() };
+            (first, second) = truncate_encodings(first, second, &cut)?;
         }
-        whole
-    }
-
-    fn template(&self, is_pair: bool) -> &Template {
-        let templates = self.inner.get_post_processor();
-        if is_pair { templates.pair() } else { templates.single() }
+        for (segment, text) in (0..).zip([&mut first].into_iter().chain(&mut second)) {
+            // What was dropped would be framed too, each part with each.
+            text.take_overflowing();
+            text.set_type_ids(vec![segment; text.len()]);
+        }
+        let whole = self.inner.post_process(first, second, special)?;
+        Ok(whole
+            .get_ids()
+            .iter()
+            .zip(whole.get_type_ids())
+            .map(|(&id, &segment)| Token { id, segment })
+            .collect())
     }
 
     /// Special tokens are left out.
     pub fn decode(&self, ids: &[u32]) -> Result<String, TokenizeError> {
-        Ok(self.inner.decode(ids, &DecodeOptions::default())?)
+        Ok(self.inner.decode(ids, true)?)
     }
 
     /// The least number of tokens that a text of this length can have. Much faster than encoding it.
@@ -178,17 +162,10 @@ impl Tokenizer {
     }
 }
 
-/// `tokenizer.json`, as a value that the model's settings can still change.
-fn read_definition(directory: &Path) -> tokenizers::Result<Value> {
-    Ok(serde_json::from_slice(&std::fs::read(directory.join(TOKENIZER))?)?)
-}
-
-/// How many tokens of each of two texts fit into `room`. As in transformers, the shorter text gets up to half of it,
-/// and the longer one the rest. Of two equal texts, the second counts as the longer.
-fn share(room: usize, first: usize, second: usize) -> (usize, usize) {
-    let shorter = first.min(second).min(room / 2);
-    let longer = first.max(second).min(room - shorter);
-    if first > second { (longer, shorter) } else { (shorter, longer) }
+/// Drops all but the first `most` tokens.
+pub fn cut(tokens: &mut Encoding, most: usize) {
+    tokens.truncate(most, 0, TruncationDirection::Right);
+    tokens.take_overflowing();
 }
 
 /// Converts ids to text one by one, and holds back incomplete characters.

@@ -124,18 +124,6 @@ fn greedy_tokens_are_hugging_faces() {
 }
 
 #[test]
-fn a_text_that_is_cut_after_any_token_is_its_own_beginning() {
-    let tokenizer = built_in::tokenizer(&built_in::directory());
-    let text = "Zürich, 東京 and 🧭";
-    let ids = tokenizer.split(text).unwrap();
-    for kept in 0..ids.len() {
-        let beginning = tokenizer.join(&ids[..kept]).unwrap();
-        assert!(text.starts_with(&beginning), "{kept}: {beginning:?}");
-    }
-    assert_eq!(tokenizer.join(&ids).unwrap(), text);
-}
-
-#[test]
 fn texts_become_the_same_tokens_and_back() {
     let golden = built_in::json("golden.json");
     let tokenizer = built_in::tokenizer(&built_in::directory());

@@ -3,9 +3,13 @@
 
 use super::WORD_PIECES;
 use serde::Deserialize;
-use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::Path;
+use tokenizers::models::wordpiece::WordPiece;
+use tokenizers::normalizers::BertNormalizer;
+use tokenizers::pre_tokenizers::bert::BertPreTokenizer;
+use tokenizers::processors::bert::BertProcessing;
+use tokenizers::{AddedToken, NormalizerWrapper, PreTokenizerWrapper, Tokenizer};
 
 /// `tokenizer_config.json`.
 #[derive(Deserialize)]
@@ -26,96 +30,57 @@ struct Added {
     normalized: bool,
 }
 
-/// What the `tokenizer.json` of this model would say.
-pub fn read(directory: &Path) -> tokenizers::Result<Value> {
+pub fn read(directory: &Path) -> tokenizers::Result<Tokenizer> {
     let settings = Settings::read(directory)?;
     let is_known = |class: &String| class.trim_start_matches("Distil").starts_with("BertTokenizer");
     if let Some(class) = settings.tokenizer_class.filter(|class| !is_known(class)) {
         return Err(format!("{class:.64} needs a tokenizer.json").into());
     }
-    let lines = std::fs::read_to_string(directory.join(WORD_PIECES))?;
-    let words: BTreeMap<&str, u32> = lines.lines().map(str::trim_end).zip(0..).collect();
-    let token = |text| words.get(text).map(|id| json!([text, id])).ok_or_else(|| format!("it has no {text}"));
+    let words = WordPiece::read_bytes(&std::fs::read(directory.join(WORD_PIECES))?)?;
+    let mut tokenizer = Tokenizer::new(WordPiece::builder().vocab(words).build()?);
+    let token = |text: &str| {
+        tokenizer.token_to_id(text).map(|id| (text.to_owned(), id)).ok_or_else(|| format!("it has no {text}"))
+    };
     token("[UNK]")?;
-    Ok(json!({
-        "normalizer": {
-            "type": "BertNormalizer",
-            "clean_text": true,
-            "handle_chinese_chars": true,
-            "strip_accents": null,
-            "lowercase": true,
-        },
-        "pre_tokenizer": { "type": "BertPreTokenizer" },
-        "post_processor": { "type": "BertProcessing", "sep": token("[SEP]")?, "cls": token("[CLS]")? },
-        "added_tokens": added_tokens(&words, settings.added_tokens_decoder)?,
-        "model": {
-            "type": "WordPiece",
-            "unk_token": "[UNK]",
-            "continuing_subword_prefix": "##",
-            "max_input_chars_per_word": 100,
-            "vocab": words,
-        },
-    }))
-}
-
-/// BERT's special tokens, and those that the settings list.
-fn added_tokens(words: &BTreeMap<&str, u32>, mut added: BTreeMap<u32, Added>) -> tokenizers::Result<Value> {
-    // The library numbers new tokens itself, so a gap would give them other ids than the model knows.
-    let mut new_ids = u32::try_from(words.len())?..;
-    for (id, token) in &added {
-        if words.get(token.content.as_str()).copied().or_else(|| new_ids.next()) != Some(*id) {
+    let frame = BertProcessing::new(token("[SEP]")?, token("[CLS]")?);
+    let special =
+        ["[PAD]", "[UNK]", "[CLS]", "[SEP]", "[MASK]"].into_iter().filter(|text| token(text).is_ok());
+    let special: Vec<_> = special.map(|text| AddedToken::from(text, true)).collect();
+    tokenizer
+        .with_normalizer(Some(BertNormalizer::default()))?
+        .with_pre_tokenizer(Some(BertPreTokenizer))
+        .with_post_processor(Some(frame))
+        .add_special_tokens(special)?;
+    for (id, Added { content, special, normalized }) in settings.added_tokens_decoder {
+        tokenizer.add_tokens([AddedToken::from(content.clone(), special).normalized(normalized)])?;
+        if tokenizer.token_to_id(&content) != Some(id) {
             return Err(format!("the added token {id} does not follow its last one").into());
         }
     }
-    for text in ["[PAD]", "[UNK]", "[CLS]", "[SEP]", "[MASK]"] {
-        if let Some(id) = words.get(text) {
-            added.entry(*id).or_insert(Added { content: text.to_owned(), special: true, normalized: false });
-        }
-    }
-    let entry = |(id, Added { content, special, normalized })| {
-        json!({
-            "id": id,
-            "content": content,
-            "special": special,
-            "normalized": normalized,
-            "single_word": false,
-            "lstrip": false,
-            "rstrip": false,
-        })
-    };
-    Ok(added.into_iter().map(entry).collect())
+    Ok(tokenizer)
 }
 
 /// In transformers, the settings of a BERT override what its `tokenizer.json` says.
-pub fn follow_settings(definition: &mut Value, directory: &Path) -> tokenizers::Result<()> {
-    let Some(normalizer) = component(definition, "normalizer", "BertNormalizer") else { return Ok(()) };
+pub fn follow_settings(tokenizer: &mut Tokenizer, directory: &Path) -> tokenizers::Result<()> {
+    let Some(NormalizerWrapper::BertNormalizer(own)) = tokenizer.get_normalizer() else { return Ok(()) };
     let settings = Settings::read(directory)?;
-    let overrides = [
-        ("handle_chinese_chars", settings.tokenize_chinese_chars),
-        ("strip_accents", settings.strip_accents),
-        ("lowercase", settings.do_lower_case),
-    ];
-    for (field, setting) in overrides {
-        if let Some(is_on) = setting {
-            normalizer[field] = is_on.into();
-        }
-    }
-    Ok(())
+    let normalizer = BertNormalizer::new(
+        own.clean_text,
+        settings.tokenize_chinese_chars.unwrap_or(own.handle_chinese_chars),
+        settings.strip_accents.or(own.strip_accents),
+        settings.do_lower_case.unwrap_or(own.lowercase),
+    );
+    tokenizer.with_normalizer(Some(normalizer)).map(drop)
 }
 
 /// The same holds for whether RoBERTa's texts begin with a space.
-pub fn follow_prefix_space(definition: &mut Value, directory: &Path) -> tokenizers::Result<()> {
-    if let Some(splitter) = component(definition, "pre_tokenizer", "ByteLevel")
+pub fn follow_prefix_space(tokenizer: &mut Tokenizer, directory: &Path) -> tokenizers::Result<()> {
+    if let Some(PreTokenizerWrapper::ByteLevel(own)) = tokenizer.get_pre_tokenizer().cloned()
         && let Some(is_added) = Settings::read(directory)?.add_prefix_space
     {
-        splitter["add_prefix_space"] = is_added.into();
+        tokenizer.with_pre_tokenizer(Some(own.add_prefix_space(is_added)));
     }
     Ok(())
-}
-
-/// The object under a key of `tokenizer.json`, if it has this type.
-fn component<'a>(definition: &'a mut Value, key: &str, kind: &str) -> Option<&'a mut Value> {
-    definition.get_mut(key).filter(|component| component["type"] == kind)
 }
 
 impl Settings {

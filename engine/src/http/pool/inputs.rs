@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::json;
 use serde_json::value::RawValue;
-use std::borrow::Cow;
+use tokenizers::Encoding;
 
 pub struct Inputs<'a> {
     served: &'a Served,
@@ -77,7 +77,7 @@ impl<'a> Inputs<'a> {
                 texts.iter().map(|text| self.parse(text, EXPECTED)).collect::<Result<_, _>>()?;
             match &texts[..] {
                 [text] => self.add_text(text)?,
-                [first, second] => self.add_pair(&self.with_prompt(first)?, second)?,
+                [first, second] => self.add_pair(self.with_prompt(first)?, second)?,
                 _ => return Err(self.invalid(EXPECTED)),
             }
         }
@@ -101,7 +101,7 @@ impl<'a> Inputs<'a> {
             if is_verdict {
                 self.add_question(&Question { instruction, query }, &text)?;
             } else {
-                self.add_pair(&query_tokens, &text)?;
+                self.add_pair(query_tokens.clone(), &text)?;
             }
             documents.push(text);
         }
@@ -111,13 +111,13 @@ impl<'a> Inputs<'a> {
     fn add_text(&mut self, text: &str) -> Result<(), Refusal> {
         let tokens = self.with_prompt(text)?;
         self.keep_room_after_prompt(tokens.len(), 1)?;
-        self.add(self.served.tokenizer.frame(&tokens, None, self.special, self.cut.input))
+        self.add(self.served.tokenizer.frame((tokens, None), self.special, self.cut.input)?)
     }
 
-    fn add_pair(&mut self, first: &[u32], second: &str) -> Result<(), Refusal> {
+    fn add_pair(&mut self, first: Encoding, second: &str) -> Result<(), Refusal> {
         let second = self.split(second, self.cut.document.into_iter().chain(self.cut.input).min())?;
         self.keep_room_after_prompt(first.len() + second.len(), 2)?;
-        self.add(self.served.tokenizer.frame(first, Some(&second), self.special, self.cut.input))
+        self.add(self.served.tokenizer.frame((first, Some(second)), self.special, self.cut.input)?)
     }
 
     /// They are taken as they are, without a prompt.
@@ -144,16 +144,16 @@ impl<'a> Inputs<'a> {
         loop {
             let (text, tokens) = match kept {
                 Some(kept) => self.cut_text(document, kept)?,
-                None => (document.into(), 0),
+                None => (document, 0),
             };
-            let whole = question.render(self.served, &text)?;
+            let whole = question.render(self.served, text)?;
             let whole = match self.cut.input {
                 Some(_) => self.beginning(&whole, 3 * self.served.context_length)?.0,
                 None => self.split(&whole, None)?,
             };
             let excess = whole.len().saturating_sub(most);
             if self.cut.input.is_none() || excess == 0 {
-                return self.add(self.served.tokenizer.frame(&whole, None, false, None));
+                return self.add(self.served.tokenizer.frame((whole, None), false, None)?);
             }
             if excess >= tokens {
                 return Err(Refusal::NoRoom {
@@ -177,18 +177,18 @@ impl<'a> Inputs<'a> {
         Ok(())
     }
 
-    fn with_prompt(&self, text: &str) -> Result<Vec<u32>, Refusal> {
+    fn with_prompt(&self, text: &str) -> Result<Encoding, Refusal> {
         if self.prompt.is_empty() {
             return self.split(text, self.cut.input);
         }
         self.split(&format!("{}{text}", self.prompt), self.cut.input)
     }
 
-    fn split(&self, text: &str, cut_to: Option<usize>) -> Result<Vec<u32>, Refusal> {
+    fn split(&self, text: &str, cut_to: Option<usize>) -> Result<Encoding, Refusal> {
         let most = cut_to.unwrap_or(self.served.context_length);
         let (mut tokens, read) = self.beginning(text, most)?;
         if cut_to.is_some() {
-            tokens.truncate(most);
+            crate::tokenizer::cut(&mut tokens, most);
         } else if read.len() < text.len() {
             return Err(self.too_long(format!("{} bytes", text.len())));
         }
@@ -196,17 +196,17 @@ impl<'a> Inputs<'a> {
     }
 
     /// The text of the first `most` tokens, and their number.
-    fn cut_text<'t>(&self, text: &'t str, most: usize) -> Result<(Cow<'t, str>, usize), Refusal> {
-        let (tokens, _) = self.beginning(text, most)?;
+    fn cut_text<'t>(&self, text: &'t str, most: usize) -> Result<(&'t str, usize), Refusal> {
+        let (tokens, read) = self.beginning(text, most)?;
         if tokens.len() <= most {
-            return Ok((text.into(), tokens.len()));
+            return Ok((text, tokens.len()));
         }
-        Ok((self.served.tokenizer.join(&tokens[..most])?.into(), most))
+        Ok((self.served.tokenizer.before_token(read, most)?, most))
     }
 
     /// Tokenises the whole text, or a beginning that has well over `most` tokens, since megabytes take seconds.
     /// Returns the tokens and their text.
-    fn beginning<'t>(&self, text: &'t str, most: usize) -> Result<(Vec<u32>, &'t str), Refusal> {
+    fn beginning<'t>(&self, text: &'t str, most: usize) -> Result<(Encoding, &'t str), Refusal> {
         let enough = most + UNSURE_TOKENS;
         let bytes_max = READ_BYTES_MAX.max(enough * TOKEN_BYTES_MAX);
         let mut bytes = enough * TOKEN_BYTES_USUAL;
