@@ -140,7 +140,9 @@ def test_a_deployed_version_still_ignores_the_sampling_defaults_of_its_files(mix
     def texts() -> list[str]:
         eventually("it serves", lambda: mixed.edges[0].has_routes("sampled"))
         body = {"model": "sampled", "prompt": "zq", "temperature": 2, "max_tokens": 12, "min_tokens": 12}
-        return [ask(mixed.edges[0].address, body | {"seed": seed}, mixed.key).joined()["text"] for seed in range(4)]
+        responses = [ask(mixed.edges[0].address, body | {"seed": seed}, mixed.key) for seed in range(4)]
+        assert all(response.is_done for response in responses), [(it.status, it.error) for it in responses]
+        return [response.joined()["text"] for response in responses]
 
     before = texts()
     assert len(set(before)) == 4
