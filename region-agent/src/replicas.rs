@@ -24,6 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::{self, JoinError, JoinSet};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
@@ -52,6 +53,8 @@ struct Supervised {
     /// The last that its deployment has said, which may be gone when it drains.
     drain_max: watch::Sender<Duration>,
     supervisor: task::Id,
+    /// When all edges have seen that it serves.
+    known_at: Option<Instant>,
 }
 
 impl Replicas {
@@ -77,15 +80,19 @@ impl Replicas {
         self.adopt();
         loop {
             let desired = intent.borrow_and_update().clone();
+            let now = Instant::now();
             if let Some(desired) = desired {
-                self.apply(&desired);
+                self.apply(&desired, now);
             }
+            let known = self.supervised.values().filter_map(|replica| replica.known_at);
+            let next_known = known.filter(|at| *at > now).min();
             tokio::select! {
                 () = drain.cancelled() => break,
                 Some(ended) = self.supervisors.join_next_with_id() => self.remove(ended),
                 Ok(()) = intent.changed() => {}
                 // An old replica may end when its successor serves.
                 Ok(()) = status.changed() => {}
+                () = tokio::time::sleep_until(next_known.unwrap_or(now)), if next_known.is_some() => {}
             }
         }
         for replica in self.supervised.values() {
@@ -114,13 +121,14 @@ impl Replicas {
         }
     }
 
-    fn apply(&mut self, desired: &Desired) {
+    fn apply(&mut self, desired: &Desired, now: Instant) {
         for Supervised { spec, drain_max, .. } in self.supervised.values() {
             if let Some(time) = desired.drains.get(&spec.served_name) {
                 drain_max.send_replace(*time);
             }
         }
-        let Plan { start, drain, waiting } = placement::plan(desired, &self.current(), self.options.ports);
+        let current = self.current(now);
+        let Plan { start, drain, waiting } = placement::plan(desired, &current, self.options.ports);
         for number in drain {
             if let Some(replica) = self.supervised.get(&number) {
                 info!(number, model = %replica.spec.served_name, version = %replica.spec.version, "replica no longer wanted; draining it");
@@ -138,17 +146,19 @@ impl Replicas {
         self.publish(desired.replica_count(), waiting);
     }
 
-    fn current(&self) -> BTreeMap<u16, Current> {
+    fn current(&mut self, now: Instant) -> BTreeMap<u16, Current> {
         let status = self.status.borrow();
-        let current = |(number, replica): (&u16, &Supervised)| {
+        let current = |(number, replica): (&u16, &mut Supervised)| {
             // A replica that was told to drain counts as draining, even before its supervisor has reported it.
             let progress = match status.by_number.get(number) {
                 Some(status) if !replica.drain.is_cancelled() => status.progress(),
                 _ => Progress::Draining,
             };
-            (*number, Current { spec: replica.spec.clone(), progress })
+            let is_new =
+                progress == Progress::Serving && now < *replica.known_at.get_or_insert(now + EDGES_KNOW_IN);
+            (*number, Current { spec: replica.spec.clone(), progress, is_new })
         };
-        self.supervised.iter().map(current).collect()
+        self.supervised.iter_mut().map(current).collect()
     }
 
     fn add(&mut self, number: u16, spec: ReplicaSpec) {
@@ -175,7 +185,7 @@ impl Replicas {
         let supervise =
             async move { supervisor::keep_running(engine, life, &node.metrics.engine_exits, &told).await };
         let supervisor = self.supervisors.spawn(supervise).id();
-        self.supervised.insert(number, Supervised { spec, drain, drain_max, supervisor });
+        self.supervised.insert(number, Supervised { spec, drain, drain_max, supervisor, known_at: None });
     }
 
     fn remove(&mut self, ended: Result<(task::Id, ()), JoinError>) {
@@ -220,3 +230,6 @@ impl Replicas {
         });
     }
 }
+
+/// Time for edges to see that a replica serves: they probe an idle node every second, from across the world.
+const EDGES_KNOW_IN: Duration = Duration::from_secs(2);

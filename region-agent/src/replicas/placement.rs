@@ -4,8 +4,8 @@
 //! and makes a new one whenever either has changed.
 //!
 //! Invariant: a replica that should stay as it is, is not touched. If its settings or its version change, it serves
-//! until its successor does, so that the node keeps its capacity. But if the successor's first start fails, the old
-//! replica drains: the two may not fit on the node together.
+//! until edges know that its successor does, so that the node keeps its capacity. But if the successor's first start
+//! fails, the old replica drains: the two may not fit on the node together.
 
 use crate::desired::{Desired, ReplicaSet, ReplicaSpec};
 use crate::replica_status::Progress;
@@ -17,6 +17,8 @@ use types::ModelName;
 pub struct Current {
     pub spec: ReplicaSpec,
     pub progress: Progress,
+    /// It has only just begun to serve, so edges may still ask for the version before it.
+    pub is_new: bool,
 }
 
 /// Replicas by number.
@@ -32,7 +34,7 @@ pub struct Plan {
 pub fn plan(desired: &Desired, current: &BTreeMap<u16, Current>, ports: u16) -> Plan {
     let mut plan = Plan::default();
     let mut free = (0..ports).filter(|number| !current.contains_key(number));
-    // For each model, the replicas that do not serve yet. As many old replicas serve on until these do.
+    // For each model, the replicas that get no requests yet. As many old replicas serve on until these do.
     let mut bridged: BTreeMap<&ModelName, usize> = BTreeMap::new();
     for ReplicaSet { spec, count } in &desired.replicas {
         let same = numbers(current, |it| it.spec == *spec && it.progress != Progress::Draining);
@@ -46,7 +48,8 @@ pub fn plan(desired: &Desired, current: &BTreeMap<u16, Current>, ports: u16) -> 
         if waiting > 0 {
             plan.waiting.push(ReplicaSet { spec: spec.clone(), count: waiting });
         }
-        let starting = kept.iter().filter(|number| current[number].progress == Progress::Starting).count();
+        let is_starting = |it: &Current| it.progress == Progress::Starting || it.is_new;
+        let starting = kept.iter().filter(|number| is_starting(&current[number])).count();
         *bridged.entry(&spec.served_name).or_default() += starting + started.len();
         plan.start.extend(started.into_iter().map(|number| (number, spec.clone())));
     }
@@ -104,7 +107,7 @@ mod tests {
 
     fn current(ports: &[(u16, u8, u8, Progress)]) -> BTreeMap<u16, Current> {
         let current = |(number, model, variant, progress): &(u16, u8, u8, Progress)| {
-            (*number, Current { spec: spec(*model, *variant), progress: *progress })
+            (*number, Current { spec: spec(*model, *variant), progress: *progress, is_new: false })
         };
         ports.iter().map(current).collect()
     }
@@ -185,7 +188,9 @@ mod tests {
         assert_eq!([0, 5, 34, 100].map(counts), [vec![3], vec![3, 1], vec![3, 2], vec![3, 3]]);
 
         let started = plan(&of(&resources, 100), &BTreeMap::new(), 6).start;
-        let serving = started.into_iter().map(|(number, spec)| (number, Current { spec, progress: Serving }));
+        let serving = started
+            .into_iter()
+            .map(|(number, spec)| (number, Current { spec, progress: Serving, is_new: false }));
         let Resource::Deployment(deployment) = &mut resources[2] else { panic!() };
         deployment.version = Some(new);
         let promoted = plan(&of(&resources, 100), &serving.collect(), 6);
@@ -196,6 +201,14 @@ mod tests {
     fn another_version_that_serves_does_not_end_the_old_replicas_early() {
         let running = current(&[(0, 0, 0, Serving), (1, 0, 2, Serving), (2, 0, 1, Starting)]);
         assert_eq!(planned(&want(&[(0, 1, 1), (0, 2, 1)]), &running), (vec![], vec![], 0));
+    }
+
+    #[test]
+    fn an_old_replica_serves_until_edges_know_of_its_successor() {
+        let mut running = current(&[(0, 0, 0, Serving), (1, 0, 1, Serving)]);
+        assert_eq!(planned(&want(&[(0, 1, 1)]), &running), (vec![], vec![0], 0));
+        running.get_mut(&1).unwrap().is_new = true;
+        assert_eq!(planned(&want(&[(0, 1, 1)]), &running), (vec![], vec![], 0));
     }
 
     /// What happens to a node between two plans.
@@ -229,7 +242,8 @@ mod tests {
         let plan = plan(desired, current, PORTS);
         for (number, spec) in &plan.start {
             prop_assert!(*number < PORTS);
-            let before = current.insert(*number, Current { spec: spec.clone(), progress: Starting });
+            let before =
+                current.insert(*number, Current { spec: spec.clone(), progress: Starting, is_new: false });
             prop_assert!(before.is_none(), "the number was taken");
         }
         for number in &plan.drain {
