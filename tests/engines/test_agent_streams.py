@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from harness import Response, Sandbox, ask, eventually, request
 from harness.engines import Engine
-from harness.imitation import END_THINK, THINK, decode, parsed
+from harness.imitation import END_THINK, THINK, VOCABULARY, decode, parsed
 from harness.servers import Cutter, Exchange, Plan
 
 from .apis import APIS, TOOLS
@@ -172,6 +172,14 @@ def test_a_turn_continues_where_text_runs_behind_its_ids(sandbox: Sandbox, optio
     """A server holds as much text back as a stop string is long."""
     model, plan = differing_model(sandbox)
     assert cut_and_check(sandbox, model, plan, SAMPLED | {"stop": ["§" * 12]}, two_cuts(options.seed), options.streams)["chat"]
+
+
+def test_a_turn_continues_whose_text_looks_like_the_end_of_its_thoughts(sandbox: Sandbox, options: Namespace) -> None:
+    """About half of its tokens are line breaks, which the parser drops after the thoughts, and sends as text."""
+    model, plan = differing_model(sandbox)
+    body = SAMPLED | {"logit_bias": {VOCABULARY.index(b"\n"): 2}}
+    cuts = itertools.cycle([first, second] for first in range(3, 14) for second in (2, 4, 6))
+    assert cut_and_check(sandbox, model, plan, body, cuts, options.streams)["chat"]
 
 
 def test_a_held_call_that_begins_a_response_begins_again(sandbox: Sandbox) -> None:

@@ -5,6 +5,7 @@
 
 mod chat;
 mod completion;
+mod delivered;
 mod prompt;
 mod resumption;
 mod state;

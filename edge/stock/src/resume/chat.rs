@@ -1,6 +1,7 @@
 //! Continues a chat of vLLM in its thoughts or its text. The chat is sent again, with a prompt of ids that ends with the
 //! response so far. Its parsers find their state in those ids, unless that is inside of a tool call.
 
+use super::delivered::{MARKER_ENDS, MARKER_STARTS, delivered_part};
 use super::{CUTS_MAX, HARMONY, LIMITS, TRANSFER_PARAMS, ends_inside};
 use crate::chunk::PROMPT_IDS;
 use crate::editor::Start;
@@ -61,49 +62,33 @@ impl<'a> Request<'a> {
             Some((channel, _)) => channel.clone(),
             None => return Some(Cut { kept: 0, channel: None, unsent: String::new() }),
         };
-        let delivered = [thoughts.map_or("", |(_, text)| text), &transcript.content];
+        let thoughts = thoughts.map_or("", |(_, text)| text);
         let last = transcript.mark?.ids.min(transcript.ids.len());
-        let mut shortest = None;
-        for kept in (0..=last).rev() {
-            let text = if kept == 0 {
-                String::new()
-            } else {
-                self.detokenize(&transcript.ids[..kept], post).await?
-            };
-            let Some(unsent) = text_after(&text, delivered) else { break };
-            let is_enough = unsent.trim().is_empty();
-            shortest = Some((kept, unsent.to_owned(), text));
-            if is_enough {
-                break;
-            }
+        let mut kept = last;
+        let mut text = self.detokenize(&transcript.ids[..kept], post).await?;
+        let delivered = delivered_part(&text, thoughts, &transcript.content)?.to_owned();
+        while kept > 1 && !text[delivered.len()..].trim().is_empty() {
             if last - kept == CHUNK_IDS_MAX + CUTS_MAX {
                 return None;
             }
+            let shorter = self.detokenize(&transcript.ids[..kept - 1], post).await?;
+            if !shorter.starts_with(&delivered) {
+                break;
+            }
+            kept -= 1;
+            text = shorter;
         }
-        let (kept, unsent, text) = shortest?;
+        let unsent = text[delivered.len()..].to_owned();
         // The parser may have held back the end of this token, and all later ones too, as the start of a marker.
         let may_be_marker = unsent.contains(MARKER_STARTS) && kept < transcript.ids.len();
         let may_stop = self.stops().iter().any(|stop| ends_inside(&text, stop));
-        let is_wrong = may_be_marker
-            || unsent.contains(MARKER_ENDS)
-            || may_stop
-            || text.ends_with(char::REPLACEMENT_CHARACTER);
+        // A short text may have been found inside of a marker.
+        let is_in_marker = unsent.contains(MARKER_ENDS);
+        let is_wrong =
+            may_be_marker || is_in_marker || may_stop || text.ends_with(char::REPLACEMENT_CHARACTER);
         (!is_wrong && !text.contains(HARMONY)).then_some(Cut { kept, channel: Some(channel), unsent })
     }
 }
 
-/// What follows the `delivered` thoughts and content in the text of a response. Their first places count, because a model
-/// may repeat itself. Some tokenizers drop the space at the start of a text.
-fn text_after<'t>(text: &'t str, delivered: [&str; 2]) -> Option<&'t str> {
-    delivered.into_iter().try_fold(text, |text, part| {
-        let without_space = part.strip_prefix(' ').filter(|rest| !rest.is_empty() && !text.starts_with(' '));
-        let at_start = without_space.and_then(|rest| text.strip_prefix(rest));
-        at_start.or_else(|| Some(text.split_once(part)?.1))
-    })
-}
-
-const MARKER_STARTS: [char; 4] = ['<', '[', '{', '◁'];
-/// If one of these follows a short text, that may have been found inside of a marker.
-const MARKER_ENDS: [char; 3] = ['>', ']', '▷'];
 /// A server that lags behind its engine sends several ids in a chunk. Each costs a round trip.
 const CHUNK_IDS_MAX: usize = 26;

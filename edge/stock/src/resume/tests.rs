@@ -6,8 +6,24 @@ use crate::replay::Differs;
 use serde_json::Value;
 use std::task::{Context, Poll, Waker};
 
-const TOKENS: [&str; 10] =
-    ["<think>", "</think>", "<tool_call>", "ha", " ha", ".\n\n", " <", "tool", "\u{fffd}", "<|message|>"];
+const TOKENS: [&str; 16] = [
+    "<think>",
+    "</think>",
+    "<tool_call>",
+    "ha",
+    " ha",
+    ".\n\n",
+    " <",
+    "tool",
+    "\u{fffd}",
+    "<|message|>",
+    "\n",
+    ">",
+    "think",
+    "[THINK]",
+    "[/THINK]",
+    "<|end_of_thought|>",
+];
 const BOTH: Abilities =
     Abilities { continues_chats: true, derenders: true, continues_text: false, continues_thoughts: false };
 const TOOLS: &str = r#""tools":[{"function":{"name":"f"}}]"#;
@@ -155,6 +171,29 @@ fn a_chat_is_cut_after_the_last_text_and_before_any_marker() {
     ] {
         let call = as_chat(&transcript(&[vec![thought.clone()], last].concat()));
         assert_eq!(call.as_ref().map(prompt_of), prompt);
+    }
+}
+
+#[test]
+fn a_short_text_is_not_mistaken_for_a_marker_or_the_white_space_before_one() {
+    for (ids, thoughts, content) in [
+        // The parser has dropped the white space at the end of the thoughts.
+        (&[0, 3, 10, 1, 10][..], "ha", "\n"),
+        (&[3, 10, 15, 10], "ha", "\n"),
+        (&[0, 10, 1, 10], "", "\n"),
+        (&[10, 1, 10], "", "\n"),
+        (&[0, 10, 1, 10], "\n", "\n"),
+        (&[0, 3, 1, 11], "ha", ">"),
+        (&[0, 3, 1, 12], "ha", "think"),
+        (&[13, 10, 14, 10], "", "\n"),
+        (&[0, 11], ">", ""),
+        (&[0, 12], "think", ""),
+        // No parser takes the markers out.
+        (&[0, 10, 1, 10], "", "<think>\n</think>\n"),
+    ] {
+        let call = as_chat(&transcript(&[(ids, json!({"reasoning": thoughts, "content": content}))]));
+        let whole = json!([&[9], ids].concat());
+        assert_eq!(call.as_ref().map(prompt_of), Some(whole), "{thoughts:?}, {content:?}");
     }
 }
 
