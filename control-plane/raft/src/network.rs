@@ -172,7 +172,7 @@ impl Network {
         deadline: Duration,
     ) -> Result<v1::MeetReply, Status> {
         let mut client = self.client(self.channels.to(id, server_name).urgent, id);
-        let met = within(deadline, client.meet(timed(request, deadline))).await;
+        let met = within(deadline, request, |request| client.meet(request)).await;
         if met.as_ref().map_or_else(|status| status.code() == tonic::Code::Unimplemented, |_| true) {
             self.local.contacts.answered(id);
         }
@@ -237,10 +237,10 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let deadline = if append.entries.is_empty() { option.hard_ttl() } else { APPEND_DEADLINE };
         let last = append.entries.last().map(|entry| entry.log_id).or(append.prev_log_id);
-        let request = timed(append_to_wire(append), deadline);
         let mut client = self.urgent();
+        let call = within(deadline, append_to_wire(append), |request| client.append(request));
         let reply = tokio::select! {
-            reply = within(deadline, client.append(request)) => reply.map_err(|status| self.failed(&status))?,
+            reply = call => reply.map_err(|status| self.failed(&status))?,
             // A silent voter counts as if it had the entries, as in semi-synchronous replication.
             () = tokio::time::sleep(APPEND_DEADLINE / 5), if sabotage::is_off("majority") => {
                 return Ok(Ok(last));
@@ -284,8 +284,9 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let request = timed(vote_request_to_wire(&request), option.hard_ttl());
-        let reply = within(option.hard_ttl(), self.urgent().vote(request)).await;
+        let request = vote_request_to_wire(&request);
+        let mut client = self.urgent();
+        let reply = within(option.hard_ttl(), request, |request| client.vote(request)).await;
         let reply = reply.map_err(|status| self.failed(&status))?;
         vote_response(&reply.into_inner()).map_err(bad_reply)
     }
@@ -295,8 +296,9 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let request = timed(vote_request_to_wire(&request), option.hard_ttl());
-        let reply = within(option.hard_ttl(), self.urgent().pre_vote(request)).await;
+        let request = vote_request_to_wire(&request);
+        let mut client = self.urgent();
+        let reply = within(option.hard_ttl(), request, |request| client.pre_vote(request)).await;
         let reply = reply.map_err(|status| self.failed(&status))?;
         vote_response(&reply.into_inner()).map_err(bad_reply)
     }
@@ -336,8 +338,8 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
             to: *request.to_node_id(),
             last: request.last_log_id().map(log_id_to_wire),
         };
-        let request = timed(request, option.hard_ttl());
-        let reply = within(option.hard_ttl(), self.urgent().transfer(request)).await;
+        let mut client = self.urgent();
+        let reply = within(option.hard_ttl(), request, |request| client.transfer(request)).await;
         reply.map_err(|status| self.failed(&status))?;
         Ok(Ok(()))
     }
@@ -370,15 +372,20 @@ fn parts(leader: &Vote, meta: &Meta, file: &SnapshotFile) -> io::Result<Receiver
     Ok(ReceiverStream::new(received))
 }
 
+/// A request that tells the other voter its deadline.
 pub(crate) fn timed<T>(message: T, deadline: Duration) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(deadline);
     request
 }
 
-/// Ends a call at its deadline. Only the other voter enforces the one of [`timed`], and openraft waits for each call.
-async fn within<T>(deadline: Duration, call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-    let reply = tokio::time::timeout(deadline, call).await;
+/// Makes a call that both voters end at its deadline. A frozen voter enforces none, and openraft waits for each call.
+async fn within<Message, Reply, Call: Future<Output = Result<Reply, Status>>>(
+    deadline: Duration,
+    message: Message,
+    call: impl FnOnce(Request<Message>) -> Call,
+) -> Result<Reply, Status> {
+    let reply = tokio::time::timeout(deadline, call(timed(message, deadline))).await;
     reply.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response in time")))
 }
 
