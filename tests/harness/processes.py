@@ -1,13 +1,18 @@
 """Processes that never outlive the test that has started them."""
 
 import contextlib
+import fcntl
 import os
 import signal
 import socket
 import subprocess
+import tempfile
 import time
 from collections.abc import Iterable, Mapping
 from pathlib import Path
+
+# Below those that Linux, Kubernetes and jobs on GPUs assign.
+PORTS = range(20_000, 29_000)
 
 
 class Process:
@@ -82,5 +87,20 @@ def cpu_seconds(pids: Iterable[int]) -> float:
 
 
 def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        return int(probe.getsockname()[1])
+    """A port that stays free until its server starts, and while a case restarts that server.
+
+    All of a user's test processes take ports in turn, through a counter in a file. A port from the kernel would be
+    offered to the next caller too, and to any outgoing connection."""
+    path = Path(tempfile.gettempdir(), f"rhumb-ports-{os.getuid()}")
+    with open(os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600), "r+b") as counter:
+        fcntl.flock(counter, fcntl.LOCK_EX)
+        first = int.from_bytes(counter.read(), "big")
+        for number in range(first, first + len(PORTS)):
+            port = PORTS[number % len(PORTS)]
+            # Without an address, so that a server on any address of the host counts.
+            with contextlib.suppress(OSError), socket.socket() as probe:
+                probe.bind(("", port))
+                counter.seek(0)
+                counter.write((number + 1).to_bytes(8, "big"))
+                return port
+    raise OSError(f"all ports from {PORTS[0]} to {PORTS[-1]} are in use")
