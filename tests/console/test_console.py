@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import cache
 import pytest
 
 from harness import Sandbox, eventually, free_port, get, request, tools
@@ -79,15 +80,15 @@ def chat_status(sandbox: Sandbox, key: str) -> int:
 
 def start_provider(sandbox: Sandbox, port: int, redirect: str) -> None:
     """Starts a real provider of OpenID Connect."""
-    sandbox.spawn(f"provider-{port}", [tools.node(), HERE / "provider.mjs", tools.node_modules(), port, redirect])
+    sandbox.spawn(f"provider-{port}", [cache.node(), HERE / "provider.mjs", tools.node_modules(), port, redirect])
     eventually("the provider runs", lambda: get(f"127.0.0.1:{port}", "/jwks")[0] == 200)
 
 
 @pytest.mark.short
 def test_the_script_passes_its_linter_and_type_checker() -> None:
     script = tools.ROOT / "control-plane/console/assets/console.js"
-    subprocess.run([tools.node(), tools.node_modules() / ".bin/tsc", "--noEmit", "--allowJs", "--strict", "--target", "es2022", script], check=True)
-    subprocess.run([tools.node(), tools.node_modules() / ".bin/oxlint", "--deny-warnings", script, HERE], check=True)
+    subprocess.run([cache.node(), tools.node_modules() / ".bin/tsc", "--noEmit", "--allowJs", "--strict", "--target", "es2022", script], check=True)
+    subprocess.run([cache.node(), tools.node_modules() / ".bin/oxlint", "--deny-warnings", script, HERE], check=True)
 
 
 @pytest.mark.short

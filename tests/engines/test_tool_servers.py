@@ -2,6 +2,7 @@
 
 import json
 
+import cache
 from harness import tools
 from harness.agent_model import plan
 from harness.issuer import Issuer
@@ -16,7 +17,7 @@ prototype.listen = function (port, ...rest) { return listen.call(this, port, "12
 
 def start_with_node(sandbox, program, *arguments, port_variable, **env):
     (preload := sandbox.directory / "loopback.cjs").write_text(ON_LOOPBACK)
-    return start_server(sandbox, [tools.node(), "--require", preload, tools.mcp_servers() / program, *arguments], port_variable, **env)
+    return start_server(sandbox, [cache.node(), "--require", preload, tools.mcp_servers() / program, *arguments], port_variable, **env)
 
 
 def test_no_tenant_or_subject_recalls_what_another_has_remembered(sandbox):

@@ -122,10 +122,6 @@ def playwright() -> Path:
     return next(cache.pip("console", "playwright==1.66.1").glob("lib/*/site-packages"))
 
 
-def node() -> Path:
-    return cache.node()
-
-
 def node_modules() -> Path:
     """The packages of npm that test the console."""
     return cache.npm("console-node", "axe-core@4.14.2", "oidc-provider@9.17.0", "typescript@7.1.2", "oxlint@1.101.0")
