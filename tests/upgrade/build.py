@@ -23,7 +23,7 @@ TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 FIRST_VOTER = Path(__file__).with_name("first_voter.rs")
 FIRST_VOTER_USES = ["control-plane", "identity", "time", "tokio", "tokio-util", "toml"]
 PROFILES = "\n[profile.dev]\n"
-# Only what computes is optimised: the rest builds twice as fast without, and the cases send few requests.
+# Only what computes is optimised: the rest builds faster without, and the cases send few requests.
 OPTIMISED = ["rhumb-engine", "blake3", "ring", "sha2"]
 FETCH_SECONDS_MAX = 300
 
