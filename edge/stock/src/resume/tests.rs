@@ -161,7 +161,9 @@ fn a_chat_is_cut_after_the_last_text_and_before_any_marker() {
             vec![(&[4, 4], json!({"reasoning": " ha ha"})), (&[1, 4, 4], json!({"content": " ha"}))],
             Some(json!([9, 0, 3, 4, 4, 1, 4])),
         ),
-        (vec![(&[1, 7], json!({"content": "t"}))], None),
+        (vec![(&[1, 7], json!({"content": "t"}))], Some(json!([9, 0, 3, 1, 7]))),
+        // The text's first place is inside of another marker.
+        (vec![(&[1, 2, 7], json!({"content": "t"}))], None),
         (vec![(&[4, 8], json!({"reasoning": " ha"}))], Some(json!([9, 0, 3, 4]))),
         (vec![(&[1], json!({})), (&[2], json!({}))], Some(json!([9, 0, 3]))),
         // A marker of several tokens begins inside of the last one with text.
