@@ -74,6 +74,7 @@ def export_and_back_up(cluster: Cluster, scheme: str, as_edge: dict[str, str]) -
     cluster.run("restore", *backup, "--to", cluster.directory / "restored", "--member", "us-east/drill=127.0.0.1:7001")
 
 
+@pytest.mark.short
 def test_google_cloud_storage_with_the_permissions_of_the_module(new_cluster: Cluster) -> None:
     module = (tools.ROOT / "terraform/modules/gcp-region/iam.tf").read_text()
     roles = {"roles/storage.objectViewer": VIEWER, "roles/storage.objectUser": USER}

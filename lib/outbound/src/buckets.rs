@@ -38,7 +38,7 @@ pub fn open(cloud: Cloud, bucket: &str, location: Option<&str>) -> Result<Arc<dy
     })
 }
 
-/// The same for a caller that deletes many objects with each request, and copes if that fails. `None` if the cloud cannot.
+/// The same for a caller that deletes many objects with each request, and copes if that fails. `None` for Google's cloud.
 pub fn open_for_bulk_deletes(
     cloud: Cloud,
     bucket: &str,
@@ -70,7 +70,9 @@ pub fn s3(bucket: &str) -> Result<AmazonS3Builder> {
 pub fn google(bucket: &str) -> Result<GoogleCloudStorageBuilder> {
     let metadata = crate::variable("GCE_METADATA_HOST");
     let metadata = format!("http://{}", metadata.as_deref().unwrap_or("metadata.google.internal"));
-    let google = GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket);
+    // Otherwise even one deletion is a batch of the JSON API. Some stores lack that, and its parts are not retried.
+    let google =
+        GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket).with_disable_bulk_delete(true);
     Ok(google.with_http_connector(Connector::new("GCS", [metadata])?))
 }
 
