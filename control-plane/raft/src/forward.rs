@@ -3,7 +3,7 @@
 //! A write is retried until it times out. Its client id and sequence number make sure that it is applied only once.
 
 use crate::intent::encode;
-use crate::network::timed;
+use crate::network::within;
 use crate::replicated::Replicated;
 use crate::wire::{LogId, TypeConfig, log_id};
 use crate::{Raft, Standing};
@@ -17,7 +17,7 @@ use state::{Command, Stamped, State};
 use std::future::Future;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 use tonic::Code;
 use types::{ClusterVersion, UnixMs};
 
@@ -119,9 +119,8 @@ impl<S: Replicated> Raft<S> {
 
     async fn ask_leader(&self, leader: u64, ask: Ask) -> Result<v1::ProposeReply, Unavailable> {
         let mut client = self.0.network.leader(leader).ok_or(Unavailable::NoLeader)?;
-        let request = timed(v1::ProposeRequest { ask: Some(ask) }, ATTEMPT_TIMEOUT);
-        let reply =
-            timeout(ATTEMPT_TIMEOUT, client.propose(request)).await.map_err(|_| Unavailable::Timeout)?;
+        let request = v1::ProposeRequest { ask: Some(ask) };
+        let reply = within(ATTEMPT_TIMEOUT, request, |request| client.propose(request)).await;
         Ok(reply.map_err(|status| self.refused(leader, status))?.into_inner())
     }
 
@@ -153,9 +152,8 @@ impl<S: Replicated> Raft<S> {
             return self.read_index().await;
         }
         let mut client = self.0.network.leader(leader).ok_or(Unavailable::NoLeader)?;
-        let request = timed(v1::ReadIndexRequest {}, ATTEMPT_TIMEOUT);
-        let reply =
-            timeout(ATTEMPT_TIMEOUT, client.read_index(request)).await.map_err(|_| Unavailable::Timeout)?;
+        let request = v1::ReadIndexRequest {};
+        let reply = within(ATTEMPT_TIMEOUT, request, |request| client.read_index(request)).await;
         let reply = reply.map_err(|status| self.refused(leader, status))?.into_inner();
         // Without the id of an entry, this voter cannot know whether its own state is recent enough.
         let missing = || Unavailable::Leader(tonic::Status::internal("the leader named no entry"));
@@ -226,6 +224,7 @@ const COMMAND_BYTES_MAX: usize = 2 << 20;
 mod tests {
     use super::*;
     use std::task::Poll;
+    use tokio::time::timeout;
 
     #[tokio::test]
     async fn call_ends_when_the_leader_is_replaced() {

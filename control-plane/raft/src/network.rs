@@ -372,20 +372,15 @@ fn parts(leader: &Vote, meta: &Meta, file: &SnapshotFile) -> io::Result<Receiver
     Ok(ReceiverStream::new(received))
 }
 
-/// A request that tells the other voter its deadline.
-pub(crate) fn timed<T>(message: T, deadline: Duration) -> Request<T> {
-    let mut request = Request::new(message);
-    request.set_timeout(deadline);
-    request
-}
-
 /// Makes a call that both voters end at its deadline. A frozen voter enforces none, and openraft waits for each call.
-async fn within<Message, Reply, Call: Future<Output = Result<Reply, Status>>>(
+pub(crate) async fn within<Message, Reply, Call: Future<Output = Result<Reply, Status>>>(
     deadline: Duration,
     message: Message,
     call: impl FnOnce(Request<Message>) -> Call,
 ) -> Result<Reply, Status> {
-    let reply = tokio::time::timeout(deadline, call(timed(message, deadline))).await;
+    let mut request = Request::new(message);
+    request.set_timeout(deadline);
+    let reply = tokio::time::timeout(deadline, call(request)).await;
     reply.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response in time")))
 }
 
