@@ -67,6 +67,7 @@ def test_a_test_tells_the_faults_of_a_server_from_those_of_its_model(sandbox: Sa
         ({"image": {"content": "Blue."}}, 0, {"images": "unsupported"}, "out of the prompt"),
         ({"image": (429, "slow down")}, 0, {"images": "unproven"}, "slow down"),
         ({"reasoning": {"content": "17 x 23</think>No."}}, 1, {"reasoning": "fails"}, "arrives as text"),
+        ({"reasoning": {"content": "17 x 23</seed:think>No."}}, 1, {"reasoning": "fails"}, "arrives as text"),
         ({"reasoning": (400, "m does not support thinking")}, 0, {"reasoning": "unsupported"}, "edges leave it out"),
         ({"counts": False}, 0, {"usage": "unsupported"}, "bills are estimates"),
     ]:

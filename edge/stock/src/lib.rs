@@ -64,6 +64,7 @@ pub mod self_test;
 pub mod short_ids;
 pub mod sleep;
 pub mod terms;
+mod thought_markers;
 pub mod transcript;
 pub mod transfers;
 

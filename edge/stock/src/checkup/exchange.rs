@@ -1,6 +1,7 @@
 //! The requests of a checkup, and their responses. They are those of the Responses API, translated like any client's, so
 //! they meet what coding agents meet.
 
+use crate::thought_markers;
 use openai::reply::{Cause, ServerError};
 use openai::responses::ResponsesRequest;
 use openai::translate::{Translated, Translation};
@@ -172,7 +173,7 @@ impl Reply {
 
     pub(super) fn has_reasoning_as_text(&self) -> bool {
         let text = self.text();
-        REASONING_MARKS.iter().any(|mark| text.contains(mark))
+        thought_markers::occur_in(&text) || text.contains(CHANNEL_MARK)
     }
 
     pub(super) fn names_the_colour(&self) -> bool {
@@ -257,8 +258,8 @@ const LONG_TOKENS: u64 = 384;
 const REASON_CHARS_MAX: usize = 300;
 /// How the models of Qwen, Mistral, Llama, DeepSeek and Kimi begin a call.
 const CALL_MARKS: [&str; 5] = ["<tool_call>", "[TOOL_CALLS]", "<|python_tag|>", "tool▁call", "<|tool_call"];
-/// Many templates open the tag themselves.
-const REASONING_MARKS: [&str; 4] = ["<think>", "</think>", "[THINK]", "<|channel|>"];
+/// How gpt-oss begins its thoughts, and each other part of a response.
+const CHANNEL_MARK: &str = "<|channel|>";
 /// 256 pixels wide, for which models need 49 tokens or more.
 const RED_SQUARE: &str = "data:image/png;base64,\
     iVBORw0KGgoAAAANSUhEUgAAAQAAAAEAAQMAAABmvDolAAAAA1BMVEX/AAAZ4gk3AAAAH0lEQVR42u3BAQ0AAADCoPdPbQ43oAAA\

@@ -1,5 +1,7 @@
 //! Finds what a client has of a chat in the text of its ids, which also has markers and what parsers have held back.
 
+use crate::thought_markers::KNOWN;
+
 /// The start of `text` that ends with the delivered `thoughts` and `content`.
 ///
 /// The first place of each counts, because a model may repeat itself. The search begins after the markers of the
@@ -28,13 +30,13 @@ fn after<'t>(text: &'t str, part: &str) -> Option<&'t str> {
 
 /// The text without the marker that begins thoughts. Some templates put that into the prompt.
 fn without_opening(text: &str) -> &str {
-    THOUGHT_MARKERS.iter().find_map(|(opening, _)| text.strip_prefix(opening)).unwrap_or(text)
+    KNOWN.iter().find_map(|markers| text.strip_prefix(markers.opening)).unwrap_or(text)
 }
 
 /// What follows thoughts that have only white space.
 fn after_empty_thoughts(text: &str) -> Option<&str> {
     let rest = without_opening(text).trim_start();
-    THOUGHT_MARKERS.iter().find_map(|(_, closing)| rest.strip_prefix(closing))
+    KNOWN.iter().find_map(|markers| rest.strip_prefix(markers.closing))
 }
 
 /// The text between thoughts and content, from the end of its marker on. Any marker counts there.
@@ -48,10 +50,3 @@ fn without_closing(after_thoughts: &str) -> &str {
 
 pub(super) const MARKER_STARTS: [char; 4] = ['<', '[', '{', '◁'];
 pub(super) const MARKER_ENDS: [char; 3] = ['>', ']', '▷'];
-/// Those of most models, of Mistral, of Kimi and of Seed.
-const THOUGHT_MARKERS: [(&str, &str); 4] = [
-    ("<think>", "</think>"),
-    ("[THINK]", "[/THINK]"),
-    ("◁think▷", "◁/think▷"),
-    ("<seed:think>", "</seed:think>"),
-];

@@ -8,6 +8,7 @@ use crate::echo::Echo;
 use crate::editor::Start;
 use crate::json::{Object, to_json};
 use crate::request::{EngineCall, Request};
+use crate::thought_markers::THINK;
 use crate::transcript::{Channel, Transcript};
 use openai::Endpoint;
 use serde_json::value::RawValue;
@@ -108,7 +109,7 @@ impl<'t> Said<'t> {
         let prevents_calls = has_tools && !self.content.is_empty() && before.text.contains(HARMONY);
         // It puts empty thoughts before the content, also if no parser has taken the real ones out of that.
         let may_have_thoughts =
-            self.thoughts.is_empty() && (before.opens_thoughts() || self.content.contains(THINK));
+            self.thoughts.is_empty() && (before.opens_thoughts() || self.content.contains(THINK.opening));
         let is_as_written = || after.text.strip_prefix(&before.text) == Some(self.content);
         after.text.trim_end().ends_with(self.last().trim_end())
             && !prevents_calls
@@ -140,11 +141,11 @@ impl<'t> Said<'t> {
 
     /// The text as the model has written it. SGLang's parsers take nothing but the markers out.
     fn with_markers(self, is_opened: bool) -> String {
-        let opening = if is_opened { "" } else { THINK };
+        let opening = if is_opened { "" } else { THINK.opening };
         match self {
             Self { thoughts: "", content } => content.to_owned(),
             Self { content: "", .. } => [opening, self.trimmed_thoughts()].concat(),
-            Self { thoughts, content } => [opening, thoughts, END_THINK, content].concat(),
+            Self { thoughts, content } => [opening, thoughts, THINK.closing, content].concat(),
         }
     }
 
@@ -156,7 +157,7 @@ impl<'t> Said<'t> {
 
 impl Prompt {
     fn opens_thoughts(&self) -> bool {
-        self.text.trim_end().ends_with(THINK)
+        self.text.trim_end().ends_with(THINK.opening)
     }
 
     async fn render<Reply: Future<Output = Option<Vec<u8>>>>(
@@ -187,8 +188,5 @@ impl Prompt {
 
 pub(crate) const THOUGHTS: &str = "reasoning_content";
 pub(super) const CONTINUE: &str = "continue_final_message";
-/// The markers of most models. The probe shows whether a server's parser knows them.
-const THINK: &str = "<think>";
-const END_THINK: &str = "</think>";
 /// Enough for a marker that is spelled letter by letter, and the white space after it.
 const END_IDS: usize = 16;
