@@ -52,12 +52,16 @@ fn transcript(chunks: &[(&[u32], Value)]) -> Transcript {
 }
 
 fn as_chat(transcript: &Transcript) -> Option<EngineCall<'static>> {
+    as_chat_of(r#"{"max_tokens":20}"#, transcript)
+}
+
+fn as_chat_of(body: &'static str, transcript: &Transcript) -> Option<EngineCall<'static>> {
     let detokenize = |_, body: String| {
         let ids: Vec<usize> = Object::parse(&body).unwrap().get("tokens").unwrap();
         let text: String = ids.into_iter().map(|id| TOKENS[id]).collect();
         std::future::ready(Some(json!({ "prompt": text }).to_string().into_bytes()))
     };
-    let request = request(r#"{"max_tokens":20}"#);
+    let request = request(body);
     let call = request.as_chat(transcript, &detokenize);
     let Poll::Ready(call) = std::pin::pin!(call).poll(&mut Context::from_waker(Waker::noop())) else {
         panic!("nothing waits");
@@ -196,6 +200,27 @@ fn a_short_text_is_not_mistaken_for_a_marker_or_the_white_space_before_one() {
         let call = as_chat(&transcript(&[(ids, json!({"reasoning": thoughts, "content": content}))]));
         let whole = json!([&[9], ids].concat());
         assert_eq!(call.as_ref().map(prompt_of), Some(whole), "{thoughts:?}, {content:?}");
+    }
+}
+
+#[test]
+fn a_chat_is_not_cut_where_a_stop_string_may_have_held_back_the_end_of_unparsed_thoughts() {
+    for (ids, content, kept) in [
+        // Without a parser the client has the first line break, and with one the second.
+        (&[10, 1, 10][..], "\n", None),
+        (&[10, 14, 10], "\n", None),
+        (&[10, 10, 1, 10, 10], "\n\n", None),
+        (&[0, 1, 6], "<", None),
+        // Only a parser leaves this text, and only its absence the next one.
+        (&[10, 1, 3], "ha", Some(3)),
+        (&[0, 10, 1, 10], "<think>\n", Some(2)),
+    ] {
+        let call = as_chat_of(
+            r#"{"stop":"A long stop string"}"#,
+            &transcript(&[(ids, json!({"content": content}))]),
+        );
+        let prompt = kept.map(|kept| json!([&[9], &ids[..kept]].concat()));
+        assert_eq!(call.as_ref().map(prompt_of), prompt, "{ids:?}");
     }
 }
 
