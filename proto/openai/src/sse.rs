@@ -128,21 +128,23 @@ impl Framer {
             self.scanned = end;
             if std::mem::take(&mut self.has_several_lines) {
                 join_data(&mut self.held[begin..line_end]);
-            } else if end - begin > KEPT_BYTES_MAX && self.held.capacity() - (end - begin) < KEPT_BYTES_MAX {
+                return Some(parse(&self.held[begin..line_end]));
+            }
+            if end - begin > KEPT_BYTES_MAX && self.held.capacity() - (end - begin) < KEPT_BYTES_MAX {
                 let rest = self.held.split_off(end);
                 let memory = self.long.insert(std::mem::replace(&mut self.held, rest).into());
                 (self.begin, self.scanned) = (0, 0);
-                return Some(Event { memory: Some(memory), ..parse(&memory[begin..line_end]) });
-            } else if self.held[begin..line_end].starts_with(b"data: ") {
-                let data = &self.held[begin + b"data: ".len()..line_end];
-                return Some(Event {
-                    data: Some(data.strip_suffix(b"\r").unwrap_or(data)),
-                    ..Event::default()
-                });
+                return Some(Event { memory: Some(memory), ..parse_line(&memory[begin..line_end]) });
             }
-            return Some(parse(&self.held[begin..line_end]));
+            return Some(parse_line(&self.held[begin..line_end]));
         }
     }
+}
+
+/// Reads an event of one line. That is nearly always data, which then needs no search for another line.
+fn parse_line(line: &[u8]) -> Event<'_> {
+    let Some(data) = line.strip_prefix(b"data: ") else { return parse(line) };
+    Event { data: Some(data.strip_suffix(b"\r").unwrap_or(data)), ..Event::default() }
 }
 
 /// Overwrites the line break and the `data:` between two lines of data.

@@ -104,7 +104,7 @@ impl Chunk {
                     };
                     at += line.len() + 2;
                     // Chunk extensions, which follow a semicolon, are ignored.
-                    let digits = line.split(|byte| *byte == b';').next().unwrap_or_default();
+                    let digits = &line[..memchr::memchr(b';', line).unwrap_or(line.len())];
                     let size = number(digits.trim_ascii_end(), 16).ok_or(BadFraming::ChunkSize)?;
                     *self = if size > 0 { Self::Data(size) } else { Self::Trailers(TRAILER_BYTES_MAX) };
                 }

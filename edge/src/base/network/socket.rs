@@ -73,7 +73,9 @@ impl Socket {
             self.gathered = ROOM.take();
             self.gathered.reserve_exact(WRITE_BUFFER_BYTES);
         }
-        parts.iter().for_each(|part| self.gathered.extend_from_slice(part));
+        for part in parts {
+            self.gathered.extend_from_slice(part);
+        }
         Poll::Ready(Ok(length))
     }
 

@@ -374,8 +374,12 @@ fn append(waiting: &mut Vec<u8>, more: Vec<u8>) {
 
 /// The data of events. The edge wrote them itself, so the data of each is one line.
 pub(crate) fn data_of(events: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let lines = events.split(|byte| *byte == b'\n');
-    lines.filter_map(|line| line.strip_prefix(b"data: "))
+    let mut begin = 0;
+    memchr::memchr_iter(b'\n', events).chain([events.len()]).filter_map(move |end| {
+        let line = &events[begin..end];
+        begin = end + 1;
+        line.strip_prefix(b"data: ")
+    })
 }
 
 /// Marks the last chunk, because the response may differ from the original after a resume.
