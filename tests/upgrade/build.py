@@ -25,6 +25,8 @@ FIRST_VOTER_USES = ["control-plane", "identity", "time", "tokio", "tokio-util", 
 PROFILES = "\n[profile.dev]\n"
 # Only what computes is optimised: the rest builds faster without, and the cases send few requests.
 OPTIMISED = ["rhumb-engine", "blake3", "ring", "sha2"]
+# No case gives an old process a cloud, a GPU or Redis, and those features bring a fifth of the crates.
+FEATURES = "--no-default-features"
 FETCH_SECONDS_MAX = 300
 
 
@@ -35,7 +37,7 @@ def binary(release: Release) -> Path:
 
 def cache_key(release: Release) -> tuple[str, str]:
     program = FIRST_VOTER.read_text() if release == FIRST else ""
-    return f"release-{release}", release.commit + program
+    return f"release-{release}", release.commit + FEATURES + program
 
 
 def missing(release: Release) -> str | None:
@@ -65,7 +67,7 @@ def build(release: Release, destination: Path) -> None:
         extract(release, source)
         name = add_first_voter(source) if release == FIRST else "rhumb"
         set_profiles(source)
-        command = ["cargo", "build", "--package", name, "--bin", name, "--target-dir", "target"]
+        command = ["cargo", "build", "--package", name, "--bin", name, FEATURES, "--target-dir", "target"]
         subprocess.run(command, cwd=source, env=os.environ | {"CARGO_INCREMENTAL": "0"}, stdout=sys.stderr, check=True)
         shutil.move(source / "target/debug" / name, destination)
 
@@ -94,7 +96,10 @@ def add_first_voter(source: Path) -> str:
 
 
 def set_profiles(source: Path) -> None:
-    profile = {"debug": False, "package": dict.fromkeys(OPTIMISED, {"opt-level": 3})}
+    """Leaves out the checks that a released binary lacks too, since they take time to compile."""
+    # Without them, `rhumb` takes itself for an optimised build, and copies all its code into huge pages at each start.
+    packages = {"rhumb": {"debug-assertions": True}} | dict.fromkeys(OPTIMISED, {"opt-level": 3})
+    profile = {"debug": False, "debug-assertions": False, "overflow-checks": False, "package": packages}
     manifest = source / "Cargo.toml"
     manifest.write_text(toml({"profile": {"dev": profile}}) + manifest.read_text().split(PROFILES)[0])
 
