@@ -93,7 +93,9 @@ def sandbox(shared_sandbox: Sandbox, collector: Collector) -> Sandbox:
     """It has a fake GPU. Its first edge sends traces over HTTP, and the second over gRPC."""
     sandbox = shared_sandbox
     edge = 'slow_first_token_ms = {}\nmetrics_tenants = ["acme"]\n[traces]\nendpoint = "http://{}"\nprotocol = "{}"\nsample_ratio = 0'
-    write(sandbox, "data/regions/us-east/edge/override.toml", edge.format(60000, collector.by_http, "http/protobuf"))
+    # A small usage log makes small files. Exporting one of full size takes 20 MB, which would hide what traces take.
+    usage = f"\n[usage]\nspool_bytes = {16 << 20}"
+    write(sandbox, "data/regions/us-east/edge/override.toml", edge.format(60000, collector.by_http, "http/protobuf") + usage)
     write(sandbox, "data/regions/eu-west/edge/override.toml", edge.format(1, collector.by_grpc, "grpc"))
     write(sandbox, "data/regions/us-east/region-agent/override.toml", "dcgm_names = true")
     for name, value in {"utilization": 80, "temperature": 61, "power": 350500, "sm_clock": 1980, "ecc_errors": 0}.items():
