@@ -14,18 +14,22 @@ const SETTLED: [&str; 5] = ["serving", "standby", "asleep", "faulty-gpu", "displ
 
 #[test]
 fn after_any_faults_and_edits_the_fleet_converges_and_rests() {
-    converges(cluster);
+    // With this seed, one write drains a lost replica and starts its replacement.
+    converges(cluster, 112);
 }
 
 #[test]
 fn so_does_one_with_kinds_of_hardware_shares_and_too_few_gpus() {
-    converges(mixed_cluster);
+    // With this seed, the margin for bursts still falls long after the last fault.
+    converges(mixed_cluster, 68);
 }
 
-fn converges(cluster: fn(&mut Rng) -> World) {
+/// The short form runs `hard_seed` besides the first few.
+fn converges(cluster: fn(&mut Rng) -> World, hard_seed: u64) {
     let seeds = match std::env::var("RHUMB_TEST_SEED") {
         Ok(seed) => vec![seed.parse().unwrap()],
-        Err(_) => (0..if std::env::var_os("RHUMB_LONG").is_some() { 400 } else { 8 }).collect(),
+        Err(_) if std::env::var_os("RHUMB_LONG").is_some() => (0..400).collect(),
+        Err(_) => (0..8).chain([hard_seed]).collect(),
     };
     for seed in seeds {
         eprintln!("RHUMB_TEST_SEED={seed}");
@@ -37,7 +41,7 @@ fn converges(cluster: fn(&mut Rng) -> World) {
         }
         calm(&mut world);
         world.run(3_000);
-        world.rests(700);
+        assert_rests(&mut world);
 
         assert_converged(&world);
     }
@@ -151,6 +155,21 @@ fn calm(world: &mut World) {
         deployment.scaling.as_mut().unwrap().paused = false;
         deployment.engine.args.retain(|arg| arg != "--crash");
     });
+}
+
+/// The planner writes only while its estimate of the demand still changes, and that ends. The margin for bursts follows
+/// a mean over twelve times `scale_down_seconds`, so it can take hours to forget a queue.
+fn assert_rests(world: &mut World) {
+    let reasons = |world: &World| Vec::from_iter(world.round.plans.iter().map(|plan| plan.reason.clone()));
+    for _ in 0..3 {
+        let (writes, before) = (world.writes, reasons(world));
+        world.run(700);
+        if world.writes == writes {
+            return;
+        }
+        assert_ne!(reasons(world), before, "it writes although the demand is the same\n{}", world.explain());
+    }
+    panic!("it keeps writing\n{}", world.explain());
 }
 
 fn assert_converged(world: &World) {
