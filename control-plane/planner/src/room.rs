@@ -21,6 +21,8 @@ pub(crate) struct Rooms<'a> {
     facts: Facts<'a>,
     /// The nodes that report, in order.
     regions: BTreeMap<RegionName, Vec<Host<'a>>>,
+    /// The nodes of the regions in which room is held, as they were before.
+    before_holds: BTreeMap<RegionName, Vec<Host<'a>>>,
 }
 
 pub(crate) struct Found {
@@ -51,7 +53,7 @@ struct Candidate {
 
 impl<'a> Rooms<'a> {
     pub(crate) fn new(facts: &Facts<'a>) -> Self {
-        Self { facts: *facts, regions: BTreeMap::new() }
+        Self { facts: *facts, regions: BTreeMap::new(), before_holds: BTreeMap::new() }
     }
 
     /// The nodes for up to `count` more members of a pool. Nothing is taken yet.
@@ -100,6 +102,19 @@ impl<'a> Rooms<'a> {
 
     pub(crate) fn take(&mut self, pool: &PoolKey, replica: &Replica, needs: &Needs) {
         admit(self.hosts(&pool.region), replica, needs, (&pool.model, None));
+    }
+
+    /// Takes room until [`Self::release_holds`], for a replica that is only being considered.
+    pub(crate) fn hold(&mut self, pool: &PoolKey, replica: &Replica, needs: &Needs) {
+        if !self.before_holds.contains_key(&pool.region) {
+            let hosts = self.hosts(&pool.region).to_vec();
+            self.before_holds.insert(pool.region.clone(), hosts);
+        }
+        self.take(pool, replica, needs);
+    }
+
+    pub(crate) fn release_holds(&mut self) {
+        self.regions.extend(std::mem::take(&mut self.before_holds));
     }
 
     /// Whether these nodes still have room for a replica.

@@ -1,13 +1,13 @@
 //! Gathers what each site offers and each class claims, for [`allocate`].
 
-use super::{Draft, Reconciler};
+use super::{Draft, Reconciler, replica_name};
 use crate::allocate::{Allocation, Claim, Limits, Offer, allocate};
 use crate::census::{Health, Member};
 use crate::headroom::allowed;
 use crate::sites::SiteSet;
 use std::time::Duration;
 use types::intent::{ReplicaState, Weights};
-use types::{Priority, RegionName};
+use types::{NodeName, Priority, RegionName};
 
 /// Why the number may not fall further, whatever the demand is.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -63,13 +63,14 @@ impl Reconciler<'_, '_> {
         while !is_possible {
             self.allocation = allocate(offers, &order, claims, limits);
             is_possible = true;
-            for (at, offer) in offers.iter_mut().enumerate() {
+            for &at in &order {
                 self.drafts[at].target = self.allocation.targets[at];
                 if let Some(most) = self.short_of_nodes(at) {
-                    offer.max = most;
+                    offers[at].max = most;
                     is_possible = false;
                 }
             }
+            self.rooms.release_holds();
         }
     }
 
@@ -80,17 +81,32 @@ impl Reconciler<'_, '_> {
             |member: &Member| member.replica.state == ReplicaState::Warming && is_ready_to_use(member);
         let has = draft.capacity() + draft.count(is_warming);
         let missing = draft.target.checked_sub(has).filter(|missing| *missing > 0)?;
+        let has_siblings = draft.site.region.len() > 1 && draft.pool.scaler.is_none();
         if draft
             .site
             .spec
-            .filter(|_| !self.model.is_prefill && self.model.partners.is_empty())
+            .filter(|_| !has_siblings && !self.model.is_prefill && self.model.partners.is_empty())
             .is_some_and(|spec| self.rooms.has_plenty(&draft.site.key.region, spec, missing))
         {
             return None;
         }
         let found = self.find_nodes(at, missing);
+        if has_siblings {
+            self.hold_room(at, &found.places);
+        }
         self.drafts[at].no_room = Some(found.lack?);
         Some(has + found.places.len() as u32)
+    }
+
+    /// Keeps a region's other kinds of hardware from counting on these places. Otherwise the first start would show that
+    /// the allocation is impossible, and its cancellation would make it seem possible again.
+    fn hold_room(&mut self, at: usize, places: &[Vec<NodeName>]) {
+        let (draft, Some(spec)) = (&self.drafts[at], self.sites[at].spec) else { return };
+        for (number, nodes) in places.iter().enumerate() {
+            let name = replica_name(&self.track.model, &format!("{} held {number}", draft.pool.key));
+            let member = draft.new_member(name, ReplicaState::Active, nodes.clone());
+            self.rooms.hold(&draft.pool.key, &member.replica, &spec.needs);
+        }
     }
 
     fn claims(&self) -> Vec<Claim> {

@@ -15,21 +15,21 @@ const SETTLED: [&str; 5] = ["serving", "standby", "asleep", "faulty-gpu", "displ
 #[test]
 fn after_any_faults_and_edits_the_fleet_converges_and_rests() {
     // With this seed, one write drains a lost replica and starts its replacement.
-    converges(cluster, 112);
+    converges(cluster, &[112]);
 }
 
 #[test]
 fn so_does_one_with_kinds_of_hardware_shares_and_too_few_gpus() {
-    // With this seed, the margin for bursts still falls long after the last fault.
-    converges(mixed_cluster, 68);
+    // With 68, the margin for bursts still falls long after the last fault. With 222, two kinds suit the last free GPU.
+    converges(mixed_cluster, &[68, 222]);
 }
 
-/// The short form runs `hard_seed` besides the first few.
-fn converges(cluster: fn(&mut Rng) -> World, hard_seed: u64) {
+/// The short form runs `hard_seeds` besides the first few.
+fn converges(cluster: fn(&mut Rng) -> World, hard_seeds: &[u64]) {
     let seeds = match std::env::var("RHUMB_TEST_SEED") {
         Ok(seed) => vec![seed.parse().unwrap()],
         Err(_) if std::env::var_os("RHUMB_LONG").is_some() => (0..400).collect(),
-        Err(_) => (0..8).chain([hard_seed]).collect(),
+        Err(_) => (0..8).chain(hard_seeds.iter().copied()).collect(),
     };
     for seed in seeds {
         eprintln!("RHUMB_TEST_SEED={seed}");
