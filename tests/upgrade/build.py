@@ -27,6 +27,10 @@ PROFILES = "\n[profile.dev]\n"
 OPTIMISED = ["rhumb-engine", "blake3", "ring", "sha2"]
 # No case gives an old process a cloud, a GPU or Redis, and those features bring a fifth of the crates.
 FEATURES = "--no-default-features"
+# Without the checks that a released binary lacks too, since they take time to compile. But `rhumb` keeps them, or it
+# would take itself for an optimised build, and copy all its code into huge pages at each start.
+PACKAGES = {"rhumb": {"debug-assertions": True}} | dict.fromkeys(OPTIMISED, {"opt-level": 3})
+PROFILE = toml({"profile": {"dev": {"debug": False, "debug-assertions": False, "overflow-checks": False, "package": PACKAGES}}})
 FETCH_SECONDS_MAX = 300
 
 
@@ -37,7 +41,7 @@ def binary(release: Release) -> Path:
 
 def cache_key(release: Release) -> tuple[str, str]:
     program = FIRST_VOTER.read_text() if release == FIRST else ""
-    return f"release-{release}", release.commit + FEATURES + program
+    return f"release-{release}", release.commit + FEATURES + PROFILE + program
 
 
 def missing(release: Release) -> str | None:
@@ -96,12 +100,8 @@ def add_first_voter(source: Path) -> str:
 
 
 def set_profiles(source: Path) -> None:
-    """Leaves out the checks that a released binary lacks too, since they take time to compile."""
-    # Without them, `rhumb` takes itself for an optimised build, and copies all its code into huge pages at each start.
-    packages = {"rhumb": {"debug-assertions": True}} | dict.fromkeys(OPTIMISED, {"opt-level": 3})
-    profile = {"debug": False, "debug-assertions": False, "overflow-checks": False, "package": packages}
     manifest = source / "Cargo.toml"
-    manifest.write_text(toml({"profile": {"dev": profile}}) + manifest.read_text().split(PROFILES)[0])
+    manifest.write_text(PROFILE + manifest.read_text().split(PROFILES)[0])
 
 
 def main(arguments: list[str]) -> None:
