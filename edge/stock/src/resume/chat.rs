@@ -69,14 +69,8 @@ impl<'a> Request<'a> {
         }
         let mut kept = last;
         let mut text = self.detokenize(&transcript.ids[..kept], post).await?;
-        let delivered = delivered_part(&text, thoughts, &transcript.content)?.to_owned();
-        // vLLM holds back as much text as a stop string is long. If no parser takes the thoughts out, a text that also
-        // follows empty ones may then be their beginning.
-        let has_two_places =
-            thoughts.is_empty() && text.starts_with(&transcript.content) && delivered != transcript.content;
-        if has_two_places && !self.stops().is_empty() {
-            return None;
-        }
+        let has_stops = !self.stops().is_empty();
+        let delivered = delivered_part(&text, thoughts, &transcript.content, has_stops)?.to_owned();
         while kept > 1 && !text[delivered.len()..].trim().is_empty() {
             if last - kept == CHUNK_IDS_MAX + CUTS_MAX {
                 return None;

@@ -6,10 +6,22 @@ use crate::thought_markers::KNOWN;
 ///
 /// The first place of each counts, because a model may repeat itself. The search begins after the markers of the
 /// thoughts, since a short text can also be part of a marker, or of the white space that a parser drops before one.
-pub(super) fn delivered_part<'t>(text: &'t str, thoughts: &str, content: &str) -> Option<&'t str> {
+/// `None` if there is no such place, or if two are possible.
+pub(super) fn delivered_part<'t>(
+    text: &'t str,
+    thoughts: &str,
+    content: &str,
+    has_stops: bool,
+) -> Option<&'t str> {
     let unsent = if thoughts.is_empty() {
-        // Without a parser, the markers are content.
-        after_empty_thoughts(text).and_then(|rest| after(rest, content)).or_else(|| after(text, content))?
+        match after_empty_thoughts(text).and_then(|rest| after(rest, content)) {
+            // vLLM holds back as much text as a stop string is long. So if no parser takes the thoughts out, the client
+            // may have only their beginning.
+            Some(_) if has_stops && text.starts_with(content) => return None,
+            Some(unsent) => unsent,
+            // Without a parser, the markers are content.
+            None => after(text, content)?,
+        }
     } else {
         let rest = after(without_opening(text), thoughts)?;
         if content.is_empty() { rest } else { after(without_closing(rest), content)? }
