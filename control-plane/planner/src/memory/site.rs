@@ -20,6 +20,8 @@ pub(crate) struct SiteMemory {
     pub(crate) unheard_since: Option<Monotonic>,
     /// Since when nothing is left to do for a pool without a placement.
     pub(crate) finished_at: Option<Monotonic>,
+    /// When a replica was last seen leaving the room that one of this site waits for.
+    pub(crate) room_awaited_at: Option<Monotonic>,
     pub(crate) setback: Option<Setback>,
     /// Its region has other kinds of hardware, which serve while it cannot.
     pub(crate) has_fallback: bool,

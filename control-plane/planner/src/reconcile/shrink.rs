@@ -66,6 +66,11 @@ impl Reconciler<'_, '_> {
     /// serves, so settings that do not work cost one replica.
     pub(super) fn make_room(&mut self) {
         let (now, serving) = (self.facts.now, self.tally(Draft::serving).count);
+        for at in 0..self.drafts.len() {
+            if self.awaits_room(at) {
+                self.drafts[at].memory.room_awaited_at = Some(now);
+            }
+        }
         // A GPU is not free as soon as its replica has gone.
         self.memory.made_room.take_if(|(at, before)| serving >= *before || now.since(*at) > ROOM_USED_IN);
         let is_stuck = self.drafts.iter().any(|draft| draft.obstacle.is_some())
@@ -82,6 +87,16 @@ impl Reconciler<'_, '_> {
         }
     }
 
+    /// Whether a replica that waits for nodes will fit once those that are leaving, of any model, have gone.
+    fn awaits_room(&mut self, at: usize) -> bool {
+        let site = &self.sites[at];
+        self.drafts[at].obstacle == Some(Obstacle::Nodes)
+            && site.spec.is_some_and(|spec| {
+                self.rooms.fits_somewhere(&site.key.region, spec, |guest| guest.state.is_leaving())
+                    && !self.rooms.fits_somewhere(&site.key.region, spec, |_| false)
+            })
+    }
+
     fn victim_in_the_way(&mut self, at: usize) -> Option<Victim> {
         let (draft, spec) = (&self.drafts[at], self.sites[at].spec?);
         let has_surplus = draft.up_to_date() > draft.target && !self.is_held();
@@ -93,7 +108,11 @@ impl Reconciler<'_, '_> {
             let has_standbys = self.drafts.iter().any(|draft| draft.count(Member::is_reserve) > 0);
             return victims.next().filter(|_| !has_standbys || draft.obstacle == Some(Obstacle::RegionMax));
         }
-        victims.filter(|_| draft.obstacle == Some(Obstacle::Nodes)).find(|victim| match victim {
+        let is_room_due = draft.memory.room_awaited_at.is_some_and(|at| draft.now.since(at) <= GPU_FREED_IN);
+        if draft.obstacle != Some(Obstacle::Nodes) || is_room_due {
+            return None;
+        }
+        victims.find(|victim| match victim {
             Victim::Member(index) => {
                 self.rooms.fits_in_place_of(&draft.site.key.region, &draft.members[*index].replica, spec)
             }
@@ -216,3 +235,5 @@ impl Draft<'_> {
 
 /// After this time another replica may go, since one can be too small or too cheap to make enough room.
 const ROOM_USED_IN: Duration = Duration::from_secs(600);
+/// A driver frees the memory of a GPU some seconds after its process has ended.
+const GPU_FREED_IN: Duration = Duration::from_secs(30);

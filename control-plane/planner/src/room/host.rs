@@ -37,7 +37,7 @@ pub(super) struct Host<'a> {
 pub(crate) struct Guest {
     pub(crate) name: NodeName,
     pub(crate) model: ModelName,
-    pub(super) state: ReplicaState,
+    pub(crate) state: ReplicaState,
     /// The priority of its model, unless that has no more replicas than its `min`.
     pub(crate) yields_from: Option<u32>,
     /// Its needs, if the agent has yet to give it its GPUs.

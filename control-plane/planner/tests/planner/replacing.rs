@@ -1,6 +1,8 @@
 //! A change of the engine's settings replaces the replicas.
 
 use crate::world::World;
+use std::collections::BTreeMap;
+use types::Priority;
 
 /// Four replicas on two nodes, under a leader that has just been elected.
 fn four_replicas(gpus: usize, placement: &str, max: u32) -> World {
@@ -44,6 +46,45 @@ fn new_flags_replace_each_replica_once_and_cost_at_most_one_at_a_limit() {
         assert_eq!((world.starts() - starts, world.traffic.broken, world.pool("us").specs.len()), (4, 0, 1));
         world.rests(400);
     }
+}
+
+#[test]
+fn one_spare_gpu_is_enough_to_replace_all_without_a_gap() {
+    for freeing_seconds in [0, 20] {
+        let mut world = four_replicas(2, "", 16);
+        world.join("us/n2", "a", 1);
+        world.run(5);
+        add_flag(&mut world, "--enable-prefix-caching");
+        let mut used_at = BTreeMap::new();
+        for second in 0..400 {
+            // An agent reports a GPU whose memory is not free yet as used by another program.
+            for (node, agent) in &mut world.fleet.agents {
+                for (index, gpu) in agent.inventory.gpus.iter_mut().enumerate() {
+                    if gpu.user.is_some() {
+                        used_at.insert((node.clone(), index), second);
+                    }
+                    let is_freeing = |at: &u64| gpu.user.is_none() && second <= at + freeing_seconds;
+                    gpu.is_foreign = used_at.get(&(node.clone(), index)).is_some_and(is_freeing);
+                }
+            }
+            world.always(1, |world| world.serving() >= 4);
+        }
+        assert!(is_replaced(&world), "{}", world.explain());
+    }
+}
+
+#[test]
+fn a_replacement_waits_for_the_gpu_of_another_model_that_drains() {
+    let mut world = four_replicas(2, "", 16);
+    world.join("us/n2", "a", 1);
+    world.deploy("model = 'code'\nplacements = [{ region = 'us' }]\nscaling = { min = 1, max = 1 }");
+    world.load_of("code", "us", &[], Priority::Standard, 1);
+    world.run(100);
+    world.delete("deployment/code");
+    world.until(10, |world| world.serving_in("us", "code") == 0);
+    add_flag(&mut world, "--enable-prefix-caching");
+    world.always(200, |world| world.serving() >= 4);
+    assert!(is_replaced(&world), "{}", world.explain());
 }
 
 #[test]
