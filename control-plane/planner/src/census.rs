@@ -412,8 +412,14 @@ impl Member {
         }
     }
 
+    /// Changes the state, and the health to what the next round will find.
+    ///
+    /// Only a report brings a lost replica back. Otherwise it would count towards `max`, or as capacity, for one round.
     pub(crate) fn set(&mut self, state: ReplicaState, health: Health) {
-        (self.replica.state, self.health) = (state, health);
+        self.replica.state = state;
+        if self.health != Health::Lost {
+            self.health = health;
+        }
         if state == ReplicaState::Standby {
             self.replica.gpus_from.clear();
         }

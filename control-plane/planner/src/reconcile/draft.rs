@@ -263,10 +263,7 @@ impl<'a> Draft<'a> {
         let is_removable = !self.removes_last || self.members[index + 1..].iter().all(is_leaving);
         let is_possible = is_removable && !self.is_frozen && !is_leaving(&self.members[index]);
         if is_possible {
-            // A lost replica stays lost, as the next round will find. Otherwise it would count towards `max` again.
-            let member = &mut self.members[index];
-            let health = if member.health == Health::Lost { Health::Lost } else { Health::Draining };
-            member.set(ReplicaState::Draining, health);
+            self.members[index].set(ReplicaState::Draining, Health::Draining);
         }
         is_possible
     }

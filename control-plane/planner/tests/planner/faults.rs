@@ -1,7 +1,9 @@
 //! Faults of GPUs, nodes, regions, reports and leaders.
 
+use crate::scalers::AWS;
 use crate::world::{CHAT, World};
 use types::fleet::{Demand, Inventory, Occupancy};
+use types::intent::Deployment;
 use types::intent::ReplicaState::Active;
 
 fn steady(regions: &[&str], nodes: usize, gpus: usize, scaling: &str, load: u32) -> World {
@@ -111,6 +113,36 @@ fn lost_replicas_count_towards_the_budget_until_an_operator_writes_them_off() {
     assert!(world.limit().contains("until their nodes are drained"), "{}", world.explain());
     world.put("drain", "scope = 'eu/n0'");
     world.until(30, |world| world.serving_in("us", CHAT) == 3);
+}
+
+#[test]
+fn a_lost_replica_is_never_called_anything_else_while_it_is_removed() {
+    let on_agents = "{ region = 'eu' }".to_owned();
+    let on_instances = format!("{{ region = 'eu', scaler = {AWS} }}");
+    let edits: [fn(&mut Deployment); 3] = [
+        // It is given up after ten minutes.
+        |_| {},
+        |deployment| deployment.placements.truncate(1),
+        |deployment| deployment.placements[1].max = Some(0),
+    ];
+    for (placement, edit) in [on_agents, on_instances].iter().flat_map(|it| edits.map(|edit| (it, edit))) {
+        let mut world = World::with_nodes(&["us", "eu"], 1, 8);
+        world.cloud("eu");
+        world.deploy(&format!("placements = [{{ region = 'us' }}, {placement}]\nscaling.max = 8"));
+        world.load("eu", 1);
+        world.run(900);
+        let lost = world.pool("eu").replicas[0].name.clone();
+        let state = |world: &World| {
+            let mut replicas = world.plan().regions.iter().flat_map(|site| &site.replicas);
+            replicas.find(|replica| replica.name == lost).map(|replica| replica.state.clone())
+        };
+        world.agents_in("eu").for_each(|agent| agent.is_silent = true);
+        world.until(60, |world| state(world).is_some_and(|state| state == "lost"));
+
+        world.edit(edit);
+        world.always(800, |world| state(world).is_none_or(|state| state == "lost"));
+        assert_eq!(state(&world), None, "{placement}\n{}", world.explain());
+    }
 }
 
 #[test]
