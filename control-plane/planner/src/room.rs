@@ -117,11 +117,6 @@ impl<'a> Rooms<'a> {
         self.regions.extend(std::mem::take(&mut self.before_holds));
     }
 
-    /// Whether these nodes still have room for a replica.
-    pub(crate) fn fits_on(&mut self, region: &RegionName, nodes: &[NodeName], spec: &ReplicaSpec) -> bool {
-        nodes.iter().all(|node| self.fits_on_without((region, node), spec, |_| false))
-    }
-
     /// Whether a replica with `spec` could start now on the nodes of this one, with what that holds there.
     pub(crate) fn fits_in_place_of(
         &mut self,

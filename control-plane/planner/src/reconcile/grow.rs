@@ -23,18 +23,20 @@ pub(crate) enum Obstacle {
 impl Reconciler<'_, '_> {
     /// Adds one replica to each region in turn, so that a limit is shared.
     pub(super) fn grow(&mut self) {
-        let mut places: Vec<_> = (0..self.drafts.len()).map(|at| self.prepare(at).into_iter()).collect();
+        let order = self.order_of_sites();
+        // This takes room for good, so it comes before any is held.
+        for &at in &order {
+            self.reactivate(at);
+        }
+        let mut places = vec![Vec::new().into_iter(); self.drafts.len()];
+        for &at in &order {
+            places[at] = self.prepare(at).into_iter();
+        }
+        self.rooms.release_holds();
         let mut committed = self.committed();
         while places.iter().any(|places| places.len() > 0) {
             for (at, places) in places.iter_mut().enumerate() {
                 let Some(nodes) = places.next() else { continue };
-                // Another kind of hardware may suit the same nodes, and has just taken them.
-                let site = &self.sites[at];
-                if site.region.len() > 1
-                    && !site.spec.is_some_and(|it| self.rooms.fits_on(&site.key.region, &nodes, it))
-                {
-                    continue;
-                }
                 let grown = committed.plus(1, self.drafts[at].price);
                 if let Some(limit) = grown.exceeds(&self.scaling) {
                     self.drafts[at].obstacle = Some(Obstacle::Model(limit));
@@ -49,13 +51,12 @@ impl Reconciler<'_, '_> {
 
     /// The nodes for each new replica that the region needs and could take. A scaler chooses its own.
     fn prepare(&mut self, at: usize) -> Vec<Vec<NodeName>> {
-        self.reactivate(at);
         let missing = self.drafts[at].missing();
         if missing == 0 || self.drafts[at].barrier.is_some() {
             self.drafts[at].obstacle = (missing > 0).then_some(Obstacle::Barrier);
             return Vec::new();
         }
-        let Found { mut places, lack } = self.find_nodes(at, missing.min(self.drafts[at].starts_max()));
+        let Found { mut places, lack } = self.hold_nodes(at, missing.min(self.drafts[at].starts_max()));
         let draft = &mut self.drafts[at];
         let room = draft.below_max() as usize;
         if room < places.len() {
@@ -92,6 +93,31 @@ impl Reconciler<'_, '_> {
                 missing -= 1;
             }
         }
+    }
+
+    /// Finds nodes, and keeps the region's other kinds of hardware from counting on them until the holds are released.
+    ///
+    /// Otherwise the first start would show that the allocation is impossible, and its cancellation would make it seem
+    /// possible again.
+    pub(super) fn hold_nodes(&mut self, at: usize, count: u32) -> Found {
+        let found = self.find_nodes(at, count);
+        if self.has_rival(at)
+            && let Some(spec) = self.sites[at].spec
+        {
+            let draft = &self.drafts[at];
+            for (number, nodes) in found.places.iter().enumerate() {
+                let name = replica_name(&self.track.model, &format!("{} held {number}", draft.pool.key));
+                let member = draft.new_member(name, ReplicaState::Active, nodes.clone());
+                self.rooms.hold(&draft.pool.key, &member.replica, &spec.needs);
+            }
+        }
+        found
+    }
+
+    /// Whether this site and another kind of hardware in its region both look for nodes.
+    pub(super) fn has_rival(&self, at: usize) -> bool {
+        let needs_nodes = |at: usize| self.drafts[at].pool.scaler.is_none() && self.drafts[at].missing() > 0;
+        needs_nodes(at) && self.sites[at].region.iter().any(|other| other != at && needs_nodes(other))
     }
 
     pub(super) fn find_nodes(&mut self, at: usize, count: u32) -> Found {

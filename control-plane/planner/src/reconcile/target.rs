@@ -1,13 +1,13 @@
 //! Gathers what each site offers and each class claims, for [`allocate`].
 
-use super::{Draft, Reconciler, replica_name};
+use super::{Draft, Reconciler};
 use crate::allocate::{Allocation, Claim, Limits, Offer, allocate};
 use crate::census::{Health, Member};
 use crate::headroom::allowed;
 use crate::sites::SiteSet;
 use std::time::Duration;
 use types::intent::{ReplicaState, Weights};
-use types::{NodeName, Priority, RegionName};
+use types::{Priority, RegionName};
 
 /// Why the number may not fall further, whatever the demand is.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -56,15 +56,15 @@ impl Reconciler<'_, '_> {
 
     /// Nodes are searched only at sites that are to grow. If one lacks room, the rest is divided again.
     fn divide(&mut self, offers: &mut [Offer], claims: &[Claim], limits: Limits) {
-        let mut order = self.by_preference(self.everywhere(), None);
-        // A replica that only meets the minimum should be of use to all tenants.
-        order.sort_by_key(|at| self.sites[*at].is_reserved());
+        let order = self.order_of_sites();
         let mut is_possible = false;
         while !is_possible {
             self.allocation = allocate(offers, &order, claims, limits);
             is_possible = true;
+            for (draft, target) in self.drafts.iter_mut().zip(&self.allocation.targets) {
+                draft.target = *target;
+            }
             for &at in &order {
-                self.drafts[at].target = self.allocation.targets[at];
                 if let Some(most) = self.short_of_nodes(at) {
                     offers[at].max = most;
                     is_possible = false;
@@ -74,6 +74,14 @@ impl Reconciler<'_, '_> {
         }
     }
 
+    /// The order in which sites get replicas that may run anywhere, and nodes that suit several kinds of hardware.
+    pub(super) fn order_of_sites(&self) -> Vec<usize> {
+        let mut order = self.by_preference(self.everywhere(), None);
+        // A replica that only meets the minimum should be of use to all tenants.
+        order.sort_by_key(|at| self.sites[*at].is_reserved());
+        order
+    }
+
     /// The most replicas that the region's nodes can run, if that is below its target.
     fn short_of_nodes(&mut self, at: usize) -> Option<u32> {
         let draft = &self.drafts[at];
@@ -81,32 +89,14 @@ impl Reconciler<'_, '_> {
             |member: &Member| member.replica.state == ReplicaState::Warming && is_ready_to_use(member);
         let has = draft.capacity() + draft.count(is_warming);
         let missing = draft.target.checked_sub(has).filter(|missing| *missing > 0)?;
-        let has_siblings = draft.site.region.len() > 1 && draft.pool.scaler.is_none();
-        if draft
-            .site
-            .spec
-            .filter(|_| !has_siblings && !self.model.is_prefill && self.model.partners.is_empty())
-            .is_some_and(|spec| self.rooms.has_plenty(&draft.site.key.region, spec, missing))
-        {
+        let is_alone = !self.has_rival(at) && !self.model.is_prefill && self.model.partners.is_empty();
+        let region = &draft.site.key.region;
+        if is_alone && draft.site.spec.is_some_and(|spec| self.rooms.has_plenty(region, spec, missing)) {
             return None;
         }
-        let found = self.find_nodes(at, missing);
-        if has_siblings {
-            self.hold_room(at, &found.places);
-        }
+        let found = self.hold_nodes(at, missing);
         self.drafts[at].no_room = Some(found.lack?);
         Some(has + found.places.len() as u32)
-    }
-
-    /// Keeps a region's other kinds of hardware from counting on these places. Otherwise the first start would show that
-    /// the allocation is impossible, and its cancellation would make it seem possible again.
-    fn hold_room(&mut self, at: usize, places: &[Vec<NodeName>]) {
-        let (draft, Some(spec)) = (&self.drafts[at], self.sites[at].spec) else { return };
-        for (number, nodes) in places.iter().enumerate() {
-            let name = replica_name(&self.track.model, &format!("{} held {number}", draft.pool.key));
-            let member = draft.new_member(name, ReplicaState::Active, nodes.clone());
-            self.rooms.hold(&draft.pool.key, &member.replica, &spec.needs);
-        }
     }
 
     fn claims(&self) -> Vec<Claim> {

@@ -219,6 +219,51 @@ fn kinds_that_suit_the_same_nodes_do_not_book_a_gpu_twice() {
 }
 
 #[test]
+fn what_does_not_fit_beside_another_kind_starts_in_another_region_at_once() {
+    // In each case, the nodes of `us` have room for one replica of either kind.
+    for (nodes, gpus, own, other) in [
+        (1, 1, "gpus = 1", "gpus = 1"),
+        (1, 1, "gpus = 1", "gpu_share_mib = 50000"),
+        (1, 8, "gpus = 1, memory_gib = 300", "memory_gib = 300"),
+        (2, 1, "gpus = 1, nodes = 2", "nodes = 1"),
+    ] {
+        let mut world = World::new();
+        for node in 0..nodes {
+            world.join(&format!("us/n{node}"), "a", gpus).inventory.memory_gib = 512;
+        }
+        world.cloud("ap");
+        world.deploy(&format!(
+            "needs = {{ {own} }}\nhardware = [{{ name = 'other', needs = {{ {other} }} }}]
+             scaling = {{ min = 2, max = 2 }}
+             placements = [{{ region = 'us', price_per_hour = '2', max = 1 }},
+                           {{ region = 'us', hardware = 'other', price_per_hour = '1', max = 1 }},
+                           {{ region = 'ap', price_per_hour = '3', scaler = {AWS} }}]"
+        ));
+        world.until(10, |world| world.round.plans.iter().any(|plan| plan.wanted == 2));
+        world.always(600, |world| world.region_plan("ap").wanted == 1);
+        assert_eq!((world.serving(), on(&world, "other").serving), (2, 1), "{other}\n{}", world.explain());
+        assert_eq!(world.cloud("ap").created, 1);
+    }
+}
+
+#[test]
+fn the_preferred_kind_gets_a_gpu_that_two_kinds_need_for_new_settings() {
+    let mut world = World::with_nodes(&["us"], 1, 3);
+    world.deploy(
+        "hardware = [{ name = 'other' }]\nscaling.max = 3
+         placements = [{ region = 'us', min = 1, price_per_hour = '2' },
+                       { region = 'us', hardware = 'other', min = 1, price_per_hour = '1' }]",
+    );
+    world.run(60);
+    world.edit(|it| it.engine.args.push("--new".to_owned()));
+    world.run(5);
+    assert_eq!([on(&world, "other").starting, on(&world, "").starting], [1, 0], "{}", world.explain());
+    world.always(300, |world| world.serving() >= 2);
+    assert!(world.plan().regions.iter().flat_map(|it| &it.replicas).all(|it| !it.is_outdated));
+    world.rests(600);
+}
+
+#[test]
 fn naming_the_kind_of_a_group_and_taking_the_name_away_replace_nothing() {
     let mut world = World::new();
     world.cloud("us");
