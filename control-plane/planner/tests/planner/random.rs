@@ -4,8 +4,9 @@
 use crate::scalers::{AWS, GROUPS, PODS};
 use crate::world::{CHAT, World, name};
 use fastrand::Rng;
+use std::collections::BTreeMap;
 use types::intent::{Fixed, Hardware, Placement};
-use types::{Money, Priority, UnixMs};
+use types::{ModelName, Money, Priority, UnixMs};
 
 const REGIONS: [&str; 3] = ["us", "eu", "ap"];
 const MODELS: [&str; 2] = [CHAT, "code"];
@@ -157,19 +158,32 @@ fn calm(world: &mut World) {
     });
 }
 
-/// The planner writes only while its estimate of the demand still changes, and that ends. The margin for bursts follows
-/// a mean over twelve times `scale_down_seconds`, so it can take hours to forget a queue.
+/// The planner changes a model's pools only if it wants other numbers for that model, and that ends. The margin for
+/// bursts follows a mean over twelve times `scale_down_seconds`, so it can take hours to forget a queue.
 fn assert_rests(world: &mut World) {
-    let reasons = |world: &World| Vec::from_iter(world.round.plans.iter().map(|plan| plan.reason.clone()));
     for _ in 0..3 {
-        let (writes, before) = (world.writes, reasons(world));
+        let began = world.second;
+        let writes = world.writes;
+        let before = wanted_by_model(world);
         world.run(700);
         if world.writes == writes {
             return;
         }
-        assert_ne!(reasons(world), before, "it writes although the demand is the same\n{}", world.explain());
+        let after = wanted_by_model(world);
+        for (model, _) in world.written_at.iter().filter(|(_, second)| **second > began) {
+            assert_ne!(before[model], after[model], "{model} changes for no reason\n{}", world.explain());
+        }
     }
     panic!("it keeps writing\n{}", world.explain());
+}
+
+/// The number for each region and kind of hardware.
+fn wanted_by_model(world: &World) -> BTreeMap<ModelName, Vec<u32>> {
+    let mut wanted = BTreeMap::<ModelName, Vec<u32>>::new();
+    for plan in &world.round.plans {
+        wanted.entry(plan.model.clone()).or_default().extend(plan.regions.iter().map(|site| site.wanted));
+    }
+    wanted
 }
 
 fn assert_converged(world: &World) {

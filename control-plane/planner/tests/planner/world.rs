@@ -17,7 +17,7 @@ use std::sync::Arc;
 use types::admin::fleet::{Capacity, ModelPlan, RegionPlan};
 use types::fleet::{Demand, Inventory, Phase, ScalerReport};
 use types::intent::{Deployment, GpuJob, Needs, Operation, Pool, PoolKey, ReplicaState, Resource};
-use types::{ClusterVersion, ModelVersion, Monotonic, NodeKey, UnixMs};
+use types::{ClusterVersion, ModelName, ModelVersion, Monotonic, NodeKey, UnixMs};
 
 /// The model of most tests.
 pub const CHAT: &str = "chat";
@@ -39,6 +39,8 @@ pub struct World {
     pub round: Round,
     /// How often the planner has written.
     pub writes: u32,
+    /// The second in which it has last changed a pool of each model.
+    pub written_at: BTreeMap<ModelName, u64>,
     store: Store,
     leader: Planner,
     follower: Planner,
@@ -250,6 +252,8 @@ impl World {
             let before: Vec<Pool> = self.store.pools().cloned().collect();
             self.store.apply(&changes);
             self.writes += 1;
+            let changed = self.store.pools().filter(|pool| !before.contains(pool));
+            self.written_at.extend(changed.map(|pool| (pool.key.model.clone(), self.second)));
             limits::check(self, &before);
         }
     }
