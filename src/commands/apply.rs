@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use terminal::confirm::confirm;
 use terminal::failure::Problems;
 use terminal::{say, stdout};
-use types::intent::{CHANGES_MAX, Revision};
+use types::intent::{CHANGES_MAX, Kind, Revision};
 
 #[derive(Debug, Args)]
 pub struct Apply {
@@ -64,6 +64,9 @@ impl Apply {
             _ if self.at.output.json => say!("{plan}"),
             _ => drop(stdout::print(&format!("{plan}\n"))?),
         }
+        if prune && !wanted.kinds.is_empty() {
+            say_what_is_not_pruned(&wanted);
+        }
         let stranded = change::review(&cluster, &plan).await;
         apply::check_losses(&wanted, &plan)?;
         if count > 0 && self.dry_run {
@@ -86,6 +89,19 @@ impl Apply {
         let unconfirmed_edges = change::unconfirmed(&cluster, &plan, revision).await;
         let applied = Applied { changes: plan.differences, revision, unconfirmed_edges, stranded };
         self.at.output.print(&applied, String::new)
+    }
+}
+
+/// Deleting the last key or issuer from a file also deletes its section, and so removes nothing.
+fn say_what_is_not_pruned(wanted: &Document) {
+    let is_left_out = |kind: &Kind| kind.is_right() && !wanted.kinds.contains(kind);
+    let kinds = Vec::from_iter(Kind::managed_by_operators().filter(is_left_out).map(Kind::as_str));
+    if let Some(first) = kinds.first() {
+        say!(
+            "not pruned, since the file has no such section: {}; to remove all of a kind, begin the file with a line like \
+             `{first} = []`",
+            kinds.join(", ")
+        );
     }
 }
 
