@@ -24,25 +24,27 @@ def restore(cluster: Cluster, backup: Path) -> None:
 
 
 @pytest.mark.short
-def test_a_file_from_before_a_restore_writes_no_key_issuer_or_tool_unasked(cluster: Cluster) -> None:
+def test_a_file_from_before_a_restore_writes_no_right_unasked(cluster: Cluster) -> None:
     older = cluster.json("key", "create", "--tenant", "all")["id"]
+    cluster.run("tenant", "create", "suspended")
     backup = back_up(cluster)
 
     newer = cluster.json("key", "create", "--tenant", "all")["id"]
     cluster.run("key", "set", older, "--name", "renamed")
     cluster.run("issuer", "set", "corp", "--url", "https://127.0.0.1:1", "--audience", "rhumb")
     cluster.run("tool", "create", "search", "--url", "https://127.0.0.1:1/mcp", "--calls", "find")
-    cluster.run("tenant", "create", "harmless")
+    cluster.run("tenant", "set", "suspended", "--requests-per-minute", "100")
     file = cluster.directory / "before.toml"
     file.write_text(cluster.run("get", "tenant", "key", "issuer", "tool"))
     for key in older, newer:
         cluster.run("key", "revoke", key)
+    cluster.run("tenant", "suspend", "suspended")
 
     restore(cluster, backup)
 
     rejected = cluster.attempt("apply", "-f", file, "--yes")
     named = {line.split(": ")[-2].strip() for line in rejected.stderr.splitlines() if "may have been removed" in line}
-    assert rejected.returncode and named == {f"key/{older}", f"key/{newer}", "issuer/corp", "tool/search"}, rejected.stderr
+    assert rejected.returncode and named == {f"key/{older}", f"key/{newer}", "issuer/corp", "tool/search", "tenant/suspended"}, rejected.stderr
     cluster.run("apply", "-f", file, "--yes", "--restore")
 
     file.write_text(cluster.run("get", "key").replace("renamed", "again"))

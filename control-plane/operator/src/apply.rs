@@ -96,7 +96,7 @@ pub async fn plan(cluster: &Cluster, wanted: &Document, options: Options) -> Res
         && !options.restore
         && cluster.restored_revision().await?.is_some_and(|restored| since <= restored)
     {
-        removed.extend(difference::possibly_removed(&differences, &removals));
+        removed.extend(difference::possibly_undone(&differences, &removals));
     }
     let changed = since.map(|since| difference::overtaken(&known, &differences, since)).unwrap_or_default();
     if !changed.is_empty() || !removed.is_empty() {

@@ -76,17 +76,13 @@ pub(crate) fn overtaken(known: &Resources, differences: &[Difference], since: Re
 
 /// The additions of kinds whose removals the control plane may remember.
 pub(crate) fn added(differences: &[Difference]) -> Vec<ResourceId> {
-    let is_asked = |it: &&Difference| {
-        let can_forbid =
-            matches!(&it.change.operation, Operation::Put(resource) if resource.restriction().is_some());
-        it.action == Action::Add && (it.id.kind().is_right() || can_forbid)
-    };
+    let is_asked = |it: &&Difference| it.action == Action::Add && it.writes_permissions();
     differences.iter().filter(is_asked).map(|difference| difference.id.clone()).collect()
 }
 
 /// Marks additions that bring back what was removed. Returns those that the file must not bring back, one line each:
-/// all that were removed after its revision and, without a revision, keys, issuers and tools. With `restore` it may bring back
-/// everything.
+/// keys, all that were removed after its revision and, without a revision, issuers and tools. With `restore` it may bring
+/// back everything.
 pub(crate) fn restored(
     differences: &mut [Difference],
     removals: &[Removal],
@@ -106,6 +102,10 @@ pub(crate) fn restored(
             None if lets_clients_in(id.kind()) => {
                 Some("the file has no revision that shows its age".to_owned())
             }
+            // The file may be that of another cluster, or its revision may have been raised by hand.
+            Some(_) if id.kind().comeback() == Some(Comeback::OnlyByRestore) => {
+                Some("the file still has it".to_owned())
+            }
             Some(_) | None => None,
         };
         match age.filter(|_| !restore) {
@@ -119,18 +119,17 @@ pub(crate) fn restored(
     refused
 }
 
-/// The keys, issuers and tools that a file from before a restore must not write, one line each.
+/// The permissions that a file from before a restore must not write, one line each. Leaves out those that [`restored`]
+/// has refused.
 ///
-/// The restored cluster knows of no removal after its backup. Edges do, but they accept whatever is written later.
-pub(crate) fn possibly_removed(differences: &[Difference], known_removals: &[Removal]) -> Vec<String> {
+/// The restored cluster knows of no removal or restriction after its backup. Edges do, but they accept whatever is
+/// written later.
+pub(crate) fn possibly_undone(differences: &[Difference], known_removals: &[Removal]) -> Vec<String> {
     let known: BTreeSet<&ResourceId> = known_removals.iter().map(|removal| &removal.id).collect();
-    let written = differences.iter().filter(|it| it.action != Action::Remove).map(|it| &it.id);
-    written
-        .filter(|id| lets_clients_in(id.kind()) && !known.contains(id))
-        .map(|id| {
-            format!("{id}: may have been removed after the backup, and the file is from before the restore")
-        })
-        .collect()
+    let is_refused = |it: &Difference| known.contains(&it.id) && it.removed.is_none();
+    let why = "may have been removed or restricted after the backup, and the file is from before the restore";
+    let written = differences.iter().filter(|it| it.writes_permissions() && !is_refused(it));
+    written.map(|it| format!("{}: {why}", it.id)).collect()
 }
 
 fn lets_clients_in(kind: Kind) -> bool {
@@ -159,6 +158,12 @@ impl Difference {
     pub(crate) fn removal(stored: &Stored) -> Self {
         let operation = Operation::Delete(stored.resource.id());
         Change { expect: Expect::Revision(stored.revision), operation }.into()
+    }
+
+    /// Whether it adds or changes a right, or something else that can forbid requests.
+    fn writes_permissions(&self) -> bool {
+        let Operation::Put(resource) = &self.change.operation else { return false };
+        resource.kind().is_right() || resource.restriction().is_some()
     }
 
     /// Lets an addition succeed although the resource was removed before.
@@ -343,7 +348,9 @@ mod tests {
             "+ tenant/new".to_owned(),
             format!("+ {key}  was revoked at revision 7 {when}, comes back"),
         ];
-        assert_eq!(apply_after_removals(Some(7), false), (vec![], shown.to_vec()));
+        assert_eq!(apply_after_removals(Some(7), true), (vec![], shown.to_vec()));
+        let newer = format!("{key}: was revoked at revision 7 {when}, but the file still has it");
+        assert_eq!(refused(Some(7), false), [newer], "its revision may be that of another cluster");
     }
 
     #[test]
@@ -370,10 +377,54 @@ mod tests {
             let can_forbid = [Kind::Model, Kind::Region].contains(&kind);
             assert_eq!(is_refused(Some(7), false), is_right || can_forbid, "{kind}: the file is older");
             assert_eq!(is_refused(None, false), opens_edges, "{kind}: the file has no revision");
-            assert!(!is_refused(Some(8), false), "{kind}: the file is newer");
+            assert_eq!(is_refused(Some(8), false), kind == Kind::Key, "{kind}: the file is newer");
             assert!(!is_refused(Some(7), true), "{kind}: --restore");
             assert!(!is_refused(None, true), "{kind}: --restore without a revision");
         }
+    }
+
+    #[test]
+    fn a_file_from_before_a_restore_writes_no_permission_of_any_kind() {
+        let file = Document::parse(WHOLE).unwrap();
+        let permissions = [
+            Kind::Key,
+            Kind::Issuer,
+            Kind::Tool,
+            Kind::Policy,
+            Kind::Tenant,
+            Kind::Guard,
+            Kind::Model,
+            Kind::Region,
+        ];
+        for kind in Kind::managed_by_operators() {
+            let id = file.resources.keys().find(|id| id.kind() == kind).expect("a sample of each kind");
+            let mut backup = known(WHOLE);
+            backup.remove(id);
+            // The backup may know of a removal before the file, or after it, but not of a second one.
+            for removed_at in [None, Some(5), Some(9)] {
+                let mut differences = between(&backup, &file, false);
+                let removal = |id| {
+                    Some(Removal {
+                        id,
+                        revision: Revision(removed_at?),
+                        removed_unix_ms: UnixMs(1),
+                        expires_unix_ms: None,
+                        created_unix_ms: None,
+                    })
+                };
+                let removals = Vec::from_iter(added(&differences).into_iter().filter_map(removal));
+                let mut refused = restored(&mut differences, &removals, Some(Revision(7)), false);
+                refused.extend(possibly_undone(&differences, &removals));
+                assert_eq!(refused.len(), usize::from(permissions.contains(&kind)), "{kind}: {refused:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_file_from_before_a_restore_does_not_lift_a_later_suspension() {
+        let file = Document::parse(&TWO.replace("= 10", "= 20")).unwrap();
+        let [refused] = &possibly_undone(&between(&known(TWO), &file, false), &[])[..] else { panic!() };
+        assert!(refused.starts_with("tenant/acme: may have been removed or restricted"), "{refused}");
     }
 
     #[test]
