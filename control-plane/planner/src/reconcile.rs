@@ -239,7 +239,8 @@ impl<'r, 'a> Reconciler<'r, 'a> {
         }
         for at in 0..self.drafts.len() {
             let kept = self.awaited_fallback(at);
-            self.drafts[at].cancel_starts(kept);
+            let is_over_limit = self.tally(Draft::staying).exceeds(&self.scaling).is_some();
+            self.drafts[at].cancel_starts(kept, is_over_limit);
         }
         self.remove_useless();
         self.shrink();

@@ -123,7 +123,10 @@ impl Reconciler<'_, '_> {
 
 impl Draft<'_> {
     /// Cancels the starts that are no longer needed, the latest first. `kept` replicas stay even beyond its target.
-    pub(super) fn cancel_starts(&mut self, kept: u32) {
+    ///
+    /// One that another model has given way to goes only over a limit, where one that serves would go in its place.
+    pub(super) fn cancel_starts(&mut self, kept: u32, is_over_limit: bool) {
+        let is_forced = is_over_limit || self.staying() > self.max;
         let mut surplus = self.up_to_date().saturating_sub(self.target.max(kept));
         if !self.is_assumed_to_serve() && !self.is_frozen {
             let unborn = surplus.min(self.unborn());
@@ -135,7 +138,7 @@ impl Draft<'_> {
         {
             if self.members[index].is_outdated {
                 self.drain(index);
-            } else if surplus > 0 && !self.is_new_heir(index) && self.drain(index) {
+            } else if surplus > 0 && (is_forced || !self.is_new_heir(index)) && self.drain(index) {
                 surplus -= 1;
             }
         }

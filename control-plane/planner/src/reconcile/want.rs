@@ -121,13 +121,21 @@ impl Reconciler<'_, '_> {
             && self.rooms.fits_somewhere(region, spec, is_gone)
     }
 
-    /// `None` if `max` or the budget allow no further replica there.
+    /// `None` if `max` or the budget allow no further replica there, or if one is on trial.
+    ///
+    /// A homeless replica only moves. That adds none, but a limit that was lowered must be met first.
     fn want(&self, at: usize, homeless: Option<usize>) -> Option<Want> {
         let draft = &self.drafts[at];
-        let may_grow =
-            draft.below_max() > 0 && self.committed().plus(1, draft.price).exceeds(&self.scaling).is_none();
+        let has_room = match homeless {
+            Some(_) => draft.alive() <= draft.max,
+            None => draft.below_max() > 0 && draft.on_trial() == 0,
+        };
+        let committed = self.committed().plus(homeless.is_none().into(), draft.price);
+        if !has_room || committed.exceeds(&self.scaling).is_some() {
+            return None;
+        }
         let homeless = homeless.map(|index| draft.members[index].replica.clone());
         let spec = ReplicaSpec { id: draft.spec, ..draft.site.spec?.clone() };
-        (may_grow || homeless.is_some()).then(|| Want { pool: draft.pool.key.clone(), spec, homeless })
+        Some(Want { pool: draft.pool.key.clone(), spec, homeless })
     }
 }

@@ -22,7 +22,8 @@ fn after_any_faults_and_edits_the_fleet_converges_and_rests() {
 #[test]
 fn so_does_one_with_kinds_of_hardware_shares_and_too_few_gpus() {
     // With 68, the margin for bursts still falls long after the last fault. With 222, two kinds suit the last free GPU.
-    converges(mixed_cluster, &[68, 222]);
+    // With 285, the budget is lowered while replicas wait for the GPUs of another model.
+    converges(mixed_cluster, &[68, 222, 285]);
 }
 
 /// The short form runs `hard_seeds` besides the first few.

@@ -3,7 +3,8 @@
 use crate::world::{CHAT, START_SECONDS, World};
 use fastrand::Rng;
 use types::fleet::Phase;
-use types::{ClusterVersion, ModelVersion, Priority};
+use types::intent::Deployment;
+use types::{ClusterVersion, ModelVersion, Money, Priority};
 
 const OTHER: &str = "other";
 
@@ -194,6 +195,51 @@ fn a_model_that_waits_for_long_streams_moves_to_a_gpu_that_becomes_free() {
     world.join("us/n1", "a", 1);
     world.until(START_SECONDS + 10, |world| world.serving() == 1);
     assert_eq!(world.traffic.broken, 0);
+}
+
+#[test]
+fn a_lowered_limit_ends_a_replica_that_waits_for_gpus_and_not_the_one_that_serves() {
+    let edits: [fn(&mut Deployment); 3] = [
+        |it| it.scaling.as_mut().unwrap().max = 1,
+        |it| it.scaling.as_mut().unwrap().budget_per_hour = Some(Money::UNIT),
+        |it| it.placements[0].max = Some(1),
+    ];
+    for edit in edits {
+        let mut world = crowded(3, "min = 0", 0);
+        world.edit(|it| {
+            it.placements[0].price_per_hour = Some(Money::UNIT);
+            it.scaling.as_mut().unwrap().priority = 1;
+        });
+        assert!(is_served(&mut world));
+        world.edit_model(OTHER, |it| it.scaling.as_mut().unwrap().max = 2);
+        world.traffic.request_seconds = Some(2_000);
+        load(&mut world, OTHER, 3);
+        world.run(1);
+        load(&mut world, OTHER, 0);
+        world.traffic.request_seconds = None;
+        load(&mut world, CHAT, 4);
+        world.until(60, |world| world.plan().transfers.iter().any(|it| it.is_draining));
+
+        world.edit(edit);
+        world.join("us/n1", "a", 1);
+        world.always(START_SECONDS + 20, |world| world.serving() == 1);
+        assert_eq!(world.nodes("us"), ["n0"], "{}", world.explain());
+    }
+}
+
+#[test]
+fn a_kind_of_hardware_on_trial_takes_the_gpu_of_only_one_replica() {
+    let mut world = crowded(6, "min = 0", 6);
+    world.deploy(
+        "hardware = [{ name = 'absent', needs.labels.kind = 'absent' }]\nscaling = { max = 1, priority = 1 }
+         placements = [{ region = 'us' }, { region = 'us', hardware = 'absent' }]",
+    );
+    load(&mut world, CHAT, 6);
+    world.until(120, |world| world.serving() == 1);
+    world.edit(|it| it.engine.args.push("--crash".to_owned()));
+    world.edit(|it| it.scaling.as_mut().unwrap().max = 12);
+    world.run(600);
+    world.always(1_200, |world| world.plan().regions.iter().all(|site| site.starting <= 1));
 }
 
 #[test]
