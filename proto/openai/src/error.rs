@@ -5,9 +5,8 @@
 pub mod code;
 
 use crate::outline::Outline;
-use crate::scan::{self, Flaw};
+use crate::scan::{self, Flaw, RawJson};
 use serde::{Deserialize, Serialize};
-use serde_json::value::RawValue;
 
 /// The object under `error`. The specification requires all four fields.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -156,8 +155,12 @@ pub(crate) fn check_utf8(json: &[u8]) -> Result<&str, BadRequest> {
 }
 
 /// Parses a part of a body, whose depth has been checked as a whole. `root` is its path in the body, for errors.
-pub(crate) fn parse_within<'a, T: Deserialize<'a>>(json: &'a RawValue, root: &str) -> Result<T, BadRequest> {
-    scan::from_checked(json.get()).map_err(|error| traced::<T>(json.get().as_bytes(), root, &error))
+pub(crate) fn parse_within<'a, T: Deserialize<'a>>(
+    json: impl Into<RawJson<'a>>,
+    root: &str,
+) -> Result<T, BadRequest> {
+    let json = json.into().get();
+    scan::from_checked(json).map_err(|error| traced::<T>(json.as_bytes(), root, &error))
 }
 
 fn traced<'a, T: Deserialize<'a>>(json: &'a [u8], root: &str, first: &serde_json::Error) -> BadRequest {

@@ -7,8 +7,10 @@
 //! CPU predicts. Here 64 bytes are compared at once, each also with the byte before it, so common escapes stop nothing.
 
 mod checked;
+mod raw_json;
 
 pub use checked::from_checked;
+pub(crate) use raw_json::RawJson;
 
 use std::borrow::Cow;
 use std::ops::Range;

@@ -3,7 +3,7 @@
 use super::hosted;
 use super::tools::{self, Tool};
 use crate::error::{BadRequest, parse_within};
-use crate::scan;
+use crate::scan::{self, RawJson};
 use crate::translate::carrier::Carrier;
 use crate::translate::conversation::Conversation;
 use crate::translate::functions::{ClientTool, Functions};
@@ -29,7 +29,7 @@ struct Block<'a> {
     #[serde(rename = "type", borrow)]
     kind: Cow<'a, str>,
     #[serde(borrow)]
-    text: Option<&'a RawValue>,
+    text: Option<RawJson<'a>>,
     thinking: Option<Cow<'a, str>>,
     title: Option<Cow<'a, str>>,
     #[serde(borrow)]
@@ -40,7 +40,7 @@ struct Block<'a> {
     input: Option<&'a RawValue>,
     tool_use_id: Option<Cow<'a, str>>,
     #[serde(borrow)]
-    content: Option<&'a RawValue>,
+    content: Option<RawJson<'a>>,
     is_error: Option<bool>,
     tool_name: Option<Cow<'a, str>>,
     #[serde(borrow)]
@@ -50,7 +50,7 @@ struct Block<'a> {
     #[serde(borrow)]
     tool: Option<&'a RawValue>,
     #[serde(borrow)]
-    tool_changes: Option<&'a RawValue>,
+    tool_changes: Option<RawJson<'a>>,
     #[serde(borrow)]
     server_name: Option<&'a RawValue>,
 }
@@ -73,11 +73,11 @@ struct Source<'a> {
     data: Option<Cow<'a, str>>,
     url: Option<Cow<'a, str>>,
     #[serde(borrow)]
-    content: Option<&'a RawValue>,
+    content: Option<RawJson<'a>>,
 }
 
 impl<'a> Blocks<'a> {
-    pub(super) fn add_system(&mut self, system: &'a RawValue) -> Result<(), BadRequest> {
+    pub(super) fn add_system(&mut self, system: RawJson<'a>) -> Result<(), BadRequest> {
         let mut parts = self.parts(system, "system", 0)?;
         // Claude Code begins with a line for Anthropic's billing. It differs between requests, so no engine could reuse
         // any of the prompt.
@@ -94,7 +94,7 @@ impl<'a> Blocks<'a> {
         &mut self,
         origin: Origin,
         role: Cow<'a, str>,
-        content: &'a RawValue,
+        content: RawJson<'a>,
     ) -> Result<(), BadRequest> {
         let (param, mut said) = (origin.field("content"), Vec::new());
         let mut hosted_calls = BTreeSet::new();
@@ -192,7 +192,7 @@ impl<'a> Blocks<'a> {
     /// `depth` counts the documents and search results around them.
     fn parts(
         &mut self,
-        content: &'a RawValue,
+        content: RawJson<'a>,
         param: &str,
         depth: usize,
     ) -> Result<Vec<Part<'a>>, BadRequest> {
@@ -241,7 +241,7 @@ impl<'a> Blocks<'a> {
         })
     }
 
-    fn read(&mut self, content: &'a RawValue, param: &str) -> Result<Vec<Block<'a>>, BadRequest> {
+    fn read(&mut self, content: RawJson<'a>, param: &str) -> Result<Vec<Block<'a>>, BadRequest> {
         let as_block = || vec![Block { kind: "text".into(), text: Some(content), ..Block::default() }];
         let blocks = parts_of(content, param)?.unwrap_or_else(as_block);
         self.count.add(blocks.len(), "messages")?;

@@ -1,6 +1,7 @@
 //! The blocks with the results of hosted tools, and the way back from them in later turns.
 
 use crate::hosted::CallResult;
+use crate::scan::RawJson;
 use crate::translate::carrier::Carrier;
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -36,7 +37,7 @@ pub(super) fn mcp_content(result: &CallResult) -> Value {
 }
 
 /// What the model reads of either `content`. Another provider's pages have only their titles and URLs.
-pub(super) fn result_text(content: Option<&RawValue>) -> String {
+pub(super) fn result_text(content: Option<RawJson<'_>>) -> String {
     #[derive(Deserialize)]
     struct Entry<'a> {
         text: Option<String>,
@@ -45,7 +46,7 @@ pub(super) fn result_text(content: Option<&RawValue>) -> String {
         #[serde(borrow)]
         encrypted_content: Option<&'a RawValue>,
     }
-    let json = content.map_or("[]", RawValue::get);
+    let json = content.map_or("[]", RawJson::get);
     let Ok(entries) = serde_json::from_str::<Vec<Entry<'_>>>(json) else {
         return serde_json::from_str(json).unwrap_or_else(|_| "The tool failed.".to_owned());
     };

@@ -5,6 +5,7 @@ use super::tools::{self, Choice, Tool};
 use super::writer::{MessageWriter, Thoughts};
 use crate::error::{BadRequest, parse_outlined};
 use crate::hosted::Offer;
+use crate::scan::RawJson;
 use crate::translate::chat::{Chat, Format, Prefill, Sampling, Schema, Stream};
 use crate::translate::conversation::Finished;
 use crate::translate::lists::List;
@@ -116,7 +117,7 @@ struct Wire<'a> {
     messages: List<Message<'a>>,
     max_tokens: Option<u64>,
     #[serde(borrow)]
-    system: Option<&'a RawValue>,
+    system: Option<RawJson<'a>>,
     stream: Option<bool>,
     temperature: Option<f64>,
     top_p: Option<f64>,
@@ -141,7 +142,7 @@ struct Wire<'a> {
 struct Message<'a> {
     role: Role,
     #[serde(borrow)]
-    content: Option<&'a RawValue>,
+    content: Option<RawJson<'a>>,
     /// For a system message: until when the model sees it, and settings that hold from there on.
     clear_at: Option<String>,
     #[serde(borrow)]

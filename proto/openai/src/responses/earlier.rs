@@ -2,10 +2,10 @@
 //! their ids. The caller finds the [`References`], fetches them, and hands them in as [`Earlier`].
 
 use crate::error::{BadRequest, parse, parse_within};
+use crate::scan::RawJson;
 use crate::translate::lists::TextOr;
 use crate::translate::names::Origin;
 use serde::Deserialize;
-use serde_json::value::RawValue;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,7 +38,7 @@ impl References {
         #[serde(expecting = "an object")]
         struct Wire<'a> {
             #[serde(borrow)]
-            input: Option<TextOr<'a, &'a RawValue>>,
+            input: Option<TextOr<'a, RawJson<'a>>>,
             previous_response_id: Option<Cow<'a, str>>,
             background: Option<bool>,
         }
@@ -58,10 +58,10 @@ impl References {
 /// All items of a conversation, without references. `earlier` is `None` if the tenant keeps no responses.
 pub(super) fn resolve<'a>(
     previous: Option<&str>,
-    input: &[&'a RawValue],
+    input: &[RawJson<'a>],
     earlier: Option<&'a Earlier>,
-) -> Result<Vec<(Origin, &'a RawValue)>, BadRequest> {
-    let list = |json: &'a Vec<u8>| serde_json::from_slice::<Vec<&RawValue>>(json).ok();
+) -> Result<Vec<(Origin, RawJson<'a>)>, BadRequest> {
+    let list = |json: &'a Vec<u8>| serde_json::from_slice::<Vec<RawJson<'_>>>(json).ok();
     let kept = earlier.iter().flat_map(|earlier| &earlier.outputs);
     let outputs: BTreeMap<&str, _> = kept.filter_map(|(id, json)| Some((id.as_str(), list(json)?))).collect();
     let mut items = Vec::new();
@@ -76,7 +76,7 @@ pub(super) fn resolve<'a>(
     }
     for (at, item) in input.iter().enumerate() {
         let origin = Origin::Item("input", at);
-        let item = match reference(item, origin)? {
+        let item = match reference(*item, origin)? {
             None => item,
             Some(_) if earlier.is_none() => {
                 return Err(BadRequest::not_offered(origin.field("type"), NOT_KEPT));
@@ -98,7 +98,7 @@ pub(super) fn resolve<'a>(
 }
 
 /// The id that an item refers to, if it is a reference.
-fn reference(item: &RawValue, origin: Origin) -> Result<Option<String>, BadRequest> {
+fn reference(item: RawJson<'_>, origin: Origin) -> Result<Option<String>, BadRequest> {
     #[derive(Deserialize)]
     #[serde(expecting = "an object")]
     struct Head {

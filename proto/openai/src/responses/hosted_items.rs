@@ -2,6 +2,7 @@
 //!
 //! Such an item has a call and its result. In a chat, all calls of one round come first, and then their results.
 
+use crate::scan::RawJson;
 use crate::translate::carrier::CarriedCall;
 use crate::translate::conversation::Conversation;
 use crate::translate::functions::ClientTool;
@@ -9,7 +10,6 @@ use crate::translate::message::Part;
 use crate::translate::names::Origin;
 use serde::Deserialize;
 use serde_json::Value;
-use serde_json::value::RawValue;
 
 pub(super) struct EarlierCall {
     id: String,
@@ -29,7 +29,7 @@ pub(super) struct HostedResults {
 
 impl EarlierCall {
     /// `None` for an item that cannot be read. It is left out, like those of other providers.
-    pub(super) fn from_mcp_call(item: &RawValue) -> Option<Self> {
+    pub(super) fn from_mcp_call(item: RawJson<'_>) -> Option<Self> {
         #[derive(Deserialize)]
         struct Item {
             id: Option<String>,

@@ -7,7 +7,7 @@ use super::built_in::BuiltIn;
 use super::hosted_items::{EarlierCall, HostedResults};
 use super::tools::{self, custom_arguments};
 use crate::error::{BadRequest, parse_within};
-use crate::scan;
+use crate::scan::{self, RawJson};
 use crate::translate::carrier::Carrier;
 use crate::translate::conversation::Conversation;
 use crate::translate::functions::{ClientTool, Functions, ToolKind};
@@ -48,17 +48,17 @@ struct Item<'a> {
     current_time: Option<Cow<'a, str>>,
     /// Parsed separately, like the following, because other types of items have other things there.
     #[serde(borrow)]
-    content: Option<&'a RawValue>,
+    content: Option<RawJson<'a>>,
     #[serde(borrow)]
-    output: Option<&'a RawValue>,
+    output: Option<RawJson<'a>>,
     #[serde(borrow)]
-    arguments: Option<&'a RawValue>,
+    arguments: Option<RawJson<'a>>,
     #[serde(borrow)]
-    input: Option<&'a RawValue>,
+    input: Option<RawJson<'a>>,
     #[serde(borrow)]
-    action: Option<&'a RawValue>,
+    action: Option<RawJson<'a>>,
     #[serde(borrow)]
-    operation: Option<&'a RawValue>,
+    operation: Option<RawJson<'a>>,
     #[serde(borrow)]
     tools: Option<&'a RawValue>,
     #[serde(borrow)]
@@ -75,7 +75,7 @@ struct WirePart<'a> {
     #[serde(rename = "type", borrow)]
     kind: Cow<'a, str>,
     #[serde(borrow)]
-    text: Option<&'a RawValue>,
+    text: Option<RawJson<'a>>,
     refusal: Option<Cow<'a, str>>,
     image_url: Option<Cow<'a, str>>,
     detail: Option<Cow<'a, str>>,
@@ -89,7 +89,7 @@ struct WirePart<'a> {
 }
 
 impl<'a> Input<'a> {
-    pub(super) fn add(&mut self, items: &[(Origin, &'a RawValue)]) -> Result<(), BadRequest> {
+    pub(super) fn add(&mut self, items: &[(Origin, RawJson<'a>)]) -> Result<(), BadRequest> {
         for (at, &(origin, json)) in items.iter().enumerate() {
             let item: Item<'a> = parse_within(json, &origin.field(""))?;
             if self.functions.hosted.is_some() && self.add_hosted(origin, &item, json)? {
@@ -107,7 +107,7 @@ impl<'a> Input<'a> {
     }
 
     /// Returns false unless the item belongs to a call of a hosted tool.
-    fn add_hosted(&mut self, origin: Origin, item: &Item<'a>, json: &RawValue) -> Result<bool, BadRequest> {
+    fn add_hosted(&mut self, origin: Origin, item: &Item<'a>, json: RawJson<'_>) -> Result<bool, BadRequest> {
         let carried = || {
             let calls = Carrier::open(item.encrypted_content).unwrap_or_default().calls;
             Vec::from_iter(calls.into_iter().map(EarlierCall::from))
@@ -257,7 +257,7 @@ impl<'a> Input<'a> {
     fn parts(
         &mut self,
         origin: Origin,
-        json: Option<&'a RawValue>,
+        json: Option<RawJson<'a>>,
         name: &str,
     ) -> Result<Vec<Part<'a>>, BadRequest> {
         let param = origin.field(name);
@@ -281,7 +281,7 @@ impl Item<'_> {
 }
 
 /// The text of a string, or the JSON of anything else.
-fn as_text(json: &RawValue, param: &str) -> Result<String, BadRequest> {
+fn as_text(json: RawJson<'_>, param: &str) -> Result<String, BadRequest> {
     if json.get().starts_with('"') { parse_within(json, param) } else { Ok(scan::compact(json.get())) }
 }
 

@@ -7,6 +7,7 @@ use super::writer::{Mode, ResponseWriter};
 use crate::Outline;
 use crate::error::{BadRequest, parse_outlined, parse_within};
 use crate::hosted::Offer;
+use crate::scan::RawJson;
 use crate::translate::chat::{Chat, Format, Sampling, Schema, Stream};
 use crate::translate::conversation::Finished;
 use crate::translate::functions::constant;
@@ -203,7 +204,7 @@ impl ResponsesRequest {
     }
 }
 
-fn to_list(items: &[(Origin, &RawValue)]) -> String {
+fn to_list(items: &[(Origin, RawJson<'_>)]) -> String {
     to_json(&items.iter().map(|(_, item)| item).collect::<Vec<_>>())
 }
 
@@ -214,7 +215,7 @@ struct Wire<'a> {
     #[serde(borrow)]
     model: Cow<'a, str>,
     #[serde(borrow)]
-    input: Option<TextOr<'a, &'a RawValue>>,
+    input: Option<TextOr<'a, RawJson<'a>>>,
     instructions: Option<Cow<'a, str>>,
     stream: Option<bool>,
     max_output_tokens: Option<u64>,
@@ -281,13 +282,13 @@ impl<'a> Wire<'a> {
         &self,
         text: Option<&'s RawValue>,
         earlier: Option<&'s Earlier>,
-    ) -> Result<Vec<(Origin, &'s RawValue)>, BadRequest>
+    ) -> Result<Vec<(Origin, RawJson<'s>)>, BadRequest>
     where
         'a: 's,
     {
         let listed = if let Some(TextOr::List(items)) = &self.input { &items[..] } else { &[] };
         let mut items = earlier::resolve(self.previous_response_id.as_deref(), listed, earlier)?;
-        items.extend(text.map(|item| (Origin::Field("input"), item)));
+        items.extend(text.map(|item| (Origin::Field("input"), item.into())));
         Ok(items)
     }
 

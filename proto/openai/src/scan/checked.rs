@@ -1,11 +1,10 @@
 //! Lets serde read JSON that has been checked already.
 //!
-//! A translation skips each text two or three times, because it keeps contents as [`RawValue`]s until it knows their
+//! A translation skips each text two or three times, because it keeps contents as raw JSON until it knows their
 //! type. serde_json checks every escape each time, which is half of the work. This only looks for the closing quote, and
 //! leaves all that has to be decoded to serde_json.
-//!
-//! [`RawValue`]: serde_json::value::RawValue
 
+use super::raw_json::RAW_JSON;
 use serde::de::value::{BorrowedStrDeserializer, MapDeserializer};
 use serde::de::{DeserializeSeed, Error as _, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, forward_to_deserialize_any};
@@ -127,8 +126,11 @@ impl<'de> Deserializer<'de> for &mut Checked<'de> {
         visitor.visit_none()
     }
 
-    /// A `RawValue` expects a map from its name to its text.
+    /// A `RawJson` expects its text, and a `RawValue` a map from its name to that.
     fn deserialize_newtype_struct<V: Visitor<'de>>(self, name: &'static str, visitor: V) -> Result<V::Value> {
+        if name == RAW_JSON {
+            return visitor.visit_borrowed_str(self.value());
+        }
         if !name.ends_with("::RawValue") {
             return visitor.visit_newtype_struct(self);
         }

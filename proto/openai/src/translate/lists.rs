@@ -1,7 +1,7 @@
 //! Reads the parts of requests, with bounds on their number.
 
 use crate::error::{BadRequest, parse_within};
-use crate::scan;
+use crate::scan::{self, RawJson};
 use serde::de::{self, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
@@ -51,7 +51,7 @@ impl<'de: 'a, 'a, T: Deserialize<'de>> Deserialize<'de> for TextOr<'a, T> {
 
 /// The parts of a message's content; `None` if it is a string instead, which is not decoded.
 pub(crate) fn parts_of<'a, T: Deserialize<'a>>(
-    content: &'a RawValue,
+    content: RawJson<'a>,
     param: &str,
 ) -> Result<Option<Vec<T>>, BadRequest> {
     if content.get().starts_with('"') {

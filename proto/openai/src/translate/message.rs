@@ -4,6 +4,7 @@ use super::carrier::Fields;
 use super::text::{BETWEEN_PARTS, Text};
 use crate::error::BadRequest;
 use crate::outline::file_bytes;
+use crate::scan::RawJson;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use std::borrow::Cow;
@@ -103,7 +104,7 @@ impl<'a> Part<'a> {
     }
 
     /// `param` is the path of the string in the body.
-    pub(crate) fn read_text(json: &'a RawValue, param: impl FnOnce() -> String) -> Result<Self, BadRequest> {
+    pub(crate) fn read_text(json: RawJson<'a>, param: impl FnOnce() -> String) -> Result<Self, BadRequest> {
         Ok(Self::Text { text: Text::read(json, param)? })
     }
 

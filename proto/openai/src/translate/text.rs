@@ -1,6 +1,7 @@
 //! The text of a message. Most of an agent's request is such text, and goes into the chat with its escapes as they are.
 
 use crate::error::{BadRequest, parse_within};
+use crate::scan::RawJson;
 use memchr::memmem::Finder;
 use serde::ser::Error;
 use serde::{Serialize, Serializer};
@@ -11,7 +12,7 @@ use std::sync::LazyLock;
 
 pub(crate) enum Text<'a> {
     /// A string of JSON, which cannot fail to decode.
-    Escaped(&'a RawValue),
+    Escaped(RawJson<'a>),
     Plain(Cow<'a, str>),
     /// Several texts as one string of JSON, with its quotes.
     Joined(String),
@@ -19,7 +20,7 @@ pub(crate) enum Text<'a> {
 
 impl<'a> Text<'a> {
     /// Fails unless it is a string. `param` is its path in the body.
-    pub(crate) fn read(json: &'a RawValue, param: impl FnOnce() -> String) -> Result<Self, BadRequest> {
+    pub(crate) fn read(json: RawJson<'a>, param: impl FnOnce() -> String) -> Result<Self, BadRequest> {
         // Such an escape may be half of a character, and makes other alphabets twice as long for estimates.
         static NUMBERED: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(br"\u"));
         if json.get().starts_with('"') && NUMBERED.find(json.get().as_bytes()).is_none() {
