@@ -60,6 +60,7 @@ class Vllm(http.server.BaseHTTPRequestHandler):
         if not asked.get("stream"):
             return self.do_GET()
         tokens = EVENTS if asked.get("max_tokens") == EVENTS else 1
+        turn = self.turn
         choice = lambda delta, ids, end=None: [{"index": 0, "delta": delta, "logprobs": None, "finish_reason": end, "token_ids": ids}]
         self.wfile.write(b"HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\ntransfer-encoding: chunked\r\n\r\n")
         self.event(choices=choice({"role": "assistant", "content": ""}, None),
@@ -68,7 +69,7 @@ class Vllm(http.server.BaseHTTPRequestHandler):
             # Code has a line break in about every tenth token.
             self.event(choices=choice({"content": "\n" if number % 10 == 9 else " word"}, [number * 7919 % 128_000]))
             if tokens > 1:
-                self.turn.acquire()
+                turn.acquire()
         self.event(choices=choice({"content": ""}, [], "stop"))
         self.event(choices=[], usage={"prompt_tokens": prompt, "total_tokens": prompt + tokens, "completion_tokens": tokens})
         self.wfile.write(b"e\r\ndata: [DONE]\n\n\r\n0\r\n\r\n")
@@ -80,7 +81,7 @@ class Vllm(http.server.BaseHTTPRequestHandler):
 
 
 class Refused(Exception):
-    """Under valgrind on a busy host, an edge can be too slow for its quota or its probes."""
+    """Under valgrind on a busy host, an edge can be too slow for its quota, and an edge or agent for probes."""
 
 
 def post(connection, edge, path, body, headers={}):
@@ -123,12 +124,16 @@ def history(api, size, edge, connections, rounds=15):
 
 def event(api, edge, connections, rounds=1):
     body = {"model": Vllm.model, "stream": True, "max_tokens": EVENTS, "messages": [{"role": "user", "content": "hi"}]}
+    # The server may still wait for its turn in a stream that was interrupted.
+    Vllm.turn = threading.Semaphore(0)
     post(connections[0], edge, histories.PATHS[api], json.dumps(body))
     tokens = 0
     for line in response(connections[0]):
         if b'" word"' in line or b'"\\n"' in line:
             tokens += 1
             Vllm.turn.release()
+        elif b'"error"' in line:
+            raise Refused(line)
     assert tokens == EVENTS, tokens
     return tokens
 
