@@ -59,8 +59,13 @@ class Vllm(http.server.BaseHTTPRequestHandler):
         asked, prompt = json.loads(body), len(body) // 4
         if not asked.get("stream"):
             return self.do_GET()
+        # A resume asks for the rest of an interrupted stream. Without it, the client gets an error and counts again.
+        if EVENTS / 10 < (asked.get("max_tokens") or 0) < EVENTS:
+            return self.send_error(400)
         tokens = EVENTS if asked.get("max_tokens") == EVENTS else 1
-        turn = self.turn
+        if tokens > 1:
+            # Each stream has its own, since one that was interrupted may still wait for its turn.
+            turn = Vllm.turn = threading.Semaphore(0)
         choice = lambda delta, ids, end=None: [{"index": 0, "delta": delta, "logprobs": None, "finish_reason": end, "token_ids": ids}]
         self.wfile.write(b"HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\ntransfer-encoding: chunked\r\n\r\n")
         self.event(choices=choice({"role": "assistant", "content": ""}, None),
@@ -124,8 +129,6 @@ def history(api, size, edge, connections, rounds=15):
 
 def event(api, edge, connections, rounds=1):
     body = {"model": Vllm.model, "stream": True, "max_tokens": EVENTS, "messages": [{"role": "user", "content": "hi"}]}
-    # The server may still wait for its turn in a stream that was interrupted.
-    Vllm.turn = threading.Semaphore(0)
     post(connections[0], edge, histories.PATHS[api], json.dumps(body))
     tokens = 0
     for line in response(connections[0]):
