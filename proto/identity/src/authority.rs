@@ -2,7 +2,7 @@
 
 use crate::files::{CA, Identity, write_pair, write_private, write_public};
 use crate::name::{DOMAIN, Name, Subject};
-use crate::tls::{ENROLLED, has_key, provider, unix_ms, validity};
+use crate::tls::{ENROLLED, has_key, new_key, provider, unix_ms, validity};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DnType, ExtendedKeyUsagePurpose,
     IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType,
@@ -58,7 +58,7 @@ pub enum SignError {
 impl Authority {
     /// Creates a new authority, valid from `now`.
     pub fn create(cluster: &str, now: OffsetDateTime) -> Result<Self, AuthorityError> {
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         let mut params = params(cluster, now, AUTHORITY_LIFE);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -189,7 +189,7 @@ impl Authority {
         let addresses: Vec<IpAddr> = names.iter().filter_map(|name| name.parse().ok()).collect();
         let hosts: Vec<&str> =
             names.iter().map(String::as_str).filter(|name| name.parse::<IpAddr>().is_err()).collect();
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         let certificate = public_params(&hosts, &addresses, life, now)?.signed_by(&key, &self.issuer)?;
         // With the CA's own certificate, for clients that trust only the root above it.
         let chain = [certificate.into()]
@@ -257,7 +257,7 @@ impl Authority {
     }
 
     fn write(&self, params: &CertificateParams, dir: &Path) -> Result<(), AuthorityError> {
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         let certificate = params.signed_by(&key, &self.issuer)?;
         let at = |path: PathBuf| move |source| AuthorityError::File { path, source };
         std::fs::create_dir_all(dir).map_err(at(dir.to_owned()))?;

@@ -1,6 +1,6 @@
 //! Certificates for HTTPS clients that are part of the intent, and those that prove a name to an ACME CA.
 
-use crate::tls::{provider, unix_ms};
+use crate::tls::{new_key, provider, unix_ms};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
@@ -94,8 +94,8 @@ pub fn certified(certificate: &Certificate) -> Result<Arc<CertifiedKey>, BadCert
 pub fn challenge(proof: &Proof) -> Option<Arc<CertifiedKey>> {
     let digest: [u8; 32] =
         data_encoding::BASE64URL_NOPAD.decode(proof.digest.as_bytes()).ok()?.try_into().ok()?;
-    let (key, mut parameters) =
-        (rcgen::KeyPair::generate().ok()?, rcgen::CertificateParams::new([proof.name.to_string()]).ok()?);
+    let key = new_key().ok()?;
+    let mut parameters = rcgen::CertificateParams::new([proof.name.to_string()]).ok()?;
     parameters.custom_extensions.push(rcgen::CustomExtension::new_acme_identifier(&digest));
     let certificate = parameters.self_signed(&key).ok()?.der().clone();
     let key =

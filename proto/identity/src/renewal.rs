@@ -3,6 +3,7 @@
 
 use crate::files::{BadPair, Identity};
 use crate::name::Name;
+use crate::tls::new_key;
 use crate::trusted::{Chain, Trusted, unix_time};
 use rcgen::{CertificateParams, KeyPair};
 use rustls::pki_types::ServerName;
@@ -31,7 +32,7 @@ pub enum RenewalError {
 
 impl Renewal {
     pub fn begin() -> Result<Self, RenewalError> {
-        let key = KeyPair::generate().map_err(RenewalError::Request)?;
+        let key = new_key().map_err(RenewalError::Request)?;
         // The authority uses only the key of a request.
         let params = CertificateParams::default();
         let request = params.serialize_request(&key).and_then(|request| request.pem());

@@ -5,6 +5,7 @@ use crate::live::Live;
 use crate::name::{BadIdentityName, Name, Subject};
 use crate::refusal::remember;
 use crate::trusted::Chain;
+use rcgen::KeyPair;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{ResolvesClientCert, Resumption};
 use rustls::crypto::{CryptoProvider, verify_tls13_signature};
@@ -220,6 +221,11 @@ pub fn provider() -> Arc<CryptoProvider> {
     // AES-128 is faster than AES-256, and is as strong as the keys of the handshake.
     provider.cipher_suites.sort_by_key(|it| it.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
     Arc::new(provider)
+}
+
+/// A private key for a certificate. It is on P-256, because rcgen's default, P-384, makes a handshake many times slower.
+pub(crate) fn new_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }
 
 pub fn unix_ms(at: OffsetDateTime) -> UnixMs {

@@ -66,6 +66,18 @@ fn existing_configurations_use_a_renewed_certificate() {
 }
 
 #[test]
+fn new_keys_are_on_p256() {
+    let dir = TempDir::new().unwrap();
+    let now = OffsetDateTime::now_utc();
+    let authority = Authority::create("ours", now).unwrap();
+    let issued = issue(&authority, "spiffe://ours/us-east/edge/e1", dir.path());
+    let renewed = renewed(&authority, &issued);
+    for key in [&authority.key(), issued.key_pem(), renewed.key_pem()] {
+        assert_eq!(rcgen::KeyPair::from_pem(key).unwrap().algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
+    }
+}
+
+#[test]
 fn only_the_key_of_a_request_is_used() {
     let now = OffsetDateTime::now_utc();
     let authority = Authority::create("ours", now).unwrap();
