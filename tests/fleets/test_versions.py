@@ -58,7 +58,7 @@ def test_a_failing_version_is_rolled_back_unnoticed(cluster: Cluster) -> None:
     assert "v2 of m, which gets no requests" in str(cluster.status()["findings"])
     cluster.run("rollout", "start", "m", "v2", "--steps", "25")
     until(cluster, percents={"us-east": 25})
-    assert "has had no traffic" in rollout(cluster)["waits_for"] or "leader" in rollout(cluster)["waits_for"]
+    eventually("it waits for traffic", lambda: "has had no traffic" in rollout(cluster)["waits_for"])
     assert "in progress" in cluster.attempt("rollout", "start", "m", "v2").stderr, "its settings differ"
     assert "during a rollout" in cluster.attempt("deployment", "apply", "--model", "m", "--version", "v2").stderr
 
