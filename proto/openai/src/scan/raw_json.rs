@@ -14,6 +14,12 @@ use std::fmt;
 pub(crate) struct RawJson<'a>(&'a str);
 
 impl<'a> RawJson<'a> {
+    /// For JSON that this crate has put together from valid pieces. Only a development build checks it.
+    pub(crate) fn written_here(json: &'a str) -> Self {
+        debug_assert!(serde_json::from_str::<&RawValue>(json).is_ok(), "it is not one JSON value");
+        Self(json)
+    }
+
     pub(crate) fn get(self) -> &'a str {
         self.0
     }

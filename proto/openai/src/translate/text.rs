@@ -3,9 +3,7 @@
 use crate::error::{BadRequest, parse_within};
 use crate::scan::RawJson;
 use memchr::memmem::Finder;
-use serde::ser::Error;
 use serde::{Serialize, Serializer};
-use serde_json::value::RawValue;
 use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::LazyLock;
@@ -78,9 +76,7 @@ impl Serialize for Text<'_> {
         match self {
             Self::Escaped(json) => json.serialize(to),
             Self::Plain(text) => to.serialize_str(text),
-            Self::Joined(json) => {
-                serde_json::from_str::<&RawValue>(json).map_err(S::Error::custom)?.serialize(to)
-            }
+            Self::Joined(json) => RawJson::written_here(json).serialize(to),
         }
     }
 }
