@@ -15,6 +15,7 @@ mod changes;
 mod crowd;
 #[cfg(feature = "export")]
 mod export;
+mod https;
 mod identity;
 mod intent;
 mod keep_alive;

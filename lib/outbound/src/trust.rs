@@ -3,7 +3,7 @@
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::{self, PemObject};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::{ClientConfig, NamedGroup, RootCertStore};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -66,7 +66,10 @@ impl Trust<'_> {
 /// The algorithms of TLS.
 #[expect(deprecated, reason = "pingora uses ring, and with a second provider rustls could not choose")]
 pub fn crypto_provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    let mut provider = rustls::crypto::ring::default_provider();
+    // A client sends a key only for the first group. P-384 is many times slower, and few servers prefer it.
+    provider.kx_groups.sort_by_key(|group| group.name() == NamedGroup::secp384r1);
+    Arc::new(provider)
 }
 
 pub(crate) fn config(roots: RootCertStore) -> ClientConfig {

@@ -13,7 +13,8 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{NoServerSessionStorage, ResolvesServerCert};
 use rustls::{
-    ClientConfig, DigitallySignedStruct, DistinguishedName, PeerIncompatible, ServerConfig, SignatureScheme,
+    ClientConfig, DigitallySignedStruct, DistinguishedName, NamedGroup, PeerIncompatible, ServerConfig,
+    SignatureScheme,
 };
 use std::fmt;
 use std::sync::Arc;
@@ -106,7 +107,7 @@ pub(crate) fn server_config(
     shown: Arc<dyn ResolvesServerCert>,
     protocol: &[u8],
 ) -> ServerConfig {
-    let mut config = ServerConfig::builder_with_provider(provider())
+    let mut config = ServerConfig::builder_with_provider(without_p384(&provider()))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect("ring supports TLS 1.3")
         .with_client_cert_verifier(Arc::new(clients))
@@ -220,6 +221,18 @@ pub fn provider() -> Arc<CryptoProvider> {
     let mut provider = rustls::crypto::ring::default_provider();
     // AES-128 is faster than AES-256, and is as strong as the keys of the handshake.
     provider.cipher_suites.sort_by_key(|it| it.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
+    // A client sends a key only for the first group.
+    provider.kx_groups.sort_by_key(|group| group.name() == NamedGroup::secp384r1);
+    Arc::new(provider)
+}
+
+/// The same algorithms for a server, without the key exchange on P-384.
+///
+/// In any order, a server of rustls chooses that group if the client knows it, as nearly all do. It is many times slower,
+/// and costs a round trip, because clients send a key for another group.
+pub fn without_p384(provider: &CryptoProvider) -> Arc<CryptoProvider> {
+    let mut provider = provider.clone();
+    provider.kx_groups.retain(|group| group.name() != NamedGroup::secp384r1);
     Arc::new(provider)
 }
 

@@ -12,7 +12,7 @@ use crate::base::metrics::Metrics;
 use bytes::BytesMut;
 use daemon::workers::Workers;
 use futures_util::FutureExt;
-use pingora_core::protocols::{ALPN, Stream};
+use pingora_core::protocols::ALPN;
 use std::net::{IpAddr, SocketAddr};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -186,9 +186,7 @@ impl<A: Answer> Listener<A> {
             }
             return Some(());
         };
-        let stream = tokio::time::timeout(HEAD_DEADLINE, Box::pin(tls.0.tls_handshake(socket)));
-        let stream = stream.await.ok()?.ok()?;
-        let stream: Stream = Box::new(stream);
+        let stream = tokio::time::timeout(HEAD_DEADLINE, Box::pin(tls.accept(socket))).await.ok()??;
         if stream.selected_alpn_proto() == Some(ALPN::H2) {
             Box::pin(http2::serve(self, stream)).await;
         } else {

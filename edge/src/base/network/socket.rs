@@ -127,6 +127,10 @@ impl AsyncRead for Socket {
         let length = self.ahead.len().min(into.remaining());
         into.put_slice(&self.ahead[..length]);
         self.ahead.advance(length);
+        if self.ahead.is_empty() {
+            // An idle connection keeps no buffer.
+            self.ahead = BytesMut::new();
+        }
         Poll::Ready(Ok(()))
     }
 }

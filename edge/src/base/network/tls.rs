@@ -1,12 +1,16 @@
 //! TLS for HTTPS clients: chooses the certificate by the name that a client asks for.
 
+use super::socket::{Socket, read_some};
 use arc_swap::ArcSwap;
+use bytes::BytesMut;
 use identity::named::{self, ACME_ALPN};
 use identity::public::{PublicCertificate, TlsError};
 use pingora_core::listeners::tls::Acceptor;
-use rustls::ServerConfig;
+use pingora_core::protocols::Stream;
+use rustls::crypto::CryptoProvider;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
+use rustls::{NamedGroup, ServerConfig};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -16,7 +20,12 @@ use types::intent::{Certificate, Resource};
 
 /// Performs TLS handshakes with HTTPS clients.
 #[derive(Clone)]
-pub(crate) struct HttpsAcceptor(pub(super) Arc<Acceptor>, Arc<Certificates>);
+pub(crate) struct HttpsAcceptor {
+    /// For the clients that can do without P-384, which rustls would prefer.
+    fast: Arc<Acceptor>,
+    complete: Arc<Acceptor>,
+    certificates: Arc<Certificates>,
+}
 
 #[derive(Debug)]
 pub(crate) struct Certificates {
@@ -40,18 +49,57 @@ impl HttpsAcceptor {
     pub(crate) fn new(certificate: &Path, key: &Path) -> Result<Self, TlsError> {
         let files = PublicCertificate::load(certificate, key)?;
         let certificates = Arc::new(Certificates { files, named: ArcSwap::default() });
-        let mut config = ServerConfig::builder_with_provider(outbound::crypto_provider())
-            .with_safe_default_protocol_versions()
-            .expect("ring supports the default versions")
-            .with_no_client_auth()
-            .with_cert_resolver(certificates.clone());
-        config.alpn_protocols = [b"h2", &b"http/1.1"[..], ACME_ALPN].map(Vec::from).into();
-        Ok(Self(Arc::new(Acceptor::from_server_config(config.into())), certificates))
+        let acceptor = |provider: Arc<CryptoProvider>| {
+            let mut config = ServerConfig::builder_with_provider(provider)
+                .with_safe_default_protocol_versions()
+                .expect("ring supports the default versions")
+                .with_no_client_auth()
+                .with_cert_resolver(certificates.clone());
+            config.alpn_protocols = [b"h2", &b"http/1.1"[..], ACME_ALPN].map(Vec::from).into();
+            Arc::new(Acceptor::from_server_config(config.into()))
+        };
+        let provider = outbound::crypto_provider();
+        let fast = acceptor(identity::tls::without_p384(&provider));
+        let complete = acceptor(provider);
+        Ok(Self { fast, complete, certificates })
     }
 
     pub(crate) fn certificates(&self) -> Arc<Certificates> {
-        self.1.clone()
+        self.certificates.clone()
     }
+
+    /// Returns `None` if the handshake fails.
+    pub(super) async fn accept(&self, mut socket: Socket) -> Option<Stream> {
+        let mut ahead = BytesMut::new();
+        let is_fast = offers_fast_group(&mut socket, &mut ahead).await?;
+        socket.put_back(ahead);
+        let acceptor = if is_fast { &self.fast } else { &self.complete };
+        Some(Box::new(acceptor.tls_handshake(socket).await.ok()?))
+    }
+}
+
+/// Whether the client's first message offers X25519 or P-256. All bytes that were read stay in `ahead`.
+///
+/// False for an invalid message, so that the handshake sends the alert. `None` if the connection ends.
+async fn offers_fast_group(socket: &mut Socket, ahead: &mut BytesMut) -> Option<bool> {
+    let mut reader = rustls::server::Acceptor::default();
+    let mut parsed = 0;
+    while parsed < HELLO_BYTES_MAX {
+        if parsed == ahead.len() && read_some(socket, ahead).await.ok()? == 0 {
+            return None;
+        }
+        let Ok(taken @ 1..) = reader.read_tls(&mut &ahead[parsed..]) else { break };
+        parsed += taken;
+        match reader.accept() {
+            Ok(None) => {}
+            Ok(Some(accepted)) => {
+                let groups = accepted.client_hello().named_groups().unwrap_or_default();
+                return Some(groups.contains(&NamedGroup::X25519) || groups.contains(&NamedGroup::secp256r1));
+            }
+            Err(_) => break,
+        }
+    }
+    Some(false)
 }
 
 impl Certificates {
@@ -105,3 +153,6 @@ impl ResolvesServerCert for Certificates {
         fitting.map(|(_, key)| key.clone()).or_else(|| self.files.resolve(hello))
     }
 }
+
+/// The most that is read ahead. The first message of a browser has 2 KB.
+const HELLO_BYTES_MAX: usize = 16 << 10;

@@ -6,7 +6,7 @@ use identity::{
     Authority, CERTIFICATE_LIFE, Identity, Live, Name, Renewal, RenewalError, SignError, peer_name,
 };
 use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, ClientConnection, HandshakeKind, ServerConfig, ServerConnection};
+use rustls::{ClientConfig, ClientConnection, HandshakeKind, NamedGroup, ServerConfig, ServerConnection};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -34,6 +34,7 @@ fn shown(
         client.process_new_packets().unwrap();
     }
     assert_eq!(server.handshake_kind(), Some(HandshakeKind::Full), "a resumed one shows no certificate");
+    assert_eq!(server.negotiated_key_exchange_group().unwrap().name(), NamedGroup::X25519);
     [server.peer_certificates().unwrap()[0].clone(), client.peer_certificates().unwrap()[0].clone()]
 }
 

@@ -1,0 +1,52 @@
+//! Handshakes with HTTPS clients.
+
+use crate::world::Scene;
+use edge::File;
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use rustls::version::{TLS12, TLS13};
+use rustls::{ClientConfig, HandshakeKind, NamedGroup, RootCertStore};
+use std::sync::Arc;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+fn offering(groups: &[NamedGroup]) -> Arc<CryptoProvider> {
+    let mut provider = Arc::unwrap_or_clone(outbound::crypto_provider());
+    provider.kx_groups.retain(|group| groups.contains(&group.name()));
+    Arc::new(provider)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_needs_no_second_hello_and_gets_p384_only_if_it_offers_nothing_else() {
+    use NamedGroup::{X25519, secp256r1, secp384r1};
+    let scene = Scene::stored().await;
+    let tls = scene.tls();
+    let address = tls.listen;
+    let mut roots = RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_file(tls.certificate.with_file_name("ca.pem")).unwrap()).unwrap();
+    let file = File { tls: Some(tls), ..scene.file(None) };
+    let _world = scene.start_as(file).await;
+
+    for groups in [&[X25519, secp256r1, secp384r1][..], &[secp256r1, secp384r1], &[secp384r1]] {
+        // Small fragments spread the first message over several records.
+        for (version, fragment_bytes) in [(&TLS13, None), (&TLS13, Some(64)), (&TLS12, None)] {
+            let mut config = ClientConfig::builder_with_provider(offering(groups))
+                .with_protocol_versions(&[version])
+                .unwrap()
+                .with_root_certificates(roots.clone())
+                .with_no_client_auth();
+            config.max_fragment_size = fragment_bytes;
+            let socket = TcpStream::connect(address).await.unwrap();
+            let connector = TlsConnector::from(Arc::new(config));
+            let stream = connector.connect("edge.test".try_into().unwrap(), socket).await.unwrap();
+            let (_, connection) = stream.get_ref();
+            let group = connection.negotiated_key_exchange_group().unwrap().name();
+            assert_eq!(
+                (group, connection.handshake_kind()),
+                (groups[0], Some(HandshakeKind::Full)),
+                "{version:?}"
+            );
+        }
+    }
+}
